@@ -1,13 +1,13 @@
-//! Capabilities: what may be used only when all members of the cluster are new enough
+//! Capabilities: features that may be used only when all members of the cluster are new enough
 //! (`common/docs/design.md`, "Capabilities").
 
 use crate::id::NodeId;
 use std::fmt;
 
 /// The maximum number of members that a message lists by name. The rest are only counted.
-const MAX_NAMED: usize = 8;
+const MAX_LISTED: usize = 8;
 
-/// The first two numbers of a version.
+/// The major and minor numbers of a version.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Release(pub u32, pub u32);
 
@@ -121,11 +121,11 @@ impl fmt::Display for OldMember {
 
 /// Lists members for a message.
 pub fn list_members(members: &[OldMember]) -> String {
-    let mut named: Vec<String> = members.iter().take(MAX_NAMED).map(ToString::to_string).collect();
-    if members.len() > MAX_NAMED {
-        named.push(format!("and {} more", members.len() - MAX_NAMED));
+    let mut listed: Vec<String> = members.iter().take(MAX_LISTED).map(ToString::to_string).collect();
+    if members.len() > MAX_LISTED {
+        listed.push(format!("and {} more", members.len() - MAX_LISTED));
     }
-    named.join(", ")
+    listed.join(", ")
 }
 
 /// A capability cannot be used until these members are upgraded.

@@ -8,7 +8,6 @@ use std::collections::BTreeMap;
 
 /// A value whose merge is associative, commutative and idempotent.
 pub trait Crdt: Clone + PartialEq {
-    /// Merges `other` into this value.
     fn merge(&mut self, other: &Self);
 }
 
@@ -37,8 +36,8 @@ impl<T: Clone + PartialEq + Serialize> Crdt for Lww<T> {
     }
 }
 
-/// Whether value `a` of rank `sa` replaces `b` of rank `sb`. A rank is the stamp, then the key generation: a value that was sealed again
-/// under a newer key replaces its old form.
+/// Whether value `a` of rank `sa` replaces `b` of rank `sb`. A rank is the stamp, then the key generation: a value that was re-encrypted
+/// under a newer key replaces the old ciphertext.
 pub fn wins<R: Ord + Copy, T: Serialize + PartialEq>(sa: R, a: &T, sb: R, b: &T) -> bool {
     match sa.cmp(&sb) {
         std::cmp::Ordering::Greater => true,
@@ -53,11 +52,10 @@ pub type LwwMap<K, V> = BTreeMap<K, Lww<V>>;
 impl<K: Ord + Clone, V: Clone + PartialEq + Serialize> Crdt for LwwMap<K, V> {
     fn merge(&mut self, other: &Self) {
         for (key, theirs) in other {
-            match self.get_mut(key) {
-                Some(ours) => ours.merge(theirs),
-                None => {
-                    self.insert(key.clone(), theirs.clone());
-                }
+            if let Some(ours) = self.get_mut(key) {
+                ours.merge(theirs);
+            } else {
+                self.insert(key.clone(), theirs.clone());
             }
         }
     }

@@ -49,11 +49,11 @@ impl Md5 {
 
     /// Completes the buffered block and buffers the tail of `data`. Returns the whole blocks in between, which the caller must hash.
     fn begin<'a>(&mut self, data: &'a [u8]) -> &'a [u8] {
-        let held = self.held();
+        let buffered = self.buffered();
         self.length += data.len() as u64;
-        let (first, data) = data.split_at(((BLOCK - held) % BLOCK).min(data.len()));
-        self.rest[held..][..first.len()].copy_from_slice(first);
-        if held + first.len() == BLOCK {
+        let (first, data) = data.split_at(((BLOCK - buffered) % BLOCK).min(data.len()));
+        self.rest[buffered..][..first.len()].copy_from_slice(first);
+        if buffered + first.len() == BLOCK {
             compress(&mut self.state, &[self.rest]);
         }
         let (whole, rest) = data.split_at(data.len() - data.len() % BLOCK);
@@ -61,15 +61,15 @@ impl Md5 {
         whole
     }
 
-    fn held(&self) -> usize {
+    fn buffered(&self) -> usize {
         (self.length % BLOCK as u64) as usize
     }
 
     pub fn finish(mut self) -> [u8; 16] {
-        let (held, mut last) = (self.held(), [0; 2 * BLOCK]);
-        last[..held].copy_from_slice(&self.rest[..held]);
-        last[held] = 0x80;
-        let end = (held + 9).next_multiple_of(BLOCK);
+        let (buffered, mut last) = (self.buffered(), [0; 2 * BLOCK]);
+        last[..buffered].copy_from_slice(&self.rest[..buffered]);
+        last[buffered] = 0x80;
+        let end = (buffered + 9).next_multiple_of(BLOCK);
         last[end - 8..end].copy_from_slice(&self.length.wrapping_mul(8).to_le_bytes());
         compress(&mut self.state, last[..end].as_chunks().0);
         let mut digest = [0; 16];
@@ -102,13 +102,14 @@ struct Job {
 }
 
 impl Md5Batcher {
-    /// Hashes the next bytes of a stream. Until `hurry` completes, it waits for other streams to fill the lanes, because two take as long as eight.
+    /// Hashes the next bytes of a stream. Until `deadline` completes, it waits for other streams to fill the lanes, because hashing two
+    /// streams takes as long as hashing eight.
     pub async fn update(
         self: &Arc<Self>,
         env: &Env,
         mut md5: Md5,
         data: &Bytes,
-        hurry: impl Future<Output = ()>,
+        deadline: impl Future<Output = ()>,
     ) -> Result<Md5, Dropped> {
         let data = data.slice_ref(md5.begin(data));
         let (done, mut result) = oneshot::channel();
@@ -120,7 +121,7 @@ impl Md5Batcher {
         if !is_full {
             tokio::select! { biased;
                 md5 = &mut result => return md5.map_err(|_| Dropped),
-                () = hurry => {}
+                () = deadline => {}
             }
         }
         self.begin(env);
@@ -204,7 +205,7 @@ mod tests {
     }
 
     #[test]
-    fn one_stream_in_any_pieces_has_its_digest() {
+    fn digest_does_not_depend_on_chunk_size() {
         for len in [0, 1, 55, 56, 63, 64, 65, 119, 120, 128, 1000, 100_000] {
             let data = data(len as u64, len);
             for piece in [1, 63, 64, 100, 50_000] {
@@ -216,25 +217,25 @@ mod tests {
     }
 
     /// The digest of a stream of `pieces` times the same data.
-    async fn digest(together: &Arc<Md5Batcher>, pieces: usize, data: &Bytes) -> [u8; 16] {
+    async fn digest(batcher: &Arc<Md5Batcher>, pieces: usize, data: &Bytes) -> [u8; 16] {
         let mut md5 = Md5::default();
         for _ in 0..pieces {
-            md5 = together.update(&Env::real(), md5, data, tokio::task::yield_now()).await.unwrap();
+            md5 = batcher.update(&Env::real(), md5, data, tokio::task::yield_now()).await.unwrap();
         }
         md5.finish()
     }
 
     #[tokio::test(flavor = "multi_thread")]
-    async fn many_streams_at_once_have_each_its_own_digest() {
-        let together = Arc::new(Md5Batcher::default());
+    async fn concurrent_streams_get_correct_digests() {
+        let batcher = Arc::new(Md5Batcher::default());
         let mut streams = JoinSet::new();
         for stream in 0..20 {
-            let together = together.clone();
+            let batcher = batcher.clone();
             streams.spawn(async move {
                 let data = data(stream, 100 + 30_001 * stream as usize);
                 let all = data.repeat(1 + stream as usize % 4);
                 assert_eq!(
-                    digest(&together, 1 + stream as usize % 4, &data).await,
+                    digest(&batcher, 1 + stream as usize % 4, &data).await,
                     expected(&all),
                     "{stream}"
                 );
@@ -242,10 +243,10 @@ mod tests {
         }
         streams.join_all().await;
         // The last hashing thread may not have exited yet.
-        while together.0.lock().free > 0 {
+        while batcher.0.lock().free > 0 {
             tokio::task::yield_now().await;
         }
-        assert!(together.0.lock().waiting.is_empty());
+        assert!(batcher.0.lock().waiting.is_empty());
     }
 
     #[tokio::test(flavor = "multi_thread")]
@@ -253,12 +254,12 @@ mod tests {
     async fn speed_of_several_streams() {
         let data = data(1, 1 << 20);
         for streams in [1, 2, 4, 8, 16] {
-            let (env, together) = (Env::real(), Arc::new(Md5Batcher::default()));
+            let (env, batcher) = (Env::real(), Arc::new(Md5Batcher::default()));
             let began = env.now();
             let mut digests = JoinSet::new();
             for _ in 0..streams {
-                let (together, data) = (together.clone(), data.clone());
-                digests.spawn(async move { digest(&together, 200, &data).await });
+                let (batcher, data) = (batcher.clone(), data.clone());
+                digests.spawn(async move { digest(&batcher, 200, &data).await });
             }
             digests.join_all().await;
             let rate = f64::from(200 * streams) * 1.048_576 / env.now().saturating_sub(began).as_secs_f64();

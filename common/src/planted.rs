@@ -46,7 +46,7 @@ pub enum PlantedBug {
     EtagInCondition,
     /// A gateway derives a block's key from its position, so that another block at the same position gets the same key.
     BlockKeyReused,
-    /// A gateway retires the old keys without sealing all rows again.
+    /// A gateway retires the old keys without re-encrypting all rows.
     RetireEarly,
     /// A gateway acknowledges a write whose event arrived below the fence.
     LateCounts,
@@ -80,19 +80,19 @@ pub enum PlantedBug {
     PhaseSkipsHolder,
     /// During a layout change, a node replaces its old fragment with the new one.
     FetchReplacesFragment,
-    /// A node cuts fragments from a block's compressed bytes, and does not check them.
+    /// A node encodes fragments from a block's compressed bytes, and does not check them.
     CodeTheEnvelope,
     /// A node does not check a fragment after writing it.
     ParityUnchecked,
     /// A node flips a bit in some parity fragments before it writes them. Harmless alone, because it checks them.
     FlipFragmentBits,
-    /// In sparse gossip, a member calls no other node in place of a silent neighbour.
+    /// In sparse gossip, a member does not replace an unresponsive neighbour with another node.
     NeighboursNotReplaced,
     /// A member follows any forced layout.
     FollowsForcedLayout,
     /// Tombstones are collected without a new collection round.
     NoCollectionRounds,
-    /// The clocks that a member has heard confirm a time, however few they are.
+    /// A member confirms the time from the peer clocks it has sampled, even if there are too few.
     HeardClocksDecide,
     /// Skipping a node and dropping a former partition consider only rows, not blocks and fragments.
     OnlyRowsCount,

@@ -80,30 +80,30 @@ fn candidates(roles: &Roles, parameters: &Parameters) -> Vec<u32> {
 }
 
 /// The fewest new copies over all assignments of partitions of `size`; none if there is no assignment.
-fn brute_force(room: &mut [u64], held: &[u32], candidates: &[u32]) -> Option<u32> {
+fn brute_force(free_slots: &mut [u64], held: &[u32], candidates: &[u32]) -> Option<u32> {
     let Some((&first, rest)) = held.split_first() else { return Some(0) };
     let mut best: Option<u32> = None;
     for &set in candidates {
-        if (0..room.len()).any(|i| set >> i & 1 == 1 && room[i] == 0) {
+        if (0..free_slots.len()).any(|i| set >> i & 1 == 1 && free_slots[i] == 0) {
             continue;
         }
-        (0..room.len()).for_each(|i| room[i] -= u64::from(set >> i & 1));
-        if let Some(cost) = brute_force(room, rest, candidates) {
+        (0..free_slots.len()).for_each(|i| free_slots[i] -= u64::from(set >> i & 1));
+        if let Some(cost) = brute_force(free_slots, rest, candidates) {
             let cost = cost + (set & !first).count_ones();
             best = Some(best.map_or(cost, |best| best.min(cost)));
         }
-        (0..room.len()).for_each(|i| room[i] += u64::from(set >> i & 1));
+        (0..free_slots.len()).for_each(|i| free_slots[i] += u64::from(set >> i & 1));
     }
     best
 }
 
-fn rooms(roles: &Roles, size: u64) -> Vec<u64> {
+fn slots_of(roles: &Roles, size: u64) -> Vec<u64> {
     roles.values().map(|r| r.capacity / size).collect()
 }
 
 fn best_size(roles: &Roles, candidates: &[u32], partitions: usize) -> Option<u64> {
     let held = vec![0; partitions];
-    (1..=20).rev().find(|&size| brute_force(&mut rooms(roles, size), &held, candidates).is_some())
+    (1..=20).rev().find(|&size| brute_force(&mut slots_of(roles, size), &held, candidates).is_some())
 }
 
 fn tiny_roles(ids: Range<usize>, sizes: Range<usize>) -> impl Strategy<Value = Roles> {
@@ -145,41 +145,35 @@ fn check_against_brute_force(before: &Roles, after: &Roles, parameters: Paramete
             second.nodes.iter().enumerate().filter(|(_, n)| set.contains(n)).map(|(i, _)| 1u32 << i).sum()
         })
         .collect();
-    let fewest = brute_force(&mut rooms(after, second.partition_size), &held, &choices);
+    let fewest = brute_force(&mut slots_of(after, second.partition_size), &held, &choices);
     assert_eq!(Some(moved(&first, &second) as u32), fewest);
     assert_eq!(explained.statistics.total_moved_partitions, Some(moved(&first, &second)));
     true
 }
 
-#[test]
-fn the_partition_size_is_the_largest_and_moves_are_the_fewest() {
-    let mut runner =
-        TestRunner::new(ProptestConfig { failure_persistence: None, ..ProptestConfig::with_cases(400) });
+/// Compares `count` random cases with brute force. Enough of them must have had two layouts.
+fn check_cases(count: u32, cases: &impl Strategy<Value = (Roles, Roles, Parameters, u8)>) {
+    let config = ProptestConfig { failure_persistence: None, ..ProptestConfig::with_cases(count) };
     let compared = Cell::new(0);
-    let cases = (tiny_roles(0..6, 1..6), tiny_roles(0..6, 1..6), any_parameters(), 0u8..3);
-    let check = |(before, after, parameters, bits)| {
-        compared
-            .set(compared.get() + u32::from(check_against_brute_force(&before, &after, parameters, bits)));
+    let check = |(before, after, parameters, bits): (Roles, Roles, Parameters, u8)| {
+        let has_next = check_against_brute_force(&before, &after, parameters, bits);
+        compared.set(compared.get() + u32::from(has_next));
         Ok(())
     };
-    runner.run(&cases, check).unwrap();
+    TestRunner::new(config).run(cases, check).unwrap();
     assert!(compared.get() > 80, "only {} pairs of layouts compared", compared.get());
 }
 
 #[test]
+fn the_partition_size_is_the_largest_and_moves_are_the_fewest() {
+    let cases = (tiny_roles(0..6, 1..6), tiny_roles(0..6, 1..6), any_parameters(), 0u8..3);
+    check_cases(400, &cases);
+}
+
+#[test]
 fn five_copies_are_placed_as_well_as_can_be() {
-    let mut runner =
-        TestRunner::new(ProptestConfig { failure_persistence: None, ..ProptestConfig::with_cases(200) });
-    let compared = Cell::new(0);
-    let cases = (tiny_roles(0..7, 5..8), tiny_roles(0..7, 5..8), 1usize..4, 0u8..2);
-    let check = |(before, after, zones, bits)| {
-        let parameters = parameters(5, ZoneRedundancy::AtLeast(zones));
-        compared
-            .set(compared.get() + u32::from(check_against_brute_force(&before, &after, parameters, bits)));
-        Ok(())
-    };
-    runner.run(&cases, check).unwrap();
-    assert!(compared.get() > 80, "only {} pairs of layouts compared", compared.get());
+    let five_copies = (1usize..4).prop_map(|zones| parameters(5, ZoneRedundancy::AtLeast(zones)));
+    check_cases(200, &(tiny_roles(0..7, 5..8), tiny_roles(0..7, 5..8), five_copies, 0u8..2));
 }
 
 proptest! {
@@ -216,10 +210,10 @@ fn assert_statistics(layout: &Layout, explained: &Explanation) {
     let numbers = &explained.statistics;
     let nodes: Vec<_> = numbers.zones.iter().flat_map(|zone| &zone.nodes).collect();
     assert_eq!(nodes.len(), layout.nodes.len());
-    for shown in nodes {
-        assert_eq!(shown.stored_partitions, layout.partitions_of(shown.id).len());
-        assert_eq!(shown.usable_capacity, shown.stored_partitions as u64 * layout.partition_size);
-        assert!(shown.usable_capacity <= shown.total_capacity);
+    for reported in nodes {
+        assert_eq!(reported.stored_partitions, layout.partitions_of(reported.id).len());
+        assert_eq!(reported.usable_capacity, reported.stored_partitions as u64 * layout.partition_size);
+        assert!(reported.usable_capacity <= reported.total_capacity);
     }
     let copies = layout.partitions() * layout.parameters.replication_factor;
     assert_eq!(numbers.zones.iter().map(|zone| zone.total_replicated_partitions).sum::<usize>(), copies);
@@ -282,40 +276,35 @@ fn partners_of_a_node_are_many_so_that_many_help_when_it_is_lost() {
 
 #[test]
 fn impossible_wishes_are_refused_with_what_to_do() {
+    use LayoutError as E;
     let two_zones = roles(&[("a", TB), ("a", TB), ("b", TB)]);
     let refused = |roles: &Roles, parameters: Parameters| compute(None, roles, &parameters, 8).unwrap_err();
     let at_least = |n| parameters(3, ZoneRedundancy::AtLeast(n));
-    assert_eq!(refused(&two_zones, at_least(3)), LayoutError::TooFewZones { found: 2, needed: 3 });
-    assert_eq!(
-        refused(&two_zones, at_least(4)),
-        LayoutError::ZoneRedundancyRange { asked: 4, replication_factor: 3 }
-    );
+    assert_eq!(refused(&two_zones, at_least(3)), E::TooFewZones { found: 2, needed: 3 });
+    assert_eq!(refused(&two_zones, at_least(4)), E::ZoneRedundancyRange { asked: 4, replication_factor: 3 });
     assert_eq!(
         refused(&two_zones, parameters(5, ZoneRedundancy::Maximum)),
-        LayoutError::TooFewNodes { found: 3, needed: 5 }
+        E::TooFewNodes { found: 3, needed: 5 }
     );
     assert_eq!(
         refused(&two_zones, parameters(4, ZoneRedundancy::Maximum)),
-        LayoutError::ReplicationFactor { found: 4 }
+        E::ReplicationFactor { found: 4 }
     );
     assert_eq!(
         refused(&roles(&[("a", TB), ("b", TB), ("c", 0)]), MAXIMUM_3),
-        LayoutError::ZeroCapacity { node: node(2) }
+        E::ZeroCapacity { node: node(2) }
     );
-    assert_eq!(
-        refused(&roles(&[("a", TB), ("b", TB), ("", TB)]), MAXIMUM_3),
-        LayoutError::NoZone { node: node(2) }
-    );
+    assert_eq!(refused(&roles(&[("a", TB), ("b", TB), ("", TB)]), MAXIMUM_3), E::NoZone { node: node(2) });
     assert_eq!(
         refused(&roles(&[("a", 9), ("b", 9), ("c", 9)]), MAXIMUM_3),
-        LayoutError::CapacityTooSmall { partitions: 256, copies: 3 }
+        E::CapacityTooSmall { partitions: 256, copies: 3 }
     );
     let (layout, _) = compute(None, &two_zones, &MAXIMUM_3, 8).unwrap();
     assert_eq!(
         compute(Some(&layout), &two_zones, &MAXIMUM_3, 9).unwrap_err(),
-        LayoutError::PartitionBitsChanged { fixed: 8, asked: 9 }
+        E::PartitionBitsChanged { fixed: 8, asked: 9 }
     );
-    let text = LayoutError::TooFewZones { found: 2, needed: 3 }.to_string();
+    let text = E::TooFewZones { found: 2, needed: 3 }.to_string();
     assert!(text.contains("add nodes in 1 more zone(s)"), "{text}");
 }
 

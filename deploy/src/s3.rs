@@ -41,14 +41,14 @@ impl AccessOptions {
         self.resolve(cluster, &|name| std::env::var(name).ok().filter(|value| !value.is_empty()))
     }
 
-    /// Options come first, then the cluster file, then the environment: an option of this very call must win.
+    /// Options come first, then the cluster file, then the environment: a command-line option must override both.
     fn resolve(&self, cluster: Option<&Path>, env: EnvVars<'_>) -> anyhow::Result<Access> {
         let cluster = cluster.map(ClusterFile::read).transpose()?.map(|file| file.s3);
         let first = |names: &[&str]| names.iter().find_map(|name| env(name));
         let given = self.endpoint.clone();
-        let of_cluster = cluster.as_ref().and_then(|s3| s3.endpoints.first().cloned());
+        let cluster_endpoint = cluster.as_ref().and_then(|s3| s3.endpoints.first().cloned());
         let endpoint = given
-            .or(of_cluster)
+            .or(cluster_endpoint)
             .or_else(|| first(&["AWS_ENDPOINT_URL_S3", "AWS_ENDPOINT_URL"]))
             .context("no S3 endpoint is given: use --endpoint, --cluster or AWS_ENDPOINT_URL")?;
         let region = self.region.clone().or_else(|| cluster.as_ref().map(|s3| s3.region.clone()));
@@ -72,6 +72,9 @@ pub(crate) enum S3Error {
     #[error("{0}")]
     Status(String),
 }
+
+/// A response's status, ETag and body.
+pub(crate) type S3Response = (StatusCode, Option<String>, Bytes);
 
 /// A client of one small object.
 #[derive(Clone)]
@@ -99,28 +102,23 @@ impl S3Object {
         })
     }
 
-    /// Writes `body` unconditionally, or reads the object if there is none.
+    /// Writes `body` unconditionally, or reads the object if `body` is `None`.
     pub(crate) async fn touch(&self, body: Option<Vec<u8>>) -> Result<(), S3Error> {
-        let (method, body) = match body {
-            Some(body) => ("PUT", body),
-            None => ("GET", Vec::new()),
-        };
-        let (status, _, answer) = self.send(method, None, body).await?;
-        if status.is_success() { Ok(()) } else { Err(S3Error::Status(describe(status, &answer))) }
+        let method = if body.is_some() { "PUT" } else { "GET" };
+        let (status, _, response_body) = self.send(method, None, body.unwrap_or_default()).await?;
+        if status.is_success() { Ok(()) } else { Err(S3Error::Status(describe(status, &response_body))) }
     }
 
-    /// Deletes the object.
     pub(crate) async fn delete(&self) -> Result<(), HttpError> {
         self.send("DELETE", None, Vec::new()).await.map(drop)
     }
 
-    /// Returns the response's status, ETag and body.
     pub(crate) async fn send(
         &self,
         method: &str,
         condition: Option<(&'static str, &str)>,
         body: Vec<u8>,
-    ) -> Result<(StatusCode, Option<String>, Bytes), HttpError> {
+    ) -> Result<S3Response, HttpError> {
         let mut request = self.http.build(self.http.request(method, &self.path, &[]), body.into())?;
         if let Some((name, value)) = condition {
             let headers = request.headers_mut();
@@ -131,11 +129,7 @@ impl S3Object {
     }
 
     /// Reads the object unless its ETag is `etag`. Hayloft waits up to `seconds` for it to change; other stores answer at once.
-    pub(crate) async fn get_changed(
-        &self,
-        etag: &str,
-        seconds: u64,
-    ) -> Result<(StatusCode, Option<String>, Bytes), HttpError> {
+    pub(crate) async fn get_changed(&self, etag: &str, seconds: u64) -> Result<S3Response, HttpError> {
         let request = self.http.request("GET", &self.path, &[]);
         let request = request.header(IF_NONE_MATCH, etag).header("x-hayloft-wait", seconds);
         let request = self.http.build(request, Bytes::new())?;
@@ -143,11 +137,7 @@ impl S3Object {
         self.exchange(request, Limits { timeout, ..self.limits }).await
     }
 
-    async fn exchange(
-        &self,
-        request: Request<Bytes>,
-        limits: Limits,
-    ) -> Result<(StatusCode, Option<String>, Bytes), HttpError> {
+    async fn exchange(&self, request: Request<Bytes>, limits: Limits) -> Result<S3Response, HttpError> {
         let response = self.http.send(request, limits).await?;
         Ok((response.status(), http::header(&response, "etag"), response.into_body()))
     }
@@ -182,7 +172,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn options_win_over_the_environment_and_what_is_missing_is_named() {
+    fn options_override_the_environment_and_errors_name_missing_values() {
         let mut options = AccessOptions { endpoint: None, region: None };
         let env = |name: &str| match name {
             "AWS_ENDPOINT_URL" => Some("http://env:1".to_owned()),

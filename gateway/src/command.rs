@@ -74,7 +74,7 @@ async fn check_files(config: &GatewayConfig) -> anyhow::Result<()> {
 
 /// Runs the daemon, or only checks its configuration.
 pub fn run(arguments: &Arguments) -> anyhow::Result<()> {
-    file::keep_private();
+    file::set_private_umask();
     let loaded = GatewayConfig::open(&arguments.config)?;
     allow_many_connections();
     let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().build()?;

@@ -1,6 +1,6 @@
 //! Versions of objects over replicas that lag, against a plain list of what was written.
 
-use crate::domain_support::{body_of, bucket, gateway, get, noise, put, put_of, read};
+use crate::domain_support::{body_of, bucket, gateway, get, noise, put, put_of, read, setup};
 use crate::replicas::Replicas;
 use bytes::Bytes;
 use futures::StreamExt as _;
@@ -57,16 +57,16 @@ struct Model {
 }
 
 impl Model {
-    async fn step(&mut self, dice: &mut u64) {
+    async fn step(&mut self, rng: &mut u64) {
         let mut roll = |below: usize| {
-            *dice = dice.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888_963_407);
-            (*dice >> 33) as usize % below
+            *rng = rng.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888_963_407);
+            (*rng >> 33) as usize % below
         };
         let key = ["a", "a/b", "c"][roll(3)].to_owned();
         let kept = self.keys.entry(key.clone()).or_default();
         match roll(12) {
             0..=4 => {
-                let data = noise([50, 90, 2500, 5000][roll(4)], *dice);
+                let data = noise([50, 90, 2500, 5000][roll(4)], *rng);
                 let done = put(&self.gateway, &self.bucket, &key, &data).await.unwrap();
                 if done.version == VersionName::Null {
                     kept.retain(|(name, _)| *name != VersionName::Null);
@@ -113,20 +113,17 @@ impl Model {
                     let (delimiter, prefix) = (delimiter.clone(), String::new());
                     let list = ListRequest { prefix, delimiter, start, max: page };
                     let part = self.gateway.objects.list_at(&self.bucket, list, *at_ms).await.unwrap();
-                    found.extend(part.entries.into_iter().map(|listed| match listed {
-                        Listed::Entry(entry) => entry.key,
-                        Listed::Prefix(prefix) => prefix,
-                    }));
+                    found.extend(part.entries.iter().map(|listed| listed.name().to_owned()));
                     match part.next {
                         Some(token) => start = ListStart::Token(token),
                         None => break,
                     }
                 }
-                let shown = |key: &String| match (&delimiter, key.split_once('/')) {
+                let rolled_up = |key: &String| match (&delimiter, key.split_once('/')) {
                     (Some(_), Some((folder, _))) => format!("{folder}/"),
                     _ => key.clone(),
                 };
-                let mut wanted: Vec<String> = objects.keys().map(shown).collect();
+                let mut wanted: Vec<String> = objects.keys().map(rolled_up).collect();
                 wanted.dedup();
                 assert_eq!(found, wanted, "at {at_ms}");
             }
@@ -170,21 +167,15 @@ impl Model {
 #[tokio::test]
 async fn what_is_kept_is_what_was_written() {
     for seed in 1..25_u64 {
-        let store = Arc::new(Replicas::new(3, seed));
+        let (store, gateway, bucket) = setup(seed, [4, 1, 16, 1][seed as usize % 4]);
         store.set_stale(seed as usize % 3, 120);
-        let mut model = Model {
-            gateway: gateway(&store),
-            bucket: bucket([4, 1, 16, 1][seed as usize % 4]),
-            keys: BTreeMap::new(),
-            status: None,
-            snapshots: Vec::new(),
-        };
-        let mut dice = seed;
+        let status = None;
+        let mut model = Model { gateway, bucket, keys: BTreeMap::new(), status, snapshots: Vec::new() };
+        let mut rng = seed;
         for step in 0..60 {
-            model.step(&mut dice).await;
+            model.step(&mut rng).await;
             if step % 10 == 9 {
-                store.give_up_uncommitted();
-                store.collect();
+                store.collect_all();
             }
             if step % 4 == 3 {
                 println!("seed {seed}, step {step}");
@@ -198,8 +189,7 @@ async fn what_is_kept_is_what_was_written() {
 #[tokio::test]
 async fn torn_writes_take_nothing_away() {
     for seed in 0..20 {
-        let store = Arc::new(Replicas::new(3, 50 + seed));
-        let (gateway, bucket) = (gateway(&store), bucket(1));
+        let (store, gateway, bucket) = setup(50 + seed, 1);
         put(&gateway, &bucket, "k", &noise(3000, seed)).await.unwrap();
         keep(&gateway, &bucket, VersioningStatus::Enabled).await;
         let mut kept = vec![(VersionName::Null, noise(3000, seed))];
@@ -211,8 +201,7 @@ async fn torn_writes_take_nothing_away() {
             }
         }
         store.set_torn(0);
-        store.give_up_uncommitted();
-        store.collect();
+        store.collect_all();
         let names: Vec<VersionName> = list(&gateway, &bucket, 1000).await.iter().map(|e| e.name).collect();
         for (name, data) in kept {
             assert!(names.contains(&name), "seed {seed}: {name} is not in {names:?}");
@@ -267,20 +256,20 @@ async fn what_many_do_at_once_fits_together() {
                 }
             }
         };
-        let told = join_all((0..5).map(act)).await;
+        let results = join_all((0..5).map(act)).await;
         let listed = list(&gateways[0], &bucket, 1000).await;
         let left: BTreeSet<String> = listed.iter().map(|entry| entry.name.to_string()).collect();
         let mut there: BTreeSet<String> = names.iter().map(ToString::to_string).collect();
-        let (made, gone): (Vec<_>, Vec<_>) = told.iter().flatten().copied().unzip();
+        let (created, gone): (Vec<_>, Vec<_>) = results.iter().flatten().copied().unzip();
         for name in gone.into_iter().flatten().map(|name| name.to_string()) {
             assert!(!left.contains(&name), "seed {seed}: {name} is back");
             there.remove(&name);
         }
-        for name in made.into_iter().flatten().map(|name| name.to_string()) {
+        for name in created.into_iter().flatten().map(|name| name.to_string()) {
             assert!(left.contains(&name), "seed {seed}: {name} is lost");
             there.insert(name);
         }
-        if told.iter().all(Result::is_ok) {
+        if results.iter().all(Result::is_ok) {
             whole += 1;
             assert_eq!(left, there, "seed {seed}");
             let object = listed.first().filter(|entry| !entry.version.is_marker());
@@ -327,7 +316,7 @@ async fn nodes_keep_a_version_null_that_no_gateway_expects() {
 
 #[tokio::test(start_paused = true)]
 async fn who_writes_a_key_twice_does_not_wait_for_his_own_turn() {
-    let (gateway, bucket) = (gateway(&Arc::new(Replicas::new(3, 7))), bucket(1));
+    let (_, gateway, bucket) = setup(7, 1);
     keep(&gateway, &bucket, VersioningStatus::Enabled).await;
     let mut governed = put_of(&bucket, "k", Some(1));
     let retention =
@@ -341,8 +330,7 @@ async fn who_writes_a_key_twice_does_not_wait_for_his_own_turn() {
 
 #[tokio::test]
 async fn objects_become_what_they_were() {
-    let store = Arc::new(Replicas::new(3, 9));
-    let (gateway, bucket) = (gateway(&store), bucket(16));
+    let (_, gateway, bucket) = setup(9, 16);
     let restore = |at_ms, exact, dry_run| Restore { at_ms, exact, dry_run, ..Restore::default() };
     let refused = gateway.objects.restore(&bucket, &restore(0, false, false)).await;
     assert!(matches!(refused, Err(DomainError::BucketState { .. })));
@@ -377,8 +365,7 @@ async fn objects_become_what_they_were() {
 
 #[tokio::test(start_paused = true)]
 async fn a_restore_counts_only_the_removals_that_it_made() {
-    let store = Arc::new(Replicas::new(3, 9));
-    let (gateway, bucket) = (gateway(&store), bucket(2));
+    let (_, gateway, bucket) = setup(9, 2);
     keep(&gateway, &bucket, VersioningStatus::Enabled).await;
     for n in 0..40 {
         put(&gateway, &bucket, &n.to_string(), b"x").await.unwrap();
@@ -394,16 +381,11 @@ async fn a_restore_counts_only_the_removals_that_it_made() {
 #[tokio::test]
 async fn a_snapshot_stays_what_it_was() {
     for seed in 1..7_u64 {
-        let store = Arc::new(Replicas::new(3, 70 + seed));
+        let (store, gateway, bucket) = setup(70 + seed, [16, 1, 4, 1][seed as usize % 4]);
         store.set_stale(seed as usize % 3, 120);
-        let mut model = Model {
-            gateway: gateway(&store),
-            bucket: bucket([16, 1, 4, 1][seed as usize % 4]),
-            keys: BTreeMap::new(),
-            status: Some(VersioningStatus::Enabled),
-            snapshots: Vec::new(),
-        };
-        let mut dice = seed;
+        let status = Some(VersioningStatus::Enabled);
+        let mut model = Model { gateway, bucket, keys: BTreeMap::new(), status, snapshots: Vec::new() };
+        let mut rng = seed;
         if seed % 3 == 0 {
             // Written while no versions were kept.
             for key in ["a", "c"] {
@@ -415,12 +397,11 @@ async fn a_snapshot_stays_what_it_was() {
         keep(&model.gateway, &model.bucket, VersioningStatus::Enabled).await;
         model.snapshot().await;
         for step in 0..45 {
-            model.step(&mut dice).await;
+            model.step(&mut rng).await;
             if step % 15 == 14 {
                 println!("seed {seed}, step {step}");
                 model.snapshot().await;
-                store.give_up_uncommitted();
-                store.collect();
+                store.collect_all();
                 model.check_snapshots([1, 2, 1000][step / 15]).await;
                 model.check(1000).await;
             }

@@ -89,7 +89,7 @@ class HostileStore(http.server.ThreadingHTTPServer):
             return self.page(request.query)
         if "versioning" in request.query:
             return Reply(200, b"<VersioningConfiguration/>")
-        if request.query.keys() & {"acl", "object-lock", "tagging", "retention", "legal-hold"}:
+        if request.query.keys() & {"acl", "object-lock", "tagging", "retention", "legal-hold", "uploads"}:
             return error(501, "NotImplemented")
         if request.method == "DELETE":
             self.objects.pop(key, None)

@@ -1,13 +1,12 @@
 //! Who may connect, and what both sides learn when one may not. Nothing here ever hangs.
 
-use crate::support::{ECHO, MemoryNet, Node, Plaintext, member, memory_pair, quick_limits, secret, tls_pair};
+use crate::support::{ECHO, Node, member, memory_env, memory_pair, quick_limits, secret, tls_pair};
 use bytes::Bytes;
-use hayloft_common::env::{Env, Net};
+use hayloft_common::env::Env;
 use hayloft_common::id::{ClusterId, NodeId};
 use hayloft_proto::error::{Refusal, RpcError};
 use hayloft_proto::transport::body::Body;
 use hayloft_proto::transport::handshake::hello::{Member, Role};
-use std::sync::Arc;
 use std::time::Duration;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
@@ -89,38 +88,32 @@ async fn a_silent_peer_costs_the_time_limit_on_either_side() {
     for bytes in [&b""[..], &b"\x16\x03\x01"[..]] {
         let mut stream = tokio::net::TcpStream::connect(a.server.local_addr()).await.unwrap();
         stream.write_all(bytes).await.unwrap();
-        let mut said = Vec::new();
-        let closed = stream.read_to_end(&mut said);
+        let mut received = Vec::new();
+        let closed = stream.read_to_end(&mut received);
         tokio::time::timeout(Duration::from_secs(20), closed).await.expect("hung up on").unwrap();
     }
 }
 
 #[tokio::test]
 async fn garbage_after_tls_is_refused_and_told_so() {
-    let mut env = Env::real();
-    let net = Arc::new(MemoryNet::default());
-    env.net = net.clone();
-    let secure = Arc::new(Plaintext(NodeId([1; 32])));
-    let _node = Node::start(env, secure, "a", member(1), quick_limits()).await;
-    let mut stream = net.dial("a").await.unwrap();
+    let env = memory_env();
+    let _node = Node::in_memory(&env, 1, "a", quick_limits()).await;
+    let mut stream = env.net.dial("a").await.unwrap();
     stream.write_all(&[2; 32]).await.unwrap();
     stream.write_all(b"GET / HTTP/1.1\r\n\r\n").await.unwrap();
-    let mut said = Vec::new();
+    let mut received = Vec::new();
     // The node waits a moment for us to hang up too, so that the reason is not lost.
-    stream.read_to_end(&mut said).await.unwrap();
-    assert_eq!(said[said.len() - 4..], [b'H', b'V', Refusal::WrongMagic.number(), 0]);
+    stream.read_to_end(&mut received).await.unwrap();
+    assert_eq!(received[received.len() - 4..], [b'H', b'V', Refusal::WrongMagic.number(), 0]);
 }
 
 #[tokio::test]
 async fn an_unfinished_handshake_times_out() {
-    let mut env = Env::real();
-    let net = Arc::new(MemoryNet::default());
-    env.net = net.clone();
-    let secure = Arc::new(Plaintext(NodeId([1; 32])));
-    let node = Node::start(env, secure, "a", member(1), quick_limits()).await;
-    let mut stream = net.dial("a").await.unwrap();
+    let env = memory_env();
+    let node = Node::in_memory(&env, 1, "a", quick_limits()).await;
+    let mut stream = env.net.dial("a").await.unwrap();
     stream.write_all(&[2; 32]).await.unwrap();
-    let mut said = Vec::new();
+    let mut received = Vec::new();
     let dribble = async {
         for byte in b"HAYLOFT\n\0\x46".iter().chain(std::iter::repeat_n(&0, 1000)) {
             if stream.write_all(&[*byte]).await.is_err() {
@@ -128,7 +121,7 @@ async fn an_unfinished_handshake_times_out() {
             }
             tokio::time::sleep(Duration::from_millis(30)).await;
         }
-        let _ = stream.read_to_end(&mut said).await;
+        let _ = stream.read_to_end(&mut received).await;
     };
     tokio::time::timeout(Duration::from_secs(20), dribble).await.expect("cut off");
     assert_eq!(node.server.connections(), 0);

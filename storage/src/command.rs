@@ -10,7 +10,7 @@ use hayloft_common::env::{Env, stop_signal};
 use hayloft_common::{file, telemetry};
 use std::path::{Path, PathBuf};
 
-/// The name of this daemon as a program of its own.
+/// The name of the standalone binary.
 pub const NAME: &str = "hayloft-storage";
 
 /// The Hayloft storage daemon: stores metadata and blocks on the disks of one machine.
@@ -61,12 +61,12 @@ enum Command {
     },
 }
 
-/// How long a node that has stopped waits for background work on its disks, which may take minutes and survives any crash.
+/// How long shutdown waits for background disk work, which may take minutes and is safe to interrupt.
 const SHUTDOWN_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(10);
 
 /// Runs the daemon, or the command selected by the arguments.
 pub fn run(arguments: &Arguments) -> anyhow::Result<()> {
-    file::keep_private();
+    file::set_private_umask();
     let loaded = StorageConfig::open(&arguments.config)?;
     let config = loaded.config.clone();
     let bandwidth_file = bandwidth::path(config.bandwidth_file.as_deref(), &arguments.config);
@@ -116,7 +116,7 @@ fn check(config: &StorageConfig, file: &Path) -> anyhow::Result<()> {
 
 async fn rebuild_index(config: &StorageConfig, env: &Env) -> anyhow::Result<()> {
     println!("Scanning all data disks. This reads every packed block and can take a long time.");
-    let mut progress = |so_far: &Rebuilt| println!("  {} blocks, {} bytes", so_far.blocks, so_far.bytes);
+    let mut progress = |rebuilt: &Rebuilt| println!("  {} blocks, {} bytes", rebuilt.blocks, rebuilt.bytes);
     let found = daemon::rebuild_index(config, env, &mut progress).await?;
     println!("Found {} blocks, {} bytes.", found.blocks, found.bytes);
     println!("{} blocks were duplicates (deleted or moved, but not yet compacted).", found.duplicates);
@@ -166,13 +166,13 @@ async fn force_new_cluster(config: &StorageConfig, env: &Env, yes: bool) -> anyh
 }
 
 fn accept_disk(config: &StorageConfig, path: &Path) -> anyhow::Result<()> {
-    let path_shown = path.display();
+    let display_path = path.display();
     match daemon::accept_disk(config, path)? {
         Accepted::Forgotten(was) => println!(
-            "{path_shown} is no longer known as disk {was}. If it is empty, the next start initializes it as a new disk."
+            "{display_path} is no longer known as disk {was}. If it is empty, the next start initializes it as a new disk."
         ),
         Accepted::Adopted(was) => println!(
-            "{path_shown} belonged to node {was} and now belongs to this node. The next start indexes its blocks."
+            "{display_path} belonged to node {was} and now belongs to this node. The next start indexes its blocks."
         ),
     }
     Ok(())

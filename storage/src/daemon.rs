@@ -1,7 +1,7 @@
 //! Startup and shutdown: assembles a storage node's components in order, and stops them in reverse. Only this file depends on all of them.
 //!
-//! [`start`] takes the seams from the caller, so that the simulator runs the same node on a simulated network, clock
-//! and disks; [`run`] gives it the operating system's and waits for the signal to stop.
+//! [`start`] takes its network, clock and disks from the caller, so that the simulator can run the same node on simulated ones. [`run`] passes the
+//! real ones and waits for the stop signal.
 
 use crate::blocks::{self, BlockConfig, DiskConfig};
 use crate::commit;
@@ -72,7 +72,7 @@ const IDENTITY_FILE: &str = "node_key.pem";
 /// How long in-flight calls may take to finish at shutdown.
 const STOP_GRACE: Duration = Duration::from_secs(5);
 
-/// The inputs for starting a node: the seams, and the settings derived from the configuration file.
+/// The inputs for starting a node: the injected dependencies, and the settings derived from the configuration file.
 pub struct Parts {
     pub env: Env,
     pub secure: Arc<dyn Secure>,
@@ -134,7 +134,7 @@ pub async fn start(parts: Parts) -> anyhow::Result<Running> {
     start_wrapped(parts, |handler| handler).await
 }
 
-/// As [`start`], with `wrap` around the handler that peers reach. The simulator makes a node dishonest with it.
+/// As [`start`], with `wrap` around the handler that peers reach. The simulator uses it to make a node malicious.
 pub async fn start_wrapped(
     parts: Parts,
     wrap: impl FnOnce(Arc<dyn server::Handler>) -> Arc<dyn server::Handler>,
@@ -142,24 +142,20 @@ pub async fn start_wrapped(
     let (env, engine) = (parts.env.clone(), parts.engine.clone());
     let (secure, trust) = (parts.secure.clone(), parts.trust.clone());
     let id = secure.local_id();
-    let cluster_id = trust.cluster();
+    let identity = meta::Identity { cluster: trust.cluster(), node: id };
     trust.plant_bugs(parts.planted);
-    meta::format::claim(&*engine, &meta::Identity { cluster: cluster_id, node: id })?;
-    plant_amnesia(&*engine, parts.planted)?;
+    meta::format::claim(&*engine, &identity)?;
+    apply_state_loss_bugs(&*engine, parts.planted)?;
 
-    let identity = blocks::Identity { cluster: cluster_id, node: id };
     let blocks = data_disks::open(&engine, parts.disks, identity, parts.blocks, &env).await?;
 
-    let parameters =
-        Parameters { replication_factor: 3, zone_redundancy: ZoneRedundancy::Maximum, coding: false };
-    let empty = ActiveLayout::empty(parameters, DEFAULT_PARTITION_BITS);
-    let layout_store = Arc::new(LayoutStore::open(env.clone(), engine.clone(), id, empty)?);
+    let layout_store = Arc::new(LayoutStore::open(env.clone(), engine.clone(), id, empty_layout(3))?);
     let (layout, staged) = layout_store.kept().await;
 
     let mut recovery = write_ahead::recover(&*engine, &blocks, &layout)?;
 
     let incarnation = next_incarnation(&*engine, env.clock.wall_micros() as u16)?;
-    let mut late = std::mem::take(&mut recovery.late);
+    let mut pending = std::mem::take(&mut recovery.late);
     if let Some(reason) = snapshot::restored(&*engine)? {
         let is_date = reason.bytes().all(|b| b.is_ascii_digit());
         if is_date {
@@ -173,22 +169,20 @@ pub async fn start_wrapped(
              those are permanently lost, run `hayloft meta trust` to accept the local data as complete"
         );
         layout_store.handle_rollback(incarnation).await?;
-        write_ahead::delete_checkpoints(&*engine, late.drain(..).map(|checkpoint| checkpoint.disk))?;
+        write_ahead::delete_checkpoints(&*engine, pending.drain(..).map(|checkpoint| checkpoint.disk))?;
         snapshot::clear_restored(&*engine)?;
     }
 
-    let pending_replay = ArcSwapOption::new((!late.is_empty()).then(|| Arc::new(late)));
+    let pending_replay = ArcSwapOption::new((!pending.is_empty()).then(|| Arc::new(pending)));
 
     let member = Member::with_trust(trust.clone(), Role::Storage);
     let pool = Arc::new(Pool::new(env.clone(), secure.clone(), member.clone(), parts.rpc.clone()));
     let mode = ConsistencyMode::Consistent;
     let cluster = Cluster::new(env.clone(), pool.clone(), None, mode, layout, layout_store.clone());
 
-    let listener = env
-        .net
-        .listen(&parts.rpc_bind_addr)
-        .await
-        .with_context(|| format!("cannot listen on {} (rpc_bind_addr)", parts.rpc_bind_addr))?;
+    let addr = &parts.rpc_bind_addr;
+    let listener = env.net.listen(addr).await;
+    let listener = listener.with_context(|| format!("cannot listen on {addr} (rpc_bind_addr)"))?;
     let local = if parts.rpc_local_socket { env.net.listen_local(&local_socket_name(id)) } else { Ok(None) };
     let local = local.unwrap_or_else(|error| {
         tracing::warn!(%error, "cannot open the local socket (rpc_local_socket); processes on this machine will connect over the network");
@@ -215,13 +209,12 @@ pub async fn start_wrapped(
     let (space, count_usage) = (MetadataSpace::new(parts.metadata_disk), usage_counter(blocks.clone()));
     let rows = Arc::new(Rows::new(env.clone(), control.clone(), engine, space, parts.commit, count_usage));
     let blocks = Arc::new(Blocks::new(rows.clone(), blocks));
-    let (started, asked, last_client_use) = (env.now(), LastUse::default(), LastUse::default());
     let node = Arc::new(Node {
         env: env.clone(),
         id,
-        started,
-        asked,
-        last_client_use,
+        started: env.now(),
+        last_data_request: LastUse::default(),
+        last_client_use: LastUse::default(),
         forbidden: 0.into(),
         control,
         rows,
@@ -247,13 +240,19 @@ pub async fn start_wrapped(
     Ok(Running { node, background, server })
 }
 
+fn empty_layout(replication_factor: usize) -> ActiveLayout {
+    let zone_redundancy = ZoneRedundancy::Maximum;
+    let parameters = Parameters { replication_factor, zone_redundancy, coding: false };
+    ActiveLayout::empty(parameters, DEFAULT_PARTITION_BITS)
+}
+
 /// Keeps the disks' live usage equal to the block index (invariant B9).
 fn usage_counter(store: blocks::BlockStore) -> commit::IndexObserver {
     Arc::new(move |old, new| store.entry_changed(old, new))
 }
 
-/// The planted bugs by which a node loses state when it restarts.
-fn plant_amnesia(engine: &dyn Engine, planted: PlantedBugs) -> Result<(), crate::meta::MetaError> {
+/// Applies the planted bugs that make a node lose state on restart.
+fn apply_state_loss_bugs(engine: &dyn Engine, planted: PlantedBugs) -> Result<(), crate::meta::MetaError> {
     if planted.has(PlantedBug::PromisesNotDurable) {
         tables::promise::clear(engine)?;
     }
@@ -263,7 +262,7 @@ fn plant_amnesia(engine: &dyn Engine, planted: PlantedBugs) -> Result<(), crate:
     Ok(())
 }
 
-/// Peers that dial a wildcard address reach their own machine. Only clusters with a secret rely on that.
+/// The addresses to advertise. A wildcard leads peers to their own machine, so it is kept only in clusters with a secret, which rely on that.
 fn announced_addresses(address: String, trust: &Trust) -> Vec<String> {
     if trust.secret().is_none() && preflight::is_wildcard(&address) { Vec::new() } else { vec![address] }
 }
@@ -288,7 +287,7 @@ fn start_workers(background: &Arc<Background>) {
     workers::start(background, Promises::new(&background.node.env));
     workers::start(background, Recount::default());
     layout_driver::start(background);
-    wake_with_layout(background);
+    wake_on_layout_change(background);
     staged_rows::compare_when_decided(background);
     if let (Some(snapshots), Some(interval)) =
         (background.snapshots.clone(), background.settings.snapshot_interval)
@@ -298,7 +297,7 @@ fn start_workers(background: &Arc<Background>) {
 }
 
 /// On each new layout epoch, wakes the workers that depend on the layout and ends the K2V poll sessions of older epochs.
-fn wake_with_layout(background: &Arc<Background>) {
+fn wake_on_layout_change(background: &Arc<Background>) {
     let background = background.clone();
     let env = background.node.env.clone();
     env.spawn("layout watch", async move {
@@ -406,8 +405,7 @@ pub async fn rebuild_index(
     env: &Env,
     progress: &mut dyn FnMut(&data_disks::Rebuilt),
 ) -> anyhow::Result<data_disks::Rebuilt> {
-    let (engine, claim) = open_stopped(config)?;
-    let identity = blocks::Identity { cluster: claim.cluster, node: claim.node };
+    let (engine, identity) = open_stopped(config)?;
     data_disks::rebuild_stopped(&engine, disk_configs(config), identity, block_config(config), env, progress)
         .await
         .map_err(Into::into)
@@ -425,46 +423,43 @@ pub enum Accepted {
 /// Lets a stopped node use the data directory `path`, although it is not the disk recorded for that path or belongs to another node.
 pub fn accept_disk(config: &StorageConfig, path: &std::path::Path) -> anyhow::Result<Accepted> {
     let resolved = path.canonicalize().ok();
-    let is_meant =
+    let matches_path =
         |dir: &&DataDir| dir.path == path || resolved.is_some() && dir.path.canonicalize().ok() == resolved;
-    let dir = config.data_dir.iter().find(is_meant);
+    let dir = config.data_dir.iter().find(matches_path);
     let path = &dir
         .with_context(|| format!("{} is not listed in `data_dir` of the configuration", path.display()))?
         .path;
-    let (engine, meta::Identity { cluster, node }) = open_stopped(config)?;
-    if let Some(was) = blocks::adopt(&RealDisk::new(path), &blocks::Identity { cluster, node })? {
-        return Ok(Accepted::Adopted(was));
+    let (engine, identity) = open_stopped(config)?;
+    if let Some(previous) = blocks::adopt(&RealDisk::new(path), &identity)? {
+        return Ok(Accepted::Adopted(previous));
     }
-    let was = data_disks::accept(&*engine, path)?;
-    was.map(Accepted::Forgotten).with_context(|| {
+    let previous = data_disks::accept(&*engine, path)?;
+    previous.map(Accepted::Forgotten).with_context(|| {
         format!("this node has no record of a disk at {}, and it belongs to no other node: start the node without this command", path.display())
     })
 }
 
 /// Tells what a stopped node would lose without the others. If `is_confirmed`, it also lets the node continue alone (see
-/// [`LayoutStore::go_on_alone`]), and returns the version of the new layout.
+/// [`LayoutStore::force_single_node_layout`]), and returns the version of the new layout.
 pub async fn force_new_cluster(
     config: &StorageConfig,
     env: &Env,
     is_confirmed: bool,
 ) -> anyhow::Result<(ForcedLoss, Option<u64>)> {
-    let (engine, claim) = open_stopped(config)?;
-    let parameters =
-        Parameters { replication_factor: 1, zone_redundancy: ZoneRedundancy::Maximum, coding: false };
-    let empty = ActiveLayout::empty(parameters, DEFAULT_PARTITION_BITS);
-    let store = LayoutStore::open(env.clone(), engine, claim.node, empty)?;
+    let (engine, owner) = open_stopped(config)?;
+    let store = LayoutStore::open(env.clone(), engine, owner.node, empty_layout(1))?;
     let loss = store.forced_loss().await;
     if !is_confirmed {
         return Ok((loss, None));
     }
-    Ok((loss, Some(store.go_on_alone(PlantedBugs::default()).await?)))
+    Ok((loss, Some(store.force_single_node_layout(PlantedBugs::default()).await?)))
 }
 
 /// Opens the metadata of a node that must not run meanwhile.
 fn open_stopped(config: &StorageConfig) -> anyhow::Result<(Arc<dyn Engine>, meta::Identity)> {
-    let claim = meta::Identity { cluster: cluster_id(config)?, node: identity(config)?.id() };
-    let engine = open_engine(config, &claim).context("cannot open the metadata; is the node stopped?")?;
-    Ok((Arc::new(engine), claim))
+    let owner = meta::Identity { cluster: cluster_id(config)?, node: identity(config)?.id() };
+    let engine = open_engine(config, &owner).context("cannot open the metadata; is the node stopped?")?;
+    Ok((Arc::new(engine), owner))
 }
 
 fn block_config(config: &StorageConfig) -> BlockConfig {
@@ -490,16 +485,12 @@ pub async fn run(
         (SavedRoster::load(&config.roster_path())?, RosterFile::new(env.clone(), config.roster_path()));
     let trust = Trust::new(key.signing_key(), config.rpc_secret().cloned(), saved, Some(store))?;
     trust.check_own_key()?;
-    let claim = meta::Identity { cluster: trust.cluster(), node: key.id() };
-    let engine = open_engine(config, &claim)?;
+    let owner = meta::Identity { cluster: trust.cluster(), node: key.id() };
+    let engine = open_engine(config, &owner)?;
     let is_new = meta::format::is_unused(&engine)?;
     preflight::at_start(config).into_iter().try_for_each(|problem| refuse_if_new(problem, is_new))?;
     let disks = disk_configs(config);
-    data_disks::follow_secret(
-        &engine,
-        &disks,
-        &blocks::Identity { cluster: claim.cluster, node: claim.node },
-    )?;
+    data_disks::reassign_unused_disks(&engine, &disks, &owner)?;
     let parts = Parts {
         secure: Arc::new(TlsSecure::new(&key)?),
         trust,
@@ -539,7 +530,7 @@ pub async fn run(
     service::ready();
     tokio::select! { biased;
         () = stop => {}
-        reason = engine_fails(&running.node) => {
+        reason = wait_for_engine_failure(&running.node) => {
             tracing::error!(reason, "the metadata engine no longer accepts writes; exiting so that the node can be restarted");
             // Exit immediately: the failed engine could block a graceful shutdown forever.
             std::process::exit(1);
@@ -558,7 +549,7 @@ const ENGINE_WRITE_TIMEOUT: Duration = Duration::from_mins(5);
 
 /// Completes when the metadata engine has failed and a restart, which alone restores writes, could reopen it. While the file system is full, the node
 /// stays up to serve reads. Pings the service manager's watchdog until it completes.
-async fn engine_fails(node: &Arc<Node>) -> String {
+async fn wait_for_engine_failure(node: &Arc<Node>) -> String {
     let pause =
         service::watchdog().map_or(ENGINE_CHECK_INTERVAL, |interval| interval.min(ENGINE_CHECK_INTERVAL));
     loop {

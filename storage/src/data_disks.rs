@@ -64,7 +64,7 @@ pub enum DisksError {
     Block(#[from] blocks::BlockError),
 }
 
-/// Opens the disks of a node that starts. Blocks its thread, for long if the index has to be rebuilt.
+/// Opens the data disks at startup. Blocks its thread, for a long time if the index must be rebuilt.
 pub async fn open(
     engine: &Arc<dyn Engine>,
     disks: Vec<DiskConfig>,
@@ -78,7 +78,7 @@ pub async fn open(
     if engine.get(Space::Node, INDEX_KEY)?.is_none()
         || !unindexed(&**engine)?.is_disjoint(&store.readable_disks())
     {
-        if store.holds_anything() {
+        if store.has_block_data() {
             tracing::error!(
                 "the block index is incomplete, because the metadata was lost or restored, or a rebuild was interrupted or missed a disk; rebuilding it"
             );
@@ -92,8 +92,8 @@ pub async fn open(
             rounds::request_at_start(&**engine, BLOCK_SCAN, env.wall_millis())?;
         }
     }
-    keep(&**engine, &store.stats().await?)?;
-    mark(&**engine, RUNNING_KEY)?;
+    record_paths(&**engine, &store.stats().await?)?;
+    engine.commit(Batch::of_put(Space::Node, RUNNING_KEY, "1"), true)?;
     if !store.is_counted() {
         // Count in the background: with millions of blocks, it would delay startup too long.
         let (counting, index) = (store.clone(), EngineIndex(engine.snapshot()));
@@ -112,19 +112,12 @@ fn index_unknown_disks(engine: &dyn Engine, store: &BlockStore, env: &Env) -> Re
         ScanItem::Damaged { .. } => true,
     };
     let mut added = Rebuilt::default();
-    index_all(
-        engine,
-        store.scan_disks(&unknown, ScanDepth::Headers).filter(is_new),
-        &mut added,
-        &mut log_progress,
-    )?;
+    let items = store.scan_disks(&unknown, ScanDepth::Headers).filter(is_new);
+    index_all(engine, items, &mut added, &mut log_progress)?;
     if added != Rebuilt::default() {
         tracing::warn!(blocks = added.blocks, "indexed a data disk that the metadata did not know");
-        rounds::request_at_start(
-            engine,
-            BLOCK_SCAN,
-            env.wall_millis() + UNREFERENCED_GRACE.as_millis() as u64,
-        )?;
+        let not_before_ms = env.wall_millis() + UNREFERENCED_GRACE.as_millis() as u64;
+        rounds::request_at_start(engine, BLOCK_SCAN, not_before_ms)?;
     }
     Ok(())
 }
@@ -150,23 +143,19 @@ fn decode_ids(bytes: &[u8]) -> impl Iterator<Item = DiskId> {
 /// Records that the index covers the readable disks, and no others.
 fn mark_indexed(engine: &dyn Engine, store: &BlockStore) -> Result<(), MetaError> {
     let missed = &(&known_disks(engine)? | &unindexed(engine)?) - &store.readable_disks();
-    let mut batch = Batch::new();
-    batch.put(
-        Space::Node,
-        UNINDEXED_KEY,
-        missed.iter().flat_map(|disk| disk.0.to_le_bytes()).collect::<Vec<_>>(),
-    );
+    let ids: Vec<u8> = missed.iter().flat_map(|disk| disk.0.to_le_bytes()).collect();
+    let mut batch = Batch::of_put(Space::Node, UNINDEXED_KEY, ids);
     batch.put(Space::Node, INDEX_KEY, Vec::from(*b"1"));
     engine.commit(batch, true)
 }
 
-fn log_progress(so_far: &Rebuilt) {
-    tracing::info!(blocks = so_far.blocks, "rebuilding the block index");
+fn log_progress(rebuilt: &Rebuilt) {
+    tracing::info!(blocks = rebuilt.blocks, "rebuilding the block index");
 }
 
-/// Lets the empty disks of an unused node follow it to the cluster of a corrected secret (see [`format::claim`]). Runs at every
-/// start until the node has a layout, so a crash halfway does no harm.
-pub fn follow_secret(
+/// Reassigns an unused node's empty disks to its new cluster after the secret was corrected (see [`format::claim`]). Runs at every start until the
+/// node has a layout, so it is safe to interrupt.
+pub fn reassign_unused_disks(
     engine: &dyn Engine,
     disks: &[DiskConfig],
     identity: &blocks::Identity,
@@ -185,10 +174,6 @@ pub fn follow_secret(
 /// Records a clean shutdown, so that the next start skips the checks that follow a crash.
 pub fn close(engine: &dyn Engine) -> Result<(), MetaError> {
     engine.commit(Batch::of_delete(Space::Node, RUNNING_KEY), true)
-}
-
-fn mark(engine: &dyn Engine, key: &'static [u8]) -> Result<(), MetaError> {
-    engine.commit(Batch::of_put(Space::Node, key, Vec::from(*b"1")), true)
 }
 
 fn disk_key(name: &str) -> Vec<u8> {
@@ -218,7 +203,7 @@ pub fn load_known_ids(engine: &dyn Engine, mut disks: Vec<DiskConfig>) -> Result
 }
 
 /// Records which disk is at which path. A recorded disk counts as indexed, so one that is offline is left out.
-pub(crate) fn keep(engine: &dyn Engine, disks: &[DiskStats]) -> Result<(), MetaError> {
+pub(crate) fn record_paths(engine: &dyn Engine, disks: &[DiskStats]) -> Result<(), MetaError> {
     let mut batch = Batch::new();
     for disk in disks {
         let Some(id) = disk.id.filter(|_| disk.health.accepts_reads()) else { continue };
@@ -235,15 +220,11 @@ pub(crate) fn keep(engine: &dyn Engine, disks: &[DiskStats]) -> Result<(), MetaE
 pub fn accept(engine: &dyn Engine, path: &Path) -> Result<Option<DiskId>, MetaError> {
     let known = known_at(engine, path)?;
     let Some(&(_, id)) = known.first() else { return Ok(None) };
-    let mut batch = Batch::new();
-    for (key, _) in known {
-        batch.delete(Space::Node, key);
-    }
-    engine.commit(batch, true)?;
+    engine.commit(Batch::of_deletes(Space::Node, known.into_iter().map(|(key, _)| key)), true)?;
     Ok(Some(id))
 }
 
-/// Rebuilds the index of a node that does not run, from its disks.
+/// Rebuilds the index of a stopped node from its disks.
 pub async fn rebuild_stopped(
     engine: &Arc<dyn Engine>,
     disks: Vec<DiskConfig>,
@@ -255,7 +236,7 @@ pub async fn rebuild_stopped(
     let disks = load_known_ids(&**engine, disks)?;
     let store = BlockStore::open(disks, identity, config, env.clone())?;
     let rebuilt = rebuild(engine, &store, env, progress)?;
-    keep(&**engine, &store.stats().await?)?;
+    record_paths(&**engine, &store.stats().await?)?;
     Ok(rebuilt)
 }
 

@@ -84,7 +84,7 @@ pub struct LayoutStore {
     env: Env,
     engine: Arc<dyn Engine>,
     me: NodeId,
-    kept: Mutex<Persisted>,
+    persisted: Mutex<Persisted>,
     /// The durable holdings, for lookups.
     holdings: ArcSwap<Holdings>,
     /// The epoch of the newest layout that this process has begun to store.
@@ -110,14 +110,14 @@ impl LayoutStore {
             me,
             holdings: ArcSwap::from_pointee(holdings.clone()),
             storing_epoch: AtomicU64::new(0),
-            kept: Mutex::new(Persisted { register, holdings, staged, rounds, forgotten_round: None }),
+            persisted: Mutex::new(Persisted { register, holdings, staged, rounds, forgotten_round: None }),
         })
     }
 
     /// The stored committed layout and staged changes.
     pub async fn kept(&self) -> (ActiveLayout, StagedChanges) {
-        let kept = self.kept.lock().await;
-        (kept.register.committed().clone(), kept.staged.clone())
+        let persisted = self.persisted.lock().await;
+        (persisted.register.committed().clone(), persisted.staged.clone())
     }
 
     /// What this node holds of `partition`. Only a member answers data requests.
@@ -135,8 +135,7 @@ impl LayoutStore {
         self.holdings.load().partitions_in(PartitionState::Leftover)
     }
 
-    /// The partitions whose rows are to be dropped at once and pulled again, from as many of the others as
-    /// `ActiveLayout::sources` says.
+    /// The partitions whose rows must be dropped and pulled again from the nodes that `ActiveLayout::sources` names.
     pub fn lost(&self) -> Vec<Partition> {
         self.holdings.load().partitions_in(PartitionState::Lost)
     }
@@ -148,30 +147,28 @@ impl LayoutStore {
 
     /// Records that a leftover partition's rows are durably deleted. If it was reassigned to this node meanwhile, the node becomes a member.
     pub async fn dropped(&self, partition: Partition) -> Result<(), MetaError> {
-        let me = self.me;
-        self.update_holdings(|holdings, active| holdings.dropped(me, active, partition)).await
+        self.update_holdings(|holdings, active| holdings.dropped(self.me, active, partition)).await
     }
 
-    /// A lost partition has been dropped and pulled again, durably: this node is a member of it again.
+    /// Records that a lost partition was durably dropped and pulled again, so that this node serves it again.
     pub async fn refilled(&self, partition: Partition) -> Result<(), MetaError> {
         self.update_holdings(|holdings, _| holdings.refilled(partition)).await
     }
 
     /// Records that this node is fully synced for `version`. Fails while any partition is incomplete.
     pub async fn set_synced(&self, version: u64) -> Result<(), SyncedError> {
-        let me = self.me;
-        Ok(self.update_holdings(|holdings, active| holdings.set_synced(me, active, version)).await??)
+        Ok(self.update_holdings(|holdings, active| holdings.set_synced(self.me, active, version)).await??)
     }
 
     /// Handles a rollback, in which peers know a later state of this node than its own. Atomically marks all its partitions as untrusted and sets its
     /// incarnation to `incarnation`.
     pub async fn handle_rollback(&self, incarnation: u64) -> Result<(), MetaError> {
-        let mut kept = self.kept.lock().await;
-        let mut holdings = kept.holdings.clone();
-        holdings.handle_rollback(self.me, kept.register.committed());
-        let mut rounds = kept.rounds.clone();
+        let mut persisted = self.persisted.lock().await;
+        let mut holdings = persisted.holdings.clone();
+        holdings.handle_rollback(self.me, persisted.register.committed());
+        let mut rounds = persisted.rounds.clone();
         let own = rounds.0.entry(self.me).or_default();
-        *own = kept.forgotten_round.unwrap_or(0).max(*own).saturating_add(SKIPPED_ROUNDS);
+        *own = persisted.forgotten_round.unwrap_or(0).max(*own).saturating_add(SKIPPED_ROUNDS);
         let mut batch = Batch::new();
         batch.put(Space::Node, ROUNDS_KEY, codec::encode(&rounds));
         batch.put(Space::Node, HOLDINGS_KEY, codec::encode(&holdings));
@@ -179,36 +176,40 @@ impl LayoutStore {
         // Publish before the write is durable, so that untrusted data stops being served immediately.
         self.holdings.store(Arc::new(holdings.clone()));
         self.write(batch).await?;
-        (kept.holdings, kept.rounds, kept.forgotten_round) = (holdings, rounds, None);
+        (persisted.holdings, persisted.rounds, persisted.forgotten_round) = (holdings, rounds, None);
         Ok(())
     }
 
     /// The latest known collection round of each of `nodes`.
     pub async fn rounds(&self, nodes: impl IntoIterator<Item = NodeId>) -> BTreeMap<NodeId, u64> {
-        let kept = self.kept.lock().await;
-        nodes.into_iter().map(|node| (node, kept.rounds.0.get(&node).copied().unwrap_or(0))).collect()
+        let persisted = self.persisted.lock().await;
+        nodes.into_iter().map(|node| (node, persisted.rounds.0.get(&node).copied().unwrap_or(0))).collect()
     }
 
-    /// Durably records the rounds that a peer knows, and with `advance` begins the next one of this node. False if this node has forgotten
-    /// a round, and must be [outlived](Self::handle_rollback).
-    pub async fn merge_rounds(&self, told: &BTreeMap<NodeId, u64>, advance: bool) -> Result<bool, MetaError> {
-        let mut kept = self.kept.lock().await;
-        let own = kept.rounds.0.get(&self.me).copied().unwrap_or(0);
-        kept.forgotten_round =
-            kept.forgotten_round.max(told.get(&self.me).copied().filter(|round| *round > own));
-        if kept.forgotten_round.is_some() {
+    /// Durably records the rounds that a peer knows, and with `advance` begins this node's next round. Returns false if a peer knows a
+    /// later round of this node than the stored one. The node was then rolled back, and [`Self::handle_rollback`] must run.
+    pub async fn merge_rounds(
+        &self,
+        peer_rounds: &BTreeMap<NodeId, u64>,
+        advance: bool,
+    ) -> Result<bool, MetaError> {
+        let mut persisted = self.persisted.lock().await;
+        let own = persisted.rounds.0.get(&self.me).copied().unwrap_or(0);
+        persisted.forgotten_round =
+            persisted.forgotten_round.max(peer_rounds.get(&self.me).copied().filter(|round| *round > own));
+        if persisted.forgotten_round.is_some() {
             return Ok(false);
         }
-        let mut rounds = kept.rounds.clone();
+        let mut rounds = persisted.rounds.clone();
         let next = (self.me, own.saturating_add(advance.into()));
-        for (node, round) in told.iter().map(|(node, round)| (*node, *round)).chain([next]) {
+        for (node, round) in peer_rounds.iter().map(|(node, round)| (*node, *round)).chain([next]) {
             if round > rounds.0.get(&node).copied().unwrap_or(0) {
                 rounds.0.insert(node, round);
             }
         }
-        if rounds != kept.rounds {
+        if rounds != persisted.rounds {
             self.write(Batch::of_put(Space::Node, ROUNDS_KEY, codec::encode(&rounds))).await?;
-            kept.rounds = rounds;
+            persisted.rounds = rounds;
         }
         Ok(true)
     }
@@ -218,15 +219,15 @@ impl LayoutStore {
         &self,
         step: impl FnOnce(&mut Holdings, &ActiveLayout) -> T,
     ) -> Result<T, MetaError> {
-        let mut kept = self.kept.lock().await;
-        let mut holdings = kept.holdings.clone();
-        let answer = step(&mut holdings, kept.register.committed());
-        if holdings != kept.holdings {
+        let mut persisted = self.persisted.lock().await;
+        let mut holdings = persisted.holdings.clone();
+        let result = step(&mut holdings, persisted.register.committed());
+        if holdings != persisted.holdings {
             self.write(Batch::of_put(Space::Node, HOLDINGS_KEY, codec::encode(&holdings))).await?;
             self.holdings.store(Arc::new(holdings.clone()));
-            kept.holdings = holdings;
+            persisted.holdings = holdings;
         }
-        Ok(answer)
+        Ok(result)
     }
 
     /// Layout consensus, phase 1 (prepare).
@@ -239,31 +240,31 @@ impl LayoutStore {
         self.change(|register| register.accept(ballot, layout)).await
     }
 
-    /// Changes what is promised and accepted, makes it durable if it changed, and returns the answer.
+    /// Applies `step` to the consensus register, and stores the register durably if it changed.
     async fn change<T>(&self, step: impl FnOnce(&mut LayoutRegister) -> T) -> Result<T, MetaError> {
-        let mut kept = self.kept.lock().await;
-        let mut register = kept.register.clone();
-        let answer = step(&mut register);
-        if register != kept.register {
+        let mut persisted = self.persisted.lock().await;
+        let mut register = persisted.register.clone();
+        let result = step(&mut register);
+        if register != persisted.register {
             self.write(Batch::of_put(Space::Node, REGISTER_KEY, codec::encode(&register))).await?;
-            kept.register = register;
+            persisted.register = register;
         }
-        Ok(answer)
+        Ok(result)
     }
 
-    /// Whether a layout after `epoch` may be durable already. It takes effect only once it is.
+    /// Whether a layout newer than `epoch` may already be durable. A layout is stored before it takes effect.
     pub(crate) fn has_passed(&self, epoch: u64) -> bool {
         self.storing_epoch.load(Ordering::SeqCst) > epoch
     }
 
-    /// Adopts a layout that was agreed on, with what this node holds under it.
+    /// Durably adopts a committed layout, together with this node's partition states under it.
     async fn learn(&self, layout: &ActiveLayout) -> Result<Result<(), LearnError>, MetaError> {
-        let mut kept = self.kept.lock().await;
-        let (mut register, mut holdings) = (kept.register.clone(), kept.holdings.clone());
+        let mut persisted = self.persisted.lock().await;
+        let (mut register, mut holdings) = (persisted.register.clone(), persisted.holdings.clone());
         // A node votes on the first layout that includes it, so it always has a promise unless it lost its state.
-        let remembers = kept.register.promised() != Ballot::ZERO;
+        let has_promised = persisted.register.promised() != Ballot::ZERO;
         match register.learn(layout) {
-            Ok(true) => holdings.learn(self.me, kept.register.committed(), layout, remembers),
+            Ok(true) => holdings.learn(self.me, persisted.register.committed(), layout, has_promised),
             Ok(false) => return Ok(Ok(())),
             Err(error) => return Ok(Err(error)),
         }
@@ -273,7 +274,7 @@ impl LayoutStore {
         self.storing_epoch.fetch_max(layout.epoch, Ordering::SeqCst);
         self.write(batch).await?;
         let lost = holdings.partitions_in(PartitionState::Lost).len();
-        if lost > kept.holdings.partitions_in(PartitionState::Lost).len() {
+        if lost > persisted.holdings.partitions_in(PartitionState::Lost).len() {
             tracing::error!(
                 partitions = lost,
                 "this node has no record of partitions that the layout assigns to it (was its metadata lost?); it fetches them from \
@@ -281,12 +282,12 @@ impl LayoutStore {
             );
         }
         self.holdings.store(Arc::new(holdings.clone()));
-        kept.register = register;
-        kept.holdings = holdings;
+        persisted.register = register;
+        persisted.holdings = holdings;
         Ok(Ok(()))
     }
 
-    /// What [`Self::go_on_alone`] would lose.
+    /// What [`Self::force_single_node_layout`] would lose.
     pub async fn forced_loss(&self) -> ForcedLoss {
         let (layout, _) = self.kept().await;
         let holdings = self.holdings();
@@ -306,7 +307,7 @@ impl LayoutStore {
 
     /// Forces a layout with only this node, bypassing consensus because the others are permanently lost. The node must be stopped. Returns the layout
     /// version. Partitions that it did not hold start empty.
-    pub async fn go_on_alone(&self, planted: PlantedBugs) -> Result<u64, ForceError> {
+    pub async fn force_single_node_layout(&self, planted: PlantedBugs) -> Result<u64, ForceError> {
         let invalid = |e: &dyn std::fmt::Display| ForceError::Layout(e.to_string());
         let (before, _) = self.kept().await;
         let role = before.current.roles.get(&self.me).cloned().ok_or(ForceError::NoRole)?;
@@ -316,7 +317,7 @@ impl LayoutStore {
         let next = compute(Some(&before.current), &roles, &parameters, before.current.bits);
         let next = next.map_err(|e| invalid(&e))?.0;
         // The epoch must exceed any that the other nodes may have reached without this one.
-        let rest = ActiveLayout {
+        let base = ActiveLayout {
             epoch: forced_epoch(before.epoch, self.env.random_u64()),
             phase: Phase::Stable,
             old: None,
@@ -324,7 +325,7 @@ impl LayoutStore {
             skipped: [].into(),
             ..before
         };
-        let moving = rest.introduce(next).map_err(|e| invalid(&e))?;
+        let moving = base.introduce(next).map_err(|e| invalid(&e))?;
         let synced = moving.synced().map_err(|e| invalid(&e))?;
         let alone = synced.finish().map_err(|e| invalid(&e))?;
         if !planted.has(PlantedBug::NoScanAfterForce) {
@@ -335,7 +336,7 @@ impl LayoutStore {
                 rounds::request_at_start(&*self.engine, rounds::VERIFY, 0)?;
             }
         }
-        for step in [&rest, &moving, &synced, &alone] {
+        for step in [&base, &moving, &synced, &alone] {
             self.learn(step).await?.map_err(|e| invalid(&e))?;
         }
         for partition in self.lost() {
@@ -347,14 +348,14 @@ impl LayoutStore {
 
     /// Merges staged changes, durably, and returns all of them.
     pub async fn stage(&self, changes: &StagedChanges) -> Result<StagedChanges, MetaError> {
-        let mut kept = self.kept.lock().await;
-        let mut staged = kept.staged.clone();
+        let mut persisted = self.persisted.lock().await;
+        let mut staged = persisted.staged.clone();
         staged.merge(changes);
-        if staged != kept.staged {
+        if staged != persisted.staged {
             self.write(Batch::of_put(Space::Node, STAGED_KEY, codec::encode(&staged))).await?;
-            kept.staged = staged;
+            persisted.staged = staged;
         }
-        Ok(kept.staged.clone())
+        Ok(persisted.staged.clone())
     }
 
     async fn write(&self, batch: Batch) -> Result<(), MetaError> {
@@ -369,17 +370,15 @@ fn load<T: Format>(engine: &dyn Engine, key: &[u8]) -> Result<Option<T>, MetaErr
     codec::decode(&bytes).map(Some).map_err(|e| MetaError::corrupt("the node's layout record", e))
 }
 
-/// A number that rises at every start, whatever the clock says. Its low bits are `nonce`, so that two copies of
-/// one node get different numbers. Durable before it is returned. Blocks.
+/// Returns a number that increases at every start, regardless of the clock. Its low bits are `nonce`, so that two clones of a node get different
+/// numbers. It is durable before it is returned. Blocks its thread.
 pub fn next_incarnation(engine: &dyn Engine, nonce: u16) -> Result<u64, MetaError> {
     let last = engine
         .get(Space::Node, INCARNATION_KEY)?
         .and_then(|bytes| bytes[..].try_into().ok())
         .map_or(0, u64::from_le_bytes);
-    let mut batch = Batch::new();
     let next = (last | u64::from(u16::MAX)).saturating_add(1 + u64::from(nonce));
-    batch.put(Space::Node, INCARNATION_KEY, next.to_le_bytes().to_vec());
-    engine.commit(batch, true)?;
+    engine.commit(Batch::of_put(Space::Node, INCARNATION_KEY, next.to_le_bytes().to_vec()), true)?;
     Ok(next)
 }
 

@@ -19,7 +19,7 @@ pub struct Round {
     pub number: u64,
     /// A requested round starts after the current one, but not before this time (wall clock, milliseconds).
     pub wanted: Option<u64>,
-    /// When the present round began, in milliseconds by the wall clock; none: no round is under way.
+    /// When the current round began (wall clock, milliseconds). `None` if no round is running.
     pub began_ms: Option<u64>,
     /// Whether the current round was explicitly requested, in which case it is not spread out over time.
     pub asked: bool,
@@ -48,7 +48,7 @@ pub(crate) fn round_key(name: &str) -> Vec<u8> {
 }
 
 impl Round {
-    /// Asks for a round, not before `from_ms`.
+    /// Requests a round that starts no earlier than `from_ms`.
     pub fn ask(&mut self, from_ms: u64) {
         self.wanted = Some(self.wanted.map_or(from_ms, |before| before.min(from_ms)));
     }
@@ -79,8 +79,8 @@ impl Round {
 
 /// Requests a round before the node has started.
 pub fn request_at_start(engine: &dyn Engine, name: &str, from_ms: u64) -> Result<(), MetaError> {
-    let kept = engine.get(Space::Node, &round_key(name))?;
-    let mut round: Round = kept.and_then(|bytes| codec::decode(&bytes).ok()).unwrap_or_default();
+    let stored = engine.get(Space::Node, &round_key(name))?;
+    let mut round: Round = stored.and_then(|bytes| codec::decode(&bytes).ok()).unwrap_or_default();
     round.ask(from_ms);
     engine.commit(Batch::of_put(Space::Node, round_key(name), codec::encode(&round)), true)
 }
@@ -88,7 +88,7 @@ pub fn request_at_start(engine: &dyn Engine, name: &str, from_ms: u64) -> Result
 #[cfg(test)]
 mod tests {
     #[test]
-    fn rounds_keep_their_form() {
+    fn round_encoding_is_stable() {
         crate::forms::check::<super::Round>();
     }
 }

@@ -25,7 +25,7 @@ use std::sync::Arc;
 const MAX_SNAPSHOTS: usize = 2;
 /// Bytes written to the copy at once.
 const BATCH: usize = 4 << 20;
-/// What an unfinished snapshot's name ends with.
+/// The name suffix of an unfinished snapshot.
 const UNFINISHED: &str = ".unfinished";
 
 /// Why a snapshot was not taken.
@@ -46,28 +46,28 @@ pub enum SnapshotError {
     Stopping,
 }
 
-/// Where snapshots go.
+/// Creates and prunes the snapshots in a directory.
 pub struct Snapshots {
     dir: PathBuf,
-    /// The node's key and roster, copied along.
+    /// The paths of the node's key and roster, which are copied into each snapshot.
     key: PathBuf,
     roster: PathBuf,
-    turn: tokio::sync::Mutex<()>,
+    in_progress: tokio::sync::Mutex<()>,
 }
 
 impl Snapshots {
     /// Snapshots in `dir` (made when the first is taken), with a copy of the node's key and roster.
     pub fn new(dir: PathBuf, key: PathBuf, roster: PathBuf) -> Arc<Self> {
-        Arc::new(Self { dir, key, roster, turn: tokio::sync::Mutex::new(()) })
+        Arc::new(Self { dir, key, roster, in_progress: tokio::sync::Mutex::new(()) })
     }
 
-    /// Takes one now. Its name is the wall clock's date in milliseconds, or later than the last one's if the clock is behind.
+    /// Takes a snapshot. Its name is the wall clock time in milliseconds, raised above the previous snapshot's if the clock is behind.
     pub async fn take(
         self: &Arc<Self>,
         env: &Env,
         engine: &Arc<dyn Engine>,
     ) -> Result<SnapshotTaken, SnapshotError> {
-        let _turn = self.turn.try_lock().map_err(|_| SnapshotError::Busy)?;
+        let _guard = self.in_progress.try_lock().map_err(|_| SnapshotError::Busy)?;
         let (this, engine, now) = (self.clone(), engine.clone(), env.wall_millis());
         let taken = env.run_blocking(move || {
             let last = this.complete()?.last().map_or(0, |(date, _)| *date);
@@ -78,14 +78,13 @@ impl Snapshots {
             }
             taken
         });
-        let taken = taken.await;
-        taken.map_err(|_| SnapshotError::Stopping)?
+        taken.await.map_err(|_| SnapshotError::Stopping)?
     }
 
     fn write(&self, engine: &dyn Engine, name: &str) -> Result<SnapshotTaken, SnapshotError> {
         let unfinished = self.dir.join(format!("{name}{UNFINISHED}"));
         self.remove_unfinished()?;
-        make_dir(&unfinished)?;
+        std::fs::create_dir_all(&unfinished).map_err(io("cannot create", &unfinished))?;
         self.check_free_space(engine)?;
         let view = engine.snapshot();
         let copy = FjallEngine::open_unclaimed(&fjall::Config::new(unfinished.join("db")))?;
@@ -104,9 +103,7 @@ impl Snapshots {
                     .map_err(io("cannot write", &copy))?;
             }
         }
-        if let Err(error) = sync(&unfinished) {
-            return Err(io("cannot sync", &unfinished)(error));
-        }
+        sync(&unfinished).map_err(io("cannot sync", &unfinished))?;
         let path = self.dir.join(name);
         std::fs::rename(&unfinished, &path).map_err(io("cannot rename the snapshot to", &path))?;
         sync(&self.dir).map_err(io("cannot sync", &self.dir))?;
@@ -115,7 +112,7 @@ impl Snapshots {
         Ok(SnapshotTaken { path: path.display().to_string(), bytes, entries })
     }
 
-    /// A copy that fills the file system would end the node's writes, too.
+    /// Fails if the snapshot might fill the file system, which would also stop the node's writes.
     fn check_free_space(&self, engine: &dyn Engine) -> Result<(), SnapshotError> {
         let space =
             RealDisk::new(&self.dir).space().map_err(io("cannot read the free space of", &self.dir))?;
@@ -167,17 +164,14 @@ impl Snapshots {
 }
 
 /// Why `engine` may lack acknowledged writes, if it may. For a restored snapshot, this is its time in milliseconds. For other reasons, see
-/// [`crate::meta::format::doubt`].
+/// [`crate::meta::format::mark_untrusted`].
 pub fn restored(engine: &dyn Engine) -> Result<Option<String>, MetaError> {
     Ok(engine.get(Space::Node, UNTRUSTED_KEY)?.map(|why| String::from_utf8_lossy(&why).into_owned()))
 }
 
 /// Clears the untrusted flag and the K2V log record. Call this once the restore has been durably handled.
 pub fn clear_restored(engine: &dyn Engine) -> Result<(), MetaError> {
-    let mut batch = Batch::new();
-    batch.delete(Space::Node, UNTRUSTED_KEY);
-    batch.delete(Space::Node, crate::k2v::LOG_KEY);
-    engine.commit(batch, true)
+    engine.commit(Batch::of_deletes(Space::Node, [UNTRUSTED_KEY, crate::k2v::LOG_KEY]), true)
 }
 
 fn io(what: &'static str, path: &Path) -> impl FnOnce(std::io::Error) -> SnapshotError {
@@ -191,10 +185,6 @@ fn io(what: &'static str, path: &Path) -> impl FnOnce(std::io::Error) -> Snapsho
 )]
 fn sync(path: &Path) -> std::io::Result<()> {
     std::fs::File::open(path)?.sync_all()
-}
-
-fn make_dir(path: &Path) -> Result<(), SnapshotError> {
-    std::fs::create_dir_all(path).map_err(io("cannot create", path))
 }
 
 /// Copies every keyspace. Returns the number of entries.
@@ -244,7 +234,7 @@ mod tests {
     }
 
     #[test]
-    fn the_last_two_taken_are_kept_though_a_clock_was_ahead() {
+    fn two_newest_snapshots_are_kept_after_the_clock_goes_back() {
         let dir = tempfile::tempdir().unwrap();
         let engine: Arc<dyn Engine> =
             Arc::new(FjallEngine::open_unclaimed(&fjall::Config::new(dir.path().join("db"))).unwrap());

@@ -1,6 +1,6 @@
-//! Nodes that lose blocks, disks or their index get them back by themselves, and let go what nothing refers to.
-use crate::blocks_support::block;
+//! Nodes restore lost blocks, disks and indexes automatically, and release unreferenced blocks.
 use crate::blocks_support::on_node::*;
+use crate::blocks_support::{IDENTITY, block, inline_env, put, small};
 use crate::support::{Machine, join, start_all};
 use hayloft_common::hash::Hash;
 use hayloft_storage::blocks::format::segment_path;
@@ -57,7 +57,7 @@ async fn a_deleted_directory_is_made_anew_and_its_blocks_are_fetched_again() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn many_blocks_are_fetched_in_the_order_in_which_they_lie() {
+async fn many_blocks_are_fetched_in_disk_order() {
     let mut machines = [Machine::in_memory(&disks(&["a"])), Machine::in_memory(&disks(&["b"]))];
     machines[0].settings.resync_parallel = 1;
     let running = start_all(&machines).await;
@@ -76,19 +76,15 @@ async fn many_blocks_are_fetched_in_the_order_in_which_they_lie() {
     }
     running[0].background.check_blocks(&hashes).await.unwrap();
     until_has_all(node, &hashes).await;
-    let mut came = Vec::new();
+    let mut arrivals = Vec::new();
     for hash in hashes {
-        let place = async |node: &Arc<Node>| match node.blocks.locate(hash).await.unwrap().unwrap().place {
-            DiskAddress::Packed { segment, offset } => (segment, offset),
-            DiskAddress::Plain => panic!("{hash} is not packed"),
-        };
-        came.push((place(node).await, place(source).await.0));
+        arrivals.push((packed_at(node, hash).await, packed_at(source, hash).await.0));
     }
-    came.sort_unstable();
-    // The newest segment first, but for the 64 blocks that are under way together.
-    for (n, (_, segment)) in came.iter().enumerate() {
-        let overtaken = came[n..].iter().filter(|(_, other)| other > segment).count();
-        assert!(overtaken < 64, "{came:?}");
+    arrivals.sort_unstable();
+    // The newest segment comes first, apart from reordering among the 64 concurrent fetches.
+    for (n, (_, segment)) in arrivals.iter().enumerate() {
+        let overtaken = arrivals[n..].iter().filter(|(_, other)| other > segment).count();
+        assert!(overtaken < 64, "{arrivals:?}");
     }
 }
 
@@ -112,25 +108,20 @@ async fn bad_copies_found_by_a_scrub_are_replaced_and_unneeded_files_removed() {
     let running = start_all(&machines).await;
     let hashes = put_some(&running, 30).await;
     let node = &running[0].node;
-    // One packed and two large ones, of which one is gone entirely; and a file that nobody needs.
+    // Add an unindexed file, corrupt one block file, and remove another.
     let (_, envelope) = block(1000, 5000);
     let stray = node.blocks.store.put(block(1000, 5000).0, envelope).await.unwrap();
     assert_eq!(stray.place, DiskAddress::Plain);
     let mut large = own[0].files().into_iter().filter(|path| path.starts_with("blocks/"));
     assert!(own[0].flip_bit(&large.next().unwrap(), 4000));
     own[0].remove(&large.next().unwrap()).unwrap();
-    let segment = own[0].files().into_iter().find(|path| path.starts_with("segments/")).unwrap();
-    // In the bytes of one, and in the header of another.
-    for (hash, byte) in [(hashes[1], 100), (hashes[2], 20)] {
-        let place = node.blocks.locate(hash).await.unwrap().unwrap().place;
-        let DiskAddress::Packed { offset, .. } = place else { panic!("{hash} is not packed") };
-        assert!(own[0].flip_bit(&segment, 8 * (u64::from(offset) + byte)));
-    }
-    // Of one in another segment zeros are left.
-    let place = node.blocks.locate(hashes[29]).await.unwrap().unwrap().place;
-    let DiskAddress::Packed { segment, offset } = place else { panic!("it is not packed") };
+    // Corrupt the payload of one packed block, and the header of another.
+    corrupt_record(node, &own[0], hashes[1], 100).await;
+    corrupt_record(node, &own[0], hashes[2], 20).await;
+    // Zero a record in another segment.
+    let (segment, offset) = packed_at(node, hashes[29]).await;
     let file = own[0].open(&segment_path(segment), Access::Write).unwrap();
-    file.write_at(&[0; 384], offset.into()).unwrap();
+    file.write_at(&[0; 384], offset).unwrap();
     // A node begins a round by itself, which may be past the damage.
     let background = &running[0].background;
     scrub::cancel(background).await.unwrap();
@@ -157,14 +148,7 @@ async fn released_blocks_leave_nothing_on_disk() {
     for hash in &hashes[10..] {
         drop_reference(node, *hash).await;
     }
-    until("unreferred blocks are released", async || {
-        let mut gone = true;
-        for hash in &hashes[10..] {
-            gone &= node.blocks.locate(*hash).await.unwrap().is_none();
-        }
-        gone
-    })
-    .await;
+    until("unreferenced blocks are released", async || locations(node, &hashes[10..]).await.is_empty()).await;
     compaction::start(&running[0].background).await.unwrap();
     until("space is given back", async || own[0].used() < used / 6).await;
     for hash in kept {
@@ -189,27 +173,22 @@ async fn a_drained_disk_ends_up_empty_and_a_new_one_gets_its_share() {
     let (a, b) = (stats_id(node, "a").await, stats_id(node, "b").await);
     let share = hashes.iter().filter(|hash| node.blocks.store.preferred(hash) == Some(b)).count();
     assert!((21..60).contains(&share), "{share}");
-    // All of it: here a node's workers outlive its stop, and would write beside the next.
-    until("the new disk has its share", async || lying_on(node, b, &hashes).await == share).await;
-    assert_eq!(lying_on(node, a, &hashes).await, 80 - share);
+    // Wait for the whole rebalance: in tests, workers outlive their node, and would write concurrently with the restarted one.
+    until("the new disk has its share", async || count_on_disk(node, b, &hashes).await == share).await;
+    assert_eq!(count_on_disk(node, a, &hashes).await, 80 - share);
     until_has_all(node, &hashes).await;
     running.into_iter().next().unwrap().stop().await;
     machine.metadata.crash(0);
     machine.disks[0].read_only = true;
     let running = start_all(std::slice::from_ref(&machine)).await;
     let node = &running[0].node;
-    until("the old disk is empty", async || lying_on(node, b, &hashes).await == 80).await;
+    until("the old disk is empty", async || count_on_disk(node, b, &hashes).await == 80).await;
     until_has_all(node, &hashes).await;
 }
 
 /// How many of the blocks lie on a disk.
-async fn lying_on(node: &Arc<Node>, disk: DiskId, hashes: &[Hash]) -> usize {
-    let mut count = 0;
-    for hash in hashes {
-        let location = node.blocks.locate(*hash).await.unwrap();
-        count += usize::from(location.is_some_and(|location| location.disk == disk));
-    }
-    count
+async fn count_on_disk(node: &Arc<Node>, disk: DiskId, hashes: &[Hash]) -> usize {
+    locations(node, hashes).await.iter().filter(|location| location.disk == disk).count()
 }
 
 async fn stats_id(node: &Arc<Node>, path: &str) -> DiskId {
@@ -230,17 +209,10 @@ async fn a_node_that_lost_its_metadata_finds_its_blocks_again_and_keeps_those_th
         assert!(has(&again.node, hash).await);
     }
     assert!(again.node.rows.engine.get(Space::Node, b"block index").unwrap().is_some());
-    // Once it has everything that its place in the layout gives it, it knows that nothing refers to them but this.
+    // Once the node is synced, it knows that only this block is referenced.
     join(std::slice::from_ref(&again), false).await;
     put_on_all(std::slice::from_ref(&again), 0, 3000).await;
-    until("what nothing refers to is let go", async || {
-        let mut left = 0;
-        for hash in &hashes {
-            left += usize::from(again.node.blocks.locate(*hash).await.unwrap().is_some());
-        }
-        left == 1
-    })
-    .await;
+    until("one block is left", async || locations(&again.node, &hashes).await.len() == 1).await;
     assert!(has(&again.node, &hashes[0]).await);
 }
 
@@ -251,18 +223,12 @@ async fn the_index_is_rebuilt_from_the_disks_alone_however_often() {
     let store = crate::blocks_support::open(&[&own[0], &own[1]], &index);
     let mut hashes = Vec::new();
     for seed in 0..40 {
-        hashes.push(
-            crate::blocks_support::put(&store, &index, seed, if seed % 3 == 0 { 3000 } else { 300 }).await,
-        );
+        hashes.push(put(&store, &index, seed, if seed % 3 == 0 { 3000 } else { 300 }).await);
     }
     let engine: Arc<dyn Engine> = Arc::new(machine.metadata.open().unwrap());
     for dropped in [0, 40] {
-        let env = crate::blocks_support::inline_env();
-        let disks = memory(&own);
-        let config = crate::blocks_support::small();
-        let identity = crate::blocks_support::IDENTITY;
-        let mut progress = |_: &data_disks::Rebuilt| {};
-        let done = data_disks::rebuild_stopped(&engine, disks, identity, config, &env, &mut progress);
+        let (env, mut progress) = (inline_env(), |_: &data_disks::Rebuilt| {});
+        let done = data_disks::rebuild_stopped(&engine, memory(&own), IDENTITY, small(), &env, &mut progress);
         let found = done.await.unwrap();
         assert_eq!((found.blocks, found.duplicates, found.damaged, found.dropped), (40, 0, 0, dropped));
         let rebuilt = EngineIndex(engine.clone());
@@ -277,10 +243,7 @@ async fn a_replaced_disk_is_taken_once_its_path_was_accepted() {
     let (own, machine) = (disks(&["a", "b"]), Machine::new(Vec::new()));
     let engine: Arc<dyn Engine> = Arc::new(machine.metadata.open().unwrap());
     let open = async || {
-        let env = crate::blocks_support::inline_env();
-        let config = crate::blocks_support::small();
-        let opened =
-            data_disks::open(&engine, memory(&own), crate::blocks_support::IDENTITY, config, &env).await;
+        let opened = data_disks::open(&engine, memory(&own), IDENTITY, small(), &inline_env()).await;
         opened.unwrap().readable_disks().len()
     };
     assert_eq!(open().await, 2);

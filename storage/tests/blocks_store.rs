@@ -1,4 +1,4 @@
-//! The block store in normal use, and its answers to damage, full disks and mixed-up directories.
+//! The block store in normal use, and with corruption, full disks and mixed-up directories.
 use crate::blocks_support::*;
 use bytes::Bytes;
 use hayloft_common::block;
@@ -10,7 +10,6 @@ use hayloft_storage::blocks::{
     MemoryIndex, OpenError, adopt,
 };
 use hayloft_storage::disk::{Access, Disk, MemoryDisk};
-use std::sync::Arc;
 
 #[tokio::test]
 async fn blocks_of_all_sizes_come_back_from_real_disks_after_a_restart() {
@@ -28,11 +27,8 @@ async fn blocks_of_all_sizes_come_back_from_real_disks_after_a_restart() {
         for _ in 0..2 {
             for (seed, hash) in hashes.iter().enumerate() {
                 let envelope = get(&store, &index, hash).await;
-                assert_eq!(
-                    block::open(&envelope, hash, 1 << 20).unwrap().len(),
-                    envelope.len() - 1,
-                    "{seed}"
-                );
+                let plain = block::open(&envelope, hash, 1 << 20).unwrap();
+                assert_eq!(plain.len(), envelope.len() - 1, "{seed}");
             }
             // Where syncs are slow, space was preallocated.
             store.close();
@@ -66,9 +62,9 @@ async fn what_changes_while_blocks_are_counted_counts_once() {
     for seed in 0..40 {
         hashes.push(put(&store, &index, seed, if seed % 2 == 0 { 200 } else { 2000 }).await);
     }
-    let then = MemoryIndex::default();
+    let index_at_open = MemoryIndex::default();
     for (hash, location) in index.entries() {
-        then.insert(hash, location);
+        index_at_open.insert(hash, location);
     }
     let store = BlockStore::open(vec![memory(&disk)], IDENTITY, small(), inline_env()).unwrap();
     for hash in &hashes[..25] {
@@ -77,7 +73,7 @@ async fn what_changes_while_blocks_are_counted_counts_once() {
     for seed in 100..110 {
         put(&store, &index, seed, 200).await;
     }
-    store.count(&then);
+    store.count(&index_at_open);
     let counts = async || {
         let stats = store.stats().await.unwrap();
         (stats[0].blocks, stats[0].live_bytes, stats[0].dead_bytes)
@@ -115,10 +111,8 @@ async fn a_put_whose_bytes_do_not_match_its_hash_is_refused() {
     for wrong in [envelope, large.slice(..large.len() - 1), Bytes::new(), Bytes::from_static(&[9, 9])] {
         assert!(matches!(store.put(hash, wrong).await, Err(BlockError::Refused { .. })));
     }
-    assert!(matches!(
-        store.put(hash, vec![0; (16 << 20) + 2].into()).await,
-        Err(BlockError::TooLarge { .. })
-    ));
+    let oversized = vec![0; (16 << 20) + 2].into();
+    assert!(matches!(store.put(hash, oversized).await, Err(BlockError::TooLarge { .. })));
     assert_eq!(disk.operations(), before);
 }
 
@@ -136,7 +130,7 @@ async fn every_kind_of_damage_is_an_error_and_never_other_bytes() {
     for path in &files {
         let len = disk.open(path, Access::Read).unwrap().len().unwrap();
         let hash = &hashes[usize::from(path.starts_with("blocks"))];
-        // Behind the segment header, which is checked once, when the segment is opened, and padding.
+        // Skip the segment header and the padding, which a read does not check.
         let from = if path.starts_with("segments") { 64 } else { 0 };
         let to = if path.starts_with("segments") { 64 + 64 + 701 } else { len };
         for bit in (from * 8..to * 8).step_by(13) {
@@ -166,7 +160,7 @@ async fn every_kind_of_damage_is_an_error_and_never_other_bytes() {
 }
 
 #[tokio::test]
-async fn a_full_disk_is_passed_over_until_there_is_room() {
+async fn a_full_disk_is_skipped_until_it_has_free_space() {
     let (a, b, index) = (MemoryDisk::new("a"), MemoryDisk::new("b"), MemoryIndex::default());
     let store = open(&[&a, &b], &index);
     a.set_capacity(20_000);
@@ -254,13 +248,11 @@ async fn read_only_and_failing_disks_are_quarantined_not_fatal() {
     let drained = DiskConfig { read_only: true, ..memory(&a) };
     let store = try_open(vec![drained.clone()], &index).unwrap();
     get(&store, &index, &hash).await;
+    let location = index.get(&hash).unwrap();
     let (new, envelope) = block(2, 500);
     let error = store.put(new, envelope.clone()).await.unwrap_err();
     assert!(error.to_string().contains("read-only: configured"), "{error}");
-    assert!(matches!(
-        store.delete(&hash, &index.get(&hash).unwrap()).await,
-        Err(BlockError::ReadOnly { .. })
-    ));
+    assert!(matches!(store.delete(&hash, &location).await, Err(BlockError::ReadOnly { .. })));
     let store = try_open(vec![drained, memory(&b)], &index).unwrap();
     store.put(new, envelope.clone()).await.unwrap();
     // A file system that turned read-only, then reads that fail.
@@ -270,19 +262,19 @@ async fn read_only_and_failing_disks_are_quarantined_not_fatal() {
     assert!(stats.iter().all(|disk| disk.health.word() == "read-only"));
     a.fail_reads(true);
     for _ in 0..16 {
-        assert!(matches!(store.get(&hash, &index.get(&hash).unwrap()).await, Err(BlockError::Io { .. })));
+        assert!(matches!(store.get(&hash, &location).await, Err(BlockError::Io { .. })));
     }
-    let error = store.get(&hash, &index.get(&hash).unwrap()).await.unwrap_err();
+    let error = store.get(&hash, &location).await.unwrap_err();
     assert!(matches!(error, BlockError::DiskFailed { .. }), "{error}");
-    assert!(!store.is_readable(&index.get(&hash).unwrap()));
-    // It does not even open: the store does, and says so.
+    assert!(!store.is_readable(&location));
+    // The store still opens with an unreadable disk, and reports that disk as failed.
     let store = open(&[&a, &b], &index);
     let stats = store.stats().await.unwrap();
     let failed = stats.iter().find(|disk| disk.path == "a").unwrap();
     assert!(failed.health.to_string().contains("read error"), "{}", failed.health);
 }
 
-/// Who brings the block again has the bytes that may be the only ones left.
+/// A repeated put must not be deduplicated, because it may carry the last intact copy.
 #[tokio::test]
 async fn a_block_that_could_not_be_read_is_not_taken_for_stored_the_next_time() {
     let (disk, index) = (MemoryDisk::new("a"), MemoryIndex::default());
@@ -301,10 +293,8 @@ async fn a_block_that_could_not_be_read_is_not_taken_for_stored_the_next_time() 
 async fn foreign_and_mixed_up_directories_are_refused_by_name() {
     let index = MemoryIndex::default();
     let refused = |disk: &MemoryDisk, identity: Identity| {
-        open_store(vec![memory(disk)], identity, small(), inline_env(), &index)
-            .err()
-            .map(|e| e.to_string())
-            .unwrap_or_default()
+        let opened = open_store(vec![memory(disk)], identity, small(), inline_env(), &index);
+        opened.err().map(|e| e.to_string()).unwrap_or_default()
     };
     let disk = MemoryDisk::new("/data/one");
     let store = open(&[&disk], &index);
@@ -323,7 +313,7 @@ async fn foreign_and_mixed_up_directories_are_refused_by_name() {
     let newer = ours.replace("\"format\": 1", "\"format\": 2").replace("\"crc\": ", "\"crc\": 1");
     marker.write_at(newer.as_bytes(), 0).unwrap();
     assert!(refused(&disk, IDENTITY).contains("format 2, but this release supports formats up to 1"));
-    // With the checksum of the first format it is that one, with a flipped bit: the disk is taken offline, or its marker is rewritten if the disk is known.
+    // A checksum that matches format 1 means a flipped bit. The disk is taken offline, or its marker is rewritten if the disk is known.
     let flipped = format!("{} ", ours.replace("\"format\": 1", "\"format\": 3"));
     marker.write_at(flipped.as_bytes(), 0).unwrap();
     let id = store.stats().await.unwrap()[0].id;
@@ -358,10 +348,10 @@ async fn an_unmounted_disk_is_not_taken_for_a_new_one() {
     assert_eq!(store.stats().await.unwrap()[0].id, id);
 }
 
-/// A store with the usual sizes, whose batches are what [`put_together`] brings.
+/// A store with default sizes, in which each [`put_together`] forms one batch.
 fn open_in_turn(disk: &MemoryDisk) -> BlockStore {
-    let config = BlockConfig { disk_reserve: 0, ..BlockConfig::default() };
-    open_store(vec![memory(disk)], IDENTITY, config, in_turn_env(), &MemoryIndex::default()).unwrap()
+    open_store(vec![memory(disk)], IDENTITY, without_reserve(), in_turn_env(), &MemoryIndex::default())
+        .unwrap()
 }
 
 async fn put_together(store: &BlockStore, seeds: std::ops::Range<u64>, len: usize) {
@@ -396,32 +386,21 @@ async fn no_zeros_are_written_for_a_small_batch_between_large_ones() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn concurrent_puts_of_one_hash_are_harmless() {
-    let (disk, index) = (MemoryDisk::new("a"), Arc::new(MemoryIndex::default()));
+    let (disk, index) = (MemoryDisk::new("a"), MemoryIndex::default());
     let config = BlockConfig { segment_size: 1 << 20, ..small() };
     let store = open_store(vec![memory(&disk)], IDENTITY, config, Env::real(), &index).unwrap();
-    let puts = (0..2000_u64).map(|i| {
-        let (store, index) = (store.clone(), index.clone());
-        async move {
-            let (hash, envelope) = block(i / 2, 500);
-            let location = store.put(hash, envelope.clone()).await.unwrap();
-            index.insert(hash, location);
-            assert_eq!(store.get(&hash, &location).await.unwrap(), envelope);
-        }
-    });
-    futures::future::join_all(puts).await;
+    let put_and_get = async |seed: u64, len: usize| {
+        let (hash, envelope) = block(seed, len);
+        let location = store.put(hash, envelope.clone()).await.unwrap();
+        index.insert(hash, location);
+        assert_eq!(store.get(&hash, &location).await.unwrap(), envelope);
+    };
+    futures::future::join_all((0..2000).map(|i| put_and_get(i / 2, 500))).await;
     assert_eq!(index.entries().len(), 1000);
     for (hash, _) in index.entries() {
         get(&store, &index, &hash).await;
     }
-    let large = (0..200_u64).map(|i| {
-        let store = store.clone();
-        async move {
-            let (hash, envelope) = block(i / 20, 5000);
-            let location = store.put(hash, envelope.clone()).await.unwrap();
-            assert_eq!(store.get(&hash, &location).await.unwrap(), envelope);
-        }
-    });
-    futures::future::join_all(large).await;
+    futures::future::join_all((0..200).map(|i| put_and_get(i / 20, 5000))).await;
     let plain = disk.files().iter().filter(|path| path.starts_with("blocks/")).count();
     assert_eq!(plain, 10);
 }
@@ -442,19 +421,16 @@ async fn without_fsync_nothing_is_synced() {
 #[tokio::test]
 async fn a_directory_of_a_lost_node_is_taken_over_with_its_blocks() {
     let (disk, index) = (MemoryDisk::new("a"), MemoryIndex::default());
-    let hash = {
-        let store = open(&[&disk], &index);
-        put(&store, &index, 1, 100).await
-    };
-    let heir = Identity { node: NodeId([9; 32]), ..IDENTITY };
+    let hash = put(&open(&[&disk], &index), &index, 1, 100).await;
+    let new_owner = Identity { node: NodeId([9; 32]), ..IDENTITY };
     let open_as =
         |identity| open_store(vec![memory(&disk)], identity, small(), inline_env(), &MemoryIndex::default());
-    assert!(matches!(open_as(heir), Err(OpenError::ForeignNode { .. })));
-    let stranger = Identity { cluster: ClusterId([7; 16]), ..heir };
-    assert!(matches!(adopt(&disk, &stranger), Err(OpenError::ForeignCluster { .. })));
-    assert_eq!(adopt(&disk, &heir).unwrap(), Some(IDENTITY.node));
-    assert_eq!(adopt(&disk, &heir).unwrap(), None);
-    let store = open_as(heir).unwrap();
+    assert!(matches!(open_as(new_owner), Err(OpenError::ForeignNode { .. })));
+    let foreign = Identity { cluster: ClusterId([7; 16]), ..new_owner };
+    assert!(matches!(adopt(&disk, &foreign), Err(OpenError::ForeignCluster { .. })));
+    assert_eq!(adopt(&disk, &new_owner).unwrap(), Some(IDENTITY.node));
+    assert_eq!(adopt(&disk, &new_owner).unwrap(), None);
+    let store = open_as(new_owner).unwrap();
     let (found, damaged) = rebuild(&store);
     assert_eq!((get(&store, &found, &hash).await, damaged), (block(1, 100).1, 0));
     assert!(matches!(open_as(IDENTITY), Err(OpenError::ForeignNode { .. })));
@@ -464,9 +440,8 @@ async fn a_directory_of_a_lost_node_is_taken_over_with_its_blocks() {
 async fn long_packed_blocks_give_their_space_back_and_leave_their_neighbours_whole() {
     use std::os::unix::fs::MetadataExt as _;
     let (dir, index) = (tempfile::tempdir().unwrap(), MemoryIndex::default());
-    let config = BlockConfig { disk_reserve: 0, ..BlockConfig::default() };
-    let store =
-        open_store(vec![DiskConfig::path(dir.path())], IDENTITY, config, Env::real(), &index).unwrap();
+    let disks = vec![DiskConfig::path(dir.path())];
+    let store = open_store(disks, IDENTITY, without_reserve(), Env::real(), &index).unwrap();
     let lens = [100, 1 << 20, (256 << 10) - 1, 300_001, 5, (512 << 10) - 65, 1 << 20];
     let puts = lens.iter().zip(0..).map(|(len, seed)| put(&store, &index, seed, *len));
     let hashes = futures::future::join_all(puts).await;
@@ -478,7 +453,7 @@ async fn long_packed_blocks_give_their_space_back_and_leave_their_neighbours_who
         assert!(!store.is_present(hash, &location).unwrap());
     }
     assert!(before - taken() > 1_800_000, "{before} bytes, then {}", taken());
-    // Nothing goes at a place where another block lies.
+    // Deleting at another block's location removes nothing.
     store.delete(&hashes[1], &index.get(&hashes[6]).unwrap()).await.unwrap();
     let (found, damaged) = rebuild(&store);
     assert_eq!(damaged, 0);

@@ -1,4 +1,4 @@
-//! Group commit: one sync for all who wait, answers only for what is durable, no hang after a failure.
+//! Group commit: waiting jobs share one sync, only durable writes are acknowledged, and no job hangs after a failure.
 
 use crate::support::{block_on, row_bytes};
 use hayloft_common::crdt::Lww;
@@ -38,10 +38,7 @@ fn start(disk: &MemoryDisk, config: Config) -> (CommitQueue, Arc<MemoryEngine>) 
 async fn many_writers_share_syncs_and_each_sees_the_row_before_it() {
     let disk = MemoryDisk::new();
     let (queue, engine) = start(&disk, Config::default());
-    let jobs = (1..=200).map(|i| {
-        let queue = queue.clone();
-        async move { queue.submit(put(&[alias("same", i), alias(&format!("own{i}"), 1)])).await }
-    });
+    let jobs = (1..=200).map(|i| queue.submit(put(&[alias("same", i), alias(&format!("own{i}"), 1)])));
     let outcomes = futures::future::join_all(jobs).await;
     for (i, outcome) in (1..=200).zip(outcomes) {
         let outcome = outcome.unwrap();
@@ -75,10 +72,8 @@ async fn a_bad_job_fails_alone() {
     let (queue, engine) = start(&MemoryDisk::new(), Config::default());
     let bad = RowBytes { table: TableId::Alias, bytes: vec![9, 9] };
     let bad = Job::rows(WriteRows::new(WriteMode::Put, vec![bad]));
-    let mut forged = Batch::new();
-    forged.put(Space::Counters, "x", "y");
-    let mut index = Batch::new();
-    index.put(Space::BlockIndex, "block", "place");
+    let forged = Batch::of_put(Space::Counters, "x", "y");
+    let index = Batch::of_put(Space::BlockIndex, "block", "place");
     let (bad, forged, good) = tokio::join!(
         biased;
         queue.submit(bad),
@@ -105,7 +100,7 @@ async fn after_a_failed_sync_every_writer_gets_a_typed_error_and_none_hangs() {
     }
     let again = queue.submit(put(&[alias("late", 1)])).await;
     assert!(matches!(again, Err(CommitError::Engine(MetaError::Poisoned))), "{again:?}");
-    // Not even "you have it already" is answered: nobody knows what the disk still holds.
+    // Even a repeated write fails, because the state of the disk is unknown.
     let known = queue.submit(put(&[alias("kept", 1)])).await;
     assert!(matches!(known, Err(CommitError::Engine(MetaError::Poisoned))), "{known:?}");
     assert_eq!(queue.stats().failed, 22);

@@ -1,5 +1,4 @@
-//! Real nodes: what one missed comes by itself, a change of layout moves everything while writes go on, and a node that
-//! lost its metadata gets it back before it serves.
+//! Replicas converge after an outage, after a layout change with concurrent writes, and after the loss of a node's metadata.
 
 use crate::support::{BITS, TestCluster, retry, rows_of};
 use hayloft_common::layout::PartitionState;
@@ -9,8 +8,7 @@ use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_node_that_was_away_gets_what_it_missed() {
-    let mut nodes = TestCluster::without_layout(3).await;
-    nodes.apply(&[0, 1, 2], 3).await;
+    let mut nodes = TestCluster::with_three_members(3, 3).await;
     nodes.write(0, 0..20).await;
     nodes.take_down(2).await;
     nodes.write(0, 20..100).await;
@@ -21,8 +19,7 @@ async fn a_node_that_was_away_gets_what_it_missed() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_stale_leaf_index_is_rebuilt_and_serves_a_node_that_was_away() {
-    let mut nodes = TestCluster::without_layout(3).await;
-    nodes.apply(&[0, 1, 2], 3).await;
+    let mut nodes = TestCluster::with_three_members(3, 3).await;
     nodes.write(0, 0..20).await;
     nodes.until_converged().await;
     for i in 0..3 {
@@ -47,8 +44,7 @@ async fn a_stale_leaf_index_is_rebuilt_and_serves_a_node_that_was_away() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn data_moves_to_a_new_node_while_writes_go_on_and_the_one_that_leaves_forgets_it() {
-    let nodes = TestCluster::without_layout(4).await;
-    nodes.apply(&[0, 1, 2], 3).await;
+    let nodes = TestCluster::with_three_members(4, 3).await;
     nodes.write(1, 0..100).await;
     let (moved, next) = (AtomicBool::new(false), AtomicU32::new(100));
     let writing = async {
@@ -64,7 +60,7 @@ async fn data_moves_to_a_new_node_while_writes_go_on_and_the_one_that_leaves_for
     tokio::join!(biased; writing, moving);
     let written = next.load(Ordering::Relaxed);
     assert!(written > 101, "nothing was written while data moved");
-    // The new node has what was acknowledged as soon as it counts; the others within a comparison.
+    // The new node has all acknowledged writes once it serves reads. The others have them after one anti-entropy round.
     nodes.until_converged().await;
     nodes.check_holders_have(0..written);
     let left = nodes.node(0);
@@ -77,8 +73,7 @@ async fn data_moves_to_a_new_node_while_writes_go_on_and_the_one_that_leaves_for
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn another_replication_factor_is_a_move_like_any_other() {
-    let nodes = TestCluster::without_layout(3).await;
-    nodes.apply(&[0, 1, 2], 1).await;
+    let nodes = TestCluster::with_three_members(3, 1).await;
     nodes.write(0, 0..60).await;
     nodes.apply(&[0, 1, 2], 3).await;
     nodes.until_stable(2).await;
@@ -92,8 +87,7 @@ async fn another_replication_factor_is_a_move_like_any_other() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_node_that_lost_its_metadata_fills_itself_from_the_others_before_it_serves() {
-    let mut nodes = TestCluster::without_layout(3).await;
-    nodes.apply(&[0, 1, 2], 3).await;
+    let mut nodes = TestCluster::with_three_members(3, 3).await;
     nodes.write(0, 0..60).await;
     nodes.until_converged().await;
     nodes.take_down(2).await;
@@ -111,8 +105,7 @@ async fn a_node_that_lost_its_metadata_fills_itself_from_the_others_before_it_se
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_node_that_is_cut_off_while_it_is_filled_goes_on_and_a_block_that_nobody_has_holds_nothing_up() {
-    let mut nodes = TestCluster::without_layout(4).await;
-    nodes.apply(&[0, 1, 2], 3).await;
+    let mut nodes = TestCluster::with_three_members(4, 3).await;
     nodes.write(0, 0..150).await;
     nodes.until_converged().await;
     for i in 0..3 {

@@ -1,17 +1,18 @@
 //! Listings equal a naive model for hostile keys, prefixes, delimiters and limits; paging through gives
 //! exactly the whole; a big folder is skipped over, not read.
 
-use crate::support::{deleted, live_state, row_bytes, scan_all, transact, version};
+use crate::support::{Counting, deleted, live_state, row_bytes, scan_all, transact, version};
 use hayloft_common::codec;
 use hayloft_common::id::VersionId;
 use hayloft_common::schema::{ObjectData, ObjectRow, ObjectState, Row, Slot, TableId, sort_key};
 use hayloft_common::stamp::Stamp;
 use hayloft_proto::message::table::{ListEntry, ListKeys, ReadRange, WriteMode};
 use hayloft_storage::meta::memory::{MemoryDisk, MemoryEngine};
-use hayloft_storage::meta::{Direction, KeyRange, MetaError, Space, View, Visitor};
+use hayloft_storage::meta::{Direction, Space};
 use hayloft_storage::tables::Tables;
 use proptest::prelude::*;
 use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
 fn row(key: &str, slot: Slot, live: bool) -> ObjectRow {
@@ -33,19 +34,11 @@ fn short(row: &ObjectRow) -> Vec<u8> {
     codec::encode(&row)
 }
 
-fn ask(prefix: &str, delimiter: Option<&str>, from: Vec<u8>, limit: u32) -> ListKeys {
+fn request(prefix: &str, delimiter: Option<&str>, from: Vec<u8>, limit: u32) -> ListKeys {
     let partition_key = row("x", Slot::Null, true).partition_key();
     let (prefix, delimiter) = (prefix.to_owned(), delimiter.map(str::to_owned));
-    ListKeys {
-        table: TableId::Object,
-        partition_key,
-        prefix,
-        delimiter,
-        from,
-        limit,
-        tombstones: false,
-        omit: 0,
-    }
+    let table = TableId::Object;
+    ListKeys { table, partition_key, prefix, delimiter, from, limit, tombstones: false, omit: 0 }
 }
 
 /// The definition: walk all rows in order.
@@ -80,21 +73,8 @@ fn naive(
 }
 
 fn key() -> impl Strategy<Value = String> {
-    let piece = prop_oneof![
-        Just("a"),
-        Just("b"),
-        Just("/"),
-        Just("//"),
-        Just("a/"),
-        Just("\0"),
-        Just("\u{1}"),
-        Just("😀"),
-        Just("é"),
-        Just("\u{7f}"),
-        Just("\u{10ffff}"),
-        Just("-"),
-    ];
-    proptest::collection::vec(piece, 1..6).prop_map(|p| p.concat())
+    let pieces = vec!["a", "b", "/", "//", "a/", "\0", "\u{1}", "😀", "é", "\u{7f}", "\u{10ffff}", "-"];
+    proptest::collection::vec(proptest::sample::select(pieces), 1..6).prop_map(|p| p.concat())
 }
 
 fn slot() -> impl Strategy<Value = Slot> {
@@ -114,7 +94,7 @@ proptest! {
         limit in 1u32..6,
         tombstones in any::<bool>(),
     ) {
-        let ask = |from, limit| ListKeys { tombstones, ..ask(&prefix, delimiter, from, limit) };
+        let request = |from, limit| ListKeys { tombstones, ..request(&prefix, delimiter, from, limit) };
         let rows: Vec<_> = rows.iter().map(|(key, slot, live)| row(key, *slot, *live)).collect();
         let (tables, engine) = store(&rows);
         // Later rows of the same key and stamp merge; take what is stored.
@@ -129,14 +109,14 @@ proptest! {
             Some((key, false)) => sort_key::after_prefix(&sort_key::prefix(key.as_bytes())).unwrap(),
         };
         let expected = naive(&model, &prefix, delimiter, &start, tombstones);
-        let all = tables.list_keys(&engine, &ask(start.clone(), 1000)).unwrap();
+        let all = tables.list_keys(&engine, &request(start.clone(), 1000)).unwrap();
         prop_assert_eq!(&all.entries, &expected);
         prop_assert_eq!(all.next, None);
 
         let mut paged = Vec::new();
         let mut next = start;
         loop {
-            let page = tables.list_keys(&engine, &ask(next.clone(), limit)).unwrap();
+            let page = tables.list_keys(&engine, &request(next.clone(), limit)).unwrap();
             prop_assert!(page.entries.len() <= limit as usize);
             paged.extend(page.entries);
             let Some(ahead) = page.next else { break };
@@ -162,7 +142,7 @@ proptest! {
             .map(short)
             .collect();
         for direction in [Direction::Forward, Direction::Reverse] {
-            let mut ask = ReadRange {
+            let mut request = ReadRange {
                 table: TableId::Object,
                 partition_key: row("x", Slot::Null, true).partition_key(),
                 from: from.clone(),
@@ -172,40 +152,18 @@ omit: 0,
             };
             let mut seen = Vec::new();
             loop {
-                let page = tables.range(&engine, &ask, direction).unwrap();
+                let page = tables.range(&engine, &request, direction).unwrap();
                 prop_assert!(page.rows.len() <= limit as usize);
                 seen.extend(page.rows.into_iter().map(serde_bytes::ByteBuf::into_vec));
                 match (page.next, direction) {
                     (None, _) => break,
-                    (Some(next), Direction::Forward) => ask.from = next.into_vec(),
-                    (next, Direction::Reverse) => ask.to = next,
+                    (Some(next), Direction::Forward) => request.from = next.into_vec(),
+                    (next, Direction::Reverse) => request.to = next,
                 }
             }
             prop_assert_eq!(&seen, &expected);
             expected.reverse();
         }
-    }
-}
-
-/// Counts the rows a listing looks at.
-struct Counting<'a>(&'a dyn View, AtomicUsize);
-
-impl View for Counting<'_> {
-    fn get(&self, space: Space, key: &[u8]) -> Result<Option<bytes::Bytes>, MetaError> {
-        self.0.get(space, key)
-    }
-
-    fn scan(
-        &self,
-        space: Space,
-        range: &KeyRange,
-        direction: Direction,
-        visit: &mut Visitor<'_>,
-    ) -> Result<(), MetaError> {
-        self.0.scan(space, range, direction, &mut |key, value| {
-            self.1.fetch_add(1, Ordering::Relaxed);
-            visit(key, value)
-        })
     }
 }
 
@@ -217,10 +175,10 @@ fn a_folder_costs_one_row_however_many_it_holds() {
     }
     rows.push(row("folder2", Slot::Null, true));
     let (tables, engine) = store(&rows);
-    let view = Counting(&engine, AtomicUsize::new(0));
-    let page = tables.list_keys(&view, &ask("", Some("/"), Vec::new(), 100)).unwrap();
+    let view = Counting { view: Arc::new(engine), reads: &AtomicUsize::new(0) };
+    let page = tables.list_keys(&view, &request("", Some("/"), Vec::new(), 100)).unwrap();
     assert_eq!((page.entries.len(), page.next), (6, None));
-    assert_eq!(view.1.into_inner(), 6);
+    assert_eq!(view.reads.load(Ordering::Relaxed), 6);
 }
 
 #[test]
@@ -228,10 +186,10 @@ fn a_folder_of_tombstones_ends_the_page_early_and_is_left_out() {
     let mut rows: Vec<_> = (0..12_000).map(|i| row(&format!("dead/{i:05}"), Slot::Null, false)).collect();
     rows.push(row("live", Slot::Null, true));
     let (tables, engine) = store(&rows);
-    let first = tables.list_keys(&engine, &ask("", Some("/"), Vec::new(), 10)).unwrap();
+    let first = tables.list_keys(&engine, &request("", Some("/"), Vec::new(), 10)).unwrap();
     assert!(first.entries.is_empty());
     let next = first.next.unwrap().into_vec();
-    let second = tables.list_keys(&engine, &ask("", Some("/"), next, 10)).unwrap();
+    let second = tables.list_keys(&engine, &request("", Some("/"), next, 10)).unwrap();
     assert_eq!((second.entries.len(), second.next), (1, None));
     assert_eq!(scan_all(&engine, Space::Table(TableId::Object)).len(), 12_001);
 }

@@ -1,7 +1,7 @@
 //! Detects unknown keys in a configuration file, and suggests corrections.
 //!
-//! The known keys are those of the serde structs themselves (see `known.rs`), so there is no second list to keep. Refusing a typo at start beats
-//! ignoring `data_fync = true` for a year.
+//! The known keys come from the serde structs (see `known.rs`), so there is no second list to maintain. Unknown keys fail at startup,
+//! because a typo such as `data_fync = true` could otherwise go unnoticed.
 
 use super::environment::Origin;
 use super::known::KnownKeys;
@@ -12,16 +12,12 @@ use std::collections::BTreeMap;
 use toml::Spanned;
 use toml::de::{DeTable, DeValue, Deserializer};
 
+const REPLICATION_HINT: &str =
+    "it is part of the layout; set it with `hayloft layout config --replication-factor N`";
 /// Keys that people expect, mostly from Garage's file, and what to do instead.
 const HINTS: [(&str, &str); 10] = [
-    (
-        "replication_factor",
-        "it is part of the layout; set it with `hayloft layout config --replication-factor N`",
-    ),
-    (
-        "replication_mode",
-        "it is part of the layout; set it with `hayloft layout config --replication-factor N`",
-    ),
+    ("replication_factor", REPLICATION_HINT),
+    ("replication_mode", REPLICATION_HINT),
     ("db_engine", "Hayloft has only one metadata engine; remove the key"),
     ("lmdb_map_size", "Hayloft has only one metadata engine; remove the key, or set `meta_cache_size`"),
     ("use_local_tz", "lifecycle rules always use UTC; remove the key"),
@@ -91,14 +87,14 @@ fn describe(name: &str, path: &str, known: &KnownKeys) -> String {
 /// The offset of the key at `path` (`s3_api.tls_cert`), or of its section if the key is absent.
 pub(super) fn find(table: &Spanned<DeTable<'_>>, path: &str) -> Option<usize> {
     let mut table = table.get_ref();
-    let mut place = None;
+    let mut offset = None;
     for name in path.split('.') {
         let Some((key, value)) = table.iter().find(|(key, _)| key.get_ref() == name) else { break };
-        place = Some(key.span().start);
+        offset = Some(key.span().start);
         let Some(inner) = value.get_ref().as_table() else { break };
         table = inner;
     }
-    place
+    offset
 }
 
 /// The keys that were set, with their values. These may be secrets, which are never printed.
@@ -125,7 +121,7 @@ fn flatten(table: &toml::Table, path: &str, found: &mut Keys) {
     }
 }
 
-/// A swap of neighbours counts as one edit. Only the start of a very long `typed` name is compared.
+/// Transposing adjacent characters counts as one edit. Only the start of a very long `typed` name is compared.
 fn edit_distance(typed: &str, known: &str) -> usize {
     strsim::osa_distance(&typed[..typed.floor_char_boundary(100)], known)
 }

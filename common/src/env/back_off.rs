@@ -23,8 +23,8 @@ impl BackOff {
 
     /// A random duration below the delay (full jitter), for writers that conflicted.
     pub fn random(self, failures: u32, random: u64) -> Duration {
-        let most = u64::try_from(self.wait(failures).as_micros()).unwrap_or(u64::MAX);
-        Duration::from_micros(random % most.max(1))
+        let max_micros = u64::try_from(self.wait(failures).as_micros()).unwrap_or(u64::MAX);
+        Duration::from_micros(random % max_micros.max(1))
     }
 }
 
@@ -33,7 +33,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn waits_double_up_to_the_longest_and_spread_waits_never_reach_zero() {
+    fn delay_doubles_up_to_the_cap_and_jitter_stays_in_bounds() {
         let back_off = BackOff { first: Duration::from_millis(100), longest: Duration::from_secs(10) };
         assert_eq!([0, 1, 2, 3, 99].map(|n| back_off.wait(n).as_millis()), [100, 100, 200, 400, 10_000]);
         for failures in 1..100 {

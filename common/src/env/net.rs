@@ -1,4 +1,4 @@
-//! The network seam: dial and listen, giving byte streams.
+//! The network abstraction: outgoing and incoming connections as byte streams.
 
 use super::socket::Socket;
 use async_trait::async_trait;
@@ -9,7 +9,6 @@ use tokio::io::{AsyncRead, AsyncWrite};
 pub trait ByteStream: AsyncRead + AsyncWrite + Send + Unpin {}
 impl<T: AsyncRead + AsyncWrite + Send + Unpin> ByteStream for T {}
 
-/// Any byte stream.
 pub type BoxStream = Box<dyn ByteStream>;
 
 /// Opens outgoing connections and listens for incoming ones.

@@ -150,17 +150,12 @@ impl ActiveLayout {
 
     /// Whether a node has a role in a live or queued layout.
     pub fn has_role(&self, node: NodeId) -> bool {
-        self.old
-            .iter()
-            .chain([&self.current])
-            .chain(&self.queued)
-            .any(|layout| layout.roles.contains_key(&node))
+        self.live().chain(&self.queued).any(|layout| layout.roles.contains_key(&node))
     }
 
     /// Whether a node holds `partition` in any live layout: it accepts writes for it.
     pub fn holds(&self, node: NodeId, partition: Partition) -> bool {
-        let in_layout = |layout: &Layout| layout.holds(node, partition);
-        in_layout(&self.current) || self.old.as_ref().is_some_and(in_layout)
+        self.live().any(|layout| layout.holds(node, partition))
     }
 
     /// The layouts that writes go to: the old one during a change, and the current one.
@@ -168,12 +163,12 @@ impl ActiveLayout {
         self.old.iter().chain([&self.current])
     }
 
-    /// What `node` should keep of a block of this class. During a change it covers both the old and the new share.
+    /// The share that `node` should store of a block of this class. During a change it covers both the old and the new share.
     pub fn target_share(&self, node: NodeId, partition: Partition, class: StorageClass) -> Share {
         self.live().map(|layout| layout.share(node, partition, class)).fold(Share::Nothing, Share::join)
     }
 
-    /// The least that `node` keeps of any referenced block. It depends on the layout alone, so other nodes may rely on it.
+    /// The minimum share that `node` stores of any referenced block. It depends on the layout alone, so other nodes may rely on it.
     pub fn minimum_share(&self, node: NodeId, partition: Partition) -> Share {
         self.target_share(node, partition, StorageClass::Coded)
     }
@@ -212,16 +207,14 @@ impl ActiveLayout {
         if self.is_empty() {
             return self.replace(next);
         }
-        let set_since = self.sets_since(&next);
-        Self {
-            epoch: self.next_epoch(),
-            phase: Phase::Introduced,
-            old: Some(self.current.clone()),
-            current: next,
-            set_since,
-            ..self.clone()
-        }
-        .following(self)
+        self.changing_to(next).following(self)
+    }
+
+    /// The first epoch of the change to `next`, not yet validated.
+    fn changing_to(&self, next: Layout) -> Self {
+        let (epoch, set_since) = (self.next_epoch(), self.sets_since(&next));
+        let old = Some(self.current.clone());
+        Self { epoch, phase: Phase::Introduced, old, current: next, set_since, ..self.clone() }
     }
 
     /// The next epoch, in which `next` waits for the change under way to end.
@@ -242,7 +235,7 @@ impl ActiveLayout {
         if self.is_changing() { self.queue(next) } else { self.introduce(next) }
     }
 
-    /// The next epoch, in which the change under way does not wait for `nodes` either.
+    /// The next epoch, with `nodes` added to those that the current change does not wait for.
     pub fn skip(&self, nodes: &BTreeSet<NodeId>) -> Result<Self, InvalidLayout> {
         let skipped = self.skipped.union(nodes).copied().collect();
         Self { epoch: self.next_epoch(), skipped, ..self.clone() }.following(self)
@@ -257,17 +250,8 @@ impl ActiveLayout {
             Phase::Stable => {
                 let (first, rest) =
                     self.queued.split_first().ok_or_else(|| InvalidLayout("no layout is queued".into()))?;
-                let set_since = self.sets_since(first);
-                Self {
-                    epoch: self.next_epoch(),
-                    phase: Phase::Introduced,
-                    old: Some(self.current.clone()),
-                    current: first.clone(),
-                    queued: rest.to_vec(),
-                    skipped: BTreeSet::new(),
-                    set_since,
-                }
-                .following(self)
+                let next = self.changing_to(first.clone());
+                Self { queued: rest.to_vec(), skipped: BTreeSet::new(), ..next }.following(self)
             }
         }
     }
@@ -316,7 +300,7 @@ impl ActiveLayout {
             return fail("the number of partitions cannot change".into());
         }
         let same = self.current == before.current && self.set_since == before.set_since;
-        let right = match (before.phase, self.phase) {
+        let is_valid = match (before.phase, self.phase) {
             (Phase::Stable, Phase::Stable) if before.is_empty() => {
                 self.current.version == 1
                     && self.queued.is_empty()
@@ -334,7 +318,7 @@ impl ActiveLayout {
             }
             _ => false,
         };
-        if right {
+        if is_valid {
             return Ok(());
         }
         fail(format!(
@@ -349,11 +333,11 @@ impl ActiveLayout {
     }
 
     fn introduces_after(&self, before: &Self) -> bool {
-        let in_turn = match before.queued.split_first() {
+        let is_next_in_queue = match before.queued.split_first() {
             Some((first, rest)) => self.current == *first && self.queued == rest,
             None => self.queued.is_empty(),
         };
-        in_turn
+        is_next_in_queue
             && self.old.as_ref() == Some(&before.current)
             && self.skipped.is_empty()
             && self.set_since == before.sets_since(&self.current)
@@ -377,16 +361,16 @@ impl ActiveLayout {
         if self.epoch <= earlier.epoch {
             return self == earlier;
         }
-        let mut known = self.old.iter().chain([&self.current]).chain(&self.queued);
+        let mut known = self.live().chain(&self.queued);
         let stage = |layout: &Self| match layout.phase {
             Phase::Introduced => (layout.current.version, 0),
             Phase::Synced => (layout.current.version, 1),
             Phase::Stable => (layout.current.version, 2),
         };
-        let over = stage(self) > (earlier.current.version, 1);
+        let is_finished = stage(self) > (earlier.current.version, 1);
         known.any(|layout| layout == earlier.newest())
             && stage(self) >= stage(earlier)
-            && (over || self.skipped.is_superset(&earlier.skipped))
+            && (is_finished || self.skipped.is_superset(&earlier.skipped))
     }
 
     /// The nodes from which an incomplete replica of `partition` pulls rows, and how many of them it must pull from. That many nodes together hold

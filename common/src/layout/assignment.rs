@@ -1,7 +1,7 @@
 //! One version of the layout: partition → nodes.
 //!
 //! A layout is validated when it is decoded: every partition has exactly `replication_factor` different nodes, all of which have a role, in as many
-//! zones as asked for, and its shares survive the loss of any one of them. The encoded form holds each node id once and one or two bytes a copy.
+//! zones as required, and its shares survive the loss of any one of them. The encoding holds each node id once and one or two bytes per copy.
 
 use super::error::{InvalidLayout, LookupError};
 use super::partition::{Partition, partition_of, partition_of_key};
@@ -30,7 +30,7 @@ pub struct Layout {
     pub nodes: Vec<NodeId>,
     /// For each partition the indexes into `nodes` of its copies, ascending.
     pub assignment: Vec<Vec<u16>>,
-    /// For each partition what its nodes keep of a coded block, in the order of `assignment`. Empty if there is neither coding nor a
+    /// For each partition its nodes' shares of a coded block, in the order of `assignment`. Empty if there is neither coding nor a
     /// witness.
     pub shares: Vec<Vec<Share>>,
     /// Bytes that every partition may take before some node is full.
@@ -61,7 +61,6 @@ impl Layout {
         self.version == 0
     }
 
-    /// The number of partitions.
     pub fn partitions(&self) -> usize {
         1 << self.bits.min(MAX_PARTITION_BITS)
     }
@@ -95,14 +94,14 @@ impl Layout {
         copies.zip(index).is_some_and(|(copies, index)| copies.contains(&(index as u16)))
     }
 
-    /// What `node` keeps of a block of this class in `partition`.
+    /// The share that `node` stores of a block of this class in `partition`.
     pub fn share(&self, node: NodeId, partition: Partition, class: StorageClass) -> Share {
         let at = usize::from(partition.0);
         let index = self.nodes.binary_search(&node).ok();
         let copies = self.assignment.get(at);
-        let seat = copies.and_then(|copies| copies.iter().position(|i| Some(usize::from(*i)) == index));
-        let Some(seat) = seat else { return Share::Nothing };
-        match self.shares.get(at).and_then(|shares| shares.get(seat)) {
+        let slot = copies.and_then(|copies| copies.iter().position(|i| Some(usize::from(*i)) == index));
+        let Some(slot) = slot else { return Share::Nothing };
+        match self.shares.get(at).and_then(|shares| shares.get(slot)) {
             Some(share) if class == StorageClass::Coded || self.is_witness(node) => *share,
             _ => Share::Whole,
         }
@@ -176,11 +175,11 @@ impl Layout {
             return fail("its node list does not match its roles".into());
         }
         if self.is_empty() {
-            let bare = self.roles.is_empty()
+            let is_blank = self.roles.is_empty()
                 && self.assignment.is_empty()
                 && self.shares.is_empty()
                 && self.partition_size == 0;
-            return if bare { Ok(()) } else { fail("version 0 holds roles or partitions".into()) };
+            return if is_blank { Ok(()) } else { fail("version 0 holds roles or partitions".into()) };
         }
         if self.partition_size == 0 {
             return fail("partition size 0".into());
@@ -221,7 +220,7 @@ impl Format for Layout {
     const NAME: &'static str = "layout";
 }
 
-/// The stored form: node ids once, copies as one byte each (two when there are more than 256 nodes).
+/// The storage format: node ids once, copies as one byte each (two when there are more than 256 nodes).
 #[derive(Serialize, Deserialize)]
 #[serde(rename = "Layout")]
 struct Wire {
@@ -238,7 +237,7 @@ struct Wire {
     shares: Vec<u8>,
 }
 
-/// Whether `nodes` nodes need two bytes for a number.
+/// Whether a node index needs two bytes when there are `nodes` nodes.
 fn is_wide(nodes: usize) -> bool {
     nodes > 256
 }

@@ -45,13 +45,13 @@ impl Network {
         self.arcs.len() - 2
     }
 
-    /// What flows over an arc.
+    /// The flow on an arc.
     pub(super) fn flow(&self, arc: usize) -> u32 {
         self.arcs[arc + 1].residual
     }
 
-    /// Pushes as much as possible from `source` to `sink` at the least cost. Returns how much, and a price for each vertex:
-    /// further arcs can make the flow larger or cheaper only if one of them costs less than the price rises along it.
+    /// Computes a minimum-cost maximum flow from `source` to `sink`. Returns its value and each vertex's price (potential):
+    /// further arcs can make the flow larger or cheaper only if one of them has a negative reduced cost.
     pub(super) fn solve(&mut self, source: usize, sink: usize) -> (u64, Vec<i32>) {
         let outgoing = Outgoing::new(&self.from, self.vertices);
         let mut potential = vec![0i32; self.vertices];
@@ -70,7 +70,7 @@ impl Network {
     }
 
     /// Raises the potentials by the distances from `source`; false if `sink` cannot be reached. Then the potentials beyond
-    /// the minimum cut rise so far that any new arc across it is worth its cost.
+    /// the minimum cut rise so far that any new arc across it has a negative reduced cost.
     fn raise_potentials(
         &self,
         outgoing: &Outgoing,
@@ -81,8 +81,8 @@ impl Network {
         let mut distance = vec![i32::MAX; self.vertices];
         let mut queue = BinaryHeap::from([Reverse((0, source))]);
         distance[source] = 0;
-        while let Some(Reverse((so_far, vertex))) = queue.pop() {
-            if so_far > distance[vertex] {
+        while let Some(Reverse((vertex_distance, vertex))) = queue.pop() {
+            if vertex_distance > distance[vertex] {
                 continue;
             }
             if vertex == sink {
@@ -91,33 +91,30 @@ impl Network {
             for &arc in outgoing.of(vertex) {
                 let arc = arc as usize;
                 let Arc { to, residual, .. } = self.arcs[arc];
-                let there = so_far + self.reduced(arc, potential);
-                if residual > 0 && there < distance[to as usize] {
-                    distance[to as usize] = there;
-                    queue.push(Reverse((there, to as usize)));
+                let candidate = vertex_distance + self.reduced(arc, potential);
+                if residual > 0 && candidate < distance[to as usize] {
+                    distance[to as usize] = candidate;
+                    queue.push(Reverse((candidate, to as usize)));
                 }
             }
         }
-        let reach = distance[sink];
-        if reach == i32::MAX {
-            for (potential, distance) in potential.iter_mut().zip(distance) {
-                if distance == i32::MAX {
-                    *potential += BEYOND_CUT;
-                }
-            }
-            return false;
-        }
+        let sink_distance = distance[sink];
+        let is_reachable = sink_distance != i32::MAX;
         for (potential, distance) in potential.iter_mut().zip(distance) {
-            *potential += distance.min(reach);
+            if is_reachable {
+                *potential += distance.min(sink_distance);
+            } else if distance == i32::MAX {
+                *potential += BEYOND_CUT;
+            }
         }
-        true
+        is_reachable
     }
 
     fn is_tight(&self, arc: usize, potential: &[i32]) -> bool {
         self.arcs[arc].residual > 0 && self.reduced(arc, potential) == 0
     }
 
-    /// Steps from `source` over tight arcs; none if `sink` cannot be reached over them.
+    /// Breadth-first distances from `source` over tight arcs; none if `sink` cannot be reached over them.
     fn levels(&self, outgoing: &Outgoing, potential: &[i32], source: usize, sink: usize) -> Option<Vec<u32>> {
         let mut level = vec![UNREACHED; self.vertices];
         let mut queue = VecDeque::from([source]);
@@ -151,8 +148,8 @@ impl Network {
         let mut path: Vec<usize> = Vec::new();
         let mut pushed = 0;
         loop {
-            let here = path.last().map_or(source, |&arc| self.arcs[arc].to as usize);
-            if here == sink {
+            let vertex = path.last().map_or(source, |&arc| self.arcs[arc].to as usize);
+            if vertex == sink {
                 let amount = path.iter().map(|&arc| self.arcs[arc].residual).min().unwrap_or(0);
                 for &arc in &path {
                     self.arcs[arc].residual -= amount;
@@ -165,15 +162,15 @@ impl Network {
             }
             let climbs = |arc: usize| {
                 let to = self.arcs[arc].to as usize;
-                level[to] == level[here] + 1 && self.is_tight(arc, potential)
+                level[to] == level[vertex] + 1 && self.is_tight(arc, potential)
             };
-            let onward = outgoing.of(here)[next[here]..].iter().position(|&arc| climbs(arc as usize));
+            let onward = outgoing.of(vertex)[next[vertex]..].iter().position(|&arc| climbs(arc as usize));
             if let Some(skip) = onward {
-                next[here] += skip;
-                path.push(outgoing.of(here)[next[here]] as usize);
+                next[vertex] += skip;
+                path.push(outgoing.of(vertex)[next[vertex]] as usize);
             } else {
                 // A dead end: step back and never try that arc again in this round.
-                next[here] = outgoing.of(here).len();
+                next[vertex] = outgoing.of(vertex).len();
                 let Some(arc) = path.pop() else { return pushed };
                 next[self.from[arc] as usize] += 1;
             }
@@ -215,7 +212,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_cheapest_of_the_largest_flows_is_found() {
+    fn finds_the_minimum_cost_maximum_flow() {
         // Taking the free arc 1→3 first would block the only way to push 2: it must be undone.
         let mut network = Network::new(4);
         let arcs = [(0, 1, 1, 0), (0, 2, 1, 1), (1, 2, 1, 0), (1, 3, 1, 1), (2, 3, 1, 0)]
@@ -226,7 +223,7 @@ mod tests {
     }
 
     #[test]
-    fn an_unreachable_sink_takes_nothing() {
+    fn unreachable_sink_gives_zero_flow() {
         let mut network = Network::new(3);
         network.add(0, 1, 5, 0);
         assert_eq!(network.solve(0, 2), (0, vec![0, 0, BEYOND_CUT]));

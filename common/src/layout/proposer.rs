@@ -7,8 +7,8 @@
 //! If an acceptor has already accepted a value, the proposer adopts it instead of its own. The wanted layout
 //! then conflicts with it (as [`Step::Done`] reports) and must be recomputed.
 //!
-//! The acceptors of an epoch are the storage nodes of the epoch before, which committed layouts name in
-//! the same way to everyone; a majority decides. Before the first layout there are none: there all nodes
+//! The acceptors of an epoch are the storage nodes of the previous epoch. That layout is committed, so all proposers
+//! use the same acceptors; a majority decides. Before the first layout there are none: there all nodes
 //! of the proposed layout must agree, and a proposer that meets another proposal on one of its nodes goes through
 //! both phases with *that* proposal's nodes. So two first layouts that share a node are never both
 //! committed.
@@ -142,23 +142,14 @@ impl Proposer {
         }
         self.acceptors = acceptors(&self.committed, &self.value);
         self.stage = Stage::Preparing;
-        self.reset_tracker();
-    }
-
-    fn reset_tracker(&mut self) {
         self.tracker = tracker(&self.acceptors);
     }
 
     /// Handles the reply of `node` to the *prepare* that carried `ballot`.
     pub fn on_prepare(&mut self, node: NodeId, ballot: Ballot, reply: PrepareReply) -> Step {
-        if let PrepareReply::Decided(layout) = reply {
-            return self.decided(layout);
-        }
-        if ballot != self.ballot || self.stage != Stage::Preparing {
-            return Step::Wait;
-        }
         match reply {
             PrepareReply::Decided(layout) => self.decided(layout),
+            _ if ballot != self.ballot || self.stage != Stage::Preparing => Step::Wait,
             PrepareReply::Behind { .. } => Step::SendLearn(node),
             PrepareReply::Outbid { promised } => self.outbid_by(node, promised),
             PrepareReply::Promise { accepted } => {
@@ -189,20 +180,15 @@ impl Proposer {
             }
         }
         self.stage = Stage::Accepting;
-        self.reset_tracker();
+        self.tracker = tracker(&self.acceptors);
         Step::Accept
     }
 
     /// Handles the reply of `node` to the *accept* that carried `ballot`.
     pub fn on_accept(&mut self, node: NodeId, ballot: Ballot, reply: AcceptReply) -> Step {
-        if let AcceptReply::Decided(layout) = reply {
-            return self.decided(layout);
-        }
-        if ballot != self.ballot || self.stage != Stage::Accepting {
-            return Step::Wait;
-        }
         match reply {
             AcceptReply::Decided(layout) => self.decided(layout),
+            _ if ballot != self.ballot || self.stage != Stage::Accepting => Step::Wait,
             AcceptReply::Behind { .. } => Step::SendLearn(node),
             AcceptReply::Outbid { promised } => self.outbid_by(node, promised),
             AcceptReply::Invalid { why } => {

@@ -5,8 +5,8 @@
 //! partition to each of its nodes; a node takes `capacity / size` units in all. An assignment exists iff
 //! the flow can carry everything.
 //!
-//! All partitions are alike as far as existence goes, so the average of a flow over all permutations of
-//! the partitions is a flow too, and (capacities being integers) the whole exists iff the flow summed over
+//! Partitions are interchangeable for feasibility, so the average of a flow over all permutations of
+//! the partitions is a flow too, and (capacities being integers) the full flow exists iff the flow summed over
 //! the partitions does. That one has two sources, so its minimum cut is a sum over zones, either for the
 //! units that must spread or for all of them ([`Problem::shortfall`]; the cut for the free units alone is
 //! never the smallest). The largest size is found by bisection over that test, with no flow at all.
@@ -36,9 +36,9 @@ pub(super) struct Problem {
     zone_key: Vec<u64>,
 }
 
-/// Why a size is too large: the copies that some group of units needs exceed what the zones take.
+/// Why a partition size is infeasible: a group of copies (those that must be in distinct zones, or all) exceeds the zones' slots.
 pub(super) struct Shortfall {
-    /// What any one zone could take of the group at most. Zones below it are full: they bound the size.
+    /// The maximum number of the group's copies in one zone. Zones with fewer slots are full, and limit the partition size.
     pub(super) zone_limit: u64,
 }
 
@@ -52,17 +52,13 @@ impl Problem {
         for (node, &zone) in zone.iter().enumerate() {
             members[zone].push(node);
         }
-        let key = |bytes: &[u8]| {
-            Hash::of(bytes).0.iter().take(8).fold(0, |key, &byte| (key << 8) | u64::from(byte))
-        };
+        let key = |bytes: &[u8]| Hash::of(bytes).top64();
+        let capacity = |role: &Role| if role.witness { u64::MAX } else { role.capacity };
         Self {
             partitions: 1 << bits,
             copies: parameters.replication_factor,
             redundancy: parameters.effective_zone_redundancy(zones.len()),
-            capacity: roles
-                .values()
-                .map(|role| if role.witness { u64::MAX } else { role.capacity })
-                .collect(),
+            capacity: roles.values().map(capacity).collect(),
             min_size: vec![0; zones.len()],
             node_key: roles.keys().map(|node| key(node.as_bytes())).collect(),
             zone_key: zones.iter().map(|name| key(name.as_bytes())).collect(),
@@ -156,11 +152,11 @@ impl Problem {
             improved = false;
             for (copies, held) in assignment.iter_mut().zip(held) {
                 for slot in 0..copies.len() {
-                    let giver = usize::from(copies[slot]);
+                    let source = usize::from(copies[slot]);
                     if held.contains(&copies[slot]) {
                         continue;
                     }
-                    let mut best = (giver, received[giver]);
+                    let mut best = (source, received[source]);
                     for node in 0..node_count {
                         let offer = (node, received[node] + 1);
                         if stored[node] < slots[node]
@@ -171,12 +167,12 @@ impl Problem {
                             best = offer;
                         }
                     }
-                    let (taker, _) = best;
-                    if taker != giver {
-                        copies[slot] = taker as u16;
+                    let (destination, _) = best;
+                    if destination != source {
+                        copies[slot] = destination as u16;
                         for count in [&mut stored, &mut received] {
-                            count[giver] -= 1;
-                            count[taker] += 1;
+                            count[source] -= 1;
+                            count[destination] += 1;
                         }
                         improved = true;
                     }

@@ -116,11 +116,10 @@ const K2V_ACTIONS: &[(&str, &str)] = &[
     ("k2v:ReadIndex", "s3:ListBucket"),
     ("k2v:ReadItem", "s3:GetObject"),
 ];
-/// The prefix of K2V actions.
 pub(super) const K2V: &str = "k2v:";
 
 /// The S3 action that is nearest to an action of K2V. `None` for any other action.
-pub(super) fn nearest_in_s3(action: &str) -> Option<&'static str> {
+pub(super) fn closest_s3_action(action: &str) -> Option<&'static str> {
     K2V_ACTIONS.iter().find(|(name, _)| *name == action).map(|(_, nearest)| *nearest)
 }
 
@@ -152,7 +151,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_pattern_concerns_what_the_actions_it_names_concern() {
+    fn pattern_has_the_resource_levels_of_the_actions_it_matches() {
         let of = |text| levels(&Pattern::plain(text));
         assert_eq!(of("s3:ListBucket"), [Level::Bucket]);
         assert_eq!(of("s3:getobject*"), [Level::Object]);

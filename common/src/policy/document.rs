@@ -30,7 +30,7 @@ pub enum Principals {
     Everybody,
     /// Access keys by their ids, and possibly the [`ACCOUNT`].
     Keys(Vec<String>),
-    /// All but these.
+    /// Every caller except these keys (`NotPrincipal`).
     NotKeys(Vec<String>),
 }
 
@@ -82,10 +82,8 @@ impl Policy {
             // The older version has no variables, so `${` would have a different meaning in it.
             Some(version) if version == "2008-10-17" && !contains(text, b"${") => {}
             Some(version) => {
-                return Err(PolicyError::new(
-                    "Version",
-                    format!("`{version}` is not supported; use `{VERSION}`"),
-                ));
+                let what = format!("`{version}` is not supported; use `{VERSION}`");
+                return Err(PolicyError::new("Version", what));
             }
             None if !contains(text, b"${") => {}
             None => return Err(PolicyError::new("Version", format!("is missing; use `{VERSION}`"))),
@@ -95,7 +93,7 @@ impl Policy {
             Some(Json::List(list)) => list,
             Some(one) => vec![one],
         };
-        fields.is_all()?;
+        fields.reject_unknown()?;
         if statements.is_empty() {
             return Err(PolicyError::new("Statement", "is empty"));
         }
@@ -177,7 +175,7 @@ impl Policy {
         }
         let listed = &statement.actions;
         let names = |action| listed.has(|pattern| actions::matches_action(pattern, action));
-        match (actions::nearest_in_s3(query.action), statement.effect) {
+        match (actions::closest_s3_action(query.action), statement.effect) {
             (None, _) => names(query.action),
             (Some(nearest), Effect::Deny) => names(query.action) || (!listed.negated && names(nearest)),
             (Some(_), Effect::Allow) => {
@@ -223,8 +221,8 @@ fn contains(text: &[u8], what: &[u8]) -> bool {
 }
 
 impl Principals {
-    /// As in AWS, a denial of the account applies to all its keys, while a permission for it leaves each key with
-    /// the rights that it has.
+    /// As in AWS, a `Deny` for the account applies to all its keys, while an `Allow` for the account grants its keys
+    /// no additional permissions.
     fn include(&self, key: Option<&str>, effect: Effect) -> bool {
         let has = |keys: &[String]| key.is_some_and(|key| keys.iter().any(|other| other == key));
         match self {
@@ -248,10 +246,8 @@ impl Principals {
         for (kind, names) in kinds {
             let at = format!("{at}.{kind}");
             if kind != "AWS" && kind != "CanonicalUser" {
-                return Err(PolicyError::new(
-                    &at,
-                    "only access keys are supported as principals, under `AWS`",
-                ));
+                let what = "only access keys are supported as principals, under `AWS`";
+                return Err(PolicyError::new(&at, what));
             }
             for name in texts(names, &at)? {
                 if name == "*" {
@@ -266,10 +262,9 @@ impl Principals {
             }
         }
         if keys.is_empty() {
-            Err(PolicyError::new(at, "at least one principal is required"))
-        } else {
-            Ok(Self::Keys(keys))
+            return Err(PolicyError::new(at, "at least one principal is required"));
         }
+        Ok(Self::Keys(keys))
     }
 }
 
@@ -290,11 +285,11 @@ fn key_of(name: &str) -> Option<String> {
 }
 
 impl PatternList {
-    fn has(&self, is_meant: impl Fn(&Pattern) -> bool) -> bool {
-        self.patterns.iter().any(is_meant) != self.negated
+    fn has(&self, is_match: impl Fn(&Pattern) -> bool) -> bool {
+        self.patterns.iter().any(is_match) != self.negated
     }
 
-    /// Takes `name` or `Not` and `name`; exactly one of them must be there.
+    /// Removes and parses the field `name` or its negation `Not{name}`. Exactly one of them must be present.
     fn take(
         fields: &mut Fields,
         name: &str,
@@ -350,16 +345,14 @@ impl Statement {
                 }
             }
             _ => {
-                return Err(PolicyError::new(
-                    &format!("{at}.Principal"),
-                    "exactly one of `Principal` and `NotPrincipal` is required",
-                ));
+                let what = "exactly one of `Principal` and `NotPrincipal` is required";
+                return Err(PolicyError::new(&format!("{at}.Principal"), what));
             }
         };
         let actions = PatternList::take(&mut fields, "Action", |text, at| {
             let pattern = Pattern::plain(text);
-            let is_of_others = bucket.is_none() && text.contains(':') && !text.starts_with("s3:");
-            if actions::levels(&pattern).is_empty() && !is_of_others {
+            let is_other_service = bucket.is_none() && text.contains(':') && !text.starts_with("s3:");
+            if actions::levels(&pattern).is_empty() && !is_other_service {
                 return Err(PolicyError::new(at, format!("S3 has no action `{text}`")));
             }
             Ok(pattern)
@@ -369,7 +362,7 @@ impl Statement {
             None => Vec::new(),
             Some(json) => conditions(json, &format!("{at}.Condition"))?,
         };
-        fields.is_all()?;
+        fields.reject_unknown()?;
         let statement = Self { effect, principals, names_account, actions, resources, conditions };
         if let Some(bucket) = bucket {
             statement.check_levels(at, bucket)?;
@@ -400,31 +393,31 @@ impl Statement {
 
 /// A resource of a bucket's policy must be this bucket or something in it.
 fn resource(text: &str, at: &str, bucket: Option<&str>) -> Result<Pattern, PolicyError> {
-    let wrong = |what: String| PolicyError::new(at, format!("`{text}` {what}"));
+    let invalid = |what: String| PolicyError::new(at, format!("`{text}` {what}"));
     if text == "*" {
         return Ok(Pattern::plain(text));
     }
     let Some(bucket) = bucket else {
         // An ARN of another service matches nothing here.
-        return Pattern::parse(text.strip_prefix(ARN).unwrap_or(text), true).map_err(wrong);
+        return Pattern::parse(text.strip_prefix(ARN).unwrap_or(text), true).map_err(invalid);
     };
     let Some(name) = text.strip_prefix(ARN) else {
-        return Err(wrong(format!("is not an S3 resource: use `{ARN}{bucket}` or `{ARN}{bucket}/*`")));
+        return Err(invalid(format!("is not an S3 resource: use `{ARN}{bucket}` or `{ARN}{bucket}/*`")));
     };
-    let pattern = Pattern::parse(name, true).map_err(wrong)?;
+    let pattern = Pattern::parse(name, true).map_err(invalid)?;
     if pattern.may_match_below(bucket) || pattern.matches_any_case(bucket) {
         Ok(pattern)
     } else {
-        Err(wrong(format!("is not in the bucket `{bucket}`")))
+        Err(invalid(format!("is not in the bucket `{bucket}`")))
     }
 }
 
 fn conditions(json: Json, at: &str) -> Result<Vec<Condition>, PolicyError> {
     let mut conditions = Vec::new();
     for (operator, keys) in map(json, at)? {
-        let place = format!("{at}.{operator}");
-        for (key, values) in map(keys, &place)? {
-            let values = texts(values, &format!("{place}.{key}"))?;
+        let path = format!("{at}.{operator}");
+        for (key, values) in map(keys, &path)? {
+            let values = texts(values, &format!("{path}.{key}"))?;
             conditions.push(Condition::parse(at, &operator, &key, values)?);
         }
     }
@@ -456,26 +449,22 @@ fn one_string(json: Json, at: &str) -> Result<String, PolicyError> {
 /// The fields of a JSON object, which are removed as they are parsed.
 struct Fields {
     at: String,
-    left: Vec<(String, Json)>,
+    unparsed: Vec<(String, Json)>,
 }
 
 impl Fields {
     fn of(json: Json, at: &str) -> Result<Self, PolicyError> {
-        Ok(Self { at: at.to_owned(), left: map(json, at)? })
+        Ok(Self { at: at.to_owned(), unparsed: map(json, at)? })
     }
 
     fn take(&mut self, name: &str) -> Option<Json> {
-        let at = self.left.iter().position(|(key, _)| key == name)?;
-        Some(self.left.swap_remove(at).1)
+        let at = self.unparsed.iter().position(|(key, _)| key == name)?;
+        Some(self.unparsed.swap_remove(at).1)
     }
 
     /// Fails if any unparsed field remains.
-    fn is_all(&self) -> Result<(), PolicyError> {
-        match self.left.first() {
-            None => Ok(()),
-            Some((name, _)) => {
-                Err(PolicyError::new(&self.at, format!("`{name}` is not a supported element")))
-            }
-        }
+    fn reject_unknown(&self) -> Result<(), PolicyError> {
+        let Some((name, _)) = self.unparsed.first() else { return Ok(()) };
+        Err(PolicyError::new(&self.at, format!("`{name}` is not a supported element")))
     }
 }

@@ -7,50 +7,50 @@ use super::PolicyContext;
 use super::fact::ConditionKey;
 use std::cell::Cell;
 
-/// Steps that one authorization may take: a few milliseconds. A policy of the maximum size needs about half of
+/// The step budget of one authorization: a few milliseconds. A policy of the maximum size needs about half of
 /// them for an object key of the maximum length.
 pub const MAX_STEPS: usize = 1 << 20;
 
-/// The condition values of a request, with the steps that are left to evaluate policies against them.
+/// The condition values of a request, and its remaining evaluation budget.
 pub struct Evaluation<'a> {
-    facts: &'a dyn PolicyContext,
+    context: &'a dyn PolicyContext,
     /// `None` once the limit is exceeded.
     steps_left: Cell<Option<usize>>,
     /// `None` for a real request.
     assumption: Option<Assumption>,
 }
 
-/// How conditions on unknown values turn out for the caller.
+/// The result to assume for conditions on unknown values, from the caller's point of view.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Assumption {
     /// Conditions hold in `Allow` statements and fail in `Deny` statements.
     BestCase,
-    /// The reverse.
+    /// Conditions fail in `Allow` statements and hold in `Deny` statements.
     WorstCase,
 }
 
 impl<'a> Evaluation<'a> {
-    pub fn new(facts: &'a dyn PolicyContext, max_steps: usize) -> Self {
-        Self { facts, steps_left: Cell::new(Some(max_steps)), assumption: None }
+    pub fn new(context: &'a dyn PolicyContext, max_steps: usize) -> Self {
+        Self { context, steps_left: Cell::new(Some(max_steps)), assumption: None }
     }
 
     /// For reports on what a caller could do. Never authorize a request with it.
-    pub fn assuming(facts: &'a dyn PolicyContext, assumption: Assumption) -> Self {
-        Self { assumption: Some(assumption), ..Self::new(facts, MAX_STEPS) }
+    pub fn assuming(context: &'a dyn PolicyContext, assumption: Assumption) -> Self {
+        Self { assumption: Some(assumption), ..Self::new(context, MAX_STEPS) }
     }
 
-    /// The assumed result of a test on these keys, in a denial or a permission. `None`: the test must be made.
+    /// The assumed result of a test on these keys, in a `Deny` or `Allow` statement. `None` if the test must be evaluated.
     pub(super) fn assumed<'f>(
         &self,
         is_denial: bool,
         mut keys: impl Iterator<Item = &'f ConditionKey>,
     ) -> Option<bool> {
         let is_best_case = self.assumption? == Assumption::BestCase;
-        keys.any(|fact| self.facts.is_unknown(fact)).then_some(is_best_case != is_denial)
+        keys.any(|key| self.context.is_unknown(key)).then_some(is_best_case != is_denial)
     }
 
-    pub(super) fn was_checked(&self, fact: &ConditionKey) -> bool {
-        self.facts.was_checked(fact)
+    pub(super) fn was_checked(&self, key: &ConditionKey) -> bool {
+        self.context.was_checked(key)
     }
 
     /// Whether the limit was exceeded. Matches are unreliable from then on, so the request must be denied.
@@ -58,17 +58,17 @@ impl<'a> Evaluation<'a> {
         self.steps_left.get().is_none()
     }
 
-    /// Counts steps. Returns `false` if the work must stop.
+    /// Deducts `steps` from the budget. Returns `false` once it is exhausted.
     pub(super) fn spend(&self, steps: usize) -> bool {
         self.steps_left.set(self.steps_left.get().and_then(|left| left.checked_sub(steps)));
         !self.is_exhausted()
     }
 
-    pub(super) fn values(&self, fact: &ConditionKey) -> Vec<String> {
+    pub(super) fn values(&self, key: &ConditionKey) -> Vec<String> {
         if self.is_exhausted() {
             return Vec::new();
         }
-        let values = self.facts.values(fact);
+        let values = self.context.values(key);
         if self.spend(values.iter().map(|value| value.len() + 1).sum()) { values } else { Vec::new() }
     }
 }

@@ -4,7 +4,6 @@ use std::fmt;
 
 macro_rules! facts {
     ($($(#[$about:meta])* $variant:ident $name:literal,)*) => {
-        /// A condition key.
         #[derive(Clone, Debug, PartialEq, Eq)]
         pub enum ConditionKey {
             $($(#[$about])* $variant,)*
@@ -117,7 +116,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn keys_are_found_in_any_case_and_written_as_s3_does() {
+    fn key_lookup_ignores_case_and_display_is_canonical() {
         for (asked, name) in [
             ("aws:sourceip", "aws:SourceIp"),
             ("S3:Prefix", "s3:prefix"),

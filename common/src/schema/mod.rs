@@ -1,4 +1,4 @@
-//! The rows of the replicated tables, one kind per file: fields, keys, merge and stored form.
+//! The rows of the replicated tables, one kind per file: fields, keys, merge and encoding.
 //!
 //! A row is placed by the hash of its partition key, and ordered by its sort key within that partition. Every merge is a CRDT merge.
 //! Side effects of a change, such as counters and queues, belong to the storage node.
@@ -68,7 +68,6 @@ pub enum TableId {
 }
 
 impl TableId {
-    /// Every table.
     pub const ALL: [Self; 13] = [
         Self::Key,
         Self::Bucket,
@@ -159,7 +158,9 @@ pub trait Row: Format + Clone + PartialEq + Send + Sync + 'static {
 
     /// For a last-writer-wins row, the stamp that a plain write must exceed to avoid `Outdated` (`common/docs/design.md`,
     /// "Consistency"). `None` for rows whose merge combines both sides.
-    fn stamp(&self) -> Option<Stamp>;
+    fn stamp(&self) -> Option<Stamp> {
+        None
+    }
 
     /// False for a tombstone.
     fn is_live(&self) -> bool;

@@ -102,7 +102,7 @@ impl ObjectVersion {
         self.extension.class
     }
 
-    /// The key generation of the stored form.
+    /// The key generation under which the stored row is encrypted.
     pub fn generation(&self) -> Generation {
         Sealed::generation_of(self.extension.sealed.as_ref())
     }
@@ -115,7 +115,7 @@ pub struct ObjectDetail {
     /// The parts of a completed multipart upload, in order; empty for a single PUT.
     pub parts: Vec<PartEntry>,
     pub data: ObjectData,
-    /// In a stored row of an encrypted cluster: the whole detail. The other fields then hold only the lock and the blocks' names.
+    /// In a stored row of an encrypted cluster: the whole detail. The other fields then hold only the lock and the block hashes.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub sealed: Option<Sealed>,
 }
@@ -210,7 +210,7 @@ impl ObjectRow {
         self.slot == Slot::Null
     }
 
-    /// The sort key of that row.
+    /// The sort key of a key's current row.
     pub fn current_key(key: &str) -> Vec<u8> {
         Self::sort_key_of(key, Slot::Null)
     }
@@ -283,28 +283,20 @@ impl Row for ObjectRow {
         rule(t, version.size <= limits::MAX_OBJECT_SIZE, "object size")?;
         let detail =
             version.detail.as_ref().ok_or(RowError::Rule { table: t.name(), rule: "detail missing" })?;
+        let fits_inline = version.size <= limits::MAX_INLINE as u64;
         match &detail.data {
-            ObjectData::Inline(data) if detail.sealed.is_some() => {
-                rule(t, data.is_empty() && version.size <= limits::MAX_INLINE as u64, "inline length")
+            ObjectData::Inline(data) => {
+                let expected = if detail.sealed.is_some() { 0 } else { version.size };
+                rule(t, fits_inline && data.len() as u64 == expected, "inline length")
             }
-            ObjectData::InlineBlock { entry, bytes } => rule(
-                t,
-                version.size <= limits::MAX_INLINE as u64
-                    && u64::from(entry.len) == version.size
-                    && bytes.len() == entry.stored_len(),
-                "inline length",
-            ),
-            ObjectData::Inline(data) => rule(
-                t,
-                data.len() <= limits::MAX_INLINE && data.len() as u64 == version.size,
-                "inline length",
-            ),
-            ObjectData::Blocks(blocks) => rule(
-                t,
-                blocks.len() <= limits::MAX_ROW_BLOCKS
-                    && blocks.iter().map(|b| u64::from(b.len)).sum::<u64>() == version.size,
-                "block list",
-            ),
+            ObjectData::InlineBlock { entry, bytes } => {
+                let lengths_match = u64::from(entry.len) == version.size && bytes.len() == entry.stored_len();
+                rule(t, fits_inline && lengths_match, "inline length")
+            }
+            ObjectData::Blocks(blocks) => {
+                let size: u64 = blocks.iter().map(|block| u64::from(block.len)).sum();
+                rule(t, blocks.len() <= limits::MAX_ROW_BLOCKS && size == version.size, "block list")
+            }
             ObjectData::Manifest { chunk_offsets, .. } => {
                 rule(t, !chunk_offsets.is_empty(), "empty manifest")
             }
@@ -325,8 +317,8 @@ pub struct ManifestRow {
 }
 
 impl ManifestRow {
-    /// Binds a row's blocks to their object, if they have keys. The version id alone cannot: that of a kept version is made from stamps,
-    /// which a storage node can influence, so its host could give an object of its own the id of somebody else's.
+    /// Binds encrypted blocks to their object. The version id is not enough: a retained version's id is derived from stamps, which a
+    /// storage node can influence, so a malicious node operator could give their own object the id of another user's version.
     pub fn digest(blocks: &[BlockEntry]) -> Option<Hash> {
         blocks.iter().any(|block| block.key.is_some()).then(|| Hash::of(&codec::msgpack(&[], &blocks)))
     }
@@ -356,10 +348,6 @@ impl Row for ManifestRow {
             self.sealed.clone_from(&other.sealed);
             self.blocks.clone_from(&other.blocks);
         }
-    }
-
-    fn stamp(&self) -> Option<Stamp> {
-        None
     }
 
     fn is_live(&self) -> bool {

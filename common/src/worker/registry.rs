@@ -43,7 +43,7 @@ impl Report {
         change(&mut self.0.lock())
     }
 
-    /// A step counts as busy, unless it says here that it only waits.
+    /// The worker counts as busy during a step. A step that is only waiting calls this with `false`.
     pub fn set_busy(&self, is_busy: bool) {
         self.0.lock().busy = is_busy;
     }
@@ -120,7 +120,6 @@ impl Slot {
         self.wake.notify_one();
     }
 
-    /// Waits until the worker is woken.
     pub(super) async fn woken(&self) {
         self.wake.notified().await;
     }

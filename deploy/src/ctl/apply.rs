@@ -1,4 +1,4 @@
-//! Applying what is staged, and how its options are read.
+//! Applies staged layout changes, and parses node capacities.
 
 use super::layout_text::{lines, show_current, show_warnings};
 use super::report::Report;
@@ -16,13 +16,13 @@ pub(super) fn parse_capacity(text: &str) -> Result<u64, String> {
     }
 }
 
-/// The capacity of a node that is given none: the free space on its data disks, rounded down to three digits.
-pub(super) fn capacity_of_disks(node: &Node) -> Option<u64> {
-    three_digits(node.data_partition?.available)
+/// A node's default capacity: the free space on its data disks, rounded down to three digits.
+pub(super) fn default_node_capacity(node: &Node) -> Option<u64> {
+    round_down_to_three_digits(node.data_partition?.available)
 }
 
 /// Rounds down to three significant digits; `None` for 0.
-pub(crate) fn three_digits(bytes: u64) -> Option<u64> {
+pub(crate) fn round_down_to_three_digits(bytes: u64) -> Option<u64> {
     let unit = 10_u64.pow(bytes.checked_ilog10()?.saturating_sub(2));
     Some(bytes / unit * unit)
 }

@@ -1,8 +1,8 @@
-//! Buckets as text for people.
+//! Human-readable output for buckets.
 
 use super::find::bucket_label;
 use super::report::{Report, UNKNOWN_ACCESS, fields, rights};
-use super::table::{Table, shown};
+use super::table::{Table, printable};
 use anyhow::Context as _;
 use hayloft_common::config::size::human_size;
 use hayloft_common::schema::StorageClass;
@@ -29,11 +29,8 @@ pub(super) fn show_list(buckets: &[BucketListItem]) -> String {
         "Local names",
     ]);
     for bucket in buckets {
-        let local: Vec<_> = bucket
-            .local_aliases
-            .iter()
-            .map(|local| format!("{}:{}", local.access_key_id, local.alias))
-            .collect();
+        let local =
+            bucket.local_aliases.iter().map(|local| format!("{}:{}", local.access_key_id, local.alias));
         let size = bucket.size;
         table.row([
             bucket.global_aliases.join(", "),
@@ -43,7 +40,7 @@ pub(super) fn show_list(buckets: &[BucketListItem]) -> String {
             size.and_then(|size| size.quotas.max_size).map(human_size).unwrap_or_default(),
             bucket.created.get(..10).unwrap_or(&bucket.created).to_owned(),
             bucket.id.to_string()[..16].to_owned(),
-            local.join(", "),
+            local.collect::<Vec<_>>().join(", "),
         ]);
     }
     let is_unknown = buckets.iter().any(|bucket| bucket.access.is_none());
@@ -214,9 +211,11 @@ fn access(bucket: &BucketInfo) -> String {
     let without_rights =
         |id: &str, name: &str, summary: &str| ["---", id, name, "", summary].map(str::to_owned);
     if let Some(access) = &bucket.access {
-        for (who, access) in [("(anonymous)", &access.anonymous), ("(any other key)", &access.other_keys)] {
+        for (principal, access) in
+            [("(anonymous)", &access.anonymous), ("(any other key)", &access.other_keys)]
+        {
             if !access.grants.is_empty() {
-                table.row(without_rights(who, "", &access.summary));
+                table.row(without_rights(principal, "", &access.summary));
             }
         }
     }
@@ -239,14 +238,14 @@ fn access(bucket: &BucketInfo) -> String {
     table.or_if_empty(&format!("{state} Grant access with `hayloft bucket allow`.\n"))
 }
 
-/// Each setting as indented JSON that `bucket set` takes back.
+/// Each setting as indented JSON that `bucket set` accepts.
 fn settings(bucket: &BucketInfo) -> String {
     let show = |(name, value): (&String, &Value)| {
         let policy = value["Policy"].as_str().map(|text| text.trim_start_matches('\u{feff}'));
         let policy: Option<Value> = policy.and_then(|text| serde_json::from_str(text).ok());
         let json = format!("{:#}", policy.as_ref().unwrap_or(value));
-        let lines = json.lines().map(|line| format!("  {}\n", shown(line)));
-        format!("\n{}:\n{}", shown(name), lines.collect::<Vec<_>>().concat())
+        let lines = json.lines().map(|line| format!("  {}\n", printable(line)));
+        format!("\n{}:\n{}", printable(name), lines.collect::<Vec<_>>().concat())
     };
     bucket.settings.iter().filter(|(name, _)| *name != "versioning").map(show).collect()
 }

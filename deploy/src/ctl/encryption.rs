@@ -1,12 +1,12 @@
 //! `hayloft encrypt`, `rotate` and `encryption`.
 //!
-//! A command only signs the start of a key generation. The gateways re-encrypt the data, so it can be interrupted at any time.
+//! A command only signs the start of a key generation. The gateways re-encrypt the data, so the command can be interrupted at any time.
 
 use super::find::confirm;
 use super::layout_text::show_warnings;
 use super::report::{ProgressLine, Report, ago, fields, show_steps, warn};
 use super::signer::Signer;
-use super::table::{Table, shown};
+use super::table::{Table, printable};
 use crate::client::Client;
 use anyhow::Context as _;
 use clap::Args;
@@ -22,7 +22,7 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
-/// For a blocked conversion to notice that the operator has acted.
+/// How long to keep polling a blocked conversion, so that it can detect the operator's fix.
 const RECHECK_TIME: Duration = Duration::from_secs(10);
 const CONTINUES: &str =
     "the gateways continue in the background. To wait again, run `hayloft encryption --wait`";
@@ -62,7 +62,7 @@ pub struct Encryption {
     wait: bool,
 }
 
-/// An answer of GetEncryption.
+/// A GetEncryption response.
 struct Response {
     json: Value,
     info: EncryptionInfo,
@@ -88,12 +88,12 @@ impl Response {
 }
 
 pub(super) async fn state(client: &Client, options: &Encryption) -> anyhow::Result<Report> {
-    let answer = Response::get(client).await?;
+    let response = Response::get(client).await?;
     if !options.wait {
-        return Ok(answer.report());
+        return Ok(response.report());
     }
-    let is_conversion = answer.info.status.state == EncryptionState::Converting;
-    Ok(with_advice(wait(client, answer).await?, is_conversion))
+    let is_conversion = response.info.status.state == EncryptionState::Converting;
+    Ok(with_advice(wait(client, response).await?, is_conversion))
 }
 
 /// Whether `encrypt` has to start a generation. Otherwise it only shows the progress.
@@ -107,20 +107,20 @@ fn oldest_for_rotation(keys: KeyState, readmit: bool) -> Generation {
 }
 
 pub(super) async fn encrypt(client: &Client, options: &KeyChange) -> anyhow::Result<Report> {
-    let answer = Response::get(client).await?;
-    if !answer.info.prerequisites.is_empty() {
+    let response = Response::get(client).await?;
+    if !response.info.prerequisites.is_empty() {
         let refusal = "the cluster cannot be encrypted yet, so nothing was changed: follow the steps, then repeat this command";
-        return Ok(Report { refusal: Some(refusal.to_owned()), ..answer.report() });
+        return Ok(Report { refusal: Some(refusal.to_owned()), ..response.report() });
     }
-    let is_new = must_convert(answer.keys(), options.readmit);
+    let is_new = must_convert(response.keys(), options.readmit);
     if is_new {
-        let what = if answer.keys().is_encrypted() {
+        let what = if response.keys().is_encrypted() {
             "accept plaintext rows again, including any that a storage node has forged, and encrypt them"
         } else {
             "encrypt all data, which cannot be undone. Equal data is then stored separately, and if the recovery key and all \
              gateways are lost, so is the data"
         };
-        if !answer.keys().is_encrypted() && !options.ignore_space {
+        if !response.keys().is_encrypted() && !options.ignore_space {
             check_space(client).await?;
         }
         confirm(options.yes, what)?;
@@ -130,7 +130,7 @@ pub(super) async fn encrypt(client: &Client, options: &KeyChange) -> anyhow::Res
             start_generation(client, signer, PLAINTEXT).await?;
         }
     }
-    let is_conversion = is_new || answer.info.status.state == EncryptionState::Converting;
+    let is_conversion = is_new || response.info.status.state == EncryptionState::Converting;
     Ok(with_advice(follow(client, options).await?, is_conversion))
 }
 
@@ -186,27 +186,27 @@ async fn start_generation(client: &Client, mut signer: Signer, oldest: Generatio
 }
 
 async fn follow(client: &Client, options: &KeyChange) -> anyhow::Result<Report> {
-    let answer = Response::get(client).await.map_err(poll_failed)?;
-    if options.no_wait { Ok(answer.report()) } else { wait(client, answer).await }
+    let response = Response::get(client).await.map_err(poll_failed)?;
+    if options.no_wait { Ok(response.report()) } else { wait(client, response).await }
 }
 
 fn poll_failed(error: anyhow::Error) -> anyhow::Error {
     error.context(format!("cannot read the progress, but {CONTINUES}"))
 }
 
-async fn wait(client: &Client, mut answer: Response) -> anyhow::Result<Report> {
+async fn wait(client: &Client, mut response: Response) -> anyhow::Result<Report> {
     let (mut line, start) = (ProgressLine::new(), Instant::now());
     let poll = async {
-        if answer.is_blocked() {
+        if response.is_blocked() {
             client.get(Endpoint::GetEncryption, &[("recheck", "true")]).await?;
         }
-        while answer.info.status.state.is_changing() {
-            if answer.is_blocked() && start.elapsed() > RECHECK_TIME {
+        while response.info.status.state.is_changing() {
+            if response.is_blocked() && start.elapsed() > RECHECK_TIME {
                 return Ok(Some("some data cannot be encrypted until you act: see the warnings".to_owned()));
             }
-            line.show(&one_line(&answer.info.status), false);
+            line.show(&one_line(&response.info.status), false);
             tokio::time::sleep(POLL_INTERVAL).await;
-            answer = Response::get(client).await.map_err(poll_failed)?;
+            response = Response::get(client).await.map_err(poll_failed)?;
         }
         anyhow::Ok(None)
     };
@@ -219,7 +219,7 @@ async fn wait(client: &Client, mut answer: Response) -> anyhow::Result<Report> {
         result = poll => result,
     };
     line.clear();
-    Ok(Report { refusal: refusal?, ..answer.report() })
+    Ok(Report { refusal: refusal?, ..response.report() })
 }
 
 fn with_advice(mut report: Report, is_conversion: bool) -> Report {
@@ -263,7 +263,7 @@ pub(super) fn one_line(status: &EncryptionStatus) -> String {
     };
     let lacks_keys = (!status.has_keys).then(|| "this gateway has NO KEYS".to_owned());
     let parts = [state].into_iter().chain(status.progress.as_ref().map(show_progress)).chain(lacks_keys);
-    shown(&parts.collect::<Vec<_>>().join("; ")).into_owned()
+    printable(&parts.collect::<Vec<_>>().join("; ")).into_owned()
 }
 
 fn show(info: &EncryptionInfo) -> String {
@@ -284,12 +284,8 @@ fn show(info: &EncryptionInfo) -> String {
     let mut text = fields(&[("Encryption", one_line(&info.status))]) + meaning + "\n";
     let mut table = Table::new(&["Node", ">Rejected rows", "Last", "Reason"]);
     for rows in &info.rejections {
-        table.row([
-            rows.name.clone(),
-            rows.count.to_string(),
-            ago(rows.last_secs_ago),
-            rows.last_row.clone(),
-        ]);
+        let last = ago(rows.last_secs_ago);
+        table.row([rows.name.clone(), rows.count.to_string(), last, rows.last_row.clone()]);
     }
     if !table.is_empty() {
         let _ = write!(
@@ -305,7 +301,7 @@ fn show(info: &EncryptionInfo) -> String {
         );
     }
     for example in &info.skipped_examples {
-        let _ = writeln!(text, "- {}", shown(example));
+        let _ = writeln!(text, "- {}", printable(example));
     }
     text += &show_warnings(&info.warnings);
     text += &show_steps(&info.prerequisites);
@@ -322,7 +318,7 @@ mod tests {
 
     #[test]
     fn a_change_never_drops_a_generation_that_is_in_use() {
-        // The state, then for each of no option and --readmit: whether `encrypt` signs, and what `rotate` accepts.
+        // Each case: the key state, then `must_convert` and `oldest_for_rotation`, each without and with --readmit.
         for ((newest, oldest), converts, accepts) in [
             ((1, 0), [false, false], [0, 0]),
             ((3, 2), [false, true], [2, 1]),

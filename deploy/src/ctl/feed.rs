@@ -5,7 +5,7 @@ use super::find::{find_bucket, find_exact_bucket};
 use super::key::lifetime;
 use super::report::{Report, fields, span};
 use super::setting;
-use super::table::{Table, shown};
+use super::table::{Table, printable};
 use super::target::{event_text, explain_refusal};
 use crate::client::{Client, read};
 use clap::Args;
@@ -60,7 +60,7 @@ fn keep_time(text: &str) -> Result<Duration, &'static str> {
     lifetime(text).ok().ok_or("give a time between 1 minute and 366 days, such as 7d")
 }
 
-/// S3's name for a word of the command line, or for itself.
+/// Maps a CLI shorthand such as `put` to its S3 event name. A valid S3 name is returned unchanged.
 fn event_name(text: &str) -> Result<String, String> {
     let text = text.trim();
     match EventSet::WORDS.iter().find(|(word, _)| *word == text) {
@@ -84,7 +84,7 @@ pub(super) async fn notify(client: &Client, options: &NotifyOptions) -> anyhow::
         anyhow::ensure!(
             is_notified || !options.off,
             "the bucket sends no notifications to the target `{}`",
-            shown(target)
+            printable(target)
         );
         if !options.add {
             setting.remove(target);

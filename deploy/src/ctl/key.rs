@@ -100,8 +100,9 @@ pub(super) async fn run(client: &Client, command: &KeyCommand) -> anyhow::Result
             Ok(Report::new(json, show_list(&keys)))
         }
         KeyCommand::Info { key, show_secret } => {
-            let more = [("showSecretKey", if *show_secret { "true" } else { "false" }), ("access", "true")];
-            let (json, key) = find_key(client, key, &more).await?;
+            let extra_query =
+                [("showSecretKey", if *show_secret { "true" } else { "false" }), ("access", "true")];
+            let (json, key) = find_key(client, key, &extra_query).await?;
             Ok(Report::new(json, show_with_access(&key)))
         }
         KeyCommand::Create { name, allow_create_bucket, expires_in } => {
@@ -127,10 +128,7 @@ pub(super) async fn run(client: &Client, command: &KeyCommand) -> anyhow::Result
             Ok(Report::new(json, format!("Key {} deleted.\n", key_label(&info))))
         }
         KeyCommand::Import { id, secret, name, yes: _ } => {
-            let secret_access_key = match secret {
-                Some(secret) => secret.clone(),
-                None => read_secret()?,
-            };
+            let secret_access_key = secret.clone().map_or_else(read_secret, Ok)?;
             let body = ImportKey { access_key_id: id.clone(), secret_access_key, name: name.clone() };
             let (json, key) = client.post_as(Endpoint::ImportKey, &[], &body).await?;
             warn_duplicate_name(client, &key).await;
@@ -149,7 +147,7 @@ pub(super) async fn run(client: &Client, command: &KeyCommand) -> anyhow::Result
 
 /// Parses how long a key, token or protection lasts. A bare number is days.
 pub(super) fn lifetime(text: &str) -> Result<Duration, String> {
-    // Release 0.2 took any number of `d`s.
+    // Release 0.2 accepted any number of trailing `d` characters.
     let digits = text.trim_end_matches('d');
     let text = if digits.parse::<u32>().is_ok() { digits } else { text };
     let time = parse_duration_in(text, TimeUnit::Days).map_err(|error| error.to_string())?;
@@ -165,7 +163,7 @@ pub(super) fn expiry(date: Option<&str>, is_expired: bool) -> String {
     format!("{}{}", date.unwrap_or("never"), if is_expired { " (EXPIRED)" } else { "" })
 }
 
-/// Names need not be unique, but one that is not can no longer select a key.
+/// Duplicate names are allowed, but a duplicate name can no longer be used to select a key.
 async fn warn_duplicate_name(client: &Client, key: &KeyInfo) {
     // The token may lack ListKeys, and the command must still show the new secret.
     let (_, keys) = client.get_as::<Vec<KeyListItem>>(Endpoint::ListKeys, &[]).await.unwrap_or_default();
@@ -213,14 +211,10 @@ fn show_list(keys: &[KeyListItem]) -> String {
 }
 
 fn show(key: &KeyInfo) -> String {
-    let mut pairs = vec![("Key id", key.access_key_id.clone()), ("Name", key.name.clone())];
-    pairs.push((
-        "Secret",
-        key.secret_access_key.clone().unwrap_or_else(|| "(shown with --show-secret)".into()),
-    ));
-    if let Some(created) = &key.created {
-        pairs.push(("Created", created.clone()));
-    }
+    let secret = key.secret_access_key.clone().unwrap_or_else(|| "(shown with --show-secret)".into());
+    let mut pairs =
+        vec![("Key id", key.access_key_id.clone()), ("Name", key.name.clone()), ("Secret", secret)];
+    pairs.extend(key.created.clone().map(|created| ("Created", created)));
     pairs.push(("Expires", expiry(key.expiration.as_deref(), key.expired)));
     pairs.push(("May create buckets", if key.permissions.create_bucket { "yes" } else { "no" }.into()));
     format!("{}\n{}", fields(&pairs), buckets(key))
@@ -235,18 +229,18 @@ fn buckets(key: &KeyInfo) -> String {
     let mut table =
         Table::new(&["Rights", "Bucket", "Names", "Local names", "Properties", "Effective access"]);
     let effective = key.access.as_deref().unwrap_or_default();
-    let given = key.buckets.iter().map(|bucket| (bucket.id, &bucket.global_aliases));
+    let granted = key.buckets.iter().map(|bucket| (bucket.id, &bucket.global_aliases));
     let all: BTreeMap<_, _> =
-        given.chain(effective.iter().map(|bucket| (bucket.id, &bucket.global_aliases))).collect();
+        granted.chain(effective.iter().map(|bucket| (bucket.id, &bucket.global_aliases))).collect();
     let missing = || if key.access.is_none() { "unknown" } else { "" }.to_owned();
     for (id, names) in all {
-        let given = key.buckets.iter().find(|bucket| bucket.id == id);
+        let granted = key.buckets.iter().find(|bucket| bucket.id == id);
         let effective = effective.iter().find(|bucket| bucket.id == id);
         table.row([
-            rights(given.map(|bucket| bucket.permissions).unwrap_or_default()),
+            rights(granted.map(|bucket| bucket.permissions).unwrap_or_default()),
             id.to_string()[..16].to_owned(),
             names.join(", "),
-            given.map(|bucket| bucket.local_aliases.join(", ")).unwrap_or_default(),
+            granted.map(|bucket| bucket.local_aliases.join(", ")).unwrap_or_default(),
             effective.map_or_else(missing, |bucket| bucket.properties.labels.join(", ")),
             effective.map_or_else(missing, |bucket| bucket.access.summary.clone()),
         ]);

@@ -1,6 +1,6 @@
 //! `hayloft layout init`: the first layout of a new cluster in one step, for scripts and platforms that start it.
 
-use super::apply::{apply, capacity_of_disks, parse_capacity};
+use super::apply::{apply, default_node_capacity, parse_capacity};
 use super::report::Report;
 use crate::client::{Client, poll, read};
 use anyhow::Context as _;
@@ -40,7 +40,7 @@ pub struct InitOptions {
     timeout: Duration,
 }
 
-/// Waits for the nodes, then applies the layout; a cluster that has one keeps it.
+/// Waits for the nodes, then applies the layout; an existing layout is left unchanged.
 pub(super) async fn run(client: &Client, options: &InitOptions) -> anyhow::Result<Report> {
     let is_ready = async || {
         let status = client.status().await?;
@@ -76,28 +76,26 @@ fn update<'a>(
     options: &InitOptions,
     nodes: impl Iterator<Item = &'a Node>,
 ) -> anyhow::Result<UpdateClusterLayout> {
-    let roles: Vec<RoleChange> = nodes
-        .map(|node| {
-            let own = node.name().map_or_else(|| node.id.to_string()[..16].to_owned(), str::to_owned);
-            // A witness keeps its own zone and its spool, whatever the options say.
-            if let Some(role) = node.staged_role.clone().filter(|role| role.witness) {
-                return Ok(RoleChange::Assign { id: node.id, role });
-            }
-            // A machine that has joined brings its zone and capacity.
-            let joined = node.staged_role.as_ref().filter(|_| node.machine.is_some());
-            let capacity = options
-                .capacity
-                .or(joined.and_then(|role| role.capacity))
-                .or_else(|| capacity_of_disks(node));
-            let capacity = capacity
-                .with_context(|| format!("node {own} reports no free disk space: give --capacity"))?;
-            let zone = options.zone.clone().or(joined.map(|role| role.zone.clone())).unwrap_or(own);
-            Ok(RoleChange::Assign {
-                id: node.id,
-                role: NodeRole { zone, capacity: Some(capacity), tags: vec![], witness: false },
-            })
-        })
-        .collect::<anyhow::Result<_>>()?;
+    let mut roles = Vec::new();
+    for node in nodes {
+        let node_name = node.name().map_or_else(|| node.id.to_string()[..16].to_owned(), str::to_owned);
+        // A witness keeps its own zone and its spool, whatever the options say.
+        if let Some(role) = node.staged_role.clone().filter(|role| role.witness) {
+            roles.push(RoleChange::Assign { id: node.id, role });
+            continue;
+        }
+        // Joining has already staged a role with the machine's zone and capacity.
+        let joined = node.staged_role.as_ref().filter(|_| node.machine.is_some());
+        let capacity = options
+            .capacity
+            .or(joined.and_then(|role| role.capacity))
+            .or_else(|| default_node_capacity(node));
+        let capacity = capacity
+            .with_context(|| format!("node {node_name} reports no free disk space: give --capacity"))?;
+        let zone = options.zone.clone().or(joined.map(|role| role.zone.clone())).unwrap_or(node_name);
+        let role = NodeRole { zone, capacity: Some(capacity), tags: vec![], witness: false };
+        roles.push(RoleChange::Assign { id: node.id, role });
+    }
     let parameters = LayoutParameters {
         zone_redundancy: Some(ZoneRedundancy::Maximum),
         replication_factor: Some(options.replication_factor.unwrap_or_else(|| roles.len().min(3))),
@@ -113,7 +111,7 @@ mod tests {
     use serde_json::json;
 
     #[test]
-    fn a_machine_keeps_what_it_joined_with_and_a_bridge_gets_no_role() {
+    fn joined_machine_keeps_its_staged_role_and_bridge_gets_none() {
         let status = json!({"layoutVersion": 0, "nodes": [
             {"id": "aa".repeat(32), "isUp": true, "draining": false, "machine": "lyon",
              "stagedRole": {"zone": "south", "capacity": 7, "tags": []}},

@@ -1,13 +1,13 @@
 //! `hayloft invite`, `remove` and `machines`.
 //!
-//! The gateway checks every request. What only the recovery key may sign is checked in a dry run and signed here.
+//! The gateway checks every request. A change that needs the recovery key is validated in a dry run, then signed locally.
 
 use super::find::{confirm, known_nodes};
 use super::layout::apply_copies;
 use super::layout_text::show_warnings;
 use super::report::{Report, show_steps, warn};
 use super::signer::Signer;
-use super::table::{Table, shown};
+use super::table::{Table, printable};
 use crate::client::{Client, Parsed};
 use anyhow::Context as _;
 use clap::Args;
@@ -118,14 +118,14 @@ struct NotJoined(String);
 /// Applies the staged roles of these machines, and says what happened. Fails until all that have no role are connected.
 pub(crate) async fn apply_joined(client: &Client, names: &[String]) -> anyhow::Result<String> {
     let (layout, status) = known_nodes(client).await?;
-    let mut is_due = false;
+    let mut needs_apply = false;
     for name in names {
         let node = status.nodes.iter().find(|node| !node.removed && node.machine.as_ref() == Some(name));
         let node =
             node.filter(|node| node.role.is_some() || node.is_up).ok_or_else(|| NotJoined(name.clone()))?;
-        is_due |= node.role.is_none() && node.staged_role.is_some();
+        needs_apply |= node.role.is_none() && node.staged_role.is_some();
     }
-    if !is_due {
+    if !needs_apply {
         return Ok("The machines have joined, and no role is staged for them.\n".to_owned());
     }
     let nodes = status.nodes.iter().filter(|node| node.role.is_some() || node.staged_role.is_some()).count();
@@ -133,7 +133,7 @@ pub(crate) async fn apply_joined(client: &Client, names: &[String]) -> anyhow::R
     Ok(apply_copies(client, copies, None).await?.text)
 }
 
-/// Invites a machine with a gateway, for the token that `seed` gives.
+/// Invites a machine with a gateway, using a token derived from `seed`.
 pub(crate) async fn invite_member(
     client: &Client,
     name: &str,
@@ -212,7 +212,7 @@ async fn invite_signed(
     anyhow::ensure!(
         delivery.confirmed.contains(&plan.registrar.id),
         "node {} did not save the invitation: see `hayloft status`, then try again",
-        shown(&plan.registrar.name)
+        printable(&plan.registrar.name)
     );
     Ok(CreatedInvitation { id: Some(key), token: Some(token.to_text()), ..plan })
 }
@@ -222,7 +222,7 @@ fn short_date(iso: &str) -> String {
     iso.get(..16).map_or(iso.to_owned(), |minute| minute.replace('T', " ") + " UTC")
 }
 
-/// A machine that is a member already is invited to add a gateway.
+/// Formats the join instructions. If the machine is already a member (`is_member`), the invitation only adds a gateway.
 fn show_invitation(created: &CreatedInvitation, is_member: bool) -> String {
     let (install, option) = if is_member { ("", " --no-storage") } else { ("install Hayloft and ", "") };
     let trust = match (created.gateway, created.bridge_only) {
@@ -261,11 +261,11 @@ fn show_invitation(created: &CreatedInvitation, is_member: bool) -> String {
     format!(
         "On {}, {install}run:\n\n  sudo hayloft join {}{option}\n\nIn a container, set HAYLOFT_JOIN_TOKEN to that token. The token admits one machine and expires at {}. Send it \
          privately.{replaced}\nThe machine will contact {} at {}.\n\n{witness}{trust}\n{}",
-        shown(&created.name),
-        shown(created.token.as_deref().unwrap_or_default()),
-        shown(&short_date(&created.expires)),
-        shown(&created.registrar.name),
-        shown(&created.registrar.addresses.join(" or ")),
+        printable(&created.name),
+        printable(created.token.as_deref().unwrap_or_default()),
+        printable(&short_date(&created.expires)),
+        printable(&created.registrar.name),
+        printable(&created.registrar.addresses.join(" or ")),
         show_warnings(&created.warnings),
     )
 }
@@ -274,8 +274,8 @@ pub(super) async fn remove(client: &Client, options: &Remove) -> anyhow::Result<
     let request =
         RemoveMachine { name: options.name.clone(), force: options.force, dry_run: true, roster: None };
     let (json, plan) = client.post_as::<RemovedMachine>(Endpoint::RemoveMachine, &[], &request).await?;
-    let name = shown(&plan.name);
-    let risks = plan.risks.iter().fold(String::new(), |text, risk| text + "- " + &shown(risk) + "\n");
+    let name = printable(&plan.name);
+    let risks = plan.risks.iter().fold(String::new(), |text, risk| text + "- " + &printable(risk) + "\n");
     let is_confirmed = options.force && options.yes;
     if !risks.is_empty() && !is_confirmed {
         return Ok(Report {
@@ -286,7 +286,7 @@ pub(super) async fn remove(client: &Client, options: &Remove) -> anyhow::Result<
     }
     if !plan.is_invitation && !plan.keys.is_empty() {
         if let Some(warning) = &plan.warning {
-            eprintln!("Warning about {name}: {}", shown(warning));
+            eprintln!("Warning about {name}: {}", printable(warning));
         }
         confirm(options.yes, &format!("cut {name} off from the cluster for good"))?;
     }
@@ -296,12 +296,9 @@ pub(super) async fn remove(client: &Client, options: &Remove) -> anyhow::Result<
     } else {
         None
     };
-    // By key, so that an invitation that was used in the meantime does not take its machine with it unconfirmed.
-    let name = plan
-        .keys
-        .first()
-        .filter(|_| plan.keys.len() == 1 || !plan.is_invitation)
-        .map_or(request.name, NodeId::to_string);
+    // Remove by key: if the invitation was used in the meantime, removing by name would remove the new machine without confirmation.
+    let key = plan.keys.first().filter(|_| plan.keys.len() == 1 || !plan.is_invitation);
+    let name = key.map_or(request.name, NodeId::to_string);
     let request = RemoveMachine { name, force: options.force, dry_run: false, roster };
     let (json, info) = client.post_as(Endpoint::RemoveMachine, &[], &request).await?;
     Ok(Report::new(json, show_removal(&info)))
@@ -324,7 +321,7 @@ fn sign_removal(mut signer: Signer, keys: &[NodeId]) -> anyhow::Result<String> {
     Ok(signer.encode()?)
 }
 
-/// What a removed machine still has, and what to do about it.
+/// Describes the data and secrets that a removed machine still holds, and what the operator should do.
 fn exposure(removed: &RemovedMachine) -> String {
     if let Some(generation) = removed.new_generation {
         return format!(
@@ -343,7 +340,7 @@ fn exposure(removed: &RemovedMachine) -> String {
 }
 
 fn show_removal(removed: &RemovedMachine) -> String {
-    let name = shown(&removed.name);
+    let name = printable(&removed.name);
     let mut text = match (removed.is_invitation, removed.keys.is_empty()) {
         (true, false) => format!("The invitation for {name} is cancelled.\n"),
         (true, true) => format!("The invitation for {name} was already cancelled.\n"),
@@ -354,7 +351,7 @@ fn show_removal(removed: &RemovedMachine) -> String {
         text += "\nThese nodes have not confirmed it, and may accept its keys until they hear from another member:\n";
     }
     for node in &removed.delivery.unconfirmed {
-        let _ = writeln!(text, "- {}: {}", shown(&node.name), shown(&node.error));
+        let _ = writeln!(text, "- {}: {}", printable(&node.name), printable(&node.error));
     }
     text + &show_steps(&removed.next_steps)
 }
@@ -372,7 +369,7 @@ fn node_kind(bridge_only: bool, witness: bool) -> &'static str {
     }
 }
 
-fn runs(has_node: bool, node: &str, gateway: bool) -> String {
+fn services_text(has_node: bool, node: &str, gateway: bool) -> String {
     let node = has_node.then_some(node);
     node.into_iter().chain(gateway.then_some("gateway")).collect::<Vec<_>>().join(", ")
 }
@@ -390,14 +387,11 @@ fn show_roster(info: &RosterInfo) -> String {
             (false, true) => "up",
             (false, false) => "DOWN",
         };
+        let kind = node_kind(machine.bridge_only, machine.witness);
         table.row([
             machine.name.clone(),
             machine.zone.clone(),
-            runs(
-                machine.node.is_some(),
-                node_kind(machine.bridge_only, machine.witness),
-                machine.gateway.is_some(),
-            ),
+            services_text(machine.node.is_some(), kind, machine.gateway.is_some()),
             machine.node.or(machine.gateway).map(|key| key.short()).unwrap_or_default(),
             state.to_owned(),
         ]);
@@ -407,7 +401,7 @@ fn show_roster(info: &RosterInfo) -> String {
         table.row([
             invitation.name.clone(),
             invitation.zone.clone(),
-            runs(true, node_kind(invitation.bridge_only, invitation.witness), invitation.gateway),
+            services_text(true, node_kind(invitation.bridge_only, invitation.witness), invitation.gateway),
             invitation.id.short(),
             format!("{state} {}", short_date(&invitation.expires)),
         ]);
@@ -418,8 +412,12 @@ fn show_roster(info: &RosterInfo) -> String {
     }
     for user in &info.using_secret {
         let kind = if user.is_gateway { "gateway" } else { "node" };
-        let _ =
-            writeln!(text, "- Not converted: the {kind} on {} ({})", shown(&user.hostname), user.id.short());
+        let _ = writeln!(
+            text,
+            "- Not converted: the {kind} on {} ({})",
+            printable(&user.hostname),
+            user.id.short()
+        );
     }
     text
 }

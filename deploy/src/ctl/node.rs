@@ -1,4 +1,4 @@
-//! `hayloft node`: what concerns one node. Replacing stages a node in another's place; forgetting drops one that is gone.
+//! `hayloft node`: replaces a storage node with another, or forgets one that is permanently down.
 
 use super::apply::{apply, parse_capacity};
 use super::find::{find_node, known_nodes, node_label, require_exact_node};
@@ -49,10 +49,8 @@ async fn forget(client: &Client, node: &str) -> anyhow::Result<Report> {
     let (layout, status) = known_nodes(client).await?;
     let id = find_node(node, &layout, &status)?;
     let json = client.post(Endpoint::ForgetClusterNode, &[], &ForgetClusterNode { id }).await?;
-    Ok(Report::new(
-        json,
-        format!("Node {} is forgotten. It reappears if it is started again.\n", node_label(id, &status)),
-    ))
+    let label = node_label(id, &status);
+    Ok(Report::new(json, format!("Node {label} is forgotten. It reappears if it is started again.\n")))
 }
 
 async fn run_replace(client: &Client, replace: &Replace) -> anyhow::Result<Report> {
@@ -125,10 +123,8 @@ fn changes(
     );
     let capacity =
         replace.capacity.or(role.capacity.into_iter().chain(offered.and_then(|role| role.capacity)).min());
-    Ok(vec![
-        RoleChange::Remove { id: old },
-        RoleChange::Assign { id: new, role: NodeRole { capacity, ..role } },
-    ])
+    let role = NodeRole { capacity, ..role };
+    Ok(vec![RoleChange::Remove { id: old }, RoleChange::Assign { id: new, role }])
 }
 
 #[cfg(test)]
@@ -217,7 +213,7 @@ mod tests {
     }
 
     #[test]
-    fn what_cannot_be_replaced_is_refused_with_the_reason() {
+    fn invalid_replacements_are_rejected_with_a_reason() {
         for (old, new, reason) in [
             ("99", "cc", "no node's id starts with `99`"),
             ("cc", "nas", "node cc has no role"),

@@ -2,7 +2,7 @@
 
 use super::find::{confirm, find_bucket, find_exact_bucket};
 use super::report::{Report, fields};
-use super::table::shown;
+use super::table::printable;
 use crate::client::{Client, read};
 use anyhow::Context as _;
 use clap::{Args, Subcommand};
@@ -17,11 +17,11 @@ use std::fmt::Write as _;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-/// Differences that are printed; `--json` has all.
+/// The most differences that are printed. `--json` lists all of them.
 pub(super) const MAX_LISTED: usize = 50;
 /// Rounds that may send the same version of an object before the export gives up.
 const MAX_RESENDS: usize = 3;
-/// Between two rounds of `export --follow` that found nothing to do, in a cluster that has no change feed yet.
+/// The pause after a round of `export --follow` that found no changes, in a cluster that has no change feed yet.
 const POLL_INTERVAL: Duration = Duration::from_secs(10);
 
 /// Migrate a bucket from another S3 store while it is in use.
@@ -160,7 +160,7 @@ pub(super) async fn run(client: &Client, command: &OriginCommand) -> anyhow::Res
                 .post_as::<BucketOrigin>(Endpoint::SetBucketOrigin, &[], &body)
                 .await?;
             let bucket = info.global_aliases.first().unwrap_or(bucket);
-            let from = format!("{} at {}", shown(&body.origin.bucket), shown(&body.origin.endpoint));
+            let from = format!("{} at {}", printable(&body.origin.bucket), printable(&body.origin.endpoint));
             let text = if *dry_run {
                 format!("The key can list {from}. Nothing was changed.\n")
             } else {
@@ -200,7 +200,7 @@ pub(super) async fn run(client: &Client, command: &OriginCommand) -> anyhow::Res
 
 /// A list under a heading, or nothing if it is empty.
 fn section<'a>(heading: &str, lines: impl IntoIterator<Item = &'a String>) -> String {
-    let list = lines.into_iter().fold(String::new(), |list, line| list + "- " + &shown(line) + "\n");
+    let list = lines.into_iter().fold(String::new(), |list, line| list + "- " + &printable(line) + "\n");
     if list.is_empty() { list } else { format!("\n{heading}:\n{list}") }
 }
 
@@ -219,7 +219,7 @@ fn show(origin: &BucketOrigin) -> String {
         + &section("Warnings", &origin.warnings)
 }
 
-/// Passes on the cursor of the next page, unless it was seen before.
+/// Returns the next page's cursor. Fails if the cursor repeats.
 pub(super) fn advance(seen: &mut BTreeSet<String>, next: Option<String>) -> anyhow::Result<Option<String>> {
     let is_new = next.as_ref().is_none_or(|next| seen.insert(next.clone()));
     anyhow::ensure!(is_new, "the other store's listing repeats a continuation token and would never end");
@@ -235,9 +235,9 @@ pub(super) fn abridged(heading: &str, mut all: impl Iterator<Item = String>) -> 
 }
 
 /// The section that lists differences, and their number.
-pub(super) fn differences(missing: &[String], place: &str, different: &[String]) -> (String, usize) {
+pub(super) fn differences(missing: &[String], location: &str, different: &[String]) -> (String, usize) {
     let lines =
-        missing.iter().map(|key| format!("{key}: is missing {place}")).chain(different.iter().cloned());
+        missing.iter().map(|key| format!("{key}: is missing {location}")).chain(different.iter().cloned());
     (abridged("Differences", lines), missing.len() + different.len())
 }
 
@@ -289,7 +289,7 @@ impl Exporter {
         for warning in &page.warnings {
             // With --follow there is no final report to put it in.
             if self.warnings.insert(warning.clone()) && request.follow {
-                eprintln!("Warning: {}", shown(warning));
+                eprintln!("Warning: {}", printable(warning));
             }
         }
         Ok(page)
@@ -345,14 +345,14 @@ pub(super) async fn export(client: &Client, options: &ExportOptions) -> anyhow::
         changes_after: None,
     };
     let mut exporter = Exporter { client: client.without_timeout(), request, warnings: BTreeSet::new() };
-    let (mut sum, mut previous, mut repeats) = (ExportedObjects::default(), None, 0);
+    let (mut total, mut previous, mut repeats) = (ExportedObjects::default(), None, 0);
     loop {
         let round = exporter.round().await?;
         let is_equal = round.copied + round.deleted == 0;
-        sum.copied += round.copied;
-        sum.bytes += round.bytes;
-        sum.deleted += round.deleted;
-        sum.same = round.same;
+        total.copied += round.copied;
+        total.bytes += round.bytes;
+        total.deleted += round.deleted;
+        total.same = round.same;
         if !options.yes || is_equal && !options.follow {
             break;
         }
@@ -361,7 +361,7 @@ pub(super) async fn export(client: &Client, options: &ExportOptions) -> anyhow::
             anyhow::bail!(
                 "{} was sent {MAX_RESENDS} times, but the other store still does not list it. Some stores hide a key like a/b \
                  while an object a exists: rename one of them",
-                shown(&object.key)
+                printable(&object.key)
             );
         }
         previous.clone_from(&round.first_sent);
@@ -373,12 +373,12 @@ pub(super) async fn export(client: &Client, options: &ExportOptions) -> anyhow::
             tokio::time::sleep(POLL_INTERVAL).await;
         }
     }
-    let mut text = line(&sum, options.yes) + &section("Warnings", &exporter.warnings);
-    sum.warnings.extend(exporter.warnings);
+    let mut text = line(&total, options.yes) + &section("Warnings", &exporter.warnings);
+    total.warnings.extend(exporter.warnings);
     if !options.yes {
         text += "Nothing is done yet: repeat the command with --yes to do it.\n";
     }
-    Ok(Report::new(json!(sum), text))
+    Ok(Report::new(json!(total), text))
 }
 
 fn line(done: &ExportedObjects, is_done: bool) -> String {

@@ -4,7 +4,7 @@ use super::find::{confirm, find_bucket, find_exact_bucket};
 use super::operate::{self, Verify};
 use super::origin::{abridged, advance, differences};
 use super::report::Report;
-use super::table::shown;
+use super::table::printable;
 use crate::client::Client;
 use clap::Args;
 use hayloft_common::config::size::human_size;
@@ -168,12 +168,12 @@ async fn repair_damaged(client: &Client, only: Option<BucketId>) -> anyhow::Resu
     Ok(report)
 }
 
-/// Makes each request, which comes with its bucket's name. One failure does not stop the others.
+/// Sends each repair request; the bucket name is for messages. One failure does not stop the others.
 async fn fetch(client: &Client, requests: Vec<(String, RepairObject)>) -> Report {
     let (client, total, mut bytes, mut failures) = (client.without_timeout(), requests.len(), 0, Vec::new());
     for (number, (bucket, request)) in (1_usize..).zip(requests) {
         let name = format!("{bucket}/{}", request.key);
-        eprintln!("Fetching {number} of {total}: {}", shown(&name));
+        eprintln!("Fetching {number} of {total}: {}", printable(&name));
         match client.post_as::<RepairedObject>(Endpoint::RepairObject, &[], &request).await {
             Ok((_, repaired)) => bytes += repaired.bytes,
             Err(error) => failures.push(format!("{name}: {error:#}")),

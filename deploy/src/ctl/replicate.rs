@@ -4,7 +4,7 @@ use super::bucket_text::{deliveries, stored};
 use super::find::find_exact_bucket;
 use super::report::{Report, fields};
 use super::setting;
-use super::table::shown;
+use super::table::printable;
 use super::target::{self, explain_refusal};
 use crate::client::{Client, read};
 use clap::Args;
@@ -65,7 +65,7 @@ pub(super) async fn run(client: &Client, options: &ReplicateOptions) -> anyhow::
     pairs.extend(is_replaced.then_some(("Replaces", before)));
     let mut text = fields(&pairs);
     if let Some(message) = tested {
-        let _ = writeln!(text, "{}", shown(&message));
+        let _ = writeln!(text, "{}", printable(&message));
     }
     if !options.off {
         let _ = writeln!(
@@ -93,7 +93,7 @@ async fn test_destination(
     anyhow::ensure!(
         test.success,
         "replication was not changed. {}\nCorrect the destination or the target, or add --force to set the rule anyway",
-        shown(&test.message)
+        printable(&test.message)
     );
     Ok(test.message)
 }
@@ -114,7 +114,7 @@ async fn check_other_buckets(
                 !theirs.is_some_and(|theirs| theirs.target() == target.name && conflict(rules, &theirs)),
                 "replication was not changed: the bucket `{}` is replicated to the same keys, and with deletions one bucket \
                  would delete the other's copies. Choose another destination or prefix, or add --force",
-                shown(&user.name)
+                printable(&user.name)
             );
         }
     }

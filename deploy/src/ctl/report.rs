@@ -1,6 +1,6 @@
-//! What commands give back, and how they show it.
+//! The result type of commands, and shared output helpers.
 
-use super::table::shown;
+use super::table::printable;
 use hayloft_common::config::size::human_duration;
 use hayloft_proto::admin::NextStep;
 use serde_json::Value;
@@ -9,21 +9,21 @@ use std::io::{IsTerminal as _, Write as _};
 use std::time::Duration;
 use tokio::time::Instant;
 
-/// How often a log that is no terminal gets a line of progress.
+/// The interval between progress lines when standard error is not a terminal.
 const LOG_INTERVAL: Duration = Duration::from_secs(10);
 
-/// Follows output in which a gateway of release 0.2 or older left out the effective access.
+/// A note appended to the output when a gateway of release 0.2 or older omitted the effective access.
 pub(super) const UNKNOWN_ACCESS: &str = "\nProperties (such as public or protected) and effective access are unknown: the gateway is too old to report them. \
     Upgrade it to see them.\n";
 
-/// What a command found or did.
+/// The output of a command.
 #[derive(Debug)]
 pub struct Report {
-    /// The gateway's answer.
+    /// The gateway's response, printed with `--json`.
     pub json: Value,
-    /// The same for people.
+    /// The human-readable output.
     pub text: String,
-    /// Set if nothing was done: what to do instead. The command then fails.
+    /// An error message. If it is set, the command exits with a failure.
     pub refusal: Option<String>,
 }
 
@@ -35,10 +35,10 @@ impl Report {
 
 /// Prints a warning on standard error, where it does not disturb `--json`.
 pub(super) fn warn(text: &str) {
-    eprintln!("hayloft: warning: {}", shown(text));
+    eprintln!("hayloft: warning: {}", printable(text));
 }
 
-/// Shows progress on standard error: one line rewritten on a terminal, a line now and then elsewhere.
+/// Shows progress on standard error: one line rewritten on a terminal, or periodic lines otherwise.
 pub(super) struct ProgressLine {
     pub(super) is_terminal: bool,
     shown_at: Option<Instant>,
@@ -49,7 +49,7 @@ impl ProgressLine {
         Self { is_terminal: std::io::stderr().is_terminal(), shown_at: None }
     }
 
-    /// A log gets the first line of a new phase at once.
+    /// When standard error is not a terminal, lines are rate-limited, except the first of a new phase.
     pub(super) fn show(&mut self, line: &str, is_new_phase: bool) {
         let mut out = std::io::stderr().lock();
         // Progress that can't be shown is no reason to fail.
@@ -84,7 +84,7 @@ pub(super) fn fields(pairs: &[(&str, String)]) -> String {
     let width = pairs.iter().map(|(name, _)| name.chars().count()).max().unwrap_or(0);
     pairs.iter().fold(String::new(), |text, (name, value)| {
         let pad = " ".repeat(width - name.chars().count());
-        text + format!("{name}:{pad} {}", shown(value)).trim_end() + "\n"
+        text + format!("{name}:{pad} {}", printable(value)).trim_end() + "\n"
     })
 }
 
@@ -92,15 +92,15 @@ pub(super) fn fields(pairs: &[(&str, String)]) -> String {
 pub(super) fn show_steps(steps: &[NextStep]) -> String {
     let mut text = String::new();
     for step in steps {
-        let _ = writeln!(text, "\nNext: {}", shown(&step.text));
+        let _ = writeln!(text, "\nNext: {}", printable(&step.text));
         for command in &step.commands {
-            let _ = writeln!(text, "  {}", shown(command));
+            let _ = writeln!(text, "  {}", printable(command));
         }
     }
     text
 }
 
-/// `R`, `W` and `O` for the rights that are there.
+/// Formats read, write and owner permissions as `RWO`, with `-` for each one that is missing.
 pub(super) fn rights(permissions: hayloft_proto::admin::BucketPermissions) -> String {
     let flags = [(permissions.read, 'R'), (permissions.write, 'W'), (permissions.owner, 'O')];
     flags.iter().map(|(set, letter)| if *set { *letter } else { '-' }).collect()

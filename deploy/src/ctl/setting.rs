@@ -88,10 +88,8 @@ fn shorthand(setting: &str, text: &str) -> Option<Value> {
     let field = |pair: &str| {
         let (name, value) = pair.split_once('=')?;
         let value = value.trim();
-        Some((
-            name.trim().to_owned(),
-            value.to_lowercase().parse().map_or_else(|_| json!(value), Value::Bool),
-        ))
+        let value = value.to_lowercase().parse().map_or_else(|_| json!(value), Value::Bool);
+        Some((name.trim().to_owned(), value))
     };
     text.split(',').map(field).collect::<Option<Map<_, _>>>().map(Value::Object)
 }
@@ -106,7 +104,7 @@ fn is_protected(bucket: &BucketInfo) -> bool {
     contains("versioning", "Enabled") && contains("policy", "HayloftProtect")
 }
 
-/// The fewest days for which a lifecycle document, in any accepted form, keeps noncurrent versions. `None` is forever.
+/// The minimum days for which a lifecycle document, in any accepted format, keeps noncurrent versions. `None` is forever.
 /// XML is only scanned, and errs on the short side: disabled rules count, and an unreadable number is 0.
 fn retention_days(document: &Value) -> Option<u64> {
     let days = |text: &str| text.trim().parse().unwrap_or(0);
@@ -196,7 +194,7 @@ pub(super) async fn set(
     if setting == "lifecycle" {
         confirm_retention(&bucket, &value, yes)?;
     }
-    // The word is the same in every form of the document.
+    // `Suspended` appears verbatim in every accepted format of the document.
     if setting == "versioning" && (value.is_null() || value.to_string().contains("Suspended")) {
         confirm_suspension(&bucket, name, yes)?;
     }
@@ -213,13 +211,8 @@ pub(super) async fn versioning(client: &Client, options: &VersioningOptions) -> 
         }
         _ => found,
     };
-    Ok(Report::new(
-        json,
-        fields(&[
-            ("Bucket", bucket_label(&bucket)),
-            ("Versioning", bucket_text::versioning(&bucket).to_owned()),
-        ]),
-    ))
+    let state = bucket_text::versioning(&bucket).to_owned();
+    Ok(Report::new(json, fields(&[("Bucket", bucket_label(&bucket)), ("Versioning", state)])))
 }
 
 pub(super) async fn website(client: &Client, options: &WebsiteOptions) -> anyhow::Result<Report> {
@@ -234,16 +227,12 @@ pub(super) async fn website(client: &Client, options: &WebsiteOptions) -> anyhow
         "documents cannot be set while turning the website off: leave them out, or write `on`"
     );
     let old = found.1.website_config.clone();
+    let index_document = index_document.clone().or_else(|| Some(old.clone()?.index_document));
+    let error_document = error_document.clone().or_else(|| old.clone()?.error_document);
     let access = WebsiteAccess {
         enabled,
-        index_document: index_document
-            .clone()
-            .or_else(|| Some(old.clone()?.index_document))
-            .filter(|name| !name.is_empty()),
-        error_document: error_document
-            .clone()
-            .or_else(|| old.clone()?.error_document)
-            .filter(|key| !key.is_empty()),
+        index_document: index_document.filter(|name| !name.is_empty()),
+        error_document: error_document.filter(|key| !key.is_empty()),
         routing_rules: old.and_then(|old| old.routing_rules),
     };
     let (json, after) =
@@ -255,7 +244,7 @@ pub(super) async fn website(client: &Client, options: &WebsiteOptions) -> anyhow
     Ok(Report::new(json, bucket_text::website_report(&after)))
 }
 
-/// For commands that were meant to open a bucket.
+/// Warns if the bucket is still private after a command that was meant to make it public.
 pub(super) fn warn_unless_public(bucket: &BucketInfo) {
     if bucket.access.as_ref().is_some_and(|access| !access.properties.public) {
         warn("the bucket is still private: its public access block or a Deny in its policy overrides this");

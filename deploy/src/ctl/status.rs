@@ -3,7 +3,7 @@
 use super::layout_text::show_warnings;
 use super::progress::{get_history, one_line};
 use super::report::{Report, ago, fields, show_steps, span};
-use super::table::{Table, shown};
+use super::table::{Table, printable};
 use super::{encryption, feed, status_bandwidth};
 use crate::client::{Client, read};
 use hayloft_common::config::size::human_size;
@@ -63,18 +63,15 @@ fn nodes(status: &ClusterStatus, health: &ClusterHealth) -> String {
             .data_partition
             .filter(|_| !node.bridge_only)
             .map(|disk| format!("{} ({}%)", human_size(disk.available), percent(disk.available, disk.total)));
+        // A node with a host name has announced itself.
+        let address = node.addr.clone().or_else(|| node.hostname.as_ref().map(|_| "no open port".into()));
+        let capacity = role.and_then(|role| role.capacity).map(|bytes| human_size(bytes) + spool + staged);
         table.row([
             node.id.to_string()[..16].to_owned(),
             node.name().unwrap_or_default().to_owned(),
-            // A node with a host name has announced itself.
-            node.addr
-                .clone()
-                .or_else(|| node.hostname.as_ref().map(|_| "no open port".into()))
-                .unwrap_or_default(),
+            address.unwrap_or_default(),
             role.map_or(no_role.into(), |role| role.zone.clone()),
-            role.and_then(|role| role.capacity)
-                .map(|bytes| human_size(bytes) + spool + staged)
-                .unwrap_or_default(),
+            capacity.unwrap_or_default(),
             free.unwrap_or_default(),
             role.map(|role| role.tags.join(", ")).unwrap_or_default(),
             state(node, health),
@@ -84,26 +81,24 @@ fn nodes(status: &ClusterStatus, health: &ClusterHealth) -> String {
     table.or_if_empty("No storage node is known yet.\n")
 }
 
-/// Who is reached through whom; nothing if every connection is direct.
+/// The table of bridged and reversed connections. Empty if every connection is direct.
 fn routes(status: &ClusterStatus) -> String {
     let name = |id: NodeId| {
         status.nodes.iter().find(|node| node.id == id).and_then(Node::name).map_or(id.short(), str::to_owned)
     };
     let mut callers: BTreeMap<(String, String), Vec<String>> = BTreeMap::new();
     for route in &status.routes {
-        let how = if route.from == Some(route.via) {
+        let description = if route.from == Some(route.via) {
             "reversed: it dials the caller".to_owned()
         } else {
             format!("through {}", name(route.via))
         };
-        callers
-            .entry((name(route.to), how))
-            .or_default()
-            .push(route.from.map_or("this gateway".into(), name));
+        let caller = route.from.map_or("this gateway".into(), name);
+        callers.entry((name(route.to), description)).or_default().push(caller);
     }
     let mut table = Table::new(&["Node", "Reached from", "Route"]);
-    for ((to, how), from) in callers {
-        table.row([to, from.join(", "), how]);
+    for ((to, description), from) in callers {
+        table.row([to, from.join(", "), description]);
     }
     if table.is_empty() { String::new() } else { format!("\n{table}") }
 }
@@ -124,35 +119,18 @@ fn show(status: &ClusterStatus, health: &ClusterHealth, history: &ClusterLayoutH
             None => "",
         };
         pairs.push(("Copies", format!("{serving} of {wanted} serving{scope}")));
-        pairs.push((
-            "Zones",
-            format!(
-                "{} of {} up, {} more can fail",
-                redundancy.zones_up, redundancy.zones, redundancy.zone_failures_tolerated
-            ),
-        ));
+        let (up, all, spare) = (redundancy.zones_up, redundancy.zones, redundancy.zone_failures_tolerated);
+        pairs.push(("Zones", format!("{up} of {all} up, {spare} more can fail")));
     }
     if health.partitions > 0 {
         pairs.push(("Storage nodes", format!("{} of {} up", health.storage_nodes_up, health.storage_nodes)));
-        pairs.push((
-            "Partitions",
-            format!(
-                "{} in all, {} with a quorum, {} with every copy",
-                health.partitions, health.partitions_quorum, health.partitions_all_ok
-            ),
-        ));
+        let (all, quorum, full) = (health.partitions, health.partitions_quorum, health.partitions_all_ok);
+        pairs.push(("Partitions", format!("{all} in all, {quorum} with a quorum, {full} with every copy")));
     }
-    pairs.extend(health.stored.map(|stored| {
-        (
-            "Stored",
-            format!(
-                "{} (objects: {}, buckets: {})",
-                human_size(stored.bytes),
-                stored.objects,
-                stored.buckets
-            ),
-        )
-    }));
+    if let Some(stored) = health.stored {
+        let size = human_size(stored.bytes);
+        pairs.push(("Stored", format!("{size} (objects: {}, buckets: {})", stored.objects, stored.buckets)));
+    }
     pairs.extend(health.capacity.as_ref().map(|capacity| ("Usable space", usable_space(capacity))));
     pairs.extend(share_fields(health));
     pairs.extend(health.encryption.as_ref().map(|status| ("Encryption", encryption::one_line(status))));
@@ -202,18 +180,12 @@ fn share_fields(health: &ClusterHealth) -> Vec<(&'static str, String)> {
     pairs.extend(health.witness.as_ref().map(|witness| ("Witness", spool(witness))));
     if shares.partitions_unreadable > 0 {
         let (short, all) = (shares.partitions_unreadable, health.partitions);
-        pairs.push((
-            "Spare",
-            format!(
-                "NONE; in {short} of {all} partitions, too few nodes are up and complete to read all data"
-            ),
-        ));
+        let reason = "too few nodes are up and complete to read all data";
+        pairs.push(("Spare", format!("NONE; in {short} of {all} partitions, {reason}")));
     } else if shares.partitions_without_spare > 0 {
         let (exposed, all) = (shares.partitions_without_spare, health.partitions);
-        pairs.push((
-            "Spare",
-            format!("NONE in {exposed} of {all} partitions, until every node is back and complete"),
-        ));
+        let text = format!("NONE in {exposed} of {all} partitions, until every node is back and complete");
+        pairs.push(("Spare", text));
     }
     pairs
 }
@@ -251,9 +223,9 @@ pub(super) fn verdict(health: &ClusterHealth) -> String {
 pub(super) fn problems(health: &ClusterHealth) -> String {
     let mut text = String::new();
     for (i, problem) in health.problems.iter().enumerate() {
-        let _ = writeln!(text, "- {}", shown(problem));
+        let _ = writeln!(text, "- {}", printable(problem));
         if let Some(advice) = health.advice.get(i) {
-            let _ = writeln!(text, "  {}", shown(advice));
+            let _ = writeln!(text, "  {}", printable(advice));
         }
     }
     text + &show_warnings(&health.warnings)
@@ -286,7 +258,7 @@ mod tests {
     use serde_json::json;
 
     #[test]
-    fn routes_name_the_bridge_or_say_that_there_is_none() {
+    fn routes_show_the_bridge_or_a_reversed_connection() {
         let [paris, lyon, nice] = ["aa", "bb", "cc"].map(|byte| byte.repeat(32));
         let node = |id: &str, name: &str| json!({"id": id, "isUp": true, "draining": false, "hostname": "pi", "machine": name});
         let status = json!({
@@ -304,7 +276,7 @@ mod tests {
     }
 
     #[test]
-    fn fragments_the_spool_and_a_missing_spare_have_a_line_each() {
+    fn coding_witness_and_lost_redundancy_each_have_a_line() {
         let health = json!({"status": "degraded", "knownNodes": 3, "connectedNodes": 2, "storageNodes": 3,
             "storageNodesUp": 2, "storageNodesOk": 2, "partitions": 256, "partitionsQuorum": 256, "partitionsAllOk": 0,
             "shares": {"coding": true, "fragmentBytes": 7_000_000, "trimBlocks": 2, "trimBytes": 2_000_000,
@@ -320,7 +292,7 @@ mod tests {
     }
 
     #[test]
-    fn unreadable_data_is_more_than_a_missing_spare() {
+    fn unreadable_data_is_reported_instead_of_lost_redundancy() {
         let health = json!({"status": "unavailable", "knownNodes": 3, "connectedNodes": 1, "storageNodes": 3,
             "storageNodesUp": 1, "storageNodesOk": 1, "partitions": 256, "partitionsQuorum": 0, "partitionsAllOk": 0,
             "shares": {"coding": true, "fragmentBytes": 0, "trimBlocks": 0, "trimBytes": 0,

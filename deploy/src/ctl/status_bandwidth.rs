@@ -1,12 +1,12 @@
 //! The table of `hayloft status` about the traffic between zones.
 
 use super::report::span;
-use super::table::{Table, shown};
+use super::table::{Table, printable};
 use hayloft_common::config::bandwidth::human_rate;
 use hayloft_proto::admin::{CatchUp, MachineBandwidth, TransferRate, ZoneBandwidth};
 use std::fmt::Write as _;
 
-/// Nothing for a cluster of one zone, which has no such traffic, unless a machine has limits.
+/// The bandwidth table. It is omitted for a single-zone cluster, which has no cross-zone traffic, unless a machine has limits.
 pub(super) fn section(zones: &[ZoneBandwidth]) -> String {
     let machines = || zones.iter().flat_map(|zone| &zone.machines);
     let has_limits = |machine: &MachineBandwidth| {
@@ -37,7 +37,7 @@ pub(super) fn section(zones: &[ZoneBandwidth]) -> String {
         let _ = writeln!(
             text,
             "The bandwidth file of {} is not valid and is not applied. Run `hayloft bandwidth` on that machine to see why.",
-            shown(&machine.name)
+            printable(&machine.name)
         );
     }
     text

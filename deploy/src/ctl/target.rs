@@ -4,7 +4,7 @@ use super::document;
 use super::find::{confirm, find_exact_bucket};
 use super::origin::certificates;
 use super::report::{Report, fields, warn};
-use super::table::{Table, shown};
+use super::table::{Table, printable};
 use crate::client::{Client, Parsed};
 use clap::builder::{PossibleValuesParser, TypedValueParser as _};
 use clap::{ArgGroup, Args, Subcommand};
@@ -272,7 +272,7 @@ pub(super) async fn run(client: &Client, command: &TargetCommand) -> anyhow::Res
             update(client, name, options, removals, *force).await
         }
         TargetCommand::Remove { name, force, yes } => {
-            confirm(*yes, &format!("remove the target {}", shown(name)))?;
+            confirm(*yes, &format!("remove the target {}", printable(name)))?;
             let query = [("name", name.as_str()), ("force", if *force { "true" } else { "false" })];
             let json = client.post(Endpoint::DeleteTarget, &query, &json!({})).await?;
             Ok(Report::new(json, format!("Target {name} removed.\n")))
@@ -281,7 +281,7 @@ pub(super) async fn run(client: &Client, command: &TargetCommand) -> anyhow::Res
             let prefixes = prefix.iter().cloned().collect();
             let body = TestTarget { remote_bucket: remote_bucket.clone(), prefixes, ..TestTarget::default() };
             let (json, TargetTest { success, message, .. }) = test(client, name, &body).await?;
-            let message = shown(&message).into_owned();
+            let message = printable(&message).into_owned();
             Ok(if success {
                 Report::new(json, message + "\n")
             } else {
@@ -343,7 +343,7 @@ async fn describe_skip(client: &Client, bucket: &str, request: &SkipFeedEvents) 
         (false, Some(event)) => format!("the notification {}", event_text(&event)),
         (false, None) => "the oldest failing notification".into(),
     };
-    Ok(shown(&format!("drop {which} of bucket {bucket} for the target {}", request.target)).into_owned())
+    Ok(printable(&format!("drop {which} of bucket {bucket} for the target {}", request.target)).into_owned())
 }
 
 fn show_skipped(skipped: &SkippedEvents) -> String {
@@ -353,7 +353,7 @@ fn show_skipped(skipped: &SkippedEvents) -> String {
         (count, Some(event)) => format!("Events skipped: {count}. The oldest was {event}."),
         (count, None) => format!("Events skipped: {count}."),
     };
-    format!("{}\n", shown(&text))
+    format!("{}\n", printable(&text))
 }
 
 /// Why a bucket cannot use a target. The gateway's refusal does not say, because bucket owners must not learn the targets' names.
@@ -418,7 +418,7 @@ async fn update(
 
 fn next_step(target: &TargetInfo) -> String {
     let name = &target.name;
-    let bucket = shown(target.buckets.first().map_or("BUCKET", |bucket| &bucket.name));
+    let bucket = printable(target.buckets.first().map_or("BUCKET", |bucket| &bucket.name));
     let has_buckets = target.all_buckets || !target.buckets.is_empty();
     match target.kind {
         _ if !has_buckets && target.alerts => {

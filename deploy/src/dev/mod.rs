@@ -28,7 +28,7 @@ use tokio::signal::unix::SignalKind;
 
 /// Runs the cluster until a signal comes.
 pub async fn run(options: &Options) -> anyhow::Result<()> {
-    hayloft_common::file::keep_private();
+    hayloft_common::file::set_private_umask();
     let env = Env::real();
     let dir = prepare_dir(&options.dir)?;
     let _lock = lock(&dir)?;
@@ -113,7 +113,7 @@ fn describe(fleet: &Fleet, state: &State, ids: &[String], dir: &Path) -> anyhow:
     let first = gateways.first().context("the cluster has no gateway")?;
     let mut ids = ids.iter();
     let processes = state.nodes.iter().map(|node| Process {
-        role: node.role.word().to_owned(),
+        role: node.role.as_str().to_owned(),
         name: node.name.clone(),
         zone: node.zone.clone(),
         pid: fleet.pid(&node.name).unwrap_or(0),
@@ -123,24 +123,17 @@ fn describe(fleet: &Fleet, state: &State, ids: &[String], dir: &Path) -> anyhow:
         node_id: if node.role == Role::Storage { ids.next().cloned() } else { None },
         spare: node.spare,
     });
+    let url = |port: u16| format!("http://127.0.0.1:{port}");
     Ok(ClusterFile {
         s3: S3Access {
-            endpoints: gateways.iter().map(|node| format!("http://127.0.0.1:{}", node.port)).collect(),
+            endpoints: gateways.iter().map(|node| url(node.port)).collect(),
             region: state.region.clone(),
             access_key: key.id.clone(),
             secret_key: key.secret.clone(),
             bucket: state.bucket.clone(),
         },
-        k2v: K2vAccess {
-            endpoints: gateways
-                .iter()
-                .filter_map(|node| Some(format!("http://127.0.0.1:{}", node.k2v_port?)))
-                .collect(),
-        },
-        admin: AdminAccess {
-            url: format!("http://127.0.0.1:{}", first.admin_port),
-            token: state.admin_token.clone(),
-        },
+        k2v: K2vAccess { endpoints: gateways.iter().filter_map(|node| node.k2v_port.map(url)).collect() },
+        admin: AdminAccess { url: url(first.admin_port), token: state.admin_token.clone() },
         processes: processes.collect(),
         config: state.nodes.iter().map(|node| (node.name.clone(), node.config(dir))).collect(),
     })
@@ -175,7 +168,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_second_cluster_is_kept_out_of_the_directory() {
+    fn directory_lock_excludes_a_second_cluster() {
         let dir = tempfile::tempdir().unwrap();
         let held = lock(dir.path()).unwrap();
         assert!(lock(dir.path()).unwrap_err().to_string().contains("another `hayloft dev`"));

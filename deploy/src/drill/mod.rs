@@ -12,7 +12,6 @@ use crate::ctl::{Connection, Report};
 use crate::s3::{Access, S3Object};
 use anyhow::Context as _;
 use clap::{Args, ValueEnum};
-use hayloft_common::config::Secret;
 use hayloft_common::config::size::parse_duration;
 use hayloft_common::env::Env;
 use hayloft_proto::admin::{BucketInfo, ClusterHealth, Endpoint, HealthStatus, KeyInfo};
@@ -106,12 +105,8 @@ impl Outage {
         let cluster =
             cluster.context("no commands were given to stop and start it: use --take and --bring")?;
         let is_target = |process: &&Process| {
-            process.role == "storage"
-                && if options.kind == Kind::Zone {
-                    process.zone == options.name
-                } else {
-                    process.name == options.name
-                }
+            let name = if options.kind == Kind::Zone { &process.zone } else { &process.name };
+            process.role == "storage" && *name == options.name
         };
         let found: Vec<&Process> = cluster.processes.iter().filter(is_target).collect();
         anyhow::ensure!(
@@ -120,7 +115,10 @@ impl Outage {
             options.name
         );
         Ok(match options.kind {
-            Kind::Disk => Self::Directory(found[0].dir.join("data")),
+            Kind::Disk => {
+                let only = found[0].dir.join("data");
+                Self::Directory(if only.exists() { only } else { found[0].dir.join("data1") })
+            }
             Kind::Node | Kind::Zone => Self::Processes(found.iter().map(|process| process.pid).collect()),
         })
     }
@@ -185,7 +183,7 @@ async fn has_recovered(client: &Client) -> anyhow::Result<bool> {
 }
 
 /// Polls until `done` is true, and returns how long that took.
-async fn until(env: &Env, limit: Duration, mut done: impl AsyncFnMut() -> bool) -> Option<Duration> {
+async fn poll_until(env: &Env, limit: Duration, mut done: impl AsyncFnMut() -> bool) -> Option<Duration> {
     let began = env.now();
     loop {
         if done().await {
@@ -214,7 +212,6 @@ fn check_start(options: &Options, what: &str, health: &ClusterHealth) -> anyhow:
     Ok(())
 }
 
-/// Runs a drill.
 pub async fn run(options: &Options, connection: &Connection) -> anyhow::Result<Report> {
     let (env, client) = (Env::real(), connection.client()?);
     let cluster = connection.cluster.as_deref().map(ClusterFile::read).transpose()?;
@@ -223,18 +220,12 @@ pub async fn run(options: &Options, connection: &Connection) -> anyhow::Result<R
     let what = format!("{:?} {}", options.kind, options.name).to_lowercase();
     check_start(options, &what, &found)?;
     let test_bucket = TestBucket::prepare(&client, &env).await?;
+    let endpoint = options.s3_url.as_ref().or_else(|| cluster.as_ref()?.s3.endpoints.first());
+    let region = cluster.as_ref().map_or(&options.region, |cluster| &cluster.s3.region);
+    let secret = test_bucket.key.secret_access_key.as_deref().unwrap_or_default();
     let access = Access {
-        endpoint: options
-            .s3_url
-            .as_ref()
-            .or_else(|| cluster.as_ref()?.s3.endpoints.first())
-            .map_or("http://127.0.0.1:3900", String::as_str)
-            .to_owned(),
-        credentials: Credentials {
-            region: cluster.as_ref().map_or(&options.region, |cluster| &cluster.s3.region).clone(),
-            access_key: test_bucket.key.access_key_id.clone(),
-            secret_key: Secret::new(test_bucket.key.secret_access_key.clone().unwrap_or_default()),
-        },
+        endpoint: endpoint.map_or("http://127.0.0.1:3900", String::as_str).to_owned(),
+        credentials: Credentials::new(region, &test_bucket.key.access_key_id, secret),
     };
     let (ca_cert, location) = (connection.ca_cert(), (test_bucket.name.as_str(), "drill"));
     let object = S3Object::new(env.clone(), access, ca_cert.as_deref(), location, probe::REQUEST_TIMEOUT)?;
@@ -250,23 +241,23 @@ pub async fn run(options: &Options, connection: &Connection) -> anyhow::Result<R
 
     eprintln!("Taking {what} offline for {} s.", options.lasts.as_secs());
     outage.take().await?;
-    let taken = env.now();
+    let outage_start = env.now();
     let during = async {
-        page.detected = until(&env, options.lasts, async || {
+        page.detected = poll_until(&env, options.lasts, async || {
             client.cluster_health().await.is_ok_and(|health| health.status != HealthStatus::Healthy)
         })
         .await;
-        tokio::time::sleep(options.lasts.saturating_sub(env.now().saturating_sub(taken))).await;
+        tokio::time::sleep(options.lasts.saturating_sub(env.now().saturating_sub(outage_start))).await;
     };
     // Ctrl-C must end the outage too.
-    let is_over = tokio::select! {
+    let is_complete = tokio::select! {
         () = during => true,
         _ = tokio::signal::ctrl_c() => false,
     };
     page.during = probe.take();
     eprintln!("Bringing it back online.");
     outage.bring().await?;
-    if !is_over {
+    if !is_complete {
         drop(probe);
         test_bucket.clear(&client, &object).await;
         anyhow::bail!("the drill was interrupted; {what} is back online");
@@ -275,7 +266,7 @@ pub async fn run(options: &Options, connection: &Connection) -> anyhow::Result<R
     let detection_delay = 5 * POLL_INTERVAL;
     tokio::time::sleep(detection_delay).await;
     page.recovered =
-        until(&env, RECOVERY_TIMEOUT, async || has_recovered(&client).await.unwrap_or(false)).await;
+        poll_until(&env, RECOVERY_TIMEOUT, async || has_recovered(&client).await.unwrap_or(false)).await;
     page.recovered = page.recovered.map(|time| time + detection_delay);
     page.after = probe.take();
     drop(probe);

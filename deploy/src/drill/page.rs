@@ -1,12 +1,13 @@
 //! A drill's report, in Markdown and JSON.
 
 use super::probe::Sample;
-use crate::ctl::table::shown;
+use crate::ctl::table::printable;
 use hayloft_common::date::write_iso;
 use serde_json::{Value, json};
 use std::fmt;
 use std::time::Duration;
 
+#[derive(Default)]
 pub(super) struct Page {
     what: String,
     at: String,
@@ -21,16 +22,7 @@ pub(super) struct Page {
 
 impl Page {
     pub(super) fn new(what: &str, at_ms: u64) -> Self {
-        let (before, during, after) = Default::default();
-        Self {
-            what: what.to_owned(),
-            at: write_iso(at_ms),
-            before,
-            during,
-            after,
-            detected: None,
-            recovered: None,
-        }
+        Self { what: what.to_owned(), at: write_iso(at_ms), ..Self::default() }
     }
 
     pub(super) fn failed(&self) -> usize {
@@ -38,42 +30,36 @@ impl Page {
         all.into_iter().flatten().filter(|sample| sample.failure.is_some()).count()
     }
 
-    /// The report as JSON.
     pub(super) fn json(&self) -> Value {
         let seconds = |time: Option<Duration>| time.map(|time| time.as_secs());
-        let of = |samples: &[Sample]| {
+        let summary = |samples: &[Sample]| {
             let failed = samples.iter().filter(|sample| sample.failure.is_some()).count();
             let longest = samples.iter().map(|sample| sample.took.as_millis() as u64).max();
             json!({"requests": samples.len(), "failed": failed, "longestMs": longest})
         };
         json!({
             "what": self.what, "at": self.at, "noticedAfterSeconds": seconds(self.detected),
-            "wholeAfterSeconds": seconds(self.recovered), "before": of(&self.before), "away": of(&self.during),
-            "after": of(&self.after),
+            "wholeAfterSeconds": seconds(self.recovered), "before": summary(&self.before), "away": summary(&self.during),
+            "after": summary(&self.after),
         })
     }
 }
 
 /// The quantile `part` (0 to 1), in milliseconds.
 fn quantile(sorted: &[Duration], part: f64) -> String {
-    let place = (sorted.len() as f64 * part) as usize;
+    let index = (sorted.len() as f64 * part) as usize;
     sorted
-        .get(place.min(sorted.len().saturating_sub(1)))
+        .get(index.min(sorted.len().saturating_sub(1)))
         .map_or("–".into(), |took| format!("{} ms", took.as_millis()))
 }
 
 fn row(samples: &[Sample], is_write: bool) -> String {
-    let some: Vec<&Sample> = samples.iter().filter(|sample| sample.is_write == is_write).collect();
-    let mut took: Vec<Duration> = some.iter().map(|sample| sample.took).collect();
+    let selected: Vec<&Sample> = samples.iter().filter(|sample| sample.is_write == is_write).collect();
+    let mut took: Vec<Duration> = selected.iter().map(|sample| sample.took).collect();
     took.sort_unstable();
-    let failed = some.iter().filter(|sample| sample.failure.is_some()).count();
-    format!(
-        "{} | {failed} | {} | {} | {}",
-        some.len(),
-        quantile(&took, 0.5),
-        quantile(&took, 0.99),
-        quantile(&took, 1.0)
-    )
+    let failed = selected.iter().filter(|sample| sample.failure.is_some()).count();
+    let [median, p99, max] = [0.5, 0.99, 1.0].map(|part| quantile(&took, part));
+    format!("{} | {failed} | {median} | {p99} | {max}", selected.len())
 }
 
 impl fmt::Display for Page {
@@ -81,22 +67,17 @@ impl fmt::Display for Page {
         let seconds = |time: Option<Duration>| {
             time.map_or("never".into(), |time| format!("after {} s", time.as_secs()))
         };
-        writeln!(f, "# Drill: {}\n\n{}\n", shown(&self.what), self.at)?;
+        writeln!(f, "# Drill: {}\n\n{}\n", printable(&self.what), self.at)?;
         let verdict = match self.failed() {
             0 => "No client impact: every request succeeded.".to_owned(),
             failed => format!("Requests that failed: {failed}."),
         };
         writeln!(f, "{verdict}\n")?;
         writeln!(f, "- The cluster reported the failure {}.", seconds(self.detected))?;
-        writeln!(
-            f,
-            "- Once it was back online, full redundancy was restored {}.\n",
-            seconds(self.recovered)
-        )?;
-        writeln!(
-            f,
-            "| | requests | failed | median | p99 | max |\n| --- | ---: | ---: | ---: | ---: | ---: |"
-        )?;
+        let recovered = seconds(self.recovered);
+        writeln!(f, "- Once it was back online, full redundancy was restored {recovered}.\n")?;
+        writeln!(f, "| | requests | failed | median | p99 | max |")?;
+        writeln!(f, "| --- | ---: | ---: | ---: | ---: | ---: |")?;
         for (name, samples) in
             [("before", &self.before), ("during the outage", &self.during), ("afterwards", &self.after)]
         {
@@ -107,7 +88,7 @@ impl fmt::Display for Page {
         let mut failures: Vec<&String> = failures.filter_map(|sample| sample.failure.as_ref()).collect();
         failures.dedup();
         for failure in failures.iter().take(10) {
-            writeln!(f, "\n- {}", shown(failure))?;
+            writeln!(f, "\n- {}", printable(failure))?;
         }
         Ok(())
     }
@@ -118,7 +99,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_page_says_what_failed_and_how_long_it_took() {
+    fn report_shows_failures_and_latencies() {
         let sample = |ms, failure: Option<&str>| Sample {
             is_write: true,
             took: Duration::from_millis(ms),

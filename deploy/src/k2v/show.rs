@@ -1,4 +1,4 @@
-//! Items as a person reads them.
+//! Human-readable output for K2V items.
 
 use crate::ctl::table::Table;
 use base64::Engine as _;
@@ -8,18 +8,18 @@ use serde_json::Value;
 /// Longest preview of a value, in characters.
 const PREVIEW: usize = 40;
 
-/// A value of a JSON answer: its bytes, or `None` for a deletion.
+/// Decodes a base64 value from a JSON response. `None` is a deletion.
 pub(super) fn value_of(value: &Value) -> Option<Vec<u8>> {
     STANDARD.decode(value.as_str()?).ok()
 }
 
-/// A value on part of a line: text as it is, anything else by its size.
+/// A short preview: the start of a text value, or the size of a binary one.
 pub(super) fn preview(value: &Value) -> String {
     let Some(bytes) = value_of(value) else { return "(deleted)".into() };
     match std::str::from_utf8(&bytes) {
         Ok(text) if !text.chars().any(char::is_control) => {
-            let cut: String = text.chars().take(PREVIEW).collect();
-            if cut.len() < text.len() { cut + "…" } else { cut }
+            let truncated: String = text.chars().take(PREVIEW).collect();
+            if truncated.len() < text.len() { truncated + "…" } else { truncated }
         }
         _ => format!("({} bytes)", bytes.len()),
     }
@@ -36,14 +36,13 @@ fn text(value: &Value, field: &str) -> String {
 pub(super) fn items(items: &[Value]) -> String {
     let mut table = Table::new(&["Sort key", ">Bytes", "Value"]);
     for item in items {
-        let empty = Vec::new();
-        for (i, value) in item["v"].as_array().unwrap_or(&empty).iter().enumerate() {
+        for (i, value) in item["v"].as_array().into_iter().flatten().enumerate() {
             let key = if i == 0 { text(item, "sk") } else { String::new() };
             let size = value_of(value).map_or_else(String::new, |bytes| bytes.len().to_string());
             table.row([key, size, preview(value)]);
         }
     }
-    if table.is_empty() { "No items.\n".into() } else { table.to_string() }
+    table.or_if_empty("No items.\n")
 }
 
 /// Partition keys with their counts.
@@ -52,7 +51,7 @@ pub(super) fn index(keys: &[Value]) -> String {
     for key in keys {
         table.row(["pk", "entries", "conflicts", "values", "bytes"].map(|field| text(key, field)));
     }
-    if table.is_empty() { "No items.\n".into() } else { table.to_string() }
+    table.or_if_empty("No items.\n")
 }
 
 #[cfg(test)]

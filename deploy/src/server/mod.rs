@@ -31,13 +31,13 @@ use tokio::time::sleep;
 
 const STORAGE: &str = "hayloft-storage";
 const GATEWAY: &str = "hayloft-gateway";
-/// The default place of certificates, which a container does not have.
+/// The default directory for certificates, which does not exist in a container.
 const PACKAGE_GATEWAY_DIR: &str = "/var/lib/hayloft-gateway";
 const JOIN_TOKEN: &str = "HAYLOFT_JOIN_TOKEN";
 const RETRY: BackOff = BackOff { first: Duration::from_millis(10), longest: Duration::from_secs(1) };
-/// Attempts before the first message about a wait, and between later ones.
+/// A "Waiting" message is printed after every this many failed attempts.
 const REPORT_EVERY: u32 = 20;
-/// How long a later start keeps the S3 port closed. A site that is cut off cannot create anything, but can serve offline reads.
+/// How long a restart keeps the S3 port closed. A site that is cut off cannot create anything, but can serve offline reads.
 const MAX_HOLD: Duration = Duration::from_secs(10);
 /// If a daemon exits within this time of its start, the server exits too, so that the container reports the failure.
 const MIN_UPTIME: Duration = Duration::from_secs(10);
@@ -49,10 +49,10 @@ struct Server<'a> {
     members: Option<Members>,
 }
 
-/// Runs until a signal comes.
+/// Runs until SIGINT or SIGTERM.
 pub async fn run(options: &Options) -> anyhow::Result<()> {
-    hayloft_common::file::keep_private();
-    // First, because process 1 ignores signals that have no handler.
+    hayloft_common::file::set_private_umask();
+    // Install the handlers first, because PID 1 ignores signals that have no handler.
     let mut stop = Stop::new(&[SignalKind::interrupt(), SignalKind::terminate()])?;
     options::warn_of_unknown_variables();
     let mut settings = options.settings()?;
@@ -133,11 +133,11 @@ impl Server<'_> {
         let mut is_prepared = false;
         loop {
             tokio::select! { biased;
-                (name, how) = fleet.next_exit() => {
+                (name, exit_message) = fleet.next_exit() => {
                     if hold.is_some() || env.now().saturating_sub(started) < MIN_UPTIME {
-                        bail!("{how} Its messages above say why");
+                        bail!("{exit_message} Its messages above say why");
                     }
-                    eprintln!("{how} Starting it again.");
+                    eprintln!("{exit_message} Starting it again.");
                     self.start(fleet, &name, false)?;
                     started = env.now();
                 }
@@ -184,7 +184,7 @@ impl Server<'_> {
         };
         match token {
             Some(token) if !(has_node && is_founding) => match self.settings.join(token).await {
-                // A node that stores data must start, whatever has become of its token.
+                // A node that stores data must start, even if its token is no longer valid.
                 Err(error) if has_node => eprintln!("Warning: {JOIN_TOKEN} is ignored: {error:#}"),
                 joined => joined?,
             },
@@ -207,11 +207,8 @@ impl Server<'_> {
             .env(SUPERVISED, "1")
             .stdin(if is_held { Stdio::piped() } else { Stdio::null() })
             .args(is_held.then_some("--hold"));
-        for name in KEY_VARIABLES
-            .map(|(_, secret)| secret)
-            .into_iter()
-            .chain([JOIN_TOKEN, crate::recovery_key::VARIABLE])
-        {
+        let secrets = KEY_VARIABLES.map(|(_, secret)| secret);
+        for name in secrets.into_iter().chain([JOIN_TOKEN, crate::recovery_key::VARIABLE]) {
             command.env_remove(name);
         }
         if is_gateway {
@@ -227,14 +224,11 @@ impl Server<'_> {
             }
             command.env("HAYLOFT_RECOVERY_KEY_FILE", dir.join(local::RECOVERY_KEY));
         } else {
-            let port = self.options.default_public_port();
-            command.envs(
-                self.settings
-                    .address
-                    .as_ref()
-                    .map(|address| ("HAYLOFT_RPC_PUBLIC_ADDR", address.with_default_port(port))),
-            );
-            // Both daemons have this key, and they cannot share a port.
+            if let Some(address) = &self.settings.address {
+                let port = self.options.default_public_port();
+                command.env("HAYLOFT_RPC_PUBLIC_ADDR", address.with_default_port(port));
+            }
+            // Both daemons read this configuration key, and they cannot share a port.
             if dir.join(local::GATEWAY_CONFIG).exists() {
                 command.env_remove("HAYLOFT_ADMIN_API_BIND_ADDR");
             }

@@ -10,7 +10,7 @@ use super::services::{self, Started};
 use super::{config, install, local_api, names, new_key};
 use crate::client::Client;
 use crate::ctl::Connection;
-use crate::ctl::table::shown;
+use crate::ctl::table::printable;
 use crate::recovery_key;
 use anyhow::Context as _;
 use base64::Engine as _;
@@ -25,7 +25,7 @@ use hayloft_proto::roster::{
 };
 use std::path::{Path, PathBuf};
 
-/// This machine's gateway, and what it says about the cluster.
+/// This machine's gateway, and the cluster state that it reports.
 struct Gateway {
     paths: Paths,
     file: PathBuf,
@@ -167,10 +167,8 @@ fn add_nodes(
         outcome.add_line(format!("Added storage node {name} ({}), in zone {zone}.", node.id.short()));
         outcome.changes.push(format!("added storage node {name} to the roster"));
         let keys = MachineKeys { node: Some(node.id), gateway: None };
-        roster = roster.signed(
-            &Statement::Add(Grant { name, zone, storage: true, gateway: false, witness: false }, keys),
-            root,
-        )?;
+        let grant = Grant { name, zone, storage: true, gateway: false, witness: false };
+        roster = roster.signed(&Statement::Add(grant, keys), root)?;
     }
     Ok(roster)
 }
@@ -179,7 +177,7 @@ fn zone_or(zone: Option<&str>, name: &str) -> String {
     zone.map(names::zone_for_roster).filter(|zone| !zone.is_empty()).unwrap_or_else(|| name.to_owned())
 }
 
-/// A gateway beside a storage node shares its name, so that `hayloft remove` removes the whole machine.
+/// A gateway on the same machine as a storage node shares its name, so that `hayloft remove` removes the whole machine.
 fn add_gateway(
     options: &InitOptions,
     gateway: &Gateway,
@@ -207,10 +205,8 @@ fn add_gateway(
     outcome.add_line(format!("Added this machine's gateway as {name}."));
     outcome.changes.push(format!("added gateway {name} to the roster"));
     let keys = MachineKeys { node: None, gateway: Some(id) };
-    Ok(roster.signed(
-        &Statement::Add(Grant { name, zone, storage: false, gateway: true, witness: false }, keys),
-        root,
-    )?)
+    let grant = Grant { name, zone, storage: false, gateway: true, witness: false };
+    Ok(roster.signed(&Statement::Add(grant, keys), root)?)
 }
 
 /// Creates the gateway's usual directory if `file` belongs there. Any other directory is the user's choice.
@@ -227,11 +223,8 @@ fn write_files(gateway: &Gateway, files: &mut Files, roster: Roster) -> anyhow::
     let roster_file = config.roster_file.clone().unwrap_or_else(|| paths.roster(Kind::Gateway));
     if config.roster_file.is_none() || !files::exists(&roster_file)? {
         make_parent(files, paths, &roster_file)?;
-        files.write(
-            &roster_file,
-            &SavedRoster { roster, addresses: Addresses::new() }.encode(),
-            Access::State,
-        )?;
+        let saved = SavedRoster { roster, addresses: Addresses::new() };
+        files.write(&roster_file, &saved.encode(), Access::State)?;
         files.keep();
     }
     let mut lines = Vec::new();
@@ -292,7 +285,7 @@ pub(super) async fn finish(options: &InitOptions, connection: &Connection) -> an
     let mut outcome = Outcome::default();
     if !roster.is_secret_retired() {
         let obstacles = obstacles(&gateway, roster).await?;
-        let lines: Vec<_> = obstacles.iter().map(|obstacle| shown(obstacle)).collect();
+        let lines: Vec<_> = obstacles.iter().map(|obstacle| printable(obstacle)).collect();
         anyhow::ensure!(
             lines.is_empty(),
             "the secret is still needed, so nothing was changed:\n  {}",

@@ -1,9 +1,9 @@
-//! What this machine already has. A machine with data or an edited configuration but no roster is refused, so that no command
+//! This machine's existing installation. A machine with data or an edited configuration but no roster is refused, so that no command
 //! takes over what belongs to another cluster.
 
 use super::config::is_packaged;
 use super::files::{exists, read_text};
-use super::outcome::word;
+use super::outcome::shell_arg;
 use super::paths::{Kind, NODE_KEY, Paths};
 use hayloft_common::config::{ConfigError, GatewayConfig, Problem, StorageConfig};
 use hayloft_common::id::NodeId;
@@ -45,7 +45,7 @@ impl<C> Daemon<C> {
         self.key.as_ref().map(Identity::id)
     }
 
-    /// Whether its roster has ever had its key.
+    /// Whether the daemon's roster lists its key as a current or removed member.
     pub(super) fn is_enrolled(&self) -> bool {
         let known = |(id, saved): (NodeId, &SavedRoster)| {
             saved.roster.member(id).is_some() || saved.roster.is_removed(id)
@@ -87,7 +87,7 @@ impl Machine {
         node.into_iter().chain(self.gateway.config.as_ref().map(|_| Kind::Gateway)).collect()
     }
 
-    /// Its name in its roster.
+    /// This machine's name in the roster.
     pub(super) fn name(&self) -> &str {
         let members = self.roster.iter().flat_map(|roster| roster.members().chain(roster.removed_members()));
         let mut own = members.filter(|member| [self.node.id(), self.gateway.id()].contains(&Some(member.id)));
@@ -122,7 +122,7 @@ impl Machine {
         if prefix == Path::new("/") {
             format!("hayloft {name}")
         } else {
-            format!("hayloft {name} --prefix {}", word(prefix))
+            format!("hayloft {name} --prefix {}", shell_arg(prefix))
         }
     }
 
@@ -153,7 +153,7 @@ fn move_aside(path: PathBuf) -> String {
     let names = (1..1000).map(|number| path.with_added_extension(format!("old{number}")));
     let aside =
         names.into_iter().find(|name| !name.exists()).unwrap_or_else(|| path.with_added_extension("old"));
-    format!("  mv {} {}", word(&path), word(&aside))
+    format!("  mv {} {}", shell_arg(&path), shell_arg(&aside))
 }
 
 /// The environment is ignored, because it is this command's and not the daemon's.
@@ -205,7 +205,7 @@ fn read_gateway(paths: &Paths) -> anyhow::Result<Daemon<GatewayConfig>> {
         return Ok(Daemon { config: None, key: load_key(paths.key(Kind::Gateway))?, saved });
     };
     let config = parse(paths, Kind::Gateway, &text, GatewayConfig::parse)?;
-    // A gateway has no data, so only its configuration is in the way.
+    // A gateway has no data, so only its configuration needs to be moved.
     let start_over = format!(
         "Otherwise stop the gateway, move that file aside, and repeat this command:\n{}",
         move_aside(file.clone())

@@ -1,14 +1,14 @@
 //! What a command did and what remains to be done, as text and as JSON.
 
 use crate::ctl::Report;
-use crate::ctl::table::{quoted, shown};
+use crate::ctl::table::{printable, quoted};
 use hayloft_common::id::NodeId;
 use hayloft_proto::admin::EncryptionState;
 use hayloft_proto::roster::Roster;
 use serde::Serialize;
 use std::path::Path;
 
-/// It never holds a secret, because automation logs it.
+/// The result of a setup command. It never contains a secret, because automation logs it.
 #[derive(Default, Serialize)]
 #[serde(rename_all = "camelCase")]
 pub(super) struct Outcome {
@@ -30,7 +30,7 @@ pub(super) struct Outcome {
     pub(super) reachable: Option<bool>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(super) layout_applied: Option<bool>,
-    /// What starts the daemons that this command could not start.
+    /// The commands to start the daemons that this command could not start.
     pub(super) start_commands: Vec<String>,
     next_commands: Vec<String>,
     warnings: Vec<String>,
@@ -39,7 +39,7 @@ pub(super) struct Outcome {
 }
 
 /// A path as a single shell argument.
-pub(super) fn word(path: &Path) -> String {
+pub(super) fn shell_arg(path: &Path) -> String {
     let text = path.to_string_lossy();
     let is_plain = text.chars().all(|c| c.is_ascii_alphanumeric() || "/._-".contains(c));
     if is_plain { text.into_owned() } else { quoted(&text) }
@@ -56,9 +56,8 @@ impl Outcome {
         (self.node_id, self.gateway_id) = (node, gateway);
     }
 
-    /// Adds a line of text.
     pub(super) fn add_line(&mut self, line: impl AsRef<str>) {
-        self.text += &shown(line.as_ref());
+        self.text += &printable(line.as_ref());
         self.text.push('\n');
     }
 
@@ -78,7 +77,7 @@ impl Outcome {
 
     /// Prints the warning at once, so that it is seen even if the command fails later.
     pub(super) fn warn(&mut self, text: String) {
-        eprintln!("hayloft: warning: {}", shown(&text));
+        eprintln!("hayloft: warning: {}", printable(&text));
         self.warnings.push(text);
     }
 

@@ -1,6 +1,6 @@
 //! The lines of the listen call's response, and how their events are printed.
 
-use crate::ctl::table::shown;
+use crate::ctl::table::printable;
 use anyhow::Context as _;
 use serde::Deserialize;
 use serde_json::json;
@@ -61,7 +61,7 @@ impl Record {
         let mut fields = vec![self.event_time.clone(), self.name().to_owned(), object.key.clone()];
         fields.extend(object.size.map(|size| format!("{size} byte{}", if size == 1 { "" } else { "s" })));
         fields.extend(object.version_id.as_ref().map(|version| format!("version {version}")));
-        shown(&fields.join("  ")).into_owned()
+        printable(&fields.join("  ")).into_owned()
     }
 
     pub(super) fn json(&self, bucket: &str) -> String {

@@ -5,7 +5,7 @@
 
 mod line;
 
-use crate::ctl::table::shown;
+use crate::ctl::table::printable;
 use crate::http::{HttpClient, HttpError, encode};
 use crate::s3::{AccessOptions, describe, is_transient};
 use anyhow::{Context as _, anyhow};
@@ -63,7 +63,7 @@ fn parse_location(text: &str) -> Result<(String, String), String> {
 /// Why the command ends, other than by an error or a signal.
 #[derive(Debug, PartialEq, Eq)]
 pub enum End {
-    /// The reader of standard output has gone, as `head` does.
+    /// The reader closed standard output, as `head` does.
     OutputClosed,
     /// Events were lost, which has been reported on standard error.
     Gap,
@@ -113,7 +113,7 @@ pub async fn run(
         };
         failures = if std::mem::take(&mut watcher.is_connected) { 1 } else { failures.saturating_add(1) };
         if failures == 1 {
-            eprintln!("hayloft: warning: {}; retrying", shown(&why));
+            eprintln!("hayloft: warning: {}; retrying", printable(&why));
         }
         tokio::time::sleep(RECONNECT.spread(failures, watcher.env.random_u64())).await;
     }
@@ -194,12 +194,12 @@ impl Watcher<'_> {
         {
             return Err(anyhow!(
                 "cannot watch {}: {} does not contain a position in this bucket. Name another file, or delete it to start from now",
-                shown(bucket),
+                printable(bucket),
                 path.display()
             )
             .into());
         }
-        Err(anyhow!("cannot watch {}: {}", shown(bucket), shown(&why)).into())
+        Err(anyhow!("cannot watch {}: {}", printable(bucket), printable(&why)).into())
     }
 
     /// Prints lines up to the first gap, and then saves their cursor.
@@ -225,12 +225,12 @@ impl Watcher<'_> {
             eprintln!(
                 "hayloft: events of {0} were lost: the feed no longer has those that follow this position (see `hayloft bucket \
                  feed {0}`). List the bucket to catch up. With --resume, the next run continues after the gap",
-                shown(bucket)
+                printable(bucket)
             );
         }
         self.save(&last.cursor)?;
         if !std::mem::replace(&mut self.is_connected, true) && gap.is_none() {
-            eprintln!("hayloft: watching {}", shown(bucket));
+            eprintln!("hayloft: watching {}", printable(bucket));
         }
         Ok(gap.map(|_| End::Gap))
     }

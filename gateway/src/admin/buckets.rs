@@ -2,7 +2,7 @@
 
 use super::keys::{paged, permissions};
 use super::search::ambiguous;
-use super::{Admin, AdminError, Call, access, aws_json};
+use super::{Admin, AdminError, AdminResult, Call, access, aws_json};
 use crate::api::s3::xml::encode_setting;
 use crate::data::{self, Bucket, BucketCounters, DomainError, NewBucket};
 use crate::http::date;
@@ -10,7 +10,7 @@ use crate::limits::{CONTROL_PROPAGATION, FAN_OUT};
 use hayloft_common::id::BucketId;
 use hayloft_common::policy;
 use hayloft_common::schema::setting::{BucketPolicy, Kind, Refusal, SETTINGS, Setting as _, Versioning};
-use hayloft_common::schema::{self, BucketRow, KeyId, Permissions};
+use hayloft_common::schema::{self, BucketRow, KeyId, KeyRow, Permissions};
 use hayloft_proto::admin::{
     Alias, BucketAlias, BucketInfo, BucketKey, BucketKeyPermissions, BucketListItem, BucketPermissions,
     BucketSize, ClassConversion, CreateBucket, LocalAlias, Quotas, SetStorageClass, UpdateBucket,
@@ -20,8 +20,8 @@ use serde::Deserialize as _;
 use serde_json::{Value, json};
 use std::collections::{BTreeMap, BTreeSet};
 
-fn rights(given: BucketPermissions) -> Permissions {
-    Permissions { read: given.read, write: given.write, owner: given.owner }
+fn rights(permissions: BucketPermissions) -> Permissions {
+    Permissions { read: permissions.read, write: permissions.write, owner: permissions.owner }
 }
 
 fn quotas_to_api(row: &BucketRow) -> Quotas {
@@ -33,12 +33,17 @@ fn conversion_to_api(record: &data::ClassConversion) -> ClassConversion {
     ClassConversion { converted, converted_bytes, failed, done: is_done }
 }
 
+fn local_aliases(key: &KeyRow, bucket: BucketId) -> Vec<LocalAlias> {
+    let own = key.local_aliases.iter().filter(|(_, target)| target.value == Some(bucket));
+    own.map(|(alias, _)| LocalAlias { access_key_id: key.id.to_string(), alias: alias.clone() }).collect()
+}
+
 pub(super) fn no_such_bucket(text: &str) -> AdminError {
     AdminError::not_found("NoSuchBucket", format!("there is no bucket `{text}`"))
 }
 
 impl Admin {
-    pub(super) async fn list_buckets(&self, call: &Call) -> Result<Vec<BucketListItem>, AdminError> {
+    pub(super) async fn list_buckets(&self, call: &Call) -> AdminResult<Vec<BucketListItem>> {
         let (buckets, keys) =
             tokio::try_join!(self.gateway.control.list_buckets(), self.gateway.control.list_keys())?;
         let mut buckets = paged(call, buckets)?;
@@ -48,8 +53,8 @@ impl Admin {
         }
         let mut sizes = Vec::new();
         if call.flag("sizes") {
-            for some in buckets.chunks(FAN_OUT) {
-                let counted = some.iter().map(|row| self.gateway.control.counters(row));
+            for batch in buckets.chunks(FAN_OUT) {
+                let counted = batch.iter().map(|row| self.gateway.control.counters(row));
                 sizes.extend(futures::future::try_join_all(counted).await?);
             }
         }
@@ -62,23 +67,14 @@ impl Admin {
             id: row.id,
             created: date::iso(row.created_ms),
             global_aliases: row.names(),
-            local_aliases: keys
-                .iter()
-                .flat_map(|key| {
-                    let own = key.local_aliases.iter().filter(|(_, target)| target.value == Some(row.id));
-                    own.map(|(alias, _)| LocalAlias {
-                        access_key_id: key.id.to_string(),
-                        alias: alias.clone(),
-                    })
-                })
-                .collect(),
+            local_aliases: keys.iter().flat_map(|key| local_aliases(key, row.id)).collect(),
             size: size(i, row),
             access: settings.as_mut().map(|all| access::properties(row, &all.take(row.id))),
         });
         Ok(items.collect())
     }
 
-    pub(super) async fn list_buckets_info(&self, call: &Call) -> Result<Vec<BucketInfo>, AdminError> {
+    pub(super) async fn list_buckets_info(&self, call: &Call) -> AdminResult<Vec<BucketInfo>> {
         let mut out = Vec::new();
         for row in paged(call, self.gateway.control.list_buckets().await?)? {
             out.push(self.bucket_to_api(row.id).await?);
@@ -86,7 +82,7 @@ impl Admin {
         Ok(out)
     }
 
-    pub(super) async fn bucket_info(&self, call: &Call) -> Result<BucketInfo, AdminError> {
+    pub(super) async fn bucket_info(&self, call: &Call) -> AdminResult<BucketInfo> {
         let query = &call.query;
         let id = match (query.get("id"), query.get("globalAlias"), query.get("search")) {
             (Some(id), None, None) => bucket_id(id)?,
@@ -101,14 +97,14 @@ impl Admin {
         Ok(info)
     }
 
-    async fn bucket_named(&self, name: &str) -> Result<BucketId, AdminError> {
+    async fn bucket_named(&self, name: &str) -> AdminResult<BucketId> {
         let buckets = self.gateway.control.list_buckets().await?;
         let found = buckets.iter().find(|row| row.names().iter().any(|n| n == name));
         found.map(|row| row.id).ok_or_else(|| no_such_bucket(name))
     }
 
     /// The bucket of that name, or the one whose id begins with `text`.
-    async fn find_bucket(&self, text: &str) -> Result<BucketId, AdminError> {
+    async fn find_bucket(&self, text: &str) -> AdminResult<BucketId> {
         let buckets = self.gateway.control.list_buckets().await?;
         if let Some(row) = buckets.iter().find(|row| row.names().iter().any(|n| n == text)) {
             return Ok(row.id);
@@ -125,18 +121,19 @@ impl Admin {
         }
     }
 
-    async fn bucket_to_api(&self, id: BucketId) -> Result<BucketInfo, AdminError> {
+    async fn bucket_to_api(&self, id: BucketId) -> AdminResult<BucketInfo> {
         let data::BucketInfo { row, keys, counters, items } = self.gateway.control.bucket_info(id).await?;
         let settings = self.gateway.control.read_settings(id).await?;
         let has_origin = matches!(settings.active_origin(), Ok(Some(_)));
         let (storage_class, conversion) = (settings.default_class()?, settings.class_conversion()?);
         let offline_reads = Some(settings.has_offline_reads());
-        let shown = |kind: &Kind| {
+        let parse_setting = |kind: &Kind| {
             let json = settings.row.document(kind.number)?;
             let damaged = |e| DomainError::Damaged { detail: format!("the setting `{}`: {e}", kind.name) };
             Some(serde_json::from_slice(json).map_err(damaged).map(|json| (kind.name.to_owned(), json)))
         };
-        let settings = SETTINGS.iter().filter_map(shown).collect::<Result<BTreeMap<String, Value>, _>>()?;
+        let settings =
+            SETTINGS.iter().filter_map(parse_setting).collect::<Result<BTreeMap<String, Value>, _>>()?;
         let list = |setting: &str, field: &str| settings.get(setting)?.get(field)?.as_array().cloned();
         let website = settings.get("website").map(|website| WebsiteConfig {
             index_document: text(&website["IndexDocument"]["Suffix"]).unwrap_or_default(),
@@ -179,15 +176,15 @@ impl Admin {
         })
     }
 
-    pub(super) async fn create_bucket(&self, request: CreateBucket) -> Result<BucketInfo, AdminError> {
+    pub(super) async fn create_bucket(&self, request: CreateBucket) -> AdminResult<BucketInfo> {
         let local =
             request.local_alias.map(|local| (KeyId(local.access_key_id), local.alias, rights(local.allow)));
         let new = NewBucket {
             global_alias: request.global_alias,
             allow: local
                 .as_ref()
-                .filter(|(_, _, give)| give.any())
-                .map(|(key, _, give)| (key.clone(), *give)),
+                .filter(|(_, _, grant)| grant.any())
+                .map(|(key, _, grant)| (key.clone(), *grant)),
             local_alias: local.map(|(key, alias, _)| (key, alias)),
             index_shards: request.index_shards,
         };
@@ -195,11 +192,7 @@ impl Admin {
         self.bucket_to_api(row.id).await
     }
 
-    pub(super) async fn update_bucket(
-        &self,
-        id: &str,
-        request: UpdateBucket,
-    ) -> Result<BucketInfo, AdminError> {
+    pub(super) async fn update_bucket(&self, id: &str, request: UpdateBucket) -> AdminResult<BucketInfo> {
         let id = bucket_id(id)?;
         let UpdateBucket { website_access, cors_rules, lifecycle_rules, .. } = &request;
         if let Some(access) = website_access {
@@ -235,8 +228,8 @@ impl Admin {
         self.bucket_to_api(id).await
     }
 
-    /// Sets a setting, given as JSON (stored form or the AWS CLI's) or as a text with S3's XML; `null` deletes it.
-    async fn set_setting(&self, id: BucketId, name: &str, value: &Value) -> Result<(), AdminError> {
+    /// Sets a setting, given as JSON (stored format or the AWS CLI's) or as a text with S3's XML; `null` deletes it.
+    async fn set_setting(&self, id: BucketId, name: &str, value: &Value) -> AdminResult<()> {
         let kind = match Kind::named(name) {
             Some(kind) => kind,
             // An unknown setting is never set, so there is nothing to delete.
@@ -252,13 +245,10 @@ impl Admin {
             }
             value => {
                 let names = self.gateway.control.bucket_row(id).await?.names();
-                let value = aws_json::to_stored_form(kind, value.clone(), &names)
+                let value = aws_json::to_stored_format(kind, value.clone(), &names)
                     .map_err(|why| refused(Refusal::Malformed(why)))?;
-                let document = kind.encode_json(value.to_string().as_bytes());
-                Some(
-                    document
-                        .map_err(|e| AdminError { location: policy_error_location(&value), ..refused(e) })?,
-                )
+                let with_location = |e| AdminError { location: policy_error_location(&value), ..refused(e) };
+                Some(kind.encode_json(value.to_string().as_bytes()).map_err(with_location)?)
             }
         };
         self.gateway.control.set_setting(id, kind.number, document).await?;
@@ -272,9 +262,9 @@ impl Admin {
     }
 
     /// Enables or disables website hosting, together with public read access.
-    async fn set_website(&self, id: BucketId, access: &WebsiteAccess) -> Result<(), AdminError> {
+    async fn set_website(&self, id: BucketId, access: &WebsiteAccess) -> AdminResult<()> {
         let row = self.gateway.control.bucket_row(id).await?;
-        let shown = self.bucket_to_api(id).await?;
+        let current = self.bucket_to_api(id).await?;
         let name = row.names().into_iter().next();
         let WebsiteAccess { enabled, index_document, error_document, routing_rules } = access;
         let website = enabled.then(|| {
@@ -296,11 +286,11 @@ impl Admin {
                 }
             };
         };
-        let old = shown.settings.get("policy");
+        let old = current.settings.get("policy");
         let wanted = website.is_some().then_some(("", false));
         let policy = policy::publish(policy::WEBSITE, old, &name, wanted)
             .map_err(|e| AdminError::bad(format!("the bucket's policy cannot be read: {e}")))?;
-        if website.as_ref() != shown.settings.get("website") {
+        if website.as_ref() != current.settings.get("website") {
             self.set_setting(id, "website", &website.unwrap_or_default()).await?;
         }
         if policy.as_ref() != old {
@@ -309,12 +299,12 @@ impl Admin {
         Ok(())
     }
 
-    pub(super) async fn delete_bucket(&self, id: &str) -> Result<(), AdminError> {
+    pub(super) async fn delete_bucket(&self, id: &str) -> AdminResult<()> {
         let row = self.gateway.control.bucket_row(bucket_id(id)?).await?;
         Ok(self.gateway.overlay.delete_bucket(&Bucket { name: data::bucket_name(&row), row }).await?)
     }
 
-    pub(super) async fn add_alias(&self, request: BucketAlias) -> Result<BucketInfo, AdminError> {
+    pub(super) async fn add_alias(&self, request: BucketAlias) -> AdminResult<BucketInfo> {
         let id = request.bucket_id;
         match request.alias {
             Alias::Global { global_alias } => {
@@ -327,7 +317,7 @@ impl Admin {
         self.bucket_to_api(id).await
     }
 
-    pub(super) async fn remove_alias(&self, request: BucketAlias) -> Result<BucketInfo, AdminError> {
+    pub(super) async fn remove_alias(&self, request: BucketAlias) -> AdminResult<BucketInfo> {
         let id = request.bucket_id;
         match request.alias {
             Alias::Global { global_alias } => {
@@ -340,13 +330,9 @@ impl Admin {
         self.bucket_to_api(id).await
     }
 
-    pub(super) async fn allow(
-        &self,
-        request: BucketKeyPermissions,
-        give: bool,
-    ) -> Result<BucketInfo, AdminError> {
+    pub(super) async fn allow(&self, request: BucketKeyPermissions, grant: bool) -> AdminResult<BucketInfo> {
         let (id, key) = (request.bucket_id, KeyId(request.access_key_id));
-        if give {
+        if grant {
             self.gateway.control.allow(id, &key, rights(request.permissions)).await?;
         } else {
             self.gateway.control.deny(id, &key, rights(request.permissions)).await?;
@@ -355,7 +341,7 @@ impl Admin {
     }
 }
 
-/// Where a policy in its stored form is wrong; `None` for other settings, and for errors of the document as a whole.
+/// The location of the error in a stored-format policy; `None` for other settings, and for errors of the document as a whole.
 fn policy_error_location(setting: &Value) -> Option<String> {
     let error = BucketPolicy::deserialize(setting).ok()?.read().err()?;
     Some(error.at).filter(|at| at.starts_with(char::is_uppercase))
@@ -365,6 +351,6 @@ fn text(value: &Value) -> Option<String> {
     value.as_str().map(str::to_owned)
 }
 
-pub(super) fn bucket_id(text: &str) -> Result<BucketId, AdminError> {
+pub(super) fn bucket_id(text: &str) -> AdminResult<BucketId> {
     text.parse().map_err(|_| no_such_bucket(text))
 }

@@ -1,6 +1,6 @@
 //! `GET /check?domain=`: a reverse proxy asks this before it obtains a certificate for a domain (on-demand TLS).
 
-use super::{Admin, AdminError, response};
+use super::{Admin, AdminError, AdminResult, response};
 use crate::data::DomainError;
 use crate::http::body::ResponseBody;
 use crate::http::query::Query;
@@ -11,16 +11,16 @@ use http::{Response, StatusCode};
 
 impl Admin {
     /// Accepts a bucket under the S3 root domain, and a website bucket under the web root domain or by its bare name.
-    pub(super) async fn check_domain(&self, query: &str) -> Result<Response<ResponseBody>, AdminError> {
+    pub(super) async fn check_domain(&self, query: &str) -> AdminResult<Response<ResponseBody>> {
         let query = Query::parse(query).unwrap_or_default();
         let domain =
             query.get("domain").ok_or_else(|| AdminError::bad("the query parameter `domain` is missing"))?;
         let domain = without_port(domain).trim_end_matches('.').to_ascii_lowercase();
         let is_served = if let Some(bucket) = bucket_of_host(&domain, self.domains.s3.as_deref()) {
-            self.is_there(&bucket, false).await?
+            self.bucket_exists(&bucket, false).await?
         } else {
             let bucket = bucket_of_host(&domain, self.domains.web.as_deref());
-            self.is_there(bucket.as_deref().unwrap_or(&domain), true).await?
+            self.bucket_exists(bucket.as_deref().unwrap_or(&domain), true).await?
         };
         if is_served {
             let text = Bytes::from(format!("{domain} is served here\n"));
@@ -29,7 +29,7 @@ impl Admin {
         Err(AdminError::bad(format!("no bucket is served as {domain}")))
     }
 
-    async fn is_there(&self, bucket: &str, as_website: bool) -> Result<bool, DomainError> {
+    async fn bucket_exists(&self, bucket: &str, as_website: bool) -> Result<bool, DomainError> {
         match self.gateway.control.bucket_access(None, bucket, false).await {
             Err(DomainError::NoSuchBucket { .. }) => Ok(false),
             Err(error) => Err(error),

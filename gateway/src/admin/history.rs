@@ -1,6 +1,6 @@
 //! The progress of a layout change: the live versions, and what the current phase waits for.
 
-use super::{Admin, AdminError};
+use super::{Admin, AdminResult};
 use hayloft_common::id::NodeId;
 use hayloft_common::layout::{Acks, ActiveLayout, Layout, Phase, risk, waits_for};
 use hayloft_proto::admin::{
@@ -13,7 +13,7 @@ use std::time::Duration;
 const DOWN_AFTER: Duration = Duration::from_mins(1);
 
 impl Admin {
-    pub(super) async fn layout_history(&self) -> Result<ClusterLayoutHistory, AdminError> {
+    pub(super) async fn layout_history(&self) -> AdminResult<ClusterLayoutHistory> {
         let (layout, _) = self.layout.current().await?;
         let acks = self.membership.progress();
         let ids: Vec<NodeId> = match layout.phase {
@@ -115,7 +115,7 @@ fn nodes(
     let down: BTreeSet<NodeId> =
         liveness.iter().filter(|(_, liveness)| liveness.is_down).map(|(node, _)| *node).collect();
     // Nodes that are down block a phase only if skipping them would put a quorum at risk.
-    let down_matter = risk(layout, acks, &down) > 0;
+    let needs_down_nodes = risk(layout, acks, &down) > 0;
     let mut to_sync: BTreeMap<NodeId, usize> = BTreeMap::new();
     for partition in layout.changed_partitions() {
         for node in layout.current.nodes_of(partition).unwrap_or_default() {
@@ -126,19 +126,19 @@ fn nodes(
         let progress = acks.get(node);
         let synced = progress.is_some_and(|progress| progress.synced >= layout.current.version);
         // Progress from an earlier epoch refers to another change.
-        let told = progress.filter(|progress| progress.epoch >= layout.epoch);
+        let current_progress = progress.filter(|progress| progress.epoch >= layout.epoch);
         LayoutNodeProgress {
             id: *node,
             hostname: liveness.hostname.clone(),
             is_up: liveness.is_up,
             last_seen_secs_ago: liveness.secs_ago.filter(|_| !liveness.is_up),
-            waited_for: waits.contains(node) && (down_matter || !down.contains(node)),
+            waited_for: waits.contains(node) && (needs_down_nodes || !down.contains(node)),
             skipped: layout.skipped.contains(node),
             epoch: progress.map(|progress| progress.epoch),
             synced,
             partitions_to_sync: to_sync.get(node).copied().unwrap_or(0),
-            partitions_left: told.map(|progress| u64::from(progress.partitions_left)),
-            blocks_left: told.map(|progress| progress.blocks_left),
+            partitions_left: current_progress.map(|progress| u64::from(progress.partitions_left)),
+            blocks_left: current_progress.map(|progress| progress.blocks_left),
         }
     };
     liveness.iter().map(row).collect()
@@ -183,7 +183,7 @@ mod tests {
     }
 
     #[test]
-    fn each_node_is_shown_with_what_it_has_left() {
+    fn history_shows_remaining_work_per_node() {
         let layout = moving();
         let (epoch, version) = (layout.epoch, layout.current.version);
         let behind = Progress { epoch: epoch - 2, synced: 1, partitions_left: 9, ..Progress::default() };
@@ -195,7 +195,7 @@ mod tests {
         assert_eq!((history.current_version, history.min_ack, history.queued.len()), (2, 1, 1));
         let expected =
             [(false, true, Some(0)), (false, true, Some(0)), (true, false, None), (true, false, Some(7))];
-        assert_eq!(rows(&history), expected, "what was told of an earlier change is left out");
+        assert_eq!(rows(&history), expected, "progress from an earlier change is omitted");
         let to_sync: Vec<usize> = history.nodes.iter().map(|row| row.partitions_to_sync).collect();
         assert_eq!(to_sync, [0, 16, 16, 16]);
         let trackers = history.update_trackers.unwrap();
@@ -221,7 +221,7 @@ mod tests {
     }
 
     #[test]
-    fn at_rest_there_is_nothing_to_wait_for() {
+    fn stable_layout_waits_for_no_node() {
         let empty = ActiveLayout::empty(PARAMETERS, 4);
         let none = history(&empty, &Acks::new(), &BTreeMap::new());
         assert_eq!((none.current_version, none.versions.len(), none.update_trackers), (0, 0, None));

@@ -22,7 +22,6 @@ use hayloft_proto::membership::Membership;
 use hayloft_proto::membership::layout_consensus::{AgreeError, Agreement};
 use hayloft_proto::message::Message;
 use hayloft_proto::message::membership::{ReadStatus, StageChanges};
-use hayloft_proto::transport::body::Body;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
@@ -35,8 +34,10 @@ const MAX_INLINE_NODES: usize = 32;
 /// Why changes were not staged, a layout not applied, or nodes not skipped.
 #[derive(Debug, thiserror::Error)]
 pub enum ApplyError {
-    #[error("version {asked} cannot be applied: the next version is {next}; review the staged changes again")]
-    WrongVersion { asked: u64, next: u64 },
+    #[error(
+        "version {requested} cannot be applied: the next version is {next}; review the staged changes again"
+    )]
+    WrongVersion { requested: u64, next: u64 },
     #[error("no changes are staged: assign or remove roles first")]
     NothingStaged,
     #[error(transparent)]
@@ -53,8 +54,10 @@ pub enum ApplyError {
     Unreachable { detail: String },
     #[error("no layout change is in progress, so there are no nodes to skip")]
     NoChangeInProgress,
-    #[error("the change in progress is to version {under_way}, not {asked}; check `hayloft layout history`")]
-    OtherChange { asked: u64, under_way: u64 },
+    #[error(
+        "the change in progress is to version {in_progress}, not {requested}; check `hayloft layout history`"
+    )]
+    OtherChange { requested: u64, in_progress: u64 },
     #[error("every node that the change to version {version} waits for is reachable, so none can be skipped")]
     NoDeadNodes { version: u64 },
     #[error(
@@ -83,7 +86,7 @@ pub enum ApplyError {
     BadRequest(String),
 }
 
-/// What applying the staged changes would give.
+/// The computed result of applying the staged changes.
 pub struct Plan {
     pub layout: Layout,
     pub explanation: Explanation,
@@ -143,9 +146,9 @@ impl LayoutManager {
     ) -> Result<(Arc<ActiveLayout>, StagedChanges), ApplyError> {
         let (layout, mut staged) = self.current().await?;
         let stamp = self.clock.above(staged.floor());
-        let had_shares = asks_for_shares(&staged);
+        let had_shares = uses_shares(&staged);
         edit(&mut staged, stamp);
-        if asks_for_shares(&staged) && !had_shares {
+        if uses_shares(&staged) && !had_shares {
             self.check_releases(&layout, &[])?;
         }
         self.send_staged(&staged).await?;
@@ -156,30 +159,27 @@ impl LayoutManager {
     async fn send_staged(&self, staged: &StagedChanges) -> Result<(), ApplyError> {
         let message = StageChanges { staged: staged.clone() };
         let nodes = self.membership.peers().into_iter().map(|peer| peer.id).collect();
-        let mut kept = false;
+        let mut is_accepted = false;
         let mut errors = Vec::new();
-        for (node, result) in self.ask_all(nodes, &message).await {
+        for (node, result) in self.call_all(nodes, &message).await {
             match result {
                 Ok(merged) => {
-                    kept = true;
+                    is_accepted = true;
                     self.membership.merge_staged(&merged);
                 }
                 Err(error) => errors.push(format!("{}: {error}", node.short())),
             }
         }
-        if kept { Ok(()) } else { Err(ApplyError::Unreachable { detail: errors.join("; ") }) }
+        if is_accepted { Ok(()) } else { Err(ApplyError::Unreachable { detail: errors.join("; ") }) }
     }
 
-    async fn ask_all<M: Message>(
+    async fn call_all<M: Message>(
         &self,
         nodes: Vec<NodeId>,
         message: &M,
     ) -> Vec<(NodeId, Result<M::Reply, RpcError>)> {
-        let calls = nodes.into_iter().map(|node| async move {
-            let answer = self.cluster().call(node, message, Body::empty(), DEADLINE).await;
-            (node, answer.map(|(reply, _)| reply))
-        });
-        futures::future::join_all(calls).await
+        let call = |node| async move { (node, self.cluster().request(node, message, DEADLINE).await) };
+        futures::future::join_all(nodes.into_iter().map(call)).await
     }
 
     /// Computes what applying would do, without doing it: the layout that follows the newest one.
@@ -216,7 +216,7 @@ impl LayoutManager {
         let (before, staged) = self.current().await?;
         let next = before.newest().version.saturating_add(1);
         if version != next {
-            return Err(ApplyError::WrongVersion { asked: version, next });
+            return Err(ApplyError::WrongVersion { requested: version, next });
         }
         // Changes staged after this stamp are not part of this layout, and stay staged.
         let cleared = self.clock.above(staged.floor());
@@ -289,8 +289,8 @@ impl LayoutManager {
         }
     }
 
-    /// Release 0.2 would take a fragment for a copy, so a node must have said that it is newer: silence is not enough. Once a
-    /// layout has shares, its members have passed this test, and a node that is lost since must not block its replacement.
+    /// Release 0.2 would mistake a fragment for a full copy, so each node must have reported a newer release; unknown is not enough.
+    /// The members of a layout with shares have already passed this check, and one that was lost since must not block its replacement.
     fn check_releases(&self, before: &ActiveLayout, next: &[NodeId]) -> Result<(), ApplyError> {
         let (newest, since) = (before.newest(), Capability::Shares.since());
         let mut nodes: BTreeSet<NodeId> = next.iter().copied().collect();
@@ -298,13 +298,9 @@ impl LayoutManager {
         if newest.shares.is_empty() {
             nodes.extend(before.storage_nodes());
             nodes.extend(before.queued.iter().flat_map(Layout::storage_nodes));
-            old.extend(
-                self.cluster()
-                    .require(Capability::Shares)
-                    .err()
-                    .into_iter()
-                    .flat_map(|refusal| refusal.members),
-            );
+            if let Err(refusal) = self.cluster().require(Capability::Shares) {
+                old.extend(refusal.members);
+            }
         } else {
             nodes.retain(|node| !newest.roles.contains_key(node));
         }
@@ -334,11 +330,11 @@ impl LayoutManager {
     ) -> Result<Skipped, ApplyError> {
         let (before, _) = self.current().await?;
         Self::check_change(&before, version)?;
-        let asked: Vec<NodeId> =
+        let awaited: Vec<NodeId> =
             before.storage_nodes().into_iter().filter(|node| !before.skipped.contains(node)).collect();
-        let answers = self.ask_all(asked, &ReadStatus {}).await;
+        let replies = self.call_all(awaited, &ReadStatus {}).await;
         let dead: BTreeSet<NodeId> =
-            answers.into_iter().filter(|(_, answer)| answer.is_err()).map(|(node, _)| node).collect();
+            replies.into_iter().filter(|(_, reply)| reply.is_err()).map(|(node, _)| node).collect();
         if dead.is_empty() {
             return Err(ApplyError::NoDeadNodes { version });
         }
@@ -375,7 +371,7 @@ impl LayoutManager {
             return Err(ApplyError::NoChangeInProgress);
         }
         if layout.current.version != version {
-            return Err(ApplyError::OtherChange { asked: version, under_way: layout.current.version });
+            return Err(ApplyError::OtherChange { requested: version, in_progress: layout.current.version });
         }
         Ok(())
     }
@@ -398,12 +394,12 @@ fn check_partitions(
     })
 }
 
-fn asks_for_shares(staged: &StagedChanges) -> bool {
+fn uses_shares(staged: &StagedChanges) -> bool {
     staged.parameters().is_some_and(|parameters| parameters.coding)
         || staged.roles().any(|(_, role)| role.is_some_and(|role| role.witness))
 }
 
-/// Short ids in one line.
+/// The nodes' short IDs, separated by commas.
 fn names(nodes: &BTreeSet<NodeId>) -> String {
     nodes.iter().map(NodeId::short).collect::<Vec<_>>().join(", ")
 }

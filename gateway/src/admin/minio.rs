@@ -1,4 +1,4 @@
-//! MinIO's own paths on the S3 port: its health URLs are answered, and its admin API is refused by name.
+//! MinIO's own paths on the S3 port: its health URLs are answered, and its admin API returns an explicit error.
 //!
 //! These paths can also name objects of a bucket called `minio` or `health`. Such a bucket takes precedence.
 
@@ -62,7 +62,7 @@ impl<H: Handler> WithMinioPaths<H> {
         matches!(tokio::time::timeout(LOOKUP_TIMEOUT, self.gateway.control.resolve(name)).await, Ok(Ok(_)))
     }
 
-    fn answer(&self, route: Route) -> Response<ResponseBody> {
+    fn respond(&self, route: Route) -> Response<ResponseBody> {
         let mut response = Response::new(ResponseBody::Empty);
         *response.status_mut() = match route {
             Route::Ready if self.monitor.health().status == HealthStatus::Unavailable => {
@@ -111,7 +111,7 @@ impl<H: Handler> Handler for WithMinioPaths<H> {
                     return response;
                 }
             }
-            self.answer(route)
+            self.respond(route)
         })
     }
 

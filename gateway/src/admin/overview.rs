@@ -51,7 +51,7 @@ impl Admin {
 
     pub(super) async fn cluster_traffic(&self) -> ClusterTraffic {
         let gateways = self.announcer.gateways(true).await;
-        // A sample is shown once every gateway has had time to announce its end.
+        // A sample is shown once every gateway has had time to report the completed interval.
         let end = step_at(self.announcer.wall_millis().saturating_sub(INTERVAL.as_millis() as u64 / 2));
         ClusterTraffic {
             step_secs: STEP.as_secs(),

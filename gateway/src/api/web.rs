@@ -9,22 +9,22 @@ use crate::api::cors;
 use crate::api::offline::BucketHandler;
 use crate::api::pipeline::{self, PipelineError};
 use crate::api::s3::actions::{self, Call};
-use crate::api::s3::conceal;
-use crate::api::s3::error::{Code, S3Error};
+use crate::api::s3::error::{Code, S3Error, S3Result};
 use crate::api::s3::headers::REDIRECT;
 use crate::api::s3::op::read_response;
 use crate::api::s3::operation::GET_OBJECT;
+use crate::api::s3::{S3Response, conceal};
 use crate::data::{DomainError, Gateway, OpenObject};
 use crate::http::body::{RequestBody, ResponseBody};
 use crate::http::observe::Endpoint;
 use crate::http::query::Query;
-use crate::http::server::{Handler, Refusal, RequestInfo};
+use crate::http::response::{set_header, typed_response};
+use crate::http::server::{Handler, Refusal, RequestInfo, ResponseFuture};
 use crate::http::{percent, vhost};
-use futures::future::BoxFuture;
 use hayloft_common::env::Env;
 use hayloft_common::schema::setting::{Protocol, RedirectTarget, Website};
 use http::request::Parts;
-use http::{HeaderMap, HeaderValue, Method, Request, Response, StatusCode, header};
+use http::{HeaderMap, Method, Request, Response, StatusCode, header};
 use std::sync::Arc;
 
 /// The handler of the website port.
@@ -46,41 +46,21 @@ struct WebRequest<'a> {
     requester: Requester,
 }
 
-/// A redirect or error instead of a page.
-enum RedirectOrError {
-    Redirect(RedirectTarget),
-    /// A verbatim `Location`.
-    Location(StatusCode, String),
-    Error(S3Error),
-}
-
-impl From<S3Error> for RedirectOrError {
-    fn from(error: S3Error) -> Self {
-        Self::Error(error)
-    }
-}
-
-impl From<DomainError> for RedirectOrError {
-    fn from(error: DomainError) -> Self {
-        Self::Error(error.into())
-    }
-}
-
 impl Web {
     fn bucket(&self, host: &str) -> String {
-        let below = vhost::bucket_of_host(host, self.root_domain.as_deref());
-        below.unwrap_or_else(|| vhost::without_port(host).trim_end_matches('.').to_ascii_lowercase())
+        let subdomain = vhost::bucket_of_host(host, self.root_domain.as_deref());
+        subdomain.unwrap_or_else(|| vhost::without_port(host).trim_end_matches('.').to_ascii_lowercase())
     }
 
-    async fn answer(&self, parts: &Parts, info: &RequestInfo) -> Response<ResponseBody> {
+    async fn serve(&self, parts: &Parts, info: &RequestInfo) -> Response<ResponseBody> {
         let host = pipeline::host_of(parts);
         let bucket = self.bucket(&host);
         if parts.method == Method::OPTIONS {
-            let answer = cors::preflight(&self.gateway, Some(&bucket), &parts.headers).await;
-            return answer.unwrap_or_else(|error| page(&PipelineError::from(error).into(), info));
+            let result = cors::preflight(&self.gateway, Some(&bucket), &parts.headers).await;
+            return result.unwrap_or_else(|error| page(&PipelineError::from(error).into(), info));
         }
-        let visit = match self.begin(parts, info, &host, &bucket).await {
-            Ok(visit) => visit,
+        let web_request = match self.begin(parts, info, &host, &bucket).await {
+            Ok(web_request) => web_request,
             Err(error) => return page(&error, info),
         };
         let path = parts.uri.path();
@@ -88,11 +68,9 @@ impl Web {
             Ok(key) => key,
             Err(error) => return page(&PipelineError::Uri(error).into(), info),
         };
-        match visit.page(&key).await {
+        match web_request.page(&key).await {
             Ok(response) => response,
-            Err(RedirectOrError::Redirect(to)) => redirect(&visit, &to),
-            Err(RedirectOrError::Location(status, to)) => moved(status, &to),
-            Err(RedirectOrError::Error(error)) => visit.error_page(&key, error).await,
+            Err(error) => web_request.error_page(&key, error).await,
         }
     }
 
@@ -104,8 +82,7 @@ impl Web {
         bucket: &'a str,
     ) -> Result<WebRequest<'a>, S3Error> {
         if ![Method::GET, Method::HEAD].contains(&parts.method) {
-            let text = "The specified method is not allowed against this resource.";
-            return Err(S3Error::new(Code::MethodNotAllowed, text));
+            return Err(S3Error::method_not_allowed());
         }
         let access = self.gateway.control.bucket_access(None, bucket, false).await?;
         let settings = self.gateway.control.settings(access.bucket.id()).await?;
@@ -120,39 +97,39 @@ impl Web {
 }
 
 impl WebRequest<'_> {
-    async fn page(&self, path: &str) -> Result<Response<ResponseBody>, RedirectOrError> {
+    async fn page(&self, path: &str) -> S3Result<S3Response> {
         if let Some(to) = self.site.redirect(path, None) {
-            return Err(RedirectOrError::Redirect(to));
+            return Ok(redirect(self, &to));
         }
         let key = self.site.key_of(path);
         match self.open(&key).await {
             Ok((open, permit)) => {
                 if let Some(to) = open.head.metadata().header(REDIRECT) {
-                    return Err(RedirectOrError::Location(StatusCode::MOVED_PERMANENTLY, to.to_owned()));
+                    return Ok(redirect_to(StatusCode::MOVED_PERMANENTLY, to));
                 }
-                Ok(self.response(&self.parts.headers, open, &permit).await?)
+                self.response(&self.parts.headers, open, &permit).await
             }
             Err(error) if [Code::NoSuchKey, Code::AccessDenied].contains(&error.code) && key == path => {
                 // The path may be a folder without its trailing slash.
                 let folder = format!("{path}/");
                 match self.open(&self.site.key_of(&folder)).await {
-                    Ok(_) => Err(RedirectOrError::Location(StatusCode::FOUND, folder_location(&folder))),
-                    Err(_) => Err(error.into()),
+                    Ok(_) => Ok(redirect_to(StatusCode::FOUND, &folder_location(&folder))),
+                    Err(_) => Err(error),
                 }
             }
-            Err(error) => Err(error.into()),
+            Err(error) => Err(error),
         }
     }
 
     /// Opens an object as an anonymous GetObject would.
     async fn open(&self, key: &str) -> Result<(OpenObject, Permit), S3Error> {
         let refusal = |error| match error {
-            NotAuthorized::Denied { .. } => S3Error::new(Code::AccessDenied, "Access Denied"),
+            NotAuthorized::Denied { .. } => S3Error::access_denied("Access Denied"),
             NotAuthorized::Failed(_) => conceal::refusal(&self.requester, error),
         };
-        let wanted =
+        let requested =
             actions::access_request(self.requester.clone(), Call::plain(&GET_OBJECT, self.bucket, key))?;
-        let permit = authorize::authorize(self.gateway, wanted).await.map_err(refusal)?;
+        let permit = authorize::authorize(self.gateway, requested).await.map_err(refusal)?;
         let mut open = match self.gateway.overlay.open(permit.bucket(), key, None, Some(0..u64::MAX)).await {
             Ok(open) => open,
             // Unlike the S3 port, a website says that a page is missing if the page would be public.
@@ -188,28 +165,23 @@ impl WebRequest<'_> {
     }
 
     /// The response with an object. The query is ignored: visitors must not choose its headers by `response-*`.
-    async fn response(
-        &self,
-        asked: &HeaderMap,
-        open: OpenObject,
-        permit: &Permit,
-    ) -> Result<Response<ResponseBody>, S3Error> {
-        let mut response = read_response(&self.parts.method, asked, &Query::default(), open).await?;
+    async fn response(&self, sent: &HeaderMap, open: OpenObject, permit: &Permit) -> S3Result<S3Response> {
+        let mut response = read_response(&self.parts.method, sent, &Query::default(), open).await?;
         conceal::headers(permit, &mut response);
         Ok(response)
     }
 }
 
-fn redirect(visit: &WebRequest<'_>, to: &RedirectTarget) -> Response<ResponseBody> {
+fn redirect(web_request: &WebRequest<'_>, to: &RedirectTarget) -> Response<ResponseBody> {
     let protocol = match to.protocol {
         Some(Protocol::Https) => "https",
-        None if visit.info.tls => "https",
+        None if web_request.info.tls => "https",
         Some(Protocol::Http) | None => "http",
     };
-    let host = to.host.as_deref().unwrap_or(visit.host);
+    let host = to.host.as_deref().unwrap_or(web_request.host);
     let status = StatusCode::from_u16(to.code).unwrap_or(StatusCode::MOVED_PERMANENTLY);
     let (start, rest) = (url_text(&to.replacement), percent::encode(&to.key, false));
-    moved(status, &format!("{protocol}://{host}/{start}{rest}"))
+    redirect_to(status, &format!("{protocol}://{host}/{start}{rest}"))
 }
 
 /// A rule's text, with only the characters encoded that are invalid in a URL.
@@ -227,11 +199,9 @@ fn folder_location(folder: &str) -> String {
     }
 }
 
-fn moved(status: StatusCode, to: &str) -> Response<ResponseBody> {
+fn redirect_to(status: StatusCode, to: &str) -> Response<ResponseBody> {
     let mut response = pipeline::empty(status);
-    if let Ok(to) = HeaderValue::from_str(to) {
-        response.headers_mut().insert(header::LOCATION, to);
-    }
+    set_header(response.headers_mut(), header::LOCATION, to);
     response
 }
 
@@ -245,9 +215,8 @@ fn page(error: &S3Error, info: &RequestInfo) -> Response<ResponseBody> {
          <ul><li>Code: {code}</li><li>Message: {message}</li><li>RequestId: {}</li></ul></body></html>\n",
         text(&info.id)
     );
-    let mut response = Response::new(ResponseBody::from(html.into_bytes()));
+    let mut response = typed_response("text/html; charset=utf-8", html.into_bytes());
     *response.status_mut() = status;
-    response.headers_mut().insert(header::CONTENT_TYPE, HeaderValue::from_static("text/html; charset=utf-8"));
     response
 }
 
@@ -262,21 +231,17 @@ impl BucketHandler for Web {
 }
 
 impl Handler for Web {
-    fn handle(
-        &self,
-        request: Request<RequestBody>,
-        info: RequestInfo,
-    ) -> BoxFuture<'_, Response<ResponseBody>> {
+    fn handle(&self, request: Request<RequestBody>, info: RequestInfo) -> ResponseFuture<'_> {
         Box::pin(async move {
             let (parts, _) = request.into_parts();
-            let mut response = self.answer(&parts, &info).await;
+            let mut response = self.serve(&parts, &info).await;
             if parts.method == Method::HEAD {
                 *response.body_mut() = ResponseBody::Empty;
             }
             response.extensions_mut().insert(Endpoint("Website"));
-            if let Some(page) = cors::Page::of(&parts) {
+            if let Some(cors_request) = cors::CorsRequest::of(&parts) {
                 let bucket = self.bucket(&pipeline::host_of(&parts));
-                page.admit(&self.gateway, &bucket, response.headers_mut()).await;
+                cors_request.add_headers(&self.gateway, &bucket, response.headers_mut()).await;
             }
             response
         })

@@ -48,7 +48,7 @@ pub struct Rules {
 pub enum Answer {
     Yes,
     No,
-    /// Allowed if the object's own ACL grants it ([`Rules::opens`]).
+    /// Allowed if the object's own ACL grants it ([`Rules::acl_grants`]).
     CheckObjectAcl,
     /// Allowed if it overwrites nothing, as with `If-None-Match: *`.
     IfNew,
@@ -88,32 +88,31 @@ impl Rules {
         })
     }
 
-    /// Decides one action, and says what allows it. `given`: the rights of the key; `is_enough`: whether they cover the action.
+    /// Decides one action, and says what allows it. `given`: the rights of the key; `has_right`: whether they cover the action.
     pub fn evaluate(
         &self,
         query: &PolicyQuery<'_>,
         given: Permissions,
-        is_enough: bool,
+        has_right: bool,
         request: &Evaluation<'_>,
     ) -> (Answer, Option<Basis>) {
         let allowed = |basis| (Answer::Yes, Some(basis));
         if given.owner && POLICY_ACTIONS.contains(&query.action) {
             return allowed(Basis::KeyRights);
         }
-        let verdict = self
-            .policy
-            .as_ref()
-            .map_or(Verdict::NoMatch, |policy| policy.evaluate(policy.bucket(), query, request));
-        match verdict {
+        let verdict = self.policy.as_ref().map(|policy| policy.evaluate(policy.bucket(), query, request));
+        match verdict.unwrap_or(Verdict::NoMatch) {
             Verdict::Denied => return (Answer::No, None),
-            _ if is_enough => return allowed(Basis::KeyRights),
+            _ if has_right => return allowed(Basis::KeyRights),
             Verdict::Allowed if !self.is_restricted(given) => return allowed(Basis::Policy),
             Verdict::Allowed | Verdict::NoMatch => {}
         }
-        let of_bucket = BUCKET_ACL_ACTIONS.iter().find(|(action, _)| *action == query.action);
+        let bucket_acl_entry = BUCKET_ACL_ACTIONS.iter().find(|(action, _)| *action == query.action);
         if self.without_acls {
             (Answer::No, None)
-        } else if of_bucket.is_some_and(|(_, permission)| self.opens(&self.acl, *permission, query.key)) {
+        } else if bucket_acl_entry
+            .is_some_and(|(_, permission)| self.acl_grants(&self.acl, *permission, query.key))
+        {
             allowed(Basis::BucketAcl)
         } else if OBJECT_ACL_ACTIONS.contains(&query.action)
             && (query.key.is_some() || !self.block.ignore_public_acls)
@@ -132,7 +131,7 @@ impl Rules {
     /// Whether the policy or the bucket's ACL could allow this, on some object and with some condition values.
     pub fn could_allow(&self, query: &PolicyQuery<'_>) -> bool {
         let by_acl = |(action, permission): &(&str, Permission)| {
-            *action == query.action && self.opens(&self.acl, *permission, query.key)
+            *action == query.action && self.acl_grants(&self.acl, *permission, query.key)
         };
         self.policy_could_allow(query)
             || BUCKET_ACL_ACTIONS.iter().any(by_acl)
@@ -140,7 +139,7 @@ impl Rules {
     }
 
     pub fn acl_allows_writes(&self, key: Option<&str>) -> bool {
-        self.opens(&self.acl, Permission::Write, key)
+        self.acl_grants(&self.acl, Permission::Write, key)
     }
 
     pub fn policy_could_allow(&self, query: &PolicyQuery<'_>) -> bool {
@@ -160,7 +159,7 @@ impl Rules {
     }
 
     /// Whether `acl` grants `permission` to `key`, which is `None` for an anonymous caller.
-    pub fn opens(&self, acl: &AccessList, permission: Permission, key: Option<&str>) -> bool {
+    pub fn acl_grants(&self, acl: &AccessList, permission: Permission, key: Option<&str>) -> bool {
         !self.without_acls
             && if self.block.ignore_public_acls {
                 acl.without_public().allows(permission, key)
@@ -220,15 +219,9 @@ mod tests {
         action: &str,
         object: Option<&str>,
     ) -> Answer {
-        let is_enough = given.read && matches!(action, "s3:GetObject" | "s3:ListBucket");
-        rules
-            .evaluate(
-                &PolicyQuery { key, action, object },
-                given,
-                is_enough,
-                &Evaluation::new(&Nothing, MAX_STEPS),
-            )
-            .0
+        let has_right = given.read && matches!(action, "s3:GetObject" | "s3:ListBucket");
+        let evaluation = Evaluation::new(&Nothing, MAX_STEPS);
+        rules.evaluate(&PolicyQuery { key, action, object }, given, has_right, &evaluation).0
     }
 
     fn policy(effect: &str, action: &str) -> Policy {
@@ -247,13 +240,13 @@ mod tests {
         assert_eq!(evaluate(&rules, Some("k"), NONE, "s3:ListBucket", None), Answer::No);
         assert_eq!(evaluate(&rules, None, NONE, "s3:PutObject", Some("a")), Answer::No);
         assert_eq!(evaluate(&rules, None, NONE, "s3:GetObject", Some("a")), Answer::CheckObjectAcl);
-        let opens = |acl, key| rules.opens(&AccessList::Canned(acl), Permission::Read, key);
-        assert!(!opens(CannedAcl::Private, Some("k")));
-        assert!(opens(CannedAcl::PublicRead, None));
+        let acl_grants = |acl, key| rules.acl_grants(&AccessList::Canned(acl), Permission::Read, key);
+        assert!(!acl_grants(CannedAcl::Private, Some("k")));
+        assert!(acl_grants(CannedAcl::PublicRead, None));
     }
 
     #[test]
-    fn a_denial_stops_everybody_but_the_owner_who_mends_it() {
+    fn explicit_deny_applies_to_all_but_owner_can_still_delete_the_policy() {
         let rules = Rules { policy: Some(policy("Deny", "s3:*")), ..Rules::default() };
         assert_eq!(evaluate(&rules, Some("k"), Permissions::ALL, "s3:GetObject", Some("a")), Answer::No);
         assert_eq!(evaluate(&rules, Some("k"), Permissions::ALL, "s3:DeleteBucketPolicy", None), Answer::Yes);
@@ -262,7 +255,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_public_can_be_blocked() {
+    fn public_access_block_overrides_public_grants() {
         let open = || Rules {
             policy: Some(policy("Allow", "s3:GetObject")),
             acl: AccessList::Canned(CannedAcl::PublicReadWrite),
@@ -284,11 +277,14 @@ mod tests {
         let writer = Permissions { write: true, ..NONE };
         assert_eq!(evaluate(&closed, Some("k"), writer, "s3:GetObject", Some("a")), Answer::Yes);
         let public = AccessList::Canned(CannedAcl::PublicRead);
-        assert!(!closed.opens(&public, Permission::Read, None));
+        assert!(!closed.acl_grants(&public, Permission::Read, None));
         assert_eq!(closed.check_acl(&public), Err(AclRefusal::Public));
         assert_eq!(closed.check_acl(&AccessList::PRIVATE), Ok(()));
         let chosen: AccessList = "grants:READ=k".parse().unwrap();
-        assert!(closed.opens(&chosen, Permission::Read, Some("k")), "he was chosen");
+        assert!(
+            closed.acl_grants(&chosen, Permission::Read, Some("k")),
+            "a grant to a specific key is not public"
+        );
         assert_eq!(closed.check_acl(&chosen), Ok(()));
         assert!(!closed.permits_policy(&policy("Allow", "s3:GetObject")));
         let enforced = Rules { without_acls: true, ..open() };

@@ -31,7 +31,7 @@ pub use control::storage_class::ClassConversion;
 pub use control::subscribers::SubscriberKind;
 pub use control::tokens::TokenChange;
 pub use control::types::*;
-pub use error::DomainError;
+pub use error::{DomainError, DomainResult};
 pub use events::Events;
 pub use feed::{
     Backlog, Batch, Cause, Change, ChangeKind, Cursor, Event, Feed, Gap, Reader, Retention, Shard, Trimmed,
@@ -151,17 +151,8 @@ impl Gateway {
         let blocks = Arc::new(Blocks::new(rows.clone(), memory.clone(), config));
         let objects = Objects::new(rows, blocks, control.clone());
         let overlay = Overlay::new(env.clone(), objects.clone(), control.clone(), items.clone());
-        Arc::new(Self {
-            control,
-            objects,
-            overlay,
-            items,
-            events,
-            feed,
-            memory,
-            env,
-            workers: Workers::default(),
-        })
+        let workers = Workers::default();
+        Arc::new(Self { control, objects, overlay, items, events, feed, memory, env, workers })
     }
 
     /// Claims memory for a body of which `received` bytes have arrived. Nothing is claimed for the declared length, so an idle connection holds
@@ -170,7 +161,7 @@ impl Gateway {
         &self,
         body_memory: &mut BodyMemory,
         received: usize,
-    ) -> Result<(), DomainError> {
+    ) -> DomainResult<()> {
         if received <= body_memory.bytes.max(IN_LINE_BYTES) {
             return Ok(());
         }

@@ -81,7 +81,7 @@ impl TrialError {
     }
 }
 
-/// Sentences for the operator. Several prefixes give the same ones.
+/// Warnings for the operator, deduplicated across prefixes.
 pub(crate) type Warnings = BTreeSet<String>;
 
 fn reason(error: &DomainError) -> String {
@@ -151,10 +151,11 @@ async fn test(
     match loses_versions(control, &*other, plan).await {
         Ok(false) => {}
         Ok(true) => {
-            warnings.extend(["Earlier versions are not kept: the destination has no versioning.".into()])
+            warnings.extend(["Earlier versions are not kept: the destination has no versioning.".into()]);
         }
         Err(error) => {
-            warnings.extend([format!("It is unknown whether earlier versions are kept: {}.", reason(&error))])
+            warnings
+                .extend([format!("It is unknown whether earlier versions are kept: {}.", reason(&error))]);
         }
     }
     Ok(warnings)
@@ -316,7 +317,7 @@ impl Probe<'_> {
     async fn remove_versions(&self) -> Result<(), DomainError> {
         let (mut listed, next) = self.other.versions(&self.key, None, MAX_VERSIONS).await?;
         listed.retain(|one| one.key == self.key);
-        // Delete markers go last, and only if that uncovers nothing.
+        // Delete markers are removed last, and only if that exposes no older version.
         let is_all_ours =
             next.is_none() && listed.iter().all(|one| one.version.is_marker() || one.version.size == SIZE);
         listed.retain(|one| is_all_ours || one.version.size == SIZE);

@@ -1,15 +1,15 @@
-//! Keeps an HTTP/1 client from timing out while the gateway holds back its upload.
+//! Keeps an HTTP/1 client from timing out while the gateway applies backpressure to its upload.
 //!
 //! A client starts its timer for the response when its last byte has entered a socket buffer. With ten uploads on a slow link, the buffers of
 //! both ends hold more than a minute of data. Three measures prevent timeouts:
 //!
-//! - The receive buffer of an upload that is held back is made small, so that less is accepted than can be sent soon.
+//! - The receive buffer of a throttled upload is reduced, so that the gateway accepts less than it can forward soon.
 //! - A client that sent `Expect: 100-continue`, as the AWS CLI and boto3 do, gets a second interim response, one byte at a time. Each byte
 //!   restarts its timer. It is a single response because some clients accept only a few.
 //! - Such a client has a timeout for sending too, and is woken only when a third of its send buffer has drained. If the link is too slow for
 //!   that, the receive buffer is enlarged to take the rest of a part. The client then only waits for the response.
 
-use super::body::ReadToEnd;
+use super::body::ReadProgress;
 use super::io::Activity;
 use hayloft_common::env::Socket;
 use std::convert::Infallible;
@@ -38,13 +38,14 @@ impl<'a> Backpressure<'a> {
         Self { activity, accepts_interim, is_interim_open: false }
     }
 
-    pub(super) async fn watch(mut self, body: &ReadToEnd, socket: &Socket) -> Infallible {
+    pub(super) async fn watch(mut self, body: &ReadProgress, socket: &Socket) -> Infallible {
         let (mut read, mut checks, mut unread_checks, mut is_enlarged) = (0, 0, 0, false);
         loop {
             tokio::time::sleep(CHECK_INTERVAL).await;
             checks += 1;
             let has_moved = std::mem::replace(&mut read, body.bytes()) != read;
-            unread_checks = if has_moved || body.get() || body.is_awaited() { 0 } else { unread_checks + 1 };
+            unread_checks =
+                if has_moved || body.has_ended() || body.is_awaited() { 0 } else { unread_checks + 1 };
             if body.is_awaited() {
                 self.activity.limit_receive_buffer(socket, None);
                 continue;

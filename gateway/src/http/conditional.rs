@@ -21,11 +21,6 @@ pub enum Verdict {
 }
 
 impl Conditions {
-    /// Whether none is given.
-    pub fn is_empty(&self) -> bool {
-        *self == Self::default()
-    }
-
     /// Evaluates the conditions on an existing object. `etag` has no quotes. `modified_secs` is in whole seconds since the epoch, like HTTP
     /// dates.
     pub fn evaluate(&self, etag: &str, modified_secs: u64) -> Verdict {
@@ -78,7 +73,7 @@ mod tests {
     }
 
     #[test]
-    fn etags_match_with_quotes_without_in_lists_and_as_star() {
+    fn etags_match_quoted_unquoted_in_lists_and_by_wildcard() {
         assert_eq!(evaluate(None, Some("W/\"abc\""), None, None), Verdict::NotModified);
         assert_eq!(evaluate(Some("W/\"abc\""), None, None, None), Verdict::Failed("If-Match"));
         for list in ["abc", "\"abc\"", "*", "\"x\", \"abc\""] {
@@ -100,7 +95,7 @@ mod tests {
     }
 
     #[test]
-    fn an_etag_condition_overrides_the_date_beside_it() {
+    fn etag_condition_overrides_the_date_condition() {
         assert_eq!(evaluate(Some("abc"), None, None, Some(1)), Verdict::Proceed);
         assert_eq!(evaluate(Some("x"), None, None, Some(2000)), Verdict::Failed("If-Match"));
         assert_eq!(evaluate(None, Some("x"), Some(2000), None), Verdict::Proceed);

@@ -33,17 +33,9 @@ pub fn parse_amz(text: &str) -> Option<u64> {
             .then(|| piece.iter().fold(0i16, |n, b| n.wrapping_mul(10).wrapping_add(i16::from(b - b'0'))))
     };
     let small = |range| digits(range).and_then(|n| i8::try_from(n).ok());
-    let date = jiff::civil::DateTime::new(
-        digits(0..4)?,
-        small(4..6)?,
-        small(6..8)?,
-        small(9..11)?,
-        small(11..13)?,
-        small(13..15)?,
-        0,
-    )
-    .ok()?;
-    seconds(date)
+    let (year, month, day) = (digits(0..4)?, small(4..6)?, small(6..8)?);
+    let (hour, minute, second) = (small(9..11)?, small(11..13)?, small(13..15)?);
+    seconds(jiff::civil::DateTime::new(year, month, day, hour, minute, second, 0).ok()?)
 }
 
 /// Parses the three HTTP date formats (RFC 9110 §5.6.7) or ISO 8601 to seconds since the epoch.
@@ -79,7 +71,7 @@ mod tests {
     use proptest::prelude::*;
 
     #[test]
-    fn each_form_is_the_documented_one() {
+    fn dates_match_the_documented_formats() {
         let millis = 784_111_777_123;
         assert_eq!(http(millis), "Sun, 06 Nov 1994 08:49:37 GMT");
         assert_eq!(iso(millis), "1994-11-06T08:49:37.123Z");
@@ -89,7 +81,7 @@ mod tests {
     }
 
     #[test]
-    fn every_form_of_http_date_is_read() {
+    fn every_http_date_format_is_parsed() {
         for text in [
             "Sun, 06 Nov 1994 08:49:37 GMT",
             "Sunday, 06-Nov-94 08:49:37 GMT",
@@ -120,7 +112,7 @@ mod tests {
         }
 
         #[test]
-        fn any_text_is_taken(text in any::<String>()) {
+        fn arbitrary_text_does_not_panic(text in any::<String>()) {
             let _ = (parse_amz(&text), parse_http(&text));
         }
     }

@@ -9,7 +9,7 @@ use std::net::{IpAddr, SocketAddr};
 #[derive(Debug, Clone)]
 pub struct ForwardedHost(pub String);
 
-/// The peer of a request whose client address cannot be read. It is no address, so it matches no network in a policy.
+/// The peer of a request whose client address cannot be read. It is not an IP address, so it matches no network in a policy.
 const UNKNOWN_PEER: &str = "unknown";
 
 /// Whether an address with its port is one of the proxies.
@@ -77,21 +77,21 @@ mod tests {
     }
 
     #[test]
-    fn only_trusted_proxies_are_believed() {
-        let said = [
+    fn forwarded_headers_apply_only_from_trusted_proxies() {
+        let forwarded = [
             ("x-forwarded-for", "198.51.100.1, 192.0.2.7"),
             ("x-forwarded-for", "10.3.3.3"),
             ("x-forwarded-proto", "https"),
             ("x-forwarded-host", "s3.example.org"),
         ];
-        assert_eq!(seen("192.0.2.1:5", &said), ("192.0.2.1:5".into(), false, None));
+        assert_eq!(seen("192.0.2.1:5", &forwarded), ("192.0.2.1:5".into(), false, None));
         let host = Some("s3.example.org".to_owned());
-        assert_eq!(seen("10.1.1.1:5", &said), ("192.0.2.7:0".into(), true, host.clone()));
-        assert_eq!(seen("[::1]:5", &said[2..]), ("[::1]:5".into(), true, host));
+        assert_eq!(seen("10.1.1.1:5", &forwarded), ("192.0.2.7:0".into(), true, host.clone()));
+        assert_eq!(seen("[::1]:5", &forwarded[2..]), ("[::1]:5".into(), true, host));
     }
 
     #[test]
-    fn a_client_is_never_taken_for_the_proxy() {
+    fn client_address_never_falls_back_to_the_proxy_address() {
         for (list, client) in [
             ("é, 192.0.2.7", "192.0.2.7:0"),
             ("10.2.2.2, 192.0.2.7:50000", "192.0.2.7:0"),

@@ -5,18 +5,20 @@
 
 use super::access_log::{self, AccessLog, Details, Record};
 use super::backpressure::Backpressure;
-use super::body::{self, ReadToEnd, RequestBody, ResponseBody};
+use super::body::{self, ReadProgress, RequestBody, ResponseBody};
 use super::connection_limit::{CLOSE_GRACE_PERIOD, ConnectionLimiter, ConnectionPermit};
 use super::date;
 use super::io::{Active, ConnectionIo, Limits};
 use super::observe::{Endpoint, Finished, Observer};
 use super::proxies;
+use super::response::set_header;
 use super::tls::{ACME_ALPN, Tls};
 use bytes::Bytes;
 use futures::future::BoxFuture;
 use hayloft_common::env::{Accepted, BoxStream, Env, Listener, Socket};
 use hayloft_common::network::Network;
 use hayloft_common::telemetry;
+use http::request::Parts;
 use http::{HeaderName, HeaderValue, Request, Response, StatusCode, header};
 use http_body::{Body, Frame, SizeHint};
 use hyper::body::Incoming;
@@ -24,7 +26,6 @@ use hyper_util::rt::{TokioIo, TokioTimer};
 use hyper_util::server::conn::auto;
 use parking_lot::Mutex;
 use std::convert::Infallible;
-use std::future::Future;
 use std::io;
 use std::pin::{Pin, pin};
 use std::sync::Arc;
@@ -94,7 +95,7 @@ pub struct RequestInfo {
     pub peer: String,
     /// Whether it came over TLS.
     pub tls: bool,
-    /// `1.2` or `1.3`, if the client's TLS connection ends here.
+    /// `1.2` or `1.3`, if the client's TLS connection is terminated by this gateway.
     pub tls_version: Option<&'static str>,
     pub slot: Slot,
 }
@@ -130,24 +131,17 @@ impl Refusal {
     }
 }
 
+pub type ResponseFuture<'a> = BoxFuture<'a, Response<ResponseBody>>;
+
 /// Handles the requests of a port. The future is dropped if the client disconnects.
 ///
 /// Not an `async_trait`: its added lifetimes make the compiler prove again that every nested future is `Send`, which takes seconds per API in
 /// every build.
 pub trait Handler: Send + Sync + 'static {
-    fn handle(
-        &self,
-        request: Request<RequestBody>,
-        info: RequestInfo,
-    ) -> BoxFuture<'_, Response<ResponseBody>>;
+    fn handle(&self, request: Request<RequestBody>, info: RequestInfo) -> ResponseFuture<'_>;
 
     /// The response to a request that the server refuses.
-    fn refuse(
-        &self,
-        request: &http::request::Parts,
-        info: &RequestInfo,
-        why: Refusal,
-    ) -> Response<ResponseBody>;
+    fn refuse(&self, request: &Parts, info: &RequestInfo, why: Refusal) -> Response<ResponseBody>;
 }
 
 /// A bound port.
@@ -195,7 +189,7 @@ impl Server {
         let kill = CancellationToken::new();
         loop {
             let accepted = tokio::select! {
-                biased; // Stopping goes first; it happens once, so it starves nothing.
+                biased; // Shutdown has priority; it happens once, so it starves nothing.
                 () = stop.cancelled() => break,
                 accepted = next_connection(listener.as_ref(), &limiter) => accepted,
             };
@@ -206,9 +200,9 @@ impl Server {
                 Ok((accepted, Some(admission))) => {
                     let tls = tls.as_ref().map(|t| t.current());
                     // Child tokens avoid contention: each poll of the connection takes their lock.
-                    let (ours, stop, kill) = (Arc::clone(&shared), stop.child_token(), kill.child_token());
+                    let (state, stop, kill) = (Arc::clone(&shared), stop.child_token(), kill.child_token());
                     let task = connections.track_future(async move {
-                        let serve = serve_connection(ours, accepted, tls, (&admission, stop));
+                        let serve = serve_connection(state, accepted, tls, (&admission, stop));
                         tokio::select! {
                             biased; // See above.
                             () = kill.cancelled() => {}
@@ -319,7 +313,7 @@ async fn serve_connection(
     };
     let mut connection = pin!(builder.serve_connection(TokioIo::new(io), service));
     let result = tokio::select! {
-        biased; // Stopping goes first; it happens once.
+        biased; // Shutdown has priority; it happens once.
         () = stop.cancelled() => {
             connection.as_mut().graceful_shutdown();
             connection.await
@@ -347,7 +341,7 @@ fn protocol(env: &Env, config: &ServerConfig) -> auto::Builder<EnvExecutor> {
     builder
         .http1()
         .timer(TokioTimer::new())
-        // `ConnectionIo` has its own, which does not run between requests.
+        // `ConnectionIo` has its own header timeout, which does not run between requests.
         .header_read_timeout(None)
         // hyper returns 431 if the headers exceed this. It is also the size of one body read.
         .max_buf_size((2 * config.max_header_bytes).max(64 << 10))
@@ -397,7 +391,7 @@ async fn serve_request(
             bytes_received: 0,
         },
         record: config.access_log.as_ref().map(|_| access_record(&parts, &info)),
-        read: ReadToEnd::default(),
+        read: ReadProgress::default(),
         _slot: info.slot.clone(),
         _active: active,
     };
@@ -419,34 +413,30 @@ async fn serve_request(
     }
     let id = info.id.clone();
     let is_http_1 = parts.version <= http::Version::HTTP_11;
-    let (body, read_to_end) = body::incoming(body, config.stall_timeout);
-    report.read = read_to_end.clone();
+    let (body, progress) = body::incoming(body, config.stall_timeout);
+    report.read = progress.clone();
     let mut response = if head_bytes(&parts) > config.max_header_bytes {
         shared.handler.refuse(&parts, &info, Refusal::HeadersTooLarge)
     } else if let Ok(permit) = Arc::clone(&shared.requests).try_acquire_owned() {
         *info.slot.0.lock() = Some(permit);
         let request = Request::from_parts(parts, body);
-        let has_body = is_http_1 && !read_to_end.get();
+        let has_body = is_http_1 && !progress.has_ended();
         tokio::select! {
             biased; // The watch only runs timers.
             response = access_log::with_record(report.record.clone(), shared.handler.handle(request, info)).instrument(span.clone()) => response,
-            never = Backpressure::new(&connection, accepts_interim).watch(&read_to_end, &socket), if has_body => match never {},
+            never = Backpressure::new(&connection, accepts_interim).watch(&progress, &socket), if has_body => match never {},
         }
     } else {
         shared.handler.refuse(&parts, &info, Refusal::Overloaded)
     };
     let headers = response.headers_mut();
-    if is_http_1 && !read_to_end.get() {
+    if is_http_1 && !progress.has_ended() {
         // The next bytes could be the rest of this body or, after `Expect: 100-continue`, a new request. Closing avoids confusing them.
         headers.insert(header::CONNECTION, HeaderValue::from_static("close"));
     }
-    if let Ok(id) = HeaderValue::from_str(&id) {
-        headers.insert(REQUEST_ID, id);
-    }
+    set_header(headers, REQUEST_ID, &id);
     headers.insert(header::SERVER, HeaderValue::from_static("Hayloft"));
-    if let Ok(now) = HeaderValue::from_str(&date::http(shared.env.wall_millis())) {
-        headers.insert(header::DATE, now);
-    }
+    set_header(headers, header::DATE, &date::http(shared.env.wall_millis()));
     if let Some(Endpoint(name)) = response.extensions().get::<Endpoint>() {
         report.finished.endpoint = name;
     }
@@ -462,7 +452,7 @@ async fn serve_request(
     response.map(|inner| TrackedBody { inner, report })
 }
 
-fn access_record(parts: &http::request::Parts, info: &RequestInfo) -> Record {
+fn access_record(parts: &Parts, info: &RequestInfo) -> Record {
     let user_agent = parts
         .headers
         .get(header::USER_AGENT)
@@ -473,7 +463,7 @@ fn access_record(parts: &http::request::Parts, info: &RequestInfo) -> Record {
 }
 
 /// The approximate size of the request headers in HTTP/1.1.
-fn head_bytes(parts: &http::request::Parts) -> usize {
+fn head_bytes(parts: &Parts) -> usize {
     let uri = parts.uri.path_and_query().map_or(0, |p| p.as_str().len());
     parts.headers.iter().fold(uri, |sum, (name, value)| sum + name.as_str().len() + value.len() + 4)
 }
@@ -484,7 +474,7 @@ struct Report {
     began: Duration,
     finished: Finished,
     record: Option<Record>,
-    read: ReadToEnd,
+    read: ReadProgress,
     _slot: Slot, // Held until the response is sent, unless the handler releases it.
     _active: Active,
 }

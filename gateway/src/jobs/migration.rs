@@ -1,12 +1,14 @@
 //! Copies a bucket's origin in the background.
 //!
 //! Gateways with a recent heartbeat divide the keys by hash. There is no checkpoint: each round lists the origin again and fetches what is
-//! missing. A bucket is filled when every gateway's last round found nothing to do under the same division.
+//! missing. A bucket is filled when every gateway's last round found nothing to do under the same key assignment.
 
 use crate::data::overlay::history::{History, histories, is_complete, sole_version};
 use crate::data::overlay::local::versions_of;
 use crate::data::overlay::remote::{Tokens, unexpected};
-use crate::data::{Bucket, DomainError, Fetched, Gateway, ListStart, Origin, VersioningMode, bucket_name};
+use crate::data::{
+    Bucket, DomainError, DomainResult, Fetched, Gateway, ListStart, Origin, VersioningMode, bucket_name,
+};
 use crate::jobs::buckets::{self, JobError, Work};
 use crate::jobs::lease::{Lease, LeaseRecord};
 use crate::remote::migration::origin;
@@ -29,7 +31,7 @@ use std::time::Duration;
 const POLL_INTERVAL: Duration = Duration::from_secs(10);
 /// The shortest pause between two rounds. Otherwise it is as long as the last round took.
 const MIN_PAUSE: Duration = Duration::from_secs(1);
-/// The pauses while rounds only fail, since each lists the whole origin.
+/// The backoff while rounds fail without progress, since each lists the whole origin.
 const RETRY: BackOff = BackOff { first: Duration::from_secs(5), longest: Duration::from_mins(10) };
 /// Objects that a gateway fetches at once. Each reserves upload memory, so that clients have priority when it is scarce.
 const CONCURRENT_FETCHES: usize = 32;
@@ -64,7 +66,7 @@ fn live_progress(settings: &SettingsRow, now_ms: u64) -> BTreeMap<u16, Progress>
     live.map(|lease| (lease.number, lease.record)).collect()
 }
 
-/// When a bucket whose rounds only fail is tried again.
+/// The retry state of a bucket whose rounds fail without progress.
 struct Backoff {
     /// Any change to these ends the backoff: it may be the operator's fix.
     settings: Vec<Option<Vec<u8>>>,
@@ -73,7 +75,7 @@ struct Backoff {
 }
 
 /// The settings that decide whether an object can be fetched.
-fn relevant(settings: &SettingsRow) -> Vec<Option<Vec<u8>>> {
+fn fetch_settings(settings: &SettingsRow) -> Vec<Option<Vec<u8>>> {
     let numbers = [
         setting::Origin::NUMBER,
         setting::Versioning::NUMBER,
@@ -85,7 +87,7 @@ fn relevant(settings: &SettingsRow) -> Vec<Option<Vec<u8>>> {
 
 pub struct Migration {
     /// The number of this gateway's progress record.
-    me: u16,
+    own_number: u16,
     backoffs: Mutex<BTreeMap<BucketId, Backoff>>,
 }
 
@@ -125,10 +127,10 @@ impl Worker<Gateway> for Migration {
 impl Migration {
     /// `name` is stable across restarts, so that a restarted gateway keeps its assigned keys.
     pub fn new(name: &str) -> Self {
-        Self { me: number_of(name), backoffs: Mutex::default() }
+        Self { own_number: number_of(name), backoffs: Mutex::default() }
     }
 
-    async fn visit(&self, gateway: &Gateway, report: &Report, id: BucketId) -> Result<Work, DomainError> {
+    async fn visit(&self, gateway: &Gateway, report: &Report, id: BucketId) -> DomainResult<Work> {
         let env = gateway.env();
         let bucket = match gateway.control.bucket_row(id).await {
             Err(DomainError::NoSuchBucket { .. }) => {
@@ -138,8 +140,11 @@ impl Migration {
         };
         let settings = gateway.control.read_settings(id).await?;
         let Some(setting) = settings.get::<setting::Origin>()? else { return Ok(Work::Done) };
-        let backoff =
-            self.backoffs.lock().remove(&id).filter(|backoff| backoff.settings == relevant(&settings.row));
+        let backoff = self
+            .backoffs
+            .lock()
+            .remove(&id)
+            .filter(|backoff| backoff.settings == fetch_settings(&settings.row));
         let Some(origin) = gateway.overlay.origin_in(&settings)? else {
             return origin::clean_up(gateway, &bucket).await.map(|()| Work::Done);
         };
@@ -147,13 +152,22 @@ impl Migration {
             return Ok(Work::Done);
         }
         if let Some(backoff) = backoff.as_ref().filter(|backoff| env.now() < backoff.until) {
-            self.backoffs.lock().insert(id, Backoff { settings: relevant(&settings.row), ..*backoff });
+            self.backoffs.lock().insert(id, Backoff { settings: fetch_settings(&settings.row), ..*backoff });
             return Ok(Work::Done);
         }
-        let progress = progress::of_gateways(&settings.row).remove(&self.me).unwrap_or_default();
+        let progress = progress::of_gateways(&settings.row).remove(&self.own_number).unwrap_or_default();
         let state = Mutex::new(State { progress, ..State::default() });
         let is_versioned = settings.versioning_mode()? == VersioningMode::Enabled;
-        let round = Round { gateway, report, bucket, origin, setting, is_versioned, me: self.me, state };
+        let round = Round {
+            gateway,
+            report,
+            bucket,
+            origin,
+            setting,
+            is_versioned,
+            own_number: self.own_number,
+            state,
+        };
         match round.run().await? {
             Outcome::Done => Ok(Work::Done),
             Outcome::Continues => Ok(Work::Pending),
@@ -162,7 +176,7 @@ impl Migration {
                 let until = env.now() + RETRY.wait(failures);
                 self.backoffs
                     .lock()
-                    .insert(id, Backoff { settings: relevant(&settings.row), failures, until });
+                    .insert(id, Backoff { settings: fetch_settings(&settings.row), failures, until });
                 Ok(Work::Done)
             }
         }
@@ -196,12 +210,12 @@ struct Round<'a> {
     origin: Origin,
     setting: setting::Origin,
     is_versioned: bool,
-    me: u16,
+    own_number: u16,
     state: Mutex<State>,
 }
 
 impl Round<'_> {
-    async fn run(&self) -> Result<Outcome, DomainError> {
+    async fn run(&self) -> DomainResult<Outcome> {
         if self.heartbeat().await?.is_none() {
             return Ok(Outcome::Done);
         }
@@ -233,7 +247,7 @@ impl Round<'_> {
         Ok(if stored == 0 && has_failures { Outcome::Stuck } else { Outcome::Continues })
     }
 
-    /// Sends heartbeats however long a page takes. Ends when the round is no longer for the current settings.
+    /// Sends heartbeats however long a page takes. Ends when the settings that the round started with have changed.
     async fn heartbeat_loop(&self) {
         loop {
             tokio::time::sleep(Progress::RENEW_INTERVAL).await;
@@ -248,7 +262,7 @@ impl Round<'_> {
     }
 
     /// Saves this gateway's progress, and returns that of all live gateways. `None`: the origin or the versioning has changed.
-    async fn heartbeat(&self) -> Result<Option<BTreeMap<u16, Progress>>, DomainError> {
+    async fn heartbeat(&self) -> DomainResult<Option<BTreeMap<u16, Progress>>> {
         let current = async || {
             let settings = self.gateway.control.read_settings(self.bucket.id()).await?;
             let is_same = settings.get::<setting::Origin>()?.as_ref() == Some(&self.setting)
@@ -258,11 +272,11 @@ impl Round<'_> {
         if current().await?.is_none() {
             return Ok(None);
         }
-        let mut mine = Lease::new(self.bucket.id(), self.me, self.state.lock().progress.clone());
-        mine.renew(self.gateway).await?;
+        let mut own_lease = Lease::new(self.bucket.id(), self.own_number, self.state.lock().progress.clone());
+        own_lease.renew(self.gateway).await?;
         let Some(settings) = current().await? else { return Ok(None) };
-        let mut alive = live_progress(&settings.row, mine.record.seen_ms);
-        alive.insert(self.me, mine.record);
+        let mut alive = live_progress(&settings.row, own_lease.record.seen_ms);
+        alive.insert(self.own_number, own_lease.record);
         let state = &mut *self.state.lock();
         state.members_changed |= !state.members.iter().eq(alive.keys());
         state.members = alive.keys().copied().collect();
@@ -273,11 +287,11 @@ impl Round<'_> {
     fn is_mine(&self, key: &str) -> bool {
         let members = &self.state.lock().members;
         let index = usize::from(Hash::of(key.as_bytes()).as_bytes()[0]) % members.len().max(1);
-        members.get(index) == Some(&self.me)
+        members.get(index) == Some(&self.own_number)
     }
 
     /// Current objects first, since clients may be waiting for those.
-    async fn copy_all(&self) -> Result<(), DomainError> {
+    async fn copy_all(&self) -> DomainResult<()> {
         let remote = &*self.origin.remote;
         let has_versions = if self.is_versioned { remote.keeps_versions().await } else { Ok(false) };
         // Versioning guarantees that an overwrite or deletion can be undone, even if the object was not migrated yet.
@@ -304,14 +318,16 @@ impl Round<'_> {
         Ok(())
     }
 
-    /// Copies what is missing of these keys: their whole histories, or only the objects of keys that have nothing here.
-    async fn copy_page(&self, mut page: BTreeMap<String, History>, whole: bool) -> Result<(), DomainError> {
+    /// Copies what is missing of these keys: their whole histories, or only the objects of keys that have no local version.
+    async fn copy_page(&self, mut page: BTreeMap<String, History>, all_versions: bool) -> DomainResult<()> {
         let keys = page.keys().cloned().collect();
         let local = versions_of(&self.gateway.objects, &self.bucket, keys).await?;
-        page.retain(|key, history| local.get(key).is_none_or(|local| whole && !is_complete(history, local)));
+        page.retain(|key, history| {
+            local.get(key).is_none_or(|local| all_versions && !is_complete(history, local))
+        });
         // Assignment is checked as each key comes up, so that a joining gateway takes over at once.
         let work = page.into_iter().filter(|(key, _)| self.is_mine(key));
-        let work = work.map(|(key, history)| self.copy_key(key, whole.then_some(history)));
+        let work = work.map(|(key, history)| self.copy_key(key, all_versions.then_some(history)));
         stream::iter(work).boxed().buffer_unordered(CONCURRENT_FETCHES).collect::<()>().await;
         Ok(())
     }

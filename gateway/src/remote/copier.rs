@@ -31,14 +31,14 @@ pub(crate) enum Difference {
     Content,
     Header(String),
     Tags,
-    /// It lacks only attributes that the store does not keep. This sentence names them.
+    /// The copy lacks only attributes that the store does not preserve. The message lists them.
     NotKept(String),
 }
 
 /// An object in the other store, compared with ours.
 enum Compared {
     Differs(Difference),
-    /// It is equal, apart from lacking these.
+    /// The copy is equal, except that it lacks these attributes.
     Lacks(Attributes),
 }
 
@@ -57,7 +57,7 @@ pub(crate) struct Copier {
     overlay: Overlay,
     to: setting::Origin,
     journal: Journal,
-    /// The unkept attributes that are known to be in the journal.
+    /// A cache of the attributes that the journal records as refused or dropped by the store.
     unkept: Mutex<Attributes>,
 }
 
@@ -120,7 +120,7 @@ impl Copier {
     /// Makes the object in the other store equal to `head`, and sends no more than is necessary.
     pub(crate) async fn update(&self, key: &str, head: &ObjectHead) -> Result<Update, DomainError> {
         head.verified_key()?;
-        // A proxy's 404 must not get an imported object past `check_overwrite`.
+        // A 404 from a proxy must not let an imported object bypass `check_overwrite`.
         let is_imported = head.metadata().import_mark().is_some();
         let about =
             if is_imported { self.other.head(key, None).await? } else { self.other.peek(key).await? };
@@ -169,7 +169,7 @@ impl Copier {
         Ok(lacking.difference(&self.unkept.lock()).next().copied())
     }
 
-    /// Makes [`Copier::update`] send again what the store has not kept so far.
+    /// Makes [`Copier::update`] resend the attributes that the store has refused or dropped so far.
     pub(crate) async fn forget_unkept(&self) -> Result<(), DomainError> {
         self.journal.clear_unkept().await?;
         self.unkept.lock().clear();
@@ -370,7 +370,7 @@ pub(super) async fn are_equal(here: Content, there: Content) -> Result<bool, Dom
     Ok(here == there)
 }
 
-/// Whether two reads of a key found nothing that a copy would show as a change.
+/// Whether two reads of a key agree on its existence, version id, `ETag` and tags.
 pub(crate) fn is_unchanged(before: Option<&ObjectHead>, after: Option<&ObjectHead>) -> bool {
     let identity = |head: &ObjectHead| (head.version.id, head.version.etag.clone(), tags(head.metadata()));
     before.map(identity) == after.map(identity)

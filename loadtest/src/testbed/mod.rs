@@ -27,7 +27,7 @@ use crate::client::{Payload, S3, Settings};
 use crate::cluster::{Daemon, Links, Processes};
 use crate::workload::Site;
 use anyhow::{Context as _, Result, bail};
-use dev::LOOK;
+use dev::POLL_INTERVAL;
 use hayloft_common::env::Env;
 use small_disk::SmallDisk;
 use std::path::Path;
@@ -53,16 +53,8 @@ impl Testbed {
         let processes = Processes::new(file, programs.gateway_bin.clone(), programs.storage_bin.clone())?;
         let s3 = S3::new(env.clone(), &processes.cluster.settings(Duration::from_mins(1)))?;
         let operator = Operator::new(env, &programs.hayloft(), file, &processes.cluster);
-        Ok(Self {
-            env: env.clone(),
-            processes,
-            s3,
-            seed,
-            operator,
-            recovery_limit: limit,
-            dev: None,
-            small_disk: None,
-        })
+        let env = env.clone();
+        Ok(Self { env, processes, s3, seed, operator, recovery_limit: limit, dev: None, small_disk: None })
     }
 
     /// Starts a cluster of our own, in `dir` or in a temporary directory, and waits until it serves.
@@ -143,7 +135,7 @@ impl Testbed {
             if self.env.now().saturating_sub(start) > self.recovery_limit {
                 bail!("not healthy after {:?}: {error}", self.recovery_limit);
             }
-            tokio::time::sleep(LOOK).await;
+            tokio::time::sleep(POLL_INTERVAL).await;
         }
     }
 
@@ -158,7 +150,7 @@ impl Testbed {
             if self.env.now().saturating_sub(start) > self.recovery_limit {
                 bail!("nothing listens on {} after {:?}", member.addr, self.recovery_limit);
             }
-            tokio::time::sleep(LOOK).await;
+            tokio::time::sleep(POLL_INTERVAL).await;
         }
         Ok(())
     }

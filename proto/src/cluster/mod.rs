@@ -113,7 +113,7 @@ pub struct Cluster {
     /// The last forced epoch that was refused and logged.
     refused: AtomicU64,
     releases: Releases,
-    /// The epoch in force.
+    /// The current epoch.
     epochs: watch::Sender<u64>,
     planted: OnceLock<PlantedBugs>,
     call_hook: OnceLock<CallHook>,
@@ -162,13 +162,8 @@ impl Cluster {
 
     /// The storage node on this gateway's machine, which also accounts for the gateway's traffic.
     pub(crate) fn colocated_node(&self) -> Option<NodeId> {
-        let is_beside = |node: &NodeId| matches!(self.pool.peer_stats(*node), stats if stats.is_colocated && stats.connected);
-        self.pool.peers().into_iter().find(is_beside)
-    }
-
-    /// Whether a storage node on this machine counts this gateway's traffic.
-    pub fn has_colocated_node(&self) -> bool {
-        self.colocated_node().is_some()
+        let is_local = |node: &NodeId| matches!(self.pool.peer_stats(*node), stats if stats.is_colocated && stats.connected);
+        self.pool.peers().into_iter().find(is_local)
     }
 
     /// Starts recording call metrics. Only the first call has an effect.
@@ -198,7 +193,7 @@ impl Cluster {
         &self.pool
     }
 
-    /// The layout in force, as far as this node knows.
+    /// The current layout, as far as this node knows.
     pub fn layout(&self) -> Arc<ActiveLayout> {
         self.layout.load_full()
     }
@@ -308,7 +303,7 @@ impl Cluster {
         let this = self.clone();
         self.env.spawn("teach the layout", async move {
             let learn = LearnLayout { layout: (*layout).clone() };
-            if let Err(error) = this.call(node, &learn, Body::empty(), SEND_LAYOUT_DEADLINE).await {
+            if let Err(error) = this.request(node, &learn, SEND_LAYOUT_DEADLINE).await {
                 tracing::debug!(node = %node.short(), %error, "cannot send the layout to an outdated node");
             }
         });
@@ -324,6 +319,17 @@ impl Cluster {
     ) -> Result<(M::Reply, Body), RpcError> {
         let epoch = self.layout.load().epoch;
         self.call_at(epoch, node, request, body, deadline).await
+    }
+
+    /// As [`Cluster::call`], for a request and a reply without bodies.
+    pub async fn request<M: Message>(
+        &self,
+        node: NodeId,
+        request: &M,
+        deadline: Duration,
+    ) -> Result<M::Reply, RpcError> {
+        let epoch = self.layout.load().epoch;
+        Ok(self.call_at(epoch, node, request, Body::empty(), deadline).await?.0)
     }
 
     /// Calls one node at `epoch`, which must be that of the layout by which the node was chosen and its reply is counted. With a later epoch,
@@ -369,12 +375,12 @@ impl Cluster {
         let (options, began) = (CallOptions { class: M::CLASS, deadline, trace }, self.env.now());
         let call = self.pool.call(node, options, M::METHOD, head, body).instrument(span);
         // Garbage collection relies on a fixed deadline for everything but blocks.
-        let answer = if M::CLASS == Class::Bulk && !TRANSFERS.contains(&M::METHOD) {
+        let response = if M::CLASS == Class::Bulk && !TRANSFERS.contains(&M::METHOD) {
             Box::pin(tokio::time::timeout(deadline, call)).await.unwrap_or(Err(RpcError::Timeout))
         } else {
             call.await
         };
-        let result = match answer {
+        let result = match response {
             Ok((head, body)) => self.decode(node, request, &head, opened).await.map(|reply| (reply, body)),
             Err(error @ RpcError::StaleKeys { .. }) if self.pool.role() == Role::Gateway => {
                 Box::pin(self.update_keys(node)).await;
@@ -403,8 +409,7 @@ impl Cluster {
         }
     }
 
-    /// Decodes a reply and opens its rows. A row of an unknown key generation counts against the node only if its roster does not
-    /// explain it.
+    /// Decodes a reply and opens its rows. A row of an unknown key generation counts against the node only if its roster lacks that generation too.
     async fn decode<M: Message>(
         &self,
         node: NodeId,
@@ -527,13 +532,13 @@ impl Cluster {
     /// and link time of a block.
     pub fn hedge_delay(&self, node: NodeId, class: Class) -> Duration {
         let stats = self.pool.peer_stats(node);
-        let usual = match stats.p95 {
+        let base = match stats.p95 {
             Some(p95) => (p95 + p95 / 2).clamp(HEDGE_MIN, HEDGE_MAX),
             None => HEDGE_MAX / 5,
         };
         match class {
-            Class::Small => usual,
-            Class::Bulk => usual + BULK_HEDGE_MARGIN,
+            Class::Small => base,
+            Class::Bulk => base + BULK_HEDGE_MARGIN,
         }
     }
 

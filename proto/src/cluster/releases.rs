@@ -79,9 +79,9 @@ impl Releases {
         }
     }
 
-    /// Drops the reports of the nodes that are no longer asked.
-    pub(crate) fn retain_reports(&self, is_asked: impl Fn(NodeId) -> bool) {
-        self.0.lock().reported.retain(|node, _| is_asked(*node));
+    /// Drops the reports of nodes that are no longer polled.
+    pub(crate) fn retain_reports(&self, is_polled: impl Fn(NodeId) -> bool) {
+        self.0.lock().reported.retain(|node, _| is_polled(*node));
     }
 
     /// The members that are known to lack a capability. Only storage nodes with a role count; `local` is this member.
@@ -144,7 +144,7 @@ mod tests {
     }
 
     #[test]
-    fn every_capability_of_gateways_begins_with_a_protocol() {
+    fn every_gateway_capability_has_a_protocol_version() {
         assert_eq!(PROTOCOLS.last().unwrap().0, crate::PROTOCOL_MAX);
         for capability in Capability::ALL.iter().filter(|capability| capability.scope() == Scope::AllMembers)
         {

@@ -367,7 +367,7 @@ mod tests {
     use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 
     #[test]
-    fn addresses_are_read_as_people_write_them() {
+    fn urls_are_parsed_and_validated() {
         let address = |url: &str| Remote::parse(url).map(|remote| (remote.address(), remote.path));
         assert_eq!(address("https://s3.example.org"), Some(("s3.example.org:443".into(), String::new())));
         assert_eq!(address(" HTTP://10.0.0.1:9000/a/ "), Some(("10.0.0.1:9000".into(), "/a".into())));
@@ -380,7 +380,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn connections_are_used_again_and_those_that_the_server_closed_are_not() {
+    async fn connections_are_reused_unless_closed_by_the_server() {
         let env = Env::real();
         let listener = env.net.listen("127.0.0.1:0").await.unwrap();
         let remote = Remote::parse(&format!("http://{}", listener.local_addr())).unwrap();

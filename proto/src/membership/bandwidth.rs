@@ -16,7 +16,7 @@ const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 const _: () = assert!(MIN_RATE >= MIN_LIMIT, "flow control must hold every limit that the file can set");
 
-/// The limits of one process. There are none until it follows a file.
+/// The limits of one process. There are none until `follow` loads a bandwidth file.
 pub struct Bandwidth {
     cluster: Arc<Cluster>,
     file: Mutex<FileState>,
@@ -53,10 +53,10 @@ impl Bandwidth {
         let Ok(limits) = self.cluster.env().run_blocking(move || this.read(&path)).await else { return };
         let flow = self.cluster.pool().flow();
         if flow.limits() != limits {
-            let shown = |limit: Option<u64>| limit.map_or("off".to_owned(), human_rate);
+            let format_limit = |limit: Option<u64>| limit.map_or("off".to_owned(), human_rate);
             tracing::info!(
-                upload = shown(limits.upload),
-                download = shown(limits.download),
+                upload = format_limit(limits.upload),
+                download = format_limit(limits.download),
                 "bandwidth limits changed"
             );
             flow.set_limits(limits);
@@ -90,7 +90,7 @@ impl Bandwidth {
             upload: LimitedRate { rate: rates.upload, limit: limits.upload },
             download: LimitedRate { rate: rates.download, limit: limits.download },
             is_file_invalid: self.file.lock().error.is_some(),
-            is_counted_by_node: self.cluster.has_colocated_node(),
+            is_counted_by_node: self.cluster.colocated_node().is_some(),
         }
     }
 

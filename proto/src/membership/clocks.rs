@@ -43,8 +43,8 @@ impl Membership {
         medians(self.cluster.env().wall_millis(), offsets)
     }
 
-    /// The latest time that a majority of the layout's nodes has reached. `None` until a majority has been heard. With sparse gossip, a
-    /// storage node hears only its partners, so those are the voters.
+    /// The latest time that a majority of the layout's nodes has reached. `None` until a majority has reported. With sparse gossip, a
+    /// storage node gets reports only from its partners, so those are the voters.
     pub fn confirmed_time_ms(&self) -> Option<u64> {
         let (env, own) = (self.cluster.env(), self.cluster.pool().local_id());
         let mut voters = self.cluster.layout().storage_nodes();
@@ -54,8 +54,8 @@ impl Membership {
         }
         let (clocks, uptime_ms) = (self.clocks.lock(), env.now().as_millis() as u64);
         let time = |node: &NodeId| {
-            let heard = clocks.get(node).map(|read| read.origin_ms.saturating_add(uptime_ms));
-            if *node == own { Some(env.wall_millis()) } else { heard }
+            let reported = clocks.get(node).map(|read| read.origin_ms.saturating_add(uptime_ms));
+            if *node == own { Some(env.wall_millis()) } else { reported }
         };
         let times: Vec<u64> = voters.iter().filter_map(time).collect();
         if self.cluster.pool().trust().has_bug(PlantedBug::HeardClocksDecide) {

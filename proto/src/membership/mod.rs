@@ -74,7 +74,7 @@ pub struct Membership {
     newer_incarnation: watch::Sender<u64>,
     staged: Mutex<StagedChanges>,
     staged_digest: Mutex<Vec<u8>>,
-    /// Follows `peers`, `acks` and `forgotten`, and is updated under their locks.
+    /// Mirrors `peers`, `acks` and `forgotten`, and is updated under their locks.
     journal: Mutex<Journal>,
     journal_name: OnceLock<u64>,
     overlay: Mutex<Overlay>,
@@ -150,7 +150,7 @@ impl Membership {
         &self.cluster
     }
 
-    /// Every storage node heard of and not forgotten, in order of id.
+    /// Every known storage node that is not forgotten, in order of id.
     pub fn peers(&self) -> Vec<PeerInfo> {
         self.with_own(self.others())
     }
@@ -168,8 +168,8 @@ impl Membership {
         self.gossip_now();
     }
 
-    /// A role overrides the mark: the node may have got one through another gateway at the same time. A node that is not in
-    /// the roster counts as marked.
+    /// A layout role overrides the forgotten mark: the node may have been assigned one through another
+    /// gateway at the same time. A node that is not in the roster counts as marked.
     fn is_forgotten(&self, node: NodeId) -> bool {
         let marked = self.forgotten.lock().get(&node).is_some_and(|counter| counter % 2 == 1);
         (marked || self.cluster.pool().trust().role_of(node).is_err())
@@ -280,8 +280,8 @@ impl Membership {
         if node == pool.local_id() || pool.is_undialled(node) {
             return Duration::ZERO;
         }
-        let heard = pool.peer_stats(node).last_received.max(pool.dialled_at(node)).unwrap_or(self.started);
-        self.cluster.env().now().saturating_sub(heard)
+        let latest = pool.peer_stats(node).last_received.max(pool.dialled_at(node)).unwrap_or(self.started);
+        self.cluster.env().now().saturating_sub(latest)
     }
 
     /// The storage nodes of the current layout that were removed, or have been silent for `after`.
@@ -310,9 +310,9 @@ impl Membership {
         me.info.incarnation = incarnation;
         me.progress = Progress { incarnation, ..Progress::default() };
         drop(me);
-        self.newer_incarnation.send_modify(|heard| {
-            if *heard < incarnation {
-                *heard = 0;
+        self.newer_incarnation.send_modify(|latest| {
+            if *latest < incarnation {
+                *latest = 0;
             }
         });
         self.gossip_now();
@@ -360,12 +360,8 @@ impl Membership {
     fn addresses(&self, node: NodeId, reported: &[String]) -> Vec<String> {
         let configured = self.configured.lock().get(&node).cloned();
         let own = self.me.as_ref().map(|me| me.lock().info.addresses.clone()).unwrap_or_default();
-        reported
-            .iter()
-            .filter(|addr| !own.contains(addr))
-            .cloned()
-            .chain(configured.filter(|addr| !reported.contains(addr)))
-            .collect()
+        let advertised = reported.iter().filter(|addr| !own.contains(addr)).cloned();
+        advertised.chain(configured.filter(|addr| !reported.contains(addr))).collect()
     }
 
     fn merge_progress(&self, reported: &Acks) {
@@ -397,9 +393,9 @@ impl Membership {
     }
 
     fn record_newer_incarnation(&self, incarnation: u64) {
-        let higher = self.newer_incarnation.send_if_modified(|heard| {
-            let higher = *heard < incarnation;
-            *heard = incarnation.max(*heard);
+        let higher = self.newer_incarnation.send_if_modified(|latest| {
+            let higher = *latest < incarnation;
+            *latest = incarnation.max(*latest);
             higher
         });
         if higher {

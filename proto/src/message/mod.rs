@@ -54,8 +54,6 @@ pub trait Message: Serialize + DeserializeOwned + Send + Sync + 'static {
     /// (`common/docs/design.md`, "Layout").
     const CHECKS_EPOCH: bool;
     const SENDERS: Senders;
-    /// Whether repeating it has no further effect, so that it may be retried and hedged.
-    const IDEMPOTENT: bool = true;
     /// Whether the request or its reply holds rows, so that a gateway needs the cluster's keys for it.
     const HAS_ROWS: bool = false;
     type Reply: Serialize + DeserializeOwned + Send + Sync + 'static;
@@ -93,7 +91,6 @@ pub fn encode_request<M: Message>(epoch: u64, message: &M) -> Bytes {
     encode(&Borrowed(epoch, message))
 }
 
-/// Decodes a request.
 pub fn decode_request<M: Message>(bytes: &[u8]) -> Result<Head<M>, MessageError> {
     decode(M::NAME, bytes)
 }

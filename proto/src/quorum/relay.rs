@@ -8,10 +8,10 @@
 //! uplinks of all other sites. If that site cannot keep up and this link is full, the remaining nodes get only the reference.
 //!
 //! If a node fails, stalls, or does not support relaying, the remaining nodes are sent their copies directly. Without a quorum in the end, or
-//! while the layout changes, the ordinary [`write_block`] decides. A node that has stalled is chosen last for a while, because the round-trip
+//! while the layout changes, the write falls back to [`write_block`]. A node that has stalled is chosen last for a while, because the round-trip
 //! time of an idle link does not show that it is slow.
 //!
-//! A node that is to keep nothing of a block, such as a witness, is a *standby*: it gets only the reference, unless another node fails or
+//! A node that is assigned no share of a block, such as a witness, is a *standby*: it gets only the reference, unless another node fails or
 //! is overdue.
 
 use crate::cluster::{Cluster, NEAR};
@@ -51,13 +51,13 @@ const MIN_PLANNED_BYTES: usize = 64 << 10;
 const SLOW_BLOCK: Duration = Duration::from_millis(100);
 /// The minimum time that the other nodes get before a standby is sent the block, because a standby has little space.
 const STANDBY_TIMEOUT: Duration = Duration::from_secs(2);
-/// How long it is remembered that a node has declined to relay.
+/// How long a node is penalized after it declines to relay.
 const DECLINED_FOR: Duration = Duration::from_mins(1);
 
 /// Writes blocks, directly or through a relaying node.
 pub struct Relay {
     cluster: Arc<Cluster>,
-    when: BlockRelay,
+    mode: BlockRelay,
     stragglers: Arc<Stragglers>,
     /// Bytes of the blocks that are being put.
     in_progress: AtomicUsize,
@@ -103,8 +103,8 @@ impl Drop for InProgress<'_> {
 
 impl Relay {
     /// `stragglers` limits the memory of copies beyond the quorum.
-    pub fn new(cluster: Arc<Cluster>, when: BlockRelay, stragglers: Arc<Stragglers>) -> Self {
-        Self { cluster, when, stragglers, in_progress: AtomicUsize::new(0), declined: Mutex::default() }
+    pub fn new(cluster: Arc<Cluster>, mode: BlockRelay, stragglers: Arc<Stragglers>) -> Self {
+        Self { cluster, mode, stragglers, in_progress: AtomicUsize::new(0), declined: Mutex::default() }
     }
 
     pub(crate) fn cluster(&self) -> &Arc<Cluster> {
@@ -120,10 +120,8 @@ impl Relay {
     /// Waits until the link has space for a block.
     pub async fn admit(&self, block: &Hash, bytes: usize) -> Admission<'_> {
         let began = Instant::now();
-        Admission {
-            began,
-            in_flight: distance::admit(&self.cluster, &place_of_block(block), Upload, bytes).await,
-        }
+        let in_flight = distance::admit(&self.cluster, &place_of_block(block), Upload, bytes).await;
+        Admission { began, in_flight }
     }
 
     pub(crate) async fn put_admitted(
@@ -180,7 +178,7 @@ impl Relay {
     }
 
     fn plan_relay(&self, epoch: u64, set: &[NodeId], bytes: usize) -> Option<Plan> {
-        let always = match self.when {
+        let always = match self.mode {
             BlockRelay::Never => return None,
             BlockRelay::Always => true,
             BlockRelay::Auto => false,
@@ -229,22 +227,23 @@ impl Relay {
             || is_outrun(&self.cluster, node, all, Upload, bytes, began)
     }
 
-    /// Whether a write quorum has the block.
+    /// Sends the block as planned. Returns whether a write quorum has stored it.
     async fn execute(&self, plan: Plan, put: &PutBlock, envelope: &Bytes) -> bool {
         let Plan { epoch, direct, relayer, mut others } = plan;
         let began = Instant::now();
         let send = |node: NodeId| self.send(epoch, node, put.clone(), envelope.clone());
         let first = |node: &NodeId| {
             if Some(*node) == relayer {
-                self.send_for_relay(epoch, *node, put.clone(), others.clone(), envelope.clone())
+                let pass = PassBlock { put: put.clone(), others: others.clone() };
+                self.send_for_relay(epoch, *node, pass, envelope.clone())
             } else {
                 send(*node)
             }
         };
         let mut calls: FuturesUnordered<BlockCall> = direct.iter().map(first).collect();
-        let (mut wanted, mut passed) = (direct.len(), false);
+        let (mut wanted, mut is_relayed) = (direct.len(), false);
         let all = [&direct[..], &others[..]].concat();
-        let mut silent = direct;
+        let mut pending = direct;
         let mut check_at = began + if relayer.is_none() { STANDBY_TIMEOUT } else { OUTRUN_INTERVAL };
         while wanted > 0 {
             // Biased, so that a ready reply wins over the timer. The timer cannot starve, because each call ends once.
@@ -252,24 +251,24 @@ impl Relay {
                 next = calls.next() => next,
                 () = tokio::time::sleep_until(check_at), if !others.is_empty() => {
                     check_at = Instant::now() + OUTRUN_INTERVAL;
-                    if !silent.iter().any(|node| self.is_overdue(*node, &all, envelope.len(), began)) {
+                    if !pending.iter().any(|node| self.is_overdue(*node, &all, envelope.len(), began)) {
                         continue;
                     }
-                    for node in &silent {
+                    for node in &pending {
                         self.cluster.suspect(*node);
                         self.cluster.pool().meter(*node).backlog(Upload).mark_overdue();
                     }
-                    silent.extend(&others);
+                    pending.extend(&others);
                     calls.extend(others.drain(..).map(send));
                     continue;
                 }
             };
-            let Some((node, answer)) = next else { return false };
-            silent.retain(|other| *other != node);
-            match answer {
+            let Some((node, result)) = next else { return false };
+            pending.retain(|other| *other != node);
+            match result {
                 Ok(passes) => {
                     wanted -= 1;
-                    passed |= passes;
+                    is_relayed |= passes;
                 }
                 // The ordinary write reports the conflict.
                 Err(error) if error.is_conflict() => return false,
@@ -277,28 +276,28 @@ impl Relay {
                     tracing::debug!(node = %node.short(), %error, "cannot relay a block");
                     if matches!(error, RpcError::Remote { code: RemoteCode::Unsupported, .. }) {
                         // A node of an earlier release stores blocks, but cannot relay them.
-                        silent.push(node);
+                        pending.push(node);
                         calls.push(send(node));
                     }
-                    silent.extend(&others);
+                    pending.extend(&others);
                     calls.extend(others.drain(..).map(send));
                 }
             }
         }
         match relayer {
-            Some(_) if passed || others.is_empty() => {}
+            Some(_) if is_relayed || others.is_empty() => {}
             // Client traffic has priority, so the other nodes fetch the block later by repair.
             Some(relayer) if self.cluster.pool().flow().is_saturated() => {
                 self.declined.lock().insert(relayer, Instant::now());
                 self.send_reference(epoch, others, &put.reference);
             }
             Some(_) => {
-                silent.extend(&others);
+                pending.extend(&others);
                 calls.extend(others.drain(..).map(send));
             }
             None => self.send_reference(epoch, others, &put.reference),
         }
-        self.stragglers.detach(&self.cluster, calls, silent, envelope.len(), Some(&put.reference));
+        self.stragglers.detach(&self.cluster, calls, pending, envelope.len(), Some(&put.reference));
         true
     }
 
@@ -317,15 +316,8 @@ impl Relay {
         })
     }
 
-    fn send_for_relay(
-        &self,
-        epoch: u64,
-        node: NodeId,
-        put: PutBlock,
-        others: Vec<NodeId>,
-        envelope: Bytes,
-    ) -> BlockCall {
-        let (cluster, pass) = (self.cluster.clone(), PassBlock { put, others });
+    fn send_for_relay(&self, epoch: u64, node: NodeId, pass: PassBlock, envelope: Bytes) -> BlockCall {
+        let cluster = self.cluster.clone();
         Box::pin(async move {
             let done = cluster.call_at(epoch, node, &pass, Body::from(envelope), CALL_DEADLINE).await;
             (node, done.map(|(reply, _)| reply.passes))

@@ -1,6 +1,6 @@
 //! Stragglers: the calls of a write that are still running when it has its quorum.
 //!
-//! They continue in the background, so that every replica gets the write. A node on a slow link or disk takes less than it is sent, and its
+//! They continue in the background, so that every replica gets the write. A node on a slow link or disk cannot keep up with the writes, and its
 //! calls would soon hold all memory. The bytes in flight to each node are therefore limited. Calls beyond the limit are cancelled, and the
 //! node catches up as after an outage: it fetches a block because it is sent the reference, and other rows by anti-entropy.
 
@@ -8,7 +8,6 @@ use super::calls::Call;
 use crate::cluster::Cluster;
 use crate::message::block::ReferBlocks;
 use crate::message::table::RowBytes;
-use crate::transport::body::Body;
 use futures::StreamExt as _;
 use futures::stream::FuturesUnordered;
 use hayloft_common::id::NodeId;
@@ -74,7 +73,7 @@ impl Stragglers {
     }
 
     /// Finishes `calls` to `nodes` in the background. They share a body of `bytes`, so they are cancelled only once all remaining nodes are
-    /// over the limit. Those nodes are then sent the `reference` of the block, if it is one.
+    /// over the limit. Those nodes are then sent the `reference` if the body is a block.
     pub(super) fn detach<R: Send + 'static>(
         self: &Arc<Self>,
         cluster: &Arc<Cluster>,
@@ -107,11 +106,10 @@ async fn send_reference(cluster: &Cluster, nodes: Vec<NodeId>, reference: RowByt
     let refer = ReferBlocks { references: vec![reference] };
     for node in nodes {
         // A node that is down catches up by anti-entropy.
-        if cluster.pool().peer_stats(node).connected {
-            let epoch = cluster.layout().epoch;
-            if let Err(error) = cluster.call_at(epoch, node, &refer, Body::empty(), CALL_DEADLINE).await {
-                tracing::debug!(node = %node.short(), %error, "cannot notify a node that it is missing a block");
-            }
+        if cluster.pool().peer_stats(node).connected
+            && let Err(error) = cluster.request(node, &refer, CALL_DEADLINE).await
+        {
+            tracing::debug!(node = %node.short(), %error, "cannot notify a node that it is missing a block");
         }
     }
 }

@@ -53,7 +53,7 @@ pub enum RosterError {
     NoGenerationLeft,
 }
 
-/// The stored and transmitted form of a roster, or of a part of one.
+/// The stored and transmitted format of a roster, or of a part of one.
 #[derive(Serialize, Deserialize)]
 struct Encoded {
     authority: Authority,
@@ -64,7 +64,7 @@ impl Format for Encoded {
     const NAME: &'static str = "a roster";
 }
 
-/// Entries whose signatures and authority were checked, and what follows from them.
+/// Entries whose signatures and authority were checked, and the state derived from them.
 #[derive(Clone, Debug)]
 pub struct Roster {
     authority: Authority,
@@ -170,6 +170,10 @@ impl Roster {
         self.state.members.values().filter(|member| !self.is_removed(member.id))
     }
 
+    pub fn gateways(&self) -> impl Iterator<Item = &RosterMember> {
+        self.members().filter(|member| member.role == MemberRole::Gateway)
+    }
+
     pub fn removed_members(&self) -> impl Iterator<Item = &RosterMember> {
         self.state.members.values().filter(|member| self.is_removed(member.id))
     }
@@ -237,15 +241,14 @@ impl Roster {
     /// The gateways of an encrypted cluster that wait for the newest key.
     pub fn gateways_without_key(&self) -> impl Iterator<Item = &RosterMember> {
         let encryption = &self.state.encryption;
-        self.members().filter(|member| {
-            member.role == MemberRole::Gateway
-                && encryption.state.is_encrypted()
+        self.gateways().filter(|member| {
+            encryption.state.is_encrypted()
                 && !encryption.wrapped_keys.contains_key(&member.id)
                 && !encryption.excluded.iter().any(|excluded| excluded.contains(&member.id))
         })
     }
 
-    /// The removed gateways that may hold the newest key. A rotation ends that.
+    /// The removed gateways that may hold the newest key. A key rotation locks them out.
     pub fn removed_gateways_with_key(&self) -> impl Iterator<Item = &RosterMember> {
         let statements = &self.state.encryption.excluded;
         self.removed_gateways()

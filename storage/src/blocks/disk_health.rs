@@ -3,8 +3,8 @@
 //! ```text
 //! Healthy ⇄ Full          free space or the configured capacity crossed the reserve, either way
 //! Healthy, Full → ReadOnly   configured; a failed sync; a failed write; a read-only file system
-//! any → Failed            not there (any more), or too many read errors in a row
-//! any but Failed ⇄ Hanging   it does not answer / it answers again
+//! any → Failed            missing, or too many consecutive read errors
+//! any but Failed ⇄ Hanging   I/O stops completing / resumes
 //! ```
 //!
 //! `ReadOnly` and `Failed` last until the daemon restarts. After a failed sync the disk cannot be trusted, because data that the kernel
@@ -109,7 +109,7 @@ pub enum Event<'a> {
     ReadFailed(&'a io::Error),
     WriteFailed(&'a io::Error),
     SyncFailed(&'a io::Error),
-    /// The directory, or part of it, is not there any more.
+    /// The directory, or part of it, is missing.
     Gone(String),
     /// The disk cannot be used at all.
     Unusable(String),
@@ -158,19 +158,12 @@ impl Monitor {
             Event::Gone(_) => self.gone |= !matches!(self.health, Health::Failed { .. }),
             _ => {}
         }
-        let Some(next) = self.next(event) else {
-            return (before != self.health().word()).then(|| self.health());
-        };
-        let worse_than_full = |h: &Health| matches!(h, Health::ReadOnly { .. } | Health::Failed { .. });
-        let keeps = match (&self.health, &next) {
-            (Health::Failed { .. }, _) => true,
-            (Health::ReadOnly { .. }, Health::Failed { .. }) => false,
-            (current, _) => worse_than_full(current),
-        };
-        if keeps {
-            return None;
+        match (self.next(event), &self.health) {
+            // `Failed` is final, and `ReadOnly` can only become `Failed`.
+            (Some(next @ Health::Failed { .. }), Health::ReadOnly { .. })
+            | (Some(next), Health::Healthy | Health::Full | Health::Hanging) => self.health = next,
+            _ => {}
         }
-        self.health = next;
         (before != self.health().word()).then(|| self.health())
     }
 
@@ -227,28 +220,24 @@ fn is_disk_error(error: &io::Error) -> bool {
 mod tests {
     use super::*;
 
-    fn io(kind: io::ErrorKind) -> io::Error {
-        io::Error::from(kind)
-    }
-
     #[test]
     fn a_full_disk_recovers_and_a_failed_sync_does_not() {
         let mut monitor = Monitor::new(false);
         assert_eq!(monitor.apply(Event::Space { available: 10, reserve: 5 }), None);
         assert_eq!(
-            monitor.apply(Event::WriteFailed(&io(io::ErrorKind::StorageFull))).unwrap().word(),
+            monitor.apply(Event::WriteFailed(&io::ErrorKind::StorageFull.into())).unwrap().word(),
             "full"
         );
         assert!(monitor.health().accepts_deletions() && !monitor.health().accepts_writes());
         assert_eq!(monitor.apply(Event::Space { available: 10, reserve: 5 }), Some(Health::Healthy));
-        let changed = monitor.apply(Event::SyncFailed(&io(io::ErrorKind::Other))).unwrap();
+        let changed = monitor.apply(Event::SyncFailed(&io::ErrorKind::Other.into())).unwrap();
         assert_eq!(changed.word(), "read-only");
         assert_eq!(monitor.apply(Event::Space { available: 10, reserve: 5 }), None);
         assert!(!monitor.health().accepts_writes() && monitor.health().accepts_reads());
     }
 
     #[test]
-    fn one_odd_write_costs_no_disk_and_many_in_a_row_do() {
+    fn only_repeated_unexplained_write_errors_make_a_disk_read_only() {
         let too_many_files = io::Error::from_raw_os_error(rustix::io::Errno::MFILE.raw_os_error());
         let broken = io::Error::from_raw_os_error(rustix::io::Errno::IO.raw_os_error());
         let mut monitor = Monitor::new(false);
@@ -266,7 +255,7 @@ mod tests {
     }
 
     #[test]
-    fn a_hanging_disk_is_what_it_was_once_it_answers() {
+    fn a_hung_disk_regains_its_state_when_it_responds() {
         let mut monitor = Monitor::new(true);
         assert_eq!(monitor.apply(Event::Hung), Some(Health::Hanging));
         assert_eq!(monitor.apply(Event::Hung), None);
@@ -278,22 +267,22 @@ mod tests {
         let mut failing = Monitor::new(false);
         failing.apply(Event::Unusable("y".into()));
         failing.apply(Event::Gone("x".into()));
-        assert!(!failing.is_gone(), "a disk that fails is not opened anew");
+        assert!(!failing.is_gone(), "a faulty disk must not be reopened");
     }
 
     #[test]
     fn read_errors_in_a_row_quarantine_a_disk() {
         let mut monitor = Monitor::new(true);
         for _ in 1..MAX_READ_ERRORS {
-            assert_eq!(monitor.apply(Event::ReadFailed(&io(io::ErrorKind::Other))), None);
+            assert_eq!(monitor.apply(Event::ReadFailed(&io::ErrorKind::Other.into())), None);
         }
         monitor.apply(Event::ReadSucceeded);
         for _ in 1..MAX_READ_ERRORS {
-            assert_eq!(monitor.apply(Event::ReadFailed(&io(io::ErrorKind::Other))), None);
+            assert_eq!(monitor.apply(Event::ReadFailed(&io::ErrorKind::Other.into())), None);
         }
-        let changed = monitor.apply(Event::ReadFailed(&io(io::ErrorKind::Other))).unwrap();
+        let changed = monitor.apply(Event::ReadFailed(&io::ErrorKind::Other.into())).unwrap();
         assert_eq!(changed.word(), "failed");
-        assert_eq!(monitor.apply(Event::SyncFailed(&io(io::ErrorKind::Other))), None);
+        assert_eq!(monitor.apply(Event::SyncFailed(&io::ErrorKind::Other.into())), None);
         assert!(!monitor.health().accepts_reads());
     }
 }

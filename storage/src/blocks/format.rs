@@ -12,7 +12,7 @@
 //! record           header, payload of `length` bytes, zeros up to a multiple of 64
 //! ```
 //!
-//! `fragment` is 0 for a whole block, else the fragment's index plus one. Release 0.2 refuses such a record as of a newer format.
+//! `fragment` is 0 for a whole block, else the fragment's index plus one. Release 0.2 rejects a fragment's record as an unknown format.
 //!
 //! A packed block may be followed by a redo record, with the magic "HNOT" and the block's hash, whose payload says what is
 //! written to the metadata with the block (`write_ahead.rs`). Release 0.1 skips redo records as it does corrupt bytes.
@@ -164,15 +164,8 @@ impl RecordHeader {
     /// The header for `payload` at `place`.
     pub fn new(hash: Hash, disk: DiskId, place: DiskAddress, payload: &[u8]) -> Self {
         let (len, payload_crc) = (payload.len() as u32, crc32c(payload));
-        Self {
-            kind: RecordKind::Block,
-            hash,
-            disk,
-            place,
-            len,
-            payload_crc,
-            fragment: fragment::index_of(payload),
-        }
+        let fragment = fragment::index_of(payload);
+        Self { kind: RecordKind::Block, hash, disk, place, len, payload_crc, fragment }
     }
 
     /// The header of the redo record for the block `hash`.
@@ -300,12 +293,8 @@ mod tests {
     use proptest::prelude::*;
 
     fn header() -> RecordHeader {
-        RecordHeader::new(
-            Hash([0xab; 32]),
-            DiskId(7),
-            DiskAddress::Packed { segment: 3, offset: 640 },
-            b"payload",
-        )
+        let place = DiskAddress::Packed { segment: 3, offset: 640 };
+        RecordHeader::new(Hash([0xab; 32]), DiskId(7), place, b"payload")
     }
 
     #[test]
@@ -338,7 +327,7 @@ mod tests {
     }
 
     #[test]
-    fn a_record_elsewhere_or_of_another_disk_or_format_is_refused() {
+    fn record_with_wrong_address_disk_or_format_is_rejected() {
         let bytes = header().encode();
         let place = header().place;
         let moved = DiskAddress::Packed { segment: 3, offset: 704 };

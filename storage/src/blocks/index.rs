@@ -68,6 +68,11 @@ const PLAIN: u8 = 2;
 const FRAGMENT: u8 = 3;
 
 impl Location {
+    /// The location of a block in a file of its own.
+    pub(super) fn of_file(disk: DiskId, len: u32) -> Self {
+        Self { disk, place: DiskAddress::Plain, len, fragment: None }
+    }
+
     /// How much of the block is stored here.
     pub fn share(&self) -> Share {
         self.fragment.map_or(Share::Whole, Share::Fragment)
@@ -79,11 +84,11 @@ impl Location {
     }
 
     /// Whether an encoded location is that of a fragment.
-    pub fn is_of_fragment(bytes: &[u8]) -> bool {
+    pub fn encodes_fragment(bytes: &[u8]) -> bool {
         bytes.first() == Some(&FRAGMENT)
     }
 
-    /// Nine, seventeen or twenty-one bytes.
+    /// Encodes the location in 9 (plain), 17 (packed) or 21 (fragment) bytes.
     pub fn encode(&self) -> Vec<u8> {
         let mut out = Vec::with_capacity(17);
         match self.place {
@@ -104,25 +109,21 @@ impl Location {
     }
 
     pub fn decode(bytes: &[u8]) -> Result<Self, LocationError> {
-        let (&form, body) = bytes.split_first().ok_or(LocationError::Length(0))?;
+        let (&tag, body) = bytes.split_first().ok_or(LocationError::Length(0))?;
         let (words, rest) = body.as_chunks::<4>();
         let words: Vec<u32> = words.iter().map(|word| u32::from_le_bytes(*word)).collect();
-        match (form, words.as_slice(), rest) {
-            (PACKED, &[disk, segment, offset, len], []) => Ok(Self {
-                disk: DiskId(disk),
-                place: DiskAddress::Packed { segment, offset },
-                len,
-                fragment: None,
-            }),
+        match (tag, words.as_slice(), rest) {
+            (PACKED, &[disk, segment, offset, len], []) => {
+                let place = DiskAddress::Packed { segment, offset };
+                Ok(Self { disk: DiskId(disk), place, len, fragment: None })
+            }
             (FRAGMENT, &[disk, segment, offset, len, index], []) if index < u32::from(FRAGMENTS) => {
                 let place = DiskAddress::Packed { segment, offset };
                 Ok(Self { disk: DiskId(disk), place, len, fragment: Some(index as u8) })
             }
-            (PLAIN, &[disk, len], []) => {
-                Ok(Self { disk: DiskId(disk), place: DiskAddress::Plain, len, fragment: None })
-            }
+            (PLAIN, &[disk, len], []) => Ok(Self::of_file(DiskId(disk), len)),
             (PACKED | PLAIN | FRAGMENT, ..) => Err(LocationError::Length(bytes.len())),
-            (form, ..) => Err(LocationError::UnknownEncoding(form)),
+            (tag, ..) => Err(LocationError::UnknownEncoding(tag)),
         }
     }
 
@@ -146,7 +147,7 @@ pub trait BlockIndex: Send + Sync {
 pub struct MemoryIndex(RwLock<BTreeMap<Hash, Location>>);
 
 impl MemoryIndex {
-    /// Sets the entry of a block; returns the one before.
+    /// Sets a block's entry and returns the previous one.
     pub fn insert(&self, hash: Hash, location: Location) -> Option<Location> {
         self.0.write().insert(hash, location)
     }
@@ -188,7 +189,7 @@ mod tests {
         }
 
         #[test]
-        fn any_bytes_can_be_decoded(bytes in prop::collection::vec(any::<u8>(), 0..24)) {
+        fn decoding_arbitrary_bytes_fails_or_round_trips(bytes in prop::collection::vec(any::<u8>(), 0..24)) {
             if let Ok(location) = Location::decode(&bytes) {
                 prop_assert_eq!(location.encode(), bytes);
             }
@@ -196,13 +197,9 @@ mod tests {
     }
 
     #[test]
-    fn the_first_forms_stay_readable() {
-        let packed = Location {
-            disk: DiskId(1),
-            place: DiskAddress::Packed { segment: 2, offset: 64 },
-            len: 300,
-            fragment: None,
-        };
+    fn location_encoding_is_stable() {
+        let place = DiskAddress::Packed { segment: 2, offset: 64 };
+        let packed = Location { disk: DiskId(1), place, len: 300, fragment: None };
         assert_eq!(hex::encode(packed.encode()), "010100000002000000400000002c010000");
         let plain = Location { place: DiskAddress::Plain, ..packed };
         assert_eq!(hex::encode(plain.encode()), "02010000002c010000");

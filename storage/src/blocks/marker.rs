@@ -8,6 +8,7 @@ use super::error::OpenError;
 use super::format::{BLOCKS, FORMAT, HEADER, SEGMENTS, TMP, crc32c};
 use super::index::DiskId;
 use crate::disk::{Access, Disk};
+use hayloft_common::id::Identity;
 use hayloft_common::id::{ClusterId, NodeId};
 use serde::{Deserialize, Serialize};
 use std::io;
@@ -18,13 +19,6 @@ const MARKER_TMP: &str = "hayloft-disk.tmp";
 const WHAT: &str = "Hayloft data directory; do not edit or remove";
 /// The maximum size of a marker, in bytes.
 const MAX_MARKER: usize = 4096;
-
-/// The cluster and node that own the data directories.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Identity {
-    pub cluster: ClusterId,
-    pub node: NodeId,
-}
 
 /// The marker's content, as JSON so that people can read it.
 #[derive(Debug, Serialize, Deserialize)]
@@ -44,20 +38,17 @@ struct MarkerFormat {
 }
 
 /// Why a data directory cannot be used.
-#[derive(Debug)]
+#[derive(Debug, thiserror::Error)]
 pub(super) enum MarkerFault {
     /// A configuration error that the operator must fix. The daemon does not start.
-    Refused(OpenError),
-    /// The disk fails, or is not there: the daemon starts without it.
+    #[error(transparent)]
+    Refused(#[from] OpenError),
+    /// The disk is faulty or missing. The daemon starts without it.
+    #[error("{0}")]
     Failed(String),
     /// The marker exists but is corrupt.
+    #[error("{0}")]
     Damaged(String),
-}
-
-impl From<OpenError> for MarkerFault {
-    fn from(error: OpenError) -> Self {
-        Self::Refused(error)
-    }
 }
 
 impl From<io::Error> for MarkerFault {
@@ -68,14 +59,8 @@ impl From<io::Error> for MarkerFault {
 
 impl Marker {
     fn new(identity: &Identity, disk: DiskId) -> Self {
-        let mut marker = Self {
-            what: WHAT.into(),
-            format: u16::from(FORMAT),
-            cluster: identity.cluster,
-            node: identity.node,
-            disk: disk.to_string(),
-            crc: 0,
-        };
+        let (Identity { cluster, node }, disk) = (*identity, disk.to_string());
+        let mut marker = Self { what: WHAT.into(), format: u16::from(FORMAT), cluster, node, disk, crc: 0 };
         marker.crc = marker.checksum();
         marker
     }
@@ -163,8 +148,8 @@ fn holds_blocks(disk: &dyn Disk) -> io::Result<bool> {
 pub fn adopt(disk: &dyn Disk, identity: &Identity) -> Result<Option<NodeId>, OpenError> {
     let failed = |error: MarkerFault| error.for_operator(disk);
     let Some(marker) = load(disk).map_err(failed)? else { return Ok(None) };
-    let was = Identity { cluster: identity.cluster, node: marker.node };
-    let id = marker.check(&disk.name(), &was).map_err(failed)?;
+    let previous_owner = Identity { cluster: identity.cluster, node: marker.node };
+    let id = marker.check(&disk.name(), &previous_owner).map_err(failed)?;
     if marker.node == identity.node {
         return Ok(None);
     }
@@ -182,8 +167,8 @@ fn load(disk: &dyn Disk) -> Result<Option<Marker>, MarkerFault> {
     let MarkerFormat { format } = serde_json::from_slice(&bytes[..len]).map_err(damaged)?;
     if format != u16::from(FORMAT) {
         // Use the checksum to tell a corrupt format number from a newer format.
-        let as_ours = serde_json::from_slice::<Marker>(&bytes[..len]);
-        if as_ours.is_ok_and(|marker| {
+        let as_current_format = serde_json::from_slice::<Marker>(&bytes[..len]);
+        if as_current_format.is_ok_and(|marker| {
             let marker = Marker { format: u16::from(FORMAT), ..marker };
             marker.crc == marker.checksum()
         }) {
@@ -203,7 +188,7 @@ pub(super) fn create(disk: &dyn Disk, identity: &Identity, id: DiskId) -> Result
     write(disk, identity, id)
 }
 
-/// Writes the marker (anew).
+/// Writes the marker, replacing any existing one.
 pub(super) fn write(disk: &dyn Disk, identity: &Identity, id: DiskId) -> Result<(), MarkerFault> {
     let text = serde_json::to_vec_pretty(&Marker::new(identity, id))
         .map_err(|e| MarkerFault::Failed(e.to_string()))?;
@@ -218,26 +203,26 @@ pub(super) fn write(disk: &dyn Disk, identity: &Identity, id: DiskId) -> Result<
     Ok(())
 }
 
-/// Makes sure the directories for blocks are there, durably.
+/// Durably creates any missing block directories.
 pub(super) fn make_dirs(disk: &dyn Disk) -> io::Result<()> {
-    let mut new_below = false;
-    let mut new = false;
+    let mut created_subdir = false;
+    let mut created_dir = false;
     for dir in [SEGMENTS, BLOCKS, TMP] {
-        new |= disk.create_dir(dir)?;
+        created_dir |= disk.create_dir(dir)?;
     }
     for first in 0..=u8::MAX {
-        new_below |= disk.create_dir(&format!("{BLOCKS}/{first:02x}"))?;
+        created_subdir |= disk.create_dir(&format!("{BLOCKS}/{first:02x}"))?;
     }
-    if new_below {
+    if created_subdir {
         disk.sync_dir(BLOCKS)?;
     }
-    if new {
+    if created_dir {
         disk.sync_dir("")?;
     }
     Ok(())
 }
 
-/// Only what an interrupted `create` leaves behind, and what file systems put there, may be present.
+/// Fails unless the directory is empty, apart from `lost+found` and the leftovers of an interrupted `create`.
 fn require_empty(disk: &dyn Disk) -> Result<(), MarkerFault> {
     for entry in disk.list("")? {
         match entry.name.as_str() {

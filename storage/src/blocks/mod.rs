@@ -37,8 +37,9 @@ mod watch;
 pub use config::{BlockConfig, DiskConfig, Purpose};
 pub use disk_health::Health;
 pub use error::{BlockError, OpenError};
+pub use hayloft_common::id::Identity;
 pub use index::{BlockIndex, DiskAddress, DiskId, Location, LocationError, MemoryIndex};
-pub use marker::{Identity, MARKER, adopt, inspect, move_to_cluster};
+pub use marker::{MARKER, adopt, inspect, move_to_cluster};
 pub use scan::{RedoRecords, Scan, ScanDepth, ScanItem, StoredRedo};
 pub use stats::DiskStats;
 pub use upkeep::DiskUse;
@@ -60,7 +61,7 @@ use place::Candidate;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, OnceLock};
-use tokio::sync::{OwnedSemaphorePermit, oneshot};
+use tokio::sync::{OwnedSemaphorePermit, Semaphore, oneshot};
 use volume::{DiskProbe, Ticket, Volume, identify};
 
 /// A configured disk that is not in use.
@@ -184,20 +185,10 @@ impl BlockStore {
 
     /// Writes a block and returns its location once it is durable. If a disk fails or is full, the next one is tried.
     pub async fn put(&self, hash: Hash, envelope: Bytes) -> Result<Location, BlockError> {
-        self.put_for(Purpose::Keep, hash, envelope).await
+        self.put_with_redo(Purpose::Keep, hash, envelope, Bytes::new()).await
     }
 
-    /// As [`BlockStore::put`], with a purpose.
-    pub async fn put_for(
-        &self,
-        purpose: Purpose,
-        hash: Hash,
-        envelope: Bytes,
-    ) -> Result<Location, BlockError> {
-        self.put_with_redo(purpose, hash, envelope, Bytes::new()).await
-    }
-
-    /// As [`BlockStore::put_for`]. A block with a non-empty redo record is packed, whatever its size, and followed by the record. Both are durable
+    /// As [`BlockStore::put`]. A block with a non-empty redo record is packed, whatever its size, and followed by the record. Both are durable
     /// when this returns, and [`BlockStore::redo_records_from`] finds the record again.
     pub async fn put_with_redo(
         &self,
@@ -257,14 +248,8 @@ impl BlockStore {
         {
             return read;
         }
-        let permit = volume.reads.clone().acquire_owned().await.map_err(|_| BlockError::Stopping)?;
-        let (on, block, location) = (volume.clone(), *hash, *location);
-        let read = self
-            .blocking(move || {
-                let _permit = permit;
-                on.read(&block, &location)
-            })
-            .await;
+        let (reads, block, location) = (volume.reads.clone(), *hash, *location);
+        let read = self.blocking_with_permit(reads, move || volume.read(&block, &location)).await;
         if matches!(read, Err(BlockError::Io { .. })) {
             let mut unreadable = self.0.unreadable.lock();
             if unreadable.len() < MAX_UNREADABLE {
@@ -284,10 +269,8 @@ impl BlockStore {
         if !volume.health().accepts_reads() {
             return Ok(None);
         }
-        let permit = volume.reads.clone().acquire_owned().await.map_err(|_| BlockError::Stopping)?;
         let (hash, location) = (*hash, *location);
-        self.blocking(move || {
-            let _permit = permit;
+        self.blocking_with_permit(volume.reads.clone(), move || {
             let found = volume.find(&hash, &location)?;
             Ok(found.map(|(file, at, header)| (file, at, header.len, header.payload_crc)))
         })
@@ -320,9 +303,7 @@ impl BlockStore {
         if (location.len as usize) < self.0.config.punch_from {
             return Ok(());
         }
-        let permit = volume.writes.clone().acquire_owned().await.map_err(|_| BlockError::Stopping)?;
-        self.blocking(move || {
-            let _permit = permit;
+        self.blocking_with_permit(volume.writes.clone(), move || {
             if let Err(error) = pack::punch(&*volume.disk, &hash, &location) {
                 tracing::debug!(block = %hash, %error, "cannot free a block's space now; compaction will reclaim it");
             }
@@ -352,7 +333,7 @@ impl BlockStore {
     }
 
     pub fn scan_disks(&self, disks: &BTreeSet<DiskId>, depth: ScanDepth) -> Scan {
-        Scan::new(disks.iter().filter_map(|disk| self.volume_of(*disk).ok()), depth, self.0.config.max_stored)
+        Scan::new(disks.iter().filter_map(|disk| self.volume_of(*disk).ok()), depth)
     }
 
     fn volume(&self, location: &Location) -> Result<Arc<Volume>, BlockError> {
@@ -368,6 +349,20 @@ impl BlockStore {
         work: impl FnOnce() -> Result<T, BlockError> + Send + 'static,
     ) -> Result<T, BlockError> {
         self.0.env.run_blocking(work).await.map_err(|_| BlockError::Stopping)?
+    }
+
+    /// The blocking task holds the permit, so a cancelled caller does not release it early.
+    async fn blocking_with_permit<T: Send + 'static>(
+        &self,
+        limit: Arc<Semaphore>,
+        work: impl FnOnce() -> Result<T, BlockError> + Send + 'static,
+    ) -> Result<T, BlockError> {
+        let permit = limit.acquire_owned().await.map_err(|_| BlockError::Stopping)?;
+        self.blocking(move || {
+            let _permit = permit;
+            work()
+        })
+        .await
     }
 
     /// Rejects data that does not match the hash, so that a node never stores it under that hash.
@@ -388,7 +383,7 @@ impl BlockStore {
         checked.map_err(|reason| BlockError::Refused { hash, reason })
     }
 
-    /// The disks that take this block, best first.
+    /// The writable disks for this block, in order of preference.
     async fn writable(&self, hash: &Hash) -> Result<Vec<Arc<Volume>>, BlockError> {
         let mut order = self.order(hash);
         if order.is_empty() {
@@ -430,15 +425,15 @@ impl BlockStore {
         redo: Bytes,
     ) -> Result<Location, BlockError> {
         let queue_space = reserve_queue_space(volume, envelope.len()).await?;
-        // A file is named by the block's hash, so a fragment there would replace the whole before the index says so.
+        // Fragments are always packed: a file is named by the block's hash, so it would overwrite the whole copy before the index is updated.
         if self.packs(envelope.len()) || !redo.is_empty() || fragment::index_of(&envelope).is_some() {
             return self.put_packed(volume, purpose, (hash, envelope, redo), queue_space).await;
         }
         let permit = volume.writes.clone().acquire_owned().await.map_err(|_| BlockError::Stopping)?;
-        let on = volume.clone();
+        let target = volume.clone();
         self.blocking(move || {
             let (_queue_space, _permit) = (queue_space, permit);
-            on.write_plain(purpose, hash, &envelope)
+            target.write_plain(purpose, hash, &envelope)
         })
         .await
     }
@@ -450,20 +445,15 @@ impl BlockStore {
         (hash, payload, redo): (Hash, Bytes, Bytes),
         queue_space: OwnedSemaphorePermit,
     ) -> Result<Location, BlockError> {
-        let (reply, answer) = oneshot::channel();
+        let (reply, response) = oneshot::channel();
         let ticket = Ticket { reply, queue_space, purpose };
-        let lead = volume.queue.lock().push(Pending {
-            hash,
-            payload,
-            redo,
-            cached: purpose == Purpose::Read,
-            ticket,
-        });
-        if lead {
+        let pending = Pending { hash, payload, redo, cached: purpose == Purpose::Read, ticket };
+        let needs_leader = volume.queue.lock().push(pending);
+        if needs_leader {
             let leader = Leader { volume: volume.clone(), finished: false };
             self.0.env.tasks.run_blocking(Box::new(move || leader.run()));
         }
-        answer.await.map_err(|_| BlockError::Stopping)?
+        response.await.map_err(|_| BlockError::Stopping)?
     }
 }
 
@@ -498,11 +488,10 @@ async fn reserve_queue_space(volume: &Arc<Volume>, len: usize) -> Result<OwnedSe
             self.0.fetch_sub(1, Ordering::Relaxed);
         }
     }
+    let _waiting = Waiting(&volume.waiting);
     if volume.waiting.fetch_add(1, Ordering::Relaxed) >= limits::MAX_WAITING_PUTS {
-        drop(Waiting(&volume.waiting));
         return Err(BlockError::Busy { disk: volume.name.clone() });
     }
-    let _waiting = Waiting(&volume.waiting);
     volume.queue_space.clone().acquire_many_owned(len as u32).await.map_err(|_| BlockError::Stopping)
 }
 

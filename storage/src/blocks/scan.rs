@@ -59,7 +59,6 @@ pub struct RedoRecords(Scan);
 
 impl RedoRecords {
     pub(super) fn new(volume: &Arc<Volume>, from: DiskAddress) -> io::Result<Self> {
-        let max_stored = volume.config.max_stored;
         let DiskAddress::Packed { segment: first, offset } = from else {
             return Err(io::Error::other("the checkpoint does not point into a segment"));
         };
@@ -68,11 +67,7 @@ impl RedoRecords {
             let from = if segment == first { u64::from(offset) } else { 0 };
             work.push_back(Work::Range(volume.clone(), segment, from.max(HEADER as u64)..u64::MAX));
         }
-        Ok(Self(Scan {
-            work,
-            redo_records: Some(VecDeque::new()),
-            ..Scan::new([], ScanDepth::Full, max_stored)
-        }))
+        Ok(Self(Scan { work, redo_records: Some(VecDeque::new()), ..Scan::new([], ScanDepth::Full) }))
     }
 }
 
@@ -81,8 +76,8 @@ impl Iterator for RedoRecords {
 
     fn next(&mut self) -> Option<Self::Item> {
         loop {
-            if let Some(noted) = self.0.redo_records.as_mut().and_then(VecDeque::pop_front) {
-                return Some(Ok(noted));
+            if let Some(stored_redo) = self.0.redo_records.as_mut().and_then(VecDeque::pop_front) {
+                return Some(Ok(stored_redo));
             }
             if let Some(error) = self.0.failed.take() {
                 self.0.work.clear();
@@ -105,12 +100,11 @@ pub struct Scan {
     work: VecDeque<Work>,
     ready: VecDeque<ScanItem>,
     depth: ScanDepth,
-    max_stored: usize,
     /// Files up to this path are skipped.
     after: Option<String>,
     /// The redo records found so far, if the caller wants them.
     redo_records: Option<VecDeque<StoredRedo>>,
-    /// The last error of a disk.
+    /// The most recent disk I/O error.
     failed: Option<io::Error>,
 }
 
@@ -132,7 +126,7 @@ struct SegmentScan {
     /// Where the damage being skipped began, and why.
     damage: Option<(u64, String)>,
     /// The block that ends at the offset.
-    before: Option<(Hash, Location)>,
+    previous_block: Option<(Hash, Location)>,
 }
 
 /// A record that passed verification.
@@ -145,43 +139,21 @@ struct ValidRecord {
 }
 
 impl Scan {
-    pub(super) fn new(
-        volumes: impl IntoIterator<Item = Arc<Volume>>,
-        depth: ScanDepth,
-        max_stored: usize,
-    ) -> Self {
+    pub(super) fn new(volumes: impl IntoIterator<Item = Arc<Volume>>, depth: ScanDepth) -> Self {
         let work = volumes.into_iter().map(Work::Volume).collect();
-        Self {
-            work,
-            ready: VecDeque::new(),
-            depth,
-            max_stored,
-            after: None,
-            redo_records: None,
-            failed: None,
-        }
+        Self { work, ready: VecDeque::new(), depth, after: None, redo_records: None, failed: None }
     }
 
     /// The records in a range of one segment.
-    pub(super) fn segment_of(
-        volume: Arc<Volume>,
-        segment: u32,
-        range: Range<u64>,
-        max_stored: usize,
-    ) -> Self {
+    pub(super) fn segment_of(volume: Arc<Volume>, segment: u32, range: Range<u64>) -> Self {
         let work = VecDeque::from([Work::Range(volume, segment, range)]);
-        Self { work, ..Self::new([], ScanDepth::Full, max_stored) }
+        Self { work, ..Self::new([], ScanDepth::Full) }
     }
 
     /// The files of one directory.
-    pub(super) fn directory_of(
-        volume: Arc<Volume>,
-        dir: String,
-        depth: ScanDepth,
-        max_stored: usize,
-    ) -> Self {
+    pub(super) fn directory_of(volume: Arc<Volume>, dir: String, depth: ScanDepth) -> Self {
         let work = VecDeque::from([Work::Directory(volume, dir)]);
-        Self { work, ..Self::new([], depth, max_stored) }
+        Self { work, ..Self::new([], depth) }
     }
 
     /// Skips the files up to this path.
@@ -232,7 +204,8 @@ impl Scan {
             other => other?,
         };
         let window = Window { len: file.len()?.min(range.end), file, start: 0, bytes: Vec::new() };
-        let scan = SegmentScan { path, segment, window, offset: range.start, damage: None, before: None };
+        let scan =
+            SegmentScan { path, segment, window, offset: range.start, damage: None, previous_block: None };
         self.work.push_front(Work::Segment(volume, scan));
         Ok(())
     }
@@ -241,18 +214,15 @@ impl Scan {
     fn segment(&mut self, volume: Arc<Volume>, mut scan: SegmentScan) -> io::Result<()> {
         let disk = volume.id;
         while scan.offset + (HEADER as u64) <= scan.window.len {
-            match scan.record(disk, self.max_stored)? {
-                Ok(ValidRecord {
-                    header: RecordHeader { kind, hash, place, len, fragment, .. },
-                    redo,
-                    next,
-                }) => {
+            match scan.record(disk, volume.config.max_stored)? {
+                Ok(ValidRecord { header, redo, next }) => {
+                    let RecordHeader { kind, hash, place, len, fragment, .. } = header;
                     self.ready.extend(scan.end_damage(disk));
                     scan.offset = next;
-                    let before = scan.before.take();
+                    let previous_block = scan.previous_block.take();
                     if kind == RecordKind::Redo {
                         if let (Some(redo_records), Some((block, location))) =
-                            (&mut self.redo_records, before)
+                            (&mut self.redo_records, previous_block)
                             && block == hash
                         {
                             redo_records.push_back(StoredRedo { block, location, redo });
@@ -260,18 +230,18 @@ impl Scan {
                         continue;
                     }
                     let location = Location { disk, place, len, fragment };
-                    scan.before = Some((hash, location));
+                    scan.previous_block = Some((hash, location));
                     self.ready.push_back(ScanItem::Block { hash, location });
                     self.work.push_front(Work::Segment(volume, scan));
                     return Ok(());
                 }
                 // Preallocated or never written.
                 Err(FormatError::Unwritten) if scan.damage.is_none() => {
-                    scan.before = None;
+                    scan.previous_block = None;
                     scan.offset += HEADER as u64;
                 }
                 Err(reason) => {
-                    scan.before = None;
+                    scan.previous_block = None;
                     scan.damage.get_or_insert((scan.offset, reason.to_string()));
                     scan.offset += HEADER as u64;
                 }
@@ -301,20 +271,14 @@ impl Scan {
     fn plain(&mut self, volume: &Arc<Volume>, dir: &str, name: &str) -> io::Result<()> {
         let disk = volume.id;
         let path = format!("{dir}/{name}");
-        let damaged = |reason: String, bytes: u64| ScanItem::Damaged {
-            disk,
-            path: path.clone(),
-            offset: 0,
-            bytes,
-            reason,
-        };
+        let damaged =
+            |reason, bytes| ScanItem::Damaged { disk, path: path.clone(), offset: 0, bytes, reason };
         let Some(hash) = plain_hash(name) else {
             self.ready.push_back(damaged("not a valid block file name".into(), 0));
             return Ok(());
         };
         if self.depth == ScanDepth::Names {
-            let location = Location { disk, place: DiskAddress::Plain, len: 0, fragment: None };
-            self.ready.push_back(ScanItem::Block { hash, location });
+            self.ready.push_back(ScanItem::Block { hash, location: Location::of_file(disk, 0) });
             return Ok(());
         }
         let file = match volume.disk.open(&path, Access::Read) {
@@ -323,11 +287,8 @@ impl Scan {
             other => other?,
         };
         let len = file.len()?;
-        match check_plain(&*file, len, &hash, disk, self.depth, self.max_stored)? {
-            Ok(len) => {
-                let location = Location { disk, place: DiskAddress::Plain, len, fragment: None };
-                self.ready.push_back(ScanItem::Block { hash, location });
-            }
+        match check_plain(&*file, len, &hash, disk, self.depth, volume.config.max_stored)? {
+            Ok(len) => self.ready.push_back(ScanItem::Block { hash, location: Location::of_file(disk, len) }),
             Err(reason) => self.ready.push_back(damaged(reason.to_string(), len)),
         }
         Ok(())
@@ -429,8 +390,8 @@ impl Window {
     /// The bytes at `offset`, fewer than `len` only at the end of the file.
     fn get(&mut self, offset: u64, len: usize) -> io::Result<&[u8]> {
         let end = offset + len as u64;
-        let have = self.start..self.start + self.bytes.len() as u64;
-        if !(have.contains(&offset) && end <= have.end) {
+        let buffered = self.start..self.start + self.bytes.len() as u64;
+        if !(buffered.contains(&offset) && end <= buffered.end) {
             self.bytes.resize(len.max(STEP), 0);
             let read = self.file.read_at(&mut self.bytes, offset)?;
             self.bytes.truncate(read);

@@ -1,14 +1,12 @@
 //! One data directory in use: its state, its writers, its open files, its limits.
 //!
-//! Everything here blocks, except where noted; the store above calls it from blocking threads.
+//! Unless noted, every function does blocking I/O, so `BlockStore` calls it on a blocking thread.
 
 use super::disk_health::{Event, Health, Monitor};
 use super::error::BlockError;
-use super::format::{
-    BLOCKS, FormatError, HEADER, RecordHeader, SEGMENTS, TMP, check_record, plain_path, segment_path,
-};
+use super::format::{BLOCKS, HEADER, RecordHeader, SEGMENTS, TMP, check_record, plain_path, segment_path};
 use super::index::{DiskAddress, DiskId, Location};
-use super::marker::{self, Identity, MARKER, MarkerFault};
+use super::marker::{self, MARKER, MarkerFault};
 use super::pack::{PackQueue, PackWriter, Pending, list_segments};
 use super::plain::{PlainWriter, WriteError, WriteOptions, clear_tmp};
 use super::usage::Usage;
@@ -17,6 +15,7 @@ use crate::disk::{Access, Disk, DiskFile, Space};
 use crate::limits::OPEN_SEGMENTS_PER_DISK;
 use bytes::Bytes;
 use hayloft_common::hash::Hash;
+use hayloft_common::id::Identity;
 use lru::LruCache;
 use parking_lot::Mutex;
 use std::io;
@@ -27,7 +26,7 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore, oneshot};
 
 /// Preallocation requires free space for this many segments.
 const PREALLOCATION_MIN_FREE_SEGMENTS: u64 = 16;
-/// A disk that has taken fewer batches of blocks since the start gets only this many bytes preallocated.
+/// (batches, bytes): until a disk has written this many batches since startup, preallocation is limited to this many bytes.
 const WARM_UP_LIMITS: (u64, u64) = (64, 96 << 20);
 
 /// The reply channel of a packed put, and its share of the write queue.
@@ -35,6 +34,13 @@ pub(super) struct Ticket {
     pub(super) reply: oneshot::Sender<Result<Location, BlockError>>,
     pub(super) queue_space: OwnedSemaphorePermit,
     pub(super) purpose: Purpose,
+}
+
+impl Ticket {
+    fn complete(self, result: Result<Location, BlockError>) {
+        drop(self.queue_space);
+        let _ = self.reply.send(result);
+    }
 }
 
 pub(super) struct Volume {
@@ -61,7 +67,7 @@ pub(super) struct Volume {
     packer: Mutex<PackWriter>,
     /// Batches packed, and how many there were at the last preallocation.
     batches: AtomicU64,
-    seen: AtomicU64,
+    batches_at_last_preallocation: AtomicU64,
     /// Whether a preallocation is running.
     pub(super) is_preallocating: AtomicBool,
     plain: PlainWriter,
@@ -127,7 +133,7 @@ impl Volume {
             queue: Mutex::default(),
             packer: Mutex::new(packer),
             batches: AtomicU64::new(0),
-            seen: AtomicU64::new(u64::MAX),
+            batches_at_last_preallocation: AtomicU64::new(u64::MAX),
             is_preallocating: AtomicBool::new(false),
             plain: PlainWriter::default(),
             corrupt: AtomicU64::new(0),
@@ -149,11 +155,8 @@ impl Volume {
             Err(error) => {
                 let reason = format!("its directories cannot be listed: {error}");
                 let missing = error.kind() == io::ErrorKind::NotFound;
-                record_event(
-                    name,
-                    monitor,
-                    if missing { Event::Gone(reason) } else { Event::Unusable(reason) },
-                );
+                let event = if missing { Event::Gone(reason) } else { Event::Unusable(reason) };
+                record_event(name, monitor, event);
                 Vec::new()
             }
         }
@@ -192,11 +195,7 @@ impl Volume {
                 return Ok(Some(text.into()));
             }
             Err(MarkerFault::Damaged(reason)) => {
-                tracing::error!(
-                    disk = self.name,
-                    reason,
-                    "the marker file of a data disk is corrupt; rewriting it"
-                );
+                log_corrupt_marker(&self.name, &reason);
                 if !self.read_only && marker::write(&*self.disk, &self.identity, self.id).is_err() {
                     return Err(io::Error::other("its marker file is corrupt and cannot be rewritten"));
                 }
@@ -224,7 +223,7 @@ impl Volume {
         record_event(&self.name, &mut self.monitor.lock(), event);
     }
 
-    /// Space left for blocks: what the file system has above the reserve, and the capacity allows.
+    /// Space left for blocks: the file system's free space above the reserve, limited by the configured capacity.
     fn available(&self, space: Space) -> u64 {
         let allowed = self.capacity.map(|capacity| capacity.saturating_sub(self.usage.lock().file_bytes()));
         let free = space.available.saturating_sub(self.config.disk_reserve);
@@ -275,11 +274,9 @@ impl Volume {
     ) -> Result<Location, BlockError> {
         self.refresh();
         self.ensure_writable(purpose)?;
-        let how = WriteOptions { fsync: self.config.data_fsync, cached: purpose == Purpose::Read };
-        let location = self
-            .plain
-            .write(&*self.disk, self.id, hash, payload, how)
-            .map_err(|error| self.write_failed(&error))?;
+        let options = WriteOptions { fsync: self.config.data_fsync, cached: purpose == Purpose::Read };
+        let written = self.plain.write(&*self.disk, self.id, hash, payload, options);
+        let location = written.map_err(|error| self.write_failed(&error))?;
         self.event(Event::WriteSucceeded);
         // If another writer's sync failed meanwhile, this write may not be durable either.
         self.ensure_write_valid()?;
@@ -304,10 +301,7 @@ impl Volume {
         for pending in batch {
             match self.ensure_writable(pending.ticket.purpose) {
                 Ok(()) => allowed.push(pending),
-                Err(error) => {
-                    drop(pending.ticket.queue_space);
-                    let _ = pending.ticket.reply.send(Err(error));
-                }
+                Err(error) => pending.ticket.complete(Err(error)),
             }
         }
         if !allowed.is_empty() {
@@ -327,14 +321,12 @@ impl Volume {
                 self.event(Event::WriteSucceeded);
                 self.usage.lock().set_file_bytes(packed.segment, packed.file_bytes);
                 for (Pending { ticket, .. }, location) in batch.into_iter().zip(packed.locations) {
-                    drop(ticket.queue_space);
-                    let _ = ticket.reply.send(Ok(location));
+                    ticket.complete(Ok(location));
                 }
             }
             Err(error) => {
                 for Pending { ticket, .. } in batch {
-                    drop(ticket.queue_space);
-                    let _ = ticket.reply.send(Err(error.clone()));
+                    ticket.complete(Err(error.clone()));
                 }
             }
         }
@@ -342,13 +334,10 @@ impl Volume {
 
     /// Fails if the disk was taken offline during a write. A disk that merely became full does not invalidate the write.
     fn ensure_write_valid(&self) -> Result<(), BlockError> {
-        match self.health() {
-            Health::Healthy | Health::Full => Ok(()),
-            other => Err(BlockError::DiskFailed { disk: self.name.clone(), reason: other.to_string() }),
-        }
+        self.ensure_writable(Purpose::Upkeep)
     }
 
-    /// The block's envelope, checked.
+    /// Reads and verifies a block's envelope.
     pub(super) fn read(&self, hash: &Hash, location: &Location) -> Result<Bytes, BlockError> {
         let read = match location.place {
             DiskAddress::Plain => self.read_plain(hash),
@@ -375,7 +364,7 @@ impl Volume {
         hash: &Hash,
         location: &Location,
     ) -> Result<Option<(String, u64, RecordHeader)>, BlockError> {
-        let (path, at) = match location.place {
+        let (path, record_offset) = match location.place {
             DiskAddress::Plain => (plain_path(hash).1, 0),
             DiskAddress::Packed { segment, offset } => (segment_path(segment), u64::from(offset)),
         };
@@ -385,10 +374,10 @@ impl Volume {
             DiskAddress::Packed { segment, .. } => self.segment(segment),
         };
         let mut header = [0; HEADER];
-        let read = file.and_then(|file| file.read_at(&mut header, at));
+        let read = file.and_then(|file| file.read_at(&mut header, record_offset));
         let read = read.map_err(|error| BlockError::io(&self.name, "read", &error))?;
         match RecordHeader::decode(&header[..read], self.id, location.place) {
-            Ok(header) if header.hash == *hash => Ok(Some((name, at + HEADER as u64, header))),
+            Ok(header) if header.hash == *hash => Ok(Some((name, record_offset + HEADER as u64, header))),
             // The caller falls back to a normal read, which reports the cause and triggers a repair.
             _ => Ok(None),
         }
@@ -406,20 +395,18 @@ impl Volume {
     fn check(&self, hash: &Hash, place: DiskAddress, bytes: Vec<u8>) -> Result<Bytes, BlockError> {
         match check_record(&bytes, hash, self.id, place) {
             Ok(end) => Ok(Bytes::from(bytes).slice(HEADER..end)),
-            Err(reason) => Err(self.corrupt(hash, reason)),
+            Err(reason) => {
+                self.corrupt.fetch_add(1, Ordering::Relaxed);
+                Err(BlockError::Corrupt { hash: *hash, disk: self.name.clone(), reason })
+            }
         }
-    }
-
-    fn corrupt(&self, hash: &Hash, reason: FormatError) -> BlockError {
-        self.corrupt.fetch_add(1, Ordering::Relaxed);
-        BlockError::Corrupt { hash: *hash, disk: self.name.clone(), reason }
     }
 
     fn read_plain(&self, hash: &Hash) -> io::Result<Vec<u8>> {
         let file = self.disk.open(&plain_path(hash).1, Access::Read)?;
         // A longer file is corrupt, and the truncated read fails verification.
-        let longest = (HEADER + self.config.max_stored) as u64;
-        file.read_range(0, file.len()?.min(longest) as usize)
+        let max_len = (HEADER + self.config.max_stored) as u64;
+        file.read_range(0, file.len()?.min(max_len) as usize)
     }
 
     fn read_packed(&self, location: &Location, segment: u32, offset: u32) -> io::Result<Vec<u8>> {
@@ -466,9 +453,9 @@ impl Volume {
     /// Preallocates space for the next blocks while the disk is idle, if the disk benefits from it.
     pub(super) fn preallocate(&self) {
         let batches = self.batches.load(Ordering::Relaxed);
-        let is_idle = self.seen.swap(batches, Ordering::Relaxed) == batches;
-        let least = self.config.segment_size.saturating_mul(PREALLOCATION_MIN_FREE_SEGMENTS);
-        let has_space = || self.refresh().is_some_and(|(_, available)| available >= least);
+        let is_idle = self.batches_at_last_preallocation.swap(batches, Ordering::Relaxed) == batches;
+        let min_free = self.config.segment_size.saturating_mul(PREALLOCATION_MIN_FREE_SEGMENTS);
+        let has_space = || self.refresh().is_some_and(|(_, available)| available >= min_free);
         if !is_idle || !self.config.data_fsync || !self.disk.wants_preallocation() {
             return;
         }
@@ -490,7 +477,7 @@ impl Volume {
     /// Truncates unused preallocated space at shutdown.
     pub(super) fn close(&self) {
         if self.health().accepts_deletions()
-            && let Err(error) = self.packer.lock().cut(&*self.disk)
+            && let Err(error) = self.packer.lock().free_preallocated(&*self.disk)
         {
             tracing::debug!(disk = self.name, %error, "cannot truncate the preallocated space of the last segment");
         }
@@ -501,7 +488,7 @@ impl Volume {
         self.packer.lock().close_segment(segment);
     }
 
-    /// Removes a closed segment of which nothing is needed any more.
+    /// Removes a closed segment that has no live data.
     pub(super) fn remove_segment(&self, segment: u32) -> Result<(), BlockError> {
         self.ensure_deletable()?;
         self.segments.lock().pop(&segment);
@@ -550,7 +537,7 @@ fn record_event(name: &str, monitor: &mut Monitor, event: Event<'_>) {
 /// A data directory as found when the store is opened.
 pub(super) enum DiskProbe {
     Marked(DiskId),
-    /// It cannot be used; the reason.
+    /// The directory is unusable for the given reason.
     Failed(String),
 }
 
@@ -568,24 +555,21 @@ pub(super) fn identify(
     });
     match marked {
         Ok(id) => Ok(DiskProbe::Marked(id)),
-        Err(MarkerFault::Damaged(reason)) => match known_as {
+        Err(MarkerFault::Damaged(reason)) => {
             // Assume that it is the disk last seen at this path. On any other disk, no record would pass verification.
-            Some(id) => {
-                tracing::error!(
-                    disk = disk.name(),
-                    reason,
-                    "the marker file of a data disk is corrupt; rewriting it"
-                );
-                Ok(match marker::write(disk, identity, id) {
-                    Ok(()) => DiskProbe::Marked(id),
-                    Err(_) => {
-                        DiskProbe::Failed(format!("its `{MARKER}` file is corrupt: {reason}; restore it"))
-                    }
-                })
+            if let Some(id) = known_as {
+                log_corrupt_marker(&disk.name(), &reason);
+                if marker::write(disk, identity, id).is_ok() {
+                    return Ok(DiskProbe::Marked(id));
+                }
             }
-            None => Ok(DiskProbe::Failed(format!("its `{MARKER}` file is corrupt: {reason}; restore it"))),
-        },
+            Ok(DiskProbe::Failed(format!("its `{MARKER}` file is corrupt: {reason}; restore it")))
+        }
         Err(MarkerFault::Failed(reason)) => Ok(DiskProbe::Failed(reason)),
         Err(MarkerFault::Refused(error)) => Err(error),
     }
+}
+
+fn log_corrupt_marker(disk: &str, reason: &str) {
+    tracing::error!(disk, reason, "the marker file of a data disk is corrupt; rewriting it");
 }

@@ -7,7 +7,7 @@
 use super::disk_health::{Event, Health};
 use super::error::BlockError;
 use super::index::{BlockIndex, DiskId, Location};
-use super::marker::{self, MarkerFault};
+use super::marker;
 use super::upkeep::has_blocks;
 use super::volume::Volume;
 use super::{Absent, BlockStore, Inner, RedoRecords, StoredRedo, new_disk_id};
@@ -42,9 +42,9 @@ impl BlockStore {
     /// most `CHECK_TIMEOUT`.
     pub async fn refresh(&self) -> Result<(), BlockError> {
         let volumes: Vec<Arc<Volume>> = self.0.disks.read().volumes.values().cloned().collect();
-        let looks = join_all(volumes.into_iter().map(|volume| self.check_health(volume)));
-        match tokio::time::timeout(CHECK_TIMEOUT, looks).await {
-            Ok(looks) => looks.into_iter().collect(),
+        let checks = join_all(volumes.into_iter().map(|volume| self.check_health(volume)));
+        match tokio::time::timeout(CHECK_TIMEOUT, checks).await {
+            Ok(checks) => checks.into_iter().collect(),
             Err(_) => Ok(()),
         }
     }
@@ -85,12 +85,12 @@ impl BlockStore {
         !disks.absent.is_empty() || disks.volumes.values().any(|volume| volume.is_gone())
     }
 
-    /// Whether the disk is configured and was not there when this node started.
+    /// Whether the disk is configured but was missing at startup.
     pub fn is_absent(&self, disk: DiskId) -> bool {
         self.0.disks.read().absent.iter().any(|absent| absent.id == Some(disk))
     }
 
-    /// The disks that were not there at the start and are now, for [`BlockStore::revive`]. Blocks its thread.
+    /// The disks that were missing at startup and have reappeared, for [`BlockStore::revive`]. Blocks its thread.
     pub fn returned(&self) -> Vec<ReturnedDisk> {
         let absent = self.0.disks.read().absent.clone();
         absent.iter().filter_map(|absent| self.0.mounted(absent)).map(ReturnedDisk).collect()
@@ -174,10 +174,7 @@ impl Inner {
             Ok(None) if !old.read_only && same_file_system(old) => {
                 let id = new_disk_id(&self.env, &self.disks.read().volumes);
                 if let Err(error) = marker::create(disk, &self.identity, id) {
-                    let reason = match error {
-                        MarkerFault::Refused(error) => error.to_string(),
-                        MarkerFault::Failed(reason) | MarkerFault::Damaged(reason) => reason,
-                    };
+                    let reason = error.to_string();
                     tracing::debug!(disk = old.name, reason, "cannot recreate a deleted data directory yet");
                     return None;
                 }

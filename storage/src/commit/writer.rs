@@ -1,7 +1,7 @@
 //! Applies a group of jobs in order, writes them as one batch, and answers all.
 
 use super::job::{CommitError, Job, Outcome, Step};
-use super::stats::Stats;
+use super::stats::StatsSnapshot;
 use super::watchers::Watchers;
 use crate::blocks::Location;
 use crate::k2v::K2v;
@@ -14,14 +14,14 @@ use hayloft_common::codec;
 use hayloft_common::hash::Hash;
 use hayloft_common::k2v::WriterId;
 use hayloft_common::schema::feed::Marks;
+use parking_lot::Mutex;
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 use tokio::sync::{OwnedSemaphorePermit, oneshot};
 
 /// A queued job and the channel for its result.
 pub(super) struct Waiting {
     pub(super) job: Job,
-    pub(super) answer: oneshot::Sender<Result<Outcome, CommitError>>,
+    pub(super) result_sender: oneshot::Sender<Result<Outcome, CommitError>>,
     /// The job's share of the queue's memory budget.
     pub(super) permit: OwnedSemaphorePermit,
 }
@@ -36,13 +36,14 @@ pub type IndexObserver = Arc<dyn Fn(Option<Location>, Option<Location>) + Send +
 type IndexChange = (Option<Location>, Option<Location>);
 
 /// Writes a group of jobs. Runs on a blocking thread.
+#[derive(Clone)]
 pub(super) struct Writer {
     pub(super) engine: Arc<dyn Engine>,
     pub(super) tables: Tables,
     pub(super) fsync: bool,
     pub(super) now_ms: u64,
     pub(super) epoch: EpochSource,
-    pub(super) stats: Arc<Stats>,
+    pub(super) stats: Arc<Mutex<StatsSnapshot>>,
     pub(super) k2v: Arc<K2v>,
     pub(super) watchers: Arc<Watchers>,
     pub(super) index_observer: IndexObserver,
@@ -57,9 +58,9 @@ impl Writer {
         let mut overlay = Overlay::new(&*snapshot);
         let mut results = Vec::with_capacity(group.len());
         let mut callers = Vec::with_capacity(group.len());
-        for Waiting { job, answer, permit } in group {
+        for Waiting { job, result_sender, permit } in group {
             results.push(self.apply(&mut overlay, job));
-            callers.push((answer, permit));
+            callers.push((result_sender, permit));
         }
         let written = self.k2v.number(&*self.engine, &mut overlay).and_then(|numbered| {
             let batch = overlay.into_batch();
@@ -75,19 +76,21 @@ impl Writer {
             self.k2v.committed(&numbered);
             Ok(())
         });
-        self.stats.jobs.fetch_add(callers.len() as u64, Ordering::Relaxed);
-        self.stats.largest.fetch_max(callers.len() as u64, Ordering::Relaxed);
-        for (result, (answer, permit)) in results.into_iter().zip(callers) {
+        let mut stats = self.stats.lock();
+        stats.jobs += callers.len() as u64;
+        stats.largest = stats.largest.max(callers.len() as u64);
+        drop(stats);
+        for (result, (result_sender, permit)) in results.into_iter().zip(callers) {
             // A job that failed on its own wrote nothing, so it keeps its error even if the batch failed too.
             let result = match (result, &written) {
                 (Ok(_), Err(e)) => Err(CommitError::Engine(e.clone())),
                 (result, _) => result,
             };
             if result.is_err() {
-                self.stats.failed.fetch_add(1, Ordering::Relaxed);
+                self.stats.lock().failed += 1;
             }
             // The write stands even if the caller is no longer waiting.
-            let _ = answer.send(result);
+            let _ = result_sender.send(result);
             drop(permit);
         }
     }
@@ -117,17 +120,13 @@ impl Writer {
             self.tables.store_events(overlay, &job.events, self.now_ms)?;
             job.step.map_or(Ok(()), |step| self.step(overlay, step, &mut outcome))
         });
-        match done {
-            Ok(()) => overlay.keep(),
-            Err(error) => {
-                overlay.discard();
-                return Err(error.into());
-            }
-        }
+        done.inspect_err(|_| overlay.discard())?;
+        overlay.keep();
         Ok(outcome)
     }
 
-    /// An old gateway is refused, because it would acknowledge a write that has no event. It could not decode marks either.
+    /// Reads the feed's watermarks. An old gateway cannot decode them, and is refused while the feed is open, because it would acknowledge a write
+    /// without an event.
     fn feed_marks(&self, overlay: &Overlay<'_>, job: &Job) -> Result<Marks, TablesError> {
         let Some(feed) = &job.feed else { return Ok(Marks::default()) };
         let marks = self.tables.feed_marks(overlay, &feed.partition_key)?;
@@ -137,7 +136,8 @@ impl Writer {
         Ok(if feed.is_sender_old { Marks::default() } else { marks })
     }
 
-    /// Returns the referenced blocks that have no index entry. Queues them to be fetched, and also fragments of blocks that are now standard.
+    /// Returns the referenced blocks that have no index entry, and queues them to be fetched. Also queues blocks that are stored as a fragment but
+    /// now have the standard storage class.
     fn missing(&self, overlay: &mut Overlay<'_>, referred: Vec<Hash>) -> Result<Vec<Hash>, TablesError> {
         let mut missing = Vec::new();
         for block in referred {
@@ -147,7 +147,7 @@ impl Writer {
                     true
                 }
                 Some(entry) => {
-                    Location::is_of_fragment(&entry)
+                    Location::encodes_fragment(&entry)
                         && self.tables.references(overlay, &block)?.class.is_standard()
                 }
             };
@@ -191,23 +191,23 @@ impl Writer {
             Step::Reindex { table, keys } => self.tables.leaf_index().repair(overlay, table, &keys)?,
             Step::Done(finished) => {
                 for (key, entry) in finished {
-                    let same = is_queued(overlay, &key, &entry)?;
-                    if same {
+                    let is_unchanged = is_queued(overlay, &key, &entry)?;
+                    if is_unchanged {
                         overlay.delete(Space::Queue, key);
                     }
-                    outcome.done.push(same);
+                    outcome.done.push(is_unchanged);
                 }
             }
             Step::Redate(entries) => {
                 for (key, entry, queued_ms) in entries {
-                    let same = is_queued(overlay, &key, &entry)?;
-                    if same {
+                    let is_unchanged = is_queued(overlay, &key, &entry)?;
+                    if is_unchanged {
                         overlay.put(Space::Queue, key, codec::encode(&Entry { queued_ms, ..entry }));
                     }
-                    outcome.done.push(same);
+                    outcome.done.push(is_unchanged);
                 }
             }
-            Step::Prepare(ask) => outcome.prepared = Some(self.tables.prepare(overlay, &ask)?),
+            Step::Prepare(request) => outcome.prepared = Some(self.tables.prepare(overlay, &request)?),
             Step::Accept(accept) => {
                 let reply = self.tables.accept(overlay, &accept, self.now_ms)?;
                 if reply != AcceptReply::Accepted {
@@ -215,7 +215,7 @@ impl Writer {
                 }
                 outcome.accepted = Some(reply);
             }
-            Step::ReleasePromises(ask) => self.tables.release(overlay, &ask)?,
+            Step::ReleasePromises(request) => self.tables.release(overlay, &request)?,
             Step::Adopt(entries) => self.tables.adopt(overlay, &entries)?,
             Step::ForgetPromises(entries) => {
                 for (key, value) in entries {
@@ -233,8 +233,9 @@ impl Writer {
         }
         let span = tracing::debug_span!("fsync", keys = batch.len(), bytes = batch.bytes());
         span.in_scope(|| self.engine.commit(batch, self.fsync))?;
-        self.stats.batches.fetch_add(1, Ordering::Relaxed);
-        self.stats.syncs.fetch_add(u64::from(self.fsync), Ordering::Relaxed);
+        let mut stats = self.stats.lock();
+        stats.batches += 1;
+        stats.syncs += u64::from(self.fsync);
         Ok(())
     }
 }
@@ -257,14 +258,14 @@ fn relocate(
     from: &[u8],
     to: Option<Bytes>,
 ) -> Result<bool, TablesError> {
-    let is_there = overlay.get(Space::BlockIndex, block.as_bytes())?.is_some_and(|at| at == from);
-    if is_there {
+    let is_unchanged = overlay.get(Space::BlockIndex, block.as_bytes())?.is_some_and(|at| at == from);
+    if is_unchanged {
         match to {
             Some(to) => overlay.put(Space::BlockIndex, block.as_bytes().to_vec(), to),
             None => overlay.delete(Space::BlockIndex, block.as_bytes().to_vec()),
         }
     }
-    Ok(is_there)
+    Ok(is_unchanged)
 }
 
 /// Whether a work queue entry is unchanged since it was read.

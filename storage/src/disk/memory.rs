@@ -1,6 +1,6 @@
 //! A data disk in memory, for tests and the simulator.
 //!
-//! Fault model. Injected, and to be survived:
+//! Fault model. The block store must survive these injected faults:
 //! - a **crash** ([`MemoryDisk::crash`], or after a chosen number of operations): what was synced stays;
 //!   of what was not, each 4 KiB page of each write survives or not on its own, the last surviving page
 //!   may be torn anywhere, the length may be kept while bytes in it are lost (they read as zeros), and
@@ -9,7 +9,7 @@
 //! - a **kill** of the process ([`MemoryDisk::kill`]): all stays visible, but no more durable than before;
 //! - **failed syncs**: an error, after which the pending writes can no longer be made durable, though
 //!   they still read back until the crash (as Linux does);
-//! - **bit rot**, truncation and loss of files at rest, by call;
+//! - **bit rot**, truncation and loss of files at rest, on request;
 //! - a **full** disk (writes stop part-way), a **read-only** one, **failing reads**;
 //! - a **lost** disk: unplugged ([`MemoryDisk::unplug`]: every operation fails), or its directory removed under
 //!   a running node ([`MemoryDisk::wipe`]: open files live on until they are closed, as on Unix).
@@ -17,7 +17,7 @@
 //! Out of scope: misdirected writes, synced data that silently vanishes, slowness (the simulator's
 //! blocking pool models time).
 //!
-//! Everything random is drawn from seeds given by the caller.
+//! All randomness comes from the caller's seeds.
 
 mod model;
 
@@ -52,7 +52,7 @@ impl MemoryDisk {
         Self { name: name.into(), state: Arc::new(Mutex::new(State::new(UNBOUNDED))) }
     }
 
-    /// Another disk with what is durable on this one, like the snapshot of a VM.
+    /// Copies this disk's durable state to a new disk, like a VM snapshot.
     #[must_use]
     pub fn copy(&self) -> Self {
         let copy = Self { name: self.name.clone(), state: Arc::new(Mutex::new(self.state.lock().clone())) };
@@ -64,10 +64,10 @@ impl MemoryDisk {
     /// Crashes the machine now and starts it again: unsynced changes survive as `seed` decides, handles
     /// opened before are dead. Other faults stay as they are.
     pub fn crash(&self, seed: u64) {
-        let mut dice = SplitMix(seed);
+        let mut rng = SplitMix(seed);
         // Half of the crashes are mixed; a quarter lose all that was not synced, a quarter nothing.
-        let mode = dice.below(4);
-        self.state.lock().crash(mode, &mut dice);
+        let mode = rng.below(4);
+        self.state.lock().crash(mode, &mut rng);
     }
 
     /// A crash that loses all that was not synced.
@@ -103,11 +103,6 @@ impl MemoryDisk {
         self.state.lock().faults.failing_reads = fail;
     }
 
-    /// Sets whether all modifications fail with an I/O error.
-    pub fn fail_writes(&self, fail: bool) {
-        self.state.lock().faults.failing_writes = fail;
-    }
-
     /// Sets whether the file system is read-only.
     pub fn set_read_only(&self, read_only: bool) {
         self.state.lock().faults.read_only = read_only;
@@ -118,7 +113,7 @@ impl MemoryDisk {
         self.state.lock().unplugged = true;
     }
 
-    /// The device is back as it was; what was not synced is lost, and files that were open cannot be used any more.
+    /// Reconnects the device. Unsynced changes are lost, and open handles become invalid.
     pub fn plug_in(&self) {
         let mut state = self.state.lock();
         if std::mem::take(&mut state.unplugged) {
@@ -142,7 +137,7 @@ impl MemoryDisk {
         self.state.lock().file_system += 1;
     }
 
-    /// Bytes in all files that have a name.
+    /// The total size of all files that have a directory entry.
     pub fn used(&self) -> u64 {
         self.state.lock().used()
     }
@@ -168,7 +163,7 @@ impl MemoryDisk {
         self.state.lock().syncs
     }
 
-    /// How many files were written whole and were to stay in the page cache.
+    /// The number of files that [`Disk::create_filled`] wrote with `cached` set.
     pub fn cached_files(&self) -> u64 {
         self.state.lock().cached_files
     }
@@ -209,29 +204,29 @@ impl MemoryDisk {
         inode.current.truncate(len as usize);
         inode.durable.truncate(len as usize);
         inode.pending.clear();
-        inode.doomed = 0;
+        inode.lost_by_failed_sync = 0;
         true
     }
 
-    /// Flips a bit of a file that `seed` chooses; says which file, `None` if all are empty.
+    /// Flips one bit in a file chosen by `seed`. Returns its path, or `None` if all files are empty.
     pub fn rot(&self, seed: u64) -> Option<String> {
         self.corrupt_among(seed, &|_| true)
     }
 
-    /// As [`MemoryDisk::rot`], among the files whose path `may` allows.
-    pub fn corrupt_among(&self, seed: u64, may: &dyn Fn(&str) -> bool) -> Option<String> {
-        let mut dice = SplitMix(seed);
+    /// As [`MemoryDisk::rot`], among the files whose path `is_eligible` allows.
+    pub fn corrupt_among(&self, seed: u64, is_eligible: &dyn Fn(&str) -> bool) -> Option<String> {
+        let mut rng = SplitMix(seed);
         let files: Vec<(String, usize)> = {
             let mut state = self.state.lock();
-            let paths: Vec<String> = state.current.keys().filter(|path| may(path)).cloned().collect();
+            let paths: Vec<String> = state.current.keys().filter(|path| is_eligible(path)).cloned().collect();
             paths
                 .into_iter()
                 .filter_map(|path| state.file(&path).map(|inode| inode.current.len()).map(|len| (path, len)))
                 .filter(|(_, len)| *len > 0)
                 .collect()
         };
-        let (path, len) = files.get(dice.below(files.len()))?;
-        self.flip_bit(path, dice.below(len * 8) as u64);
+        let (path, len) = files.get(rng.below(files.len()))?;
+        self.flip_bit(path, rng.below(len * 8) as u64);
         Some(path.clone())
     }
 }
@@ -419,12 +414,12 @@ impl DiskFile for MemoryFile {
         let mut state = self.state.lock();
         state.change()?;
         // Computing usage is slow, so a disk with the default capacity is treated as never full.
-        let room =
+        let free_space =
             if state.capacity < UNBOUNDED { state.capacity.saturating_sub(state.used()) } else { UNBOUNDED };
         let inode = self.inode(&mut state)?;
         let offset = offset as usize;
         let grows = (offset + bytes.len()).saturating_sub(inode.current.len()) as u64;
-        let fits = bytes.len().saturating_sub(grows.saturating_sub(room) as usize);
+        let fits = bytes.len().saturating_sub(grows.saturating_sub(free_space) as usize);
         Inode::write(&mut inode.current, offset, &bytes[..fits]);
         inode.pending.push(Change::Write { offset, bytes: bytes[..fits].to_vec() });
         if fits < bytes.len() { Err(fault(ErrorKind::StorageFull, "no space left")) } else { Ok(()) }
@@ -453,7 +448,7 @@ impl DiskFile for MemoryFile {
         }
         let inode = self.inode(&mut state)?;
         if fails {
-            inode.doomed = inode.pending.len();
+            inode.lost_by_failed_sync = inode.pending.len();
             return Err(fault(ErrorKind::Other, "sync failed"));
         }
         inode.sync();
@@ -491,7 +486,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_removed_directory_is_empty_and_open_files_live_on() {
+    fn wipe_empties_the_disk_but_open_handles_stay_usable() {
         let disk = MemoryDisk::new("d");
         let file = disk.create("f").unwrap();
         file.write_at(b"abc", 0).unwrap();
@@ -503,7 +498,7 @@ mod tests {
     }
 
     #[test]
-    fn an_unplugged_disk_does_nothing_any_more() {
+    fn unplugged_disk_fails_all_operations() {
         let disk = MemoryDisk::new("d");
         let file = disk.create("f").unwrap();
         disk.unplug();

@@ -33,7 +33,7 @@ const SHORT_SYNC: usize = 1200 << 10;
 /// A data directory on a file system.
 pub struct RealDisk {
     root: PathBuf,
-    /// Whether the file system takes `O_DIRECT`, as far as is known.
+    /// Whether to use `O_DIRECT`. Cleared once the file system rejects it.
     direct: AtomicBool,
     buffers: Mutex<Vec<Vec<u8>>>,
     syncs: Arc<SyncTime>,
@@ -66,11 +66,11 @@ impl SyncTime {
         let done = sync();
         let took = u32::try_from(began.elapsed().as_micros()).unwrap_or(u32::MAX);
         // Concurrent updates may lose a sample, which is harmless.
-        let usual = match self.0.load(Ordering::Relaxed) {
+        let average = match self.0.load(Ordering::Relaxed) {
             0 => took,
-            usual => usual - usual / 8 + took / 8,
+            average => average - average / 8 + took / 8,
         };
-        self.0.store(usual, Ordering::Relaxed);
+        self.0.store(average, Ordering::Relaxed);
         done
     }
 }
@@ -88,25 +88,21 @@ impl RealDisk {
         }
     }
 
-    /// The same directory with the operator's choice about preallocation.
+    /// Sets the configured preallocation mode.
     pub fn with_preallocation(self, preallocate: Preallocate) -> Self {
         Self { preallocate, ..self }
     }
 
     fn file(&self, file: File) -> Arc<dyn DiskFile> {
-        Arc::new(RealFile {
-            file,
-            unsynced: AtomicUsize::new(0),
-            failed: Mutex::default(),
-            syncs: self.syncs.clone(),
-        })
+        let syncs = self.syncs.clone();
+        Arc::new(RealFile { file, unsynced: AtomicUsize::new(0), failed: Mutex::default(), syncs })
     }
 
     /// Writes a whole file with `O_DIRECT`. Returns `None` if the file system does not support it.
     #[cfg(target_os = "linux")]
     fn create_direct(&self, path: &str, parts: &[&[u8]]) -> io::Result<Option<Arc<dyn DiskFile>>> {
         use std::os::unix::fs::OpenOptionsExt as _;
-        let path = self.at(path);
+        let path = self.full_path(path);
         let flags = rustix::fs::OFlags::DIRECT.bits().cast_signed();
         let opened =
             OpenOptions::new().read(true).write(true).create_new(true).custom_flags(flags).open(&path);
@@ -145,7 +141,7 @@ impl RealDisk {
         }
     }
 
-    fn at(&self, path: &str) -> PathBuf {
+    fn full_path(&self, path: &str) -> PathBuf {
         if path.is_empty() { self.root.clone() } else { self.root.join(path) }
     }
 }
@@ -169,12 +165,12 @@ impl Disk for RealDisk {
     }
 
     fn open(&self, path: &str, access: Access) -> io::Result<Arc<dyn DiskFile>> {
-        let file = OpenOptions::new().read(true).write(access == Access::Write).open(self.at(path))?;
+        let file = OpenOptions::new().read(true).write(access == Access::Write).open(self.full_path(path))?;
         Ok(self.file(file))
     }
 
     fn create(&self, path: &str) -> io::Result<Arc<dyn DiskFile>> {
-        let file = OpenOptions::new().read(true).write(true).create_new(true).open(self.at(path))?;
+        let file = OpenOptions::new().read(true).write(true).create_new(true).open(self.full_path(path))?;
         Ok(self.file(file))
     }
 
@@ -193,55 +189,52 @@ impl Disk for RealDisk {
         if path.is_empty() {
             return create_root(&self.root);
         }
-        match fs::create_dir(self.at(path)) {
+        match fs::create_dir(self.full_path(path)) {
             Ok(()) => Ok(true),
-            Err(e) if e.kind() == io::ErrorKind::AlreadyExists && self.at(path).is_dir() => Ok(false),
+            Err(e) if e.kind() == io::ErrorKind::AlreadyExists && self.full_path(path).is_dir() => Ok(false),
             Err(e) => Err(e),
         }
     }
 
     fn rename(&self, from: &str, to: &str) -> io::Result<()> {
-        fs::rename(self.at(from), self.at(to))
+        fs::rename(self.full_path(from), self.full_path(to))
     }
 
     fn remove(&self, path: &str) -> io::Result<()> {
-        fs::remove_file(self.at(path))
+        fs::remove_file(self.full_path(path))
     }
 
     fn list(&self, dir: &str) -> io::Result<Vec<Entry>> {
-        let mut entries = fs::read_dir(self.at(dir))?
-            .map(|entry| {
-                let entry = entry?;
-                Ok(Entry {
-                    name: entry.file_name().to_string_lossy().into_owned(),
-                    is_dir: entry.file_type()?.is_dir(),
-                })
-            })
-            .collect::<io::Result<Vec<_>>>()?;
+        let mut entries = Vec::new();
+        for entry in fs::read_dir(self.full_path(dir))? {
+            let entry = entry?;
+            let name = entry.file_name().to_string_lossy().into_owned();
+            entries.push(Entry { name, is_dir: entry.file_type()?.is_dir() });
+        }
         entries.sort();
         Ok(entries)
     }
 
     fn sync_dir(&self, dir: &str) -> io::Result<()> {
-        let dir = open_dir(&self.at(dir))?;
+        let dir = open_dir(&self.full_path(dir))?;
         self.syncs.measure(|| dir.sync_all())
     }
 
     fn exists(&self, path: &str) -> io::Result<bool> {
-        self.at(path).try_exists()
+        self.full_path(path).try_exists()
     }
 
     fn space(&self) -> io::Result<Space> {
         let stat = rustix::fs::statvfs(&self.root)?;
         // A file system without free inodes counts as full. (Some file systems report no inode count.)
-        let has_names = stat.f_files == 0 || stat.f_favail > 0;
-        let available = if has_names { stat.f_bavail.saturating_mul(stat.f_frsize) } else { 0 };
+        let has_free_inodes = stat.f_files == 0 || stat.f_favail > 0;
+        let available = if has_free_inodes { stat.f_bavail.saturating_mul(stat.f_frsize) } else { 0 };
         Ok(Space { total: stat.f_blocks.saturating_mul(stat.f_frsize), available })
     }
 
     fn file_name(&self, path: &str) -> Option<String> {
         // A path that is not valid UTF-8 cannot be returned.
-        std::path::absolute(self.at(path)).ok()?.into_os_string().into_string().ok()
+        std::path::absolute(self.full_path(path)).ok()?.into_os_string().into_string().ok()
     }
 
     fn examine_device(&self) {
@@ -262,7 +255,7 @@ impl Disk for RealDisk {
         match self.preallocate {
             Preallocate::Always => true,
             Preallocate::Never => false,
-            // Fast syncs reveal an SSD in a USB enclosure or a RAID controller's cache, which both claim to rotate.
+            // Fast syncs reveal an SSD in a USB enclosure or a RAID controller's cache, which both report themselves as rotational.
             Preallocate::Auto => self.syncs.are_slow() && *self.suits_preallocation.lock() == Some(true),
         }
     }
@@ -280,7 +273,7 @@ impl Disk for RealDisk {
     }
 }
 
-/// Creates the data directory and what is missing above it, each name made durable in its parent.
+/// Creates the data directory and any missing ancestors, and syncs the parent of each.
 fn create_root(root: &Path) -> io::Result<bool> {
     if root.is_dir() {
         return Ok(false);
@@ -386,7 +379,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn files_written_around_the_page_cache_read_back_at_every_length() {
+    fn direct_and_buffered_writes_round_trip_at_any_length() {
         let dir = tempfile::tempdir().unwrap();
         let disk = RealDisk::new(dir.path());
         for (i, len) in [0, 1, 4095, 4096, 4097, 1 << 20, (1 << 20) + 77].into_iter().enumerate() {
@@ -421,7 +414,7 @@ mod tests {
     }
 
     #[test]
-    fn a_file_system_without_direct_writes_is_written_the_ordinary_way() {
+    fn buffered_writes_are_used_without_direct_io() {
         let dir = tempfile::tempdir().unwrap();
         let disk = RealDisk::new(dir.path());
         disk.direct.store(false, Ordering::Relaxed);

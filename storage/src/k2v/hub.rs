@@ -45,6 +45,7 @@ struct Watch {
     bytes: usize,
 }
 
+#[derive(Default)]
 struct Session {
     /// The layout epoch at which it began.
     epoch: u64,
@@ -59,8 +60,8 @@ struct Session {
 #[derive(Default)]
 struct State {
     sessions: BTreeMap<u64, Session>,
-    /// Session and number of the watches of a partition key.
-    of_base: BTreeMap<Vec<u8>, BTreeSet<(u64, u64)>>,
+    /// The (session, watch ID) pairs of each partition key.
+    by_partition_key: BTreeMap<Vec<u8>, BTreeSet<(u64, u64)>>,
     bytes: usize,
 }
 
@@ -79,10 +80,10 @@ impl State {
     fn remove(&mut self, session: u64, id: u64) {
         let Some(watch) = self.sessions.get_mut(&session).and_then(|s| s.watches.remove(&id)) else { return };
         self.bytes -= watch.bytes;
-        if let Some(watches) = self.of_base.get_mut(&watch.base) {
+        if let Some(watches) = self.by_partition_key.get_mut(&watch.base) {
             watches.remove(&(session, id));
             if watches.is_empty() {
-                self.of_base.remove(&watch.base);
+                self.by_partition_key.remove(&watch.base);
             }
         }
     }
@@ -97,6 +98,13 @@ impl State {
             // Wake both the current waiters and a poll that has checked but is not waiting yet.
             ended.wake.notify_waiters();
             ended.wake.notify_one();
+        }
+    }
+
+    fn end_where(&mut self, should_end: impl Fn(&Session) -> bool) {
+        let ids: Vec<u64> = self.sessions.iter().filter(|(_, s)| should_end(s)).map(|(id, _)| *id).collect();
+        for id in ids {
+            self.end(id);
         }
     }
 
@@ -121,24 +129,12 @@ impl Hub {
     /// Starts a session at a layout epoch, and expires idle sessions.
     pub(crate) fn begin(&self, session: u64, epoch: u64, now: Duration) -> Result<(), HubError> {
         let mut state = self.0.lock();
-        let idle = |s: &Session| s.polls == 0 && now.saturating_sub(s.last_poll) > IDLE_TIMEOUT;
-        let over: Vec<u64> = state.sessions.iter().filter(|(_, s)| idle(s)).map(|(id, _)| *id).collect();
-        for id in over {
-            state.end(id);
-        }
+        state.end_where(|s| s.polls == 0 && now.saturating_sub(s.last_poll) > IDLE_TIMEOUT);
         if state.sessions.len() >= MAX_SESSIONS {
             return Err(HubError::Full);
         }
-        let new = Session {
-            epoch,
-            watches: BTreeMap::new(),
-            fired: Vec::new(),
-            wake: Arc::default(),
-            polls: 0,
-            last_poll: now,
-        };
         state.end(session);
-        state.sessions.insert(session, new);
+        state.sessions.insert(session, Session { epoch, last_poll: now, ..Session::default() });
         Ok(())
     }
 
@@ -157,9 +153,9 @@ impl Hub {
                 (WatchTarget::Item { sort_key: sort_key.into_bytes(), seen }, bytes)
             }
             K2vWatched::Range { range, marker } => {
-                let of = |(key, seen): (&Vec<u8>, &Context)| key.len() + 64 + 16 * seen.len();
+                let entry_size = |(key, seen): (&Vec<u8>, &Context)| key.len() + 64 + 16 * seen.len();
                 let seen: BTreeMap<_, _> = marker.seen.into_iter().map(|s| (s.sort_key, s.context)).collect();
-                let bytes = range.from.len() + seen.iter().map(of).sum::<usize>();
+                let bytes = range.from.len() + seen.iter().map(entry_size).sum::<usize>();
                 (WatchTarget::Range { range, seen }, bytes)
             }
         };
@@ -171,7 +167,7 @@ impl Hub {
         state.session(session, epoch)?;
         state.remove(session, id);
         state.bytes += bytes;
-        state.of_base.entry(base.clone()).or_default().insert((session, id));
+        state.by_partition_key.entry(base.clone()).or_default().insert((session, id));
         state.session(session, epoch)?.watches.insert(id, Watch { base, what, bytes });
         Ok(())
     }
@@ -193,16 +189,14 @@ impl Hub {
         }
     }
 
-    /// What fired since the last poll.
+    /// Takes the IDs of the watches that have fired since the last poll.
     pub(crate) fn take(&self, session: u64, epoch: u64) -> Result<PollOutcome, HubError> {
         let mut state = self.0.lock();
         let session = state.session(session, epoch)?;
-        let fired = std::mem::take(&mut session.fired);
-        Ok(if fired.is_empty() {
-            PollOutcome::Nothing(session.wake.clone())
-        } else {
-            PollOutcome::Fired(fired)
-        })
+        if session.fired.is_empty() {
+            return Ok(PollOutcome::Nothing(session.wake.clone()));
+        }
+        Ok(PollOutcome::Fired(std::mem::take(&mut session.fired)))
     }
 
     /// Registers an active poll until the returned guard is dropped.
@@ -216,11 +210,11 @@ impl Hub {
     /// Fires the watches that match these committed changes.
     pub(crate) fn notify(&self, changed: &[Changed]) {
         let mut state = self.0.lock();
-        if state.of_base.is_empty() {
+        if state.by_partition_key.is_empty() {
             return;
         }
         for change in changed {
-            let Some(watches) = state.of_base.get(&change.base) else { continue };
+            let Some(watches) = state.by_partition_key.get(&change.base) else { continue };
             let row = change.row().and_then(|short| codec::decode::<K2vItemRow>(&short).ok());
             let is_new = |seen: &Context| row.as_ref().is_none_or(|row| row.item.is_newer_than(seen));
             let fires = |(session, id): &&(u64, u64)| {
@@ -241,21 +235,12 @@ impl Hub {
 
     /// Ends all sessions of epochs before this one.
     pub(crate) fn end_before(&self, epoch: u64) {
-        let mut state = self.0.lock();
-        let old: Vec<u64> =
-            state.sessions.iter().filter(|(_, s)| s.epoch < epoch).map(|(id, _)| *id).collect();
-        for session in old {
-            state.end(session);
-        }
+        self.0.lock().end_where(|session| session.epoch < epoch);
     }
 
     /// Ends all sessions, because the state that they watched is no longer valid.
     pub(crate) fn clear(&self) {
-        let mut state = self.0.lock();
-        let all: Vec<u64> = state.sessions.keys().copied().collect();
-        for session in all {
-            state.end(session);
-        }
+        self.0.lock().end_where(|_| true);
     }
 
     /// The number of sessions, the number of watches, and the watches' size in bytes.
@@ -288,10 +273,11 @@ mod tests {
     use hayloft_common::id::BucketId;
     use hayloft_common::k2v::{Item, Marker, WriterId};
 
+    const BUCKET: BucketId = BucketId([1; 16]);
     const NOW: Duration = Duration::ZERO;
 
     fn watch(id: u64, what: K2vWatched) -> K2vWatch {
-        K2vWatch { id, bucket: BucketId([1; 16]), partition_key: "p".into(), what }
+        K2vWatch { id, bucket: BUCKET, partition_key: "p".into(), what }
     }
 
     fn item(id: u64, sort_key: &str, seen: u64) -> K2vWatch {
@@ -302,12 +288,7 @@ mod tests {
     fn change(base: &[u8], sort_key: &str, time: u64) -> Changed {
         let mut item = Item::new();
         assert!(item.insert(WriterId(1), time, &Context::new(), None));
-        let row = K2vItemRow {
-            bucket: BucketId([1; 16]),
-            partition_key: "p".into(),
-            sort_key: sort_key.into(),
-            item,
-        };
+        let row = K2vItemRow { bucket: BUCKET, partition_key: "p".into(), sort_key: sort_key.into(), item };
         let stored = [vec![0; 17], codec::encode(&row)].concat();
         Changed { base: base.to_vec(), sort_key: sort_key.into(), stored: Bytes::from(stored) }
     }
@@ -320,7 +301,7 @@ mod tests {
     }
 
     #[test]
-    fn a_watch_fires_once_for_what_it_has_not_seen() {
+    fn watch_fires_once_on_an_unseen_change() {
         let hub = Hub::default();
         hub.begin(7, 5, NOW).unwrap();
         hub.add(7, 5, b"p".to_vec(), item(1, "a", 3)).unwrap();
@@ -360,7 +341,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_watched_is_bounded() {
+    fn watch_memory_and_session_count_are_bounded() {
         let hub = Hub::default();
         hub.begin(7, 5, NOW).unwrap();
         let long = "x".repeat(MAX_BYTES / 2);

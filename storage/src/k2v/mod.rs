@@ -52,26 +52,20 @@ pub struct K2v {
     env: Env,
     dots: Mutex<Dots>,
     log: Mutex<Option<Log>>,
-    /// All changes up to it are committed.
+    /// The log position up to which all changes are committed.
     committed: AtomicU64,
     pub hub: Hub,
 }
 
 impl K2v {
     pub fn new(env: Env) -> Self {
-        let dots = Dots { writer: WriterId(env.random_u64()), last: 0 };
-        Self {
-            env,
-            dots: Mutex::new(dots),
-            log: Mutex::default(),
-            committed: AtomicU64::new(0),
-            hub: Hub::default(),
-        }
+        let dots = Mutex::new(Dots { writer: WriterId(env.random_u64()), last: 0 });
+        Self { env, dots, log: Mutex::default(), committed: AtomicU64::new(0), hub: Hub::default() }
     }
 
     /// Issues a dot whose time exceeds both `above(writer)` and that of every earlier dot.
     pub(crate) fn next_dot(&self, above: &dyn Fn(WriterId) -> u64) -> Option<(WriterId, u64)> {
-        // A clock that is years wrong only makes large times.
+        // A clock that is years ahead is harmless: it only produces large times.
         let wall = self.env.wall_millis().min(MAX_TIME / 2);
         let mut dots = self.dots.lock();
         if above(dots.writer) > dots.last {
@@ -93,7 +87,7 @@ impl K2v {
 
     /// The log's id and committed position. Any later read sees all changes up to that position. Blocks its thread.
     pub fn at(&self, engine: &dyn Engine) -> Result<LogPosition, MetaError> {
-        let log = self.opened(engine, |log| log.id)?;
+        let log = self.with_log(engine, |log| log.id)?;
         Ok(LogPosition { log, position: self.committed.load(Ordering::Acquire) })
     }
 
@@ -107,14 +101,14 @@ impl K2v {
         Ok(())
     }
 
-    fn opened<T>(&self, engine: &dyn Engine, work: impl FnOnce(&mut Log) -> T) -> Result<T, MetaError> {
+    fn with_log<T>(&self, engine: &dyn Engine, work: impl FnOnce(&mut Log) -> T) -> Result<T, MetaError> {
         let mut log = self.log.lock();
         if log.is_none() {
-            let kept = engine.get(Space::Node, LOG_KEY)?;
-            let kept = kept.map(|bytes| codec::decode::<Record>(&bytes)).transpose();
-            let kept = kept.map_err(|e| MetaError::corrupt("the record of the K2V log", e))?;
+            let stored = engine.get(Space::Node, LOG_KEY)?;
+            let stored = stored.map(|bytes| codec::decode::<Record>(&bytes)).transpose();
+            let stored = stored.map_err(|e| MetaError::corrupt("the record of the K2V log", e))?;
             let Record { id, ceiling } =
-                kept.unwrap_or_else(|| Record { id: LogId(self.env.random_u64()), ceiling: 0 });
+                stored.unwrap_or_else(|| Record { id: LogId(self.env.random_u64()), ceiling: 0 });
             let opened = self.begin(engine, id, ceiling)?;
             self.committed.store(opened.last, Ordering::Release);
             *log = Some(opened);
@@ -141,7 +135,7 @@ impl K2v {
         if !overlay.has_items() {
             return Ok(Numbered::default());
         }
-        let (changed, up_to) = self.opened(engine, |log| {
+        let (changed, up_to) = self.with_log(engine, |log| {
             let next = &mut || {
                 log.last += 1;
                 log.last
@@ -152,7 +146,7 @@ impl K2v {
         Ok(Numbered { changed, up_to })
     }
 
-    /// Tells that the batch with these changes is committed.
+    /// Advances the committed position and fires watches. Call it once the batch with these changes is committed.
     pub(crate) fn committed(&self, numbered: &Numbered) {
         if numbered.changed.is_empty() {
             return;
@@ -162,7 +156,7 @@ impl K2v {
     }
 }
 
-/// The changes of one batch, in the log.
+/// The changes of one batch, and the last log position assigned to them.
 #[derive(Debug, Default)]
 pub(crate) struct Numbered {
     changed: Vec<Changed>,
@@ -175,12 +169,12 @@ mod tests {
     use crate::meta::memory::MemoryDisk;
 
     #[test]
-    fn the_log_record_keeps_its_form() {
+    fn log_record_encoding_is_stable() {
         crate::forms::check::<Record>();
     }
 
     #[test]
-    fn dots_ascend_and_a_made_up_token_gets_another_writer() {
+    fn dots_increase_and_a_forged_token_rotates_the_writer_id() {
         let k2v = K2v::new(Env::real_with_clock_offset(-3_000_000_000_000));
         let nothing = |_: WriterId| 0;
         let (w, first) = k2v.next_dot(&nothing).unwrap();
@@ -195,12 +189,12 @@ mod tests {
     }
 
     #[test]
-    fn positions_ascend_over_restarts_and_a_lost_record_is_another_log() {
+    fn positions_increase_across_restarts_and_a_lost_record_starts_a_new_log() {
         let engine = MemoryDisk::new().open().unwrap();
         // With a clock before 1970, positions cannot rely on the time.
         let env = || Env::real_with_clock_offset(-3_000_000_000_000);
         let next = |k2v: &K2v| {
-            k2v.opened(&engine, |log| {
+            k2v.with_log(&engine, |log| {
                 log.last += 1;
                 log.last
             })

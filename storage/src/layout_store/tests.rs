@@ -38,7 +38,7 @@ async fn started(engine: &Arc<dyn Engine>) -> (LayoutStore, ActiveLayout) {
 }
 
 #[tokio::test]
-async fn a_node_goes_on_alone_whatever_the_others_do() {
+async fn a_forced_cluster_overrides_a_layout_change_in_progress() {
     let engine = engine();
     let (store, first) = started(&engine).await;
     let role = |zone: &str| Role { zone: zone.into(), capacity: 1 << 30, tags: vec![], witness: false };
@@ -46,14 +46,17 @@ async fn a_node_goes_on_alone_whatever_the_others_do() {
     let both = compute(Some(first.newest()), &roles, &PARAMETERS, 0).unwrap().0;
     let moving = first.apply(both).unwrap();
     store.keep(&moving).await.unwrap();
-    let version = store.go_on_alone(PlantedBugs::default()).await.unwrap();
+    let version = store.force_single_node_layout(PlantedBugs::default()).await.unwrap();
     let (layout, _) = open(&engine).kept().await;
     assert_eq!((layout.current.version, layout.phase), (version, Phase::Stable));
     assert_eq!(layout.storage_nodes(), [ME]);
     assert!(layout.epoch > moving.epoch + 100 && store.state(P) == PartitionState::Member);
     assert_eq!(open(&engine).synced(), version);
     let outsider = LayoutStore::open(Env::real(), engine.clone(), NodeId([9; 32]), empty()).unwrap();
-    assert!(matches!(outsider.go_on_alone(PlantedBugs::default()).await, Err(ForceError::NoRole)));
+    assert!(matches!(
+        outsider.force_single_node_layout(PlantedBugs::default()).await,
+        Err(ForceError::NoRole)
+    ));
 }
 
 #[tokio::test]
@@ -101,7 +104,7 @@ async fn a_node_that_went_back_in_time_is_lost_and_takes_a_higher_incarnation() 
 }
 
 #[tokio::test]
-async fn what_was_kept_before_states_were_is_complete() {
+async fn a_layout_stored_without_partition_states_counts_as_complete() {
     let engine = engine();
     let first = on(&empty(), ME);
     let batch = Batch::of_put(Space::Node, REGISTER_KEY, codec::encode(&LayoutRegister::new(first)));

@@ -29,12 +29,18 @@ impl Batch {
 
     /// A batch that removes one key.
     pub fn of_delete(space: Space, key: impl Into<Bytes>) -> Self {
+        Self::of_deletes(space, [key])
+    }
+
+    pub fn of_deletes(space: Space, keys: impl IntoIterator<Item = impl Into<Bytes>>) -> Self {
         let mut batch = Self::new();
-        batch.delete(space, key);
+        for key in keys {
+            batch.delete(space, key);
+        }
         batch
     }
 
-    /// Writes `value` at `key`, whatever the batch held there.
+    /// Writes `value` at `key`, replacing any earlier operation on that key.
     pub fn put(&mut self, space: Space, key: impl Into<Bytes>, value: impl Into<Bytes>) {
         self.set(space, key.into(), Some(value.into()));
     }

@@ -47,7 +47,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-/// Details below this stay in the tree, in bytes: a blob costs a second read.
+/// Details smaller than this many bytes stay in the tree, because a blob costs a second read.
 const BLOB_MIN: u32 = 2048;
 /// How many entries a scan steps over to reach a near key before it starts a new search.
 const STEPS_BEFORE_SEEK: usize = 4;
@@ -94,7 +94,7 @@ impl Config {
         self
     }
 
-    /// The busy keyspaces share seven eighths, the others the rest. A flush takes a dozen syncs however small the memtable is: 200 ms on a hard disk,
+    /// Busy keyspaces share 7/8 of the budget, the others 1/8. A flush takes a dozen syncs however small the memtable is: 200 ms on a hard disk,
     /// for half of which the keyspace is locked.
     fn memtable_of(&self, space: Space) -> u64 {
         let busy = Space::ALL.iter().filter(|s| s.is_busy()).count() as u64;
@@ -116,12 +116,12 @@ pub struct FjallEngine {
     /// Each keyspace's blob sizes at its last compaction.
     examined: Vec<Mutex<Blobs>>,
     /// Keyspaces that were not there when the directory was opened.
-    made: Vec<Space>,
+    created: Vec<Space>,
     /// The corruption found when the directory was opened, if any.
     damage: Option<String>,
     /// The configured journal limit. Above twice this size, `tidy` forces flushes to release journals.
     journal_bytes: u64,
-    /// Exists when a write failed: the next start must not trust what it reads.
+    /// A file that is created when a write fails, so that the next start marks the metadata as untrusted.
     failure_flag: PathBuf,
     poisoned: AtomicBool,
     /// Whether there are batches that were not synced.
@@ -131,27 +131,27 @@ pub struct FjallEngine {
     /// The state before the batch that is being written.
     before: RwLock<Option<Snapshot>>,
     /// The directory lock, held from before the engine opens. Released last.
-    _held: Option<File>,
+    _directory_lock: Option<File>,
 }
 
 impl FjallEngine {
     /// Opens or creates the directory and checks its owner (see [`format::claim`]). Marks the metadata as untrusted if it may be incomplete
-    /// ([`format::doubt`]).
+    /// ([`format::mark_untrusted`]).
     pub fn open(config: &Config, identity: &Identity) -> Result<Self, MetaError> {
         let engine = Self::open_unclaimed(config)?;
         format::claim(&engine, identity)?;
-        for space in format::vanished(&engine, &engine.made)? {
-            format::doubt(&engine, &format!("the tables of `{}` are missing", space.name()))?;
+        for space in format::vanished(&engine, &engine.created)? {
+            format::mark_untrusted(&engine, &format!("the tables of `{}` are missing", space.name()))?;
             if space == Space::BlockIndex {
                 engine.commit(Batch::of_delete(Space::Node, format::INDEX_KEY), true)?;
             }
         }
         if let Some(damage) = &engine.damage {
-            format::doubt(&engine, damage)?;
+            format::mark_untrusted(&engine, damage)?;
         }
         let failed = io_error("checking for an earlier write failure");
         if engine.failure_flag.try_exists().map_err(&failed)? {
-            format::doubt(&engine, "a write failed before the last start")?;
+            format::mark_untrusted(&engine, "a write failed before the last start")?;
             std::fs::remove_file(&engine.failure_flag).map_err(&failed)?;
         }
         Ok(engine)
@@ -159,7 +159,7 @@ impl FjallEngine {
 
     /// Opens or creates the directory without checking its owner.
     pub(crate) fn open_unclaimed(config: &Config) -> Result<Self, MetaError> {
-        let held = lock_directory(&config.path)?;
+        let directory_lock = lock_directory(&config.path)?;
         let damage = journals::repair(&config.path).map_err(|error| error.in_directory(&config.path))?;
         let failed = |e| open_error(&config.path, e);
         spin::prevent();
@@ -169,10 +169,10 @@ impl FjallEngine {
             .worker_threads(config.workers.max(1))
             .open()
             .map_err(failed)?;
-        let (mut spaces, mut made) = (Vec::with_capacity(Space::COUNT), Vec::new());
+        let (mut spaces, mut created) = (Vec::with_capacity(Space::COUNT), Vec::new());
         for space in Space::ALL {
             if !db.keyspace_exists(space.name()) {
-                made.push(space);
+                created.push(space);
             }
             let options = || {
                 let options = KeyspaceCreateOptions::default().max_memtable_size(config.memtable_of(space));
@@ -185,25 +185,21 @@ impl FjallEngine {
             };
             spaces.push(db.keyspace(space.name(), options).map_err(failed)?);
         }
-        let (poisoned, unsynced) = (AtomicBool::new(false), AtomicBool::new(false));
-        let (writing, before) = (Mutex::default(), RwLock::default());
-        let (spaces, failure_flag) = (Arc::new(spaces), config.path.with_extension("failed"));
-        let journal_bytes = config.journal_bytes.max(MIN_JOURNAL);
         let examined = spaces.iter().map(|space| Mutex::new(Blobs { dead: 0, ..Blobs::of(space) })).collect();
         Ok(Self {
             db,
-            spaces,
+            spaces: Arc::new(spaces),
             files: HeldFiles::default(),
             examined,
-            made,
+            created,
             damage,
-            journal_bytes,
-            failure_flag,
-            poisoned,
-            unsynced,
-            writing,
-            before,
-            _held: held,
+            journal_bytes: config.journal_bytes.max(MIN_JOURNAL),
+            failure_flag: config.path.with_extension("failed"),
+            poisoned: AtomicBool::new(false),
+            unsynced: AtomicBool::new(false),
+            writing: Mutex::default(),
+            before: RwLock::default(),
+            _directory_lock: directory_lock,
         })
     }
 
@@ -215,8 +211,9 @@ impl FjallEngine {
     /// that never reached the disk, even to the next process. (A full disk fails before that point, and the data of a failed flush is still in the
     /// journal.)
     fn poison(&self, doing: &'static str, error: fjall::Error) -> MetaError {
-        let says_no = [ErrorKind::StorageFull, ErrorKind::QuotaExceeded, ErrorKind::ReadOnlyFilesystem];
-        let is_in_doubt = matches!(&error, fjall::Error::Io(e) if !says_no.contains(&e.kind()));
+        let clean_failures =
+            [ErrorKind::StorageFull, ErrorKind::QuotaExceeded, ErrorKind::ReadOnlyFilesystem];
+        let is_in_doubt = matches!(&error, fjall::Error::Io(e) if !clean_failures.contains(&e.kind()));
         if !self.poisoned.swap(true, Ordering::AcqRel)
             && is_in_doubt
             && let Err(error) = std::fs::write(&self.failure_flag, doing)
@@ -226,7 +223,7 @@ impl FjallEngine {
         engine_error(doing, error)
     }
 
-    /// An unreadable file shows as 0, and in the logs.
+    /// The size of the journals on disk. An unreadable file is reported as 0 and logged.
     fn journal_bytes(&self) -> u64 {
         self.db.journal_disk_space().unwrap_or(0)
     }
@@ -236,8 +233,8 @@ impl FjallEngine {
         self.files.hold_blobs(self.space(Space::Detail));
         // The engine releases unused tree versions whenever it starts a flush of any keyspace.
         self.files.release(&self.db, &self.spaces, || {
-            self.commit(upkeep::marks(&[Space::Node]), false)?;
-            upkeep::write_out(std::slice::from_ref(self.space(Space::Node)))
+            self.commit(upkeep::no_op_deletes(&[Space::Node]), false)?;
+            upkeep::flush_memtables(std::slice::from_ref(self.space(Space::Node)))
         })
     }
 
@@ -277,7 +274,7 @@ impl Engine for FjallEngine {
                 None => write.remove(self.space(space), key),
             }
         }
-        let _alone = self.writing.lock();
+        let _guard = self.writing.lock();
         *self.before.write() = Some(self.db.snapshot());
         let written = write.commit();
         *self.before.write() = None;
@@ -286,7 +283,7 @@ impl Engine for FjallEngine {
     }
 
     fn sync(&self) -> Result<(), MetaError> {
-        let _alone = self.writing.lock();
+        let _guard = self.writing.lock();
         self.check_writable()?;
         if !self.unsynced.swap(false, Ordering::AcqRel) {
             return Ok(());
@@ -295,7 +292,7 @@ impl Engine for FjallEngine {
     }
 
     fn snapshot(&self) -> Arc<dyn View> {
-        // The lock is held while a new one is opened: no batch may begin in between.
+        // Hold the lock while opening a snapshot, so that no batch can begin meanwhile.
         let before = self.before.read();
         let snapshot = before.as_ref().map_or_else(|| self.db.snapshot(), Snapshot::clone);
         Arc::new(FjallView { snapshot, spaces: self.spaces.clone() })
@@ -317,8 +314,8 @@ impl Engine for FjallEngine {
         if self.journal_bytes() <= 2 * self.journal_bytes {
             return Ok(());
         }
-        self.commit(upkeep::marks(&Space::ALL), false)?;
-        upkeep::write_out(&self.spaces)
+        self.commit(upkeep::no_op_deletes(&Space::ALL), false)?;
+        upkeep::flush_memtables(&self.spaces)
     }
 
     fn stats(&self) -> Stats {
@@ -453,6 +450,8 @@ mod tests {
     use hayloft_common::id::ClusterId;
     use std::time::Duration;
 
+    const OURS: Identity = Identity { cluster: ClusterId([1; 16]), node: NodeId([2; 32]) };
+
     fn small(path: &Path) -> Config {
         // The smallest memtables, to force frequent flushes.
         Config { cache_bytes: 1 << 20, memtable_bytes: 1, workers: 1, ..Config::new(path) }
@@ -470,51 +469,48 @@ mod tests {
 
     /// Simulates a directory from a release that predates conditional writes.
     #[test]
-    fn a_directory_without_a_later_keyspace_opens_and_gets_it() {
+    fn missing_newer_keyspace_is_created_on_open() {
         let dir = tempfile::tempdir().unwrap();
-        let ours = Identity { cluster: ClusterId([1; 16]), node: NodeId([2; 32]) };
-        let engine = FjallEngine::open(&small(dir.path()), &ours).unwrap();
+        let engine = FjallEngine::open(&small(dir.path()), &OURS).unwrap();
         engine.commit(Batch::of_put(Space::Queue, "key", "value"), true).unwrap();
         engine.db.delete_keyspace(engine.space(Space::Promise).clone()).unwrap();
         drop(engine);
-        let engine = FjallEngine::open(&small(dir.path()), &ours).unwrap();
+        let engine = FjallEngine::open(&small(dir.path()), &OURS).unwrap();
         assert_eq!(engine.get(Space::Queue, b"key").unwrap().as_deref(), Some(&b"value"[..]));
         engine.commit(Batch::of_put(Space::Promise, "key", "value"), true).unwrap();
         assert!(engine.get(Space::Promise, b"key").unwrap().is_some());
     }
 
     #[test]
-    fn a_directory_that_may_lack_something_says_so_once() {
+    fn possibly_incomplete_directory_is_marked_untrusted_once() {
         let dir = tempfile::tempdir().unwrap();
-        let ours = Identity { cluster: ClusterId([1; 16]), node: NodeId([2; 32]) };
         let config = small(&dir.path().join("db"));
-        let open = || FjallEngine::open(&config, &ours).unwrap();
-        let doubt = |engine: &FjallEngine| engine.get(Space::Node, format::UNTRUSTED_KEY).unwrap();
+        let open = || FjallEngine::open(&config, &OURS).unwrap();
+        let untrusted_reason = |engine: &FjallEngine| engine.get(Space::Node, format::UNTRUSTED_KEY).unwrap();
         let engine = open();
         let tables = engine.space(Space::Detail).path().to_owned();
-        assert_eq!(doubt(&engine), None);
+        assert_eq!(untrusted_reason(&engine), None);
         engine.poison("a test", fjall::Error::Io(std::io::Error::other("a test")));
         drop(engine);
         let engine = open();
-        assert!(doubt(&engine).is_some());
+        assert!(untrusted_reason(&engine).is_some());
         engine.commit(Batch::of_delete(Space::Node, format::UNTRUSTED_KEY), true).unwrap();
         drop(engine);
-        assert_eq!(doubt(&open()), None);
+        assert_eq!(untrusted_reason(&open()), None);
         std::fs::remove_file(tables.join("current")).unwrap();
         let engine = open();
-        assert!(String::from_utf8_lossy(&doubt(&engine).unwrap()).contains("detail"));
+        assert!(String::from_utf8_lossy(&untrusted_reason(&engine).unwrap()).contains("detail"));
     }
 
     #[test]
     fn a_second_opening_and_another_node_are_refused() {
         let dir = tempfile::tempdir().unwrap();
-        let ours = Identity { cluster: ClusterId([1; 16]), node: NodeId([2; 32]) };
-        let engine = FjallEngine::open(&small(dir.path()), &ours).unwrap();
-        assert!(matches!(FjallEngine::open(&small(dir.path()), &ours), Err(MetaError::Locked { .. })));
+        let engine = FjallEngine::open(&small(dir.path()), &OURS).unwrap();
+        assert!(matches!(FjallEngine::open(&small(dir.path()), &OURS), Err(MetaError::Locked { .. })));
         drop(engine);
-        let other = Identity { node: NodeId([3; 32]), ..ours };
+        let other = Identity { node: NodeId([3; 32]), ..OURS };
         assert!(matches!(FjallEngine::open(&small(dir.path()), &other), Err(MetaError::OtherNode { .. })));
-        FjallEngine::open(&small(dir.path()), &ours).unwrap();
+        FjallEngine::open(&small(dir.path()), &OURS).unwrap();
     }
 
     #[test]
@@ -530,15 +526,11 @@ mod tests {
 
     /// Replicas receive the same rows. While one flushes, the others must stay responsive.
     #[test]
-    fn replicas_do_not_write_their_buffers_out_at_the_same_time() {
+    fn replicas_do_not_flush_memtables_at_the_same_time() {
         let open = |node: NodeId| {
             let dir = tempfile::tempdir().unwrap();
             let config = Config { memtable_bytes: 4 << 20, ..small(dir.path()) }.for_node(&node);
-            (
-                FjallEngine::open(&config, &Identity { cluster: ClusterId([1; 16]), node }).unwrap(),
-                config,
-                dir,
-            )
+            (FjallEngine::open(&config, &Identity { node, ..OURS }).unwrap(), config, dir)
         };
         let replicas = [open(NodeId([0; 32])), open(NodeId([255; 32]))];
         let space = Space::ALL.into_iter().find(|space| space.is_busy()).unwrap();
@@ -547,8 +539,7 @@ mod tests {
         assert!(bytes < replicas[1].1.memtable_of(space));
         for (engine, ..) in &replicas {
             for key in 0..=bytes / 1000 {
-                let mut batch = Batch::new();
-                batch.put(space, key.to_be_bytes().to_vec(), vec![7; 1000]);
+                let batch = Batch::of_put(space, key.to_be_bytes().to_vec(), vec![7; 1000]);
                 engine.commit(batch, false).unwrap();
             }
         }

@@ -5,19 +5,13 @@
 
 use super::{Batch, Engine, MetaError, Space};
 use hayloft_common::codec::{self, Format};
+pub use hayloft_common::id::Identity;
 use hayloft_common::id::{ClusterId, NodeId};
 use serde::{Deserialize, Serialize};
 
 /// The keyspace format version that this release writes. Version 1 is the first.
 pub const FORMAT: u16 = 1;
 const RECORD_KEY: &[u8] = b"format";
-
-/// The cluster and node that own the metadata.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Identity {
-    pub cluster: ClusterId,
-    pub node: NodeId,
-}
 
 #[derive(Serialize, Deserialize)]
 struct Record {
@@ -68,8 +62,7 @@ pub fn claim(engine: &dyn Engine, identity: &Identity) -> Result<(), MetaError> 
 
 fn write_record(engine: &dyn Engine, identity: &Identity) -> Result<(), MetaError> {
     let record = Record { format: FORMAT, cluster: identity.cluster, node: identity.node };
-    let mut batch = Batch::new();
-    batch.put(Space::Node, RECORD_KEY, codec::encode(&record));
+    let mut batch = Batch::of_put(Space::Node, RECORD_KEY, codec::encode(&record));
     // Changes that were staged in one cluster mean nothing in another.
     if engine.get(Space::Node, STAGED_KEY)?.is_some() {
         batch.delete(Space::Node, STAGED_KEY);
@@ -99,9 +92,9 @@ pub const INDEX_KEY: &[u8] = b"block index";
 /// The names of all keyspaces that were ever made here.
 const SPACES_KEY: &[u8] = b"keyspaces";
 
-/// Returns the keyspaces in `made` that had existed before, which happens when the engine drops one with corrupt files. Also records all current
+/// Returns the keyspaces in `created` that had existed before, which happens when the engine drops one with corrupt files. Also records all current
 /// keyspaces.
-pub fn vanished(engine: &dyn Engine, made: &[Space]) -> Result<Vec<Space>, MetaError> {
+pub fn vanished(engine: &dyn Engine, created: &[Space]) -> Result<Vec<Space>, MetaError> {
     let known = engine.get(Space::Node, SPACES_KEY)?.unwrap_or_default();
     let is_known =
         |space: &Space| known.split(|byte| *byte == b' ').any(|name| name == space.name().as_bytes());
@@ -109,11 +102,11 @@ pub fn vanished(engine: &dyn Engine, made: &[Space]) -> Result<Vec<Space>, MetaE
         let batch = Batch::of_put(Space::Node, SPACES_KEY, Space::ALL.map(Space::name).join(" "));
         engine.commit(batch, true)?;
     }
-    Ok(made.iter().copied().filter(is_known).collect())
+    Ok(created.iter().copied().filter(is_known).collect())
 }
 
 /// Marks the metadata as untrusted for `reason`, unless it is marked already.
-pub fn doubt(engine: &dyn Engine, reason: &str) -> Result<(), MetaError> {
+pub fn mark_untrusted(engine: &dyn Engine, reason: &str) -> Result<(), MetaError> {
     if engine.get(Space::Node, UNTRUSTED_KEY)?.is_some() {
         return Ok(());
     }
@@ -161,7 +154,7 @@ mod tests {
     }
 
     #[test]
-    fn the_record_keeps_its_form() {
+    fn format_record_encoding_is_stable() {
         crate::forms::check::<Record>();
     }
 
@@ -181,10 +174,8 @@ mod tests {
             claim(&engine, &Identity { cluster, ..OURS }),
             Err(MetaError::OtherCluster { found: OURS.cluster, expected: cluster })
         );
-        let mut batch = Batch::new();
         let future = Record { format: 7, cluster: OURS.cluster, node: OURS.node };
-        batch.put(Space::Node, RECORD_KEY, codec::encode(&future));
-        engine.commit(batch, true).unwrap();
+        engine.commit(Batch::of_put(Space::Node, RECORD_KEY, codec::encode(&future)), true).unwrap();
         assert_eq!(claim(&engine, &OURS), Err(MetaError::UnknownFormat { found: 7, known: FORMAT }));
     }
 

@@ -9,13 +9,13 @@
 //! - *Failed sync* ([`Fault::Sync`]): the batch counts as written but not synced, so a crash may keep it or
 //!   lose it; the engine is poisoned. The caller must treat it as unknown, which is the case to test.
 //! - *Failed read* ([`Fault::Read`]): one read fails.
-//! - *Torn snapshots* ([`MemoryDisk::tear_snapshots`]): every other one shows what was written since
-//!   then without its details.
+//! - *Torn snapshots* ([`MemoryDisk::tear_snapshots`]): every second snapshot shows the rows written since
+//!   that call, but not their details.
 //! - *Full disk* ([`MemoryDisk::set_full`]): as failed writes, until space is freed and the engine is opened again.
 //! - *Lost* ([`MemoryDisk::wipe`]): nothing is left.
 //! - Out of scope: torn batches and bit rot (fjall's journal and tables carry checksums).
 //!
-//! Time costs nothing here. Reads are consistent without holding up writers: a snapshot shares the maps and
+//! Latency is not modelled. Reads are consistent without holding up writers: a snapshot shares the maps and
 //! a writer copies only the pieces it changes (`map`).
 
 mod map;
@@ -28,7 +28,7 @@ use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::sync::Arc;
 
-type Maps = Vec<Arc<Map>>;
+type Maps = [Arc<Map>; Space::COUNT];
 
 /// A fault to inject.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -38,10 +38,11 @@ pub enum Fault {
     Read,
 }
 
-/// The disk below the engine: what outlives a process.
-#[derive(Clone)]
+/// The simulated disk under the engine. Its state survives a process restart.
+#[derive(Clone, Default)]
 pub struct MemoryDisk(Arc<Mutex<State>>);
 
+#[derive(Default)]
 struct State {
     /// What readers see.
     live: Maps,
@@ -63,40 +64,17 @@ struct State {
     syncs: u64,
 }
 
-impl Default for MemoryDisk {
-    fn default() -> Self {
-        Self::new()
-    }
-}
-
 impl MemoryDisk {
     /// An empty disk.
     pub fn new() -> Self {
-        let empty: Maps = (0..Space::COUNT).map(|_| Arc::default()).collect();
-        Self(Arc::new(Mutex::new(State {
-            live: empty.clone(),
-            stable: empty,
-            unsynced: Vec::new(),
-            generation: 0,
-            open: false,
-            poisoned: false,
-            full: false,
-            fault: None,
-            torn: false,
-            snapshots: 0,
-            details_before: BTreeMap::new(),
-            commits: 0,
-            syncs: 0,
-        })))
+        Self::default()
     }
 
-    /// Another disk with what is durable on this one, like the snapshot of a stopped VM.
+    /// Copies this disk's durable state to a new disk, like a snapshot of a stopped VM.
     #[must_use]
     pub fn copy(&self) -> Self {
-        let (copy, stable) = (Self::new(), self.0.lock().stable.clone());
-        copy.0.lock().live.clone_from(&stable);
-        copy.0.lock().stable = stable;
-        copy
+        let stable = self.0.lock().stable.clone();
+        Self(Arc::new(Mutex::new(State { live: stable.clone(), stable, ..State::default() })))
     }
 
     /// Opens the engine; one at a time.
@@ -145,11 +123,10 @@ impl MemoryDisk {
         self.0.lock().full
     }
 
-    /// Loses everything, as a metadata directory that was removed while its node was down. Handles are dead.
+    /// Erases everything, as if the metadata directory were removed while its node was down. Open handles become invalid.
     pub fn wipe(&self) {
         let mut state = self.0.lock();
-        let empty: Maps = (0..Space::COUNT).map(|_| Arc::default()).collect();
-        (state.live, state.stable) = (empty.clone(), empty);
+        (state.live, state.stable) = (Maps::default(), Maps::default());
         state.unsynced.clear();
         state.generation += 1;
         (state.open, state.poisoned, state.full, state.fault) = (false, false, false, None);
@@ -200,7 +177,7 @@ fn apply(maps: &mut Maps, batch: Batch) {
     }
 }
 
-/// The engine on a [`MemoryDisk`]. Dropping it is a kill: all that was committed stays.
+/// The engine on a [`MemoryDisk`]. Dropping it simulates killing the process: all committed batches are kept.
 pub struct MemoryEngine {
     disk: MemoryDisk,
     generation: u64,
@@ -305,22 +282,13 @@ impl Engine for MemoryEngine {
 
     fn stats(&self) -> Stats {
         let state = self.disk.0.lock();
-        let spaces = Space::ALL
-            .into_iter()
-            .map(|space| {
-                let map = &state.live[space.index()];
-                let bytes = map.iter().map(|(k, v)| (k.len() + v.len()) as u64).sum();
-                SpaceStats {
-                    space,
-                    entries: map.len() as u64,
-                    bytes,
-                    removals: 0,
-                    dead_bytes: 0,
-                    unexamined_bytes: 0,
-                }
-            })
-            .collect();
-        Stats { spaces, ..Stats::default() }
+        let spaces = Space::ALL.map(|space| {
+            let map = &state.live[space.index()];
+            let entries = map.len() as u64;
+            let bytes = map.iter().map(|(k, v)| (k.len() + v.len()) as u64).sum();
+            SpaceStats { space, entries, bytes, removals: 0, dead_bytes: 0, unexamined_bytes: 0 }
+        });
+        Stats { spaces: spaces.to_vec(), ..Stats::default() }
     }
 
     fn is_poisoned(&self) -> bool {
@@ -369,11 +337,7 @@ fn scan_map(map: &Map, range: &KeyRange, direction: Direction, visit: &mut Visit
                 Step::Seek(target) => {
                     // A target that the scan has already passed is ignored, and the scan continues after the current key.
                     break match direction {
-                        Direction::Forward if *target <= **key => {
-                            let mut next = key.to_vec();
-                            next.push(0);
-                            next
-                        }
+                        Direction::Forward if *target <= **key => [&key[..], &[0]].concat(),
                         Direction::Reverse if *target > **key => key.to_vec(),
                         _ => target,
                     };
@@ -391,20 +355,15 @@ mod tests {
     use crate::meta::conformance;
 
     fn put(key: &str) -> Batch {
-        let mut batch = Batch::new();
-        batch.put(Space::Node, key.to_owned(), "v");
-        batch
+        Batch::of_put(Space::Node, key.to_owned(), "v")
     }
 
     fn keys(engine: &MemoryEngine) -> String {
-        let mut out = String::new();
+        let mut out = Vec::new();
         engine
-            .scan(Space::Node, &KeyRange::all(), Direction::Forward, &mut |key, _| {
-                out.push_str(std::str::from_utf8(key).unwrap());
-                Step::Next
-            })
+            .for_each(Space::Node, &KeyRange::all(), &mut |key, _| out.extend_from_slice(&key[..]))
             .unwrap();
-        out
+        String::from_utf8(out).unwrap()
     }
 
     #[test]
@@ -452,7 +411,7 @@ mod tests {
     }
 
     #[test]
-    fn a_full_disk_takes_nothing_until_there_is_room_and_it_is_opened_again() {
+    fn full_disk_rejects_writes_until_space_is_freed_and_the_engine_is_reopened() {
         let disk = MemoryDisk::new();
         let engine = disk.open().unwrap();
         engine.commit(put("a"), true).unwrap();

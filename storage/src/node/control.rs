@@ -1,4 +1,4 @@
-//! What a node knows of its cluster: the layout in force, the other members, and which partitions it serves.
+//! A node's cluster state: the active layout, the other members, and the partitions that it serves.
 //!
 //! Every data request is checked here before anything is read or written (`common/docs/design.md`, "Layout"): an epoch older
 //! than this node's is refused with the layout attached, so that a stale gateway corrects itself; a newer one is refused as
@@ -51,9 +51,9 @@ impl Control {
     }
 
     /// Refuses partitions that are assigned to other nodes or are not currently served: leftovers, and those that may lack acknowledged writes.
-    pub(crate) fn check_placement(&self, place: &Hash) -> Result<(), RpcError> {
+    pub(crate) fn check_placement(&self, placement: &Hash) -> Result<(), RpcError> {
         let layout = self.cluster.layout();
-        let partition = layout.partition_of(place);
+        let partition = layout.partition_of(placement);
         let text = if !layout.holds(self.id, partition) {
             "this node does not hold that partition"
         } else if self.layout_store.state(partition) != PartitionState::Member {

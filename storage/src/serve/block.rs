@@ -6,12 +6,12 @@
 //! answered only after bytes, index entry and reference are durable. What a crash leaves in between is at worst
 //! bytes without an entry, which a scan of the disks finds.
 
-use super::{Answer, Request, Service, reply};
+use super::{Answer, Request, Service, check_at_most, reply};
 use crate::arrivals::{Arrival, Record};
 use crate::blocks::{BlockError, Location, Purpose};
 use crate::commit::{FeedOfWrite, Job};
-use crate::meta::{Batch, Space};
-use crate::node::index_entry;
+use crate::meta::Batch;
+use crate::node::{index_entry, indexed_location};
 use crate::tables::queue::{self, Work};
 use crate::workers::repair::{backlog, read_ahead};
 use crate::workers::support::block_copies;
@@ -71,7 +71,7 @@ impl Service {
                 what: "the block took too long to bring rows with it".into(),
             });
         }
-        // After the body, because key rotation relies on a commit within one deadline of this check.
+        // Check after receiving the body, because key rotation relies on the commit following within one call deadline.
         let feed = self.check_write(peer, &write.rows, &write.events)?;
         self.check_overwrite(write.mode, &write.rows).await?;
         let put = PutBlock { write: None, ..put };
@@ -85,16 +85,20 @@ impl Service {
         let (envelope, arrival) = self.receive_block(peer, &mut put, body).await?;
         let until = self.node.env.now() + left;
         let pool = self.node.control.cluster.pool();
-        let keeps_up = others.iter().all(|node| pool.upload_backlog(*node, 0) < MAX_RELAY_BACKLOG);
-        let room =
-            self.relay_budget.clone().try_acquire_many_owned(envelope.len() as u32).ok().filter(|_| keeps_up);
-        let passes = room.is_some();
-        if let Some(room) = room {
+        let is_backlog_short = others.iter().all(|node| pool.upload_backlog(*node, 0) < MAX_RELAY_BACKLOG);
+        let permit = self
+            .relay_budget
+            .clone()
+            .try_acquire_many_owned(envelope.len() as u32)
+            .ok()
+            .filter(|_| is_backlog_short);
+        let passes = permit.is_some();
+        if let Some(permit) = permit {
             // Only gateways may send a client's rows.
             let put = PutBlock { write: None, ..put.clone() };
             let (cluster, envelope) = (self.node.control.cluster.clone(), envelope.clone());
             self.node.env.spawn("block passed on", async move {
-                let _room = room;
+                let _permit = permit;
                 let send = |node| relay_to(&cluster, epoch, node, &put, &envelope, until);
                 futures::future::join_all(others.into_iter().map(send)).await;
             });
@@ -118,9 +122,11 @@ impl Service {
         {
             put.write = None;
         }
-        // Only a block may be slow. Rows keep their deadline, which key rotation counts from their last check.
-        let is_prompt = self.node.env.now().saturating_sub(began) <= CALL_DEADLINE;
-        put.write.take_if(|write| !is_prompt || self.check_write(peer, &write.rows, &write.events).is_err());
+        // Only the block may exceed the call deadline. Rows must meet it, because key rotation counts it from their last check.
+        let is_within_deadline = self.node.env.now().saturating_sub(began) <= CALL_DEADLINE;
+        put.write.take_if(|write| {
+            !is_within_deadline || self.check_write(peer, &write.rows, &write.events).is_err()
+        });
         Ok((envelope, arrival))
     }
 
@@ -146,7 +152,7 @@ impl Service {
         let mut guard = self.node.blocks.checkpoints.begin();
         let (_lock, before) = self.lock_for_put(block).await?;
         let replaces_fragment = before.is_some_and(|before| before.fragment.is_some());
-        // A replay keeps the index entry that it finds, so the replacement of a fragment is synced in the engine.
+        // Replay never overwrites an index entry, so replacing a fragment needs an engine sync instead of a redo record.
         let writes_redo = self.node.blocks.store.syncs()
             && !replaces_fragment
             && (object.is_some() || self.node.blocks.store.packs(envelope.len()));
@@ -183,7 +189,7 @@ impl Service {
             }
         };
         let mut done = self.node.rows.submit_at(epoch, job.with_feed(feed)).await?;
-        // The spool's usage includes the block only from its commit on.
+        // Release the claim only now, because the spool's usage does not include the block before its commit.
         drop(spooled);
         refuse_deleted(&done.refused)?;
         if done.is_written() {
@@ -202,7 +208,7 @@ impl Service {
         Ok(WriteRowsReply { outcomes: done.rows, feed: done.feed })
     }
 
-    /// The index entry of a new whole copy, and its trim if this node may keep less.
+    /// The index entry of a new whole copy, plus a queued trim if this node's share may be smaller.
     fn entries_of_copy(&self, block: Hash, location: &Location) -> Batch {
         let layout = self.node.control.cluster.layout();
         let partition = layout.partition_of(&place_of_block(&block));
@@ -229,9 +235,7 @@ impl Service {
 
     pub(super) async fn refer_blocks(&self, request: Request<ReferBlocks>) -> Answer {
         let Request { epoch, message: request, .. } = request;
-        if request.references.len() > MAX_REFERENCES {
-            return Err(RpcError::bad_request(format!("more than {MAX_REFERENCES} references")));
-        }
+        check_at_most(request.references.len(), MAX_REFERENCES, "references")?;
         self.node.rows.metadata_space.check()?;
         let mut references = Vec::with_capacity(request.references.len());
         for reference in &request.references {
@@ -243,33 +247,30 @@ impl Service {
         refuse_deleted(&done.refused)?;
         // The references are now live, so none of these blocks can be released.
         let layout = self.node.control.cluster.layout();
-        let (mut answer, mut wanted) = (ReferBlocksReply::default(), Vec::new());
+        let (mut response, mut wanted) = (ReferBlocksReply::default(), Vec::new());
         for BlockRefRow { block, class, .. } in references {
             let held = self.node.blocks.held(self.node.blocks.locate(block).await?);
             match held {
-                Share::Nothing => answer.missing.push(block),
-                Share::Fragment(index) => answer.fragments.push((block, index)),
+                Share::Nothing => response.missing.push(block),
+                Share::Fragment(index) => response.fragments.push((block, index)),
                 Share::Whole => {}
             }
-            if !held.covers(layout.target_share(
-                self.node.id,
-                layout.partition_of(&place_of_block(&block)),
-                class,
-            )) {
+            let partition = layout.partition_of(&place_of_block(&block));
+            if !held.covers(layout.target_share(self.node.id, partition, class)) {
                 wanted.push(block);
             }
         }
         // A node that holds a reference must also hold its share of the block.
         self.background.check_blocks(&wanted).await?;
-        reply(&answer)
+        reply(&response)
     }
 
-    pub(super) async fn get_block(&self, Request { message: request, .. }: Request<GetBlock>) -> Answer {
-        Ok((message::encode(&()), Body::from(self.stored(request.block).await?)))
+    pub(super) async fn get_block(&self, Request { message, .. }: Request<GetBlock>) -> Answer {
+        Ok((message::encode(&()), Body::from(self.stored(message.block).await?)))
     }
 
-    pub(super) async fn get_slice(&self, Request { message: request, .. }: Request<GetSlice>) -> Answer {
-        let GetSlice { block, from, to } = request;
+    pub(super) async fn get_slice(&self, Request { message, .. }: Request<GetSlice>) -> Answer {
+        let GetSlice { block, from, to } = message;
         let envelope = self.stored(block).await?;
         let slice = self.node.rows.blocking(move |_| {
             let range = from as usize..to as usize;
@@ -288,10 +289,8 @@ impl Service {
 
     pub(super) async fn find_block(&self, request: Request<FindBlock>) -> Answer {
         let block = request.message.block;
-        let none =
-            || RpcError::remote(RemoteCode::NotFound, format!("block {block} is not stored on this node"));
-        let location =
-            self.node.blocks.locate(block).await?.filter(|at| at.fragment.is_none()).ok_or_else(none)?;
+        let location = self.node.blocks.locate(block).await?.filter(|at| at.fragment.is_none());
+        let location = location.ok_or_else(|| not_stored(block))?;
         let found = self.node.blocks.store.find(&block, &location).await?;
         let Some((file, at, len, crc)) = found else {
             return Err(RpcError::remote(
@@ -304,42 +303,32 @@ impl Service {
 
     /// Reads a block's envelope or fragment. If the copy is lost, queues the block to be fetched from another node.
     pub(super) async fn stored(&self, block: Hash) -> Result<Bytes, RpcError> {
-        let none =
-            || RpcError::remote(RemoteCode::NotFound, format!("block {block} is not stored on this node"));
-        let mut location = self.node.blocks.locate(block).await?.ok_or_else(none)?;
+        let mut location = self.node.blocks.locate(block).await?.ok_or_else(|| not_stored(block))?;
         let mut read = self.node.blocks.store.get(&block, &location).await;
         if read.as_ref().is_err_and(BlockError::is_lost_copy) {
             // The block may have been moved between the index lookup and the read.
-            let now = self.node.blocks.locate(block).await?.ok_or_else(none)?;
+            let now = self.node.blocks.locate(block).await?.ok_or_else(|| not_stored(block))?;
             if now != location {
                 location = now;
                 read = self.node.blocks.store.get(&block, &location).await;
             }
         }
-        match read {
-            Ok(envelope) => Ok(envelope),
-            Err(error) => {
-                if error.is_lost_copy() || !self.node.blocks.store.is_readable(&location) {
-                    tracing::warn!(%block, %error, "this node's copy of a block is lost; fetching it from another node");
-                    self.background.check_blocks(&[block]).await?;
-                }
-                Err(error.into())
-            }
+        if let Err(error) = &read
+            && (error.is_lost_copy() || !self.node.blocks.store.is_readable(&location))
+        {
+            tracing::warn!(%block, %error, "this node's copy of a block is lost; fetching it from another node");
+            self.background.check_blocks(&[block]).await?;
         }
+        Ok(read?)
     }
 
-    /// What this node has of some blocks on a disk that can be read.
-    pub(super) async fn have_blocks(&self, Request { message: request, .. }: Request<HaveBlocks>) -> Answer {
-        if request.blocks.len() > MAX_QUERY_BLOCKS {
-            return Err(RpcError::bad_request(format!("more than {MAX_QUERY_BLOCKS} blocks")));
-        }
+    /// Reports this node's readable share of each block.
+    pub(super) async fn have_blocks(&self, Request { message, .. }: Request<HaveBlocks>) -> Answer {
+        check_at_most(message.blocks.len(), MAX_QUERY_BLOCKS, "blocks")?;
         let shares = self.node.blocking(move |node| {
             let view = node.rows.engine.snapshot();
-            let held = |block: &Hash| {
-                let entry = view.get(Space::BlockIndex, block.as_bytes())?;
-                Ok(node.blocks.held(entry.and_then(|entry| Location::decode(&entry).ok())))
-            };
-            request.blocks.iter().map(held).collect::<Result<Vec<Share>, RpcError>>()
+            let held = |block: &Hash| Ok(node.blocks.held(indexed_location(&*view, block)?));
+            message.blocks.iter().map(held).collect::<Result<Vec<Share>, RpcError>>()
         });
         reply(&HaveBlocksReply::of(&shares.await?))
     }
@@ -350,7 +339,7 @@ impl Service {
             .blocking(|node| Ok(backlog::incomplete_partitions(node, &*node.rows.engine.snapshot())?));
         let mut incomplete = found.await?;
         incomplete.extend(self.node.control.not_serving());
-        // Until then, the queue may not name every block that is missing.
+        // Until the required verification has run, the queue may not list every missing block.
         if self.background.verification.is_required() {
             incomplete.extend(self.node.control.cluster.layout().current.partitions_of(self.node.id));
         }
@@ -362,12 +351,9 @@ impl Service {
     }
 
     /// Queues a check of a block whose copy a gateway found missing or corrupt.
-    pub(super) async fn report_block(
-        &self,
-        Request { message: request, .. }: Request<ReportBlock>,
-    ) -> Answer {
-        self.node.control.check_placement(&place_of_block(&request.block))?;
-        self.background.check_blocks(&[request.block]).await?;
+    pub(super) async fn report_block(&self, Request { message, .. }: Request<ReportBlock>) -> Answer {
+        self.node.control.check_placement(&place_of_block(&message.block))?;
+        self.background.check_blocks(&[message.block]).await?;
         reply(&())
     }
 }
@@ -381,11 +367,11 @@ async fn relay_to(
     envelope: &Bytes,
     until: Duration,
 ) {
-    for tries in 1.. {
+    for attempt in 1.. {
         let body = Body::from(envelope.clone());
         let Err(error) = cluster.call_at(epoch, node, put, body, CALL_DEADLINE).await else { return };
         let left = until.saturating_sub(cluster.env().now());
-        let pause = RELAY_BACKOFF.wait(tries);
+        let pause = RELAY_BACKOFF.wait(attempt);
         if !error.is_transient() || left <= pause {
             tracing::debug!(block = %put.block, node = %node.short(), %error, "cannot relay a block");
             return;
@@ -394,17 +380,16 @@ async fn relay_to(
     }
 }
 
+fn not_stored(block: Hash) -> RpcError {
+    RpcError::remote(RemoteCode::NotFound, format!("block {block} is not stored on this node"))
+}
+
 /// Fails if a reference has been deleted. Its version was garbage collected as abandoned and can never be written again.
 fn refuse_deleted(refused: &[Hash]) -> Result<(), RpcError> {
-    match refused.first() {
-        None => Ok(()),
-        Some(block) => Err(RpcError::remote(
-            RemoteCode::Conflict,
-            format!(
-                "the reference to block {block} was deleted: its version was garbage collected as abandoned"
-            ),
-        )),
-    }
+    let Some(block) = refused.first() else { return Ok(()) };
+    let text =
+        format!("the reference to block {block} was deleted: its version was garbage collected as abandoned");
+    Err(RpcError::remote(RemoteCode::Conflict, text))
 }
 
 /// Decodes a reference row. Its block must be `expected`, if given.

@@ -4,7 +4,7 @@ use super::{Answer, Request, Service, reply};
 use crate::blocks::DiskStats;
 use crate::meta::{Direction, KeyRange, Space, Step};
 use crate::node::Rows;
-use crate::space::{disk_free, disk_size, share_file_systems};
+use crate::space::{disk_free, disk_size, divide_shared_space};
 use crate::workers::repair::backlog;
 use hayloft_common::layout::Partition;
 use hayloft_common::schema::TableId;
@@ -18,43 +18,29 @@ use hayloft_proto::message::membership::{
 use std::collections::BTreeSet;
 
 impl Service {
-    pub(super) async fn exchange(&self, Request { message: request, peer, .. }: Request<Exchange>) -> Answer {
+    pub(super) async fn exchange(&self, Request { message, peer, .. }: Request<Exchange>) -> Answer {
         let membership = &self.node.control.membership;
-        let answer = membership.answer(&request);
+        let response = membership.answer(&message);
         membership.record_inbound(peer);
-        membership.check_for_clone(peer, &request);
-        reply(&answer)
+        membership.check_for_clone(peer, &message);
+        reply(&response)
     }
 
-    pub(super) async fn stage_changes(
-        &self,
-        Request { message: request, .. }: Request<StageChanges>,
-    ) -> Answer {
-        let staged = self.node.control.layout_store.stage(&request.staged).await?;
+    pub(super) async fn stage_changes(&self, Request { message, .. }: Request<StageChanges>) -> Answer {
+        let staged = self.node.control.layout_store.stage(&message.staged).await?;
         reply(&self.node.control.membership.merge_staged(&staged))
     }
 
-    pub(super) async fn prepare_layout(
-        &self,
-        Request { message: request, .. }: Request<PrepareLayout>,
-    ) -> Answer {
-        let answer = self.node.control.layout_store.prepare(request.epoch, request.ballot).await;
-        reply(&answer?)
+    pub(super) async fn prepare_layout(&self, Request { message, .. }: Request<PrepareLayout>) -> Answer {
+        reply(&self.node.control.layout_store.prepare(message.epoch, message.ballot).await?)
     }
 
-    pub(super) async fn accept_layout(
-        &self,
-        Request { message: request, .. }: Request<AcceptLayout>,
-    ) -> Answer {
-        let answer = self.node.control.layout_store.accept(request.ballot, &request.layout).await;
-        reply(&answer?)
+    pub(super) async fn accept_layout(&self, Request { message, .. }: Request<AcceptLayout>) -> Answer {
+        reply(&self.node.control.layout_store.accept(message.ballot, &message.layout).await?)
     }
 
-    pub(super) async fn learn_layout(
-        &self,
-        Request { message: request, .. }: Request<LearnLayout>,
-    ) -> Answer {
-        if self.node.control.cluster.learn(request.layout).await {
+    pub(super) async fn learn_layout(&self, Request { message, .. }: Request<LearnLayout>) -> Answer {
+        if self.node.control.cluster.learn(message.layout).await {
             return reply(&());
         }
         Err(RpcError::remote(RemoteCode::Conflict, "cannot adopt the layout; see this node's log"))
@@ -79,8 +65,7 @@ impl Service {
             }
             Ok(partitions.into_iter().collect())
         });
-        let found = found.await?;
-        reply(&Inventory { partitions: found })
+        reply(&Inventory { partitions: found.await? })
     }
 
     pub(super) async fn status(&self, _: Request<ReadStatus>) -> Answer {
@@ -140,7 +125,7 @@ impl Service {
 
     async fn disk_stats(&self) -> Result<Vec<DiskStats>, RpcError> {
         let disks = self.node.blocks.store.stats().await.map_err(|e| RpcError::internal(e.to_string()))?;
-        Ok(share_file_systems(disks))
+        Ok(divide_shared_space(disks))
     }
 
     async fn node_status(&self, disks: Vec<DiskStats>) -> Result<NodeStatus, RpcError> {

@@ -1,6 +1,6 @@
 //! The handler by which a node confirms its share of blocks to another that wants to trim (`common/docs/shares.md`).
 
-use super::{Answer, Request, Service, reply};
+use super::{Answer, Request, Service, check_at_most, reply};
 use crate::tables::Overlay;
 use futures::stream::{self, StreamExt as _};
 use hayloft_common::hash::Hash;
@@ -13,14 +13,12 @@ use hayloft_proto::error::{RemoteCode, RpcError};
 use hayloft_proto::message::block::{MAX_SHOW_SHARES, ShowShares, ShowSharesReply};
 
 /// Blocks of one request that are read at once.
-const PARALLEL: usize = 2;
+const CONCURRENT_READS: usize = 2;
 
 impl Service {
     /// References are read before bytes: a block that is seen under a live reference cannot be released in between.
     pub(super) async fn show_shares(&self, Request { message, .. }: Request<ShowShares>) -> Answer {
-        if message.blocks.len() > MAX_SHOW_SHARES {
-            return Err(RpcError::bad_request(format!("more than {MAX_SHOW_SHARES} blocks")));
-        }
+        check_at_most(message.blocks.len(), MAX_SHOW_SHARES, "blocks")?;
         let plane = self.node.rows.plane()?;
         let tables = plane.tables;
         let compared = self.node.blocking(move |node| {
@@ -36,7 +34,7 @@ impl Service {
         });
         let confirm =
             |(block, is_equal): (Hash, bool)| async move { is_equal && self.has_intact_share(block).await };
-        let confirmed = stream::iter(compared.await?).map(confirm).buffered(PARALLEL).collect().await;
+        let confirmed = stream::iter(compared.await?).map(confirm).buffered(CONCURRENT_READS).collect().await;
         // A snapshot may show a commit whose sync has not finished.
         plane.commit.barrier().await?;
         reply(&ShowSharesReply { confirmed })

@@ -30,7 +30,7 @@ pub struct Applied {
 pub(super) enum WriteKind {
     /// A plain write: refused if something newer is stored, collected or promised.
     Put,
-    /// A copy.
+    /// A row copied from another replica.
     Merge,
     /// The accept phase of a conditional write, which has already been checked.
     Accept,
@@ -50,10 +50,11 @@ pub(super) struct RowResult {
     pub(super) outcome: RowOutcome,
     /// For an incoming live row, whether it is still live after the merge.
     live: Option<bool>,
+    partition_key: Vec<u8>,
 }
 
 impl Tables {
-    /// Applies the rows of one request in order, all or none. `now_ms` (wall clock) only dates queue entries.
+    /// Applies the rows of one request in order, all or none. `now_ms` (wall clock) only timestamps queue entries.
     /// After an error, or if a row is outdated, the overlay is as it was before; else the writes wait in it for the
     /// caller's [`Overlay::keep`] (or [`Overlay::discard`]).
     pub fn apply(
@@ -74,19 +75,12 @@ impl Tables {
         for row in rows {
             let done =
                 with_row!(row.table, R => self.apply_row::<R>(overlay, mode.into(), &row.bytes, now_ms));
-            match done {
-                Ok((RowResult { outcome, live }, partition_key)) => {
-                    outcomes.push(outcome);
-                    if row.table == TableId::BlockRef
-                        && let (Some(live), Ok(block)) = (live, <[u8; 32]>::try_from(partition_key))
-                    {
-                        if live { &mut referred } else { &mut refused }.push(Hash(block));
-                    }
-                }
-                Err(e) => {
-                    overlay.discard();
-                    return Err(e);
-                }
+            let RowResult { outcome, live, partition_key } = done.inspect_err(|_| overlay.discard())?;
+            outcomes.push(outcome);
+            if row.table == TableId::BlockRef
+                && let (Some(live), Ok(block)) = (live, <[u8; 32]>::try_from(partition_key))
+            {
+                if live { &mut referred } else { &mut refused }.push(Hash(block));
             }
         }
         let kept = outcomes.iter().all(|o| *o == RowOutcome::Written);
@@ -99,59 +93,53 @@ impl Tables {
     pub(super) fn apply_row<R: React>(
         self,
         overlay: &mut Overlay<'_>,
-        how: WriteKind,
+        kind: WriteKind,
         bytes: &[u8],
         now_ms: u64,
-    ) -> Result<(RowResult, Vec<u8>), TablesError> {
+    ) -> Result<RowResult, TablesError> {
         if bytes.len() > R::MAX_SIZE {
             return Err(TablesError::TooLarge { table: R::TABLE, len: bytes.len(), max: R::MAX_SIZE });
         }
-        self.apply_decoded::<R>(overlay, how, codec::decode(bytes).map_err(RowError::from)?, now_ms)
+        self.apply_decoded::<R>(overlay, kind, codec::decode(bytes).map_err(RowError::from)?, now_ms)
     }
 
     fn apply_decoded<R: React>(
         self,
         overlay: &mut Overlay<'_>,
-        how: WriteKind,
+        kind: WriteKind,
         new: R,
         now_ms: u64,
-    ) -> Result<(RowResult, Vec<u8>), TablesError> {
+    ) -> Result<RowResult, TablesError> {
         new.validate()?;
         let partition_key = new.partition_key();
         let sort_key = new.sort_key();
         if R::TABLE == TableId::Feed && self.is_dropped(overlay, &partition_key, &sort_key)? {
-            return Ok((RowResult { outcome: RowOutcome::Written, live: None }, partition_key));
+            return Ok(RowResult { outcome: RowOutcome::Written, live: None, partition_key });
         }
         let key = self.key(&partition_key, &sort_key);
         let old = stored::load_old::<R>(overlay, key.as_bytes())?;
-        let came_live = new.is_live();
+        let arrived_live = new.is_live();
         let arrival = new.work_on_arrival();
-        if let (WriteKind::Put, Some(stamp)) = (how, new.stamp())
+        if let (WriteKind::Put, Some(stamp)) = (kind, new.stamp())
             && let Err(above) = promise::admits(overlay, R::TABLE, key.as_bytes(), stamp)?
         {
-            return Ok((RowResult { outcome: RowOutcome::Outdated(above), live: None }, partition_key));
+            return Ok(RowResult { outcome: RowOutcome::Outdated(above), live: None, partition_key });
         }
         let merged = match &old {
             None => {
-                if let (WriteKind::Put, Some(stamp)) = (how, new.stamp())
+                if let (WriteKind::Put, Some(stamp)) = (kind, new.stamp())
                     && let Some(floor) =
                         self.floor(overlay, R::TABLE, &partition_key)?.filter(|f| *f >= stamp)
                 {
-                    return Ok((
-                        RowResult { outcome: RowOutcome::Outdated(floor), live: None },
-                        partition_key,
-                    ));
+                    return Ok(RowResult { outcome: RowOutcome::Outdated(floor), live: None, partition_key });
                 }
                 new
             }
             Some(Old { row: old, is_damaged, .. }) => {
-                if let (WriteKind::Put, Some(ours), Some(theirs)) = (how, old.stamp(), new.stamp())
+                if let (WriteKind::Put, Some(ours), Some(theirs)) = (kind, old.stamp(), new.stamp())
                     && (ours > theirs || old.companion_source().is_none() && new.displaces(old))
                 {
-                    return Ok((
-                        RowResult { outcome: RowOutcome::Outdated(ours), live: None },
-                        partition_key,
-                    ));
+                    return Ok(RowResult { outcome: RowOutcome::Outdated(ours), live: None, partition_key });
                 }
                 let mut merged = old.clone();
                 if *is_damaged && new.stamp() >= old.stamp() {
@@ -161,23 +149,23 @@ impl Tables {
                 }
                 if merged == *old {
                     // The row is already known, or it lost the tie-break between two contents with equal stamps, which no correct writer produces.
-                    let outcome = match (how, old.stamp()) {
+                    let outcome = match (kind, old.stamp()) {
                         (WriteKind::Put, Some(ours)) if new != *old => RowOutcome::Outdated(ours),
                         _ => RowOutcome::Written,
                     };
                     if let Some(work) = arrival.filter(|_| old.is_live()) {
                         queue::add(overlay, key.partition(), work, now_ms);
                     }
-                    let live = came_live.then(|| old.is_live());
-                    return Ok((RowResult { outcome, live }, partition_key));
+                    let live = arrived_live.then(|| old.is_live());
+                    return Ok(RowResult { outcome, live, partition_key });
                 }
-                if how == WriteKind::Put && merged.is_full() {
-                    return Ok((RowResult { outcome: RowOutcome::TooLarge, live: None }, partition_key));
+                if kind == WriteKind::Put && merged.is_full() {
+                    return Ok(RowResult { outcome: RowOutcome::TooLarge, live: None, partition_key });
                 }
                 merged
             }
         };
-        if let (Some(old), Some(now_ms), true) = (&old, overlay.request_ms(), how != WriteKind::Merge) {
+        if let (Some(old), Some(now_ms), true) = (&old, overlay.request_ms(), kind != WriteKind::Merge) {
             let read = |sort_key: &[u8]| {
                 let key = self.key(&partition_key, sort_key);
                 Ok(stored::load::<R>(&*overlay, key.as_bytes())?.map(|(row, _)| row))
@@ -193,14 +181,14 @@ impl Tables {
         {
             queue::add(overlay, key.partition(), work, now_ms);
         }
-        let live = came_live.then(|| merged.is_live());
+        let live = arrived_live.then(|| merged.is_live());
         let companion = merged.companion();
-        store(overlay, self.leaf_index(), &key, old, merged, how != WriteKind::Merge, now_ms)?;
+        store(overlay, self.leaf_index(), &key, old, merged, kind != WriteKind::Merge, now_ms)?;
         if let Some(companion) = companion {
-            let how = if how == WriteKind::Merge { WriteKind::Merge } else { WriteKind::Accept };
-            self.apply_decoded(overlay, how, companion, now_ms)?;
+            let kind = if kind == WriteKind::Merge { WriteKind::Merge } else { WriteKind::Accept };
+            self.apply_decoded(overlay, kind, companion, now_ms)?;
         }
-        Ok((RowResult { outcome: RowOutcome::Written, live }, partition_key))
+        Ok(RowResult { outcome: RowOutcome::Written, live, partition_key })
     }
 
     /// The highest stamp of a tombstone that was removed under `partition_key` (see [`FloorRow`]).
@@ -253,17 +241,18 @@ pub(super) fn store<R: React>(
     now_ms: u64,
 ) -> Result<(), TablesError> {
     let (old_row, old_stored) = old.unzip();
-    let effects = R::react(old_row.as_ref(), &new);
+    let counts = new.counts() - old_row.as_ref().map(R::counts).unwrap_or_default();
+    let follow_up = R::work(old_row.as_ref(), &new);
     let is_live = new.is_live();
     let Parts { value, hash, detail } = stored::split_row(new, key, direct);
-    counters::change(overlay, key.base(), effects.counts)?;
+    counters::change(overlay, key.base(), counts)?;
     if R::TABLE == TableId::K2vItem {
-        k2v::counted(overlay, key.base(), effects.counts)?;
+        k2v::counted(overlay, key.base(), counts)?;
         overlay.record_item(key);
     }
     let old_hash = old_stored.as_ref().map(|s| s.hash);
     index.row_stored(overlay, R::TABLE, key.partition(), key.as_bytes(), old_hash, hash)?;
-    for work in effects.queue {
+    for work in follow_up {
         queue::add(overlay, key.partition(), work, now_ms);
     }
     if !is_live {

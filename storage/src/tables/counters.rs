@@ -1,4 +1,4 @@
-//! What a node counts per index shard of a bucket: objects, bytes, unfinished uploads and their parts; and of K2V items,
+//! Usage counters per index shard of a bucket: objects, bytes, unfinished uploads and their parts; and for K2V items,
 //! per partition key and per bucket in a partition.
 //!
 //! Counters are written in the same batch as their rows, under the same partition and partition key, so they are dropped with the partition. Several
@@ -12,65 +12,28 @@ use bytes::Bytes;
 use hayloft_common::codec::{self, Format};
 use hayloft_proto::message::k2v::K2vCounts;
 use hayloft_proto::message::table::IndexCounters;
-use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 
-#[derive(Default, PartialEq, Serialize, Deserialize)]
-struct Record {
-    objects: i64,
-    bytes: i64,
-    uploads: i64,
-    parts: i64,
-    part_bytes: i64,
-    // Added later: 0 in older records.
-    #[serde(default)]
-    items: i64,
-    #[serde(default)]
-    conflicts: i64,
-    #[serde(default)]
-    values: i64,
-    #[serde(default)]
-    value_bytes: i64,
-}
-
-impl From<Record> for Counts {
-    fn from(record: Record) -> Self {
-        let Record { objects, bytes, uploads, parts, part_bytes, items, conflicts, values, value_bytes } =
-            record;
-        Self { objects, bytes, uploads, parts, part_bytes, items, conflicts, values, value_bytes }
-    }
-}
-
-impl Format for Record {
+impl Format for Counts {
     const NAME: &'static str = "index counters";
 }
 
-fn decode(value: Option<Bytes>) -> Result<Record, TablesError> {
-    let Some(value) = value else { return Ok(Record::default()) };
+fn decode(value: Option<Bytes>) -> Result<Counts, TablesError> {
+    let Some(value) = value else { return Ok(Counts::default()) };
     codec::decode(&value)
         .map_err(|e| TablesError::DamagedEntry { what: "index counters", reason: e.to_string() })
 }
 
 /// Adds to the counters of the partition key whose rows begin with `base`.
-pub(crate) fn change(overlay: &mut Overlay<'_>, base: &[u8], by: Counts) -> Result<(), TablesError> {
-    if by == Counts::default() {
+pub(crate) fn change(overlay: &mut Overlay<'_>, base: &[u8], delta: Counts) -> Result<(), TablesError> {
+    if delta == Counts::default() {
         return Ok(());
     }
     let old = decode(overlay.get(Space::Counters, base)?)?;
     // Sizes are checked when rows come in (at most 5 TiB each): a sum that wraps would take 1.8 million such rows.
-    let new = Record {
-        objects: old.objects.wrapping_add(by.objects),
-        bytes: old.bytes.wrapping_add(by.bytes),
-        uploads: old.uploads.wrapping_add(by.uploads),
-        parts: old.parts.wrapping_add(by.parts),
-        part_bytes: old.part_bytes.wrapping_add(by.part_bytes),
-        items: old.items.wrapping_add(by.items),
-        conflicts: old.conflicts.wrapping_add(by.conflicts),
-        values: old.values.wrapping_add(by.values),
-        value_bytes: old.value_bytes.wrapping_add(by.value_bytes),
-    };
+    let new = old + delta;
     // All-zero counters are stored as no entry, so that the stored state does not depend on the order in which rows arrived.
-    if new == Record::default() {
+    if new == Counts::default() {
         overlay.delete(Space::Counters, base.to_vec());
     } else {
         overlay.put(Space::Counters, base.to_vec(), codec::encode(&new));
@@ -83,7 +46,7 @@ pub(crate) fn change(overlay: &mut Overlay<'_>, base: &[u8], by: Counts) -> Resu
 pub(crate) struct CountersCorrection {
     pub(super) base: Vec<u8>,
     /// To be added.
-    by: Counts,
+    delta: Counts,
     /// The recounted values, used if the stored counters are unreadable. In that case they cannot have changed since.
     counted: Counts,
 }
@@ -97,16 +60,16 @@ pub(crate) fn corrections(
     let mut stored: BTreeMap<Vec<u8>, Option<Counts>> = BTreeMap::new();
     let range = KeyRange::prefix(&partition.to_be_bytes());
     view.for_each(Space::Counters, &range, &mut |key, value| {
-        stored.insert(key.to_vec(), decode(Some(value.clone())).ok().map(Counts::from));
+        stored.insert(key.to_vec(), decode(Some(value.clone())).ok());
     })?;
     for base in stored.keys() {
         counted.entry(base.clone()).or_default();
     }
     let mut wrong = Vec::new();
     for (base, counted) in counted {
-        let is = stored.get(&base).copied().unwrap_or_else(|| Some(Counts::default()));
-        if is != Some(counted) {
-            wrong.push(CountersCorrection { base, by: counted - is.unwrap_or(counted), counted });
+        let actual = stored.get(&base).copied().unwrap_or_else(|| Some(Counts::default()));
+        if actual != Some(counted) {
+            wrong.push(CountersCorrection { base, delta: counted - actual.unwrap_or(counted), counted });
         }
     }
     Ok(wrong)
@@ -114,12 +77,12 @@ pub(crate) fn corrections(
 
 /// Applies a correction. It is a delta, so it stays valid if rows have changed since the recount.
 pub(crate) fn correct(overlay: &mut Overlay<'_>, correction: &CountersCorrection) -> Result<(), TablesError> {
-    let CountersCorrection { base, by, counted } = correction;
+    let CountersCorrection { base, delta, counted } = correction;
     let damaged = decode(overlay.get(Space::Counters, base)?).is_err();
     if damaged {
         overlay.delete(Space::Counters, base.clone());
     }
-    change(overlay, base, if damaged { *counted } else { *by })
+    change(overlay, base, if damaged { *counted } else { *delta })
 }
 
 /// The number of K2V items under a key prefix, including uncommitted writes.
@@ -156,7 +119,7 @@ pub(crate) fn read(view: &dyn View, base: &[u8]) -> Result<IndexCounters, Tables
 #[cfg(test)]
 mod tests {
     #[test]
-    fn counters_keep_their_form() {
-        crate::forms::check::<super::Record>();
+    fn counter_encoding_is_stable() {
+        crate::forms::check::<super::Counts>();
     }
 }

@@ -3,9 +3,9 @@
 //!
 //! A fingerprint is the wrapping sum of the 128-bit hashes of its rows, so that it is kept up to date by
 //! adding the new row's hash and subtracting the old one's, in the row's own batch, in any order. Two
-//! replicas with equal rows have equal fingerprints; with different rows they differ but for odds of 2^-128.
-//! (The sum does not resist someone who crafts rows to make replicas look equal; whoever can write rows gains
-//! nothing by hiding that a replica lacks them.)
+//! replicas with equal rows have equal fingerprints; with different rows they differ except with probability 2^-128.
+//! (The sum is not collision-resistant against crafted rows. That is acceptable, because an attacker who can write rows gains nothing by hiding that
+//! a replica lacks them.)
 //!
 //! Rows fall into 1,024 leaves per table and partition, by ten bits of their key's hash. This serves the purpose of a Merkle tree, but only the
 //! leaves are stored: inner nodes are summed on demand.
@@ -24,7 +24,7 @@ pub const LEAF_BITS: u32 = 10;
 pub const LEAVES: usize = 1 << LEAF_BITS;
 const VALUE: usize = 24;
 
-/// Sum and number of a set of rows, tombstones included.
+/// The hash sum and count of a set of rows, including tombstones.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Fingerprint {
     pub sum: u128,
@@ -59,17 +59,7 @@ pub fn leaf_of(key: &[u8]) -> u16 {
 }
 
 fn leaf_key(table: TableId, partition: u16, leaf: u16) -> Vec<u8> {
-    let mut key = partition_prefix(table, partition);
-    key.extend_from_slice(&leaf.to_be_bytes());
-    key
-}
-
-fn partition_prefix(table: TableId, partition: u16) -> Vec<u8> {
-    // The capacity includes the leaf number.
-    let mut key = Vec::with_capacity(5);
-    key.push(u8::from(table));
-    key.extend_from_slice(&partition.to_be_bytes());
-    key
+    [&[u8::from(table)][..], &partition.to_be_bytes(), &leaf.to_be_bytes()].concat()
 }
 
 /// The fingerprint of one leaf.
@@ -82,6 +72,14 @@ pub(super) fn read_leaf(
     match source.value(Space::Fingerprint, &leaf_key(table, partition, leaf))? {
         Some(value) => Fingerprint::decode(&value),
         None => Ok(Fingerprint::default()),
+    }
+}
+
+fn write_leaf(overlay: &mut Overlay<'_>, key: Vec<u8>, leaf: Fingerprint) {
+    if leaf == Fingerprint::default() {
+        overlay.delete(Space::Fingerprint, key);
+    } else {
+        overlay.put(Space::Fingerprint, key, leaf.encode());
     }
 }
 
@@ -119,11 +117,7 @@ pub(crate) fn remove(
     let Some(value) = overlay.get(Space::Fingerprint, &leaf_key)? else { return Ok(0) };
     let before = Fingerprint::decode(&value)?;
     let leaf = Fingerprint { sum: before.sum.wrapping_sub(hash), rows: before.rows.saturating_sub(1) };
-    if leaf == Fingerprint::default() {
-        overlay.delete(Space::Fingerprint, leaf_key);
-    } else {
-        overlay.put(Space::Fingerprint, leaf_key, leaf.encode());
-    }
+    write_leaf(overlay, leaf_key, leaf);
     Ok(before.rows)
 }
 
@@ -132,7 +126,7 @@ pub(crate) fn remove(
 pub(crate) struct LeafCorrection {
     leaf: u16,
     /// To be added, wrapping.
-    by: Fingerprint,
+    delta: Fingerprint,
     /// The recounted value, used if the stored leaf is unreadable. In that case none of its rows can have changed since.
     counted: Fingerprint,
 }
@@ -152,15 +146,15 @@ pub(crate) fn corrections(
     let all: std::collections::BTreeSet<u16> = stored.keys().chain(counted.keys()).copied().collect();
     let mut wrong = Vec::new();
     for leaf in all {
-        let is = stored.get(&leaf).copied().unwrap_or_else(|| Some(Fingerprint::default()));
+        let actual = stored.get(&leaf).copied().unwrap_or_else(|| Some(Fingerprint::default()));
         let counted = counted.get(&leaf).copied().unwrap_or_default();
-        if is != Some(counted) {
-            let is = is.unwrap_or(counted);
-            let by = Fingerprint {
-                sum: counted.sum.wrapping_sub(is.sum),
-                rows: counted.rows.wrapping_sub(is.rows),
+        if actual != Some(counted) {
+            let actual = actual.unwrap_or(counted);
+            let delta = Fingerprint {
+                sum: counted.sum.wrapping_sub(actual.sum),
+                rows: counted.rows.wrapping_sub(actual.rows),
             };
-            wrong.push(LeafCorrection { leaf, by, counted });
+            wrong.push(LeafCorrection { leaf, delta, counted });
         }
     }
     Ok(wrong)
@@ -175,22 +169,19 @@ pub(crate) fn correct(
 ) -> Result<(), TablesError> {
     let key = leaf_key(table, partition, correction.leaf);
     let stored = overlay.get(Space::Fingerprint, &key)?;
-    let right = match stored.as_ref().map(Fingerprint::decode) {
-        None => Fingerprint::default().add(correction.by),
-        Some(Ok(stored)) => stored.add(correction.by),
+    let corrected = match stored.as_ref().map(Fingerprint::decode) {
+        None => Fingerprint::default().add(correction.delta),
+        Some(Ok(stored)) => stored.add(correction.delta),
         Some(Err(_)) => correction.counted,
     };
-    if right == Fingerprint::default() {
-        overlay.delete(Space::Fingerprint, key);
-    } else {
-        overlay.put(Space::Fingerprint, key, right.encode());
-    }
+    write_leaf(overlay, key, corrected);
     Ok(())
 }
 
 /// The keys of a partition's leaves in [`Space::Fingerprint`], for one table.
 pub(crate) fn leaves_of(table: TableId, partition: u16) -> KeyRange {
-    KeyRange::prefix(&partition_prefix(table, partition))
+    let [high, low] = partition.to_be_bytes();
+    KeyRange::prefix(&[u8::from(table), high, low])
 }
 
 /// The leaves of a table's partition that hold rows.
@@ -198,10 +189,10 @@ pub(crate) fn leaves_of(table: TableId, partition: u16) -> KeyRange {
 pub struct Leaves(pub BTreeMap<u16, Fingerprint>);
 
 impl Leaves {
-    /// Reads them; at most [`LEAVES`] short entries.
+    /// Reads the stored leaves: at most [`LEAVES`] short entries.
     pub fn read(view: &dyn View, table: TableId, partition: u16) -> Result<Self, TablesError> {
         let mut leaves = BTreeMap::new();
-        let range = KeyRange::prefix(&partition_prefix(table, partition));
+        let range = leaves_of(table, partition);
         try_scan(view, Space::Fingerprint, &range, Direction::Forward, |key, value| {
             let leaf = key.last_chunk::<2>().map_or(0, |b| u16::from_be_bytes(*b));
             leaves.insert(leaf, Fingerprint::decode(value)?);
@@ -236,7 +227,7 @@ impl Leaves {
         all
     }
 
-    /// Computes them anew from the rows; for checks and repair.
+    /// Recomputes the leaves from the rows, for verification and repair.
     pub fn recompute(view: &dyn View, table: TableId, partition: u16) -> Result<Self, TablesError> {
         let mut leaves: BTreeMap<u16, Fingerprint> = BTreeMap::new();
         let range = KeyRange::prefix(&partition.to_be_bytes());

@@ -14,7 +14,7 @@ pub fn partition(partition_key: &[u8], bits: u8) -> u16 {
     Hash::of(partition_key).top16().checked_shr(shift).unwrap_or(0)
 }
 
-/// A row's key, which knows its parts.
+/// An encoded row key, with accessors for its parts.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct RowKey {
     bytes: Vec<u8>,
@@ -62,10 +62,7 @@ pub(crate) fn referenced_block(key: &[u8]) -> Option<Hash> {
 
 /// The key of the detail of the row at `row_key`.
 pub(crate) fn detail_key(table: TableId, row_key: &[u8]) -> Vec<u8> {
-    let mut out = Vec::with_capacity(1 + row_key.len());
-    out.push(u8::from(table));
-    out.extend_from_slice(row_key);
-    out
+    [&[u8::from(table)], row_key].concat()
 }
 
 /// Splits a stored key into partition key and sort key. `None` if it was not made by [`RowKey`].
@@ -79,7 +76,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn keys_split_again_and_partitions_are_the_top_bits() {
+    fn keys_round_trip_and_partitions_are_the_top_hash_bits() {
         let key = RowKey::new(0x0102, b"pk", b"sk");
         assert_eq!(split(key.as_bytes()), Some((&b"pk"[..], &b"sk"[..])));
         assert_eq!((key.base(), key.partition()), (&[1, 2, 0, 2, b'p', b'k'][..], 0x0102));

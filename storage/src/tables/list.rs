@@ -5,9 +5,9 @@
 //! tell. A common prefix carries its first live row as a witness, which the gateway confirms the same way. A prefix with only tombstones is omitted.
 //! For monotonic reads, the tombstones before a witness are returned too, so that the gateway can see where the nodes agree.
 //!
-//! On request, tombstones are left out and summarized instead (`omit`). They then count against that request's budget only.
+//! On request, tombstones are omitted and summarized instead (`omit`). They then count only against the `omit` budget.
 //!
-//! A page says how far it is complete. It may end early, after [`MAX_VISITED`] rows, so that no request holds
+//! A page is complete up to `next`. It may end early, after [`MAX_VISITED`] rows, so that no request holds
 //! a thread for long: then it may have few entries, even none, and `next` is still ahead of `from`.
 
 use super::omit::Omitter;
@@ -20,21 +20,12 @@ use hayloft_common::schema::{TableId, sort_key};
 use hayloft_proto::message::table::{ListEntry, ListKeys, ListKeysReply};
 use serde_bytes::ByteBuf;
 
-/// Rows looked at for one page, at most.
+/// The maximum number of rows examined for one page.
 pub const MAX_VISITED: usize = 10_000;
 
 impl Tables {
     /// The page that `request` describes, for tables whose sort keys begin with an escaped object key.
     pub fn list_keys(&self, view: &dyn View, request: &ListKeys) -> Result<ListKeysReply, TablesError> {
-        self.list_bounded(view, request, MAX_VISITED)
-    }
-
-    fn list_bounded(
-        self,
-        view: &dyn View,
-        request: &ListKeys,
-        max_visited: usize,
-    ) -> Result<ListKeysReply, TablesError> {
         let base = self.key(&request.partition_key, &[]).base().to_vec();
         let within = [&base[..], &sort_key::prefix(request.prefix.as_bytes())].concat();
         let range = KeyRange {
@@ -48,7 +39,7 @@ impl Tables {
             base: &base,
             tombstones: request.tombstones,
             limit: request.limit.max(1) as usize,
-            visits_left: max_visited.max(1),
+            visits_left: MAX_VISITED,
             omitter: Omitter::new(request.omit),
             bytes: 0,
             entries: Vec::new(),
@@ -70,7 +61,7 @@ struct Lister<'a> {
     table: TableId,
     prefix: &'a [u8],
     delimiter: Option<&'a [u8]>,
-    /// What all stored keys of the partition key begin with.
+    /// The prefix shared by all stored keys of the partition key.
     base: &'a [u8],
     /// Whether tombstones under a common prefix are returned too.
     tombstones: bool,
@@ -91,7 +82,7 @@ impl Lister<'_> {
 
     fn visit(&mut self, key: &Bytes, value: &Bytes) -> Result<Step, TablesError> {
         let stored = Stored::parse(self.table, key, value)?;
-        let (plain, slot) = sort_key::split(&key[self.base.len()..]).ok_or_else(|| {
+        let (object_key, slot) = sort_key::split(&key[self.base.len()..]).ok_or_else(|| {
             TablesError::damaged(self.table, key, "its sort key does not start with an object key")
         })?;
         if self.table == TableId::Object && slot != OBJECT {
@@ -100,15 +91,15 @@ impl Lister<'_> {
                 Some(omitter) => omitter.count_seek(),
                 None => self.visits_left -= 1,
             }
-            let behind = range::after_prefix(&[self.base, &sort_key::whole(&plain)].concat());
-            return Ok(behind.map_or(Step::Stop, Step::Seek));
+            let next_object = range::after_prefix(&[self.base, &sort_key::whole(&object_key)].concat());
+            return Ok(next_object.map_or(Step::Stop, Step::Seek));
         }
         if let Some(omitter) = self.omitter.as_mut().filter(|_| !stored.live) {
             omitter.omit(key.slice(self.base.len()..), stored.hash);
             return Ok(Step::Next);
         }
         self.visits_left -= 1;
-        let Some(end) = self.end_of_common_prefix(&plain) else {
+        let Some(end) = self.end_of_common_prefix(&object_key) else {
             self.bytes += stored.short.len();
             self.entries.push(ListEntry::Row(stored.short.to_vec()));
             return Ok(Step::Next);
@@ -120,7 +111,7 @@ impl Lister<'_> {
             }
             return Ok(Step::Next);
         }
-        let common = &plain[..end];
+        let common = &object_key[..end];
         let prefix = std::str::from_utf8(common).map_err(|e| TablesError::damaged(self.table, key, e))?;
         self.bytes += stored.short.len() + prefix.len();
         self.entries.push(ListEntry::Prefix { prefix: prefix.to_owned(), witness: stored.short.to_vec() });
@@ -130,9 +121,9 @@ impl Lister<'_> {
     }
 
     /// The end of the first delimiter after the requested prefix.
-    fn end_of_common_prefix(&self, plain: &[u8]) -> Option<usize> {
+    fn end_of_common_prefix(&self, object_key: &[u8]) -> Option<usize> {
         let delimiter = self.delimiter?;
-        let rest = plain.get(self.prefix.len()..)?;
+        let rest = object_key.get(self.prefix.len()..)?;
         let at = rest.windows(delimiter.len()).position(|window| window == delimiter)?;
         Some(self.prefix.len() + at + delimiter.len())
     }

@@ -1,8 +1,8 @@
-//! Reading rows: one with its detail, a range without, counters. On any view, tombstones included.
+//! Reads a single row with its detail, a range of rows without details, or counters. Reads work on any view and include tombstones.
 
 use super::omit::Omitter;
 use super::stored::{self, Stored};
-use super::{Tables, TablesError, counters, with_row};
+use super::{Tables, TablesError, counters, try_scan, with_row};
 use crate::meta::{Direction, KeyRange, Space, Step, View, range};
 use bytes::Bytes;
 use hayloft_common::codec;
@@ -18,23 +18,27 @@ pub const PAGE_BYTES: usize = 1 << 20;
 
 impl Tables {
     /// The encoded row with its detail; `None` if there never was one.
-    pub fn read_row(&self, view: &dyn View, ask: &ReadRow) -> Result<Option<Vec<u8>>, TablesError> {
-        let key = self.key(&ask.partition_key, &ask.sort_key);
-        with_row!(ask.table, R => {
+    pub fn read_row(&self, view: &dyn View, request: &ReadRow) -> Result<Option<Vec<u8>>, TablesError> {
+        let key = self.key(&request.partition_key, &request.sort_key);
+        with_row!(request.table, R => {
             let found = stored::load::<R>(view, key.as_bytes())?;
             Ok(found.map(|(row, _)| codec::encode(&row)))
         })
     }
 
     /// As [`Tables::read_row`], without checking that the detail belongs to the row. A planted bug for the simulator.
-    pub fn read_row_unchecked(&self, view: &dyn View, ask: &ReadRow) -> Result<Option<Vec<u8>>, TablesError> {
-        let key = self.key(&ask.partition_key, &ask.sort_key);
-        let found = self.read_short(view, ask)?.zip(view.get(Space::Detail, &key.detail(ask.table))?);
+    pub fn read_row_unchecked(
+        &self,
+        view: &dyn View,
+        request: &ReadRow,
+    ) -> Result<Option<Vec<u8>>, TablesError> {
+        let key = self.key(&request.partition_key, &request.sort_key);
+        let found = self.read_short(view, request)?.zip(view.get(Space::Detail, &key.detail(request.table))?);
         let joined = found.and_then(|(short, detail)| {
             let mut row = codec::decode::<ObjectRow>(&short).ok()?;
             row.attach(&detail).ok().map(|()| codec::encode(&row))
         });
-        joined.map_or_else(|| self.read_row(view, ask), |row| Ok(Some(row)))
+        joined.map_or_else(|| self.read_row(view, request), |row| Ok(Some(row)))
     }
 
     /// As [`Tables::read_row`], decoded.
@@ -49,33 +53,34 @@ impl Tables {
     }
 
     /// The encoded row without its detail; `None` if there never was one.
-    pub fn read_short(&self, view: &dyn View, ask: &ReadRow) -> Result<Option<Vec<u8>>, TablesError> {
-        let key = self.key(&ask.partition_key, &ask.sort_key);
-        let Some(value) = view.get(Space::Table(ask.table), key.as_bytes())? else { return Ok(None) };
-        Ok(Some(Stored::parse(ask.table, key.as_bytes(), &value)?.short.to_vec()))
+    pub fn read_short(&self, view: &dyn View, request: &ReadRow) -> Result<Option<Vec<u8>>, TablesError> {
+        let key = self.key(&request.partition_key, &request.sort_key);
+        let Some(value) = view.get(Space::Table(request.table), key.as_bytes())? else { return Ok(None) };
+        Ok(Some(Stored::parse(request.table, key.as_bytes(), &value)?.short.to_vec()))
     }
 
     /// Rows of a partition key in order, without details.
-    pub fn read_range(&self, view: &dyn View, ask: &ReadRange) -> Result<ReadRangeReply, TablesError> {
-        self.range(view, ask, Direction::Forward)
+    pub fn read_range(&self, view: &dyn View, request: &ReadRange) -> Result<ReadRangeReply, TablesError> {
+        self.range(view, request, Direction::Forward)
     }
 
     /// As [`Tables::read_range`], in either direction. In reverse, `next` is the `to` of the next request.
     pub fn range(
         &self,
         view: &dyn View,
-        ask: &ReadRange,
+        request: &ReadRange,
         direction: Direction,
     ) -> Result<ReadRangeReply, TablesError> {
-        let base = self.key(&ask.partition_key, &[]).base().to_vec();
-        let range = self.rows_between(&ask.partition_key, &ask.from, ask.to.as_deref().map(Vec::as_slice));
-        let mut page = Page::new(
-            ask.table,
-            ask.limit,
-            Omitter::new(ask.omit).filter(|_| direction == Direction::Forward),
+        let base = self.key(&request.partition_key, &[]).base().to_vec();
+        let range = self.rows_between(
+            &request.partition_key,
+            &request.from,
+            request.to.as_deref().map(Vec::as_slice),
         );
+        let omitter = Omitter::new(request.omit).filter(|_| direction == Direction::Forward);
+        let mut page = Page::new(request.table, request.limit, omitter);
         let mut last = None;
-        view.scan(Space::Table(ask.table), &range, direction, &mut |key, value| {
+        try_scan(view, Space::Table(request.table), &range, direction, |key, value| {
             let sort_key = &key[base.len()..];
             if page.is_full() {
                 // A reverse scan continues with the last returned row as its exclusive end.
@@ -83,19 +88,25 @@ impl Tables {
                     Direction::Forward => Some(sort_key.to_vec()),
                     Direction::Reverse => last.take(),
                 };
-                return Step::Stop;
+                return Ok(Step::Stop);
             }
             if direction == Direction::Reverse {
                 last = Some(sort_key.to_vec());
             }
-            page.take(key, base.len(), value)
+            page.take(key, base.len(), Stored::parse(request.table, key, value)?);
+            Ok(Step::Next)
         })?;
-        page.finish()
+        let omitted = page.omitter.map(Omitter::finish).unwrap_or_default();
+        Ok(ReadRangeReply { rows: page.rows, next: page.next.map(ByteBuf::from), omitted })
     }
 
     /// The counters of an index shard.
-    pub fn read_counters(&self, view: &dyn View, ask: &ReadCounters) -> Result<IndexCounters, TablesError> {
-        counters::read(view, self.key(&ask.partition_key, &[]).base())
+    pub fn read_counters(
+        &self,
+        view: &dyn View,
+        request: &ReadCounters,
+    ) -> Result<IndexCounters, TablesError> {
+        counters::read(view, self.key(&request.partition_key, &[]).base())
     }
 
     /// The stored keys of a partition key with sort keys from `from` up to `to`.
@@ -116,16 +127,15 @@ struct Page {
     bytes: usize,
     rows: Vec<ByteBuf>,
     next: Option<Vec<u8>>,
-    failed: Option<TablesError>,
     omitter: Option<Omitter>,
-    /// The last object whose tombstone was omitted: what the sort keys of its versions begin with, and the tombstone.
+    /// The last object whose tombstone was omitted: the sort key prefix of its versions, and the tombstone.
     deleted: Option<(Bytes, Bytes)>,
 }
 
 impl Page {
     fn new(table: TableId, limit: u32, omitter: Option<Omitter>) -> Self {
         let limit = limit.max(1) as usize;
-        Self { table, limit, bytes: 0, rows: Vec::new(), next: None, failed: None, omitter, deleted: None }
+        Self { table, limit, bytes: 0, rows: Vec::new(), next: None, omitter, deleted: None }
     }
 
     fn is_full(&self) -> bool {
@@ -135,14 +145,7 @@ impl Page {
     }
 
     /// The sort key is what follows the first `base_len` bytes of `key`.
-    fn take(&mut self, key: &Bytes, base_len: usize, value: &Bytes) -> Step {
-        let stored = match Stored::parse(self.table, key, value) {
-            Ok(stored) => stored,
-            Err(e) => {
-                self.failed = Some(e);
-                return Step::Stop;
-            }
-        };
+    fn take(&mut self, key: &Bytes, base_len: usize, stored: Stored) {
         // The first row may be the tombstone of an object whose live versions come on a later page.
         if let Some(omitter) = self.omitter.as_mut().filter(|_| !stored.live && !self.rows.is_empty()) {
             let at = key.slice(base_len..);
@@ -150,28 +153,19 @@ impl Page {
                 self.deleted = Some((at.slice(..at.len() - OBJECT.len()), stored.short));
             }
             omitter.omit(at, stored.hash);
-            return Step::Next;
+            return;
         }
-        // Its stamp decides which of the object's versions have taken effect.
+        // Include the object's omitted tombstone, because its stamp decides which versions have taken effect.
         if let Some((_, tombstone)) =
             self.deleted.take().filter(|(object, _)| key[base_len..].starts_with(object))
         {
             self.push(&tombstone);
         }
         self.push(&stored.short);
-        Step::Next
     }
 
     fn push(&mut self, row: &[u8]) {
         self.bytes += row.len();
         self.rows.push(ByteBuf::from(row.to_vec()));
-    }
-
-    fn finish(self) -> Result<ReadRangeReply, TablesError> {
-        let omitted = self.omitter.map(Omitter::finish).unwrap_or_default();
-        match self.failed {
-            Some(e) => Err(e),
-            None => Ok(ReadRangeReply { rows: self.rows, next: self.next.map(ByteBuf::from), omitted }),
-        }
     }
 }

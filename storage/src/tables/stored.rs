@@ -16,7 +16,7 @@ const HEAD: usize = HASH + 1;
 const HAS_DETAIL: u8 = 1;
 const LIVE: u8 = 2;
 /// The row was written here, not copied from another replica. Recorded only for events, buckets, and rows that are written conditionally. Earlier
-/// releases did not set it, which costs a failing condition one more write.
+/// releases did not set it, so a failed precondition on their rows costs one extra write.
 const DIRECT: u8 = 4;
 
 /// The parts of a stored row, not decoded.
@@ -59,17 +59,9 @@ pub(crate) fn split_row<R: Row>(mut row: R, key: &RowKey, direct: bool) -> Parts
     let bytes = codec::encode(&row);
     let hash = row_hash(R::TABLE, key.as_bytes(), &bytes, detail.as_deref());
     let flags = if detail.is_some() { HAS_DETAIL } else { 0 } | if row.is_live() { LIVE } else { 0 };
-    let flags = flags
-        | if direct && (supports_cas(R::TABLE) || matches!(R::TABLE, TableId::Feed | TableId::Bucket)) {
-            DIRECT
-        } else {
-            0
-        };
-    let mut value = Vec::with_capacity(HEAD + bytes.len());
-    value.extend_from_slice(&hash.to_le_bytes());
-    value.push(flags);
-    value.extend_from_slice(&bytes);
-    Parts { value, hash, detail }
+    let tracks_origin = supports_cas(R::TABLE) || matches!(R::TABLE, TableId::Feed | TableId::Bucket);
+    let flags = flags | if direct && tracks_origin { DIRECT } else { 0 };
+    Parts { value: [&hash.to_le_bytes()[..], &[flags], &bytes].concat(), hash, detail }
 }
 
 impl Stored {
@@ -132,7 +124,7 @@ pub(crate) struct Old<R> {
     pub(crate) is_damaged: bool,
 }
 
-/// As [`load`], also when the detail does not belong to the row.
+/// As [`load`], but tolerates a missing or mismatched detail.
 pub(crate) fn load_old<R: Row>(
     source: &(impl Source + ?Sized),
     key: &[u8],
@@ -151,8 +143,8 @@ pub(crate) fn load_old<R: Row>(
     }
 }
 
-/// The row at `key` with its detail, and its stored parts. They are checked against the row's hash, so that nobody is ever
-/// given one version with the data of another.
+/// Loads the row at `key` with its detail, and its stored parts. The detail is checked against the row's hash, so that a version is never returned
+/// with another version's data.
 pub(crate) fn load<R: Row>(
     source: &(impl Source + ?Sized),
     key: &[u8],

@@ -1,11 +1,11 @@
 //! Access control lists (ACLs), which grant access to a bucket or object in addition to the permissions of access keys.
 
-use super::{Refusal, Setting};
+use super::Setting;
 use serde::{Deserialize, Serialize};
 use std::fmt;
 use std::str::FromStr;
 
-/// Most grants in a list, as in S3.
+/// The maximum number of grants in an ACL, as in S3.
 pub const MAX_GRANTS: usize = 100;
 /// The prefix of the text form of an ACL that is not canned.
 const GRANTS: &str = "grants:";
@@ -14,7 +14,7 @@ const GRANTS: &str = "grants:";
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, rename_all = "PascalCase")]
 pub struct Acl {
-    /// S3's name for the list, or its grants.
+    /// A canned ACL name, or an explicit list of grants.
     pub canned: AccessList,
 }
 
@@ -27,7 +27,6 @@ pub enum AccessList {
     Grants(Vec<Grant>),
 }
 
-/// S3's canned ACLs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum CannedAcl {
     Private,
@@ -95,20 +94,19 @@ impl Permission {
 
 impl Grant {
     fn allows(&self, wanted: Permission, key: Option<&str>) -> bool {
-        let is_meant = match &self.to {
+        let is_grantee = match &self.to {
             Grantee::AllUsers => true,
             Grantee::Keys => key.is_some(),
             Grantee::Key(id) => key == Some(id),
             Grantee::BucketOwner => false,
         };
-        is_meant && (self.allows == wanted || self.allows == Permission::FullControl)
+        is_grantee && (self.allows == wanted || self.allows == Permission::FullControl)
     }
 }
 
 impl CannedAcl {
     const ALL: [Self; 4] = [Self::Private, Self::PublicRead, Self::PublicReadWrite, Self::AuthenticatedRead];
 
-    /// The canned ACL with this name.
     pub fn named(name: &str) -> Option<Self> {
         Self::ALL.into_iter().find(|acl| acl.name() == name)
     }
@@ -257,10 +255,6 @@ impl Setting for Acl {
     const NUMBER: u16 = super::number::ACL;
     const NAME: &'static str = "acl";
     const ELEMENT: &'static str = "AccessControlPolicy";
-
-    fn check(&self) -> Result<(), Refusal> {
-        Ok(())
-    }
 }
 
 #[cfg(test)]
@@ -268,7 +262,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn lists_with_a_name_are_their_grants() {
+    fn canned_acls_round_trip_through_grants_and_text() {
         for acl in CannedAcl::ALL.map(AccessList::Canned) {
             assert_eq!(AccessList::of_grants("me", acl.grants("me")), acl);
             assert_eq!(acl.to_string().parse(), Ok(acl));
@@ -281,7 +275,7 @@ mod tests {
     }
 
     #[test]
-    fn grants_to_single_keys_are_stored_as_they_are() {
+    fn explicit_grants_round_trip_and_are_enforced() {
         let to = |id: &str, allows| Grant { to: Grantee::Key(id.into()), allows };
         let list = AccessList::of_grants(
             "me",

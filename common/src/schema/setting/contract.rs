@@ -15,9 +15,11 @@ pub trait Setting: Serialize + DeserializeOwned + Send + Sync + 'static {
     const ELEMENT: &'static str;
 
     /// Rejects invalid and unsupported values.
-    fn check(&self) -> Result<(), Refusal>;
+    fn check(&self) -> Result<(), Refusal> {
+        Ok(())
+    }
 
-    /// What in this value a gateway of an earlier release would mishandle.
+    /// The capability that this value requires, if a gateway of an earlier release would mishandle it.
     fn requirement(&self) -> Option<Requirement> {
         None
     }

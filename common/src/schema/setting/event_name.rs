@@ -1,6 +1,5 @@
 //! S3's names for events, and filters over them. Bucket notifications and the listen call share both.
 
-use super::Dialect;
 use crate::schema::feed::{Cause, ChangeKind, Event};
 
 /// Families of events that AWS or MinIO have and Hayloft never sends.
@@ -18,7 +17,6 @@ const NEVER_SENT: [&str; 11] = [
     "TestEvent",
 ];
 
-/// The type of an event.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum EventName {
     Put,
@@ -94,7 +92,7 @@ impl EventName {
     }
 }
 
-/// Why a text does not name events.
+/// An error from parsing an event name.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum EventNameError {
     /// Valid at AWS or MinIO. The listen call ignores these, because `mc watch` asks for some by default.
@@ -157,7 +155,7 @@ pub struct EventFilter {
     pub events: EventSet,
     pub prefix: String,
     pub suffix: String,
-    /// In MinIO's, `*` in the prefix or suffix matches any text, and an expiry is also a removal.
+    /// In the MinIO dialect, `*` in the prefix or suffix matches any text, and an expiry is also a removal.
     pub dialect: Dialect,
 }
 
@@ -190,6 +188,14 @@ impl EventFilter {
                 }
             }
     }
+}
+
+/// The event record format that a consumer expects. The form of the configuration's ARN decides it.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum Dialect {
+    #[default]
+    Aws,
+    Minio,
 }
 
 /// Whether a part of `text` matches `pattern`, in which `*` stands for any text.

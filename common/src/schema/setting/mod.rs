@@ -35,10 +35,10 @@ pub use acl::{AccessList, CannedAcl, Grant, Grantee, MAX_GRANTS, Permission};
 pub use contract::{Refusal, Setting};
 pub use cors::CorsRule;
 pub use encryption::{DefaultEncryption, EncryptionRule, SseAlgorithm};
-pub use event_name::{EventFilter, EventName, EventNameError, EventSet};
+pub use event_name::{Dialect, EventFilter, EventName, EventNameError, EventSet};
 pub use feed::{FeedRecord, Retention};
 pub use lifecycle::LifecycleItem;
-pub use notification::{Dialect, NotificationConfiguration, NotificationRule};
+pub use notification::{NotificationConfiguration, NotificationRule};
 pub use object_lock::Enabled;
 pub use origin::Origin;
 pub use ownership::ObjectOwnership;
@@ -57,7 +57,6 @@ use crate::crdt::{Crdt, LwwMap};
 use crate::crypt::Sealed;
 use crate::id::BucketId;
 use crate::limits::{MAX_ROW_SIZE, MAX_SETTING};
-use crate::stamp::Stamp;
 use erased_serde::Deserializer;
 use serde::{Deserialize, Serialize};
 use serde_bytes::ByteBuf;
@@ -102,7 +101,7 @@ pub fn encode<S: Setting>(setting: &S) -> Result<Vec<u8>, Refusal> {
     if json.len() > MAX_SETTING { Err(Refusal::TooLarge { len: json.len() }) } else { Ok(json) }
 }
 
-/// [`Setting::requirement`] of a stored document. `None` also for a number that is no setting's.
+/// [`Setting::requirement`] of a stored document. `None` also for an unknown setting number.
 pub fn requirement(number: u16, document: &[u8]) -> Option<Requirement> {
     let unlisted = [Kind::of::<Origin>(), Kind::of::<DefaultClass>()];
     let kind = SETTINGS.iter().chain(&unlisted).find(|kind| kind.number == number)?;
@@ -129,7 +128,6 @@ impl Kind {
         Self { number: S::NUMBER, name: S::NAME, element: S::ELEMENT, read, requirement }
     }
 
-    /// The setting of that name.
     pub fn named(name: &str) -> Option<&'static Self> {
         SETTINGS.iter().find(|kind| kind.name == name)
     }
@@ -139,7 +137,7 @@ impl Kind {
         (self.read)(document)
     }
 
-    /// The same for JSON.
+    /// As [`Kind::encode`], for a JSON document.
     pub fn encode_json(&self, json: &[u8]) -> Result<Vec<u8>, Refusal> {
         self.encode(&mut <dyn Deserializer<'_>>::erase(&mut serde_json::Deserializer::from_slice(json)))
     }
@@ -178,10 +176,6 @@ impl Row for SettingsRow {
         Crdt::merge(&mut self.documents, &other.documents);
     }
 
-    fn stamp(&self) -> Option<Stamp> {
-        None
-    }
-
     fn is_live(&self) -> bool {
         self.documents.values().any(|document| document.value.is_some())
     }
@@ -213,7 +207,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_stored_keeps_its_form() {
+    fn setting_encodings_are_stable() {
         for (name, json) in [
             ("tagging", r#"{"TagSet":{"Tag":[{"Key":"team","Value":"web"}]}}"#),
             ("requestPayment", r#"{"Payer":"BucketOwner"}"#),
@@ -225,10 +219,10 @@ mod tests {
     }
 
     #[test]
-    fn what_is_not_known_is_refused_by_name() {
+    fn unknown_fields_are_rejected_by_name() {
         for kind in SETTINGS {
             let Err(Refusal::Malformed(text)) = kind.encode_json(br#"{"Colour":"red"}"#) else {
-                panic!("{} takes a colour", kind.name);
+                panic!("{} accepts an unknown field", kind.name);
             };
             assert!(text.contains("Colour"), "{text}");
         }

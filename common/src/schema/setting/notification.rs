@@ -2,7 +2,7 @@
 //!
 //! Queue, topic and function configurations all mean the same. Their ARN names a [`Target`], never an address.
 
-use super::{EventFilter, EventSet, Refusal, Setting, Target};
+use super::{Dialect, EventFilter, EventSet, Refusal, Setting, Target};
 use crate::capability::{Capability, Requirement};
 use crate::percent;
 use serde::{Deserialize, Deserializer, Serialize};
@@ -65,14 +65,6 @@ struct FilterRule {
     name: String,
     #[serde(default)]
     value: String,
-}
-
-/// The event record format that a consumer expects. The form of the configuration's ARN decides it.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub enum Dialect {
-    #[default]
-    Aws,
-    Minio,
 }
 
 /// A parsed configuration.

@@ -16,7 +16,7 @@ pub struct ObjectLock {
     pub rule: Option<LockRule>,
 }
 
-/// It can't be switched off.
+/// Object Lock cannot be disabled, so this is its only state.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Enabled {
     Enabled,
@@ -69,7 +69,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_default_is_some_days_or_some_years() {
+    fn default_retention_needs_either_days_or_years() {
         let lock = |days, years| {
             let default_retention = DefaultRetention { mode: RetentionMode::Governance, days, years };
             ObjectLock { object_lock_enabled: Enabled::Enabled, rule: Some(LockRule { default_retention }) }

@@ -17,13 +17,13 @@ pub struct Origin {
     pub bucket: String,
     pub access_key_id: String,
     pub secret_access_key: String,
-    /// Belongs to temporary credentials.
+    /// Set only for temporary credentials.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub session_token: Option<String>,
     /// The bucket is named in the host name instead of the path.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub virtual_host: bool,
-    /// PEM certificates that are trusted instead of the machine's authorities.
+    /// PEM certificates that are trusted instead of the system's CAs.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub ca_certificates: Option<String>,
     /// The `x-amz-server-side-encryption` of uploads. This and the next two come from a target, and are not stored: a migration only reads.
@@ -60,25 +60,22 @@ impl Setting for Origin {
     const ELEMENT: &'static str = "Origin";
 
     fn check(&self) -> Result<(), Refusal> {
-        let missing = |what| Err(Refusal::Argument(format!("{what} is missing")));
-        match self {
-            Self { endpoint, .. } if !endpoint.contains("://") => {
-                Err(Refusal::Argument(format!("`{endpoint}` is not a URL: write https://HOST")))
-            }
-            Self { bucket, .. } if bucket.is_empty() => missing("the origin's bucket name"),
-            Self { access_key_id, secret_access_key, .. }
-                if access_key_id.is_empty() || secret_access_key.is_empty() =>
-            {
-                missing("the origin's access key")
-            }
-            Self { session_token, ca_certificates, .. }
-                if session_token.iter().chain(ca_certificates).any(|text| text.len() > MAX_TEXT) =>
-            {
-                let text = "the session token and the CA certificates may have 32 KiB each: give only the store's own CA";
-                Err(Refusal::Argument(text.into()))
-            }
-            _ => Ok(()),
+        let invalid = |text: &str| Err(Refusal::Argument(text.to_owned()));
+        if !self.endpoint.contains("://") {
+            return invalid(&format!("`{}` is not a URL: write https://HOST", self.endpoint));
         }
+        if self.bucket.is_empty() {
+            return invalid("the origin's bucket name is missing");
+        }
+        if self.access_key_id.is_empty() || self.secret_access_key.is_empty() {
+            return invalid("the origin's access key is missing");
+        }
+        if self.session_token.iter().chain(&self.ca_certificates).any(|text| text.len() > MAX_TEXT) {
+            return invalid(
+                "the session token and the CA certificates may have 32 KiB each: give only the store's own CA",
+            );
+        }
+        Ok(())
     }
 
     fn requirement(&self) -> Option<Requirement> {
@@ -88,10 +85,8 @@ impl Setting for Origin {
             Self { ca_certificates: Some(_), .. } => "CA certificates",
             _ => return None,
         };
-        Some(Requirement {
-            capability: Capability::OriginOptions,
-            feature: format!("an origin with {option}"),
-        })
+        let feature = format!("an origin with {option}");
+        Some(Requirement { capability: Capability::OriginOptions, feature })
     }
 }
 
@@ -100,7 +95,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn it_names_a_store_and_hides_its_secret() {
+    fn origin_is_validated_stays_compatible_and_redacts_its_secret() {
         let origin = Origin {
             endpoint: "https://old.example.org".into(),
             region: "us-east-1".into(),

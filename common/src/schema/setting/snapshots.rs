@@ -10,7 +10,6 @@ use std::collections::BTreeSet;
 const MAX_SNAPSHOTS: usize = 1000;
 const MAX_NAME: usize = 63;
 const HOUR_MS: u64 = 60 * 60 * 1000;
-/// The name prefix of scheduled snapshots.
 const SCHEDULED_PREFIX: &str = "auto-";
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -26,7 +25,7 @@ pub struct Snapshots {
 #[serde(deny_unknown_fields, rename_all = "PascalCase")]
 pub struct Snapshot {
     pub name: String,
-    /// The moment, in ISO 8601.
+    /// The snapshot time, in ISO 8601.
     pub at: String,
 }
 
@@ -34,7 +33,7 @@ pub struct Snapshot {
 #[serde(deny_unknown_fields, rename_all = "PascalCase")]
 pub struct Schedule {
     pub every_hours: u32,
-    /// How many of them are kept.
+    /// The number of scheduled snapshots to retain.
     pub keep: u32,
 }
 
@@ -49,9 +48,9 @@ impl Setting for Snapshots {
         }
         let mut names = BTreeSet::new();
         for Snapshot { name, at } in &self.snapshots {
-            let is_name = (1..=MAX_NAME).contains(&name.len())
+            let is_valid_name = (1..=MAX_NAME).contains(&name.len())
                 && name.bytes().all(|b| b.is_ascii_alphanumeric() || b"-._".contains(&b));
-            if !is_name {
+            if !is_valid_name {
                 let text = format!(
                     "`{}` is not a valid snapshot name: use 1 to {MAX_NAME} letters, digits, `-`, `_` and `.`",
                     name.escape_debug()
@@ -113,12 +112,8 @@ impl Snapshots {
             return false;
         }
         self.snapshots.push(due);
-        let mut scheduled: Vec<u64> = self
-            .snapshots
-            .iter()
-            .filter(|s| s.name.starts_with(SCHEDULED_PREFIX))
-            .map(Snapshot::at_ms)
-            .collect();
+        let scheduled = self.snapshots.iter().filter(|s| s.name.starts_with(SCHEDULED_PREFIX));
+        let mut scheduled: Vec<u64> = scheduled.map(Snapshot::at_ms).collect();
         scheduled.sort_unstable();
         let oldest = scheduled.len().saturating_sub(keep as usize);
         let from = scheduled.get(oldest).copied().unwrap_or_default();
@@ -137,7 +132,7 @@ mod tests {
     }
 
     #[test]
-    fn versions_belong_to_the_moments_between_their_birth_and_their_end() {
+    fn snapshot_contains_the_versions_current_at_its_time() {
         let kept = snapshots(&[2000, 5000]);
         assert_eq!(kept.check(), Ok(()));
         for (written, replaced, at) in [
@@ -165,13 +160,13 @@ mod tests {
     }
 
     #[test]
-    fn names_can_stand_in_paths() {
-        for (name, is_name) in
+    fn snapshot_names_must_be_path_safe() {
+        for (name, is_valid_name) in
             [("2026-12-18", true), ("", false), ("a b", false), ("a/b", false), ("ü", false)]
         {
             let at = write_iso(0);
             let kept = Snapshots { snapshots: vec![Snapshot { name: name.into(), at }], schedule: None };
-            assert_eq!(kept.check().is_ok(), is_name, "{name}");
+            assert_eq!(kept.check().is_ok(), is_valid_name, "{name}");
         }
     }
 }

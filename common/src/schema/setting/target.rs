@@ -1,7 +1,7 @@
 //! Targets: the webhooks and S3 stores to which gateways send events, alerts and replicas.
 //!
 //! Only the operator defines targets, so a bucket's owner cannot make a gateway call an address of the owner's choice. They are
-//! stored as one record in the settings of the bucket id zero, which an encrypted cluster seals like any setting. A target holds
+//! stored as one record in the settings of the bucket id zero, which an encrypted cluster encrypts like any setting. A target holds
 //! secrets: show [`Destination::address`], never the serialized form.
 
 use super::{Origin, Refusal};
@@ -102,7 +102,7 @@ impl Targets {
         self.0.get(name).filter(|target| target.allows(bucket))
     }
 
-    /// Validates all targets and returns the stored form.
+    /// Validates all targets and returns the stored encoding.
     pub fn encode(&self) -> Result<Vec<u8>, Refusal> {
         if self.0.len() > MAX_TARGETS {
             return invalid(format!("a cluster can have at most {MAX_TARGETS} targets: remove one first"));

@@ -10,7 +10,6 @@ pub(super) const EVERYBODY: &str = "*";
 /// Starts the `Sid` of imported statements, so that a repeated import replaces only those.
 const SID: &str = "Imported";
 
-/// An access key.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct Key {
     pub(super) id: String,
@@ -25,7 +24,7 @@ pub(super) struct Key {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Reader {
     pub(super) key: Key,
-    /// The name by which this key reaches the bucket there.
+    /// The name by which this key reaches the bucket in the old store.
     pub(super) bucket: String,
     /// Higher for a key that may do more, and so is more likely to see versions, tags and locks.
     pub(super) rank: usize,
@@ -96,7 +95,7 @@ impl Bucket {
 pub(super) struct Plan {
     pub(super) keys: Vec<Key>,
     pub(super) buckets: Vec<Bucket>,
-    pub(super) left: Vec<String>,
+    pub(super) skipped: Vec<String>,
 }
 
 impl Plan {

@@ -3,7 +3,7 @@
 use super::{Verify, bucket_names, get, post, replica_advice, report};
 use crate::client::Client;
 use crate::ctl::report::Report;
-use crate::ctl::table::{Table, shown};
+use crate::ctl::table::{Table, printable};
 use hayloft_common::config::size::human_size;
 use hayloft_common::id::NodeId;
 use hayloft_proto::admin::{
@@ -14,9 +14,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Write as _;
 use std::time::Duration;
 
-/// Between two looks at a verification that runs.
+/// The interval between polls of a running verification.
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
-/// After so many polls, the nodes are asked whether anything blocks them.
+/// The number of polls between checks for blocked nodes.
 const POLLS_PER_CHECK: u32 = 10;
 
 /// The one kind of pending work that nodes count in bytes.
@@ -120,11 +120,11 @@ pub(crate) async fn verify(client: &Client, verify: &Verify) -> anyhow::Result<R
                 let objects = lost.iter().filter_map(|(object, block)| lost_json(object, block, &buckets));
                 json.insert(list.field.into(), objects.collect());
             }
-            let is_cut = answers.success.values().any(|findings| {
+            let is_truncated = answers.success.values().any(|findings| {
                 findings.wrong.contains_key(UNLISTED)
                     || findings.samples.iter().any(|sample| sample == ACKNOWLEDGED_UNLISTED)
             });
-            json.insert("isLostListComplete".into(), (!is_cut).into());
+            json.insert("isLostListComplete".into(), (!is_truncated).into());
         }
         let mut report = report(json, text, &answers.error);
         if wrong > 0 && report.refusal.is_none() {
@@ -150,7 +150,7 @@ async fn report_blocked(client: &Client, verify: &Verify, reported: &mut BTreeSe
             eprintln!(
                 "Node {} cannot continue verifying: {}. Waiting for it; see `hayloft status`.",
                 node.short(),
-                shown(&error.message)
+                printable(&error.message)
             );
         }
     }
@@ -166,7 +166,7 @@ fn problems_by_kind(answers: &PerNode<Verification>) -> BTreeMap<&str, u64> {
     kinds
 }
 
-/// A node that is down makes the verification incomplete. That its peers miss it is no further problem.
+/// A node that is down makes the verification incomplete. Its peers' "replica unreachable" findings are not counted as problems.
 fn count_problems(answers: &PerNode<Verification>) -> u64 {
     let mut kinds = problems_by_kind(answers);
     kinds.remove(UNLISTED);
@@ -176,7 +176,7 @@ fn count_problems(answers: &PerNode<Verification>) -> u64 {
     kinds.values().sum()
 }
 
-/// The object and the block that a sample of a lost block names.
+/// Parses the object and the block from a sample finding about a lost block.
 fn lost_block<'a>(list: &List, sample: &'a str) -> Option<(&'a str, &'a str)> {
     let (_, text) = sample.split_once(": ").filter(|(kind, _)| list.kinds.contains(kind))?;
     let (block, object) = text.split_once(", of ")?;
@@ -232,7 +232,7 @@ fn show_lost(list: &List, lost: &BTreeMap<&str, &str>, buckets: &BTreeMap<String
     };
     for (&object, block) in lost {
         let object = named(object).unwrap_or_else(|| object.to_owned());
-        let _ = writeln!(text, "  {}: {}", shown(&object), shown(block));
+        let _ = writeln!(text, "  {}: {}", printable(&object), printable(block));
     }
     text
 }
@@ -291,7 +291,7 @@ fn found(answers: &PerNode<Verification>) -> String {
             .samples
             .iter()
             .filter(|sample| lost_block(&TO_RESTORE, sample).or(lost_block(&ACKNOWLEDGED, sample)).is_none());
-        samples.extend(others.map(|sample| format!("  {}: {}\n", node.short(), shown(sample))));
+        samples.extend(others.map(|sample| format!("  {}: {}\n", node.short(), printable(sample))));
     }
     let mut text = table.to_string();
     for ((what, kind), count) in kinds {
@@ -350,7 +350,7 @@ mod tests {
     }
 
     #[test]
-    fn a_script_gets_every_key_as_it_is() {
+    fn json_output_preserves_special_characters_in_keys() {
         let buckets = [("01".to_owned(), "photos".to_owned())].into();
         for key in ["a", "a\" in bucket 02, version 3", "\\n\n\t\0\u{1b}[0m\u{301}é'"] {
             let object =
@@ -371,7 +371,7 @@ mod tests {
     }
 
     #[test]
-    fn a_block_without_a_spare_fails_the_verification_with_a_warning() {
+    fn a_block_without_redundancy_fails_verification_with_a_warning() {
         let wrong = [("block without a spare".to_owned(), 3)].into();
         let success = [(NodeId([1; 32]), Verification { wrong, ..Verification::default() })].into();
         let text = verdict(&PerNode { success, error: BTreeMap::new() }, 3);

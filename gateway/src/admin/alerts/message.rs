@@ -1,4 +1,4 @@
-//! What counts as trouble, and the text, JSON and headers of an alert.
+//! Selects the problems to alert on, and builds the text, JSON and headers of an alert.
 
 use super::state::{Alert, Observation, Trouble};
 use crate::admin::health::{Problem, nearly_full_spool};
@@ -80,7 +80,7 @@ impl Message {
             (Severity::Problem, "Hayloft needs attention")
         };
         let is_only_feeds = severity == Severity::Problem && health.status == HealthStatus::Healthy;
-        // Other trouble of the cluster may only hide the old one: a node that is down reports no disks.
+        // A new cluster problem may only be masking the old one: a node that is down reports no disks.
         let ended =
             if severity == Severity::Resolved || is_only_feeds { "Resolved" } else { "No longer reported" };
         let summary = if is_only_feeds {
@@ -119,7 +119,7 @@ impl Message {
     }
 }
 
-/// One line for each, whatever characters a path or a receiver's error contains.
+/// Joins the lines and truncates the result. Replaces control characters, so that a path or a receiver's error cannot add lines.
 fn join_within_limit(lines: &[String]) -> String {
     let lines: Vec<String> =
         lines.iter().map(|line| line.trim_end().replace(char::is_control, " ")).collect();
@@ -147,7 +147,7 @@ mod tests {
     }
 
     #[test]
-    fn an_outage_is_trouble_and_hides_other_trouble() {
+    fn an_outage_is_reported_and_makes_the_observation_partial() {
         let seen = observation(&health("unavailable", 0, &[]), Some(Vec::new()), "id", "pi");
         assert!(seen.is_partial && seen.troubles[0].what.starts_with("Requests fail"), "{seen:?}");
         let seen = observation(&health("healthy", 256, &[]), Some(Vec::new()), "id", "pi");
@@ -156,7 +156,7 @@ mod tests {
     }
 
     #[test]
-    fn a_nearly_full_spool_is_trouble_while_the_cluster_is_degraded() {
+    fn a_nearly_full_spool_is_reported_while_the_cluster_is_degraded() {
         let witness = json!({"id": "ab".repeat(32), "name": "pi", "spoolUsedBytes": 90, "spoolLimitBytes": 100,
             "spoolState": "nearlyFull", "heldFor": ["barn"]});
         for (status, expected) in

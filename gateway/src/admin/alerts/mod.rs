@@ -1,4 +1,4 @@
-//! Health alerts: sends a message to the webhooks that ask for it when trouble begins, and when it ends.
+//! Health alerts: sends a message to subscribed webhooks when a problem begins, and when it ends.
 //!
 //! Every gateway watches the cluster, and the holder of a lease reports. What each target has received is stored in one record, so a
 //! restart or a new holder repeats nothing. The lease lives in a storage node's memory and needs no quorum. A gateway that cannot
@@ -33,7 +33,7 @@ const LEASE_SHARD: Shard = Shard { bucket: Targets::BUCKET, index: 0 };
 const INTERVAL: Duration = Duration::from_secs(2);
 /// Longer than the admin interface's own polls, so that a gateway with an admin port does not poll twice.
 const REPORT_MAX_AGE: Duration = Duration::from_secs(6);
-/// For the survey of the feeds, and for the copy of the record that a gateway falls back on when the quorum is lost.
+/// How often to refresh the feed status, and the cached record that a gateway falls back on when the quorum is lost.
 const REFRESH_INTERVAL: Duration = Duration::from_mins(1);
 /// The longest that reading and writing the record may delay an alert.
 const STORE_TIMEOUT: Duration = Duration::from_secs(3);
@@ -47,7 +47,7 @@ pub struct Alerts {
     /// Identifies this gateway in the record, across restarts.
     instance: String,
     hostname: String,
-    duty: Mutex<AlertScope>,
+    scope: Mutex<AlertScope>,
     /// The targets whose last delivery failed.
     retries: Mutex<BTreeMap<String, Retry>>,
 }
@@ -77,7 +77,7 @@ impl Worker<Gateway> for Alerts {
     async fn step(&self, _: &Arc<Gateway>, report: &Report) -> Result<Next, Infallible> {
         report.set_busy(false);
         if !self.receivers().is_empty() {
-            // The lease is renewed separately, because a slow receiver can take longer than it lasts.
+            // The lease is renewed separately, because a slow receiver can take longer than the lease's TTL.
             tokio::select! { biased;
                 () = Box::pin(self.keep_lease()) => {}
                 () = Box::pin(self.watch(report)) => {}
@@ -96,7 +96,7 @@ impl Alerts {
             throttles,
             instance,
             hostname,
-            duty: Mutex::new(AlertScope::Own),
+            scope: Mutex::new(AlertScope::Own),
             retries: Mutex::default(),
         }
     }
@@ -113,19 +113,19 @@ impl Alerts {
         let lease = NodeLease { gateway: &self.gateway, shard: LEASE_SHARD, name: LEASE };
         let mut answered_at = self.now();
         loop {
-            let answer = if self.is_cut_off() {
+            let lease_result = if self.are_all_paused() {
                 // Lets the lease expire, so that it passes to a gateway that may reach the receivers.
                 Some(false)
             } else {
                 timeout(NodeLease::TTL, lease.take()).await.ok().and_then(Result::ok)
             };
-            match answer {
+            match lease_result {
                 Some(is_holder) => {
                     answered_at = self.now();
-                    *self.duty.lock() = if is_holder { AlertScope::Cluster } else { AlertScope::Own };
+                    *self.scope.lock() = if is_holder { AlertScope::Cluster } else { AlertScope::Own };
                 }
                 None if self.now().saturating_sub(answered_at) >= NodeLease::TTL => {
-                    *self.duty.lock() = AlertScope::Cluster;
+                    *self.scope.lock() = AlertScope::Cluster;
                 }
                 None => {}
             }
@@ -134,11 +134,11 @@ impl Alerts {
     }
 
     /// Whether deliveries to every receiver have failed, and are not to be retried yet.
-    fn is_cut_off(&self) -> bool {
+    fn are_all_paused(&self) -> bool {
         self.receivers().keys().all(|name| self.is_paused(name))
     }
 
-    /// A delivery that is no longer retried does not count.
+    /// The highest failure count among the deliveries that are still being retried.
     fn failed_retries(&self) -> u32 {
         let is_current = |retry: &&Retry| self.now() < retry.at + RETRY.longest;
         self.retries.lock().values().filter(is_current).map(|retry| retry.failures).max().unwrap_or(0)
@@ -154,13 +154,12 @@ impl Alerts {
         let mut refresh_at = Duration::ZERO;
         loop {
             let health = self.observe(&mut tracker).await;
-            let is_over = self.receivers().is_empty();
-            if is_over || self.now() >= refresh_at || tracker.has_unsaved() || !self.due(&tracker).is_empty()
-            {
+            let is_off = self.receivers().is_empty();
+            if is_off || self.now() >= refresh_at || tracker.has_unsaved() || !self.due(&tracker).is_empty() {
                 self.synchronize(&mut tracker).await;
                 refresh_at = self.now() + REFRESH_INTERVAL;
             }
-            if is_over {
+            if is_off {
                 report.failed_retries(0);
                 return self.retries.lock().clear();
             }
@@ -205,10 +204,10 @@ impl Alerts {
 
     /// The alerts to send now. One that must wait for a rate limit reserves the next request.
     fn due(&self, tracker: &Tracker) -> Vec<(String, Webhook, Alert)> {
-        let duty = *self.duty.lock();
+        let scope = *self.scope.lock();
         let ready = self.receivers().into_iter().filter(|(name, _)| !self.is_paused(name));
         ready
-            .filter_map(|(name, webhook)| tracker.due(&name, duty).map(|alert| (name, webhook, alert)))
+            .filter_map(|(name, webhook)| tracker.due(&name, scope).map(|alert| (name, webhook, alert)))
             .filter(|(_, webhook, _)| self.throttles.of(self.gateway.env(), webhook).reserve_for_alert())
             .collect()
     }
@@ -275,7 +274,7 @@ impl Alerts {
         report.error(self.now(), &format!("target {name}: {error}"));
         let mut retries = self.retries.lock();
         let failures = retries.get(name).map_or(1, |retry| retry.failures.saturating_add(1));
-        // After a rate limit the throttle decides, so that the alert is ready when the pause ends.
+        // After a rate limit the throttle sets the delay, so that the alert is ready when the pause ends.
         let wait = if error.is_rate_limit() { Duration::ZERO } else { RETRY.wait(failures) };
         retries.insert(name.to_owned(), Retry { at: self.now() + wait, failures });
         false

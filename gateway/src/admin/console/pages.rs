@@ -1,8 +1,8 @@
 //! Serves the console's static files and the manual: compressed, and under a path that changes with their content, so
 //! that browsers can cache them forever.
 
-use super::answer::Answer;
 use super::files::{ASSETS, INDEX, MANUAL};
+use super::response::HttpResponse;
 use crate::http::body::ResponseBody;
 use base64::Engine as _;
 use flate2::Compression;
@@ -87,7 +87,7 @@ static PAGES: LazyLock<Pages> = LazyLock::new(|| {
 });
 
 /// The response for a static file, if `path` names one.
-pub(super) fn find(path: &str, request: &HeaderMap) -> Option<Answer> {
+pub(super) fn find(path: &str, request: &HeaderMap) -> Option<HttpResponse> {
     let is_index = ["/", "/index.html"].contains(&path);
     let file = if is_index { &PAGES.index } else { PAGES.files.get(path)? };
     let accepted = request.get(header::ACCEPT_ENCODING).and_then(|value| value.to_str().ok());
@@ -114,7 +114,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_file_is_found_where_the_index_says() {
+    fn every_asset_is_linked_from_the_index_and_served() {
         let named: Vec<&str> =
             PAGES.index.text.split('"').filter(|text| text.starts_with("files/")).collect();
         for path in &named {

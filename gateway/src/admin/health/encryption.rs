@@ -33,6 +33,7 @@ pub(crate) fn encryption_state(facts: &Facts) -> EncryptionState {
 pub(crate) fn encryption_status(facts: &Facts) -> EncryptionStatus {
     let (encryption, state) = (&facts.encryption, encryption_state(facts));
     let progress = &encryption.progress;
+    let needs_operator = |wait: &Wait| matches!(wait, Wait::Uploads { .. } | Wait::Objects { .. });
     EncryptionStatus {
         state,
         generation: encryption.keys.newest,
@@ -48,18 +49,14 @@ pub(crate) fn encryption_status(facts: &Facts) -> EncryptionStatus {
             done_bytes: progress.done.bytes,
             remaining: progress.remaining.map(|remaining| remaining.count),
             remaining_bytes: progress.remaining.map(|remaining| remaining.bytes),
-            waiting_for: progress.waiting.iter().map(|wait| awaited(facts, wait)).collect(),
-            is_blocked: !progress.waiting.is_empty()
-                && progress
-                    .waiting
-                    .iter()
-                    .all(|wait| matches!(wait, Wait::Uploads { .. } | Wait::Objects { .. })),
+            waiting_for: progress.waiting.iter().map(|wait| describe_wait(facts, wait)).collect(),
+            is_blocked: !progress.waiting.is_empty() && progress.waiting.iter().all(needs_operator),
             error: progress.last_error.clone(),
         }),
     }
 }
 
-fn awaited(facts: &Facts, wait: &Wait) -> String {
+fn describe_wait(facts: &Facts, wait: &Wait) -> String {
     match wait {
         Wait::WritesInFlight => "writes in flight to end".to_owned(),
         Wait::LayoutChange => "the layout change".to_owned(),
@@ -88,7 +85,7 @@ pub(super) fn recent_rejections(facts: &Facts) -> Vec<RejectedRows> {
 pub(crate) fn rejected_rows(facts: &Facts) -> Vec<RejectedRows> {
     let mut all: Vec<(&NodeId, &Rejections)> = facts.encryption.rejections.iter().collect();
     all.sort_by_key(|(_, rejections)| rejections.first_at);
-    let shown = |(node, rejections): (&NodeId, &Rejections)| {
+    let to_api = |(node, rejections): (&NodeId, &Rejections)| {
         let age = facts.encryption.now.saturating_sub(rejections.last_at);
         RejectedRows {
             node: *node,
@@ -107,7 +104,7 @@ pub(crate) fn rejected_rows(facts: &Facts) -> Vec<RejectedRows> {
                 && facts.encryption.readmitted.get(node) != Some(&rejections.last_at),
         }
     };
-    all.into_iter().map(shown).collect()
+    all.into_iter().map(to_api).collect()
 }
 
 /// The problems with their advice, then the warnings. Unlike the health report, these name objects.
@@ -150,7 +147,7 @@ pub(super) fn problems(facts: &Facts) -> Vec<Problem> {
 
 pub(super) fn warnings(facts: &Facts) -> Vec<String> {
     let names = &facts.encryption.gateways_without_key;
-    // A gateway that lacks the keys itself has a problem with the same advice.
+    // If this gateway lacks the keys, that is already reported as a problem, with the same advice.
     let without_key = (!names.is_empty() && !facts.encryption.lacks_keys).then(|| {
         format!(
             "The gateway on {} has not received the cluster's keys. If this lasts, run `hayloft rotate --yes`.",
@@ -203,7 +200,7 @@ fn rejection(facts: &Facts, rows: &RejectedRows, recent: &[RejectedRows]) -> Pro
     )
 }
 
-/// What keeps a conversion or rotation from finishing. One that makes progress is no problem.
+/// The problems that block a conversion or rotation. Empty while it makes progress.
 pub(super) fn stalled_change(facts: &Facts) -> Vec<Problem> {
     let (manual, subject) = match encryption_state(facts) {
         EncryptionState::Converting => (ENCRYPT, "The encryption of existing data"),
@@ -212,11 +209,8 @@ pub(super) fn stalled_change(facts: &Facts) -> Vec<Problem> {
     };
     let progress = &facts.encryption.progress;
     let waits = |wait: &Wait| {
-        Some(problem(
-            manual,
-            format!("{subject} is waiting for {}.", awaited(facts, wait)),
-            remedy(facts, wait)?,
-        ))
+        let what = format!("{subject} is waiting for {}.", describe_wait(facts, wait));
+        Some(problem(manual, what, remedy(facts, wait)?))
     };
     let mut all: Vec<Problem> = progress.waiting.iter().filter_map(waits).collect();
     if let Some(error) = progress.last_error.as_ref().filter(|_| all.is_empty()) {
@@ -325,7 +319,7 @@ mod tests {
     }
 
     #[test]
-    fn rejected_rows_name_the_first_node_and_fade() {
+    fn rejected_rows_name_the_first_node_and_expire() {
         let mut facts = encrypted(1, 1);
         reject(&mut facts, 2, Rejection::Altered, 10);
         reject(&mut facts, 0, Rejection::Altered, 20);
@@ -361,7 +355,7 @@ mod tests {
     }
 
     #[test]
-    fn only_a_node_that_is_down_may_be_gone_for_good() {
+    fn removal_is_suggested_only_for_a_node_that_is_down() {
         let mut facts = encrypted(2, 1);
         facts.encryption.progress.waiting = vec![Wait::Node { node: id(1), reason: "busy".into() }];
         assert!(!stalled_change(&facts)[0].advice.contains("hayloft remove"));

@@ -44,7 +44,7 @@ pub struct Facts {
     pub feeds: Option<Arc<[BucketFeed]>>,
     /// The machines of the roster that have a gateway, each with its zone in the roster.
     pub gateway_machines: BTreeMap<String, String>,
-    /// Those of them whose gateway has stopped announcing itself.
+    /// The `gateway_machines` whose gateway has stopped announcing itself.
     pub stopped_gateways: BTreeSet<String>,
     /// The configured zones of the running gateways that use the shared secret.
     pub secret_gateway_zones: BTreeSet<Option<String>>,
@@ -69,7 +69,7 @@ pub struct EncryptionFacts {
     pub rejections: BTreeMap<NodeId, Rejections>,
     /// For each node, the time of its last rejected row that `--readmit` has since made acceptable.
     pub readmitted: BTreeMap<NodeId, Duration>,
-    /// By the clock of `rejections`.
+    /// The current time, on the same clock as `rejections`.
     pub now: Duration,
 }
 
@@ -164,13 +164,28 @@ pub(super) fn withholds_only_keys(report: &NodeReport) -> bool {
 }
 
 impl Facts {
+    /// The sentence that precedes any advice to purge. Empty if no bucket is known to have a replica.
+    pub(super) fn repair_advice(&self) -> &'static str {
+        let mut subscribers = self.feeds.as_deref().into_iter().flatten().flat_map(|feed| &feed.subscribers);
+        if subscribers.any(|subscriber| subscriber.replication.is_some()) {
+            "`hayloft bucket repair` fetches lost objects of replicated buckets back. "
+        } else {
+            ""
+        }
+    }
+
     /// A node's name in messages.
     pub(super) fn name(&self, id: NodeId) -> String {
         let name = self.nodes.get(&id).and_then(NodeFacts::name);
         name.map_or(id.short(), |name| format!("{name} ({})", id.short()))
     }
 
-    /// What names a node in a suggested command: its machine's name if that is plain and unique, or else its ID.
+    /// The nodes' names, separated by commas. Empty if there are none.
+    pub(super) fn names<'a>(&self, ids: impl IntoIterator<Item = &'a NodeId>) -> String {
+        ids.into_iter().map(|id| self.name(*id)).collect::<Vec<_>>().join(", ")
+    }
+
+    /// How to refer to a node in a suggested command: its machine's name if that is plain and unique, or else its ID.
     pub(super) fn argument(&self, id: NodeId) -> String {
         let is_unique = |name: &str| {
             self.nodes.values().filter(|node| node.machine.as_deref() == Some(name)).count() == 1
@@ -205,6 +220,10 @@ impl Facts {
         self.nodes.values().filter_map(NodeFacts::current)
     }
 
+    pub(super) fn reports_by_node(&self) -> impl Iterator<Item = (NodeId, &NodeReport)> {
+        self.nodes.iter().filter_map(|(id, node)| Some((*id, node.current()?)))
+    }
+
     /// The members whose release keeps a capability unavailable.
     pub(crate) fn old_members(&self) -> BTreeSet<&OldMember> {
         self.unavailable.iter().flat_map(|refusal| &refusal.members).collect()
@@ -219,7 +238,7 @@ impl Facts {
         self.nodes.get(&id).is_some_and(|node| node.removed)
     }
 
-    /// A removed gateway receives no more rosters, so only the nodes' refusals tell it.
+    /// A removed gateway receives no more rosters, so it can detect its removal only from the nodes' connection errors.
     pub(super) fn is_gateway_removed(&self) -> bool {
         let refusal = Refusal::Removed.to_string();
         let mut errors =
@@ -233,7 +252,7 @@ impl Facts {
         self.layout.current.roles.keys().all(has_gone_back)
     }
 
-    /// What giving up a node may lose if it has not been seen to follow a forced layout.
+    /// A warning that removing a node may lose writes, if it is not known to have adopted a forced layout.
     pub fn abandoned_writes(&self, id: NodeId) -> Option<&'static str> {
         let node = self.former_member(id).filter(|node| !node.connected)?;
         let last_epoch = node.report.as_ref().map_or(1, |report| report.status.epoch);
@@ -281,8 +300,7 @@ impl Facts {
 
     /// The nodes whose last verification found problems, and how many.
     pub(super) fn failed_verifications(&self) -> impl Iterator<Item = (NodeId, u64)> {
-        let problems =
-            self.nodes.iter().filter_map(|(id, node)| Some((*id, node.current()?.verify_problems)));
+        let problems = self.reports_by_node().map(|(id, report)| (id, report.verify_problems));
         problems.filter(|(id, count)| *count > 0 && self.is_member(*id))
     }
 
@@ -336,7 +354,8 @@ impl Facts {
             && (report.synced < read.version || lacks_blocks || stuck_blocks(report) > 0)
     }
 
-    /// What is lost if the nodes `abandoned` never return. Others that are down do not count as copies, but one slow report loses nothing.
+    /// What is lost if the nodes `abandoned` never return. Others that are down do not count as copies, but a connected node
+    /// whose report is late does.
     pub fn loss_without(&self, abandoned: &BTreeSet<NodeId>) -> Loss {
         Loss::of(self.layout.read_layout(), |id, partition| {
             let node = self.nodes.get(&id).filter(|node| node.connected && !node.removed);
@@ -365,18 +384,16 @@ impl Facts {
         })
     }
 
-    /// Why no first layout may be applied: a node would take the blocks of its lost database for garbage.
+    /// Why no first layout may be applied: a node that has lost its database would garbage-collect its blocks.
     pub fn first_layout_risk(&self) -> Option<String> {
         let has_blocks = |report: &NodeReport| report.status.epoch == 0 && report.used_bytes > Some(0);
-        let (id, _) = self
-            .nodes
-            .iter()
-            .find(|(_, node)| self.layout.is_empty() && node.current().is_some_and(has_blocks))?;
+        let (id, _) =
+            self.reports_by_node().find(|(_, report)| self.layout.is_empty() && has_blocks(report))?;
         Some(format!(
             "Node {} has blocks on its disks but no metadata, and a first layout would erase them. Restore its metadata database or a \
              snapshot, or start the other nodes of its cluster. To start over without that data, stop the node and move its data \
              directories and its database away.",
-            self.name(*id)
+            self.name(id)
         ))
     }
 
@@ -390,9 +407,9 @@ impl Facts {
             return NodeState::Down;
         }
         let Some(node) = self.nodes.get(&id).filter(|node| node.connected) else {
-            let is_heard = self.nodes.get(&id).is_some_and(|node| node.split.is_some())
+            let is_running = self.nodes.get(&id).is_some_and(|node| node.split.is_some())
                 || self.links_to(id).any(|(_, link)| link.connected || link.inbound_only);
-            return if is_heard { NodeState::Unreachable } else { NodeState::Down };
+            return if is_running { NodeState::Unreachable } else { NodeState::Down };
         };
         match node.current() {
             None => NodeState::Unresponsive,

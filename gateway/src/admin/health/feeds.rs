@@ -1,11 +1,11 @@
-//! What is wrong with the subscribers of change feeds. These are warnings: the cluster's own data is not at risk.
+//! Health checks for change feed subscribers. These are warnings: the cluster's own data is not at risk.
 
 use super::problems::{Problem, problem};
 use hayloft_common::config::size::human_duration;
 use hayloft_proto::admin::{BucketFeed, FeedSubscriber, SubscriberKind};
 use std::time::Duration;
 
-/// A receiver that fails for less is probably being restarted.
+/// A receiver that has been failing for less than this is probably being restarted.
 const GRACE_SECS: u64 = 300;
 const DAY_SECS: u64 = 86_400;
 const MANUAL: &str = "monitoring.md#notification-and-replication-lag";
@@ -18,7 +18,7 @@ pub(crate) fn feed_problems(feeds: &[BucketFeed]) -> Vec<Problem> {
 
 /// The warning "has been failing" for each subscriber that is not known to work, however short its failure.
 ///
-/// The start of a failure is kept in a storage node's memory. After a restart it is counted anew, which is not a recovery.
+/// The start of a failure is kept in a storage node's memory. After a restart the timer resets, which is not a recovery.
 pub(crate) fn unrecovered(feeds: &[BucketFeed]) -> Vec<Problem> {
     let subscribers = feeds.iter().flat_map(|feed| feed.subscribers.iter().map(move |one| (feed, one)));
     let check = |(feed, one): (&BucketFeed, &FeedSubscriber)| {
@@ -108,16 +108,6 @@ fn expiry_waits(feed: &BucketFeed, subscriber: &FeedSubscriber) -> Option<Proble
     Some(problem("replication.md#lifecycle-rules", what, advice))
 }
 
-/// The sentence that precedes any advice to purge. Empty if no bucket is known to have a replica.
-pub(super) fn repair_advice(feeds: Option<&[BucketFeed]>) -> &'static str {
-    let mut subscribers = feeds.into_iter().flatten().flat_map(|feed| &feed.subscribers);
-    if subscribers.any(|subscriber| subscriber.kind == SubscriberKind::Replication) {
-        "`hayloft bucket repair` fetches lost objects of replicated buckets back. "
-    } else {
-        ""
-    }
-}
-
 fn far_behind(feed: &BucketFeed, subscriber: &FeedSubscriber) -> Option<Problem> {
     let (backlog, age) = (subscriber.backlog, subscriber.oldest_secs?);
     // A backlog that is too long to count may be near the limit, unless it is a burst of the last minutes.
@@ -151,7 +141,7 @@ mod tests {
     }
 
     #[test]
-    fn a_subscriber_is_judged_by_its_failures_its_backlog_and_its_losses() {
+    fn failures_backlog_and_lost_events_raise_warnings() {
         assert!(warnings(&json!({"failingSecs": 299, "backlog": 49, "oldestSecs": 499})).is_empty());
         assert_eq!(
             warnings(&json!({"failingSecs": 300})),

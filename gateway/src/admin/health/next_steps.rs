@@ -1,4 +1,4 @@
-//! The commands that are due after machines have joined or were removed.
+//! The commands that the operator should run after machines have joined or been removed.
 
 use super::capacity::size_of_disks;
 use super::facts::{Facts, is_plain_name, zones_of};
@@ -38,7 +38,7 @@ fn skip_command(version: u64) -> String {
     format!("hayloft layout skip-dead-nodes --version {version} --allow-missing-data")
 }
 
-/// In order; none if nothing is due.
+/// The operator's next steps, in order. Empty if no action is needed.
 pub(crate) fn next_steps(facts: &Facts) -> Vec<NextStep> {
     if facts.is_recovering {
         let dial = "Wait for the surviving nodes. They dial the lost machine's address. If this machine has another, run this on each of them:";
@@ -64,14 +64,9 @@ pub(crate) fn next_steps(facts: &Facts) -> Vec<NextStep> {
     }
     if !removed.is_empty() && !has_live_majority(facts) {
         let nodes = layout.storage_nodes();
-        let down: Vec<String> = nodes
-            .iter()
-            .filter(|id| !facts.is_connected(**id) && !removed.contains(*id))
-            .map(|id| facts.name(*id))
-            .collect();
+        let down = facts.names(nodes.iter().filter(|id| !facts.is_connected(**id) && !removed.contains(*id)));
         let text = format!(
-            "Bring back {}: too few nodes are up to agree on a layout without the removed machine.",
-            down.join(", ")
+            "Bring back {down}: too few nodes are up to agree on a layout without the removed machine."
         );
         return vec![step(text, Vec::new())];
     }
@@ -92,13 +87,9 @@ pub(crate) fn next_steps(facts: &Facts) -> Vec<NextStep> {
     let joined: Vec<NodeId> =
         roles.keys().copied().filter(|id| !newest.roles.contains_key(id) && facts.is_machine(*id)).collect();
     let is_leaving = removed.iter().any(|id| newest.roles.contains_key(id));
-    let not_started: Vec<String> =
-        joined.iter().filter(|id| !facts.is_connected(**id)).map(|id| facts.name(*id)).collect();
+    let not_started = facts.names(joined.iter().filter(|id| !facts.is_connected(**id)));
     if !not_started.is_empty() {
-        let text = format!(
-            "Start the storage node on {}: it has joined, but is not connected.",
-            not_started.join(", ")
-        );
+        let text = format!("Start the storage node on {not_started}: it has joined, but is not connected.");
         steps.push(step(text, Vec::new()));
     }
     if let Some(step) = after_recovery(facts, &roles) {
@@ -120,7 +111,7 @@ fn quoted(text: &str) -> String {
     }
 }
 
-/// What `hayloft recover` leaves to do while this machine's node has no role and a gateway's machine is down. `roles` are the staged ones.
+/// The step that remains after `hayloft recover` if this machine's node has no role and a gateway's machine is down. `roles` are the staged ones.
 fn after_recovery(facts: &Facts, roles: &BTreeMap<NodeId, Role>) -> Option<NextStep> {
     let (id, own) = facts
         .nodes
@@ -129,11 +120,8 @@ fn after_recovery(facts: &Facts, roles: &BTreeMap<NodeId, Role>) -> Option<NextS
     let zone = facts.gateway_machines.get(own.machine.as_ref()?)?;
     let is_down = |id: NodeId| facts.state(id) == NodeState::Down;
     let has_gateway = |id: &NodeId| {
-        facts
-            .nodes
-            .get(id)
-            .and_then(|node| node.machine.as_ref())
-            .is_some_and(|name| facts.gateway_machines.contains_key(name))
+        let machine = facts.nodes.get(id).and_then(|node| node.machine.as_ref());
+        machine.is_some_and(|name| facts.gateway_machines.contains_key(name))
     };
     let lost: Vec<NodeId> = roles.keys().copied().filter(has_gateway).filter(|other| other != id).collect();
     if lost.is_empty() || !lost.iter().copied().all(is_down) || !has_majority(facts, is_down) {
@@ -167,23 +155,23 @@ fn apply_commands(facts: &Facts, roles: &BTreeMap<NodeId, Role>, copies: usize) 
 /// The commands that turn the staged changes into a valid layout with these roles, and apply it. `None` if no node is left.
 pub(super) fn change_commands(facts: &Facts, roles: &BTreeMap<NodeId, Role>) -> Option<Vec<String>> {
     let (roles, mut commands) = without_misplaced_witnesses(facts, roles);
-    let now = facts.staged.parameters_for(facts.layout.newest()).replication_factor;
-    commands.extend(apply_commands(facts, &roles, copies_for(now, roles.len())?));
+    let current_copies = facts.staged.parameters_for(facts.layout.newest()).replication_factor;
+    commands.extend(apply_commands(facts, &roles, copies_for(current_copies, roles.len())?));
     Some(commands)
 }
 
-/// The roles without the witnesses that a layout cannot have, and the commands that remove those. Of several, the new one stays.
+/// The roles without the witnesses that a layout cannot have, and the commands that remove those. If there are several, the new one is kept.
 fn without_misplaced_witnesses(
     facts: &Facts,
     roles: &BTreeMap<NodeId, Role>,
 ) -> (BTreeMap<NodeId, Role>, Vec<String>) {
-    let (mut witnesses, mut kept): (BTreeMap<NodeId, Role>, BTreeMap<NodeId, Role>) =
+    let (mut witnesses, mut usable): (BTreeMap<NodeId, Role>, BTreeMap<NodeId, Role>) =
         roles.clone().into_iter().partition(|(_, role)| role.witness);
     let stays = witnesses.keys().copied().min_by_key(|id| facts.layout.newest().is_witness(*id));
-    if zones_of(&kept).len() == 2 {
-        kept.extend(stays.and_then(|id| witnesses.remove_entry(&id)));
+    if zones_of(&usable).len() == 2 {
+        usable.extend(stays.and_then(|id| witnesses.remove_entry(&id)));
     }
-    (kept, witnesses.keys().map(|id| format!("hayloft layout remove {}", id.short())).collect())
+    (usable, witnesses.keys().map(|id| format!("hayloft layout remove {}", id.short())).collect())
 }
 
 fn after_joining(facts: &Facts, roles: &BTreeMap<NodeId, Role>) -> Option<NextStep> {
@@ -203,14 +191,11 @@ fn after_joining(facts: &Facts, roles: &BTreeMap<NodeId, Role>) -> Option<NextSt
         };
         return Some(step(text, [removals, apply_commands(facts, &usable, RECOMMENDED_COPIES)].concat()));
     }
-    let (now, zones) =
+    let (current_copies, zones) =
         (facts.staged.parameters_for(facts.layout.newest()).replication_factor, zones_of(roles).len());
     // One copy spread over several nodes is less safe than on one.
-    let wanted = now.max(zones.min(RECOMMENDED_COPIES)).max(if now == 1 {
-        roles.len().min(RECOMMENDED_COPIES)
-    } else {
-        0
-    });
+    let failure_domains = if current_copies == 1 { roles.len() } else { zones };
+    let wanted = current_copies.max(failure_domains.min(RECOMMENDED_COPIES));
     let copies = copies_for(wanted, roles.len())?;
     let text = match (copies, zones) {
         (1, _) => "Apply the staged role to start storing data, with 1 copy for now.".to_owned(),
@@ -226,17 +211,17 @@ fn after_joining(facts: &Facts, roles: &BTreeMap<NodeId, Role>) -> Option<NextSt
 /// `unstaged` are the removed nodes whose role would stay.
 fn after_removal(facts: &Facts, roles: &BTreeMap<NodeId, Role>, unstaged: &[NodeId]) -> NextStep {
     let newest = facts.layout.newest();
-    let now = facts.staged.parameters_for(newest).replication_factor;
+    let current_copies = facts.staged.parameters_for(newest).replication_factor;
     let nodes = without_misplaced_witnesses(facts, roles).0.len();
-    let Some((copies, change)) = copies_for(now, nodes).zip(change_commands(facts, roles)) else {
+    let Some((copies, change)) = copies_for(current_copies, nodes).zip(change_commands(facts, roles)) else {
         return step("No storage node is left: invite another machine.", Vec::new());
     };
     let mut commands: Vec<String> =
         unstaged.iter().map(|id| format!("hayloft layout remove {}", id.short())).collect();
     commands.extend(change);
-    let mut text = if copies < now {
+    let mut text = if copies < current_copies {
         format!(
-            "Too few nodes are left for {now} copies, so another failure or restart can interrupt service. Invite a replacement, \
+            "Too few nodes are left for {current_copies} copies, so another failure or restart can interrupt service. Invite a replacement, \
              after which the status shows the next command, or continue with {copies}."
         )
     } else {
@@ -278,7 +263,7 @@ mod tests {
     }
 
     #[test]
-    fn a_witness_is_kept_only_beside_two_zones() {
+    fn witness_is_kept_only_with_exactly_two_storage_zones() {
         let facts = cluster(&[0, 1], 2);
         let joined = |nodes: &[(&str, bool)]| after_joining(&facts, &roles(nodes)).unwrap().commands;
         let (remove, apply) = ("hayloft layout remove 00000000", "hayloft layout apply --copies 3");

@@ -1,10 +1,9 @@
-//! What is wrong, the worst first, and what to do about it.
+//! The cluster's health problems, most severe first, each with advice for the operator.
 //!
 //! The event log identifies a problem by its text without the numbers, across gateways. So whatever varies between
 //! gateways or over time, such as a dial error, belongs in the advice.
 
 use super::facts::{Facts, Split, is_writable, stuck_blocks, withholds_only_keys};
-use super::feeds::repair_advice;
 use super::next_steps::has_live_majority;
 use super::routes::lost_bridges;
 use super::shares::is_needed;
@@ -56,7 +55,7 @@ pub(super) fn problems(facts: &Facts, states: &BTreeMap<NodeId, NodeState>) -> V
     let members = || states.iter().filter(|(id, _)| facts.matters(**id));
     let mut all: Vec<Problem> = lost_blocks(facts).into_iter().collect();
     all.extend(members().filter_map(|(id, state)| connection(facts, *id, *state)));
-    let reports = || facts.nodes.iter().filter_map(|(id, node)| Some((*id, node.current()?)));
+    let reports = || facts.reports_by_node();
     let cloned: BTreeSet<&NodeId> = reports().flat_map(|(_, report)| &report.cloned_peers).collect();
     all.extend(cloned.into_iter().map(|id| {
         problem(
@@ -72,21 +71,16 @@ pub(super) fn problems(facts: &Facts, states: &BTreeMap<NodeId, NodeState>) -> V
             format!("The last verification on {} found problems.", facts.name(id)),
             format!(
                 "Problems: {count}. {}Run `hayloft verify` and follow its advice. This ends when it passes.",
-                repair_advice(facts.feeds.as_deref())
+                facts.repair_advice()
             ),
         )
     }));
-    all.extend(
-        reports()
-            .filter(|(id, _)| !facts.is_bridge_only(*id))
-            .flat_map(|(id, report)| disks(&facts.name(id), report, free_space_advice(facts, id))),
-    );
-    all.extend(
-        facts
-            .nodes
-            .iter()
-            .filter_map(|(id, node)| clock(&facts.name(*id), node.clock_ahead_ms, facts.is_time_disputed)),
-    );
+    for (id, report) in reports().filter(|(id, _)| !facts.is_bridge_only(*id)) {
+        all.extend(disks(&facts.name(id), report, free_space_advice(facts, id)));
+    }
+    for (id, node) in &facts.nodes {
+        all.extend(clock(&facts.name(*id), node.clock_ahead_ms, facts.is_time_disputed));
+    }
     all.extend(match &facts.certificate_renewal {
         Renewal::Manual => facts.certificate_secs_left.and_then(certificate),
         Renewal::Automatic { failure } => acme_certificate(facts.certificate_secs_left, failure.as_deref()),
@@ -100,7 +94,7 @@ fn lost_blocks(facts: &Facts) -> Option<Problem> {
         let named = facts.nodes.keys().filter(|id| is_named(facts, **id));
         named.map(|id| facts.name(*id)).reduce(|all, next| all + " and " + &next)
     };
-    let repair = repair_advice(facts.feeds.as_deref());
+    let repair = facts.repair_advice();
     let first = match (names(Facts::may_offer_lost_blocks), names(Facts::may_have_last_copies)) {
         (Some(names), _) => format!(
             "Keep {names} running, and wait while that number falls: blocks found there are being fetched. "
@@ -209,11 +203,11 @@ pub(super) fn connection(facts: &Facts, id: NodeId, state: NodeState) -> Option<
 /// The problem of a node that is cut off because its bridges are down. A dial error would mislead: the node's
 /// private address leads elsewhere from this site.
 fn without_bridge(facts: &Facts, id: NodeId) -> Option<Problem> {
-    let bridges: Vec<String> = lost_bridges(facts, id).into_iter().map(|bridge| facts.name(bridge)).collect();
+    let bridges = facts.names(&lost_bridges(facts, id));
     (!bridges.is_empty()).then(|| {
         problem(
             LOST_BRIDGE,
-            format!("Storage node {} has no public address, and every bridge to it is down: {}.", facts.name(id), bridges.join(", ")),
+            format!("Storage node {} has no public address, and every bridge to it is down: {bridges}.", facts.name(id)),
             "It may be intact: do not remove it, and do not force a new cluster. Check this site's internet connection, then bring \
              a bridge back. If they are lost for good, open a port at another site, and run `hayloft add-peer HOST` with that \
              address on this node's machine.",
@@ -425,7 +419,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn free_space_is_judged_by_its_share_and_by_its_size() {
+    fn low_space_uses_relative_and_absolute_thresholds() {
         let gib = 1 << 30;
         assert_eq!(low_space(0, 0), None, "not known");
         assert_eq!(low_space(0, gib), Some("is full".to_owned()));

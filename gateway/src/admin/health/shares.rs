@@ -1,9 +1,8 @@
 //! Health of blocks that are erasure coded, or stored on two nodes in a layout with a witness.
 //!
-//! A quorum says nothing about them: two of three nodes may serve every row and still hold no spare byte of a block.
+//! A quorum does not imply that they are safe: two of three nodes may serve every row and still have no redundancy for a block.
 
 use super::facts::{Facts, stuck_blocks};
-use super::feeds::repair_advice;
 use hayloft_common::id::NodeId;
 use hayloft_common::layout::{Layout, Loss, Partition, Share};
 use hayloft_common::schema::StorageClass;
@@ -26,7 +25,7 @@ pub(super) fn shares_of<'a>(
     })
 }
 
-/// Whether a connected node has all of its shares; `None` if it has not reported. A full disk keeps what it has, so it counts.
+/// Whether a connected node has all of its shares; `None` if it has not reported. A full disk retains its shares, so they count.
 fn is_complete(facts: &Facts, id: NodeId) -> Option<bool> {
     let Some(node) = facts.nodes.get(&id).filter(|node| node.connected && !node.removed) else {
         return Some(false);
@@ -34,14 +33,14 @@ fn is_complete(facts: &Facts, id: NodeId) -> Option<bool> {
     node.current().map(|report| !facts.is_behind(id, report) && report.not_serving.is_empty())
 }
 
-/// Whether a node is down, and replicates a partition whose blocks the other nodes cannot all rebuild. A witness counts, for its spool.
+/// Whether a node is down and some blocks of its partitions cannot be rebuilt without it. Includes witnesses, whose spools may hold needed blocks.
 pub(super) fn is_needed(facts: &Facts, id: NodeId) -> bool {
     let is_down = facts.nodes.get(&id).is_some_and(|node| !node.connected && !node.removed);
     let loses_blocks = |loss: Loss| loss.rows + loss.blocks > 0;
     is_down && !facts.layout.read_layout().shares.is_empty() && loses_blocks(facts.loss_without(&[id].into()))
 }
 
-/// What partitions without enough shares mean for `data`. A backlog may be of blocks that another node has whole, so only a stuck
+/// The health message for partitions with too few shares. Another node may have full copies of backlogged blocks, so only a stuck
 /// block shows that something cannot be read.
 pub(super) fn unreadable_summary(facts: &Facts, data: &str) -> String {
     let needed: Vec<String> =
@@ -53,7 +52,7 @@ pub(super) fn unreadable_summary(facts: &Facts, data: &str) -> String {
         [] if is_certain && has_removed => format!(
             "Some {data} cannot be rebuilt without the removed machine, and a layout change waits for it. {}`hayloft block errors` \
              lists the blocks, and `hayloft block purge` gives them up.",
-            repair_advice(facts.feeds.as_deref())
+            facts.repair_advice()
         ),
         [] => format!("Some {data} may be unreadable until the nodes that are down or incomplete are back."),
         [node] => format!("Some {data} {verb} until {node} returns. Keep its disks."),
@@ -69,7 +68,7 @@ pub(super) fn node_shares(facts: &Facts, id: NodeId) -> Option<NodeShares> {
         fragment_bytes: stats.fragment_bytes,
         trim_blocks: stats.trim_blocks,
         trim_bytes: stats.trim_bytes,
-        // The list is that of the last pass, which may have left nothing to wait for.
+        // The list comes from the last trim pass, and is stale if no blocks remain to be trimmed.
         trim_waits_for: if stats.trim_blocks > 0 { stats.trim_waits_for } else { Vec::new() },
     })
 }
@@ -81,7 +80,7 @@ pub(super) fn cluster_shares(facts: &Facts) -> Option<ClusterShares> {
     let nodes: Vec<NodeShares> = facts.nodes.keys().filter_map(|id| node_shares(facts, *id)).collect();
     let sum = |part: fn(&NodeShares) -> u64| nodes.iter().map(part).fold(0, u64::saturating_add);
     let waits_for: BTreeSet<NodeId> = nodes.iter().flat_map(|node| &node.trim_waits_for).copied().collect();
-    // A node that has not reported is no spare, but one slow report must not declare data unreadable.
+    // A node that has not reported does not count as redundancy, but one slow report must not declare data unreadable.
     let layout = facts.layout.read_layout();
     let certain = shares_of(layout, |id| is_complete(facts, id) == Some(true));
     let possible = shares_of(layout, |id| is_complete(facts, id) != Some(false));

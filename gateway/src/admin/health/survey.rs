@@ -26,7 +26,7 @@ pub(crate) async fn bucket_feed(
     now_ms: u64,
 ) -> Result<BucketFeed, DomainError> {
     let row = gateway.control.bucket_row(id).await?;
-    // Reading the row has just refreshed them.
+    // Reading the row has just refreshed the cached settings.
     let settings = gateway.control.settings(id).await?;
     let retention = settings.feed_record()?.unwrap_or_default().retention();
     let rules = settings.get::<Replication>()?;
@@ -62,9 +62,9 @@ pub(crate) async fn all_feeds(gateway: &Gateway, now_ms: u64) -> Result<Vec<Buck
         return Ok(Vec::new());
     }
     let (targets, mut feeds) = (gateway.control.targets().await?, Vec::new());
-    for some in rows.chunks(FAN_OUT) {
-        let surveyed = some.iter().map(|row| bucket_feed(gateway, row.bucket, &targets, now_ms));
-        for (row, feed) in some.iter().zip(futures::future::join_all(surveyed).await) {
+    for batch in rows.chunks(FAN_OUT) {
+        let surveyed = batch.iter().map(|row| bucket_feed(gateway, row.bucket, &targets, now_ms));
+        for (row, feed) in batch.iter().zip(futures::future::join_all(surveyed).await) {
             match feed {
                 Ok(feed) => feeds.push(feed),
                 Err(DomainError::NoSuchBucket { .. }) => {}
@@ -98,7 +98,7 @@ impl Survey {
         self.0.lock().feeds.clone()
     }
 
-    /// Starts a survey unless one began within `max_age`. The receiver resolves when there is nothing to wait for.
+    /// Starts a survey unless one began within `max_age`. The receiver resolves when it ends, or at once if none was started.
     pub(super) fn start(
         self: &Arc<Self>,
         env: &Env,

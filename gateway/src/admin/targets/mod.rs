@@ -75,7 +75,7 @@ impl Usage {
         }
     }
 
-    /// Refuses to withdraw the target from buckets that use it, unless the call says `force`. `new` is `None` for a deletion.
+    /// Refuses to withdraw the target from buckets that use it, unless the request sets `force`. `new` is `None` for a deletion.
     fn check_users(&self, call: &Call, old: &Target, new: Option<&Target>) -> Result<(), AdminError> {
         let name = call.need("name")?;
         let is_cut_off =
@@ -211,7 +211,7 @@ impl Admin {
         Ok(TargetTest { success, message, warnings: Vec::new() })
     }
 
-    /// What a request asks to test. The rules of the buckets that use the target supply what it omits.
+    /// Builds the test plans for a request. The rules of the buckets that use the target supply what it omits.
     async fn plans(&self, target: &str, request: TestTarget) -> Result<Vec<Plan>, AdminError> {
         let TestTarget { remote_bucket, source_bucket_id: source, mut prefixes, deletes } = request;
         if prefixes.is_empty() {

@@ -33,7 +33,7 @@ pub(super) fn new_target(settings: TargetSettings) -> Result<Target, AdminError>
     changed_target(&Target { destination, buckets: [].into(), all_buckets: false, alerts: false }, settings)
 }
 
-/// A stored secret never follows a target to another address, where the caller could read or use it.
+/// A stored secret is never reused for a new address, where the caller could read or use it.
 pub(super) fn changed_target(old: &Target, settings: TargetSettings) -> Result<Target, AdminError> {
     let mut target = old.clone();
     let keeps_secret = match &mut target.destination {
@@ -131,7 +131,7 @@ mod tests {
     }
 
     #[test]
-    fn a_token_stays_with_its_host() {
+    fn a_stored_token_is_not_reused_for_another_address() {
         let old =
             new_target(settings(json!({"webhook": "https://a.example/x", "token": "t", "alerts": true})))
                 .unwrap();
@@ -146,7 +146,7 @@ mod tests {
     }
 
     #[test]
-    fn a_secret_key_stays_with_its_store_and_its_id() {
+    fn a_stored_secret_key_is_not_reused_for_another_endpoint_or_key_id() {
         let store = json!({"endpoint": "https://a.example", "accessKeyId": "k", "secretAccessKey": "s"});
         let old = new_target(settings(store)).unwrap();
         let change = |json| changed_target(&old, settings(json));

@@ -55,7 +55,7 @@ pub fn verified(raw: RequestBody, payload: Payload, length: u64, trailer: Option
             Check::Chunks(Box::new(ChunkDecoder::new(signer, announced, length)))
         }
     };
-    Box::pin(Verified { raw, check, pending: Bytes::new(), trailer, over: false })
+    Box::pin(Verified { raw, check, pending: Bytes::new(), trailer, is_finished: false })
 }
 
 enum Check {
@@ -70,7 +70,7 @@ struct Verified {
     /// Read from the network, not yet decoded.
     pending: Bytes,
     trailer: Option<TrailerSink>,
-    over: bool,
+    is_finished: bool,
 }
 
 impl Verified {
@@ -119,7 +119,7 @@ impl Stream for Verified {
 
     fn poll_next(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Self::Item>> {
         let this = self.get_mut();
-        if this.over {
+        if this.is_finished {
             return Poll::Ready(None);
         }
         let error = loop {
@@ -131,16 +131,13 @@ impl Stream for Verified {
             match ready!(this.raw.as_mut().poll_next(cx)) {
                 Some(Ok(data)) => this.pending = data,
                 Some(Err(error)) => break read_fault(&error),
-                None => match this.end() {
-                    Ok(()) => {
-                        this.over = true;
-                        return Poll::Ready(None);
-                    }
-                    Err(error) => break error,
-                },
+                None => {
+                    this.is_finished = true;
+                    return Poll::Ready(this.end().err().map(Err));
+                }
             }
         };
-        this.over = true;
+        this.is_finished = true;
         Poll::Ready(Some(Err(error)))
     }
 }
@@ -185,7 +182,7 @@ mod tests {
         while let Some(piece) = body.next().await {
             out.extend_from_slice(&piece.map_err(|e| e.fault)?);
         }
-        assert!(body.next().await.is_none(), "it stays over");
+        assert!(body.next().await.is_none(), "the stream yields nothing after its end");
         Ok(out)
     }
 
@@ -198,7 +195,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_trailer_is_handed_over_before_the_end() {
+    async fn trailing_checksum_is_available_when_the_body_ends() {
         let sink = || TrailerSink { name: "x-amz-checksum-crc32", digest_len: 4, slot: Arc::default() };
         let chunked = || Payload::Chunked { signer: None, trailers: true };
         let good = sink();

@@ -101,16 +101,16 @@ impl Link<'_> {
             region: self.region.to_owned(),
             service: "s3".to_owned(),
         };
-        let named = format!("{id}/{}", credential.scope());
+        let credential_text = format!("{id}/{}", credential.scope());
         let seconds = self.seconds.clamp(1, MAX_EXPIRES).to_string();
-        let ours = [
+        let auth_parameters = [
             ("X-Amz-Algorithm", ALGORITHM),
-            ("X-Amz-Credential", &named),
+            ("X-Amz-Credential", &credential_text),
             ("X-Amz-Date", &date),
             ("X-Amz-Expires", &seconds),
             ("X-Amz-SignedHeaders", "host"),
         ];
-        let pairs = self.query.iter().chain(&ours);
+        let pairs = self.query.iter().chain(&auth_parameters);
         let pairs = pairs
             .map(|(name, value)| format!("{}={}", percent::encode(name, true), percent::encode(value, true)));
         let text = pairs.collect::<Vec<_>>().join("&");
@@ -213,9 +213,9 @@ mod tests {
         assert_eq!(query.iter().collect::<Vec<_>>(), [("partNumber", "3")]);
     }
 
-    /// The example of AWS's documents, with the bucket in the path.
+    /// The example from the AWS documentation, with the bucket in the path.
     #[test]
-    fn a_link_is_what_others_would_sign() {
+    fn link_is_a_well_formed_presigned_url() {
         let at = PublicUrl::parse("https://examplebucket.s3.amazonaws.com").unwrap();
         let link = Link {
             at: &at,
@@ -235,7 +235,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn any_query_is_taken(text in any::<String>()) {
+        fn arbitrary_query_does_not_panic(text in any::<String>()) {
             if let Ok(query) = Query::parse(&text) {
                 let _ = Presigned::parse(&query);
             }

@@ -19,15 +19,11 @@ pub struct Authorization {
 }
 
 impl Authorization {
-    /// Parses the header.
     pub fn parse(header: &str) -> Result<Self, AuthError> {
-        let Some(rest) = header.strip_prefix(ALGORITHM) else {
+        let Some(rest) = header.strip_prefix(ALGORITHM).filter(|rest| rest.starts_with([' ', '\t'])) else {
             return Err(AuthError::UnsupportedMechanism);
         };
         let malformed = |what: &str| AuthError::MalformedHeader(what.to_owned());
-        if !rest.starts_with([' ', '\t']) {
-            return Err(AuthError::UnsupportedMechanism);
-        }
         let (mut credential, mut signed_headers, mut signature) = (None, None, None);
         for piece in rest.split(',') {
             let (name, value) =
@@ -89,8 +85,8 @@ impl Default for SigningKeys {
 impl SigningKeys {
     /// As [`SigningKey::derive`].
     pub fn derive(&self, secret: &str, credential: &Credential) -> SigningKey {
-        if let Some((of, key)) = self.0.lock().get(credential)
-            && of == secret
+        if let Some((cached_secret, key)) = self.0.lock().get(credential)
+            && cached_secret == secret
         {
             return key.clone();
         }
@@ -123,7 +119,7 @@ mod tests {
     }
 
     #[test]
-    fn a_kept_key_is_that_of_its_secret_and_scope() {
+    fn signing_keys_are_cached_by_secret_and_scope() {
         let (keys, ours) = (SigningKeys::default(), Authorization::parse(HEADER).unwrap().credential);
         let tomorrow = Credential { date: "20130525".into(), ..ours.clone() };
         for (secret, credential) in [("a", &ours), ("a", &ours), ("b", &ours), ("a", &ours), ("a", &tomorrow)]
@@ -163,7 +159,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn any_header_is_taken(text in any::<String>()) {
+        fn arbitrary_header_does_not_panic(text in any::<String>()) {
             let _ = Authorization::parse(&text);
             let _ = Authorization::parse(&format!("{ALGORITHM} {text}"));
         }

@@ -5,7 +5,7 @@
 //! bucket and version from it.
 //!
 //! A denial is the same whether or not the object exists. A signed request is never denied on a cached key or bucket:
-//! both are read again first. An anonymous request is, because anybody could cause quorum reads otherwise.
+//! both are read again first. Anonymous requests are denied from the cache, so that they cannot force quorum reads.
 
 mod decide;
 pub mod effective;
@@ -14,7 +14,7 @@ mod request;
 pub use request::{AccessRequest, Action, Requester};
 
 use crate::data::access::Answer;
-use crate::data::{Bucket, CallerAccess, DomainError, Gateway, Right, VersionName};
+use crate::data::{Bucket, CallerAccess, DomainError, DomainResult, Gateway, Right, VersionName};
 use crate::limits::CONTROL_REFRESH;
 use hayloft_common::policy::{ConditionKey, Evaluation, Policy, PolicyQuery, Verdict};
 use hayloft_common::schema::setting::{Permission, Snapshot, Snapshots, Tag};
@@ -259,15 +259,11 @@ impl Decision {
     }
 
     /// Resolves the snapshot to a version, and reads that version's tags if a policy asks for them.
-    async fn read_stored_values(
-        &mut self,
-        gateway: &Gateway,
-        request: &AccessRequest,
-    ) -> Result<(), DomainError> {
+    async fn read_stored_values(&mut self, gateway: &Gateway, request: &AccessRequest) -> DomainResult<()> {
         let bucket = self.access.bucket.clone();
         if let Some(name) = &request.snapshot {
             let snapshots = gateway.control.setting::<Snapshots>(&bucket).await?;
-            let at_ms = snapshots.as_ref().and_then(|kept| kept.named(name)).map(Snapshot::at_ms);
+            let at_ms = snapshots.as_ref().and_then(|config| config.named(name)).map(Snapshot::at_ms);
             let at_ms =
                 at_ms.ok_or_else(|| DomainError::NoSuchBucket { name: format!("{}@{name}", bucket.name) })?;
             self.snapshot_ms = Some(at_ms);
@@ -294,7 +290,7 @@ impl Decision {
     }
 
     /// Checks the object's ACL, unless the operation will. The origin is never queried for a caller with no other right.
-    async fn read_acl(&self, gateway: &Gateway, request: &AccessRequest) -> Result<(), DomainError> {
+    async fn read_acl(&self, gateway: &Gateway, request: &AccessRequest) -> DomainResult<()> {
         let (bucket, key) = (&self.access.bucket, request.object.as_deref().unwrap_or_default());
         let denied = || request.denied(request.action).into();
         if gateway.overlay.is_only_in_origin(bucket, key).await? {
@@ -322,7 +318,7 @@ impl Decision {
         };
         let is_allowed = match answer {
             Answer::CheckObjectAcl => {
-                self.access.rules.opens(&metadata.acl(), permission, request.requester.key_id())
+                self.access.rules.acl_grants(&metadata.acl(), permission, request.requester.key_id())
             }
             answer => answer != Answer::No,
         };

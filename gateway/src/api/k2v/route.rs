@@ -77,11 +77,8 @@ impl Target {
         let partition_key = key.filter(|key| !key.is_empty() || names_items).map(decode).transpose()?;
         let bucket = decode(bucket)?;
         if bucket.is_empty() {
-            return Err(K2vFailure::new(
-                400,
-                "InvalidBucketName",
-                "the path has no bucket: use /BUCKET/PARTITION-KEY",
-            ));
+            let text = "the path has no bucket: use /BUCKET/PARTITION-KEY";
+            return Err(K2vFailure::new(400, "InvalidBucketName", text));
         }
         Ok(Self { bucket, partition_key })
     }
@@ -151,7 +148,7 @@ mod tests {
     }
 
     #[test]
-    fn every_operation_has_its_place() {
+    fn every_operation_is_routed() {
         for (method, target, key, name) in [
             ("GET", "/b/p?sort_key=s", Some("p"), "ReadItem"),
             ("GET", "/b/p/q%2Fr+?sort_key=", Some("p/q/r+"), "ReadItem"),
@@ -176,7 +173,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_not_known_is_refused() {
+    fn invalid_and_unsupported_requests_are_rejected() {
         for (method, target, status) in [
             ("GET", "/", 400),
             ("GET", "//p?sort_key=s", 400),

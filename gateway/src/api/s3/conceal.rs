@@ -21,15 +21,15 @@ pub fn refusal(requester: &Requester, error: NotAuthorized) -> S3Error {
     match error {
         NotAuthorized::Denied { .. } if requester.is_anonymous() => AuthError::Anonymous.into(),
         NotAuthorized::Denied { ref bucket, .. } => {
-            S3Error::new(Code::AccessDenied, error.to_string()).with("BucketName", bucket)
+            S3Error::access_denied(error.to_string()).with("BucketName", bucket)
         }
         NotAuthorized::Failed(error) => without_internals(requester, error.into()),
     }
 }
 
 /// The result of an operation, as far as the caller may see it.
-pub(super) fn result(permit: &Permit, done: S3Result<S3Response>) -> S3Result<S3Response> {
-    let mut response = done.map_err(|failure| error(permit, failure))?;
+pub(super) fn result(permit: &Permit, outcome: S3Result<S3Response>) -> S3Result<S3Response> {
+    let mut response = outcome.map_err(|failure| error(permit, failure))?;
     if permit.awaits_object() {
         return Err(refusal(&permit.request().requester, permit.denied()));
     }

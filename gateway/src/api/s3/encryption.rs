@@ -6,12 +6,13 @@ use super::error::{Code, S3Error, S3Result};
 use super::headers::text_of;
 use super::operation::Operation;
 use crate::data::{DomainError, EncryptionStatus};
+use crate::http::response::set_header;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD as BASE64;
 use hayloft_common::crypt::CustomerKey;
 use hayloft_common::schema::setting::{DefaultEncryption, EncryptionRule, SseAlgorithm};
 use hayloft_common::schema::{Encryption, KmsLabel};
-use http::{HeaderMap, HeaderValue};
+use http::HeaderMap;
 use md5::{Digest as _, Md5};
 use std::collections::BTreeMap;
 
@@ -79,11 +80,8 @@ impl Requested {
                 requested.bucket_key = bucket_key(headers)?;
             }
             "GetObject" | "HeadObject" if headers.contains_key(METHOD) => {
-                return Err(S3Error::argument(
-                    METHOD,
-                    "",
-                    format!("The header {METHOD} is not valid on a read."),
-                ));
+                let text = format!("The header {METHOD} is not valid on a read.");
+                return Err(S3Error::argument(METHOD, "", text));
             }
             "GetObject" | "HeadObject" | "GetObjectAttributes" | "ListParts" => {}
             _ if operation.creates().is_some() => {}
@@ -127,11 +125,8 @@ impl Requested {
         let algorithm = self.method.as_ref().or(default).map(|method| method.algorithm);
         if algorithm != Some(SseAlgorithm::Kms) {
             if self.context.is_some() {
-                return Err(S3Error::argument(
-                    CONTEXT,
-                    "",
-                    "An encryption context requires the algorithm aws:kms.",
-                ));
+                let text = "An encryption context requires the algorithm aws:kms.";
+                return Err(S3Error::argument(CONTEXT, "", text));
             }
             return Ok(algorithm.map(|_| Encryption::Aes256));
         }
@@ -153,8 +148,8 @@ impl Requested {
     }
 
     /// Fails if the request has an SSE-C key that is not the upload's. For operations that work without the key.
-    pub(super) fn check_optional_key(&self, of_upload: Option<&Encryption>) -> S3Result<()> {
-        match (self.customer_key(), of_upload) {
+    pub(super) fn check_optional_key(&self, upload_mode: Option<&Encryption>) -> S3Result<()> {
+        match (self.customer_key(), upload_mode) {
             (None, _) => Ok(()),
             (Some(key), Some(Encryption::Customer(check))) if key.matches(check) => Ok(()),
             (Some(_), Some(Encryption::Customer(_))) => Err(upload_error(DomainError::CustomerKeyWrong)),
@@ -169,11 +164,7 @@ impl Requested {
         status: &EncryptionStatus,
         disks_are_encrypted: bool,
     ) {
-        let mut set = |name: &'static str, value: &str| {
-            if let Ok(value) = HeaderValue::from_str(value) {
-                headers.insert(name, value);
-            }
-        };
+        let mut set = |name: &'static str, value: &str| set_header(headers, name, value);
         match &status.mode {
             Some(Encryption::Customer(check)) => {
                 set(CUSTOMER[0], AES256);
@@ -212,7 +203,7 @@ pub(super) fn upload_error(error: DomainError) -> S3Error {
         }
         error => return error.into(),
     };
-    S3Error::new(Code::InvalidRequest, text)
+    S3Error::invalid_request(text)
 }
 
 /// Most clients show only an error's message, so that names the header too.
@@ -284,11 +275,11 @@ fn sent_key(headers: &HeaderMap, names: KeyHeaders) -> S3Result<Option<SentKey>>
 mod tests {
     use super::*;
     use crate::api::s3::operations;
-    use http::HeaderName;
+    use http::{HeaderName, HeaderValue};
 
     const KMS: (&str, &str) = (METHOD, "aws:kms");
 
-    fn ask(
+    fn parse(
         operation: &str,
         headers: &[(&'static str, &str)],
         is_confidential: bool,
@@ -313,12 +304,12 @@ mod tests {
         for (operation, names) in [("GetObject", CUSTOMER), ("UploadPart", CUSTOMER), ("CopyObject", SOURCE)]
         {
             let headers = [(names[0], AES256), (names[1], key.as_str()), (names[2], md5.as_str())];
-            let requested = ask(operation, &headers, true).unwrap();
+            let requested = parse(operation, &headers, true).unwrap();
             assert_eq!(requested.customer_key().or(requested.source_key()), Some(&CustomerKey::new([7; 32])));
-            assert_eq!(ask(operation, &headers, false).err(), Some(Code::InvalidArgument));
-            assert_eq!(ask(operation, &headers[1..], true).err(), Some(Code::InvalidArgument));
-            assert_eq!(ask(operation, &headers[..2], true).err(), Some(Code::InvalidArgument));
-            assert!(ask("DeleteObject", &headers, false).is_ok());
+            assert_eq!(parse(operation, &headers, false).err(), Some(Code::InvalidArgument));
+            assert_eq!(parse(operation, &headers[1..], true).err(), Some(Code::InvalidArgument));
+            assert_eq!(parse(operation, &headers[..2], true).err(), Some(Code::InvalidArgument));
+            assert!(parse("DeleteObject", &headers, false).is_ok());
         }
     }
 
@@ -327,7 +318,7 @@ mod tests {
         let default = DefaultEncryption { algorithm: SseAlgorithm::Kms, key_id: "of-bucket".into() };
         let rule = EncryptionRule { default: Some(default), bucket_key: true, blocked: None };
         let mode = |headers: &[(&'static str, &str)], rule: &EncryptionRule| {
-            ask("PutObject", headers, true).unwrap().managed_mode(rule).unwrap()
+            parse("PutObject", headers, true).unwrap().managed_mode(rule).unwrap()
         };
         let kms = |id: &str, bucket_key| {
             Some(Encryption::Kms(KmsLabel { key_id: id.into(), context: None, bucket_key }))

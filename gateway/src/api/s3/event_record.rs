@@ -12,7 +12,7 @@ use std::collections::BTreeMap;
 
 /// The name of the record which says that events were dropped before delivery.
 pub const GAP: &str = "hayloft:Gap";
-/// What AWS names as the client of its own actions. Its parsers accept only this or an IP address.
+/// The source address that AWS reports for its own actions. Its parsers accept only this or an IP address.
 const AWS_SERVICE: &str = "s3.amazonaws.com";
 
 /// A record's context: the fields that do not come from the event.
@@ -252,7 +252,7 @@ impl Message {
         Ok(())
     }
 
-    /// One line for people. Control characters in the key are replaced, so that a key cannot forge further lines.
+    /// A human-readable line. Control characters in the key are replaced, so that a key cannot forge further lines.
     pub fn text(&self) -> String {
         let [record] = &self.records;
         let key = self.key.replace(char::is_control, "\u{fffd}");

@@ -5,7 +5,7 @@
 //! subresource. Other unknown parameters are ignored, as in S3, because applications add their own to URLs.
 
 use super::addressing;
-use super::error::{Code, S3Error, S3Result};
+use super::error::{S3Error, S3Result};
 use super::operation::{Level, Operation};
 use super::operations::{self, Row, SUB_RESOURCES};
 use crate::http::query::Query;
@@ -28,12 +28,12 @@ pub(super) fn route(
         ));
     }
     addressing::check(method, level, query, headers)?;
-    let is_meant = |row: &&Row| row.operation.level == level && row.operation.method == method.as_str();
-    let mut of_method = operations::rows().filter(is_meant).peekable();
-    if of_method.peek().is_none() {
+    let is_candidate = |row: &&Row| row.operation.level == level && row.operation.method == method.as_str();
+    let mut candidates = operations::rows().filter(is_candidate).peekable();
+    if candidates.peek().is_none() {
         return Err(wrong_method(method, level));
     }
-    let row = of_method
+    let row = candidates
         .find(|row| is_selected(&row.operation, query, headers))
         .ok_or_else(|| unknown(method, query))?;
     let only_reads = [Method::GET, Method::HEAD].contains(method);
@@ -68,9 +68,7 @@ fn wrong_method(method: &Method, level: Level) -> S3Error {
     let mut allowed: Vec<&str> = operations::all().filter(|o| o.level == level).map(|o| o.method).collect();
     allowed.sort_unstable();
     allowed.dedup();
-    S3Error::new(Code::MethodNotAllowed, "The specified method is not allowed against this resource.")
-        .with("Method", method.as_str())
-        .with_header(ALLOW, allowed.join(", "))
+    S3Error::method_not_allowed().with("Method", method.as_str()).with_header(ALLOW, allowed.join(", "))
 }
 
 /// The error for a supported method and level with an unsupported query.
@@ -82,6 +80,7 @@ fn unknown(method: &Method, query: &Query) -> S3Error {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::api::s3::error::Code;
     use crate::api::s3::operations::{NEVER_SET, OPERATIONS, SETTINGS};
     use http::{HeaderName, HeaderValue};
 
@@ -163,7 +162,7 @@ mod tests {
     }
 
     #[test]
-    fn a_request_with_its_bucket_in_an_unknown_host_name_is_not_another_operation() {
+    fn virtual_hosted_request_to_an_unknown_domain_is_not_misrouted() {
         for (method, level, query, header) in [
             (Method::GET, Level::Service, "list-type=2&prefix=", ""),
             (Method::GET, Level::Service, "prefix=a&delimiter=/", ""),
@@ -202,14 +201,14 @@ mod tests {
     }
 
     #[test]
-    fn a_sub_resource_is_an_operation_of_its_own_or_refused_wherever_it_stands() {
+    fn every_subresource_selects_its_own_operation_or_is_rejected() {
         let methods = [Method::GET, Method::PUT, Method::DELETE, Method::POST, Method::HEAD];
         for name in SUB_RESOURCES {
             for (method, level) in methods.iter().flat_map(|m| [(m, Level::Bucket), (m, Level::Object)]) {
-                let is_meant = |o: &&Operation| {
+                let is_candidate = |o: &&Operation| {
                     (o.level, o.method) == (level, method.as_str()) && o.selected_by.contains(name)
                 };
-                let wanted = operations::all().find(is_meant).map(|o| o.name).ok_or(Code::NotImplemented);
+                let wanted = operations::all().find(is_candidate).map(|o| o.name).ok_or(Code::NotImplemented);
                 for query in [
                     name.to_string(),
                     format!("{name}="),
@@ -233,7 +232,7 @@ mod tests {
     }
 
     #[test]
-    fn parameters_that_nobody_knows_are_ignored_but_for_what_may_be_an_operation_of_later_years() {
+    fn unknown_parameters_are_ignored_except_valueless_ones_on_writes() {
         for (method, level, operation) in [
             (Method::GET, Level::Service, "ListBuckets"),
             (Method::GET, Level::Bucket, "ListObjects"),
@@ -256,7 +255,7 @@ mod tests {
     }
 
     #[test]
-    fn a_parameter_given_twice_and_a_method_nobody_has_are_refused() {
+    fn duplicate_parameters_and_unsupported_methods_are_rejected() {
         let found = find(&Method::GET, Level::Bucket, "prefix=a&prefix=b", "");
         assert_eq!(found, Err(Code::InvalidArgument));
         assert_eq!(find(&Method::PUT, Level::Service, "", ""), Err(Code::MethodNotAllowed));

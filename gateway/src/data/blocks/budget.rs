@@ -3,9 +3,9 @@
 //!
 //! A claim is attached to the `Bytes` that it covers ([`hold`]), so background sends, digests and HTTP buffers all count.
 //! Uploads and downloads have separate budgets and cannot starve each other. A stalled client loses its memory when other
-//! requests are waiting for it ([`Budget::wanted`]).
+//! requests are waiting for it ([`Budget::contended`]).
 
-use crate::data::error::DomainError;
+use crate::data::error::{DomainError, DomainResult};
 use crate::limits::{ANONYMOUS_DOCUMENT_MEMORY, DOCUMENT_MEMORY, MEMORY_WAIT};
 use bytes::Bytes;
 use std::sync::Arc;
@@ -30,15 +30,13 @@ impl Memory {
     /// Half of `bytes` for uploads, half for downloads.
     pub(crate) fn new(bytes: usize) -> Self {
         let half = bytes / 2;
+        let documents_full = "request bodies: no buffer memory is free";
         Self {
             uploads: Budget::new(half - half / 4, "uploads: no buffer memory is free"),
             small: Budget::new(half / 4, "small uploads: no buffer memory is free"),
             downloads: Budget::new(half, "downloads: no buffer memory is free"),
-            documents: Budget::new(DOCUMENT_MEMORY, "request bodies: no buffer memory is free"),
-            anonymous_documents: Budget::new(
-                ANONYMOUS_DOCUMENT_MEMORY,
-                "request bodies: no buffer memory is free",
-            ),
+            documents: Budget::new(DOCUMENT_MEMORY, documents_full),
+            anonymous_documents: Budget::new(ANONYMOUS_DOCUMENT_MEMORY, documents_full),
         }
     }
 }
@@ -49,7 +47,7 @@ pub(crate) struct Budget {
     total: usize,
     /// The number of waiters.
     waiting: AtomicUsize,
-    more_wait: Notify,
+    waiter_added: Notify,
     /// Counts the waits that succeeded.
     served: AtomicUsize,
     what: &'static str,
@@ -74,7 +72,7 @@ impl Budget {
             pages: Arc::new(Semaphore::new(total)),
             total,
             waiting: AtomicUsize::new(0),
-            more_wait: Notify::new(),
+            waiter_added: Notify::new(),
             served: AtomicUsize::new(0),
             what,
         }
@@ -86,12 +84,12 @@ impl Budget {
     }
 
     /// Waits for `bytes`, in order of arrival; `Overloaded` when the queue has not moved for [`MEMORY_WAIT`].
-    pub(crate) async fn claim(&self, bytes: usize) -> Result<Claim, DomainError> {
+    pub(crate) async fn claim(&self, bytes: usize) -> DomainResult<Claim> {
         if let Some(claim) = self.try_claim(bytes) {
             return Ok(claim);
         }
         self.waiting.fetch_add(1, Ordering::SeqCst);
-        self.more_wait.notify_waiters();
+        self.waiter_added.notify_waiters();
         let _waiting = Waiting(&self.waiting);
         let mut wait = std::pin::pin!(self.pages.clone().acquire_many_owned(self.pages(bytes)));
         loop {
@@ -119,10 +117,10 @@ impl Budget {
     }
 
     /// Returns once a request is waiting for memory.
-    pub(crate) async fn wanted(&self) {
+    pub(crate) async fn contended(&self) {
         loop {
-            let more = self.more_wait.notified();
-            if self.is_wanted() {
+            let more = self.waiter_added.notified();
+            if self.has_waiters() {
                 return;
             }
             more.await;
@@ -130,7 +128,7 @@ impl Budget {
     }
 
     /// Whether a request is waiting for memory.
-    pub(crate) fn is_wanted(&self) -> bool {
+    pub(crate) fn has_waiters(&self) -> bool {
         self.waiting.load(Ordering::SeqCst) > 0
     }
 
@@ -169,7 +167,7 @@ mod tests {
     use super::*;
 
     #[tokio::test(start_paused = true)]
-    async fn a_wait_fails_only_if_the_queue_stands_still() {
+    async fn claim_times_out_only_if_the_queue_makes_no_progress() {
         let budget = Budget::new(PAGE, "test");
         let hold_for = async |time| {
             let _claim = budget.claim(PAGE).await?;

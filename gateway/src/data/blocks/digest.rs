@@ -6,7 +6,7 @@
 
 use super::Blocks;
 use super::checksum::{Checksum, ChecksumAlgorithm};
-use crate::data::error::DomainError;
+use crate::data::error::{DomainError, DomainResult};
 use crate::limits::{DIGEST_GATHER, DIGEST_QUEUE, IN_LINE_BYTES};
 use bytes::Bytes;
 use crc_fast::CrcAlgorithm;
@@ -161,9 +161,9 @@ impl Digester {
     async fn update_in_pool(
         self,
         env: &Env,
-        together: &Arc<Md5Batcher>,
+        batcher: &Arc<Md5Batcher>,
         data: Bytes,
-        hurry: impl Future<Output = ()>,
+        deadline: impl Future<Output = ()>,
     ) -> Result<Self, Dropped> {
         let Self { md5, sum } = self;
         let summed = async {
@@ -175,7 +175,7 @@ impl Digester {
             });
             Ok(Some((algorithm, summed.await?)))
         };
-        let (md5, sum) = tokio::try_join!(together.update(env, md5, &data, hurry), summed)?;
+        let (md5, sum) = tokio::try_join!(batcher.update(env, md5, &data, deadline), summed)?;
         Ok(Self { md5, sum })
     }
 
@@ -204,8 +204,8 @@ impl DigestTask {
     pub(crate) fn start(blocks: &Blocks, mut state: Digester) -> Self {
         let (sender, mut queue) = mpsc::channel::<Bytes>(DIGEST_QUEUE);
         let (done, result) = oneshot::channel();
-        let (env, together) = (blocks.rows.env.clone(), blocks.md5.clone());
-        let (due, mut are_due) = watch::channel(0);
+        let (env, batcher) = (blocks.rows.env.clone(), blocks.md5.clone());
+        let (due, mut due_updates) = watch::channel(0);
         blocks.rows.env.spawn("digest", async move {
             let mut taken = 0;
             while let Some(block) = queue.recv().await {
@@ -214,8 +214,8 @@ impl DigestTask {
                     state.update(&block);
                     continue;
                 }
-                let is_due = tokio::time::timeout(DIGEST_GATHER, are_due.wait_for(|due| *due >= taken));
-                match state.update_in_pool(&env, &together, block, async { drop(is_due.await) }).await {
+                let is_due = tokio::time::timeout(DIGEST_GATHER, due_updates.wait_for(|due| *due >= taken));
+                match state.update_in_pool(&env, &batcher, block, async { drop(is_due.await) }).await {
                     Ok(next) => state = next,
                     Err(_) => return,
                 }
@@ -227,13 +227,13 @@ impl DigestTask {
     }
 
     /// Queues the next block. Waits while the queue is full.
-    pub(crate) async fn push(&mut self, block: Bytes, is_last: bool) -> Result<(), DomainError> {
+    pub(crate) async fn push(&mut self, block: Bytes, is_last: bool) -> DomainResult<()> {
         self.pushed += 1;
         self.due.send_replace(if is_last { self.pushed } else { self.pushed.saturating_sub(DIGEST_QUEUE) });
         self.blocks.send(block).await.map_err(|_| DomainError::from(Dropped))
     }
 
-    pub(crate) async fn finish(self) -> Result<Digests, DomainError> {
+    pub(crate) async fn finish(self) -> DomainResult<Digests> {
         drop((self.blocks, self.due));
         let state = self.result.await.map_err(|_| DomainError::from(Dropped))?;
         Ok(state.finish())
@@ -246,7 +246,7 @@ mod tests {
     use proptest::prelude::*;
 
     #[test]
-    fn checksums_are_the_published_ones() {
+    fn checksums_match_published_test_vectors() {
         let check = b"123456789";
         assert_eq!(hex::encode(digest(ChecksumAlgorithm::Crc32, check)), "cbf43926");
         assert_eq!(hex::encode(digest(ChecksumAlgorithm::Crc32c, check)), "e3069283");

@@ -20,7 +20,7 @@ use super::budget::{Budget, Claim, hold};
 use super::checksum::{Checksum, ChecksumAlgorithm};
 use super::digest::{DigestTask, Digester, Digests};
 use super::references::{ReferencedBlocks, Referrer};
-use crate::data::error::DomainError;
+use crate::data::error::{DomainError, DomainResult};
 use crate::data::rows::moment::Moment;
 use crate::limits::{IN_LINE_BYTES, MIN_PROGRESS_BYTES, MIN_PUT_WINDOW, UPLOAD_STALL_TIMEOUT};
 use bytes::{Buf as _, Bytes};
@@ -42,9 +42,9 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::Instant;
 
-/// Where the bytes of a body went.
+/// Where a received body is stored.
 pub(crate) enum Content {
-    /// In the row, in the form that is stored there.
+    /// In the row, in its stored encoding.
     Inline(ObjectData),
     Blocks(ReferencedBlocks),
     /// In one block that is not sent yet: see [`Target::holds_back_block`].
@@ -113,16 +113,16 @@ impl BlockBuffer<'_> {
 #[derive(Default)]
 struct StallGuard {
     waited: Duration,
-    moved: usize,
+    transferred: usize,
 }
 
 impl StallGuard {
-    /// Reads the next chunk. Aborts a stalled upload when other requests are waiting for the memory that it `holds`.
-    async fn next(&mut self, body: &mut Body, holds: Option<&Budget>) -> Result<Option<Bytes>, DomainError> {
+    /// Reads the next chunk. Aborts a stalled upload when other requests are waiting for the memory that it has claimed from `held_budget`.
+    async fn next(&mut self, body: &mut Body, held_budget: Option<&Budget>) -> DomainResult<Option<Bytes>> {
         let piece = loop {
-            let wanted = async {
-                match holds {
-                    Some(memory) => memory.wanted().await,
+            let contended = async {
+                match held_budget {
+                    Some(memory) => memory.contended().await,
                     None => std::future::pending().await,
                 }
             };
@@ -130,7 +130,7 @@ impl StallGuard {
             // Biased, so that data that has arrived is accepted however late.
             let piece = tokio::select! { biased;
                 piece = body.next() => Some(piece),
-                () = wanted => {
+                () = contended => {
                     let left = UPLOAD_STALL_TIMEOUT.saturating_sub(self.waited + began.elapsed());
                     tokio::time::timeout(left, body.next()).await.ok()
                 }
@@ -138,15 +138,15 @@ impl StallGuard {
             self.waited += began.elapsed();
             match piece {
                 Some(piece) => break piece.transpose()?,
-                None if holds.is_some_and(Budget::is_wanted) => {
+                None if held_budget.is_some_and(Budget::has_waiters) => {
                     let what = "the upload stalled while other requests were waiting for its buffer";
                     return Err(DomainError::Overloaded { what });
                 }
                 None => {}
             }
         };
-        self.moved += piece.as_ref().map_or(0, Bytes::len);
-        if self.moved >= MIN_PROGRESS_BYTES {
+        self.transferred += piece.as_ref().map_or(0, Bytes::len);
+        if self.transferred >= MIN_PROGRESS_BYTES {
             *self = Self::default();
         }
         Ok(piece)
@@ -156,14 +156,14 @@ impl StallGuard {
 /// The blocks in flight and those already stored.
 #[derive(Default)]
 struct Sends<'a> {
-    calls: FuturesUnordered<BoxFuture<'a, Result<Option<Hash>, DomainError>>>,
+    calls: FuturesUnordered<BoxFuture<'a, DomainResult<Option<Hash>>>>,
     /// Each block's send time, or `None` once it is stored.
     sent: HashMap<Hash, Option<Moment>>,
 }
 
 impl Sends<'_> {
     /// Waits for a send to end. `None` if none is in flight.
-    async fn next(&mut self) -> Option<Result<(), DomainError>> {
+    async fn next(&mut self) -> Option<DomainResult<()>> {
         let sent = self.calls.next().await?;
         Some(sent.map(|block| {
             if let Some(block) = block {
@@ -179,7 +179,7 @@ impl Sends<'_> {
 }
 
 /// Awaits `work` while driving the sends. A failed send aborts it.
-async fn while_sending<T>(sends: &mut Sends<'_>, work: impl Future<Output = T>) -> Result<T, DomainError> {
+async fn while_sending<T>(sends: &mut Sends<'_>, work: impl Future<Output = T>) -> DomainResult<T> {
     let mut work = pin!(work);
     loop {
         // Biased: sends are few and each ends once, so they cannot starve `work`.
@@ -198,7 +198,7 @@ struct Receiver<'a> {
     window: Transfer,
     digests: Option<DigestTask>,
     entries: Vec<BlockEntry>,
-    /// No reference of a block that is stored was written or renewed before this.
+    /// A lower bound on when the references of stored blocks were last written or renewed.
     since: Moment,
     /// The next renewal, by `Env::now`.
     renew_at: Duration,
@@ -211,7 +211,7 @@ pub(crate) async fn receive(
     target: &Target,
     checks: &BodyChecks,
     mut body: Body,
-) -> Result<Received, DomainError> {
+) -> DomainResult<Received> {
     if let Some(size) = checks.length.filter(|l| *l > MAX_PUT_SIZE && !checks.is_internal) {
         return Err(DomainError::EntityTooLarge { size, max: MAX_PUT_SIZE });
     }
@@ -254,9 +254,9 @@ pub(crate) async fn receive(
     Ok(Received { size, digests, content })
 }
 
-fn check_length(size: u64, announced: Option<u64>) -> Result<(), DomainError> {
-    if announced.is_some_and(|l| size > l) {
-        let reason = format!("the body is longer than the declared {} bytes", announced.unwrap_or_default());
+fn check_length(size: u64, announced: Option<u64>) -> DomainResult<()> {
+    if let Some(length) = announced.filter(|length| size > *length) {
+        let reason = format!("the body is longer than the declared {length} bytes");
         return Err(BodyError { fault: BodyFault::TooLarge, reason }.into());
     }
     if announced.is_none() && size > MAX_PUT_SIZE {
@@ -265,7 +265,7 @@ fn check_length(size: u64, announced: Option<u64>) -> Result<(), DomainError> {
     Ok(())
 }
 
-fn check_digests(checks: &BodyChecks, digests: &Digests) -> Result<(), DomainError> {
+fn check_digests(checks: &BodyChecks, digests: &Digests) -> DomainResult<()> {
     if checks.md5.is_some_and(|md5| md5 != digests.md5) {
         return Err(DomainError::BadDigest);
     }
@@ -289,17 +289,17 @@ fn check_digests(checks: &BodyChecks, digests: &Digests) -> Result<(), DomainErr
 }
 
 impl<'a> Receiver<'a> {
-    /// Reads the next chunk while driving sends and renewals. `holds` is the budget in which the upload has a claim.
+    /// Reads the next chunk while driving sends and renewals. `held_budget` is the budget in which the upload has a claim.
     async fn next_piece(
         &mut self,
         body: &mut Body,
-        holds: Option<&Budget>,
-    ) -> Result<Option<Bytes>, DomainError> {
+        held_budget: Option<&Budget>,
+    ) -> DomainResult<Option<Bytes>> {
         loop {
             let left = self.renew_at.saturating_sub(self.blocks.rows.env.now());
             // An expired timeout still polls the body first, so an always-ready body would postpone the renewal.
             if !left.is_zero() {
-                let next = tokio::time::timeout(left, self.stall_guard.next(body, holds));
+                let next = tokio::time::timeout(left, self.stall_guard.next(body, held_budget));
                 if let Ok(piece) = while_sending(&mut self.sends, next).await? {
                     return piece;
                 }
@@ -309,7 +309,7 @@ impl<'a> Receiver<'a> {
     }
 
     /// Renews the references, so that storage nodes do not consider the upload abandoned.
-    async fn renew(&mut self) -> Result<(), DomainError> {
+    async fn renew(&mut self) -> DomainResult<()> {
         let stored: Vec<BlockEntry> = {
             let sent = &self.sends.sent;
             self.entries.iter().filter(|entry| sent.get(&entry.hash) == Some(&None)).copied().collect()
@@ -327,11 +327,11 @@ impl<'a> Receiver<'a> {
     }
 
     /// Claims memory for the next block. `left`: bytes still to come, if known.
-    async fn begin(&mut self, left: Option<u64>) -> Result<BlockBuffer<'a>, DomainError> {
+    async fn begin(&mut self, left: Option<u64>) -> DomainResult<BlockBuffer<'a>> {
         let config = &self.blocks.config;
         let encrypts = self.blocks.encrypts(self.customer_key);
-        let most = if encrypts { config.block_size.min(MAX_PLAIN_BLOCK) } else { config.block_size };
-        let plain = left.map_or(most, |left| left.clamp(1, most as u64) as usize);
+        let max_len = if encrypts { config.block_size.min(MAX_PLAIN_BLOCK) } else { config.block_size };
+        let plain = left.map_or(max_len, |left| left.clamp(1, max_len as u64) as usize);
         let memory = match left {
             Some(left) if left <= config.inline_max as u64 => &self.blocks.memory.small,
             _ => &self.blocks.memory.uploads,
@@ -348,7 +348,7 @@ impl<'a> Receiver<'a> {
     }
 
     /// Encodes and sends a block.
-    async fn send(&mut self, filling: Option<BlockBuffer<'_>>, is_last: bool) -> Result<(), DomainError> {
+    async fn send(&mut self, filling: Option<BlockBuffer<'_>>, is_last: bool) -> DomainResult<()> {
         let Some(filling) = filling else { return Ok(()) };
         let EncodedBlock { entry, envelope } = self.encode(filling, is_last).await?;
         self.entries.push(entry);
@@ -359,7 +359,7 @@ impl<'a> Receiver<'a> {
     }
 
     /// Compresses, encrypts and hashes a block.
-    async fn encode(&mut self, filling: BlockBuffer<'_>, is_last: bool) -> Result<EncodedBlock, DomainError> {
+    async fn encode(&mut self, filling: BlockBuffer<'_>, is_last: bool) -> DomainResult<EncodedBlock> {
         let BlockBuffer { envelope, mut claim, .. } = filling;
         let len = envelope.len() - block::OVERHEAD;
         let raw = match claim.split(envelope.len().min(self.blocks.config.block_size)) {
@@ -404,7 +404,7 @@ impl<'a> Receiver<'a> {
         (held < MIN_PUT_WINDOW || self.blocks.memory.uploads.can_spare(0)) && self.window.admits(held, bytes)
     }
 
-    async fn put(&mut self, hash: Hash, envelope: Bytes) -> Result<(), DomainError> {
+    async fn put(&mut self, hash: Hash, envelope: Bytes) -> DomainResult<()> {
         let bytes = envelope.len();
         while !self.has_capacity(bytes) {
             if let Some(sent) = self.sends.next().await {
@@ -422,29 +422,20 @@ impl<'a> Receiver<'a> {
     }
 
     /// Ends the body: returns it inline if it is small, and otherwise sends the rest and waits until all blocks are durable.
-    async fn finish(
-        self,
-        size: u64,
-        last: Option<BlockBuffer<'_>>,
-    ) -> Result<(Digests, Content), DomainError> {
+    async fn finish(self, size: u64, last: Option<BlockBuffer<'_>>) -> DomainResult<(Digests, Content)> {
         if self.entries.is_empty() && size <= self.target.inline_max as u64 {
             let mut envelope = last.map_or_else(|| vec![block::RAW], |filling| filling.envelope);
             envelope.drain(..block::OVERHEAD);
-            let mut digesting = Digester::new(self.target.algorithm);
-            digesting.update(&envelope);
-            return Ok((
-                digesting.finish(),
-                Content::Inline(self.blocks.inline(envelope, self.customer_key)),
-            ));
+            let mut digester = Digester::new(self.target.algorithm);
+            digester.update(&envelope);
+            let data = self.blocks.inline(envelope, self.customer_key);
+            return Ok((digester.finish(), Content::Inline(data)));
         }
         // Boxed, to keep the future of a small upload small.
         Box::pin(self.finish_blocks(last)).await
     }
 
-    async fn finish_blocks(
-        mut self,
-        last: Option<BlockBuffer<'_>>,
-    ) -> Result<(Digests, Content), DomainError> {
+    async fn finish_blocks(mut self, last: Option<BlockBuffer<'_>>) -> DomainResult<(Digests, Content)> {
         if self.target.holds_back_block
             && self.entries.is_empty()
             && let Some(filling) = last
@@ -467,7 +458,7 @@ impl<'a> Receiver<'a> {
         Ok((digests, Content::Blocks(ReferencedBlocks { blocks: self.entries, since: self.since })))
     }
 
-    async fn finish_digests(&mut self) -> Result<Digests, DomainError> {
+    async fn finish_digests(&mut self) -> DomainResult<Digests> {
         match self.digests.take() {
             Some(task) => task.finish().await,
             None => Ok(Digester::new(self.target.algorithm).finish()),
@@ -482,7 +473,7 @@ impl Blocks {
         referrer: Referrer<'_>,
         block: Hash,
         envelope: Bytes,
-    ) -> Result<(), DomainError> {
+    ) -> DomainResult<()> {
         Ok(self.rows.store.put_block(block, self.reference(referrer, block), envelope).await?)
     }
 
@@ -491,7 +482,7 @@ impl Blocks {
         &self,
         referrer: Referrer<'_>,
         EncodedBlock { entry, envelope }: EncodedBlock,
-    ) -> Result<ReferencedBlocks, DomainError> {
+    ) -> DomainResult<ReferencedBlocks> {
         let since = Moment::now(&self.rows.env);
         self.put_block(referrer, entry.hash, envelope).await?;
         Ok(ReferencedBlocks { blocks: vec![entry], since })

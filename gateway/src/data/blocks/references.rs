@@ -1,12 +1,12 @@
 //! References to blocks, their renewal, and the manifest rows of long block lists.
 //!
-//! A new reference to a stored block usually moves no data. If the nodes that answer hold too little of the block for the reference's
+//! A new reference to a stored block usually moves no data. If the nodes that answer have too few shares of the block for the reference's
 //! class, the gateway reads the block and puts it again. That can apply to every block of a large object: when it is copied while a zone
 //! is down, or from the coded class to the standard one.
 
 use super::Blocks;
 use super::budget::hold;
-use crate::data::error::DomainError;
+use crate::data::error::{DomainError, DomainResult};
 use crate::data::rows::all;
 use crate::data::rows::moment::Moment;
 use crate::data::store::{RefPurpose, StoreError, row_bytes};
@@ -60,11 +60,8 @@ fn renewal_failed(error: &DomainError) -> DomainError {
 
 impl Blocks {
     /// Builds a live reference to a block, dated now.
-    pub(crate) fn reference(
-        &self,
-        Referrer { version, owner, class }: Referrer<'_>,
-        block: Hash,
-    ) -> RowBytes {
+    pub(crate) fn reference(&self, referrer: Referrer<'_>, block: Hash) -> RowBytes {
+        let Referrer { version, owner, class } = referrer;
         let created_ms = self.rows.env.wall_millis();
         row_bytes(&BlockRefRow { block, version, created_ms, owner: owner.clone(), deleted: false, class })
     }
@@ -75,7 +72,7 @@ impl Blocks {
         &self,
         referrer: Referrer<'_>,
         blocks: &[BlockEntry],
-    ) -> Result<Vec<BlockEntry>, DomainError> {
+    ) -> DomainResult<Vec<BlockEntry>> {
         Ok(self.write_references(referrer, blocks, RefPurpose::New(referrer.class)).await?)
     }
 
@@ -84,17 +81,17 @@ impl Blocks {
         &self,
         referrer: Referrer<'_>,
         blocks: &[BlockEntry],
-    ) -> Result<(), DomainError> {
+    ) -> DomainResult<()> {
         self.write_references(referrer, blocks, RefPurpose::Renewal).await?;
         Ok(())
     }
 
-    /// Returns the blocks of which nodes hold too little, each once. `Conflict` if the version's references were deleted.
+    /// Returns the distinct blocks that have too few stored shares. `Conflict` if the version's references were deleted.
     async fn write_references(
         &self,
         referrer: Referrer<'_>,
         blocks: &[BlockEntry],
-        refer: RefPurpose,
+        purpose: RefPurpose,
     ) -> Result<Vec<BlockEntry>, StoreError> {
         let mut partitions: BTreeMap<u16, (Hash, Vec<RowBytes>)> = BTreeMap::new();
         let mut seen = HashSet::default();
@@ -107,29 +104,29 @@ impl Blocks {
         let mut calls = Vec::new();
         for (place, rows) in partitions.into_values() {
             for batch in rows.chunks(REFER_BATCH) {
-                calls.push(self.rows.store.refer_blocks(place, batch.to_vec(), refer));
+                calls.push(self.rows.store.refer_blocks(place, batch.to_vec(), purpose));
             }
         }
         let mut lacking: HashSet<Hash> = all(calls).await?.into_iter().flatten().collect();
         Ok(blocks.iter().filter(|entry| lacking.remove(&entry.hash)).copied().collect())
     }
 
-    /// Reads the `lacking` blocks and stores them whole on a write quorum. All references of `referred` are renewed meanwhile.
+    /// Reads the `lacking` blocks and stores them whole on a write quorum. All references of `referenced` are renewed meanwhile.
     /// `Damaged` if a block is lost.
     pub(crate) async fn put_again(
         &self,
         referrer: Referrer<'_>,
-        referred: &mut ReferencedBlocks,
+        referenced: &mut ReferencedBlocks,
         lacking: Vec<BlockEntry>,
-    ) -> Result<(), DomainError> {
+    ) -> DomainResult<()> {
         if lacking.is_empty() {
             return Ok(());
         }
         // Boxed, to keep the futures of all writes small.
-        Box::pin(self.while_renewing(referrer, referred, self.transfer_all(referrer, lacking))).await
+        Box::pin(self.while_renewing(referrer, referenced, self.transfer_all(referrer, lacking))).await
     }
 
-    async fn transfer_all(&self, referrer: Referrer<'_>, blocks: Vec<BlockEntry>) -> Result<(), DomainError> {
+    async fn transfer_all(&self, referrer: Referrer<'_>, blocks: Vec<BlockEntry>) -> DomainResult<()> {
         let mut transfers = stream::iter(blocks)
             .map(|entry| self.transfer(referrer, entry))
             .buffer_unordered(PUT_AGAIN_BLOCKS_IN_FLIGHT);
@@ -137,7 +134,7 @@ impl Blocks {
         Ok(())
     }
 
-    async fn transfer(&self, referrer: Referrer<'_>, entry: BlockEntry) -> Result<(), DomainError> {
+    async fn transfer(&self, referrer: Referrer<'_>, entry: BlockEntry) -> DomainResult<()> {
         // One claim covers the block and its envelope, so that no transfer waits for memory while it holds some.
         let claim = self.memory.downloads.claim(2 * entry.stored_len() + block::OVERHEAD).await?;
         let stored = self.rows.store.get_block(entry.hash, entry.stored_len()).await?;
@@ -153,7 +150,7 @@ impl Blocks {
         referrer: Referrer<'_>,
         blocks: &[BlockEntry],
         since: Moment,
-    ) -> Result<Option<Moment>, DomainError> {
+    ) -> DomainResult<Option<Moment>> {
         let began = Moment::now(&self.rows.env);
         let renewed = match self.write_references(referrer, blocks, RefPurpose::Renewal).await {
             Ok(lacking) => self.transfer_all(referrer, lacking).await,
@@ -177,19 +174,19 @@ impl Blocks {
     pub(crate) async fn while_renewing<T>(
         &self,
         referrer: Referrer<'_>,
-        referred: &mut ReferencedBlocks,
-        work: impl Future<Output = Result<T, DomainError>>,
-    ) -> Result<T, DomainError> {
+        referenced: &mut ReferencedBlocks,
+        work: impl Future<Output = DomainResult<T>>,
+    ) -> DomainResult<T> {
         let heartbeat = async {
-            let mut pause = HEARTBEAT.saturating_sub(referred.since.age(&self.rows.env));
+            let mut pause = HEARTBEAT.saturating_sub(referenced.since.age(&self.rows.env));
             loop {
                 tokio::time::sleep(pause).await;
-                let renewed = match self.renew(referrer, &referred.blocks, referred.since).await {
+                let renewed = match self.renew(referrer, &referenced.blocks, referenced.since).await {
                     Ok(renewed) => renewed,
                     Err(error) => return error,
                 };
                 pause = if renewed.is_some() { HEARTBEAT } else { HEARTBEAT_RETRY };
-                referred.since = renewed.unwrap_or(referred.since);
+                referenced.since = renewed.unwrap_or(referenced.since);
             }
         };
         tokio::select! { biased;
@@ -199,21 +196,13 @@ impl Blocks {
     }
 
     /// Writes the manifest rows of a block list too long for its row. One round trip.
-    pub(crate) async fn write_manifest(
-        &self,
-        version: VersionId,
-        blocks: &[BlockEntry],
-    ) -> Result<(), DomainError> {
+    pub(crate) async fn write_manifest(&self, version: VersionId, blocks: &[BlockEntry]) -> DomainResult<()> {
         let rows: Vec<_> = (0u32..)
             .zip(blocks.chunks(MANIFEST_CHUNK))
-            .map(|(chunk, blocks)| ManifestRow {
-                version,
-                chunk,
-                blocks: blocks.to_vec(),
-                deleted: false,
-                sealed: None,
+            .map(|(chunk, blocks)| {
+                let blocks = blocks.to_vec();
+                row_bytes(&ManifestRow { version, chunk, blocks, deleted: false, sealed: None })
             })
-            .map(|row| row_bytes(&row))
             .collect();
         // Eight chunks fit easily in a frame: each has 36 KiB, or 80 KiB with keys.
         let batches: Vec<Vec<RowBytes>> = rows.chunks(8).map(<[_]>::to_vec).collect();
@@ -224,7 +213,7 @@ impl Blocks {
     }
 
     /// One manifest row's blocks. One round trip.
-    async fn read_manifest(&self, version: VersionId, chunk: u32) -> Result<Vec<BlockEntry>, DomainError> {
+    async fn read_manifest(&self, version: VersionId, chunk: u32) -> DomainResult<Vec<BlockEntry>> {
         let row: Option<ManifestRow> =
             self.rows.read(version.0.to_vec(), chunk.to_be_bytes().to_vec()).await?;
         match row {
@@ -241,7 +230,7 @@ impl Blocks {
         version: VersionId,
         chunk: u32,
         digests: &[Hash],
-    ) -> Result<Vec<BlockEntry>, DomainError> {
+    ) -> DomainResult<Vec<BlockEntry>> {
         let blocks = self.read_manifest(version, chunk).await?;
         if ManifestRow::digest(&blocks).as_ref() != digests.get(chunk as usize) {
             let detail = format!("block list {chunk} of version {version} belongs to another object");
@@ -255,7 +244,7 @@ impl Blocks {
         &self,
         version: VersionId,
         chunks: u32,
-    ) -> Result<Vec<BlockEntry>, DomainError> {
+    ) -> DomainResult<Vec<BlockEntry>> {
         let lists = all((0..chunks).map(|chunk| self.read_manifest(version, chunk)).collect()).await?;
         Ok(lists.concat())
     }
@@ -265,22 +254,18 @@ impl Blocks {
         &self,
         referrer: Referrer<'_>,
         blocks: Vec<BlockEntry>,
-    ) -> Result<ReferencedBlocks, DomainError> {
+    ) -> DomainResult<ReferencedBlocks> {
         let since = Moment::now(&self.rows.env);
         let manifest = self.write_manifest_if_long(referrer.version, &blocks);
         let (lacking, ()) = tokio::try_join!(self.add_references(referrer, &blocks), manifest)?;
-        let mut referred = ReferencedBlocks { blocks, since };
-        self.put_again(referrer, &mut referred, lacking).await?;
-        Ok(referred)
+        let mut referenced = ReferencedBlocks { blocks, since };
+        self.put_again(referrer, &mut referenced, lacking).await?;
+        Ok(referenced)
     }
 
     /// As [`Blocks::adopt`], for a version that takes the blocks over from live references of the same class. It is exactly as safe as
-    /// those were, so no block is read or moved, and a lost one is no obstacle.
-    pub(crate) async fn inherit(
-        &self,
-        referrer: Referrer<'_>,
-        blocks: &[BlockEntry],
-    ) -> Result<(), DomainError> {
+    /// those were, so no block is read or moved, and a lost block does not cause an error.
+    pub(crate) async fn inherit(&self, referrer: Referrer<'_>, blocks: &[BlockEntry]) -> DomainResult<()> {
         let references = async { Ok(self.write_references(referrer, blocks, RefPurpose::Renewal).await?) };
         tokio::try_join!(references, self.write_manifest_if_long(referrer.version, blocks)).map(drop)
     }
@@ -289,7 +274,7 @@ impl Blocks {
         &self,
         version: VersionId,
         blocks: &[BlockEntry],
-    ) -> Result<(), DomainError> {
+    ) -> DomainResult<()> {
         if blocks.len() > MAX_ROW_BLOCKS { self.write_manifest(version, blocks).await } else { Ok(()) }
     }
 
@@ -297,9 +282,9 @@ impl Blocks {
     pub(crate) async fn adopt_again(
         &self,
         referrer: Referrer<'_>,
-        referred: &mut ReferencedBlocks,
-    ) -> Result<(), DomainError> {
-        *referred = self.adopt(referrer, referred.blocks.clone()).await?;
-        if referred.is_fresh(&self.rows.env) { Ok(()) } else { Err(not_fresh()) }
+        referenced: &mut ReferencedBlocks,
+    ) -> DomainResult<()> {
+        *referenced = self.adopt(referrer, referenced.blocks.clone()).await?;
+        if referenced.is_fresh(&self.rows.env) { Ok(()) } else { Err(not_fresh()) }
     }
 }

@@ -1,4 +1,4 @@
-//! Gives a new version the bytes of stored blocks: for copies, and for encrypting blocks that were stored in plaintext.
+//! Builds a new version from stored blocks: for copies, and for encrypting blocks that were stored in plaintext.
 //!
 //! A block that the version can use as it is only gets a reference. Parts of blocks, and plain blocks that must be encrypted, are read
 //! and stored again, within the window of uploads. That can take hours, so the version's references are renewed meanwhile.
@@ -9,7 +9,7 @@ use super::encrypt::masked;
 use super::read::{Fetch, Piece};
 use super::receive::EncodedBlock;
 use super::references::{ReferencedBlocks, Referrer};
-use crate::data::error::DomainError;
+use crate::data::error::{DomainError, DomainResult};
 use crate::data::rows::moment::Moment;
 use crate::limits::{IN_LINE_BYTES, MIN_PUT_WINDOW};
 use bytes::Bytes;
@@ -55,7 +55,7 @@ impl Blocks {
         self: &Arc<Self>,
         to: Destination<'_>,
         mut blocks: Vec<BlockEntry>,
-    ) -> Result<ReferencedBlocks, DomainError> {
+    ) -> DomainResult<ReferencedBlocks> {
         if self.must_encrypt(&blocks, to.customer_key) {
             let pieces: Vec<Piece> = blocks.into_iter().map(Piece::whole).collect();
             return Box::pin(self.adopt_pieces(to, &pieces)).await;
@@ -72,21 +72,21 @@ impl Blocks {
         self: &Arc<Self>,
         old: Referrer<'_>,
         new: VersionId,
-        referred: &mut ReferencedBlocks,
-    ) -> Result<(), DomainError> {
+        referenced: &mut ReferencedBlocks,
+    ) -> DomainResult<()> {
         let to = Destination { referrer: Referrer { version: new, ..old }, customer_key: None };
-        let work = self.adopt_encrypted(to, referred.blocks.clone());
+        let work = self.adopt_encrypted(to, referenced.blocks.clone());
         // The old references may be all that keeps the plain blocks until they have been read.
-        *referred = self.while_renewing(old, referred, work).await?;
+        *referenced = self.while_renewing(old, referenced, work).await?;
         Ok(())
     }
 
-    /// Gives the destination the bytes of `pieces`, with manifest rows if it needs them. Pieces that are stored again must be unmasked.
+    /// Builds the destination's block list from `pieces`, with manifest rows if it needs them. Pieces that are stored again must be unmasked.
     pub(crate) async fn adopt_pieces(
         self: &Arc<Self>,
         to: Destination<'_>,
         pieces: &[Piece],
-    ) -> Result<ReferencedBlocks, DomainError> {
+    ) -> DomainResult<ReferencedBlocks> {
         let encrypt = self.encrypts(to.customer_key) || pieces.iter().any(|piece| piece.entry.key.is_some());
         let (list, gaps) = plan(pieces, encrypt);
         let shared: Vec<BlockEntry> = list.iter().flatten().copied().collect();
@@ -101,17 +101,17 @@ impl Blocks {
             .map(|entry| masked(entry, to.customer_key))
             .collect();
         self.write_manifest_if_long(to.referrer.version, &blocks).await?;
-        let mut referred = ReferencedBlocks { blocks, since: stored.since };
-        self.put_again(to.referrer, &mut referred, lacking).await?;
-        Ok(referred)
+        let mut referenced = ReferencedBlocks { blocks, since: stored.since };
+        self.put_again(to.referrer, &mut referenced, lacking).await?;
+        Ok(referenced)
     }
 
-    /// Gives the destination bytes of an inline object, as one block or none.
+    /// Stores bytes of an inline object in the destination, as one block (or none if they are empty).
     pub(crate) async fn adopt_bytes(
         &self,
         to: Destination<'_>,
         plain: Bytes,
-    ) -> Result<ReferencedBlocks, DomainError> {
+    ) -> DomainResult<ReferencedBlocks> {
         if plain.is_empty() {
             return Ok(ReferencedBlocks { blocks: Vec::new(), since: Moment::now(&self.rows.env) });
         }
@@ -127,7 +127,7 @@ impl Blocks {
         pieces: &[Piece],
         shared: &[BlockEntry],
         mut since: Moment,
-    ) -> Result<ReferencedBlocks, DomainError> {
+    ) -> DomainResult<ReferencedBlocks> {
         let env = &self.rows.env;
         let mut blocks: Vec<BlockEntry> = Vec::with_capacity(pieces.len());
         let mut renew_at = env.now() + HEARTBEAT;
@@ -136,8 +136,8 @@ impl Blocks {
         while blocks.len() < pieces.len() {
             // The window drains before a renewal, which must cover every block that was begun, and may need their memory.
             if calls.is_empty() && env.now() >= renew_at {
-                let referred = [shared, blocks.as_slice()].concat();
-                let renewed = self.renew(to.referrer, &referred, since).await?;
+                let referenced = [shared, blocks.as_slice()].concat();
+                let renewed = self.renew(to.referrer, &referenced, since).await?;
                 renew_at = env.now() + if renewed.is_some() { HEARTBEAT } else { HEARTBEAT_RETRY };
                 since = renewed.unwrap_or(since);
             }
@@ -162,12 +162,12 @@ impl Blocks {
         Ok(ReferencedBlocks { blocks, since })
     }
 
-    /// Whether `piece` may start with `held` others in flight. Their memory must be spare too, as they may not have claimed it yet.
-    fn can_rewrite(&self, window: &Transfer, held: usize, piece: &Piece) -> bool {
+    /// Whether `piece` may start with `in_flight` others in flight. Their memory must be spare too, as they may not have claimed it yet.
+    fn can_rewrite(&self, window: &Transfer, in_flight: usize, piece: &Piece) -> bool {
         let bytes = piece.memory();
-        let all = (held + 1) * bytes;
+        let all = (in_flight + 1) * bytes;
         let has_memory = self.memory.uploads.can_spare(all) && self.memory.downloads.can_spare(all);
-        (held < MIN_PUT_WINDOW || has_memory) && window.admits(held, bytes)
+        (in_flight < MIN_PUT_WINDOW || has_memory) && window.admits(in_flight, bytes)
     }
 
     async fn encode_block(
@@ -176,7 +176,7 @@ impl Blocks {
         encrypt: bool,
         position: usize,
         plain: Bytes,
-    ) -> Result<EncodedBlock, DomainError> {
+    ) -> DomainResult<EncodedBlock> {
         let (len, level) = (plain.len(), self.config.compression);
         let claim = self.memory.uploads.claim(encrypted_len(len) + block::OVERHEAD).await?;
         let secret = encrypt.then(|| self.new_secret(position, to.customer_key));

@@ -10,13 +10,13 @@
 use super::shards::{check_count, default_count, spreading_id};
 use super::types::{
     Bucket, BucketCounters, BucketEntry, BucketInfo, BucketKey, CallerAccess, NewBucket, bucket_name,
+    empty_row,
 };
 use super::usage::count_objects;
 use super::{Control, Source};
-use crate::data::error::DomainError;
+use crate::data::error::{DomainError, DomainResult};
 use crate::data::rows::all;
 use crate::data::store::row_bytes;
-use hayloft_common::crdt::{Lww, LwwMap};
 use hayloft_common::id::BucketId;
 use hayloft_common::schema::{
     BucketRow, KeyId, KeyRow, Permissions, Quotas, TableId, control_partition_key, place_of,
@@ -40,7 +40,7 @@ impl Control {
         key: Option<&KeyId>,
         name: &str,
         fresh: bool,
-    ) -> Result<CallerAccess, DomainError> {
+    ) -> DomainResult<CallerAccess> {
         let row = match key {
             None => None,
             Some(id) if fresh => Some(self.key_fresh(id).await?),
@@ -58,7 +58,7 @@ impl Control {
     }
 
     /// Resolves a global name. A name that is not cached is read from a quorum.
-    pub async fn resolve(&self, name: &str) -> Result<Arc<Bucket>, DomainError> {
+    pub async fn resolve(&self, name: &str) -> DomainResult<Arc<Bucket>> {
         if let Some(id) = self.alias_target(name, false).await?
             && let Ok(bucket) = self.bucket_of(id, name, false).await
         {
@@ -68,7 +68,7 @@ impl Control {
         self.bucket_of(id, name, true).await
     }
 
-    /// The error for a name without a bucket. Stale records cannot tell that there is none.
+    /// The error for a name without a bucket. Stale records cannot prove that the bucket does not exist.
     fn missing_bucket(&self, name: &str) -> DomainError {
         match self.source {
             Source::Quorum => no_such_bucket(name),
@@ -78,7 +78,7 @@ impl Control {
         }
     }
 
-    async fn bucket_of(&self, id: BucketId, name: &str, fresh: bool) -> Result<Arc<Bucket>, DomainError> {
+    async fn bucket_of(&self, id: BucketId, name: &str, fresh: bool) -> DomainResult<Arc<Bucket>> {
         let cached = if fresh { None } else { self.buckets.get(self.rows.env.now(), &id) };
         let row = match cached {
             Some(row) => BucketRow::clone(&row),
@@ -96,13 +96,13 @@ impl Control {
 
     /// A live bucket's row, read by quorum.
     #[tracing::instrument(level = "debug", name = "bucket get", skip_all)]
-    pub async fn bucket_row(&self, id: BucketId) -> Result<BucketRow, DomainError> {
-        let asked = self.rows.env.now();
+    pub async fn bucket_row(&self, id: BucketId) -> DomainResult<BucketRow> {
+        let read_at = self.rows.env.now();
         let read = self.control_row::<BucketRow>(&id.0);
         let (row, _) = tokio::try_join!(read, self.read_settings(id))?;
         match row {
             Some(row) if !row.deleted => {
-                self.buckets.put(asked, id, Arc::new(row.clone()));
+                self.buckets.put(read_at, id, Arc::new(row.clone()));
                 Ok(row)
             }
             _ => {
@@ -113,7 +113,7 @@ impl Control {
     }
 
     /// A live bucket, read by quorum. Its id stands in for its name.
-    pub(crate) async fn bucket_by_id(&self, id: BucketId) -> Result<Bucket, DomainError> {
+    pub(crate) async fn bucket_by_id(&self, id: BucketId) -> DomainResult<Bucket> {
         Ok(Bucket { name: id.to_string(), row: self.bucket_row(id).await? })
     }
 
@@ -123,14 +123,14 @@ impl Control {
     }
 
     /// The buckets on which `key` has any permission, under the names it sees, sorted by name.
-    pub async fn list_buckets_of(&self, key: &KeyRow) -> Result<Vec<BucketEntry>, DomainError> {
+    pub async fn list_buckets_of(&self, key: &KeyRow) -> DomainResult<Vec<BucketEntry>> {
         let mut local: BTreeMap<BucketId, Vec<String>> = BTreeMap::new();
         for (name, alias) in &key.local_aliases {
             if let Some(id) = alias.value {
                 local.entry(id).or_default().push(name.clone());
             }
         }
-        let mine: Vec<(BucketId, Permissions)> =
+        let permitted: Vec<(BucketId, Permissions)> =
             key.buckets.iter().filter(|(_, p)| p.value.any()).map(|(id, p)| (*id, p.value)).collect();
         let read = |(id, permissions)| async move {
             match self.bucket_row(id).await {
@@ -139,30 +139,26 @@ impl Control {
                 Err(error) => Err(error),
             }
         };
-        let rows = all(mine.into_iter().map(read).collect()).await?;
+        let rows = all(permitted.into_iter().map(read).collect()).await?;
         let mut out = Vec::new();
         for (row, permissions) in rows.into_iter().flatten() {
             let names = row.names().into_iter().chain(local.remove(&row.id).unwrap_or_default());
-            out.extend(names.map(|name| BucketEntry {
-                id: row.id,
-                name,
-                created_ms: row.created_ms,
-                permissions,
-            }));
+            let BucketRow { id, created_ms, .. } = row;
+            out.extend(names.map(|name| BucketEntry { id, name, created_ms, permissions }));
         }
         out.sort_by(|a, b| a.name.cmp(&b.name));
         Ok(out)
     }
 
     /// S3's CreateBucket. The key needs the create permission, and gets all permissions on the bucket.
-    pub async fn create_bucket_as(&self, key: &KeyId, name: &str) -> Result<Arc<Bucket>, DomainError> {
+    pub async fn create_bucket_as(&self, key: &KeyId, name: &str) -> DomainResult<Arc<Bucket>> {
         let mut row = self.key(key).await?;
         if !row.create_bucket.value {
             row = self.key_fresh(key).await?;
         }
         if let Some(id) = self.alias_target(name, true).await? {
             // The cached key may predate its permissions on that bucket.
-            return Err(taken(&*self.key_fresh(key).await?, id, name));
+            return Err(name_taken(&*self.key_fresh(key).await?, id, name));
         }
         if !row.create_bucket.value {
             return Err(DomainError::MayNotCreateBucket);
@@ -177,7 +173,7 @@ impl Control {
             // A concurrent request won, possibly with the same key. Permissions are granted before the name is assigned.
             Err(error @ DomainError::BucketAlreadyExists { .. }) => {
                 match self.alias_target(name, true).await? {
-                    Some(id) => Err(taken(&*self.key_fresh(key).await?, id, name)),
+                    Some(id) => Err(name_taken(&*self.key_fresh(key).await?, id, name)),
                     None => Err(error),
                 }
             }
@@ -187,24 +183,15 @@ impl Control {
 
     /// Creates a bucket with its names and permissions. The global name comes last, so an earlier failure leaves a bucket that is reachable
     /// only by id. If the name is taken, the bucket is deleted.
-    pub async fn create_bucket(&self, new: NewBucket) -> Result<BucketRow, DomainError> {
+    pub async fn create_bucket(&self, new: NewBucket) -> DomainResult<BucketRow> {
         if let Some(shards) = new.index_shards {
             check_count(shards)?;
         }
         if let Some(name) = &new.global_alias {
             self.check_free(name).await?;
         }
-        let (id, index_shards) = self.place_index(new.index_shards);
-        let row = BucketRow {
-            id,
-            created_ms: self.rows.env.wall_millis(),
-            index_shards,
-            deleted: false,
-            aliases: LwwMap::new(),
-            monotonic_reads: Lww::default(),
-            quotas: Lww::default(),
-            tag: None,
-        };
+        let (id, index_shards) = self.choose_id_and_shards(new.index_shards);
+        let row = BucketRow { created_ms: self.rows.env.wall_millis(), index_shards, ..empty_row(id) };
         self.rows.write_merge(&row).await?;
         if let Some((key, permissions)) = &new.allow {
             self.allow(row.id, key, *permissions).await?;
@@ -224,7 +211,7 @@ impl Control {
     }
 
     /// The id and the number of index shards of a new bucket.
-    fn place_index(&self, requested: Option<u16>) -> (BucketId, u16) {
+    fn choose_id_and_shards(&self, requested: Option<u16>) -> (BucketId, u16) {
         let random = BucketId(self.rows.env.random_bytes());
         let uses_layout = requested.is_some() || self.shards_follow_layout;
         let Some(active) = self.rows.store.layout().filter(|_| uses_layout) else {
@@ -255,12 +242,12 @@ impl Control {
     }
 
     /// Turns monotonic reads of a bucket on or off; other gateways follow when they refresh their cache. Two round trips.
-    pub async fn set_monotonic_reads(&self, id: BucketId, on: bool) -> Result<BucketRow, DomainError> {
+    pub async fn set_monotonic_reads(&self, id: BucketId, on: bool) -> DomainResult<BucketRow> {
         self.change_bucket(id, |row| self.overwrite(&mut row.monotonic_reads, on)).await
     }
 
     /// Sets the bucket's quotas; other gateways follow when they refresh their cache. Two round trips.
-    pub async fn set_quotas(&self, id: BucketId, quotas: Quotas) -> Result<BucketRow, DomainError> {
+    pub async fn set_quotas(&self, id: BucketId, quotas: Quotas) -> DomainResult<BucketRow> {
         self.change_bucket(id, |row| self.overwrite(&mut row.quotas, quotas)).await
     }
 
@@ -268,7 +255,7 @@ impl Control {
         &self,
         id: BucketId,
         change: impl FnOnce(&mut BucketRow) + Send,
-    ) -> Result<BucketRow, DomainError> {
+    ) -> DomainResult<BucketRow> {
         let mut row = self.bucket_row(id).await?;
         change(&mut row);
         self.rows.write_merge(&row).await?;
@@ -277,7 +264,7 @@ impl Control {
     }
 
     /// Frees the names of a bucket and marks it as deleted. It must be empty.
-    pub(crate) async fn remove_bucket(&self, row: &BucketRow) -> Result<(), DomainError> {
+    pub(crate) async fn remove_bucket(&self, row: &BucketRow) -> DomainResult<()> {
         for name in row.names() {
             self.release_name(row.id, &name).await?;
         }
@@ -292,12 +279,12 @@ impl Control {
     }
 
     /// All buckets that are not deleted.
-    pub async fn list_buckets(&self) -> Result<Vec<BucketRow>, DomainError> {
+    pub async fn list_buckets(&self) -> DomainResult<Vec<BucketRow>> {
         self.control_rows::<BucketRow>().await
     }
 
     /// A bucket with its keys and counters.
-    pub async fn bucket_info(&self, id: BucketId) -> Result<BucketInfo, DomainError> {
+    pub async fn bucket_info(&self, id: BucketId) -> DomainResult<BucketInfo> {
         let row = self.bucket_row(id).await?;
         let items = async {
             let items = tokio::time::timeout(ITEMS_WAIT, self.rows.store.k2v().totals(id)).await;
@@ -309,7 +296,7 @@ impl Control {
     }
 
     /// The key that has held the owner permission on a bucket for longest. Reads all keys.
-    pub async fn first_owner(&self, bucket: BucketId) -> Result<Option<KeyRow>, DomainError> {
+    pub async fn first_owner(&self, bucket: BucketId) -> DomainResult<Option<KeyRow>> {
         let since = |key: &KeyRow| {
             key.buckets.get(&bucket).filter(|rights| rights.value.owner).map(|rights| rights.stamp)
         };
@@ -317,26 +304,26 @@ impl Control {
         Ok(owners.min_by_key(|(since, _)| *since).map(|(_, key)| key))
     }
 
-    pub async fn counters(&self, row: &BucketRow) -> Result<BucketCounters, DomainError> {
+    pub async fn counters(&self, row: &BucketRow) -> DomainResult<BucketCounters> {
         count_objects(&*self.rows.store, row).await
     }
 
-    /// Grants a key the permissions that are set in `give`. Three round trips.
-    pub async fn allow(&self, bucket: BucketId, key: &KeyId, give: Permissions) -> Result<(), DomainError> {
-        self.change_rights(bucket, key, |have| Permissions {
-            read: have.read || give.read,
-            write: have.write || give.write,
-            owner: have.owner || give.owner,
+    /// Grants a key the permissions that are set in `granted`. Three round trips.
+    pub async fn allow(&self, bucket: BucketId, key: &KeyId, granted: Permissions) -> DomainResult<()> {
+        self.change_rights(bucket, key, |current| Permissions {
+            read: current.read || granted.read,
+            write: current.write || granted.write,
+            owner: current.owner || granted.owner,
         })
         .await
     }
 
-    /// Revokes the permissions that are set in `take`.
-    pub async fn deny(&self, bucket: BucketId, key: &KeyId, take: Permissions) -> Result<(), DomainError> {
-        self.change_rights(bucket, key, |have| Permissions {
-            read: have.read && !take.read,
-            write: have.write && !take.write,
-            owner: have.owner && !take.owner,
+    /// Revokes the permissions that are set in `revoked`.
+    pub async fn deny(&self, bucket: BucketId, key: &KeyId, revoked: Permissions) -> DomainResult<()> {
+        self.change_rights(bucket, key, |current| Permissions {
+            read: current.read && !revoked.read,
+            write: current.write && !revoked.write,
+            owner: current.owner && !revoked.owner,
         })
         .await
     }
@@ -346,7 +333,7 @@ impl Control {
         bucket: BucketId,
         key: &KeyId,
         change: impl FnOnce(Permissions) -> Permissions + Send,
-    ) -> Result<(), DomainError> {
+    ) -> DomainResult<()> {
         self.bucket_row(bucket).await?;
         self.change_key(key, |row| {
             let rights = row.buckets.entry(bucket).or_default();
@@ -359,7 +346,7 @@ impl Control {
 }
 
 /// The error for `key` when it requests a name that bucket `id` already has.
-fn taken(key: &KeyRow, id: BucketId, name: &str) -> DomainError {
+fn name_taken(key: &KeyRow, id: BucketId, name: &str) -> DomainError {
     let name = name.to_owned();
     if key.buckets.get(&id).is_some_and(|p| p.value.owner) {
         DomainError::BucketAlreadyOwnedByYou { name }

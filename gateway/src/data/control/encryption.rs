@@ -1,7 +1,7 @@
 //! Which server-side encryption the cluster can truthfully confirm, and a bucket's default.
 
 use super::Control;
-use crate::data::error::DomainError;
+use crate::data::error::DomainResult;
 use hayloft_common::id::BucketId;
 use hayloft_common::schema::setting::{BucketEncryption, EncryptionRule, SseAlgorithm};
 
@@ -17,8 +17,12 @@ pub struct NotEncrypted(SseAlgorithm);
 impl Control {
     /// Fails unless new objects get the protection that `algorithm` promises. Encrypted disks count as `AES256`.
     pub fn check_algorithm(&self, algorithm: SseAlgorithm) -> Result<(), NotEncrypted> {
-        let is_by_disks = self.disks_are_encrypted && algorithm == SseAlgorithm::Aes256;
-        if is_by_disks || self.rows.store.is_encrypted() { Ok(()) } else { Err(NotEncrypted(algorithm)) }
+        let is_covered_by_disks = self.disks_are_encrypted && algorithm == SseAlgorithm::Aes256;
+        if is_covered_by_disks || self.rows.store.is_encrypted() {
+            Ok(())
+        } else {
+            Err(NotEncrypted(algorithm))
+        }
     }
 
     /// False while this gateway waits for the cluster's keys, and can serve nothing.
@@ -32,7 +36,7 @@ impl Control {
     }
 
     /// The bucket's encryption rule, from the cache if possible.
-    pub async fn encryption_rule(&self, bucket: BucketId) -> Result<EncryptionRule, DomainError> {
+    pub async fn encryption_rule(&self, bucket: BucketId) -> DomainResult<EncryptionRule> {
         let setting = self.settings(bucket).await?.get::<BucketEncryption>()?;
         Ok(setting.map(BucketEncryption::into_rule).unwrap_or_default())
     }

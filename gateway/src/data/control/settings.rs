@@ -8,7 +8,7 @@ use super::Control;
 use super::known::Settings;
 use super::subscribers::SubscriberKind;
 use super::types::{Bucket, VersioningMode};
-use crate::data::error::DomainError;
+use crate::data::error::{DomainError, DomainResult};
 use hayloft_common::capability::{Capability, Requirement, UpgradeRequired};
 use hayloft_common::id::BucketId;
 use hayloft_common::schema::SettingsRow;
@@ -26,7 +26,7 @@ fn is_empty_notification(number: u16, json: &[u8]) -> bool {
 
 impl Control {
     /// The settings in force, from the cache if possible.
-    pub async fn settings(&self, bucket: BucketId) -> Result<Arc<Settings>, DomainError> {
+    pub async fn settings(&self, bucket: BucketId) -> DomainResult<Arc<Settings>> {
         match self.settings.get(self.rows.env.now(), &bucket) {
             Some(settings) => Ok(settings),
             None => self.read_settings(bucket).await,
@@ -34,13 +34,13 @@ impl Control {
     }
 
     /// The bucket's versioning mode, from the cache if possible.
-    pub async fn versioning_mode(&self, bucket: BucketId) -> Result<VersioningMode, DomainError> {
+    pub async fn versioning_mode(&self, bucket: BucketId) -> DomainResult<VersioningMode> {
         self.settings(bucket).await?.versioning_mode()
     }
 
     /// Reads the settings from a quorum. One round trip.
-    pub async fn read_settings(&self, bucket: BucketId) -> Result<Arc<Settings>, DomainError> {
-        let asked = self.rows.env.now();
+    pub async fn read_settings(&self, bucket: BucketId) -> DomainResult<Arc<Settings>> {
+        let read_at = self.rows.env.now();
         let row = self.control_row(&bucket.0).await?;
         let row = row.unwrap_or_else(|| SettingsRow { bucket, ..SettingsRow::default() });
         let settings = match self.settings.peek(&bucket) {
@@ -48,27 +48,27 @@ impl Control {
             Some(known) if known.row == row => known,
             _ => Arc::new(Settings::from(row)),
         };
-        self.settings.put(asked, bucket, settings.clone());
+        self.settings.put(read_at, bucket, settings.clone());
         Ok(settings)
     }
 
     /// One setting, if it is set. One round trip.
-    pub async fn setting<S: Setting>(&self, bucket: &Bucket) -> Result<Option<S>, DomainError> {
+    pub async fn setting<S: Setting>(&self, bucket: &Bucket) -> DomainResult<Option<S>> {
         self.read_settings(bucket.id()).await?.get()
     }
 
     /// The settings of all buckets that have some.
-    pub async fn all_settings(&self) -> Result<Vec<SettingsRow>, DomainError> {
+    pub async fn all_settings(&self) -> DomainResult<Vec<SettingsRow>> {
         self.control_rows::<SettingsRow>().await
     }
 
     /// Fails, naming the members to upgrade, unless a capability may be used now.
-    pub fn require(&self, capability: Capability) -> Result<(), DomainError> {
+    pub fn require(&self, capability: Capability) -> DomainResult<()> {
         Ok(self.rows.store.require(capability)?)
     }
 
     /// Fails if [`Control::set_setting`] would refuse this value because of old members. One round trip.
-    pub async fn require_for<S: Setting>(&self, bucket: BucketId, value: &S) -> Result<(), DomainError> {
+    pub async fn require_for<S: Setting>(&self, bucket: BucketId, value: &S) -> DomainResult<()> {
         self.require(Capability::BucketSettings)?;
         let stored = self.read_settings(bucket).await?;
         self.require_to_replace(&stored.row, S::NUMBER, value.requirement())
@@ -81,7 +81,7 @@ impl Control {
         stored: &SettingsRow,
         number: u16,
         needed: Option<Requirement>,
-    ) -> Result<(), DomainError> {
+    ) -> DomainResult<()> {
         let Some(requirement) = needed else { return Ok(()) };
         let in_use = stored.document(number).and_then(|json| setting::requirement(number, json));
         let is_in_use = in_use.is_some_and(|in_use| in_use.capability == requirement.capability);
@@ -97,13 +97,13 @@ impl Control {
         Err(UpgradeRequired { requirement, ..refusal }.into())
     }
 
-    /// Writes a setting in its stored form, or deletes it; other gateways follow when they refresh their cache. Two round trips.
+    /// Writes a setting in its stored format, or deletes it; other gateways follow when they refresh their cache. Two round trips.
     pub async fn set_setting(
         &self,
         bucket: BucketId,
         number: u16,
         document: Option<Vec<u8>>,
-    ) -> Result<(), DomainError> {
+    ) -> DomainResult<()> {
         self.require(Capability::BucketSettings)?;
         let document = document.filter(|json| !is_empty_notification(number, json));
         let known = self.read_settings(bucket).await?;
@@ -111,11 +111,11 @@ impl Control {
         self.require_to_replace(&known.row, number, needed)?;
         let mut settings = known.row.clone();
         let document = document.map(Into::into);
-        let have = settings.documents.entry(number).or_default();
-        if have.value == document {
+        let register = settings.documents.entry(number).or_default();
+        if register.value == document {
             return Ok(());
         }
-        self.overwrite(have, document);
+        self.overwrite(register, document);
         let mut next = Settings::from(settings);
         known.check_next(&next)?;
         if number == BucketEncryption::NUMBER
@@ -144,7 +144,7 @@ impl Control {
         bucket: BucketId,
         number: u16,
         record: &(impl Serialize + Sync),
-    ) -> Result<(), DomainError> {
+    ) -> DomainResult<()> {
         let json = serde_json::to_vec(record).map_err(|e| DomainError::Internal(e.to_string()))?;
         self.set_setting(bucket, number, Some(json)).await
     }

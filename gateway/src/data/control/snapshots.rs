@@ -1,7 +1,7 @@
 //! Bucket snapshots: named points in time (`common::schema::setting::snapshots`).
 
 use super::Control;
-use crate::data::error::DomainError;
+use crate::data::error::{DomainError, DomainResult};
 use hayloft_common::date::write_iso;
 use hayloft_common::id::BucketId;
 use hayloft_common::schema::setting::{Schedule, Setting as _, Snapshot, Snapshots, encode};
@@ -15,27 +15,31 @@ const SETTLE: Duration = Duration::from_millis(50);
 const MAX_ATTEMPTS: usize = 10;
 
 impl Control {
+    /// Bypasses the cache, because another gateway may have just taken a snapshot.
+    pub(crate) async fn read_snapshots(&self, bucket: BucketId) -> DomainResult<Snapshots> {
+        Ok(self.read_settings(bucket).await?.get::<Snapshots>()?.unwrap_or_default())
+    }
+
     /// Takes a snapshot of the present, or of the past time `at_ms`. Four round trips plus 200 ms, for a bucket of any size.
     pub async fn take_snapshot(
         &self,
         bucket: BucketId,
         name: Option<String>,
         at_ms: Option<u64>,
-    ) -> Result<Snapshot, DomainError> {
+    ) -> DomainResult<Snapshot> {
         let at_ms = at_ms.unwrap_or_else(|| self.rows.env.wall_millis() + AHEAD_MS);
         let name = match name {
             Some(name) => name,
             None => self.free_name(bucket, at_ms).await?,
         };
         let snapshot = Snapshot { name, at: write_iso(at_ms) };
-        let take = |kept: &mut Snapshots| match kept.named(&snapshot.name) {
-            Some(have) if *have == snapshot => Ok(false),
+        let take = |config: &mut Snapshots| match config.named(&snapshot.name) {
+            Some(existing) if *existing == snapshot => Ok(false),
             Some(_) => {
-                let reason = format!("snapshot `{}` already exists", snapshot.name);
-                Err(DomainError::InvalidArgument { reason })
+                Err(DomainError::invalid_argument(format!("snapshot `{}` already exists", snapshot.name)))
             }
             None => {
-                kept.snapshots.push(snapshot.clone());
+                config.snapshots.push(snapshot.clone());
                 Ok(true)
             }
         };
@@ -47,56 +51,49 @@ impl Control {
     }
 
     /// A name from the time: in seconds, or with milliseconds if that is taken.
-    async fn free_name(&self, bucket: BucketId, at_ms: u64) -> Result<String, DomainError> {
+    async fn free_name(&self, bucket: BucketId, at_ms: u64) -> DomainResult<String> {
         let name = Snapshot::of("", at_ms).name;
-        let kept = self.read_settings(bucket).await?.get::<Snapshots>()?;
-        let is_free = kept.is_none_or(|kept| kept.named(&name).is_none());
+        let is_free = self.read_snapshots(bucket).await?.named(&name).is_none();
         Ok(if is_free { name } else { format!("{name}.{:03}", at_ms % 1000) })
     }
 
-    pub async fn drop_snapshot(&self, bucket: BucketId, name: &str) -> Result<(), DomainError> {
-        if self.read_settings(bucket).await?.get::<Snapshots>()?.is_none_or(|kept| kept.named(name).is_none())
-        {
-            let reason = format!("snapshot `{name}` does not exist");
-            return Err(DomainError::InvalidArgument { reason });
+    pub async fn drop_snapshot(&self, bucket: BucketId, name: &str) -> DomainResult<()> {
+        if self.read_snapshots(bucket).await?.named(name).is_none() {
+            return Err(DomainError::invalid_argument(format!("snapshot `{name}` does not exist")));
         }
-        let drop = |kept: &mut Snapshots| {
-            let before = kept.snapshots.len();
-            kept.snapshots.retain(|snapshot| snapshot.name != name);
-            Ok(kept.snapshots.len() < before)
+        let drop = |config: &mut Snapshots| {
+            let before = config.snapshots.len();
+            config.snapshots.retain(|snapshot| snapshot.name != name);
+            Ok(config.snapshots.len() < before)
         };
         self.change_snapshots(bucket, drop).await
     }
 
-    pub async fn schedule_snapshots(
-        &self,
-        bucket: BucketId,
-        schedule: Option<Schedule>,
-    ) -> Result<(), DomainError> {
-        let set = |kept: &mut Snapshots| Ok(std::mem::replace(&mut kept.schedule, schedule) != schedule);
+    pub async fn schedule_snapshots(&self, bucket: BucketId, schedule: Option<Schedule>) -> DomainResult<()> {
+        let set = |config: &mut Snapshots| Ok(std::mem::replace(&mut config.schedule, schedule) != schedule);
         self.change_snapshots(bucket, set).await
     }
 
     /// Creates and deletes a bucket's scheduled snapshots.
-    pub async fn apply_schedule(&self, bucket: BucketId) -> Result<(), DomainError> {
-        let keep = |kept: &mut Snapshots| {
-            Ok(self.rows.env.confirmed_wall_millis().is_some_and(|now_ms| kept.run_schedule(now_ms)))
+    pub async fn apply_schedule(&self, bucket: BucketId) -> DomainResult<()> {
+        let apply = |config: &mut Snapshots| {
+            Ok(self.rows.env.confirmed_wall_millis().is_some_and(|now_ms| config.run_schedule(now_ms)))
         };
-        self.change_snapshots(bucket, keep).await
+        self.change_snapshots(bucket, apply).await
     }
 
     /// Applies `change` until it has no effect, because a concurrent write through another gateway can overwrite it.
     async fn change_snapshots(
         &self,
         bucket: BucketId,
-        change: impl Fn(&mut Snapshots) -> Result<bool, DomainError> + Send + Sync,
-    ) -> Result<(), DomainError> {
+        change: impl Fn(&mut Snapshots) -> DomainResult<bool> + Send + Sync,
+    ) -> DomainResult<()> {
         for _ in 0..MAX_ATTEMPTS {
-            let mut kept = self.read_settings(bucket).await?.get::<Snapshots>()?.unwrap_or_default();
-            if !change(&mut kept)? {
+            let mut config = self.read_snapshots(bucket).await?;
+            if !change(&mut config)? {
                 return Ok(());
             }
-            let document = encode(&kept).map_err(DomainError::invalid_argument)?;
+            let document = encode(&config).map_err(DomainError::invalid_argument)?;
             self.set_setting(bucket, Snapshots::NUMBER, Some(document)).await?;
             tokio::time::sleep(SETTLE).await;
         }

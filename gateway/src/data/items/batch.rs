@@ -41,11 +41,11 @@ impl K2vSearch {
     }
 
     /// The continuation key if none of the range was read.
-    fn beginning(&self) -> String {
+    fn start_key(&self) -> String {
         self.start.as_ref().or(self.prefix.as_ref()).cloned().unwrap_or_default()
     }
 
-    fn shows(&self, item: &Item) -> bool {
+    fn matches(&self, item: &Item) -> bool {
         (self.tombstones || !item.is_tombstone()) && (!self.conflicts_only || item.is_conflict())
     }
 }
@@ -111,7 +111,7 @@ impl Items {
             by_key.entry(&searches[*index].partition_key).or_default().push(*index);
         }
         let groups: Vec<(&str, &[usize])> =
-            by_key.iter().flat_map(|(key, all)| all.chunks(K2V_SINGLES).map(|some| (*key, some))).collect();
+            by_key.iter().flat_map(|(key, all)| all.chunks(K2V_SINGLES).map(|chunk| (*key, chunk))).collect();
         let reads: Vec<_> = groups
             .into_iter()
             .map(|(partition_key, group)| async move {
@@ -136,11 +136,8 @@ impl Items {
                 pages[*index].next.clone_from(&searches[*index].start);
             }
             for (index, (key, item)) in group.iter().zip(found) {
-                pages[*index].items = item
-                    .filter(|item| searches[*index].shows(item))
-                    .map(|item| (key, item))
-                    .into_iter()
-                    .collect();
+                let item = item.filter(|item| searches[*index].matches(item));
+                pages[*index].items.extend(item.map(|item| (key, item)));
             }
         }
         Ok(())
@@ -161,7 +158,7 @@ impl Items {
         };
         let full = used.load(Ordering::Relaxed) >= MAX_K2V_RESPONSE;
         if full && !search.reverse {
-            return Ok((index, RangePage { items: Vec::new(), next: Some(search.beginning()) }));
+            return Ok((index, RangePage { items: Vec::new(), next: Some(search.start_key()) }));
         }
         // A reverse search may have no start key, so one item is read to find the continuation key.
         let limit = if full { Some(1) } else { search.limit };

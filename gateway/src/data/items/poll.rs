@@ -12,7 +12,7 @@ use super::shared::{Counted, WAIT, Wait, WatchedItem, WatchedRange};
 use super::types::{RangePoll, RangeSeen};
 use crate::data::blocks::budget::{Budget, Claim};
 use crate::data::control::types::Bucket;
-use crate::data::error::DomainError;
+use crate::data::error::{DomainError, DomainResult};
 use crate::data::store::items::TOO_MANY_POLLS;
 use crate::limits::K2V_POLL_MEMORY;
 use futures::FutureExt as _;
@@ -28,9 +28,9 @@ pub struct PollPermit {
 }
 
 impl Items {
-    /// Admits an S3 request that waits like `weight` polls. Anonymous callers get a quarter of the limit, so that visitors of
+    /// Admits a waiting S3 request that counts as `weight` polls. Anonymous callers get a quarter of the limit, so that visitors of
     /// a public bucket cannot lock out applications.
-    pub fn admit_poll(&self, weight: usize, is_anonymous: bool) -> Result<PollPermit, DomainError> {
+    pub fn admit_poll(&self, weight: usize, is_anonymous: bool) -> DomainResult<PollPermit> {
         let claim = |budget: &Budget| {
             budget.try_claim(weight * K2V_POLL_MEMORY).ok_or(DomainError::Overloaded { what: TOO_MANY_POLLS })
         };
@@ -69,7 +69,7 @@ impl Items {
         let newer = found.map(|found| found.into_iter().flatten().find(|item| item.is_newer_than(&seen)));
         let polled = match newer {
             Ok(Some(item)) => Some(item),
-            // Nodes may return before the timeout, so poll separately, which repeats the read.
+            // Nodes may recover before the timeout, so poll separately, which repeats the read.
             Err(K2vError::Unavailable(_)) => {
                 let _counted = self.polls.count();
                 self.store().poll_item(bucket.id(), partition_key, sort_key, seen, timeout, monotonic).await?
@@ -136,22 +136,29 @@ impl Items {
         timeout: Duration,
     ) -> ItemResult<Option<RangeChanges>> {
         let (id, monotonic) = (bucket.id(), bucket.row.monotonic_reads.value);
-        let look = |marker, timeout| {
+        let poll_store = |marker, timeout| {
             self.store().poll_range(id, &poll.partition_key, range.clone(), marker, timeout, monotonic)
         };
         let (Some(marker), Some(text)) = (marker, &poll.marker) else {
-            return Ok(look(None, timeout).await?);
+            return Ok(poll_store(None, timeout).await?);
         };
         // Starts with its own read, like `poll_item`.
-        match look(Some(marker.clone()), Duration::ZERO).await {
-            Ok(Some(news)) => Ok(Some(news)),
+        match poll_store(Some(marker.clone()), Duration::ZERO).await {
+            Ok(Some(changes)) => Ok(Some(changes)),
             Err(K2vError::Unavailable(_)) => {
                 let _counted = self.polls.count();
-                Ok(look(Some(marker), timeout).await?)
+                Ok(poll_store(Some(marker), timeout).await?)
             }
             Err(error) => Err(error.into()),
             Ok(None) => {
-                let watched = WatchedRange::new(id, &poll.partition_key, &range, text, monotonic);
+                let watched = WatchedRange {
+                    bucket: id,
+                    partition_key: poll.partition_key.clone(),
+                    from: range.from.clone(),
+                    to: range.to.as_ref().map(|to| to.to_vec()),
+                    marker: text.clone(),
+                    monotonic,
+                };
                 let begin = || self.range_wait(&watched, &range, &marker);
                 let _counted = self.polls.count();
                 self.polls.ranges.wait(&watched, timeout, begin).await

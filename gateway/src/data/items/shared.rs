@@ -9,7 +9,7 @@ use crate::data::store::items::TOO_MANY_POLLS;
 use crate::limits::K2V_POLL_MEMORY;
 use futures::future::{BoxFuture, FutureExt as _, Shared, WeakShared};
 use hayloft_common::id::BucketId;
-use hayloft_common::k2v::{Item, KeyRange};
+use hayloft_common::k2v::Item;
 use hayloft_common::map::HashMap;
 use hayloft_proto::quorum::k2v::RangeChanges;
 use parking_lot::Mutex;
@@ -45,45 +45,23 @@ pub(crate) struct WatchedRange {
     pub(crate) monotonic: bool,
 }
 
-impl WatchedRange {
-    pub(crate) fn new(
-        bucket: BucketId,
-        partition_key: &str,
-        range: &KeyRange,
-        marker: &str,
-        monotonic: bool,
-    ) -> Self {
-        Self {
-            bucket,
-            partition_key: partition_key.to_owned(),
-            from: range.from.clone(),
-            to: range.to.as_ref().map(|to| to.to_vec()),
-            marker: marker.to_owned(),
-            monotonic,
-        }
-    }
-}
-
-type ItemPolls = SharedPolls<WatchedItem, Item>;
-type RangePolls = SharedPolls<WatchedRange, RangeChanges>;
-
 /// A gateway's waiting polls.
 pub(super) struct Polls {
     /// The budget for their keys, tokens and markers.
     pub(super) memory: Budget,
     /// The part of `memory` that anonymous S3 callers can hold.
     pub(super) anonymous_memory: Budget,
-    pub(super) items: ItemPolls,
-    pub(super) ranges: RangePolls,
+    pub(super) items: SharedPolls<WatchedItem, Item>,
+    pub(super) ranges: SharedPolls<WatchedRange, RangeChanges>,
     waiting: Arc<AtomicUsize>,
 }
 
 impl Polls {
-    pub(super) fn new(most: usize) -> Self {
-        let memory = Budget::new(most * K2V_POLL_MEMORY, TOO_MANY_POLLS);
+    pub(super) fn new(max_polls: usize) -> Self {
+        let memory = Budget::new(max_polls * K2V_POLL_MEMORY, TOO_MANY_POLLS);
         Self {
             memory,
-            anonymous_memory: Budget::new(most * K2V_POLL_MEMORY / 4, TOO_MANY_POLLS),
+            anonymous_memory: Budget::new(max_polls * K2V_POLL_MEMORY / 4, TOO_MANY_POLLS),
             items: SharedPolls::default(),
             ranges: SharedPolls::default(),
             waiting: Arc::default(),
@@ -164,11 +142,11 @@ impl<K: Hash + Eq + Clone, T: Clone> SharedPolls<K, T> {
         let end = Instant::now() + timeout;
         loop {
             let (waiter, wait) = self.join(watched, &begin);
-            let news = tokio::time::timeout_at(end, wait).await;
+            let result = tokio::time::timeout_at(end, wait).await;
             drop(waiter);
-            match news {
+            match result {
                 Ok(Ok(None)) if Instant::now() < end => {}
-                Ok(news) => return news,
+                Ok(result) => return result,
                 Err(_) => return Ok(None),
             }
         }
@@ -188,7 +166,7 @@ mod tests {
     use hayloft_common::watch;
     use std::sync::Arc;
 
-    /// A wait for a number to be set, and how many were begun.
+    /// A value that polls wait for, and a count of the waits started.
     struct Source(watch::Sender<Option<u32>>, Arc<AtomicUsize>);
 
     impl Source {
@@ -208,7 +186,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_thousand_polls_are_one_wait_and_end_with_its_news_or_their_time() {
+    async fn polls_share_one_wait_but_time_out_independently() {
         let (source, polls) = (Source::new(), SharedPolls::default());
         let poll = |secs| polls.wait(&"item", Duration::from_secs(secs), || source.begin());
         let write = async {
@@ -217,12 +195,12 @@ mod tests {
             source.0.send_replace(Some(7));
         };
         let (woken, ()) = futures::join!(join_all((0..1000).map(|_| poll(300))), write);
-        assert!(woken.into_iter().all(|news| news.unwrap() == Some(7)));
+        assert!(woken.into_iter().all(|result| result.unwrap() == Some(7)));
         assert_eq!((polls.len(), source.1.load(Ordering::Relaxed)), (0, 1));
     }
 
     #[tokio::test(start_paused = true)]
-    async fn who_waits_longer_than_the_common_wait_begins_another() {
+    async fn poll_that_outlasts_the_shared_wait_restarts_it() {
         let (source, polls) = (Source::new(), SharedPolls::default());
         let (began, time) = (Instant::now(), 2 * WAIT + Duration::from_secs(1));
         assert_eq!(polls.wait(&"item", time, || source.begin()).await.unwrap(), None);
@@ -231,7 +209,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn an_error_reaches_all_and_news_of_others_does_not() {
+    async fn error_reaches_all_polls_of_the_same_key_only() {
         let polls: SharedPolls<&str, u32> = SharedPolls::default();
         let fail = || async { Err(DomainError::Contention.into()) }.boxed();
         let poll = || polls.wait(&"a", Duration::from_secs(9), fail);

@@ -1,7 +1,7 @@
 //! How checksums are stored in the rows of objects, uploads and parts.
 //!
-//! Release 0.2 cannot decode a row that names an algorithm it does not know, and it runs beside later releases during an upgrade.
-//! SHA-512, MD5 and the XXHash family are therefore stored in forms that it carries unchanged:
+//! Release 0.2 cannot decode a row that names an algorithm it does not know, and it runs alongside later releases during an upgrade.
+//! SHA-512, MD5 and the XXHash family are therefore stored in encodings that it preserves unchanged:
 //!
 //! - Objects and uploads keep them in their [`ObjectMetadata`].
 //! - Parts have no metadata. Their checksum is otherwise never composite, so that kind marks a value of the form `NAME DIGEST`.
@@ -21,7 +21,7 @@ fn by_name((algorithm, kind): Method) -> ChecksumMethod<'static> {
 }
 
 /// `None` for an algorithm of a later release: the data is readable without its checksum.
-fn known(method: ChecksumMethod<'_>) -> Option<Method> {
+fn parse_method(method: ChecksumMethod<'_>) -> Option<Method> {
     Some((ChecksumAlgorithm::by_name(method.algorithm)?, method.kind))
 }
 
@@ -40,18 +40,18 @@ pub(super) fn store_in_object(
     metadata: &mut ObjectMetadata,
 ) -> Option<schema::Checksum> {
     let stored = checksum.and_then(to_schema);
-    let named = checksum.filter(|_| stored.is_none());
-    metadata.set_object_checksum(named.map(|sum| (by_name((sum.algorithm, sum.kind)), &sum.value[..])));
+    let in_metadata = checksum.filter(|_| stored.is_none());
+    metadata.set_object_checksum(in_metadata.map(|sum| (by_name((sum.algorithm, sum.kind)), &sum.value[..])));
     stored
 }
 
-/// The checksum of an object. The field comes first: a 0.2 gateway that copies with another algorithm keeps the one in the metadata.
+/// The checksum of an object. The field takes precedence: a 0.2 gateway that copies with another algorithm keeps the one in the metadata.
 pub(super) fn of_object(detail: &ObjectDetail) -> Option<Checksum> {
     if let Some(stored) = &detail.checksum {
         return Some(from_schema(stored));
     }
     let (method, value) = detail.metadata.object_checksum()?;
-    let (algorithm, kind) = known(method)?;
+    let (algorithm, kind) = parse_method(method)?;
     Some(Checksum { algorithm, kind, value })
 }
 
@@ -74,7 +74,7 @@ pub(super) fn store_in_upload(method: Option<Method>, metadata: &mut ObjectMetad
 pub(super) fn of_upload(stored: Option<StoredMethod>, metadata: &ObjectMetadata) -> Option<Method> {
     match stored {
         Some((algorithm, kind)) => Some((algorithm.into(), kind)),
-        None => known(metadata.upload_checksum()?),
+        None => parse_method(metadata.upload_checksum()?),
     }
 }
 

@@ -11,7 +11,7 @@ use crate::data::blocks::read::data_of;
 use crate::data::blocks::receive::{Content, Target, receive};
 use crate::data::blocks::references::{ReferencedBlocks, Referrer};
 use crate::data::control::types::Bucket;
-use crate::data::error::DomainError;
+use crate::data::error::{DomainError, DomainResult};
 use crate::data::feed::Shard;
 use crate::data::rows::all;
 use crate::data::rows::conditional::{ConditionalWrite, Outcome, Plan, Step};
@@ -49,9 +49,9 @@ struct SwapBlocks<'a> {
     blocks_id: VersionId,
     /// The class of the new references.
     class: StorageClass,
-    referred: ReferencedBlocks,
+    referenced: ReferencedBlocks,
     /// Whether an attempt with this `blocks_id` was sent.
-    is_spent: bool,
+    is_id_used: bool,
 }
 
 impl SwapBlocks<'_> {
@@ -63,7 +63,7 @@ impl SwapBlocks<'_> {
         }
         version.extension.blocks_id = Some(self.blocks_id);
         version.extension.class = version.class().max(self.class);
-        version.detail.as_mut()?.data = data_of(self.referred.blocks.clone());
+        version.detail.as_mut()?.data = data_of(self.referenced.blocks.clone());
         Some(row)
     }
 }
@@ -72,26 +72,26 @@ impl Plan for SwapBlocks<'_> {
     type Abort = ();
 
     /// A node that stored an attempt and then saw it replaced deletes that attempt's references, so each attempt needs its own.
-    async fn before_attempt(&mut self, _: &ConditionalWrite) -> Result<(), DomainError> {
-        if self.is_spent || !self.referred.is_fresh(&self.objects.rows.env) {
-            (self.blocks_id, self.is_spent) = (self.objects.new_version(), false);
+    async fn before_attempt(&mut self, _: &ConditionalWrite) -> DomainResult<()> {
+        if self.is_id_used || !self.referenced.is_fresh(&self.objects.rows.env) {
+            (self.blocks_id, self.is_id_used) = (self.objects.new_version(), false);
             let referrer = Referrer { version: self.blocks_id, owner: &self.owner, class: self.class };
-            self.objects.blocks.adopt_again(referrer, &mut self.referred).await?;
+            self.objects.blocks.adopt_again(referrer, &mut self.referenced).await?;
         }
         Ok(())
     }
 
-    /// An abort restores nothing: an attempt that lingers on some node equals the row that it was built on, except for its blocks.
-    async fn decide(&mut self, write: &mut ConditionalWrite) -> Result<Step<()>, DomainError> {
+    /// An abort needs no rollback: an attempt that lingers on some node equals the row that it was built on, except for its blocks.
+    async fn decide(&mut self, write: &mut ConditionalWrite) -> DomainResult<Step<()>> {
         let stored = self.objects.row_of_version(self.shard, self.key, self.source.id, write.row()).await?;
         let Some(row) = stored.and_then(|row| self.swapped(row)) else { return Ok(Step::Abort(())) };
-        // A transition since the version was read has raised only the references of the plain blocks.
+        // A transition since the version was read has changed the storage class only on the plaintext blocks' references.
         if let Some(class) = row.live().map(ObjectVersion::class).filter(|class| *class > self.class) {
             let referrer = Referrer { version: self.blocks_id, owner: &self.owner, class };
-            self.objects.blocks.raise_class(referrer, &self.referred.blocks).await?;
+            self.objects.blocks.raise_class(referrer, &self.referenced.blocks).await?;
             self.class = class;
         }
-        self.is_spent = true;
+        self.is_id_used = true;
         Ok(commit_rewritten(write, row))
     }
 }
@@ -104,19 +104,19 @@ impl Objects {
         shard: u16,
         key: &str,
         slot: Slot,
-    ) -> Result<Conversion, DomainError> {
-        let (asked, partition_key) = (Moment::now(&self.rows.env), index_partition_key(&bucket, shard));
+    ) -> DomainResult<Conversion> {
+        let (read_at, partition_key) = (Moment::now(&self.rows.env), index_partition_key(&bucket, shard));
         let row =
             self.rows.read::<ObjectRow>(partition_key.clone(), ObjectRow::sort_key_of(key, slot)).await?;
         let Some(row) = row else { return Ok(Conversion::NotNeeded) };
         let Some(source) = row.live().filter(|version| has_plain_blocks(version)) else {
             // The node that reported the row is behind, and may not have been among those that were read.
-            self.rows.write_back(asked, place_of(&partition_key), vec![row_bytes(&row)]).await?;
+            self.rows.write_back(read_at, place_of(&partition_key), vec![row_bytes(&row)]).await?;
             return Ok(Conversion::NotNeeded);
         };
         let owner = BlockOwner::Converted { bucket, shard, key: key.to_owned(), version: source.id };
         let (blocks_id, class) = (self.new_version(), source.class());
-        let referred =
+        let referenced =
             self.encrypt_version(source, Referrer { version: blocks_id, owner: &owner, class }).await?;
         let shard = Shard { bucket, index: shard };
         let mut plan = SwapBlocks {
@@ -127,8 +127,8 @@ impl Objects {
             owner,
             blocks_id,
             class,
-            referred,
-            is_spent: false,
+            referenced,
+            is_id_used: false,
         };
         Ok(match self.rows.run_write(shard, key, &mut plan).await? {
             Outcome::Committed(_) => Conversion::Encrypted,
@@ -160,11 +160,11 @@ impl Objects {
             algorithm: None,
         };
         // An empty object has no blocks to lose.
-        let Content::Blocks(referred) = receive(&self.blocks, &target, checks, body).await?.content else {
+        let Content::Blocks(referenced) = receive(&self.blocks, &target, checks, body).await?.content else {
             return Ok(());
         };
         // The cluster's encryption began during the download.
-        if self.blocks.must_encrypt(&referred.blocks, None) {
+        if self.blocks.must_encrypt(&referenced.blocks, None) {
             return Err(DomainError::Conflict);
         }
         let Target { version: blocks_id, owner, class, .. } = target;
@@ -176,8 +176,8 @@ impl Objects {
             owner,
             blocks_id,
             class,
-            referred,
-            is_spent: false,
+            referenced,
+            is_id_used: false,
         };
         match self.rows.run_write(shard, key, &mut plan).await? {
             Outcome::Committed(_) => Ok(()),
@@ -186,20 +186,20 @@ impl Objects {
     }
 
     /// Whether a part was uploaded before the cluster was encrypted.
-    pub(crate) async fn is_plain_part(&self, part: &PartVersion) -> Result<bool, DomainError> {
+    pub(crate) async fn is_plain_part(&self, part: &PartVersion) -> DomainResult<bool> {
         let listed: Vec<BlockEntry> = self.blocks.read_part_manifests(part.id, part.manifest_chunks).await?;
         Ok(part.blocks.iter().chain(&listed).any(|block| block.key.is_none()))
     }
 
     /// Whether a part's upload has been neither completed nor aborted.
-    pub(crate) async fn is_upload_open(&self, part: &PartRow) -> Result<bool, DomainError> {
+    pub(crate) async fn is_upload_open(&self, part: &PartRow) -> DomainResult<bool> {
         let sort_key = UploadRow::sort_key_of(&part.key, &part.upload);
         let upload: Option<UploadRow> = self.rows.read(part.partition_key(), sort_key).await?;
         Ok(upload.is_some_and(|upload| upload.is_live()))
     }
 
-    /// Merges rows of any tables that were read at `asked` into their replicas, which seals them under the newest key.
-    pub(crate) async fn reseal(&self, asked: Moment, rows: Vec<RowBytes>) -> Result<(), DomainError> {
+    /// Merges rows of any tables that were read at `read_at` into their replicas, which re-encrypts them under the newest key.
+    pub(crate) async fn reseal(&self, read_at: Moment, rows: Vec<RowBytes>) -> DomainResult<()> {
         let mut partitions: BTreeMap<u16, (Hash, Vec<RowBytes>)> = BTreeMap::new();
         for row in rows {
             let place = place_of_row(row.table, &row.bytes);
@@ -207,7 +207,7 @@ impl Objects {
             let partition = self.rows.store.partition_of(&place);
             partitions.entry(partition).or_insert_with(|| (place, Vec::new())).1.push(row);
         }
-        let writes = partitions.into_values().map(|(place, rows)| self.rows.write_back(asked, place, rows));
+        let writes = partitions.into_values().map(|(place, rows)| self.rows.write_back(read_at, place, rows));
         let writes: Vec<_> = writes.collect();
         all(writes).await.map(drop)
     }

@@ -6,11 +6,11 @@
 
 use super::delete_batch::Entry;
 use super::displace::{id_written, is_in_order, new_version_row};
-use super::row::{check_key, object_row, shard_of};
+use super::row::{check_key, empty_version, object_row, shard_of};
 use super::types::{DeleteOutcome, Deleted, Deletion, VersionKind, VersionName};
 use super::{Objects, change};
 use crate::data::control::types::{Bucket, VersioningMode};
-use crate::data::error::DomainError;
+use crate::data::error::DomainResult;
 use crate::data::feed::{Change, Shard};
 use crate::data::rows::compare_and_set::PlainWrite;
 use crate::data::rows::conditional::{ConditionalWrite, Outcome, Plan, Step};
@@ -21,7 +21,7 @@ use futures::future::join_all;
 use futures::stream::{self, StreamExt as _};
 use hayloft_common::id::VersionId;
 use hayloft_common::schema::{
-    ObjectData, ObjectDetail, ObjectMetadata, ObjectRow, ObjectState, ObjectVersion, Slot, VersionExtension,
+    ObjectData, ObjectDetail, ObjectMetadata, ObjectRow, ObjectState, ObjectVersion, Slot,
 };
 use hayloft_common::stamp::Stamp;
 use hayloft_proto::message::table::RowBytes;
@@ -30,23 +30,9 @@ use std::collections::{BTreeMap, BTreeSet};
 /// A delete marker is stored as a version without data. Its empty `ETag` identifies it.
 pub(super) fn delete_marker(id: VersionId, modified_ms: u64) -> ObjectVersion {
     let data = ObjectData::Inline(Vec::new());
-    let detail = ObjectDetail {
-        metadata: ObjectMetadata::default(),
-        checksum: None,
-        parts: Vec::new(),
-        data,
-        sealed: None,
-    };
-    let (etag, detail) = (String::new(), Some(Box::new(detail)));
-    ObjectVersion {
-        id,
-        modified_ms,
-        size: 0,
-        etag,
-        checksum: None,
-        detail,
-        extension: VersionExtension::default(),
-    }
+    let metadata = ObjectMetadata::default();
+    let detail = ObjectDetail { metadata, checksum: None, parts: Vec::new(), data, sealed: None };
+    ObjectVersion { modified_ms, detail: Some(Box::new(detail)), ..empty_version(id) }
 }
 
 fn tombstone(bucket: &Bucket, key: &str, stamp: Stamp) -> RowBytes {
@@ -75,7 +61,7 @@ impl AddMarker<'_> {
 impl Plan for AddMarker<'_> {
     type Abort = ();
 
-    async fn decide(&mut self, write: &mut ConditionalWrite) -> Result<Step<()>, DomainError> {
+    async fn decide(&mut self, write: &mut ConditionalWrite) -> DomainResult<Step<()>> {
         let Self { objects, bucket, key, versioning, only, .. } = *self;
         let (stamp, current) = (write.stamp(), write.row());
         if only.is_some() && only != current.and_then(ObjectRow::live).map(|version| version.id) {
@@ -114,7 +100,7 @@ impl Plan for AddMarker<'_> {
 
 impl Objects {
     /// Deletes the current object. Succeeds if there is none.
-    pub async fn delete(&self, bucket: &Bucket, key: &str) -> Result<(), DomainError> {
+    pub async fn delete(&self, bucket: &Bucket, key: &str) -> DomainResult<()> {
         self.delete_if(bucket, key, None::<Condition>).await
     }
 
@@ -124,7 +110,7 @@ impl Objects {
         bucket: &Bucket,
         key: &str,
         condition: Option<impl Into<Condition> + Send>,
-    ) -> Result<(), DomainError> {
+    ) -> DomainResult<()> {
         let condition = condition.map(Into::into);
         self.remove(bucket, Deletion { key: key.to_owned(), condition, ..Deletion::default() })
             .await
@@ -132,7 +118,7 @@ impl Objects {
     }
 
     /// Deletes the current object or, if `deletion` names a version, deletes that version permanently.
-    pub async fn remove(&self, bucket: &Bucket, deletion: Deletion) -> Result<Deleted, DomainError> {
+    pub async fn remove(&self, bucket: &Bucket, deletion: Deletion) -> DomainResult<Deleted> {
         check_key(&deletion.key)?;
         let versioning = self.control.versioning_mode(bucket.id()).await?;
         if let (VersioningMode::Enabled | VersioningMode::Suspended, Some(name)) =
@@ -167,7 +153,7 @@ impl Objects {
         condition: Option<Condition>,
         versioning: VersioningMode,
         only: Option<VersionId>,
-    ) -> Result<Deleted, DomainError> {
+    ) -> DomainResult<Deleted> {
         let shard = shard_of(bucket, key);
         let mut plan = AddMarker { objects: self, bucket, key, versioning, only, attempts: Vec::new() };
         let mut write = if let Some(condition) = condition {
@@ -194,7 +180,7 @@ impl Objects {
     }
 
     /// Writes tombstones for keys of one shard in one transaction.
-    async fn delete_keys(&self, bucket: &Bucket, index: u16, keys: &[&str]) -> Result<(), DomainError> {
+    async fn delete_keys(&self, bucket: &Bucket, index: u16, keys: &[&str]) -> DomainResult<()> {
         let changes: Vec<Change> = keys.iter().map(|key| change::deleted(key, None)).collect();
         let shard = Shard { bucket: bucket.id(), index };
         self.rows.delete(shard, &changes, |key, stamp| tombstone(bucket, key, stamp)).await
@@ -202,8 +188,8 @@ impl Objects {
 
     /// Deletes the current object of each key. Returns the outcomes in the same order.
     pub async fn delete_many(&self, bucket: &Bucket, keys: Vec<String>) -> Vec<DeleteOutcome> {
-        let whole = |key| Deletion { key, ..Deletion::default() };
-        self.remove_many(bucket, keys.into_iter().map(whole).collect()).await
+        let deletion_of = |key| Deletion { key, ..Deletion::default() };
+        self.remove_many(bucket, keys.into_iter().map(deletion_of).collect()).await
     }
 
     /// As [`Objects::remove`], for a batch. Deletions that do not depend on the current state share one write per
@@ -228,14 +214,14 @@ impl Objects {
             let keys: Vec<&str> = keys.into_iter().collect();
             (shard, self.delete_keys(bucket, shard, &keys).await)
         });
-        let careful: Vec<_> =
+        let per_key: Vec<_> =
             by_key.into_iter().map(|(key, entries)| self.remove_of_key(bucket, key, entries)).collect();
-        let careful = stream::iter(careful).buffer_unordered(FAN_OUT).concat();
-        let (plain, careful) = tokio::join!(join_all(calls), careful);
-        let mut careful: BTreeMap<_, _> = careful.into_iter().collect();
-        let plain: BTreeMap<u16, Result<(), DomainError>> = plain.into_iter().collect();
+        let per_key = stream::iter(per_key).buffer_unordered(FAN_OUT).concat();
+        let (plain, per_key) = tokio::join!(join_all(calls), per_key);
+        let mut per_key: BTreeMap<_, _> = per_key.into_iter().collect();
+        let plain: BTreeMap<u16, DomainResult<()>> = plain.into_iter().collect();
         let outcome = |(n, Deletion { key, version, .. }): (usize, Deletion)| {
-            let result = careful.remove(&n).unwrap_or_else(|| {
+            let result = per_key.remove(&n).unwrap_or_else(|| {
                 check_key(&key)?;
                 plain.get(&bucket.shard_of(&key)).cloned().unwrap_or(Ok(())).map(|()| Deleted::default())
             });

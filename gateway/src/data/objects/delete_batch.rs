@@ -1,7 +1,7 @@
 //! The entries of one DeleteObjects request that name the same key.
 //!
 //! Every change of a key is a conditional write of the object's row, so concurrent entries would only invalidate each other. They
-//! run in sequence instead, and noncurrent versions that need no further checks are deleted many to a write.
+//! run in sequence instead, and noncurrent versions that need no further checks are deleted in batches.
 
 use super::displace::{if_locked, new_version_row, unchanged_row};
 use super::row::{check_key, shard_of};
@@ -9,14 +9,13 @@ use super::types::{Deleted, Deletion, VersionName};
 use super::version::{created_at, is_named};
 use super::{Objects, change};
 use crate::data::control::types::Bucket;
-use crate::data::error::DomainError;
+use crate::data::error::{DomainError, DomainResult};
 use crate::data::rows::all;
 use crate::data::rows::conditional::{ConditionalWrite, Outcome, Plan, Step};
-use hayloft_common::schema::setting::Snapshots;
 use hayloft_common::schema::{ObjectRow, ObjectState, ObjectVersion};
 use std::iter;
 
-/// The most versions that one write deletes. Their rows are held in memory, to be restored if the write aborts.
+/// The maximum number of versions that one write deletes. Their rows are held in memory, to be restored if the write aborts.
 const VERSIONS_PER_WRITE: usize = 32;
 
 /// A deletion and its position in the request.
@@ -33,15 +32,15 @@ struct RemoveNoncurrent<'a> {
 }
 
 impl Plan for RemoveNoncurrent<'_> {
-    type Abort = Result<(), DomainError>;
+    type Abort = DomainResult<()>;
 
-    async fn decide(&mut self, write: &mut ConditionalWrite) -> Result<Step<Self::Abort>, DomainError> {
+    async fn decide(&mut self, write: &mut ConditionalWrite) -> DomainResult<Step<Self::Abort>> {
         let Self { objects, bucket, key, names, .. } = *self;
         let versions = match objects.removable(bucket, key, names, write).await {
             Ok(versions) => versions,
             Err(error) => return Ok(Step::Abort(Err(error))),
         };
-        // After another writer came in between, fewer versions may qualify, and only aborting withdraws the tombstones that the first
+        // After a concurrent write, fewer versions may qualify, and only aborting withdraws the tombstones that the first
         // attempt left on some nodes. So there is no second attempt.
         if versions.is_empty() || self.sent.is_some() {
             return Ok(Step::Abort(Ok(())));
@@ -64,7 +63,7 @@ impl Objects {
         bucket: &Bucket,
         key: &str,
         mut entries: Vec<Entry<'_>>,
-    ) -> Vec<(usize, Result<Deleted, DomainError>)> {
+    ) -> Vec<(usize, DomainResult<Deleted>)> {
         // An entry without a version acts on whatever is current, so the order of the request matters.
         let may_reorder = entries.len() > 1 && entries.iter().all(|(_, entry)| entry.version.is_some());
         if may_reorder {
@@ -114,7 +113,7 @@ impl Objects {
         bucket: &Bucket,
         key: &str,
         names: &[VersionName],
-    ) -> Result<Vec<ObjectRow>, DomainError> {
+    ) -> DomainResult<Vec<ObjectRow>> {
         if names.len() < 2 {
             return Ok(Vec::new());
         }
@@ -134,20 +133,18 @@ impl Objects {
         key: &str,
         names: &[VersionName],
         write: &mut ConditionalWrite,
-    ) -> Result<Vec<ObjectRow>, DomainError> {
+    ) -> DomainResult<Vec<ObjectRow>> {
         let current = write.row();
-        let reads = names.iter().map(|name| self.stored_under(bucket, key, *name, current));
+        let reads = names.iter().map(|name| self.read_version_row(bucket, key, *name, current));
         let mut stored: Vec<ObjectRow> = all(reads.collect()).await?.into_iter().flatten().collect();
         write.restore_on_abort(stored.clone());
-        // Bypass the cache: another gateway may have just taken a snapshot.
-        let snapshots = self.control.read_settings(bucket.id()).await?.get::<Snapshots>()?;
-        if snapshots.is_some_and(|snapshots| !snapshots.snapshots.is_empty()) {
+        if !self.control.read_snapshots(bucket.id()).await?.snapshots.is_empty() {
             return Ok(Vec::new());
         }
         let latest = if let Some(object) = write.row().and_then(ObjectRow::live) {
             Some(created_at(object))
         } else {
-            let newest = self.newest_left(bucket, key, write, None).await?;
+            let newest = self.newest_remaining(bucket, key, write, None).await?;
             newest.as_ref().and_then(ObjectRow::live).filter(|version| version.is_marker()).map(created_at)
         };
         let is_noncurrent =

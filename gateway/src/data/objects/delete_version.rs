@@ -6,7 +6,7 @@ use super::types::{Deleted, Deletion, VersionKind, VersionName};
 use super::version::{created_at, is_named, slot_of};
 use super::{Objects, change};
 use crate::data::control::types::Bucket;
-use crate::data::error::DomainError;
+use crate::data::error::{DomainError, DomainResult};
 use crate::data::rows::compare_and_set::RetryBudget;
 use crate::data::rows::conditional::{ConditionalWrite, Outcome, Plan, Step};
 use hayloft_common::planted::PlantedBug;
@@ -14,7 +14,7 @@ use hayloft_common::schema::{Lock, ObjectMetadata, ObjectRow, ObjectState, Objec
 use std::time::Duration;
 use tokio::time::Instant;
 
-/// For how long a deletion that lost to other writers is started again, and after what pause. Clients commonly time out after a minute.
+/// The timeout and pause for retrying a deletion after write conflicts. Clients commonly time out after a minute.
 const RETRY_TIMEOUT: Duration = Duration::from_secs(30);
 const RETRY_PAUSE: Duration = Duration::from_millis(500);
 
@@ -60,9 +60,9 @@ struct RemoveVersion<'a> {
 impl Plan for RemoveVersion<'_> {
     type Abort = NotRemoved;
 
-    async fn decide(&mut self, write: &mut ConditionalWrite) -> Result<Step<NotRemoved>, DomainError> {
+    async fn decide(&mut self, write: &mut ConditionalWrite) -> DomainResult<Step<NotRemoved>> {
         let Self { objects, bucket, name, deletion, only, .. } = *self;
-        let stored = match objects.stored_under(bucket, &deletion.key, name, write.row()).await {
+        let stored = match objects.read_version_row(bucket, &deletion.key, name, write.row()).await {
             Ok(stored) => stored,
             // An abort would restore the row that an earlier attempt read, whose blocks may have been released since.
             Err(error) if write.was_tried() => return Err(DomainError::outcome_unknown(error)),
@@ -72,8 +72,8 @@ impl Plan for RemoveVersion<'_> {
         let changes = vec![change::deleted(&deletion.key, Some(name))];
         let Some(version) = stored.filter(|row| row.live().is_some_and(|version| is_named(version, name)))
         else {
-            let uncovered = objects.uncovered(bucket, &deletion.key, write).await?;
-            return Ok(uncovered
+            let pending_promotion = objects.pending_promotion(bucket, &deletion.key, write).await?;
+            return Ok(pending_promotion
                 .map_or(Step::Abort(NotRemoved::Absent), |object| Step::commit_changes(&[object], changes)));
         };
         Ok(match objects.removal(bucket, name, deletion, write, version).await {
@@ -89,7 +89,7 @@ impl Plan for RemoveVersion<'_> {
 }
 
 /// Fails if a retention or legal hold protects the version. `bypass` overrides a governance retention.
-pub(super) fn check_lock(row: &ObjectRow, now_ms: u64, bypass: bool) -> Result<(), DomainError> {
+pub(super) fn check_lock(row: &ObjectRow, now_ms: u64, bypass: bool) -> DomainResult<()> {
     let detail = row.live().and_then(|version| version.detail.as_ref());
     let why = detail.and_then(|detail| detail.metadata.lock().protection(now_ms, bypass));
     why.map_or(Ok(()), |why| Err(DomainError::Locked { key: row.key.clone(), why }))
@@ -97,7 +97,7 @@ pub(super) fn check_lock(row: &ObjectRow, now_ms: u64, bypass: bool) -> Result<(
 
 impl Objects {
     /// Removes a governance retention early, unless the version is also protected in a way that cannot be bypassed.
-    async fn end_governance(&self, bucket: &Bucket, key: &str, name: VersionName) -> Result<(), DomainError> {
+    async fn end_governance(&self, bucket: &Bucket, key: &str, name: VersionName) -> DomainResult<()> {
         let now_ms = self.rows.env.wall_millis();
         let change = |metadata: &mut ObjectMetadata| {
             let lock = metadata.lock();
@@ -120,7 +120,7 @@ impl Objects {
         name: VersionName,
         deletion: &Deletion,
         only: VersionKind,
-    ) -> Result<Deleted, DomainError> {
+    ) -> DomainResult<Deleted> {
         let mut plan =
             RemoveVersion { objects: self, bucket, name, deletion, only, deleted: Deleted::default() };
         let (began, mut repeats, mut may_be_deleted) = (Instant::now(), RetryBudget::new(&self.rows), false);
@@ -132,14 +132,14 @@ impl Objects {
             may_be_deleted |= matches!(error, DomainError::Overtaken);
             let is_conflict = matches!(error, DomainError::Overtaken | DomainError::Contention);
             if !(is_conflict && began.elapsed() < RETRY_TIMEOUT && repeats.take()) {
-                // A refusal would promise that no earlier write took effect.
+                // A definite failure would imply that no earlier write took effect.
                 return Err(if may_be_deleted { DomainError::Overtaken } else { error });
             }
             tokio::time::sleep(RETRY_PAUSE).await;
         }
     }
 
-    async fn try_remove_version(&self, plan: &mut RemoveVersion<'_>) -> Result<Deleted, DomainError> {
+    async fn try_remove_version(&self, plan: &mut RemoveVersion<'_>) -> DomainResult<Deleted> {
         let (bucket, name, deletion) = (plan.bucket, plan.name, plan.deletion);
         let key = &deletion.key;
         let mut write = self.rows.begin_write(shard_of(bucket, key), key).await?;
@@ -165,34 +165,34 @@ impl Objects {
         }
     }
 
-    /// The newest version or delete marker other than the one in the slot `goes`. Rows newer than the current object
+    /// The newest version or delete marker other than the one in the slot `deleted_slot`. Rows newer than the current object
     /// are ignored, because they belong to attempts that have not taken effect.
-    pub(super) async fn newest_left(
+    pub(super) async fn newest_remaining(
         &self,
         bucket: &Bucket,
         key: &str,
         write: &ConditionalWrite,
-        goes: Option<Slot>,
-    ) -> Result<Option<ObjectRow>, DomainError> {
+        deleted_slot: Option<Slot>,
+    ) -> DomainResult<Option<ObjectRow>> {
         let newest = write.row().and_then(ObjectRow::live).map_or(write.row_stamp(), created_at);
-        let is_left = |row: &ObjectRow| {
-            Some(row.slot) != goes && row.live().is_some_and(|version| created_at(version) <= newest)
+        let remains = |row: &ObjectRow| {
+            Some(row.slot) != deleted_slot && row.live().is_some_and(|version| created_at(version) <= newest)
         };
-        self.newest_version(bucket, key, is_left).await
+        self.newest_version(bucket, key, remains).await
     }
 
     /// Detects a partly applied removal of a delete marker: the marker is gone, but the object's row is still a
     /// tombstone. Returns the row that makes the newest version current again.
-    async fn uncovered(
+    async fn pending_promotion(
         &self,
         bucket: &Bucket,
         key: &str,
         write: &ConditionalWrite,
-    ) -> Result<Option<ObjectRow>, DomainError> {
+    ) -> DomainResult<Option<ObjectRow>> {
         if write.row().is_none_or(|row| row.live().is_some()) {
             return Ok(None);
         }
-        let next = self.newest_left(bucket, key, write, None).await?;
+        let next = self.newest_remaining(bucket, key, write, None).await?;
         let next = next.filter(|row| row.live().is_some_and(|version| !version.is_marker()));
         Ok(next.map(|next| object_row(bucket, key, write.stamp(), next.state)))
     }
@@ -206,13 +206,13 @@ impl Objects {
         Deletion { key, condition, bypass, .. }: &Deletion,
         write: &ConditionalWrite,
         version: ObjectRow,
-    ) -> Result<Removal, DomainError> {
+    ) -> DomainResult<Removal> {
         let (stamp, current) = (write.stamp(), write.row());
         if let Some(condition) = condition {
             condition.holds.check(version.live(), key)?;
         }
-        let judges = !self.blocks.config.planted.has(PlantedBug::GatewayIgnoresLocks);
-        if judges {
+        let enforces_locks = !self.blocks.config.planted.has(PlantedBug::GatewayIgnoresLocks);
+        if enforces_locks {
             check_lock(&version, self.rows.env.expiry_millis(), *bypass)?;
         }
         self.check_snapshots(bucket, &version, current).await?;
@@ -225,22 +225,20 @@ impl Objects {
             _ => {
                 // The newest remaining version becomes current. If that is a delete marker or there is none, the key
                 // has no object.
-                let next = self.newest_left(bucket, key, write, Some(slot)).await?;
+                let next = self.newest_remaining(bucket, key, write, Some(slot)).await?;
                 let next = next.as_ref().and_then(ObjectRow::live);
                 let is_above =
                     |next| version.live().is_some_and(|version| created_at(version) > created_at(next));
                 let is_latest = object.is_some() || is_marker && next.is_none_or(is_above);
-                let object = next.filter(|next| !next.is_marker());
-                (
-                    is_latest,
-                    object.map_or(ObjectState::Tombstone, |next| ObjectState::Live(Box::new(next.clone()))),
-                )
+                let promoted = next.filter(|next| !next.is_marker()).cloned().map(Box::new);
+                (is_latest, promoted.map_or(ObjectState::Tombstone, ObjectState::Live))
             }
         };
         let mut rows = vec![object_row(bucket, key, stamp, state)];
         rows.extend(if_locked(&version));
         rows.push(new_version_row(bucket, key, slot, stamp, ObjectState::Tombstone));
-        let is_retained = judges && check_lock(&version, self.rows.env.expiry_millis(), false).is_err();
+        let is_retained =
+            enforces_locks && check_lock(&version, self.rows.env.expiry_millis(), false).is_err();
         Ok(Removal { rows, is_retained, is_marker, is_latest })
     }
 }

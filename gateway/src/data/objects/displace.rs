@@ -7,7 +7,7 @@ use super::types::{ListRequest, detail_of};
 use crate::data::blocks::read::data_of;
 use crate::data::blocks::references::Referrer;
 use crate::data::control::types::{Bucket, VersioningMode};
-use crate::data::error::DomainError;
+use crate::data::error::{DomainError, DomainResult};
 use crate::data::rows::conditional::{Always, ConditionalWrite, Step};
 use hayloft_common::id::VersionId;
 use hayloft_common::planted::PlantedBug;
@@ -30,12 +30,8 @@ pub(super) fn new_version_row(
 
 /// The object's row as it is, with the attempt's stamp. Writing it orders a change of noncurrent versions among the key's other changes.
 pub(super) fn unchanged_row(bucket: &Bucket, key: &str, write: &ConditionalWrite) -> ObjectRow {
-    object_row(
-        bucket,
-        key,
-        write.stamp(),
-        write.row().map_or(ObjectState::Tombstone, |row| row.state.clone()),
-    )
+    let state = write.row().map_or(ObjectState::Tombstone, |row| row.state.clone());
+    object_row(bucket, key, write.stamp(), state)
 }
 
 /// The version's own row, if it has Object Lock settings. It is sent with the write that deletes the version, so that a
@@ -50,8 +46,8 @@ pub(super) fn if_locked(row: &ObjectRow) -> Option<ObjectRow> {
 /// later ones.
 pub(super) fn is_in_order(id: VersionId, write: &ConditionalWrite) -> bool {
     // An id holds only part of a stamp, so the stamps are truncated in the same way for the comparison.
-    let fitted = |stamp| VersionId::kept(stamp);
-    id.is_versioned() && fitted(write.row_stamp()) < id && id <= fitted(write.stamp())
+    let truncated = |stamp| VersionId::kept(stamp);
+    id.is_versioned() && truncated(write.row_stamp()) < id && id <= truncated(write.stamp())
 }
 
 /// The version id under which a write took effect. `attempts` has the stamp and id of each of its attempts.
@@ -70,7 +66,7 @@ pub(super) fn id_written(write: &ConditionalWrite, attempts: &[(Stamp, VersionId
 impl Objects {
     /// Records that a bucket has no `null` versions if it is empty, which lets later writes skip the check for one.
     /// Must be called only after all gateways know that versioning is enabled.
-    pub async fn versioning_began(&self, bucket: &Bucket) -> Result<(), DomainError> {
+    pub async fn versioning_began(&self, bucket: &Bucket) -> DomainResult<()> {
         let Some(period) = self.control.settings(bucket.id()).await?.versioning_period() else {
             return Ok(());
         };
@@ -89,7 +85,7 @@ impl Objects {
         key: &str,
         attempts: &[(Stamp, VersionId)],
         id: VersionId,
-    ) -> Result<(), DomainError> {
+    ) -> DomainResult<()> {
         let mut slots: Vec<Slot> =
             attempts.iter().filter(|(_, of)| *of != id).filter_map(|(_, id)| id.slot()).collect();
         slots.retain(|slot| *slot != Slot::KEPT_NULL);
@@ -120,7 +116,7 @@ impl Objects {
         key: &str,
         versioning: VersioningMode,
         current: Option<&ObjectRow>,
-    ) -> Result<Option<ObjectRow>, DomainError> {
+    ) -> DomainResult<Option<ObjectRow>> {
         let row = |state| Some(new_version_row(bucket, key, Slot::KEPT_NULL, Stamp::ZERO, state));
         match versioning {
             VersioningMode::Unversioned => Ok(None),
@@ -132,7 +128,7 @@ impl Objects {
                 let Some(null) = current.filter(is_null) else { return Ok(None) };
                 let Some(version) = null.live() else { return Ok(None) };
                 let id = VersionId::kept_null(null.stamp);
-                let version = self.keep_null(bucket, key, version, id).await?;
+                let version = self.preserve_null(bucket, key, version, id).await?;
                 Ok(row(ObjectState::Live(Box::new(version))))
             }
         }
@@ -140,13 +136,13 @@ impl Objects {
 
     /// Copies the `null` version under the new `id`, with its own block references. The existing references are deleted
     /// when the object's row is replaced.
-    async fn keep_null(
+    async fn preserve_null(
         &self,
         bucket: &Bucket,
         key: &str,
         version: &ObjectVersion,
         id: VersionId,
-    ) -> Result<ObjectVersion, DomainError> {
+    ) -> DomainResult<ObjectVersion> {
         let old = detail_of(version)?;
         let data = match &old.data {
             ObjectData::Inline(_) | ObjectData::InlineBlock { .. } => old.data.clone(),
@@ -158,11 +154,7 @@ impl Objects {
             }
         };
         let detail = Some(Box::new(ObjectDetail { data, ..old.clone() }));
-        Ok(ObjectVersion {
-            id,
-            detail,
-            extension: VersionExtension::of_class(version.class()),
-            ..version.clone()
-        })
+        let extension = VersionExtension::of_class(version.class());
+        Ok(ObjectVersion { id, detail, extension, ..version.clone() })
     }
 }

@@ -5,13 +5,13 @@
 
 use super::Objects;
 use super::types::{EncryptionStatus, ObjectHead};
-use crate::data::error::DomainError;
+use crate::data::error::{DomainError, DomainResult};
 use hayloft_common::capability::Capability;
 use hayloft_common::crypt::{CustomerKey, KeyCheck};
 use hayloft_common::hash::Hash;
 use hayloft_common::schema::{Encryption, ObjectData, ObjectMetadata, ObjectVersion};
 
-/// A customer key that is known to be the one of an object or upload.
+/// A customer key that is verified to match an object or upload.
 #[derive(Clone)]
 pub(crate) struct VerifiedKey {
     pub(crate) key: CustomerKey,
@@ -20,10 +20,7 @@ pub(crate) struct VerifiedKey {
 
 impl VerifiedKey {
     /// Compares a request's key with the mode in `metadata`. Returns `None` if neither has a customer key.
-    pub(crate) fn of(
-        metadata: &ObjectMetadata,
-        key: Option<&CustomerKey>,
-    ) -> Result<Option<Self>, DomainError> {
+    pub(crate) fn of(metadata: &ObjectMetadata, key: Option<&CustomerKey>) -> DomainResult<Option<Self>> {
         match (metadata.encryption(), key) {
             (Some(Encryption::Customer(check)), Some(key)) if key.matches(&check) => {
                 Ok(Some(Self { key: key.clone(), check }))
@@ -64,7 +61,7 @@ fn map_digest(etag: &str, map: impl FnOnce(&[u8; 16]) -> [u8; 16]) -> String {
 
 impl ObjectHead {
     /// Checks a request's customer key against the object, and keeps it for reading or copying the object's bytes.
-    pub fn unlock(&mut self, key: Option<&CustomerKey>) -> Result<(), DomainError> {
+    pub fn unlock(&mut self, key: Option<&CustomerKey>) -> DomainResult<()> {
         VerifiedKey::of(self.metadata(), key)?;
         self.customer_key = key.cloned();
         Ok(())
@@ -75,12 +72,12 @@ impl ObjectHead {
     }
 
     /// The object's customer key. Fails if it has one and was not unlocked.
-    pub(crate) fn verified_key(&self) -> Result<Option<VerifiedKey>, DomainError> {
+    pub(crate) fn verified_key(&self) -> DomainResult<Option<VerifiedKey>> {
         VerifiedKey::of(self.metadata(), self.customer_key.as_ref())
     }
 
     /// The ETag that the object would have without a customer key.
-    pub(super) fn plain_etag(&self) -> Result<String, DomainError> {
+    pub(super) fn plain_etag(&self) -> DomainResult<String> {
         let etag = &self.version.etag;
         Ok(self.verified_key()?.map_or_else(|| etag.clone(), |key| key.reveal_etag(etag)))
     }
@@ -88,7 +85,7 @@ impl ObjectHead {
 
 impl Objects {
     /// The mode for a new object or upload with this key. Fails while some member of the cluster is too old to read such objects.
-    pub fn customer_encryption(&self, key: &CustomerKey) -> Result<Encryption, DomainError> {
+    pub fn customer_encryption(&self, key: &CustomerKey) -> DomainResult<Encryption> {
         self.rows.store.require(Capability::ServerSideEncryption)?;
         Ok(Encryption::Customer(key.check(self.rows.env.random_bytes())))
     }
@@ -110,7 +107,7 @@ impl Objects {
         let Some(detail) = &version.detail else { return EncryptionStatus::default() };
         let mut status = self.encryption_of_new(&detail.metadata);
         status.is_encrypted &= match &detail.data {
-            // An opened row does not show whether it was sealed. During a conversion only a requested mode suggests so.
+            // An opened row does not show whether it was sealed. During a conversion, assume so only if encryption was requested.
             ObjectData::Inline(_) => status.mode.is_some() || !self.rows.store.accepts_plaintext(),
             data => !data.has_plain_blocks(),
         };
@@ -123,7 +120,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_concealed_etag_keeps_its_form_and_can_be_revealed() {
+    fn concealed_etag_keeps_its_format_and_round_trips() {
         let key = CustomerKey::new([1; 32]);
         let key = VerifiedKey { check: key.check([2; 16]), key };
         let md5 = "0123456789abcdef0123456789abcdef";

@@ -10,7 +10,7 @@ use crate::data::blocks::read::data_of;
 use crate::data::blocks::receive::{Content, Target, receive};
 use crate::data::blocks::references::{ReferencedBlocks, not_fresh};
 use crate::data::control::types::Bucket;
-use crate::data::error::DomainError;
+use crate::data::error::{DomainError, DomainResult};
 use crate::data::rows::conditional::{ConditionalWrite, Outcome, Plan, Step};
 use crate::data::rows::precondition::Precondition;
 use async_trait::async_trait;
@@ -24,14 +24,14 @@ const NEIGHBOURS: usize = 16;
 
 /// Decides whether a key may still receive an imported version.
 ///
-/// It is asked inside the conditional write of the key, after the download. A deletion that it does not see must therefore commit
+/// It is called inside the conditional write of the key, after the download. A deletion that it does not see must therefore commit
 /// later, and applies to the imported version too.
 #[async_trait]
 pub(crate) trait ImportGuard: Send + Sync {
-    async fn allows(&self) -> Result<bool, DomainError>;
+    async fn allows(&self) -> DomainResult<bool>;
 }
 
-/// What makes a write the import of a current object.
+/// The extra parameters of a write that imports a current object.
 #[derive(Clone)]
 pub(crate) struct Import {
     pub(crate) etag: String,
@@ -53,31 +53,26 @@ struct AddNoncurrent<'a, 'g> {
     bucket: &'a Bucket,
     key: &'a str,
     version: ObjectVersion,
-    referred: Option<ReferencedBlocks>,
+    referenced: Option<ReferencedBlocks>,
     at: Noncurrent<'g>,
 }
 
 impl Plan for AddNoncurrent<'_, '_> {
     type Abort = DomainError;
 
-    async fn decide(&mut self, write: &mut ConditionalWrite) -> Result<Step<DomainError>, DomainError> {
+    async fn decide(&mut self, write: &mut ConditionalWrite) -> DomainResult<Step<DomainError>> {
         let Self { objects, bucket, key, .. } = *self;
         let (slot, stamp) = (self.version.id.slot().unwrap_or(Slot::KEPT_NULL), write.stamp());
         write.restore_on_abort(vec![new_version_row(bucket, key, slot, stamp, ObjectState::Tombstone)]);
         Ok(match objects.may_import(bucket, key, self.version.id, &self.at).await {
             Err(error) => Step::Abort(error),
             Ok(false) => Step::Abort(DomainError::PreconditionFailed { condition: "If-None-Match" }),
-            Ok(true) if self.referred.as_ref().is_some_and(|r| !r.is_fresh(&objects.rows.env)) => {
+            Ok(true) if self.referenced.as_ref().is_some_and(|r| !r.is_fresh(&objects.rows.env)) => {
                 Step::Abort(not_fresh())
             }
             Ok(true) => {
-                let imported = new_version_row(
-                    bucket,
-                    key,
-                    slot,
-                    stamp,
-                    ObjectState::Live(Box::new(self.version.clone())),
-                );
+                let state = ObjectState::Live(Box::new(self.version.clone()));
+                let imported = new_version_row(bucket, key, slot, stamp, state);
                 Step::commit(&[unchanged_row(bucket, key, write), imported])
             }
         })
@@ -86,16 +81,12 @@ impl Plan for AddNoncurrent<'_, '_> {
 
 impl Objects {
     /// Stores a current object. `PreconditionFailed`: the key has an object, or the guard refused.
-    pub(crate) async fn import(&self, put: PutObject, import: Import, body: Body) -> Result<(), DomainError> {
+    pub(crate) async fn import(&self, put: PutObject, import: Import, body: Body) -> DomainResult<()> {
         self.put_as(put, Some(import), Some(Precondition::Absent.into()), false, body).await.map(drop)
     }
 
     /// As [`Objects::import`], for an object that was received in parts.
-    pub(crate) async fn import_parts(
-        &self,
-        complete: &CompleteUpload,
-        import: Import,
-    ) -> Result<(), DomainError> {
+    pub(crate) async fn import_parts(&self, complete: &CompleteUpload, import: Import) -> DomainResult<()> {
         self.try_complete(complete, Some(Precondition::Absent.into()), Some(import)).await.map(drop)
     }
 
@@ -105,7 +96,7 @@ impl Objects {
         bucket: &Bucket,
         key: &str,
         at: Noncurrent<'_>,
-    ) -> Result<(), DomainError> {
+    ) -> DomainResult<()> {
         check_key(key)?;
         let marker = delete_marker(self.id_at(at.position), at.modified_ms);
         self.write_noncurrent(bucket, key, marker, None, at).await
@@ -118,7 +109,7 @@ impl Objects {
         etag: String,
         at: Noncurrent<'_>,
         body: Body,
-    ) -> Result<(), DomainError> {
+    ) -> DomainResult<()> {
         let PutObject { bucket, key, metadata, checks, class } = put;
         check_key(&key)?;
         let class = self.control.class_of_new(bucket.id(), class).await?;
@@ -132,35 +123,28 @@ impl Objects {
             holds_back_block: false,
             algorithm: None,
         };
-        let (mut data, mut referred) = match receive(&self.blocks, &target, &checks, body).await?.content {
+        let (mut data, mut referenced) = match receive(&self.blocks, &target, &checks, body).await?.content {
             Content::Inline(data) => (data, None),
-            Content::Blocks(referred) => (data_of(referred.blocks.clone()), Some(referred)),
+            Content::Blocks(referenced) => (data_of(referenced.blocks.clone()), Some(referenced)),
             Content::SingleBlock(_) => {
                 return Err(DomainError::Internal("a received block was not stored".into()));
             }
         };
-        if let Some(referred) = &mut referred
-            && self.blocks.must_encrypt(&referred.blocks, None)
+        if let Some(referenced) = &mut referenced
+            && self.blocks.must_encrypt(&referenced.blocks, None)
         {
             id = self.id_at(at.position);
-            Box::pin(self.blocks.encrypt_uncommitted(target.referrer(), id, referred)).await?;
-            data = data_of(referred.blocks.clone());
+            Box::pin(self.blocks.encrypt_uncommitted(target.referrer(), id, referenced)).await?;
+            data = data_of(referenced.blocks.clone());
         }
         let detail =
             Some(Box::new(ObjectDetail { metadata, checksum: None, parts: Vec::new(), data, sealed: None }));
-        let version = ObjectVersion {
-            id,
-            modified_ms: at.modified_ms,
-            size,
-            etag,
-            checksum: None,
-            detail,
-            extension: VersionExtension::of_class(class),
-        };
-        self.write_noncurrent(&bucket, &key, version, referred, at).await
+        let (modified_ms, extension) = (at.modified_ms, VersionExtension::of_class(class));
+        let version = ObjectVersion { id, modified_ms, size, etag, checksum: None, detail, extension };
+        self.write_noncurrent(&bucket, &key, version, referenced, at).await
     }
 
-    /// Each attempt needs its own id, because the block references of a failed one are deleted for good.
+    /// Each attempt needs its own id, because the block references of a failed one are deleted permanently.
     fn id_at(&self, position: u64) -> VersionId {
         VersionId::kept(Stamp { micros: position, writer: self.rows.env.random_u64() })
     }
@@ -171,24 +155,24 @@ impl Objects {
         bucket: &Bucket,
         key: &str,
         version: ObjectVersion,
-        referred: Option<ReferencedBlocks>,
+        referenced: Option<ReferencedBlocks>,
         at: Noncurrent<'_>,
-    ) -> Result<(), DomainError> {
-        let mut plan = AddNoncurrent { objects: self, bucket, key, version, referred, at };
+    ) -> DomainResult<()> {
+        let mut plan = AddNoncurrent { objects: self, bucket, key, version, referenced, at };
         match self.rows.run_write(shard_of(bucket, key), key, &mut plan).await? {
             Outcome::Committed(_) => Ok(()),
             Outcome::Aborted(error) => Err(error),
         }
     }
 
-    /// Whether the guard agrees, and no other import has taken the position.
+    /// Whether the guard allows the import, and no other import has taken the position.
     async fn may_import(
         &self,
         bucket: &Bucket,
         key: &str,
         id: VersionId,
         at: &Noncurrent<'_>,
-    ) -> Result<bool, DomainError> {
+    ) -> DomainResult<bool> {
         let stamp = Stamp { micros: at.position, writer: u64::MAX };
         let from = ObjectRow::sort_key_of(key, Slot::Named { stamp, version: VersionId::default() });
         let (rows, _) = self.version_page(bucket, key, Some(from), NEIGHBOURS).await?;

@@ -25,7 +25,7 @@ use super::types::{
 };
 use super::{Objects, checksums};
 use crate::data::control::types::Bucket;
-use crate::data::error::DomainError;
+use crate::data::error::{DomainError, DomainResult};
 use crate::data::feed::Shard;
 use crate::data::rows::omitted::{MergedRange, ReadSize};
 use crate::data::rows::read::{Consistency, MergedRow};
@@ -154,27 +154,29 @@ impl Group<'_> {
     /// Returns `None` if the prefix certainly has no live row.
     fn verdict<R: ListedRow>(
         &self,
-        reading: Consistency,
-        lasting: bool,
-    ) -> Result<Option<Verdict>, DomainError> {
-        let Some(named) = self.witnesses.iter().copied().collect::<Option<Vec<&[u8]>>>() else {
+        consistency: Consistency,
+        from_write_quorum: bool,
+    ) -> DomainResult<Option<Verdict>> {
+        let Some(all_witnesses) = self.witnesses.iter().copied().collect::<Option<Vec<&[u8]>>>() else {
             // Some reply has no witness. The prefix is certainly empty only if none has one, and all have the same
             // tombstones.
             let agree = self.witnesses.iter().all(Option::is_none)
-                && lasting
+                && from_write_quorum
                 && self.tombstones.windows(2).all(|pair| pair[0] == pair[1]);
             return Ok(if agree { None } else { Some(Verdict::Uncertain) });
         };
-        let same = match reading {
+        let same = match consistency {
             // A row that is live everywhere is live in the merge, even if nodes have different versions of it.
             Consistency::Plain => {
-                let mut keys = Vec::with_capacity(named.len());
-                for witness in named {
+                let mut keys = Vec::with_capacity(all_witnesses.len());
+                for witness in all_witnesses {
                     keys.push(decode::<R>(witness)?.sort_key());
                 }
                 keys.windows(2).all(|pair| pair[0] == pair[1])
             }
-            Consistency::Monotonic => lasting && named.windows(2).all(|pair| pair[0] == pair[1]),
+            Consistency::Monotonic => {
+                from_write_quorum && all_witnesses.windows(2).all(|pair| pair[0] == pair[1])
+            }
         };
         Ok(Some(if same { Verdict::Live } else { Verdict::Uncertain }))
     }
@@ -182,10 +184,10 @@ impl Group<'_> {
 
 fn merge_pages<R: ListedRow>(
     query: &Query,
-    reading: Consistency,
+    consistency: Consistency,
     (from, size): (&[u8], ReadSize),
     replies: &Replies<ListKeysReply>,
-) -> Result<Merged<R>, DomainError> {
+) -> DomainResult<Merged<R>> {
     let count = replies.all.len();
     let bound = replies.all.iter().filter_map(|r| r.next.as_ref()).min().map(|n| n.to_vec());
     let within = |at: &[u8]| bound.as_deref().is_none_or(|b| at < b);
@@ -203,7 +205,7 @@ fn merge_pages<R: ListedRow>(
                 }
                 if let Some(prefix) = query.group_of(row.key()) {
                     // Under a common prefix, nodes return individual rows only for tombstones, and only on request.
-                    if reading == Consistency::Monotonic {
+                    if consistency == Consistency::Monotonic {
                         let group = groups.entry(prefix).or_insert_with(|| Group::new(count));
                         group.tombstones[reply].push(bytes);
                     }
@@ -219,9 +221,9 @@ fn merge_pages<R: ListedRow>(
             }
         }
     }
-    let mut range = MergedRange { rows, next: bound, is_cut: false };
+    let mut range = MergedRange { rows, next: bound, is_truncated: false };
     if size.omit > 0 {
-        range.cut_at_disagreement(reading, from, replies, |reply| &reply.omitted);
+        range.truncate_at_disagreement(consistency, from, replies, |reply| &reply.omitted);
         groups.retain(|prefix, _| {
             range.next.as_ref().is_none_or(|next| sort_key::prefix(prefix.as_bytes()) < *next)
         });
@@ -229,7 +231,7 @@ fn merge_pages<R: ListedRow>(
     let rolled_up = groups.values().filter_map(|group| group.tombstones.iter().map(Vec::len).max()).sum();
     let mut decided = BTreeMap::new();
     for (prefix, group) in groups {
-        if let Some(verdict) = group.verdict::<R>(reading, replies.lasting)? {
+        if let Some(verdict) = group.verdict::<R>(consistency, replies.from_write_quorum)? {
             decided.insert(prefix, verdict);
         }
     }
@@ -249,20 +251,16 @@ pub(super) fn token_of(position: &[u8]) -> String {
     URL_SAFE_NO_PAD.encode(position)
 }
 
-pub(super) fn position_of(token: &str) -> Result<Vec<u8>, DomainError> {
+pub(super) fn position_of(token: &str) -> DomainResult<Vec<u8>> {
     URL_SAFE_NO_PAD
         .decode(token)
-        .map_err(|_| DomainError::InvalidArgument { reason: "the continuation token is invalid".into() })
+        .map_err(|_| DomainError::invalid_argument("the continuation token is invalid"))
 }
 
 impl Objects {
     /// Lists one page of objects, in the byte order of their keys. A truncated page is never empty, so its last name can serve as a
     /// cursor.
-    pub async fn list(
-        &self,
-        bucket: &Bucket,
-        list: ListRequest,
-    ) -> Result<Listing<ObjectEntry>, DomainError> {
+    pub async fn list(&self, bucket: &Bucket, list: ListRequest) -> DomainResult<Listing<ObjectEntry>> {
         let query = Query::new(list.prefix, list.delimiter);
         let from = match &list.start {
             ListStart::Beginning => Some(Vec::new()),
@@ -281,7 +279,7 @@ impl Objects {
         &self,
         bucket: &Bucket,
         list: ListUploads,
-    ) -> Result<Listing<UploadEntry>, DomainError> {
+    ) -> DomainResult<Listing<UploadEntry>> {
         let query = Query::new(list.prefix, list.delimiter);
         let from = match &list.start {
             UploadStart::Beginning => Some(Vec::new()),
@@ -298,8 +296,8 @@ impl Objects {
         query: &Query,
         from: Option<Vec<u8>>,
         max: usize,
-        show: impl Fn(R) -> Option<T>,
-    ) -> Result<Listing<T>, DomainError> {
+        to_entry: impl Fn(R) -> Option<T>,
+    ) -> DomainResult<Listing<T>> {
         let max = max.min(MAX_LIST_PAGE);
         let mut out = Listing { entries: Vec::new(), next: None };
         let Some(from) = from.filter(|_| max > 0) else { return Ok(out) };
@@ -314,7 +312,7 @@ impl Objects {
             })
             .collect();
         // The position after the last entry returned, and the last common prefix, which several shards may report.
-        let (mut behind, mut last_prefix) = (from, None);
+        let (mut resume_at, mut last_prefix) = (from, None);
         let (mut reads, mut rounds) = (ShardReads::new(cursors.len(), max + 1), 0);
         loop {
             // One extra entry shows whether the listing is truncated. Very small reads are no cheaper, hence the
@@ -328,16 +326,16 @@ impl Objects {
                     continue;
                 }
                 if out.entries.len() == max {
-                    out.next = Some(token_of(&behind));
+                    out.next = Some(token_of(&resume_at));
                     return Ok(out);
                 }
                 match item {
                     Item::Row(row) => {
-                        behind = successor(position);
-                        out.entries.extend(show(row).map(Listed::Entry));
+                        resume_at = successor(position);
+                        out.entries.extend(to_entry(row).map(Listed::Entry));
                     }
                     Item::Prefix(prefix) => {
-                        behind = sort_key::after_prefix(&position).unwrap_or(position);
+                        resume_at = sort_key::after_prefix(&position).unwrap_or(position);
                         last_prefix = Some(prefix.clone());
                         out.entries.push(Listed::Prefix(prefix));
                     }
@@ -347,7 +345,7 @@ impl Objects {
                 return Ok(out);
             }
             if rounds >= LIST_MAX_ROUNDS && !out.entries.is_empty() {
-                out.next = Some(token_of(&behind));
+                out.next = Some(token_of(&resume_at));
                 return Ok(out);
             }
         }
@@ -357,16 +355,16 @@ impl Objects {
     async fn fill<R: ListedRow>(
         &self,
         query: &Query,
-        reading: Consistency,
+        consistency: Consistency,
         cursors: &mut [Cursor<R>],
         round: Round,
-    ) -> Result<(), DomainError> {
+    ) -> DomainResult<()> {
         let low: Vec<_> =
             cursors.iter_mut().filter(|c| c.buffer.len() < round.refill_below && !c.done).collect();
         let readers = low.len();
         let pages = low.into_iter().map(|cursor| async move {
             let size = cursor.reads.size(round, &cursor.from, readers);
-            let page = self.page(query, reading, cursor, size).await?;
+            let page = self.page(query, consistency, cursor, size).await?;
             cursor.buffer.extend(page.items);
             match page.next {
                 Some(next) => cursor.from = next,
@@ -382,24 +380,26 @@ impl Objects {
     async fn page<R: ListedRow>(
         &self,
         query: &Query,
-        reading: Consistency,
+        consistency: Consistency,
         cursor: &mut Cursor<R>,
         size: ReadSize,
-    ) -> Result<Page<R>, DomainError> {
+    ) -> DomainResult<Page<R>> {
         let (partition_key, from) = (&cursor.partition_key[..], &cursor.from[..]);
-        let tombstones = reading == Consistency::Monotonic;
+        let tombstones = consistency == Consistency::Monotonic;
         let request = ListKeys { tombstones, ..query.request::<R>(partition_key, from, size) };
         let replies = self.rows.store.list_keys(request).await?;
-        let Merged { range, groups, rolled_up } = merge_pages::<R>(query, reading, (from, size), &replies)?;
+        let Merged { range, groups, rolled_up } =
+            merge_pages::<R>(query, consistency, (from, size), &replies)?;
         cursor.reads.record(from, &range, rolled_up)?;
         let MergedRange { rows, next: mut bound, .. } = range;
-        let rows = self.confirmed(reading, partition_key, rows, &replies).await?;
-        let doubts = groups.values().filter(|verdict| **verdict == Verdict::Uncertain).count().min(FAN_OUT);
+        let rows = self.confirmed(consistency, partition_key, rows, &replies).await?;
+        let uncertain =
+            groups.values().filter(|verdict| **verdict == Verdict::Uncertain).count().min(FAN_OUT);
         let mut probes = Vec::with_capacity(groups.len());
         for (prefix, verdict) in groups {
             probes.push(async move {
                 let live = verdict == Verdict::Live
-                    || self.any_live::<R>(reading, partition_key, &prefix, from, doubts).await?;
+                    || self.any_live::<R>(consistency, partition_key, &prefix, from, uncertain).await?;
                 Ok::<_, DomainError>((prefix, live))
             });
         }
@@ -429,23 +429,24 @@ impl Objects {
     /// That includes tombstones, so that an object that was seen deleted stays deleted.
     async fn confirmed<R: ListedRow>(
         &self,
-        reading: Consistency,
+        consistency: Consistency,
         partition_key: &[u8],
         rows: BTreeMap<Vec<u8>, MergedRow<R>>,
         replies: &Replies<ListKeysReply>,
-    ) -> Result<BTreeMap<Vec<u8>, R>, DomainError> {
-        let sure = |seen: &MergedRow<R>| {
-            reading == Consistency::Plain || (replies.lasting && seen.is_agreed(replies.all.len()))
+    ) -> DomainResult<BTreeMap<Vec<u8>, R>> {
+        let is_confirmed = |merged: &MergedRow<R>| {
+            consistency == Consistency::Plain
+                || (replies.from_write_quorum && merged.is_agreed(replies.all.len()))
         };
-        let (mut out, mut doubtful) = (BTreeMap::new(), Vec::new());
-        for (at, seen) in rows {
-            if sure(&seen) {
-                out.insert(at, seen.row);
+        let (mut out, mut unconfirmed) = (BTreeMap::new(), Vec::new());
+        for (at, merged) in rows {
+            if is_confirmed(&merged) {
+                out.insert(at, merged.row);
             } else {
-                doubtful.push(at);
+                unconfirmed.push(at);
             }
         }
-        for mut row in self.rows.read_monotonic::<R>(partition_key, &doubtful).await? {
+        for mut row in self.rows.read_monotonic::<R>(partition_key, &unconfirmed).await? {
             row.detach();
             out.insert(row.sort_key(), row);
         }
@@ -455,32 +456,32 @@ impl Objects {
     /// Whether a quorum's merged rows include a live one under `prefix`, at or after `from`. `readers` such probes run at once.
     async fn any_live<R: ListedRow>(
         &self,
-        reading: Consistency,
+        consistency: Consistency,
         partition_key: &[u8],
         prefix: &str,
         from: &[u8],
         readers: usize,
-    ) -> Result<bool, DomainError> {
+    ) -> DomainResult<bool> {
         let query = Query { prefix: prefix.to_owned(), delimiter: None };
         let mut from = sort_key::prefix(prefix.as_bytes()).max(from.to_vec());
         let (mut round, mut reads) = (Round { limit: 16, refill_below: 1 }, TombstoneReads::new());
         loop {
             let size = reads.size(round, &from, readers);
             let replies = self.rows.store.list_keys(query.request::<R>(partition_key, &from, size)).await?;
-            let range = merge_pages::<R>(&query, reading, (&from, size), &replies)?.range;
+            let range = merge_pages::<R>(&query, consistency, (&from, size), &replies)?.range;
             reads.record(&from, &range, 0)?;
             let MergedRange { mut rows, next: bound, .. } = range;
             // One live row is enough, so the rows after it need not be confirmed.
-            let behind =
-                rows.iter().find(|(_, seen)| seen.row.is_listed()).map(|(at, _)| successor(at.clone()));
-            if let Some(behind) = &behind {
-                rows.split_off(behind);
+            let resume_at =
+                rows.iter().find(|(_, merged)| merged.row.is_listed()).map(|(at, _)| successor(at.clone()));
+            if let Some(resume_at) = &resume_at {
+                rows.split_off(resume_at);
             }
-            let rows = self.confirmed(reading, partition_key, rows, &replies).await?;
+            let rows = self.confirmed(consistency, partition_key, rows, &replies).await?;
             if rows.values().any(ListedRow::is_listed) {
                 return Ok(true);
             }
-            match behind.or(bound) {
+            match resume_at.or(bound) {
                 Some(next) => from = next,
                 None => return Ok(false),
             }

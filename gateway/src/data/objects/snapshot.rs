@@ -9,10 +9,9 @@ use super::restore::Key;
 use super::types::{ListRequest, ListStart, Listed, Listing, ObjectEntry, VersionName, VersionStart};
 use super::version::created_at;
 use crate::data::control::types::Bucket;
-use crate::data::error::DomainError;
+use crate::data::error::{DomainError, DomainResult};
 use crate::data::rows::read::Consistency;
 use hayloft_common::limits::MAX_LIST_PAGE;
-use hayloft_common::schema::setting::Snapshots;
 use hayloft_common::schema::{ObjectRow, ObjectVersion};
 use hayloft_common::stamp::Stamp;
 
@@ -21,15 +20,10 @@ const PAGE: usize = 1000;
 
 impl Objects {
     /// The version that was current at `at_ms`. One round trip if it still is, otherwise three.
-    pub async fn version_at(
-        &self,
-        bucket: &Bucket,
-        key: &str,
-        at_ms: u64,
-    ) -> Result<VersionName, DomainError> {
-        let was_there = |row: &ObjectRow| row.live().is_some_and(|version| version.modified_ms <= at_ms);
-        let row = match self.row(Consistency::of(&bucket.row), bucket, key).await?.filter(was_there) {
-            None => self.newest_version(bucket, key, was_there).await?,
+    pub async fn version_at(&self, bucket: &Bucket, key: &str, at_ms: u64) -> DomainResult<VersionName> {
+        let existed = |row: &ObjectRow| row.live().is_some_and(|version| version.modified_ms <= at_ms);
+        let row = match self.row(Consistency::of(&bucket.row), bucket, key).await?.filter(existed) {
+            None => self.newest_version(bucket, key, existed).await?,
             row => row,
         };
         let version = row.as_ref().and_then(ObjectRow::live).filter(|version| !version.is_marker());
@@ -44,21 +38,21 @@ impl Objects {
         bucket: &Bucket,
         list: ListRequest,
         at_ms: u64,
-    ) -> Result<Listing<ObjectEntry>, DomainError> {
+    ) -> DomainResult<Listing<ObjectEntry>> {
         let query = Query::new(list.prefix, list.delimiter);
         let max = list.max.min(MAX_LIST_PAGE);
         let mut out = Listing { entries: Vec::new(), next: None };
-        let behind = |name: String| match query.group_of(&name) {
+        let start_after = |name: String| match query.group_of(&name) {
             Some(group) => VersionStart::AfterPrefix(group),
             None => VersionStart::AfterKey(name),
         };
         let mut start = match list.start {
             ListStart::Beginning => VersionStart::Beginning,
-            ListStart::After(name) => behind(name),
+            ListStart::After(name) => start_after(name),
             ListStart::Token(token) => {
                 let reason = "the continuation token is invalid".to_owned();
                 let name = String::from_utf8(position_of(&token)?);
-                behind(name.map_err(|_| DomainError::InvalidArgument { reason })?)
+                start_after(name.map_err(|_| DomainError::InvalidArgument { reason })?)
             }
         };
         let mut last = String::new();
@@ -95,13 +89,9 @@ impl Objects {
         bucket: &Bucket,
         row: &ObjectRow,
         current: Option<&ObjectRow>,
-    ) -> Result<(), DomainError> {
-        // Bypass the cache: another gateway may have just taken a snapshot.
-        let snapshots = self.control.read_settings(bucket.id()).await?.get::<Snapshots>()?;
-        let (Some(snapshots), Some(version)) = (snapshots.filter(|s| !s.snapshots.is_empty()), row.live())
-        else {
-            return Ok(());
-        };
+    ) -> DomainResult<()> {
+        let snapshots = self.control.read_snapshots(bucket.id()).await?;
+        let Some(version) = row.live().filter(|_| !snapshots.snapshots.is_empty()) else { return Ok(()) };
         let replaced_ms = self.replaced_ms(bucket, &row.key, version, current).await?;
         match snapshots.containing(version.modified_ms, replaced_ms) {
             None => Ok(()),
@@ -119,19 +109,19 @@ impl Objects {
         key: &str,
         version: &ObjectVersion,
         current: Option<&ObjectRow>,
-    ) -> Result<Option<u64>, DomainError> {
+    ) -> DomainResult<Option<u64>> {
         let mut next: Option<(Stamp, u64)> = None;
-        let mut see = |row: &ObjectRow| {
+        let mut consider = |row: &ObjectRow| {
             let other =
                 row.live().filter(|other| other.id != version.id && created_at(other) > created_at(version));
             let found = other.map(|other| (created_at(other), other.modified_ms));
             next = next.into_iter().chain(found).min();
         };
-        current.into_iter().for_each(&mut see);
+        current.into_iter().for_each(&mut consider);
         let mut from = None;
         loop {
             let (rows, more) = self.version_page(bucket, key, from, PAGE).await?;
-            rows.iter().for_each(&mut see);
+            rows.iter().for_each(&mut consider);
             match more {
                 None => return Ok(next.map(|(_, modified_ms)| modified_ms)),
                 more => from = more,

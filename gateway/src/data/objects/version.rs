@@ -10,7 +10,7 @@ use super::row::{check_key, shard_of, successor};
 use super::types::{ObjectHead, VersionName};
 use super::{Objects, change};
 use crate::data::control::types::{Bucket, VersioningMode};
-use crate::data::error::DomainError;
+use crate::data::error::{DomainError, DomainResult};
 use crate::data::feed::{ChangeKind, Shard};
 use crate::data::rows::conditional::{Committed, ConditionalWrite, Outcome, Plan, Step};
 use crate::data::rows::read::Consistency;
@@ -42,7 +42,7 @@ pub(crate) fn created_at(version: &ObjectVersion) -> Stamp {
 }
 
 /// Fails if the row holds a delete marker.
-fn check_object(row: &ObjectRow, name: VersionName) -> Result<(), DomainError> {
+fn check_object(row: &ObjectRow, name: VersionName) -> DomainResult<()> {
     let Some(marker) = row.live().filter(|version| version.is_marker()) else { return Ok(()) };
     let (key, version) = (row.key.clone(), name.to_string());
     Err(DomainError::DeleteMarker { key, version, modified_ms: marker.modified_ms })
@@ -70,13 +70,13 @@ struct UpdateMetadata<'a, F> {
     id: Option<VersionId>,
 }
 
-impl<F: Fn(&mut ObjectMetadata) -> Result<(), DomainError> + Send + Sync> Plan for UpdateMetadata<'_, F> {
+impl<F: Fn(&mut ObjectMetadata) -> DomainResult<()> + Send + Sync> Plan for UpdateMetadata<'_, F> {
     type Abort = DomainError;
 
-    async fn decide(&mut self, write: &mut ConditionalWrite) -> Result<Step<DomainError>, DomainError> {
+    async fn decide(&mut self, write: &mut ConditionalWrite) -> DomainResult<Step<DomainError>> {
         let Self { objects, bucket, key, name, .. } = *self;
         let stored = match name {
-            Some(name) => objects.stored_under(bucket, key, name, write.row()).await,
+            Some(name) => objects.read_version_row(bucket, key, name, write.row()).await,
             None => Ok(None),
         };
         if let (Err(error), true) = (&stored, write.was_tried()) {
@@ -85,7 +85,7 @@ impl<F: Fn(&mut ObjectMetadata) -> Result<(), DomainError> + Send + Sync> Plan f
         }
         let rows = stored.and_then(|stored| {
             write.restore_on_abort(stored.iter().filter(|row| !row.is_current()).cloned().collect());
-            changed(bucket, key, name, (write, stored), &self.change)
+            updated_rows(bucket, key, name, (write, stored), &self.change)
         });
         Ok(rows.map_or_else(Step::Abort, |rows| {
             let version = rows.last().and_then(ObjectRow::live);
@@ -101,30 +101,26 @@ impl Objects {
     /// Reads the row in one of a key's version slots.
     async fn read_slot(
         &self,
-        reading: Consistency,
+        consistency: Consistency,
         shard: Shard,
         key: &str,
         slot: Slot,
-    ) -> Result<Option<ObjectRow>, DomainError> {
-        self.rows.read_as(reading, shard.partition_key(), ObjectRow::sort_key_of(key, slot)).await
+    ) -> DomainResult<Option<ObjectRow>> {
+        self.rows.read_as(consistency, shard.partition_key(), ObjectRow::sort_key_of(key, slot)).await
     }
 
     /// Reads the row of a version or delete marker. One or two round trips.
-    async fn version_row(
-        &self,
-        bucket: &Bucket,
-        key: &str,
-        name: VersionName,
-    ) -> Result<ObjectRow, DomainError> {
+    async fn version_row(&self, bucket: &Bucket, key: &str, name: VersionName) -> DomainResult<ObjectRow> {
         check_key(key)?;
-        let reading = Consistency::of(&bucket.row);
-        let holds_it = |row: &ObjectRow| row.live().is_some_and(|version| is_named(version, name));
+        let consistency = Consistency::of(&bucket.row);
+        let has_version = |row: &ObjectRow| row.live().is_some_and(|version| is_named(version, name));
         if name == VersionName::Null
-            && let Some(current) = self.row(reading, bucket, key).await?.filter(holds_it)
+            && let Some(current) = self.row(consistency, bucket, key).await?.filter(has_version)
         {
             return Ok(current);
         }
-        let row = self.read_slot(reading, shard_of(bucket, key), key, slot_of(name)).await?.filter(holds_it);
+        let row =
+            self.read_slot(consistency, shard_of(bucket, key), key, slot_of(name)).await?.filter(has_version);
         row.ok_or_else(|| DomainError::NoSuchVersion { key: key.to_owned(), version: name.to_string() })
     }
 
@@ -132,15 +128,15 @@ impl Objects {
     /// `current`; for a `null` version without a row of its own, it is `current` itself. Otherwise the read is
     /// monotonic, so a version found deleted is also deleted for all later readers. No round trip in the first case,
     /// otherwise one, rarely two.
-    pub(super) async fn stored_under(
+    pub(super) async fn read_version_row(
         &self,
         bucket: &Bucket,
         key: &str,
         name: VersionName,
         current: Option<&ObjectRow>,
-    ) -> Result<Option<ObjectRow>, DomainError> {
-        let is_it = |row: &&ObjectRow| row.live().is_some_and(|version| is_named(version, name));
-        match current.filter(is_it) {
+    ) -> DomainResult<Option<ObjectRow>> {
+        let is_requested = |row: &&ObjectRow| row.live().is_some_and(|version| is_named(version, name));
+        match current.filter(is_requested) {
             Some(row) => Ok(Some(row.kept().unwrap_or_else(|| row.clone()))),
             None => self.read_slot(Consistency::Monotonic, shard_of(bucket, key), key, slot_of(name)).await,
         }
@@ -153,13 +149,13 @@ impl Objects {
         key: &str,
         id: VersionId,
         current: Option<&ObjectRow>,
-    ) -> Result<Option<ObjectRow>, DomainError> {
-        let holds_it = |row: &ObjectRow| row.live().is_some_and(|version| version.id == id);
-        if let Some(row) = current.filter(|row| holds_it(row)) {
+    ) -> DomainResult<Option<ObjectRow>> {
+        let has_version = |row: &ObjectRow| row.live().is_some_and(|version| version.id == id);
+        if let Some(row) = current.filter(|row| has_version(row)) {
             return Ok(Some(row.clone()));
         }
         let Some(slot) = id.slot() else { return Ok(None) };
-        Ok(self.read_slot(Consistency::Monotonic, shard, key, slot).await?.filter(holds_it))
+        Ok(self.read_slot(Consistency::Monotonic, shard, key, slot).await?.filter(has_version))
     }
 
     /// As [`Objects::head`], for a version.
@@ -169,7 +165,7 @@ impl Objects {
         key: &str,
         name: Option<VersionName>,
         part: Option<u16>,
-    ) -> Result<ObjectHead, DomainError> {
+    ) -> DomainResult<ObjectHead> {
         let Some(name) = name else { return self.head(bucket, key, part).await };
         let row = self.version_row(bucket, key, name).await?;
         check_object(&row, name)?;
@@ -183,7 +179,7 @@ impl Objects {
         key: &str,
         name: VersionName,
         part: Option<u16>,
-    ) -> Result<OpenObject, DomainError> {
+    ) -> DomainResult<OpenObject> {
         let head = self.head_version(bucket, key, Some(name), part).await?;
         Ok(OpenObject::of(head, self.blocks.clone()))
     }
@@ -196,47 +192,44 @@ impl Objects {
         key: &str,
         from: Option<Vec<u8>>,
         limit: usize,
-    ) -> Result<(Vec<ObjectRow>, Option<Vec<u8>>), DomainError> {
+    ) -> DomainResult<(Vec<ObjectRow>, Option<Vec<u8>>)> {
         let partition_key = shard_of(bucket, key).partition_key();
         let from = from.unwrap_or_else(|| successor(ObjectRow::current_key(key)));
         let to = sort_key::after_prefix(&sort_key::whole(key.as_bytes()));
         self.rows.read_range(Consistency::Plain, &partition_key, from, to, limit).await
     }
 
-    /// The key's newest version or delete marker for which `counts` is true, with its detail.
+    /// The key's newest version or delete marker for which `predicate` is true, with its detail.
     pub(crate) async fn newest_version(
         &self,
         bucket: &Bucket,
         key: &str,
-        counts: impl Fn(&ObjectRow) -> bool + Send + Sync,
-    ) -> Result<Option<ObjectRow>, DomainError> {
-        let is_left = |row: &&ObjectRow| row.live().is_some() && counts(row);
+        predicate: impl Fn(&ObjectRow) -> bool + Send + Sync,
+    ) -> DomainResult<Option<ObjectRow>> {
+        let qualifies = |row: &&ObjectRow| row.live().is_some() && predicate(row);
         let mut from = None;
         let newest = loop {
             let (rows, next) = self.version_page(bucket, key, from, PAGE).await?;
-            let found = rows.iter().filter(is_left).find(|row| row.slot != Slot::KEPT_NULL);
+            let found = rows.iter().filter(qualifies).find(|row| row.slot != Slot::KEPT_NULL);
             match (found, next) {
                 (Some(found), _) => break Some(found.clone()),
                 (None, None) => break None,
                 (None, next) => from = next,
             }
         };
-        let (reading, shard) = (Consistency::of(&bucket.row), shard_of(bucket, key));
-        let null = self.read_slot(reading, shard, key, Slot::KEPT_NULL).await?.filter(|row| is_left(&row));
+        let (consistency, shard) = (Consistency::of(&bucket.row), shard_of(bucket, key));
+        let null =
+            self.read_slot(consistency, shard, key, Slot::KEPT_NULL).await?.filter(|row| qualifies(&row));
         let age = |row: &ObjectRow| row.live().map_or(Stamp::ZERO, created_at);
         match (newest, null) {
             (Some(newest), Some(null)) if age(&null) > age(&newest) => Ok(Some(null)),
-            (Some(newest), _) => self.read_slot(reading, shard, key, newest.slot).await,
+            (Some(newest), _) => self.read_slot(consistency, shard, key, newest.slot).await,
             (None, null) => Ok(null),
         }
     }
 
     /// The key's newest version, if it is a delete marker.
-    pub async fn latest_marker(
-        &self,
-        bucket: &Bucket,
-        key: &str,
-    ) -> Result<Option<ObjectVersion>, DomainError> {
+    pub async fn latest_marker(&self, bucket: &Bucket, key: &str) -> DomainResult<Option<ObjectVersion>> {
         let newest = self.newest_version(bucket, key, |_| true).await?;
         Ok(newest.as_ref().and_then(ObjectRow::live).filter(|version| version.is_marker()).cloned())
     }
@@ -248,8 +241,8 @@ impl Objects {
         bucket: &Bucket,
         key: &str,
         name: Option<VersionName>,
-        change: impl Fn(&mut ObjectMetadata) -> Result<(), DomainError> + Send + Sync,
-    ) -> Result<VersionId, DomainError> {
+        change: impl Fn(&mut ObjectMetadata) -> DomainResult<()> + Send + Sync,
+    ) -> DomainResult<VersionId> {
         check_key(key)?;
         let versioning = self.control.versioning_mode(bucket.id()).await?;
         let has_changed_lock = AtomicBool::new(false);
@@ -272,8 +265,8 @@ impl Objects {
                 Outcome::Committed(Committed::Earlier) => {
                     write = self.rows.begin_write(shard_of(bucket, key), key).await?;
                 }
-                // A deletion may have read the version's row from an attempt that did not commit, and found it unlocked. A refusal would
-                // promise that this request had no effect.
+                // A deletion may have read the version's row from an attempt that did not commit, and found it unlocked. A definite
+                // failure would imply that this request had no effect.
                 Outcome::Aborted(DomainError::NoSuchVersion { .. })
                     if round == 0 && has_changed_lock.load(Ordering::Relaxed) =>
                 {
@@ -287,14 +280,14 @@ impl Objects {
 }
 
 /// Builds the rows of a metadata change: the object's row and, if the version is noncurrent, the version's row. `stored`
-/// comes from [`Objects::stored_under`].
-fn changed(
+/// comes from [`Objects::read_version_row`].
+fn updated_rows(
     bucket: &Bucket,
     key: &str,
     name: Option<VersionName>,
     (write, stored): (&ConditionalWrite, Option<ObjectRow>),
-    change: &(impl Fn(&mut ObjectMetadata) -> Result<(), DomainError> + Send + Sync),
-) -> Result<Vec<ObjectRow>, DomainError> {
+    change: &(impl Fn(&mut ObjectMetadata) -> DomainResult<()> + Send + Sync),
+) -> DomainResult<Vec<ObjectRow>> {
     let stamp = write.stamp();
     let altered = |row: ObjectRow| {
         let mut row = ObjectRow { stamp, ..row };
@@ -305,14 +298,14 @@ fn changed(
         }
         Ok::<_, DomainError>(row)
     };
-    let is_meant =
+    let is_target =
         |row: &ObjectRow| row.live().is_some_and(|version| name.is_none_or(|name| is_named(version, name)));
     match (write.row(), name) {
-        (Some(row), _) if is_meant(row) => Ok(vec![altered(row.clone())?]),
+        (Some(row), _) if is_target(row) => Ok(vec![altered(row.clone())?]),
         (_, None) => Err(DomainError::NoSuchKey { key: key.to_owned() }),
         (_, Some(name)) => {
             let missing = || DomainError::NoSuchVersion { key: key.to_owned(), version: name.to_string() };
-            let row = stored.filter(is_meant).ok_or_else(missing)?;
+            let row = stored.filter(is_target).ok_or_else(missing)?;
             check_object(&row, name)?;
             Ok(vec![unchanged_row(bucket, key, write), altered(row)?])
         }

@@ -9,7 +9,7 @@ use super::remote::{Download, RemoteBucket, RemoteVersion, Tokens, VersionMarker
 use super::{Fetched, Origin, Overlay};
 use crate::data::blocks::body::BodyChecks;
 use crate::data::control::types::Bucket;
-use crate::data::error::DomainError;
+use crate::data::error::DomainResult;
 use crate::data::objects::created_at;
 use crate::data::objects::import::{ImportGuard, Noncurrent};
 use crate::data::objects::types::{PutObject, VersionEntry};
@@ -36,16 +36,16 @@ pub(crate) struct HistoryCursor {
 pub(crate) async fn histories(
     remote: &dyn RemoteBucket,
     cursor: Option<HistoryCursor>,
-) -> Result<(BTreeMap<String, History>, Option<HistoryCursor>), DomainError> {
+) -> DomainResult<(BTreeMap<String, History>, Option<HistoryCursor>)> {
     let (marker, mut done) = cursor.map_or((None, None), |cursor| (Some(cursor.marker), cursor.done));
     let (mut page, next) = remote.versions("", marker.as_ref(), MAX_LIST_PAGE).await?;
     page.retain(|version| Some(&version.key) != done.as_ref());
-    let cut = page.last().filter(|_| next.is_some()).map(|version| version.key.clone());
+    let split_key = page.last().filter(|_| next.is_some()).map(|version| version.key.clone());
     let mut found: BTreeMap<String, History> = BTreeMap::new();
     for version in page {
         found.entry(version.key.clone()).or_default().push(version);
     }
-    if let Some(key) = cut {
+    if let Some(key) = split_key {
         let whole = listed_history(remote, &key).await?;
         if whole.is_empty() {
             return Err(unexpected(format!("it lists versions of {key}, but none when asked for that key")));
@@ -56,7 +56,7 @@ pub(crate) async fn histories(
     Ok((found, next.map(|marker| HistoryCursor { marker, done })))
 }
 
-async fn listed_history(remote: &dyn RemoteBucket, key: &str) -> Result<History, DomainError> {
+async fn listed_history(remote: &dyn RemoteBucket, key: &str) -> DomainResult<History> {
     let (mut history, mut start, mut markers) = (History::new(), None, Tokens::new());
     loop {
         let (page, next) = remote.versions(key, start.as_ref(), MAX_LIST_PAGE).await?;
@@ -70,7 +70,7 @@ async fn listed_history(remote: &dyn RemoteBucket, key: &str) -> Result<History,
 }
 
 /// The history of one key, whether or not the store keeps versions.
-pub(crate) async fn history_of(remote: &dyn RemoteBucket, key: &str) -> Result<History, DomainError> {
+pub(crate) async fn history_of(remote: &dyn RemoteBucket, key: &str) -> DomainResult<History> {
     if remote.keeps_versions().await? {
         return listed_history(remote, key).await;
     }
@@ -106,7 +106,7 @@ pub(crate) fn is_complete(history: &[RemoteVersion], local: &[VersionEntry]) -> 
     copies(history, local).iter().all(Option::is_some)
 }
 
-/// The versions that have no copy, each with the position that it is to get. `ceiling` is above all of them, whatever their dates.
+/// The versions that have no copy, each with the position to import it at. `ceiling` is above all of them, whatever their dates.
 fn plan<'a>(
     history: &'a [RemoteVersion],
     local: &[VersionEntry],
@@ -138,7 +138,7 @@ struct NoWhiteout<'a> {
 
 #[async_trait]
 impl ImportGuard for NoWhiteout<'_> {
-    async fn allows(&self) -> Result<bool, DomainError> {
+    async fn allows(&self) -> DomainResult<bool> {
         Ok(!self.overlay.whiteouts.contains(self.bucket, self.key).await?)
     }
 }
@@ -153,7 +153,7 @@ impl Overlay {
         key: &str,
         mut history: History,
         stored: &(dyn Fn(u64) + Sync),
-    ) -> Result<Fetched, DomainError> {
+    ) -> DomainResult<Fetched> {
         let guard = NoWhiteout { overlay: self, bucket: bucket.id(), key };
         if !guard.allows().await? {
             return Ok(Fetched::Shadowed);
@@ -196,7 +196,7 @@ impl Overlay {
         origin: &Origin,
         theirs: &RemoteVersion,
         at: Noncurrent<'_>,
-    ) -> Result<Fetched, DomainError> {
+    ) -> DomainResult<Fetched> {
         let RemoteVersion { key, id, version, .. } = theirs;
         if version.is_marker() {
             return outcome(self.objects.import_marker(bucket, key, at).await, 0);
@@ -205,7 +205,7 @@ impl Overlay {
             return Ok(Fetched::NotFound);
         };
         if id.is_none() && about.head.version.etag != version.etag {
-            // It was overwritten there since the listing.
+            // It was overwritten in the origin since the listing.
             return Ok(Fetched::Conflict);
         }
         let metadata = self.metadata_for_import(bucket, origin, key, id.as_deref(), &about).await?;
@@ -219,22 +219,14 @@ impl Overlay {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::data::objects::row::empty_version;
     use crate::data::objects::types::VersionName;
     use hayloft_common::id::VersionId;
-    use hayloft_common::schema::VersionExtension;
     use hayloft_common::stamp::Stamp;
 
     fn version(etag: &str, modified_ms: u64, position: u64) -> ObjectVersion {
         let id = VersionId::kept(Stamp { micros: position, writer: 0 });
-        ObjectVersion {
-            id,
-            modified_ms,
-            size: 0,
-            etag: etag.to_owned(),
-            checksum: None,
-            detail: None,
-            extension: VersionExtension::default(),
-        }
+        ObjectVersion { modified_ms, etag: etag.to_owned(), ..empty_version(id) }
     }
 
     fn entry(version: ObjectVersion) -> VersionEntry {

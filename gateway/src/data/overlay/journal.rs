@@ -1,4 +1,4 @@
-//! What all gateways must know about a bucket's copy in another store: its unfinished multipart uploads, and the attributes it lacks.
+//! State shared by all gateways about a bucket's copy in another store: its unfinished multipart uploads, and the attributes it lacks.
 //!
 //! A store's own list of uploads shows neither their metadata nor which program began them, so only uploads that are recorded here are
 //! ever resumed or aborted. Each record is a K2V item of a system bucket, so gateways do not overwrite each other's.
@@ -103,7 +103,7 @@ impl Journal {
         self.remove(UNKEPT.to_owned()).await
     }
 
-    /// What the operator should know, as sentences.
+    /// Warning messages for the operator.
     pub async fn warnings(&self) -> Result<Vec<String>, DomainError> {
         let mut warnings: Vec<String> = self.unkept().await?.into_iter().map(Attribute::warning).collect();
         if self.uploads().await?.iter().any(|upload| upload.state == UploadState::AbortRefused) {

@@ -4,7 +4,7 @@ use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;
 use std::fmt;
 
-/// What an object is copied without, if the other store does not keep it. User metadata, `Content-Type` and `Content-Encoding` are not
+/// An attribute that is omitted from a copy if the other store does not keep it. User metadata, `Content-Type` and `Content-Encoding` are not
 /// optional, because the content may be unreadable without them.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub enum Attribute {

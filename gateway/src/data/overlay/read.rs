@@ -8,7 +8,7 @@ use super::in_flight::FetchClaim;
 use super::remote::{Content, Download};
 use super::{Origin, Overlay};
 use crate::data::control::types::Bucket;
-use crate::data::error::DomainError;
+use crate::data::error::{DomainError, DomainResult};
 use crate::data::objects::get::OpenObject;
 use crate::data::objects::types::{ObjectHead, VersionName};
 use futures::stream::{self, StreamExt as _, TryStreamExt as _};
@@ -29,7 +29,7 @@ impl Overlay {
         key: &str,
         part: Option<u16>,
         wanted: Option<Range<u64>>,
-    ) -> Result<OpenObject, DomainError> {
+    ) -> DomainResult<OpenObject> {
         match self.objects.open_at(bucket, key, part, wanted.clone()).await {
             Err(error @ DomainError::NoSuchKey { .. }) => {
                 Box::pin(self.open_in_origin(bucket, key, part, wanted)).await?.ok_or(error)
@@ -45,7 +45,7 @@ impl Overlay {
         key: &str,
         name: Option<VersionName>,
         part: Option<u16>,
-    ) -> Result<ObjectHead, DomainError> {
+    ) -> DomainResult<ObjectHead> {
         match self.objects.head_version(bucket, key, name, part).await {
             Err(error @ DomainError::NoSuchKey { .. }) if name.is_none() => {
                 Box::pin(self.head_in_origin(bucket, key, part)).await?.ok_or(error)
@@ -59,10 +59,10 @@ impl Overlay {
         bucket: &Bucket,
         key: &str,
         part: Option<u16>,
-    ) -> Result<Option<ObjectHead>, DomainError> {
+    ) -> DomainResult<Option<ObjectHead>> {
         let Some(origin) = self.origin(bucket).await? else { return Ok(None) };
         if self.is_shadowed(bucket, key).await? {
-            // It has arrived since the first read, or was deleted here.
+            // The object was imported since the first read, or was deleted here.
             return self.objects.head(bucket, key, part).await.map(Some);
         }
         Ok(origin.remote.head(key, None).await?.map(|about| about.head))
@@ -74,12 +74,12 @@ impl Overlay {
         key: &str,
         part: Option<u16>,
         wanted: Option<Range<u64>>,
-    ) -> Result<Option<OpenObject>, DomainError> {
+    ) -> DomainResult<Option<OpenObject>> {
         let Some(origin) = self.origin(bucket).await? else { return Ok(None) };
         let bucket = Arc::new(bucket.clone());
         let mut claim = None;
         if part.is_some() {
-            // Parts are known only of stored objects.
+            // Part boundaries are known only for objects stored locally.
             self.copy_up(&bucket, key).await?;
         } else if wanted == Some(EVERYTHING) {
             claim = self.in_flight.try_claim(bucket.id(), key);

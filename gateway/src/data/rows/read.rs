@@ -5,7 +5,7 @@
 //! repaired in the background.
 //!
 //! A monotonic read ([`Consistency::Monotonic`]) returns only data that every later read also sees. If the replies agree
-//! and come from enough nodes to prove that ([`Replies::lasting`]), it answers at once. Otherwise it first writes the
+//! and come from enough nodes to prove that ([`Replies::from_write_quorum`]), it answers at once. Otherwise it first writes the
 //! merged row back to a write quorum, and fails if it cannot. The merged row comes from a quorum read, so it includes
 //! whatever an earlier monotonic read returned. Reads therefore never go back in time, whichever gateways serve them
 //! (`common/docs/design.md`, "Monotonic reads"). Tombstones are treated like any other row, so an object that was seen
@@ -17,7 +17,7 @@
 
 use super::moment::Moment;
 use super::{Rows, all, decode};
-use crate::data::error::DomainError;
+use crate::data::error::{DomainError, DomainResult};
 use crate::data::store::{Replies, StoredRow, row_bytes};
 use crate::limits::FAN_OUT;
 use hayloft_common::schema::{BucketRow, Row, place_of};
@@ -74,7 +74,7 @@ impl<R: Row> MergedRow<R> {
 }
 
 /// Merges the replies of a quorum. The flag is true if they differ, which means that some node needs repair.
-fn merge<R: Row>(replies: &[StoredRow]) -> Result<(Option<R>, bool), DomainError> {
+fn merge<R: Row>(replies: &[StoredRow]) -> DomainResult<(Option<R>, bool)> {
     let differ = replies.windows(2).any(|pair| pair[0] != pair[1]);
     let mut merged: Option<R> = None;
     for bytes in replies.iter().flatten() {
@@ -83,7 +83,7 @@ fn merge<R: Row>(replies: &[StoredRow]) -> Result<(Option<R>, bool), DomainError
         }
         let row: R = decode(bytes)?;
         match &mut merged {
-            Some(have) => have.merge(&row),
+            Some(current) => current.merge(&row),
             None => merged = Some(row),
         }
     }
@@ -96,7 +96,7 @@ impl Rows {
         &self,
         partition_key: Vec<u8>,
         sort_key: Vec<u8>,
-    ) -> Result<Option<R>, DomainError> {
+    ) -> DomainResult<Option<R>> {
         // Boxed because most callers hit a cache first. Inline, this future would enlarge theirs, which every request
         // moves.
         Box::pin(self.read_as(Consistency::Plain, partition_key, sort_key)).await
@@ -105,39 +105,39 @@ impl Rows {
     /// Reads one row, which may be a tombstone. One round trip, or two if a monotonic read has to write it back.
     pub(crate) async fn read_as<R: Row>(
         &self,
-        what: Consistency,
+        consistency: Consistency,
         partition_key: Vec<u8>,
         sort_key: Vec<u8>,
-    ) -> Result<Option<R>, DomainError> {
-        let ask = ReadRow { table: R::TABLE, partition_key, sort_key };
-        let mut asked = Moment::now(&self.env);
-        let mut replies = self.store.read_row(ask.clone()).await?;
-        if self.is_late(what, asked) {
-            asked = Moment::now(&self.env);
-            replies = self.store.read_row(ask).await?;
+    ) -> DomainResult<Option<R>> {
+        let request = ReadRow { table: R::TABLE, partition_key, sort_key };
+        let mut read_at = Moment::now(&self.env);
+        let mut replies = self.store.read_row(request.clone()).await?;
+        if self.is_late(consistency, read_at) {
+            read_at = Moment::now(&self.env);
+            replies = self.store.read_row(request).await?;
         }
-        self.repaired(what, asked, &replies).await
+        self.repaired(consistency, read_at, &replies).await
     }
 
-    /// Whether a monotonic read that began at `asked` is too old to be written back, and so has to be repeated.
-    pub(crate) fn is_late(&self, what: Consistency, asked: Moment) -> bool {
-        what == Consistency::Monotonic && asked.age(&self.env) >= REPAIR_MAX_AGE
+    /// Whether a monotonic read that began at `read_at` is too old to be written back, and so has to be repeated.
+    pub(crate) fn is_late(&self, consistency: Consistency, read_at: Moment) -> bool {
+        consistency == Consistency::Monotonic && read_at.age(&self.env) >= REPAIR_MAX_AGE
     }
 
-    /// Merges the replies to a read that began at `asked`. A monotonic read waits for any write-back that it needs; a
+    /// Merges the replies to a read that began at `read_at`. A monotonic read waits for any write-back that it needs; a
     /// plain read starts a repair in the background.
     pub(crate) async fn repaired<R: Row>(
         &self,
-        what: Consistency,
-        asked: Moment,
+        consistency: Consistency,
+        read_at: Moment,
         replies: &Replies<StoredRow>,
-    ) -> Result<Option<R>, DomainError> {
+    ) -> DomainResult<Option<R>> {
         let (row, differ) = merge::<R>(&replies.all)?;
         match &row {
-            Some(row) if what == Consistency::Monotonic && (differ || !replies.lasting) => {
-                self.write_back(asked, place_of(&row.partition_key()), vec![row_bytes(row)]).await?;
+            Some(row) if consistency == Consistency::Monotonic && (differ || !replies.from_write_quorum) => {
+                self.write_back(read_at, place_of(&row.partition_key()), vec![row_bytes(row)]).await?;
             }
-            Some(row) if differ => self.repair(asked, row),
+            Some(row) if differ => self.repair(read_at, row),
             _ => {}
         }
         Ok(row)
@@ -149,7 +149,7 @@ impl Rows {
         &self,
         partition_key: &[u8],
         keys: &[Vec<u8>],
-    ) -> Result<Vec<R>, DomainError> {
+    ) -> DomainResult<Vec<R>> {
         let mut out = Vec::with_capacity(keys.len());
         // In groups, so that no read exceeds `REPAIR_MAX_AGE` before it is written back.
         for keys in keys.chunks(8 * FAN_OUT) {
@@ -162,27 +162,28 @@ impl Rows {
         &self,
         partition_key: &[u8],
         keys: &[Vec<u8>],
-    ) -> Result<Vec<R>, DomainError> {
+    ) -> DomainResult<Vec<R>> {
         let read = |sort_key: &Vec<u8>| {
-            let ask = ReadRow {
+            let request = ReadRow {
                 table: R::TABLE,
                 partition_key: partition_key.to_vec(),
                 sort_key: sort_key.clone(),
             };
             async move {
-                let replies = self.store.read_row(ask).await?;
+                let replies = self.store.read_row(request).await?;
                 let (row, differ) = merge::<R>(&replies.all)?;
-                Ok::<_, DomainError>(row.map(|row| (row, differ || !replies.lasting)))
+                Ok::<_, DomainError>(row.map(|row| (row, differ || !replies.from_write_quorum)))
             }
         };
-        let mut asked = Moment::now(&self.env);
+        let mut read_at = Moment::now(&self.env);
         let mut found = all(keys.iter().map(read).collect()).await?;
-        if self.is_late(Consistency::Monotonic, asked) {
-            asked = Moment::now(&self.env);
+        if self.is_late(Consistency::Monotonic, read_at) {
+            read_at = Moment::now(&self.env);
             found = all(keys.iter().map(read).collect()).await?;
         }
-        let doubtful = found.iter().flatten().filter(|(_, doubt)| *doubt).map(|(row, _)| row_bytes(row));
-        self.write_back(asked, place_of(partition_key), doubtful.collect()).await?;
+        let unconfirmed =
+            found.iter().flatten().filter(|(_, needs_repair)| *needs_repair).map(|(row, _)| row_bytes(row));
+        self.write_back(read_at, place_of(partition_key), unconfirmed.collect()).await?;
         Ok(found.into_iter().flatten().map(|(row, _)| row).collect())
     }
 }

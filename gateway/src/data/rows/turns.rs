@@ -75,7 +75,7 @@ impl Turn {
         tokio::time::timeout(TURN_WAIT, self.queue.clone().lock_owned()).await.ok()
     }
 
-    /// The current value of the logical clock, for the `since` argument of `note`.
+    /// The current value of the logical clock, for the `since` argument of `record`.
     pub(crate) fn now(&self) -> u64 {
         self.turns.now()
     }
@@ -92,7 +92,7 @@ impl Turn {
 }
 
 /// Records the row's state for the next writes in the queue. `since` is from before the messages that revealed it.
-pub(crate) fn note(turn_guard: Option<&mut TurnGuard>, since: u64, etag: Option<&str>, confirmed: bool) {
+pub(crate) fn record(turn_guard: Option<&mut TurnGuard>, since: u64, etag: Option<&str>, confirmed: bool) {
     if let Some(turn_guard) = turn_guard {
         **turn_guard = Some(ObservedRow { since, etag: etag.map(str::to_owned), confirmed });
     }
@@ -119,12 +119,12 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn one_acts_at_a_time_and_nobody_waits_for_ever() {
+    async fn turn_is_exclusive_and_waiting_times_out() {
         let turns = Arc::new(Turns::default());
         let (one, two, other) = (turns.join(&read(1)), turns.join(&read(1)), turns.join(&read(2)));
         let turn_guard = one.wait().await;
         assert!(turn_guard.is_some() && other.wait().await.is_some());
-        assert!(two.wait().await.is_none(), "a turn that is not given up");
+        assert!(two.wait().await.is_none(), "times out while the turn is held");
         drop(turn_guard);
         assert!(two.wait().await.is_some());
         drop((one, other));
@@ -134,16 +134,16 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn only_what_stood_since_one_came_refutes() {
+    async fn only_state_confirmed_after_arrival_can_fail_a_condition() {
         let turns = Arc::new(Turns::default());
         let (one, early) = (turns.join(&read(1)), turns.join(&read(1)));
         let mut turn_guard = one.wait().await;
         let since = one.now();
         let late = turns.join(&read(1));
-        note(turn_guard.as_mut(), since, Some("e"), false);
+        record(turn_guard.as_mut(), since, Some("e"), false);
         assert_eq!(early.seen(turn_guard.as_ref()).map(|known| known.etag.as_deref()), Some(Some("e")));
         assert!(early.confirmed(turn_guard.as_ref()).is_none() && late.seen(turn_guard.as_ref()).is_none());
-        note(turn_guard.as_mut(), since, None, true);
+        record(turn_guard.as_mut(), since, None, true);
         assert_eq!(early.confirmed(turn_guard.as_ref()).map(|known| known.etag.as_deref()), Some(None));
         assert!(late.confirmed(turn_guard.as_ref()).is_none() && late.confirmed(None).is_none());
     }

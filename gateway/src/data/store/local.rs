@@ -34,17 +34,17 @@ const PAUSE: Duration = Duration::from_secs(10);
 pub(crate) struct LocalBlockReader {
     reads: Arc<Semaphore>,
     /// The end of the pause, in milliseconds of `Env::now`.
-    from: AtomicU64,
+    paused_until: AtomicU64,
 }
 
 impl Default for LocalBlockReader {
     fn default() -> Self {
-        Self { reads: Arc::new(Semaphore::new(MAX_READS)), from: AtomicU64::new(0) }
+        Self { reads: Arc::new(Semaphore::new(MAX_READS)), paused_until: AtomicU64::new(0) }
     }
 }
 
 impl LocalBlockReader {
-    /// The plain bytes of a block, if its preferred node is on this machine. They are at most `max`, or exactly that many with a `key`.
+    /// The plain bytes of a block, if its preferred node is on this machine. The length is at most `max`, or exactly `max` with a `key`.
     pub(crate) async fn get(
         &self,
         cluster: &Arc<Cluster>,
@@ -57,7 +57,7 @@ impl LocalBlockReader {
         }
         let node = fetch::preferred_node(cluster, place_of_block(&block))?;
         let now = cluster.env().now().as_millis() as u64;
-        if !cluster.pool().peer_stats(node).is_colocated || now < self.from.load(Ordering::Relaxed) {
+        if !cluster.pool().peer_stats(node).is_colocated || now < self.paused_until.load(Ordering::Relaxed) {
             return None;
         }
         let permit = self.reads.clone().try_acquire_owned().ok()?;
@@ -81,7 +81,7 @@ impl LocalBlockReader {
             Err(_) => "the read timed out".into(),
         };
         tracing::debug!(%block, error, "cannot read a block directly from the local node's disk; falling back to RPC");
-        self.from.store(now + PAUSE.as_millis() as u64, Ordering::Relaxed);
+        self.paused_until.store(now + PAUSE.as_millis() as u64, Ordering::Relaxed);
         None
     }
 }
@@ -124,7 +124,7 @@ mod tests {
     use hayloft_common::crypt::{BlockCipher, EncryptedBlock};
 
     #[test]
-    fn only_what_was_promised_is_taken() {
+    fn read_rejects_a_wrong_offset_file_or_size() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("f");
         let envelope = block::encode(&[7; 1000], None);

@@ -122,7 +122,7 @@ pub struct Replies<T> {
     /// With `n` copies, the read quorum is `r = ceil(n / 2)` and the write quorum `w = n + 1 - r`. For odd `n` they are equal, so agreement is
     /// proof. For even `n`, `r = w - 1`, and the other `r` nodes form a read quorum that may lack the data. During a layout change, reads move
     /// to another replica set, which may not have it yet.
-    pub lasting: bool,
+    pub from_write_quorum: bool,
 }
 
 /// An encoded row of one node; `None` if it never had one.
@@ -277,8 +277,8 @@ pub trait Store: Send + Sync + 'static {
         key.decrypt(stored, len).map_err(|error| StoreError::Damaged(format!("block {block}: {error}")))
     }
 
-    /// A range of what [`Store::get_block`] returns, checked against the hash, from the nearest node that has a good copy. It must have
-    /// a slice (`common::slice`).
+    /// A range of what [`Store::get_block`] returns, checked against the hash, from the nearest node that has a good copy. The
+    /// range must support a verified slice (`common::slice`).
     async fn get_slice(&self, block: BlockEntry, range: Range<usize>) -> Result<Bytes, StoreError> {
         let plain = self.get_block(block.hash, block.stored_len()).await?;
         let short = || {

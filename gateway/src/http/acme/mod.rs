@@ -40,7 +40,7 @@ pub struct Acme {
     tls: Arc<Tls>,
     /// When to order, in seconds since the epoch.
     renew_at: u64,
-    /// It can only bring the renewal forward.
+    /// The CA's renewal information (ARI), which can only bring the renewal forward.
     renewal_info: Option<RenewalInfo>,
     /// The certificate in use, until it is on disk. A failed write is retried without a new order.
     unsaved: Option<Certificate>,
@@ -50,7 +50,7 @@ pub struct Acme {
 struct Failure {
     error: AcmeError,
     pace: RetryPace,
-    /// What the CA asked for.
+    /// The CA's `Retry-After` delay.
     retry_after: Option<Duration>,
 }
 

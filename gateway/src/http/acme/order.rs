@@ -45,7 +45,7 @@ pub(super) struct Attempt<'a> {
     certificate_key: KeyPair,
     account: Option<Account>,
     order: Option<Order>,
-    /// Named to a CA with ARI, which may then exempt the order from its rate limits.
+    /// The certificate being replaced. Sent to a CA that supports ARI, which may then exempt the order from its rate limits.
     replaces: Option<CertificateIdentifier<'static>>,
     /// The names whose validation was requested.
     answered: BTreeSet<String>,

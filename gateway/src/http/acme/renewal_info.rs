@@ -1,4 +1,4 @@
-//! ACME renewal information (ARI, RFC 9773), by which a CA asks for an early renewal, as before it revokes a certificate.
+//! ACME renewal information (ARI, RFC 9773), by which a CA asks for an early renewal, for example before it revokes a certificate.
 //!
 //! The library's call needs an account. These two plain GETs do not.
 
@@ -13,7 +13,7 @@ use std::ops::Range;
 use std::time::Duration;
 use x509_parser::extensions::ParsedExtension;
 
-/// Between checks, unless the CA names another time. It also bounds the orders at a CA that calls every certificate due.
+/// The poll interval, unless the CA sends `Retry-After`. It also limits the order rate if a CA reports every certificate as due.
 pub(super) const INTERVAL: Duration = Duration::from_hours(6);
 const MIN_INTERVAL: Duration = Duration::from_mins(1);
 const MAX_INTERVAL: Duration = Duration::from_hours(24);
@@ -50,7 +50,7 @@ impl RenewalInfo {
         let fetched = tokio::time::timeout(TIMEOUT, self.fetch(setup)).await;
         match fetched.unwrap_or_else(|_| Err(AcmeError::Unavailable("the request timed out".into()))) {
             Ok(window) => {
-                self.renew_at = window.map(|window| window.start + self.random % (window.end - window.start))
+                self.renew_at = window.map(|window| window.start + self.random % (window.end - window.start));
             }
             Err(error) => tracing::warn!(%error, "cannot ask the CA whether to renew early; will retry"),
         }

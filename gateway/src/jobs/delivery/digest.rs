@@ -1,4 +1,4 @@
-//! The one chat message that stands for a backlog of events.
+//! Summarizes a backlog of events in one chat message.
 
 use std::collections::BTreeMap;
 

@@ -125,7 +125,7 @@ fn reconcile(delivery: &Delivery, running: &mut BTreeMap<Key, Running>, wanted: 
     }
 }
 
-/// Whether a running worker can continue. The setting is compared with its stamp, to notice that it was removed and set again.
+/// Whether a running worker can continue. The comparison includes the setting's stamp, to notice that it was removed and set again.
 fn is_same(old: &Subscription, new: &Subscription) -> bool {
     let number = new.subscriber.kind.setting();
     old.bucket == new.bucket

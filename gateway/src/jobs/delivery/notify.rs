@@ -93,7 +93,7 @@ async fn deliver(subscription: &Subscription) -> Result<Infallible, Stop> {
             unreachable_since: None,
             was_rejected: false,
         };
-        // An earlier run's error stays until a delivery settles it, unless there is nothing left to deliver.
+        // An earlier run's error stays until a delivery clears or replaces it, unless there is nothing left to deliver.
         if subscription.status().error.is_some() {
             let backlog = subscription.gateway.feed.backlog(shard, start, 1).await?;
             if backlog.events == 0 && !backlog.is_lost {
@@ -177,7 +177,7 @@ struct Notifier<'a> {
     read: Cursor,
     delivered: Cursor,
     unreachable_since: Option<Duration>,
-    /// The last request was rejected. The next one is no digest, because one event in it may be the cause.
+    /// The last request was rejected. The next one is not a digest, because one event in it may be the cause.
     was_rejected: bool,
 }
 

@@ -24,7 +24,7 @@ pub(super) async fn read(
     Ok(stored.map(|cursor| Dropped { count: cursor.generation, last_ms: cursor.date / 1000 }))
 }
 
-/// Only for the holder of the shard's lease.
+/// Increments the count of dropped events. The caller must hold the shard's lease.
 pub(super) async fn count(
     gateway: &Gateway,
     shard: Shard,

@@ -17,7 +17,7 @@ use tokio::time::timeout;
 
 /// A backlog is counted up to this many events in each shard, because counting reads them.
 const BACKLOG_LIMIT: u64 = 100_000;
-/// A reader waits for new events if the one that it looks for has just been trimmed.
+/// Limits an event lookup, because the reader blocks on new events if the requested one has just been trimmed.
 const LOOKUP_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Which events [`skip`] drops.
@@ -34,7 +34,7 @@ pub enum Skip {
 pub struct Skipped {
     /// The size of the dropped backlog, or for [`Skip::Oldest`] 1, or 0 if no event is failing.
     pub count: u64,
-    /// What [`failing_event`] gave before.
+    /// The result of [`failing_event`] before the skip.
     pub event: Option<Event>,
 }
 

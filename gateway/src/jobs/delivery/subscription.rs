@@ -14,7 +14,7 @@ use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-/// Longest error. JSON can double it, and it must fit in a lease's status.
+/// The maximum length of an error in bytes. JSON escaping can double it, and it must fit in a lease's status.
 const MAX_TEXT: usize = 800;
 
 /// Why a worker ended.
@@ -86,7 +86,7 @@ impl Subscription {
         if let Some(cursor) = stored.max(unsaved) {
             return Ok(cursor);
         }
-        // Subscribing stores a cursor, so it was lost. Reading from the start reports a gap if events are missing.
+        // Subscribing always stores a cursor, so a missing one was lost. Reading from the start reports a gap if events are missing.
         self.gateway.control.open_feed(shard.bucket).await?;
         Ok(Cursor::default())
     }

@@ -10,12 +10,12 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::OwnedMutexGuard;
 
-/// The pauses for a receiver that names no time.
+/// The backoff used when the receiver specifies no delay.
 const PAUSE: BackOff = BackOff { first: Duration::from_secs(2), longest: Duration::from_mins(5) };
 const MIN_PAUSE: Duration = Duration::from_secs(1);
 /// A wrong `Retry-After` must not stop delivery until the feed drops events.
 const MAX_PAUSE: Duration = Duration::from_hours(1);
-/// Requests that must pass after a pause before several are sent at once. A rate limiter grants single ones all the time.
+/// Unthrottled requests needed after a pause before concurrency resumes. One is not enough: an active limiter still admits some.
 const SERIAL_REQUESTS: u32 = 16;
 /// How long an alert keeps its priority without asking again. It may have become obsolete.
 const ALERT_PRIORITY: Duration = Duration::from_secs(15);
@@ -79,7 +79,7 @@ impl Throttle {
         }
     }
 
-    /// Alerts to other URLs of the server count too, because ntfy has one limit for all of a client's topics.
+    /// The remaining wait. Alerts to other URLs of the server count too, because ntfy has one limit for all of a client's topics.
     fn wait(&self) -> Duration {
         let all = self.all.0.lock();
         let alerts = all.values().filter(|limit| limit.server == self.server).map(|limit| limit.alert_until);
@@ -108,8 +108,8 @@ impl Throttle {
         }
     }
 
-    /// Records a response that asks for a pause, with its length if it names one.
-    pub(super) fn pause(&self, asked: Option<Duration>) {
+    /// Records a response that requests a pause. `requested` is its length, if specified.
+    pub(super) fn pause(&self, requested: Option<Duration>) {
         let (now, mut all) = (self.env.now(), self.all.0.lock());
         // Forgets the URLs that are no longer used.
         all.retain(|_, limit| now < limit.paused_until + MAX_PAUSE);
@@ -120,7 +120,8 @@ impl Throttle {
         if limit.paused_until <= now && PAUSE.wait(limit.level) < PAUSE.longest {
             limit.level += 1;
         }
-        let pause = asked.map_or(PAUSE.wait(limit.level), |asked| asked.clamp(MIN_PAUSE, MAX_PAUSE));
+        let pause =
+            requested.map_or(PAUSE.wait(limit.level), |requested| requested.clamp(MIN_PAUSE, MAX_PAUSE));
         limit.paused_until = limit.paused_until.max(now + pause);
         limit.passed = 0;
     }

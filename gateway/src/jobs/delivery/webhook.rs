@@ -159,7 +159,7 @@ impl WebhookClient {
         Self { throttle, ..self }
     }
 
-    /// Whether people read the messages.
+    /// Whether the format is human-readable text rather than S3 event JSON.
     pub(super) fn is_chat(&self) -> bool {
         self.format != WebhookFormat::S3
     }
@@ -290,7 +290,7 @@ mod tests {
     use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 
     #[test]
-    fn text_stays_text_in_chat_formats() {
+    fn chat_formats_escape_markup_and_disable_mentions() {
         let sent = |format, text: &str| {
             serde_json::from_slice::<Value>(&body(format, &(), text, None).unwrap()).unwrap()
         };

@@ -76,7 +76,7 @@ impl LeaseRecord for RoundRecord {
     }
 }
 
-/// What a round has removed, and how many versions it has made coded.
+/// Counts of a round's removals, transitions to the coded class, and deferred expirations.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 struct Totals {
     objects: u64,
@@ -149,7 +149,7 @@ impl LifecycleRules {
             report.count(totals.objects + totals.versions + totals.uploads + totals.transitions, 0);
             tracing::info!(bucket = %settings.bucket, ?totals, "lifecycle rules applied");
         }
-        // The usual poll is often enough for the longer pauses.
+        // The regular poll interval is short enough to cover the longer pauses.
         let is_soon = repeat_pause(repeats.unwrap_or(0)) < POLL_INTERVAL;
         Ok(if deferred > Some(0) && is_soon { Work::Pending } else { Work::Done })
     }
@@ -286,12 +286,12 @@ impl Round<'_> {
         let batch: Vec<(Candidate, Due)> =
             stream::iter(confirmed).buffered(concurrency).try_collect().await?;
         let deferred = batch.iter().filter(|(_, due)| due.is_deferred).count() as u64;
-        let (mut latest, mut old, mut to_code) = (Vec::new(), Vec::new(), Vec::new());
+        let (mut latest, mut old, mut to_transition) = (Vec::new(), Vec::new(), Vec::new());
         for ((entry, position), due) in batch {
             match due {
                 Due { expiration: true, .. } if position == Position::Latest => latest.push(entry),
                 Due { expiration: true, .. } => old.push(((entry, position), due)),
-                Due { transition: true, .. } => to_code.push(entry),
+                Due { transition: true, .. } => to_transition.push(entry),
                 Due { .. } => {}
             }
         }
@@ -302,9 +302,9 @@ impl Round<'_> {
         self.totals.deferred += deferred;
         for (((entry, _), due), is_removed) in old.into_iter().zip(removed) {
             self.totals.versions += u64::from(is_removed);
-            to_code.extend((due.transition && !is_removed).then_some(entry));
+            to_transition.extend((due.transition && !is_removed).then_some(entry));
         }
-        let results = transition_all(self.gateway, &self.bucket, &to_code, concurrency).await?;
+        let results = transition_all(self.gateway, &self.bucket, &to_transition, concurrency).await?;
         self.totals.transitions +=
             results.into_iter().filter(|result| *result == Some(Transition::Coded)).count() as u64;
         Ok(())

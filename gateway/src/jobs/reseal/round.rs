@@ -7,7 +7,7 @@ use super::progress::{Amount, Skipped, Stage, Wait};
 use super::space::SpaceBudget;
 use crate::data::rows::decode;
 use crate::data::rows::moment::Moment;
-use crate::data::{Conversion, DomainError};
+use crate::data::{Conversion, DomainError, DomainResult};
 use crate::jobs::lifecycle::Throttle;
 use futures::future::join_all;
 use hayloft_common::id::{NodeId, UploadId, VersionId};
@@ -24,7 +24,7 @@ use std::fmt::Display;
 /// These two keep the progress far below the size limit of a setting.
 const MAX_EXAMPLES: usize = 10;
 const MAX_TEXT_CHARS: usize = 300;
-/// Beyond this many failed versions and plain parts, one is counted for each node that holds it.
+/// Beyond this many failed versions and plain parts, each is counted once per node that holds it.
 const MAX_TRACKED: usize = 100_000;
 /// A conversion holds several blocks in memory, so fewer run at once than deletions do in a lifecycle round.
 const CONCURRENCY_DIVISOR: usize = 4;
@@ -36,12 +36,12 @@ pub(super) struct Findings {
     /// The nodes that reported work, whether or not it succeeded. Skipped rows and versions are not work.
     pub(super) reporting: BTreeSet<NodeId>,
     pub(super) skipped: Skipped,
-    /// The versions among the skipped.
+    /// The skipped entries that are object versions.
     pub(super) failed: Amount,
     /// The parts of open uploads that have plain blocks, and the names of the first few of those uploads.
     pub(super) parts: Amount,
     pub(super) uploads: BTreeMap<UploadId, String>,
-    /// The last failure that a later round may not have.
+    /// The last error that may be transient.
     pub(super) error: Option<String>,
 }
 
@@ -56,7 +56,7 @@ pub(super) fn wait_for(node: NodeId, reason: &impl Display) -> Wait {
 struct Round<'a> {
     job: &'a Job<'a>,
     epoch: u64,
-    pace: Throttle,
+    throttle: Throttle,
     found: Findings,
     /// The failed versions and the parts that were counted already.
     counted: BTreeSet<VersionId>,
@@ -65,11 +65,11 @@ struct Round<'a> {
 
 /// Runs a round over `nodes`, at the epoch of `layout`. The first one begins with a count.
 pub(super) async fn run(job: &Job<'_>, layout: &ActiveLayout, nodes: &[NodeId]) -> Findings {
-    let pace = Throttle::new(job.env, job.answered);
+    let throttle = Throttle::new(job.env, job.request_count);
     let mut round = Round {
         job,
         epoch: layout.epoch,
-        pace,
+        throttle,
         found: Findings::default(),
         counted: BTreeSet::new(),
         space: SpaceBudget::default(),
@@ -102,14 +102,14 @@ impl Round<'_> {
         let mut request = ScanRows { generation: job.newest, selection, count_only, from: None };
         let mut total = Amount::default();
         loop {
-            let asked = Moment::now(job.env);
+            let read_at = Moment::now(job.env);
             let mut page = self.page(node, &request).await?;
             let next = page.next.take();
             total.add(Amount { count: page.count, bytes: page.bytes });
             if !count_only {
-                self.process(node, asked, page).await;
+                self.process(node, read_at, page).await;
             }
-            self.pace.pause().await;
+            self.throttle.pause().await;
             if next.is_none() {
                 return Ok(total);
             }
@@ -130,7 +130,7 @@ impl Round<'_> {
         reply
     }
 
-    async fn process(&mut self, node: NodeId, asked: Moment, page: ScanRowsReply) {
+    async fn process(&mut self, node: NodeId, read_at: Moment, page: ScanRowsReply) {
         if page.incomplete > 0 {
             let reason = format!("it is resynchronizing {} partitions", page.incomplete);
             self.found.unscanned.insert(node, reason);
@@ -140,28 +140,28 @@ impl Round<'_> {
             self.skip(&format!("node {}: {problem}", node.short()));
         }
         let result = if self.job.goal.stage == Stage::Rows {
-            self.reseal(node, asked, page.rows).await
+            self.reseal(node, read_at, page.rows).await
         } else {
-            self.encrypt(node, asked, page.rows).await
+            self.encrypt(node, read_at, page.rows).await
         };
         if let Err(error) = result {
             self.fail(&error);
         }
     }
 
-    async fn reseal(&mut self, node: NodeId, asked: Moment, rows: Vec<RowBytes>) -> Result<(), DomainError> {
+    async fn reseal(&mut self, node: NodeId, read_at: Moment, rows: Vec<RowBytes>) -> DomainResult<()> {
         if rows.is_empty() {
             return Ok(());
         }
         self.found.reporting.insert(node);
         let bytes = rows.iter().map(|row| row.bytes.len() as u64).sum();
         let amount = Amount { count: rows.len() as u64, bytes };
-        self.job.gateway.objects.reseal(asked, rows).await?;
+        self.job.gateway.objects.reseal(read_at, rows).await?;
         self.count_done(amount);
         Ok(())
     }
 
-    async fn encrypt(&mut self, node: NodeId, asked: Moment, rows: Vec<RowBytes>) -> Result<(), DomainError> {
+    async fn encrypt(&mut self, node: NodeId, read_at: Moment, rows: Vec<RowBytes>) -> DomainResult<()> {
         let objects = &self.job.gateway.objects;
         let (versions, parts): (Vec<_>, Vec<_>) =
             rows.into_iter().partition(|row| row.table == TableId::Object);
@@ -176,10 +176,10 @@ impl Round<'_> {
         }
         // A row that only this node holds must reach a quorum, where the conversion reads it.
         if !due.is_empty() {
-            objects.reseal(asked, versions).await?;
+            objects.reseal(read_at, versions).await?;
         }
         while !due.is_empty() {
-            let concurrency = (self.pace.concurrency() / CONCURRENCY_DIVISOR).clamp(1, due.len());
+            let concurrency = (self.throttle.concurrency() / CONCURRENCY_DIVISOR).clamp(1, due.len());
             let mut batch: Vec<ObjectRow> = Vec::new();
             for row in due.drain(..concurrency) {
                 match self.space.take(self.job.cluster, row.live().map_or(0, |version| version.size)).await {
@@ -195,13 +195,13 @@ impl Round<'_> {
             for (row, result) in batch.iter().zip(results) {
                 self.count_version(node, row, result).await;
             }
-            self.pace.pause().await;
+            self.throttle.pause().await;
         }
         self.count_parts(&parts).await
     }
 
     /// The parts of a closed upload block nothing, because garbage collection releases them.
-    async fn count_parts(&mut self, parts: &[RowBytes]) -> Result<(), DomainError> {
+    async fn count_parts(&mut self, parts: &[RowBytes]) -> DomainResult<()> {
         let objects = &self.job.gateway.objects;
         // The parts of an upload are adjacent.
         let (mut last_upload, mut is_open) = (None, false);
@@ -229,12 +229,7 @@ impl Round<'_> {
         Ok(())
     }
 
-    async fn count_version(
-        &mut self,
-        node: NodeId,
-        row: &ObjectRow,
-        result: Result<Conversion, DomainError>,
-    ) {
+    async fn count_version(&mut self, node: NodeId, row: &ObjectRow, result: DomainResult<Conversion>) {
         let Some(version) = row.live() else { return };
         let amount = Amount { count: 1, bytes: version.size };
         match result {

@@ -40,7 +40,7 @@ pub(super) struct Comparer<'a> {
     pub(super) warnings: Mutex<BTreeSet<String>>,
 }
 
-/// What differs. A lock here may be stronger, because the bucket's default retention applies to imported versions.
+/// Lists the differences. The local lock may be stronger, because the bucket's default retention applies to imported versions.
 fn differences(ours: &ObjectMetadata, theirs: &ObjectMetadata, now_ms: u64) -> Vec<String> {
     let (here, there) = (user_headers(ours), user_headers(theirs));
     let names: BTreeSet<&str> = here.symmetric_difference(&there).map(|(name, _)| *name).collect();
@@ -82,7 +82,7 @@ impl Comparer<'_> {
         !self.gateway.overlay.is_newer_in_origin(their_date_ms, ours.version.modified_ms)
     }
 
-    /// Compares a version there with a local one that has the same size and ETag.
+    /// Compares a version in the origin with a local one that has the same size and ETag.
     pub(super) async fn compare(
         &self,
         ours: &VersionEntry,

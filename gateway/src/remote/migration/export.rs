@@ -26,7 +26,7 @@ const PAGE_BYTES: u64 = 1 << 30;
 const LOOKUP_PAGES: usize = 4;
 
 const NAMED_FAILURES: usize = 20;
-/// After this many failures in a row the store is taken to be down, or the key to be wrong.
+/// After this many consecutive failures, assume that the store is down or the access key is wrong.
 const MAX_FAILURES_IN_A_ROW: usize = 50;
 
 #[derive(Serialize, Deserialize)]
@@ -127,7 +127,7 @@ pub async fn step(
     let done = if let Some(position) = changes_after {
         export.changes(&position).await
     } else {
-        // The position is taken before the listing, so that every write is in one of the two.
+        // The position is taken before the listing, so that every write appears in the listing or in the feed.
         let feed_position =
             if follow && after.is_none() { follow::open(gateway, bucket).await? } else { None };
         export.page(Cursor::read(after)).await.map(|page| ExportedObjects { feed_position, ..page })

@@ -14,7 +14,7 @@ use hayloft_proto::admin::{BucketOrigin, OtherStore};
 
 /// After a verification that passed within this time, removing the origin only compares the listings again.
 const VERIFICATION_VALID_MS: u64 = 60 * 60 * 1000;
-/// The limit on differences in an error.
+/// The maximum number of differences listed in an error message.
 const NAMED_DIFFERENCES: usize = 3;
 
 /// Converts another store's address and key to the stored setting.

@@ -103,7 +103,7 @@ fn has_content(ours: &VersionEntry, theirs: &ObjectVersion) -> bool {
         || (ours.version.size, Fingerprint::of(&ours.version)) == (theirs.size, Fingerprint::of(theirs))
 }
 
-/// Takes the local version that has the content of `theirs`. Among several, the date only chooses which one is compared.
+/// Removes and returns the local version with the content of `theirs`. If several match, picks the closest modification time.
 fn take_copy<'a>(unmatched: &mut Vec<&'a VersionEntry>, theirs: &ObjectVersion) -> Option<&'a VersionEntry> {
     let candidates = unmatched.iter().enumerate().filter(|(_, ours)| has_content(ours, theirs));
     let nearest = candidates
@@ -112,7 +112,7 @@ fn take_copy<'a>(unmatched: &mut Vec<&'a VersionEntry>, theirs: &ObjectVersion) 
 }
 
 /// An object that the origin refuses is a finding about that object, and does not end the verification.
-fn unless_refused(verdict: Result<Verdict, DomainError>) -> Result<Verdict, DomainError> {
+fn refusal_as_difference(verdict: Result<Verdict, DomainError>) -> Result<Verdict, DomainError> {
     match verdict {
         Err(error @ (DomainError::Origin { .. } | DomainError::Archived { .. })) => {
             Ok(Verdict::Different(format!("it could not be compared: {error}")))
@@ -147,7 +147,7 @@ impl Page<'_> {
                 let mut work = Vec::new();
                 for (theirs, versions) in &pairs {
                     shared = shared.saturating_add(u64::from(current(versions).is_some()));
-                    work.push(async move { unless_refused(self.object(theirs, versions).await) });
+                    work.push(async move { refusal_as_difference(self.object(theirs, versions).await) });
                 }
                 for ((theirs, _), verdict) in pairs.iter().zip(all(work).await?) {
                     found.same += u64::from(verdict == Verdict::Same);
@@ -295,7 +295,7 @@ impl Page<'_> {
                 // Current objects were compared before.
                 _ if *is_latest && !version.is_marker() => continue,
                 Some(_) if version.is_marker() => continue,
-                Some(copy) => unless_refused(self.comparer.compare(copy, id.as_deref()).await)?,
+                Some(copy) => refusal_as_difference(self.comparer.compare(copy, id.as_deref()).await)?,
                 None if fits_as_noncurrent(version) && self.was_deleted(key, version).await? => continue,
                 None => Verdict::Missing,
             };

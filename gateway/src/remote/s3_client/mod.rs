@@ -42,7 +42,7 @@ const STORAGE_CLASS: &str = "x-amz-storage-class";
 /// Without this, Google lists versions in a format of its own. Other stores ignore it.
 const S3_VERSION_FORMAT: (&str, &str) = ("x-goog-interop-list-objects-format", "enabled");
 
-/// By endpoint, bucket and access key.
+/// The detected behavior of each remote bucket, keyed by endpoint, bucket and access key.
 type Buckets = BTreeMap<(Remote, String, String), Arc<Mutex<Learned>>>;
 
 /// Connects to other stores over HTTP.
@@ -169,7 +169,7 @@ impl S3Bucket {
             return Err(DomainError::Archived { key: key.to_owned() });
         }
         // Replication looks up keys that the store has never accepted. A migration reads keys that the store has listed, and
-        // must not take a refusal for a deletion.
+        // must not mistake a refusal for a deletion.
         if self.http.is_replica && reply.status == StatusCode::BAD_REQUEST && reply.is_about_object() {
             return if reply.is_invalid_name() { Ok(None) } else { Err(self.http.object_refusal(reply)) };
         }
@@ -246,7 +246,7 @@ impl RemoteBucket for S3Bucket {
                 let (about, range) = reply::head(&parts.headers)?;
                 Ok(Some(Download { about, range, body: body.map(|piece| piece.map_err(unexpected)).boxed() }))
             }
-            // The client's own 416 needs the object's size.
+            // The 416 response to our own client needs the object's size.
             Err(reply) if range.is_some() && reply.status == StatusCode::RANGE_NOT_SATISFIABLE => {
                 let empty = |about| Download { about, range: 0..0, body: futures::stream::empty().boxed() };
                 Ok(self.head(key, version).await?.map(empty))

@@ -15,20 +15,20 @@ use tokio::time::Instant;
 
 /// After this time the store is tried again, because its policy and features can change.
 const SUPPORT_TTL: Duration = Duration::from_mins(10);
-/// The forms in which one upload is tried.
-const MAX_FORMS: usize = 8;
+/// The maximum number of request variants tried for one upload.
+const MAX_VARIANTS: usize = 8;
 pub(super) const CHECKSUM: &str = "content-md5";
 
-/// How a request departs from the full upload.
+/// How a request differs from the unmodified upload.
 #[derive(Clone, Default, PartialEq, Eq)]
-struct Form {
-    /// With each attribute, what its refusal says about other objects.
+struct Variant {
+    /// The omitted attributes, each with the handling to assume for other objects, if the refusal implies one.
     omitted: BTreeMap<Attribute, Option<Handling>>,
     adds_encryption: bool,
     omits_checksum: bool,
 }
 
-impl Form {
+impl Variant {
     fn apply<'a>(&self, headers: Pairs<'a>) -> Vec<(&'a str, &'a str)> {
         let is_omitted = |name| match Attribute::of_header(name) {
             Some(attribute) => self.omitted.contains_key(&attribute),
@@ -39,12 +39,12 @@ impl Form {
     }
 
     fn without(&self, attributes: &[Attribute], handling: Option<Handling>) -> Self {
-        let mut form = self.clone();
-        form.omitted.extend(attributes.iter().map(|attribute| (*attribute, handling)));
-        form
+        let mut variant = self.clone();
+        variant.omitted.extend(attributes.iter().map(|attribute| (*attribute, handling)));
+        variant
     }
 
-    /// The forms that may avoid a refusal of this one, the likeliest first.
+    /// The variants that may avoid a refusal of this one, the likeliest first.
     fn alternatives(&self, sent: Pairs<'_>, refusal: &Reply, may_encrypt: bool) -> Vec<Self> {
         let optional: Vec<_> = sent.iter().filter_map(|(name, _)| Attribute::of_header(name)).collect();
         if refusal.is_denied() {
@@ -73,14 +73,14 @@ impl Form {
             return vec![without(named)];
         }
         let likely = [Attribute::Tags, Attribute::Redirect];
-        let mut forms: Vec<_> =
+        let mut variants: Vec<_> =
             likely.iter().filter(|attribute| optional.contains(attribute)).map(without).collect();
-        if forms.is_empty() {
+        if variants.is_empty() {
             // This guess says nothing about any single attribute.
             let all: Vec<_> = self.omitted.keys().chain(&optional).copied().collect();
-            forms.push(self.without(&all, None));
+            variants.push(self.without(&all, None));
         }
-        forms
+        variants
     }
 }
 
@@ -98,7 +98,7 @@ impl S3Bucket {
         self.support(|support| support.attributes.get(&attribute).copied())
     }
 
-    /// Sends a PutObject, CreateMultipartUpload or UploadPart, and repeats it in other forms while it is refused. Also returns what an
+    /// Sends a PutObject, CreateMultipartUpload or UploadPart, and repeats it in other variants while it is refused. Also returns what an
     /// accepted request has left out.
     pub(super) async fn send_adapted(
         &self,
@@ -110,35 +110,35 @@ impl S3Bucket {
         let optional = call.headers.iter().filter_map(|(name, _)| Attribute::of_header(name));
         let refused = optional
             .filter(|one| matches!(self.handling(*one), Some(Handling::Unsupported | Handling::Denied)));
-        let first = Form {
+        let first = Variant {
             omitted: refused.map(|attribute| (attribute, None)).collect(),
             adds_encryption: may_encrypt && self.support(|support| support.needs_encryption),
             omits_checksum: self.support(|support| support.refuses_checksum),
         };
-        let (mut form, mut tried, mut waiting, mut refusal) =
+        let (mut variant, mut tried, mut waiting, mut refusal) =
             (first.clone(), Vec::new(), VecDeque::new(), None);
         loop {
-            let headers = form.apply(call.headers);
+            let headers = variant.apply(call.headers);
             let reply = self.http.exchange(&Call { headers: &headers, ..call.clone() }, &body).await?;
             if !reply.is_refused() {
                 if reply.status.is_success() && reply.code.is_none() {
-                    self.remember(&form);
+                    self.remember(&variant);
                 }
-                return Ok((reply, form.omitted.into_keys().collect()));
+                return Ok((reply, variant.omitted.into_keys().collect()));
             }
-            waiting.extend(form.alternatives(&headers, &reply, may_encrypt));
+            waiting.extend(variant.alternatives(&headers, &reply, may_encrypt));
             tried.push(headers);
-            waiting.retain(|form| !tried.contains(&form.apply(call.headers)));
+            waiting.retain(|variant| !tried.contains(&variant.apply(call.headers)));
             // A refusal of encryption that nobody asked for would mislead the operator.
-            let reply = refusal.filter(|_| form.adds_encryption != first.adds_encryption).unwrap_or(reply);
-            match waiting.pop_front().filter(|_| tried.len() < MAX_FORMS) {
-                Some(next) => (form, refusal) = (next, Some(reply)),
+            let reply = refusal.filter(|_| variant.adds_encryption != first.adds_encryption).unwrap_or(reply);
+            match waiting.pop_front().filter(|_| tried.len() < MAX_VARIANTS) {
+                Some(next) => (variant, refusal) = (next, Some(reply)),
                 None => return Ok((reply, Attributes::new())),
             }
         }
     }
 
-    fn remember(&self, accepted: &Form) {
+    fn remember(&self, accepted: &Variant) {
         let bucket = &self.http.bucket;
         self.support(|support| {
             support.attributes.extend(
@@ -190,7 +190,7 @@ impl S3Bucket {
         let headers = match self.request_object(Call::head(key)).await? {
             Ok(response) => response.into_parts().0.headers,
             Err(reply) if reply.is_transient() => return Err(self.http.refusal(&reply)),
-            // A key that may only write cannot find out.
+            // A write-only access key cannot read the attributes back.
             Err(_) => return Ok(omitted),
         };
         for attribute in unknown {

@@ -59,7 +59,7 @@ pub(super) fn multipart_etag(parts: &[Part]) -> String {
 pub(super) struct Prepared<'a> {
     pub(super) object: Upload<'a>,
     pub(super) parts: Vec<Part>,
-    /// Of the whole content. The ETag of a multipart or migrated object is not its MD5.
+    /// The MD5 of the whole content. The ETag of a multipart or migrated object is not its MD5.
     pub(super) md5: String,
     tags: Option<String>,
     storage: &'a [(&'static str, String)],
@@ -111,7 +111,7 @@ impl<'a> Prepared<'a> {
         headers.chain(storage).chain(self.tags.as_deref().map(|tags| (TAGS, tags))).collect()
     }
 
-    /// The same with [`SOURCE`], unless the metadata leaves no space for it.
+    /// The plain headers plus [`SOURCE`]. `None` if that would exceed the user metadata limit.
     pub(super) fn marked_headers(&self) -> Option<Vec<(&str, &str)>> {
         let mut headers = self.plain_headers();
         headers.push((SOURCE, &self.source));

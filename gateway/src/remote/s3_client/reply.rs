@@ -164,14 +164,14 @@ pub(super) fn error_code(xml: &[u8]) -> Option<String> {
 
 /// An error response's message.
 pub(super) fn message(xml: &[u8]) -> String {
-    let said = parse(xml).ok().and_then(|root| {
+    let parsed = parse(xml).ok().and_then(|root| {
         Some(format!(
             "{} ({})",
             root.child_text("Message")?.chars().take(MAX_MESSAGE).collect::<String>(),
             root.child_text("Code").unwrap_or("?")
         ))
     });
-    said.unwrap_or_else(|| String::from_utf8_lossy(xml).chars().take(200).collect())
+    parsed.unwrap_or_else(|| String::from_utf8_lossy(xml).chars().take(200).collect())
 }
 
 /// A field of a listing entry, URL-decoded if needed.
@@ -349,7 +349,7 @@ mod tests {
     use http::HeaderValue;
 
     #[test]
-    fn an_answer_tells_of_the_whole_object() {
+    fn range_response_yields_full_object_metadata() {
         let mut headers = HeaderMap::new();
         for (name, value) in [
             ("content-length", "5"),

@@ -20,6 +20,6 @@ pub(super) struct Support {
     pub(super) attributes: BTreeMap<Attribute, Handling>,
     pub(super) needs_encryption: bool,
     pub(super) refuses_checksum: bool,
-    /// As R2, it has refused parts of different sizes.
+    /// The store has refused parts of different sizes, as R2 does.
     pub(super) needs_equal_parts: bool,
 }

@@ -20,16 +20,16 @@ use tokio::time::{Instant, sleep};
 
 /// Longest listing or other document that is read.
 const MAX_DOCUMENT: usize = 16 << 20;
-/// A client may be waiting for a read, and retries by itself.
+/// Reads get few retries, because a client may be waiting and has its own retries.
 const READS: Retries = Retries { attempts: 4, throttled_attempts: 6, max_wait: Duration::from_secs(35) };
-/// The failure of a write ends an export.
+/// Writes get more retries, because a failed write ends an export.
 const WRITES: Retries = Retries { attempts: 6, throttled_attempts: 20, max_wait: Duration::from_mins(5) };
 /// A wrong `Retry-After` must not suspend a replica for days.
 const MAX_RETRY_AFTER: Duration = Duration::from_mins(15);
 const MAX_BACKOFF: Duration = Duration::from_secs(10);
 /// After a pause, requests start at random within this many milliseconds, so that a new refusal stops most of them.
 const RESUME_SPREAD_MS: u64 = 1000;
-/// What the headers of a request are charged to the bandwidth limit.
+/// The bytes charged to the bandwidth limit for a request's headers.
 const HEADER_BYTES: usize = 700;
 /// The longest pause before the first retry. It doubles with each attempt.
 const BACKOFF: Duration = Duration::from_millis(400);
@@ -205,7 +205,7 @@ pub(super) struct Learned {
     pub(super) has_own_multipart_etags: bool,
     pub(super) acls: Option<Acls>,
     pub(super) support: Support,
-    /// The store has asked for a pause until then, with this refusal.
+    /// The end of the pause that the store requested, and its error message.
     pause: Option<(Instant, String)>,
 }
 
@@ -251,7 +251,7 @@ impl Transport {
         ResponseBody::Stream { stream: self.flow.pace_body(Direction::Upload, stream), left }
     }
 
-    /// Waits while the store wants no requests, and takes that time from `budget`. Fails if it is not enough.
+    /// Waits out a pause that the store requested, and deducts the time from `budget`. Fails if the budget is insufficient.
     async fn wait_for_pause(&self, budget: &mut Duration) -> Result<(), DomainError> {
         loop {
             let now = Instant::now();
@@ -311,24 +311,23 @@ impl Transport {
             self.flow.admit(Direction::Upload, HEADER_BYTES).await;
         }
         let now_secs = self.env.wall_millis() / 1000;
-        // A key with control characters leaves the request unsigned, and the store's refusal is reported.
+        // An access key with control characters leaves the request unsigned, and the store's refusal is reported.
         let _ = credentials.sign(&mut request, &remote.host, "s3", Coverage::UnsignedPayload(form), now_secs);
         let response = self.client.send(&remote, request).await.map_err(unexpected)?;
         Ok(response.map(|body| self.flow.pace_body(Direction::Download, body)))
     }
 
-    /// Notes the region that a refusal names. Returns whether it differs from the one in use.
-    fn follow_redirect(&self, reply: &Reply) -> bool {
+    /// Notes the region that a refusal names. Returns whether it differs from the one that the request had learned.
+    fn follow_redirect(&self, reply: &Reply, used: Option<&str>) -> bool {
         let is_redirect = reply.status.is_redirection() || reply.status == StatusCode::BAD_REQUEST;
         let Some(region) = reply::region(&reply.headers, &reply.body).filter(|_| is_redirect) else {
             return false;
         };
-        let mut learned = self.learned.lock();
-        learned.region.replace(region.clone()).unwrap_or_else(|| self.credentials.region.clone()) != region
+        *self.learned.lock().region.insert(region) != used.unwrap_or(&self.credentials.region)
     }
 
     /// Sends a request, and repeats it with backoff after a connection failure or a transient error. A response for which `streams`
-    /// holds is returned with its body unread; any other is `Err` inside.
+    /// is true is returned with its body unread; any other is read and returned as `Ok(Err(reply))`.
     async fn send(
         &self,
         call: &Call<'_>,
@@ -339,6 +338,7 @@ impl Transport {
         let (mut attempt, mut pause, mut form) = (1, BACKOFF, CanonicalForm::Encoded);
         loop {
             self.wait_for_pause(&mut retries.max_wait).await?;
+            let region = self.learned.lock().region.clone();
             let reply = match self.send_once(call, body(), form).await {
                 Ok(response) if streams(&response) => return Ok(Ok(response)),
                 Ok(response) => Reply::read(response).await,
@@ -351,7 +351,8 @@ impl Transport {
                 form = CanonicalForm::SpacesAsSent;
                 continue;
             }
-            let is_redirected = reply.as_ref().is_ok_and(|reply| self.follow_redirect(reply));
+            let is_redirected =
+                reply.as_ref().is_ok_and(|reply| self.follow_redirect(reply, region.as_deref()));
             let is_final = reply.as_ref().is_ok_and(|reply| !reply.is_transient() && !is_redirected);
             if let Ok(reply) = &reply {
                 self.note_pause(reply, pause);

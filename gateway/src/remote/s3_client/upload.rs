@@ -131,7 +131,7 @@ impl S3Bucket {
         }
     }
 
-    /// Whether the object there carries the mark of a version with this ETag.
+    /// Whether the remote object's [`SOURCE`] metadata identifies it as a copy of a version with this ETag.
     pub(super) async fn has_source(&self, key: &str, etag: &str) -> Result<bool, DomainError> {
         let Some(headers) = self.headers(key, None).await? else { return Ok(false) };
         let source = headers.get(SOURCE).and_then(|value| value.to_str().ok()?.split_once(':'));

@@ -221,7 +221,8 @@ pub(super) async fn force_new_cluster(world: &World, host: HostId) -> anyhow::Re
     let store = LayoutStore::open(world.tester.clone(), engine, world.id(host), empty)?;
     let named = store.forced_loss().await;
     // The command refuses a node that has left the layout.
-    if let Err(error) = store.go_on_alone(world.bug.map(Bug::planted).unwrap_or_default()).await {
+    if let Err(error) = store.force_single_node_layout(world.bug.map(Bug::planted).unwrap_or_default()).await
+    {
         world.log.event(FAULT, format!("force-new-cluster: {error}"));
     }
     world.metadata(host).crash(0);

@@ -81,18 +81,13 @@ pub(super) async fn index(
     let (mut page, mut range) = (IndexPage::default(), query.range.clone());
     while !range.is_empty() {
         let left = query.limit.saturating_sub(page.entries.len()).saturating_add(1).min(PAGE);
-        let ask = ReadK2vIndex { bucket, range: range.clone(), limit: left as u32 };
-        let replies = read_all_nodes(cluster, ask, |reply| &reply.refused).await?;
+        let request = ReadK2vIndex { bucket, range: range.clone(), limit: left as u32 };
+        let replies = read_all_nodes(cluster, request, |reply| &reply.refused).await?;
         let ends = replies.iter().filter_map(|reply| reply.next.as_ref().map(|next| next.to_vec()));
         let next = if range.reverse { ends.max() } else { ends.min() };
-        let is_inside = |key: &str| match &next {
-            None => true,
-            Some(next) if range.reverse => key.as_bytes() > &next[..],
-            Some(next) => key.as_bytes() < &next[..],
-        };
         let mut merged: BTreeMap<String, K2vCounts> = BTreeMap::new();
         for (key, counts) in replies.into_iter().flat_map(|reply| reply.entries) {
-            if is_inside(&key) {
+            if is_before(&range, key.as_bytes(), next.as_deref()) {
                 let known = merged.entry(key).or_default();
                 *known = max_counts(*known, counts);
             }
@@ -129,4 +124,13 @@ pub(super) async fn totals(cluster: &Arc<Cluster>, bucket: BucketId) -> Result<K
         bytes: a.bytes + b.bytes,
     };
     Ok(of_partition.into_values().fold(K2vCounts::default(), add))
+}
+
+/// Whether a page that ends at `next` covers this key.
+pub(super) fn is_before(range: &KeyRange, key: &[u8], next: Option<&[u8]>) -> bool {
+    match next {
+        None => true,
+        Some(next) if range.reverse => key > next,
+        Some(next) => key < next,
+    }
 }

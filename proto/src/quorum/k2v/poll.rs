@@ -11,7 +11,6 @@ use super::read::Reader;
 use super::session::WakeReason;
 use super::types::{Items, K2vError, RangeChanges};
 use crate::message::k2v::{K2vWatch, K2vWatched, Want};
-use hayloft_common::codec;
 use hayloft_common::env::BackOff;
 use hayloft_common::id::{BucketId, NodeId};
 use hayloft_common::k2v::{Context, Item, KeyRange, LogId, Marker, MarkerError};
@@ -23,7 +22,7 @@ use std::time::Duration;
 /// The limit on bytes of items in the result of one range poll.
 pub const MAX_POLL_BYTES: usize = 32 << 20;
 /// Backoff after a spurious wake-up or a failed read.
-const PAUSE: BackOff = BackOff { first: Duration::from_millis(10), longest: Duration::from_secs(1) };
+const BACKOFF: BackOff = BackOff { first: Duration::from_millis(10), longest: Duration::from_secs(1) };
 /// The jitter, in milliseconds, with which polls retry after their watch was lost.
 const JITTER_MS: u64 = 250;
 /// The limit on attempts to read a range when no single node has served all its pages.
@@ -136,7 +135,7 @@ impl K2v {
         marker.check(reader.place(), &range)?;
         let target = Target::Range { marker: Marker { range: range.clone(), ..marker }, range };
         match self.wait(timeout, reader, target).await? {
-            Some(Change::Range(news)) => Ok(Some(news)),
+            Some(Change::Range(change)) => Ok(Some(change)),
             Some(Change::Item(_)) | None => Ok(None),
         }
     }
@@ -151,18 +150,18 @@ impl K2v {
         let _admitted = self.admit()?;
         let env = self.cluster.env().clone();
         let end = env.now() + timeout;
-        let mut pauses = 0;
+        let mut backoffs = 0;
         loop {
-            // A read without a quorum is retried until the timeout, because nodes may return by then.
+            // A read without a quorum is retried until the timeout, because nodes may recover by then.
             let outcome = target.read(&reader).await;
             let left = end.saturating_sub(env.now());
             let nodes = match outcome {
-                Ok(ReadOutcome::Change(news)) => return Ok(Some(news)),
+                Ok(ReadOutcome::Change(change)) => return Ok(Some(change)),
                 Ok(ReadOutcome::Nothing(nodes)) => nodes,
                 Err(K2vError::Unavailable(error)) if !left.is_zero() => {
                     tracing::debug!(%error, "a poll is waiting for a quorum");
-                    pauses += 1;
-                    tokio::time::sleep(PAUSE.wait(pauses).min(left)).await;
+                    backoffs += 1;
+                    tokio::time::sleep(BACKOFF.wait(backoffs).min(left)).await;
                     continue;
                 }
                 Err(error) => return Err(error),
@@ -179,14 +178,14 @@ impl K2v {
                 Err(_) => return Ok(None),
                 Ok(WakeReason::Lost) => {
                     let jitter = Duration::from_millis(env.random_u64() % JITTER_MS);
-                    pauses += 1;
-                    tokio::time::sleep(jitter + PAUSE.wait(pauses)).await;
+                    backoffs += 1;
+                    tokio::time::sleep(jitter + BACKOFF.wait(backoffs)).await;
                 }
                 Ok(WakeReason::Fired(node)) => {
                     // Back off if one node fires repeatedly, but reads do not return its change.
                     if reader.extra_node == Some(node) {
-                        pauses += 1;
-                        tokio::time::sleep(PAUSE.wait(pauses)).await;
+                        backoffs += 1;
+                        tokio::time::sleep(BACKOFF.wait(backoffs)).await;
                     }
                     reader.extra_node = Some(node);
                 }
@@ -327,13 +326,5 @@ async fn unseen(
         next.seen.retain(|seen| done.get(&seen.sort_key[..]) != Some(&&seen.context));
         next.logs = whole;
         return Ok((next, items, logs.nodes.into_iter().collect()));
-    }
-}
-
-impl RangeChanges {
-    /// Bytes of the items and the marker, for budgets.
-    pub fn bytes(&self) -> usize {
-        let items: usize = self.items.iter().map(|(key, item)| key.len() + item.value_bytes()).sum();
-        items + codec::encode(&self.marker).len()
     }
 }

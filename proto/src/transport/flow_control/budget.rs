@@ -8,7 +8,7 @@ use parking_lot::Mutex;
 use std::time::Duration;
 use tokio::time::Instant;
 
-/// The lowest rate limit, in bytes per second. A window of blocks still passes it within `TRANSFER_LIFETIME`.
+/// The lowest rate limit, in bytes per second. At this rate a window of blocks still transfers within `TRANSFER_LIFETIME`.
 pub const MIN_LIMIT: u64 = 32_000;
 /// Unused budget is kept for this long. It must exceed the interval at which gateways report their usage.
 const BURST: Duration = Duration::from_millis(250);
@@ -67,7 +67,7 @@ pub(super) struct Budget(Mutex<State>);
 struct State {
     origin: Instant,
     limit: Option<u64>,
-    /// When the bytes charged so far will have been transferred at the limit; below, the same for repair at its share.
+    /// When the bytes charged so far will have been transferred at the limit. `repair_free_at` is the same for repair's share.
     free_at: Instant,
     repair_free_at: Instant,
     bytes: Series,

@@ -33,8 +33,8 @@ impl Flow {
                 let Some(chunk) = body.next().await else { return Ok(None) };
                 rest = chunk?;
             }
-            let most = flow.budget(direction).limit().map_or(UNPACED_BYTES, turn_bytes);
-            let chunk = rest.split_to(most.min(rest.len()));
+            let max_bytes = flow.budget(direction).limit().map_or(UNPACED_BYTES, turn_bytes);
+            let chunk = rest.split_to(max_bytes.min(rest.len()));
             flow.admit(direction, chunk.len()).await;
             Ok(Some((chunk, (flow, body, rest))))
         };

@@ -9,7 +9,7 @@ use crate::limits::Limits;
 use crate::transport::handshake::hello::{
     Hello, Kind, Member, Negotiated, Params, Session, Side, VERDICT_LEN, decode_verdict, encode_verdict,
 };
-use crate::transport::secure::{Secure, SecureError, SocketKind};
+use crate::transport::secure::{Secure, SecureError, Secured, SocketKind};
 use hayloft_common::env::BoxStream;
 use hayloft_common::id::NodeId;
 use std::io;
@@ -69,14 +69,14 @@ impl HandshakeError {
 /// A connection whose handshake is complete.
 pub(crate) struct Established {
     pub(crate) stream: BoxStream,
-    pub(crate) way: SocketKind,
+    pub(crate) socket_kind: SocketKind,
     pub(crate) peer: NodeId,
     pub(crate) negotiated: Negotiated,
 }
 
 /// Runs the handshake on an outgoing connection.
 pub(crate) async fn dialled(
-    (stream, way): (BoxStream, SocketKind),
+    (stream, socket_kind): (BoxStream, SocketKind),
     secure: &dyn Secure,
     member: &Member,
     expect: Option<NodeId>,
@@ -84,14 +84,9 @@ pub(crate) async fn dialled(
     limits: &Limits,
 ) -> Result<Established, HandshakeError> {
     let work = async {
-        let secured = secure.client(stream, way, expect).await?;
-        let session = Session {
-            side: Side::Dialled,
-            local: secure.local_id(),
-            peer: secured.peer,
-            binding: secured.binding,
-        };
-        exchange_hellos((secured.stream, way), member, session, kind, limits, &mut || Ok(())).await
+        let Secured { stream, peer, binding } = secure.client(stream, socket_kind, expect).await?;
+        let session = Session { side: Side::Dialled, local: secure.local_id(), peer, binding };
+        exchange_hellos((stream, socket_kind), member, session, kind, limits, &mut || Ok(())).await
     };
     with_timeout(work, limits.hello_timeout).await
 }
@@ -101,21 +96,16 @@ pub(crate) type Admit<'a> = &'a mut (dyn FnMut() -> Result<(), Refusal> + Send);
 
 /// Runs the handshake on an incoming connection.
 pub(crate) async fn accepted(
-    (stream, way): (BoxStream, SocketKind),
+    (stream, socket_kind): (BoxStream, SocketKind),
     secure: &dyn Secure,
     member: &Member,
     limits: &Limits,
     admit: Admit<'_>,
 ) -> Result<Established, HandshakeError> {
     let work = async {
-        let secured = secure.server(stream, way).await?;
-        let session = Session {
-            side: Side::Accepted,
-            local: secure.local_id(),
-            peer: secured.peer,
-            binding: secured.binding,
-        };
-        exchange_hellos((secured.stream, way), member, session, Kind::Small, limits, admit).await
+        let Secured { stream, peer, binding } = secure.server(stream, socket_kind).await?;
+        let session = Session { side: Side::Accepted, local: secure.local_id(), peer, binding };
+        exchange_hellos((stream, socket_kind), member, session, Kind::Small, limits, admit).await
     };
     with_timeout(work, limits.hello_timeout).await
 }
@@ -128,7 +118,7 @@ async fn with_timeout(
 }
 
 async fn exchange_hellos(
-    (mut stream, way): (BoxStream, SocketKind),
+    (mut stream, socket_kind): (BoxStream, SocketKind),
     member: &Member,
     session: Session,
     kind: Kind,
@@ -140,13 +130,10 @@ async fn exchange_hellos(
     let ours = Hello::make(member, &session, kind, Params::of(limits));
     stream.write_all(&ours.encode()).await.map_err(broken)?;
     stream.flush().await.map_err(broken)?;
-    let evaluated = match read_hello(&mut stream).await.map_err(broken)? {
-        Ok(theirs) => {
-            member.trust.learn_credential(&theirs.credential);
-            theirs.evaluate(member, &session, kind)
-        }
-        Err(refusal) => Err(refusal),
-    };
+    let evaluated = read_hello(&mut stream).await.map_err(broken)?.and_then(|theirs| {
+        member.trust.learn_credential(&theirs.credential);
+        theirs.evaluate(member, &session, kind)
+    });
     let evaluated = evaluated.and_then(|negotiated| admit().map(|()| negotiated));
     stream.write_all(&encode_verdict(evaluated.map(|_| ()))).await.map_err(broken)?;
     stream.flush().await.map_err(broken)?;
@@ -159,7 +146,7 @@ async fn exchange_hellos(
             let mut verdict = [0; VERDICT_LEN];
             stream.read_exact(&mut verdict).await.map_err(broken)?;
             match decode_verdict(verdict) {
-                Ok(Ok(())) => Ok(Established { stream, way, peer, negotiated }),
+                Ok(Ok(())) => Ok(Established { stream, socket_kind, peer, negotiated }),
                 Ok(Err(reason)) => Err(HandshakeError::PeerRefused { peer, reason }),
                 Err(reason) => Err(HandshakeError::WeRefused { peer, reason }),
             }

@@ -24,7 +24,7 @@ use tokio::time::timeout;
 
 /// Direct attempts run alone for this long, and bridges are asked again at this interval while those attempts hang.
 const DIRECT_HEAD_START: Duration = Duration::from_secs(1);
-/// For a bridge's answer, on a connection that is already open.
+/// The timeout for a bridge's reply on an already open connection.
 const OPEN_DEADLINE: Duration = Duration::from_secs(2);
 /// Bridges asked per attempt.
 const MAX_BRIDGES: usize = 4;
@@ -95,7 +95,7 @@ impl Inner {
         })
     }
 
-    /// A connection with fewer hops than one through `bridge`. A bridge on this machine is no hop.
+    /// Tries to connect with fewer hops than the route through `bridge`. A bridge on this machine does not count as a hop.
     pub(super) async fn connect_shorter(&self, peer: &Peer, kind: Kind, bridge: NodeId) -> Option<Connected> {
         if let Ok(connected) = self.connect_direct(peer, kind).await {
             return Some(connected);
@@ -152,12 +152,8 @@ impl Inner {
 
     /// Applies the link's rate limits to a connection. `hop` is the node at the other end of its socket.
     fn pace(&self, hop: NodeId, established: Established, socket: Socket) -> Established {
-        let traffic = Traffic {
-            hop,
-            kind: established.negotiated.kind,
-            caller: self.member.role,
-            answers: Direction::Download,
-        };
+        let kind = established.negotiated.kind;
+        let traffic = Traffic { hop, kind, caller: self.member.role, reply_direction: Direction::Download };
         Established { stream: self.flow.pace(established.stream, socket, traffic), ..established }
     }
 
@@ -223,12 +219,8 @@ impl Inner {
                 let stats = peer.meter.stats();
                 let is_silent =
                     stats.silent_since.is_some_and(|since| now.saturating_sub(since) > OPEN_DEADLINE);
-                let rank = (
-                    is_silent,
-                    Some(peer.id) != last,
-                    !stats.is_colocated,
-                    stats.srtt.unwrap_or(Duration::MAX),
-                );
+                let round_trip = stats.srtt.unwrap_or(Duration::MAX);
+                let rank = (is_silent, Some(peer.id) != last, !stats.is_colocated, round_trip);
                 ranked.push((rank, Candidate { id: peer.id, connection, endpoint }));
             }
         }
@@ -275,11 +267,12 @@ impl Inner {
     async fn handshake(
         &self,
         stream: BoxStream,
-        way: SocketKind,
+        socket_kind: SocketKind,
         expect: Option<NodeId>,
         kind: Kind,
     ) -> Result<Established, HandshakeError> {
-        handshake::dialled((stream, way), &*self.secure, &self.member, expect, kind, &self.limits).await
+        handshake::dialled((stream, socket_kind), &*self.secure, &self.member, expect, kind, &self.limits)
+            .await
     }
 }
 
@@ -292,7 +285,7 @@ pub(super) async fn call<M: Message>(
     let deadline_ms = u32::try_from(deadline.as_millis()).unwrap_or(u32::MAX);
     let head = message::encode_request(0, message);
     let request = Request { method: M::METHOD, deadline_ms, trace: None, body: None, head };
-    let answer = timeout(deadline, connection.call(request, Body::empty(), false)).await;
-    let (head, _) = answer.unwrap_or(Err(RpcError::Timeout))?;
+    let reply = timeout(deadline, connection.call(request, Body::empty(), false)).await;
+    let (head, _) = reply.unwrap_or(Err(RpcError::Timeout))?;
     Ok(message::decode(M::NAME, &head)?)
 }

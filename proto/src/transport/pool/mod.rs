@@ -55,7 +55,7 @@ const RECONNECT_GRACE: Duration = Duration::from_secs(30);
 /// How a call is to be made.
 #[derive(Debug, Clone, Copy)]
 pub struct CallOptions {
-    /// Which connection it takes.
+    /// Selects the small or the bulk connection.
     pub class: Class,
     /// The timeout for the reply's head, which the peer enforces too. For a bulk call it counts from the connection's last progress.
     pub deadline: Duration,
@@ -171,9 +171,7 @@ impl Pool {
                 min_rtt: zero,
                 p95: zero,
                 last_received: now,
-                last_answer: None,
-                is_colocated: false,
-                silent_since: None,
+                ..PeerStats::default()
             };
         }
         let peers = self.inner.peers.read();
@@ -196,7 +194,7 @@ impl Pool {
         self.inner.limits.sparse
     }
 
-    /// Turns connections on demand on or off.
+    /// Enables or disables on-demand connections.
     pub fn set_on_demand(&self, on_demand: bool) {
         self.inner.on_demand.modify(|is_on| std::mem::replace(is_on, on_demand) != on_demand);
     }
@@ -305,11 +303,11 @@ impl Pool {
         let meter = self.meter(node);
         let queued = (bytes > 0).then(|| meter.backlog(Direction::Upload).add(bytes));
         let call = Box::pin(with_stall_timeout(deadline, || meter.progress.last(), send(Kind::Bulk, false)));
-        let answer = call.await.unwrap_or(Err(RpcError::Timeout))?;
+        let reply = call.await.unwrap_or(Err(RpcError::Timeout))?;
         if let Some(queued) = queued {
             queued.arrived(bytes);
         }
-        Ok(answer)
+        Ok(reply)
     }
 
     async fn call_local(
@@ -353,9 +351,7 @@ impl Pool {
 
     /// Returns the connection to a peer, opening it if necessary.
     async fn connection(&self, node: NodeId, kind: Kind) -> Result<ConnectionHandle, RpcError> {
-        let Some(peer) = self.peer(node) else {
-            return Err(HandshakeError::NoAddress.to_rpc());
-        };
+        let peer = self.peer(node).ok_or_else(|| HandshakeError::NoAddress.to_rpc())?;
         self.inner.hold(&peer, kind);
         let slot = peer.slot(kind);
         match slot.state.get() {
@@ -377,11 +373,10 @@ impl Pool {
             State::Down(_) | State::Removed => true,
             State::Unused | State::Connecting => false,
         };
-        let gone = || RpcError::Unreachable { sent: false, reason: "the peer was removed".into() };
         match slot.state.wait_for(settled).await {
             State::Up(connection) => Ok(connection),
             State::Down(error) => Err(error),
-            _ => Err(gone()),
+            _ => Err(RpcError::Unreachable { sent: false, reason: "the peer was removed".into() }),
         }
     }
 }

@@ -63,12 +63,12 @@ pub(crate) async fn run(env: Env, connection: ConnectionHandle, budget: Arc<Atom
         return;
     }
     let mut bursts = Bursts::INITIAL;
-    let afford = |bytes| {
+    let try_spend = |bytes| {
         let spend = |left: usize| left.checked_sub(bytes);
         budget.fetch_update(Ordering::Relaxed, Ordering::Relaxed, spend).is_ok()
     };
     while bursts.bytes <= MAX_BURST_BYTES
-        && afford(bursts.bytes)
+        && try_spend(bursts.bytes)
         && let Some(took) = timed(bursts.bytes).await
         && bursts.arrived(took)
     {}
@@ -114,7 +114,7 @@ mod tests {
     }
 
     #[test]
-    fn a_fast_link_gets_the_full_warm_up_and_a_slow_one_little() {
+    fn warm_up_runs_fully_on_a_fast_link_and_stops_early_on_a_slow_one() {
         assert_eq!(sent(125e6, Duration::from_millis(100)), (8 << 20) - FIRST_BURST_BYTES);
         assert!(sent(1.25e6, Duration::from_millis(40)) < 512 << 10);
     }

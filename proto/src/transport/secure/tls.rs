@@ -31,7 +31,7 @@ const EXPORTER_LABEL: &[u8] = b"EXPORTER-hayloft-rpc-v1";
 /// The byte with which each side marks the end of TLS.
 const END_OF_TLS: u8 = b'.';
 /// The size of the TLS send buffer. This much of a block goes out in one write, which wakes the reader once. The default is a quarter of it.
-const MAX_BYTES_AHEAD: usize = 256 << 10;
+const SEND_BUFFER_BYTES: usize = 256 << 10;
 
 /// [`Secure`] with rustls.
 pub struct TlsSecure {
@@ -68,7 +68,7 @@ impl Secure for TlsSecure {
     async fn client(
         &self,
         stream: BoxStream,
-        way: SocketKind,
+        socket_kind: SocketKind,
         expect: Option<NodeId>,
     ) -> Result<Secured, SecureError> {
         // One verifier per connection, because it holds the expected key and records the presented one.
@@ -88,20 +88,20 @@ impl Secure for TlsSecure {
             return Err(SecureError::WrongPeer { expected, found });
         }
         let mut stream = connected?;
-        let (peer, binding) = finish_session(stream.get_mut().1, way)?;
-        let stream: BoxStream = match way {
+        let (peer, binding) = finish_session(stream.get_mut().1, socket_kind)?;
+        let stream: BoxStream = match socket_kind {
             SocketKind::Network => Box::new(stream),
             SocketKind::LocalSocket => {
                 check_end_of_tls(stream.read_u8().await?)?;
-                let mut bare = stream.into_inner().0;
-                bare.write_u8(END_OF_TLS).await?;
-                bare
+                let mut plaintext = stream.into_inner().0;
+                plaintext.write_u8(END_OF_TLS).await?;
+                plaintext
             }
         };
         Ok(Secured { stream, peer, binding })
     }
 
-    async fn server(&self, stream: BoxStream, way: SocketKind) -> Result<Secured, SecureError> {
+    async fn server(&self, stream: BoxStream, socket_kind: SocketKind) -> Result<Secured, SecureError> {
         let mut stream = self.acceptor.accept(stream).await.map_err(|error| {
             // The alert that a client sends when its `KeyVerifier` expected another node.
             match error.get_ref().and_then(|inner| inner.downcast_ref()) {
@@ -109,15 +109,15 @@ impl Secure for TlsSecure {
                 _ => error.into(),
             }
         })?;
-        let (peer, binding) = finish_session(stream.get_mut().1, way)?;
-        let stream: BoxStream = match way {
+        let (peer, binding) = finish_session(stream.get_mut().1, socket_kind)?;
+        let stream: BoxStream = match socket_kind {
             SocketKind::Network => Box::new(stream),
             SocketKind::LocalSocket => {
                 stream.write_u8(END_OF_TLS).await?;
                 stream.flush().await?;
-                let mut bare = stream.into_inner().0;
-                check_end_of_tls(bare.read_u8().await?)?;
-                bare
+                let mut plaintext = stream.into_inner().0;
+                check_end_of_tls(plaintext.read_u8().await?)?;
+                plaintext
             }
         };
         Ok(Secured { stream, peer, binding })
@@ -168,21 +168,17 @@ fn check_end_of_tls(byte: u8) -> std::io::Result<()> {
 /// Configures a session after its handshake. Returns the peer's ID and the channel binding.
 fn finish_session<Side>(
     session: &mut ConnectionCommon<Side>,
-    way: SocketKind,
+    socket_kind: SocketKind,
 ) -> Result<(NodeId, [u8; 32]), SecureError> {
-    session.set_buffer_limit(Some(MAX_BYTES_AHEAD));
-    let peer = peer_id(session.peer_certificates())?;
+    session.set_buffer_limit(Some(SEND_BUFFER_BYTES));
+    let certificate = session.peer_certificates().and_then(<[_]>::first);
+    let peer = key_of(certificate.ok_or(SecureError::NoCertificate)?)?;
     // If the two sides disagree on the kind of socket, their bindings differ and they refuse each other.
-    let context: Option<&[u8]> = match way {
+    let context: Option<&[u8]> = match socket_kind {
         SocketKind::Network => None,
         SocketKind::LocalSocket => Some(b"local socket"),
     };
     Ok((peer, session.export_keying_material([0; 32], EXPORTER_LABEL, context)?))
-}
-
-fn peer_id(certificates: Option<&[CertificateDer<'_>]>) -> Result<NodeId, SecureError> {
-    let certificate = certificates.and_then(<[_]>::first).ok_or(SecureError::NoCertificate)?;
-    Ok(key_of(certificate)?)
 }
 
 /// The Ed25519 key in a certificate.
@@ -206,15 +202,6 @@ struct KeyVerifier {
 impl KeyVerifier {
     fn new(provider: Arc<CryptoProvider>, expect: Option<NodeId>) -> Self {
         Self { provider, expect, seen: OnceLock::new() }
-    }
-
-    fn check_signature(
-        &self,
-        message: &[u8],
-        certificate: &CertificateDer<'_>,
-        signed: &DigitallySignedStruct,
-    ) -> Result<HandshakeSignatureValid, Error> {
-        verify_tls13_signature(message, certificate, signed, &self.provider.signature_verification_algorithms)
     }
 }
 
@@ -250,7 +237,7 @@ impl ServerCertVerifier for KeyVerifier {
         certificate: &CertificateDer<'_>,
         signed: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
-        self.check_signature(message, certificate, signed)
+        verify_tls13_signature(message, certificate, signed, &self.provider.signature_verification_algorithms)
     }
 
     fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
@@ -288,7 +275,7 @@ impl ClientCertVerifier for KeyVerifier {
         certificate: &CertificateDer<'_>,
         signed: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
-        self.check_signature(message, certificate, signed)
+        verify_tls13_signature(message, certificate, signed, &self.provider.signature_verification_algorithms)
     }
 
     fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {

@@ -13,6 +13,12 @@ pub(super) enum Node {
     File(u64),
 }
 
+impl Node {
+    fn inode(self) -> Option<u64> {
+        if let Self::File(id) = self { Some(id) } else { None }
+    }
+}
+
 #[derive(Clone)]
 pub(super) enum Change {
     Write { offset: usize, bytes: Vec<u8> },
@@ -25,8 +31,8 @@ pub(super) struct Inode {
     pub(super) current: Vec<u8>,
     /// Changes since the last sync, oldest first.
     pub(super) pending: Vec<Change>,
-    /// Pending writes before this one were there when a sync failed: no sync makes them durable.
-    pub(super) doomed: usize,
+    /// The number of leading `pending` changes that a failed sync has lost. No later sync makes them durable.
+    pub(super) lost_by_failed_sync: usize,
     /// Shared with each handle: a removed file lives as long as it is open.
     pub(super) open: Arc<()>,
 }
@@ -35,12 +41,11 @@ pub(super) struct Inode {
 pub(super) struct Faults {
     pub(super) failing_syncs: u64,
     pub(super) failing_reads: bool,
-    pub(super) failing_writes: bool,
     pub(super) read_only: bool,
     pub(super) crash_after: Option<u64>,
 }
 
-#[derive(Clone)]
+#[derive(Clone, Default)]
 pub(super) struct State {
     /// Directory entries as seen now, and as they would be after a crash.
     pub(super) current: BTreeMap<String, Node>,
@@ -108,23 +113,7 @@ pub(super) fn parent(path: &str) -> &str {
 impl State {
     /// An empty disk.
     pub(super) fn new(capacity: u64) -> Self {
-        Self {
-            current: BTreeMap::new(),
-            durable: BTreeMap::new(),
-            inodes: BTreeMap::new(),
-            next_inode: 1,
-            run: 0,
-            crashed: false,
-            unplugged: false,
-            capacity,
-            file_system: 1,
-            faults: Faults::default(),
-            preallocates: false,
-            operations: 0,
-            syncs: 0,
-            cached_files: 0,
-            evicted_bytes: 0,
-        }
+        Self { next_inode: 1, capacity, file_system: 1, ..Self::default() }
     }
 
     /// Counts an operation and lets the planned crash happen.
@@ -152,9 +141,6 @@ impl State {
         if self.faults.read_only {
             return Err(fault(ErrorKind::ReadOnlyFilesystem, "read-only file system"));
         }
-        if self.faults.failing_writes {
-            return Err(fault(ErrorKind::Other, "write error"));
-        }
         Ok(())
     }
 
@@ -168,45 +154,32 @@ impl State {
     }
 
     pub(super) fn used(&self) -> u64 {
-        let files = self.current.values().filter_map(|node| match node {
-            Node::File(id) => self.inodes.get(id),
-            Node::Dir => None,
-        });
+        let files = self.current.values().filter_map(|node| self.inodes.get(&node.inode()?));
         files.map(|inode| inode.current.len() as u64).sum()
     }
 
     pub(super) fn file(&mut self, path: &str) -> Option<&mut Inode> {
-        match self.current.get(path) {
-            Some(&Node::File(id)) => self.inodes.get_mut(&id),
-            _ => None,
-        }
+        self.inodes.get_mut(&self.current.get(path)?.inode()?)
     }
 
     /// Frees inodes that have no directory entry and no open handle.
     pub(super) fn collect(&mut self) {
-        let named: BTreeSet<u64> = self
-            .current
-            .values()
-            .chain(self.durable.values())
-            .filter_map(|node| match node {
-                Node::File(id) => Some(*id),
-                Node::Dir => None,
-            })
-            .collect();
-        self.inodes.retain(|id, inode| named.contains(id) || Arc::strong_count(&inode.open) > 1);
+        let entries = self.current.values().chain(self.durable.values());
+        let linked: BTreeSet<u64> = entries.copied().filter_map(Node::inode).collect();
+        self.inodes.retain(|id, inode| linked.contains(id) || Arc::strong_count(&inode.open) > 1);
     }
 
-    pub(super) fn crash(&mut self, mode: usize, dice: &mut SplitMix) {
-        let keep = |dice: &mut SplitMix| match mode {
+    pub(super) fn crash(&mut self, mode: usize, rng: &mut SplitMix) {
+        let keep = |rng: &mut SplitMix| match mode {
             0 => false,
             1 => true,
-            _ => dice.below(2) == 0,
+            _ => rng.below(2) == 0,
         };
         let paths: BTreeSet<String> = self.current.keys().chain(self.durable.keys()).cloned().collect();
         for path in paths {
             let (old, new) = (self.durable.get(&path).copied(), self.current.get(&path).copied());
             if old != new {
-                match if keep(dice) { new } else { old } {
+                match if keep(rng) { new } else { old } {
                     Some(node) => drop(self.durable.insert(path, node)),
                     None => drop(self.durable.remove(&path)),
                 }
@@ -219,7 +192,7 @@ impl State {
         self.current = self.durable.clone();
         self.collect();
         for inode in self.inodes.values_mut() {
-            inode.crash(&keep, dice);
+            inode.crash(&keep, rng);
         }
         self.run += 1;
         self.crashed = false;
@@ -237,50 +210,50 @@ impl Inode {
     }
 
     pub(super) fn sync(&mut self) {
-        let kept = self.pending.drain(..).skip(self.doomed);
-        for change in kept {
+        let synced = self.pending.drain(..).skip(self.lost_by_failed_sync);
+        for change in synced {
             match change {
                 Change::Write { offset, bytes } => Self::write(&mut self.durable, offset, &bytes),
                 Change::Truncate(len) => self.durable.resize(len, 0),
             }
         }
-        self.doomed = 0;
+        self.lost_by_failed_sync = 0;
     }
 
-    pub(super) fn crash(&mut self, keep: &dyn Fn(&mut SplitMix) -> bool, dice: &mut SplitMix) {
+    pub(super) fn crash(&mut self, keep: &dyn Fn(&mut SplitMix) -> bool, rng: &mut SplitMix) {
         for change in self.pending.drain(..) {
             match change {
                 Change::Truncate(len) => {
-                    if keep(dice) {
+                    if keep(rng) {
                         self.durable.resize(len, 0);
                     }
                 }
                 Change::Write { offset, bytes } => {
-                    if dice.below(4) == 0 && self.durable.len() < offset + bytes.len() && keep(dice) {
+                    if rng.below(4) == 0 && self.durable.len() < offset + bytes.len() && keep(rng) {
                         self.durable.resize(offset + bytes.len(), 0);
                     }
                     let mut at = 0;
                     let mut last = None;
                     while at < bytes.len() {
                         let len = (PAGE - (offset + at) % PAGE).min(bytes.len() - at);
-                        if keep(dice) {
+                        if keep(rng) {
                             last = Some((at, len));
                             Self::write(&mut self.durable, offset + at, &bytes[at..at + len]);
                         }
                         at += len;
                     }
-                    if let Some((at, len)) = last.filter(|_| dice.below(3) == 0) {
+                    if let Some((at, len)) = last.filter(|_| rng.below(3) == 0) {
                         // Torn write: the end of the last surviving page is lost.
-                        let cut = offset + at + dice.below(len);
-                        self.durable[cut..offset + at + len].fill(0);
+                        let torn_at = offset + at + rng.below(len);
+                        self.durable[torn_at..offset + at + len].fill(0);
                         if self.durable.len() == offset + at + len {
-                            self.durable.truncate(cut);
+                            self.durable.truncate(torn_at);
                         }
                     }
                 }
             }
         }
-        self.doomed = 0;
+        self.lost_by_failed_sync = 0;
         self.current = self.durable.clone();
     }
 }

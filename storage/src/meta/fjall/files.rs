@@ -17,7 +17,7 @@ use std::time::Duration;
 /// any file that is being written to the disk.
 pub(super) const FILE_BYTES: u64 = 8 << 20;
 /// The number and length of waits for readers of an old tree version. If they remain, its files are kept until the next call.
-const READERS: (u32, Duration) = (5, Duration::from_millis(100));
+const READER_WAITS: (u32, Duration) = (5, Duration::from_millis(100));
 /// The pause after each truncation step, so that syncs can proceed.
 const PAUSE: Duration = Duration::from_millis(5);
 
@@ -42,12 +42,12 @@ impl HeldFiles {
         self.0.lock().entry(path.to_owned()).or_insert_with(|| Box::new(handle.clone()));
     }
 
-    /// Deletes the files that no keyspace uses any more. `move_on` makes the engine release unused tree versions.
+    /// Deletes the files that no keyspace uses any more. `release_versions` makes the engine release unused tree versions.
     pub(super) fn release(
         &self,
         db: &Database,
         spaces: &[Keyspace],
-        move_on: impl Fn() -> Result<(), MetaError>,
+        release_versions: impl Fn() -> Result<(), MetaError>,
     ) -> Result<(), MetaError> {
         let replaced = self.replaced(spaces);
         if replaced.is_empty() {
@@ -55,8 +55,8 @@ impl HeldFiles {
         }
         let snapshots = &db.supervisor.snapshot_tracker;
         let now = snapshots.get();
-        for _ in 0..READERS.0 {
-            move_on()?;
+        for _ in 0..READER_WAITS.0 {
+            release_versions()?;
             if snapshots.get_seqno_safe_to_gc() >= now {
                 for path in replaced {
                     let handle = self.0.lock().remove(&path);
@@ -64,7 +64,7 @@ impl HeldFiles {
                 }
                 break;
             }
-            std::thread::sleep(READERS.1);
+            std::thread::sleep(READER_WAITS.1);
         }
         Ok(())
     }

@@ -1,4 +1,4 @@
-//! The order in which items changed on this node: each change has a position, ascending over all items of the node.
+//! The K2V change log. Each change gets a position, which increases across all items on this node.
 
 use super::super::stored::Stored;
 use super::super::{Overlay, TablesError, key};
@@ -10,7 +10,7 @@ use hayloft_common::schema::TableId;
 /// An item that a batch changes.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Changed {
-    /// What the item's row key begins with: its partition key.
+    /// The prefix of the item's row key, which encodes its partition key.
     pub base: Vec<u8>,
     pub sort_key: Vec<u8>,
     /// The row as stored.
@@ -47,12 +47,12 @@ pub(crate) fn number(
         // A later job in the batch may have removed the row.
         let Some(stored) = overlay.get(Space::Table(TableId::K2vItem), &key)? else { continue };
         let Some((base, sort_key)) = base_of(&key) else { continue };
-        let at = entry(POSITION, &[&key]);
-        if let Some(old) = overlay.get(Space::K2v, &at)? {
+        let position_key = entry(POSITION, &[&key]);
+        if let Some(old) = overlay.get(Space::K2v, &position_key)? {
             overlay.delete(Space::K2v, entry(LOG, &[base, &old]));
         }
         let new = next().to_be_bytes();
-        overlay.put(Space::K2v, at, new.to_vec());
+        overlay.put(Space::K2v, position_key, new.to_vec());
         overlay.put(Space::K2v, entry(LOG, &[base, &new]), sort_key.to_vec());
         changed.push(Changed { base: base.to_vec(), sort_key: sort_key.to_vec(), stored });
     }
@@ -60,11 +60,13 @@ pub(crate) fn number(
 }
 
 /// Removes a collected tombstone from the log, and records the highest position removed this way.
-pub(super) fn collected(overlay: &mut Overlay<'_>, key: &[u8]) -> Result<(), TablesError> {
-    let at = entry(POSITION, &[key]);
-    let (Some(old), Some((base, _))) = (overlay.get(Space::K2v, &at)?, base_of(key)) else { return Ok(()) };
+pub(crate) fn collected(overlay: &mut Overlay<'_>, key: &[u8]) -> Result<(), TablesError> {
+    let position_key = entry(POSITION, &[key]);
+    let (Some(old), Some((base, _))) = (overlay.get(Space::K2v, &position_key)?, base_of(key)) else {
+        return Ok(());
+    };
     overlay.delete(Space::K2v, entry(LOG, &[base, &old]));
-    overlay.delete(Space::K2v, at);
+    overlay.delete(Space::K2v, position_key);
     let forgotten = entry(COLLECTED, &[base]);
     let before = overlay.get(Space::K2v, &forgotten)?;
     if before.is_none_or(|before| before < old) {
@@ -73,7 +75,7 @@ pub(super) fn collected(overlay: &mut Overlay<'_>, key: &[u8]) -> Result<(), Tab
     Ok(())
 }
 
-/// The sort keys of a partition key that changed after `since`, in the order in which they did, until `visit` says stop.
+/// Visits the sort keys of a partition key that changed after `since`, in log order, until `visit` stops the scan.
 pub(super) fn after(
     view: &dyn View,
     base: &[u8],

@@ -1,4 +1,4 @@
-//! What a node keeps about K2V items besides their rows, in the rows' own batch; and writing and reading items.
+//! K2V reads and writes, and the auxiliary state that is written in the same batch as the items' rows.
 //!
 //! As for objects, counters are stored under the rows' key prefix (their *base*). Totals per bucket and partition are stored under a prefix that no
 //! row uses (`totals_base`).
@@ -11,7 +11,7 @@ mod read;
 pub use insert::Inserted;
 pub(crate) use keys::{index_key, of_partition};
 pub use log::Changed;
-pub(crate) use log::number;
+pub(crate) use log::{collected, number};
 pub use read::{IndexPage, LogPosition};
 
 use super::reaction::Counts;
@@ -20,12 +20,12 @@ use crate::meta::{Space, View};
 use keys::totals_of;
 use std::collections::BTreeMap;
 
-/// Updates the bucket's totals and the index after the counters of `base` changed by `by`.
-pub(crate) fn counted(overlay: &mut Overlay<'_>, base: &[u8], by: Counts) -> Result<(), TablesError> {
+/// Updates the bucket's totals and the index after the counters of `base` changed by `delta`.
+pub(crate) fn counted(overlay: &mut Overlay<'_>, base: &[u8], delta: Counts) -> Result<(), TablesError> {
     if let Some(totals) = totals_of(base) {
-        counters::change(overlay, &totals, by)?;
+        counters::change(overlay, &totals, delta)?;
     }
-    if by.items == 0 { Ok(()) } else { index(overlay, base) }
+    if delta.items == 0 { Ok(()) } else { index(overlay, base) }
 }
 
 /// Updates the index entry of `base` to match its item count.
@@ -41,7 +41,7 @@ pub(crate) fn index(overlay: &mut Overlay<'_>, base: &[u8]) -> Result<(), Tables
     Ok(())
 }
 
-/// Adds to a recount of item rows what the buckets' totals should be.
+/// Adds the expected bucket totals to a recount of item rows.
 pub(crate) fn add_totals(counted: &mut BTreeMap<Vec<u8>, Counts>) {
     let mut totals: BTreeMap<Vec<u8>, Counts> = BTreeMap::new();
     for (base, counts) in &*counted {
@@ -59,9 +59,4 @@ pub(crate) fn add_totals(counted: &mut BTreeMap<Vec<u8>, Counts>) {
 pub(crate) fn is_misplaced(view: &dyn View, base: &[u8], counted: Counts) -> Result<bool, TablesError> {
     let Some((partition_key, _)) = super::key::split(base) else { return Ok(false) };
     Ok(view.get(Space::K2v, &index_key(partition_key))?.is_some() != (counted.items > 0))
-}
-
-/// Removes a collected tombstone from the change log, which records the removal.
-pub(crate) fn collected(overlay: &mut Overlay<'_>, key: &[u8]) -> Result<(), TablesError> {
-    log::collected(overlay, key)
 }

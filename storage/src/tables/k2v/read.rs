@@ -19,14 +19,14 @@ use hayloft_proto::quorum::k2v::row_hash;
 use serde_bytes::ByteBuf;
 use std::collections::BTreeSet;
 
-/// Rows looked at for one page, at most.
+/// The maximum number of rows examined for one page.
 const MAX_VISITED: usize = 10_000;
-/// Changes looked at to find those of a range; with more, the range itself is read.
+/// The maximum number of log entries examined to find a range's changes. Beyond it, the range itself is scanned.
 const MAX_CHANGES: usize = 10_000;
 
 const TABLE: TableId = TableId::K2vItem;
 
-/// Partition keys with their counts, and the first left out.
+/// Partition keys with their counts, and the first key of the next page.
 pub type IndexPage = (Vec<(String, K2vCounts)>, Option<ByteBuf>);
 
 /// The node's log, and the position up to which a view holds all changes.
@@ -45,7 +45,7 @@ impl Tables {
         self.key(&K2vItemRow::partition_key_of(bucket, partition_key), &[]).base().to_vec()
     }
 
-    /// Items by key; the answer ends early when it has many bytes.
+    /// Reads items by key. The reply ends early once it reaches `PAGE_BYTES`.
     pub fn read_k2v_items(
         &self,
         view: &dyn View,
@@ -119,36 +119,29 @@ impl Tables {
         let to = request.range.to.as_ref().map(|to| with(to)).or_else(|| range::after_prefix(&prefix));
         let keys = KeyRange { from: with(&request.range.from), to };
         let limit = request.limit.max(1) as usize;
-        let (mut entries, mut next, mut visited, mut failed) = (Vec::new(), None, 0, None);
-        view.scan(Space::K2v, &keys, direction(&request.range), &mut |key, _| {
+        let (mut entries, mut next, mut visited) = (Vec::new(), None, 0);
+        try_scan(view, Space::K2v, &keys, direction(&request.range), |key, _| {
             let partition_key = &key[prefix.len()..];
             if entries.len() >= limit || visited >= MAX_VISITED {
                 next = Some(ByteBuf::from(partition_key.to_vec()));
-                return Step::Stop;
+                return Ok(Step::Stop);
             }
             visited += 1;
             let row_key = self.key(&key[1..], &[]);
             if !holds(Partition(row_key.partition())) {
-                return Step::Next;
+                return Ok(Step::Next);
             }
-            let read = counters::read_k2v(view, row_key.base()).and_then(|counts| {
-                let text = std::str::from_utf8(partition_key);
-                text.map(|text| (text.to_owned(), counts)).map_err(|e| TablesError::DamagedEntry {
-                    what: "an entry of the index of K2V partition keys",
-                    reason: e.to_string(),
-                })
-            });
-            match read {
-                Ok((_, counts)) if counts.entries == 0 => {}
-                Ok(read) => entries.push(read),
-                Err(error) => {
-                    failed = Some(error);
-                    return Step::Stop;
-                }
+            let counts = counters::read_k2v(view, row_key.base())?;
+            let text = std::str::from_utf8(partition_key).map_err(|e| TablesError::DamagedEntry {
+                what: "an entry of the index of K2V partition keys",
+                reason: e.to_string(),
+            })?;
+            if counts.entries > 0 {
+                entries.push((text.to_owned(), counts));
             }
-            Step::Next
+            Ok(Step::Next)
         })?;
-        failed.map_or(Ok((entries, next)), Err)
+        Ok((entries, next))
     }
 
     /// The totals of a bucket's items in a partition.
@@ -200,7 +193,7 @@ fn is_covered(stored: &Stored, key: &[u8], seen: Option<&Context>) -> Result<boo
     Ok(!stored.decode_short::<K2vItemRow>(key)?.item.is_newer_than(seen))
 }
 
-/// The sort keys of a range that changed after `since`; `None`: too many changes to look at.
+/// The sort keys of a range that changed after `since`. `None` if the log has more than `MAX_CHANGES` to examine.
 fn changes(
     view: &dyn View,
     base: &[u8],
@@ -272,7 +265,7 @@ impl RangePage<'_> {
         })
     }
 
-    /// The rows of these sort keys.
+    /// Fills the page with the rows of these sort keys.
     fn of(&mut self, changed: BTreeSet<Vec<u8>>) -> Result<(), TablesError> {
         let mut changed: Vec<Vec<u8>> = changed.into_iter().collect();
         if self.request.range.reverse {

@@ -41,9 +41,9 @@ pub async fn advance(node: &Node, remove_all: bool) -> Result<(), RpcError> {
     if update.advance.is_empty() && update.remove.is_empty() {
         return Ok(());
     }
-    let moved = commit_update(node, &update).await;
-    node.blocks.checkpoints.finish_update(update, moved.is_ok());
-    moved
+    let committed = commit_update(node, &update).await;
+    node.blocks.checkpoints.finish_update(update, committed.is_ok());
+    committed
 }
 
 async fn commit_update(node: &Node, update: &CheckpointUpdate) -> Result<(), RpcError> {
@@ -51,7 +51,7 @@ async fn commit_update(node: &Node, update: &CheckpointUpdate) -> Result<(), Rpc
     for disk in &update.advance {
         // A disk that hangs or is missing keeps its old checkpoint.
         if let Ok(Ok(end)) = tokio::time::timeout(CHECKPOINT_TIMEOUT, node.blocks.store.end(*disk)).await {
-            write_ahead::put_checkpoint(&mut batch, &end);
+            batch.extend(write_ahead::checkpoint_entry(&end));
         }
     }
     // Every put that wrote a record before those positions has started by now. Once these puts finish, their rows are in the engine, and
@@ -77,8 +77,8 @@ pub(crate) async fn replay_all(node: &Arc<Node>, records: Vec<StoredRedo>) -> Re
     if !records.is_empty() {
         tracing::info!(records = records.len(), "replaying write-ahead records");
     }
-    let mut carried = stream::iter(records).map(|stored| replay_one(node, stored)).buffer_unordered(PARALLEL);
-    while let Some(done) = carried.next().await {
+    let mut replays = stream::iter(records).map(|stored| replay_one(node, stored)).buffer_unordered(PARALLEL);
+    while let Some(done) = replays.next().await {
         done?;
     }
     staged_rows::recover(node).await
@@ -92,15 +92,14 @@ async fn replay_one(node: &Node, StoredRedo { block, location, redo }: StoredRed
             return Ok(());
         }
     };
-    let _alone = node.blocks.locks.of(&block).write().await;
+    let _guard = node.blocks.locks.of(&block).write().await;
     let known = node.blocks.locate(block).await?.is_some_and(|at| node.blocks.store.is_readable(&at));
     let mut entries = if known { Batch::new() } else { index_entry(block, &location) };
     if let Some(staged) = staged {
-        let tables = node.rows.plane()?.tables;
-        let key = node.rows.blocking(move |rows| Ok(tables.staged_key(&*rows.engine.snapshot(), &staged)?));
+        let key = node.rows.read_tables(move |tables, view| tables.staged_key(view, &staged));
         if let Some(key) = key.await? {
             entries.put(Space::Node, key, redo);
-            // A layout that was forced on the stopped node must not cost it acknowledged rows.
+            // Use the current epoch, so that a layout forced while the node was stopped does not lose acknowledged rows.
             let layout = node.control.cluster.layout();
             if layout.holds(node.id, layout.partition_of(&place_of_block(&block))) {
                 epoch = layout.epoch;

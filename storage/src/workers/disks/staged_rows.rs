@@ -32,21 +32,21 @@ use hayloft_proto::transport::body::Body;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// Blocks that are put at once.
+/// The maximum number of concurrent block puts.
 const PARALLEL: usize = 4;
 const RETRY: BackOff = BackOff { first: Duration::from_millis(100), longest: Duration::from_secs(1) };
 /// Added to the pause for each undecided row, because every attempt reads and sends its block.
 const RETRY_PER_ROW: Duration = Duration::from_millis(5);
 /// The timeout for asking other replicas about a row. Short, because its key is withheld meanwhile, and safety does not need the answer.
 const PEER_DEADLINE: Duration = Duration::from_secs(2);
-/// Keys that one warning names.
+/// The maximum number of keys listed in one warning.
 const WARN_KEYS: usize = 20;
 /// Failed attempts between two warnings.
 const WARN_EVERY: u32 = 30;
-/// Failed attempts after which a copy that this node cannot read counts as lost. Its disk may only be returning.
+/// Failed attempts after which a copy that this node cannot read counts as lost. Until then, its disk may still come back online.
 const READ_ATTEMPTS: u32 = 30;
 
-/// What an attempt may assume.
+/// Which losses a recovery attempt may treat as permanent.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Assume {
     Nothing,
@@ -122,15 +122,14 @@ pub(crate) async fn trust(node: &Arc<Node>) -> Result<(), RpcError> {
 }
 
 async fn entries(node: &Node) -> Result<Vec<(Bytes, Bytes)>, RpcError> {
-    node.rows
-        .blocking(|rows| {
-            let mut entries = Vec::new();
-            rows.engine.for_each(Space::Node, &staged::all(), &mut |key, value| {
-                entries.push((key.clone(), value.clone()));
-            })?;
-            Ok(entries)
-        })
-        .await
+    let read = node.rows.blocking(|rows| {
+        let mut entries = Vec::new();
+        rows.engine.for_each(Space::Node, &staged::all(), &mut |key, value| {
+            entries.push((key.clone(), value.clone()));
+        })?;
+        Ok(entries)
+    });
+    read.await
 }
 
 /// An entry's block reference and staged write.
@@ -146,12 +145,9 @@ fn staged_row(entry: Bytes, value: &[u8]) -> Option<StagedRow> {
     Some(StagedRow { entry, partition, row, has_events: !write.events.is_empty() })
 }
 
-/// The sync also makes the applied rows durable.
+/// Deletes staged entries. This commit's sync also makes the applied rows durable.
 async fn delete_entries(node: &Node, keys: Vec<Bytes>) -> Result<(), RpcError> {
-    let mut batch = Batch::new();
-    for key in keys {
-        batch.delete(Space::Node, key);
-    }
+    let batch = Batch::of_deletes(Space::Node, keys);
     node.rows.plane()?.commit.submit(Job::entries(batch)).await?;
     Ok(())
 }
@@ -183,7 +179,7 @@ async fn decide(node: &Node, staged: &Arc<StagedRow>, assume: Assume) -> Result<
         };
         apply(node, staged, write, assume).await?;
     }
-    // A write that has been replaced since may still have been acknowledged.
+    // Store the events even if the write has been superseded, because it may have been acknowledged.
     if staged.has_events { apply(node, staged, events, assume).await } else { Ok(()) }
 }
 
@@ -220,20 +216,21 @@ async fn fence(node: &Node, row: &ObjectRow) -> bool {
         return false;
     }
     let request = PrepareRow { row: staged::read_of(row), ballot, wanted: Wanted::Anything };
-    let ask = |other: &NodeId| cluster.call_at(layout.epoch, *other, &request, Body::empty(), PEER_DEADLINE);
+    let query_peer =
+        |other: &NodeId| cluster.call_at(layout.epoch, *other, &request, Body::empty(), PEER_DEADLINE);
     let is_older =
         |stored: &[u8]| codec::decode::<ObjectRow>(stored).is_ok_and(|stored| stored.stamp < row.stamp);
-    futures::future::try_join_all(others.iter().map(ask)).await.is_ok_and(|answers| {
-        answers.iter().all(|(answer, _)| {
-            matches!(answer.reply, Prepared::Promised { .. })
-                && answer.row.as_ref().is_none_or(|stored| is_older(stored))
+    futures::future::try_join_all(others.iter().map(query_peer)).await.is_ok_and(|responses| {
+        responses.iter().all(|(response, _)| {
+            matches!(response.reply, Prepared::Promised { .. })
+                && response.row.as_ref().is_none_or(|stored| is_older(stored))
         })
     })
 }
 
-fn other_replicas(node: &Node, place: &Hash) -> Vec<NodeId> {
+fn other_replicas(node: &Node, placement: &Hash) -> Vec<NodeId> {
     let layout = node.control.cluster.layout();
-    let mut others = layout.write_sets(layout.partition_of(place)).unwrap_or_default().concat();
+    let mut others = layout.write_sets(layout.partition_of(placement)).unwrap_or_default().concat();
     others.retain(|other| *other != node.id);
     others
 }
@@ -308,9 +305,10 @@ async fn is_only_here(node: &Node, block: Hash) -> bool {
     let cluster = &node.control.cluster;
     let (layout, others) = (cluster.layout(), other_replicas(node, &place_of_block(&block)));
     let request = HaveBlocks { blocks: vec![block] };
-    let ask = |other: &NodeId| cluster.call_at(layout.epoch, *other, &request, Body::empty(), CALL_DEADLINE);
-    let answers = futures::future::try_join_all(others.iter().map(ask)).await.unwrap_or_default();
-    !answers.is_empty() && answers.iter().all(|(reply, _)| reply.shares() == [Share::Nothing])
+    let query_peer =
+        |other: &NodeId| cluster.call_at(layout.epoch, *other, &request, Body::empty(), CALL_DEADLINE);
+    let responses = futures::future::try_join_all(others.iter().map(query_peer)).await.unwrap_or_default();
+    !responses.is_empty() && responses.iter().all(|(reply, _)| reply.shares() == [Share::Nothing])
 }
 
 async fn own_copy(node: &Node, block: Hash, assume: Assume) -> Result<Option<Bytes>, RpcError> {

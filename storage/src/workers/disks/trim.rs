@@ -31,7 +31,7 @@ pub const NAME: &str = "trim";
 const SCANNED_KEY: &[u8] = b"trim:scanned";
 /// The bounds of the pause between passes over the queue. Within them it is `block_grace`.
 const PAUSE_BOUNDS: (Duration, Duration) = (Duration::from_secs(1), Duration::from_secs(5));
-/// Added to the pause for each entry that stays, so that a long queue is not read all the time while a node is down.
+/// Added to the pause for each entry left in the queue, so that a long queue is not reread constantly while a node is down.
 const PAUSE_PER_ENTRY: Duration = Duration::from_micros(200);
 /// The bytes that the other nodes read for one confirmation.
 const BATCH_BYTES: u64 = 32 << 20;
@@ -116,7 +116,7 @@ fn is_queue_empty(engine: &dyn Engine) -> bool {
     queue::read(engine, &Kind::TrimBlock.range(), 1).is_ok_and(|entries| entries.is_empty())
 }
 
-/// Starts a block scan once this node is complete in a new layout with shares. It queues the copies that the layout has made too large.
+/// Starts a block scan once this node has synced a new layout with shares. The scan queues the copies that now exceed their share.
 async fn scan_after_change(
     background: &Arc<Background>,
     layout: &ActiveLayout,
@@ -138,7 +138,7 @@ async fn scan_after_change(
 }
 
 impl Pass {
-    /// Reads the next page, and keeps the candidates for which the other nodes' indexes show their shares. That question needs no disk
+    /// Reads the next page, and keeps the candidates for which the other nodes' indexes show their shares. That query needs no disk
     /// reads, so a node that is down or being refilled does not make the third one read its blocks in every pass.
     async fn read_next(
         &mut self,
@@ -148,23 +148,21 @@ impl Pass {
         let node = &background.node;
         let (from, grace, at) = (self.next.clone(), background.settings.block_grace, layout.clone());
         let page = pull::reading(node, move |node| read_page(node, &at, from, grace)).await?;
-        if !page.finished.is_empty() {
-            node.rows.plane()?.commit.submit(Job::done(page.finished)).await?;
-        }
+        pull::dequeue(node, page.finished).await?;
         background.trim_blocks(&page.damaged).await?;
         self.next = page.next;
         self.blocks += page.blocks;
         self.bytes += page.bytes;
-        let ask = |peer: NodeId, asked: Vec<&Candidate>| {
-            let message = HaveBlocks { blocks: asked.iter().map(|candidate| candidate.block).collect() };
+        let query_peer = |peer: NodeId, queried: Vec<&Candidate>| {
+            let message = HaveBlocks { blocks: queried.iter().map(|candidate| candidate.block).collect() };
             let needed: Vec<_> =
-                asked.iter().map(|candidate| layout.minimum_share(peer, candidate.partition)).collect();
+                queried.iter().map(|candidate| layout.minimum_share(peer, candidate.partition)).collect();
             async move {
                 let held = pull::ask(node, Source { peer, epoch: layout.epoch }, &message).await?.shares();
                 Ok(held.into_iter().zip(needed).map(|(held, needed)| held.covers(needed)).collect())
             }
         };
-        self.ready = self.agreed(node, layout, page.due, ask).await.into();
+        self.ready = self.confirmed_by_all(node, layout, page.due, query_peer).await.into();
         Ok(())
     }
 
@@ -184,15 +182,15 @@ impl Pass {
             bytes += u64::from(candidate.location.len);
             batch.push(candidate);
         }
-        let ask = |peer: NodeId, asked: Vec<&Candidate>| {
-            let blocks = asked.iter().map(|candidate| (candidate.block, candidate.references)).collect();
+        let query_peer = |peer: NodeId, queried: Vec<&Candidate>| {
+            let blocks = queried.iter().map(|candidate| (candidate.block, candidate.references)).collect();
             async move {
                 Ok(pull::ask(node, Source { peer, epoch: layout.epoch }, &ShowShares { blocks })
                     .await?
                     .confirmed)
             }
         };
-        let confirmed = self.agreed(node, layout, batch, ask).await;
+        let confirmed = self.confirmed_by_all(node, layout, batch, query_peer).await;
         let trims = stream::iter(confirmed).map(|candidate| async move {
             let Candidate { block, location, target, references, .. } = candidate;
             let trimmed =
@@ -216,39 +214,36 @@ impl Pass {
                 Ok(Trimmed::Outdated) | Err(_) => {}
             }
         }
-        if !finished.is_empty() {
-            node.rows.plane()?.commit.submit(Job::done(finished)).await?;
-        }
-        Ok(())
+        pull::dequeue(node, finished).await
     }
 
-    /// The candidates that every other node of their partition confirms. `ask` returns one node's answers, in order.
-    async fn agreed<F: Future<Output = Result<Vec<bool>, WorkerError>>>(
+    /// The candidates that every other node of their partition confirms. `query_peer` returns one node's answers, in order.
+    async fn confirmed_by_all<F: Future<Output = Result<Vec<bool>, WorkerError>>>(
         &mut self,
         node: &Node,
         layout: &ActiveLayout,
         candidates: Vec<Candidate>,
-        ask: impl Fn(NodeId, Vec<&Candidate>) -> F,
+        query_peer: impl Fn(NodeId, Vec<&Candidate>) -> F,
     ) -> Vec<Candidate> {
-        let mut asked: BTreeMap<NodeId, Vec<usize>> = BTreeMap::new();
+        let mut queried: BTreeMap<NodeId, Vec<usize>> = BTreeMap::new();
         for (at, candidate) in candidates.iter().enumerate() {
             let set = layout.current.nodes_of(candidate.partition).unwrap_or_default();
             for peer in set.into_iter().filter(|peer| *peer != node.id) {
-                asked.entry(peer).or_default().push(at);
+                queried.entry(peer).or_default().push(at);
             }
         }
-        let calls: Vec<F> = asked
+        let calls: Vec<F> = queried
             .iter()
-            .map(|(peer, which)| ask(*peer, which.iter().map(|at| &candidates[*at]).collect()))
+            .map(|(peer, indexes)| query_peer(*peer, indexes.iter().map(|at| &candidates[*at]).collect()))
             .collect();
         let mut refusals = vec![0; candidates.len()];
-        for ((peer, which), answers) in asked.into_iter().zip(join_all(calls).await) {
-            let answers = answers.unwrap_or_else(|error| {
+        for ((peer, indexes), responses) in queried.into_iter().zip(join_all(calls).await) {
+            let responses = responses.unwrap_or_else(|error| {
                 tracing::debug!(peer = %peer.short(), %error, "a node cannot confirm its shares");
                 Vec::new()
             });
-            for (position, at) in which.into_iter().enumerate() {
-                if answers.get(position) != Some(&true) {
+            for (position, at) in indexes.into_iter().enumerate() {
+                if responses.get(position) != Some(&true) {
                     refusals[at] += 1;
                     self.waits_for.insert(peer);
                 }
@@ -259,7 +254,7 @@ impl Pass {
         agreed.map(|(candidate, _)| candidate).collect()
     }
 
-    /// Updates the node's status. Until the last page is read, the previous pass may know of more.
+    /// Updates the node's trim statistics. Before the last page is read, the counts are partial and replace only smaller ones.
     fn publish(&self, background: &Background, is_over: bool) {
         let mut stats = background.block_work.trims.lock();
         if self.next.is_none() || self.blocks > stats.trim_blocks {

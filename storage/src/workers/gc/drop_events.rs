@@ -1,4 +1,4 @@
-//! The "drop events" worker: deletes the events that a change feed's marks have released (`common/docs/change-feed.md`, "Trimming").
+//! The "drop events" worker: deletes the events up to a feed's `dropped` watermark (`common/docs/change-feed.md`, "Trimming").
 //!
 //! Every replica does this for itself. No tombstones are needed, because a node ignores copies of the events that it has dropped.
 
@@ -35,11 +35,12 @@ impl Worker<Background> for DropEvents {
 
     async fn step(&self, background: &Arc<Background>, report: &Report) -> Result<Next, WorkerError> {
         let node = &background.node;
-        let pause = Schedule { delay: background.settings.drop_delay, each: Duration::ZERO }.look();
+        let pause = Schedule { delay: background.settings.drop_delay, per_rank_delay: Duration::ZERO }
+            .poll_interval();
         if node.control.cluster.layout().is_empty() {
             return Ok(Next::After(pause));
         }
-        let at_once = Schedule { delay: Duration::ZERO, each: Duration::ZERO };
+        let at_once = Schedule { delay: Duration::ZERO, per_rank_delay: Duration::ZERO };
         let eligible = self.0.lock().await.next(node, report, at_once, ONE_FEED, |_| true).await?;
         for (key, entry) in eligible.entries {
             if let Work::DropEvents { partition_key, until } = &entry.work {
@@ -62,13 +63,8 @@ async fn drop_until(
     loop {
         let partition_key = partition_key.to_vec();
         let read = move |node: &Node| {
-            tables.events_until(
-                &*node.rows.engine.snapshot(),
-                &partition_key,
-                until,
-                from.as_ref(),
-                JOB_EVENTS,
-            )
+            let view = node.rows.engine.snapshot();
+            tables.events_until(&*view, &partition_key, until, from.as_ref(), JOB_EVENTS)
         };
         let keys = pull::reading(node, read).await?;
         let count = keys.len();

@@ -23,12 +23,16 @@ const UNREACHABLE_TIMEOUT: Duration = Duration::from_secs(3);
 /// The limit while a connection is open or still being attempted. A bridge is tried only after the direct attempt has timed out.
 const CONNECTING_TIMEOUT: Duration = Duration::from_secs(15);
 
-/// Records what a peer knows. If that shows a rollback of this node, it stops serving, and the result is an error.
-pub(crate) async fn merge(node: &Node, told: &BTreeMap<NodeId, u64>, advance: bool) -> Result<(), RpcError> {
+/// Merges the collection rounds that a peer has recorded. If they show that this node was rolled back, it stops serving and returns an error.
+pub(crate) async fn merge(
+    node: &Node,
+    peer_rounds: &BTreeMap<NodeId, u64>,
+    advance: bool,
+) -> Result<(), RpcError> {
     let layout = node.control.cluster.layout();
-    let members = told.iter().filter(|(id, _)| **id == node.id || layout.has_role(**id));
-    let told = members.map(|(id, round)| (*id, *round)).collect();
-    if node.control.layout_store.merge_rounds(&told, advance).await? {
+    let members = peer_rounds.iter().filter(|(id, _)| **id == node.id || layout.has_role(**id));
+    let peer_rounds = members.map(|(id, round)| (*id, *round)).collect();
+    if node.control.layout_store.merge_rounds(&peer_rounds, advance).await? {
         return Ok(());
     }
     node.control.membership.record_rollback();
@@ -38,17 +42,13 @@ pub(crate) async fn merge(node: &Node, told: &BTreeMap<NodeId, u64>, advance: bo
 async fn exchange(
     node: &Node,
     peer: NodeId,
-    about: &BTreeSet<NodeId>,
+    nodes: &BTreeSet<NodeId>,
     advance: bool,
 ) -> Result<(), RpcError> {
-    let rounds = node.control.layout_store.rounds(about.iter().copied()).await;
-    match node
-        .control
-        .cluster
-        .call(peer, &ExchangeRounds { rounds, advance }, Body::empty(), CALL_DEADLINE)
-        .await
-    {
-        Ok((told, _)) => merge(node, &told, false).await,
+    let rounds = node.control.layout_store.rounds(nodes.iter().copied()).await;
+    let request = ExchangeRounds { rounds, advance };
+    match node.control.cluster.call(peer, &request, Body::empty(), CALL_DEADLINE).await {
+        Ok((peer_rounds, _)) => merge(node, &peer_rounds, false).await,
         // Release 0.3 keeps no rounds.
         Err(RpcError::Remote { code: RemoteCode::Unsupported, .. }) => Ok(()),
         Err(error) => Err(error),
@@ -63,36 +63,33 @@ pub(crate) async fn check(node: &Node, peer: NodeId) -> Result<(), RpcError> {
 /// Waits until another replica of each partition has answered, or this node has learned that it was rolled back. False after a timeout.
 pub(crate) async fn check_all_partitions(node: &Node) -> bool {
     let (control, layout) = (&node.control, node.control.cluster.layout());
-    let served = layout
-        .read_layout()
-        .partitions_of(node.id)
-        .into_iter()
-        .filter(|partition| control.serves(*partition));
+    let assigned = layout.read_layout().partitions_of(node.id);
+    let served = assigned.into_iter().filter(|partition| control.serves(*partition));
     let mut unchecked: BTreeSet<Vec<NodeId>> = served
         .filter_map(|partition| layout.read_layout().nodes_of(partition).ok())
         .filter(|set| set.len() > 1)
         .collect();
-    let ask = |peer: NodeId| async move {
+    let query_peer = |peer: NodeId| async move {
         while check(node, peer).await.is_err() && control.membership.newer_incarnation().is_none() {
             tokio::time::sleep(RETRY_INTERVAL).await;
         }
         peer
     };
     let peers: BTreeSet<NodeId> = unchecked.iter().flatten().copied().filter(|id| *id != node.id).collect();
-    let mut answers: FuturesUnordered<_> = peers.into_iter().map(ask).collect();
+    let mut responses: FuturesUnordered<_> = peers.into_iter().map(query_peer).collect();
     let (pool, began) = (control.cluster.pool(), node.env.now());
     let may_answer = |peer: &NodeId| {
         *peer != node.id && (pool.dial_error(*peer).is_none() || pool.peer_stats(*peer).connected)
     };
     while !unchecked.is_empty() {
-        let limit =
-            if unchecked.iter().flatten().any(may_answer) { CONNECTING_TIMEOUT } else { UNREACHABLE_TIMEOUT };
+        let is_connecting = unchecked.iter().flatten().any(may_answer);
+        let limit = if is_connecting { CONNECTING_TIMEOUT } else { UNREACHABLE_TIMEOUT };
         let waited = node.env.now().saturating_sub(began);
         if waited >= limit {
             return false;
         }
         let pause = UNREACHABLE_TIMEOUT.saturating_sub(waited).max(RETRY_INTERVAL);
-        if let Ok(Some(peer)) = tokio::time::timeout(pause, answers.next()).await {
+        if let Ok(Some(peer)) = tokio::time::timeout(pause, responses.next()).await {
             unchecked.retain(|set| !set.contains(&peer));
         }
     }
@@ -106,7 +103,7 @@ pub(super) async fn advance(node: &Node, replicas: &BTreeSet<NodeId>) -> Result<
         return Ok(());
     }
     try_join_all(others().map(|peer| exchange(node, *peer, replicas, true))).await?;
-    // After the replies, so that a rolled-back collector cannot advance to the round that the others know.
+    // Advance only after the replies. Otherwise a rolled-back node could reach the round that its peers recorded, hiding the rollback.
     merge(node, &BTreeMap::new(), true).await?;
     try_join_all(others().map(|peer| exchange(node, *peer, replicas, false))).await.map(drop)
 }

@@ -29,7 +29,7 @@ pub const NAME: &str = "layout";
 const RANK_DELAY: Duration = Duration::from_secs(2);
 /// The poll interval during a change, because nodes can go down or return without a notification.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
-/// With sparse gossip: the nodes that follow a change closely, and the time between checks on the others.
+/// With sparse gossip: how many nodes actively drive a change, and the poll interval of the standby nodes.
 const DRIVERS: usize = 3;
 const STANDBY_INTERVAL: Duration = Duration::from_secs(5);
 /// The poll interval otherwise. Every change wakes the worker.
@@ -46,7 +46,7 @@ pub struct LayoutDriver {
     displaced: Mutex<Displaced>,
 }
 
-/// How often a newer incarnation has displaced this process, and until when it yields to the present one.
+/// How often a newer incarnation has displaced this process, and until when it yields to that incarnation.
 #[derive(Default)]
 struct Displaced {
     times: usize,
@@ -136,13 +136,13 @@ impl LayoutDriver {
         let node = &background.node;
         let down = node.control.membership.down(background.settings.down_after);
         let mut ready = self.ready.lock();
-        let mut judged = Cow::Borrowed(layout);
+        let mut evaluated = Cow::Borrowed(layout);
         if node.control.planted.has(PlantedBug::PhaseSkipsHolder) {
-            let judged = judged.to_mut();
-            judged.old.iter_mut().chain([&mut judged.current]).for_each(|layout| layout.shares.clear());
+            let evaluated = evaluated.to_mut();
+            evaluated.old.iter_mut().chain([&mut evaluated.current]).for_each(|layout| layout.shares.clear());
         }
         // The others refuse proposals from a bridge, and from any other node without a role.
-        if !layout.has_role(node.id) || !may_advance(&judged, &node.control.membership.progress(), &down) {
+        if !layout.has_role(node.id) || !may_advance(&evaluated, &node.control.membership.progress(), &down) {
             *ready = None;
             return None;
         }
@@ -206,9 +206,9 @@ fn watch_nodes(node: &Node, layout: &ActiveLayout) -> Duration {
 /// Publishes the stored synced version by gossip. The layout sync worker publishes the remaining work.
 fn publish_synced(node: &Node) {
     let synced = node.control.synced();
-    let said = node.control.membership.progress().get(&node.id).copied().unwrap_or_default();
-    if said.synced != synced {
-        node.control.membership.set_progress(synced, said.partitions_left, said.blocks_left);
+    let published = node.control.membership.progress().get(&node.id).copied().unwrap_or_default();
+    if published.synced != synced {
+        node.control.membership.set_progress(synced, published.partitions_left, published.blocks_left);
     }
 }
 

@@ -37,7 +37,7 @@ const RETRY: Duration = Duration::from_secs(2);
 const BLOCK_PARTITIONS: usize = 4;
 /// The delay before missing blocks are checked again: the lower bound applies to few blocks, the upper to many.
 const RECHECK_DELAY_BOUNDS: (Duration, Duration) = (Duration::from_secs(1), Duration::from_secs(30));
-/// Resync has this long to try before all holders are asked whether a block is lost.
+/// How long resync may try to fetch a block before all replicas are queried to determine whether it is lost.
 const LOST_AFTER: Duration = Duration::from_secs(10);
 
 /// A partition to be completed.
@@ -55,12 +55,12 @@ struct Task {
 /// A node in the source set counts towards the quorum, because it holds what it acknowledged. A node that missed the change and was never
 /// complete always needs another source.
 fn plan(layout: &ActiveLayout, holdings: &Holdings, me: NodeId) -> Vec<Task> {
-    let late = layout.old.as_ref().is_none_or(|old| holdings.synced() < old.version);
+    let missed_change = layout.old.as_ref().is_none_or(|old| holdings.synced() < old.version);
     let task = |partition: Partition| {
         let (set, quorum) = layout.sources(partition).unwrap_or_default();
         let sources: Vec<NodeId> = set.iter().copied().filter(|node| *node != me).collect();
         let own = usize::from(sources.len() < set.len());
-        let needed = quorum.saturating_sub(own).max(usize::from(late)).min(sources.len());
+        let needed = quorum.saturating_sub(own).max(usize::from(missed_change)).min(sources.len());
         Task { partition, sources, needed }
     };
     holdings.to_sync(me, layout).into_iter().map(task).collect()
@@ -168,11 +168,8 @@ impl Worker<Background> for LayoutSync {
             }
             return Ok(Next::Again);
         }
-        node.control.membership.set_progress(
-            synced,
-            u32::try_from(rows_left).unwrap_or(u32::MAX),
-            blocks_left,
-        );
+        let partitions_left = u32::try_from(rows_left).unwrap_or(u32::MAX);
+        node.control.membership.set_progress(synced, partitions_left, blocks_left);
         Ok(if busy_with_rows || busy_with_blocks { Next::Again } else { Next::After(POLL_INTERVAL) })
     }
 }
@@ -278,8 +275,8 @@ async fn check_page(
     if blocks.from.is_none() {
         blocks.left = std::mem::take(&mut blocks.missing);
         blocks.done = blocks.left == 0;
-        let (few, many) = RECHECK_DELAY_BOUNDS;
-        let wait = Duration::from_millis(blocks.left.saturating_mul(10)).clamp(few, many);
+        let (min_delay, max_delay) = RECHECK_DELAY_BOUNDS;
+        let wait = Duration::from_millis(blocks.left.saturating_mul(10)).clamp(min_delay, max_delay);
         blocks.recheck_at = node.env.now() + wait;
         if blocks.done && blocks.lost > 0 {
             let lost = blocks.lost;
@@ -296,6 +293,8 @@ mod tests {
     use super::*;
     use hayloft_common::layout::{Layout, Parameters, Role, ZoneRedundancy, compute};
 
+    const PARAMETERS: Parameters =
+        Parameters { replication_factor: 3, zone_redundancy: ZoneRedundancy::AtLeast(1), coding: false };
     const ME: NodeId = NodeId([9; 32]);
 
     fn node(i: u8) -> NodeId {
@@ -304,11 +303,7 @@ mod tests {
 
     /// A layout of one partition on these nodes.
     fn on(before: &ActiveLayout, holders: &[u8]) -> ActiveLayout {
-        let parameters = Parameters {
-            replication_factor: holders.len(),
-            zone_redundancy: ZoneRedundancy::AtLeast(1),
-            coding: false,
-        };
+        let parameters = Parameters { replication_factor: holders.len(), ..PARAMETERS };
         let role = |i: &u8| {
             (node(*i), Role { zone: format!("z{i}"), capacity: 1 << 30, tags: vec![], witness: false })
         };
@@ -318,9 +313,7 @@ mod tests {
     }
 
     fn first(holders: &[u8]) -> ActiveLayout {
-        let parameters =
-            Parameters { replication_factor: 3, zone_redundancy: ZoneRedundancy::AtLeast(1), coding: false };
-        on(&ActiveLayout::empty(parameters, 0), holders)
+        on(&ActiveLayout::empty(PARAMETERS, 0), holders)
     }
 
     /// This node's tasks after it has learned these layouts in order.
@@ -339,28 +332,28 @@ mod tests {
     }
 
     #[test]
-    fn a_read_quorum_of_the_old_set_is_pulled_from_and_counts_a_member_of_it() {
+    fn plan_needs_a_read_quorum_of_the_old_set_including_this_node() {
         let old = first(&[1, 2, 3]);
         assert_eq!(tasks(&[&old, &on(&old, &[2, 3, 9])]), task(&[1, 2, 3], 2));
         let with_me = first(&[1, 2, 9]);
         assert_eq!(tasks(&[&with_me, &on(&with_me, &[2, 3, 9])]), task(&[1, 2], 1));
         assert_eq!(tasks(&[&with_me, &on(&with_me, &[1, 2, 9])]), [], "nothing moves");
-        assert_eq!(tasks(&[&with_me]), [], "the first layout is complete as it is");
-        assert_eq!(tasks(&[&old, &on(&old, &[1, 2, 4])]), [], "not this node's");
+        assert_eq!(tasks(&[&with_me]), [], "the first layout needs no sync");
+        assert_eq!(tasks(&[&old, &on(&old, &[1, 2, 4])]), [], "not assigned to this node");
     }
 
     #[test]
-    fn quorums_are_of_the_set_that_is_left() {
+    fn quorum_size_comes_from_the_old_replica_set() {
         let one = first(&[1]);
         assert_eq!(tasks(&[&one, &on(&one, &[1, 2, 9])]), task(&[1], 1));
         let five = first(&[1, 2, 3, 4, 5]);
         assert_eq!(tasks(&[&five, &on(&five, &[1, 2, 9])]), task(&[1, 2, 3, 4, 5], 3));
         let two = first(&[1, 9]);
-        assert_eq!(tasks(&[&two, &on(&two, &[1, 2, 9])]), task(&[1], 0), "it has all that was acknowledged");
+        assert_eq!(tasks(&[&two, &on(&two, &[1, 2, 9])]), task(&[1], 0), "it has every acknowledged write");
     }
 
     #[test]
-    fn one_that_comes_late_pulls_from_those_who_went_on_without_it() {
+    fn a_node_that_missed_the_change_pulls_from_the_new_replicas() {
         let old = first(&[1, 2, 3]);
         let introduced = on(&old, &[2, 3, 9]);
         let stable = introduced.next_phase().unwrap().next_phase().unwrap();
@@ -372,11 +365,11 @@ mod tests {
     }
 
     #[test]
-    fn each_source_counts_once_and_failures_are_waited_out() {
+    fn each_source_counts_once_and_failed_sources_back_off() {
         let mut state = State::default();
         let one = &task(&[1, 2, 3], 2)[0];
         state.pulled.entry(one.partition).or_default().extend([node(1), node(7)]);
-        assert!(!state.is_pulled(one), "one of them is no source");
+        assert!(!state.is_pulled(one), "node 7 is not a source");
         state.pulled.entry(one.partition).or_default().insert(node(3));
         assert!(state.is_pulled(one));
         let now = Duration::from_secs(10);

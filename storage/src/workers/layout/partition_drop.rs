@@ -100,7 +100,7 @@ impl Worker<Background> for PartitionDrop {
 }
 
 impl PartitionDrop {
-    /// Those of `leftovers` that were assigned to this node again, or else those whose blocks no present replica lacks.
+    /// The leftovers to drop now: those reassigned to this node or, if there are none, those whose current replicas have all their blocks.
     async fn not_needed(
         &self,
         background: &Background,
@@ -112,10 +112,10 @@ impl PartitionDrop {
         if node.control.planted.has(PlantedBug::OnlyRowsCount) {
             return leftovers;
         }
-        let (again, mut moved): (Vec<_>, Vec<_>) =
+        let (reassigned, mut moved): (Vec<_>, Vec<_>) =
             leftovers.into_iter().partition(|p| layout.holds(node.id, *p));
-        if !again.is_empty() || moved.is_empty() {
-            return again;
+        if !reassigned.is_empty() || moved.is_empty() {
+            return reassigned;
         }
         let is_current = |known: &Confirmed| {
             known.epoch == layout.epoch && node.env.now().saturating_sub(known.at) < CONFIRMATION_LIFETIME
@@ -148,7 +148,7 @@ impl PartitionDrop {
         if self.emptied.lock().contains(&partition) {
             return Ok(());
         }
-        let _alone = background.sync.lock(partition).await;
+        let _guard = background.sync.lock(partition).await;
         let commit = &node.rows.plane()?.commit;
         // After the barrier, every write admitted while this node held the partition is committed or refused.
         commit.barrier().await?;
@@ -165,7 +165,7 @@ impl PartitionDrop {
         Ok(())
     }
 
-    /// The next of the `lost` partitions, which ascend. Empty at the end of a pass; the next call starts a new one.
+    /// The next batch of the sorted `lost` partitions. Empty at the end of a pass; the next call starts a new one.
     fn next_batch(&self, lost: Vec<Partition>) -> Vec<Partition> {
         let mut last = self.last_tried.lock();
         let untried = lost.into_iter().filter(|partition| last.is_none_or(|last| *partition > last));

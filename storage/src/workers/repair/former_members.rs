@@ -1,6 +1,6 @@
 //! Blocks that only a former replica still has (`common/docs/data-safety.md`, "Former replicas").
 //!
-//! A node keeps a partition that has moved away while a present replica lacks blocks of it. A replica that has lost a block asks the other
+//! A node keeps a partition that has moved away while a current replica lacks blocks of it. A replica that has lost a block asks the other
 //! nodes for it.
 
 use super::resync_order::holders;
@@ -20,14 +20,14 @@ use std::time::Duration;
 
 const DEADLINE: Duration = Duration::from_secs(10);
 
-/// Those of `partitions` whose present replicas all answer that they lack no block.
+/// The subset of `partitions` whose current replicas all report no missing blocks.
 pub(crate) async fn complete_elsewhere(
     node: &Node,
     layout: &ActiveLayout,
     partitions: &[Partition],
 ) -> BTreeSet<Partition> {
     let replicas = |partition: &Partition| layout.current.nodes_of(*partition).unwrap_or_default();
-    let ask = async |replica: NodeId| {
+    let query_peer = async |replica: NodeId| {
         let cluster = &node.control.cluster;
         match cluster.call_at(layout.epoch, replica, &ReadIncomplete {}, Body::empty(), DEADLINE).await {
             Ok((incomplete, _)) => Some((replica, incomplete)),
@@ -36,11 +36,12 @@ pub(crate) async fn complete_elsewhere(
             Err(_) => None,
         }
     };
-    let asked: BTreeSet<NodeId> = partitions.iter().flat_map(replicas).collect();
-    let answers: BTreeMap<_, _> = join_all(asked.into_iter().map(ask)).await.into_iter().flatten().collect();
+    let peers: BTreeSet<NodeId> = partitions.iter().flat_map(replicas).collect();
+    let responses: BTreeMap<_, _> =
+        join_all(peers.into_iter().map(query_peer)).await.into_iter().flatten().collect();
     let is_complete = |partition: &Partition| {
         let has_all =
-            |replica: &NodeId| answers.get(replica).is_some_and(|lacking| !lacking.contains(partition));
+            |replica: &NodeId| responses.get(replica).is_some_and(|lacking| !lacking.contains(partition));
         replicas(partition).iter().all(has_all)
     };
     partitions.iter().copied().filter(is_complete).collect()
@@ -49,7 +50,7 @@ pub(crate) async fn complete_elsewhere(
 /// Removes the tasks that would release a block of another node's partition while a replica of it lacks blocks.
 ///
 /// A former replica that has lost its database has no references left to protect its blocks.
-pub(super) async fn keep_offered(node: &Node, tasks: &mut Vec<Task>) {
+pub(super) async fn defer_needed_releases(node: &Node, tasks: &mut Vec<Task>) {
     let layout = node.control.cluster.layout();
     let former_partition = |task: &Task| {
         let partition = layout.partition_of_key(task.block.as_bytes());
@@ -67,14 +68,14 @@ pub(super) async fn keep_offered(node: &Node, tasks: &mut Vec<Task>) {
 /// For each of the lost `blocks`, the nodes outside its replica set that hold a copy or a fragment.
 pub(super) async fn offers(node: &Node, blocks: &[Hash]) -> BTreeMap<Hash, Vec<NodeId>> {
     let cluster = &node.control.cluster;
-    let ask = async |peer: NodeId| {
+    let query_peer = async |peer: NodeId| {
         let is_outside = |block: &Hash| !holders(node, block).contains(&peer);
         let request = HaveBlocks { blocks: blocks.iter().copied().filter(is_outside).collect() };
         if request.blocks.is_empty() || node.control.planted.has(PlantedBug::OnlyRowsCount) {
             return Vec::new();
         }
-        let answer = cluster.call(peer, &request, Body::empty(), DEADLINE).await;
-        let shares = answer.map(|(reply, _)| reply.shares()).unwrap_or_default();
+        let response = cluster.call(peer, &request, Body::empty(), DEADLINE).await;
+        let shares = response.map(|(reply, _)| reply.shares()).unwrap_or_default();
         let held = request.blocks.into_iter().zip(shares).filter(|(_, share)| *share != Share::Nothing);
         held.map(|(block, _)| (block, peer)).collect()
     };
@@ -84,7 +85,7 @@ pub(super) async fn offers(node: &Node, blocks: &[Hash]) -> BTreeMap<Hash, Vec<N
     };
     let peers = node.control.membership.peers().into_iter().map(|peer| peer.id).filter(may_store);
     let mut offers = BTreeMap::<Hash, Vec<NodeId>>::new();
-    for (block, peer) in join_all(peers.map(ask)).await.into_iter().flatten() {
+    for (block, peer) in join_all(peers.map(query_peer)).await.into_iter().flatten() {
         offers.entry(block).or_default().push(peer);
     }
     offers

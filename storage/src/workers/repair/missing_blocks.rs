@@ -21,7 +21,7 @@ const MAX_QUERY_BLOCKS: usize = 4096;
 /// Missing blocks among some references.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Missing {
-    /// Each once, in order.
+    /// Sorted and deduplicated.
     pub missing: Vec<Hash>,
     /// The stored key to continue from; `None` at the end of the partition.
     pub next: Option<Vec<u8>>,
@@ -65,7 +65,7 @@ pub async fn lost(
     partition: Partition,
     blocks: &[Hash],
 ) -> BTreeSet<Hash> {
-    // For each block that is not known to be whole, what the nodes have of it together.
+    // The combined share across the nodes, for each block that is not yet known to be recoverable.
     let mut lost = BTreeMap::new();
     for block in blocks {
         let own = if layout.has_shares(partition) { node.blocks.locate(*block).await } else { Ok(None) };
@@ -77,21 +77,21 @@ pub async fn lost(
     let holders: BTreeSet<NodeId> = sets.into_iter().flatten().filter(may_have).collect();
     for peer in holders {
         let source = Source { peer, epoch: layout.epoch };
-        let question: Vec<Hash> = lost.keys().copied().collect();
-        for some in question.chunks(MAX_QUERY_BLOCKS) {
-            let answer = pull::ask(node, source, &HaveBlocks { blocks: some.to_vec() }).await;
-            let Ok(answer) = answer else {
+        let candidates: Vec<Hash> = lost.keys().copied().collect();
+        for chunk in candidates.chunks(MAX_QUERY_BLOCKS) {
+            let response = pull::ask(node, source, &HaveBlocks { blocks: chunk.to_vec() }).await;
+            let Ok(response) = response else {
                 if layout.newest().roles.contains_key(&peer) {
                     return BTreeSet::new();
                 }
-                let purged = given_up(node, layout, question.clone()).await;
+                let purged = acknowledged_losses(node, layout, candidates.clone()).await;
                 lost.retain(|block, _| purged.contains(block));
                 break;
             };
-            if answer.have.len() != some.len() {
+            if response.have.len() != chunk.len() {
                 return BTreeSet::new();
             }
-            for (block, share) in some.iter().zip(answer.shares()) {
+            for (block, share) in chunk.iter().zip(response.shares()) {
                 lost.entry(*block).and_modify(|known: &mut Share| *known = known.join(share));
             }
         }
@@ -100,13 +100,14 @@ pub async fn lost(
     lost.into_keys().collect()
 }
 
-async fn given_up(node: &Arc<Node>, layout: &ActiveLayout, blocks: Vec<Hash>) -> BTreeSet<Hash> {
+async fn acknowledged_losses(node: &Arc<Node>, layout: &ActiveLayout, blocks: Vec<Hash>) -> BTreeSet<Hash> {
     let tables = Tables::new(layout.current.bits);
     let read = pull::reading(node, move |node| {
         let view = node.rows.engine.snapshot();
         let overlay = Overlay::new(&*view);
-        let is_written_off = |block: &Hash| tables.is_written_off(&overlay, block).unwrap_or(false);
-        Ok(blocks.into_iter().filter(is_written_off).collect::<BTreeSet<_>>())
+        let is_block_loss_acknowledged =
+            |block: &Hash| tables.is_block_loss_acknowledged(&overlay, block).unwrap_or(false);
+        Ok(blocks.into_iter().filter(is_block_loss_acknowledged).collect::<BTreeSet<_>>())
     });
     read.await.unwrap_or_default()
 }

@@ -83,18 +83,18 @@ impl Round {
 impl Peers {
     /// Updates the peers' connection state and the epoch. With `all`, every peer becomes due. `nodes` are sorted.
     fn refresh_peers(&mut self, now: Duration, epoch: u64, nodes: &[(NodeId, bool)], all: bool) {
-        let moved = std::mem::replace(&mut self.epoch, epoch) != epoch;
+        let is_new_epoch = std::mem::replace(&mut self.epoch, epoch) != epoch;
         self.peers.retain(|id, _| nodes.binary_search_by_key(id, |(node, _)| *node).is_ok());
         for (node, connected) in nodes {
             let peer = self.peers.entry(*node).or_insert_with(|| Peer { due: now, ..Peer::default() });
-            let back = *connected && !peer.connected;
+            let reconnected = *connected && !peer.connected;
             peer.connected = *connected;
             peer.is_compared &= *connected;
-            if moved || !connected {
+            if is_new_epoch || !connected {
                 peer.round = None;
             }
             peer.is_requested = peer.round.is_some() && (peer.is_requested || all);
-            if moved || back || all {
+            if is_new_epoch || reconnected || all {
                 peer.due = now;
                 peer.failures = 0;
             }
@@ -119,9 +119,7 @@ impl Peers {
     fn put_back(&mut self, id: NodeId, now: Duration, round: Result<Round, ()>, interval: Duration) {
         let Some(peer) = self.peers.get_mut(&id) else { return };
         match round {
-            Ok(round) if !round.is_over() => {
-                peer.round = Some(round);
-            }
+            Ok(round) if !round.is_over() => peer.round = Some(round),
             Ok(round) if !round.failed => {
                 (peer.failures, peer.is_compared) = (0, true);
                 peer.due = if peer.is_requested { now } else { now + interval };
@@ -172,12 +170,8 @@ impl Worker<Background> for TableSync {
                 peers.partners.iter().map(|id| (*id, pool.peer_stats(*id).connected)).collect();
             let interruptions = if is_sparse { membership.interruptions(&peers.partners) } else { 0 };
             let was_interrupted = std::mem::replace(&mut peers.interruptions, interruptions) != interruptions;
-            peers.refresh_peers(
-                now,
-                layout.epoch,
-                &nodes,
-                background.sync.take_compare_request() || was_interrupted,
-            );
+            let are_all_due = background.sync.take_compare_request() || was_interrupted;
+            peers.refresh_peers(now, layout.epoch, &nodes, are_all_due);
             background.sync.set_catching_up(peers.is_catching_up());
             peers.choose(now)
         };
@@ -242,8 +236,9 @@ async fn slice(
     let node = &background.node;
     let source = Source { peer, epoch: round.epoch };
     if round.differing.is_empty() {
-        let some: Vec<Partition> = round.partitions.drain(..MAX_TOTALS.min(round.partitions.len())).collect();
-        match pull::compare(node, source, &some).await {
+        let chunk: Vec<Partition> =
+            round.partitions.drain(..MAX_TOTALS.min(round.partitions.len())).collect();
+        match pull::compare(node, source, &chunk).await {
             Ok(compared) => round.differing.extend(compared.differing),
             Err(error) => {
                 report_error(node, peer, &error, report);
@@ -320,9 +315,9 @@ mod tests {
         assert_eq!(chosen(&mut peers, secs(602)), [node(1)]);
 
         peers.refresh_peers(secs(4), 1, &[(node(1), false)], false);
-        assert!(chosen(&mut peers, secs(700)).is_empty(), "nobody there");
+        assert!(chosen(&mut peers, secs(700)).is_empty(), "the peer is down");
         peers.refresh_peers(secs(5), 1, &up, false);
-        assert_eq!(chosen(&mut peers, secs(5)), [node(1)], "it is back");
+        assert_eq!(chosen(&mut peers, secs(5)), [node(1)], "the peer reconnected");
         assert!(peers.is_catching_up());
         peers.put_back(node(1), secs(6), Ok(round(0)), INTERVAL);
         assert!(!peers.is_catching_up());
@@ -330,16 +325,16 @@ mod tests {
         assert_eq!(chosen(&mut peers, secs(7)), [node(1)], "a new epoch");
         peers.put_back(node(1), secs(8), Ok(round(0)), INTERVAL);
         peers.refresh_peers(secs(9), 2, &up, true);
-        assert_eq!(chosen(&mut peers, secs(9)), [node(1)], "asked for");
+        assert_eq!(chosen(&mut peers, secs(9)), [node(1)], "requested");
         peers.put_back(node(1), secs(10), Ok(round(1)), INTERVAL);
         peers.refresh_peers(secs(11), 2, &up, true);
         assert_eq!(chosen(&mut peers, secs(11)), [node(1)]);
         peers.put_back(node(1), secs(12), Ok(round(0)), INTERVAL);
-        assert_eq!(chosen(&mut peers, secs(12)), [node(1)], "asked for during a round");
+        assert_eq!(chosen(&mut peers, secs(12)), [node(1)], "requested during a round");
     }
 
     #[test]
-    fn failures_are_tried_again_later_and_later_and_begun_rounds_go_first() {
+    fn failures_back_off_exponentially_and_running_rounds_go_first() {
         let mut peers = Peers::default();
         let up = [(node(1), true), (node(2), true), (node(3), true)];
         peers.refresh_peers(secs(1), 1, &up, false);

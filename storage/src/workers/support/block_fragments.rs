@@ -1,6 +1,6 @@
 //! Makes this node's fragment of a block, and checks it on the disk before anything relies on it (invariant P4).
 //!
-//! A record's checksum is computed after the coding, so it would cover a bit that flipped in memory. Only a rebuild finds that.
+//! A record's checksum is computed after erasure coding, so it cannot detect a bit that flipped in memory. Only a rebuild can.
 
 use crate::blocks::Location;
 use crate::node::Node;
@@ -12,7 +12,7 @@ use hayloft_common::hash::Hash;
 use hayloft_common::planted::PlantedBug;
 
 /// The fragment `index` of the block in `whole`; `None` if the block should stay whole.
-pub(crate) async fn cut(
+pub(crate) async fn make(
     node: &Node,
     block: Hash,
     whole: &Bytes,
@@ -24,15 +24,15 @@ pub(crate) async fn cut(
     } else {
         (block, whole.clone())
     };
-    let cut = node.rows.blocking(move |_| Ok(fragment::cut(&whole, &block, index))).await??;
+    let encoded = node.rows.blocking(move |_| Ok(fragment::cut(&whole, &block, index))).await??;
     if planted.has(PlantedBug::FlipFragmentBits) && index == PARITY && node.env.random_u64().is_multiple_of(3)
     {
-        let flip = |cut: Bytes| {
-            cut.iter().enumerate().map(|(at, byte)| byte ^ u8::from(at == cut.len() / 4)).collect()
+        let flip = |encoded: Bytes| {
+            encoded.iter().enumerate().map(|(at, byte)| byte ^ u8::from(at == encoded.len() / 4)).collect()
         };
-        return Ok(cut.map(flip));
+        return Ok(encoded.map(flip));
     }
-    Ok(cut)
+    Ok(encoded)
 }
 
 /// Reads back the fragment at `location`, and checks it with the help of the whole block.
@@ -42,10 +42,8 @@ pub(crate) async fn verify(
     location: &Location,
     whole: Bytes,
 ) -> Result<(), WorkerError> {
-    if [PlantedBug::ParityUnchecked, PlantedBug::CodeTheEnvelope]
-        .into_iter()
-        .any(|bug| node.control.planted.has(bug))
-    {
+    let planted = node.control.planted;
+    if planted.has(PlantedBug::ParityUnchecked) || planted.has(PlantedBug::CodeTheEnvelope) {
         return Ok(());
     }
     let stored = node.blocks.store.get(&block, location).await?;

@@ -7,7 +7,7 @@ use super::{
 use crate::api::authorize::Permit;
 use crate::api::s3::copy_source::{COPY_SOURCE, CopySource, parse_copy_source};
 use crate::api::s3::encryption::upload_error;
-use crate::api::s3::error::{Code, S3Error, S3Result, precondition_failed};
+use crate::api::s3::error::{S3Error, S3Result, precondition_failed};
 use crate::api::s3::headers::{self, REDIRECT};
 use crate::api::s3::xml::XmlWriter;
 use crate::api::s3::{S3Response, checksum, conceal, storage_class};
@@ -32,7 +32,7 @@ async fn open_source(cx: &Context) -> S3Result<(Permit, CopySource, ObjectHead)>
     let mut head = head.await.map_err(|error| {
         let error = match error {
             // A delete marker can't be a source.
-            DomainError::DeleteMarker { .. } => S3Error::new(Code::InvalidRequest, error.to_string()),
+            DomainError::DeleteMarker { .. } => S3Error::invalid_request(error.to_string()),
             error => error.into(),
         };
         conceal::error(&permit, error)
@@ -78,8 +78,7 @@ pub(in crate::api::s3) async fn object(cx: Context, bucket: Arc<Bucket>) -> S3Re
     let class = storage_class::requested(&request.headers)?;
     let changes_storage = class.is_some() || changes_encryption(&cx, &head, mode.as_ref());
     if to_itself && !replace && redirect.is_none() && !changes_storage {
-        return Err(S3Error::new(
-            Code::InvalidRequest,
+        return Err(S3Error::invalid_request(
             "This copy request is illegal because it is trying to copy an object to itself without changing the object's metadata, storage class, website redirect location or encryption attributes.",
         ));
     }
@@ -110,9 +109,9 @@ pub(in crate::api::s3) async fn object(cx: Context, bucket: Arc<Bucket>) -> S3Re
 
 /// Whether a copy names an algorithm, or its mode differs from the source's. No mode counts as `AES256`.
 fn changes_encryption(cx: &Context, source: &ObjectHead, mode: Option<&Encryption>) -> bool {
-    let of_source = source.metadata().encryption();
+    let source_mode = source.metadata().encryption();
     cx.encryption.algorithm().is_some()
-        || mode.unwrap_or(&Encryption::Aes256) != of_source.as_ref().unwrap_or(&Encryption::Aes256)
+        || mode.unwrap_or(&Encryption::Aes256) != source_mode.as_ref().unwrap_or(&Encryption::Aes256)
 }
 
 /// Reports the source's version id, unless its bucket is unversioned.
@@ -137,7 +136,7 @@ fn with_redirect(source: &ObjectMetadata, redirect: Option<String>) -> ObjectMet
 }
 
 pub(in crate::api::s3) async fn part(cx: Context, bucket: Arc<Bucket>) -> S3Result<S3Response> {
-    let number = cx.request.part_to_write()?;
+    let number = cx.request.required_part_number()?;
     let upload = cx.request.upload_id()?;
     let range = match cx.request.header("x-amz-copy-source-range")? {
         None => None,

@@ -7,7 +7,7 @@ use super::{Context, set};
 use crate::api::auth::SignatureVersion;
 use crate::api::s3::S3Response;
 use crate::api::s3::copy_source::CopySource;
-use crate::api::s3::error::{Code, S3Error, S3Result};
+use crate::api::s3::error::{S3Error, S3Result};
 use crate::api::s3::event_record::{self, Message, Source};
 use crate::api::s3::request::S3Request;
 use crate::data::items::poll::PollPermit;
@@ -37,14 +37,14 @@ pub(in crate::api::s3) async fn listen(cx: Context, bucket: Arc<Bucket>) -> S3Re
     let request = &cx.request;
     if request.requester.caller.signature == Some(SignatureVersion::V2) {
         // Version 2 does not sign `events`, so a presigned listing could be turned into this call.
-        return Err(S3Error::new(Code::InvalidRequest, "Listening for events requires signature version 4."));
+        return Err(S3Error::invalid_request("Listening for events requires signature version 4."));
     }
     let (filter, ping_interval) = (Arc::new(filter(request)?), ping_interval(request)?);
     let count = usize::from(bucket.row.index_shards);
     let resumed =
         request.query.get(AFTER).map(|text| Position::parse(text, bucket.id(), count)).transpose()?;
     let poll = cx.gateway.items.admit_poll(count, request.requester.is_anonymous())?;
-    // Clients rely on getting an event for every write that begins after the response's head.
+    // Clients rely on getting an event for every write that begins after the response headers are sent.
     let opened = cx.gateway.control.open_feed(bucket.id()).await?;
     let position = resumed.unwrap_or_else(|| Position { bucket: bucket.id(), cursors: opened.clone() });
     let cursors = opened.into_iter().zip(position.cursors.iter().copied());
@@ -200,7 +200,7 @@ impl Listener {
         let Self { cx, position, .. } = self;
         let source = source(cx);
         let mut text = Vec::new();
-        // A line's cursor resumes at the next event. Events of one date are then repeated, never skipped.
+        // A line's cursor resumes at the next event. Events with the same timestamp are then repeated, never skipped.
         let mut write = |message: Option<Message>, next: usize| {
             let date = batch.events.get(next).map_or(batch.cursor.date, |event| event.date.saturating_sub(1));
             position.cursors[shard] = Cursor { date, ..batch.cursor };

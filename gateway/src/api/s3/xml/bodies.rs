@@ -43,12 +43,15 @@ pub(super) fn root(bytes: &[u8], name: &str) -> S3Result<Element> {
     Err(S3Error::malformed_xml(format!("the root element is not {name}")))
 }
 
+fn check_children(element: &Element, known: &[&str]) -> S3Result<()> {
+    let unknown = element.unknown_child(known);
+    unknown.map_or(Ok(()), |name| Err(S3Error::malformed_xml(format!("unknown element {name}"))))
+}
+
 /// Parses the body of DeleteObjects.
 pub fn parse_delete(bytes: &[u8]) -> S3Result<DeleteRequest> {
     let root = root(bytes, "Delete")?;
-    if let Some(name) = root.unknown_child(&["Object", "Quiet"]) {
-        return Err(S3Error::malformed_xml(format!("unknown element {name}")));
-    }
+    check_children(&root, &["Object", "Quiet"])?;
     let has_quiet = root.children.iter().any(|c| c.name == "Quiet");
     let quiet = match root.child_text("Quiet").map(str::trim) {
         Some("true") => true,
@@ -58,9 +61,7 @@ pub fn parse_delete(bytes: &[u8]) -> S3Result<DeleteRequest> {
     };
     let mut objects = Vec::new();
     for object in root.children.iter().filter(|c| c.name == "Object") {
-        if let Some(name) = object.unknown_child(&["Key", "VersionId", "ETag", "Size", "LastModifiedTime"]) {
-            return Err(S3Error::malformed_xml(format!("unknown element {name}")));
-        }
+        check_children(object, &["Key", "VersionId", "ETag", "Size", "LastModifiedTime"])?;
         let version = match object.child_text("VersionId").map(str::trim) {
             Some("") => None,
             Some(text) => Some(
@@ -83,12 +84,8 @@ pub fn parse_delete(bytes: &[u8]) -> S3Result<DeleteRequest> {
             text => Ok(text),
         };
         let condition = condition::of_entry(field("ETag")?, field("Size")?, field("LastModifiedTime")?)?;
-        objects.push(DeletedObject {
-            key: key.to_owned(),
-            version,
-            holds: condition,
-            etag: field("ETag")?.map(str::to_owned),
-        });
+        let etag = field("ETag")?.map(str::to_owned);
+        objects.push(DeletedObject { key: key.to_owned(), version, holds: condition, etag });
     }
     if objects.is_empty() || objects.len() > MAX_LIST_PAGE {
         return Err(S3Error::malformed_xml("it must name 1 to 1000 objects"));
@@ -99,9 +96,7 @@ pub fn parse_delete(bytes: &[u8]) -> S3Result<DeleteRequest> {
 /// Parses the body of CompleteMultipartUpload.
 pub fn parse_complete(bytes: &[u8]) -> S3Result<Vec<CompletedPart>> {
     let root = root(bytes, "CompleteMultipartUpload")?;
-    if let Some(name) = root.unknown_child(&["Part"]) {
-        return Err(S3Error::malformed_xml(format!("unknown element {name}")));
-    }
+    check_children(&root, &["Part"])?;
     if root.children.is_empty() || root.children.len() > usize::from(MAX_PARTS) {
         return Err(S3Error::malformed_xml("it must name 1 to 10000 parts"));
     }
@@ -142,7 +137,7 @@ mod tests {
     use proptest::prelude::*;
 
     #[test]
-    fn deletes_are_read_with_keys_as_they_are() {
+    fn delete_objects_body_keeps_keys_verbatim() {
         let xml = b"<Delete xmlns=\"x\"><Object><Key> a\t</Key></Object><Object><Key>b</Key><VersionId>null</VersionId></Object><Object><ETag>&quot;e&quot;</ETag><Key>c</Key></Object><Object><Key>d</Key><ETag>*</ETag></Object><Quiet>true</Quiet></Delete>";
         let object =
             |key: &str, version, holds| DeletedObject { key: key.into(), version, holds, etag: None };
@@ -159,7 +154,7 @@ mod tests {
     }
 
     #[test]
-    fn deletes_that_ask_for_more_are_refused() {
+    fn invalid_delete_objects_bodies_are_rejected() {
         for (xml, code) in [
             ("<Delete></Delete>", Code::MalformedXML),
             ("<Delete><Object/></Delete>", Code::MalformedXML),
@@ -182,7 +177,7 @@ mod tests {
     }
 
     #[test]
-    fn completes_are_read() {
+    fn complete_multipart_upload_body_is_parsed() {
         let xml = b"<CompleteMultipartUpload><Part><PartNumber>1</PartNumber><ETag>\"abc\"</ETag><ChecksumCRC32>AQIDBA==</ChecksumCRC32></Part><Part><ETag>&quot;d&quot;</ETag><PartNumber>20000</PartNumber></Part></CompleteMultipartUpload>";
         let parts = parse_complete(xml).unwrap();
         assert_eq!(parts[0].checksum, Some((ChecksumAlgorithm::Crc32, vec![1, 2, 3, 4])));
@@ -198,7 +193,7 @@ mod tests {
     }
 
     #[test]
-    fn any_location_constraint_will_do() {
+    fn any_location_constraint_is_accepted() {
         let check = |inner: &str| {
             let xml = format!("<CreateBucketConfiguration>{inner}</CreateBucketConfiguration>");
             parse_create_bucket(xml.as_bytes()).map(drop).map_err(|e| e.code)
@@ -214,7 +209,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn any_bytes_are_taken(bytes in proptest::collection::vec(any::<u8>(), 0..100)) {
+        fn arbitrary_bytes_do_not_panic(bytes in proptest::collection::vec(any::<u8>(), 0..100)) {
             let _ = (parse_delete(&bytes), parse_complete(&bytes), parse_create_bucket(&bytes));
         }
     }

@@ -51,8 +51,7 @@ pub fn parse(bytes: &[u8]) -> Result<Element, XmlError> {
     loop {
         let event = reader.read_event().map_err(|e| XmlError::Syntax(e.to_string()))?;
         match event {
-            Event::Start(start) | Event::Empty(start) if root.is_some() && stack.is_empty() => {
-                let _ = start;
+            Event::Start(_) | Event::Empty(_) if root.is_some() && stack.is_empty() => {
                 return Err(XmlError::Rule("there is more than one root element"));
             }
             Event::Start(start) => {
@@ -115,10 +114,8 @@ fn add_text(stack: &mut [Element], text: &str) -> Result<(), XmlError> {
 }
 
 fn resolve(reference: &BytesRef<'_>) -> Result<char, XmlError> {
-    match reference.resolve_char_ref() {
-        Ok(Some(c)) => return Ok(c),
-        Ok(None) => {}
-        Err(error) => return Err(XmlError::Syntax(error.to_string())),
+    if let Some(c) = reference.resolve_char_ref().map_err(|e| XmlError::Syntax(e.to_string()))? {
+        return Ok(c);
     }
     let name: &str = reference;
     match name {
@@ -146,7 +143,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_document_is_refused() {
+    fn malformed_xml_is_rejected() {
         let deep = "<a>".repeat(20) + &"</a>".repeat(20);
         for xml in [
             "",
@@ -167,13 +164,13 @@ mod tests {
 
     proptest! {
         #[test]
-        fn any_bytes_are_taken(bytes in proptest::collection::vec(any::<u8>(), 0..200), text in "(<[a-c/!?]{0,3}>?|&[a-z#0-9]{0,4};|[a-z ]){0,30}") {
+        fn arbitrary_bytes_do_not_panic(bytes in proptest::collection::vec(any::<u8>(), 0..200), text in "(<[a-c/!?]{0,3}>?|&[a-z#0-9]{0,4};|[a-z ]){0,30}") {
             let _ = parse(&bytes);
             let _ = parse(text.as_bytes());
         }
 
         #[test]
-        fn what_the_writer_escapes_the_reader_gives_back(text in "[^\u{0}-\u{1f}\u{7f}-\u{9f}\u{fffe}\u{ffff}]*") {
+        fn escaped_text_round_trips(text in "[^\u{0}-\u{1f}\u{7f}-\u{9f}\u{fffe}\u{ffff}]*") {
             let mut xml = super::super::XmlWriter::with_root("R");
             xml.text("K", &text).close("R");
             let root = parse(xml.finish().as_bytes()).unwrap();

@@ -15,7 +15,7 @@ use std::time::Duration;
 /// Requests in flight at once.
 pub(super) const CONCURRENCY: usize = 16;
 /// Reading stops this many events after the oldest undelivered one. It bounds memory, and the duplicates after a restart.
-/// If that one is rejected, only undelivered events count.
+/// If the oldest one was rejected, only undelivered events count towards the limit.
 const WINDOW: u64 = 10_000;
 const RETRY: BackOff = BackOff { first: Duration::from_secs(1), longest: Duration::from_mins(5) };
 /// All sending pauses after each [`CONCURRENCY`] failures in a row, so that a whole backlog is not sent to a target that is down.
@@ -23,11 +23,11 @@ const PAUSE: BackOff = BackOff { first: Duration::from_secs(1), longest: Duratio
 
 /// After this many rejections, an event that is singled out no longer holds back its key.
 const DETACH_REJECTIONS: u32 = 5;
-/// So many that a receiver which fails at random does not cause a drop.
+/// Rejections required before a drop. High enough that a receiver which fails at random does not cause one.
 const DROP_REJECTIONS: u32 = 20;
 /// How long an operator has to fix the receiver before an event that is singled out is dropped.
 const DROP_AFTER: Duration = Duration::from_hours(24);
-/// The same once a [`WINDOW`] of events has followed it, because a restart would repeat them all.
+/// Replaces [`DROP_AFTER`] once a [`WINDOW`] of events has followed the rejected one, because a restart would resend them all.
 const DROP_AFTER_IF_BUSY: Duration = Duration::from_hours(1);
 
 /// Why an entry was not delivered.
@@ -49,7 +49,7 @@ pub(super) struct Position {
     pub(super) stamp: Stamp,
     /// Reading from this cursor gives the event again.
     pub(super) before: Cursor,
-    /// Reading from this cursor does not.
+    /// Reading from this cursor skips the event.
     pub(super) after: Cursor,
 }
 
@@ -63,14 +63,14 @@ struct Entry<T> {
     /// How often it was sent as a [`Queue::probe`].
     probes: u32,
     rejections: Option<Rejections>,
-    /// It has left its key's lane.
+    /// The entry was removed from its key's lane, so it no longer blocks later events of that key.
     is_detached: bool,
 }
 
 struct Rejections {
     count: u32,
     since: Duration,
-    /// [`Queue::requests`] at the last one.
+    /// The value of [`Queue::requests`] at the last rejection.
     requests: u64,
     /// The receiver accepted another event just before the entry's latest attempt.
     is_singled_out: bool,
@@ -138,7 +138,7 @@ impl<T> Queue<T> {
         self.entries.get(&id).map(|entry| &entry.item)
     }
 
-    /// The entries that one message can stand for, in the order of the feed: `taken`, and all that are not detached.
+    /// The entries that one message can summarize, in feed order: `taken`, and all that are not detached.
     pub(super) fn backlog(&self, taken: Id) -> Vec<Id> {
         self.entries
             .iter()
@@ -231,7 +231,7 @@ impl<T> Queue<T> {
     pub(super) fn succeeded(&mut self, id: Id) {
         self.last_accepted =
             self.last_accepted.max(self.entries.get(&id).and_then(|entry| entry.request).unwrap_or(0));
-        // After a probe, the next attempt of the rejected event decides about its key.
+        // After a successful probe, retry the rejected event at once to decide whether it still blocks its key.
         if let Some(current) = self.waits_for(id)
             && let Some(entry) = self.entries.get(&current)
             && self.retries.remove(&(entry.retry_at, current))

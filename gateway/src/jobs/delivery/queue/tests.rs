@@ -67,7 +67,7 @@ fn retries_back_off_from_a_second_to_five_minutes() {
 }
 
 #[test]
-fn a_target_that_is_down_gets_few_requests_and_its_backlog_at_once_when_it_is_back() {
+fn outage_limits_requests_and_recovery_drains_the_backlog() {
     let (mut queue, mut now, mut requests) = (Queue::new(), START, 0);
     for key in 0..500 {
         push(&mut queue, &key.to_string(), 1);

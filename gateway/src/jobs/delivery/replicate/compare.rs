@@ -24,7 +24,7 @@ const MAX_TOKEN_FAILURES: u32 = 5;
 
 /// A comparison in memory.
 struct Pass {
-    /// Up to the last page that was queued.
+    /// The progress up to the last queued page.
     progress: Comparison,
     next: Option<Position>,
     /// The numbers of the pages that have unfinished jobs, and the progress before each.
@@ -142,7 +142,7 @@ impl Replicator<'_> {
         }
         self.job_added.notify_one();
         pass.checkpoints.push_back((number, before));
-        // After the last page the position stays: only the end of the comparison may be saved then.
+        // The position does not advance past the last page: the next thing to save is the comparison's completion.
         pass.progress.position = Some(next.as_ref().unwrap_or(position).clone());
         pass.next = next;
         Ok(())

@@ -24,7 +24,7 @@ struct When {
     is_replay: bool,
 }
 
-/// What the events of one key say that clients did.
+/// The client changes recorded by the events of one key.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct Evidence {
     /// The last write with its `ETag`, or the last deletion.
@@ -40,9 +40,9 @@ pub(super) struct Evidence {
 /// What the bucket knows about a key.
 #[derive(Clone, Debug, Default)]
 pub(super) struct LocalKey<'a> {
-    /// Of the current object.
+    /// The `ETag` of the current object.
     pub(super) etag: Option<&'a str>,
-    /// Of the current row, which may be a tombstone.
+    /// The stamp of the current row, which may be a tombstone.
     pub(super) stamp: Option<Stamp>,
     /// When a client wrote the current object, or deleted the key.
     pub(super) changed_ms: Option<u64>,
@@ -63,13 +63,13 @@ impl Evidence {
             (ChangeKind::Import, _) => {}
             (ChangeKind::Metadata, _) => evidence.has_new_tags = true,
             (ChangeKind::Delete, None) | (ChangeKind::DeleteMarker, _) => {
-                evidence.last = Some((event.stamp, None, when))
+                evidence.last = Some((event.stamp, None, when));
             }
-            // A rule deletes only versions that are not the current object.
+            // A lifecycle rule deletes only versions that are not the current object.
             (ChangeKind::Delete, _) if event.cause.operation == Cause::LIFECYCLE => {}
             (ChangeKind::Delete, Some(VersionName::Null)) => evidence.removed = Some((0, when)),
             (ChangeKind::Delete, Some(VersionName::Kept(id))) => {
-                evidence.removed = id.created_micros().zip(Some(when))
+                evidence.removed = id.created_micros().zip(Some(when));
             }
         }
         evidence

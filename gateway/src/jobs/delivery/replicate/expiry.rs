@@ -19,7 +19,7 @@ pub(crate) struct ExpiryGuard {
     replica: Option<Replica>,
     /// A store that has failed is not asked again, because each request would wait for its retries.
     has_failed: AtomicBool,
-    /// The versions from before this time have no event that is still waiting.
+    /// Versions older than this time have no undelivered events.
     delivered_ms: u64,
     state: State,
 }
@@ -48,7 +48,7 @@ impl ExpiryGuard {
                 None => delivered_ms,
             };
         }
-        // Read after the cursors, so that it has every failure below them.
+        // Read the state after the cursors, so that it includes every failure that they have passed.
         let state = State::current(&*gateway.control.read_settings(bucket.id()).await?).unwrap_or_default();
         let replica = match Replica::open(gateway, bucket.clone()).await {
             Err(DomainError::InvalidArgument { .. }) => None,

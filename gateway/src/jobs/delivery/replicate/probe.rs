@@ -7,7 +7,7 @@ use crate::jobs::delivery::subscription::{Stop, Subscription};
 use hayloft_common::schema::setting::Replication;
 use hayloft_common::schema::setting::number::REPLICATION_STATE;
 
-/// What the destination bucket is.
+/// The result of probing the destination bucket.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Found {
     /// The bucket that is being replicated.

@@ -1,6 +1,6 @@
 //! The keys that wait to be replicated: one job for each key, with retries. Pure; the caller gives the time.
 //!
-//! A job *holds* the oldest feed position and the oldest page of a comparison that it stands for. Neither is saved past a hold, so
+//! A job pins the oldest feed position and the oldest comparison page that it covers. Checkpoints never advance past a pin, so
 //! a worker that takes over finds every unfinished job again.
 
 use super::evidence::Evidence;
@@ -13,7 +13,7 @@ use std::time::Duration;
 /// Keys that are sent at once.
 const CONCURRENCY: usize = 16;
 const FIRST_RETRY: Duration = Duration::from_secs(1);
-const LAST_RETRY: Duration = Duration::from_mins(1);
+const MAX_RETRY: Duration = Duration::from_mins(1);
 /// A key is abandoned after it has failed this often while other keys were written: the store works, but not for this key.
 const MAX_STRIKES: u32 = 3;
 
@@ -45,7 +45,7 @@ impl Job {
 struct Entry {
     running: Option<Job>,
     waiting: Option<Job>,
-    /// The hold of the key's previous job. A worker that takes over needs its events to recognize the copy that it wrote.
+    /// The feed position pinned by the key's previous job. A new worker needs that job's events to recognize the copy it wrote.
     previous: Option<(u16, Cursor)>,
     failures: u32,
     strikes: u32,
@@ -74,7 +74,7 @@ pub(super) struct Queue {
 }
 
 pub(super) fn backoff(failures: u32) -> Duration {
-    FIRST_RETRY.saturating_mul(2_u32.saturating_pow(failures.saturating_sub(1))).min(LAST_RETRY)
+    FIRST_RETRY.saturating_mul(2_u32.saturating_pow(failures.saturating_sub(1))).min(MAX_RETRY)
 }
 
 impl Queue {
@@ -103,7 +103,7 @@ impl Queue {
         Some((key, job))
     }
 
-    /// Ends a running job, and releases what it held.
+    /// Ends a running job, and unpins its feed position and page.
     pub(super) fn finish(&mut self, key: &str, has_written: bool, now: Duration) {
         self.running -= 1;
         if has_written {
@@ -117,7 +117,7 @@ impl Queue {
         }
     }
 
-    /// Ends a running job of which `rest` remains to be done.
+    /// Records the failure of a running job. `rest` is its unfinished work.
     pub(super) fn fail(&mut self, key: &str, rest: Job, error: String, now: Duration) -> Retry {
         let entry = self.entries.entry(key.to_owned()).or_default();
         let before = entry.writes_at_failure.replace(self.writes);
@@ -174,9 +174,9 @@ impl Queue {
     /// The position up to which a shard's events are delivered, if they have been read up to `read`.
     pub(super) fn delivered(&self, shard: u16, read: Cursor) -> Cursor {
         let previous = self.entries.values().filter_map(|entry| entry.previous);
-        let held =
+        let pinned =
             self.jobs().filter_map(|job| job.event).chain(previous).filter(|(index, _)| *index == shard);
-        held.map(|(_, cursor)| cursor).fold(read, Cursor::min)
+        pinned.map(|(_, cursor)| cursor).fold(read, Cursor::min)
     }
 
     pub(super) fn oldest_page(&self) -> Option<u64> {
@@ -215,7 +215,7 @@ mod tests {
     }
 
     #[test]
-    fn an_outage_gives_nothing_up_and_slows_the_attempts() {
+    fn outage_backs_off_without_abandoning_jobs() {
         let (mut queue, mut attempts) = (Queue::default(), 0);
         for date in 1..=1000 {
             queue.add(date.to_string(), event(date), ZERO);
@@ -237,7 +237,7 @@ mod tests {
         let mut queue = Queue::default();
         queue.add("bad".into(), event(1), ZERO);
         for round in 0..=MAX_STRIKES {
-            let now = LAST_RETRY * round;
+            let now = MAX_RETRY * round;
             let (key, job) = queue.start(now).unwrap();
             let expected = if round == MAX_STRIKES { Retry::GivenUp } else { Retry::Later };
             assert_eq!(queue.fail(&key, job, "no".into(), now), expected);

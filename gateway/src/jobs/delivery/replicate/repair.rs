@@ -7,7 +7,8 @@ use crate::data::objects::import::{Import, ImportGuard};
 use crate::data::overlay::history::history_of;
 use crate::data::rows::precondition::Precondition;
 use crate::data::{
-    BodyChecks, Bucket, Content, DomainError, Download, Gateway, ObjectHead, PutObject, VersionName,
+    BodyChecks, Bucket, Content, DomainError, Download, Gateway, ObjectHead, PutObject, RemoteHead,
+    VersionName,
 };
 use crate::remote::copier::Copier;
 use crate::remote::s3_client::SOURCE;
@@ -23,7 +24,7 @@ use std::sync::Arc;
 const NO_COPY: &str = "the replica has no copy of it";
 const CORRUPT: &str = "the replica's copy does not match the object's ETag";
 
-/// Gives a damaged `version` its content back. Without one, restores the replica's current object. Returns the size.
+/// Restores the content of a damaged `version`. If `version` is `None`, restores the replica's current object. Returns the size.
 pub async fn repair(
     gateway: &Arc<Gateway>,
     bucket: Arc<Bucket>,
@@ -56,14 +57,10 @@ async fn restore_content(copier: &Copier, key: &str, name: VersionName) -> Resul
 
 /// Opens the replica's current object if it is a copy of `ours`, and otherwise an older version that is.
 async fn open_copy(copier: &Copier, key: &str, ours: &ObjectHead) -> Result<Download, DomainError> {
-    let source = format!(":{}", ours.version.etag);
     let is_copy = |Download { about, .. }: &Download| {
-        about.head.version.etag == ours.version.etag
-            || about.head.metadata().header(SOURCE).is_some_and(|mark| mark.ends_with(&source))
+        about.head.version.etag == ours.version.etag || original_etag(about) == ours.version.etag
     };
-    if let Some(current) = copier.other.open(key, None, None).await?
-        && (is_copy(&current) || copier.other.is_copy_of(key, &ours.version.etag).await?)
-    {
+    if let Some(current) = copier.other.open(key, None, None).await?.filter(is_copy) {
         return Ok(current);
     }
     for theirs in history_of(&*copier.other, key).await? {
@@ -77,7 +74,7 @@ async fn open_copy(copier: &Copier, key: &str, ours: &ObjectHead) -> Result<Down
     Err(invalid(NO_COPY))
 }
 
-/// The write's condition is guard enough.
+/// An import guard that always allows the write, because the write's precondition is sufficient.
 struct Unguarded;
 
 #[async_trait]
@@ -101,8 +98,7 @@ async fn restore_object(replica: &Replica, key: &str) -> Result<u64, DomainError
         return Err(invalid("a client has replaced or deleted it since it was copied"));
     }
     let mut metadata = about.head.metadata().clone();
-    let original = metadata.header(SOURCE).and_then(|mark| mark.split_once(':'));
-    let etag = original.map_or(theirs.etag.as_str(), |(_, etag)| etag).to_owned();
+    let etag = original_etag(&about).to_owned();
     metadata.set_header(SOURCE, None);
     if about.has_tags {
         metadata.set_tags(&copier.other.tags(key, None).await?);
@@ -116,6 +112,13 @@ async fn restore_object(replica: &Replica, key: &str) -> Result<u64, DomainError
     let unchanged = ours.map_or(Precondition::Absent, |head| Precondition::Etag(head.version.etag));
     copier.objects.put_as(put, Some(import), Some(unchanged.into()), false, checked(body, None)).await?;
     Ok(theirs.size)
+}
+
+/// The `ETag` that a copy had here. Its mark is ignored if something has rewritten the content and kept the metadata.
+fn original_etag(copy: &RemoteHead) -> &str {
+    let mark = copy.head.metadata().header(SOURCE).and_then(|mark| mark.split_once(':'));
+    let mark = mark.filter(|(sent, _)| copy.md5.is_none_or(|md5| hex::encode(md5) == *sent));
+    mark.map_or(&copy.head.version.etag, |(_, etag)| etag)
 }
 
 fn body_checks(size: u64, md5: Option<[u8; 16]>) -> BodyChecks {

@@ -2,7 +2,7 @@
 //!
 //! After it has written to the replica, it reads the key again. Two gateways may send at once, and the older object may arrive
 //! last; only its sender can notice that, and it may crash first. So a job whose worker has ended only repairs what it has written.
-//! A job may leave that repair to the key's next job, and takes it back if the worker ends before that one is done.
+//! A job may delegate that repair to the key's next job, but does it itself if the worker ends before that job is done.
 
 use super::evidence::Evidence;
 use super::queue::Job;
@@ -16,7 +16,7 @@ use tokio::time::sleep;
 
 /// Larger objects are always looked up before they are sent, because a repeated event would send them twice.
 const MAX_UNCHECKED: u64 = 8 << 20;
-/// A key that has changed again after so many rounds is left to the events of those changes.
+/// If a key is still changing after this many rounds, the events of those changes replicate it.
 const MAX_ROUNDS: usize = 3;
 /// How often, and at what interval, a job looks for the event of a change that it has noticed.
 const EVENT_CHECKS: u32 = 30;
@@ -29,7 +29,7 @@ pub(super) const LEADING_SLASH: &str =
 
 /// What a job can ask about the worker that started it.
 pub(super) trait WorkerHandle: Sync {
-    /// If so, the next worker repeats the job, possibly on another gateway.
+    /// Whether the worker has stopped. The next worker then repeats the job, possibly on another gateway.
     fn has_ended(&self) -> bool;
     /// Whether another job waits for the key.
     fn has_successor(&self, key: &str) -> bool;
@@ -39,7 +39,7 @@ pub(super) trait WorkerHandle: Sync {
 #[derive(Default)]
 pub(super) struct Progress {
     pub(super) has_written: bool,
-    /// What it has written is outdated, and the key's next job must replace it.
+    /// The copy that the job wrote is outdated, and the key's next job must replace it.
     pub(super) is_outdated: bool,
     /// Named versions that can never be sent.
     pub(super) skipped: Vec<VersionName>,
@@ -65,7 +65,7 @@ pub(super) fn is_about_object(error: &DomainError) -> bool {
     )
 }
 
-/// Whether the store may take this key for another. MinIO drops a leading slash, so `/a` would overwrite or delete `a`.
+/// Whether the store may confuse this key with another. MinIO drops a leading slash, so `/a` would overwrite or delete `a`.
 pub(super) async fn is_ambiguous(other: &dyn RemoteBucket, key: &str) -> Result<bool, DomainError> {
     if !key.starts_with('/') || other.hayloft_bucket_id().await?.is_some() {
         return Ok(false);
@@ -144,7 +144,7 @@ impl Replica {
         self.converge(key, None, false, sent, &mut progress, worker).await
     }
 
-    /// Sends what the key holds until that stays unchanged. `current` is read again first if `progress` is outdated.
+    /// Sends the key's current object until it stops changing. `current` is read again first if `progress` is outdated.
     async fn converge(
         &self,
         key: &str,

@@ -11,7 +11,7 @@ use std::collections::BTreeMap;
 const MINUTE_MS: u64 = 60 * 1000;
 const DAY_MS: u64 = 24 * 60 * MINUTE_MS;
 const WEEK_MS: u64 = 7 * DAY_MS;
-/// Limits on the failures that the record names. Every gateway reads it once a second while the bucket is in use.
+/// Limits on the failures listed in the record, which every gateway reads once a second while the bucket is in use.
 const MAX_NAMED: usize = 20;
 const MAX_NAMED_BYTES: usize = 8 << 10;
 const MAX_REASON: usize = 250;
@@ -116,7 +116,7 @@ impl State {
 
     /// The reason to begin a comparison now, if there is one.
     pub(super) fn due(&self, now_ms: u64) -> Option<Reason> {
-        // The distance in either direction, so that a clock that was wrong does not postpone it for years.
+        // Use the absolute difference, so that a clock that was wrong does not postpone the comparison for years.
         let age_ms = self.compared_ms.filter(|_| self.comparison.is_none())?.abs_diff(now_ms);
         let retry_ms = MINUTE_MS.saturating_mul(2_u64.saturating_pow(self.failed_runs)).min(DAY_MS);
         if self.unnamed > 0 && age_ms >= retry_ms {
@@ -180,7 +180,7 @@ pub fn status(settings: &Settings, remote_bucket: &str) -> ReplicationProgress {
     ReplicationProgress { deferred_expirations: deferred_expirations(settings), ..status }
 }
 
-/// How many versions the last lifecycle round has left, because the replica may lack them.
+/// How many expirations the last lifecycle round deferred, because the replica may lack those versions.
 pub(super) fn deferred_expirations(settings: &Settings) -> u64 {
     #[derive(Deserialize)]
     struct Round {

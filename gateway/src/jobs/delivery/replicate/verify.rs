@@ -110,7 +110,7 @@ impl Verifier {
                     found.restorable.push(key);
                 }
                 Verdict::CustomerKey => {
-                    found.warnings.push(format!("{key}: SSE-C objects are not replicated"))
+                    found.warnings.push(format!("{key}: SSE-C objects are not replicated"));
                 }
                 Verdict::NotDeleted => {
                     found.extra += 1;
@@ -186,7 +186,7 @@ impl Verifier {
 
 /// Those of `keys` that the store's listing omits. They all sort after `after`.
 ///
-/// The pages around them usually show all. Otherwise the whole listing is read, because a store may have its own order.
+/// The pages covering their range usually list them all. Otherwise the whole listing is read, because a store may have its own order.
 async fn unlisted(
     scan: &Scan<'_>,
     after: Option<String>,

@@ -33,9 +33,9 @@ const CHECK_INTERVAL: Duration = Duration::from_secs(30);
 const CLEANUP_INTERVAL: Duration = Duration::from_secs(10);
 /// The pause before failed objects are retried doubles from the first of these to the second.
 const FIRST_RETRY: Duration = Duration::from_mins(1);
-const LAST_RETRY: Duration = Duration::from_hours(1);
+const MAX_RETRY: Duration = Duration::from_hours(1);
 
-/// A loop that can fail by itself.
+/// A worker loop whose failures are tracked separately.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Activity {
     Read { shard: u16 },
@@ -74,7 +74,7 @@ impl WorkerHandle for Weak<Mutex<Shared>> {
     }
 }
 
-/// What the worker knows to be stored.
+/// The state and cursors that are known to be saved.
 struct Saved {
     state: State,
     /// A state whose write failed, and may still have taken effect.
@@ -339,7 +339,7 @@ impl<'a> Replicator<'a> {
             sleep(pause).await;
             let shared = &mut *self.shared.lock();
             let keys = shared.state.keys_to_retry();
-            pause = if keys.is_empty() { FIRST_RETRY } else { (pause * 2).min(LAST_RETRY) };
+            pause = if keys.is_empty() { FIRST_RETRY } else { (pause * 2).min(MAX_RETRY) };
             for key in keys {
                 shared.queue.add(key, Job::default(), self.subscription.env.now());
             }
@@ -394,8 +394,8 @@ impl<'a> Replicator<'a> {
         loop {
             sleep(SAVE_INTERVAL).await;
             self.subscription.set_error(self.error());
-            let standing = self.save(&mut saved).await;
-            if self.or_back_off(Activity::Save, standing).await == Some(Freshness::Outdated) {
+            let freshness = self.save(&mut saved).await;
+            if self.or_back_off(Activity::Save, freshness).await == Some(Freshness::Outdated) {
                 return;
             }
         }
