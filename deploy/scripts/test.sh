@@ -303,7 +303,7 @@ moving)
     loadtest/stores.sh target/stores garage minio seaweedfs mc
     client_tools
     build
-    HAYLOFT_STORES=$PWD/target/stores client_tests -k "test_import or test_origin or test_replication or test_providers or test_event_records or test_feed_faults" "$@"
+    HAYLOFT_STORES=$PWD/target/stores client_tests -k "test_import or test_origin or test_replica or test_providers or test_event_records or test_feed_faults" "$@"
     ;;
 charts)
     step "Helm chart and Nomad job"

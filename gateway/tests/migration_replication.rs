@@ -450,3 +450,21 @@ async fn a_repair_refuses_a_corrupt_copy() {
     assert!(repair().await.unwrap_err().to_string().contains("does not match"));
     assert_eq!(world.verify_replica(true).await.different, ["k: the contents differ"]);
 }
+
+#[tokio::test(start_paused = true)]
+async fn an_upload_of_the_first_copy_that_lands_after_a_later_change_is_superseded() {
+    let world = World::new(14, false).await;
+    for key in ["deleted", "written"] {
+        world.write(key, b"old").await;
+    }
+    world.replicate(true).await.stop().await;
+    world.write("written", b"new").await;
+    world.remove("deleted").await;
+    sleep(SETTLE).await;
+    for copies in world.other.state.lock().keys.values_mut() {
+        copies[0].modified_ms = world.env.wall_millis();
+    }
+    world.deliver(0);
+    sleep(SETTLE).await;
+    assert_eq!(world.other.objects(), [("written".to_owned(), b"new".to_vec())].into());
+}

@@ -141,7 +141,7 @@ fn state(subscriber: &FeedSubscriber) -> String {
         let failed = replication.failed_objects;
         parts.extend((failed > 0).then(|| format!("objects NOT SENT: {failed}")));
         let (deferred, extra) = (replication.deferred_expirations, replication.extra_objects);
-        parts.extend((deferred > 0).then(|| format!("expiry waits for {deferred}")));
+        parts.extend((deferred > 0).then(|| format!("expirations waiting: {deferred}")));
         parts.extend((extra > 0).then(|| format!("only in the replica: {extra}")));
         match (&replication.compared_at, replication.comparing) {
             (None, _) => parts.push("first copy not complete".into()),

@@ -256,7 +256,9 @@ async fn verify(client: &Client, bucket: &str, deep: bool) -> anyhow::Result<Rep
     let (differences, count) = differences(&all.missing, "here", &all.different);
     let verdict = match (count, all.warnings.is_empty()) {
         (0, true) => {
-            format!("PASSED. Nothing is missing. Finish with `hayloft bucket origin remove {bucket} --yes`.")
+            format!(
+                "PASSED. Nothing is missing of what the old store lists. Finish with `hayloft bucket origin remove {bucket} --yes`."
+            )
         }
         (0, false) => {
             "PASSED, except for what the warnings name. Read them before you remove the origin.".into()

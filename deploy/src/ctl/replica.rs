@@ -104,7 +104,7 @@ fn show_replica(all: &ReplicaComparison, restorable: usize, bucket: &str) -> (St
         (0, true) => "PASSED.".to_owned(),
         (0, false) => "PASSED, except for what the warnings name.".to_owned(),
         _ => format!(
-            "FAILED. Check with `hayloft bucket feed {bucket}` whether changes are waiting or were refused."
+            "FAILED. Check with `hayloft bucket feed {bucket}` whether changes are waiting or were refused. If objects cannot be read here, run `hayloft bucket repair`."
         ),
     };
     (format!("{text}\nVerdict: {verdict}\n"), count)

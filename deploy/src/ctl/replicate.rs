@@ -2,7 +2,7 @@
 
 use super::bucket_text::{deliveries, stored};
 use super::find::find_exact_bucket;
-use super::report::{Report, fields};
+use super::report::{Report, fields, warn};
 use super::setting;
 use super::table::printable;
 use super::target::{self, explain_refusal};
@@ -110,12 +110,20 @@ async fn check_other_buckets(
         for user in target.used_by.iter().filter(|user| user.id != bucket.id) {
             let json = client.get(Endpoint::GetBucketInfo, &[("id", &user.id.to_string())]).await?;
             let theirs = stored::<Replication>(&read::<BucketInfo>(Endpoint::GetBucketInfo, &json)?)?;
+            let Some(theirs) = theirs.filter(|theirs| theirs.target() == target.name) else { continue };
             anyhow::ensure!(
-                !theirs.is_some_and(|theirs| theirs.target() == target.name && conflict(rules, &theirs)),
+                !conflict(rules, &theirs),
                 "replication was not changed: the bucket `{}` is replicated to the same keys, and with deletions one bucket \
                  would delete the other's copies. Choose another destination or prefix, or add --force",
                 printable(&user.name)
             );
+            if !overlaps(rules, &theirs).is_empty() {
+                warn(&format!(
+                    "the bucket `{}` is replicated to the same destination. Objects with equal keys overwrite each other's copies, \
+                     and a repair can fetch the other bucket's. Give each bucket its own destination or prefix",
+                    printable(&user.name)
+                ));
+            }
         }
     }
     Ok(())
@@ -123,13 +131,14 @@ async fn check_other_buckets(
 
 /// Whether two configurations for one store cover a common key, and one of them deletes it.
 fn conflict(a: &Replication, b: &Replication) -> bool {
-    let is_contested = |prefix: &str| {
-        a.for_key(prefix)
-            .zip(b.for_key(prefix))
-            .is_some_and(|both| both != (Replicated::Writes, Replicated::Writes))
-    };
-    a.destination() == b.destination()
-        && a.effects().into_keys().chain(b.effects().into_keys()).any(is_contested)
+    overlaps(a, b).iter().any(|both| *both != (Replicated::Writes, Replicated::Writes))
+}
+
+/// What two configurations for one store replicate, for each prefix that both cover.
+fn overlaps(a: &Replication, b: &Replication) -> Vec<(Replicated, Replicated)> {
+    let prefixes =
+        a.effects().into_keys().chain(b.effects().into_keys()).filter(|_| a.destination() == b.destination());
+    prefixes.filter_map(|prefix| a.for_key(prefix).zip(b.for_key(prefix))).collect()
 }
 
 #[cfg(test)]
@@ -140,6 +149,9 @@ mod tests {
     fn rules_conflict_if_one_deletes_keys_that_the_other_writes() {
         let rules = |remote, prefix, deletes| Replication::new("offsite", remote, prefix, deletes);
         let ours = rules("copy", "a/", false);
+        assert!(
+            !overlaps(&ours, &ours).is_empty() && overlaps(&ours, &rules("copy", "b/", false)).is_empty()
+        );
         for (theirs, expected) in [
             (rules("copy", "", true), true),
             (rules("copy", "a/b/", true), true),

@@ -56,7 +56,7 @@ pub(crate) struct Copier {
     pub(crate) other: Arc<dyn RemoteBucket>,
     overlay: Overlay,
     to: setting::Origin,
-    journal: Journal,
+    pub(crate) journal: Journal,
     /// A cache of the attributes that the journal records as refused or dropped by the store.
     unkept: Mutex<Attributes>,
 }

@@ -86,7 +86,10 @@ fn refused(feed: &BucketFeed, subscriber: &FeedSubscriber) -> Option<Problem> {
     Some(problem(
         MANUAL,
         what,
-        format!("They are retried. `hayloft bucket feed {}` names them, with the reasons.", feed.bucket),
+        format!(
+            "They are retried. `hayloft bucket feed {0}` names them, with the reasons. If the replica's copies are newer because this cluster has lost data, see `hayloft bucket repair {0} --missing`.",
+            feed.bucket
+        ),
     ))
 }
 

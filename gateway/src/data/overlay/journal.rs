@@ -1,4 +1,5 @@
-//! State shared by all gateways about a bucket's copy in another store: its unfinished multipart uploads, and the attributes it lacks.
+//! State shared by all gateways about a bucket's copy in another store: its unfinished multipart uploads, the attributes that it lacks,
+//! and the objects that a comparison has queued for upload.
 //!
 //! A store's own list of uploads shows neither their metadata nor which program began them, so only uploads that are recorded here are
 //! ever resumed or aborted. Each record is a K2V item of a system bucket, so gateways do not overwrite each other's.
@@ -21,6 +22,9 @@ const SYSTEM_BUCKET: BucketId = BucketId(*b"hayloft.outbound");
 /// The prefixes of sort keys.
 const UPLOADS: &str = "upload/";
 const UNKEPT: &str = "unkept/";
+const QUEUED: &str = "queued";
+/// Several times as many objects as a comparison queues at once.
+const MAX_QUEUED: usize = 4000;
 
 /// A multipart upload that a gateway has begun in the other store.
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -56,7 +60,7 @@ impl OpenUpload {
 /// The records of one bucket and one destination.
 pub struct Journal {
     items: Arc<Items>,
-    home: Arc<Bucket>,
+    system_bucket: Arc<Bucket>,
     partition: String,
 }
 
@@ -69,11 +73,16 @@ fn domain(error: ItemError) -> DomainError {
     }
 }
 
+fn object_digest(key: &str, etag: &str) -> u32 {
+    let [a, b, c, d, ..] = Hash::of(format!("{etag}\n{key}").as_bytes()).0;
+    u32::from_be_bytes([a, b, c, d])
+}
+
 impl Journal {
     pub(super) fn new(items: Arc<Items>, bucket: BucketId, destination: &str) -> Self {
         Self {
             items,
-            home: Arc::new(Bucket::system(SYSTEM_BUCKET)),
+            system_bucket: Arc::new(Bucket::system(SYSTEM_BUCKET)),
             partition: format!("{bucket}/{destination}"),
         }
     }
@@ -99,6 +108,21 @@ impl Journal {
         self.write(&format!("{UNKEPT}{}", attribute.header()), &attribute).await
     }
 
+    /// Records the keys and ETags of objects that are about to be uploaded without an event. Only the most recent are remembered.
+    pub(crate) async fn add_queued(&self, objects: &[(String, String)]) -> Result<(), DomainError> {
+        if objects.is_empty() {
+            return Ok(());
+        }
+        let mut digests: Vec<u32> = objects.iter().map(|(key, etag)| object_digest(key, etag)).collect();
+        digests.extend(self.read::<Vec<u32>>(QUEUED).await?.concat());
+        digests.truncate(MAX_QUEUED);
+        self.write(QUEUED, &digests).await
+    }
+
+    pub(crate) async fn was_queued(&self, key: &str, etag: &str) -> Result<bool, DomainError> {
+        Ok(self.read::<Vec<u32>>(QUEUED).await?.concat().contains(&object_digest(key, etag)))
+    }
+
     pub(crate) async fn clear_unkept(&self) -> Result<(), DomainError> {
         self.remove(UNKEPT.to_owned()).await
     }
@@ -122,7 +146,8 @@ impl Journal {
         };
         let mut records = Vec::new();
         while search.start.is_some() {
-            let pages = self.items.read_batch(&self.home, &[search.clone()]).await.map_err(domain)?;
+            let pages =
+                self.items.read_batch(&self.system_bucket, &[search.clone()]).await.map_err(domain)?;
             let Some(page) = pages.get().first() else { break };
             for (_, item) in &page.items {
                 // Concurrent values describe the same thing. Formats of later releases are skipped.
@@ -140,17 +165,20 @@ impl Journal {
 
     async fn write(&self, key: &str, record: &(impl Serialize + Sync)) -> Result<(), DomainError> {
         let json = serde_json::to_vec(record).map_err(|error| DomainError::Internal(error.to_string()))?;
-        let replaced = match self.items.read(&self.home, &self.partition, key).await {
+        let replaced = match self.items.read(&self.system_bucket, &self.partition, key).await {
             Ok(item) => item.get().context(),
             Err(ItemError::NoSuchItem) => Context::new(),
             Err(error) => return Err(domain(error)),
         };
-        self.items.insert(&self.home, &self.partition, key, replaced, Some(json.into())).await.map_err(domain)
+        self.items
+            .insert(&self.system_bucket, &self.partition, key, replaced, Some(json.into()))
+            .await
+            .map_err(domain)
     }
 
     async fn remove(&self, prefix: String) -> Result<(), DomainError> {
         let range =
             K2vDelete { partition_key: self.partition.clone(), prefix: Some(prefix), ..K2vDelete::default() };
-        self.items.delete_batch(&self.home, &[range]).await.map(drop).map_err(domain)
+        self.items.delete_batch(&self.system_bucket, &[range]).await.map(drop).map_err(domain)
     }
 }

@@ -3,6 +3,7 @@
 use super::check::{self, Received, ReportedGap};
 use super::shared::{Shared, Task};
 use crate::sim::clients::BUCKET;
+use crate::sim::knobs::Trimming;
 use anyhow::Context as _;
 use bytes::Bytes;
 use hayloft_common::date::read_iso;
@@ -118,6 +119,10 @@ impl Receiver {
         let (shared, message) = (&self.shared, serde_json::from_slice::<Value>(body)?);
         let record = &message["Records"][0];
         if record["eventName"] == "hayloft:Gap" {
+            // A former lease holder can be behind the stored cursor, up to which this trims at once. Its gap excuses no missing event.
+            if shared.knobs.trimming == Trimming::ReadEvents && !shared.knobs.may_lose_events(true) {
+                return Ok(());
+            }
             anyhow::ensure!(
                 shared.knobs.may_lose_events(true),
                 "N3: a gap, though its events were to be kept"

@@ -119,11 +119,15 @@ impl Replicator<'_> {
                 let (objects, last) = scan.local(after.as_deref()).await?;
                 let (listed, more_there) = scan.counterparts(after.as_deref()).await?;
                 pass.progress.objects += objects.len() as u64;
+                let mut differing = Vec::new();
                 for ours in objects {
                     let theirs = listed.get(&ours.key);
                     let looks_equal = theirs.is_some_and(|theirs| {
                         (theirs.size, &theirs.etag) == (ours.version.size, &ours.version.etag)
                     });
+                    if !looks_equal {
+                        differing.push((ours.key.clone(), ours.version.etag));
+                    }
                     // Listings show neither metadata nor tags. Only the weekly check can assume that no event was missed.
                     if !looks_equal || pass.progress.reason != Reason::Weekly {
                         // MinIO leaves some keys out of a listing, so only a first copy relies on it.
@@ -133,6 +137,8 @@ impl Replicator<'_> {
                         jobs.push((ours.key, Job { is_new, ..Job::default() }));
                     }
                 }
+                // Such an upload can end after a client's next change. A worker that takes over must then recognize it as older.
+                replica.copier.journal.add_queued(&differing).await?;
                 position.advance(last, &prefixes)
             }
         };

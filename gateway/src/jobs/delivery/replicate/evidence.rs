@@ -87,6 +87,11 @@ impl Evidence {
         self.etags.insert(etag.to_owned(), stamp);
     }
 
+    /// Whether any event, replayed or not, leaves the key with this `ETag`.
+    pub(super) fn results_in(&self, etag: Option<&str>) -> bool {
+        self.cause_of(etag).is_some()
+    }
+
     pub(super) fn etag_count(&self) -> usize {
         self.etags.len()
     }

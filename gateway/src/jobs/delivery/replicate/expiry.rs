@@ -3,7 +3,7 @@
 use super::replica::Replica;
 use super::state::State;
 use crate::data::control::subscribers::{Subscriber, SubscriberKind};
-use crate::data::{Bucket, DomainError, Gateway, Shard, VersionEntry};
+use crate::data::{Bucket, DomainError, Gateway, ListStart, Shard, VersionEntry};
 use hayloft_common::schema::setting::Replication;
 use hayloft_common::worker::Host as _;
 use std::sync::Arc;
@@ -86,5 +86,15 @@ async fn is_settled(
         return Ok(true);
     }
     let Some(theirs) = copier.other.head(key, None).await? else { return Ok(false) };
+    // A restore finds only listed keys, and MinIO hides `a/b` while it has an object `a`.
+    for (end, _) in key.match_indices('/').filter(|(end, _)| *end > 0) {
+        let (parent, folder) = (&key[..end], &key[..=end]);
+        if replica.rules.for_key(parent).is_some() && copier.other.peek(parent).await?.is_some() {
+            let page = copier.other.page(folder, &ListStart::Beginning, 2).await?;
+            if page.entries.is_empty() && page.next.is_none() {
+                return Ok(false);
+            }
+        }
+    }
     copier.is_same(key, version, &theirs.head.version).await
 }

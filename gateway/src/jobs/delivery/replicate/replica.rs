@@ -85,11 +85,15 @@ impl Replica {
                 .filter(|_| versioning == VersioningMode::Enabled),
             last_purge,
         };
-        Ok(self.planted.has(PlantedBug::ReplicaFollowsLoss)
-            || evidence.supersedes(
-                &local,
-                (&theirs.etag, theirs.modified_ms),
-                self.gateway.env().wall_millis(),
-            ))
+        let copy = (theirs.etag.as_str(), theirs.modified_ms);
+        if self.planted.has(PlantedBug::ReplicaFollowsLoss)
+            || evidence.supersedes(&local, copy, self.gateway.env().wall_millis())
+        {
+            return Ok(true);
+        }
+        // The copy may be an earlier write that a comparison has sent, and for which the job has no event.
+        Ok(evidence.results_in(local.etag)
+            && last_purge.is_none()
+            && self.copier.journal.was_queued(key, copy.0).await?)
     }
 }
