@@ -98,6 +98,11 @@ impl Backoff {
         self.recent.push_back(change);
     }
 
+    /// The reader has fenced an event that had reached only a node outside its quorum. Its change is unknown, so all such events count as one.
+    fn note_unseen(&mut self, now: Duration) {
+        self.note(now, Stamp::ZERO, "");
+    }
+
     fn extra(&self, now: Duration) -> Duration {
         if now < self.until { self.extra } else { Duration::ZERO }
     }
@@ -194,6 +199,9 @@ impl Reader {
         }
         for event in &events {
             self.backoff.note(began, event.stamp, &event.change.key);
+        }
+        if end > self.cursor.date && end > newest && end <= self.observed.newest() {
+            self.backoff.note_unseen(began);
         }
         self.is_blocked = is_blocked;
         let has_backlog =
