@@ -126,3 +126,31 @@ fn a_fence_must_reach_the_new_nodes_of_a_layout_change() {
     // Whether an event is then lost depends on whether the nodes copy the fence before the write arrives.
     assert_eq!(run(Some(Bug::FenceOldSetOnly)).0, 0);
 }
+
+/// The writer's events reach node 0 long before the others. That node is inside the reader's quorum, or only answers its watch.
+#[test]
+fn a_reader_does_not_keep_overtaking_a_distant_writer() {
+    for to_first_node in [1, 20] {
+        let cluster =
+            QuietCluster::with(|knobs| knobs.domain.index_shards = 1).gateways(&[Duration::ZERO; 2]);
+        cluster.run(|site| async move {
+            let world = &site.world;
+            for (gateway, delays) in world.gateway_hosts().zip([[1, 400, 400], [to_first_node, 5, 5]]) {
+                for (node, delay) in delays.into_iter().enumerate() {
+                    world.network.set_latency(gateway, node, Duration::from_millis(delay), Duration::ZERO);
+                }
+            }
+            let gateway = world.front(1).unwrap().gateway;
+            let shard = Shard { bucket: gateway.control.resolve(BUCKET).await.unwrap().id(), index: 0 };
+            gateway.feed.set_fence_delay(Duration::ZERO);
+            let mut reader = gateway.feed.reader(shard, gateway.feed.open(shard).await.unwrap());
+            let write = async {
+                for key in ["first", "last"] {
+                    assert!(site.put("t", 0, key, 1, 0).await, "{key}");
+                }
+            };
+            let ((), keys) = tokio::join!(write, keys_until(&mut reader, "last"));
+            assert_eq!(keys[0], "first");
+        });
+    }
+}
