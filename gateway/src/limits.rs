@@ -6,11 +6,11 @@ use hayloft_common::limits::{DEFAULT_BLOCK_SIZE, DEFAULT_INLINE_MAX, MAX_ROW_BLO
 use hayloft_common::planted::PlantedBugs;
 use std::time::Duration;
 
-/// Blocks that one upload has in flight, unless the link is full. With high latency it has more (`proto::transport::flow_control::window`).
+/// Minimum blocks in flight per upload, unless the link is saturated. High latency raises it (`proto::transport::flow_control::window`).
 pub const MIN_PUT_WINDOW: usize = 3;
-/// Blocks of one version that are read and stored again at once, because a new reference alone would not make them safe.
+/// Blocks of one version rewritten concurrently when too few shares are available for a new reference's storage class.
 pub const PUT_AGAIN_BLOCKS_IN_FLIGHT: usize = 4;
-/// Blocks that one download fetches ahead of its client, the one being sent included. The same exceptions apply.
+/// Minimum read-ahead of a download in blocks, including the one being sent, unless the link is saturated. High latency raises it.
 pub const MIN_GET_WINDOW: usize = 4;
 /// Work on up to this many bytes runs inline, because a thread handoff would cost as much.
 pub const IN_LINE_BYTES: usize = 64 << 10;

@@ -83,13 +83,13 @@ impl<R: LeaseRecord> Lease<R> {
         gateway.control.set_record(self.bucket, self.number, &self.record).await
     }
 
-    /// A date in the future counts like one in the past. Otherwise one wrong clock would stop the work until that date.
+    /// The absolute time since the last renewal. Future dates expire too, or one wrong clock would stop the work until that date.
     fn age(&self, now_ms: u64) -> Duration {
         Duration::from_millis(now_ms.abs_diff(self.record.renewed_ms()))
     }
 }
 
-/// A lease that a storage node of `shard` keeps. The holder can publish a status with it. The node sees that, so it must hold no secret.
+/// A lease kept by a storage node of `shard`. The holder can attach a status, which the node can read and so must contain no secret.
 #[derive(Clone, Copy)]
 pub(crate) struct NodeLease<'a> {
     pub(crate) gateway: &'a Gateway,

@@ -52,7 +52,7 @@ impl LeaseRecord for Progress {
     }
 }
 
-/// The number of a gateway's [`Progress`]. Two gateways with the same number duplicate each other's work.
+/// The settings record number of a gateway's [`Progress`]. Gateways whose numbers collide duplicate each other's work.
 fn number_of(gateway_name: &str) -> u16 {
     let hash = Hash::of(gateway_name.as_bytes());
     MIGRATION_LEASES.start
@@ -68,7 +68,7 @@ fn live_progress(settings: &SettingsRow, now_ms: u64) -> BTreeMap<u16, Progress>
 
 /// The retry state of a bucket whose rounds fail without progress.
 struct Backoff {
-    /// Any change to these ends the backoff: it may be the operator's fix.
+    /// The settings at the time of the failure. Any change ends the backoff, since it may be the operator's fix.
     settings: Vec<Option<Vec<u8>>>,
     failures: u32,
     until: Duration,
@@ -290,7 +290,7 @@ impl Round<'_> {
         members.get(index) == Some(&self.own_number)
     }
 
-    /// Current objects first, since clients may be waiting for those.
+    /// Copies the current objects first, since clients may be waiting for them, and then the version histories.
     async fn copy_all(&self) -> DomainResult<()> {
         let remote = &*self.origin.remote;
         let has_versions = if self.is_versioned { remote.keeps_versions().await } else { Ok(false) };
@@ -318,7 +318,7 @@ impl Round<'_> {
         Ok(())
     }
 
-    /// Copies what is missing of these keys: their whole histories, or only the objects of keys that have no local version.
+    /// Copies missing data for a page of keys: whole histories if `all_versions` is set, otherwise only keys with no local version.
     async fn copy_page(&self, mut page: BTreeMap<String, History>, all_versions: bool) -> DomainResult<()> {
         let keys = page.keys().cloned().collect();
         let local = versions_of(&self.gateway.objects, &self.bucket, keys).await?;

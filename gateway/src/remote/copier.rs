@@ -85,7 +85,7 @@ impl Copier {
         Scan::new(&self.objects, &self.bucket, &*self.other, page_size)
     }
 
-    /// The bucket's origin, if that is the other store. Later writes there are then the only copy, and must be kept.
+    /// The bucket's origin, if it is also the copy destination. Newer writes to that store then exist nowhere else, and must be kept.
     async fn origin(&self) -> Result<Option<Origin>, DomainError> {
         Ok(self.overlay.origin(&self.bucket).await?.filter(|origin| origin.is_at(&self.to)))
     }
@@ -218,7 +218,7 @@ impl Copier {
         }
     }
 
-    /// Fails if `head` was imported from the other store, where a different object must then be the later one.
+    /// Fails if `head` was imported from the other store: a differing object there must be newer, and may not be overwritten.
     pub(crate) async fn check_overwrite(&self, head: &ObjectHead) -> Result<(), DomainError> {
         let is_imported =
             self.origin().await?.is_some_and(|origin| origin.mark_in(head.metadata()).is_some());
@@ -311,7 +311,7 @@ impl Copier {
         are_equal(self.content(key, ours, 0..u64::MAX), there.body).await
     }
 
-    /// Whether `theirs` may be deleted. Ask right before deleting it: a client may have written the key since a listing.
+    /// Whether the remote object may be deleted. Call right before deleting: a client may have written the key since it was listed.
     pub(crate) async fn is_deleted(&self, key: &str, theirs: &ObjectVersion) -> Result<bool, DomainError> {
         if self.origin().await?.is_some()
             && let Some(date) = self.overlay.deletion_date(&self.bucket, key).await?
@@ -322,7 +322,7 @@ impl Copier {
         self.overlay.is_deleted(&self.bucket, key).await
     }
 
-    /// Deletes the object in the other store if it was deleted here. It looks first, so that a store with versioning gets only one
+    /// Deletes the remote object if it was deleted locally. Checks that it exists first, so that a versioned store gets only one
     /// delete marker however often this is called.
     pub(crate) async fn delete(&self, key: &str) -> Result<Update, DomainError> {
         match self.other.head(key, None).await? {

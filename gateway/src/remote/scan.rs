@@ -80,8 +80,8 @@ impl<'a> Scan<'a> {
         Ok((page.items().cloned().collect(), next))
     }
 
-    /// The other store's page after the same key as a [`Scan::local`] page. It usually holds the same keys, and saves their lookups.
-    /// It proves a key absent only if it is the whole listing.
+    /// Lists the remote page that starts at the same key as a [`Scan::local`] page. It usually holds the same keys, which saves lookups.
+    /// A key missing from this page may still exist remotely, unless the page is the whole listing.
     pub(crate) async fn counterparts(
         &self,
         after: Option<&str>,

@@ -33,7 +33,7 @@ impl EncryptionState {
     }
 }
 
-/// The keys do not tell whether blocks remain to be encrypted. A gateway reports `Converting` until none does.
+/// The key state does not show whether plaintext blocks remain. A gateway keeps reporting `Converting` until all are encrypted.
 impl From<KeyState> for EncryptionState {
     fn from(keys: KeyState) -> Self {
         if !keys.is_encrypted() {

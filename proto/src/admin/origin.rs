@@ -181,7 +181,7 @@ pub struct RepairedObject {
 }
 
 impl ReplicaComparison {
-    /// Adds the next page, without `restorable`: that can name most of an archive.
+    /// Adds the next page. Omits `restorable`, which could grow to list most of the keys in a large bucket.
     pub fn add(&mut self, page: Self) {
         self.same += page.same;
         self.changed += page.changed;

@@ -11,8 +11,8 @@ pub(crate) fn may_be_up(pool: &Pool, node: NodeId) -> bool {
         || pool.peer_stats(node).connected
 }
 
-/// Whether the cluster of `layout`, which `forced` abandons, still works: it has a quorum, or it includes the node on this gateway's
-/// machine. That node is the one in the roster, or else `local_node`, which is known only by a connection over its local socket.
+/// Split-brain check: whether the nodes of `layout` excluded by `forced` may still form a read quorum, or include a live node on this
+/// gateway's machine. The local node is taken from the roster, falling back to `local_node` (the peer on the local socket).
 pub(crate) fn is_contested(
     pool: &Pool,
     local_node: Option<NodeId>,

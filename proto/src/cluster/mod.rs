@@ -409,7 +409,7 @@ impl Cluster {
         }
     }
 
-    /// Decodes a reply and opens its rows. A row of an unknown key generation counts against the node only if its roster lacks that generation too.
+    /// Decodes a reply and decrypts its rows. An unknown key generation triggers a roster sync, and the row is rejected only if still unknown.
     async fn decode<M: Message>(
         &self,
         node: NodeId,

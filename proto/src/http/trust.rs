@@ -22,7 +22,7 @@ pub struct InvalidCertificates {
 /// handshake always proves that the server holds its private key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum ExactMatch {
-    /// Nothing else. For unattended connections: the default certificate of a NAS seldom has its name, and its expiry must not stop backups.
+    /// Skips name and expiry checks, for unattended use: a NAS's default certificate seldom matches its name, and expiry must not stop backups.
     Pinned,
     /// The host name and the validity period, as for any certificate.
     NameAndDates,
@@ -72,7 +72,7 @@ fn config(
     Arc::new(builder.dangerous().with_custom_certificate_verifier(Arc::new(verifier)).with_no_client_auth())
 }
 
-/// `openssl req -x509` marks a self-signed certificate as a CA, and rustls's own verifier rejects a CA as a server certificate.
+/// A verifier that also accepts configured self-signed certificates. `openssl req -x509` marks those as CAs, which rustls rejects for servers.
 #[derive(Debug)]
 struct Verifier {
     roots: RootCertStore,
@@ -98,7 +98,7 @@ impl ServerCertVerifier for Verifier {
         let algorithms = self.algorithms.all;
         match verify_server_cert_signed_by_trust_anchor(&parsed, &self.roots, intermediates, now, algorithms)
         {
-            // "CA used as a server certificate" arrives as `Other`. The validity period is checked before both.
+            // "CA used as a server certificate" arrives as `Other`. rustls checks the validity period before raising either of these errors.
             Err(Error::InvalidCertificate(CertificateError::Other(_) | CertificateError::UnknownIssuer))
                 if is_given => {}
             result => result?,

@@ -49,7 +49,7 @@ impl Bandwidth {
 
     async fn refresh(self: &Arc<Self>, path: Arc<Path>) {
         let this = self.clone();
-        // It fails only while the process stops.
+        // `run_blocking` fails only during shutdown.
         let Ok(limits) = self.cluster.env().run_blocking(move || this.read(&path)).await else { return };
         let flow = self.cluster.pool().flow();
         if flow.limits() != limits {

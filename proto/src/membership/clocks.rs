@@ -10,7 +10,7 @@ use std::collections::BTreeMap;
 /// A clock that shows an earlier time has not been set: 1 December 2026, in milliseconds since the epoch.
 const MIN_VALID_TIME_MS: u64 = 1_796_083_200_000;
 
-/// Smaller differences, such as a wrong time zone, are within the precision of retention periods and lifecycle rules.
+/// Clock disagreement up to this size (such as a wrong time zone) is tolerated: it is within the precision of retention and lifecycle rules.
 const MAX_TIE_MS: u64 = 86_400_000;
 
 impl Membership {
@@ -83,7 +83,7 @@ fn medians(own_ms: u64, mut offsets: Vec<i64>) -> [i64; 2] {
     [offsets.len() / 2, offsets.len().saturating_sub(1) / 2].map(|at| offsets.get(at).copied().unwrap_or(0))
 }
 
-/// A tie goes to the offset nearest to the local clock.
+/// Picks whichever of the two medians is nearer to the local clock.
 fn nearest([upper, lower]: [i64; 2]) -> i64 {
     std::cmp::min_by_key(upper, lower, |ahead| ahead.unsigned_abs())
 }

@@ -7,7 +7,7 @@ use hayloft_common::id::NodeId;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-/// How long a caller must present an outdated incarnation. It exceeds the deadline of an exchange.
+/// How long a caller must present an outdated incarnation to count as a clone. Longer than the deadline of a gossip exchange.
 const MIN_SPAN: Duration = Duration::from_secs(10);
 /// A copy that has not called for this long has stopped.
 const FORGET_AFTER: Duration = Duration::from_mins(1);

@@ -114,7 +114,7 @@ impl Membership {
         let is_left_behind = |(node, progress): (&NodeId, &Progress)| {
             is_forced_since(progress.epoch, layout.epoch) && forced_layout::may_be_up(pool, *node)
         };
-        // A forced node forgets the progress of the others when it restarts.
+        // Progress may be unknown, because a node with a forced layout forgets the other nodes' progress when it restarts.
         let may_be_left_behind = |node: NodeId| {
             !layout.has_role(node)
                 && is_forced_since(progress.get(&node).map_or(1, |known| known.epoch), layout.epoch)
@@ -152,16 +152,16 @@ impl Membership {
             Ok(reply) => reply,
             Err(error) => {
                 tracing::debug!(peer = %id.short(), %error, "gossip failed");
-                // A node that is down could never withdraw its report.
+                // Drop the peer's list of old gateways, because a node that is down cannot withdraw it.
                 self.cluster.releases().record_gateways(id, Vec::new());
                 return false;
             }
         };
         self.answered.store(true, Ordering::Relaxed);
-        // First, because it may show that this node was rolled back and must not serve.
+        // Merge peers and progress first: they may show that this node was rolled back and must stop serving.
         self.merge_peers(&reply.peers);
         self.merge_progress(&reply.progress);
-        // Before the forgotten nodes are merged, which drops their reports.
+        // Record this report first, so that `merge_forgotten` drops it if the peer is forgotten.
         self.cluster.releases().record_gateways(id, reply.notices.old_gateways);
         self.merge_forgotten(&reply.notices.forgotten);
         self.record_exchange(id, Direction::Outbound);

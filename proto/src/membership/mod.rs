@@ -62,7 +62,7 @@ pub struct Membership {
     /// The configured address of each node. It is tried after those that the node advertises.
     configured: Mutex<BTreeMap<NodeId, String>>,
     peers: Mutex<BTreeMap<NodeId, PeerInfo>>,
-    /// A forgotten node stays in `peers` and `acks`: if it returns with older metadata, it must still learn that.
+    /// A forgotten node stays in `peers` and `acks`, so that it can still detect a rollback if it returns with older metadata.
     forgotten: Mutex<Forgotten>,
     one_way: Mutex<OneWay>,
     clones: Mutex<clones::Clones>,
@@ -70,7 +70,7 @@ pub struct Membership {
     acks: Mutex<Acks>,
     /// Incremented whenever the progress of any node changes.
     progress_changes: watch::Sender<u64>,
-    /// The highest incarnation with which peers have shown a later state of this node than its own, or 0.
+    /// The highest incarnation in peer reports that show this node was rolled back, or 0 if there are none.
     newer_incarnation: watch::Sender<u64>,
     staged: Mutex<StagedChanges>,
     staged_digest: Mutex<Vec<u8>>,
@@ -239,7 +239,7 @@ impl Membership {
     /// The last reported layout progress of each storage node, including this one.
     pub fn progress(&self) -> Acks {
         let mut acks = self.acks.lock().clone();
-        // A node that was forced into a cluster of its own reports on other layouts than ours.
+        // Ignore nodes that were forced into a separate cluster: their progress refers to different layouts.
         let epoch = self.cluster.layout().epoch;
         acks.retain(|_, progress| !is_forced_since(epoch, progress.epoch));
         if let Some(me) = &self.me {

@@ -7,7 +7,7 @@ use hayloft_common::id::NodeId;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-/// Longer than a restarted peer needs to be dialled again: the longest back-off, a connection and a round of gossip.
+/// How long a run must last to count as one-way. Exceeds the time to redial a restarted peer: maximum backoff, connect and one gossip round.
 const MIN_RUN: Duration = Duration::from_secs(25);
 /// A longer pause ends a run: the peer is gone in both directions.
 const MAX_PAUSE: Duration = Duration::from_secs(15);

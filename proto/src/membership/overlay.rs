@@ -5,11 +5,11 @@ use hayloft_common::layout::Progress;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-/// Its lock is taken before the journal's.
+/// The sparse gossip state. Lock it before the journal.
 #[derive(Default)]
 pub(super) struct Overlay {
     pub(super) is_sparse: bool,
-    /// The neighbours if none were silent. Only these are sure to call this node too.
+    /// The regular neighbours, without substitutes for silent nodes. Only these are sure to call this node too.
     pub(super) mutual: BTreeSet<NodeId>,
     /// The neighbours and their substitutes.
     pub(super) partners: BTreeSet<NodeId>,

@@ -39,7 +39,7 @@ impl Membership {
         let one_way = self.one_way.lock();
         let mut in_sync = self.in_sync.lock();
         if !in_sync.is_empty() {
-            // A peer that was not called must not count as one that does not answer.
+            // Count in-sync peers as having answered, so that skipping them is not mistaken for an outage.
             self.answered.store(true, Ordering::Relaxed);
         }
         in_sync.retain(|peer, then| connected.contains(peer) && then.is_current(&now));

@@ -12,7 +12,7 @@ use std::time::Duration;
 
 /// The first release that understands a [`Cursor`].
 const FIRST_RELEASE: Release = Release(0, 3);
-/// The interval between exchanges with a random node. They reconnect groups that have no neighbours left in each other.
+/// The interval between exchanges with a random node. These reconnect groups of nodes that no longer have a neighbour link between them.
 const EXPLORE_INTERVAL: Duration = Duration::from_mins(1);
 /// The interval between updates of the progress counters that only operators read.
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(30);
@@ -32,7 +32,7 @@ impl Membership {
         self.overlay.lock().is_sparse
     }
 
-    /// Changes when one of `nodes` restarts or a neighbour is reachable again. A node that has no connection to `nodes` has no other
+    /// A counter that changes when one of `nodes` restarts or a neighbour recovers. A node with no connection to `nodes` has no other
     /// sign that it may have missed writes.
     pub fn interruptions(&self, nodes: &[NodeId]) -> u64 {
         let recoveries = self.overlay.lock().recoveries;
@@ -127,7 +127,7 @@ impl Membership {
         let overlay = self.overlay.lock();
         let journal = self.journal.lock();
         let mut cursor = Cursor { digest: journal.digest(), is_bridged, ..Cursor::default() };
-        // A gateway calls all nodes, and would get every change from each of them.
+        // A gateway calls all nodes. To avoid duplicates, it asks nodes that are not its partners only for their own entries.
         let wants_own_entries_only = self.me.is_none() && !overlay.partners.contains(&peer);
         let entries = if wants_own_entries_only {
             cursor.position = Cursor::OWN_ENTRIES;
@@ -148,7 +148,7 @@ impl Membership {
         if requested.is_bridged {
             self.overlay.lock().bridged_until = env.now() + BRIDGED_FOR;
         }
-        // Random, because a node that was restored from a copy repeats an incarnation. Never 0, which is reserved for a first request.
+        // The journal ID is random, because a node restored from a backup reuses an incarnation. Never 0, which marks a first request.
         let name = *self.journal_name.get_or_init(|| env.random_u64() | 1);
         let journal = self.journal.lock();
         let entries = if requested.digest == journal.digest() {

@@ -30,8 +30,8 @@ impl PutBlock {
     }
 }
 
-/// Waits until the node has stored, at this request's epoch, the block whose put carried the rows with this digest. Fails with `NotFound` after
-/// a few seconds.
+/// Waits until the node has stored a block at this request's epoch. The block is identified by the digest of its `PutBlock::write` rows.
+/// Fails with `NotFound` after a few seconds.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct AwaitBlock {
     pub write: Hash,

@@ -37,13 +37,13 @@ impl Shard {
     }
 }
 
-/// Merges `raise` into the feed's marks durably, and then reads the events dated after `after`, up to the fence (`raise.fence`).
+/// Durably advances the feed's watermarks to `raise`, then reads the events dated after `after`, up to the fence (`raise.fence`).
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ReadEvents {
     pub shard: Shard,
     pub raise: Marks,
     pub after: u64,
-    /// The page ends after about this many events. It never ends among the events of one date.
+    /// The approximate maximum number of events. Events with the same timestamp are never split across pages.
     pub limit: u32,
 }
 
@@ -71,7 +71,7 @@ pub struct CountEvents {
     pub shard: Shard,
     pub after: u64,
     pub until: u64,
-    /// The node may stop earlier.
+    /// The maximum number of events to count. The node may stop earlier.
     pub limit: u64,
 }
 
@@ -87,7 +87,7 @@ pub struct EventCount {
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Watched {
-    /// The date of the newest event, as the time of a stamp.
+    /// The timestamp of the newest event, carried in the time field of a `Stamp`.
     Events,
     /// The stamp of an object's row.
     Object { key: String },

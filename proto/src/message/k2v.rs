@@ -43,7 +43,7 @@ pub const MAX_K2V_INSERTS: usize = 1000;
 pub enum K2vRefusal {
     /// Its concurrent values would be too large or too many. The client must read and merge them, and write with the causality token.
     TooLarge,
-    /// The causality token has times too high to be exceeded, or more writers than a server would put in one.
+    /// The causality token is invalid: its timestamps leave no room for a later write, or it lists more writers than a server would.
     Token,
 }
 

@@ -197,7 +197,7 @@ pub struct NodeReport {
     /// The problems that its last finished verification found.
     #[serde(default)]
     pub verify_problems: u64,
-    /// It withholds the keys of uploads that a crash interrupted.
+    /// The node is withholding the object keys of uploads that a crash interrupted.
     #[serde(default)]
     pub has_staged_rows: bool,
     /// The peers of which two copies are running.

@@ -37,7 +37,7 @@ pub struct Totals {
     pub refused: Vec<Partition>,
 }
 
-/// The fingerprints of the leaves of one table's partition; barrier as for [`ReadTotals`].
+/// The fingerprints of the leaves of one table's partition. Like [`ReadTotals`], waits for all writes of earlier epochs to commit.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ReadLeaves {
     pub table: TableId,
@@ -57,7 +57,7 @@ pub struct LeavesReply {
 pub struct SyncRows {
     pub table: TableId,
     pub partition: Partition,
-    /// At most all 1,024.
+    /// The leaves to compare, out of the partition's 1,024.
     pub leaves: Vec<u16>,
     /// The first 8 bytes (little-endian) of the hashes of the caller's rows in those leaves and that range. At most [`MAX_HAVE`].
     pub have: Vec<u64>,
@@ -236,7 +236,7 @@ pub struct ReadRenewalsReply {
     pub ages_ms: Vec<Option<u64>>,
 }
 
-/// Exchanges the latest known collection rounds of some nodes, durably. The reply has the receiver's rounds of the same nodes. A node
+/// Durably exchanges the latest known garbage collection round of some nodes. The reply has the receiver's values for those nodes. A node
 /// that has lost the record of one of its own rounds rejects the request.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ExchangeRounds {

@@ -216,8 +216,8 @@ fn open_read(read: &ReadRow, reply: &mut ReadRowReply, opener: &mut Opener<'_>) 
     reply.row.iter_mut().try_for_each(|row| opener.open(&one_row(read), row))
 }
 
-/// A list of keys, buckets or tokens leaves out a rejected row, which grants nothing. Failing instead would let one forged row hide
-/// all others permanently. A list of data is never shortened, because clients delete what they do not find in it.
+/// Decrypts a page. Listings of access keys, buckets or tokens skip rejected rows: omitting one grants no access, while failing would let one
+/// forged row hide all others permanently. Data listings fail instead, because clients delete what is missing from a listing.
 fn open_range(
     read: &ReadRange,
     reply: &mut ReadRangeReply,

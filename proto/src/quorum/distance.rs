@@ -11,11 +11,11 @@ use hayloft_common::schema::place_of_block;
 use std::time::Duration;
 use tokio::time::Instant;
 
-/// A shorter queue does not justify avoiding the nearest node, or the one that has the block in its page cache.
+/// Queueing delay up to this long is ignored: it does not justify avoiding the nearest node, or the one with the block in its page cache.
 const NEGLIGIBLE_QUEUE: Duration = Duration::from_millis(250);
 /// Bytes per second of a peer that has not been measured: about 5 Mbit/s.
 const ASSUMED_RATE: f64 = 600_000.0;
-/// While clients queue for this site's link, its router adds delay and drops packets, whichever peer they are for.
+/// Extra time allowed while this site's link is saturated, because its router then delays and drops packets for all peers.
 const SATURATION_MARGIN: Duration = Duration::from_secs(2);
 /// A node that is still making progress counts as outrun if another site is this many times as fast.
 const OUTRUN_FACTOR: u32 = 4;
@@ -101,7 +101,7 @@ pub(crate) fn is_detour(cluster: &Cluster, node: NodeId, choices: &[NodeId]) -> 
     cluster.pool().bridge_to(node).is_some_and(|bridge| choices.contains(&bridge))
 }
 
-/// Whether a site of `others` has shown since `began` that it needs a fraction of the time that `node` is taking for a block of `bytes`. If so,
+/// Whether another site's transfers since `began` show that it would move the block several times faster than `node`. If so,
 /// the bottleneck is not the local link, which both use.
 pub(crate) fn is_outrun(
     cluster: &Cluster,
@@ -130,7 +130,7 @@ pub(crate) fn stall_timeout(cluster: &Cluster, node: NodeId, direction: Directio
     let pool = cluster.pool();
     let transfer = pool.meter(node).backlog(direction).time_for(bytes).unwrap_or_else(|| match direction {
         Direction::Upload => Duration::from_secs_f64(bytes as f64 / ASSUMED_RATE),
-        // The head of the answer does not depend on the rate.
+        // The time to the reply's header does not depend on the transfer rate.
         Direction::Download => Duration::ZERO,
     });
     let margin = if pool.flow().is_remote(node) { saturation_margin(cluster) } else { Duration::ZERO };

@@ -46,7 +46,7 @@ const RECONNECT_TIMEOUT: Duration = Duration::from_secs(1);
 pub(super) struct Driver {
     cluster: Arc<Cluster>,
     began: Duration,
-    /// An attempt that fails later than this after `began` is the last.
+    /// No retry starts once this much time has passed since `began`.
     retry_window: Duration,
     failed_attempts: u32,
 }
@@ -57,12 +57,12 @@ impl Driver {
         Self::new(cluster, Duration::MAX)
     }
 
-    /// A much later retry of a row could arrive after a newer tombstone has been garbage collected, and resurrect the row.
+    /// For row writes, with a short retry window: a late retry could resurrect a row whose newer tombstone has been garbage collected.
     pub(super) fn for_write(cluster: &Arc<Cluster>) -> Self {
         Self::new(cluster, CALL_DEADLINE)
     }
 
-    /// A block may take minutes. Its reference, if it arrives late, is just garbage collected again.
+    /// For block transfers, which may take minutes. A long retry window is safe, because a late reference is just garbage collected again.
     pub(super) fn for_block(cluster: &Arc<Cluster>) -> Self {
         Self::new(cluster, TRANSFER_LIFETIME)
     }
@@ -277,8 +277,8 @@ fn unreachable(errors: &[(NodeId, RpcError)]) -> Vec<NodeId> {
     failed.map(|(node, _)| *node).collect()
 }
 
-/// Whether the transfer of a block, which began at `began` and has failed with `error`, is worth repeating because a node that was lost
-/// meanwhile has reconnected. It waits for that while the network seems to be down, as during a router's daily reconnect.
+/// Whether to retry a failed block transfer, because a node that became unreachable during it has reconnected.
+/// Waits for the reconnection while the network seems to be down, as during a router's daily reconnect.
 pub(super) async fn has_reconnected(cluster: &Cluster, error: &QuorumError, began: Instant) -> bool {
     let QuorumError::NoQuorum { errors, .. } = error else { return false };
     let lost = unreachable(errors);

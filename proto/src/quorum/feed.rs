@@ -26,7 +26,7 @@ const AWAIT_DEADLINE: Duration = Duration::from_secs(65);
 /// How often the caller polls when the replicas cannot be watched.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
-/// The marks that the nodes of a write quorum had when they stored a write.
+/// The change feed watermarks that the nodes of a write quorum had when they stored a write.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Receipt {
     /// The marks of all replies, merged.
@@ -72,7 +72,7 @@ impl Pages {
     }
 }
 
-/// Whether further replies could not make any event of these pages more certain.
+/// Whether all pages hold the same events, each received directly from its writer. Further replies would then add no certainty.
 fn is_unanimous(pages: &[(NodeId, EventPage)]) -> bool {
     pages.windows(2).all(|pair| pair[0].1.events == pair[1].1.events)
         && pages.iter().flat_map(|(_, page)| &page.events).all(|event| event.is_direct)
@@ -161,7 +161,7 @@ pub struct Watch {
     slots: WatchSlots,
     shard: Shard,
     watched: Watched,
-    /// Kept for each node, because a write that one node has reported may reach a quorum only later.
+    /// The last value reported by each node. Tracked per node, because a write that one node has reported may reach a quorum only later.
     seen: BTreeMap<NodeId, Stamp>,
 }
 

@@ -223,8 +223,8 @@ struct PendingCall {
 }
 
 impl PendingCall {
-    /// Until the reply's head arrives, the node's progress with other blocks does not count: this one may hang on one of its disks. A head waits only
-    /// for the socket's queue, which the stall timeout covers.
+    /// When this call becomes overdue. Before the reply's header arrives, progress on other blocks does not count, since this block's disk may
+    /// hang. The header is otherwise delayed only by the socket's queue, which the stall timeout covers.
     fn overdue_at(&self, cluster: &Cluster, bytes: usize) -> Instant {
         let pool = cluster.pool();
         let meter = pool.meter(self.node);

@@ -1,6 +1,6 @@
 //! Obeys the rate limits of webhooks. All of a gateway's senders to one URL share a pause, whatever their bucket or shard.
 //!
-//! After a pause, requests are sent one at a time until several in a row have passed. A health alert goes before them.
+//! After a pause, requests are sent one at a time until several in a row are not throttled. Health alerts take priority over events.
 
 use hayloft_common::env::{BackOff, Env};
 use hayloft_common::schema::setting::Webhook;
@@ -13,11 +13,11 @@ use tokio::sync::OwnedMutexGuard;
 /// The backoff used when the receiver specifies no delay.
 const PAUSE: BackOff = BackOff { first: Duration::from_secs(2), longest: Duration::from_mins(5) };
 const MIN_PAUSE: Duration = Duration::from_secs(1);
-/// A wrong `Retry-After` must not stop delivery until the feed drops events.
+/// Caps `Retry-After`, so that a bad value cannot stall delivery long enough for the feed to drop events.
 const MAX_PAUSE: Duration = Duration::from_hours(1);
 /// Unthrottled requests needed after a pause before concurrency resumes. One is not enough: an active limiter still admits some.
 const SERIAL_REQUESTS: u32 = 16;
-/// How long an alert keeps its priority without asking again. It may have become obsolete.
+/// How long an alert's reservation lasts unless renewed. It expires because the alert may have become obsolete.
 const ALERT_PRIORITY: Duration = Duration::from_secs(15);
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
@@ -34,7 +34,7 @@ struct Limit {
     level: u32,
     passed: u32,
     alert_until: Duration,
-    /// Its waiters are served in order, so a busy bucket does not starve the others.
+    /// Serializes requests. Waiters are served in order, so a busy bucket does not starve the others.
     serial: Arc<tokio::sync::Mutex<()>>,
 }
 

@@ -1,6 +1,6 @@
 //! Trims the feeds of all buckets periodically, so that they stay within their retention.
 //!
-//! The record `FEED`, by which a bucket is found, is never removed. Its removal could overwrite a concurrent `open_feed` and leave
+//! Buckets are found by their `FEED` record, which is never removed. Removing it could overwrite a concurrent `open_feed` and leave
 //! a feed that is never trimmed, whereas a fenced feed costs one read in each round.
 
 use super::options::Options;
@@ -45,7 +45,7 @@ impl Worker<Gateway> for FeedTrim {
 async fn trim(gateway: &Gateway, options: &Options, bucket: BucketId) -> Result<(), DomainError> {
     let row = gateway.control.bucket_row(bucket).await?;
     for shard in Shard::all(&row) {
-        // Read for each shard, because a stale list would miss a new subscriber.
+        // Reread the subscribers for each shard, because a stale list would miss a new subscriber.
         let settings = gateway.control.read_settings(bucket).await?;
         let Some(record) = settings.feed_record()? else { return Ok(()) };
         let names: Vec<String> =

@@ -25,7 +25,7 @@ fn lease(gateway: &Gateway) -> NodeLease<'_> {
     NodeLease { gateway, shard: Shard { bucket: Targets::BUCKET, index: 0 }, name: "waiting-alerts" }
 }
 
-/// Must be repeated every few seconds while the alerts wait.
+/// Publishes the targets that have a waiting alert. Must be repeated every few seconds while the alerts wait.
 pub async fn announce(gateway: &Gateway, targets: Vec<String>) {
     let waiting = Waiting { announced_ms: gateway.env().wall_millis(), targets };
     if !matches!(timeout(TIMEOUT, lease(gateway).publish(&waiting)).await, Ok(Ok(true))) {

@@ -16,7 +16,7 @@ use tokio::time::timeout;
 
 /// From the start of a request to the head of its response.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(30);
-/// A response's body is read for its explanation, and to reuse the connection. One that is slower or longer closes the connection.
+/// Limits on reading a response body (for its error text, and to reuse the connection). Exceeding either closes the connection.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(2);
 const MAX_DRAIN: usize = 64 << 10;
 /// The characters of a receiver's explanation that are kept.
@@ -104,7 +104,7 @@ pub struct WebhookClient {
     format: WebhookFormat,
     throttle: Throttle,
     env: Env,
-    /// Removed from explanations, because error pages often repeat the request.
+    /// Credentials to redact from error responses, because error pages often echo the request.
     secrets: Vec<String>,
 }
 
@@ -153,7 +153,7 @@ impl WebhookClient {
         })
     }
 
-    /// Reports the receiver's rate limit to `throttle`. The caller waits for it.
+    /// Reports the receiver's rate limit to `throttle`. The caller is responsible for waiting out any pause.
     #[must_use]
     pub fn with_throttle(self, throttle: Throttle) -> Self {
         Self { throttle, ..self }

@@ -28,7 +28,7 @@ use std::time::Duration;
 const POLL_INTERVAL: Duration = Duration::from_mins(1);
 /// Transitions between two throttle pauses.
 const BATCH_SIZE: usize = 50;
-/// A scan that skipped versions is repeated, up to this many scans in all.
+/// The maximum number of scans. A scan is repeated if it skipped versions.
 const MAX_SCANS: u32 = 3;
 
 impl LeaseRecord for ClassConversion {

@@ -58,7 +58,7 @@ struct RoundRecord {
     /// The expirations that the last complete round has deferred. Replication shows this number.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     deferred: Option<u64>,
-    /// How many rounds in a row have deferred some.
+    /// The number of consecutive rounds that deferred expirations.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     repeats: Option<u32>,
 }
@@ -177,7 +177,7 @@ type Candidate = (VersionEntry, Position);
 struct Due {
     expiration: bool,
     transition: bool,
-    /// It would expire, but waits for replication.
+    /// Expiration is due, but deferred until the version is replicated.
     is_deferred: bool,
 }
 

@@ -22,7 +22,7 @@ pub(super) struct Goal {
 }
 
 impl Goal {
-    /// `None` if the cluster is not encrypted, or always was and is not rotating its keys.
+    /// `None` if the cluster is not encrypted, or has been encrypted since its creation and is not rotating its keys.
     pub(super) fn of(roster: &Roster) -> Option<Self> {
         let keys = roster.key_state();
         if keys.is_changing() {

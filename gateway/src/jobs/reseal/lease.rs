@@ -18,7 +18,7 @@ use std::time::Duration;
 const BUCKET: BucketId = BucketId([0; 16]);
 /// How often the other gateways read the record.
 const POLL_INTERVAL: Duration = Duration::from_secs(2);
-/// An operator's request does not shorten a pause below this.
+/// The minimum pause, even if an operator requests a check.
 const MIN_PAUSE: Duration = Duration::from_secs(5);
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -33,7 +33,7 @@ struct Record {
 }
 
 impl Record {
-    /// Unlike [`Lease::is_live`], this accepts any date in the future, because the end of a pause is one.
+    /// Unlike [`Lease::is_live`], this treats any future renewal time as live, because that time includes the holder's pause.
     fn has_expired(&self, now_ms: u64) -> bool {
         Duration::from_millis(now_ms.saturating_sub(self.renewed_ms())) >= Self::TTL
     }
@@ -166,7 +166,7 @@ impl Holder<'_> {
         }
     }
 
-    /// Returns whether an operator's request ended the pause. Only the pauses of [`Stage::Blocks`] wait for an operator.
+    /// Sleeps for `pause`. Returns whether an operator's request cut it short, which is only possible in [`Stage::Blocks`].
     async fn sleep(&self, pause: Duration) -> bool {
         let fixed = if self.job.stage() == Stage::Blocks { pause.min(MIN_PAUSE) } else { pause };
         tokio::time::sleep(fixed).await;

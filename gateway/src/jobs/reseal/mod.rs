@@ -30,7 +30,7 @@ use tokio::sync::Notify;
 /// A gateway's handle on the encryption pass.
 pub struct Resealer {
     membership: Arc<Membership>,
-    /// The keys to which `progress` refers. Locked first.
+    /// The key state to which `progress` refers. Lock this before `progress`.
     keys: Mutex<KeyState>,
     progress: Mutex<Progress>,
     check_requested: Notify,

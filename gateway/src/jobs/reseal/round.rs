@@ -21,7 +21,7 @@ use hayloft_proto::transport::body::Body;
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Display;
 
-/// These two keep the progress far below the size limit of a setting.
+/// Limits on the number and length of examples, which keep the progress record far below the size limit of a setting.
 const MAX_EXAMPLES: usize = 10;
 const MAX_TEXT_CHARS: usize = 300;
 /// Beyond this many failed versions and plain parts, each is counted once per node that holds it.
@@ -63,7 +63,7 @@ struct Round<'a> {
     space: SpaceBudget,
 }
 
-/// Runs a round over `nodes`, at the epoch of `layout`. The first one begins with a count.
+/// Runs a round over `nodes`, at the epoch of `layout`. The first round starts by counting the remaining work.
 pub(super) async fn run(job: &Job<'_>, layout: &ActiveLayout, nodes: &[NodeId]) -> Findings {
     let throttle = Throttle::new(job.env, job.request_count);
     let mut round = Round {
@@ -135,7 +135,7 @@ impl Round<'_> {
             let reason = format!("it is resynchronizing {} partitions", page.incomplete);
             self.found.unscanned.insert(node, reason);
         }
-        // No key opens such a copy, so a retirement does not make it worse. The intact copies on other nodes are resealed.
+        // Skip forged or corrupt rows: no key decrypts them, so retiring a key loses nothing. Intact copies on other nodes are resealed.
         for problem in page.rejected.iter().map(ToString::to_string).chain(page.corrupt) {
             self.skip(&format!("node {}: {problem}", node.short()));
         }
@@ -174,7 +174,7 @@ impl Round<'_> {
                 due.push(row);
             }
         }
-        // A row that only this node holds must reach a quorum, where the conversion reads it.
+        // Write the rows back first: the conversion reads by quorum, and could miss a row that only this node holds.
         if !due.is_empty() {
             objects.reseal(read_at, versions).await?;
         }
@@ -200,7 +200,7 @@ impl Round<'_> {
         self.count_parts(&parts).await
     }
 
-    /// The parts of a closed upload block nothing, because garbage collection releases them.
+    /// Counts the plaintext parts of open uploads. Parts of closed uploads are ignored, because garbage collection releases them.
     async fn count_parts(&mut self, parts: &[RowBytes]) -> DomainResult<()> {
         let objects = &self.job.gateway.objects;
         // The parts of an upload are adjacent.

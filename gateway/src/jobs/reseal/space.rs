@@ -10,7 +10,7 @@ use hayloft_proto::message::membership::{DiskStatus, ReadStatus};
 use hayloft_proto::transport::body::Body;
 use std::time::Duration;
 
-/// A tenth of a node's disks stays free, or this much if that is less.
+/// Caps the free-space reserve, which is otherwise a tenth of a node's disk capacity.
 const MAX_RESERVE: u64 = 20 << 30;
 /// Clients write meanwhile, so the nodes are asked again after this long.
 const MAX_AGE: Duration = Duration::from_secs(5);
@@ -50,7 +50,7 @@ impl SpaceBudget {
     }
 }
 
-/// A node that does not answer is left out, because the round waits for it anyway.
+/// The smallest usable space of any node, and that node. Ignores unresponsive nodes, because the round waits for them anyway.
 async fn min_usable_bytes(cluster: &Cluster) -> Option<(u64, NodeId)> {
     let layout = cluster.layout();
     let layout = &layout.current;

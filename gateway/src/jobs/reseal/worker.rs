@@ -1,6 +1,6 @@
 //! Repeats rounds until a stage is complete, and decides when it is.
 //!
-//! A retirement makes every row that was missed unreadable. [`Stage::Rows`] therefore ends only after a round that covered every
+//! Retiring a key makes any row still sealed under it unreadable. [`Stage::Rows`] therefore ends only after a round that covered every
 //! partition on every node of one stable layout, found no row, and began `CALL_DEADLINE` after the last node learned of the generation.
 
 use super::job::Job;
@@ -22,7 +22,7 @@ const RETRY: BackOff = BackOff { first: Duration::from_secs(1), longest: Duratio
 const RECHECK: BackOff = BackOff { first: Duration::from_secs(5), longest: Duration::from_hours(1) };
 /// After a round that found nothing to do, the pause is at least this many times as long as the round.
 const IDLE_FACTOR: u32 = 4;
-/// With default settings, the nodes have by then released the plain blocks and collected the tombstones of their references.
+/// The delay before compaction. With default settings, nodes release the plain blocks and collect their reference tombstones in this time.
 const RELEASE_TIME: Duration = Duration::from_mins(30);
 
 pub(super) enum Next {
@@ -46,7 +46,7 @@ pub(super) struct StageRunner<'a> {
 }
 
 impl Drop for StageRunner<'_> {
-    /// The stage may have been completed by another gateway.
+    /// Clears the reported failure count, because another gateway may have completed the stage.
     fn drop(&mut self) {
         self.job.report.failed_retries(0);
     }
@@ -126,11 +126,11 @@ impl<'a> StageRunner<'a> {
     /// Adds a round's result to the progress, and its missing nodes to `waiting`.
     fn record(&mut self, found: &Findings, waiting: &mut Vec<Wait>) {
         for (node, reason) in &found.unscanned {
-            // It may have been restored from a copy, with an older roster.
+            // Send the roster again: the node may have been restored from a backup with an older one.
             self.learned.remove(node);
             waiting.push(round::wait_for(*node, reason));
         }
-        // A late replica explains a second round, but not more.
+        // A lagging replica can make a second round necessary. Report nodes that still have work after that.
         if self.steps > 2 && !self.was_empty {
             let reason = "it reports old rows in one round after another; check its log and its free space";
             let nodes = found.reporting.iter().filter(|_| found.error.is_none());

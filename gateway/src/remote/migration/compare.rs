@@ -1,6 +1,6 @@
 //! Compares a version in the origin with its local copy: metadata, tags, lock and ACL, and on request the content.
 //!
-//! Both sides are read again. The fill's own results are not trusted.
+//! Both sides are read again, rather than trusting the results of the background copy.
 
 use super::probe::ACL_DENIED;
 use crate::data::{Bucket, DomainError, Gateway, Origin, VersionEntry};
@@ -135,7 +135,7 @@ impl Comparer<'_> {
         Ok(if found.is_empty() { verdict } else { Verdict::Different(found.join(", ")) })
     }
 
-    /// True also if the local version has been replaced since it was listed.
+    /// Compares the local and remote bytes. Also returns true if the local version has been replaced since it was listed.
     async fn has_same_content(
         &self,
         ours: &VersionEntry,

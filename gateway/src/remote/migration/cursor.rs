@@ -14,7 +14,7 @@ pub(super) struct Cursor<S> {
 }
 
 impl<S: Default + Serialize + DeserializeOwned> Cursor<S> {
-    /// Callers may also pass an object key, to begin after it.
+    /// Parses a cursor. Any other string is treated as an object key to start after.
     pub(super) fn read(after: Option<String>) -> Self {
         let after = after.unwrap_or_default();
         serde_json::from_str(&after).unwrap_or_else(|_| Self { from: after, state: S::default() })

@@ -47,7 +47,7 @@ struct State {
     failures: Failures,
 }
 
-/// Keys that could not be exported. They do not hold up the others, and fail the last page.
+/// Keys that could not be exported. The export continues with other keys, and returns an error on its last page.
 #[derive(Default, Serialize, Deserialize)]
 struct Failures {
     count: u64,
@@ -207,7 +207,7 @@ impl Export<'_> {
         update
     }
 
-    /// Also returns the last key of the page if there are more.
+    /// Uploads one page of objects. Also returns the page's last key if more pages follow.
     async fn upload_page(
         &self,
         scan: Scan<'_>,

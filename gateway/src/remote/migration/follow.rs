@@ -11,7 +11,7 @@ use tokio::time::{Instant, timeout_at};
 /// How long one call waits for a change. Each call has new readers, so it must outlast the 20 s for which an undecided event
 /// blocks a reader. It is below the idle timeout of common proxies.
 const WAIT: Duration = Duration::from_secs(30);
-/// How long shards without a backlog may take once one has returned changes.
+/// Once a shard has returned changes, how much longer to wait for shards without a backlog.
 const WAIT_FOR_OTHERS: Duration = Duration::from_millis(250);
 
 /// The keys that have changed, and the position after those changes.
@@ -47,7 +47,7 @@ pub(super) async fn changes(
             DomainError::InvalidArgument { reason: reason.into() }
         })?;
     let (mut batches, mut behind) = (FuturesUnordered::new(), BTreeSet::new());
-    // A busy shard must not end every call before a blocked one has returned.
+    // Find the shards with a backlog and wait for them all, so that a busy shard cannot starve a blocked one.
     if cursors.len() > 1 {
         let mut backlogs = Vec::with_capacity(cursors.len());
         for (shard, cursor) in Shard::all(&bucket.row).zip(&cursors) {

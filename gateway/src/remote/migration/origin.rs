@@ -68,7 +68,7 @@ pub async fn set(
 ) -> Result<BucketOrigin, MigrationError> {
     gateway.control.require_for(bucket.id(), &origin).await?;
     let remote = gateway.overlay.connect(&origin)?;
-    // Before any object is read: a bucket that is its own origin would pass each request to itself forever.
+    // Check this before reading any object: a bucket that is its own origin would forward each request to itself forever.
     if remote.hayloft_bucket_id().await? == Some(bucket.id().to_string()) {
         let reason = "the origin is this bucket itself: give the address of the old store".to_owned();
         return Err(DomainError::InvalidArgument { reason }.into());
@@ -143,7 +143,7 @@ pub async fn remove(gateway: &Gateway, bucket: &Bucket, force: bool) -> Result<B
 
 /// Deletes what a removed origin leaves: delete markers in a bucket without versioning, whiteouts, progress, and the setting itself.
 pub(crate) async fn clean_up(gateway: &Gateway, bucket: &Bucket) -> Result<(), DomainError> {
-    // A gateway that still reads the origin would resurrect deleted objects.
+    // Wait until all gateways have seen the removal. One that still reads the origin would resurrect deleted objects.
     tokio::time::sleep(2 * CONTROL_PROPAGATION).await;
     // The records are needed again if an origin was set meanwhile.
     let is_removed = async || {

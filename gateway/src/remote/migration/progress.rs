@@ -17,7 +17,7 @@ pub(crate) struct Progress {
     pub(crate) bytes: u64,
     /// What could not be fetched in the last round, and why.
     pub(crate) failures: Vec<String>,
-    /// Set if its last round found nothing to do: the gateways among which the keys were divided.
+    /// The gateways among which the keys were divided in the last round. Set only if that round found nothing to do.
     pub(crate) idle_with: Option<Vec<u16>>,
 }
 

@@ -111,7 +111,7 @@ fn take_copy<'a>(unmatched: &mut Vec<&'a VersionEntry>, theirs: &ObjectVersion) 
     nearest.map(|(index, _)| index).map(|index| unmatched.remove(index))
 }
 
-/// An object that the origin refuses is a finding about that object, and does not end the verification.
+/// Reports an origin error for one object as a difference, so that the verification continues.
 fn refusal_as_difference(verdict: Result<Verdict, DomainError>) -> Result<Verdict, DomainError> {
     match verdict {
         Err(error @ (DomainError::Origin { .. } | DomainError::Archived { .. })) => {
@@ -251,7 +251,7 @@ impl Page<'_> {
         })
     }
 
-    /// Whether a version that has no copy was deleted here: that is recorded, and it is older than the key's whiteout.
+    /// Whether an origin version with no local copy was deleted locally: its deletion is recorded, and it predates the key's whiteout.
     async fn was_deleted(&self, key: &str, theirs: &ObjectVersion) -> Result<bool, DomainError> {
         let overlay = &self.comparer.gateway.overlay;
         let date = overlay.whiteouts.date(self.comparer.bucket.id(), key).await?;

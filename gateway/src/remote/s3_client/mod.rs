@@ -151,8 +151,8 @@ fn query<'a>(subresource: Option<&'a str>, version: Option<&'a str>) -> Vec<(&'a
 impl S3Bucket {
     /// Requests an object as it is stored.
     ///
-    /// Some stores decompress an object that has a `Content-Encoding` unless the request accepts it, and some proxies compress whatever
-    /// it accepts. So encodings are accepted only after a response has turned out to be transformed.
+    /// Some stores decompress an object unless the request accepts its `Content-Encoding`, while some proxies compress any response if
+    /// allowed to. `Accept-Encoding` is therefore sent only on a retry, after the first response was transformed.
     async fn request_object(&self, call: Call<'_>) -> Result<Result<Response<Received>, Reply>, DomainError> {
         let first = self.http.stream(&call).await?;
         if !first.as_ref().is_ok_and(|response| reply::is_transformed(response.headers())) {

@@ -86,7 +86,7 @@ impl Multipart<'_> {
         Hash::of(lines.join("\n").as_bytes()).to_string()
     }
 
-    /// Adds [`SOURCE`] unless the object keeps its ETag.
+    /// Uploads the object in parts. Adds [`SOURCE`] metadata unless the remote ETag matches the local one.
     pub(super) async fn send(&self, prepared: &Prepared<'_>) -> Result<Completion, DomainError> {
         let (marked, keeps_etag) =
             (prepared.marked_headers(), multipart_etag(&prepared.parts) == prepared.etag());
@@ -164,7 +164,7 @@ impl Multipart<'_> {
         journal.save_upload(upload).await
     }
 
-    /// A failure does not hold up the object: a recorded upload is aborted later.
+    /// Aborts an upload. Failures are only logged, because an upload in the journal is aborted later.
     async fn discard(&self, upload: OpenUpload, journal: Option<&Journal>) {
         let aborted = match journal {
             Some(journal) => discard_upload(self.store, journal, upload, self.now_ms()).await,
@@ -280,8 +280,8 @@ impl Multipart<'_> {
 
 /// The stored parts that need not be sent again.
 ///
-/// With SSE-KMS no ETag is an MD5. A part was then checked when it was sent, and an upload stops at a part that fails that check. So
-/// only the last one is in doubt.
+/// With SSE-KMS, ETags are not MD5s and cannot be compared. Each part was verified when sent, and an upload stops at the first bad part,
+/// so all stored parts except the last can be reused.
 fn reusable(prepared: &Prepared<'_>, stored: Vec<StoredPart>) -> Sent {
     let last = stored.iter().map(|part| part.number).max();
     let ours = |theirs: &StoredPart| {

@@ -13,7 +13,7 @@ use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 use tokio::time::Instant;
 
-/// After this time the store is tried again, because its policy and features can change.
+/// How long detected feature support is cached. A store's policy and features can change.
 const SUPPORT_TTL: Duration = Duration::from_mins(10);
 /// The maximum number of request variants tried for one upload.
 const MAX_VARIANTS: usize = 8;
@@ -59,7 +59,7 @@ impl Variant {
         if !refusal.is_unsupported() {
             return Vec::new();
         }
-        // Any other refusal may be about this object's value.
+        // Whether the store rejects the feature itself, rather than just this object's value.
         let is_general = refusal.status == StatusCode::NOT_IMPLEMENTED
             || refusal.is_not_implemented()
             || (!refusal.has_code("InvalidTag")
@@ -76,7 +76,7 @@ impl Variant {
         let mut variants: Vec<_> =
             likely.iter().filter(|attribute| optional.contains(attribute)).map(without).collect();
         if variants.is_empty() {
-            // This guess says nothing about any single attribute.
+            // As a last resort, omit all optional attributes. Success does not show which one was rejected.
             let all: Vec<_> = self.omitted.keys().chain(&optional).copied().collect();
             variants.push(self.without(&all, None));
         }
@@ -129,7 +129,7 @@ impl S3Bucket {
             waiting.extend(variant.alternatives(&headers, &reply, may_encrypt));
             tried.push(headers);
             waiting.retain(|variant| !tried.contains(&variant.apply(call.headers)));
-            // A refusal of encryption that nobody asked for would mislead the operator.
+            // If this variant added encryption as a guess, keep the previous error. An encryption error would mislead the operator.
             let reply = refusal.filter(|_| variant.adds_encryption != first.adds_encryption).unwrap_or(reply);
             match waiting.pop_front().filter(|_| tried.len() < MAX_VARIANTS) {
                 Some(next) => (variant, refusal) = (next, Some(reply)),

@@ -24,7 +24,7 @@ const MAX_DOCUMENT: usize = 16 << 20;
 const READS: Retries = Retries { attempts: 4, throttled_attempts: 6, max_wait: Duration::from_secs(35) };
 /// Writes get more retries, because a failed write ends an export.
 const WRITES: Retries = Retries { attempts: 6, throttled_attempts: 20, max_wait: Duration::from_mins(5) };
-/// A wrong `Retry-After` must not suspend a replica for days.
+/// Caps `Retry-After`, so that a bad value cannot suspend replication for days.
 const MAX_RETRY_AFTER: Duration = Duration::from_mins(15);
 const MAX_BACKOFF: Duration = Duration::from_secs(10);
 /// After a pause, requests start at random within this many milliseconds, so that a new refusal stops most of them.
@@ -94,7 +94,7 @@ pub(super) struct Call<'a> {
 }
 
 impl<'a> Call<'a> {
-    /// Stores disagree on how such a header is signed.
+    /// Whether a header value contains tabs or repeated spaces. Stores disagree on how to sign such values.
     fn has_collapsible_whitespace(&self) -> bool {
         self.headers.iter().any(|(_, value)| value.contains("  ") || value.contains('\t'))
     }
@@ -128,7 +128,7 @@ impl Reply {
         self.code.as_deref() == Some(code)
     }
 
-    /// Only S3's own error counts. A proxy answers 404 too while the store behind it is down.
+    /// Whether the key or version does not exist. Requires an S3 error code, because a proxy may answer 404 while its store is down.
     pub(super) fn is_missing(&self) -> bool {
         self.status == StatusCode::NOT_FOUND && (self.has_code("NoSuchKey") || self.has_code("NoSuchVersion"))
     }
@@ -161,7 +161,7 @@ impl Reply {
         is_bad_request || self.is_not_implemented() || self.status == StatusCode::NOT_IMPLEMENTED
     }
 
-    /// Repeating the request is of no use, but others may succeed.
+    /// Whether this request was rejected permanently. A different request may still succeed.
     pub(super) fn is_refused(&self) -> bool {
         self.is_denied() || self.is_unsupported()
     }
@@ -213,7 +213,7 @@ pub(super) struct Learned {
 pub(super) enum Acls {
     Supported,
     Absent,
-    /// Requests for them are invalid, as at Google with uniform bucket-level access.
+    /// The store rejects ACL requests as invalid, as Google does with uniform bucket-level access.
     Disabled,
 }
 
@@ -317,7 +317,7 @@ impl Transport {
         Ok(response.map(|body| self.flow.pace_body(Direction::Download, body)))
     }
 
-    /// Notes the region that a refusal names. Returns whether it differs from the one that the request had learned.
+    /// Records the region named in a redirect or error response. Returns whether it differs from the region that the request used.
     fn follow_redirect(&self, reply: &Reply, used: Option<&str>) -> bool {
         let is_redirect = reply.status.is_redirection() || reply.status == StatusCode::BAD_REQUEST;
         let Some(region) = reply::region(&reply.headers, &reply.body).filter(|_| is_redirect) else {

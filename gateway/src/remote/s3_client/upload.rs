@@ -1,4 +1,4 @@
-//! Uploads to another store: with checksums, in parts if the object is large or has parts, and recognizable afterwards.
+//! Uploads to another store, with checksums. Large and multipart objects are sent in parts. Each copy can later be matched to its source.
 
 use super::multipart::{Completion, Multipart};
 use super::optional::CHECKSUM;
@@ -20,7 +20,7 @@ use md5::{Digest as _, Md5};
 use std::io;
 
 impl S3Bucket {
-    /// The user's metadata stays untouched wherever the `ETag` can show that both sides are equal. Otherwise [`SOURCE`] is added.
+    /// Uploads an object. Adds [`SOURCE`] to its metadata only if the `ETag` cannot show that both sides are equal.
     /// Returns the attributes that were left out.
     pub(super) async fn upload(
         &self,

@@ -96,7 +96,7 @@ pub struct RefusedWrite {
 }
 
 impl RefusedWrite {
-    /// Describes an outdated write of `rows`, where `what` lists the nodes that may have stored each row. Returns `None` if there is
+    /// Describes a write of `rows` that was refused as outdated, with the nodes that may have stored each row. Returns `None` if there is
     /// nothing to resolve, because no node stored a row on which a conditional write could have built.
     pub fn new(stamp: Stamp, what: Vec<UnackedWrite>, rows: &[RowBytes]) -> Option<Self> {
         let may_be_stored =

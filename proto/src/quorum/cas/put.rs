@@ -90,7 +90,7 @@ pub async fn put_with_block(
     Ok(put)
 }
 
-/// `after` delays the rows until their block is stored.
+/// Sends the write, retrying as needed. If `after` is set, the rows are delayed until their block is stored.
 async fn put_rounds(
     cluster: &Arc<Cluster>,
     place: Hash,
@@ -159,7 +159,7 @@ async fn put_rounds(
                 tried: RefusedWrite::new(history.stamp, history.rows, &message.rows),
             });
         }
-        // No node stores the rows before their block, which may take minutes.
+        // Start the retry window when the block was stored. That may take minutes, and no node stores the rows any earlier.
         if let Some(stored_at) = after.as_ref().and_then(AfterBlock::stored_at) {
             driver.count_from(stored_at);
         }

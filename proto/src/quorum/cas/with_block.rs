@@ -1,7 +1,7 @@
 //! The plain write of an object that consists of one block, overlapped with the put of that block (`common/docs/single-block.md`).
 //!
 //! No node stores the rows before the block is durable on a write quorum. Nearby nodes get them when this gateway has seen that quorum.
-//! Distant nodes get them as soon as the nearby copies are durable, and find out for themselves when a distant copy completes it.
+//! Distant nodes get the rows once the nearby copies are durable, and then wait themselves for a distant copy to complete the quorum.
 
 use crate::cluster::Cluster;
 use crate::error::{RemoteCode, RpcError};
@@ -49,7 +49,7 @@ pub struct RowsOfBlock {
     pub is_fresh: Arc<dyn Fn() -> bool + Send + Sync>,
 }
 
-/// The nearby nodes that have stored the block: all of a write quorum but one.
+/// The nearby nodes that have stored the block. They are one node short of a write quorum.
 #[derive(Clone)]
 struct NearCopies {
     epoch: u64,
@@ -127,7 +127,7 @@ fn has_full_replica(cluster: &Cluster, block: &Hash) -> bool {
         .any(|node| cluster.pool().meter(node).full.last().is_some_and(|at| at.elapsed() < FULL_NODE_TTL))
 }
 
-/// Waits for the nearby copies of a block. `None` if one of them fails, or unless a quorum needs exactly one distant node besides them.
+/// Waits for the nearby copies of a block. Returns `Some` only if they all succeed and the quorum needs exactly one more, distant node.
 async fn near_copies(cluster: &Arc<Cluster>, block: Hash, write: Hash) -> Option<NearCopies> {
     let layout = cluster.layout();
     let sets = layout.write_sets(layout.partition_of(&place_of_block(&block))).ok()?;
@@ -223,7 +223,7 @@ impl AfterBlock {
         calls::unicast(&self.cluster, epoch, node, &write, None).await
     }
 
-    /// `None` if the node is not distant, or if the call fails. A node of release 0.2 does not know the message.
+    /// Sends the rows before the block has a quorum. `None` if the node is not distant or the call fails, as it does on release 0.2.
     async fn call_early(
         &self,
         epoch: u64,

@@ -276,7 +276,7 @@ async fn unseen(
             }
             let all_fresh = page.replies.iter().all(|(_, reply)| reply.known && !reply.expired);
             if want == Want::Unseen && !all_fresh && fresh {
-                // The marker has no valid position in some replica's log, so compare all its rows with those of a replica where it has.
+                // Some replica's log has no valid marker position. Read all rows, to compare them with a replica whose position is valid.
                 want = Want::All;
                 continue 'again;
             }
