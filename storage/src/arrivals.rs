@@ -102,7 +102,7 @@ impl Arrivals {
         {
             let mut entries = self.0.lock();
             entries.expire(now);
-            // Most writes have no block, and need not be hashed.
+            // Most writes have no block, so skip computing the digest if no puts are tracked.
             entries.by_age.front()?;
         }
         let digest = digest();

@@ -230,7 +230,7 @@ pub async fn start_wrapped(
     let mut server = server::serve(env.clone(), listener, local, secure, member, wrap(service), parts.rpc);
     server.add_listener(pool.listen_at_bridges());
     if let Some(addr) = parts.rpc_public_addr {
-        // Before gossip starts, so that the cluster does not learn of a node that is refused.
+        // Probe before gossip starts, so that the cluster never learns of a node that fails this check.
         probe_public_addr(&env, pool, addr, meta::format::is_unused(&*node.rows.engine)?).await?;
     }
     disk_monitor::watch(&background);
@@ -262,7 +262,8 @@ fn apply_state_loss_bugs(engine: &dyn Engine, planted: PlantedBugs) -> Result<()
     Ok(())
 }
 
-/// The addresses to advertise. A wildcard leads peers to their own machine, so it is kept only in clusters with a secret, which rely on that.
+/// The addresses to advertise. Peers that dial a wildcard address reach their own machine, so a wildcard is advertised only in clusters that use
+/// `rpc_secret`, which rely on this behaviour.
 fn announced_addresses(address: String, trust: &Trust) -> Vec<String> {
     if trust.secret().is_none() && preflight::is_wildcard(&address) { Vec::new() } else { vec![address] }
 }
@@ -341,8 +342,8 @@ pub fn check(config: &StorageConfig) -> anyhow::Result<Vec<preflight::Problem>> 
     }
 }
 
-/// Refuses to start a new node with `problem`. A node that has a layout only logs it: its cluster may depend on it, and may
-/// reach it by a configured address.
+/// Fails a new node's startup on a preflight error. A node that has a layout only logs the problem, because its cluster may depend on it and may
+/// still reach it at a configured address.
 fn refuse_if_new(problem: preflight::Problem, is_new: bool) -> Result<(), preflight::Problem> {
     if is_new && !problem.is_warning() {
         return Err(problem);
@@ -378,7 +379,7 @@ fn disk_configs(config: &StorageConfig) -> Vec<DiskConfig> {
     config.data_dir.iter().map(disk).collect()
 }
 
-/// Space left free on data disks: the default, but never more than a fiftieth of the smallest.
+/// The space reserved on each data disk: the default, capped at 2% of the smallest disk.
 fn disk_reserve(dirs: &[DataDir]) -> u64 {
     // A directory that is not there yet will be made on the file system of its nearest ancestor.
     let total = |dir: &DataDir| {
@@ -547,8 +548,8 @@ const ENGINE_CHECK_INTERVAL: Duration = Duration::from_secs(10);
 /// A write that takes longer than this counts as hung, because no disk needs this long to spin up.
 const ENGINE_WRITE_TIMEOUT: Duration = Duration::from_mins(5);
 
-/// Completes when the metadata engine has failed and a restart, which alone restores writes, could reopen it. While the file system is full, the node
-/// stays up to serve reads. Pings the service manager's watchdog until it completes.
+/// Completes when the metadata engine has failed and the node must restart to restore writes. While the file system is full, a restart would not
+/// help, so the node stays up to serve reads. Pings the service manager's watchdog while waiting.
 async fn wait_for_engine_failure(node: &Arc<Node>) -> String {
     let pause =
         service::watchdog().map_or(ENGINE_CHECK_INTERVAL, |interval| interval.min(ENGINE_CHECK_INTERVAL));

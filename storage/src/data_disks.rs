@@ -162,7 +162,7 @@ pub fn reassign_unused_disks(
 ) -> Result<(), MetaError> {
     if format::is_unused(engine)? {
         for disk in disks {
-            // Opening the disk fails in the same way, and decides whether the node starts without it.
+            // Only log errors here. Opening the disk later hits the same error, and decides whether the node can start without the disk.
             if let Err(error) = blocks::move_to_cluster(&*disk.disk, identity) {
                 tracing::warn!(%error, "cannot check which cluster a data directory belongs to");
             }

@@ -29,7 +29,7 @@ const HOLDINGS_KEY: &[u8] = b"partitions";
 const INCARNATION_KEY: &[u8] = b"incarnation";
 const ROUNDS_KEY: &[u8] = b"collection rounds";
 
-/// A node that distrusts its metadata skips this many collection rounds, so that a peer which returns later does not start a second refill.
+/// After a rollback, a node advances its garbage collection round by this much, so that a peer returning later cannot trigger a second resync.
 const SKIPPED_ROUNDS: u64 = 1 << 32;
 
 /// The latest collection round of each node, as far as it is known (`common/docs/data-safety.md`, "Rolled-back nodes").
@@ -45,7 +45,7 @@ struct Persisted {
     holdings: Holdings,
     staged: StagedChanges,
     rounds: Rounds,
-    /// A round of this node that a peer has recorded, and that is later than the one stored here.
+    /// This node's round as recorded by a peer, if it is later than the stored one. It indicates that this node was rolled back.
     forgotten_round: Option<u64>,
 }
 
@@ -85,7 +85,7 @@ pub struct LayoutStore {
     engine: Arc<dyn Engine>,
     me: NodeId,
     persisted: Mutex<Persisted>,
-    /// The durable holdings, for lookups.
+    /// A copy of the stored partition states, for lock-free lookups.
     holdings: ArcSwap<Holdings>,
     /// The epoch of the newest layout that this process has begun to store.
     storing_epoch: AtomicU64,
@@ -120,7 +120,7 @@ impl LayoutStore {
         (persisted.register.committed().clone(), persisted.staged.clone())
     }
 
-    /// What this node holds of `partition`. Only a member answers data requests.
+    /// The partition's state on this node. Data requests are served only in the `Member` state.
     pub fn state(&self, partition: Partition) -> PartitionState {
         self.holdings.load().state(partition)
     }
@@ -331,7 +331,7 @@ impl LayoutStore {
         if !planted.has(PlantedBug::NoScanAfterForce) {
             // The scan finds the blocks that only the others had, so that health reports them.
             rounds::request_at_start(&*self.engine, rounds::BLOCK_SCAN, 0)?;
-            // A lost partition takes its block references with it, so only the objects' rows still show what is missing.
+            // A lost partition's block references are lost too, so only verifying the object rows can find its missing blocks.
             if self.forced_loss().await.loss.rows > 0 {
                 rounds::request_at_start(&*self.engine, rounds::VERIFY, 0)?;
             }

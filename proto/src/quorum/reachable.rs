@@ -1,6 +1,6 @@
 //! Reads from whichever replicas can be reached, and reports which partitions have no quorum (`deploy/docs/offline-reads.md`).
 //!
-//! Fewer replies than a read quorum may lack acknowledged writes. Nothing may be written, repaired or deleted because of them.
+//! A read without a quorum may miss acknowledged writes, so its result must never be the basis of a write, repair or deletion.
 
 use crate::cluster::Cluster;
 use crate::error::{RemoteCode, RpcError};
@@ -19,11 +19,11 @@ use std::time::Duration;
 /// A node counts as unreachable when nothing has arrived from it for this long after a ping, plus [`SILENT_ROUND_TRIPS`]. Its
 /// connection is closed much later.
 const PING_TIMEOUT: Duration = Duration::from_secs(3);
-/// The allowance for a link with long queues.
+/// Round trips added to the ping timeout, to allow for queueing on the link.
 const SILENT_ROUND_TRIPS: u32 = 4;
 /// How long a read that has one reply waits for each further one.
 const FURTHER_REPLY_TIMEOUT: Duration = Duration::from_millis(500);
-/// The first attempt may only learn of a newer layout.
+/// Allows one retry, because the first attempt may fail on an outdated layout.
 const ATTEMPTS: usize = 2;
 
 /// How many partitions lack a quorum of reachable nodes.
@@ -69,7 +69,7 @@ impl Outage {
     }
 }
 
-/// Those of `nodes` that are known to be unreachable. One that is being dialled for the first time is not.
+/// Returns the nodes known to be unreachable. Excludes nodes whose first connection attempt is still in progress.
 fn unreachable(cluster: &Cluster, nodes: &[NodeId]) -> BTreeSet<NodeId> {
     let (pool, now) = (cluster.pool(), cluster.env().now());
     let known = pool.peers();
@@ -84,7 +84,7 @@ fn unreachable(cluster: &Cluster, nodes: &[NodeId]) -> BTreeSet<NodeId> {
 
 /// The replies of the reachable replicas of `place`: at least one, and at most a read quorum.
 ///
-/// A node that is not ready for `message` is sent `stale` instead. Nodes of release 0.3 know only the former.
+/// If a node answers `message` with `NotReady`, the `stale` request is sent as a fallback. Release 0.3 does not support the fallback.
 pub async fn read<M: Message, S: Message<Reply = M::Reply>>(
     cluster: &Cluster,
     place: Hash,

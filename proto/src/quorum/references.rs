@@ -61,7 +61,7 @@ pub async fn write(
     with_shares(cluster, place, message, class).await
 }
 
-/// Returns the blocks that no node of the quorum holds. For a renewal a fragment counts.
+/// Writes the references to a quorum, and returns the blocks that none of its nodes holds. For a renewal, holding a fragment is enough.
 async fn on_quorum(
     cluster: &Arc<Cluster>,
     place: Hash,
@@ -122,8 +122,8 @@ async fn with_shares(
     }
 }
 
-/// The blocks for which, in some live layout, no write quorum has a full copy and not every node has its share. A write quorum of each must
-/// have answered.
+/// Returns the blocks with too little redundancy. A block is safe if, in every live layout, a write quorum holds full copies or every node holds its
+/// share. Requires replies from a write quorum of each live layout.
 fn at_risk(
     active: &ActiveLayout,
     partition: Partition,

@@ -47,7 +47,7 @@ use tokio::time::Instant;
 
 /// With `auto`, smaller blocks are not relayed.
 const MIN_PLANNED_BYTES: usize = 64 << 10;
-/// With `auto`, a single block is relayed if the link needs longer than this for it.
+/// With `auto`, a block is relayed even without concurrent writes if uploading it takes longer than this.
 const SLOW_BLOCK: Duration = Duration::from_millis(100);
 /// The minimum time that the other nodes get before a standby is sent the block, because a standby has little space.
 const STANDBY_TIMEOUT: Duration = Duration::from_secs(2);
@@ -70,12 +70,12 @@ struct Plan {
     epoch: u64,
     /// A write quorum.
     direct: Vec<NodeId>,
-    /// The one of them that relays the block. `None`: the others are standbys.
+    /// The node in `direct` that relays the block. `None` if the nodes in `others` are standbys.
     relayer: Option<NodeId>,
     others: Vec<NodeId>,
 }
 
-/// Its reply says whether the node relays the block.
+/// A call that stores a block. Resolves to true if the node will also relay it.
 type BlockCall = Call<bool>;
 
 /// A block's space in the link's window, if it needs any.
@@ -202,7 +202,7 @@ impl Relay {
         if others.is_empty() || preferences.iter().any(|preference| preference.down) {
             return None;
         }
-        // A node behind a bridge would relay the block back to it, or through this site's link.
+        // Skip nodes whose relayed copy would go back to their own bridge, or cross this site's link again.
         let far = preferences.iter().zip(&direct).position(|(s, node)| {
             s.is_other_zone
                 && (always || is_slow_link || s.round_trip >= NEAR)
@@ -212,15 +212,15 @@ impl Relay {
         Some(Plan { epoch, relayer: Some(direct[far]), direct, others })
     }
 
-    /// The extra bytes that count as queued at `node` if it has declined to relay. Its uplink may be slow, and then another site should relay.
-    /// But that site may itself be the bottleneck, so the penalty is limited: it gets only the blocks that it can take without delaying the
-    /// client.
+    /// Extra bytes added to the queue estimate of a node that recently declined to relay, because its uplink may be slow. This shifts relaying to
+    /// another site. The penalty is bounded because that site may be the bottleneck, and should get only as many blocks as it can accept without
+    /// delaying the client.
     fn decline_penalty(&self, node: NodeId) -> usize {
         let has_declined = self.declined.lock().get(&node).is_some_and(|at| at.elapsed() < DECLINED_FOR);
         if has_declined { self.in_progress.load(Ordering::Relaxed) } else { 0 }
     }
 
-    /// Whether `node` has stalled with a block of `bytes` that it was sent at `began`, or is far slower than another of `all`.
+    /// Whether the block upload to `node` has stalled, or is far slower than an upload to another replica would be.
     fn is_overdue(&self, node: NodeId, all: &[NodeId], bytes: usize, began: Instant) -> bool {
         let moved_at = self.cluster.pool().meter(node).progress.last().map_or(began, |at| at.max(began));
         moved_at.elapsed() >= stall_timeout(&self.cluster, node, Upload, bytes)

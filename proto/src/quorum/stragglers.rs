@@ -32,7 +32,7 @@ pub struct Stragglers {
     limit: usize,
 }
 
-/// The bytes of one call.
+/// Counts one call's bytes against its node's limit until dropped.
 struct Reservation<'a> {
     stragglers: &'a Stragglers,
     node: NodeId,
@@ -72,8 +72,8 @@ impl Stragglers {
         self.held.lock().values().sum()
     }
 
-    /// Finishes `calls` to `nodes` in the background. They share a body of `bytes`, so they are cancelled only once all remaining nodes are
-    /// over the limit. Those nodes are then sent the `reference` if the body is a block.
+    /// Finishes the calls in the background. They share one body buffer, so they are cancelled only once all remaining nodes are over the limit. If
+    /// the body is a block, those nodes are then sent only its reference.
     pub(super) fn detach<R: Send + 'static>(
         self: &Arc<Self>,
         cluster: &Arc<Cluster>,

@@ -13,9 +13,9 @@ use std::collections::{BTreeMap, BTreeSet};
 #[derive(Clone, Debug, Default)]
 pub(super) struct Encryption {
     pub(super) state: KeyState,
-    /// `None` if the generation is known only from an invitation.
+    /// The key check value. `None` if the generation is known only from an invitation.
     pub(super) check: Option<Hash>,
-    /// The removed gateways that each of its statements names. Concurrent rotations start the same generation.
+    /// The removed gateways listed by each `NewKey` statement. Concurrent rotations produce several statements for one generation.
     pub(super) excluded: Vec<BTreeSet<NodeId>>,
     pub(super) wrapped_keys: BTreeMap<NodeId, Vec<ByteBuf>>,
 }

@@ -40,10 +40,10 @@ impl MachineKeys {
 pub struct Grant {
     pub name: String,
     pub zone: String,
-    /// Without it, the machine's node is only a bridge.
+    /// Whether the node stores data. If false, it only acts as a bridge.
     pub storage: bool,
     pub gateway: bool,
-    /// The role that is staged when the machine joins is that of a witness. Afterwards only the layout counts.
+    /// Whether to stage a witness role when the machine joins. After that, the layout alone determines the role.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub witness: bool,
 }
@@ -100,15 +100,15 @@ pub enum Statement {
     /// Revokes members or invitations permanently. Signed by the root key, or by a gateway unless it revokes a gateway.
     Remove {
         keys: Vec<NodeId>,
-        /// The entries that these keys signed before. All others are void, so a removed machine cannot backdate one.
+        /// Entries signed by these keys before their removal, which stay valid. All others are void, which prevents backdating.
         keep: BTreeSet<Hash>,
     },
     /// `rpc_secret` is no longer accepted. Signed by the root key.
     RetireSecret,
     /// Encrypts the cluster, or rotates its keys. Signed by the root key.
     NewKey(NewKey),
-    /// The secret with this check, wrapped for each of these gateways. Signed by the root key or by a gateway. A gateway cannot know the check
-    /// in advance, so it cannot pretend that the others already have a later key.
+    /// The secret identified by `check`, wrapped for each listed gateway. Signed by the root key or by a gateway. Check values are unpredictable, so
+    /// a gateway cannot falsely claim to have distributed a future key.
     #[serde(rename = "ShareKey")]
     WrapKey { check: Hash, wrapped_keys: Vec<(NodeId, ByteBuf)> },
     /// All rows are sealed under the generation with this check, so earlier ones are rejected. Signed by the root key or by a gateway,
@@ -119,7 +119,7 @@ pub enum Statement {
 /// A statement and its signatures.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Entry {
-    /// The encoded statement. It stays as it was signed, even if a later release wrote more than this one reads.
+    /// The encoded statement, kept exactly as signed, including any fields that only a later release understands.
     body: ByteBuf,
     signatures: Vec<(NodeId, ByteBuf)>,
 }
@@ -145,7 +145,7 @@ impl Entry {
         self.signatures.iter().map(|(key, _)| *key).collect()
     }
 
-    /// Covers the statement and who signed it. The signatures are left out because a signer can vary them.
+    /// The hash of the statement and its signers. Excludes the signatures, because a signer can produce several valid ones.
     pub fn id(&self) -> Hash {
         Hash::of(&message::encode(&(&self.body, self.signers())))
     }

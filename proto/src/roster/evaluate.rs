@@ -34,7 +34,7 @@ struct Parsed<'a> {
 }
 
 impl Evaluation {
-    /// The signatures of `entries` have been verified.
+    /// Evaluates the entries. The caller must have verified their signatures.
     pub(super) fn of(root: NodeId, entries: &BTreeMap<Hash, Entry>) -> Self {
         let all: Vec<Parsed<'_>> = entries
             .iter()
@@ -136,7 +136,7 @@ impl Evaluation {
             }
         }
         for (key, mut admissions) in found {
-            // Two are enough to prove the conflict to every other member.
+            // Two admissions are enough to prove to other members that the invitation was reused.
             admissions.truncate(2);
             for (parsed, _) in &admissions {
                 self.accept(parsed);

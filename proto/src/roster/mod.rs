@@ -31,7 +31,7 @@ use hayloft_common::id::NodeId;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 
-/// A machine takes two entries and its removal one. The encoded roster stays far below the size limit of a message.
+/// The roster's size limit, which keeps it far below the message size limit. Adding a machine takes two entries, and removing it one.
 pub const MAX_ENTRIES: usize = 16_384;
 /// Invitations are refused beyond this many entries, which leaves room for their admissions and removals.
 pub const MAX_ENTRIES_TO_INVITE: usize = MAX_ENTRIES / 3;
@@ -84,7 +84,7 @@ impl Roster {
         Self { authority, digest: Hash::of(&[authority.root.as_bytes(), &ids].concat()), state }
     }
 
-    /// Checks the entries against the authority that the bytes name. The caller decides whether to trust that authority.
+    /// Decodes a roster and verifies its entries against its embedded authority. The caller decides whether to trust that authority.
     pub fn decode(bytes: &[u8]) -> Result<Self, RosterError> {
         let Encoded { authority, entries } = codec::decode(bytes)?;
         Self::new(authority).with_entries(entries)

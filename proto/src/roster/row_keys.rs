@@ -31,15 +31,15 @@ impl Rejections {
     pub const RECENT: Duration = Duration::from_hours(1);
 }
 
-/// A cache for the calls of one quorum read. Replicas normally send the same bytes, so a long reply such as a listing is opened once.
+/// Caches a decrypted reply within one quorum read. Replicas normally send identical bytes, so a long listing is decrypted only once.
 #[derive(Default)]
 pub(crate) struct OpenedReply(OnceLock<(Bytes, Bytes)>);
 
 impl OpenedReply {
-    /// A shorter reply is cheaper to open again than to cache.
+    /// Shorter replies are cheaper to decrypt again than to cache.
     const MIN_LEN: usize = 4 << 10;
 
-    /// The opened copy of an encoded reply, if another node has sent the same bytes.
+    /// Returns the decrypted reply, if another node has sent the same bytes.
     pub(crate) fn get(&self, sealed: &Bytes) -> Option<&Bytes> {
         self.0.get().filter(|(known, _)| known == sealed).map(|(_, open)| open)
     }
@@ -60,7 +60,7 @@ pub(crate) struct Sealer {
 }
 
 impl Sealer {
-    /// `None` without a roster. With one, there are keys even if nothing is encrypted yet: they recognize the first sealed row.
+    /// Returns `None` without a roster. An unencrypted cluster gets an empty key set, which detects the first encrypted row.
     pub(crate) fn keys(&self, trust: &Trust, planted: PlantedBugs) -> Result<Option<Arc<Keys>>, RpcError> {
         let Some(roster) = trust.roster() else { return Ok(None) };
         let mut cached = self.keys.lock();

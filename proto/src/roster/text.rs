@@ -132,7 +132,7 @@ impl Token {
         Self { seed: random, root: fingerprint("hayloft token root", root), addresses }
     }
 
-    /// Its public half identifies the invitation in the roster.
+    /// The invitation's signing key. Its public key identifies the invitation in the roster.
     pub fn key(&self) -> SigningKey {
         SigningKey::from_seed(&blake3::derive_key("hayloft invitation key", &self.seed))
     }

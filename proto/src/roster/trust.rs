@@ -179,7 +179,7 @@ impl Trust {
         self.state.read(State::digest)
     }
 
-    /// A peer's role by the roster. `None` means that it may connect only if it proves the secret.
+    /// Looks up a peer's role in the roster. `None` means that the peer must authenticate with the cluster secret.
     pub fn role_of(&self, peer: NodeId) -> Result<Option<MemberRole>, Refusal> {
         self.state.read(|state| self.role_in(state, peer))
     }
@@ -202,8 +202,8 @@ impl Trust {
         self.state.wait_for(|state| self.role_in(state, peer).is_err()).await;
     }
 
-    /// Merges an encoded roster from an authenticated peer. A member without a roster adopts it: that peer has proved the
-    /// secret, which gives it every right already.
+    /// Merges an encoded roster from an authenticated peer. A member without a roster adopts the peer's. This is safe because the peer authenticated
+    /// with the cluster secret, which already grants full access.
     pub fn learn(&self, bytes: &[u8]) -> Result<Arc<Roster>, TrustError> {
         let known = if let Some(roster) = self.roster() {
             roster

@@ -12,7 +12,7 @@ use hayloft_common::crypt::{Generation, Ring};
 use hayloft_common::env::Entropy;
 use hayloft_common::id::NodeId;
 
-/// Each key encrypts one message.
+/// A fixed nonce is safe, because each key encrypts only one message.
 const NONCE: [u8; 12] = [0; 12];
 
 fn cipher(own: &PrivateKey, peer: &[u8], ephemeral: &[u8], gateway: NodeId) -> Option<LessSafeKey> {

@@ -27,7 +27,7 @@ use tokio::time::timeout;
 
 /// After this time a poll is answered without callers, and the node polls again.
 pub(crate) const POLL_TIME: Duration = Duration::from_mins(5);
-/// Callbacks that wait for one node's next poll.
+/// The maximum number of callbacks queued for a node's next poll.
 const MAX_QUEUED: usize = 256;
 /// Bytes in memory for each direction of a connection.
 const SMALL_BUFFER: usize = 16 << 10;
@@ -193,7 +193,7 @@ impl Bridge {
     }
 
     async fn splice(&self, near: BoxStream, far: BoxStream, buffer: usize) -> io::Result<()> {
-        // Both ends send pings, and give up at about this time. This only frees a connection whose ends have both vanished.
+        // Both ends detect failures themselves with pings. This timeout only frees a connection whose ends have both vanished.
         let stall = self.limits.dead_after * 3;
         let ((near_in, near_out), (far_in, far_out)) = (tokio::io::split(near), tokio::io::split(far));
         let both = futures::future::try_join(

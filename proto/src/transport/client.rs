@@ -267,7 +267,7 @@ impl ClientConnection {
             Command::Consumed { stream, bytes } => self.socket.mux.consumed(stream, u64::from(bytes)),
             Command::BodyDropped { stream } => self.cancel(stream),
             Command::Stop => self.stopping = true,
-            // Only the server side gets the first, and `poll_inbox` handles the others.
+            // `Respond` occurs only on the server side, and `poll_inbox` handles the close commands.
             Command::Respond { .. } | Command::Close | Command::CloseIfIdle => {}
         }
     }

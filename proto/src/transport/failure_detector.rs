@@ -7,7 +7,7 @@ use crate::limits::Limits;
 use crate::transport::multiplex::End;
 use std::time::Duration;
 
-/// The quiet time before a ping, in ping intervals. A bridge closes a connection after ten.
+/// The idle time before a ping, in ping intervals. A bridge closes a connection after ten idle intervals.
 const QUIET_INTERVALS: u32 = 2;
 const IDLE_BULK_INTERVALS: u32 = 8;
 

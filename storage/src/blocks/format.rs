@@ -219,7 +219,7 @@ impl RecordHeader {
             payload_crc: u32_at(header, 12),
             fragment: header[5].checked_sub(1),
         };
-        // Encoding what was read, at the place where it was read, must give the same bytes back.
+        // Re-encoding the header with the address it was read from must reproduce the stored bytes.
         if decoded.disk == disk && decoded.encode() == *header {
             Ok(decoded)
         } else {

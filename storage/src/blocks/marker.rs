@@ -128,7 +128,7 @@ fn is_movable(disk: &dyn Disk, marker: &Marker, identity: &Identity) -> io::Resu
     Ok(marker.node == identity.node && marker.cluster != identity.cluster && !holds_blocks(disk)?)
 }
 
-/// Segments that were only preallocated have nothing but zeros after their header.
+/// Whether the disk holds any block data. Ignores segments that are only preallocated, which contain just a header and zeros.
 fn holds_blocks(disk: &dyn Disk) -> io::Result<bool> {
     const CHUNK: usize = 1 << 20;
     let zeros = vec![0; CHUNK];

@@ -27,7 +27,7 @@ pub fn order(hash: &Hash, candidates: &[Candidate]) -> Vec<DiskId> {
 
 /// `weight / -ln(u)` with `u` uniform in (0, 1): the largest of these is drawn in proportion to weight.
 fn score(hash: &Hash, candidate: Candidate) -> f64 {
-    // The first bytes of a hash choose the partition, and so are alike on one node: use the last ones.
+    // Use the last bytes of the hash. The first bytes select the partition, so they are not uniformly distributed on one node.
     let mut tail = [0; 8];
     tail.copy_from_slice(&hash.0[24..]);
     let drawn = mix(u64::from_le_bytes(tail) ^ mix(u64::from(candidate.disk.0)));

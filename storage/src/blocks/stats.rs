@@ -27,7 +27,7 @@ pub struct DiskStats {
     /// Corrupt copies found since the daemon started.
     pub corrupt: u64,
     pub health: Health,
-    /// The file system, unless a capacity is configured. Directories on the same one share its space.
+    /// The file system's ID, which identifies directories that share free space. `None` if a capacity is configured.
     #[serde(skip)]
     pub shares: Option<u64>,
 }

@@ -57,7 +57,7 @@ impl BlockStore {
         hash: Hash,
         envelope: Bytes,
     ) -> Result<Location, BlockError> {
-        // A fragment comes only from this node's own disks, where it was checked when it was written.
+        // Fragments skip verification: they come only from this node's own disks, and were verified when first written.
         if fragment::index_of(&envelope).is_none() {
             self.verify(hash, &envelope).await?;
         }

@@ -65,7 +65,7 @@ pub(super) struct Volume {
     segments: Mutex<LruCache<u32, Arc<dyn DiskFile>>>,
     pub(super) queue: Mutex<PackQueue<Ticket>>,
     packer: Mutex<PackWriter>,
-    /// Batches packed, and how many there were at the last preallocation.
+    /// The number of batches packed since startup.
     batches: AtomicU64,
     batches_at_last_preallocation: AtomicU64,
     /// Whether a preallocation is running.

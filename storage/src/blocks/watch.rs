@@ -134,8 +134,8 @@ impl BlockStore {
     }
 }
 
-/// Computes a disk's usage from the index, before the disk is put into use. A disk that is `unindexed`, or is unexpected and has no
-/// entries, stays offline, because its blocks would be taken for garbage. The next start indexes it.
+/// Computes a disk's usage from the index before the disk is used. The disk stays offline if the last rebuild missed it, or if it is unexpected and
+/// has blocks but no index entries, because its blocks would be garbage-collected. The next start indexes it.
 fn count(volume: &Volume, index: &dyn BlockIndex, unindexed: &BTreeSet<DiskId>, is_expected: bool) {
     let mut is_indexed = is_expected;
     index.for_each(&mut |_, location| {

@@ -188,7 +188,7 @@ impl Job {
         Self::step(Step::Relocate { block, from, to })
     }
 
-    /// As [`Job::relocate`], to a smaller share, if the block's live references also still have the digest `references`.
+    /// Replaces a block's index entry with a smaller share. Like [`Job::relocate`], but also requires an unchanged digest of its live references.
     pub fn trim(block: Hash, from: Bytes, to: Option<Bytes>, references: Hash) -> Self {
         Self::step(Step::Trim { block, from, to, references })
     }
@@ -219,12 +219,12 @@ impl Job {
         Self::step(Step::Reindex { table, keys })
     }
 
-    /// First phase of a conditional write; [`Outcome::prepared`].
+    /// The first phase of a conditional write. The reply is in [`Outcome::prepared`].
     pub fn prepare(request: PrepareRow) -> Self {
         Self::step(Step::Prepare(Box::new(request)))
     }
 
-    /// Second phase of a conditional write; [`Outcome::accepted`]. Nothing is written if it is refused.
+    /// The second phase of a conditional write. The reply is in [`Outcome::accepted`]. Nothing is written if it is refused.
     pub fn accept(accept: AcceptRow) -> Self {
         Self::step(Step::Accept(Box::new(accept)))
     }
@@ -244,7 +244,7 @@ impl Job {
         Self::step(Step::ForgetPromises(entries))
     }
 
-    /// Writes K2V items, each with a new dot; [`Outcome::inserted`]: one for each.
+    /// Writes K2V items, each with a new dot (writer ID and time). [`Outcome::inserted`] holds the result of each write.
     pub fn insert_k2v(bucket: BucketId, writes: Vec<K2vInsert>) -> Self {
         Self::step(Step::InsertK2v { bucket, writes })
     }
@@ -302,7 +302,7 @@ pub struct Outcome {
     pub inserted: Vec<Inserted>,
     /// [`Job::forget`]: something was removed; there may be more.
     pub more: bool,
-    /// [`Job::prepare`], [`Job::accept`].
+    /// The reply to [`Job::prepare`]. `accepted` holds the reply to [`Job::accept`].
     pub prepared: Option<PrepareRowReply>,
     pub accepted: Option<AcceptReply>,
     /// [`Job::with_feed`]: the feed's watermarks when the job ran.

@@ -240,7 +240,7 @@ impl Writer {
     }
 }
 
-/// What `batch` changes in the block index of `before`. A corrupt entry counts as none.
+/// The block index changes that the batch makes, as old and new locations. A corrupt entry is treated as absent.
 fn index_changes(before: &dyn View, batch: &Batch) -> Result<Vec<IndexChange>, MetaError> {
     let decode = |entry: &Bytes| Location::decode(entry).ok();
     let mut changes = Vec::new();

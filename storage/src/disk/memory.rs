@@ -65,7 +65,7 @@ impl MemoryDisk {
     /// opened before are dead. Other faults stay as they are.
     pub fn crash(&self, seed: u64) {
         let mut rng = SplitMix(seed);
-        // Half of the crashes are mixed; a quarter lose all that was not synced, a quarter nothing.
+        // A quarter of crashes lose all unsynced changes, a quarter lose none, and half lose a random subset.
         let mode = rng.below(4);
         self.state.lock().crash(mode, &mut rng);
     }
@@ -173,7 +173,7 @@ impl MemoryDisk {
         self.state.lock().evicted_bytes
     }
 
-    /// How many operations succeeded or failed by a fault other than a crash.
+    /// The number of operations so far, including failed ones, except those attempted while crashed or unplugged.
     pub fn operations(&self) -> u64 {
         self.state.lock().operations
     }

@@ -1,7 +1,7 @@
 //! Decides whether a data directory gets preallocated (zero-filled) segments.
 //!
-//! Preallocation writes every byte twice. That pays only where a sync costs seeks and where the second write lands on the
-//! first: on a rotating disk under a file system that overwrites in place. Whatever cannot be identified counts as unsuitable.
+//! Preallocation writes every byte twice. It helps only if syncs cost seeks and data overwrites the zeros in place, which requires a rotating disk
+//! and a file system without copy-on-write. Unidentified devices and file systems count as unsuitable.
 
 use std::fs;
 use std::io;

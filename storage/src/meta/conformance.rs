@@ -66,7 +66,7 @@ fn snapshots_ignore_later_writes(engine: &dyn Engine) {
     assert_eq!(engine.get(OBJECT, b"a").unwrap().as_deref(), Some(&b"new"[..]));
 }
 
-/// This must also hold during memtable flushes.
+/// Checks that snapshots never see a partial batch, even during memtable flushes.
 fn no_snapshot_shows_half_a_batch(engine: &dyn Engine) {
     let done = AtomicBool::new(false);
     std::thread::scope(|scope| {

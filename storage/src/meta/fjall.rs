@@ -14,9 +14,8 @@
 //! seconds on a busy disk. Replicas receive the same rows, so equal memtables would fill together and stall all replicas at once. Each node therefore
 //! has its own memtable size ([`Config::for_node`]).
 //!
-//! Memory: the cache and the write buffers are bounded by [`Config`]. fjall fixes a keyspace's write
-//! buffer when the keyspace is created: a changed `memtable_bytes` takes effect in new directories only. So does the
-//! length of the files that its own compactions write.
+//! Memory: [`Config`] bounds the cache and the write buffers. fjall fixes a keyspace's write buffer size and compaction file size when the keyspace
+//! is created, so changes to `memtable_bytes` or to the file size apply only to new directories.
 
 use super::{
     Batch, Direction, Engine, Identity, KeyRange, MetaError, Space, SpaceStats, Stats, Step, View, Visitor,

@@ -26,7 +26,7 @@ pub(super) struct MergedItem {
     pub(super) item: Item,
     /// All replicas that replied hold exactly this state.
     pub(super) agree: bool,
-    /// According to the marker, this state was delivered. Such an item is returned only if some replica lacks it.
+    /// The poll marker shows that the client has already received this state. Such an item is returned only if some replica lacks it.
     pub(super) seen: bool,
 }
 
@@ -44,15 +44,15 @@ pub(super) struct Merged {
 type ReplicaEntries<'a> = Vec<Option<&'a K2vEntry>>;
 
 enum Verdict {
-    /// All replicas exclude it, or it has been delivered.
+    /// Every replica filtered the item out, or the client has already received it.
     Excluded,
     /// It must be read by key.
     NeedsRead,
     Row(Box<K2vItemRow>, bool),
 }
 
-/// The hash of a decrypted row as storage nodes store it. Sealing is deterministic, so it restores their bytes, except during a rotation of
-/// the keys. An item is then delivered once more.
+/// Hashes a decrypted row in its stored, encrypted form. Encryption is deterministic, so this reproduces the stored bytes. During a key rotation the
+/// hashes may differ, and the client then receives the item again.
 fn stored_hash(cluster: &Cluster, row: &[u8]) -> u64 {
     let keys = cluster.keys().ok().flatten();
     let sealed = keys.and_then(|keys| seal_row(&keys, TableId::K2vItem, row).ok());
@@ -217,7 +217,7 @@ impl Reader {
     }
 }
 
-/// For tests and callers that hold a row's bytes.
+/// Decodes the item in an encoded row.
 pub fn item_of(row: &[u8]) -> Result<Item, K2vError> {
     Ok(decode(row)?.item)
 }

@@ -20,7 +20,7 @@ use hayloft_common::times::{CALL_DEADLINE, REPAIR_MAX_AGE};
 use std::sync::Arc;
 use std::time::Duration;
 
-/// Where and how to read.
+/// Reads the items of one partition key.
 #[derive(Clone)]
 pub(super) struct Reader {
     pub(super) cluster: Arc<Cluster>,

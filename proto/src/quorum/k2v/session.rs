@@ -20,7 +20,7 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 use tokio::sync::{Notify, mpsc};
 
-/// Longer than a node holds a long poll, and long enough that the call does not count for the node's latency.
+/// Exceeds the duration of a long poll, and is long enough to exclude the call from the node's latency statistics.
 const POLL_DEADLINE: Duration = Duration::from_secs(65);
 /// The number of concurrent long polls at one node.
 const POLLS_PER_NODE: usize = 2;

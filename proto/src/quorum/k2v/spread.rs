@@ -20,7 +20,7 @@ use std::sync::Arc;
 /// Bytes of rows in one call; a single row may exceed this.
 pub(super) const CALL_BYTES: usize = 1 << 20;
 
-/// A row and the place of its partition key.
+/// A row and the placement hash of its partition key.
 #[derive(Clone, Debug)]
 pub struct SpreadRow {
     pub place: Hash,
@@ -66,10 +66,10 @@ impl Plan {
     }
 }
 
-/// Returns when each row is on a write quorum of each of its write sets, with the indexes of those that were refused instead. In mode `Put`,
-/// a node refuses what would make a row too large.
+/// Writes each row to a quorum of each of its write sets. Returns the indexes of rejected rows: in `Put` mode, a node rejects a write that would make
+/// the row too large.
 ///
-/// `stored_locally` names this node and the epoch at which it stored the rows durably. It is not called at that epoch.
+/// `stored_locally` gives this node's ID and the epoch at which it stored the rows durably. At that epoch, it counts without being called.
 pub async fn spread(
     cluster: &Arc<Cluster>,
     rows: Vec<SpreadRow>,
@@ -140,7 +140,7 @@ fn deliver(
     })
 }
 
-/// Writes rows to a node, without those that it refuses.
+/// Writes rows to a node, retrying without any that it rejects. Returns the indexes of the rejected rows.
 async fn write(
     cluster: &Cluster,
     epoch: u64,

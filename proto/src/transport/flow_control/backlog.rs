@@ -9,7 +9,7 @@ use tokio::time::Instant;
 const DECAY: f64 = 0.75;
 /// An idle peer's speed estimate and a peer's overdue mark expire after this long, so that a slow one is tried again.
 const SPEED_LIFETIME: Duration = Duration::from_mins(1);
-/// Less than this measures latency, not speed.
+/// The minimum sample size for a throughput estimate. Smaller samples are dominated by latency.
 const MIN_MEASURED_BYTES: f64 = 256.0 * 1024.0;
 
 #[derive(Debug, Default)]
@@ -65,7 +65,7 @@ impl Backlog {
         state.time_for(bytes).filter(|_| state.arrived_at > Some(then))
     }
 
-    /// The bytes that may have delayed a block of `bytes` sent at `began`. The queue counts only if it has advanced since then.
+    /// Estimates the queued bytes that may have delayed a block sent at `began`. If nothing has arrived since, returns only the block's size.
     pub(crate) fn ahead_of(&self, began: Instant, bytes: usize) -> usize {
         let state = self.0.lock();
         if state.arrived_at > Some(began) { state.queued.max(bytes) } else { bytes }

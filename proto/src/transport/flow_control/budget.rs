@@ -21,7 +21,7 @@ const TURNS_PER_SECOND: u64 = 50;
 const MIN_TURN_BYTES: u64 = 2048;
 /// While clients queue for the link, repair gets their rate divided by this. It never stops, because redundancy depends on it.
 const REPAIR_DIVISOR: u64 = 8;
-/// The link is saturated if client traffic was blocked for half of this many seconds.
+/// The averaging period for saturation: the link is saturated if client traffic was blocked for at least half of it.
 const SATURATION_SECONDS: u64 = 2;
 const RATE_SECONDS: u64 = 10;
 
@@ -157,7 +157,7 @@ impl Budget {
         self.0.lock().is_saturated(Instant::now())
     }
 
-    /// `None` if the connection may continue freely.
+    /// Charges usage to the budget and returns the connection's next turn, or `None` if it is not throttled.
     pub(super) fn charge(&self, usage: Usage, priority: Priority, now: Instant) -> Option<Turn> {
         self.0.lock().charge(usage, priority, now)
     }

@@ -3,7 +3,7 @@
 use hayloft_common::id::NodeId;
 use std::collections::BTreeMap;
 
-/// Gateways get a new ID at each start. Those that still run announce themselves again.
+/// The gateway map is cleared at this size, because restarted gateways leave stale IDs. Running gateways announce themselves again.
 const MAX_GATEWAYS: usize = 1024;
 
 #[derive(Debug, Default)]

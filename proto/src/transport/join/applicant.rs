@@ -69,7 +69,7 @@ pub struct Joined {
 /// A machine that has a token.
 pub struct Applicant {
     pub env: Env,
-    /// Its key is irrelevant, because the signatures in the requests identify the machine.
+    /// The TLS provider. Any key will do, because the signatures in the requests identify the machine.
     pub secure: Arc<dyn Secure>,
     pub token: Token,
 }

@@ -127,7 +127,7 @@ pub struct Multiplexer {
 
 /// A larger send window is a protocol violation: no correct peer grants this much to one stream.
 const CREDIT_CAP: u64 = 1 << 40;
-/// The shortest body is sought among this many of the oldest, which bounds the work for one frame.
+/// Only this many of the oldest streams are searched for the shortest body, which bounds the work per frame.
 const MAX_OVERTAKEN: usize = 128;
 
 impl Multiplexer {

@@ -50,7 +50,7 @@ pub(super) async fn await_callers(
         let polled = call(connection, &AwaitCallers {}, POLL_TIME * 2).await;
         let Some(pool) = pool.upgrade() else { return std::future::pending().await };
         match polled {
-            // Another poll with this node's key has displaced this one. Without a pause, a node and its clone would do that in a busy loop.
+            // Another poll with this node's key has displaced this one. Pause, or a node and its clone would displace each other in a busy loop.
             Ok(callbacks) if callbacks.is_empty() && began.elapsed() < DISPLACED_PAUSE => {
                 drop(pool);
                 tokio::time::sleep(DISPLACED_PAUSE).await;

@@ -22,7 +22,7 @@ use std::pin::pin;
 use std::time::Duration;
 use tokio::time::timeout;
 
-/// Direct attempts run alone for this long, and bridges are asked again at this interval while those attempts hang.
+/// The delay before bridges are tried, and the interval at which they are retried while a direct attempt is pending.
 const DIRECT_HEAD_START: Duration = Duration::from_secs(1);
 /// The timeout for a bridge's reply on an already open connection.
 const OPEN_DEADLINE: Duration = Duration::from_secs(2);
@@ -157,7 +157,7 @@ impl Inner {
         Established { stream: self.flow.pace(established.stream, socket, traffic), ..established }
     }
 
-    /// The error is `None` if the peer polls none of the bridges.
+    /// Connects through a bridge. Returns `Err(None)` if the peer is not registered with any of the bridges tried.
     async fn connect_bridged(&self, peer: &Peer, kind: Kind) -> Result<Connected, Option<HandshakeError>> {
         let mut failure = match self.connect_reversed(peer, kind).await {
             Ok(connected) => return Ok(connected),
@@ -205,7 +205,7 @@ impl Inner {
         Ok((established, Route::Via(bridge.id)))
     }
 
-    /// The bridge that worked last, then the nearest. In a large cluster the final candidate is random, so that all are tried eventually.
+    /// The bridges to try: the last one that worked, then the nearest. In a large cluster the final one is random, so all are tried eventually.
     fn candidates(&self, target: &Peer) -> Vec<Candidate> {
         let last = target.route.lock().as_ref().and_then(Route::bridge);
         let now = self.env.now();

@@ -121,7 +121,7 @@ impl Keeper {
         };
         let removed = self.peer.slot(self.kind).state.wait_for(|state| matches!(state, State::Removed));
         tokio::select! { biased;
-            // First, because a revoked peer is also removed from the pool, which lets its calls finish.
+            // Checked first: a revoked peer is also removed from the pool, and the `removed` branch would let its calls finish.
             () = trust.revoked(self.peer.id) => {
                 connection.close();
                 self.reconnect_as(State::Down(RpcError::Refused(Refusal::Removed)))
@@ -144,7 +144,7 @@ impl Keeper {
         loop {
             on_demand.wait_for(|is_on| *is_on).await;
             tokio::time::sleep(idle).await;
-            // A caller sets `used` before it reads the state. So it either prevents this, or starts a new keeper.
+            // A caller sets `used` before it reads the state, so it either prevents the release or starts a new keeper.
             let released = slot.state.modify(|state| {
                 let is_idle = !slot.used.swap(false, Ordering::SeqCst)
                     && on_demand.get()

@@ -121,7 +121,7 @@ impl Pool {
         Box::new(CallbackListener(receiver.into()))
     }
 
-    /// The bridge through which a peer is connected. It is this node itself if the peer dials it for each connection.
+    /// The bridge through which a peer is connected. Returns this node's ID for a reversed connection, which the peer dials.
     pub fn bridge_to(&self, id: NodeId) -> Option<NodeId> {
         self.peer(id).filter(|peer| matches!(peer.slot(Kind::Small).state.get(), State::Up(_)))?.bridge()
     }
@@ -224,7 +224,7 @@ impl Pool {
         }
     }
 
-    /// Reconnects to a peer that is down at once, skipping the back-off.
+    /// Immediately retries the connection to an unreachable peer, skipping the back-off.
     pub fn probe(&self, id: NodeId) {
         if let Some(peer) = self.peer(id) {
             peer.retry.notify_waiters();
@@ -254,8 +254,8 @@ impl Pool {
         }
     }
 
-    /// Waits for one of `nodes` whose bulk connection was lost after `since`, unless its host refuses connections. Returns whether one has
-    /// reconnected.
+    /// Waits for any of the nodes to restore a bulk connection lost after `since`, and returns whether one did. Skips nodes whose hosts refuse
+    /// connections.
     pub(crate) async fn await_reconnect(&self, nodes: &[NodeId], since: Instant) -> bool {
         let mut peers: Vec<Arc<Peer>> = nodes.iter().filter_map(|node| self.peer(*node)).collect();
         loop {

@@ -67,7 +67,7 @@ pub(super) struct State {
     pub(super) evicted_bytes: u64,
 }
 
-/// splitmix64: small, and the same everywhere.
+/// The splitmix64 generator, which is small and gives the same sequence on every platform.
 pub(super) struct SplitMix(pub(super) u64);
 
 impl SplitMix {

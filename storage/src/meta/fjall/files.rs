@@ -1,4 +1,4 @@
-//! Deletes the files that the engine has replaced, so that the engine does not.
+//! Deletes obsolete table and blob files outside fjall's lock.
 //!
 //! An obsolete file is deleted when its last handle is dropped. fjall drops its handle under a lock that blocks all reads and writes, and deleting
 //! gigabytes of overwritten values takes a minute. This module holds a second handle and drops it after the engine's. The engine removes files left

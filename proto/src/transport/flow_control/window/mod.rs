@@ -1,8 +1,8 @@
 //! The window of one direction of the link: how many bytes of blocks are in flight, for all transfers together.
 //!
-//! It holds what the link delivers in `QUEUE_TIME`. Blocks that do not fit wait in order, before their calls start. A [`Transfer`] decides
-//! how many blocks one upload or download offers: twice the bandwidth-delay product beyond its minimum, but only one while the window is full.
-//! The delay is the round trip of pings, so queued blocks cannot enlarge their own window.
+//! The window is sized to the bytes that the link delivers in `QUEUE_TIME`. Further blocks wait in FIFO order before their calls start. A
+//! [`Transfer`] limits one upload or download to its minimum plus twice the bandwidth-delay product, or to one block while the window is full. The
+//! delay is measured with pings, so that queued blocks cannot inflate the window.
 
 use parking_lot::Mutex;
 use std::sync::Arc;
@@ -23,18 +23,18 @@ const MAX_TRANSFER_BYTES: usize = 20 << 20;
 const MAX_TRANSFER_BLOCKS: usize = 32;
 /// A transfer's allowance, in bandwidth-delay products. While the allowance limits the rate, it doubles with each round trip.
 const GAIN: f64 = 2.0;
-/// Below this round trip, a transfer keeps its minimum.
+/// Below this round-trip time, a transfer is limited to its minimum number of blocks.
 const MIN_ROUND_TRIP: Duration = Duration::from_millis(3);
-/// A longer round trip is mostly a router's queue, which more blocks would only lengthen.
+/// Caps the round-trip time used for sizing. Any excess is mostly router queueing, which more blocks would worsen.
 const MAX_ROUND_TRIP: Duration = Duration::from_millis(400);
 /// A block that takes more round trips than this has waited at a bottleneck, so its rate is the path's capacity.
 const QUEUED_ROUND_TRIPS: u32 = 3;
-/// Each such block keeps at least this fraction of the estimate, so that one straggler does not collapse the window.
+/// One delayed block cannot lower the rate estimate below this fraction of its value, so a straggler does not collapse the window.
 const DECAY: f64 = 0.75;
 /// An estimate is forgotten after this long without a delivery.
 const ESTIMATE_LIFETIME: Duration = Duration::from_mins(10);
 
-/// The bytes that a transfer has beyond its minimum, at `rate` bytes per second.
+/// The extra bytes that a transfer may have in flight above its minimum, at `rate` bytes per second.
 fn allowance(rate: f64, round_trip: Duration) -> usize {
     if round_trip < MIN_ROUND_TRIP {
         return 0;
@@ -61,7 +61,7 @@ struct State {
     sizes: [usize; 2],
     /// Bytes per second.
     rate: f64,
-    /// The total of bytes delivered; below, the time of the last delivery.
+    /// The total bytes delivered.
     delivered: u64,
     delivered_at: Instant,
 }
@@ -80,7 +80,7 @@ impl Default for Window {
 }
 
 impl Window {
-    /// Waits until a block of about `bytes` fits. `round_trip` is that of the nodes that it waits for.
+    /// Waits until the window has space for a block of about this size. `round_trip` is the round-trip time to the nodes that must reply.
     pub async fn admit(&self, bytes: usize, round_trip: Duration) -> InFlight<'_> {
         let (queue, permits) = queue_and_permits(bytes);
         self.resize(queue, 0);
