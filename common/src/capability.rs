@@ -29,13 +29,13 @@ impl fmt::Display for Release {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Scope {
     StorageNodes,
-    /// Gateways, and the storage nodes too: only those of the same release can tell which gateways are older.
+    /// Gateways and storage nodes. The nodes must be upgraded too, because an older node cannot detect outdated gateways.
     AllMembers,
 }
 
 macro_rules! capabilities {
     ($($variant:ident since $release:expr, $scope:ident, $description:literal;)*) => {
-        /// Something that members of earlier releases would mishandle.
+        /// A feature that members of earlier releases would mishandle.
         #[derive(Clone, Copy, Debug, PartialEq, Eq)]
         pub enum Capability {
             $(#[doc = $description] $variant,)*

@@ -34,7 +34,7 @@ pub const MAX_SETTING: usize = 128 << 10;
 
 /// Longest partition key and longest sort key of a K2V item, in bytes of UTF-8.
 pub const MAX_K2V_KEY: usize = 1024;
-/// Largest K2V value, by default and at most.
+/// The size limit of a K2V value: its default, and the largest that may be configured.
 pub const DEFAULT_K2V_VALUE: usize = 1 << 20;
 pub const MAX_K2V_VALUE: usize = 2 << 20;
 /// Maximum total size of an item's concurrent values, including the one being written. Beyond it, a client has to merge them.

@@ -174,7 +174,7 @@ fn step(jobs: &mut [Job]) {
     if let [job] = jobs {
         compress(&mut job.md5.state, job.data[..count * BLOCK].as_chunks().0);
     } else {
-        // Lanes without a job repeat the first one's.
+        // Lanes without a job hash a copy of the first job, and their results are discarded.
         let lane = |lane: usize| &jobs[if lane < jobs.len() { lane } else { 0 }];
         let mut states = from_fn(|word| from_fn(|n| lane(n).md5.state[word]));
         let blocks = from_fn(|n| &lane(n).data.as_chunks().0[..count]);

@@ -111,7 +111,7 @@ impl UnackedWrite {
         Self { stamp, sets, possible_holders }
     }
 
-    /// The same record for a row that carries `stamp`, in a batch whose rows have stamps of their own.
+    /// Replaces the stamp. Used for batches, in which each row has its own stamp.
     #[must_use]
     pub fn restamped(self, stamp: Stamp) -> Self {
         Self { stamp, ..self }
@@ -175,7 +175,7 @@ pub struct Proposer<V> {
     unused: Vec<Stamp>,
     above: Stamp,
     ballot: Stamp,
-    /// Whether nodes may decline to promise. Cleared once declining has been inconclusive, or a new row has been sent.
+    /// Whether nodes may decline to promise. Cleared once such replies have failed to decide an attempt, or a new row has been sent.
     may_decline: bool,
     stage: Stage,
     sets: ReplicaSets,

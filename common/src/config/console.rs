@@ -24,7 +24,7 @@ pub struct ConsoleConfig {
     /// Users with full access: verified e-mail addresses, and `group:NAME`. Other users act as the access key whose name is
     /// their verified e-mail address.
     pub oidc_operators: Vec<String>,
-    /// Treats an e-mail address as verified when the provider omits the `email_verified` claim. An explicit `false` still counts.
+    /// Treats an e-mail address as verified when the provider omits the `email_verified` claim. An explicit `false` is still honored.
     pub oidc_assume_email_verified: bool,
     #[serde(skip)]
     resolved_client_secret: Option<Secret>,

@@ -39,7 +39,7 @@ pub struct GatewayConfig {
     pub roster_file: Option<PathBuf>,
     /// The limits for traffic to other zones. None: see [`super::bandwidth::path`].
     pub bandwidth_file: Option<PathBuf>,
-    /// Where the gateway keeps its key, so that its id stays the same. None: a new one at each start.
+    /// Where the gateway keeps its key, so that its id stays the same. If unset, a new key is generated at each start.
     pub identity_file: Option<PathBuf>,
     /// The block size for new objects, before compression: 64 KiB to 16 MiB.
     #[serde(default = "default_block_size", deserialize_with = "de_usize")]
@@ -209,7 +209,7 @@ pub struct LimitsConfig {
     /// The maximum size of the request line and headers: 8 KiB to 1 MiB.
     #[serde(deserialize_with = "de_usize")]
     pub max_header_size: usize,
-    /// From the first byte of a request (or the connection) to the end of its headers.
+    /// The time limit for receiving a request's headers, from its first byte (or from the start of the connection).
     #[serde(deserialize_with = "de_duration")]
     pub header_timeout: Duration,
     /// The longest wait between two chunks of a request body.

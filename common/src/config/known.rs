@@ -1,4 +1,4 @@
-//! The keys that a configuration may have: those of the serde structs themselves, so there is no second list to keep.
+//! The valid configuration keys. They are derived from the serde structs, so there is no second list to maintain.
 
 use serde::de::{self, DeserializeOwned, Error as _, Visitor};
 

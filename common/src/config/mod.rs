@@ -1,7 +1,7 @@
 //! The configuration of the daemons: one TOML file each, read at startup and on SIGHUP.
 //!
-//! [`StorageConfig::load`] and [`GatewayConfig::load`] read and validate a file: unknown keys are refused by name with the nearest known key and
-//! their line, limits are checked, secrets are fetched from where the file or the environment says. All problems of a file are reported at once.
+//! [`StorageConfig::load`] and [`GatewayConfig::load`] read and validate a file: unknown keys are rejected and listed with the nearest known key and
+//! their line, limits are checked, secrets are loaded from their configured sources. All problems of a file are reported at once.
 //! Every key can also come from the environment, which takes precedence. Cluster-wide settings (replication factor, partitions) are
 //! part of the layout instead.
 //!

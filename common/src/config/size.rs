@@ -125,7 +125,7 @@ pub fn parse_duration(text: &str) -> Result<Duration, UnitError> {
     duration_in(text, TimeUnit::Seconds)
 }
 
-/// As [`parse_duration`], with another meaning for a bare number. Refuses `M`, which many people write for months.
+/// As [`parse_duration`], but `bare` is the unit of a number written without one. Refuses `M`, which many people write for months.
 pub fn parse_duration_in(text: &str, bare: TimeUnit) -> Result<Duration, UnitError> {
     if text.split(|c: char| !c.is_ascii_alphabetic()).any(|unit| unit == "M") {
         return Err(UnitError { text: text.into(), what: UNAMBIGUOUS_DURATION });

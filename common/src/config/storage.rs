@@ -29,7 +29,7 @@ pub struct StorageConfig {
     /// acknowledged writes.
     #[serde(default = "yes")]
     pub metadata_fsync: bool,
-    /// The same for blocks.
+    /// Blocks are on stable storage before they are acknowledged. If disabled, a power cut may lose acknowledged blocks.
     #[serde(default = "yes")]
     pub data_fsync: bool,
     /// Whether segment files are filled with zeros before blocks are written to them.

@@ -25,7 +25,7 @@ pub struct WorkerSettings {
     /// The minimum age of a tombstone before garbage collection, measured on the collecting node.
     #[serde(deserialize_with = "de_duration")]
     pub tombstone_delay: Duration,
-    /// As `tombstone_delay`, for K2V items: a poller that was away for longer may be told to read its range anew.
+    /// As `tombstone_delay`, for K2V items: a poller that is inactive for longer may have to reread its whole range.
     #[serde(deserialize_with = "de_duration")]
     pub k2v_tombstone_delay: Duration,
     /// The interval between the two rounds in which all replicas must confirm that they hold a tombstone.

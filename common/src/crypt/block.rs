@@ -37,7 +37,7 @@ pub enum BlockCipher {
 }
 
 impl BlockCipher {
-    /// Without instructions for AES, as on a Raspberry Pi 4, ChaCha20 is several times faster.
+    /// Picks the faster cipher for this CPU. Without AES instructions, as on a Raspberry Pi 4, ChaCha20 is several times faster.
     pub fn fastest() -> Self {
         #[cfg(target_arch = "x86_64")]
         let has_aes = std::arch::is_x86_feature_detected!("aes");
@@ -103,7 +103,7 @@ impl BlockKey {
         self.stored_len as usize
     }
 
-    /// Whether the key is useless without a [`super::CustomerKey`].
+    /// Whether the key must first be unmasked with a [`super::CustomerKey`].
     pub fn is_masked(&self) -> bool {
         self.flags & MASKED != 0
     }
@@ -128,7 +128,7 @@ impl BlockKey {
         (self.flags & COMPRESSED == 0).then_some(range.start / SEGMENT * STORED_SEGMENT..end)
     }
 
-    /// A range of the plain bytes, from its [`BlockKey::stored_range`].
+    /// Decrypts a plaintext range. `stored` is the ciphertext selected by [`BlockKey::stored_range`].
     pub fn decrypt_range(&self, stored: &[u8], range: &Range<usize>) -> Result<Bytes, Undecryptable> {
         if self.flags & COMPRESSED != 0 {
             return Err(Undecryptable);

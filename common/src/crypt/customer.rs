@@ -25,7 +25,7 @@ impl CustomerKey {
         Self(key)
     }
 
-    /// `salt` must be random.
+    /// Computes the value that is stored to verify this key later. `salt` must be random.
     pub fn check(&self, salt: [u8; 16]) -> KeyCheck {
         KeyCheck { salt, mac: self.short_hash("hayloft customer key check", &salt) }
     }
@@ -35,7 +35,7 @@ impl CustomerKey {
     }
 
     /// The value used in the `ETag` instead of an MD5 digest, which would let anybody confirm a guess of the content. It is the digest encrypted as
-    /// one AES block, so that a copy to another mode gets its MD5 back without reading the data.
+    /// one AES block, so that a copy to another encryption mode can recover the MD5 without reading the data.
     #[expect(clippy::expect_used, reason = "16 bytes are one AES block")]
     pub fn conceal_md5(&self, check: &KeyCheck, md5: &[u8; 16]) -> [u8; 16] {
         let mut block = *md5;
@@ -53,7 +53,7 @@ impl CustomerKey {
         block
     }
 
-    /// Makes the key of `block` depend on this key. A masked key is returned unchanged.
+    /// Encrypts (masks) a block's key with this customer key. An already masked key is returned unchanged.
     pub fn mask(&self, block: &Hash, key: BlockKey) -> BlockKey {
         if key.is_masked() { key } else { key.toggle_mask(&self.pad(block)) }
     }

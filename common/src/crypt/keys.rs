@@ -52,7 +52,7 @@ pub struct Keys {
 }
 
 impl Keys {
-    /// Writes under the generation of `ring`, and reads those from `oldest` on.
+    /// Derives keys that encrypt with the generation of `ring`, and decrypt every generation from `oldest` up to it.
     pub fn new(ring: &Ring, oldest: Generation) -> Self {
         let previous = |ring: &Ring| ring.at(ring.generation().checked_sub(1)?);
         let generations = std::iter::successors(Some(ring.clone()), previous)

@@ -9,7 +9,7 @@ use crate::hash::Hash;
 use serde::{Deserialize, Serialize};
 use std::fmt;
 
-/// The length of the chain: a rotation every day for eleven years.
+/// The length of the key chain, enough for eleven years of daily rotation.
 pub const MAX_GENERATION: Generation = 4096;
 
 /// The key generations that are in use. A later state compares greater.

@@ -14,7 +14,7 @@ pub(super) async fn connect(name: &str) -> io::Result<TcpStream> {
     race(alternate_families(tokio::net::lookup_host(name).await?.collect()), TcpStream::connect).await
 }
 
-/// Keeps the resolver's order within each family.
+/// Interleaves IPv4 and IPv6 addresses, keeping the resolver's order within each family.
 fn alternate_families(addresses: Vec<SocketAddr>) -> Vec<SocketAddr> {
     let mut seen = [0_usize; 2];
     let rank = |address: SocketAddr| {

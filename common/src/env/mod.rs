@@ -75,7 +75,7 @@ impl Env {
         Some(self.clock.confirmed_wall_micros()? / 1000)
     }
 
-    /// The time against which ages and locks are checked before a deletion. Nothing has expired while it is unknown.
+    /// The time against which ages and locks are checked before a deletion. Returns 0 while the time is unconfirmed, so nothing expires.
     pub fn expiry_millis(&self) -> u64 {
         self.confirmed_wall_millis().unwrap_or(0)
     }

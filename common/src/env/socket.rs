@@ -22,7 +22,7 @@ const MAX_UNSENT_BYTES: u32 = 256 << 10;
 /// Linux's option, since 5.14, for which buffers are exempt from automatic tuning.
 const SO_BUF_LOCK: libc::c_int = 72;
 
-/// The options of a connection. They only affect speed, so failures are logged. It does nothing once the connection is closed, or if that is
+/// A handle for setting socket options. They only affect speed, so failures are just logged. Has no effect if the connection is closed or is
 /// not TCP.
 #[derive(Clone, Debug, Default)]
 pub struct Socket(Weak<Mutex<TcpStream>>);
@@ -35,17 +35,17 @@ impl Socket {
         self.set("the limit of unsent bytes", |socket| socket.set_tcp_notsent_lowat(MAX_UNSENT_BYTES));
     }
 
-    /// Bounds what the peer can send before it is read. `None` lets the kernel size the buffer again.
+    /// Limits the amount of unread data that the peer can send. `None` lets the kernel size the buffer again.
     pub fn limit_receive_buffer(&self, bytes: Option<usize>) {
         self.set("the receive buffer", |socket| match bytes {
             Some(bytes) => socket.set_recv_buffer_size(bytes),
-            // An older kernel gets the largest fixed size that it allows.
+            // If the kernel lacks `SO_BUF_LOCK`, fall back to the largest fixed buffer size that it allows.
             None => set_option(socket, SO_BUF_LOCK, 0)
                 .or_else(|_| socket.set_recv_buffer_size(i32::MAX as usize / 2)),
         });
     }
 
-    /// Lets the peer send about `bytes` before they are read, as far as `net.ipv4.tcp_rmem` allows. `SO_RCVBUF` has a much lower cap, but the kernel
+    /// Grows the receive buffer to about `bytes`, as far as `net.ipv4.tcp_rmem` allows. `SO_RCVBUF` has a much lower cap, but the kernel
     /// also grows the buffer to fit a low-water mark, and keeps that size when the mark is removed.
     pub fn enlarge_receive_buffer(&self, bytes: i32) {
         self.limit_receive_buffer(None);

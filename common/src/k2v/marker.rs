@@ -35,7 +35,7 @@ pub struct Marker {
     /// Identifies the partition key by the first bytes of its placement hash.
     pub place: u64,
     pub range: KeyRange,
-    /// Delivered up to these positions; at most [`MAX_MARKER_LOGS`].
+    /// For each log, the position up to which changes were delivered. Limited to [`MAX_MARKER_LOGS`].
     pub logs: BTreeMap<LogId, u64>,
     /// In delivery order; at most [`MAX_MARKER_SEEN`].
     pub seen: Vec<DeliveredItem>,
@@ -72,7 +72,7 @@ impl Marker {
         32 * self.logs.len() + self.seen.iter().map(seen).sum::<usize>()
     }
 
-    /// Whether it can be used for this range.
+    /// Checks that the marker belongs to this partition key and covers `range`.
     pub fn check(&self, place: Hash, range: &KeyRange) -> Result<(), MarkerError> {
         let fits = self.place == place.top64() && self.range.includes(range);
         if fits { Ok(()) } else { Err(MarkerError::OtherRange) }

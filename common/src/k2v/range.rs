@@ -18,7 +18,7 @@ pub enum RangeError {
     EndAboveStart,
 }
 
-/// The first byte string above all that begin with `prefix`; none if it is empty. No byte of UTF-8 is 0xff.
+/// The first byte string after all keys with `prefix`, or `None` if the prefix is empty. Relies on UTF-8 never containing 0xff.
 fn after_prefix(prefix: &[u8]) -> Option<Vec<u8>> {
     let (last, head) = prefix.split_last()?;
     Some([head, &[last.saturating_add(1)]].concat())

@@ -4,7 +4,7 @@
 use crate::crypt::{Generation, PLAINTEXT, Sealed};
 use bytes::Bytes;
 
-/// Random, so that no value of an unencrypted cluster begins with it by chance.
+/// The prefix of encrypted values. It is random, so that no plaintext value begins with it by chance.
 const MARKER: [u8; 16] = *b"\xf7\x1c\x8b\x02\xd9\x64\xae\x35\x90\x4f\xe3\x7a\x16\xc8\xb1\x5d";
 
 pub fn wrap(sealed: &Sealed) -> Bytes {
@@ -13,7 +13,7 @@ pub fn wrap(sealed: &Sealed) -> Bytes {
 
 /// The bytes of the [`Sealed`] value, or `None` for plaintext.
 pub fn unwrap(stored: &[u8]) -> Option<&[u8]> {
-    // A client can write the marker too. Whatever a node stores as plaintext must also be read as plaintext.
+    // A client's plaintext may also start with the marker, so check the header too: a value stored as plaintext must be read as plaintext.
     let is_sealed =
         |bytes: &&[u8]| bytes.len() >= Sealed::OVERHEAD && Sealed::generation_in(bytes) != PLAINTEXT;
     stored.strip_prefix(&MARKER).filter(is_sealed)

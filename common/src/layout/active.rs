@@ -2,7 +2,7 @@
 //!
 //! stable v → introduced v+1 → synced v+1 → stable v+1, each a higher epoch. A write needs a quorum in every write set, a read a quorum of the read
 //! set: so at any two neighbouring epochs each read quorum intersects a quorum of every acknowledged write. Senders of different epochs never mix: a
-//! node refuses an epoch below its own. When a phase may end: [`super::progress`].
+//! node refuses an epoch below its own. For the conditions that end a phase, see [`super::progress`].
 //!
 //! Layouts applied during a change are queued, each building on the previous one. Queueing a layout and skipping nodes also start new epochs, so all
 //! members see these events in the same order.
@@ -241,8 +241,8 @@ impl ActiveLayout {
         Self { epoch: self.next_epoch(), skipped, ..self.clone() }.following(self)
     }
 
-    /// The next epoch, once what this phase waits for is done ([`super::may_advance`]): introduced → synced →
-    /// stable → the first of the queue introduced.
+    /// The next epoch, once the current phase is complete ([`super::may_advance`]): introduced → synced →
+    /// stable → introduced (for the first queued layout).
     pub fn next_phase(&self) -> Result<Self, InvalidLayout> {
         match self.phase {
             Phase::Introduced => self.synced(),
@@ -261,7 +261,7 @@ impl ActiveLayout {
         Self { epoch: self.next_epoch(), phase: Phase::Synced, ..self.clone() }.following(self)
     }
 
-    /// The next epoch, once every node of both layouts knows that all is synced: the old one is dropped.
+    /// The next epoch, once every node of both layouts has adopted the synced phase. It drops the old layout.
     pub fn finish(&self) -> Result<Self, InvalidLayout> {
         Self { epoch: self.next_epoch(), ..self.stable() }.following(self)
     }

@@ -33,7 +33,7 @@ pub struct Layout {
     /// For each partition its nodes' shares of a coded block, in the order of `assignment`. Empty if there is neither coding nor a
     /// witness.
     pub shares: Vec<Vec<Share>>,
-    /// Bytes that every partition may take before some node is full.
+    /// The size in bytes that all partitions can reach before some node is full.
     pub partition_size: u64,
     /// A random ID of the apply request, so that only one of two identical concurrent requests reports success. 0 until
     /// applied.
@@ -242,7 +242,7 @@ fn is_wide(nodes: usize) -> bool {
     nodes > 256
 }
 
-/// Not derived with `into`, which would clone the set of every partition for each encoding.
+/// Implemented manually, because `#[serde(into)]` would clone the replica set of every partition for each encoding.
 impl Serialize for Layout {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
         Wire::from(self).serialize(serializer)

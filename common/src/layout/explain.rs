@@ -183,7 +183,7 @@ fn statistics(
     }
 }
 
-/// Shares of coded data that their nodes cannot make from what they held before.
+/// Counts the shares of coded data that nodes must fetch, because they cannot be derived from the node's previous share.
 fn changed_shares(previous: &Layout, layout: &Layout) -> usize {
     let in_partition = |partition: Partition| {
         let share = |layout: &Layout, node: NodeId| layout.share(node, partition, StorageClass::Coded);

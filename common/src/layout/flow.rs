@@ -9,7 +9,7 @@ use std::cmp::Reverse;
 use std::collections::{BinaryHeap, VecDeque};
 
 const UNREACHED: u32 = u32::MAX;
-/// More than any path costs.
+/// The potential added to vertices beyond the minimum cut. It exceeds the cost of any path.
 const BEYOND_CUT: i32 = 1 << 24;
 
 struct Arc {

@@ -4,7 +4,7 @@
 
 /// The epoch gap that release 0.3 leaves. This release leaves a multiple of it.
 const GAP: u64 = 1000;
-/// The multiplier is random, so that two nodes that were both forced recognize each other's layouts.
+/// The largest multiplier of `GAP`. The multiplier is random, so that two separately forced nodes each detect the other's layout as forced.
 const MAX_GAPS: u64 = 1 << 20;
 
 /// The epoch of the layout that `force-new-cluster` creates.
@@ -12,7 +12,7 @@ pub fn forced_epoch(epoch: u64, random: u64) -> u64 {
     epoch.saturating_add(GAP * (1 + random % MAX_GAPS))
 }
 
-/// Whether a layout was forced between the two epochs. Half of the gap is left for changes that the forced node missed.
+/// Whether a layout was forced between the two epochs. The threshold is half the gap, to allow for changes that the forced node missed.
 pub fn is_forced_since(earlier: u64, later: u64) -> bool {
     earlier > 0 && later.saturating_sub(earlier) >= GAP / 2
 }

@@ -206,7 +206,7 @@ fn reads_rely_on(active: &ActiveLayout, node: NodeId, partition: Partition) -> b
 
 /// Whether `me` may have been outside all sets of the partition at some time after `before` and up to `after`.
 fn may_have_left(before: &ActiveLayout, after: &ActiveLayout, me: NodeId, partition: Partition) -> bool {
-    // Every version is eventually the only live one for a time. Find the versions that have been so already.
+    // Each version passes through a stable phase, in which it is the only live layout. Find the versions that have reached it.
     let first = before.current.version;
     let last = match after.phase {
         Phase::Stable => after.current.version,

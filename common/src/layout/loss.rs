@@ -12,9 +12,9 @@ use crate::schema::StorageClass;
 pub enum SurvivingData {
     /// The operator has abandoned the node.
     Abandoned,
-    /// It is down, or has lost its rows.
+    /// The node is down, or has lost its rows.
     Nothing,
-    /// It has the rows, but may lack blocks.
+    /// The node has the rows, but may lack blocks.
     Rows,
     Everything,
 }
@@ -23,7 +23,7 @@ pub enum SurvivingData {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Loss {
     pub partitions: usize,
-    /// Those with any of the following losses.
+    /// Partitions with any of the following losses.
     pub affected: usize,
     /// No replica has the rows.
     pub rows: usize,

@@ -47,9 +47,9 @@ struct Placement<'a> {
 }
 
 struct Vertices {
-    /// Sends the copies that must go to different zones.
+    /// The source vertex for the copies that must go to different zones.
     spread: usize,
-    /// Sends the other copies, if there are any.
+    /// The source vertex for the remaining copies, if there are any.
     free: Option<usize>,
     /// Each zone with an offered node, and its vertex.
     zones: Vec<(usize, usize)>,

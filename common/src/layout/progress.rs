@@ -160,8 +160,8 @@ pub fn risk(active: &ActiveLayout, acks: &Acks, nodes: &BTreeSet<NodeId>) -> usi
     active.changed_partitions().iter().filter(|partition| at_risk(partition)).count()
 }
 
-/// Whether `node` may drop the rows of `partition` that it keeps from an earlier membership: at once if it is to hold the partition anew (the rows
-/// may lack deletions), else when all current replicas are fully synced.
+/// Whether `node` may drop the rows of `partition` that it keeps from an earlier membership: immediately if the partition was reassigned to
+/// it (the rows may lack deletions), else when all current replicas are fully synced.
 pub fn may_drop(active: &ActiveLayout, acks: &Acks, node: NodeId, partition: Partition) -> bool {
     if active.holds(node, partition) {
         return true;

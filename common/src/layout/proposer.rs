@@ -133,7 +133,7 @@ impl Proposer {
         &self.acceptors.nodes
     }
 
-    /// Starts the next round, above every ballot seen. `random` as in [`Proposer::new`].
+    /// Starts the next round, above every ballot seen. `random` must be unique, as in [`Proposer::new`].
     pub fn restart(&mut self, random: u64) {
         self.ballot = self.ballot.max(self.outbid).next(random);
         self.found = None;
@@ -230,7 +230,7 @@ impl Proposer {
         Step::Unreachable { missing: self.tracker.failed().collect() }
     }
 
-    /// `layout` is committed, for our epoch or a later one.
+    /// Handles a committed layout. Ends the proposal if the layout is for the proposed epoch or a later one.
     fn decided(&mut self, layout: ActiveLayout) -> Step {
         if layout.epoch < self.wanted.epoch {
             return Step::Wait;

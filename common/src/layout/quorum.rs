@@ -81,8 +81,8 @@ impl QuorumState {
 }
 
 impl Tracker {
-    /// A tracker with no answer yet; `quorum` gives the answers wanted of a set of that many nodes. The order
-    /// inside the sets is the caller's order of preference. Without any set nothing can be reached.
+    /// A tracker with no answer yet; `quorum` maps the size of a set to its quorum. The order
+    /// inside the sets is the caller's order of preference. With no sets, a quorum is impossible.
     pub fn new(sets: &[Vec<NodeId>], quorum: impl Fn(usize) -> usize) -> Self {
         let mut nodes: Vec<(NodeId, Answer)> = Vec::new();
         let mut indexed = Vec::with_capacity(sets.len());

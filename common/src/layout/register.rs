@@ -3,7 +3,7 @@
 //!
 //! Guarantees, as long as the caller makes the register durable before it answers and never loses it:
 //! at most one layout is committed for an epoch (each epoch's acceptors follow from the one before, see
-//! [`super::acceptors`]). The first epoch has no acceptors to agree on, so there it holds only among
+//! [`super::acceptors`]). The first epoch has no predefined acceptors, so its guarantee holds only among
 //! layouts that share a node; [`LayoutRegister::learn`] reports two that do not as a conflict.
 
 use super::active::ActiveLayout;
@@ -19,7 +19,7 @@ pub struct Ballot {
 }
 
 impl Ballot {
-    /// Below every attempt.
+    /// Lower than any ballot that a proposer uses.
     pub const ZERO: Self = Self { round: 0, proposer: 0 };
 
     /// A ballot above this one. `proposer` must be random.
@@ -61,7 +61,7 @@ pub enum AcceptReply {
     Outbid { promised: Ballot },
     /// The epoch is already decided. Carries the committed layout.
     Decided(ActiveLayout),
-    /// As for *prepare*.
+    /// The node knows the layouts only up to `epoch`. Send it the committed layout, then retry.
     Behind { epoch: u64 },
     /// The layout cannot follow the committed one.
     Invalid { why: String },

@@ -12,9 +12,9 @@ use crate::fragment;
 use crate::id::NodeId;
 
 const PARITY: Share = Share::Fragment(fragment::PARITY);
-/// A gain of less than one part in this many is not worth moving data for.
+/// Data is moved only if the partition size grows by more than `1 / MIN_GAIN`.
 const MIN_GAIN: u64 = 200;
-/// The bisection ends at a precision of one part in this many.
+/// The bisection ends at a relative precision of `1 / PRECISION`.
 const PRECISION: u64 = 4096;
 /// Bounds the time of one local search, which normally ends after a few passes.
 const MAX_PASSES: usize = 32;
@@ -168,7 +168,7 @@ impl Search<'_> {
 /// prefer the two halves.
 fn number_fragments(layout: &Layout, shapes: &[Shape], inherited: &[Vec<Share>]) -> Vec<Vec<Share>> {
     let is_coded = |shares: &[Share]| shares.iter().all(|share| matches!(share, Share::Fragment(_)));
-    // For each node, its fragments minus three times its parity fragments: zero if it has its third of them.
+    // For each node, its fragments minus three times its parity fragments: zero if exactly a third are parity.
     let mut parity_deficit = vec![0_i64; layout.nodes.len()];
     let count = |parity_deficit: &mut [i64], set: &[u16], shares: &[Share]| {
         for (node, share) in set.iter().zip(shares) {

@@ -6,7 +6,7 @@ use super::share::Share;
 use crate::id::NodeId;
 use std::collections::{BTreeMap, BTreeSet};
 
-/// Nodes of a partition that has shares.
+/// The number of nodes per partition in a layout with erasure coding or a witness.
 pub(super) const SHARE_HOLDERS: usize = 3;
 
 /// Checks that erasure coding or a witness, if asked for, is possible with these roles and parameters.

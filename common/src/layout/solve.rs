@@ -7,7 +7,7 @@
 //!
 //! Partitions are interchangeable for feasibility, so the average of a flow over all permutations of
 //! the partitions is a flow too, and (capacities being integers) the full flow exists iff the flow summed over
-//! the partitions does. That one has two sources, so its minimum cut is a sum over zones, either for the
+//! the partitions does. The summed flow has two sources, so its minimum cut is a sum over zones, either for the
 //! units that must spread or for all of them ([`Problem::shortfall`]; the cut for the free units alone is
 //! never the smallest). The largest size is found by bisection over that test, with no flow at all.
 //! The assignment is then one minimum-cost flow: a copy costs 1 on a node that does not hold it yet ([`super::place`]).
@@ -29,7 +29,7 @@ pub(super) struct Problem {
     pub(super) zone: Vec<usize>,
     /// For each zone its nodes.
     members: Vec<Vec<usize>>,
-    /// For each zone, the least partition size with which the slots of its nodes are counted.
+    /// For each zone, a lower bound on the partition size used to count its nodes' slots (how many partitions each can hold).
     min_size: Vec<u64>,
     /// The seeds of the pseudorandom preference order, for each node and zone.
     node_key: Vec<u64>,
@@ -69,8 +69,8 @@ impl Problem {
     }
 
     /// Makes the nodes of a zone with spare capacity take partitions in proportion to their capacities, even if that moves copies. Coded data can use
-    /// that space, but only on nodes that hold partitions. Only for one copy in each zone: every zone then still takes as many partitions as it can
-    /// use, so the largest size does not change.
+    /// that space, but only on nodes that hold partitions. Valid only with one copy per zone: every zone then still takes as many
+    /// partitions as it can use, so the largest size does not change.
     pub(super) fn fill_zones_evenly(&mut self) {
         let all = self.partitions as u64;
         let size_of = |nodes: &Vec<usize>| {
@@ -100,12 +100,12 @@ impl Problem {
         mix(self.zone_key[zone] ^ mix(partition as u64))
     }
 
-    /// The partitions of `size` bytes that each zone can take, before any limit of redundancy.
+    /// The partitions of `size` bytes that each zone can take, ignoring the zone redundancy.
     pub(super) fn zone_slots(&self, size: u64) -> Vec<u64> {
         self.members.iter().map(|nodes| nodes.iter().map(|&node| self.slots(node, size)).sum()).collect()
     }
 
-    /// Most copies that a zone may hold under the redundancy.
+    /// The maximum number of copies that the zone redundancy allows in one zone.
     pub(super) fn zone_limit(&self) -> u64 {
         (self.partitions * (self.copies - self.redundancy + 1)) as u64
     }
@@ -116,7 +116,7 @@ impl Problem {
         let all = self.partitions as u64;
         let spread = self.redundancy as u64 * all;
         let free = (self.copies - self.redundancy) as u64 * all;
-        // Each group of sources with what it needs and what it may send to one zone.
+        // (copies to place, limit per zone): first for the copies that need distinct zones, then for all copies.
         [(spread, all), (spread + free, all + free)]
             .into_iter()
             .find(|&(need, limit)| slots.iter().map(|&slots| slots.min(limit)).sum::<u64>() < need)
@@ -132,7 +132,7 @@ impl Problem {
 
     /// Evens out the new copies that each node receives, in proportion to its capacity: hands a new copy
     /// on to another node while that lowers the sum of squares of copies received over capacity.
-    /// The number of moves stays what it is.
+    /// The number of moves does not change.
     pub(super) fn spread(&self, assignment: &mut [Vec<u16>], slots: &[u64], held: &[Vec<u16>]) {
         let node_count = self.capacity.len();
         let (mut stored, mut received) = (vec![0u64; node_count], vec![0u64; node_count]);

@@ -19,7 +19,7 @@ impl Layout {
         size.saturating_mul(self.partitions() as u64)
     }
 
-    /// The most coded data that these nodes could hold with any assignment: what is left without the largest zone, and no
+    /// The most coded data that these nodes could hold with any assignment: the capacity outside the largest zone, and no
     /// more than two thirds of the total.
     pub fn coded_bound(&self) -> u64 {
         let mut zones: BTreeMap<&str, u128> = BTreeMap::new();

@@ -109,7 +109,7 @@ impl StagedChanges {
         })
     }
 
-    /// The highest stamp in use: a change that must win takes one above.
+    /// The highest stamp in use. A change with a higher stamp overrides everything staged so far.
     pub fn floor(&self) -> Stamp {
         let roles = self.roles.values().map(|register| register.stamp);
         roles.chain([self.parameters.stamp, self.partition_bits.stamp]).max().unwrap_or(Stamp::ZERO)

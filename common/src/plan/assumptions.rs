@@ -13,7 +13,7 @@ pub(super) const UPLINKS: RangeInclusive<u64> = 1000..=10_000_000_000_000;
 /// The valid disk and resync speeds, in bytes per second.
 const SPEEDS: RangeInclusive<u64> = 1000..=1_000_000_000_000;
 const MAX_SECS: u64 = 3650 * DAY_SECS;
-/// Smaller fractions would make times overflow.
+/// The valid range of fractions. Smaller values would make the computed durations overflow.
 const FRACTIONS: RangeInclusive<f64> = 1e-6..=1.0;
 
 const GUESS: &str = "guess";

@@ -11,7 +11,7 @@ pub(super) struct Failure {
     pub rate: f64,
     /// The time until the replacement arrives.
     pub wait: f64,
-    /// The wait and the refill.
+    /// The total outage: `wait` plus the time to refill the replacement.
     pub duration: f64,
 }
 
@@ -21,7 +21,7 @@ impl Failure {
         Self { rate, wait, duration: wait + refill.map_or(0.0, |refill| refill.secs / YEAR_SECS) }
     }
 
-    /// Failures a year. It is below the rate, because what has failed cannot fail again until it is repaired.
+    /// Effective failures per year. Lower than `rate`, because a failed disk or site cannot fail again until it is repaired.
     pub(super) fn frequency(self) -> f64 {
         self.rate / (1.0 + self.rate * self.duration)
     }
@@ -31,7 +31,7 @@ pub(super) struct Failures {
     /// The failure model of each disk, by node.
     pub disks: Vec<Vec<Failure>>,
     pub sites: Vec<Failure>,
-    /// For each disk. A bad sector damages one block until the next scrub.
+    /// Bad sectors per disk per year. A bad sector damages one block until the next scrub.
     pub bad_sector_rate: f64,
     pub scrub_interval: f64,
     /// The fraction of the time that a site is offline but intact.

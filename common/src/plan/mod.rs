@@ -118,7 +118,7 @@ fn network_caveat(PlanRequest { sites, off_site, .. }: &PlanRequest) -> String {
     )
 }
 
-/// Estimates every scheme, by the closed form.
+/// Estimates every scheme with the closed-form model.
 pub fn plan(request: &PlanRequest) -> Result<Plan, PlanError> {
     request.validate()?;
     let (mut schemes, mut excluded) = (Vec::new(), Vec::new());

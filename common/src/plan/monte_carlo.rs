@@ -1,4 +1,4 @@
-//! A check of the closed form: draws failures at random, one after the other, and counts the losses. It shares the
+//! Cross-checks the closed-form estimate: draws failures at random, one after the other, and counts the losses. It shares the
 //! placement and the failures with the closed form, but not the cut sets.
 
 use super::failures::{Failure, Failures};
@@ -94,7 +94,7 @@ struct Run<'a> {
     disks: Vec<Weighted<usize>>,
     random: Random,
     now: f64,
-    /// What has failed, and until when.
+    /// The failed disks and sites, each with the time at which its repair ends.
     failed: Vec<(Unit, f64)>,
     damages: Vec<Damage<'a>>,
     losses: u64,
@@ -150,7 +150,7 @@ fn events(failures: &Failures) -> Weighted<Event> {
     Weighted::new(events)
 }
 
-/// The members that lack some of the group's blocks or, given its `disks`, one particular block.
+/// The members that have lost any of the group's blocks. If `disks` gives one block's disk on each member, only that block is considered.
 fn failed_members(group: &Group, failed: &[(Unit, f64)], disks: Option<&[usize]>) -> Members {
     group.select(|i, member| {
         failed.iter().any(|(unit, _)| match *unit {

@@ -7,7 +7,7 @@ use crate::layout::{Layout, LayoutError, Partition, Role, Share, compute};
 use crate::limits::DEFAULT_PARTITION_BITS;
 use std::collections::BTreeMap;
 
-/// A witness needs a capacity, but it affects no estimate.
+/// A placeholder capacity for a witness. The layout requires one, but it affects no estimate.
 const SPOOL_BYTES: u64 = 200_000_000_000;
 
 /// A set of a group's members: bit `i` stands for `members[i]`. A group has at most five.
@@ -26,9 +26,9 @@ pub(super) struct Placement {
 
 /// Where the gateways, or the bridges, are.
 pub(super) struct Providers {
-    /// In ascending order.
+    /// The indexes of the sites that have a provider, in ascending order.
     pub sites: Vec<usize>,
-    /// How many more there are, off site or at a witness that the scheme does not use.
+    /// The number of additional providers, either off site or at a witness that the scheme does not use.
     pub others: usize,
 }
 
@@ -83,7 +83,7 @@ impl Group {
 }
 
 impl Placement {
-    /// Takes a valid request. The error completes the sentence "This scheme …".
+    /// `request` must already be validated. The error completes the sentence "This scheme …".
     pub(super) fn new(request: &PlanRequest, scheme: Scheme) -> Result<Self, String> {
         let is_used = |site: &&PlanSite| !site.witness || scheme == Scheme::Witness;
         let sites: Vec<&PlanSite> = request.sites.iter().filter(is_used).collect();

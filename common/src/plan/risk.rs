@@ -7,7 +7,8 @@ use super::placement::{Group, Members, Placement, Providers};
 use crate::layout::{ConsistencyMode, read_quorum, write_quorum};
 use std::collections::BTreeSet;
 
-/// More sites than this are hardly ever down together, and [`minimal`] takes exponential time in the size of a cut.
+/// Gateway or bridge outages that need more failed sites than this are ignored. They are very rare, and [`minimal`] takes exponential time
+/// in the size of a cut.
 const MAX_CUT_SITES: usize = 5;
 
 /// What can fail: a disk of a node, or a whole site.
@@ -17,7 +18,7 @@ enum Part {
     Site(usize),
 }
 
-/// In ascending order.
+/// A cut set: parts whose simultaneous failure loses data or stops requests, in ascending order.
 type Cut = Vec<Part>;
 
 /// How often a condition begins in a year, and the fraction of the time that it holds.
@@ -72,7 +73,7 @@ fn cuts(group: &Group, condition: impl Fn(Members) -> bool) -> Vec<(Cut, Members
     (0..failed.len()).filter(is_minimal).map(cut).collect()
 }
 
-/// The cuts of all groups. One that several groups share is one event, so it appears once.
+/// The cuts of all groups. A cut shared by several groups is one event, so it appears once.
 fn all_cuts(placement: &Placement, condition: impl Fn(&Group, Members) -> bool) -> BTreeSet<Cut> {
     let of_groups = placement.groups.iter().flat_map(|group| cuts(group, |failed| condition(group, failed)));
     of_groups.map(|(cut, _)| cut).collect()
@@ -88,7 +89,7 @@ fn minimal(cuts: &BTreeSet<Cut>) -> impl Iterator<Item = &Cut> {
     })
 }
 
-/// Whether some blocks of `part` are missing.
+/// The frequency and probability of `part` missing any of its blocks.
 fn is_missing_blocks(failures: &Failures, part: Part) -> State {
     match part {
         Part::Node(node) => {
@@ -98,7 +99,7 @@ fn is_missing_blocks(failures: &Failures, part: Part) -> State {
     }
 }
 
-/// Whether one given block of `part` is missing.
+/// The frequency and probability of `part` missing one particular block.
 fn is_missing_block(placement: &Placement, failures: &Failures, part: Part) -> State {
     let Part::Node(node) = part else { return is_missing_blocks(failures, part) };
     let disks = failures.disks[node].iter().zip(&placement.nodes[node].disks);
@@ -126,7 +127,7 @@ pub(super) fn loss_rate(placement: &Placement, failures: &Failures) -> f64 {
 pub(super) fn block_loss_rate(placement: &Placement, failures: &Failures) -> f64 {
     let mut rate = 0.0;
     for (node, disks) in failures.disks.iter().enumerate() {
-        // A bad sector adds nothing to a block that this node lacks anyway.
+        // A bad sector counts only while the node has the block, so exclude the time in which its disk or site has failed.
         let own = [Part::Node(node), Part::Site(placement.nodes[node].site)];
         let present: f64 =
             own.iter().map(|&part| 1.0 - is_missing_block(placement, failures, part).probability).product();
@@ -144,7 +145,7 @@ pub(super) fn block_loss_rate(placement: &Placement, failures: &Failures) -> f64
     rate
 }
 
-/// The fraction of the time in which `part` takes no writes. A node with several disks writes to the others.
+/// The fraction of the time in which `part` takes no writes. A node with several disks accepts writes until all of them have failed.
 fn is_offline(failures: &Failures, part: Part) -> f64 {
     let waiting = |failure: Failure| failure.frequency() * failure.wait;
     match part {
@@ -162,7 +163,7 @@ fn lacks_quorum(group: &Group, failed: Members, quorum: fn(ConsistencyMode, usiz
     members - (failed.count_ones() as usize) < quorum(ConsistencyMode::Consistent, members)
 }
 
-/// The gateways, and the bridges unless a site without one can serve every request by itself.
+/// The providers that requests depend on: always gateways, and also bridges unless a site with no bridge can serve every request alone.
 fn needed_providers(placement: &Placement, fails: impl Fn(&Group, Members) -> bool) -> Vec<&Providers> {
     let Placement { gateways, bridges, groups, .. } = placement;
     let serves_alone = |site: &usize| {

@@ -13,7 +13,7 @@ pub(super) struct Refill {
     pub secs: f64,
 }
 
-/// The refill of the disk that holds `part` of the blocks of `node`. `None` if nothing can be restored.
+/// The refill of the disk that holds the fraction `part` of the blocks of `node`. `None` if nothing can be restored.
 pub(super) fn disk_refill(
     placement: &Placement,
     assumptions: &PlanAssumptions,
@@ -49,7 +49,7 @@ fn largest(values: &[f64]) -> f64 {
     values.iter().copied().fold(0.0, f64::max)
 }
 
-/// Restores the members that are lost: one disk's part of their blocks, or all of them.
+/// Estimates the refill of the lost members. `disk` is the fraction of their blocks on the failed disk; `None` means all blocks.
 fn refill(
     placement: &Placement,
     assumptions: &PlanAssumptions,
@@ -119,7 +119,7 @@ fn send(placement: &Placement, sent: &mut [f64], (from, to): (usize, usize), byt
     }
 }
 
-/// The time in which each site sends its bytes over its whole uplink.
+/// The time that the slowest site needs to send its bytes at its full uplink speed.
 fn uplink_secs(placement: &Placement, sent: &[f64]) -> f64 {
     sent.iter().zip(&placement.uplinks).map(|(bytes, uplink)| bytes / uplink).fold(0.0, f64::max)
 }
@@ -130,7 +130,7 @@ pub(super) fn download_rate(placement: &Placement) -> Option<f64> {
         let mut members = placement.groups.iter().flat_map(|group| &group.members);
         members.any(|member| member.site == *site && member.share != Share::Nothing)
     };
-    // Downloads start at a gateway. If no site with data has one, the estimate assumes that it does.
+    // Downloads start at a gateway. If no site with data has one, the estimate assumes a gateway at each such site.
     let gateways = &placement.gateways.sites;
     let has_local_gateway = gateways.iter().any(stores);
     let sites = (0..placement.uplinks.len())

@@ -1,4 +1,4 @@
-//! Detects policy elements that a 0.2 gateway cannot parse. It refuses every request to a bucket with such a policy.
+//! Detects policy elements that a 0.2 gateway cannot parse. Such a gateway refuses every request to a bucket whose policy has one.
 
 use super::actions;
 use super::condition::Condition;
@@ -39,7 +39,7 @@ fn new_element(statement: &Statement, bucket: &str) -> Option<String> {
     if statement.names_account {
         return Some("the account as a principal".to_owned());
     }
-    // A wildcard is readable if it also matches an older action that fits the statement's resources.
+    // Release 0.2 accepts a wildcard that also matches an older action that fits the statement's resources.
     let is_unreadable = |action: &&Pattern| {
         let levels = actions::s3_levels(action, NEW_ACTIONS);
         !levels.into_iter().any(|level| statement.accepts_level(level, bucket))

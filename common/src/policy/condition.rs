@@ -150,7 +150,7 @@ impl Condition {
             (ConditionKey::SourceIp, Test::Address(networks)) => {
                 !networks.iter().any(|network| network.is_public())
             }
-            // Anonymous callers have a value for this key too.
+            // Anonymous callers also have a value for this key, so only an exact match on the account excludes them.
             (ConditionKey::PrincipalAccount, Test::Text { expected, .. }) => {
                 expected.iter().all(|pattern| *pattern == Pattern::exact(super::ACCOUNT))
             }

@@ -143,7 +143,7 @@ impl Policy {
                 }
                 request.assumed(is_denial, condition.facts()).unwrap_or_else(|| condition.holds(request))
             };
-            // Conditions may cost most, so they come last.
+            // Conditions are evaluated last, because they can be the most expensive check.
             let applies = (is_denial || verdict == Verdict::NoMatch)
                 && self.applies_to(statement, query)
                 && statement.resources.has(matches)
@@ -280,7 +280,7 @@ fn key_of(name: &str) -> Option<String> {
         None => name,
     };
     let is_id = id.len() >= 3 && id.bytes().all(|b| b.is_ascii_alphanumeric() || b"-_.".contains(&b));
-    // Twelve digits are an account of AWS.
+    // Reject all-digit names, which look like AWS account IDs (twelve digits).
     (is_id && !id.bytes().all(|b| b.is_ascii_digit())).then(|| id.to_owned())
 }
 

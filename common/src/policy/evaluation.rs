@@ -34,7 +34,7 @@ impl<'a> Evaluation<'a> {
         Self { context, steps_left: Cell::new(Some(max_steps)), assumption: None }
     }
 
-    /// For reports on what a caller could do. Never authorize a request with it.
+    /// Creates a hypothetical evaluation, for reports on what a caller could do. Never authorize a request with it.
     pub fn assuming(context: &'a dyn PolicyContext, assumption: Assumption) -> Self {
         Self { assumption: Some(assumption), ..Self::new(context, MAX_STEPS) }
     }

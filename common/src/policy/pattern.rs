@@ -3,7 +3,7 @@
 use super::evaluation::Evaluation;
 use super::fact::ConditionKey;
 
-/// Longest pattern after its variables are replaced, in characters. A longer one exhausts the evaluation.
+/// Longest pattern after its variables are replaced, in characters. A longer one exhausts the evaluation budget.
 const MAX_RESOLVED: usize = super::MAX_POLICY;
 
 /// Replaces wildcards in sample keys. It is a noncharacter, so no sensible policy contains it.
@@ -66,7 +66,7 @@ impl Pattern {
         self.resolved(request).is_some_and(|pieces| matches(&pieces, text, same, || request.spend(1)))
     }
 
-    /// For patterns without variables, and for action and bucket names only: these are short, so no steps are counted.
+    /// A case-insensitive match that uses no evaluation budget. Only for patterns without variables, against short text (action or bucket names).
     pub(super) fn matches_any_case(&self, text: &str) -> bool {
         matches(&self.0, text, |a, b| a.eq_ignore_ascii_case(&b), || true)
     }
@@ -107,7 +107,7 @@ impl Pattern {
         self.resolved(request).map(|pieces| Self(pieces.into_owned()))
     }
 
-    /// A pattern for object keys whose resources in `bucket` match this one.
+    /// Converts this resource pattern into a pattern for object keys in `bucket`. `None` if it cannot match any.
     pub(super) fn below(&self, bucket: &str) -> Option<Self> {
         let mut rest = &self.0[..];
         for wanted in bucket.chars().chain(['/']) {
@@ -120,13 +120,13 @@ impl Pattern {
         Some(Self(rest.to_vec()))
     }
 
-    /// This pattern with `other` in place of its final `*`, if `other` begins with `*`: what matches the result matches both.
+    /// Replaces this pattern's trailing `*` with `other`, which must begin with `*`. Any text that matches the result matches both patterns.
     pub(super) fn narrowed(&self, other: &Self) -> Option<Self> {
         let (Piece::Any, start) = self.0.split_last()? else { return None };
         (other.0.first() == Some(&Piece::Any)).then(|| Self([start, &other.0].concat()))
     }
 
-    /// For a pattern without variables: how it is written, and a text that matches it.
+    /// For a pattern without variables: its source text, and a sample string that matches it.
     pub(super) fn text_and_sample(&self) -> (String, String) {
         let both = |piece: &Piece| match piece {
             Piece::Char(c) => (*c, *c),

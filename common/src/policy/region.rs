@@ -11,7 +11,7 @@ use super::{PolicyQuery, actions};
 pub struct Region {
     /// With `*` and `?` as wildcards.
     pub pattern: String,
-    /// Matches the pattern, and as few others as possible. `None`: no object, or a listing without a prefix.
+    /// A key that matches this pattern and as few others as possible. `None`: no object, or a listing without a prefix.
     pub sample: Option<String>,
     /// Whether the policy mentions this pattern in order to exclude it from access.
     pub is_excluded: bool,
@@ -25,7 +25,7 @@ impl Region {
         Self { pattern: "*".to_owned(), sample, is_excluded: false }
     }
 
-    /// False only if no key can be in both.
+    /// A conservative overlap test: returns false only if no key can be in both regions.
     pub fn may_overlap(&self, other: &Self) -> bool {
         let (a, b) = (self.literal_start(), other.literal_start());
         a.starts_with(b) || b.starts_with(a)
@@ -53,7 +53,7 @@ impl Policy {
         if query.action.starts_with(actions::K2V) {
             return Vec::new();
         }
-        // `required`: a denial applies outside them, so access may exist only where they overlap with `allowed`.
+        // `required` holds negated `Deny` patterns. Keys outside them are denied, so access is possible only where they overlap `allowed`.
         let (mut allowed, mut required, mut excluded) = (Vec::new(), Vec::new(), Vec::new());
         for statement in self.statements.iter().filter(|statement| self.applies_to(statement, query)) {
             let mut add = |pattern: Option<Pattern>, is_negated: bool| match (statement.effect, is_negated) {
@@ -66,7 +66,7 @@ impl Policy {
                     for pattern in patterns {
                         add(pattern.with_values(request), is_negated);
                     }
-                    // Stands for the prefixes that no pattern names.
+                    // Add a catch-all region for the prefixes that no pattern matches.
                     add(Some(Pattern::plain("?*")), statement.effect == Effect::Deny);
                 }
             } else {

@@ -19,7 +19,7 @@ pub struct AdminTokenRow {
     pub created_ms: u64,
     pub deleted: bool,
     pub name: Lww<String>,
-    /// Milliseconds since the epoch; `None` never.
+    /// Milliseconds since the epoch; `None` if the token never expires.
     pub expires_ms: Lww<Option<u64>>,
     /// Names of endpoints, `Metrics`, or `*` for all.
     pub scope: Lww<Vec<String>>,

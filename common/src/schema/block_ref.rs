@@ -42,7 +42,8 @@ impl BlockRefRow {
 pub enum BlockOwner {
     Object { bucket: BucketId, shard: u16, key: String },
     Part { bucket: BucketId, shard: u16, key: String, upload: UploadId, number: u16 },
-    // An object version whose blocks were replaced by encrypted ones. Its references carry its `blocks_id`, which locates no row.
+    // An object version whose blocks were replaced by encrypted ones. Its references carry its `blocks_id`, which cannot locate the object
+    // row, so the version id is stored here.
     Converted { bucket: BucketId, shard: u16, key: String, version: VersionId },
 }
 

@@ -12,7 +12,7 @@ pub enum ChecksumAlgorithm {
     Sha256,
 }
 
-/// Over all bytes, or over the checksums of the parts.
+/// Whether a checksum covers all bytes of the object, or the checksums of its parts.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum ChecksumKind {
     FullObject,

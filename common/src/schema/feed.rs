@@ -20,7 +20,7 @@ pub enum ChangeKind {
     Put,
     Copy,
     CompleteUpload,
-    /// A migration copied the object from its origin. Clients could read it before.
+    /// A migration copied the object from its origin. The object was already visible to clients.
     Import,
     /// The object was deleted or, if the change names a version, that version was deleted permanently.
     Delete,
@@ -33,7 +33,7 @@ pub enum ChangeKind {
 pub struct Change {
     pub kind: ChangeKind,
     pub key: String,
-    /// As S3 shows it. `None` in a bucket without versioning.
+    /// The S3 version ID. `None` in a bucket without versioning.
     pub version: Option<String>,
     pub size: u64,
     /// Without quotes. Empty for a deletion.
@@ -108,7 +108,7 @@ impl FromStr for Cursor {
 pub struct Marks {
     /// Rises by one when the feed is opened or closed, so it is odd while the feed is open.
     pub generation: u64,
-    /// Readers may have passed this date. An event that arrives at or below it is late, and must be sent again.
+    /// Readers may already have read up to this position. An event that arrives at or below it is late, and must be sent again.
     pub fence: u64,
     /// Readers may have delivered undecided events up to this date, so these can no longer be withdrawn.
     pub resolved: u64,
@@ -146,7 +146,7 @@ pub enum EventBody {
     Sealed(Sealed),
 }
 
-/// A merge keeps the greater state, and of equal states the body of the newer key generation.
+/// The commit state of an event. A merge keeps the later variant; between equal variants, the body with the newer key generation wins.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub enum EventState {
     /// Sent with an attempt of a write, which may not have taken effect.

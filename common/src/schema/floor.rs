@@ -12,7 +12,7 @@ use serde::{Deserialize, Serialize};
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct FloorRow {
-    /// The table of the rows that were removed; one whose rows are registers with a stamp.
+    /// The table whose tombstones were collected. Its rows must be last-writer-wins registers.
     pub of: TableId,
     /// The partition key of those rows, and of this one.
     #[serde(with = "serde_bytes")]

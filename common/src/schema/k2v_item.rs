@@ -13,7 +13,7 @@ use serde::{Deserialize, Serialize};
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct K2vItemRow {
     pub bucket: BucketId,
-    /// May be empty, as the sort key may.
+    /// Both the partition key and the sort key may be empty.
     pub partition_key: String,
     pub sort_key: String,
     pub item: Item,

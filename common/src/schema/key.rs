@@ -25,7 +25,7 @@ impl KeyId {
     pub const RULES: &str = "an ID has 3 to 128 letters, digits or characters of _-+/=.@, and a secret has 3 to 128 bytes without \
                              control characters";
 
-    /// A secret is only hashed, so any password will do.
+    /// Whether the text is a valid secret key. Secrets are only used as hash input, so they need no particular format.
     pub fn is_valid_secret(text: &str) -> bool {
         (3..=128).contains(&text.len()) && !text.contains(char::is_control)
     }
@@ -67,7 +67,7 @@ pub struct KeyRow {
     pub created_ms: u64,
     pub deleted: bool,
     pub name: Lww<String>,
-    /// Milliseconds since the epoch; `None` never.
+    /// Milliseconds since the epoch; `None` if the key never expires.
     pub expires_ms: Lww<Option<u64>>,
     pub create_bucket: Lww<bool>,
     pub buckets: LwwMap<BucketId, Permissions>,

@@ -175,7 +175,7 @@ pub trait Row: Format + Clone + PartialEq + Send + Sync + 'static {
         Ok(())
     }
 
-    /// Whether the row has reached its size limit. A client write that would leave it so is refused.
+    /// Whether the row has reached its size limit. A client write that would leave the row over the limit is refused.
     fn is_full(&self) -> bool {
         false
     }
@@ -189,7 +189,7 @@ pub fn place_of(partition_key: &[u8]) -> Hash {
     Hash::of(partition_key)
 }
 
-/// The hash by which the layout places a block. It is that of the block's references, not the block's own hash.
+/// The hash by which the layout places a block. It is the placement hash of the block's reference rows, not the block's own hash.
 pub fn place_of_block(block: &Hash) -> Hash {
     place_of(block.as_bytes())
 }

@@ -61,7 +61,7 @@ pub struct ObjectVersion {
     /// Without quotes: 32 hex digits, followed by `-N` for N parts.
     pub etag: String,
     pub checksum: Option<(ChecksumAlgorithm, ChecksumKind)>,
-    /// `None` in rows read without it.
+    /// `None` if the row was read without its separately stored detail, as in listings.
     pub detail: Option<Box<ObjectDetail>>,
     #[serde(default, skip_serializing_if = "VersionExtension::is_empty")]
     pub extension: VersionExtension,
@@ -72,9 +72,9 @@ pub struct ObjectVersion {
 pub struct VersionExtension {
     /// Names the version's block references and manifest rows, if its blocks were replaced by encrypted ones.
     pub blocks_id: Option<VersionId>,
-    /// In a stored row: the `ETag` ([`crate::sealing`]).
+    /// In a stored row of an encrypted cluster: the encrypted `ETag` ([`crate::sealing`]).
     pub sealed: Option<Sealed>,
-    /// In a stored row that is sealed: its blocks have yet to be encrypted.
+    /// Set if the stored row is encrypted but its blocks are not yet.
     pub has_plain_blocks: bool,
     /// Never higher than the class of the version's block references, which decides how nodes store the blocks.
     #[serde(default, skip_serializing_if = "StorageClass::is_standard")]

@@ -41,7 +41,7 @@ pub struct PartVersion {
     /// MD5 of the part's bytes.
     pub md5: [u8; 16],
     pub checksum: Option<Checksum>,
-    /// All its blocks, unless `manifest_chunks` says that they are stored in that many manifest rows.
+    /// The part's block list, unless `manifest_chunks` is nonzero. The list is then stored in that many manifest rows.
     pub blocks: Vec<BlockEntry>,
     pub manifest_chunks: u32,
     /// In a stored row of an encrypted cluster: the whole part. The other fields then lack the digests and the blocks' keys.

@@ -73,7 +73,7 @@ impl FromStr for Limit {
         let bits_per_unit = match (unit, &lower[prefix.len()..]) {
             ("B/s" | "Bps" | "B/sec", _) | (_, "byte/s" | "bytes/s") => 8.0,
             (_, "bit" | "bits" | "bit/s" | "bits/s" | "bit/sec") | ("bps", _) => 1.0,
-            // People who type everything in lower case write `mb/s` for megabytes too.
+            // `Mb/s` means megabits. All-lower-case `mb/s` is ambiguous, because it is often used for megabytes.
             ("b/s", _) if prefix.starts_with(char::is_uppercase) => 1.0,
             (_, "" | "/s" | "b" | "b/s" | "bps") if number > 0.0 => {
                 let prefix = match prefix {
@@ -94,7 +94,7 @@ impl FromStr for Limit {
     }
 }
 
-/// Exact: it parses back to the same limit.
+/// Formats without rounding, so the text parses back to the same limit.
 impl fmt::Display for Limit {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Some(rate) = self.0 else { return f.write_str("off") };

@@ -13,7 +13,7 @@ const MINUTES_PER_DAY: u16 = 24 * 60;
 pub struct TimeOfDay(u16);
 
 impl TimeOfDay {
-    /// In the machine's time zone: that of `TZ` or `/etc/localtime`, or else UTC. It may read those files.
+    /// The time of day in the machine's time zone (`TZ`, `/etc/localtime`, or else UTC). May read time zone files.
     pub fn local(wall_ms: u64) -> Self {
         Self::in_zone(wall_ms, &TimeZone::system())
     }
@@ -24,7 +24,7 @@ impl TimeOfDay {
         Self(time.hour() as u16 * 60 + time.minute() as u16)
     }
 
-    /// `7`, `07:30` or `24:00`.
+    /// Parses `7`, `07:30` or `24:00`.
     pub(super) fn parse(text: &str) -> Option<Self> {
         let (hours, minutes) = text.trim().split_once(':').unwrap_or((text.trim(), "00"));
         let is_valid = hours.len() <= 2 && minutes.len() == 2;

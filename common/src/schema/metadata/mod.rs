@@ -243,7 +243,7 @@ impl ObjectMetadata {
         self.set(UPLOAD_CHECKSUM, method.map(ChecksumMethod::format));
     }
 
-    /// The encryption mode that the client requested. A malformed one counts as none; block keys that are masked stay so.
+    /// The encryption mode that the client requested. A malformed value returns `None`, but SSE-C block keys remain encrypted.
     pub fn encryption(&self) -> Option<Encryption> {
         Encryption::parse(self.get(ENCRYPTION)?)
     }

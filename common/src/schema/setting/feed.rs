@@ -15,11 +15,11 @@ pub struct FeedRecord {
 /// How many events a feed keeps. Ages are measured from its newest event, so an idle feed is never trimmed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Retention {
-    /// For events that all subscribers have received, so that a listener can resume.
+    /// How long to keep events that all subscribers have received, so that a listener can resume.
     pub keep_read: Duration,
-    /// For events that a subscriber still needs.
+    /// How long to keep events that a subscriber still needs.
     pub keep_unread: Duration,
-    /// For each index shard.
+    /// The maximum number of events per index shard.
     pub max_events: u64,
 }
 

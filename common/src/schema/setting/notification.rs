@@ -217,7 +217,7 @@ fn normalized_queues<'de, D: Deserializer<'de>>(
     Ok(queues)
 }
 
-/// AWS expects filter values URL-encoded, like the keys in its records. MinIO does not decode them, nor does AWS's dialect here if
+/// AWS expects filter values URL-encoded, like the keys in its records. Decoding is skipped for the MinIO dialect, and whenever
 /// the value is not valid URL encoding.
 fn filter_value(value: Option<&str>, dialect: Dialect) -> String {
     let value = value.unwrap_or_default();

@@ -51,13 +51,13 @@ numbers! {
     TRANSITION_MINIMUM = 10_012,
     /// The result of the last probe or verification of a migration.
     MIGRATION_FINDINGS = 10_014,
-    /// The lease of the gateway that re-encrypts rows under a new key. This and the next are stored under the bucket id zero.
+    /// The lease of the gateway that re-encrypts rows under a new key. Like `CONVERSION_LEASE`, it is stored under the bucket id zero.
     RESEAL_LEASE = 10_020,
     /// The lease of the gateway that encrypts the blocks of a converted cluster, and the record that it has finished.
     CONVERSION_LEASE = 10_021,
     /// The bucket has a change feed, with these limits.
     FEED = 10_030,
-    /// The targets of notifications and replication. This and the next are stored under the bucket id zero.
+    /// The targets of notifications and replication. Like `ALERTS`, they are stored under the bucket id zero.
     TARGETS = 10_031,
     /// The health alert that was last sent.
     ALERTS = 10_032,
@@ -67,7 +67,7 @@ numbers! {
     CLASS_CONVERSION = 10_040,
 }
 
-/// A lost object was purged. The hash of its key chooses the number, and only the document's stamp is used.
+/// Records of purges of lost objects. The hash of the object's key selects the number, and only the document's stamp is used.
 pub const PURGES: Range<u16> = 11_000..11_064;
 
 /// One lease for each gateway that takes part in a migration.
