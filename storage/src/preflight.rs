@@ -10,7 +10,7 @@ use std::net::IpAddr;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-/// Many routers do not forward connections from inside to their own public address, so no answer is normal.
+/// The timeout for dialling this node's own public address. Timeouts are normal, because many routers do not support NAT hairpinning.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// A mistake in the configuration of a node.

@@ -17,7 +17,7 @@ pub const VERIFY: &str = "verify";
 pub struct Round {
     /// Rises with each round that begins.
     pub number: u64,
-    /// A requested round starts after the current one, but not before this time (wall clock, milliseconds).
+    /// The earliest start of a requested round (wall clock, milliseconds), or `None` if none is requested. The current round finishes first.
     pub wanted: Option<u64>,
     /// When the current round began (wall clock, milliseconds). `None` if no round is running.
     pub began_ms: Option<u64>,
@@ -26,6 +26,7 @@ pub struct Round {
     /// The position of the current round, in the worker's own encoding. Empty at its start.
     #[serde(with = "serde_bytes")]
     pub cursor: Vec<u8>,
+    /// The work completed in this round, in the same unit as `all`: bytes for a scrub, entries for a scan or rebalance.
     pub done: u64,
     /// The estimated total work. For a verification: its `faults` plus the losses that an operator has acknowledged.
     pub all: u64,

@@ -21,7 +21,7 @@ pub struct MetadataSpace {
 }
 
 impl MetadataSpace {
-    /// Watches the file system of `disk`; without one nothing is refused.
+    /// Monitors the file system of `disk`. If `disk` is `None`, writes are never refused.
     pub fn new(disk: Option<Arc<dyn Disk>>) -> Self {
         Self { disk, seen: Mutex::default() }
     }
@@ -41,7 +41,7 @@ impl MetadataSpace {
         *self.seen.lock()
     }
 
-    /// Whether `bytes` more can be written without writes being refused then.
+    /// Whether this many bytes can be written without free space falling below the reserve.
     pub fn has_free_space(&self, bytes: u64) -> bool {
         self.now().is_none_or(|(available, total)| available >= reserve(total) + bytes)
     }

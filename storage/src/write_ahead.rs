@@ -39,7 +39,7 @@ const MISSING_PREFIX: &[u8] = b"late notes:";
 pub struct RedoRecord {
     pub epoch: u64,
     pub write: WriteRows,
-    /// The rows of the object that consists of the block, if they may be applied only once the block is on a write quorum
+    /// The rows of a single-block object, if they may be applied only once the block is on a write quorum
     /// (`common/docs/single-block.md`).
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub staged: Option<WriteRows>,
@@ -168,8 +168,8 @@ pub(crate) struct CheckpointUpdate {
 }
 
 impl RedoGuard<'_> {
-    /// A checkpoint passes a record only after ending the round of its put, and after all guards of that round are gone. A later guard of
-    /// the same round therefore protects the record too.
+    /// The checkpoint round in which this put started. A checkpoint advances past a record only after the record's round has ended and all of that
+    /// round's guards are dropped. A later guard of the same round therefore also protects the record.
     pub(crate) fn round(&self) -> u64 {
         self.round
     }
@@ -307,7 +307,7 @@ fn read_checkpoints(engine: &dyn Engine, has_peers: bool) -> Result<Vec<Location
         }
     })?;
     if has_peers && !corrupt.is_empty() {
-        // In this order, so that a crash in between cannot erase the evidence.
+        // Mark the metadata before deleting the corrupt checkpoint, so that a crash in between cannot hide the corruption.
         mark_untrusted(engine, "a write-ahead checkpoint is corrupt")?;
         engine.commit(corrupt, true)?;
     }

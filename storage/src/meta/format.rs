@@ -24,7 +24,7 @@ impl Format for Record {
     const NAME: &'static str = "the metadata directory's format record";
 }
 
-/// Checks that the engine's data is of a known format and belongs to `identity`; marks it if it is empty.
+/// Checks that the engine's data has a known format and belongs to `identity`. Writes the format record if the engine is empty.
 /// A node that is [unused](is_unused) moves to the cluster of `identity`, so that a wrong secret can be corrected.
 /// Call it before any other use.
 pub fn claim(engine: &dyn Engine, identity: &Identity) -> Result<(), MetaError> {

@@ -77,7 +77,7 @@ impl MemoryDisk {
         Self(Arc::new(Mutex::new(State { live: stable.clone(), stable, ..State::default() })))
     }
 
-    /// Opens the engine; one at a time.
+    /// Opens the engine. Fails if it is already open.
     pub fn open(&self) -> Result<MemoryEngine, MetaError> {
         let mut state = self.0.lock();
         if state.open {

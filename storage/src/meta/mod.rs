@@ -9,8 +9,7 @@
 //! - a durable commit has been synced when it returns, and with it every batch committed before it; a crash
 //!   keeps all durable batches and a prefix, in commit order, of those after the last durable one;
 //! - a scan, and everything read through one [`Engine::snapshot`], sees one state;
-//! - after a failed write or sync the engine takes no more writes ([`MetaError::Poisoned`]): what the
-//!   operating system kept of it is unknown until the directory is opened again.
+//! - after a failed write or sync, the engine rejects all writes ([`MetaError::Poisoned`]): what reached the disk is unknown until it is reopened.
 //!
 //! The engine knows nothing about rows and does not serialize read-modify-write cycles. The single writer in `commit` does that.
 

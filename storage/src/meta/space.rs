@@ -1,7 +1,7 @@
 //! The keyspaces of a node and what each holds.
 //!
-//! One per replicated table, none per partition (2,560 keyspaces take a minute to create): the partition
-//! is the first part of every row's key. Names are part of the directory's format, never reuse one.
+//! There is one keyspace per replicated table, not per partition, because 2,560 keyspaces take a minute to create. Instead, every row key starts with
+//! its partition. Keyspace names are part of the on-disk format and must never be reused.
 
 use hayloft_common::schema::TableId;
 

@@ -27,7 +27,7 @@ pub struct Control {
     /// The checkpoints of disks that were missing at startup. Until their redo records are replayed, this node may lack its latest
     /// acknowledged writes and serves no partition: `workers/disks/missing_disk.rs`.
     pub pending_replay: ArcSwapOption<Vec<Location>>,
-    /// The rows that a crash has left undecided: `workers/disks/staged_rows.rs`.
+    /// Rows that may have been acknowledged before a crash, and that recovery has yet to apply or discard: `workers/disks/staged_rows.rs`.
     pub staged: StagedRows,
     pub planted: PlantedBugs,
 }

@@ -81,7 +81,7 @@ impl Rows {
             Err(CommitError::StaleEpoch) => {
                 Err(RpcError::StaleEpoch { layout: codec::encode(&*self.control.cluster.layout()).into() })
             }
-            // The job may have been committed after a newer layout, and a replay would then refuse its redo record.
+            // Sync explicitly: the job may have committed after a layout change, in which case replay would reject its redo record.
             Ok(done) if skips_sync && self.control.layout_store.has_passed(epoch) => {
                 let engine = self.engine.clone();
                 self.env.run_blocking(move || engine.sync()).await.map_err(|_| CommitError::Stopped)??;
@@ -140,7 +140,7 @@ impl Rows {
         let Ok(plane) = self.plane() else { return Ok(()) };
         let k2v = plane.commit.k2v().clone();
         self.blocking(move |rows| Ok(k2v.new_log(&*rows.engine)?)).await?;
-        // The stored rows may lack dots that this process has issued.
+        // Switch to a new writer ID, because the stored rows may lack dots (write identifiers) that this process has issued.
         plane.commit.k2v().new_writer();
         Ok(plane.commit.barrier().await?)
     }

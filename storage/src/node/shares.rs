@@ -21,7 +21,7 @@ pub struct Holding {
     pub location: Option<Location>,
     pub held: Share,
     pub target: Share,
-    /// What a repair must store: the target, and no less than the node had.
+    /// The share that a repair must store: it covers both the target and the previously stored share.
     pub wanted: Share,
 }
 

@@ -1,6 +1,6 @@
-//! The staged rows that a crash has left undecided: an index in memory of the entries in `tables::staged`.
+//! An in-memory index of `tables::staged`: the undecided rows, which crash recovery has yet to apply or discard.
 //!
-//! Rows are added only while the node serves no partition, so a request that has found no conflict with them cannot meet one later.
+//! Rows are added only while the node serves no partition, so no conflicting row can appear after a request has checked for conflicts.
 
 use bytes::Bytes;
 use hayloft_common::layout::Partition;

@@ -107,7 +107,7 @@ impl Service {
         reply(&PassBlockReply { passes })
     }
 
-    /// Checks a put and awaits its block. Leaves rows in `put` only if this node is to stage them.
+    /// Validates a put and receives its block. Clears `put.write` unless this node will stage those rows in the block's redo record.
     async fn receive_block(
         &self,
         peer: NodeId,
@@ -122,7 +122,8 @@ impl Service {
         {
             put.write = None;
         }
-        // Only the block may exceed the call deadline. Rows must meet it, because key rotation counts it from their last check.
+        // A block may arrive after the call deadline, but its rows are then dropped: key rotation assumes that rows commit within one deadline of
+        // their last check.
         let is_within_deadline = self.node.env.now().saturating_sub(began) <= CALL_DEADLINE;
         put.write.take_if(|write| {
             !is_within_deadline || self.check_write(peer, &write.rows, &write.events).is_err()

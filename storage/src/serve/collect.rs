@@ -110,7 +110,7 @@ impl Service {
                 let Some(value) = view.get(Space::Queue, &key)? else { continue };
                 let Ok(entry) = codec::decode::<Entry>(&value) else { continue };
                 let min_age = match entry.work.kind() {
-                    // A deleted version never returns.
+                    // No minimum age is needed, because a version's deletion is permanent.
                     Kind::DropVersion => Duration::ZERO,
                     // There may be a new part, or a renewal, that the sender did not see.
                     Kind::DropParts => MESSAGE_LIFETIME,

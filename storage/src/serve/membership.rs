@@ -46,7 +46,7 @@ impl Service {
         Err(RpcError::remote(RemoteCode::Conflict, "cannot adopt the layout; see this node's log"))
     }
 
-    /// Partitions that hold rows. Control rows and block references are rows, so nothing is left out.
+    /// Lists the partitions with stored rows. This covers all data, because control data and block references are also rows.
     pub(super) async fn inventory(&self, _: Request<ReadInventory>) -> Answer {
         let found = self.node.rows.blocking(|rows| {
             let view = rows.engine.snapshot();
@@ -91,7 +91,7 @@ impl Service {
         });
         reply(&NodeReport {
             status,
-            // Health must not count data that is in doubt as a copy.
+            // Report the node as unsynced until the required verification has run, so that cluster health does not count it as a replica.
             synced: if self.background.verification.is_required() { 0 } else { control.synced() },
             not_serving: control.not_serving(),
             metadata_writable: !rows.engine.is_poisoned() && rows.metadata_space.check().is_ok(),

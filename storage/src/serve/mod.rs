@@ -239,7 +239,7 @@ impl Service {
     }
 }
 
-/// Refuses a request with more than `max` of `what`.
+/// Rejects a request with more than `max` items. `what` names the items in the error message.
 fn check_at_most(count: usize, max: usize, what: &str) -> Result<(), RpcError> {
     if count <= max { Ok(()) } else { Err(RpcError::bad_request(format!("more than {max} {what}"))) }
 }

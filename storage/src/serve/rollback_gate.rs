@@ -62,7 +62,7 @@ impl RollbackGate {
 
     pub(super) async fn pass(&self, peer: NodeId, method: u16) {
         if READS.contains(&method) && self.waiting.borrow().contains(&peer) {
-            // The sender lives as long as `self`.
+            // Waiting cannot fail, because `self` owns the sender.
             let _ = self.waiting.subscribe().wait_for(|waiting| !waiting.contains(&peer)).await;
         }
     }

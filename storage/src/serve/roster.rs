@@ -14,7 +14,7 @@ use hayloft_proto::transport::join::Registrar;
 use std::sync::atomic::Ordering;
 
 impl Service {
-    /// Fails unless `peer` is among the `senders` of the request called `what`.
+    /// Fails unless the peer's role is allowed by `senders`. `what` names the request in the error message.
     pub(super) fn authorize(&self, peer: NodeId, senders: Senders, what: &str) -> Result<(), RpcError> {
         let cluster = &self.node.control.cluster;
         if peer == self.node.id {

@@ -16,7 +16,7 @@ use hayloft_proto::message::block::{MAX_SHOW_SHARES, ShowShares, ShowSharesReply
 const CONCURRENT_READS: usize = 2;
 
 impl Service {
-    /// References are read before bytes: a block that is seen under a live reference cannot be released in between.
+    /// Confirms this node's share of each block. Reads references before data, because a live reference prevents release between the two reads.
     pub(super) async fn show_shares(&self, Request { message, .. }: Request<ShowShares>) -> Answer {
         check_at_most(message.blocks.len(), MAX_SHOW_SHARES, "blocks")?;
         let plane = self.node.rows.plane()?;
@@ -35,7 +35,7 @@ impl Service {
         let confirm =
             |(block, is_equal): (Hash, bool)| async move { is_equal && self.has_intact_share(block).await };
         let confirmed = stream::iter(compared.await?).map(confirm).buffered(CONCURRENT_READS).collect().await;
-        // A snapshot may show a commit whose sync has not finished.
+        // Wait for a commit barrier, because the snapshot may include a commit that is not durable yet.
         plane.commit.barrier().await?;
         reply(&ShowSharesReply { confirmed })
     }

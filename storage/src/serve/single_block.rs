@@ -42,8 +42,9 @@ impl Service {
         Ok(Some(arrival))
     }
 
-    /// Whether the rows may be staged. Recovery withholds a row until it has reached a write quorum of the block's nodes, which reduces availability
-    /// unless reading the rows needs as many of the same nodes. All must be up: with one down, a full disk on another would block recovery.
+    /// Whether the rows may be staged in the block's redo record. Crash recovery withholds a staged row until it has contacted a write quorum of the
+    /// block's nodes. To preserve availability, row reads must therefore need at least as large a quorum of the same nodes. All these nodes must be
+    /// up: with one down, a full disk on another would block recovery.
     fn may_stage(&self, peer: NodeId, block: &Hash, write: &WriteRows) -> bool {
         let cluster = &self.node.control.cluster;
         let layout = cluster.layout();

@@ -30,7 +30,7 @@ impl Service {
         let staged = self.staged(epoch, &message).await;
         let feed = self.check_write(peer, &message.rows, &message.events)?;
         self.check_overwrite(message.mode, &message.rows).await?;
-        // Merged rows are copies, whose writes have their events already.
+        // Merges of replicated rows need no feed events, because the original writes already recorded them.
         let feed = feed.filter(|_| message.mode == WriteMode::Put || !message.events.is_empty());
         self.node.rows.metadata_space.check()?;
         let job = Job::rows(message).with_feed(feed).requested_at(self.request_ms());

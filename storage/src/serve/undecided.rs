@@ -1,6 +1,6 @@
 //! Refuses the requests whose answer depends on a staged row that a crash has left undecided (`common/docs/single-block.md`).
 //!
-//! Every check precedes the request's snapshot or commit, so a row that it finds decided is visible there.
+//! Every check runs before the request's snapshot or commit, so the request sees all rows that were decided by the time of the check.
 
 use super::Service;
 use crate::node::StagedRow;
@@ -53,7 +53,7 @@ fn is_below(row: &ObjectRow, end: Option<&ByteBuf>) -> bool {
 }
 
 impl Service {
-    /// Checks that this node serves a partition key. Returns its undecided rows that `wanted` accepts and no stored row supersedes.
+    /// Checks that this node serves a partition key. Returns its undecided rows that match the `wanted` filter and are not superseded.
     pub(super) async fn undecided(
         &self,
         table: TableId,

@@ -55,8 +55,8 @@ pub(super) struct RowResult {
 
 impl Tables {
     /// Applies the rows of one request in order, all or none. `now_ms` (wall clock) only timestamps queue entries.
-    /// After an error, or if a row is outdated, the overlay is as it was before; else the writes wait in it for the
-    /// caller's [`Overlay::keep`] (or [`Overlay::discard`]).
+    /// After an error, or if a row is outdated, the overlay is unchanged. Otherwise the writes stay pending until the caller calls [`Overlay::keep`]
+    /// or [`Overlay::discard`].
     pub fn apply(
         &self,
         overlay: &mut Overlay<'_>,

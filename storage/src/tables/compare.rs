@@ -155,7 +155,7 @@ pub struct Walk {
     to: Option<Vec<u8>>,
     /// The groups of leaves that follow `leaves`, as a stack: the last one is next.
     later: Vec<Vec<u16>>,
-    /// `None`: this node scans its rows.
+    /// The leaf index to use, or `None` to scan the local rows.
     index: Option<LeafIndex>,
     is_index_stale: bool,
 }

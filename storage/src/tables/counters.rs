@@ -45,7 +45,7 @@ pub(crate) fn change(overlay: &mut Overlay<'_>, base: &[u8], delta: Counts) -> R
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct CountersCorrection {
     pub(super) base: Vec<u8>,
-    /// To be added.
+    /// The difference to add to the stored counters.
     delta: Counts,
     /// The recounted values, used if the stored counters are unreadable. In that case they cannot have changed since.
     counted: Counts,

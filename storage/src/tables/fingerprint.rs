@@ -125,7 +125,7 @@ pub(crate) fn remove(
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct LeafCorrection {
     leaf: u16,
-    /// To be added, wrapping.
+    /// The difference to add to the stored fingerprint, with wrapping arithmetic.
     delta: Fingerprint,
     /// The recounted value, used if the stored leaf is unreadable. In that case none of its rows can have changed since.
     counted: Fingerprint,

@@ -99,7 +99,7 @@ impl LeafIndex {
         if rows_before > self.min_rows {
             overlay.delete(SPACE, entry_key(table, partition, key));
         } else if rows_before == self.min_rows {
-            // The leaf is not maintained from now on, so its other entries would outlive their rows.
+            // The leaf drops below the indexing threshold. Delete all its entries, which would otherwise outlive their rows.
             let prefix = leaf_prefix(table, partition, fingerprint::leaf_of(key));
             let mut entries = Vec::new();
             overlay.any_with_prefix(SPACE, &prefix, &mut |entry, _| {
@@ -215,7 +215,7 @@ impl LeafIndex {
 
 /// A pass over the entries and then the rows of one table in one partition, which finds the entries that are wrong or missing.
 ///
-/// Rows may change meanwhile: [`LeafIndex::repair`] decides again in the commit, and later writes maintain their own entries.
+/// Concurrent writes are safe: [`LeafIndex::repair`] rechecks each entry at commit time, and later writes maintain their own entries.
 #[derive(Clone, Debug)]
 pub struct Rebuild {
     pub table: TableId,

@@ -7,7 +7,7 @@
 //! Guarantees, whatever the order and grouping in which rows arrive:
 //! - the stored row is the merge of all rows applied; a tombstone is a row like any other;
 //! - counters equal a recount of the live rows, fingerprints equal a recomputation over all rows;
-//! - in mode `Put` a row that lost to a newer one changes nothing and names the newer one's stamp; so does one that is
+//! - in mode `Put`, a row older than the stored one is rejected, and the reply carries the newer stamp; the same applies to a row
 //!   below what was promised to a conditional write ([`promise`]).
 //!
 //! It knows nothing of blocks on disk, of peers or of layouts: the partition comes from the key's hash.
@@ -69,7 +69,7 @@ pub(crate) use with_row;
 /// Why rows could not be applied or read.
 #[derive(Clone, Debug, thiserror::Error)]
 pub enum TablesError {
-    /// The sender's fault; nothing of its request is written.
+    /// The request contains an invalid row. None of its rows are written.
     #[error(transparent)]
     Row(#[from] RowError),
     #[error("{} row rejected: {len} bytes exceed the limit of {max}", table.name())]

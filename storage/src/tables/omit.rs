@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use hayloft_proto::message::table::{MAX_OMITTED, OmittedRun};
 
-/// Tombstones in a run. A gateway can use a page up to the first run on which the replicas differ.
+/// The number of tombstones per digest (a run). A gateway can use a page up to the first run on which the replicas differ.
 const RUN_LENGTH: usize = 4096;
 /// A seek takes about as long as reading this many rows.
 const SEEK_COST: usize = 8;

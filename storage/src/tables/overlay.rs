@@ -41,8 +41,7 @@ impl<'a> Overlay<'a> {
         }
     }
 
-    /// Whether `test` holds for a value among the entries whose keys begin with `prefix`, as they would be after all
-    /// writes so far. Stops at the first.
+    /// Whether any entry under `prefix` satisfies `test`, taking uncommitted writes into account. Stops at the first match.
     pub fn any_with_prefix(
         &self,
         space: Space,

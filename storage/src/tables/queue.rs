@@ -24,7 +24,7 @@ pub enum Work {
         owner: BlockOwner,
         /// The distinct blocks. Empty if they are listed in manifest rows.
         blocks: Vec<Hash>,
-        /// Manifest rows 0, 1, … of the version; 0 if the blocks are listed here.
+        /// The number of manifest rows of the version, which are numbered from 0. Zero if `blocks` lists the blocks.
         manifest_chunks: u32,
     },
     /// An upload was completed or aborted, so its part rows may be deleted.

@@ -146,7 +146,7 @@ impl Page {
 
     /// The sort key is what follows the first `base_len` bytes of `key`.
     fn take(&mut self, key: &Bytes, base_len: usize, stored: Stored) {
-        // The first row may be the tombstone of an object whose live versions come on a later page.
+        // Never omit the first row: it may be the tombstone of an object whose live versions come on a later page.
         if let Some(omitter) = self.omitter.as_mut().filter(|_| !stored.live && !self.rows.is_empty()) {
             let at = key.slice(base_len..);
             if self.table == TableId::Object && sort_key::split(&at).is_some_and(|(_, slot)| slot == OBJECT) {

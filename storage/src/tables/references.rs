@@ -13,7 +13,7 @@ const MAX_COMPARED: usize = 10_000;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct References {
     pub is_live: bool,
-    /// `Coded` only if all live references are.
+    /// `Coded` only if every live reference has the `Coded` storage class.
     pub class: StorageClass,
     /// A digest for comparing the set of references between nodes. `None` if there are too many.
     pub digest: Option<Hash>,

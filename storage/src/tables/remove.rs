@@ -103,7 +103,7 @@ impl Tables {
                 .view()
                 .scan_page(space, &range, remaining, &mut |key, _| to_delete.push((space, key.clone())))?;
         }
-        // What earlier jobs of the same batch wrote is not in the view: the caller's next call sees it.
+        // The view omits writes by earlier jobs in this batch. The next call removes those entries.
         let more = !to_delete.is_empty();
         for (space, key) in to_delete {
             if space == Space::Table(TableId::BlockRef)

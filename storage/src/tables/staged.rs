@@ -9,7 +9,7 @@ use hayloft_common::sealing::Sealable as _;
 use hayloft_proto::message::table::{ReadRow, WriteRows};
 
 const PREFIX: &[u8] = b"staged rows:";
-/// The key of the newest generation for which this node has reported its old rows. Every row applied before that is durable.
+/// Stores the newest key generation for which a rotation scan ran on this node. Every row applied before that scan is durable.
 pub const SCANNED_GENERATION: &[u8] = b"scanned generation";
 
 /// The entries of all partitions.

@@ -84,7 +84,7 @@ impl Stored {
         codec::decode(&self.short).map_err(|e| TablesError::damaged(R::TABLE, key, e))
     }
 
-    /// The row with `detail`, which must be given if it has one.
+    /// Decodes the full row. `detail` is required if the row has a detail record.
     fn decode<R: Row>(&self, key: &[u8], detail: Option<Bytes>) -> Result<R, TablesError> {
         let mut row: R = self.decode_short(key)?;
         if self.has_detail {

@@ -106,7 +106,7 @@ pub(super) fn repair(dir: &Path) -> Result<Option<String>, RepairError> {
     Ok(damage)
 }
 
-/// Removes the empty journal that an interrupted first start leaves, which fjall would refuse. It writes `version` before any data.
+/// Removes the empty journal left by an interrupted first start, which fjall would refuse to open. fjall writes `version` before any data.
 fn reset_interrupted(dir: &Path) -> io::Result<()> {
     let (keyspaces, journals) = (dir.join("keyspaces"), list(dir)?);
     let mut has_data = keyspaces.try_exists()? && std::fs::read_dir(keyspaces)?.next().is_some();
@@ -244,7 +244,7 @@ fn is_torn(rest: &[u8], at: u64) -> bool {
     !rest.ends_with(TRAILER) || sectors.into_iter().any(|sector| sector.iter().all(|byte| *byte == 0))
 }
 
-/// Keeps the first `intact_len` bytes of a journal, and these records.
+/// Truncates a journal to `intact_len` bytes and appends `records`.
 fn rewrite(path: &Path, intact_len: u64, records: &[u8]) -> io::Result<()> {
     let file = File::options().write(true).open(path)?;
     if records.is_empty() {

@@ -109,7 +109,7 @@ mod tests {
             RENDEZVOUS.wait();
             flush();
             flush();
-            // Engines that other tests opened at the same moment may be counted too, until these end.
+            // The count may include the threads of engines opened by concurrent tests, so retry until those tests end.
             let is_idle = (0..100).any(|_| {
                 let before = ticks(&ours);
                 std::thread::sleep(Duration::from_millis(500));

@@ -46,8 +46,8 @@ impl Blobs {
 
 /// A batch that deletes a nonexistent key in each keyspace.
 ///
-/// fjall keeps a journal until each keyspace that it touches has a table with a write at least as new. Where everything was
-/// removed again, compaction leaves no such table: journals would be kept, and read at each start, until something is written.
+/// fjall keeps a journal until each keyspace in it has a table with a write at least as new. If all entries of a keyspace were deleted, compaction
+/// leaves no such table. Without this batch, journals would then be kept, and replayed at each start, until the next write.
 pub(super) fn no_op_deletes(spaces: &[Space]) -> Batch {
     let mut batch = Batch::new();
     for space in spaces {
@@ -64,8 +64,9 @@ pub(super) fn flush_memtables(spaces: &[Keyspace]) -> Result<(), MetaError> {
     Ok(())
 }
 
-/// fjall starts a new journal only at a flush that finds more than 64 MB in the current one, and deletes the old one after all
-/// keyspaces were flushed. The padding is removals of long keys, because the journal compresses values. The next compaction drops them.
+/// Forces a journal rotation by padding the journal. fjall rotates only at a flush that finds more than 64 MB in the journal, and deletes the old
+/// journal once all keyspaces are flushed. The padding consists of deletions of long keys, because the journal compresses values. The next compaction
+/// drops the padding.
 pub(super) fn replace_journal(
     spaces: &[Keyspace],
     commit: impl Fn(Batch) -> Result<(), MetaError>,
@@ -95,7 +96,7 @@ pub(super) fn compact(
     files: &HeldFiles,
     release: impl Fn() -> Result<(), MetaError>,
 ) -> Result<(), MetaError> {
-    // Removals that are only in memory would outlive a compaction of the tables.
+    // Flush first, because compaction does not see deletion markers that are still in the memtable.
     flush_memtables(std::slice::from_ref(keyspace))?;
     wait(|| keyspace.sealed_memtable_count() == 0);
     for round in 0..MAX_ROUNDS {

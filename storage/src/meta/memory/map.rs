@@ -6,7 +6,7 @@
 use bytes::Bytes;
 use std::sync::Arc;
 
-/// Entries of a chunk before it is split in two.
+/// A chunk with more entries than this is split in two.
 const CHUNK: usize = 64;
 
 type Entry = (Bytes, Bytes);

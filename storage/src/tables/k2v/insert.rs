@@ -7,8 +7,8 @@ use hayloft_common::k2v::{Item, WriterId};
 use hayloft_common::schema::{K2vItemRow, Row};
 use hayloft_proto::message::k2v::{K2vInsert, K2vRefusal};
 
-/// Issues a dot whose time exceeds both the callback's value for its writer and all of that writer's earlier dots. `None` if no such time is
-/// available.
+/// Issues a dot: a writer ID and a timestamp that identify a write. The timestamp exceeds the writer's earlier dots and the lower bound that the
+/// callback returns for the writer. Returns `None` if no such timestamp is available.
 pub(crate) type NextDot<'a> = dyn FnMut(&dyn Fn(WriterId) -> u64) -> Option<(WriterId, u64)> + 'a;
 
 /// The result of one write: the encoded merged row, or a refusal.

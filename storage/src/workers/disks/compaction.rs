@@ -65,7 +65,7 @@ struct SegmentProgress {
     offset: u64,
     /// The live blocks before `offset`.
     blocks: Vec<Hash>,
-    /// Whether anything before `offset` was unreadable.
+    /// Whether any record before `offset` was unreadable.
     damaged: bool,
 }
 
@@ -209,7 +209,7 @@ async fn compact_batch(
         return Ok(Some(SegmentProgress { disk, segment, offset, blocks, damaged }));
     }
     if offset > 0 {
-        // A disk that was reopened between two steps has resumed appending to its last segment.
+        // Close the segment again, because a disk that was reopened between two steps resumes appending to its last segment.
         close_segment(node, disk, segment).await?;
     }
     let is_counted_live =

@@ -19,7 +19,7 @@ pub const NAME: &str = "metadata compaction";
 /// A compaction needs this many removals, and at least 1/`ENTRIES_DIVISOR` of all entries.
 const REMOVALS: u64 = 10_000;
 const ENTRIES_DIVISOR: u64 = 4;
-/// The same for the bytes of data that may have been overwritten.
+/// Alternatively, a compaction needs this many possibly overwritten bytes, and at least 1/`BYTES_DIVISOR` of the keyspace's size.
 const DEAD_BYTES: u64 = 64 << 20;
 const BYTES_DIVISOR: u64 = 10;
 const POLL_INTERVAL: Duration = Duration::from_secs(15);
@@ -59,7 +59,7 @@ impl Worker<Background> for MetadataCompaction {
             if !node.rows.metadata_space.has_free_space(stats.bytes) {
                 let known = SpaceStats { unexamined_bytes: stats.dead_bytes, ..stats };
                 if !is_requested && !should_compact(&known, is_removing) {
-                    // The keyspace may only have grown, so this is not an error.
+                    // Not an error: the unexamined bytes may all be new data, with nothing to reclaim.
                     continue;
                 }
                 let error = format!(

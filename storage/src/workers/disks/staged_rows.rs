@@ -1,7 +1,8 @@
 //! Recovery of the rows that were staged in redo records before a crash (`common/docs/single-block.md`).
 //!
-//! Such a row may have been acknowledged, so the node withholds what depends on it until it is applied or dropped (`serve::undecided`). Its
-//! block may also have reached no other node, so that is first put on a write quorum. Each row is decided independently of the others.
+//! A staged row may have been acknowledged, so the node refuses requests that depend on it until it is *decided*: applied or dropped
+//! (`serve::undecided`). Its block may exist only on this node, so recovery first replicates the block to a write quorum. Each row is decided
+//! independently.
 
 use crate::commit::Job;
 use crate::meta::{Batch, Space};
@@ -203,8 +204,8 @@ async fn copy_from_peers(node: &Node, row: &ObjectRow) -> Option<WriteRows> {
     None
 }
 
-/// Makes the other replicas refuse a write. True if all of them do, and none has stored it: it then was never acknowledged and never will
-/// be. Applying it would change the object long after its upload failed.
+/// Fences the write on the other replicas. Returns true if all promise to refuse it and none has stored it, which proves that it never was or will be
+/// acknowledged. Such a write is dropped, because applying it would change the object long after the upload failed.
 async fn fence(node: &Node, row: &ObjectRow) -> bool {
     let Some(ballot) = row.stamp.successor().map(cas::ballot) else { return false };
     let (cluster, others) = (&node.control.cluster, other_replicas(node, &place_of(&row.partition_key())));
@@ -312,7 +313,7 @@ async fn is_only_here(node: &Node, block: Hash) -> bool {
 }
 
 async fn own_copy(node: &Node, block: Hash, assume: Assume) -> Result<Option<Bytes>, RpcError> {
-    // A copy that compaction moves meanwhile would seem lost.
+    // Hold the block's lock, because a copy that compaction moves during the read would appear lost.
     let _lock = node.blocks.locks.of(&block).read().await;
     let Some(location) = node.blocks.locate(block).await? else { return Ok(None) };
     match node.blocks.store.get(&block, &location).await {

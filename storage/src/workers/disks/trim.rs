@@ -63,7 +63,7 @@ struct Pass {
 
 impl Trim {
     pub fn new(engine: &dyn Engine) -> Self {
-        // An unreadable record only repeats a scan.
+        // Ignore read errors: the only cost is a repeated block scan.
         let stored = engine.get(Space::Node, SCANNED_KEY).ok().flatten();
         let scanned = stored.map(|bytes| bytes[..].try_into().map_or(0, u64::from_le_bytes));
         Self(Mutex::new(State { scanned, ..State::default() }))
@@ -110,8 +110,8 @@ impl Worker<Background> for Trim {
     }
 }
 
-/// A node that joins after coding was switched off still queues the blocks of coded references. This is a single seek, in a range that
-/// a cluster without shares never writes, so it does not need a blocking thread.
+/// Whether the trim queue is empty. Even a node that joined after erasure coding was disabled queues the blocks of coded references. No blocking
+/// thread is needed: this is a single seek, in a range that a cluster without shares never writes.
 fn is_queue_empty(engine: &dyn Engine) -> bool {
     queue::read(engine, &Kind::TrimBlock.range(), 1).is_ok_and(|entries| entries.is_empty())
 }
@@ -138,8 +138,8 @@ async fn scan_after_change(
 }
 
 impl Pass {
-    /// Reads the next page, and keeps the candidates for which the other nodes' indexes show their shares. That query needs no disk
-    /// reads, so a node that is down or being refilled does not make the third one read its blocks in every pass.
+    /// Reads the next page, and keeps the candidates whose shares are in the other nodes' indexes. This pre-check reads no block data. Without it,
+    /// while one peer is down or being refilled, the healthy peer would reread its blocks in every pass.
     async fn read_next(
         &mut self,
         background: &Arc<Background>,
@@ -196,7 +196,7 @@ impl Pass {
             let trimmed =
                 block_copies::trim(background, block, &location, target, (layout.epoch, references)).await;
             if matches!(trimmed, Err(WorkerError::Block(_))) {
-                // The whole copy may be corrupt. An error here shows again in the next pass.
+                // Verify the local copy, which may be corrupt. Errors can be ignored, because they recur in the next pass.
                 drop(block_copies::verify(background, block, &location).await);
             }
             (candidate, trimmed)

@@ -66,7 +66,7 @@ impl Worker<Background> for CheckRefs {
         if node.control.cluster.layout().is_empty() {
             return Ok(Next::After(schedule.poll_interval()));
         }
-        // Runs even while no timestamp can be trusted yet, so that future timestamps are corrected now, not `age` later.
+        // Read the queue even while the clock is untrusted, so that future timestamps are corrected without waiting for `uncommitted_age`.
         let mut reader = self.0.lock().await;
         let eligible = reader.next(node, report, schedule, STEP, |_| true).await?;
         if background.clock_watch.time_since_jump(&node.env) >= age {
@@ -122,8 +122,8 @@ async fn check(
     finish(node, finished).await
 }
 
-/// Confirms that abandoned versions with a row of their own cannot return. The object's row may still hold one whose own row was replaced
-/// by a failed write, such as an attempt to encrypt its blocks, and the next write that builds on it would bring the version back.
+/// Confirms that retained versions that appear abandoned cannot be restored. A failed write, such as an attempt to encrypt the blocks, may have
+/// replaced a version's own row while the object's row still holds the version. The next write based on the object's row would restore it.
 async fn fence(
     node: &Arc<Node>,
     report: &Report,
@@ -146,7 +146,7 @@ async fn fence(
     Ok(())
 }
 
-/// The references that are live here, and the entries of those that are not.
+/// Splits queue entries into references that are live on this node, and entries whose reference is deleted or missing.
 async fn stored(
     node: &Arc<Node>,
     entries: Vec<(Bytes, Entry)>,

@@ -138,7 +138,7 @@ async fn drop_versions(
     for (queued, liveness) in queued.into_iter().zip(states) {
         match liveness {
             Liveness::Gone => gone.push(queued),
-            // It is queued again when it is finally replaced.
+            // The version is still live. It is queued again when it is replaced.
             Liveness::Wanted => wanted.push((queued.key, queued.entry)),
             Liveness::Unknown => {}
         }
@@ -182,7 +182,7 @@ async fn drop_uploads(
         let upload = Upload { bucket: *bucket, shard: *shard, key: object.clone(), upload: *upload };
         match upload.drop_parts(node).await {
             Ok(true) => finished.push((key, entry)),
-            // It is queued again when it is closed.
+            // The upload is still open. It is queued again when it is closed.
             Ok(false) => open.push((key, entry)),
             Err(error) => record_error(node, report, Some(error)),
         }
@@ -250,7 +250,7 @@ impl Upload {
         if row.is_some_and(|row| row.stamp >= completed) {
             return Ok(());
         }
-        // The quorum lacks it: it is on another node, or was deleted and its tombstone collected. Ask all replicas.
+        // The quorum lacks the object's row: it is on another node, or was deleted and its tombstone collected. Query all replicas.
         let layout = node.control.cluster.layout();
         let nodes = members(&layout, layout.partition_of_key(&partition_key));
         let request =

@@ -18,7 +18,7 @@ use hayloft_proto::quorum::cas::{Operation, StepOutcome};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-/// Objects decided at once.
+/// The number of objects checked concurrently.
 const PARALLEL: usize = 16;
 /// After this many conflicts an object waits for the next pass, so that it cannot stall the collection of others.
 const MAX_ATTEMPTS: usize = 4;

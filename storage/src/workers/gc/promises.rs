@@ -32,7 +32,7 @@ pub const NAME: &str = "promises";
 const PARALLEL: usize = 4;
 /// Entries examined in one step.
 const PAGE: usize = 500;
-/// Entries remembered from one pass to the next, 8 bytes each; further ones are kept for longer.
+/// The maximum number of entries tracked between passes, at 8 bytes each. Untracked entries are collected in later passes.
 const MAX_SEEN: usize = 1 << 20;
 
 /// Copies a peer's promises for some partitions. Returns the partitions of which the peer has no complete copy.
@@ -182,7 +182,7 @@ impl Worker<Background> for Promises {
 }
 
 impl Promises {
-    /// Settles abandoned promises by rewriting their rows above them.
+    /// Settles abandoned promises by rewriting each row with a stamp higher than its promise.
     async fn settle(
         &self,
         node: &Arc<Node>,

@@ -26,7 +26,7 @@ use std::time::Duration;
 
 /// Entries examined in one step, which takes about 20 ms.
 const MAX_VISITED: usize = 20_000;
-/// Entries further in the future get a new timestamp. Less is a normal clock correction.
+/// Entries dated more than this far in the future get a new timestamp. Smaller offsets come from normal clock corrections.
 const MAX_TIME_AHEAD: Duration = Duration::from_mins(1);
 /// Bounds of the wait between two passes.
 const POLL_INTERVAL_BOUNDS: (Duration, Duration) = (Duration::from_millis(500), Duration::from_mins(1));

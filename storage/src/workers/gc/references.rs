@@ -177,7 +177,7 @@ pub(super) async fn finish(node: &Arc<Node>, finished: Vec<(Bytes, Entry)>) -> R
                 let done = WorkDone { keys: keys.to_vec() };
                 let result = this.control.cluster.call(member, &done, Body::empty(), NOTIFY_DEADLINE).await;
                 if let Err(error) = result {
-                    // The replica then only repeats the work.
+                    // A lost notification is harmless: the replica repeats the work.
                     tracing::debug!(node = %member.short(), %error, "cannot notify a replica of finished work");
                     return;
                 }

@@ -55,7 +55,7 @@ async fn exchange(
     }
 }
 
-/// Fails if this node or `peer` was rolled back. That node then knows it, and no longer offers its rows.
+/// Fails if this node or `peer` was rolled back. The rolled-back node detects this in the exchange, and stops serving its rows.
 pub(crate) async fn check(node: &Node, peer: NodeId) -> Result<(), RpcError> {
     exchange(node, peer, &[node.id, peer].into(), false).await
 }

@@ -124,7 +124,7 @@ impl Worker<Background> for Tombstones {
     async fn step(&self, background: &Arc<Background>, report: &Report) -> Result<Next, WorkerError> {
         let node = &background.node;
         let (delay, settle) = (background.settings.tombstone_delay, background.settings.tombstone_settle);
-        // Each later replica leaves the earlier ones time for both confirmations.
+        // Stagger the replicas, so that each has time for both confirmations before the next takes over.
         let schedule = Schedule { delay, per_rank_delay: background.settings.takeover_delay + 2 * settle };
         let poll_interval =
             schedule.poll_interval().min(Schedule { delay: settle, per_rank_delay: settle }.poll_interval());

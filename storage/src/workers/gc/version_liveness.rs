@@ -88,7 +88,7 @@ impl RowAddress {
     }
 }
 
-/// A row that holds one version. A version whose blocks were replaced counts as another one.
+/// A row that holds one version. Replacing a version's blocks gives it a new identity for garbage collection.
 trait Versioned: Row {
     fn version(&self) -> Option<VersionId>;
 }

@@ -34,7 +34,7 @@ const DRIVERS: usize = 3;
 const STANDBY_INTERVAL: Duration = Duration::from_secs(5);
 /// The poll interval otherwise. Every change wakes the worker.
 const IDLE_INTERVAL: Duration = Duration::from_hours(1);
-/// The waits of [`LayoutDriver::yield_to_clone`].
+/// How long [`LayoutDriver::yield_to_clone`] keeps this process out of service after its first, second and later displacements.
 const CLONE_WAITS: [Duration; 3] = [Duration::ZERO, Duration::from_secs(40), Duration::from_mins(10)];
 /// Nodes named in the report.
 const MAX_LISTED: usize = 10;
@@ -68,7 +68,7 @@ pub fn start(background: &Arc<Background>) {
             tokio::select! { biased;
                 _ = newer_incarnations.changed() => {}
                 _ = epochs.changed() => {}
-                // Gossip matters only during a change. A large cluster has too much of it, so there the driver polls.
+                // Wake on gossip only during a layout change. Large clusters gossip too often for that, so their drivers poll instead.
                 _ = progress_changes.changed(), if control.cluster.layout().is_changing() && !control.membership.is_sparse() => {}
             }
             background.workers.wake(NAME);

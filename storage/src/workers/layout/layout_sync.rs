@@ -254,7 +254,7 @@ async fn check_page(
     let now = node.env.now();
     let since = *blocks.since.get_or_insert(now);
     if layout.has_shares(partition) {
-        // A trim of the previous epoch may still be committing.
+        // Wait for a commit barrier, because a trim from the previous epoch may still be committing.
         node.rows.plane()?.commit.barrier().await?;
     }
     let from = blocks.from.take();

@@ -79,7 +79,7 @@ impl Worker<Background> for PartitionDrop {
         for partition in
             self.not_needed(background, &layout, leftovers, report).await.into_iter().take(PARTITIONS)
         {
-            // It may have been lost, emptied and partly refilled before. Those rows must be dropped too.
+            // Empty the partition even if it was emptied before, because a partial refill may have added rows since.
             self.emptied.lock().remove(&partition);
             self.empty(background, partition, report).await?;
             node.control.layout_store.dropped(partition).await?;
@@ -218,7 +218,7 @@ impl PartitionDrop {
         }
         let sources = |partition: Partition| pulled.iter().filter(|(_, pulled)| *pulled == partition).count();
         complete.extend(ready.iter().filter(|(p, ready)| sources(**p) >= ready.needed).map(|(p, _)| *p));
-        // Another epoch may have other sources.
+        // Discard the result after an epoch change, because the source nodes may have changed.
         Ok(if is_outdated() { Vec::new() } else { complete })
     }
 }

@@ -247,7 +247,7 @@ impl Page {
     }
 }
 
-/// Reads a page of references. Also returns the live blocks of which this node has less, and more, than its share.
+/// Reads a page of references. Also returns the live blocks for which this node lacks its share, and those for which it exceeds its share.
 fn read_references(node: &Node, from: Vec<u8>) -> Result<(Page, Vec<Hash>, Vec<Hash>), TablesError> {
     let view = node.rows.engine.snapshot();
     let layout = node.control.cluster.layout();

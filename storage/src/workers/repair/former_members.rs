@@ -1,7 +1,7 @@
 //! Blocks that only a former replica still has (`common/docs/data-safety.md`, "Former replicas").
 //!
-//! A node keeps a partition that has moved away while a current replica lacks blocks of it. A replica that has lost a block asks the other
-//! nodes for it.
+//! A former replica keeps a partition as long as any current replica lacks some of its blocks. A replica that has lost a block also queries the nodes
+//! outside the replica set.
 
 use super::resync_order::holders;
 use super::resync_queue::{Action, Task};

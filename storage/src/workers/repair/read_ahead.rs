@@ -32,7 +32,7 @@ const MIN_MISSING: usize = 256;
 const BATCH_BYTES: u64 = 32 << 20;
 /// The bytes read per request while clients use the node.
 const BATCH_BYTES_IN_USE: u64 = 4 << 20;
-/// While clients use the node, they get the disk half of the time.
+/// Limits read-ahead to half of the disk time while clients are active.
 const THROTTLE: DutyCycle = DutyCycle::new(1, 1).at_most(Duration::from_secs(1));
 /// The bytes that a hard disk reads sequentially in the time that it needs to seek to one block and read it.
 const SEEK_COST_BYTES: u64 = 3 << 20;

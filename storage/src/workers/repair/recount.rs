@@ -55,7 +55,8 @@ impl Recount {
     }
 }
 
-/// Needs no lock on the partition: the commit derives each entry from the row that is stored then, so a dropped partition gets none.
+/// Rebuilds one page of a leaf index. No partition lock is needed: entries are derived from the rows stored at commit time, so a dropped partition
+/// gets no entries.
 async fn rebuild_page(node: &Arc<Node>, mut rebuild: Rebuild) -> Result<Rebuild, WorkerError> {
     let (wrong, rebuild) = reading(node, move |node| {
         let wrong = rebuild.next_page(node.rows.leaf_index(), &*node.rows.engine.snapshot())?;

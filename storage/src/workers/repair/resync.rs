@@ -75,7 +75,7 @@ pub struct Resync(Mutex<State>);
 struct State {
     /// Where the pass continues; `None` at the start.
     from: Option<Vec<u8>>,
-    /// The delay until the earliest entry skipped in this pass is due, from when it was read.
+    /// The shortest remaining delay among the entries skipped in this pass, measured when each entry was read.
     soonest: Option<Duration>,
     seen: u64,
     /// Unreferenced blocks and when they were queued. They are not checked again until their grace period ends.
@@ -290,8 +290,8 @@ impl Resync {
         done.buffer_unordered(RELEASES).filter_map(std::future::ready).collect().await
     }
 
-    /// Whether the local copy is intact. A corrupt one is discarded and queued for fetching. One with an I/O error on a working disk is
-    /// replaced, and kept until another copy is fetched.
+    /// Whether the local copy is intact. A corrupt copy is discarded and the block is queued for fetching. After an I/O error on a working disk, a
+    /// replacement is fetched before the old copy is removed.
     async fn check(
         &self,
         background: &Arc<Background>,
@@ -345,7 +345,7 @@ impl Resync {
         done.buffer_unordered(min_units).filter_map(std::future::ready).boxed().collect().await
     }
 
-    /// `permits`: the window slot, held until the block arrives, and the memory permit, held until it is on disk.
+    /// Fetches and stores a block. `permits` has the window slot, held until the block arrives, and the memory permit, held until it is on disk.
     async fn fetch(
         &self,
         background: &Arc<Background>,

@@ -28,7 +28,7 @@ pub(super) struct Ranked {
     pub(super) lost: Vec<Task>,
 }
 
-/// With `at_risk_only`, blocks that all other nodes have whole are left out.
+/// Sorts fetches by redundancy, lowest first. With `at_risk_only`, omits blocks of which every other replica has a full copy.
 pub(super) async fn rank(node: &Node, tasks: Vec<Task>, at_risk_only: bool) -> Ranked {
     if tasks.len() < 2 {
         return Ranked { tasks, lost: Vec::new() };

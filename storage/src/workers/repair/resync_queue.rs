@@ -157,7 +157,7 @@ pub(super) fn evaluate(
     let partition = layout.partition_of(&place_of_block(block));
     let held = layout.holds(node.id, partition);
     if !tables.is_referenced(overlay, block)? {
-        // References that are still being fetched may name it.
+        // Do not release the block while references are still being synced, because one of them may refer to it.
         let is_unsynced = layout.has_shares(partition)
             && node.control.synced() < layout.current.version
             && (layout.old.is_none() || layout.is_changed(partition));

@@ -76,10 +76,10 @@ struct Position {
     bytes: u64,
 }
 
-/// Asks for a complete round, because one that is under way may already be past the damage that the operator suspects.
+/// Requests a new, complete round, because a running round may already be past the damage that the operator suspects.
 ///
-/// A periodic round is abandoned for it. A requested round is finished first, so that repeated requests cannot keep the scrub from ever
-/// reaching the end of a disk.
+/// A running periodic round is cancelled. A running operator-requested round finishes first, so that repeated requests cannot keep the scrub from
+/// ever reaching the end of a disk.
 pub async fn start(background: &Arc<Background>) -> Result<(), WorkerError> {
     let node = &background.node;
     let now = node.env.wall_millis();
@@ -185,7 +185,7 @@ impl Worker<Background> for Scrub {
     }
 }
 
-/// How long to wait because the round is ahead of schedule. A round that has read `all` is never delayed beyond its interval.
+/// Paces a periodic scrub to finish within 90 % of its interval. Returns how long to pause if the round is ahead of schedule.
 fn ahead(round: &Round, now_ms: u64, interval_ms: u64) -> Option<Duration> {
     let began = round.began_ms.filter(|began| !round.asked && *began <= now_ms)?;
     // A tenth of the interval is left as slack.

@@ -115,7 +115,7 @@ impl Peers {
         ready.into_iter().map(|(_, _, id)| (id, take(&id))).collect()
     }
 
-    /// Returns an unfinished round, or records how it ended.
+    /// Saves an unfinished round for the next step, or records the round's result and schedules the next comparison.
     fn put_back(&mut self, id: NodeId, now: Duration, round: Result<Round, ()>, interval: Duration) {
         let Some(peer) = self.peers.get_mut(&id) else { return };
         match round {

@@ -116,10 +116,10 @@ impl BlockWork {
 /// A block that could not be fetched, checked or released.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ResyncError {
-    /// Failures in a row.
+    /// The number of consecutive failures.
     pub errors: u32,
     pub last_error: String,
-    /// By the node's monotonic clock.
+    /// The time of the last attempt (monotonic clock).
     pub last_try: Duration,
     pub next_try: Duration,
     /// Every other node that should hold the block says that it does not.
@@ -177,7 +177,7 @@ pub struct StrayBytes {
     pub block: Hash,
     /// `None` if the put was abandoned before it returned: the bytes may be on any disk, or be written later.
     pub location: Option<Location>,
-    /// By the node's monotonic clock.
+    /// When the put failed or was abandoned (monotonic clock).
     pub since: Duration,
 }
 
@@ -206,7 +206,7 @@ pub struct Stray<'a> {
 }
 
 impl BlockWork {
-    /// To be called before the block is written.
+    /// Returns a guard that schedules cleanup unless the put commits. Call this before writing the block.
     pub fn watch_put<'a>(&'a self, env: &'a Env, block: Hash) -> Stray<'a> {
         Stray { work: self, env, bytes: Some(StrayBytes { block, location: None, since: env.now() }) }
     }

@@ -11,7 +11,7 @@ const SAMPLES: usize = 20;
 /// The size limit of the list of objects to restore (about 25,000 objects), which is separate from the other findings.
 const MAX_LOST_BYTES: usize = 4 << 20;
 pub(crate) const LOST_BLOCK: &str = "block without a good copy on any node";
-/// No node keeps a block without a reference, so the object is lost too.
+/// A live version lacks a block reference. The object counts as lost, because nodes do not keep unreferenced blocks.
 pub(crate) const LOST_REFERENCE: &str = "version without its reference";
 pub(crate) const NEEDS_ABSENT: &str = "block that needs an unreachable node";
 const ACKNOWLEDGED: &str = "acknowledged loss";
@@ -40,9 +40,9 @@ struct State {
 enum Requirement {
     #[default]
     None,
-    /// A round that is running does not count, because it began too early.
+    /// The required verification has not started. Any running round began too early to count.
     Waiting,
-    /// The latest round fulfils it.
+    /// The latest round satisfies the requirement once it finishes.
     Begun,
 }
 
@@ -87,7 +87,7 @@ pub(crate) struct Cursor {
 }
 
 impl Verification {
-    /// The objects to restore are included only at the end, because a running verification is polled.
+    /// Returns the findings so far. The list of objects to restore is omitted until the verification ends, to keep progress polls small.
     pub fn findings(&self) -> Findings {
         let state = self.0.lock();
         let mut findings = state.findings.clone();

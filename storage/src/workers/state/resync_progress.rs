@@ -40,8 +40,8 @@ impl Fetched {
         slots[0].count += 1;
     }
 
-    /// How long `blocks` take at the current rate; `None` if too few were fetched recently. The rate counts from the first of those, because the
-    /// time before a refill began says nothing about it.
+    /// Estimates the time to fetch this many blocks; `None` if too few were fetched recently. The rate is measured from the earliest recent fetch, so
+    /// that idle time before a refill does not lower it.
     fn time_for(&self, blocks: u64, now: Duration) -> Option<Duration> {
         let slots = *self.0.lock();
         let recent = || slots.iter().filter(|slot| slot.count > 0 && slot_of(slot.first) + 1 >= slot_of(now));

@@ -222,7 +222,7 @@ pub(crate) async fn relocate(
         return Ok(Moved::NotThere);
     }
     stray.committed();
-    // A packed block that stays on its disk is being compacted, and its whole segment is about to go.
+    // A packed block that stays on its disk need not be freed: compaction is about to delete its whole segment.
     if to != from.disk || from.place == DiskAddress::Plain {
         free(node, &block, from).await;
     }

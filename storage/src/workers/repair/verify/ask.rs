@@ -41,8 +41,8 @@ enum Verdict {
     Pending,
 }
 
-/// Checks a page's claims; with `first`, also those that involve other nodes. With `has_checked_shares`, the `lost` blocks were already
-/// reported.
+/// Checks that the rows and blocks that a page refers to exist. `first` enables the checks that involve other nodes. If `has_checked_shares` is set,
+/// lost blocks have already been reported and are skipped.
 pub(super) async fn claims(
     node: &Arc<Node>,
     page: Page,
@@ -211,11 +211,11 @@ async fn version_has_references(
         }
     }
     let Some(missing) = unreferenced.first().map(Hash::to_string).or(lost_manifest) else { return Ok(None) };
-    // It may have been overwritten or deleted since the page was read.
+    // The version may have been overwritten or deleted since the page was read.
     if !is_wanted(node, owner, version).await? {
         return Ok(None);
     }
-    // Repair, `block purge` and the acknowledgement of a loss all depend on references. A deleted one stays deleted.
+    // Recreate the missing references, which repair, `block purge` and loss acknowledgement depend on. Deleted references stay deleted.
     for block in unreferenced {
         let reference = BlockRefRow {
             block,

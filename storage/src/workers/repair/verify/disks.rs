@@ -95,7 +95,7 @@ pub(super) async fn files(node: &Arc<Node>, found: &mut StepFindings) -> Result<
         tracing::info!(file, "verification found a block file without an index entry");
     }
     for place in damaged {
-        // A torn write was never acknowledged, and bit rot is found through the block's index entry.
+        // Not counted as a problem: a torn write was never acknowledged, and bit rot is found through the block's index entry.
         found.pending("damaged bytes on disk");
         tracing::info!(place, "verification found a corrupt region on a disk");
     }

@@ -115,8 +115,8 @@ fn claim_of<R: Row>(row: &R) -> Option<Claim> {
     row.downcast_ref::<BlockRefRow>().map(|reference| Claim::Reference(reference.clone()))
 }
 
-/// Compares a partition's fingerprints and counters with a recount, on one state of the engine. Returns the tables whose leaf index
-/// is stale. That is pending, not wrong: it is normal after an upgrade, and readers detect it.
+/// Compares a partition's fingerprints and counters with a recount, on one snapshot. Returns the tables whose leaf index is stale. A stale index is
+/// reported as pending work, not as a problem: it is normal after an upgrade, and readers detect it.
 pub(super) async fn sums(
     node: &Arc<Node>,
     partition: Partition,

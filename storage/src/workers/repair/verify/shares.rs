@@ -21,7 +21,7 @@ use std::sync::Arc;
 
 const NO_REDUNDANCY: &str = "block without a spare";
 
-/// What is wrong with a block of which the members hold these shares.
+/// Classifies a block by its replicas' shares: lost, without redundancy, or healthy (`None`).
 fn finding(shares: &[Share]) -> Option<&'static str> {
     if Share::can_rebuild(shares) {
         (!Share::has_spare(shares)).then_some(NO_REDUNDANCY)
@@ -87,7 +87,7 @@ pub(super) async fn check(
     Ok(())
 }
 
-/// For each reference, what every member holds of its block. A member that does not answer is a finding.
+/// Queries every replica for its share of each referenced block. Reports replicas that do not answer as unreachable.
 async fn survey(
     node: &Arc<Node>,
     partition: Partition,
