@@ -18,7 +18,7 @@ use tokio::sync::mpsc;
 const STOP_TIMEOUT: Duration = Duration::from_secs(35);
 /// How many bytes are read from the end of a log.
 const TAIL_BYTES: u64 = 16 << 10;
-/// How many of its lines are shown.
+/// How many lines from the end of a log are shown.
 const TAIL_LINES: usize = 15;
 
 /// The environment variable that marks a daemon which must not outlive its supervisor.
@@ -28,7 +28,7 @@ pub(crate) const SUPERVISED: &str = "HAYLOFT_SUPERVISED";
 pub(crate) struct Daemon {
     pub(crate) name: String,
     pub(crate) config: PathBuf,
-    /// Its output is appended there. `None`: it shares that of this process.
+    /// The file to which the daemon's output is appended. With `None`, it inherits the supervisor's stdout and stderr.
     pub(crate) log: Option<PathBuf>,
     pub(crate) is_gateway: bool,
 }
@@ -287,7 +287,7 @@ mod tests {
         let config = dir.path().join("a/config.toml");
         let mut ours = sleeper(&config);
         let mut unrelated = sleeper(&dir.path().join("b"));
-        // A shell is not running its command line yet right after the spawn.
+        // Wait until the child's command line appears in /proc, which lags behind the spawn.
         while !runs_with(ours.id(), &config) {
             tokio::time::sleep(Duration::from_millis(5)).await;
         }

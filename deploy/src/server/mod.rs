@@ -63,7 +63,7 @@ pub async fn run(options: &Options) -> anyhow::Result<()> {
     let _lock = directory::lock(&settings.dir, &settings.data)?;
     let server = Server { options, settings, declared, members };
     let mut fleet = Fleet::new(&Env::real(), None);
-    // It outlives `serve`, so that a gateway which is told to stop never opens its port.
+    // Closing this pipe opens the gateway's S3 port. It outlives `serve`, so that the port stays closed during shutdown.
     let mut hold = None;
     let outcome = tokio::select! { biased;
         () = stop.wait() => Ok(()),
@@ -178,7 +178,7 @@ impl Server<'_> {
             (Ok(None), Some(members)) if !members.is_founder() => {
                 Some(retry(async || members.token(&self.settings).await).await?)
             }
-            // The file of a token that was used may be gone.
+            // The node has already joined, so its token file may have been deleted.
             (Err(_), _) if has_node => None,
             (token, _) => token?,
         };
@@ -240,7 +240,7 @@ impl Server<'_> {
         Ok(GatewayConfig::open(&self.settings.dir.join(local::GATEWAY_CONFIG))?.config)
     }
 
-    /// Applies the first layout, assembles the members, and creates what is declared.
+    /// Applies the first layout, forms the cluster from the declared members, and creates the declared keys and buckets.
     async fn prepare(&self, installed: &Installed) -> anyhow::Result<()> {
         if !installed.has_gateway {
             if !(self.declared.keys.is_empty() && self.declared.buckets.is_empty()) {

@@ -10,7 +10,7 @@ use hayloft_proto::admin::{
 use serde_json::{Value, json};
 use std::collections::{BTreeMap, BTreeSet};
 
-/// A declaration that no retry will satisfy.
+/// A declared key already exists with a different secret. Retrying cannot fix this.
 #[derive(Debug, thiserror::Error)]
 #[error(
     "the key {0:?} exists with another secret, and a secret cannot be changed. Declare the new secret with a new ID, and grant that key \

@@ -34,7 +34,7 @@ pub(super) async fn run(options: &AddPeerOptions) -> anyhow::Result<Outcome> {
         (Kind::Gateway, "storage_peers", machine.gateway.config.as_ref().map(|config| &config.storage_peers)),
     ] {
         let Some(known) = known else { continue };
-        // An entry with an ID would refuse a new node at the same address.
+        // Entries pinned to a node ID do not count as duplicates, because they would reject a new node at the same address.
         if !known.iter().any(|known| known.addr == peer && known.id.is_none()) {
             let file = machine.paths.config(kind);
             let text = files::read_text(&file)?.unwrap_or_default();

@@ -144,7 +144,7 @@ fn with_recovery_key(
     Ok((Roster::new(Authority { cluster: info.cluster_id, ..key.authority() }), key))
 }
 
-/// The nodes that still connect with the secret. Once it is retired, a node can only be invited.
+/// The nodes missing from the roster, which still use `rpc_secret`. Empty once the secret is retired: nodes then need an invitation.
 fn unlisted<'a>(roster: &Roster, nodes: &'a [Node]) -> Vec<&'a Node> {
     let is_unlisted = |node: &&Node| roster.member(node.id).is_none() && !roster.is_removed(node.id);
     nodes.iter().filter(is_unlisted).filter(|_| !roster.is_secret_retired()).collect()

@@ -78,13 +78,13 @@ pub(super) struct Files {
     config_dir: PathBuf,
     /// The open configuration directory. It is locked as soon as it exists.
     lock: Option<File>,
-    /// In order of creation.
+    /// The paths to remove if the command fails, in order of creation.
     created: Vec<PathBuf>,
     written: Vec<PathBuf>,
 }
 
 impl Files {
-    /// Changes nothing. Call it before reading the machine's state.
+    /// Locks the configuration directory if it exists, without writing anything. Call it before reading the machine's state.
     pub(super) fn lock(paths: &Paths) -> Result<Self, FileError> {
         let passwd =
             if rustix::process::geteuid().is_root() { read_text(&paths.at("etc/passwd"))? } else { None };
@@ -185,7 +185,7 @@ impl Files {
 impl Drop for Files {
     fn drop(&mut self) {
         for path in self.created.iter().rev() {
-            // The command is failing with another error, and its next run reuses whatever is left.
+            // Cleanup errors are ignored: the command is already failing, and its next run reuses any leftover files.
             let _ = fs::remove_file(path).or_else(|_| fs::remove_dir(path));
         }
     }

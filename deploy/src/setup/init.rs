@@ -29,7 +29,7 @@ use std::time::Duration;
 /// How long to wait for daemons that the user may have started just before this command.
 const START_WAIT: Duration = Duration::from_secs(10);
 const LAYOUT_TIMEOUT: Duration = Duration::from_mins(1);
-/// A new cluster has no plaintext to accept.
+/// The oldest key generation that a new cluster accepts. It excludes generation 0 (plaintext), because there is no existing data.
 const FIRST_GENERATION: Generation = 1;
 const BOTH: Daemons = Daemons { node: true, gateway: true };
 
@@ -173,7 +173,7 @@ pub(super) struct FirstLayout {
 }
 
 impl FirstLayout {
-    /// Applies it through `client`, unless the cluster has a layout.
+    /// Applies this layout, unless the cluster already has one.
     pub(super) async fn apply(&self, client: &Client) -> anyhow::Result<()> {
         let status = client.status().await?;
         let is_up = status.nodes.iter().any(|node| node.id == self.node && node.is_up);

@@ -25,13 +25,13 @@ pub(super) struct Daemons {
 /// The result of the preflight checks: only the daemons that still lack a configuration are set up.
 pub(super) struct Plan {
     daemons: Daemons,
-    /// `Some` if the node is set up.
+    /// `Some` only if this run sets up the storage node.
     disks: Option<Disks>,
     sets_up_gateway: bool,
 }
 
 impl Plan {
-    /// `Some` if the node is set up.
+    /// `Some` only if this run sets up the storage node.
     pub(super) fn capacity(&self) -> Option<u64> {
         self.disks.as_ref().map(|disks| disks.capacity)
     }
@@ -173,7 +173,7 @@ impl<'a> Installer<'a> {
             let node_id = node.id().filter(|_| node.config.is_some());
             self.outcome.identify(roster, node_id, gateway.id().filter(|_| gateway.config.is_some()));
         }
-        // Not a warning: the capacity in force is not known here, and a playbook repeats the same one.
+        // Only a note, not a warning: the current capacity is unknown here, and automation passes the same `--capacity` on every run.
         if self.options.capacity.is_some() && self.outcome.capacity.is_none() {
             self.outcome.add_line(format!(
                 "--capacity counts only when the node is set up. To change it, run `hayloft layout assign {} --capacity SIZE` on a \

@@ -134,7 +134,7 @@ async fn admit(
     let probe = test.as_ref().map(|test| test.probe.clone());
     let result =
         applicant.join(&offer, Application { node: keys.node, gateway: keys.gateway, capacity, probe }).await;
-    // Unless the registrar has refused for certain, these keys may be the only ones that can still use the token.
+    // Keep the new keys unless the registrar definitely refused the join: the token may already be bound to them.
     if !matches!(&result, Err(JoinError::Refused(refusal)) if !matches!(refusal, JoinRefusal::Failed(_))) {
         installer.files.keep();
     }
@@ -158,7 +158,7 @@ async fn admit(
     Ok(plan.capacity().map(|_| Reachability { verified, lan }))
 }
 
-/// The daemons that join. After an interruption, they are those that were admitted.
+/// Selects the daemons to set up. When an interrupted join is resumed, selects those that the cluster already admitted.
 fn daemons(options: &JoinOptions, offer: &Offer, machine: &Machine) -> anyhow::Result<Daemons> {
     let Grant { storage, gateway, .. } = offer.invitation.grant;
     if let Some(keys) = offer.used_by {

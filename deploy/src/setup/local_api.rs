@@ -13,7 +13,7 @@ pub(crate) fn url(bind: &str) -> String {
     format!("http://{}", local_dial_addr(bind))
 }
 
-/// A client of the gateway that has this configuration. Options on the command line come first, but the environment does not,
+/// Creates an admin client for the local gateway. Command-line options override its configuration. The environment is ignored,
 /// because it may name another gateway.
 pub(super) fn gateway(config: &GatewayConfig, given: &Connection) -> anyhow::Result<Client> {
     if given.admin_url.is_some() || given.cluster.is_some() {

@@ -94,7 +94,7 @@ impl Machine {
         own.next().map_or("an unknown machine", |member| &member.name)
     }
 
-    /// Whether its own roster says that it was removed. A machine that was cut off may not know.
+    /// Whether the local roster lists this machine as removed. The roster may be stale if the machine was disconnected.
     pub(super) fn is_removed(&self) -> bool {
         let mut ids = self.node.id().into_iter().chain(self.gateway.id());
         self.roster.as_ref().is_some_and(|roster| ids.any(|id| roster.is_removed(id)))
@@ -156,7 +156,7 @@ fn move_aside(path: PathBuf) -> String {
     format!("  mv {} {}", shell_arg(&path), shell_arg(&aside))
 }
 
-/// The environment is ignored, because it is this command's and not the daemon's.
+/// Parses a daemon's configuration without environment overrides, because the daemon does not share this command's environment.
 fn parse<C>(
     paths: &Paths,
     kind: Kind,

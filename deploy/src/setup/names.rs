@@ -2,7 +2,7 @@
 
 use hayloft_proto::roster::MAX_NAME;
 
-/// Leaves room for the suffix that makes a name unique.
+/// The maximum length of a derived name, which leaves space for a suffix that makes it unique.
 const MAX_DERIVED: usize = MAX_NAME - 8;
 
 fn is_allowed(c: char) -> bool {

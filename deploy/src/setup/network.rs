@@ -11,7 +11,7 @@ use tokio::io::AsyncReadExt as _;
 use tokio::time::timeout;
 
 pub(crate) const DEFAULT_RPC_PORT: u16 = 3901;
-/// The registrar sends the nonce before its reply, so the nonce is normally there already.
+/// How long to wait for the probe. The registrar sends the nonce before its reply, so it has normally arrived already.
 const PROBE_WAIT: Duration = Duration::from_millis(1500);
 /// The read timeout per connection, so that an unrelated idle connection does not hide the probe.
 const PROBE_READ: Duration = Duration::from_millis(500);
@@ -113,13 +113,13 @@ pub(super) fn is_private(address: &str) -> bool {
     }
 }
 
-/// The address of `bind` in this machine's own network: that of the interface which leads to `peer`. It sends no packet.
+/// The listener's LAN address. For a wildcard, uses the IP address of the interface that routes to `peer`. Sends no packet to the peer.
 pub(super) async fn lan_address(bind: SocketAddr, peer: &str) -> Option<SocketAddr> {
     if !bind.ip().is_unspecified() {
         return Some(bind);
     }
     let mut peers: Vec<SocketAddr> = tokio::net::lookup_host(peer).await.ok()?.collect();
-    // An outgoing IPv6 address is often temporary.
+    // Prefer IPv4, because an outgoing IPv6 address is often temporary.
     peers.sort_by_key(SocketAddr::is_ipv6);
     peers.into_iter().filter(|peer| peer.is_ipv4() || bind.is_ipv6()).find_map(|peer| {
         let socket = UdpSocket::bind(if peer.is_ipv4() { "0.0.0.0:0" } else { "[::]:0" }).ok()?;

@@ -169,7 +169,7 @@ pub(crate) fn parse_capacity(text: &str) -> Result<u64, String> {
     }
 }
 
-/// Never fails, because clap would repeat the text in its error.
+/// Accepts any text, because clap would print the secret in a parse error.
 #[expect(clippy::unnecessary_wraps, reason = "the signature of a value parser")]
 fn parse_secret(text: &str) -> Result<Secret, Infallible> {
     Ok(Secret::new(text))

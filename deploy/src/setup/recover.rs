@@ -1,6 +1,6 @@
 //! `hayloft recover`: the recovery key makes this machine a gateway of a cluster that has none left.
 //!
-//! The machine starts with a roster of one entry, its own. The surviving nodes accept it on that evidence, and send the rest. Only then
+//! The machine starts with a roster that has only its own signed entry. The surviving nodes verify it, and send the full roster. Only then
 //! is the key generation known, so a machine that reaches no node gets the keys when the command is repeated.
 
 use super::files;

@@ -7,7 +7,7 @@ use anyhow::Context as _;
 use std::process::{Output, Stdio};
 use tokio::process::Command;
 
-/// The test of sd_booted(3). Below a prefix it is normally false, which is right: the units would not find the files there.
+/// The same check as sd_booted(3). It is normally false under `--prefix`, as intended: the units would not find the files there.
 pub(super) fn is_systemd_running(paths: &Paths) -> bool {
     paths.at("run/systemd/system").is_dir()
 }

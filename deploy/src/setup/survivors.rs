@@ -21,7 +21,7 @@ use hayloft_proto::transport::pool::Pool;
 use hayloft_proto::transport::secure::tls::TlsSecure;
 use std::sync::Arc;
 
-/// Acts as the new gateway. Its gossip is never started, so its connections end when it is dropped.
+/// Creates a cluster client with the new gateway's identity. It never starts gossip, so dropping it closes its connections.
 fn membership(gateway: &Identity, saved: &SavedRoster) -> anyhow::Result<Arc<Membership>> {
     let (env, trust) = (Env::real(), Trust::new(gateway.signing_key(), None, Some(saved.clone()), None)?);
     let member = Member::with_trust(trust, Role::Gateway);
@@ -36,7 +36,7 @@ fn membership(gateway: &Identity, saved: &SavedRoster) -> anyhow::Result<Arc<Mem
 
 /// The union of `saved` and the rosters of the peers, of the nodes that `saved` remembers, and of the nodes that those know.
 ///
-/// The peers reveal a wrong key or cluster ID before any file is written. Each one that fails gets a warning.
+/// Connecting to the peers detects a wrong key or cluster ID before any file is written. Each failed connection produces a warning.
 pub(super) async fn merged_roster(
     gateway: &Identity,
     saved: &SavedRoster,

@@ -36,7 +36,7 @@ pub(crate) struct Installed {
     pub(crate) name: String,
     pub(crate) has_node: bool,
     pub(crate) has_gateway: bool,
-    /// It has begun to create a cluster, and has not applied the first layout.
+    /// This server has started creating a cluster, but has not applied the first layout yet.
     pub(crate) is_founding: bool,
 }
 
@@ -107,7 +107,7 @@ impl Settings {
         Ok(())
     }
 
-    /// Joins a cluster. A machine that has a node gets only a gateway. A token that it has used already needs no network.
+    /// Joins a cluster. Adds only a gateway if the machine already has a node. Repeating a completed join needs no network.
     pub(crate) async fn join(&self, token: Secret) -> anyhow::Result<()> {
         let no_storage = self.installed()?.has_node;
         let mut machine = self.machine_options();

@@ -8,7 +8,7 @@ use serde_json::json;
 const MAX_LINE_BYTES: usize = 1 << 20;
 const GAP_EVENT: &str = "hayloft:Gap";
 
-/// A ping has no records.
+/// One line of the event stream. Keep-alive pings have no records.
 #[derive(Debug, Deserialize)]
 #[serde(rename_all = "PascalCase")]
 pub(super) struct Line {

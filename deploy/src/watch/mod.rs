@@ -124,7 +124,7 @@ fn load_cursor(path: &Path) -> anyhow::Result<Option<String>> {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
         read => read.with_context(|| format!("cannot read {}", path.display()))?,
     };
-    // Another file that was named by mistake must be neither sent nor overwritten.
+    // Validate the content, so that an unrelated file passed by mistake is neither sent to the gateway nor overwritten.
     let cursor = text.trim();
     anyhow::ensure!(
         cursor.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"_-.".contains(&byte)),

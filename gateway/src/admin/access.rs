@@ -202,7 +202,7 @@ impl Admin {
             let settings = all.take(row.id);
             let access = match caller_access(&row, &settings) {
                 Ok(bucket) => access_of(&bucket, Some(&key)),
-                // Authorization fails in the same way.
+                // Real requests also fail authorization when the settings cannot be read.
                 Err(_) => no_access("none (the bucket's settings cannot be read)"),
             };
             if rights_of(&key, row.id).any() || !access.grants.is_empty() {

@@ -2,7 +2,7 @@
 //!
 //! Traffic is sampled from the request metrics, so requests do no extra work for it. Nothing here touches a disk.
 //!
-//! A gateway without traffic keeps only its nearest node current, and announces itself to the others less often.
+//! An idle gateway sends every announcement to its nearest node, and updates the other nodes less often.
 
 use futures::future::join_all;
 use hayloft_common::env::Env;
@@ -32,7 +32,7 @@ const IDLE_INTERVAL_LARGE: Duration = Duration::from_secs(15);
 pub(super) const DEADLINE: Duration = Duration::from_secs(2);
 /// Samples in an announcement: the current one, and the previous one in case an announcement was lost.
 const ANNOUNCED_SAMPLES: u64 = 2;
-/// Nodes whose directories are read. All have the same entries, except after a restart or a network failure.
+/// How many nodes are queried for their gateway lists. The lists are identical, except after a restart or a network failure.
 const NODES_READ: usize = 3;
 
 pub struct Announcer {
@@ -154,7 +154,7 @@ impl Announcer {
         *last_broadcast = LastBroadcast { nodes: nodes.collect(), rounds_ago: 0 };
     }
 
-    /// A gateway outside the roster must block retirement of the cluster secret, whichever nodes the retiring gateway reaches.
+    /// Whether the roster omits this gateway. It then always announces to all nodes, so that any gateway refuses to retire the cluster secret.
     fn is_outside_roster(&self) -> bool {
         let roster = self.membership.cluster().pool().trust().roster();
         roster.is_some_and(|roster| roster.member(self.info.id).is_none())
@@ -199,7 +199,7 @@ fn merge(records: impl Iterator<Item = GatewayRecord>) -> Vec<GatewayRecord> {
             continue;
         };
         merge_samples(&mut known.traffic, record.traffic);
-        // A node of release 0.3 drops the report.
+        // Nodes of release 0.3 discard the bandwidth report, so take it from any record that has one.
         known.bandwidth = known.bandwidth.or(record.bandwidth);
         if record.silent_secs < known.silent_secs {
             known.bandwidth = record.bandwidth.or(known.bandwidth);

@@ -108,7 +108,7 @@ fn add_rates(a: TransferRate, b: TransferRate) -> TransferRate {
     }
 }
 
-/// Nodes fetch concurrently, so their times do not add up.
+/// Combines two nodes' catch-up progress. Takes the longer time, because nodes fetch concurrently.
 fn slower(a: CatchUp, b: CatchUp) -> CatchUp {
     CatchUp {
         blocks: a.blocks.saturating_add(b.blocks),

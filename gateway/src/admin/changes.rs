@@ -38,7 +38,7 @@ fn is_read_only(endpoint: Endpoint) -> bool {
         .contains(&endpoint)
 }
 
-/// Other endpoints ignore the field, so it must not hide them from the log.
+/// Whether the call is a dry run. Endpoints that ignore `dryRun` still make their change, so they must be logged.
 fn is_dry_run(endpoint: Endpoint, body: &Value) -> bool {
     use Endpoint as E;
     body["dryRun"] == true

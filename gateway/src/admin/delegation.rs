@@ -1,4 +1,4 @@
-//! Keeps an admin token from granting or revealing more than it has.
+//! Prevents privilege escalation: an admin token cannot grant or reveal access beyond its own.
 
 use super::state::Holder;
 use crate::data::TokenChange;
@@ -11,7 +11,7 @@ pub(super) const METRICS: &str = "Metrics";
 /// The scope for obtaining existing access keys, and with them their objects.
 pub(super) const KEY_SECRETS: &str = "ShowSecretKey";
 
-/// A request that would give more than its token has.
+/// A request that would grant more access than the caller's token has.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum Escalation {
     #[error("this token cannot {action}: it lacks the scope `{scope}`")]

@@ -34,7 +34,7 @@ fn roster_prerequisites(roster: Option<&Roster>) -> Vec<NextStep> {
     let invitations = roster.into_iter().flat_map(unused_gateway_invitations);
     steps.extend(invitations.filter(|invitation| !invitation.keys.is_encrypted()).map(|invitation| {
         let name = &invitation.grant.name;
-        // By key, since the name may also be a member's.
+        // The command identifies the invitation by its key, because a member may have the same name.
         step(
             &format!("Let {name} join with its gateway, or cancel that invitation and repeat it afterwards."),
             &format!("hayloft remove {}", invitation.key.short()),

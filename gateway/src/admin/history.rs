@@ -94,7 +94,7 @@ fn version(layout: &Layout, status: LayoutVersionStatus) -> LayoutVersion {
     }
 }
 
-/// A node that has not reached this epoch may still use the old version.
+/// A node's progress through a layout change. A node that has not reached the current epoch may still use the old version.
 fn tracker(layout: &ActiveLayout, acks: &Acks, node: NodeId) -> LayoutTracker {
     let progress = acks.get(&node).copied().unwrap_or_default();
     let (old, current) = (layout.current.version.saturating_sub(1), layout.current.version);

@@ -63,7 +63,7 @@ impl Admin {
             .await?;
         let newest = layout.newest();
         let mut annotated = self.annotated(newest, &staged);
-        // The rules for erasure coding and witnesses are easy to break. Further changes may still satisfy them.
+        // Warn early if the staged layout violates the constraints of erasure coding or witnesses. Not an error: further changes may fix it.
         if has_shares(&staged.apply_to(newest), staged.parameters_for(newest).coding)
             && let Err(error @ ApplyError::Layout(_)) = self.layout.plan(&layout, &staged).await
         {
@@ -73,7 +73,7 @@ impl Admin {
         Ok(annotated)
     }
 
-    /// `None` if the request only repeats the present number, and no other could be chosen.
+    /// The partition bits to stage. `None` if the request matches the current value and that value cannot be changed.
     fn partition_bits_to_stage(&self, newest: &Layout, bits: u8) -> Result<Option<u8>, ApplyError> {
         check_partition_bits(newest, bits)?;
         if !newest.is_empty() {
@@ -119,7 +119,7 @@ impl Admin {
         })
     }
 
-    /// Updates the reports for [`Self::check_usage`]. For a later layout without shares, those of the regular polls are good enough.
+    /// Refreshes the node reports for [`Self::check_usage`]. If a layout exists and has no shares, the regular polls are sufficient.
     async fn refresh_usage(&self, layout: &ActiveLayout) {
         if layout.is_empty() {
             self.monitor.poll_nodes().await;
@@ -148,7 +148,7 @@ impl Admin {
         }
     }
 
-    /// A member that has no known address has joined, but its node has never connected.
+    /// Rewords an unknown-node error for a roster member: its machine has joined, but its node has never connected.
     fn name_machine(&self, error: ApplyError) -> ApplyError {
         let ApplyError::UnknownNode { node } = &error else { return error };
         let facts = self.monitor.facts();

@@ -104,9 +104,9 @@ pub struct Applied {
 /// Nodes that a change is no longer waiting for.
 pub struct Skipped {
     pub nodes: BTreeSet<NodeId>,
-    /// Those that may not know of the change.
+    /// The skipped nodes that may not have learned of the layout change.
     pub not_at_epoch: Vec<NodeId>,
-    /// Those that may lack data of the version.
+    /// The skipped nodes that may not have synced the data of the new layout version.
     pub not_synced: Vec<NodeId>,
     /// Partitions of which acknowledged writes may be lost or missed.
     pub partitions_at_risk: usize,

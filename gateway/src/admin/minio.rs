@@ -16,7 +16,7 @@ use http::{HeaderValue, Method, Request, Response, StatusCode, header};
 use std::sync::Arc;
 use std::time::Duration;
 
-/// A probe must be answered even while the cluster cannot say whether a bucket exists.
+/// The timeout of the bucket lookup, so that health probes are answered even while the cluster is unavailable.
 const LOOKUP_TIMEOUT: Duration = Duration::from_millis(500);
 const NO_ADMIN_API: &str = r#"{"Code":"NotImplemented","Message":"This server is Hayloft, and does not implement MinIO's admin API (mc admin); nothing was done. Use `hayloft key`, `hayloft bucket allow` and `hayloft status` instead, or declare keys and buckets for `hayloft server`"}"#;
 

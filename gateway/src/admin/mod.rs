@@ -62,7 +62,7 @@ use std::sync::{Arc, LazyLock};
 /// Longest request body, in bytes.
 const MAX_BODY: usize = 1 << 20;
 
-/// Built once, because anyone may request it.
+/// The OpenAPI document. It is built once, because unauthenticated clients can request it.
 static OPENAPI: LazyLock<Bytes> = LazyLock::new(|| openapi::document().to_string().into());
 
 /// The admin port of a gateway.

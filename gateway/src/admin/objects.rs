@@ -120,7 +120,7 @@ impl Admin {
         let (encryption, mut metadata) = (head.encryption(), head.metadata().clone());
         let has_customer_key = matches!(encryption.mode, Some(Encryption::Customer(_)));
         if has_customer_key {
-            // The stored entry would let its reader test guesses of the key.
+            // Hide the stored SSE-C metadata, which would allow offline guessing of the customer's key.
             metadata.set_encryption(None);
             metadata.set_header("x-amz-server-side-encryption-customer-algorithm", Some("AES256".into()));
         }

@@ -136,7 +136,7 @@ impl Admin {
             RepairType::Scrub(ScrubCommand::Resume) => wire::Repair::ScrubResume,
             RepairType::Scrub(ScrubCommand::Cancel) => wire::Repair::ScrubCancel,
         };
-        // A node that has just restarted would otherwise miss the repair, and go on missing this gateway's writes.
+        // Reconnect first: a node that has just restarted would otherwise miss the repair, and keep missing this gateway's writes.
         let (pool, mut absent) = (self.membership.cluster().pool(), self.nodes(call)?);
         absent.retain(|node| !pool.peer_stats(*node).connected);
         futures::future::join_all(absent.chunks(1).map(|node| pool.reach(node, RECONNECT_TIMEOUT))).await;

@@ -1,5 +1,5 @@
-//! Unknown fields in both directions. Generated clients may reject them, so extensions can be left out of responses; in a request
-//! they are refused by name, not ignored.
+//! Rejects requests with unknown fields, listing them in the error.
+//! Omits extension fields from responses to generated clients, which may reject fields that they do not know.
 
 use crate::http::body::ResponseBody;
 use crate::http::query::Query;

@@ -20,7 +20,7 @@ impl Admin {
             admin.monitor.poll_nodes_if_due().await;
             admin.log_events(&mut tracker).await;
             drop(admin);
-            // Reports from before a new epoch would make complete nodes look behind.
+            // Wake early on a new layout epoch, because older reports would make fully synced nodes appear to lag.
             let _ = tokio::time::timeout(INTERVAL, epochs.changed()).await;
         }
     }

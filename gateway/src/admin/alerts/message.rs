@@ -8,10 +8,10 @@ use serde::Serialize;
 
 /// Discord accepts 2,000 characters, and ntfy turns more than 4,096 bytes into an attachment.
 const MAX_TEXT_BYTES: usize = 1800;
-/// How the health model names its own gateway, in problems that no other gateway sees.
+/// The phrases that mark a problem as local to this gateway, each with its replacement in alerts.
 const OWN_NAMES: [(&str, &str); 2] = [("This gateway", "The gateway"), ("this gateway", "the gateway")];
 
-/// The troubles in `health` and in the feeds, which are `None` until they have been surveyed.
+/// Collects the current cluster and change feed problems. `feeds` is `None` until the feeds have been checked.
 pub(super) fn observation(
     health: &ClusterHealth,
     feeds: Option<Vec<Problem>>,
@@ -66,7 +66,7 @@ pub(super) struct Message {
     pub title: &'static str,
     /// Slack and Mattermost show this field.
     pub text: String,
-    /// Discord shows this one.
+    /// A copy of `text`, in the field that Discord shows.
     content: String,
 }
 

@@ -2,7 +2,7 @@
 //!
 //! Every gateway watches the cluster, and the holder of a lease reports. What each target has received is stored in one record, so a
 //! restart or a new holder repeats nothing. The lease lives in a storage node's memory and needs no quorum. A gateway that cannot
-//! even request it reports by itself, because a duplicate is better than silence.
+//! even request the lease sends alerts anyway, because a duplicate alert is better than a missed one.
 
 mod message;
 mod state;
@@ -31,7 +31,7 @@ const LEASE: &str = "alerts";
 const LEASE_SHARD: Shard = Shard { bucket: Targets::BUCKET, index: 0 };
 /// The interval between observations.
 const INTERVAL: Duration = Duration::from_secs(2);
-/// Longer than the admin interface's own polls, so that a gateway with an admin port does not poll twice.
+/// The maximum age of node reports. It exceeds the admin API's poll interval, so that a gateway with an admin port does not poll twice.
 const REPORT_MAX_AGE: Duration = Duration::from_secs(6);
 /// How often to refresh the feed status, and the cached record that a gateway falls back on when the quorum is lost.
 const REFRESH_INTERVAL: Duration = Duration::from_mins(1);
@@ -73,7 +73,7 @@ impl Worker<Gateway> for Alerts {
         "health alerts"
     }
 
-    /// Lasts for as long as a target receives alerts. Without one, it sends no request at all.
+    /// Runs while at least one target subscribes to alerts. With no subscribers, it sends no requests.
     async fn step(&self, _: &Arc<Gateway>, report: &Report) -> Result<Next, Infallible> {
         report.set_busy(false);
         if !self.receivers().is_empty() {
@@ -202,7 +202,7 @@ impl Alerts {
         health
     }
 
-    /// The alerts to send now. One that must wait for a rate limit reserves the next request.
+    /// The alerts to send now. A rate-limited alert is left out, and reserves the webhook's next request slot.
     fn due(&self, tracker: &Tracker) -> Vec<(String, Webhook, Alert)> {
         let scope = *self.scope.lock();
         let ready = self.receivers().into_iter().filter(|(name, _)| !self.is_paused(name));

@@ -13,7 +13,7 @@ const MAX_STEP: Duration = Duration::from_secs(10);
 const WARM_UP: Duration = Duration::from_mins(1);
 /// The maximum number of problems tracked at once. The most severe take priority.
 pub(super) const MAX_TROUBLES: usize = 50;
-/// Entries kept for a target. Those of a gateway that never returns are pushed out eventually.
+/// The maximum number of reported problems stored per target. The oldest are evicted, including those of a gateway that is gone.
 const MAX_REPORTED: usize = 4 * MAX_TROUBLES;
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -21,7 +21,7 @@ pub(super) struct Trouble {
     pub what: String,
     #[serde(skip)]
     pub advice: String,
-    /// Set if only this gateway can see it, such as its own certificate.
+    /// The reporting gateway, for a problem that only that gateway can detect, such as one with its certificate.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub gateway: Option<String>,
 }
@@ -79,7 +79,7 @@ pub(super) enum AlertScope {
 #[derive(Clone, Debug, Default)]
 pub(super) struct Observation {
     pub troubles: Vec<Trouble>,
-    /// These count only if already reported: they delay a resolution, and never start an alert.
+    /// Problems that count only if already reported: they delay a resolution, but never trigger an alert.
     pub lingering: Vec<Trouble>,
     /// Some problems may be undetectable, as during an outage, so a missing one does not count as resolved.
     pub is_partial: bool,
@@ -91,7 +91,7 @@ pub(super) struct Tracker {
     started: Duration,
     observed_at: Duration,
     present: Observation,
-    /// Rises while a problem is present and falls while it is absent, between zero and `CONFIRMATION`. Unlike a timer that restarts,
+    /// Debounce level per problem, from zero to `CONFIRMATION`: rises while it is present, falls while absent. Unlike a timer that restarts,
     /// this also confirms a node that crashes again and again.
     levels: BTreeMap<Key, Duration>,
     /// The stored record, with `unsaved` applied.

@@ -72,7 +72,7 @@ impl Console {
             if let Err(ArchiveError::Failed(error)) =
                 write(&gateway, &listing, &prefix, &names, now_ms, &sender).await
             {
-                // The connection breaks, so that a partial archive does not look complete.
+                // Abort the connection, so that a partial archive does not look complete.
                 let _ = sender.send(Err(io::Error::other(error.to_string()))).await;
             }
         });
@@ -133,7 +133,7 @@ impl Omitted {
     }
 }
 
-/// Opens a listed object as a GetObject of its own.
+/// Opens a listed object, authorizing it as a separate GetObject request.
 async fn open(
     gateway: &Gateway,
     listing: &Permit,

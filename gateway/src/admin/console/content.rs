@@ -32,7 +32,7 @@ const INLINE_TYPES: &[&str] = &[
     "video/quicktime",
     "video/webm",
 ];
-/// Downloads that keep their type, because S3's own responses have it.
+/// Content types that are preserved on downloads, because S3 API responses use them.
 const DATA_TYPES: &[&str] = &["application/json", "application/xml"];
 const SANDBOX_POLICY: &str = "default-src 'none'; style-src 'unsafe-inline'; form-action 'none'; sandbox";
 /// Browsers show no PDF in a sandbox. A PDF's own scripts do not run in this origin.

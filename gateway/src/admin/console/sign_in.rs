@@ -113,7 +113,7 @@ impl Console {
                 let is_theirs = |key: &&KeyRow| {
                     key.name.value.eq_ignore_ascii_case(&email) && !self.gateway.control.is_expired(key)
                 };
-                // The oldest, so that creating a key of the same name does not take over the user's sessions.
+                // Pick the oldest key, so that creating a key of the same name does not take over the user's sessions.
                 let key =
                     keys.iter().filter(is_theirs).min_by_key(|key| key.created_ms).ok_or_else(|| {
                         let text = format!(

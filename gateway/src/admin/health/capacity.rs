@@ -22,7 +22,7 @@ pub(super) fn size_of_disks(report: &NodeReport) -> u64 {
     }
 }
 
-/// How much data the cluster accepts before some node has stored `bytes`, and that node. `halves` is the node's share of all partitions,
+/// The usable space until the first node reaches its limit (`bytes`), and that node. `halves` gives a node's share of all partitions,
 /// counting 2 for each whole copy and 1 for each fragment.
 fn limit(
     facts: &Facts,

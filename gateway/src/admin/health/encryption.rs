@@ -162,7 +162,7 @@ pub(super) fn warnings(facts: &Facts) -> Vec<String> {
     without_key.into_iter().chain(cleanup).collect()
 }
 
-/// `recent` are all nodes that have sent such rows, the earliest first.
+/// The health problem for one node's rejected rows. `recent` lists all nodes with recent rejections, earliest first.
 fn rejection(facts: &Facts, rows: &RejectedRows, recent: &[RejectedRows]) -> Problem {
     let (manual, kind, cause) = match rows.cause {
         RejectionCause::Forged => (
@@ -223,7 +223,7 @@ pub(super) fn stalled_change(facts: &Facts) -> Vec<Problem> {
     all
 }
 
-/// `None` for a wait that ends by itself.
+/// Advice for unblocking a conversion or rotation. `None` if no operator action is needed.
 fn remedy(facts: &Facts, wait: &Wait) -> Option<String> {
     match wait {
         Wait::WritesInFlight | Wait::LayoutChange => None,

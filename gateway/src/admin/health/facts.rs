@@ -37,7 +37,7 @@ pub struct Facts {
     pub certificate_secs_left: Option<i64>,
     pub certificate_renewal: Renewal,
     pub stored: Option<StoredData>,
-    /// The capabilities that wait for an upgrade.
+    /// The capabilities that are unavailable until some members are upgraded.
     pub unavailable: Vec<UpgradeRequired>,
     pub encryption: EncryptionFacts,
     /// `None` until the feeds have been surveyed.
@@ -62,7 +62,7 @@ pub struct EncryptionFacts {
     pub keys: KeyState,
     /// This gateway lacks the key of the newest generation.
     pub lacks_keys: bool,
-    /// Names of machines.
+    /// The names of the machines whose gateway has not received the keys.
     pub gateways_without_key: Vec<String>,
     pub removed_gateways_with_key: Vec<String>,
     pub progress: Progress,
@@ -84,9 +84,9 @@ pub struct NodeFacts {
     pub removed: bool,
     /// It runs on the gateway's machine.
     pub is_colocated: bool,
-    /// `None` also for a node that announces none, and is reached only through bridges.
+    /// The node's address. `None` if it is unknown, or if the node announces none and is reached only through bridges.
     pub address: Option<String>,
-    /// The bridge of the gateway's connection to it.
+    /// The bridge that relays the gateway's connection to this node.
     pub via: Option<NodeId>,
     /// Whether the gateway has a connection to it.
     pub connected: bool,
@@ -159,7 +159,7 @@ pub(crate) fn is_plain_name(name: &str) -> bool {
 
 /// Whether a node lists partitions as not served only because of undecided staged rows. It answers for all their other keys.
 pub(super) fn withholds_only_keys(report: &NodeReport) -> bool {
-    // A node that has lost rows has no layout version synced.
+    // Excludes a node that has lost rows, which reports 0 as its synced layout version.
     report.has_staged_rows && report.synced > 0
 }
 

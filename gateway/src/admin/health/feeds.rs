@@ -16,7 +16,7 @@ pub(crate) fn feed_problems(feeds: &[BucketFeed]) -> Vec<Problem> {
     subscribers.flat_map(|(feed, one)| checks.map(|check| check(feed, one))).flatten().collect()
 }
 
-/// The warning "has been failing" for each subscriber that is not known to work, however short its failure.
+/// The "has been failing" warning for each subscriber that is not known to have recovered, even within the grace period.
 ///
 /// The start of a failure is kept in a storage node's memory. After a restart the timer resets, which is not a recovery.
 pub(crate) fn unrecovered(feeds: &[BucketFeed]) -> Vec<Problem> {

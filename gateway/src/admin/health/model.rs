@@ -24,7 +24,7 @@ struct Replica<'a> {
     zone: &'a str,
     not_serving: BTreeSet<Partition>,
     writable: bool,
-    /// It is a copy of every partition that it serves.
+    /// Whether the node counts as a complete copy of every partition that it serves.
     complete: bool,
 }
 
@@ -46,7 +46,7 @@ pub fn assess(facts: &Facts) -> ClusterHealth {
     let tally = tally(facts, &states, full_witness.map(|witness| witness.id));
     let mut problems =
         [encryption::problems(facts), problems(facts, &states)].into_iter().flatten().collect::<Vec<_>>();
-    // Listed after the problems of the nodes that they are waiting for.
+    // A full spool and a stalled encryption change are listed after the node problems that cause them.
     problems.extend(witness.as_ref().and_then(full_spool));
     problems.extend(encryption::stalled_change(facts));
     let status = status(facts, &tally, !problems.is_empty());
@@ -70,7 +70,7 @@ pub fn assess(facts: &Facts) -> ClusterHealth {
     };
     let (warning_manual, warnings) =
         warnings(facts, &states).into_iter().map(|(manual, text)| (manual.to_owned(), text)).unzip();
-    // No survey succeeds during an outage, and the last one would look current.
+    // Omit the feed status during an outage: it cannot be refreshed, and stale data would look current.
     let feeds = facts.feeds.as_deref().filter(|_| status != HealthStatus::Unavailable);
     ClusterHealth {
         status,
@@ -178,7 +178,7 @@ fn spare_zones(copies: &[&str], quorum: usize) -> usize {
     spare
 }
 
-/// A gateway learns the layout from the nodes, so without a connection it cannot tell whether there is one.
+/// The summary when no layout is known. A gateway that reaches no node cannot tell whether a layout exists.
 fn without_layout(facts: &Facts) -> &'static str {
     if facts.is_recovering {
         "No surviving node has accepted this recovered machine yet."

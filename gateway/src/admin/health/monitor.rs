@@ -34,11 +34,11 @@ const HEALTH_CACHE_TTL: Duration = Duration::from_secs(1);
 const IDLE_POLL_INTERVAL: Duration = Duration::from_secs(30);
 /// How long the nodes are polled at the full rate after a change or a request. It covers the usual scrape interval.
 const FAST_POLL_PERIOD: Duration = Duration::from_secs(20);
-/// Buckets counted at once.
+/// The number of buckets whose usage is read concurrently.
 const COUNT_CONCURRENCY: usize = 16;
 /// After counting the buckets, the monitor pauses this many times as long as the count took.
 const COUNT_PAUSE_FACTOR: u32 = 50;
-/// Scrapes come often and never stop, so they reuse a count for this long.
+/// How long metrics scrapes reuse the bucket usage totals, because scrapes are frequent and continuous.
 const SCRAPED_COUNT_LIFETIME: Duration = Duration::from_mins(1);
 /// How long scrapes reuse a survey of the feeds.
 const SCRAPED_SURVEY_LIFETIME: Duration = Duration::from_secs(10);
@@ -71,7 +71,7 @@ struct State {
     /// When the buckets may be counted again; `Duration::MAX` while they are being counted.
     next_count: Duration,
     counted_at: Option<Duration>,
-    /// Remembered, because the keys no longer show a readmission once it has finished.
+    /// Per node, the time of the last rejected row that `--readmit` made acceptable. The key state does not record a finished readmission.
     readmitted: BTreeMap<NodeId, Duration>,
 }
 
@@ -104,12 +104,12 @@ impl Monitor {
         Arc::new(Self { membership, gateway, tls, resealer, survey: Arc::default(), state: Mutex::default() })
     }
 
-    /// Warns for as long as `file` exists.
+    /// Sets the path of the local recovery key file. The health report has a warning while that file exists.
     pub fn watch_recovery_key(&self, file: Option<PathBuf>) {
         self.state.lock().recovery_key_file = file;
     }
 
-    /// From now on, a gateway counts only while `announcer` lists it as running.
+    /// Enables gateway liveness checks: a gateway counts as running only while it announces itself.
     pub fn watch_gateways(&self, announcer: Arc<Announcer>) {
         self.state.lock().announcer = Some(announcer);
     }
@@ -144,7 +144,7 @@ impl Monitor {
 
     /// The health from fresh reports, because an operator relies on it before stopping the next node.
     pub async fn current_health(self: &Arc<Self>) -> ClusterHealth {
-        // A count that is late or not due leaves the previous one in place.
+        // The previous bucket usage totals are used if a refresh times out or is not due yet.
         let counted = tokio::time::timeout(COUNT_WAIT, self.start_count());
         let surveyed = tokio::time::timeout(COUNT_WAIT, self.start_survey(Duration::ZERO));
         let _ = futures::future::join3(self.poll_nodes(), counted, surveyed).await;
@@ -353,7 +353,7 @@ impl Monitor {
         self.survey.start(cluster.env(), &self.gateway, self.now_ms(), max_age)
     }
 
-    /// Keeps the count and the survey fresh enough for the next scrape.
+    /// Refreshes stale bucket usage totals and feed status in the background, for the next metrics scrape.
     pub fn count_for_metrics(self: &Arc<Self>) {
         self.survey_feeds(SCRAPED_SURVEY_LIFETIME);
         let counted_at = self.state.lock().counted_at;
@@ -362,9 +362,9 @@ impl Monitor {
         }
     }
 
-    /// Counts the buckets in the background, if that is due. The receiver resolves when there is nothing to wait for.
+    /// Refreshes the bucket usage totals in the background, if due. The receiver resolves on completion, or at once if nothing was started.
     ///
-    /// Only requests for the count call this, so that the disks of an unmonitored cluster can sleep.
+    /// The totals are refreshed only on demand, so that the disks of an unmonitored cluster can spin down.
     fn start_count(self: &Arc<Self>) -> oneshot::Receiver<()> {
         let (done, counted) = oneshot::channel();
         let (cluster, began) = (self.membership.cluster(), self.now());

@@ -193,7 +193,7 @@ fn after_joining(facts: &Facts, roles: &BTreeMap<NodeId, Role>) -> Option<NextSt
     }
     let (current_copies, zones) =
         (facts.staged.parameters_for(facts.layout.newest()).replication_factor, zones_of(roles).len());
-    // One copy spread over several nodes is less safe than on one.
+    // With one copy, raise the replication factor even within a zone: spreading unreplicated data over more nodes makes loss more likely.
     let failure_domains = if current_copies == 1 { roles.len() } else { zones };
     let wanted = current_copies.max(failure_domains.min(RECOMMENDED_COPIES));
     let copies = copies_for(wanted, roles.len())?;
@@ -208,7 +208,7 @@ fn after_joining(facts: &Facts, roles: &BTreeMap<NodeId, Role>) -> Option<NextSt
     Some(step(text, apply_commands(facts, roles, copies)))
 }
 
-/// `unstaged` are the removed nodes whose role would stay.
+/// The next step after a machine's removal. `unstaged` lists the removed nodes whose removal from the layout is not staged yet.
 fn after_removal(facts: &Facts, roles: &BTreeMap<NodeId, Role>, unstaged: &[NodeId]) -> NextStep {
     let newest = facts.layout.newest();
     let current_copies = facts.staged.parameters_for(newest).replication_factor;
@@ -236,7 +236,7 @@ fn after_removal(facts: &Facts, roles: &BTreeMap<NodeId, Role>, unstaged: &[Node
     step(text, commands)
 }
 
-/// A layout change goes on without removed nodes by itself, unless they alone could answer a read.
+/// Whether removed nodes form a read quorum of any partition. If so, a layout change does not skip them automatically.
 fn loses_read_quorum(facts: &Facts, layout: &Layout) -> bool {
     let quorum = read_quorum(ConsistencyMode::Consistent, layout.parameters.replication_factor);
     let sets =
@@ -251,7 +251,7 @@ mod tests {
     use hayloft_common::layout::Parameters;
     use hayloft_common::stamp::Stamp;
 
-    /// Nodes as their zone and whether they are a witness.
+    /// Builds roles from `(zone, is_witness)` pairs.
     fn roles(nodes: &[(&str, bool)]) -> BTreeMap<NodeId, Role> {
         let role = |&(zone, witness): &(&str, bool)| Role {
             zone: zone.into(),

@@ -16,7 +16,7 @@ use hayloft_proto::message::membership::NodeReport;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-/// Signatures are refused at three times this offset.
+/// The clock skew above which a problem is reported. Request signatures are rejected at three times this skew.
 const MAX_CLOCK_OFFSET: Duration = Duration::from_mins(5);
 /// A certificate that expires this soon should have been renewed.
 const RENEW_CERTIFICATE: Duration = Duration::from_hours(14 * 24);
@@ -244,7 +244,7 @@ fn split(facts: &Facts, name: &str, side: Split) -> Problem {
     problem(FORCED_LAYOUT, what, advice)
 }
 
-/// A lower capacity moves data away only if the other nodes can hold every copy, in as many zones as the layout requires.
+/// Advice for a full disk. Suggests lowering the node's capacity only if the other nodes can hold every copy, in enough zones.
 fn free_space_advice(facts: &Facts, id: NodeId) -> &'static str {
     let layout = facts.layout.newest();
     let copies = layout.parameters.replication_factor;
@@ -403,7 +403,7 @@ fn certificate(secs_left: i64) -> Option<Problem> {
     Some(problem(CERTIFICATES, what, "Renew it. The gateway reloads the files by itself."))
 }
 
-/// An early expiry alone is no problem here: the certificate may be short-lived.
+/// The problem with an ACME certificate, if any. An upcoming expiry alone is not reported, because the certificate may be short-lived.
 fn acme_certificate(secs_left: Option<i64>, failure: Option<&str>) -> Option<Problem> {
     let what = match secs_left {
         None => "This gateway has no certificate yet, so TLS connections to it fail.",

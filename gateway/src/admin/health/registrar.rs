@@ -53,7 +53,7 @@ impl AddressScope {
 
 /// How many members dial a node directly, and how many have failed to.
 fn dial_counts(facts: &Facts, id: NodeId, node: &NodeFacts) -> (usize, usize) {
-    // A bridge may have joined through a tunnel, which looks like an open port for as long as it lasts.
+    // Connections from bridge-only nodes do not count: they may use a temporary tunnel, which looks like an open port.
     let direct = facts
         .links_to(id)
         .filter(|(from, link)| link.connected && link.via.is_none() && !facts.is_bridge_only(*from))

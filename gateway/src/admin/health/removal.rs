@@ -54,7 +54,7 @@ fn data_risk(facts: &Facts, node: NodeId) -> Option<String> {
         );
     }
     let copies = layout.current.parameters.replication_factor;
-    // The weaker modes still need these quorums to move data.
+    // Moving data needs the quorums of the consistent mode, even if the cluster uses a weaker consistency mode.
     let quorum = write_quorum(ConsistencyMode::Consistent, copies);
     let others = layout.current.roles.keys().copied().filter(|id| *id != node);
     let unhealthy: BTreeSet<NodeId> = others.filter(|id| facts.state(*id) != NodeState::Up).collect();
@@ -89,7 +89,7 @@ fn data_risk(facts: &Facts, node: NodeId) -> Option<String> {
     ))
 }
 
-/// A node whose fetches have not failed yet counts as complete, but it may need shares that only `node` has.
+/// The risk that a resyncing peer needs shares that only this node has. Such a peer still counts as complete until a fetch fails.
 fn backlog_risk(facts: &Facts, node: NodeId) -> Option<String> {
     let layout = &facts.layout.current;
     let partitions = layout.partitions_of(node).into_iter().filter(|partition| layout.has_shares(*partition));
@@ -131,7 +131,7 @@ fn bridge_risk(facts: &Facts, node: NodeId) -> Option<String> {
     if let Some(pairs) = sole_bridges(facts).get(&node) {
         return Some(format!("It is the only bridge between {}. {ADD_A_BRIDGE}", list_ends(facts, pairs)));
     }
-    // While a bridge is down, no report shows who depends on it.
+    // Fall back on addresses, because the reports do not show which nodes depend on a bridge that is down.
     let others = || facts.nodes.iter().filter(|(id, other)| **id != node && !other.removed);
     let is_last_address =
         facts.nodes.get(&node)?.address.is_some() && others().all(|(_, other)| other.address.is_none());

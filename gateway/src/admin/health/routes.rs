@@ -84,7 +84,7 @@ fn has_public_address(facts: &Facts, id: NodeId) -> bool {
         == Some(AddressScope::Public)
 }
 
-/// Whether other zones dial a node directly. Without such connections, as while it is down, its address decides.
+/// Whether other zones dial a node directly. If none is connected to it, as while it is down, this is inferred from its address.
 pub(crate) fn has_open_port(facts: &Facts, id: NodeId) -> bool {
     let links =
         || facts.links_to(id).filter(|(from, link)| link.connected && facts.zone(*from) != facts.zone(id));

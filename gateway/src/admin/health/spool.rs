@@ -70,7 +70,7 @@ pub(super) fn full_spool(witness: &WitnessStatus) -> Option<Problem> {
     })
 }
 
-/// A warning, and also an alert: once the spool is full it is too late to act.
+/// The warning for a nearly full spool. It is also sent as an alert, so that the operator can act before uploads fail.
 pub(crate) fn nearly_full_spool(witness: &WitnessStatus) -> Option<Problem> {
     (witness.spool_state == SpoolState::NearlyFull).then(|| {
         problem(SPOOL_FULL, format!("The spool of witness {} is nearly full.", witness.name), advice(witness))

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-/// A shorter observation would mostly measure one burst of uploads.
+/// The minimum observation period for an estimate. A shorter one would mostly measure a single burst of uploads.
 const MIN_OBSERVATION: Duration = Duration::from_mins(1);
 
 /// How a spool has grown since it was last empty or shrank.

@@ -31,7 +31,7 @@ pub(super) fn warnings(facts: &Facts, states: &BTreeMap<NodeId, NodeState>) -> V
     all.extend(witness_status(facts).as_ref().and_then(nearly_full_spool).map(to_warning));
     for (id, state) in states.iter().filter(|(id, _)| !facts.matters(**id)) {
         if *state == NodeState::Down && !facts.layout.has_role(*id) {
-            // The next steps say to start a machine that has just joined.
+            // No warning for a machine that has just joined: the next steps already tell the operator to start it.
             if facts.is_machine(*id) && facts.staged.roles().any(|(node, role)| node == *id && role.is_some())
             {
                 continue;

@@ -16,14 +16,14 @@ pub(super) struct Usage {
     pub(super) fragment_bytes: u64,
 }
 
-/// The half blocks that each node stores for one block of each class in each partition.
+/// Per-node storage cost of each class, in half blocks, if every partition has one block: a full copy counts 2 and a fragment 1.
 struct Halves {
     standard: BTreeMap<NodeId, u64>,
     coded: BTreeMap<NodeId, u64>,
 }
 
 impl Halves {
-    /// Under `layout`, or during its change to `next`.
+    /// Computes the costs under `layout`, or during its change to `next` if given.
     fn new(layout: &Layout, next: Option<&Layout>) -> Self {
         Self {
             standard: layout.halves_by_node(StorageClass::Standard, next),
@@ -55,13 +55,13 @@ pub(super) struct PartitionBytes {
 }
 
 impl PartitionBytes {
-    /// From the reports of nodes that store their data according to `layout`.
+    /// Estimates the sizes from the usage reports of nodes that store their data according to `layout`.
     pub(super) fn estimate(layout: &Layout, usage: impl Iterator<Item = Usage>) -> Self {
         let (mut bytes, mut fragment_bytes, mut fragments) = (0, 0, 0);
         let (mut standard_halves, mut coded_halves) = (0, 0);
         let stores = |usage: &Usage| layout.roles.get(&usage.node).is_some_and(|role| !role.witness);
         let (halves, with_fragments) = (Halves::new(layout, None), fragment_partitions(layout));
-        // A node that has lost its data says nothing about the size of a partition.
+        // Skip empty nodes: one that has lost its data would skew the estimate.
         for usage in usage.filter(|usage| usage.bytes > 0 && stores(usage)) {
             bytes += u128::from(usage.bytes);
             fragment_bytes += u128::from(usage.fragment_bytes);
@@ -111,7 +111,7 @@ mod tests {
 
     const GIB: u64 = 1 << 30;
 
-    /// Nodes as their number and capacity in GiB, each in a zone of its own.
+    /// Builds a layout from `(node number, capacity in GiB)` pairs, with each node in its own zone.
     fn layout(previous: Option<&Layout>, nodes: [(u8, u64); 3], coding: bool) -> Layout {
         let role = |(n, gib): (u8, u64)| {
             let role = Role { zone: format!("z{n}"), capacity: gib * GIB, tags: Vec::new(), witness: false };

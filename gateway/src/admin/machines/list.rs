@@ -13,7 +13,7 @@ const MIN_KEY_DIGITS: usize = 8;
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum Target {
     Machine(Machine),
-    /// With the keys that are still open; none if all were cancelled.
+    /// The matching invitations. `keys` has the keys of the open ones, and is empty if all were cancelled.
     Invitation {
         name: String,
         keys: Vec<NodeId>,
@@ -91,7 +91,7 @@ pub(super) fn open_invitations(roster: &Roster, now_ms: u64) -> Vec<OpenInvitati
     all
 }
 
-/// Members come first, then open invitations, then what was removed already, so that a removal can be repeated.
+/// Resolves a name or key prefix. Searches members, then open invitations, then removed or cancelled ones, so that removal is idempotent.
 pub(super) fn find(roster: &Roster, text: &str) -> Result<Target, FindError> {
     let prefix = text.to_ascii_lowercase();
     let is_match = |name: &str, key: NodeId| {

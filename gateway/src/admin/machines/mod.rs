@@ -22,7 +22,7 @@ use http::StatusCode;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-/// A new member can obtain all data, and a first roster decides who owns the cluster. So no narrower scope may add either.
+/// The scope needed to add a member or import a roster: a new member can obtain all data, and the first roster decides who owns the cluster.
 const FULL_SCOPE: &str = "*";
 
 impl From<RosterError> for AdminError {
@@ -185,7 +185,7 @@ impl Admin {
         if roster.members().next().is_none() {
             return Err(AdminError::bad("the first roster must have a member"));
         }
-        // The capability ignores nodes without a role, but they too could not read a handshake with a credential.
+        // Check nodes without a role too, unlike the usual capability check: an old node cannot parse a handshake with a credential.
         self.layout.require_on_all_nodes(Capability::Roster).map_err(DomainError::from)?;
         Ok(roster)
     }

@@ -19,8 +19,8 @@ impl From<FindError> for AdminError {
     }
 }
 
-/// A machine's keys, and the open invitations that go with it: those that its gateway signed, whose tokens it may have kept,
-/// those for its name, and those that are useless without it as the registrar, unless they alone would need the recovery key.
+/// A machine's keys, plus the open invitations to cancel: those that its gateway signed (it may have kept the tokens), those for its name,
+/// and those for which it is the registrar. The last kind is kept if cancelling it would be the only reason to need the recovery key.
 fn keys_to_revoke(roster: &Roster, machine: &Machine) -> Vec<NodeId> {
     let invitations = roster.entries().filter_map(|entry| {
         let Statement::Invite(invitation) = entry.statement()? else { return None };
@@ -107,7 +107,7 @@ impl Admin {
         }
         removed.delivery = self.deliver_roster().await;
         if node.is_some_and(|node| facts.layout.has_role(node)) {
-            // Connections that the machine bridged were just cut. Until they are made again, their nodes seem to be down.
+            // Refresh again: the removal cut the connections that this machine relayed, and those nodes appear down until they reconnect.
             removed.next_steps = next_steps(&self.refresh().await.1);
         }
         Ok(removed)

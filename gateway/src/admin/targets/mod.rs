@@ -198,7 +198,7 @@ impl Admin {
 
     async fn test_webhook(&self, name: &str, webhook: &Webhook) -> Result<TargetTest, AdminError> {
         let text = format!("Test message from Hayloft for the target {name}.");
-        // Consumers of AWS's notifications know `s3:TestEvent`; the others find no records.
+        // Consumers written for AWS recognize `s3:TestEvent`. Others see an empty `Records` list and ignore the message.
         let json = json!({
             "Service": "Hayloft", "Event": "s3:TestEvent", "Time": date::iso(self.monitor.now_ms()),
             "EventName": "s3:TestEvent", "Records": [], "text": text, "content": text,

@@ -179,11 +179,11 @@ pub fn check(fields: &Fields, bucket: &str, now_ms: u64) -> Result<RangeInclusiv
         }
         covered_fields.push(name);
     }
-    // A checksum can only make the upload fail.
+    // Checksum fields need no policy condition, because they can only make the upload fail.
     let is_exempt = |name: &str| {
         EXEMPT_FIELDS.contains(&name) || name.starts_with("x-ignore-") || name.starts_with("x-amz-checksum-")
     };
-    // A policy that names no bucket would be valid for all buckets of its key.
+    // Require a bucket condition, or the policy would be valid for every bucket that the signing key can access.
     let mut names = fields.iter().map(|(name, _)| name.as_str()).chain(["bucket"]);
     match names.find(|name| !is_exempt(name) && !covered_fields.iter().any(|other| other == name)) {
         Some(name) => Err(FormError::Extra(name.to_owned())),
