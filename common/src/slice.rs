@@ -1,13 +1,13 @@
 //! Verified slices: a byte range of a block with its Merkle proof, so that a 4 KiB read need not transfer a whole block over a slow uplink.
 //!
 //! A block is named by its blake3 hash, which is the root of a Merkle tree over its bytes (BLAKE3 paper, section 2.1). A slice is that tree walked
-//! from left to right: of each subtree outside of the range only the chaining value (32 bytes), the rest as leaves of up to [`LEAF`] bytes. A reader
-//! with the block's hash and length computes the root from it.
+//! from left to right: a subtree outside the range contributes only its 32-byte chaining value, and the rest is sent as leaves of up to
+//! [`LEAF`] bytes. A reader that knows the block's hash and length recomputes the root from the slice.
 //!
-//! Guarantee: [`verify`] returns nothing but the bytes that [`crate::hash::Hash::of`] was made from.
+//! Guarantee: [`verify`] returns only bytes of the original block, as hashed by [`crate::hash::Hash::of`].
 //!
-//! Why not trust the storage node's checksum: a damaged or dishonest copy would reach the client. Why not smaller blocks: more rows,
-//! references and syncs for everybody. Why not the crate bao: it hashes chunk by chunk, several times slower than blake3's wide vectors.
+//! Rejected alternatives: trusting the node's checksum would let corrupt or forged data reach clients. Smaller blocks would cost all workloads more
+//! rows, references and syncs. The `bao` crate hashes chunk by chunk, which is several times slower than blake3's SIMD code.
 
 use crate::hash::Hash;
 use blake3::hazmat::{
@@ -48,7 +48,7 @@ pub fn cut(block: &[u8], range: &Range<usize>) -> Option<Vec<u8>> {
     Some(out)
 }
 
-/// The bytes of `range` of the block with this hash and length.
+/// Verifies a slice against the block's hash and length, and returns the bytes in `range`.
 pub fn verify(slice: &[u8], block: &Hash, len: usize, range: &Range<usize>) -> Result<Vec<u8>, InvalidSlice> {
     if !exists(len, range) {
         return Err(InvalidSlice);
@@ -76,7 +76,7 @@ fn size_of(subtree: Range<usize>, range: &Range<usize>) -> usize {
     }
 }
 
-/// The slice for `wanted`, made from the slice for a range that contains it. It is not verified.
+/// Converts a slice that covers `range` into a slice for the subrange `wanted`, without verifying it.
 pub fn narrow(slice: &[u8], len: usize, range: &Range<usize>, wanted: &Range<usize>) -> Option<Vec<u8>> {
     if !exists(len, wanted) || wanted.start < range.start || wanted.end > range.end {
         return None;

@@ -24,7 +24,7 @@ pub struct Stamp {
 }
 
 impl Stamp {
-    /// Below every stamp that a clock makes.
+    /// Lower than every stamp that a clock issues.
     pub const ZERO: Self = Self { micros: 0, writer: 0 };
 
     /// The stamp immediately below this one.

@@ -25,7 +25,7 @@ pub const MIN_TOMBSTONE_SETTLE: Duration = Duration::from_mins(2);
 
 /// One step of a conditional write stops retrying conflicts after this long.
 pub const CONDITIONAL_STEP: Duration = Duration::from_mins(1);
-/// If a promise is older than this by the monotonic or the wall clock, the proposer prepares again. Another write has probably intervened,
+/// If a Paxos promise is older than this by the monotonic or wall clock, the proposer prepares again. Another write has probably intervened,
 /// and the row that was read may have been deleted and its tombstone garbage collected.
 pub const PROMISE_MAX_AGE: Duration = Duration::from_mins(1);
 /// Replicas keep promises for at least this long.
@@ -55,7 +55,7 @@ const fn within(parts: &[Duration], whole: Duration) -> bool {
 const _: () =
     assert!(within(&[CALL_DEADLINE], MESSAGE_LIFETIME) && within(&[PULL_DEADLINE], MESSAGE_LIFETIME));
 const _: () = assert!(within(&[PULLED_MAX_AGE], MESSAGE_LIFETIME));
-// A write-back starts its last attempt one deadline after the first, and that attempt takes another.
+// Read repair starts its last write attempt one `CALL_DEADLINE` after the first, and that attempt can take a second `CALL_DEADLINE`.
 const _: () = assert!(within(&[REPAIR_MAX_AGE, CALL_DEADLINE, CALL_DEADLINE], MIN_TOMBSTONE_SETTLE));
 const _: () = assert!(within(&[MESSAGE_LIFETIME, MESSAGE_LIFETIME], MIN_TOMBSTONE_SETTLE));
 const _: () = assert!(within(&[PROMISE_MAX_AGE, CALL_DEADLINE], MIN_PROMISE_KEEP));

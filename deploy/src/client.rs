@@ -88,12 +88,12 @@ pub struct Client {
     no_token: Option<String>,
     /// The S3 endpoint of the same gateway, if it is known.
     pub s3_url: Option<String>,
-    /// The API is that of a storage node, which answers only for its own health.
+    /// Whether the server is a storage node, which reports only its own health.
     pub is_storage_node: bool,
     limits: Limits,
 }
 
-/// A response as the gateway sent it, and parsed.
+/// A response as both raw JSON and a parsed value.
 pub type Parsed<T> = Result<(Value, T), ClientError>;
 
 /// Turns "not found" into `None`.
@@ -130,7 +130,7 @@ pub fn read<T: DeserializeOwned>(endpoint: Endpoint, value: &Value) -> Result<T,
 }
 
 impl Client {
-    /// For the API at `url`. See [`HttpClient::new`] for `ca_cert`.
+    /// Creates a client for the admin API at `url`. See [`HttpClient::new`] for `ca_cert`.
     pub fn new(url: &str, token: Option<&Secret>, ca_cert: Option<&Path>) -> Result<Self, ClientError> {
         let http = HttpClient::new(Env::real(), url, ca_cert)?;
         let authorization = token.map(|token| HeaderValue::from_str(&format!("Bearer {}", token.expose())));
@@ -159,8 +159,8 @@ impl Client {
         Self { no_token: Some(reason), ..self }
     }
 
-    /// For calls that transfer objects, and so take as long as the link needs. The gateway ends them when a transfer stalls, and TCP
-    /// keep-alive notices a gateway that is gone.
+    /// Returns a client with no timeout, for calls that transfer objects. The gateway aborts stalled transfers, and TCP
+    /// keep-alive detects a dead gateway.
     pub fn without_timeout(&self) -> Self {
         Self { limits: Limits { timeout: Duration::MAX, ..LIMITS }, ..self.clone() }
     }
@@ -169,7 +169,7 @@ impl Client {
         self.http.url()
     }
 
-    /// `GET /health`: the status, whatever it is, and the body.
+    /// Calls `GET /health` and returns the status and body, even for an error status.
     pub async fn health(&self) -> Result<(StatusCode, String), ClientError> {
         let (status, text) = self.send("GET", "/health", &[], Bytes::new()).await?;
         Ok((status, String::from_utf8_lossy(&text).trim().to_owned()))
@@ -230,7 +230,7 @@ impl Client {
                 None => ClientError::Forbidden { message: error.message },
             });
         }
-        // Released gateways have no error code for this.
+        // Match on the message, because released gateways have no error code for an unknown endpoint.
         if error.message == format!("there is no endpoint {}", endpoint.path()) {
             return Err(ClientError::OldGateway { url: self.url().to_owned(), endpoint: endpoint.name() });
         }

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 /// The environment variable that names the directory.
 pub const VARIABLE: &str = "HAYLOFT_DIR";
-/// Paths relative to that directory. A package installation has the first two relative to `/`.
+/// Paths relative to the server's directory. In a package installation, the two configuration paths are relative to `/`.
 pub(crate) const STORAGE_CONFIG: &str = "etc/hayloft/storage.toml";
 pub(crate) const GATEWAY_CONFIG: &str = "etc/hayloft/gateway.toml";
 pub(crate) const RECOVERY_KEY: &str = "recovery.key";

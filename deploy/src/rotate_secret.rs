@@ -14,7 +14,7 @@ pub fn run(path: &Path) -> anyhow::Result<String> {
     let (after, step) = before.step(Env::real().random_bytes());
     let file = std::fs::metadata(path).with_context(|| format!("cannot access {}", path.display()))?;
     write_private(path, after.to_text().as_bytes())?;
-    // Daemons may run as a different user than this command.
+    // Restore the file's owner and mode, because the daemons may run as a different user than this command.
     chown(path, Some(file.uid()), Some(file.gid()))
         .and_then(|()| std::fs::set_permissions(path, file.permissions()))
         .with_context(|| {

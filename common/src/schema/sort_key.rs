@@ -1,4 +1,4 @@
-//! Sort keys that begin with an object key: order-preserving, and unambiguous when more follows.
+//! Encodes an object key as the start of a sort key. The encoding preserves order, and stays unambiguous when a suffix is appended.
 //!
 //! A zero byte is written `00 FF`, the end of the key `00 01`: so `a` sorts before `a\0b` and both before
 //! `ab`, exactly as the plain keys do, and a prefix of keys is a prefix of their escaped forms.
@@ -17,7 +17,7 @@ pub fn prefix(text: &[u8]) -> Vec<u8> {
     out
 }
 
-/// The escaped form of a whole key; what follows it orders rows of the same key.
+/// Escapes a complete key and adds the terminator. Callers append a suffix to order the rows of the same key.
 pub fn whole(text: &[u8]) -> Vec<u8> {
     let mut out = prefix(text);
     out.extend_from_slice(&END);

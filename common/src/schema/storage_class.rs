@@ -1,4 +1,4 @@
-//! The storage class of an object, which its block references repeat for the storage nodes.
+//! The storage class of an object. It is copied into the object's block references, where storage nodes read it.
 
 use serde::{Deserialize, Serialize};
 use std::fmt;

@@ -21,14 +21,14 @@ pub struct UploadRow {
     pub shard: u16,
     pub key: String,
     pub upload: UploadId,
-    /// When it was begun, in milliseconds by the writer's wall clock.
+    /// When the upload was initiated, in milliseconds by the writer's wall clock.
     pub created_ms: u64,
     pub state: UploadState,
-    /// The stamp of the object row that was written in the same transaction as the closing. A completion that got no response may
-    /// have left both on too few nodes. `None` if the upload is open or aborted, or the row predates the field.
+    /// The stamp of the object row written by the transaction that completed this upload. An unacknowledged completion may have
+    /// left both rows on too few nodes. `None` if the upload is open or aborted, or the row predates the field.
     #[serde(default)]
     pub completed: Option<Stamp>,
-    /// In a stored row of an encrypted cluster: the metadata of the open upload.
+    /// The encrypted metadata of an open upload. Set only in the stored rows of an encrypted cluster.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub sealed: Option<Sealed>,
 }

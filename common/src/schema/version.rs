@@ -81,7 +81,7 @@ impl ObjectVersion {
 }
 
 impl ObjectRow {
-    /// For a current row, the version's own row, if the version is kept.
+    /// Derives the version's own row from a current row. `None` if this row is not current or the version is not kept.
     pub fn kept(&self) -> Option<Self> {
         let slot = self.live().filter(|_| self.is_current())?.id.slot()?;
         Some(Self { slot, ..self.clone() })

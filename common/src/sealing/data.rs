@@ -160,7 +160,7 @@ impl Sealable for PartRow {
     }
 }
 
-/// Readers of an object also compare [`ManifestRow::digest`].
+/// The associated data for a manifest's encrypted block keys. Object reads additionally verify [`ManifestRow::digest`].
 fn manifest_context(row: &ManifestRow) -> Vec<u8> {
     context::<ManifestRow>("blocks", &(row.version, row.chunk, &row.blocks))
 }
@@ -190,7 +190,7 @@ impl Sealable for ManifestRow {
     }
 }
 
-/// The associated data omits the value's dot, so that equal values of one item stay equal and storage nodes can count conflicts.
+/// The associated data omits the value's dot (write id), so that equal values of an item encrypt identically and storage nodes can count conflicts.
 fn value_context(row: &K2vItemRow) -> Vec<u8> {
     context::<K2vItemRow>("value", &(row.bucket, &row.partition_key, &row.sort_key))
 }

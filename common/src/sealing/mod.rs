@@ -23,7 +23,7 @@ use serde::Serialize;
 
 /// A row type that can be encrypted and authenticated.
 pub trait Sealable: Row {
-    /// The oldest key generation in the row. `None` if it holds nothing that is ever sealed, as the tombstone of an object.
+    /// The oldest key generation in the row. `None` if the row has nothing to seal, such as an object's tombstone.
     fn generation(&self) -> Option<Generation>;
 
     /// Encrypts and authenticates a plaintext row in place, for storage.
@@ -32,7 +32,7 @@ pub trait Sealable: Row {
     /// Verifies a stored row and reverses [`Sealable::seal`]. After an error the row must not be used.
     fn open(&mut self, keys: &Keys) -> Result<(), Rejection>;
 
-    /// Whether the row was sent without the part that listings leave out.
+    /// Whether this is an object row that was sent without its detail (metadata and data), as in listings.
     fn lacks_detail(&self) -> bool {
         false
     }
@@ -64,7 +64,7 @@ fn context<R: Row>(field: &str, identity: &impl Serialize) -> Vec<u8> {
 #[derive(Clone, Copy, Debug)]
 pub struct Requested<'a> {
     pub table: TableId,
-    /// `None` for any.
+    /// `None` matches any partition key.
     pub partition_key: Option<&'a [u8]>,
     /// The first sort key.
     pub from: &'a [u8],
@@ -75,7 +75,7 @@ pub struct Requested<'a> {
 /// The end of a range of sort keys.
 #[derive(Clone, Copy, Debug)]
 pub enum End<'a> {
-    /// The range is its first key alone.
+    /// The range contains only its first key.
     First,
     Before(&'a [u8]),
     Unbounded,
@@ -112,9 +112,9 @@ impl<'a> Requested<'a> {
 )]
 pub struct RejectedRow {
     pub table: TableId,
-    /// Its sort key, or the requested one, made readable.
+    /// The row's sort key in human-readable form, or the requested sort key if the row is undecodable or misplaced.
     pub name: String,
-    /// For the tables whose rows belong to a bucket.
+    /// Set only for tables whose rows belong to a bucket.
     pub bucket: Option<BucketId>,
     pub reason: Rejection,
 }

@@ -17,7 +17,7 @@ pub struct Catalog {
 }
 
 impl Catalog {
-    /// Stands for the name of an HTTP port in the names of request metrics.
+    /// The placeholder for an HTTP port's name in the names of request metrics.
     pub const PORT: &str = "PORT";
 
     pub fn new() -> Result<Self, MetricError> {

@@ -4,7 +4,7 @@
 
 use prometheus::IntGaugeVec;
 
-/// The subscribers of one target, over all buckets.
+/// The delivery lag of one target, aggregated over all buckets.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct TargetLag {
     pub backlog: u64,

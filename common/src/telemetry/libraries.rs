@@ -13,7 +13,7 @@ pub fn listen(listener: fn(&str)) {
     connect();
 }
 
-/// To be called whenever the log level has changed.
+/// Installs the forwarding logger and updates its level. Must be called after every change of the log level.
 pub(super) fn connect() {
     // Fails harmlessly after the first call.
     let _ = log::set_boxed_logger(Box::new(Bridge(LogTracer::new())));

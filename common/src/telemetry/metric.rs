@@ -100,7 +100,7 @@ impl Metrics {
         }
         let mut text = Vec::new();
         TextEncoder::new().encode(&self.registry.gather(), &mut text)?;
-        // The encoder writes text only; a label that is not UTF-8 cannot be made.
+        // The conversion loses nothing, because the encoder writes only text and labels are always UTF-8.
         Ok(String::from_utf8_lossy(&text).into_owned())
     }
 
@@ -410,14 +410,14 @@ pub struct ClusterMetrics {
     pub partitions_all_ok: IntGauge,
     /// 1 if connected; by `id`, `role_capacity`, `role_gateway`, `role_zone`.
     pub layout_node_connected: IntGaugeVec,
-    /// Seconds since it was last seen; the same labels.
+    /// Seconds since the node was last seen. Has the same labels as `layout_node_connected`.
     pub layout_node_disconnected_time: GaugeVec,
     /// Complete, serving copies of the partition that has the fewest.
     pub copies: IntGauge,
     pub zone_failures_tolerated: IntGauge,
     pub free_bytes: IntGauge,
     pub capacity_bytes: IntGauge,
-    /// Without labels: the series is absent until the buckets have been counted.
+    /// A vector without labels, so that the series is absent until the buckets have been counted.
     pub stored_bytes: IntGaugeVec,
     pub refilling_nodes: IntGauge,
     pub failed_links: IntGauge,
@@ -542,7 +542,7 @@ pub fn certificate_expiry(m: &Metrics) -> Result<IntGauge, MetricError> {
     )
 }
 
-/// `hayloft_k2v_waiting_polls`: beyond `max_polls` a gateway refuses more.
+/// The gauge of pending K2V long polls, `hayloft_k2v_waiting_polls`. A gateway rejects polls beyond `max_polls`.
 pub fn waiting_polls(m: &Metrics) -> Result<IntGauge, MetricError> {
     m.int_gauge("hayloft_k2v_waiting_polls", "K2V polls waiting for a change")
 }

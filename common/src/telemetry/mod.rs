@@ -2,7 +2,7 @@
 //!
 //! [`init`] sets up log lines on standard error and, if a collector is configured, the export of spans.
 //! It is called once by a program's `main`; libraries only use the `tracing` macros. Metrics
-//! ([`metric`]) belong to a node, not to the process: the simulator runs many nodes in one.
+//! ([`metric`]) belong to a node, not to the process, because the simulator runs many nodes in one process.
 
 pub mod bandwidth;
 pub mod catalog;
@@ -70,7 +70,7 @@ impl LogLines {
 }
 
 impl Telemetry {
-    /// To change the log level while the process runs.
+    /// Returns a handle for changing the log level at runtime.
     pub fn log_lines(&self) -> LogLines {
         self.lines.clone()
     }

@@ -1,6 +1,6 @@
 //! Resource usage of this process. `None` where the operating system does not report it.
 
-/// Bytes of memory in use. The second number of this file counts pages of the resident set.
+/// Resident memory in bytes. The second field of `/proc/self/statm` is the resident set size in pages.
 pub(super) fn resident() -> Option<i64> {
     let statm = std::fs::read_to_string("/proc/self/statm").ok()?;
     let pages: i64 = statm.split(' ').nth(1)?.parse().ok()?;

@@ -5,7 +5,7 @@ use prometheus::core::Collector as _;
 use prometheus::proto::Metric;
 use serde::{Deserialize, Serialize};
 
-/// K2V long polls wait by design, so they would dominate every latency percentile.
+/// Endpoints excluded from the latency histogram. K2V long polls wait by design, and would dominate every percentile.
 const LONG_POLLS: [&str; 2] = ["PollItem", "PollRange"];
 
 /// Requests that were counted, since the start or within an interval.
@@ -64,7 +64,7 @@ fn label<'a>(metric: &'a Metric, name: &str) -> &'a str {
 }
 
 impl ApiMetrics {
-    /// What was counted since the start.
+    /// The request totals since the daemon started.
     pub fn totals(&self) -> RequestTotals {
         let sum = |counters: &prometheus::IntCounterVec, name: &str, prefix: &str| -> u64 {
             let families = counters.collect();

@@ -7,13 +7,13 @@ use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
 use std::time::Duration;
 use tokio::sync::Notify;
 
-/// Highest tranquility: while the daemon is in use, sleep this many times as long as the work took.
+/// The maximum tranquility, which is a worker's ratio of sleeping time to working time while clients are active.
 const MAX_TRANQUILITY: u32 = 100;
 
 /// The status that a worker reports.
 #[derive(Clone, Debug, Default)]
 pub struct Status {
-    /// Done and total of the current round, in the worker's own unit (blocks, partitions, bytes).
+    /// The completed and total work of the current round, in the worker's own unit (blocks, partitions, bytes).
     pub progress: Option<(u64, u64)>,
     /// The queue length, if known.
     pub queue: Option<u64>,
@@ -53,7 +53,7 @@ impl Report {
         self.0.lock().progress = Some((done, all));
     }
 
-    /// A new round begins at `now`.
+    /// Resets the progress for a round that starts at `now`. `all` is the round's total amount of work.
     pub fn begin(&self, now: Duration, all: u64) {
         let mut status = self.0.lock();
         status.progress = Some((0, all));
@@ -134,7 +134,7 @@ impl Slot {
 pub struct Workers(Mutex<BTreeMap<&'static str, Arc<Slot>>>);
 
 impl Workers {
-    /// All of them, in order of name.
+    /// All workers, sorted by name.
     pub fn list(&self) -> Vec<Arc<Slot>> {
         self.0.lock().values().cloned().collect()
     }

@@ -59,7 +59,7 @@ pub trait Worker<H>: Send + Sync + 'static {
         Duration::ZERO
     }
 
-    /// Ends a pause early. It is created before the step, so that it can notice a change during the step.
+    /// Returns a future that ends the next pause early. The future is created before the step, so that changes during the step are not missed.
     fn wakeup(&self, _host: &H) -> impl Future<Output = ()> + Send {
         std::future::pending()
     }

@@ -77,7 +77,7 @@ impl Options {
     }
 }
 
-/// Runs the command. `connection` is only checked: this command cannot act on another machine.
+/// Runs the command. Fails if `connection` names an admin URL or a cluster, because limits can only be set locally.
 pub async fn run(options: &Options, connection: &Connection) -> anyhow::Result<Report> {
     ensure!(
         connection.admin_url.is_none() && connection.cluster.is_none(),
@@ -119,7 +119,7 @@ fn change(file: &Path, options: &Options) -> anyhow::Result<Schedule> {
     let lock = File::options().read(true).open(dir).map_err(failed)?;
     lock.lock().map_err(failed)?;
     let schedule = options.apply(|| load(file))?;
-    // It holds no secret, and the daemons may run as any user that can enter its directory.
+    // The file is world-readable: it holds no secret, and the daemons may run as any user that can enter its directory.
     let readable = |file: &File| file.set_permissions(Permissions::from_mode(0o644));
     replace_with(&target, schedule.to_string().as_bytes(), readable).map_err(failed)?;
     Ok(schedule)

@@ -40,7 +40,7 @@ pub(super) async fn apply(client: &Client, version: u64) -> anyhow::Result<Repor
     Ok(Report::new(json, text))
 }
 
-/// Whether the layout has erasure coding or a witness, and no node fetches anything for it.
+/// Whether the layout uses erasure coding or a witness, and applying it moves no data.
 fn keeps_all_shares(applied: &AppliedLayout) -> bool {
     let layout = &applied.layout;
     let has_shares = layout.parameters.coding == Some(true) || layout.roles.iter().any(|node| node.witness);

@@ -429,7 +429,7 @@ async fn publish(client: &Client, bucket: &str, wanted: Option<(&str, bool)>) ->
     Ok(report(after))
 }
 
-/// `unpublish` removes only the statement that `publish` added.
+/// Warns if the bucket is still public after `unpublish`, which removes only the policy statement that `publish` added.
 fn warn_if_still_public(bucket: &BucketInfo, name: &str) {
     if !bucket.access.as_ref().map_or(bucket.website_access, |access| access.properties.public) {
         return;

@@ -5,7 +5,7 @@ use std::fs::File;
 use std::io::Read;
 use std::path::Path;
 
-/// The admin API takes no larger request.
+/// The admin API's request size limit.
 const MAX_BYTES: u64 = 1 << 20;
 
 /// The text that `argument` stands for: `@FILE`, `file://FILE` and `fileb://FILE` name a file, `-` is standard input.

@@ -125,7 +125,7 @@ pub(super) async fn encrypt(client: &Client, options: &KeyChange) -> anyhow::Res
         }
         confirm(options.yes, what)?;
         let signer = Signer::new(client, options.recovery_key_file.as_deref()).await?;
-        // Somebody else may have started it during the prompt.
+        // Check again, because another operator may have started the conversion during the prompt.
         if must_convert(signer.roster().key_state(), options.readmit) {
             start_generation(client, signer, PLAINTEXT).await?;
         }
@@ -134,7 +134,7 @@ pub(super) async fn encrypt(client: &Client, options: &KeyChange) -> anyhow::Res
     Ok(with_advice(follow(client, options).await?, is_conversion))
 }
 
-/// Refuses a conversion that could never finish. Copies and equal uploads share blocks only until they are encrypted.
+/// Fails if the encrypted data may not fit. Encryption can increase usage, because copies and identical uploads stop sharing blocks.
 async fn check_space(client: &Client) -> anyhow::Result<()> {
     // This makes the gateway count the buckets now.
     client.get(Endpoint::GetClusterStatistics, &[]).await?;
@@ -211,7 +211,7 @@ async fn wait(client: &Client, mut response: Response) -> anyhow::Result<Report>
         anyhow::Ok(None)
     };
     let refusal = tokio::select! {
-        // First, so that the handler is installed before any progress is shown.
+        // Poll the signal first, so that its handler is installed before any progress is shown.
         biased;
         signal = tokio::signal::ctrl_c() => {
             signal.context("cannot wait for Ctrl-C").map(|()| Some(format!("stopped waiting; {CONTINUES}")))
@@ -252,7 +252,7 @@ fn show_progress(progress: &EncryptionProgress) -> String {
     text
 }
 
-/// The state and the progress.
+/// A one-line summary of the encryption state and progress.
 pub(super) fn one_line(status: &EncryptionStatus) -> String {
     let generation = status.generation;
     let state = match status.state {

@@ -39,7 +39,7 @@ pub(super) async fn run(client: &Client, options: &EventOptions) -> anyhow::Resu
     }
     found.events.truncate(options.limit);
     found.events.reverse();
-    // Gateways of release 0.2 order them only by the minute.
+    // Sort here, because gateways of release 0.2 order events only to the minute.
     found.events.sort_by(|a, b| a.at.cmp(&b.at));
     Ok(Report::new(serde_json::to_value(&found).unwrap_or(Value::Null), show(&found)))
 }

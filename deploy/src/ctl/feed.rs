@@ -16,7 +16,7 @@ use hayloft_proto::admin::{
 use serde_json::{Value, json};
 use std::time::Duration;
 
-/// Subscribers that `hayloft status` lists.
+/// The maximum number of subscribers that `hayloft status` lists.
 const MAX_STATUS_ROWS: usize = 20;
 
 #[derive(Args, Debug)]
@@ -156,7 +156,7 @@ fn state(subscriber: &FeedSubscriber) -> String {
     }
 }
 
-/// At most `max_rows` subscribers, those that fail or lag most first. Empty if there are none.
+/// A table of up to `max_rows` subscribers, with failing and lagging ones first. Empty if there are no subscribers.
 fn lag_table(feeds: &[BucketFeed], max_rows: usize) -> String {
     let mut rows: Vec<_> =
         feeds.iter().flat_map(|feed| feed.subscribers.iter().map(move |one| (feed, one))).collect();

@@ -55,9 +55,9 @@ pub(super) fn node_label(id: NodeId, status: &ClusterStatus) -> String {
     label(&id.short(), name.map(str::to_owned).as_slice())
 }
 
-/// Refuses a short id prefix for a node that is changed at once, without a staged change to review.
+/// Rejects a short node id prefix. Used by commands that take effect immediately, without a staged change to review.
 pub(super) async fn require_exact_node(client: &Client, text: &str) -> anyhow::Result<()> {
-    // Nothing else can match partially, and the token may not cover the calls below.
+    // Only short hex strings need the check. Skip it otherwise, because the token may lack permission for the calls below.
     if text.len() >= MIN_ID_DIGITS || !is_hex(text) {
         return Ok(());
     }
@@ -144,14 +144,14 @@ pub(super) async fn find_key(
     client.get_as(Endpoint::GetKeyInfo, &query).await.map_err(|error| with_advice(error, "key"))
 }
 
-/// The key that a command is about to change.
+/// Finds a key for a command that modifies it, and rejects partial matches.
 pub(super) async fn find_exact_key(client: &Client, text: &str) -> anyhow::Result<KeyInfo> {
     let (_, key) = find_key(client, text, &[]).await?;
     require_exact("key", text, &key.access_key_id, std::slice::from_ref(&key.name))?;
     Ok(key)
 }
 
-/// The bucket that a command is about to change, with its effective access.
+/// Finds a bucket for a command that modifies it, and rejects partial matches. Includes the bucket's effective access.
 pub(super) async fn find_exact_bucket(client: &Client, text: &str) -> anyhow::Result<(Value, BucketInfo)> {
     let (json, bucket) = find_bucket_access(client, text).await?;
     require_exact("bucket", text, &bucket.id.to_string(), &bucket.global_aliases)?;

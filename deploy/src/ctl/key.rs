@@ -163,9 +163,9 @@ pub(super) fn expiry(date: Option<&str>, is_expired: bool) -> String {
     format!("{}{}", date.unwrap_or("never"), if is_expired { " (EXPIRED)" } else { "" })
 }
 
-/// Duplicate names are allowed, but a duplicate name can no longer be used to select a key.
+/// Warns if another key has the same name. Duplicates are allowed, but commands can then select these keys only by id.
 async fn warn_duplicate_name(client: &Client, key: &KeyInfo) {
-    // The token may lack ListKeys, and the command must still show the new secret.
+    // Ignore errors: the token may lack ListKeys, and the command must still show the new secret.
     let (_, keys) = client.get_as::<Vec<KeyListItem>>(Endpoint::ListKeys, &[]).await.unwrap_or_default();
     let others = keys.iter().filter(|other| other.name == key.name && other.id != key.access_key_id);
     let ids: Vec<&str> = others.map(|other| other.id.as_str()).collect();
@@ -220,7 +220,7 @@ fn show(key: &KeyInfo) -> String {
     format!("{}\n{}", fields(&pairs), buckets(key))
 }
 
-/// For a key that was requested with its effective access.
+/// Formats a key that was requested with its effective access. Adds a note if the gateway is too old to report that access.
 fn show_with_access(key: &KeyInfo) -> String {
     show(key) + if key.access.is_none() { UNKNOWN_ACCESS } else { "" }
 }

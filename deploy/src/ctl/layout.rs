@@ -226,7 +226,7 @@ fn assignments(
         let zone = assign.zone.clone().or_else(|| old.as_ref().map(|role| role.zone.clone()));
         let was_witness = old.as_ref().is_some_and(|role| role.witness);
         let witness = assign.witness.is_some() || was_witness && !assign.no_witness;
-        // The size of a spool says nothing about the capacity of a storage node.
+        // Discard the old capacity when a node becomes or stops being a witness: spool size and storage capacity are unrelated.
         let old_capacity = old.as_ref().and_then(|role| role.capacity).filter(|_| witness == was_witness);
         let capacity = assign.witness.or(assign.capacity).or(old_capacity);
         let zone = zone.with_context(|| format!("node {node} has no role yet: give its zone (-z)"))?;

@@ -130,7 +130,7 @@ pub(super) fn show_staged(layout: &ClusterLayout) -> String {
     text
 }
 
-/// What applying would do; `version` is the current one.
+/// Formats the effect of applying the staged changes. `version` is the current layout version.
 pub(super) fn show_preview(preview: &LayoutPreview, version: u64) -> String {
     match preview {
         LayoutPreview::Impossible { error } => {

@@ -92,7 +92,7 @@ pub(super) async fn invite(client: &Client, options: &Invite) -> anyhow::Result<
         text += &report.text;
     }
     if options.apply {
-        // The tokens are needed before this command ends.
+        // Print the tokens now, because the machines need them to join while this command waits.
         eprintln!(
             "{text}Waiting for the machines to join. Ctrl-C leaves the tokens valid; then finish with `hayloft layout apply`."
         );
@@ -115,7 +115,7 @@ pub(super) async fn invite(client: &Client, options: &Invite) -> anyhow::Result<
 #[error("{0} has not joined and connected yet")]
 struct NotJoined(String);
 
-/// Applies the staged roles of these machines, and says what happened. Fails until all that have no role are connected.
+/// Applies the staged roles of these machines and returns a summary. Fails with `NotJoined` unless each has a role or is connected.
 pub(crate) async fn apply_joined(client: &Client, names: &[String]) -> anyhow::Result<String> {
     let (layout, status) = known_nodes(client).await?;
     let mut needs_apply = false;
@@ -311,7 +311,7 @@ fn sign_removal(mut signer: Signer, keys: &[NodeId]) -> anyhow::Result<String> {
         roster.members().any(|member| member.role == MemberRole::Gateway && keys.contains(&member.id));
     let (removal, state) = (roster.removal(keys.to_vec()), roster.key_state());
     signer.sign(&removal)?;
-    // A stolen gateway must be removable even if no generation is left.
+    // A failed rotation is only a warning: a stolen gateway must be removable even if the key generations are exhausted.
     if has_gateway
         && state.is_encrypted()
         && let Err(error) = signer.start_generation(state.oldest)

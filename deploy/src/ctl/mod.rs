@@ -140,7 +140,7 @@ impl Connection {
     }
 }
 
-/// A client of the gateway in a server's directory, or of its storage node if it has none.
+/// A client for the gateway configured in a server's directory, or for the storage node if the server has no gateway.
 fn server_client(dir: &Path, token: Option<&Secret>) -> anyhow::Result<Client> {
     let url = |bind: Option<&str>| {
         bind.map(|bind| format!("http://{}", local::local_dial_addr(bind)))

@@ -464,7 +464,7 @@ async fn purge_preview(client: &Client, hashes: &[Hash]) -> anyhow::Result<Strin
     ))
 }
 
-/// A line that points to the replica, if an affected bucket has one. Empty if the token may not list feeds.
+/// Advice to repair from the replica, if an affected bucket is replicated. Empty if the token may not list feeds.
 async fn replica_advice(client: &Client, is_affected: impl Fn(&str) -> bool) -> &'static str {
     let (_, feeds) =
         client.get_as::<Vec<BucketFeed>>(Endpoint::ListBucketFeeds, &[]).await.unwrap_or_default();
@@ -520,7 +520,7 @@ fn block_details(node: &str, info: &BlockDetails) -> String {
     text
 }
 
-/// What trusting a node would lose, as a report that asks for confirmation.
+/// Reports the data that `meta trust` would lose on this node, and asks for confirmation.
 async fn trust_preview(client: &Client, node: &str, on: &OnNodes) -> Report {
     let (json, lines) = match get::<MetadataTrustPreview>(client, Endpoint::GetMetadataTrustPreview, on).await
     {
@@ -528,7 +528,7 @@ async fn trust_preview(client: &Client, node: &str, on: &OnNodes) -> Report {
             let unknown = error.values().map(|error| format!("The loss is unknown: {error}."));
             (json, success.into_values().flat_map(|preview| preview.message).chain(unknown).collect())
         }
-        // An older gateway has no preview, and a token may not cover it.
+        // An older gateway has no preview endpoint, and the token may lack permission to call it.
         Err(error) => (Value::Null, vec![format!("The loss is unknown: {error:#}.")]),
     };
     let what = format!("mark the metadata of {node} as complete, even if writes are missing from it");

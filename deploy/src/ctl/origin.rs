@@ -287,7 +287,7 @@ impl Exporter {
     async fn call(&mut self, request: &ExportObjects) -> anyhow::Result<ExportedObjects> {
         let (_, page) = self.client.post_as::<ExportedObjects>(Endpoint::ExportObjects, &[], request).await?;
         for warning in &page.warnings {
-            // With --follow there is no final report to put it in.
+            // Print new warnings immediately with --follow, which never produces a final report.
             if self.warnings.insert(warning.clone()) && request.follow {
                 eprintln!("Warning: {}", printable(warning));
             }
@@ -314,7 +314,7 @@ impl Exporter {
         }
     }
 
-    /// Exports the changes that the feed names, until a response has no position.
+    /// Exports changes from the change feed, until the gateway returns no position to continue from.
     async fn follow(&mut self, position: String) -> anyhow::Result<()> {
         let mut request = ExportObjects { changes_after: Some(position), ..self.request.clone() };
         let mut was_idle = false;

@@ -1,4 +1,4 @@
-//! `hayloft plan`: options, and the sites that they describe. It asks a cluster only for its sites, and only without
+//! `hayloft plan`: parses the options into sites and assumptions. It contacts a cluster only to read its sites, and only without
 //! `--home`.
 
 mod text;
@@ -103,13 +103,13 @@ async fn cluster_plan(connection: &Connection) -> anyhow::Result<Plan> {
     Ok(connection.client()?.post_as(Endpoint::PlanCluster, &[], &json!({})).await?.1)
 }
 
-/// Errors quote the options, which may hold control characters.
+/// Escapes control characters in an error, which may quote command-line options.
 fn escaped(error: anyhow::Error) -> anyhow::Error {
     anyhow!("{}", printable(&format!("{error:#}")))
 }
 
 impl Options {
-    /// Whether the option of an assumption was given. The plan cannot tell if its value equals the default.
+    /// Whether the user passed this option. The plan alone cannot distinguish a default from the same value given explicitly.
     fn is_given(&self, option: &str) -> bool {
         let options = [
             ("--disk-failure", self.disk_failure.is_some()),
@@ -145,7 +145,7 @@ impl Options {
             disk_bytes_per_sec: self.disk_speed.unwrap_or(default.disk_bytes_per_sec),
         };
         if let Some(name) = &self.witness {
-            // A zone of the running cluster may have any name.
+            // Existing sites are exempt from this check, because a running cluster's zone names may contain any character.
             if name.contains(['=', ',']) && sites.iter().all(|site| site.name != *name) {
                 bail!(
                     "--witness {name}: give only the name of one site; the spool's size does not affect a plan"
@@ -154,7 +154,7 @@ impl Options {
             let is_new = sites.iter().all(|site| site.name != *name);
             let site = site_named(&mut sites, name);
             site.witness = true;
-            // A witness that is added to a running cluster must not hide that the cluster has only one gateway.
+            // Assume that a witness added to a running cluster has no gateway, so that the plan still reflects a single-gateway risk.
             site.no_gateway |= is_new && self.home.is_empty();
         }
         for uplink in &self.uplink {
@@ -193,7 +193,7 @@ fn homes(homes: &[String]) -> anyhow::Result<Vec<PlanSite>> {
     Ok(sites)
 }
 
-/// Adds the site if there is none of that name.
+/// Returns the site with this name, adding it if it is missing.
 fn site_named<'a>(sites: &'a mut Vec<PlanSite>, name: &str) -> &'a mut PlanSite {
     let index = sites.iter().position(|site| site.name == name).unwrap_or(sites.len());
     if index == sites.len() {

@@ -29,7 +29,7 @@ pub(super) async fn history(client: &Client) -> anyhow::Result<Report> {
     Ok(Report::new(json, show(&history)))
 }
 
-/// Follows the change under way, and those queued behind it, to the end; fails when `timeout` has passed.
+/// Waits for the current and all queued layout changes to finish. Fails after `timeout`.
 pub(super) async fn wait(client: &Client, timeout: Option<Duration>) -> anyhow::Result<Report> {
     let start = Instant::now();
     let mut display = ProgressDisplay::new();
@@ -126,7 +126,7 @@ fn phase(history: &ClusterLayoutHistory) -> String {
     }
 }
 
-/// The state in one line; none while nothing changes.
+/// A one-line summary of the layout change, or `None` if no change is running or queued.
 pub(super) fn one_line(history: &ClusterLayoutHistory) -> Option<String> {
     if is_settled(history) {
         return None;
@@ -207,8 +207,8 @@ fn bar(done: u64, total: u64) -> String {
     format!("[{}{}] {}%", "#".repeat(full), ".".repeat(BAR_WIDTH as usize - full), share(100))
 }
 
-/// Estimates the remaining time from the rate during `elapsed`. None below a second: the change then waits for
-/// something that this count does not measure.
+/// Estimates the remaining time from the rate during `elapsed`. Returns `None` for an estimate under one second, because the
+/// change is then waiting for work that these counters do not measure.
 fn time_left(done_at_start: u64, done: u64, total: u64, elapsed: Duration) -> Option<Duration> {
     let since = done.checked_sub(done_at_start).filter(|since| *since > 0)?;
     if elapsed < RATE_AFTER {

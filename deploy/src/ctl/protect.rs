@@ -48,7 +48,7 @@ fn protection(name: &str, days: u32) -> Result<[(&'static str, Value); 4], serde
         "Action": "s3:DeleteObjectVersion",
         "Resource": format!("arn:aws:s3:::{name}/*"),
     }, {
-        // These change a version in place, so no earlier version holds the old value. An upload may still set tags and an ACL:
+        // Deny tag and ACL changes: they modify a version in place and cannot be undone. An upload may still set tags and an ACL, because
         // only uploads have `s3:ObjectCreationOperation`.
         "Sid": "HayloftProtectMetadata",
         "Effect": "Deny",
@@ -146,7 +146,7 @@ pub(super) async fn restore(client: &Client, options: &RestoreOptions) -> anyhow
         total.still_deleted = total.still_deleted.into_iter().chain(page.still_deleted).reduce(|a, b| {
             DeletedObjects { count: a.count + b.count, first: a.first.min(b.first), last: a.last.max(b.last) }
         });
-        // A relative time would move from page to page.
+        // Reuse the absolute time that the gateway resolved, because a relative time would drift between pages.
         request.at = page.at.clone().unwrap_or(request.at);
         total.at = page.at;
         request.after = page.next;

@@ -52,7 +52,7 @@ impl ProgressLine {
     /// When standard error is not a terminal, lines are rate-limited, except the first of a new phase.
     pub(super) fn show(&mut self, line: &str, is_new_phase: bool) {
         let mut out = std::io::stderr().lock();
-        // Progress that can't be shown is no reason to fail.
+        // Ignore write errors: progress output must not fail the command.
         if self.is_terminal {
             let _ = write!(out, "\r\x1b[2K{line}");
             let _ = out.flush();

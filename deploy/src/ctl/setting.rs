@@ -59,7 +59,7 @@ pub(super) fn parse_value(setting: &str, argument: &str) -> anyhow::Result<Value
         return Ok(Value::String(text));
     }
     match serde_json::from_str::<Value>(trimmed) {
-        // As text, so that the gateway stores it unchanged and sees repeated fields.
+        // Send a policy as text, so that the gateway stores it unchanged and can detect duplicate fields.
         Ok(value) if setting == "policy" && value.get("Statement").is_some() => Ok(json!({ "Policy": text })),
         Ok(value) => Ok(value),
         Err(error) if trimmed.starts_with(['{', '[']) => Err(error).context("the value is not valid JSON"),
@@ -144,7 +144,7 @@ fn confirm_retention(bucket: &BucketInfo, lifecycle: &Value, yes: bool) -> anyho
     confirm(yes, &what)
 }
 
-/// The bucket of a command that shows a setting, or changes it if `is_change`.
+/// Finds the bucket for a settings command. Rejects partial matches if the command changes the setting.
 async fn find(client: &Client, name: &str, is_change: bool) -> anyhow::Result<(Value, BucketInfo)> {
     if is_change { find_exact_bucket(client, name).await } else { find_bucket_access(client, name).await }
 }

@@ -63,7 +63,7 @@ fn nodes(status: &ClusterStatus, health: &ClusterHealth) -> String {
             .data_partition
             .filter(|_| !node.bridge_only)
             .map(|disk| format!("{} ({}%)", human_size(disk.available), percent(disk.available, disk.total)));
-        // A node with a host name has announced itself.
+        // A node that has announced its host name but no address has no open port.
         let address = node.addr.clone().or_else(|| node.hostname.as_ref().map(|_| "no open port".into()));
         let capacity = role.and_then(|role| role.capacity).map(|bytes| human_size(bytes) + spool + staged);
         table.row([

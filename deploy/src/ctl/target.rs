@@ -172,13 +172,13 @@ pub struct Removals {
     no_storage_class: bool,
 }
 
-/// A secret without its BOM and line end. Windows PowerShell saves UTF-16.
+/// Reads a secret file, stripping the BOM and line ending. Also accepts UTF-16, which Windows PowerShell writes.
 fn read_secret(path: &Path) -> anyhow::Result<String> {
     let text = match read_secret_file(path, false) {
         Err(SecretError::Read { source, .. }) if source.kind() == ErrorKind::InvalidData => {
             document::read(&format!("@{}", path.display()))?.trim().to_owned()
         }
-        // Its own text already has the cause, which would be printed again as its source.
+        // Drop the source chain: the message already includes the cause, which would otherwise be printed twice.
         Err(error @ SecretError::Read { .. }) => anyhow::bail!("{error}"),
         Err(SecretError::WorldReadable { mode, .. }) => anyhow::bail!(
             "{0} holds a secret but other users of this machine can read it (mode {mode:04o}): run `chmod 600 {0}`",
@@ -313,7 +313,7 @@ pub(super) async fn test(client: &Client, name: &str, request: &TestTarget) -> P
     Ok((json, test))
 }
 
-/// A gateway of release 0.3 ignores the settings that it does not know.
+/// Fails if the encryption or storage class was not stored. A gateway of release 0.3 silently ignores these settings.
 fn check_applied(settings: &TargetSettings, target: &TargetInfo) -> anyhow::Result<()> {
     for (wanted, stored) in
         [(&settings.encryption, &target.encryption), (&settings.storage_class, &target.storage_class)]
@@ -326,7 +326,7 @@ fn check_applied(settings: &TargetSettings, target: &TargetInfo) -> anyhow::Resu
     Ok(())
 }
 
-/// Not escaped for a terminal yet.
+/// Describes an event. The caller must escape the result before printing it.
 pub(super) fn event_text(event: &FeedEvent) -> String {
     format!("{} \"{}\" at {}", event.name.trim_start_matches("s3:"), event.key, event.time)
 }

@@ -84,7 +84,7 @@ impl Options {
         Ok(())
     }
 
-    /// The zone of storage node `index`, counted from 0. Those from `storage` on are spares.
+    /// The zero-based zone of a storage node. `storage` is the number of nodes with a role; the nodes after them are spares.
     pub(super) fn zone_of(&self, index: usize, storage: usize, zones: usize) -> usize {
         match self.witness {
             Some(_) if index + 1 == storage => zones - 1,

@@ -72,12 +72,12 @@ impl Node {
         dir.join(&self.name).join("log")
     }
 
-    /// Outside the metadata directory, so that the cluster can still be identified when that is deleted.
+    /// The roster's path. It is outside the metadata directory, so that a node can still identify its cluster after losing its metadata.
     pub(super) fn roster(&self, dir: &Path) -> PathBuf {
         dir.join(&self.name).join("roster")
     }
 
-    /// A storage node keeps its key in its metadata directory instead.
+    /// The path of a gateway's identity key. A storage node keeps its key in its metadata directory instead.
     pub(super) fn gateway_key(&self, dir: &Path) -> PathBuf {
         dir.join(&self.name).join("key.pem")
     }
@@ -103,10 +103,10 @@ pub(super) struct State {
     pub(super) replication: usize,
     #[serde(default)]
     pub(super) coding: bool,
-    /// The spool of the last storage node that has a role, if that is a witness.
+    /// The witness's spool size in bytes, if there is a witness. The witness is the last storage node that has a role.
     #[serde(default)]
     pub(super) witness: Option<u64>,
-    /// Data directories of each storage node.
+    /// The number of data directories per storage node.
     #[serde(default = "one")]
     pub(super) disks: usize,
     pub(super) region: String,

@@ -6,7 +6,7 @@ use std::path::Path;
 use std::process::Stdio;
 use tokio::process::Command;
 
-/// The command that runs a daemon with `config` alone.
+/// The command that runs a daemon from its configuration file, without `HAYLOFT_*` overrides from the environment.
 pub(super) fn daemon(role: Role, config: &Path) -> anyhow::Result<Command> {
     let mut command = supervisor::command(&format!("hayloft-{}", role.as_str()), config)?;
     // `HAYLOFT_*` variables would override the cluster's own configuration.

@@ -16,7 +16,7 @@ use hayloft_proto::admin::{
 use std::path::Path;
 use std::time::Duration;
 
-/// How long each step may take, for every ten daemons: they share the cores of one machine.
+/// The timeout of each step, per ten daemons. It scales with their number because they share one machine's cores.
 const STEP_TIMEOUT: Duration = Duration::from_mins(1);
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 const KEY_NAME: &str = "dev";
@@ -104,7 +104,7 @@ async fn wait<T>(
     mut step: impl AsyncFnMut() -> anyhow::Result<T>,
 ) -> anyhow::Result<T> {
     let limit = STEP_TIMEOUT * fleet.count().div_ceil(10).max(1) as u32;
-    // The inner error ends the polling.
+    // A daemon's exit is returned as `Ok(Err(_))`, so that `poll` stops retrying.
     let attempt = async || match fleet.check() {
         Ok(()) => step().await.map(Ok),
         Err(exit) => Ok(Err(exit)),

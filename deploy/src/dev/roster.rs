@@ -29,7 +29,7 @@ pub(super) fn complete(state: &State, node_ids: &[String], dir: &Path, env: &Env
     }
     let files: Vec<Option<SavedRoster>> =
         daemons.iter().map(|(node, _)| SavedRoster::load(&node.roster(dir))).collect::<Result<_, _>>()?;
-    // The union, because a daemon that was down lacks the latest keys and removals.
+    // Merge all saved rosters, because a daemon that was down lacks the latest keys and removals.
     let mut known = files.iter().flatten().map(|saved| &saved.roster);
     let mut roster = match known.next() {
         Some(first) => known.try_fold(first.clone(), |all, next| all.merged(&next.encode()))?,
@@ -77,7 +77,7 @@ fn add(roster: &Roster, node: &Node, id: NodeId, dir: &Path, env: &Env) -> anyho
         "{} is the recovery key of another cluster: restore the file, or choose another --dir",
         file.display()
     );
-    // The machine that it replaces stays a member, and commands must be able to name both.
+    // Add a suffix if the name is taken: the replaced machine stays a member, and commands must be able to address both.
     let is_taken = roster.members().any(|member| member.name == node.name);
     let name = if is_taken { format!("{}-{}", node.name, id.short()) } else { node.name.clone() };
     let gateway = node.role == Role::Gateway;

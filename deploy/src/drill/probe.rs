@@ -7,7 +7,7 @@ use std::time::Duration;
 
 pub(super) const REQUEST_TIMEOUT: Duration = Duration::from_secs(30);
 const REQUEST_INTERVAL: Duration = Duration::from_millis(50);
-/// Above the default `inline_max`, and small enough for a home uplink.
+/// The test object's size when it must be stored as a block: above the default `inline_max`, and small enough for a home uplink.
 const BLOCK_OBJECT_BYTES: usize = 32 << 10;
 
 /// One request.

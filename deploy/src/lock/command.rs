@@ -31,7 +31,7 @@ impl Running {
     fn start(argv: &[String], held: &Held) -> std::io::Result<Self> {
         let (program, arguments) =
             argv.split_first().ok_or_else(|| std::io::Error::other("no command is given"))?;
-        // In another group it could not read from the terminal.
+        // On a terminal, keep the child in our process group, because a background group cannot read from the terminal.
         let is_group_leader = !std::io::stdin().is_terminal();
         let mut command = Command::new(program);
         command.args(arguments).env(FENCE, held.state.fence.to_string()).kill_on_drop(true);
@@ -55,7 +55,7 @@ impl Running {
         }
     }
 
-    /// Waits until it ends, passing signals on.
+    /// Waits for the child to exit, forwarding SIGTERM and SIGINT to it.
     async fn end(&mut self) -> anyhow::Result<ExitStatus> {
         let mut terminate = signal(SignalKind::terminate())?;
         let mut interrupt = signal(SignalKind::interrupt())?;

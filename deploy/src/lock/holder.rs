@@ -65,7 +65,7 @@ pub struct AcquireRequest {
     /// Informational only.
     pub owner: String,
     pub lease: Duration,
-    /// How long to wait for it; `None`: for ever.
+    /// How long to wait for the lock. `None` waits indefinitely.
     pub wait: Option<Duration>,
 }
 
@@ -83,7 +83,7 @@ impl Held {
         holds_until(self.sent, self.lease())
     }
 
-    /// How long it lasts without renewal.
+    /// How long the lock stays valid without renewal.
     pub fn lease(&self) -> Duration {
         Duration::from_millis(self.state.lease_ms)
     }
@@ -144,7 +144,7 @@ impl<O: Object> Lock<O> {
         }
     }
 
-    /// Waits for the lock and takes it; `None`: not within the time given.
+    /// Waits for the lock and acquires it. Returns `None` on timeout.
     pub async fn acquire(&self, request: &AcquireRequest) -> Result<Option<Held>, LockError> {
         let token = hex::encode(self.env.random_bytes::<16>());
         let mut watch = Watch::new(&token);
@@ -165,7 +165,7 @@ impl<O: Object> Lock<O> {
                     let sent = self.env.now();
                     match self.object.put(&replaces, &state).await {
                         Ok(PutOutcome::Written(etag)) => return Ok(Some(Held { etag, state, sent })),
-                        // Another client won, and may release the lock again soon.
+                        // Retry immediately after the first lost race, because the winner may release the lock soon.
                         Ok(PutOutcome::Refused) if refusals == 0 => {
                             refusals += 1;
                             Duration::ZERO
@@ -212,7 +212,7 @@ impl<O: Object> Lock<O> {
         longest / 2 + self.random(longest / 2)
     }
 
-    /// Finds the lock that `token` holds; `None`: it holds none.
+    /// Reads the lock. Returns `None` unless it is held by `token`.
     pub async fn find(&self, token: &str) -> Result<Option<Held>, LockError> {
         let sent = self.env.now();
         let seen = self.object.get().await?.filter(|seen| seen.state.token.as_deref() == Some(token));

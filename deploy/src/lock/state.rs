@@ -92,7 +92,7 @@ pub enum Precondition {
 /// What to do after reading the lock.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Step {
-    /// Try to take it, with this fence.
+    /// Try to acquire the lock with this fencing token.
     Take { replaces: Precondition, fence: u64 },
     /// Another client holds it, at least until this time.
     Wait { until: Duration },
@@ -121,7 +121,7 @@ impl Watch {
         let next = Step::Take { replaces: replaces.clone(), fence: state.fence.saturating_add(1) };
         let Some(holder) = &state.token else { return next };
         if *holder == self.token {
-            // Written by our own attempt, whose response was lost. It is certain only once a further write confirms it.
+            // This is our own write, whose response was lost. Confirm it with another write before treating the lock as held.
             return Step::Take { replaces, fence: state.fence };
         }
         let since = match &self.last {

@@ -42,7 +42,7 @@ pub(super) struct Bucket {
     pub(super) name: String,
     pub(super) versioning: bool,
     pub(super) anonymous: Anonymous,
-    /// IDs of keys. Each right includes the earlier ones.
+    /// The access key IDs that get each permission. `write` includes `read`, and `owner` includes both.
     pub(super) read: Vec<String>,
     pub(super) write: Vec<String>,
     pub(super) owner: Vec<String>,

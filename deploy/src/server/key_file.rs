@@ -1,4 +1,4 @@
-//! `hayloft recovery-key`: moves the key that a server's first start wrote out of its directory. The image has no shell for that.
+//! `hayloft recovery-key`: exports or deletes the key file created at a server's first start. The container image has no shell to do this.
 
 use crate::{local, recovery_key};
 use anyhow::{Context as _, anyhow, ensure};

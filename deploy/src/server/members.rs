@@ -1,6 +1,6 @@
 //! Forms a cluster of the servers in `HAYLOFT_MEMBERS`, for platforms that start them all with the same configuration.
 //!
-//! The first creates the cluster and invites the others, who join as with any token. Nobody has to pass tokens on, because both sides derive
+//! The first server (the founder) creates the cluster and invites the others. Join tokens need no distribution, because both sides derive
 //! them from the admin token.
 
 use super::options::{secret, variable};
@@ -84,7 +84,7 @@ impl Members {
         Ok(response.with_context(|| format!("{url} does not answer"))??)
     }
 
-    /// A founder that has lost its directory must not create a second cluster.
+    /// Fails if another member already has a cluster, so that a founder that lost its directory does not create a second one.
     pub(super) async fn refuse_second_cluster(&self, settings: &Settings) -> anyhow::Result<()> {
         let responses =
             join_all(self.addresses[1..].iter().map(|member| self.roster_at(member, settings))).await;

@@ -26,14 +26,14 @@ pub struct Origin {
     /// PEM certificates that are trusted instead of the system's CAs.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub ca_certificates: Option<String>,
-    /// The `x-amz-server-side-encryption` of uploads. This and the next two come from a target, and are not stored: a migration only reads.
+    /// The `x-amz-server-side-encryption` of uploads. This field and the next two are set only for targets, and not stored: migrations never upload.
     #[serde(skip)]
     pub encryption: Option<String>,
     #[serde(skip)]
     pub kms_key_id: Option<String>,
     #[serde(skip)]
     pub storage_class: Option<String>,
-    /// Everything has been fetched.
+    /// Whether all objects have been copied from the origin.
     #[serde(default)]
     pub is_filled: bool,
     /// The origin was removed, and its delete markers and records are being cleaned up.
@@ -41,11 +41,11 @@ pub struct Origin {
     pub is_left: bool,
 }
 
-/// Longest session token and CA bundle. Every gateway reads the setting once a second while the bucket is in use.
+/// Size limit of the session token and of the CA bundle, because every gateway reads this setting once a second while the bucket is in use.
 const MAX_TEXT: usize = 32 << 10;
 
 impl fmt::Debug for Origin {
-    /// Without the secret.
+    /// Omits the credentials.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Origin")
             .field("endpoint", &self.endpoint)

@@ -16,7 +16,7 @@ pub struct OwnershipRule {
     pub object_ownership: ObjectOwnership,
 }
 
-/// A key's rights on a bucket cover every object in it, so the last two differ only in the owner that ACLs report.
+/// `BucketOwnerPreferred` and `ObjectWriter` differ only in the owner that ACLs report, because a key's bucket permissions cover every object.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum ObjectOwnership {
     /// There are no ACLs.

@@ -10,7 +10,7 @@ use serde::{Deserialize, Serialize};
 pub struct BucketPolicy {
     /// The bucket's name when the policy was set, which its resources refer to.
     pub bucket: String,
-    /// As it was put, byte for byte.
+    /// The policy document exactly as the client sent it.
     pub policy: String,
 }
 

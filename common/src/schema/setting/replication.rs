@@ -1,4 +1,4 @@
-//! S3 replication rules: which objects are copied to a bucket of another store, and whether deletions follow.
+//! S3 replication rules: which objects are copied to a bucket of another store, and whether deletions are replicated too.
 //!
 //! `Role` names a target that the operator has defined, so a bucket's owner never chooses an address.
 
@@ -192,7 +192,7 @@ impl Replication {
         self.enabled().next().is_some()
     }
 
-    /// What is replicated of a key, by the matching rule with the highest priority.
+    /// The operations to replicate for an object key, according to the matching rule with the highest priority.
     pub fn for_key(&self, key: &str) -> Option<Replicated> {
         let matching = self.enabled().filter(|rule| key.starts_with(rule.prefix()));
         matching.max_by_key(|rule| rule.priority()).map(Rule::effect)

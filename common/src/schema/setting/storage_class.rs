@@ -1,4 +1,4 @@
-//! A bucket's default storage class. S3 has no such setting, so only the admin API writes it. A bucket without it is standard.
+//! A bucket's default storage class, which is standard if unset. S3 has no such setting, so only the admin API writes it.
 
 use super::Setting;
 use crate::capability::{Capability, Requirement};

@@ -29,7 +29,7 @@ pub struct Targets(pub BTreeMap<String, Target>);
 #[serde(deny_unknown_fields)]
 pub struct Target {
     pub destination: Destination,
-    /// The buckets that may use it. They are ids, so that a new bucket does not inherit the permission with a reused name.
+    /// The buckets that may use this target. Stored by id, so that a new bucket that reuses a name does not inherit the permission.
     pub buckets: BTreeSet<BucketId>,
     pub all_buckets: bool,
     /// Whether it receives health alerts. Only for webhooks.
@@ -171,7 +171,7 @@ impl Destination {
 }
 
 impl fmt::Debug for Destination {
-    /// Without the secrets.
+    /// Omits the secrets.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let kind = if matches!(self, Self::Webhook(_)) { "Webhook" } else { "Store" };
         f.debug_tuple(kind).field(&self.address()).finish()
@@ -264,7 +264,7 @@ impl RemoteStore {
         if self.kms_key_id.as_deref().is_some_and(|id| !is_word(id, MAX_FIELD)) {
             return invalid("the KMS key must be an id, an alias or an ARN, without spaces");
         }
-        // Each provider has its own names.
+        // Only the syntax is checked, because each provider has its own storage class names.
         if self.storage_class.as_deref().is_some_and(|class| !is_word(class, MAX_NAME)) {
             return invalid("the storage class must be one word, such as STANDARD_IA");
         }

@@ -12,7 +12,7 @@ use std::path::PathBuf;
 
 /// The longest bucket name that S3 allows.
 const MAX_NAME: usize = 63;
-/// Characters of a bucket's id that make its name unique.
+/// The number of bucket id characters appended to a name to make it unique.
 const ID_SUFFIX: usize = 12;
 
 /// Options of `hayloft import garage`.
@@ -112,7 +112,7 @@ impl GarageBucket {
         Some(format!("{}-{suffix}", stem.trim_end_matches('.')))
     }
 
-    /// The name by which a key reaches this bucket in Garage. Its local name for another bucket hides a global one.
+    /// The name by which a key addresses this bucket in Garage. The key's local aliases for other buckets shadow global aliases.
     fn name_for<'a>(&'a self, key: &'a BucketKey, all: &[Self]) -> Option<&'a String> {
         let is_visible = |name: &&String| {
             !all.iter()
@@ -156,7 +156,7 @@ fn add(plan: &mut Plan, source: &GarageBucket, all: &[GarageBucket]) {
                 "the owner right is left out: here it could grant itself read and write".to_owned(),
             );
         }
-        // Garage has no ACLs. With them, a write-only key could grant itself read access to any object.
+        // Deny ACL changes, which Garage does not have. Otherwise a write-only key could grant itself read access to any object.
         if granted.write && !granted.read {
             let actions = ["s3:PutObjectAcl", "s3:PutObjectVersionAcl"];
             let denial =

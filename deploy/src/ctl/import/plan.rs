@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 
 /// The principal of statements for anonymous callers.
 pub(super) const EVERYBODY: &str = "*";
-/// Starts the `Sid` of imported statements, so that a repeated import replaces only those.
+/// The `Sid` prefix of imported statements, so that a repeated import replaces only those.
 const SID: &str = "Imported";
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -38,13 +38,13 @@ pub(super) struct Bucket {
     pub(super) aliases: Vec<String>,
     pub(super) quotas: Quotas,
     pub(super) website: Option<WebsiteAccess>,
-    /// By their names in the admin API.
+    /// Bucket settings, keyed by their names in the admin API.
     pub(super) settings: BTreeMap<String, Value>,
-    /// By key id.
+    /// Permissions by access key id.
     pub(super) rights: BTreeMap<String, BucketPermissions>,
     /// Statements of the bucket policy, by their principal: a key id or [`EVERYBODY`].
     pub(super) statements: BTreeMap<String, Vec<Value>>,
-    /// Names that only one key sees: the key's id, and the name.
+    /// Local aliases, each visible to one key, as (key id, alias).
     pub(super) local: Vec<(String, String)>,
     pub(super) readers: Vec<Reader>,
 }
@@ -70,7 +70,7 @@ impl Bucket {
     /// The bucket policy: the `existing` statements that no import wrote, then the imported ones.
     pub(super) fn policy(&self, mut existing: Vec<Value>) -> String {
         existing.retain(|statement| !statement["Sid"].as_str().is_some_and(|sid| sid.starts_with(SID)));
-        // Keys share equal statements, because a policy's size is limited.
+        // Merge identical statements of different keys into one, because a policy's size is limited.
         let mut shared: Vec<(&Value, Vec<&str>)> = Vec::new();
         for (principal, statements) in &self.statements {
             for statement in statements {

@@ -189,7 +189,7 @@ async fn configure(client: &Client, bucket: &Bucket, problems: &mut Vec<String>)
     if update != UpdateBucket::default() {
         client.update_bucket(info.id, &update).await?;
     }
-    // Object lock needs versioning.
+    // Apply versioning first, because object lock requires it.
     let (first, others): (Vec<_>, Vec<_>) =
         bucket.settings.iter().partition(|(name, _)| *name == "versioning");
     for (setting, value) in first.into_iter().chain(others) {
@@ -197,7 +197,7 @@ async fn configure(client: &Client, bucket: &Bucket, problems: &mut Vec<String>)
             problems.push(format!("bucket {name}: {setting}: {error}"));
         }
     }
-    // The policy may limit a right, so it comes first.
+    // Set the policy before granting rights, because the policy may restrict them.
     if !bucket.statements.is_empty() {
         let policy = bucket.policy(preflight::policy_statements(&client.bucket_named(name).await?)?);
         if let Err(error) =

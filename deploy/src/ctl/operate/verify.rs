@@ -86,7 +86,7 @@ pub(crate) async fn verify(client: &Client, verify: &Verify) -> anyhow::Result<R
         tokio::time::sleep(POLL_INTERVAL).await;
         let (mut json, mut answers) =
             get::<Verification>(client, Endpoint::GetVerification, &verify.on).await?;
-        // A node that missed the start has only the findings of an earlier round.
+        // Report nodes that failed to start this verification as errors, because their findings are from an earlier round.
         for (node, error) in &started.error {
             answers.success.remove(node);
             answers.error.insert(*node, error.clone());
@@ -166,7 +166,7 @@ fn problems_by_kind(answers: &PerNode<Verification>) -> BTreeMap<&str, u64> {
     kinds
 }
 
-/// A node that is down makes the verification incomplete. Its peers' "replica unreachable" findings are not counted as problems.
+/// Counts the problems. If a node is down, "replica unreachable" findings are excluded: they only mean that the verification is incomplete.
 fn count_problems(answers: &PerNode<Verification>) -> u64 {
     let mut kinds = problems_by_kind(answers);
     kinds.remove(UNLISTED);
@@ -183,13 +183,13 @@ fn lost_block<'a>(list: &List, sample: &'a str) -> Option<(&'a str, &'a str)> {
     Some((object, block))
 }
 
-/// Each object that some node names, with one of its lost blocks.
+/// Maps each object that any node reported to one of its lost blocks.
 fn lost_objects<'a>(list: &List, answers: &'a PerNode<Verification>) -> BTreeMap<&'a str, &'a str> {
     let samples = answers.success.values().flat_map(|findings| &findings.samples);
     samples.filter_map(|sample| lost_block(list, sample)).collect()
 }
 
-/// An object that a node has named as `object "KEY" in bucket ID[, version ID | , unfinished upload ID]`, for scripts.
+/// Converts a node's description, `object "KEY" in bucket ID[, version ID | , unfinished upload ID]`, into JSON for scripts.
 fn lost_json(object: &str, block: &str, buckets: &BTreeMap<String, String>) -> Option<Value> {
     let (key, place) = object.strip_prefix("object ")?.rsplit_once(" in bucket ")?;
     let (id, which) = place.split_once(", ").unwrap_or((place, ""));

@@ -5,7 +5,7 @@ use hayloft_common::config::size::human_size;
 use hayloft_common::plan::{Plan, PlanSite, SchemeEstimate, Simulated};
 use std::fmt::Write as _;
 
-/// With fewer cases, chance alone can put a Monte Carlo run 10 % off.
+/// The minimum number of simulated losses for a comparison. With fewer, sampling error alone can reach 10 %.
 const ENOUGH_CASES: u64 = 1000;
 /// The largest difference that counts as agreement: three standard errors at [`ENOUGH_CASES`].
 const TOLERANCE_PERCENT: i64 = 10;
@@ -141,7 +141,7 @@ fn survives(estimate: &SchemeEstimate) -> String {
     }
 }
 
-/// A probability to two digits. The model says nothing useful about very small ones.
+/// Formats a probability as "1 in N", to two significant digits. Tiny values are shown as a bound, because the model is unreliable there.
 fn odds(probability: f64) -> String {
     if probability < 1e-9 {
         return "under 1 in a billion".to_owned();

@@ -91,7 +91,7 @@ impl Layers {
             decisions.iter().filter(|one| one.is_unrestricted()).map(|one| one.action.name).collect();
         let has =
             |right| decisions.iter().filter(|one| one.action.right == right).all(Decision::is_unrestricted);
-        // The write right includes ACLs, with which a key could publish objects. In MinIO only an owner can.
+        // Only owners get the write right: it includes setting ACLs, which can make objects public, and MinIO lets only owners publish.
         let is_owner = has(Right::Read) && has(Right::Write) && has(Right::Owner);
         let rights = BucketPermissions { read: has(Right::Read), write: is_owner, owner: is_owner };
         decisions.retain(|one| !(is_owner || (rights.read && one.action.right == Right::Read)));
@@ -120,7 +120,7 @@ impl Layers {
         for layer in &self.0 {
             let mut own = BTreeSet::new();
             for rule in layer {
-                // MinIO lists versions for a key that has either action.
+                // MinIO allows listing versions with either s3:ListBucket or s3:ListBucketVersions.
                 let is_named = rule.names(action.checked_as)
                     || ((rule.effect == Effect::Deny || action.level == Level::Bucket)
                         && rule.names(action.name));
@@ -143,7 +143,7 @@ impl Layers {
     }
 }
 
-/// The patterns for object keys that resources match in a bucket.
+/// Converts resource patterns into the object key patterns that they match in `bucket`.
 fn within<'a>(resources: &'a [String], bucket: &str, level: Level) -> BTreeSet<&'a str> {
     let folder = format!("{bucket}/");
     let found: BTreeSet<&str> = match level {
@@ -196,7 +196,7 @@ fn intersection(a: &BTreeSet<Scope>, b: &BTreeSet<Scope>, notes: &mut BTreeSet<S
     both
 }
 
-/// Conditions that hold when both hold, if one statement can express them.
+/// The logical AND of two sets of conditions, or `None` if a single statement cannot express it.
 fn conjunction(a: &Conditions, b: &Conditions) -> Option<Conditions> {
     let mut both = a.clone();
     for (test, values) in b {

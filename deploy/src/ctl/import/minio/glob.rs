@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-/// The patterns that the rest of a text must match, if the text starts with `prefix` and is to match `pattern`.
+/// Matches `prefix` against the start of `pattern`, and returns every possible unconsumed remainder of the pattern.
 pub(super) fn remainders<'a>(pattern: &'a str, prefix: &str) -> BTreeSet<&'a str> {
     let mut states = BTreeSet::from([pattern]);
     for next in prefix.chars() {
@@ -42,7 +42,7 @@ pub(super) fn covers(outer: &str, inner: &str) -> bool {
         || (prefix == inner && matches(outer, inner))
 }
 
-/// The texts that match both of two patterns.
+/// The intersection of two patterns.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum Overlap<'a> {
     Empty,

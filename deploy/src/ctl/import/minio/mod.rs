@@ -92,7 +92,7 @@ fn read_text(path: &Path) -> anyhow::Result<Option<String>> {
     }
 }
 
-/// A JSON file of the export; an empty one if it is not there.
+/// Parses a JSON file of the export. Returns the default value if the file is missing.
 fn read<T: DeserializeOwned + Default>(path: &Path) -> anyhow::Result<T> {
     let Some(text) = read_text(path)? else { return Ok(T::default()) };
     let value: Option<T> = serde_json::from_str(&text)

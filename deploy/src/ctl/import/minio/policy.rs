@@ -1,6 +1,6 @@
 //! Reads MinIO's policies into rules.
 //!
-//! Whatever has no equivalent here is resolved towards less access: such an Allow is dropped, and such a Deny is widened.
+//! Unsupported features always result in less access: an Allow that uses one is dropped, and a Deny that uses one is widened.
 
 use super::actions::ACTIONS;
 use super::glob;
