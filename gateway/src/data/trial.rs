@@ -1,6 +1,6 @@
 //! Tests a replication destination before it is used: writes, reads and removes a probe object, and reports what is not kept.
 //!
-//! Only listing and writing must succeed. A key for backups often may not read or delete, which gives a warning.
+//! Only listing and writing must succeed. Access keys for backups often lack read or delete permission, which only causes a warning.
 
 use crate::data::control::Control;
 use crate::data::control::types::VersioningMode;
@@ -19,7 +19,7 @@ use std::collections::BTreeSet;
 use std::ops::Range;
 use std::time::Duration;
 
-/// Appended to a rule's prefix, because the key may be allowed to write only there.
+/// The name of the probe object. It is appended to a rule's prefix, because the access key may be restricted to that prefix.
 pub const PROBE_NAME: &str = ".hayloft-probe";
 const CONTENT: &[u8] = b"Hayloft wrote this object to test replication. It can be deleted.\n";
 const SIZE: u64 = CONTENT.len() as u64;
@@ -33,16 +33,16 @@ const HEADERS: [(&str, &str, &str); 7] = [
     ("x-amz-meta-probe", "hayloft", "User metadata fields"),
     ("x-amz-website-redirect-location", "/", "Website redirects"),
 ];
-/// The S3 client retries for longer than an operator or an SDK waits.
+/// The timeout for the whole test. Without it, the S3 client would retry for longer than an operator or an SDK waits.
 const TIMEOUT: Duration = Duration::from_secs(20);
 const MAX_PREFIXES: usize = 8;
 /// S3's limit on the length of a key.
 const MAX_KEY: usize = 1024;
-/// The versions of a probe that one test removes.
+/// The maximum number of probe versions that one test deletes.
 const MAX_VERSIONS: usize = 16;
-/// A concurrent test of the same destination may remove the probe before it is read.
+/// Attempts to write and read the probe. A concurrent test of the same destination may delete it before it is read.
 const ATTEMPTS: usize = 3;
-/// The characters of a store's error that are shown.
+/// A store's error message is truncated to this many characters.
 const MAX_REASON: usize = 400;
 
 /// What is to be replicated, and where to.
@@ -120,14 +120,14 @@ async fn test(
     plan: &Plan,
 ) -> Result<Warnings, TrialError> {
     let unreachable = |error| TrialError::new("connecting", &error, "Check the target's address");
-    // As a replica, so that another Hayloft cluster does not replicate the probe further.
+    // Mark writes as replicas, so that another Hayloft cluster does not replicate the probe further.
     let other = overlay.connect_replica(&store.bucket(&plan.remote_bucket)).map_err(unreachable)?;
     if let Some(source) = plan.source
         && other.hayloft_bucket_id().await.map_err(unreachable)? == Some(source.to_string())
     {
         return Err(TrialError::Refused("the destination is this bucket itself: name another bucket".into()));
     }
-    // The operator may have changed the rights since the last upload.
+    // Try all attributes again, because the operator may have changed the permissions since the last upload.
     other.forget_support();
     let mut probes = Vec::new();
     for prefix in plan.prefixes.iter().take(MAX_PREFIXES) {
@@ -141,7 +141,7 @@ async fn test(
         probes.push(Probe { other: &*other, key: format!("{prefix}{PROBE_NAME}"), plan }.run());
     }
     let mut warnings = Warnings::new();
-    // A failure does not cancel the other probes, which would be left behind.
+    // Let all probes finish even if one fails, because cancelling them would leave their objects behind.
     for result in future::join_all(probes).await {
         warnings.extend(result?);
     }
@@ -295,7 +295,7 @@ impl Probe<'_> {
         Ok(rest.is_empty().then_some(warnings))
     }
 
-    /// Returns a warning if something remains.
+    /// Deletes the probe and its versions. Returns a warning if that fails.
     async fn remove(&self) -> Option<String> {
         let key = &self.key;
         if let Err(error) = self.other.delete(key).await {

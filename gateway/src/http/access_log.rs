@@ -41,7 +41,7 @@ pub struct Details {
     pub path: String,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub user_agent: Option<String>,
-    /// Only once its signature has been verified.
+    /// The access key id. Set only after the request's signature has been verified.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub access_key: Option<String>,
     #[serde(skip_serializing_if = "Option::is_none")]

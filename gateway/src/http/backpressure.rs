@@ -3,7 +3,7 @@
 //! A client starts its timer for the response when its last byte has entered a socket buffer. With ten uploads on a slow link, the buffers of
 //! both ends hold more than a minute of data. Three measures prevent timeouts:
 //!
-//! - The receive buffer of a throttled upload is reduced, so that the gateway accepts less than it can forward soon.
+//! - The receive buffer of a throttled upload is reduced, so that the gateway buffers only what it can forward promptly.
 //! - A client that sent `Expect: 100-continue`, as the AWS CLI and boto3 do, gets a second interim response, one byte at a time. Each byte
 //!   restarts its timer. It is a single response because some clients accept only a few.
 //! - Such a client has a timeout for sending too, and is woken only when a third of its send buffer has drained. If the link is too slow for
@@ -16,11 +16,11 @@ use std::convert::Infallible;
 use std::time::Duration;
 
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
-/// The kernel doubles this.
+/// The receive buffer size of a throttled upload. The kernel doubles this value.
 const RECEIVE_BUFFER: usize = 128 << 10;
-/// Checks before the first interim byte, and between the others. Clients wait at least 30 seconds.
+/// The number of check intervals before each byte of the interim response. Client timeouts are at least 30 seconds.
 const CHECKS_PER_BYTE: u32 = 15;
-/// Checks without a read after which the receive buffer is enlarged, and its size then: the usual size of a part.
+/// After this many check intervals without a read, the receive buffer grows to `LARGE_RECEIVE_BUFFER`, the usual size of a part.
 const CHECKS_UNTIL_STARVED: u32 = 20;
 const LARGE_RECEIVE_BUFFER: i32 = 8 << 20;
 const INTERIM_START: &[u8] = b"HTTP/1.1 100 Continue\r\nx-hayloft-wait: ";

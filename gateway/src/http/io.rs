@@ -88,7 +88,7 @@ impl Activity {
         self.interim.lock().extend_from_slice(bytes);
     }
 
-    /// The limit outlasts the request, because the next one on this connection uses the same link.
+    /// Sets or clears the receive buffer limit. It persists after the request, because later requests on this connection use the same link.
     pub(super) fn limit_receive_buffer(&self, socket: &Socket, bytes: Option<usize>) {
         if self.has_small_buffer.swap(bytes.is_some(), Ordering::Relaxed) != bytes.is_some() {
             socket.limit_receive_buffer(bytes);
@@ -167,9 +167,9 @@ const HTTP_2: &[u8] = b"PRI ";
 pub struct ConnectionIo {
     inner: BoxStream,
     activity: Arc<Activity>,
-    /// Since the last request.
+    /// The idle timeout, measured from the end of the last request.
     idling: Watchdog,
-    /// Since the first byte of a request.
+    /// The header timeout, measured from the first byte of a request.
     head: Watchdog,
     /// The request count when these two timers were last disarmed.
     begun: usize,

@@ -20,7 +20,7 @@ pub(super) fn is_trusted_proxy(proxies: &[Network], peer: &str) -> bool {
 
 /// The entries of a header that is a list, last first; `None` for one that is not text.
 ///
-/// It is split as bytes, so that what a client wrote on the left cannot hide what a proxy appended.
+/// The header is split before it is decoded, so that invalid bytes from a client cannot hide the entries that a proxy appended.
 fn from_right<'a>(headers: &'a HeaderMap, name: &'static str) -> impl Iterator<Item = Option<&'a str>> {
     let entries =
         headers.get_all(name).iter().rev().flat_map(|value| value.as_bytes().rsplit(|byte| *byte == b','));
@@ -42,7 +42,7 @@ pub(super) fn apply_forwarded(proxies: &[Network], parts: &mut Parts, peer: &mut
     // Each proxy appends its peer's address. Entries before the last trusted proxy's can be forged.
     for entry in from_right(headers, "x-forwarded-for") {
         let Some(client) = entry.and_then(address) else {
-            // A proxy's own address would pass conditions that are meant for the internal network.
+            // Do not fall back to the proxy's address, which would satisfy policy conditions meant for the internal network.
             UNKNOWN_PEER.clone_into(peer);
             break;
         };

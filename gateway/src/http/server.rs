@@ -352,7 +352,7 @@ fn protocol(env: &Env, config: &ServerConfig) -> auto::Builder<EnvExecutor> {
         .timer(TokioTimer::new())
         .max_header_list_size(u32::try_from(2 * config.max_header_bytes).unwrap_or(u32::MAX))
         .max_concurrent_streams(128)
-        // Sizes the window to the link, because what a client sends ahead counts against no memory budget.
+        // Adapt the flow control window to the link, because data buffered from a client is not covered by any memory budget.
         .adaptive_window(true)
         .max_send_buf_size(256 << 10)
         .keep_alive_interval(Duration::from_secs(20))
@@ -373,7 +373,7 @@ async fn serve_request(
     let connected = info.tls_version.map(|_| info.peer.clone());
     proxies::apply_forwarded(&config.proxies, &mut parts, &mut info.peer, &mut info.tls);
     if connected.is_some_and(|peer| peer != info.peer) {
-        // That is the proxy's connection, not the client's.
+        // The TLS version describes the proxy's connection, not the client's.
         info.tls_version = None;
     }
     let began = shared.env.now();

@@ -33,8 +33,8 @@ pub(super) fn unless_unavailable<T>(report: &Report, result: DomainResult<T>) ->
     }
 }
 
-/// Visits each bucket that has the document `number`. Every failure is counted. The last one fails the step, unless the backoff would
-/// delay another bucket's pending work.
+/// Visits each bucket that has the setting identified by `number`. Every failure is counted. The last failure is returned as the step's error, unless
+/// the resulting backoff would delay another bucket's pending work.
 pub(super) async fn for_each<F: Future<Output = DomainResult<Work>>>(
     gateway: &Gateway,
     report: &Report,

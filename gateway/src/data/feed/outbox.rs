@@ -17,14 +17,14 @@ use std::time::Duration;
 /// How many times events are sent separately from their write, each time postdated further, before the write is
 /// reported as having an unknown outcome.
 const MAX_ANNOUNCEMENTS: u32 = 8;
-/// The minimum by which a gateway postdates events after a late one. It exceeds the steps in which readers raise the fence.
+/// The minimum by which a gateway postdates events after one arrived late. It exceeds the step by which readers advance the fence.
 const MIN_LEAD: Duration = Duration::from_millis(500);
 
 tokio::task_local! {
     static CAUSE: Cause;
 }
 
-/// Runs `future`, and names `cause` in the events of all writes that it makes in this task.
+/// Runs `future`, and records `cause` in the events of all writes that it makes in this task.
 pub fn caused_by<F: Future>(cause: Cause, future: F) -> impl Future<Output = F::Output> {
     CAUSE.scope(cause, future)
 }
@@ -32,7 +32,7 @@ pub fn caused_by<F: Future>(cause: Cause, future: F) -> impl Future<Output = F::
 struct Attempt {
     /// The stamp of a plain write, or the ballot of a conditional one.
     id: Stamp,
-    /// Each with the stamp of its object's row.
+    /// The changes, each with the stamp of its object's row.
     changes: Vec<(Stamp, Change)>,
     /// The date of the first event, if events were sent. The others have consecutive dates.
     date: Option<u64>,
@@ -141,14 +141,14 @@ impl Outbox {
         self.attempts.iter().any(|attempt| attempt.id == id)
     }
 
-    /// The last attempt that names this version.
+    /// The id of the last attempt that changes this version.
     pub(crate) fn attempt_of(&self, version: &str) -> Option<Stamp> {
         let names = |(_, change): &(Stamp, Change)| change.version.as_deref() == Some(version);
         self.attempts.iter().rfind(|attempt| attempt.changes.iter().any(names)).map(|attempt| attempt.id)
     }
 
-    /// The part that concerns change `n` of each attempt, for a batch whose rows continue as separate writes. The stamp of that row
-    /// becomes the attempt's id.
+    /// An outbox with only change `n` of each attempt, for a batch whose rows are retried as separate writes. The stamp of that change's row becomes
+    /// the attempt's id.
     pub(crate) fn of_one_change(&self, n: usize) -> Self {
         let one = |attempt: &Attempt| Attempt {
             id: attempt.changes.get(n).map_or(attempt.id, |(stamp, _)| *stamp),
@@ -234,7 +234,7 @@ impl Outbox {
         self.attempts.iter().flat_map(|attempt| attempt.withdrawals(self.shard)).collect()
     }
 
-    /// Withdraws the events of attempts whose write is not refused. If that fails, the write remains valid, and readers may deliver them.
+    /// Withdraws the remaining attempts' events without rejecting the write. Errors are only logged; readers may then deliver those events.
     pub(crate) async fn withdraw_others(&mut self) {
         if let Err(error) = self.abort().await {
             tracing::debug!(%error, "cannot withdraw the events of an attempt");

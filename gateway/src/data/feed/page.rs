@@ -16,14 +16,14 @@ pub(super) struct Merged {
     pub(super) end: u64,
     /// The next event is undecided: its writer may yet withdraw it.
     pub(super) is_blocked: bool,
-    /// The keys of events that only a minority has, each with a node that has it. Their writes may be on that minority too.
+    /// The object keys of events stored on only a minority of nodes, each with one such node. The write itself may exist only there too.
     pub(super) minority: Vec<(String, NodeId)>,
 }
 
 struct Copies {
     state: EventState,
     holders: Vec<NodeId>,
-    /// The holders that received it from its writer.
+    /// The nodes that received the event directly from its writer.
     direct: Vec<NodeId>,
 }
 

@@ -25,7 +25,7 @@ const BLOCKED_PAGE_EVENTS: u32 = 16;
 const MIN_READ_INTERVAL: Duration = Duration::from_millis(250);
 /// How long the writer of an undecided event has to withdraw it.
 const RESOLVE_DELAY: Duration = Duration::from_secs(20);
-/// The bounds of what [`Backoff`] adds to the fence delay, and for how long.
+/// The minimum and maximum that [`Backoff`] adds to the fence delay, and how long the increase lasts.
 const MIN_BACKOFF: Duration = Duration::from_secs(1);
 const MAX_BACKOFF: Duration = Duration::from_secs(8);
 const BACKOFF_LIFETIME: Duration = Duration::from_mins(1);
@@ -42,7 +42,7 @@ pub struct Gap {
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Batch {
-    /// It precedes the events.
+    /// A range of possibly lost events that precedes `events`.
     pub gap: Option<Gap>,
     /// In order of their dates. Empty if only the cursor has moved.
     pub events: Vec<Event>,
@@ -107,7 +107,7 @@ pub struct Reader {
     feed: Arc<Feed>,
     shard: Shard,
     cursor: Cursor,
-    /// The highest that any node has reported.
+    /// The highest watermarks that any node has reported.
     marks: Marks,
     observed: ObservedDates,
     backoff: Backoff,
@@ -169,7 +169,7 @@ impl Reader {
     fn request(&self, now: Duration) -> ReadEvents {
         let delay = *self.feed.fence_delay.lock() + self.backoff.extra(now);
         let fence = self.marks.fence.max(self.observed.as_of(now, delay));
-        // Raised only when necessary, because a slow writer can then no longer refuse its write.
+        // Advance the `resolved` watermark only when blocked, because a slow writer can then no longer report its write as rejected.
         let overdue = if self.is_blocked { self.observed.as_of(now, RESOLVE_DELAY) } else { 0 };
         let raise = Marks { fence, resolved: self.marks.resolved.max(overdue), ..Marks::default() };
         let limit = if self.is_blocked { BLOCKED_PAGE_EVENTS } else { PAGE_EVENTS };
@@ -209,7 +209,7 @@ impl Reader {
     /// The batch that reports lost events, if the marks show that there may be some.
     async fn gap(&self) -> Result<Option<Batch>, DomainError> {
         let (from, marks) = (self.cursor.date, self.marks);
-        // A cursor above the fence is not one of this feed, or the nodes were restored from an older snapshot.
+        // A cursor above the fence belongs to another feed, or the nodes were restored from an older snapshot.
         let (cursor, to) =
             if marks.generation != self.cursor.generation || !marks.is_open() || from > marks.fence {
                 let cursor = self.feed.open_above(self.shard, marks).await?;

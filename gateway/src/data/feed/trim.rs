@@ -53,7 +53,7 @@ impl Feed {
         if self.trimmed.lock().get(&shard) == Some(&inputs) {
             return Ok(Trimmed::Open);
         }
-        // The clock bounds it, so that one event from a wrong clock does not make all others look old.
+        // Capped at the wall clock, so that one event dated in the future does not make all others look old.
         let present = newest.min(self.env.clock.wall_micros());
         let before =
             |age: Duration| present.saturating_sub(u64::try_from(age.as_micros()).unwrap_or(u64::MAX));
@@ -64,7 +64,7 @@ impl Feed {
             return Ok(Trimmed::Closed);
         }
         let horizon = read.min(before(retention.keep_read)).max(before(retention.keep_unread));
-        // The mark is the date of an event, so that no reader reports a gap in which there was none.
+        // Trim up to the date of an actual event, so that no reader reports a gap that contained no events.
         let too_old = self.count(shard, 0, horizon, 0).await?.next;
         let too_many = self.count(shard, horizon, newest, retention.max_events).await?.next;
         if let Some(date) = too_old.max(too_many).or((marks.trimmed > marks.dropped).then_some(marks.trimmed))
@@ -92,7 +92,7 @@ impl Feed {
         let trimmed = if self.planted.has(PlantedBug::DropBeforeGone) { 0 } else { date };
         let marks = Marks { fence: marks.fence.max(date), trimmed, ..marks };
         self.raise(shard, marks).await?;
-        // With `trimmed` again, because this may reach a node that the first call missed.
+        // Send `trimmed` again, because this call may reach a node that the first one missed.
         self.raise(shard, Marks { dropped: date, ..marks }).await.map(drop)
     }
 

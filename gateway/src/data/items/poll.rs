@@ -1,8 +1,8 @@
 //! Long polling for changes of an item, or of a range of a partition key.
 //!
-//! A waiting poll does not count towards the request limit. It claims from a separate memory budget instead, so there are never more than
-//! `max_polls`, whatever the size of their markers. Its response is claimed like any other, so if one change wakes many polls, the last wait
-//! until the first are sent.
+//! A waiting poll does not count towards the request limit. It uses a separate memory budget, which admits at most `max_polls` polls, whatever the
+//! size of their markers. Responses reserve memory as usual, so if one change wakes many polls, later responses wait until earlier ones have been
+//! sent.
 
 use super::Items;
 use super::answer::{Claimed, cost, cost_of};

@@ -1,7 +1,7 @@
 //! Coalesces K2V polls. Polls for the same range with the same marker use one watch at the storage nodes, and one read per change.
 //!
-//! A poll does its own read before it joins, so that it sees every write acknowledged before it began. The common result was either read after
-//! that, or contains only what the poll's own read did not find.
+//! A poll does its own read before it joins a shared watch, so that it sees every write acknowledged before it began. The shared result is either
+//! more recent than that read, or contains only changes that the read did not find.
 
 use super::error::{ItemError, ItemResult};
 use crate::data::blocks::budget::Budget;

@@ -21,13 +21,13 @@ impl Objects {
         let row = self.control.bucket_row(bucket.id()).await?;
         let bucket = Bucket { name: bucket.name.clone(), row };
         self.check_empty(&bucket).await?;
-        // The wait can take seconds, in which clients may write again.
+        // Check again after draining the feed: that can take seconds, during which clients may write.
         if self.control.drain_feed(&bucket.row).await? {
             self.check_empty(&bucket).await?;
         }
         let bucket = Arc::new(bucket);
         self.abort_older(&bucket, u64::MAX).await?;
-        // Before the bucket is removed, because trimming no longer finds its feed afterwards.
+        // Close the feed first, because the trim job cannot find it once the bucket is removed.
         all(Shard::all(&bucket.row).map(|shard| self.rows.feed.close(shard)).collect()).await?;
         self.control.remove_bucket(&bucket.row).await?;
         // Abort the uploads that were created in the meantime.

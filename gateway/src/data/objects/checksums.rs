@@ -4,7 +4,7 @@
 //! SHA-512, MD5 and the XXHash family are therefore stored in encodings that it preserves unchanged:
 //!
 //! - Objects and uploads keep them in their [`ObjectMetadata`].
-//! - Parts have no metadata. Their checksum is otherwise never composite, so that kind marks a value of the form `NAME DIGEST`.
+//! - Parts have no metadata. A real part checksum is never composite, so `Composite` is reused to mark a value encoded as `NAME DIGEST`.
 
 use crate::data::blocks::checksum::{Checksum, ChecksumAlgorithm};
 use crate::data::blocks::digest::combine;
@@ -45,7 +45,8 @@ pub(super) fn store_in_object(
     stored
 }
 
-/// The checksum of an object. The field takes precedence: a 0.2 gateway that copies with another algorithm keeps the one in the metadata.
+/// The checksum of an object. The row's field takes precedence, because a 0.2 gateway that copies an object with another algorithm leaves the old
+/// checksum in the metadata.
 pub(super) fn of_object(detail: &ObjectDetail) -> Option<Checksum> {
     if let Some(stored) = &detail.checksum {
         return Some(from_schema(stored));
@@ -81,7 +82,7 @@ pub(super) fn of_upload(stored: Option<StoredMethod>, metadata: &ObjectMetadata)
 /// Returns the checksum field of a part's row.
 pub(super) fn store_in_part(checksum: &Checksum) -> schema::Checksum {
     to_schema(checksum).unwrap_or_else(|| schema::Checksum {
-        // A 0.2 gateway sees an upload without an algorithm here, and of those it combines only CRC64NVME values.
+        // A placeholder. A 0.2 gateway sees no algorithm on this upload, and then combines part checksums only if they are CRC64NVME.
         algorithm: schema::ChecksumAlgorithm::Sha256,
         kind: ChecksumKind::Composite,
         value: [checksum.algorithm.name().as_bytes(), b" ", &checksum.value].concat(),
@@ -107,7 +108,7 @@ mod tests {
     #[test]
     fn every_algorithm_survives_storage() {
         for algorithm in ChecksumAlgorithm::ALL {
-            // Spaces, because they also separate the fields.
+            // The digest consists of spaces, to test a value that contains the field separator.
             let value = vec![b' '; algorithm.digest_len()];
             let whole = Checksum { algorithm, kind: ChecksumKind::FullObject, value };
             let part = PartVersion {

@@ -58,7 +58,7 @@ pub(crate) struct NewVersion {
     /// The class of the references in `content`.
     pub(crate) class: StorageClass,
     pub(crate) size: u64,
-    /// The commit conceals it if there is a `customer_key`.
+    /// The plaintext ETag. The commit conceals it if there is a `customer_key`.
     pub(crate) etag: String,
     pub(crate) checksum: Option<Checksum>,
     pub(crate) parts: Vec<PartEntry>,
@@ -66,13 +66,13 @@ pub(crate) struct NewVersion {
     pub(crate) customer_key: Option<VerifiedKey>,
     pub(crate) versioning: VersioningMode,
     pub(crate) import: Option<Import>,
-    /// For the change feed, unless it is an import.
+    /// The kind of event to emit in the change feed. Ignored for imports.
     pub(crate) kind: ChangeKind,
 }
 
 /// How a version's row is written: a [route](super::commit_route::Route), with its initial state.
 pub(crate) enum Write {
-    /// With a stamp above this one. It replaces whatever the row holds.
+    /// An unconditional overwrite, with a stamp above the given one.
     Plain(Stamp),
     WithBlock,
     SingleNode,
@@ -102,7 +102,7 @@ struct Prepared<'a> {
     kind: ChangeKind,
 }
 
-/// A function of two fields rather than a method, so that `Prepared::referenced` can be changed meanwhile.
+/// Not a method of `Prepared`, so that `Prepared::referenced` can be borrowed mutably while the result is in use.
 fn referrer<'a>(version: &ObjectVersion, owner: &'a BlockOwner) -> Referrer<'a> {
     Referrer { version: version.id, owner, class: version.class() }
 }

@@ -18,7 +18,7 @@ pub(super) enum Route {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Payload {
-    /// Its announced length fits into the row.
+    /// The declared length is small enough to store the data in the row.
     Inline,
     /// One block that has not been sent, and can be stored as it is.
     SingleBlock,
@@ -39,7 +39,7 @@ pub(super) struct PutFacts {
 pub(super) fn choose(put: PutFacts) -> Route {
     match put.payload {
         _ if put.has_condition => Route::Conditional,
-        // Larger objects gain nothing from this, because their prepare phase overlaps with the transfer of their blocks.
+        // Only inline objects skip the prepare phase. For larger ones, it overlaps with the block transfer and adds no latency.
         Payload::Inline if put.has_no_null => Route::AddVersion,
         _ if put.versioning != VersioningMode::Unversioned => Route::Conditional,
         Payload::SingleBlock if put.is_one_node => Route::SingleNode,

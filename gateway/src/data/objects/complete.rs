@@ -63,8 +63,7 @@ fn completes(upload: UploadId, version: VersionId) -> bool {
     upload.0[..SHARED_PREFIX_LEN] == version.0[..SHARED_PREFIX_LEN]
 }
 
-/// The result of completing the upload, if `row` holds the object that this created. A retried request must still state
-/// the right checksum.
+/// The result for a retried completion, if `row` holds the object created from this upload. The request's checksum is still verified.
 fn completed_result(
     objects: &Objects,
     complete: &CompleteUpload,
@@ -97,7 +96,7 @@ fn completed_result(
 struct SpeculativeRefs {
     version: VersionId,
     parts: BTreeMap<u16, CachedPart>,
-    /// Their blocks that must be put again.
+    /// The blocks of these parts that are under-replicated and must be stored again.
     lacking: Vec<BlockEntry>,
     since: Moment,
 }

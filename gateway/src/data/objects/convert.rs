@@ -39,7 +39,7 @@ fn has_plain_blocks(version: &ObjectVersion) -> bool {
     version.detail.as_ref().is_some_and(|detail| detail.data.has_plain_blocks())
 }
 
-/// Gives a version new blocks, if it still has those of `source`.
+/// Replaces a version's blocks, provided that they have not changed since `source` was read.
 struct SwapBlocks<'a> {
     objects: &'a Objects,
     shard: Shard,
@@ -110,7 +110,7 @@ impl Objects {
             self.rows.read::<ObjectRow>(partition_key.clone(), ObjectRow::sort_key_of(key, slot)).await?;
         let Some(row) = row else { return Ok(Conversion::NotNeeded) };
         let Some(source) = row.live().filter(|version| has_plain_blocks(version)) else {
-            // The node that reported the row is behind, and may not have been among those that were read.
+            // Write the row back: the node that reported plaintext blocks is stale, and may not have been in the read quorum.
             self.rows.write_back(read_at, place_of(&partition_key), vec![row_bytes(&row)]).await?;
             return Ok(Conversion::NotNeeded);
         };
@@ -136,7 +136,7 @@ impl Objects {
         })
     }
 
-    /// Stores the content of a version again. `body` must fail, or fail `checks`, unless it is that content.
+    /// Stores the content of a version again. The caller must ensure that any other content makes `body` return an error or fail `checks`.
     pub(crate) async fn replace_blocks(
         &self,
         bucket: &Bucket,

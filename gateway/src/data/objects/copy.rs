@@ -4,8 +4,8 @@
 //! transferred, unless the request asks for a checksum that cannot be derived from the source's. The gateway then reads
 //! the data once to compute it. The copy keeps the source's ETag and part sizes.
 //!
-//! A copy always gets references of its own, even onto its source. That is the only way from the coded class back to the standard one,
-//! because the class of a reference is never lowered. Blocks that are under-replicated for the copy's class are read and put again.
+//! A copy always gets its own block references, even if it overwrites its source. Copying is the only way to move from the coded class to the
+//! standard class, because a reference's class is never lowered. Blocks that are under-replicated for the copy's class are rewritten.
 //!
 //! A change of customer key masks the block keys and conceals the ETag anew. Only plain blocks that the destination needs encrypted
 //! are stored again.

@@ -85,7 +85,7 @@ impl Objects {
                 let name = entry.version.filter(|name| entry.condition.is_none() && names.contains(name));
                 let done = match (name, &removed) {
                     (None, _) | (_, Err(DomainError::Contention)) => None,
-                    // The shared write may have taken effect, so only a success is certain.
+                    // The batched write may have taken effect, so a failed retry is reported as an unknown outcome.
                     (Some(_), Err(DomainError::Overtaken)) => Some(
                         Box::pin(self.remove(bucket, (*entry).clone())).await.or(Err(DomainError::Overtaken)),
                     ),

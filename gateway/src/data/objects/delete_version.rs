@@ -53,7 +53,7 @@ struct RemoveVersion<'a> {
     name: VersionName,
     deletion: &'a Deletion,
     only: VersionKind,
-    /// What the last attempt that was sent deletes.
+    /// The result to return if the last attempt sent takes effect.
     deleted: Deleted,
 }
 
@@ -112,8 +112,8 @@ impl Objects {
     /// Permanently deletes a version or a delete marker, unless it is locked. If it was the latest, the previous
     /// version takes its place. Does nothing if it is not of the kind `only`. Three or four round trips.
     ///
-    /// Garbage collection writes the key's row once for each deleted version, and needs fewer round trips to do so. Even a sole
-    /// client can therefore lose all attempts of a write, so the deletion is repeated.
+    /// Garbage collection also writes the key's row, once per deleted version and in fewer round trips. Every attempt can therefore hit a write
+    /// conflict even without other clients, so the whole deletion is retried.
     pub(super) async fn remove_version(
         &self,
         bucket: &Bucket,
@@ -132,7 +132,7 @@ impl Objects {
             may_be_deleted |= matches!(error, DomainError::Overtaken);
             let is_conflict = matches!(error, DomainError::Overtaken | DomainError::Contention);
             if !(is_conflict && began.elapsed() < RETRY_TIMEOUT && repeats.take()) {
-                // A definite failure would imply that no earlier write took effect.
+                // If an earlier write may have taken effect, report an unknown outcome instead of a definite failure.
                 return Err(if may_be_deleted { DomainError::Overtaken } else { error });
             }
             tokio::time::sleep(RETRY_PAUSE).await;

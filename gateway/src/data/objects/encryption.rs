@@ -36,7 +36,7 @@ impl VerifiedKey {
         self.key.conceal_md5(&self.check, md5)
     }
 
-    /// The ETag that an object has under this key, from the one that it would have without.
+    /// Converts an object's plaintext ETag to its concealed ETag under this key.
     pub(super) fn conceal_etag(&self, etag: &str) -> String {
         map_digest(etag, |md5| self.conceal_md5(md5))
     }
@@ -107,7 +107,7 @@ impl Objects {
         let Some(detail) = &version.detail else { return EncryptionStatus::default() };
         let mut status = self.encryption_of_new(&detail.metadata);
         status.is_encrypted &= match &detail.data {
-            // An opened row does not show whether it was sealed. During a conversion, assume so only if encryption was requested.
+            // A decoded row does not show whether it was stored encrypted. During a conversion, report encryption only if it was requested.
             ObjectData::Inline(_) => status.mode.is_some() || !self.rows.store.accepts_plaintext(),
             data => !data.has_plain_blocks(),
         };

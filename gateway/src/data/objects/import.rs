@@ -19,7 +19,7 @@ use hayloft_common::schema::{ObjectDetail, ObjectRow, ObjectState, ObjectVersion
 use hayloft_common::stamp::Stamp;
 use std::sync::Arc;
 
-/// Rows read to find another import of the same version. Abandoned attempts may be adjacent to it.
+/// The number of rows to scan for another import of the same version, since rows of abandoned attempts may be adjacent to it.
 const NEIGHBOURS: usize = 16;
 
 /// Decides whether a key may still receive an imported version.

@@ -16,7 +16,7 @@
 //! confirmed up to the first live one.
 //!
 //! A page takes one round trip if the nodes agree, and one more if they disagree about a prefix. It takes more if
-//! tombstones or the nodes' page limits leave it short; their number grows with the logarithm of the tombstones.
+//! tombstones or the nodes' page limits leave it short; the round trips grow logarithmically with the number of tombstones.
 
 use super::row::successor;
 use super::shard_reads::{Round, ShardReads, TombstoneReads};

@@ -158,7 +158,7 @@ impl Objects {
                 for shard in &mut shards {
                     shard.skip(&prefix);
                 }
-                // Larger reads would mostly fetch more rows to skip.
+                // Reset the read size, because larger reads would mostly fetch rows that are skipped.
                 reads.restart();
                 if out.entries.len() == max {
                     out.next = Some(String::new());

@@ -58,7 +58,7 @@ struct NewPart {
     encryption: EncryptionStatus,
 }
 
-/// What a part's row holds in place of its MD5.
+/// The MD5 to store in a part's row: concealed if there is a customer key.
 fn stored_md5(md5: [u8; 16], customer_key: Option<&VerifiedKey>) -> [u8; 16] {
     customer_key.map_or(md5, |key| key.conceal_md5(&md5))
 }
@@ -80,7 +80,7 @@ fn part_owner(upload: &UploadRef, number: u16) -> BlockOwner {
     }
 }
 
-/// Parts are standard whatever their upload's class, so that nodes keep them whole until the upload is completed.
+/// Parts always use the standard class, so that nodes keep full copies of their blocks until the upload is completed.
 fn part_referrer(id: VersionId, owner: &BlockOwner) -> Referrer<'_> {
     Referrer { version: id, owner, class: StorageClass::Standard }
 }

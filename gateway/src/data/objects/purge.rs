@@ -20,7 +20,7 @@ fn purge_record(key: &str) -> u16 {
     PURGES.start + Hash::of(key.as_bytes()).top16() % (PURGES.end - PURGES.start)
 }
 
-/// When a version of `key` may last have been purged. Keys share a few records, so it can also have been another key.
+/// The latest time at which a version of `key` may have been purged. Keys hash to a few shared records, so false positives are possible.
 ///
 /// A purge leaves the same rows as a client's deletion. Replication needs this to tell them apart.
 pub(crate) fn last_purge(settings: &Settings, key: &str) -> Option<Stamp> {
@@ -52,7 +52,7 @@ impl Objects {
         self.rows.write_merge(&BlockRefRow { created_ms: BlockRefRow::LOSS_ACKNOWLEDGED, ..reference }).await
     }
 
-    /// Whether an object's version still has the blocks whose references carry `blocks_id`. It loses them when it is encrypted.
+    /// Whether a version still uses the blocks referenced under `blocks_id`. Encrypting a version replaces its blocks.
     pub(crate) async fn has_blocks(
         &self,
         blocks_id: VersionId,
@@ -101,7 +101,7 @@ impl Objects {
         }
     }
 
-    /// A snapshot can also hold an object from before versioning, which has no row as a version.
+    /// Fails if a snapshot protects the current object. This covers objects written before versioning was enabled, which have no version row.
     async fn check_snapshots_of_current(
         &self,
         bucket: BucketId,

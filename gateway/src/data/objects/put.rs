@@ -67,7 +67,7 @@ impl Objects {
         };
         let inline_max = self.blocks.config.inline_max.min(self.blocks.config.block_size);
         let is_inline = announced.is_some_and(|size| size <= inline_max as u64);
-        // Until the body has ended, any larger one may turn out to be a single block.
+        // Assume that a body which is not inline is a single block. The route is chosen again once the body has arrived.
         let expected = PutFacts {
             has_condition: condition.is_some(),
             versioning,

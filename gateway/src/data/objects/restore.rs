@@ -39,7 +39,7 @@ enum Outcome {
     Unchanged,
 }
 
-/// The metadata that a restore brings back. A lock belongs to the version on which it was set.
+/// The metadata to restore. Excludes Object Lock settings, which apply only to the version on which they were set.
 fn restorable(head: &ObjectHead) -> ObjectMetadata {
     let mut metadata = head.metadata().clone();
     metadata.set_lock(Lock::default());

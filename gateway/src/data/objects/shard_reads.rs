@@ -94,7 +94,7 @@ impl TombstoneReads {
         ReadSize { limit, omit }
     }
 
-    /// Records the page that was read at `from`. It had `rolled_up` more tombstones under common prefixes.
+    /// Records the page that was read at `from`. `rolled_up` counts its additional tombstones under common prefixes.
     pub(super) fn record<R: Row>(
         &mut self,
         from: &[u8],

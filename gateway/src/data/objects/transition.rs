@@ -28,7 +28,7 @@ pub enum Transition {
     Gone,
 }
 
-/// Marks a version as coded, if it still has the blocks whose references were raised.
+/// Marks a version as coded, provided that it still uses the blocks whose references were changed to the coded class.
 struct MarkCoded<'a> {
     objects: &'a Objects,
     shard: Shard,

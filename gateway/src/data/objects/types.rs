@@ -372,7 +372,7 @@ pub enum VersionKind {
     Any,
     /// It has not become the latest again.
     Noncurrent,
-    /// Without versioning, an object that replaces a delete marker has the same name, `null`.
+    /// It is still a delete marker. With versioning suspended, an object can replace the marker under the same id, `null`.
     DeleteMarker,
 }
 

@@ -55,8 +55,8 @@ impl Overlay {
     }
 }
 
-/// The lock of an imported version. Without a retention in force it gets the bucket's default, as any new version does. The error says
-/// why it is locked, if the bucket could not enforce that.
+/// The Object Lock settings of an imported version. Without an active retention it gets the bucket's default, like any new version. If the version is
+/// locked and the bucket has no Object Lock, fails with the reason for the lock.
 fn imported_lock(there: Lock, setting: Option<ObjectLock>, now_ms: u64) -> Result<Lock, String> {
     let Some(setting) = setting else {
         return there.protection(now_ms, false).map_or(Ok(Lock::default()), Err);

@@ -106,7 +106,7 @@ pub(crate) fn is_complete(history: &[RemoteVersion], local: &[VersionEntry]) -> 
     copies(history, local).iter().all(Option::is_some)
 }
 
-/// The versions that have no copy, each with the position to import it at. `ceiling` is above all of them, whatever their dates.
+/// The versions without a local copy, each with its import position. All positions are below `ceiling`, whatever the versions' dates.
 fn plan<'a>(
     history: &'a [RemoteVersion],
     local: &[VersionEntry],
@@ -160,7 +160,7 @@ impl Overlay {
         }
         let has_object = history.first().is_some_and(|first| first.is_latest && !first.version.is_marker());
         if has_object {
-            // First, because an older delete marker would shadow the key.
+            // Import the current object first, because importing an older delete marker would shadow the key.
             match self.fetch(bucket, origin, key).await? {
                 Fetched::Stored(size) => stored(size),
                 Fetched::Shadowed => {}
@@ -170,7 +170,7 @@ impl Overlay {
         let local = versions_of(&self.objects, bucket, BTreeSet::from([key.to_owned()])).await?;
         let local = local.get(key).map_or(&[][..], Vec::as_slice);
         if has_object && !is_complete(&history[..1], local) {
-            // Some stores list another date or ETag than they send with the object, and a current object is stored with the latter.
+            // Some stores report a different date or ETag in listings than in GET and HEAD. The current object was stored with the GET values.
             let Some(about) = origin.remote.head(key, history[0].id.as_deref()).await? else {
                 return Ok(Fetched::NotFound);
             };

@@ -63,7 +63,7 @@ impl InFlight {
         self.claim_or_holder(bucket, key).ok()
     }
 
-    /// Claims a key once the current fetch has ended. `None`: a slow client holds it, and must not block others.
+    /// Claims a key once the current fetch has ended. Returns `None` if a slow client is stalling that fetch, so that the caller can proceed.
     pub(super) async fn claim(self: &Arc<Self>, bucket: BucketId, key: &str) -> Option<FetchClaim> {
         loop {
             let holder = match self.claim_or_holder(bucket, key) {
@@ -82,7 +82,7 @@ impl InFlight {
     pub(super) async fn wait_briefly(&self, bucket: BucketId, key: &str) {
         let holder = self.0.lock().get(&(bucket, key.to_owned())).cloned();
         if let Some(holder) = holder {
-            // The caller looks for the object in either case.
+            // A timeout is ignored, because the caller looks up the object either way.
             let _ = timeout_at(holder.started + FETCH_WAIT, holder.ended.cancelled()).await;
         }
     }

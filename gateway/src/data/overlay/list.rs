@@ -12,7 +12,7 @@ use base64::engine::general_purpose::URL_SAFE_NO_PAD as BASE64;
 use hayloft_common::limits::MAX_LIST_PAGE;
 use std::collections::BTreeSet;
 
-/// Begins the continuation tokens of merged listings, which hold a name instead of a local position.
+/// Marks the continuation tokens of merged listings, which encode a key or common prefix instead of a local position.
 const TOKEN_PREFIX: char = '.';
 
 /// Decodes the token of a merged listing. It stays valid after the origin is removed.
@@ -157,7 +157,7 @@ impl Overlay {
             }
             start = next;
         }
-        // After the markers, because a marker is removed only once the whiteout is written.
+        // Read whiteouts after delete markers, so that no deletion is missed: a marker is removed only once the whiteout is written.
         let in_page = |key: &str| key <= last || key.starts_with(last);
         for mut name in self.whiteouts.list(bucket.id(), &list.prefix, after, in_page).await? {
             let rest = name.get(list.prefix.len()..).unwrap_or_default();

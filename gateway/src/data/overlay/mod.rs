@@ -125,7 +125,7 @@ impl Overlay {
         self.connector()?.connect_replica(to)
     }
 
-    /// The records about a bucket's copy in another store.
+    /// The journal that tracks a bucket's copy in another store.
     pub fn journal(&self, bucket: BucketId, to: &setting::Origin) -> Journal {
         Journal::new(self.items.clone(), bucket, &id_of(to))
     }
@@ -150,7 +150,7 @@ impl Overlay {
 
     /// Whether a deletion of the key is recorded here. Tombstones do not count: they are collected after minutes.
     async fn has_deletion(&self, bucket: &Bucket, key: &str) -> DomainResult<bool> {
-        // In this order, because a marker is removed only after the whiteout is written.
+        // Check the delete marker first, because it is removed only after the whiteout is written.
         Ok(self.objects.latest_marker(bucket, key).await?.is_some()
             || self.whiteouts.contains(bucket.id(), key).await?)
     }
@@ -161,7 +161,7 @@ impl Overlay {
         Ok(marker.map(|marker| marker.modified_ms).max(self.whiteouts.date(bucket.id(), key).await?))
     }
 
-    /// Whether the origin's date for a version is after a date of ours. A date far in the future says only that its clock is wrong.
+    /// Whether the origin's timestamp is later than the local one. A timestamp far in the future is treated as a clock error, and gives false.
     pub(crate) fn is_newer_in_origin(&self, their_ms: u64, our_ms: u64) -> bool {
         our_ms < their_ms && their_ms <= self.env.wall_millis() + CLOCK_TOLERANCE_MS
     }

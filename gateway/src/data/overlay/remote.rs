@@ -38,7 +38,7 @@ pub struct Download {
 /// An object's ACL.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct RemoteAcl {
-    /// The grants to everybody and to all keys.
+    /// The grants to all users and to all authenticated users.
     pub list: AccessList,
     /// Grants to accounts of that store, which have no counterpart here.
     pub untranslated: Vec<String>,
@@ -80,7 +80,7 @@ pub enum ObjectPermission {
     LegalHold,
 }
 
-/// "Not found" and "empty" are returned only if the store says so: any unexpected response is an error.
+/// A bucket in another S3 store. Methods return "not found" or "empty" only if the store reports it; any unexpected response is an error.
 #[async_trait]
 pub trait RemoteBucket: Send + Sync {
     /// Downloads an object or a version, whole or in part.
@@ -111,8 +111,8 @@ pub trait RemoteBucket: Send + Sync {
     ) -> DomainResult<(Vec<RemoteVersion>, Option<VersionMarker>)>;
     /// A page of objects in the store's own order. It may be empty: only a missing `next` ends the listing.
     async fn page(&self, prefix: &str, start: &ListStart, max: usize) -> DomainResult<Listing<ObjectEntry>>;
-    /// The entries after `after` in byte order, and whether there are more, for client listings. Completeness depends on noticing
-    /// that a store uses another order, so anything that copies, verifies or deletes uses [`RemoteBucket::page`].
+    /// The entries after `after` in byte order, and whether there are more. Only for client listings: entries can be missed if the store uses another
+    /// order and this goes undetected. Code that copies, verifies or deletes uses [`RemoteBucket::page`].
     async fn list(
         &self,
         prefix: &str,
@@ -139,7 +139,7 @@ pub trait RemoteBucket: Send + Sync {
         self.head(key, None).await
     }
 
-    /// As [`RemoteBucket::tags`]. `None`: the store has no tags, or the key may not read them.
+    /// As [`RemoteBucket::tags`], but returns `None` if the store does not support tags or the access key may not read them.
     async fn readable_tags(&self, key: &str, version: Option<&str>) -> DomainResult<Option<TagSet>> {
         self.tags(key, version).await.map(Some)
     }

@@ -40,7 +40,7 @@ fn versions_partition(bucket: BucketId) -> String {
     format!("{bucket}/versions")
 }
 
-/// Identifies a version, since it has another id in the origin: its ETag, or the date of a delete marker.
+/// Identifies a version across stores, where its ids differ: by its ETag, or by its date if it is a delete marker.
 #[derive(Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Fingerprint {
     Etag(String),
@@ -104,7 +104,7 @@ impl Whiteouts {
         }
     }
 
-    /// Writes a whiteout to a quorum, even if one is visible: that one may be from a failed write, and on one node only.
+    /// Writes a whiteout to a quorum even if one is already visible, because a failed write may have left it on a single node.
     pub(super) async fn add(&self, bucket: BucketId, key: &str, date_ms: u64) -> DomainResult<()> {
         self.write(bucket.to_string(), key, date_ms).await
     }

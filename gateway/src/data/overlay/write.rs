@@ -219,7 +219,7 @@ impl Overlay {
             return self.whiteouts.add(bucket.id(), key, since_ms).await;
         }
         match self.import_all_versions(bucket, origin, key).await {
-            // A filled bucket does not depend on its origin. The attempt is for versions that were written there since.
+            // Ignore origin errors once the bucket is fully copied. The import only looks for versions written to the origin since then.
             Err(DomainError::Origin { .. }) if origin.is_filled => {}
             imported => imported?,
         }

@@ -2,7 +2,8 @@
 //!
 //! Plain writes of such rows take part in the same order. A plain write that nodes refuse as outdated may still have reached one of them,
 //! and another writer may have built on it. Sending it again with a higher stamp could then apply it twice, so it continues as a
-//! [`ConditionalWrite`] without a condition, which first finds out. Only if that is impossible is it repeated ([`RetryBudget`]).
+//! [`ConditionalWrite`] without a condition, which first checks whether it took effect. If that cannot be determined, the write is retried
+//! ([`RetryBudget`]).
 
 use super::conditional::{ConditionalWrite, Outcome, Plan};
 use super::precondition::Condition;
@@ -28,13 +29,13 @@ impl RetryBudget {
         Self(if rows.planted.has(PlantedBug::NeverRepeat) { 0 } else { MAX_WRITE_ATTEMPTS })
     }
 
-    /// Uses up one repeat if `error` means that the outcome is unknown because other writers overtook the write.
-    /// Returns any other error, and this one too once no repeat is left.
+    /// Consumes one retry if `error` is `Overtaken`, which means that concurrent writes left the outcome unknown. Returns the error if it is of any
+    /// other kind, or if the budget is exhausted.
     pub(crate) fn allow_after(&mut self, error: DomainError) -> DomainResult<()> {
         if matches!(error, DomainError::Overtaken) && self.take() { Ok(()) } else { Err(error) }
     }
 
-    /// Uses up one repeat, if one is left.
+    /// Consumes one retry. Returns false if the budget is exhausted.
     pub(crate) fn take(&mut self) -> bool {
         let is_left = self.0 > 0;
         self.0 -= usize::from(is_left);

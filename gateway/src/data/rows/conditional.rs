@@ -67,7 +67,7 @@ pub(crate) trait Plan: Send {
         write: &mut ConditionalWrite,
     ) -> impl Future<Output = DomainResult<Step<Self::Abort>>> + Send;
 
-    /// What an earlier request with the same idempotency token changed, when it wrote the row with `stamp`.
+    /// The change made by an earlier request with the same idempotency token, which wrote the row with `stamp`.
     fn repeated(&self, _write: &ConditionalWrite, _stamp: Stamp) -> Option<Change> {
         None
     }
@@ -114,7 +114,7 @@ pub(crate) enum Outcome<A> {
 pub(crate) enum Committed {
     /// The last one, directly.
     Last,
-    /// One on which other writers have built since, or an earlier request with the same idempotency token.
+    /// An earlier attempt on which other writers have since built, or an earlier request with the same idempotency token.
     Earlier,
 }
 
@@ -227,7 +227,7 @@ impl ConditionalWrite {
                 Err(error) => return Err(write.outbox.fail(error).await),
             };
         }
-        // The caller may receive a large body before it runs the write.
+        // Release the turn, because the caller may receive a large body before it runs the write.
         write.turn_guard = None;
         Ok(write)
     }
@@ -370,7 +370,7 @@ impl ConditionalWrite {
         }
         let found = result.map_err(|e| self.failed(e))?;
         let status = self.evaluate(found, since, etag).await;
-        // A write that must retry keeps its turn. Two that prepared in each other's turns would invalidate each other forever.
+        // A write that must retry keeps its turn. Otherwise two writes could livelock by invalidating each other's ballots.
         if !matches!(status, Ok(Status::Open)) {
             self.turn_guard = None;
         }

@@ -59,7 +59,7 @@ impl Rows {
         let mut page = merge::<R>(&replies)?;
         if size.omit > 0 && replies.all.iter().any(|reply| !reply.omitted.is_empty()) {
             page.truncate_at_disagreement(consistency, from, &replies, |reply| &reply.omitted);
-            // The next page must start with the row of the object in which this one ends: a node may have omitted it.
+            // If the page ends within an object's rows, start the next page at that object's first row, which a node may have omitted.
             let object =
                 page.next.as_deref().filter(|_| R::TABLE == TableId::Object).and_then(sort_key::split);
             if let Some(start) =

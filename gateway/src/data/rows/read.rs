@@ -97,8 +97,7 @@ impl Rows {
         partition_key: Vec<u8>,
         sort_key: Vec<u8>,
     ) -> DomainResult<Option<R>> {
-        // Boxed because most callers hit a cache first. Inline, this future would enlarge theirs, which every request
-        // moves.
+        // Boxed to keep the callers' futures small: every request moves them, and most callers hit a cache and never get here.
         Box::pin(self.read_as(Consistency::Plain, partition_key, sort_key)).await
     }
 

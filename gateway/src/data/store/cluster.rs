@@ -44,7 +44,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-/// The stragglers to one node may hold this fraction of the block memory.
+/// Block writes still pending to one slow node (stragglers) may hold at most the block memory divided by this value.
 const STRAGGLER_DIVISOR: usize = 12;
 
 /// How long a node that rejected a message as unsupported is assumed not to support it.

@@ -29,7 +29,7 @@ pub trait FeedStore: Send + Sync {
     /// Writes events without an object's row to a write quorum.
     async fn write_events(&self, shard: Shard, events: Vec<RowBytes>) -> Result<Receipt, StoreError>;
 
-    /// Raises the marks on a write quorum, and reads a page there.
+    /// Advances the feed's watermarks on a write quorum, and reads a page of events from the same nodes.
     async fn read_events(&self, read: ReadEvents) -> Result<Pages, StoreError>;
 
     /// The counts of a read quorum.

@@ -65,7 +65,7 @@ impl LocalBlockReader {
         let read = async {
             let found = cluster.call(node, &FindBlock { block }, Body::empty(), timeout).await;
             let (found, _) = match found {
-                // The node has no whole copy, which says nothing about its other blocks.
+                // The node has no full copy of this block. Do not pause local reads, because its other blocks may be readable.
                 Err(error) if error.is_bad_copy() => return Ok(None),
                 found => found.map_err(|error| error.to_string())?,
             };
@@ -109,7 +109,7 @@ fn read(
         return Err(io::ErrorKind::UnexpectedEof.into());
     }
     if let Some(key) = key {
-        // Decryption verifies more than the checksum would.
+        // Skip the checksum, because decryption authenticates the data.
         return decrypt(envelope.into(), key, max).map_err(io::Error::other);
     }
     if checksum(CrcAlgorithm::Crc32Iscsi, &envelope) as u32 != *crc {

@@ -230,8 +230,8 @@ pub trait Store: Send + Sync + 'static {
         false
     }
 
-    /// Atomically stores an envelope, its reference row and rows of the partition at `place`. One round trip. `None` if that is unsupported.
-    /// Nothing is written then, nor if the rows are outdated.
+    /// Atomically stores an envelope, its reference row and rows of the partition at `place`. One round trip. Returns `None` if the operation is
+    /// unsupported. Nothing is written in that case, or if the rows are outdated.
     async fn put_whole(
         &self,
         _place: Hash,

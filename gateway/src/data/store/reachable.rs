@@ -49,7 +49,7 @@ where
     Stale<M>: Message<Reply = M::Reply>,
 {
     let all = reachable::read(cluster, place, &message, &Stale(message.clone())).await.map_err(failed)?;
-    // Callers would try to confirm replies that are not from a write quorum, and there is no other node to confirm them.
+    // Report a write quorum so that callers skip the write-back, which cannot succeed offline.
     Ok(Replies { all, from_write_quorum: true })
 }
 
@@ -61,7 +61,7 @@ async fn read_row(cluster: &Cluster, request: ReadRow) -> Result<Replies<StoredR
     })
 }
 
-/// A read whose first reply comes with the others. The replicas are nearby, so there is little to gain from an earlier one.
+/// A row read whose `first` waits for all replies. The replicas are nearby, so returning early would gain little.
 struct RowRead {
     cluster: Arc<Cluster>,
     request: ReadRow,

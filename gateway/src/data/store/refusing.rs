@@ -104,7 +104,7 @@ impl FeedStore for Refusing {
 
 #[async_trait]
 impl Watch for Refusing {
-    /// Nothing changes without a quorum.
+    /// Never returns, because nothing can change without a quorum.
     async fn wait(&mut self, _: Stamp) -> Wake {
         std::future::pending().await
     }

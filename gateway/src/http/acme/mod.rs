@@ -161,7 +161,7 @@ impl Acme {
         })
     }
 
-    /// `check_at` is when to ask for its renewal information first.
+    /// Starts serving a certificate and schedules its renewal. `check_at` is the time of the first request for renewal information (ARI).
     fn install(&mut self, certificate: &Certificate, check_at: u64) {
         self.renewal_info = RenewalInfo::new(certificate, check_at, self.setup.env.random_u64());
         self.setup.resolver.set_certificate(certificate.key.clone());

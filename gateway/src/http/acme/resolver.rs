@@ -15,7 +15,7 @@ use std::sync::Arc;
 #[derive(Debug, Default)]
 pub(super) struct Resolver {
     issued: ArcSwapOption<CertifiedKey>,
-    /// By name, while an order is open.
+    /// The challenge certificates of the open order, by domain name.
     challenges: Mutex<BTreeMap<String, Arc<CertifiedKey>>>,
 }
 

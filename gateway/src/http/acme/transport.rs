@@ -34,7 +34,7 @@ pub(super) enum Resource {
 pub(super) struct Transport {
     env: Env,
     client: Client,
-    /// From the latest response. The library does not pass it on with errors.
+    /// The `Retry-After` delay of the latest response. Stored here because the ACME library omits it from errors.
     retry_after: Arc<Mutex<Option<Duration>>>,
 }
 

@@ -48,7 +48,7 @@ pub fn start(gateway: &Arc<Gateway>, options: Options) -> Delivery {
 }
 
 impl Delivery {
-    /// For health alerts, which share the rate limits of webhooks with events.
+    /// The webhook rate limiters, which health alerts share with event delivery.
     pub fn throttles(&self) -> Throttles {
         self.throttles.clone()
     }
@@ -140,7 +140,7 @@ fn supervise(delivery: &Delivery, subscription: Subscription, replaced: Option<R
     delivery.spawn(&running.subscription.gateway, "deliver events", async move {
         let _ended = ended.drop_guard();
         if let Some(replaced) = replaced {
-            // Its last cursor is where this one starts.
+            // Wait for the old supervisor to save its cursor, from which the new one resumes.
             replaced.stop.cancel();
             replaced.ended.cancelled().await;
         }

@@ -50,7 +50,7 @@ impl Item<'_> {
 struct Attempt<'a> {
     id: Id,
     item: Item<'a>,
-    /// The backlog that is sent instead of `item` alone, and its text.
+    /// If set, a summary is sent instead of `item` alone: the ids of the backlog entries that it covers, and its text.
     digest: Option<(Vec<Id>, String)>,
 }
 
@@ -58,7 +58,7 @@ struct Attempt<'a> {
 enum SendError {
     #[error(transparent)]
     Webhook(#[from] WebhookError),
-    /// Without the cause, which may name the object.
+    /// Omits the underlying error, which may contain the object's key.
     #[error("cannot read an object's metadata for its event: check the cluster with `hayloft status`")]
     Metadata,
 }
@@ -193,7 +193,7 @@ impl<'a> Notifier<'a> {
         let subscription = self.subscription;
         // A chat shows messages in the order of their arrival.
         let concurrency = if client.is_chat() { 1 } else { CONCURRENCY };
-        // `turns` has at most one future, which keeps its place among the target's other senders.
+        // `turns` holds at most one future. It persists across iterations to keep this worker's place in the rate limiter's queue.
         let (mut requests, mut turns) = (FuturesUnordered::new(), FuturesUnordered::new());
         loop {
             let due = self.queue.next_due().filter(|_| requests.len() < concurrency && turns.is_empty());
@@ -203,7 +203,7 @@ impl<'a> Notifier<'a> {
             }
             tokio::select! { biased;
                 Some(stored) = cursors.recv(), if self.queue.cursor().is_some() => {
-                    // Only an operator or another lease holder raises it beyond this worker's own progress.
+                    // Only an operator or another lease holder advances the stored cursor beyond this worker's own progress.
                     if stored > self.delivered {
                         if stored > self.read {
                             return Ok(());
@@ -308,7 +308,7 @@ impl<'a> Notifier<'a> {
         }
     }
 
-    /// The event is counted first, so that none disappears unnoticed.
+    /// Drops an event that the webhook keeps rejecting. The drop is counted first, so that no event is lost unrecorded.
     async fn drop_rejected(&mut self, attempt: &Attempt<'a>, error: &SendError) {
         let Subscription { gateway, env, subscriber, .. } = self.subscription;
         let to = &subscriber.target;

@@ -42,7 +42,7 @@ async fn stored_cursor(gateway: &Gateway, shard: Shard, name: &str) -> Result<Cu
     Ok(gateway.feed.cursor(shard, name).await?.unwrap_or_default())
 }
 
-/// A subscriber's backlog and failure at `now_ms`, without its failing event and the progress of replication.
+/// A subscriber's backlog and error status at `now_ms`. The fields `failing_event` and `replication` are left unset.
 pub async fn subscriber_state(
     gateway: &Gateway,
     bucket: &BucketRow,

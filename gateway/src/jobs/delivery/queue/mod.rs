@@ -3,8 +3,8 @@
 //! Events of one object key are sent one at a time, in the order of their sequencers. A failing event is retried, and holds back
 //! its key and the cursor while other keys continue. This file does no I/O and reads no clock.
 //!
-//! A status does not tell a bad event from a misconfigured receiver. An event is therefore *singled out* only if the receiver
-//! accepted another one between two rejections of it. Only such an event stops holding back its key, and is dropped in the end.
+//! An HTTP status cannot distinguish a bad event from a misconfigured receiver. An event is therefore *singled out* as bad only if the receiver
+//! accepted another event between two of its rejections. Only such an event stops blocking its key, and is eventually dropped.
 
 use hayloft_common::env::BackOff;
 use hayloft_common::schema::feed::Cursor;
@@ -58,7 +58,7 @@ struct Entry<T> {
     item: T,
     failures: u32,
     retry_at: Duration,
-    /// The number of its request that is in flight.
+    /// The sequence number of the entry's in-flight request, if any.
     request: Option<u64>,
     /// How often it was sent as a [`Queue::probe`].
     probes: u32,
@@ -96,8 +96,8 @@ pub(super) struct Queue<T> {
     /// How many requests were made, and the highest number of an accepted one.
     requests: u64,
     last_accepted: u64,
-    /// An entry to send ahead of a rejected one of its key, since there may be no other key to show whether the receiver works.
-    /// It is sent right after the rejection or not at all, so that repairing a receiver does not reorder events.
+    /// An entry to send ahead of a rejected entry of the same key, to test the receiver, since no other key may have events. It is sent immediately
+    /// after the rejection or not at all, so that events are not reordered when the receiver recovers.
     probe: Option<Id>,
 }
 
@@ -312,7 +312,7 @@ impl<T> Queue<T> {
             .is_some_and(|all| all.is_singled_out && all.count >= DROP_REJECTIONS && all.since + limit <= now)
     }
 
-    /// The other entry of its key that an entry waits for.
+    /// The entry of the same key that blocks entry `id`, if any.
     fn waits_for(&self, id: Id) -> Option<Id> {
         let entry = self.entries.get(&id).filter(|entry| !entry.is_detached)?;
         self.lanes.get(&entry.position.key).map(|lane| lane.current).filter(|current| *current != id)

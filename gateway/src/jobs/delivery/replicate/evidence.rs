@@ -101,7 +101,7 @@ impl Evidence {
         self.last.as_ref().filter(|(_, last, _)| last.as_deref() == etag).map(|(.., when)| *when)
     }
 
-    /// Rule 1 for a write or a deletion, which needs no lookup.
+    /// Whether a write or deletion seen while this worker ran left the key with this `ETag` (rule 1 above). Needs no lookup in the replica.
     pub(super) fn explains(&self, etag: Option<&str>) -> bool {
         self.cause_of(etag).is_some_and(|when| !when.is_replay)
     }
@@ -120,7 +120,7 @@ impl Evidence {
             .filter(|(created, _)| Some(*created) > ours.newest_version && is_after_purge(*created));
         let events = [self.cause_of(ours.etag), removal.map(|(_, when)| when)].into_iter().flatten();
         let is_replaced = |written: &Stamp| Some(*written) < ours.stamp && is_after_purge(written.micros);
-        // HEAD gives dates in seconds, and listings must lead to the same decision.
+        // Round down to seconds, the precision of HEAD, so that dates from HEAD and from listings lead to the same decision.
         let after_upload = uploaded_ms / 1000 * 1000..=now_ms + CLOCK_TOLERANCE_MS;
         let mut dates = events.clone().map(|when| when.time_ms).chain(ours.changed_ms);
         events.clone().any(|when| !when.is_replay)

@@ -62,7 +62,7 @@ async fn record_loss(subscription: &Subscription) -> Result<(), DomainError> {
     Ok(())
 }
 
-/// An error without the store's address, because a storage node keeps the status of a lease.
+/// Formats an error for the lease status. The store's address is removed, because storage nodes can read that status.
 pub(super) fn describe(subscription: &Subscription, error: &DomainError) -> String {
     let DomainError::Origin { reason } = error else { return error.to_string() };
     match subscription.destination.address().split_once("://") {

@@ -84,7 +84,7 @@ impl ImportGuard for Unguarded {
     }
 }
 
-/// The object gets its former `ETag`, so replication does not upload it again.
+/// Restores the replica's current object into the bucket. It keeps its original `ETag`, so that replication does not upload it again.
 async fn restore_object(replica: &Replica, key: &str) -> Result<u64, DomainError> {
     let Replica { gateway, copier, .. } = replica;
     let ours = copier.head(key).await?;
@@ -114,7 +114,7 @@ async fn restore_object(replica: &Replica, key: &str) -> Result<u64, DomainError
     Ok(theirs.size)
 }
 
-/// The `ETag` that a copy had here. Its mark is ignored if something has rewritten the content and kept the metadata.
+/// A copy's original local `ETag`, from its `SOURCE` header. The header is ignored if the content was rewritten with the metadata unchanged.
 fn original_etag(copy: &RemoteHead) -> &str {
     let mark = copy.head.metadata().header(SOURCE).and_then(|mark| mark.split_once(':'));
     let mark = mark.filter(|(sent, _)| copy.md5.is_none_or(|md5| hex::encode(md5) == *sent));

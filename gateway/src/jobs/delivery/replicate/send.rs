@@ -1,8 +1,8 @@
 //! Replicates one key: first the versions that events have named, then whatever the key holds now.
 //!
-//! After it has written to the replica, it reads the key again. Two gateways may send at once, and the older object may arrive
-//! last; only its sender can notice that, and it may crash first. So a job whose worker has ended only repairs what it has written.
-//! A job may delegate that repair to the key's next job, but does it itself if the worker ends before that job is done.
+//! After writing to the replica, a job reads the local key again (the *second read*). Two gateways may send concurrently, and the older object may
+//! arrive last. Only its sender can detect this, and may crash before doing so. A job whose worker has stopped therefore only repairs its own stale
+//! writes. It may delegate the repair to the key's next job, but takes it back if the worker stops before that job is done.
 
 use super::evidence::Evidence;
 use super::queue::Job;
@@ -21,7 +21,7 @@ const MAX_ROUNDS: usize = 3;
 /// How often, and at what interval, a job looks for the event of a change that it has noticed.
 const EVENT_CHECKS: u32 = 30;
 const EVENT_CHECK_INTERVAL: Duration = Duration::from_millis(100);
-/// Attempts of the second read. It outlasts a short outage, because the gateway may lose its lease and never retry the job.
+/// The attempt limit for the second read. It covers a short outage, because the gateway may lose its lease and never retry the job.
 const SECOND_READS: u32 = 60;
 const SECOND_READ_INTERVAL: Duration = Duration::from_secs(2);
 pub(super) const LEADING_SLASH: &str =
@@ -70,7 +70,7 @@ pub(super) async fn is_ambiguous(other: &dyn RemoteBucket, key: &str) -> Result<
     if !key.starts_with('/') || other.hayloft_bucket_id().await?.is_some() {
         return Ok(false);
     }
-    // A Hayloft cluster that refuses all requests sends no id either.
+    // Verify access with a listing, because a Hayloft cluster that rejects all requests also returns no bucket id.
     other.page("", &ListStart::Beginning, 1).await.map(|_| true)
 }
 
@@ -117,7 +117,7 @@ impl Replica {
         self.converge(key, current, is_new, &job.evidence, progress, worker).await
     }
 
-    /// Whether the replica's object is lost here, so that sending older versions again would destroy it.
+    /// Whether the replica holds the only copy of an object that was lost locally. Resending older versions would overwrite that copy.
     async fn has_only_copy(&self, key: &str, evidence: &Evidence) -> Result<bool, DomainError> {
         let Some(theirs) = self.copier.other.head(key, None).await? else { return Ok(false) };
         let (ours, theirs) = (self.read(key, false).await?, theirs.head.version);
@@ -286,8 +286,8 @@ impl Replica {
     }
 }
 
-/// Waits for the event of a change. Its job then sends the change once, and versions in their order. A write that was never
-/// acknowledged may have no event.
+/// Waits briefly for a change's event to queue another job for the key, and returns whether it did. Deferring to that job avoids duplicate uploads
+/// and keeps versions in order. A write that was never acknowledged may have no event.
 async fn event_arrives(worker: &impl WorkerHandle, key: &str) -> bool {
     for _ in 0..EVENT_CHECKS {
         if worker.has_successor(key) {

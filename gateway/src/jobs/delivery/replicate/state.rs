@@ -24,7 +24,7 @@ pub(super) enum Reason {
     Gap,
     /// The destination bucket was missing or had been emptied.
     ReplicaLost,
-    /// More objects have failed than the record can name.
+    /// More objects have failed than the record can list.
     Retry,
     Weekly,
 }
@@ -33,10 +33,10 @@ pub(super) enum Reason {
 pub(super) struct Comparison {
     pub(super) reason: Reason,
     pub(super) started_ms: u64,
-    /// Everything before it has been compared and sent. `None`: nothing has.
+    /// Everything before this position has been compared and sent. `None` at the start.
     pub(super) position: Option<Position>,
     pub(super) objects: u64,
-    /// Counts towards [`State::extra`].
+    /// The replica-only objects found so far. Becomes [`State::extra`] when the comparison ends.
     pub(super) extra: u64,
 }
 
@@ -57,11 +57,11 @@ pub(super) struct State {
     pub(super) is_used: bool,
     /// Objects that only the replica has although deletions are replicated, because no client's deletion is on record.
     pub(super) extra: u64,
-    /// The reason for each key.
+    /// The keys that could not be replicated, each with its error message.
     failed: BTreeMap<String, String>,
     /// Failures that did not fit into `failed`. An object may be counted more than once.
     unnamed: u64,
-    /// Comparisons in a row that have ended with such failures.
+    /// The number of consecutive comparisons that ended with `unnamed` above zero.
     failed_runs: u32,
     pub(super) skipped_versions: u64,
     pub(super) skipped_encrypted: u64,
@@ -142,7 +142,7 @@ impl State {
         self.failed.contains_key(key)
     }
 
-    /// Whether the key may be unsent, although no event waits for it.
+    /// Whether the replica may lack the key even though no event is pending for it.
     pub(super) fn may_lack(&self, key: &str) -> bool {
         let is_catching_up =
             self.comparison.as_ref().is_some_and(|comparison| comparison.reason != Reason::Weekly);

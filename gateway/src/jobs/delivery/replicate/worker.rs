@@ -31,7 +31,7 @@ const SAVE_INTERVAL: Duration = Duration::from_secs(1);
 /// How often the rules are read again and, while jobs fail, the store is probed.
 const CHECK_INTERVAL: Duration = Duration::from_secs(30);
 const CLEANUP_INTERVAL: Duration = Duration::from_secs(10);
-/// The pause before failed objects are retried doubles from the first of these to the second.
+/// The initial and maximum delay of the exponential backoff for failed objects.
 const FIRST_RETRY: Duration = Duration::from_mins(1);
 const MAX_RETRY: Duration = Duration::from_hours(1);
 
@@ -51,7 +51,7 @@ pub(super) struct Shared {
     read: Vec<Cursor>,
     /// The number of failures in a row, and the last error.
     errors: BTreeMap<Activity, (u32, String)>,
-    /// The keys whose last job has left an outdated object in the replica. Its task repairs that if the sender is dropped.
+    /// The keys whose last job left an outdated object in the replica. Dropping a key's sender makes that job's task repair the object.
     outdated: BTreeMap<String, oneshot::Sender<()>>,
 }
 
@@ -169,7 +169,7 @@ impl<'a> Replicator<'a> {
         }
     }
 
-    /// The value of a result. An error is published, and followed by a pause that grows with the activity's failures.
+    /// Returns the value on success. On failure, publishes the error, backs off according to the activity's failure count, and returns `None`.
     pub(super) async fn or_back_off<T>(
         &self,
         activity: Activity,
@@ -190,7 +190,7 @@ impl<'a> Replicator<'a> {
         None
     }
 
-    /// A bucket that is created again lacks everything that was sent. The comparison fails and waits until it exists.
+    /// Restarts the full copy if the destination bucket is missing, because it will be empty once recreated. The comparison retries until then.
     fn note_missing_bucket(&self, state: &mut State, error: &DomainError) {
         if is_bucket_missing(error) {
             state.start_over(self.subscription.env.wall_millis());
@@ -260,7 +260,7 @@ impl<'a> Replicator<'a> {
         }
     }
 
-    /// The task outlives the worker: an upload that has begun must be followed by its second read.
+    /// Runs a job in a task that can outlive the worker, because every upload must be followed by a check that the object is still current.
     fn spawn_job(&self, key: String, mut job: Job) -> oneshot::Receiver<Finished> {
         let (replica, worker) = (self.replica.clone(), Arc::downgrade(&self.shared));
         let (sender, receiver) = oneshot::channel();
@@ -272,7 +272,7 @@ impl<'a> Replicator<'a> {
             let release = is_outdated.then_some(release);
             // If the worker is gone, its successor repeats the job.
             drop(sender.send(Finished { rest: job, progress, result, release }));
-            // That successor may be done with the key already, and would never see what this job wrote after it.
+            // Repair a stale write here: the next worker may already have finished this key, and would not notice the write.
             if is_outdated
                 && released.await.is_err()
                 && let Err(error) = replica.repair(&key, &sent, &worker).await
@@ -326,7 +326,7 @@ impl<'a> Replicator<'a> {
                 tracing::debug!(bucket, key, %error, "cannot replicate an object; will retry");
                 return;
             }
-            // A retry sends only the current object, which is usually the last of them.
+            // Count all versions but one as skipped: a retry sends only the current object, which is usually the last version.
             state.skipped_versions += versions.saturating_sub(1);
         }
         tracing::warn!(bucket, key, %error, "cannot replicate an object; the others continue");
@@ -369,7 +369,8 @@ impl<'a> Replicator<'a> {
                 if rules_id(&settings) != state.rules {
                     return Ok(());
                 }
-                // Only a comparison sends an object that the replica has lost, and its expiry waits for that.
+                // Deferred expirations may be waiting for objects that the replica has lost. Enable the weekly comparison, as nothing else resends
+                // them.
                 state.is_written |= deferred_expirations(&settings) > 0;
             }
             if self.error().is_some() {
