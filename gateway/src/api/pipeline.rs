@@ -29,7 +29,7 @@ pub trait Api: Send + Sync + 'static {
     /// Finds the operation.
     fn find(&self, head: &Head) -> Result<Self::Operation, Self::Failure>;
 
-    /// Its name in metrics.
+    /// The operation's name in metrics.
     fn name(operation: &Self::Operation) -> &'static str;
 
     /// The name of the bucket that a request is about.

@@ -42,7 +42,7 @@ pub struct WithSts<H> {
 impl<H: Handler> WithSts<H> {
     /// `auth` is the S3 API's authentication configuration.
     pub fn new(s3: H, gateway: Arc<Gateway>, env: Env, auth: &AuthConfig) -> Self {
-        // The action and its policy are in the body, which version 2 does not sign.
+        // Signature version 2 is disabled, because it does not sign the body, which holds the action and its policy.
         Self { s3, gateway, env, auth: AuthConfig { service: "sts", version_2: false, ..auth.clone() } }
     }
 
@@ -61,7 +61,7 @@ impl<H: Handler> WithSts<H> {
             }
             text.extend_from_slice(&piece);
         }
-        // Except for S3, clients sign the body's hash without sending it.
+        // For services other than S3, clients sign the body's hash without sending it.
         let hash = HeaderValue::from_str(&auth::sigv4::sha256_hex(&text)).ok();
         parts.headers.remove("x-amz-content-sha256");
         parts.headers.extend(hash.map(|hash| (http::HeaderName::from_static("x-amz-content-sha256"), hash)));

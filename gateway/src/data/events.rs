@@ -32,7 +32,7 @@ const DEDUP_WINDOW_MS: u64 = 60_000;
 pub struct Events {
     env: Env,
     queue: Mutex<VecDeque<(String, Event)>>,
-    /// Held during a flush. Holds the time of the last expiry.
+    /// Held during a flush. Stores when expired events were last deleted.
     writing: tokio::sync::Mutex<Option<Duration>>,
 }
 
@@ -93,7 +93,7 @@ impl Events {
     /// Lists events, newest first, optionally from where an earlier page ended.
     ///
     /// An event's position is its time and a suffix. That is also its key, except for observations, which are all stored at the start of their
-    /// minute. Those of the minute in which the page ends are therefore read separately.
+    /// minute. Observations (recorded by `seen`) from the page's last minute are therefore read separately.
     pub async fn list(&self, items: &Items, before: Option<&str>, limit: usize) -> ItemResult<EventList> {
         let limit = limit.max(1);
         let all = K2vSearch { partition_key: PARTITION.into(), reverse: true, ..K2vSearch::default() };

@@ -20,7 +20,7 @@ pub enum Payload {
     /// Its SHA-256 is part of the signature.
     Hashed([u8; 32]),
     Unsigned,
-    /// In the aws-chunked encoding; `signer` checks each chunk. With trailers if `trailers`.
+    /// In the aws-chunked encoding; `signer` checks each chunk. `trailers` is true if trailing headers follow the last chunk.
     Chunked {
         signer: Option<ChunkSigner>,
         trailers: bool,

@@ -81,7 +81,7 @@ impl<'a> UnverifiedToken<'a> {
             return None;
         };
         let session: Session = serde_json::from_slice(&BASE64.decode(text).ok()?).ok()?;
-        // The holder of a key can make tokens without STS.
+        // Check the policy size here too, because a key's holder can create tokens without going through STS.
         (session.policy.len() <= MAX_POLICY).then_some(Self { session, text, mac })
     }
 

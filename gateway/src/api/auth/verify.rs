@@ -175,7 +175,7 @@ pub async fn authenticate(
     let in_header = request.headers.contains_key(AUTHORIZATION);
     let in_query = presigned::is_presigned(request.query);
     if config.version_2 && presigned::is_version_2(request.query) && (in_header || in_query) {
-        // Its parameters stand for headers, which the other signature may not cover.
+        // The parameters of a version 2 URL are treated as headers, which the request's second signature may not cover.
         return Err(AuthError::TwoMechanisms);
     }
     if config.version_2

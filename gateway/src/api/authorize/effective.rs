@@ -16,16 +16,16 @@ use std::cell::RefCell;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-/// The maximum number of regions examined per action. It bounds the work that a bucket's owner can cause with a long policy.
+/// The maximum number of regions (sets of objects that the policy distinguishes) examined per action. Bounds the cost of a long policy.
 const MAX_REGIONS: usize = 64;
-/// Added to a grant's conditions if the policy has more regions than that.
+/// Added to a grant's conditions if the policy reaches `MAX_REGIONS`.
 const TOO_MANY_REGIONS: &str = "the object key";
 
 const GET: Action = Action { name: "s3:GetObject", right: Right::Read };
 const PUT: Action = Action { name: "s3:PutObject", right: Right::Write };
 const DELETE_VERSION: Action = Action { name: "s3:DeleteObjectVersion", right: Right::Write };
 
-/// The operations that are reported. Within a group, the others are mentioned only where they go beyond the first.
+/// The reported operations, in groups. Later operations in a group are listed only for access that the first does not cover.
 const OPERATIONS: [&[(&str, Action)]; 4] = [
     &[
         ("read", GET),
@@ -74,7 +74,7 @@ fn covers(wide: &AccessGrant, narrow: &AccessGrant) -> bool {
         && (narrow.create_only || !wide.create_only)
 }
 
-/// How one region is allowed.
+/// The conditions under which access to one region is allowed, and the source of the grant.
 struct Outcome {
     conditions: Vec<String>,
     create_only: bool,
@@ -86,7 +86,7 @@ fn rank(outcome: Option<&Outcome>) -> Option<(bool, bool)> {
     outcome.map(|outcome| (!outcome.create_only, outcome.conditions.is_empty()))
 }
 
-/// One caller and one action.
+/// Simulates requests by one caller for one action.
 struct Probe<'a> {
     access: &'a CallerAccess,
     request: AccessRequest,

@@ -68,7 +68,7 @@ struct Decision {
     snapshot_ms: Option<u64>,
     version: Option<VersionName>,
     existing_tags: Vec<Tag>,
-    /// Set until the object's ACL has allowed the request, if nothing else does.
+    /// True while only the object's ACL can allow the request and that check has not passed yet.
     awaits_acl: AtomicBool,
 }
 
@@ -272,8 +272,8 @@ impl Decision {
             }
         }
         let Some(key) = request.object.as_deref().filter(|_| self.needs_tags(request)) else { return Ok(()) };
-        // An origin doesn't send tags with the object, so the object is fetched first; but not for a caller whom only
-        // its ACL could allow.
+        // A migration origin does not return tags on a read, so copy the object locally first. Skip the copy if only
+        // the object's ACL could authorize this caller.
         let query =
             PolicyQuery { key: request.requester.key_id(), action: request.action.name, object: None };
         if request.action.right.is_in(self.access.given) || self.access.rules.policy_could_allow(&query) {

@@ -139,7 +139,7 @@ pub struct AccessRequest {
     /// The bucket and key that a copy reads.
     pub copy_source: Option<(String, String)>,
     /// The operation reads the object and passes it to [`super::Permit::check_object`] before it does anything else with it.
-    /// Then an object's ACL costs no round trip.
+    /// Checking the object's ACL then needs no extra round trip.
     pub checks_object: bool,
     /// The operation adds a part to a multipart upload, or completes it.
     pub continues_upload: bool,
@@ -169,7 +169,7 @@ impl AccessRequest {
         }
     }
 
-    /// Whether it creates an object regardless of what exists under the key.
+    /// Whether the request creates an object regardless of what exists under the key.
     pub(super) fn overwrites(&self) -> bool {
         let has = |wanted: ConditionKey| self.values.iter().any(|(condition, _)| *condition == wanted);
         self.values

@@ -34,7 +34,7 @@ pub type K2vApi = Pipeline<K2v>;
 
 pub struct K2v {
     gateway: Arc<Gateway>,
-    /// Ends polls.
+    /// Cancelled on shutdown to end waiting polls.
     stop: CancellationToken,
 }
 
@@ -78,7 +78,7 @@ impl Api for K2v {
             let requester = Requester::new(caller, &head.headers, &info, now_secs);
             let access = AccessRequest::new(requester, &target.bucket, operation.action());
             if access.snapshot.is_some() {
-                // Items have no versions.
+                // K2V items have no versions, so they cannot be read from a snapshot.
                 return Err(DomainError::NoSuchBucket { name: target.bucket }.into());
             }
             let permit =

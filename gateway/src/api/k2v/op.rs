@@ -126,7 +126,7 @@ impl Call<'_> {
         item_response(item, format)
     }
 
-    /// Runs a poll, ending it on shutdown. Releases the request slot if it `waits`.
+    /// Runs a poll, ending it on shutdown. If `waits` is true, releases the request slot first.
     async fn run_poll<T, E: Into<K2vFailure>>(
         &self,
         request: &K2vRequest,

@@ -177,7 +177,7 @@ impl RequestBuilder<'_> {
         }
     }
 
-    /// Only `If-None-Match: *` rules out an overwrite, which is what policies use that key for.
+    /// Adds the write preconditions. Policies see `If-None-Match` only if it is `*`, because they use it to forbid overwrites.
     fn write_conditions(&mut self) -> S3Result<()> {
         if text_of(self.headers, "if-none-match")? == Some("*") {
             self.value(ConditionKey::Header("if-none-match"), "*");
@@ -185,7 +185,7 @@ impl RequestBuilder<'_> {
         self.etag_conditions()
     }
 
-    /// A condition on the `ETag` tests a guess of the object's content, so it is a read.
+    /// Requires read permission for an `ETag` condition, because the result can confirm a guess of the object's content.
     fn etag_conditions(&mut self) -> S3Result<()> {
         let names_etag = |name: HeaderName| self.headers.get_all(name).iter().any(|value| value != "*");
         if names_etag(header::IF_MATCH) || names_etag(header::IF_NONE_MATCH) {

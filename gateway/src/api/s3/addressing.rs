@@ -66,7 +66,7 @@ pub(super) fn has_object_metadata(headers: &HeaderMap) -> bool {
     headers.keys().any(|name| name.as_str().starts_with("x-amz-meta-"))
 }
 
-/// Advice, if the first label of `host` is a bucket other than `addressed` on which `key` has rights. Other buckets stay concealed.
+/// Returns a hint if the host name starts with a different bucket than the path. Only reveals buckets that the key has rights on.
 pub(super) async fn hint(
     gateway: &Gateway,
     key: Option<&KeyRow>,

@@ -8,7 +8,7 @@ use hayloft_common::schema::feed::Cause;
 /// Marks a write replicated from another cluster. Such writes are not replicated further, which prevents loops.
 pub(super) const REPLICA: &str = "x-hayloft-replica";
 
-/// The cause of the writes of `request`, which the client sent as `operation`.
+/// Builds the change feed's record of a request. `operation` is the name of the operation that the client called.
 pub(super) fn of(operation: &str, request: &S3Request) -> S3Result<Cause> {
     let requester = &request.requester;
     let is_replica = match request.header(REPLICA)? {

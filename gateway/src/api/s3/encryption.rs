@@ -119,7 +119,7 @@ impl Requested {
         self.source.as_ref().map(|sent| &sent.key)
     }
 
-    /// The mode of a new object, with the bucket's `rule` for what the request leaves out. `None` also for SSE-C.
+    /// The encryption mode of a new object; the bucket's `rule` supplies defaults. `None` if no mode is set, or for SSE-C.
     pub(super) fn managed_mode(&self, rule: &EncryptionRule) -> S3Result<Option<Encryption>> {
         let default = rule.default.as_ref().filter(|_| self.customer.is_none());
         let algorithm = self.method.as_ref().or(default).map(|method| method.algorithm);
@@ -206,7 +206,7 @@ pub(super) fn upload_error(error: DomainError) -> S3Error {
     S3Error::invalid_request(text)
 }
 
-/// Most clients show only an error's message, so that names the header too.
+/// An invalid-header error. The message includes the header name, because most clients show only the message.
 fn must_be(header: &str, value: &str, expected: &str) -> S3Error {
     S3Error::argument(header, value, format!("The header {header} must be {expected}."))
 }

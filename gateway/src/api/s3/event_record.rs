@@ -60,7 +60,7 @@ struct Identity {
 struct RequestParameters {
     #[serde(rename = "sourceIPAddress")]
     address: String,
-    /// Only for MinIO, like `region`.
+    /// This field and `region` are set only in the MinIO dialect.
     #[serde(rename = "principalId", skip_serializing_if = "Option::is_none")]
     principal_id: Option<String>,
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -188,7 +188,7 @@ pub fn event(source: &Source<'_>, name: EventName, event: &Event) -> Message {
     Message { event_name: name.as_str(), key: format!("{}/{}", source.bucket, change.key), records: [record] }
 }
 
-/// It has the shape of an event with an empty key, so that a consumer's parser accepts it.
+/// Builds the message that reports dropped events. It looks like an event with an empty key, so that a consumer's parser accepts it.
 pub fn gap(source: &Source<'_>, gap: &Gap, now_ms: u64) -> Message {
     let period = Period { from: write_iso(gap.from / 1000), to: write_iso(gap.to / 1000) };
     let mut record = Record { gap: Some(period), ..Record::new(source, GAP, now_ms, &Cause::default()) };
@@ -237,7 +237,7 @@ impl Message {
                 return Ok(());
             }
         };
-        // New tags change only the stamp. A new upload of the same content also changes the time.
+        // Retagging changes the object's stamp but not its modification time. Uploading the same content again changes both.
         let is_same_write = head.stamp == event.stamp || head.version.modified_ms <= event.time_ms;
         if is_same_write && head.version.etag == change.etag {
             // HEAD shows the user metadata of an SSE-C object only to the holder of its key.

@@ -37,7 +37,7 @@ impl FeedReaders {
         Self { env, shared: Mutex::default(), kept_batches: Arc::new(Semaphore::new(KEPT_BATCHES)) }
     }
 
-    /// The events of a shard after the cursor `after` that `filter` selects, in small batches. `opened` is the cursor that
+    /// Streams a shard's events that match `filter`, resuming from the cursor `after`, in small batches. `opened` is the cursor that
     /// opening the feed returned. Failed reads are retried.
     pub(super) fn follow(
         &self,
@@ -166,7 +166,7 @@ struct Follower {
     shared: Arc<SharedReader>,
     /// The last [`Recent::rewind`] that the listener knows of.
     rewind: Option<Arc<Batch>>,
-    /// The client's cursor lies beyond the end of the feed. A reader of its own reports that as a gap.
+    /// The client's cursor lies beyond the end of the feed. The listener then uses a private reader, which reports this as a gap.
     is_ahead: bool,
     /// A partly delivered batch from the listener's own reader.
     kept: Option<(Batch, OwnedSemaphorePermit)>,
@@ -217,7 +217,7 @@ impl Follower {
     }
 }
 
-/// The first of the selected events of `batch` that follow the cursor `after`, with the gap if `after` has not passed it.
+/// Returns the next chunk of matching events past the cursor. Includes the batch's gap unless the cursor has already passed it.
 fn piece_of(batch: &Batch, after: Cursor, filter: &EventFilter) -> Batch {
     let is_new = |date: u64| after.generation != batch.cursor.generation || date > after.date;
     let mut piece = Batch {

@@ -52,7 +52,7 @@ const NOT_HEADERS: [&str; 8] = [
     "x-amz-signature",
     "x-amz-trailer",
 ];
-/// Headers of the POST request itself that are kept. No signature covers them, so each can only make the write fail.
+/// Headers of the POST request itself that are kept. No signature covers them, so only headers that can at most fail the write are listed.
 const FORWARDED_HEADERS: [&str; 3] = ["if-match", "if-none-match", "x-amz-expected-bucket-owner"];
 
 /// The data for a form's response.

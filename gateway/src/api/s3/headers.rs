@@ -26,7 +26,7 @@ pub const LOCK_UNTIL: &str = "x-amz-object-lock-retain-until-date";
 pub const LOCK_HOLD: &str = "x-amz-object-lock-legal-hold";
 /// The object's website redirect.
 pub const REDIRECT: &str = "x-amz-website-redirect-location";
-/// In the response to HeadBucket, so that a migration can tell when a bucket is given itself as its origin.
+/// Returned by HeadBucket, so that a migration can detect that its origin and destination are the same bucket.
 pub const BUCKET_ID: &str = "x-hayloft-bucket-id";
 /// The groups that an ACL can name.
 pub const ALL_USERS: &str = "http://acs.amazonaws.com/groups/global/AllUsers";

@@ -117,7 +117,7 @@ impl S3 {
 pub struct RoutedRequest {
     row: &'static Row,
     target: Target,
-    /// With the parameters of a presigned URL that stand for headers, if there are any.
+    /// The request headers merged with those in a presigned URL's query. `None` if the query has none.
     headers: Option<HeaderMap>,
 }
 

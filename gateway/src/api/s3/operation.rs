@@ -27,7 +27,7 @@ pub struct Operation {
     pub name: &'static str,
     pub method: &'static str,
     pub level: Level,
-    /// The query parameters (`name`, or `name=value`) of which any selects it.
+    /// The query parameters (`name`, or `name=value`) that select this operation. One match is enough.
     pub selected_by: &'static [&'static str],
     /// Required headers (`name`, or `name=value prefix`).
     pub with: &'static [&'static str],
@@ -79,7 +79,7 @@ impl Operation {
         format!("{verb} the bucket \"{bucket}\" with {}", self.name)
     }
 
-    /// For object writes: whether it creates the object, or only prepares an upload.
+    /// `Some(true)` if the operation creates an object, `Some(false)` if it starts an upload or adds a part, otherwise `None`.
     pub fn creates(&self) -> Option<bool> {
         let prepares = ["CreateMultipartUpload", "UploadPart", "UploadPartCopy"];
         (self.action == "s3:PutObject").then(|| !prepares.contains(&self.name))

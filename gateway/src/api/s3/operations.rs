@@ -37,7 +37,7 @@ const STORAGE_OPTIONS: &[UnsupportedHeader] = &[
 ];
 const CUSTOMER_KEY: &[UnsupportedHeader] = &[unsupported("x-amz-server-side-encryption-customer-*")];
 const SOURCE: &[UnsupportedHeader] = &[unsupported("x-amz-copy-source-server-side-encryption-customer-*")];
-/// Ignoring it would replace the whole object with a fragment.
+/// Ignoring `Content-Range` on a write would replace the whole object with a fragment.
 const RANGE: &[UnsupportedHeader] = &[unsupported("content-range")];
 const OFFSET: &[UnsupportedHeader] = &[unsupported("x-amz-write-offset-bytes")];
 const DATES: &[UnsupportedHeader] = &[unsupported("if-modified-since"), unsupported("if-unmodified-since")];
@@ -258,7 +258,7 @@ const fn of_setting(
     Row { operation, function }
 }
 
-/// The action that deletes a setting. It is the one that puts it, except for the website.
+/// The policy action needed to delete a setting: the same as to put it, except for the website configuration.
 const fn to_delete(put: &'static str) -> &'static str {
     if matches!(put.as_bytes(), b"s3:PutBucketWebsite") { "s3:DeleteBucketWebsite" } else { put }
 }

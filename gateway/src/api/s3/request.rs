@@ -36,7 +36,7 @@ pub struct S3Request {
     pub object: String,
     /// Without the parameters of a presigned URL.
     pub query: Query,
-    /// With the parameters of a presigned URL that stand for headers.
+    /// Includes the headers that a presigned URL carries as query parameters.
     pub headers: HeaderMap,
     /// `https://host/path`, for `Location`.
     pub url: String,
@@ -84,7 +84,7 @@ impl S3Request {
         })
     }
 
-    /// The size of a page: `name`, at most 1,000.
+    /// The page size from the query parameter `name`, capped at 1,000.
     pub fn page(&self, name: &str) -> S3Result<usize> {
         let wanted = self.number(name)?.unwrap_or(MAX_LIST_PAGE as u64);
         if wanted > u64::from(i32::MAX as u32) {
@@ -238,7 +238,7 @@ impl S3Request {
     }
 }
 
-/// The body, with an error as soon as it is too long, or at its end if it is too short.
+/// Wraps the body so that it fails as soon as it is too long, or at its end if it is too short.
 fn limit_size(mut body: Body, sizes: RangeInclusive<u64>) -> Body {
     let (mut received, mut has_ended) = (0, false);
     let wrong = |fault, reason: &str| Some(Err(BodyError { fault, reason: reason.to_owned() }));

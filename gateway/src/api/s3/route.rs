@@ -15,7 +15,7 @@ use http::{HeaderMap, Method};
 /// The parameter that selects the listen call. Clients repeat it for each event name.
 const EVENTS: &str = "events";
 
-/// Finds the operation. `query` without the parameters of a presigned URL.
+/// Finds the operation. `query` must not include the parameters of a presigned URL.
 pub(super) fn route(
     method: &Method,
     level: Level,

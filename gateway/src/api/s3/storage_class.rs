@@ -13,7 +13,7 @@ pub(super) fn requested(headers: &HeaderMap) -> S3Result<Option<StorageClass>> {
 
 pub(super) fn parse(value: &HeaderValue) -> S3Result<StorageClass> {
     match value.as_bytes() {
-        // MinIO accepts the other two, and some programs always send them.
+        // MinIO accepts `REDUCED_REDUNDANCY` and an empty value, and some programs always send them.
         b"STANDARD" | b"REDUCED_REDUNDANCY" | b"" => Ok(StorageClass::Standard),
         b"STANDARD_IA" => Ok(StorageClass::Coded),
         b"ONEZONE_IA"

@@ -1,4 +1,4 @@
-//! Header validation: an unsupported header that would change what an operation does is rejected by name, before anything is stored.
+//! Rejects unsupported headers that would change what an operation does, before anything is stored. The error names the header.
 //!
 //! All other headers pass. SDKs and proxies add their own to every request, and S3 ignores unknown headers and those of other operations.
 //! Rejecting them would break every application that uses such an SDK.

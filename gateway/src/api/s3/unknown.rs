@@ -10,7 +10,7 @@ use parking_lot::Mutex;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-/// Limits metric cardinality, because clients choose the names. The rest count as `other`.
+/// The maximum number of distinct names in the metric, because clients choose them. Further names count as `other`.
 const MAX_NAMES: usize = 100;
 const MAX_NAME_LEN: usize = 64;
 

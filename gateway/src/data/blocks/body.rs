@@ -67,7 +67,7 @@ pub struct BodyChecks {
     /// `Content-MD5`.
     pub md5: Option<[u8; 16]>,
     pub checksum: Option<ChecksumRequest>,
-    /// The key to encrypt the body with (SSE-C). It must be the one of the object's or the upload's metadata.
+    /// The key to encrypt the body with (SSE-C). It must match the key check in the object's or the upload's metadata.
     pub customer_key: Option<CustomerKey>,
     /// The gateway itself supplies the body, which may exceed the limit of one PUT.
     pub is_internal: bool,

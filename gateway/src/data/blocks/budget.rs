@@ -18,10 +18,10 @@ const PAGE: usize = 4096;
 /// The memory budgets of a gateway.
 pub(crate) struct Memory {
     pub(crate) uploads: Budget,
-    /// For bodies that are known to fit in a row.
+    /// For uploads known to be small enough to store inline in a metadata row.
     pub(crate) small: Budget,
     pub(crate) downloads: Budget,
-    /// For XML bodies. Anonymous callers have their own, so that they can't hold what signed requests need.
+    /// For XML bodies. Anonymous callers have a separate budget, so that they cannot starve signed requests.
     pub(crate) documents: Budget,
     pub(crate) anonymous_documents: Budget,
 }
@@ -139,7 +139,7 @@ impl Budget {
 }
 
 impl Claim {
-    /// Splits off a claim for `bytes`, if it has as much.
+    /// Splits off a claim for `bytes`, if this claim is large enough.
     pub(crate) fn split(&mut self, bytes: usize) -> Option<Claim> {
         self.0.split(bytes.div_ceil(PAGE)).map(Claim)
     }

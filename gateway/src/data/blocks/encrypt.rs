@@ -70,7 +70,7 @@ impl Blocks {
         customer_key.is_some() || self.rows.store.is_encrypted()
     }
 
-    /// Whether a list has plain blocks that a new version must not have. A version's blocks are all encrypted or all plain.
+    /// Whether the list has plaintext blocks to encrypt before a new version can use them. A version never mixes both kinds.
     pub(crate) fn must_encrypt(&self, blocks: &[BlockEntry], customer_key: Option<&CustomerKey>) -> bool {
         blocks.iter().any(|block| block.key.is_none())
             && (self.encrypts(customer_key) || blocks.iter().any(|block| block.key.is_some()))
@@ -86,7 +86,7 @@ impl Blocks {
         BlockSecret { secret, customer_key: customer_key.cloned() }
     }
 
-    /// Encodes a small object for its row. The cluster's keys seal the whole row, so only a customer key needs a block.
+    /// Encodes a small object for its row. Cluster encryption covers the whole row, so only SSE-C needs an encrypted inline block.
     pub(crate) fn inline(&self, bytes: Vec<u8>, customer_key: Option<&CustomerKey>) -> ObjectData {
         if customer_key.is_none() {
             return ObjectData::Inline(bytes);

@@ -8,7 +8,7 @@
 //! block is never copied, a compressed one once; a block costs about five allocations. A block list in manifest rows is read in
 //! chunks, one round trip per GiB.
 //!
-//! An encrypted block is decrypted in place. If it was compressed first, it has no slices. A prefetch starts before the
+//! An encrypted block is decrypted in place. If it was compressed first, it must be fetched whole. A prefetch starts before the
 //! request's customer key is known, so it fetches the ciphertext, which is decrypted when it is needed.
 
 use super::Blocks;
@@ -154,7 +154,7 @@ impl Piece {
         self.entry.key.is_some_and(|key| key.is_masked())
     }
 
-    /// The stored bytes that hold this piece, as a piece of a block without a key.
+    /// Maps this piece to the range of stored bytes that contains it. The result has no key, so fetching it does not decrypt.
     fn stored(&self) -> Self {
         let Some(key) = self.entry.key else { return self.clone() };
         let entry = BlockEntry { hash: self.entry.hash, len: key.stored_len() as u32, key: None };
@@ -162,7 +162,7 @@ impl Piece {
         Self { entry, from: range.start, to: range.end }
     }
 
-    /// The bytes of this piece, from those of [`Piece::stored`].
+    /// Decrypts this piece from the stored bytes that [`Piece::stored`] selects.
     fn decrypt(&self, stored: Bytes) -> DomainResult<Bytes> {
         let Some(key) = self.entry.key else { return Ok(stored) };
         let range = self.from..self.to;
@@ -306,7 +306,7 @@ struct Download {
 
 impl Download {
     /// The next piece to fetch. `None` at the end, or if a manifest row is needed and the prefetched blocks should be delivered first. A large
-    /// window is not drained for that, because the link would be idle for two round trips.
+    /// window is not drained before the manifest read, because the link would be idle for two round trips.
     async fn next_piece(&mut self) -> DomainResult<Option<Piece>> {
         if let Some(piece) = self.deferred.take().or_else(|| self.plan.pop()) {
             return Ok(Some(piece));

@@ -2,8 +2,8 @@
 //! row.
 //!
 //! Each byte is copied once, from HTTP's chunks into the block's buffer, which already is the raw envelope; and once more each if
-//! the block is compressed or encrypted. That and hashing run in the blocking pool, digests in a separate task. Memory for the buffer
-//! and its stored form is claimed before a block is started. Bodies known to be small have their own budget, so they never
+//! the block is compressed or encrypted. Compression, encryption and hashing run in the blocking pool, digests in a separate task. Memory for the
+//! buffer and its stored form is claimed before a block is started. Bodies known to be small have their own budget, so they never
 //! queue behind large ones. A block costs two or three allocations, plus those of the RPC.
 //!
 //! Each block takes one round trip, and a window of them (`proto::transport::flow_control`) is in flight while the body arrives, so the upload
@@ -47,7 +47,7 @@ pub(crate) enum Content {
     /// In the row, in its stored encoding.
     Inline(ObjectData),
     Blocks(ReferencedBlocks),
-    /// In one block that is not sent yet: see [`Target::holds_back_block`].
+    /// In a single block that is not sent yet: see [`Target::holds_back_block`].
     SingleBlock(EncodedBlock),
 }
 

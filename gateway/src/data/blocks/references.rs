@@ -33,10 +33,10 @@ pub(crate) struct Referrer<'a> {
     pub(crate) class: StorageClass,
 }
 
-/// Blocks in order, durable, with references of one version; with manifest rows if more than `MAX_ROW_BLOCKS`.
+/// A version's ordered list of durably stored, referenced blocks. Lists longer than `MAX_ROW_BLOCKS` also have manifest rows.
 pub(crate) struct ReferencedBlocks {
     pub(crate) blocks: Vec<BlockEntry>,
-    /// No reference was written or renewed before this.
+    /// A lower bound on when each reference was last written or renewed.
     pub(crate) since: Moment,
 }
 
@@ -76,7 +76,7 @@ impl Blocks {
         Ok(self.write_references(referrer, blocks, RefPurpose::New(referrer.class)).await?)
     }
 
-    /// Raises the class of existing references. Nodes then need less of each block, so nothing has to be put again.
+    /// Moves existing references to a storage class that needs less of each block per node, so no block has to be rewritten.
     pub(crate) async fn raise_class(
         &self,
         referrer: Referrer<'_>,
@@ -111,7 +111,7 @@ impl Blocks {
         Ok(blocks.iter().filter(|entry| lacking.remove(&entry.hash)).copied().collect())
     }
 
-    /// Reads the `lacking` blocks and stores them whole on a write quorum. All references of `referenced` are renewed meanwhile.
+    /// Reads blocks that have too few shares (`lacking`) and stores full copies on a write quorum, renewing all references meanwhile.
     /// `Damaged` if a block is lost.
     pub(crate) async fn put_again(
         &self,
@@ -143,7 +143,7 @@ impl Blocks {
         self.put_block(referrer, entry.hash, hold(envelope, claim)).await
     }
 
-    /// Renews the references of an uncommitted version, which are fresh since `since`. Returns the time since which they are fresh now, or
+    /// Renews the references of an uncommitted version, last renewed at `since`. Returns the new renewal time, or
     /// `None` if the renewal should be retried soon. Fails if they are too old to continue.
     pub(super) async fn renew(
         &self,
@@ -239,7 +239,7 @@ impl Blocks {
         Ok(blocks)
     }
 
-    /// All blocks in the `chunks` manifest rows of a part. Its id is random, so no other block list can have it.
+    /// All blocks in the `chunks` manifest rows of a part. Needs no digest check: a part's random id identifies one block list.
     pub(crate) async fn read_part_manifests(
         &self,
         version: VersionId,
@@ -263,8 +263,8 @@ impl Blocks {
         Ok(referenced)
     }
 
-    /// As [`Blocks::adopt`], for a version that takes the blocks over from live references of the same class. It is exactly as safe as
-    /// those were, so no block is read or moved, and a lost block does not cause an error.
+    /// As [`Blocks::adopt`], for a version that takes the blocks over from live references of the same class. Redundancy is
+    /// unchanged, so no block is read or moved, and a lost block does not cause an error.
     pub(crate) async fn inherit(&self, referrer: Referrer<'_>, blocks: &[BlockEntry]) -> DomainResult<()> {
         let references = async { Ok(self.write_references(referrer, blocks, RefPurpose::Renewal).await?) };
         tokio::try_join!(references, self.write_manifest_if_long(referrer.version, blocks)).map(drop)

@@ -1,7 +1,7 @@
 //! Builds a new version from stored blocks: for copies, and for encrypting blocks that were stored in plaintext.
 //!
-//! A block that the version can use as it is only gets a reference. Parts of blocks, and plain blocks that must be encrypted, are read
-//! and stored again, within the window of uploads. That can take hours, so the version's references are renewed meanwhile.
+//! A block that can be reused unchanged only gets a reference. Parts of blocks, and plain blocks that must be encrypted, are read
+//! and stored again, under upload flow control. That can take hours, so the version's references are renewed meanwhile.
 
 use super::Blocks;
 use super::budget::hold;
@@ -50,7 +50,7 @@ fn plan(pieces: &[Piece], encrypt: bool) -> (Vec<Option<BlockEntry>>, Vec<Piece>
 
 impl Blocks {
     /// As [`Blocks::adopt`], but stores plain blocks again, encrypted, where [`Blocks::must_encrypt`] says so. The destination gets no
-    /// reference to those plain blocks, and must have none from before: nothing would ever delete it.
+    /// reference to those plain blocks, and must not already have one, because such a reference would never be deleted.
     pub(crate) async fn adopt_encrypted(
         self: &Arc<Self>,
         to: Destination<'_>,
@@ -76,7 +76,7 @@ impl Blocks {
     ) -> DomainResult<()> {
         let to = Destination { referrer: Referrer { version: new, ..old }, customer_key: None };
         let work = self.adopt_encrypted(to, referenced.blocks.clone());
-        // The old references may be all that keeps the plain blocks until they have been read.
+        // Keep renewing the old references: without them, the plaintext blocks could be garbage-collected before they are read.
         *referenced = self.while_renewing(old, referenced, work).await?;
         Ok(())
     }
@@ -134,7 +134,7 @@ impl Blocks {
         let mut window = self.use_link(Upload, MIN_PUT_WINDOW);
         let mut calls = FuturesOrdered::new();
         while blocks.len() < pieces.len() {
-            // The window drains before a renewal, which must cover every block that was begun, and may need their memory.
+            // Renew only with no transfers in flight: the renewal must cover every started block, and may need the transfers' memory.
             if calls.is_empty() && env.now() >= renew_at {
                 let referenced = [shared, blocks.as_slice()].concat();
                 let renewed = self.renew(to.referrer, &referenced, since).await?;
@@ -162,7 +162,7 @@ impl Blocks {
         Ok(ReferencedBlocks { blocks, since })
     }
 
-    /// Whether `piece` may start with `in_flight` others in flight. Their memory must be spare too, as they may not have claimed it yet.
+    /// Whether another rewrite may start. Also requires spare memory for those in flight, which may not have claimed theirs yet.
     fn can_rewrite(&self, window: &Transfer, in_flight: usize, piece: &Piece) -> bool {
         let bytes = piece.memory();
         let all = (in_flight + 1) * bytes;

@@ -268,8 +268,8 @@ impl Control {
         for name in row.names() {
             self.release_name(row.id, &name).await?;
         }
-        // The only plain write of a bucket's row. Nodes distinguish it from a replicated copy, and need it as evidence before they delete late
-        // objects.
+        // The only write of a bucket row that is a put rather than a merge. Nodes distinguish it from a replicated copy, and require it
+        // as proof of the bucket's deletion before they delete objects that arrive late.
         let tombstone = row_bytes(&BucketRow { deleted: true, ..row.clone() });
         let place = place_of(&control_partition_key(TableId::Bucket));
         self.rows.write_put(place, Stamp::ZERO, |_| vec![tombstone.clone()]).await?;
@@ -345,7 +345,7 @@ impl Control {
     }
 }
 
-/// The error for `key` when it requests a name that bucket `id` already has.
+/// The error for creating a bucket whose name is taken. It depends on whether the access key owns the existing bucket.
 fn name_taken(key: &KeyRow, id: BucketId, name: &str) -> DomainError {
     let name = name.to_owned();
     if key.buckets.get(&id).is_some_and(|p| p.value.owner) {

@@ -1,4 +1,4 @@
-//! Which server-side encryption the cluster can truthfully confirm, and a bucket's default.
+//! Checks which server-side encryption algorithms the cluster provides, and reads a bucket's default encryption.
 
 use super::Control;
 use crate::data::error::DomainResult;

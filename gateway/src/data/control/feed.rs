@@ -19,7 +19,7 @@ const STALL_TIME: Duration = Duration::from_secs(6);
 const DRAIN_INTERVAL: Duration = Duration::from_millis(250);
 
 impl Control {
-    /// Opens the feeds of all index shards, and returns their present positions. The record is written first, because a feed without one
+    /// Opens the feeds of all index shards, and returns their present positions. Stores the `FeedRecord` first: a feed without one
     /// would never be trimmed.
     pub async fn open_feed(&self, bucket: BucketId) -> Result<Vec<Cursor>, DomainError> {
         let (row, settings) = tokio::try_join!(self.bucket_row(bucket), self.read_settings(bucket))?;

@@ -54,7 +54,7 @@ impl Settings {
             return Ok(VersioningMode::Enabled);
         }
         Ok(match self.get::<Versioning>()?.map(|versioning| versioning.status) {
-            // Deleted objects must not return from the origin. Delete markers persist, unlike tombstones.
+            // Write delete markers during a migration, so that deleted objects cannot reappear from the origin. Tombstones would expire.
             None if self.row.document(Origin::NUMBER).is_some() => VersioningMode::Suspended,
             None => VersioningMode::Unversioned,
             Some(VersioningStatus::Enabled) => VersioningMode::Enabled,

@@ -42,7 +42,7 @@ impl Control {
         Ok(if self.settings(id).await?.has_offline_reads() { OfflineReads::On } else { OfflineReads::Off })
     }
 
-    /// The row by which a bucket is read without a quorum. Fails unless the bucket has offline reads.
+    /// Adapts a bucket's row for reads without a quorum. Fails unless the bucket has offline reads enabled.
     pub(super) async fn for_offline_reads(&self, mut row: BucketRow) -> DomainResult<BucketRow> {
         if !self.settings(row.id).await?.has_offline_reads() {
             return Err(DomainError::unavailable(format!(
@@ -50,7 +50,7 @@ impl Control {
                 row.id
             )));
         }
-        // A monotonic read would have to write back what it returns.
+        // Disable monotonic reads, because they would have to write their result back to a quorum.
         row.monotonic_reads.value = false;
         Ok(row)
     }

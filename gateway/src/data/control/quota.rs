@@ -5,11 +5,11 @@
 //! by then.
 //!
 //! Far from the limit, a write needs no extra round trip: the gateway remembers the nodes' last count and adds what it has admitted since. One
-//! count covers an eighth (`usage::SHARE`) of the remaining quota, and is refreshed in the background well before that is used up, or when it
+//! count covers an eighth (`HEADROOM_DIVISOR`) of the remaining quota, and is refreshed in the background well before that is used up, or when it
 //! gets old. Beyond that a write waits for a new count, so counts become more frequent near the limit.
 //!
-//! A write is refused only on a count, quotas and current object that were all read after the request arrived. A write that
-//! does not grow the bucket is never refused. Writes in progress reserve their size; a write that only they block waits briefly
+//! Before refusing a write, the gateway rereads the usage, the quotas and the object being replaced. A write that
+//! does not grow the bucket is never refused. Writes in progress reserve their size; a write blocked only by those writes waits briefly
 //! for them to end. A single gateway therefore exceeds a quota only by as much as the nodes' counts lag. Several gateways can
 //! exceed it by what the others admit between two counts: each at most an eighth of the remaining quota that it last saw.
 
@@ -67,7 +67,7 @@ impl Control {
                 QuotaCheck::Undecided(n, used) => {
                     (self.rows.env.now().saturating_sub(arrived) < QUOTA_WAIT_TIMEOUT, n, used)
                 }
-                // A node that lags still counts what was removed a moment ago.
+                // Retry briefly, because a lagging node may still count data that was just deleted.
                 QuotaCheck::Exceeded(n, used) => (pause < 4 * PAUSE, n, used),
             };
             if may_change {

@@ -1,7 +1,7 @@
 //! Reads, writes and deletes bucket settings of every kind (`common::schema::setting`).
 //!
 //! Settings are read and cached together with the bucket's row. A request for a setting itself reads it from a quorum. A value
-//! that some member of the cluster is too old for is refused here, whichever API it came through. So is one that names
+//! is rejected here, for every API, if a cluster member's release is too old to support it, or if it names
 //! a target which the bucket may not use, or the coded class while erasure coding is off.
 
 use super::Control;
@@ -74,7 +74,7 @@ impl Control {
         self.require_to_replace(&stored.row, S::NUMBER, value.requirement())
     }
 
-    /// A setting that already needs the capability may still be changed: old gateways are no worse off, and an origin must be
+    /// Checks the new value's capability, unless the stored value already needs it: old gateways are no worse off, and an origin must be
     /// removable while one of them is connected.
     fn require_to_replace(
         &self,
@@ -85,7 +85,7 @@ impl Control {
         let Some(requirement) = needed else { return Ok(()) };
         let in_use = stored.document(number).and_then(|json| setting::requirement(number, json));
         let is_in_use = in_use.is_some_and(|in_use| in_use.capability == requirement.capability);
-        // Clients write all lifecycle rules at once, so a waiting transition must not block changes to the other rules.
+        // Clients write all lifecycle rules at once, so an existing transition must not block other changes while coding is off.
         let keeps_transitions = is_in_use && number == Lifecycle::NUMBER;
         if requirement.capability == Capability::Shares && !keeps_transitions {
             self.require_coding()?;

@@ -8,7 +8,7 @@ use hayloft_common::schema::index_partition_key;
 
 /// The most shards that a bucket gets by default. Every listing and every feed subscriber pays for each shard, even in an empty bucket.
 const MAX_DEFAULT_SHARDS: u16 = 16;
-/// The shard placements that are computed to choose one id. Each costs one short hash.
+/// The number of shard placements evaluated when choosing a bucket id. Each costs one short hash.
 const PLACEMENTS: u16 = 16_384;
 /// Keeps the precision of a node's load in integer division.
 const LOAD_SCALE: u64 = 1 << 24;
@@ -25,7 +25,7 @@ pub(super) fn check_count(shards: u16) -> DomainResult<()> {
 }
 
 /// The default number of shards. It is 1 where every node holds everything, and otherwise gives each node several, so that one
-/// more or less matters little.
+/// extra shard on a node causes little imbalance.
 pub(super) fn default_count(layout: &Layout) -> u16 {
     match layout.nodes.len().div_ceil(layout.parameters.replication_factor.max(1)) {
         0 | 1 => 1,

@@ -50,7 +50,7 @@ impl Control {
         Ok(snapshot)
     }
 
-    /// A name from the time: in seconds, or with milliseconds if that is taken.
+    /// Generates a snapshot name from its timestamp in seconds, adding milliseconds if that name is taken.
     async fn free_name(&self, bucket: BucketId, at_ms: u64) -> DomainResult<String> {
         let name = Snapshot::of("", at_ms).name;
         let is_free = self.read_snapshots(bucket).await?.named(&name).is_none();

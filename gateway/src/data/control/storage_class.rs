@@ -58,7 +58,7 @@ impl Control {
         if self.has_coding() { Ok(()) } else { Err(DomainError::CodingDisabled) }
     }
 
-    /// The class of a new object whose request names `requested`.
+    /// The class of a new object (the requested class, or else the bucket's default).
     pub(crate) async fn class_of_new(
         &self,
         bucket: BucketId,

@@ -117,7 +117,7 @@ impl Control {
         self.subscribers_changed.notify_one();
     }
 
-    /// Prepares the replacement of `stored` by `next`: checks the targets that `next` names, and starts its new subscribers.
+    /// Prepares a settings change: validates the targets in the new settings, and initializes the cursors of new subscribers.
     ///
     /// The future is boxed because it is recursive: opening the feed writes a record through `set_setting`.
     pub(super) fn subscribe<'a>(
@@ -134,7 +134,7 @@ impl Control {
                 && wanted != existing
                 && let Some(state) = next.row.documents.get_mut(&REPLICATION_STATE)
             {
-                // A new subscriber has missed changes, so it must not inherit the result of an earlier comparison.
+                // A new subscriber has missed changes, so it must not inherit the result of an earlier comparison with the replica.
                 self.overwrite(state, None);
             }
             if wanted.is_empty() {

@@ -1,6 +1,6 @@
 //! Admin tokens: stored like access keys, but with only a hash of their secret.
 //!
-//! The same table records console sign-outs, as rows that are deleted from the start. Release 0.2 stores and replicates such rows, and never
+//! The same table records console sign-outs, as rows created as tombstones. Release 0.2 stores and replicates such rows, and never
 //! mistakes one for a token.
 
 use super::Control;

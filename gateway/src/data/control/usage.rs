@@ -19,10 +19,10 @@ use tokio::sync::{Mutex as AsyncMutex, OwnedMutexGuard};
 
 /// The gateway admits up to `1 / HEADROOM_DIVISOR` of the remaining quota before it needs a new count.
 const HEADROOM_DIVISOR: i64 = 8;
-/// Objects and items, their bytes, and bytes of parts of unfinished uploads.
+/// Usage as three counters: the number of objects and K2V items, their bytes, and the bytes of unfinished multipart uploads.
 pub(crate) type Amount = [i64; 3];
 
-/// The limit on each, if any.
+/// The quota, if any, for each counter of an `Amount`.
 pub(super) type Limits = [Option<i64>; 3];
 
 pub(crate) fn plus(a: Amount, b: Amount) -> Amount {

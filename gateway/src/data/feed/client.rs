@@ -1,4 +1,4 @@
-//! A gateway's access to the feeds: their marks, cursors and leases, and the state that its writers have in common.
+//! The change feed client: watermarks (`Marks`), subscriber cursors, leases, and the state shared by this gateway's writers.
 
 use super::dates::Dates;
 use crate::data::error::DomainError;
@@ -18,7 +18,7 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
-/// How long a reader waits before it fences a date that it has seen. A write in flight for longer needs a second round trip.
+/// A reader's delay before it fences a timestamp (closes the feed up to it). A write in flight for longer needs a second round trip.
 const FENCE_DELAY: Duration = Duration::from_secs(1);
 
 /// The feeds of all buckets. A gateway has one instance.
@@ -35,7 +35,7 @@ pub struct Feed {
     holder: OnceLock<u64>,
 }
 
-/// What trimming depends on. While it stays the same, no events are scanned, so idle disks sleep.
+/// The inputs of a trim. If they have not changed, the scan of events is skipped, so that idle disks can spin down.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct TrimInputs {
     pub(super) newest: u64,
@@ -84,14 +84,14 @@ impl Feed {
         self.open_above(shard, Marks::default()).await
     }
 
-    /// As [`Feed::open`], for a caller that has seen marks which may be on a minority only.
+    /// As [`Feed::open`], for a caller that has seen watermarks which may have reached only a minority of replicas.
     pub(super) async fn open_above(&self, shard: Shard, seen: Marks) -> Result<Cursor, DomainError> {
         let current = self.raise(shard, seen).await;
         if !current.as_ref().is_ok_and(|(marks, _)| marks.is_open()) {
             self.store.require(Capability::ChangeFeed)?;
         }
         let (marks, newest) = current?;
-        // Written even if the feed was found open, because that may have been so on a minority only.
+        // Write the watermarks even if the feed appears open, because it may be open on only a minority of replicas.
         let raised = Marks { generation: marks.generation | 1, fence: marks.fence.max(newest), ..marks };
         self.raise(shard, raised).await?;
         Ok(Cursor { generation: raised.generation, date: raised.fence })
@@ -125,7 +125,7 @@ impl Feed {
         Ok(self.store.feeds().use_lease(UseLease { shard, name: name.to_owned(), holder, action }).await?)
     }
 
-    /// Raises the marks on a write quorum. Returns the highest marks and the newest date there.
+    /// Advances the watermarks on a write quorum. Returns the highest watermarks and the newest event timestamp on those nodes.
     pub(super) async fn raise(&self, shard: Shard, raise: Marks) -> Result<(Marks, u64), DomainError> {
         let read = ReadEvents { shard, raise, after: raise.fence, limit: 1 };
         Ok(highest(&self.store.feeds().read_events(read).await?))

@@ -1,4 +1,5 @@
-//! Chooses the dates of one shard's events so that they usually arrive above the fence. A wrong choice only costs a round trip.
+//! Assigns timestamps ("dates") to one shard's events, aiming above the fence: the timestamp up to which readers have closed the feed. An event that
+//! arrives behind the fence is late, which only costs an extra round trip.
 
 use std::time::Duration;
 

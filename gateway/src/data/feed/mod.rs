@@ -1,7 +1,7 @@
 //! The change feed: a durable, resumable list of the writes to each index shard of a bucket (`common/docs/change-feed.md`).
 //!
-//! A write carries its events to the object's replicas (`outbox`), dated after the readers' fence (`dates`). A reader fences a date on
-//! a write quorum, and then knows every event up to it (`reader`, `page`). Old events are deleted by date (`trim`).
+//! A write sends its events to the object's replicas (`outbox`), with timestamps (`dates`) above a watermark called the fence. A reader
+//! advances the fence on a write quorum, and then knows every event up to it (`reader`, `page`). Old events are deleted by date (`trim`).
 
 mod client;
 mod dates;

@@ -125,7 +125,7 @@ pub(super) async fn add(cx: &Context, metadata: &mut ObjectMetadata) -> S3Result
     metadata.set_acl(&AccessList::PRIVATE);
     let Some(acl) = of_request(&cx.request.headers, owner(&cx.request).0)? else { return Ok(()) };
     let canned = text_of(&cx.request.headers, HEADER)?;
-    // The one ACL that S3 accepts in an upload where ACLs are disabled, by its name or as a grant.
+    // With ACLs disabled, S3 accepts only full control for the owner on an upload, as a canned ACL or an explicit grant.
     let is_owner_only = acl == AccessList::PRIVATE && matches!(canned, None | Some(OWNER_FULL_CONTROL));
     let refusal = cx.access.as_ref().and_then(|access| access.rules.check_acl(&acl).err());
     if is_owner_only && refusal == Some(AclRefusal::Disabled) {
@@ -141,7 +141,7 @@ pub(super) async fn add(cx: &Context, metadata: &mut ObjectMetadata) -> S3Result
     Ok(())
 }
 
-/// The caller's key id and the bucket, if the key has no rights of its own there. S3 would call it another account.
+/// The caller's key id and the bucket, if the caller is a guest: a key with no rights of its own on the bucket (cross-account in S3).
 fn guest(cx: &Context) -> Option<(&str, &Bucket)> {
     let access = cx.access.as_ref().filter(|access| !access.given.any())?;
     Some((cx.key()?, &access.bucket))
@@ -205,7 +205,7 @@ fn belongs_to_bucket_owner(ownership: Option<ObjectOwnership>, acl: &AccessList)
     }
 }
 
-/// The bucket's owner, if the bucket's ownership setting gives it an upload that has this metadata.
+/// The bucket's owner, if the bucket's ownership setting makes it the owner of an upload with this metadata.
 pub(super) async fn imposed_owner(
     cx: &Context,
     bucket: &Bucket,
@@ -296,11 +296,11 @@ pub(in crate::api::s3) async fn get_bucket(cx: Context, bucket: Arc<Bucket>) -> 
 }
 
 pub(in crate::api::s3) async fn get_object(cx: Context, bucket: Arc<Bucket>) -> S3Result<S3Response> {
-    // An origin doesn't send the ACL with the object.
+    // Use a local copy, because a migration origin does not return the ACL with the object.
     let head = cx.local_head(&bucket).await?;
     let (acl, bucket_owner) = (head.metadata().acl(), Owner::of_bucket(&cx).await?);
     let ownership = ownership(&cx, &bucket).await?;
-    // An object's writer is not recorded.
+    // An object's writer is not recorded, so the caller is reported in its place.
     let owner =
         if belongs_to_bucket_owner(ownership, &acl) { bucket_owner.clone() } else { Owner::caller(&cx) };
     let acl = if ownership == Some(ObjectOwnership::BucketOwnerEnforced) { AccessList::PRIVATE } else { acl };

@@ -58,7 +58,7 @@ impl Context {
         let managed = self.encryption.managed_mode(&control.encryption_rule(bucket.id()).await?)?;
         match self.encryption.customer_key() {
             Some(key) => Ok(Some(objects.customer_encryption(key)?)),
-            // With encrypted disks alone, no mode is stored: the operator can withdraw that declaration.
+            // Store no mode if only the disks are encrypted, because the operator can later stop declaring them encrypted.
             None => Ok(managed.filter(|_| objects.is_encrypted())),
         }
     }
@@ -75,7 +75,7 @@ impl Context {
         Ok(())
     }
 
-    /// A function that adds the encryption headers to a response. It outlives the context, which a body consumes.
+    /// A function that adds the encryption headers to a response. It remains usable after reading the body has consumed the context.
     pub(super) fn encryption_reporter(&self) -> impl Fn(&mut S3Response, &EncryptionStatus) + Send + use<> {
         let (requested, disks_encrypted) =
             (self.encryption.clone(), self.gateway.control.disks_are_encrypted());

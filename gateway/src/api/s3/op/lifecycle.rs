@@ -10,7 +10,8 @@ use hayloft_common::schema::setting::number::TRANSITION_MINIMUM;
 use hayloft_common::schema::setting::{Lifecycle, LifecycleItem};
 use std::sync::Arc;
 
-/// Both values mean 128 KiB for `STANDARD_IA`, but Terraform's AWS provider waits until it reads back the value that it sent.
+/// This header's two values both mean 128 KiB for `STANDARD_IA`. The value is stored anyway, because Terraform's AWS provider waits until it reads
+/// back the value that it sent.
 const MINIMUM: &str = "x-amz-transition-default-minimum-object-size";
 const DEFAULT_MINIMUM: &str = "all_storage_classes_128K";
 const VARYING_MINIMUM: &str = "varies_by_storage_class";

@@ -29,7 +29,7 @@ use tokio::time::{Instant, sleep_until};
 const AFTER: &str = "hayloft-after";
 const DEFAULT_PING_SECS: u64 = 10;
 const MAX_PING_SECS: u64 = 300;
-/// The objects whose metadata one listener reads at once.
+/// The maximum number of concurrent metadata reads per listener.
 const METADATA_READS: usize = 16;
 const REAUTHORIZE_INTERVAL: Duration = Duration::from_secs(30);
 
@@ -139,7 +139,7 @@ struct Line {
 struct Listener {
     cx: Context,
     filter: Arc<EventFilter>,
-    /// Each with the index of its shard.
+    /// The event batches of all shards, each paired with its shard index.
     batches: SelectAll<BoxStream<'static, (usize, Batch)>>,
     position: Position,
     ping_interval: Duration,
@@ -239,7 +239,7 @@ async fn message(cx: &Context, filter: &EventFilter, event: &Event) -> Option<Me
         && !permit.awaits_object()
         && let Err(error) = Box::pin(message.add_metadata(&cx.gateway, permit.bucket(), event)).await
     {
-        // Ending the response would be worse: MinIO's clients cannot resume, and would miss the event.
+        // Send the event anyway: MinIO's clients cannot resume, so they would miss it if the response ended.
         tracing::debug!(%error, "a listener gets an event without its object's metadata");
     }
     Some(message)

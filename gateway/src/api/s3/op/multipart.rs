@@ -203,7 +203,7 @@ async fn expiry(
     lifecycle::expiry(rules, key, written, head.ok()?.metadata())
 }
 
-/// Refuses a customer key, a checksum type, or part checksums of an algorithm, that differ from the upload's.
+/// Checks that the customer key, checksum type and part checksum algorithm match those that the upload was created with.
 async fn check_upload(
     cx: &Context,
     target: &UploadRef,

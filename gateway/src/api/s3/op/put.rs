@@ -37,7 +37,7 @@ pub(in crate::api::s3) async fn object(cx: Context, bucket: Arc<Bucket>) -> S3Re
     checks.customer_key = cx.encryption.customer_key().cloned();
     // Forms name the algorithm in this field, with or without a checksum.
     let declared = cx.request.header("x-amz-checksum-algorithm")?.and_then(ChecksumAlgorithm::by_name);
-    // An SSE-C object gets no default checksum: the customer's key does not cover it.
+    // An SSE-C object gets no default checksum: the customer's key would not encrypt the checksum.
     if let Some(algorithm) = declared.or(checks.customer_key.is_none().then_some(DEFAULT_CHECKSUM)) {
         checks.checksum.get_or_insert(ChecksumRequest { algorithm, expected: Expected::Unknown });
     }
@@ -77,7 +77,7 @@ pub(super) async fn with_body<T, F: Future<Output = DomainResult<T>>>(
     done.map_err(to_s3_error)
 }
 
-/// The body, with an error in place of its end if the write is no longer allowed by then.
+/// Wraps the body to reauthorize the write after the last byte. The stream fails if the write is no longer allowed.
 fn reauthorize_at_end(
     body: impl Stream<Item = Result<Bytes, BodyError>> + Send + 'static,
     gateway: Arc<Gateway>,

@@ -1,4 +1,4 @@
-//! The test of the destination in `PutBucketReplication`.
+//! Probes the replication destination for `PutBucketReplication`.
 
 use crate::data::control::subscribers::Subscriber;
 use crate::data::trial::{self, Plan, TrialError};
@@ -8,7 +8,7 @@ use http::HeaderValue;
 
 /// The response has no body, so this header says what the replica will not keep.
 pub(super) const WARNING: &str = "x-hayloft-warning";
-/// Proxies limit the size of response headers.
+/// The maximum length of the warning. Proxies limit the size of response headers.
 const MAX_WARNING: usize = 2000;
 
 /// Fails if the store refuses the probe. An outage is only a warning, because this API has no way to force a configuration.
@@ -18,7 +18,7 @@ pub(super) async fn test_destination(
     rules: &Replication,
 ) -> Result<Option<HeaderValue>, DomainError> {
     let (control, id) = (&gateway.control, bucket.id());
-    // Provisioning tools repeat an unchanged configuration on every run.
+    // Skip the probe for an unchanged configuration, which provisioning tools send again on every run.
     let stored = control.read_settings(id).await?.get::<Replication>();
     if !rules.is_enabled() || stored.is_ok_and(|stored| stored.as_ref() == Some(rules)) {
         return Ok(None);

@@ -39,7 +39,7 @@ pub(super) async fn copy(
 }
 
 pub(in crate::api::s3) async fn get(cx: Context, bucket: Arc<Bucket>) -> S3Result<S3Response> {
-    // An origin doesn't send tags with the object.
+    // Use a local copy, because a migration origin does not return tags with the object.
     let head = cx.local_head(&bucket).await?;
     let mut tags = head.metadata().tags().tags;
     tags.sort_by(|a, b| a.key.cmp(&b.key));

@@ -16,7 +16,7 @@ use tokio::time::Instant;
 pub(super) const HEADER: &str = "x-hayloft-wait";
 const CONDITIONS: [&str; 4] = ["if-match", "if-none-match", "if-modified-since", "if-unmodified-since"];
 const MAX_WAIT_SECS: u64 = 600;
-/// An operator's console session cannot be checked again here, so it must not be relied on for long.
+/// Operators get a shorter maximum wait, because their console session cannot be revalidated here.
 const MAX_OPERATOR_WAIT: Duration = Duration::from_secs(30);
 
 /// GetObject or HeadObject without waiting.
