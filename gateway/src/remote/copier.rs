@@ -58,7 +58,7 @@ pub(crate) struct Copier {
     to: setting::Origin,
     pub(crate) journal: Journal,
     /// A cache of the attributes that the journal records as refused or dropped by the store.
-    unkept: Mutex<Attributes>,
+    unsupported: Mutex<Attributes>,
 }
 
 impl Copier {
@@ -77,7 +77,7 @@ impl Copier {
             other,
             to,
             journal,
-            unkept: Mutex::default(),
+            unsupported: Mutex::default(),
         }
     }
 
@@ -112,7 +112,7 @@ impl Copier {
         for attribute in
             self.other.put_reporting(key, Upload { head, content: &content }, Some(&self.journal)).await?
         {
-            self.note_unkept(attribute).await?;
+            self.note_unsupported(attribute).await?;
         }
         Ok(Update::Sent { bytes: head.version.size })
     }
@@ -136,7 +136,7 @@ impl Copier {
                 if self.first_unexplained(&lacking).await?.is_none() {
                     let is_changed = lacks_tags && self.set_tags(key, head).await?;
                     if lacks_tags && !is_changed {
-                        self.note_unkept(Attribute::Tags).await?;
+                        self.note_unsupported(Attribute::Tags).await?;
                     }
                     return Ok(if is_changed { Update::Sent { bytes: 0 } } else { Update::Nothing });
                 }
@@ -150,10 +150,10 @@ impl Copier {
         self.other.try_set_tags(key, &head.metadata().tags()).await
     }
 
-    async fn note_unkept(&self, attribute: Attribute) -> Result<(), DomainError> {
+    async fn note_unsupported(&self, attribute: Attribute) -> Result<(), DomainError> {
         if self.first_unexplained(&[attribute].into()).await?.is_some() {
-            self.journal.add_unkept(attribute).await?;
-            if self.unkept.lock().insert(attribute) {
+            self.journal.add_unsupported(attribute).await?;
+            if self.unsupported.lock().insert(attribute) {
                 tracing::warn!(bucket = self.bucket.name, "{}", attribute.warning());
             }
         }
@@ -162,17 +162,17 @@ impl Copier {
 
     /// The first of these attributes that the store has never refused or dropped.
     async fn first_unexplained(&self, lacking: &Attributes) -> Result<Option<Attribute>, DomainError> {
-        if !lacking.is_subset(&self.unkept.lock()) {
-            let recorded = self.journal.unkept().await?;
-            self.unkept.lock().extend(recorded);
+        if !lacking.is_subset(&self.unsupported.lock()) {
+            let recorded = self.journal.unsupported().await?;
+            self.unsupported.lock().extend(recorded);
         }
-        Ok(lacking.difference(&self.unkept.lock()).next().copied())
+        Ok(lacking.difference(&self.unsupported.lock()).next().copied())
     }
 
     /// Makes [`Copier::update`] resend the attributes that the store has refused or dropped so far.
-    pub(crate) async fn forget_unkept(&self) -> Result<(), DomainError> {
-        self.journal.clear_unkept().await?;
-        self.unkept.lock().clear();
+    pub(crate) async fn forget_unsupported(&self) -> Result<(), DomainError> {
+        self.journal.clear_unsupported().await?;
+        self.unsupported.lock().clear();
         Ok(())
     }
 
@@ -272,7 +272,7 @@ impl Copier {
         if about.has_tags || !tags(ours).is_empty() {
             match self.other.readable_tags(key, None).await? {
                 Some(tags) => theirs.set_tags(&tags),
-                None => self.note_unkept(Attribute::Tags).await?,
+                None => self.note_unsupported(Attribute::Tags).await?,
             }
         }
         if tags(ours) != tags(&theirs) {

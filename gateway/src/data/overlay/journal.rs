@@ -21,7 +21,7 @@ use std::sync::Arc;
 const SYSTEM_BUCKET: BucketId = BucketId(*b"hayloft.outbound");
 /// The prefixes of sort keys.
 const UPLOADS: &str = "upload/";
-const UNKEPT: &str = "unkept/";
+const UNSUPPORTED: &str = "unsupported/";
 const QUEUED: &str = "queued";
 /// Several times as many objects as a comparison queues at once.
 const MAX_QUEUED: usize = 4000;
@@ -36,7 +36,7 @@ pub(crate) struct OpenUpload {
     pub(crate) etag: String,
     /// A hash of its parts and headers. Only an upload with the same hash is resumed.
     pub(crate) fingerprint: String,
-    pub(crate) has_own_parts: bool,
+    pub(crate) has_original_parts: bool,
     pub(crate) omitted: Attributes,
     pub(crate) state: UploadState,
     pub(crate) updated_ms: u64,
@@ -100,12 +100,12 @@ impl Journal {
     }
 
     /// The attributes that the store has refused or dropped for some object.
-    pub(crate) async fn unkept(&self) -> Result<Attributes, DomainError> {
-        Ok(self.read(UNKEPT).await?.into_iter().collect())
+    pub(crate) async fn unsupported(&self) -> Result<Attributes, DomainError> {
+        Ok(self.read(UNSUPPORTED).await?.into_iter().collect())
     }
 
-    pub(crate) async fn add_unkept(&self, attribute: Attribute) -> Result<(), DomainError> {
-        self.write(&format!("{UNKEPT}{}", attribute.header()), &attribute).await
+    pub(crate) async fn add_unsupported(&self, attribute: Attribute) -> Result<(), DomainError> {
+        self.write(&format!("{UNSUPPORTED}{}", attribute.header()), &attribute).await
     }
 
     /// Records the keys and ETags of objects that are about to be uploaded without an event. Only the most recent are remembered.
@@ -123,13 +123,14 @@ impl Journal {
         Ok(self.read::<Vec<u32>>(QUEUED).await?.concat().contains(&object_digest(key, etag)))
     }
 
-    pub(crate) async fn clear_unkept(&self) -> Result<(), DomainError> {
-        self.remove(UNKEPT.to_owned()).await
+    pub(crate) async fn clear_unsupported(&self) -> Result<(), DomainError> {
+        self.remove(UNSUPPORTED.to_owned()).await
     }
 
     /// Warning messages for the operator.
     pub async fn warnings(&self) -> Result<Vec<String>, DomainError> {
-        let mut warnings: Vec<String> = self.unkept().await?.into_iter().map(Attribute::warning).collect();
+        let mut warnings: Vec<String> =
+            self.unsupported().await?.into_iter().map(Attribute::warning).collect();
         if self.uploads().await?.iter().any(|upload| upload.state == UploadState::AbortRefused) {
             warnings.push("The other store refuses to abort unfinished uploads, and may charge for their parts: the key needs s3:AbortMultipartUpload.".into());
         }

@@ -403,7 +403,7 @@ impl RemoteBucket for S3Bucket {
         journal: Option<&Journal>,
     ) -> Result<Attributes, DomainError> {
         let omitted = self.upload(key, object, journal).await?;
-        self.unkept(key, object.head.metadata(), omitted).await
+        self.unsupported(key, object.head.metadata(), omitted).await
     }
 
     fn forget_support(&self) {

@@ -128,7 +128,7 @@ impl Multipart<'_> {
                 version: self.version(),
                 etag: prepared.etag().to_owned(),
                 fingerprint,
-                has_own_parts: prepared.has_own_parts(),
+                has_original_parts: prepared.has_original_parts(),
                 omitted,
                 state: UploadState::Resumable,
                 updated_ms: self.now_ms(),

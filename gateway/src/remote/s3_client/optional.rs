@@ -157,7 +157,7 @@ impl S3Bucket {
     }
 
     /// The attributes that an object lacks after it was uploaded without `omitted`.
-    pub(super) async fn unkept(
+    pub(super) async fn unsupported(
         &self,
         key: &str,
         sent: &ObjectMetadata,

@@ -94,7 +94,7 @@ impl<'a> Prepared<'a> {
         Ok(Self { object, parts, md5, tags: object.head.metadata().tags().to_header(), storage, source })
     }
 
-    pub(super) fn has_own_parts(&self) -> bool {
+    pub(super) fn has_original_parts(&self) -> bool {
         own_parts(&self.object.head.version)
             .is_some_and(|own| own.iter().eq(self.parts.iter().map(|part| &part.range)))
     }

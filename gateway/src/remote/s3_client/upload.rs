@@ -34,7 +34,7 @@ impl S3Bucket {
             let (is_uniform, unfinished) = (are_uniform(&ranges), multipart.unfinished().await?);
             // An interrupted upload continues with the parts that it began with.
             let keeps_parts = match unfinished.iter().find(|upload| upload.etag == version.etag) {
-                Some(upload) => upload.has_own_parts,
+                Some(upload) => upload.has_original_parts,
                 None => is_uniform || !self.http.learned.lock().support.needs_equal_parts,
             };
             if keeps_parts {

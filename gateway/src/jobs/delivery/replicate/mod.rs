@@ -90,7 +90,7 @@ async fn start(subscription: &Subscription) -> Result<Option<Replicator<'_>>, St
             state
         }
         previous => {
-            copier.forget_unkept().await?;
+            copier.forget_unsupported().await?;
             let is_empty = found == Found::Empty;
             let mut state = State::new(rules_id, store_id);
             let reason =
