@@ -9,6 +9,7 @@ use crate::quorum::driver::{Driver, Wait};
 use crate::quorum::error::QuorumError;
 use bytes::Bytes;
 use hayloft_common::id::{BucketId, NodeId};
+use hayloft_common::k2v::KeyRange;
 use hayloft_common::layout::{ActiveLayout, Partition, QuorumState, Tracker};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
