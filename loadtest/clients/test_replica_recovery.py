@@ -153,8 +153,12 @@ def test_a_key_that_the_store_hides_fails_verification_and_does_not_expire(own_c
         put(s3, key, 5)
         wait_until_in_step(own_cluster, "dev")
     hidden = {"a/b/c"} if isinstance(store, Minio) else set()
-    assert ("a/b/c: a restore would miss it" in command(own_cluster, "bucket", "verify", "dev", code=len(hidden))) == bool(hidden)
-    rules = [{"Status": "Enabled", "Filter": {"Prefix": prefix}, "Expiration": {"Date": "2020-01-01"}} for prefix in ("a/", "c/")]
+    assert ("a/b/c: a restore would miss it" in command(own_cluster, "bucket", "verify", "dev", code=len(hidden))) == bool(
+        hidden
+    )
+    rules = [
+        {"Status": "Enabled", "Filter": {"Prefix": prefix}, "Expiration": {"Date": "2020-01-01"}} for prefix in ("a/", "c/")
+    ]
     s3.put_bucket_lifecycle_configuration(Bucket="dev", LifecycleConfiguration={"Rules": rules})
     wait_for(lambda: subscriber(own_cluster, "dev")["replication"]["deferredExpirations"] == len(hidden))
     wait_for(lambda: etags(s3, "dev").keys() == {"a"} | hidden)
