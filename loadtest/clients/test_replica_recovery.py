@@ -17,6 +17,7 @@ from old_stores import STORES, Minio
 from shares import eventually, put, put_in_parts
 from test_lost_blocks import command, corrupt
 from test_replication import etags, wait_until_in_step
+from test_rolling import programs_of
 
 ONE_NODE = {"storage": 1, "zones": 1, "gateways": 1, "replication": 1}
 SIZE = 300_000
@@ -162,3 +163,19 @@ def test_a_key_that_the_store_hides_fails_verification_and_does_not_expire(own_c
     s3.put_bucket_lifecycle_configuration(Bucket="dev", LifecycleConfiguration={"Rules": rules})
     wait_for(lambda: subscriber(own_cluster, "dev")["replication"]["deferredExpirations"] == len(hidden))
     wait_for(lambda: etags(s3, "dev").keys() == {"a"} | hidden)
+
+
+def test_an_upgrade_from_0_3_keeps_replicating_and_refuses_new_target_options(own_cluster: Cluster, store: Any) -> None:
+    cluster = own_cluster.start(programs=programs_of("0.3"))
+    add_store(cluster, "offsite", store, cluster.dir, "--all-buckets")
+    cluster.ctl("bucket", "replicate", "dev", "--to", "offsite/scans-copy", "--deletes")
+    first, last = cluster.processes("gateway")
+    update = ["target", "update", "offsite", "--storage-class", "STANDARD"]
+    for process in [first, *cluster.processes("storage"), last]:
+        if process is not first:
+            assert "0.4" in command(cluster, *update, code=1)
+        cluster.replace(process, BIN)
+        for gateway in range(2):
+            put(cluster.client(gateway), f"through {gateway}", SIZE)
+        wait_for(lambda: etags(store.client(), "scans-copy") == etags(cluster.client(), "dev"))
+    eventually(lambda: command(cluster, *update))

@@ -3,9 +3,7 @@
 import pathlib
 import random
 
-import pytest
 import shares
-from botocore.exceptions import ClientError
 from conftest import BIN, Cluster
 from shares import CODED, MIB, Json, Stored, eventually, put, read_all
 from test_capabilities import OLD_GATEWAY
@@ -39,8 +37,9 @@ def test_an_upgrade_refuses_coding_and_witnesses_until_the_last_member(own_clust
         for staging in [("config", "--coding", "on"), witness]:
             error = refusal(cluster, *staging)
             assert all(word in error for word in ["erasure coding and witnesses", *words]), error
-        with pytest.raises(ClientError, match="NotImplemented"):
-            put(s3, "refused", MIB, **CODED)
+        uncoded = put(s3, "uncoded", MIB, **CODED).request
+        assert "StorageClass" not in s3.head_object(**uncoded)
+        s3.delete_object(**uncoded)
         assert cluster.ctl("bucket", "set-class", "dev", "coded", check=False).returncode == 1
         read_all(cluster, [stored])
         cluster.replace(old, BIN)

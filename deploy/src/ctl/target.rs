@@ -262,7 +262,6 @@ pub(super) async fn run(client: &Client, command: &TargetCommand) -> anyhow::Res
             let settings =
                 TargetSettings { buckets: Some(bucket_ids(client, &options.buckets).await?), ..settings };
             let (json, target) = client.post_as(Endpoint::CreateTarget, &[("name", name)], &settings).await?;
-            check_applied(&settings, &target)?;
             Ok(Report::new(
                 json,
                 format!("Target {name} added.\n\n{}\n{}\n", show(&target), next_step(&target)),
@@ -303,27 +302,18 @@ pub(super) async fn run(client: &Client, command: &TargetCommand) -> anyhow::Res
 
 /// Tests a target, and prints the warnings.
 pub(super) async fn test(client: &Client, name: &str, request: &TestTarget) -> Parsed<TargetTest> {
-    let (json, test) = client
-        .without_timeout()
-        .post_as::<TargetTest>(Endpoint::TestTarget, &[("name", name)], request)
-        .await?;
+    let (client, query) = (client.without_timeout(), [("name", name)]);
+    let mut result = client.post_as::<TargetTest>(Endpoint::TestTarget, &query, request).await;
+    if result.as_ref().is_err_and(|error| error.to_string().starts_with("unknown fields")) {
+        warn("the gateway is older than release 0.4, so it tests only that the destination can be listed");
+        let request = TestTarget { prefixes: Vec::new(), deletes: false, ..request.clone() };
+        result = client.post_as(Endpoint::TestTarget, &query, &request).await;
+    }
+    let (json, test) = result?;
     for warning in &test.warnings {
         warn(warning);
     }
     Ok((json, test))
-}
-
-/// Fails if the encryption or storage class was not stored. A gateway of release 0.3 silently ignores these settings.
-fn check_applied(settings: &TargetSettings, target: &TargetInfo) -> anyhow::Result<()> {
-    for (wanted, stored) in
-        [(&settings.encryption, &target.encryption), (&settings.storage_class, &target.storage_class)]
-    {
-        anyhow::ensure!(
-            stored.is_some() || wanted.as_deref().is_none_or(str::is_empty),
-            "the target was saved without encryption and storage class, because the gateway is too old. Upgrade it, then run `hayloft target update`"
-        );
-    }
-    Ok(())
 }
 
 /// Describes an event. The caller must escape the result before printing it.
@@ -412,7 +402,6 @@ async fn update(
     );
     let query = [("name", name), ("force", if force { "true" } else { "false" })];
     let (json, target) = client.post_as(Endpoint::UpdateTarget, &query, &settings).await?;
-    check_applied(&settings, &target)?;
     Ok(Report::new(json, show(&target)))
 }
 

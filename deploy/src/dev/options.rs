@@ -4,7 +4,7 @@ use clap::Args;
 use hayloft_common::config::size::parse_size;
 use std::path::PathBuf;
 
-/// Options of `hayloft dev`. The numbers hold for a new directory; later they must be the same or left out.
+/// Options of `hayloft dev`. The cluster's size is fixed when its directory is created. On later runs, omit those options or repeat their values.
 #[derive(Args, Debug, Default)]
 pub struct Options {
     /// Directory of the cluster: data, configuration, secrets, logs
