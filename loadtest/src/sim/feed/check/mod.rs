@@ -159,15 +159,23 @@ pub(super) fn disorder(before: Cursor, events: &[Event], after: Cursor) -> Optio
 /// Readers deliver an attempt's event that is still undecided after this long.
 const RESOLVE_DELAY: Duration = Duration::from_secs(20);
 
-/// Whether `event` differs only by its version from another that describes `write`, which took long enough for that.
-fn is_of_overdue_attempt(event: &Event, write: &Write, events: &[Event]) -> bool {
-    let is_right = |other: &Event| {
+/// Whether `event` differs only by its version from another that describes `write`, in a case that `change-feed.md` lists under "Limits":
+/// the attempt's withdrawal was overdue, or another write replaced the attempt and it was repeated.
+fn is_of_earlier_attempt(event: &Event, write: &Write, events: &[Event]) -> bool {
+    let is_right = |other: &&Event| {
         let with_its_version = Change { version: other.change.version.clone(), ..event.change.clone() };
         other.cause.request_id == event.cause.request_id
             && other.change == with_its_version
             && describes(other, write)
     };
-    write.end.saturating_sub(write.start) > RESOLVE_DELAY && events.iter().any(is_right)
+    let is_overdue = write.end.saturating_sub(write.start) > RESOLVE_DELAY;
+    let was_replaced_before = |last: &Event| {
+        let mut rivals = events.iter().filter(|rival| {
+            rival.change.key == write.key && rival.cause.request_id != event.cause.request_id
+        });
+        rivals.any(|rival| event.stamp < rival.stamp && rival.stamp < last.stamp)
+    };
+    events.iter().filter(is_right).any(|last| is_overdue || was_replaced_before(last))
 }
 
 /// Events that belong to no write, to a refused one, or that describe theirs wrongly.
@@ -176,7 +184,7 @@ pub(super) fn wrong_events(writes: &[Write], events: &[Event]) -> Vec<Violation>
         let what = match write_of_event(writes, event).map(|position| &writes[position]) {
             None => format!("an event of no client's write: {event:?}"),
             Some(write) if write.outcome == Outcome::Refused => format!("an event of the refused {write}"),
-            Some(write) if !describes(event, write) && !is_of_overdue_attempt(event, write, events) => {
+            Some(write) if !describes(event, write) && !is_of_earlier_attempt(event, write, events) => {
                 format!("{:?} does not describe {write}", event.change)
             }
             Some(_) => return None,
