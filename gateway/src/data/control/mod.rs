@@ -66,8 +66,8 @@ pub struct Control {
 }
 
 impl Control {
-    /// Starts the task that keeps used records fresh. Records read without a quorum expire early instead, so that nothing is read
-    /// from that cache after an outage.
+    /// Starts the task that keeps used records fresh. Records read without a quorum get a short TTL and no refresh, so that stale ones
+    /// expire soon after an outage.
     pub(crate) fn new(rows: Arc<Rows>, source: Source, config: &DomainConfig) -> Arc<Self> {
         let max_age = match source {
             Source::Quorum => config.control_max_age,
