@@ -194,6 +194,8 @@ def test_a_key_that_can_only_add_objects_is_enough(pair: Pair) -> None:
     warnings = pair.replicate("--deletes")
     assert "Deletions are not replicated" in warnings and "tags are not kept" in warnings
     assert "cannot be replaced" in pair.put_replication()
+    # The first comparison and the event would each upload the object, and the second upload is denied.
+    wait_until_in_step(pair.home, pair.bucket)
     pair.s3.put_object(Bucket=pair.bucket, Key="a", Body=b"x", Tagging="a=b")
     pair.check_replica(len(["a", PROBE]))
     assert pair.home.ctl("bucket", "verify", pair.bucket)["extra"] == 0
