@@ -30,7 +30,7 @@ pub(super) struct Inner {
     pub(super) local: ArcSwapOption<LocalHandler>,
     pub(super) bridge: Arc<Bridge>,
     pub(super) flow: Arc<Flow>,
-    /// On a storage node: hands its server the connections that it opened for callers at bridges.
+    /// Passes reverse connections to this storage node's RPC server. The node dials a bridge to accept a caller that cannot reach it directly.
     pub(super) callbacks: OnceLock<mpsc::UnboundedSender<Accepted>>,
     /// The remaining warm-up budget, initially [`Limits::padding`].
     pub(super) padding: Arc<AtomicUsize>,
