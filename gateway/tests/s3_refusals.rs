@@ -53,11 +53,11 @@ async fn an_unsigned_amz_header_is_refused() {
 #[tokio::test]
 async fn a_key_without_rights_is_denied() {
     let world = with_bucket().await;
-    let stranger = world.new_client().await;
-    stranger.send(ask("GET", "/bucket/k")).await.expect_error(403, "AccessDenied");
-    stranger.send(ask("PUT", "/bucket/k").body("x")).await.expect_error(403, "AccessDenied");
-    stranger.send(ask("PUT", "/another-one")).await.expect_error(403, "AccessDenied");
-    stranger.send(ask("PUT", "/bucket")).await.expect_error(409, "BucketAlreadyExists");
+    let other_key = world.new_client().await;
+    other_key.send(ask("GET", "/bucket/k")).await.expect_error(403, "AccessDenied");
+    other_key.send(ask("PUT", "/bucket/k").body("x")).await.expect_error(403, "AccessDenied");
+    other_key.send(ask("PUT", "/another-one")).await.expect_error(403, "AccessDenied");
+    other_key.send(ask("PUT", "/bucket")).await.expect_error(409, "BucketAlreadyExists");
 }
 
 #[tokio::test]

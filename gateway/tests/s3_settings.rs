@@ -66,11 +66,11 @@ async fn who_may_not_is_told_nothing_of_settings() {
     reader.send(ask("GET", "/bucket?tagging")).await.expect_error(404, "NoSuchTagSet");
     reader.send(ask("PUT", "/bucket?tagging").body(tagging(&[]))).await.expect_error(403, "AccessDenied");
     reader.send(ask("DELETE", "/bucket?policy")).await.expect_error(403, "AccessDenied");
-    let stranger = world.new_client().await;
+    let other_key = world.new_client().await;
     for query in ["tagging", "cors", "versions", "policyStatus"] {
-        stranger.send(ask("GET", &format!("/bucket?{query}"))).await.expect_error(403, "AccessDenied");
+        other_key.send(ask("GET", &format!("/bucket?{query}"))).await.expect_error(403, "AccessDenied");
     }
-    stranger.send(ask("GET", "/nothing?cors")).await.expect_error(404, "NoSuchBucket");
+    other_key.send(ask("GET", "/nothing?cors")).await.expect_error(404, "NoSuchBucket");
 }
 
 #[tokio::test]
