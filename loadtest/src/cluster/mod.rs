@@ -7,13 +7,11 @@ mod links;
 mod owner;
 mod process;
 mod roster;
-mod scrape;
 mod usage;
 
 pub use links::{Front, Links, Rule};
 pub use process::{Daemon, Processes, beside, is_running, kill_now, terminate};
 pub use roster::Enrolment;
-pub use scrape::{Series, scrape};
 pub use usage::{Usage, disk_usage, file_lengths, machine_disk_free, reset_peak, usage_of};
 
 use crate::client::Settings;
