@@ -67,10 +67,14 @@ pub fn set_create_only(
 
 /// The keys that have create-only access through [`set_create_only`].
 pub fn creators(policy: &Value) -> BTreeSet<String> {
-    let document: Value =
-        policy["Policy"].as_str().and_then(|text| serde_json::from_str(text).ok()).unwrap_or_default();
+    let document: Value = policy["Policy"].as_str().and_then(|text| parse(text).ok()).unwrap_or_default();
     let sids = document["Statement"].as_array().into_iter().flatten().filter_map(|one| one["Sid"].as_str());
     sids.filter_map(|sid| sid.strip_prefix(CREATE)).map(str::to_owned).collect()
+}
+
+/// A policy is stored as the client sent it, so it may begin with a byte order mark.
+fn parse(text: &str) -> Result<Value, serde_json::Error> {
+    serde_json::from_str(text.trim_start_matches('\u{feff}'))
 }
 
 /// Replaces the statements marked by `sid` in a policy setting. The new ones are built from the bucket's ARN.
@@ -83,7 +87,7 @@ fn with_statements(
     // A policy's resources use the name that the bucket had when the policy was set.
     let name = old.and_then(|old| old["Bucket"].as_str()).unwrap_or(name);
     let mut document = match old.and_then(|old| old["Policy"].as_str()) {
-        Some(text) => serde_json::from_str(text)?,
+        Some(text) => parse(text)?,
         None => json!({"Version": "2012-10-17", "Statement": []}),
     };
     let mut statements = match document["Statement"].take() {
@@ -168,5 +172,15 @@ mod tests {
         let rest = set_create_only("GK1", Some(&both), "drop", false).unwrap().unwrap();
         assert_eq!(creators(&rest), ["GK2".to_owned()].into());
         assert_eq!(set_create_only("GK2", Some(&rest), "drop", false).unwrap(), None);
+    }
+
+    #[test]
+    fn a_byte_order_mark_is_ignored() {
+        let plain = set_create_only("GK1", None, "drop", true).unwrap().unwrap();
+        let marked = json!({"Bucket": "drop", "Policy": format!("\u{feff}{}", read(&plain).policy)});
+        read(&marked);
+        assert_eq!(creators(&marked), creators(&plain));
+        let published = |old: &Value| publish(PUBLISHED, Some(old), "drop", Some(("", false))).unwrap();
+        assert_eq!(published(&marked), published(&plain));
     }
 }
