@@ -5,7 +5,7 @@ use crate::migration_support::store::Stored;
 use crate::migration_support::{World, address};
 use hayloft_common::schema::ObjectMetadata;
 use hayloft_common::schema::setting::{
-    self, Destination, RemoteStore, Replication, Setting as _, TagSet, Target,
+    self, Destination, RemoteStore, Replication, Setting as _, TagSet, Target, Versioning, VersioningStatus,
 };
 use hayloft_common::worker::{Report, Worker as _};
 use hayloft_gateway::data::{
@@ -60,6 +60,21 @@ impl World {
 
     async fn remove(&self, key: &str) {
         self.gateways[0].objects.delete(&self.bucket, key).await.unwrap();
+    }
+
+    async fn remove_version(&self, key: &str, version: VersionName) {
+        let deletion = Deletion { key: key.into(), version: Some(version), ..Deletion::default() };
+        self.gateways[0].objects.remove(&self.bucket, deletion).await.unwrap();
+    }
+
+    async fn set_versioning(&self, status: VersioningStatus) {
+        let document = setting::encode(&Versioning { status, mfa_delete: None }).unwrap();
+        self.gateways[0]
+            .control
+            .set_setting(self.bucket.id(), Versioning::NUMBER, Some(document))
+            .await
+            .unwrap();
+        sleep(SETTLE).await;
     }
 
     fn replica_keys(&self) -> Vec<String> {
@@ -405,6 +420,43 @@ async fn events_that_come_back_with_restored_metadata_spare_newer_copies() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn deleting_a_version_changes_the_copy_only_if_it_was_the_current_object() {
+    use VersioningStatus::{Enabled, Suspended};
+    // The status at each of two writes, and at the deletions.
+    for (first, second, last) in [
+        (Enabled, Enabled, Enabled),
+        (Enabled, Enabled, Suspended),
+        (Enabled, Suspended, Enabled),
+        (Enabled, Suspended, Suspended),
+        (Suspended, Enabled, Enabled),
+        (Suspended, Enabled, Suspended),
+    ] {
+        let (world, case) = (World::new(15, false).await, format!("{first:?}, {second:?}, {last:?}"));
+        for (status, content) in [(first, b"1"), (second, b"2")] {
+            world.set_versioning(status).await;
+            for key in ["current", "marked", "noncurrent"] {
+                world.write(key, content).await;
+            }
+        }
+        world.remove("marked").await;
+        world.set_versioning(last).await;
+        world.replicate(true).await;
+        // The replica has later writes of these keys, which the bucket has lost in a restore.
+        for key in ["marked", "noncurrent"] {
+            let newer = Stored::of(b"3".to_vec(), world.env.wall_millis());
+            world.other.state.lock().keys.insert(key.into(), vec![newer]);
+            let oldest = world.versions(key).await.pop().unwrap();
+            world.remove_version(key, oldest.name).await;
+        }
+        world.remove_version("current", world.versions("current").await[0].name).await;
+        sleep(SETTLE).await;
+        let expected = [("current", b"1"), ("marked", b"3"), ("noncurrent", b"3")];
+        let expected = expected.map(|(key, content)| (key.to_owned(), content.to_vec()));
+        assert_eq!(world.other.objects(), expected.into(), "{case}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn expiry_waits_for_the_replica_and_what_vanishes_unsent_is_counted() {
     for is_versioned in [false, true] {
         let world = World::new(12, is_versioned).await;
@@ -413,8 +465,7 @@ async fn expiry_waits_for_the_replica_and_what_vanishes_unsent_is_counted() {
         world.other.state.lock().is_down = true;
         world.write("log", b"1").await;
         let brief = put(gateway, &world.bucket, "brief", b"2").await.unwrap();
-        let deletion = Deletion { key: "brief".into(), version: Some(brief.version), ..Deletion::default() };
-        gateway.objects.remove(&world.bucket, deletion).await.unwrap();
+        world.remove_version("brief", brief.version).await;
         let rules =
             br#"{"Rule":[{"Prefix":"","Status":"Enabled","Expiration":{"Date":"2000-01-01T00:00:00Z"}}]}"#;
         gateway

@@ -36,7 +36,7 @@ pub struct Change {
     /// The S3 version ID. `None` in a bucket without versioning.
     pub version: Option<String>,
     pub size: u64,
-    /// Without quotes. Empty for a deletion.
+    /// Without quotes. Empty for a deletion, unless it names the version `null` and that was the current object.
     pub etag: String,
 }
 

@@ -69,7 +69,15 @@ impl Plan for RemoveVersion<'_> {
             Err(error) => return Ok(Step::Abort(NotRemoved::Refused(error))),
         };
         write.restore_on_abort(stored.iter().filter(|row| !row.is_current()).cloned().collect());
-        let changes = vec![change::deleted(&deletion.key, Some(name))];
+        let mut event = change::deleted(&deletion.key, Some(name));
+        // The name `null` has no date, so replication cannot tell from it whether the current object was deleted.
+        if name == VersionName::Null
+            && let Some(object) = write.row().and_then(ObjectRow::live)
+            && is_named(object, name)
+        {
+            event.etag.clone_from(&object.etag);
+        }
+        let changes = vec![event];
         let Some(version) = stored.filter(|row| row.live().is_some_and(|version| is_named(version, name)))
         else {
             let pending_promotion = objects.pending_promotion(bucket, &deletion.key, write).await?;

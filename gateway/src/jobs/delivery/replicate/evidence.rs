@@ -31,6 +31,8 @@ pub(super) struct Evidence {
     last: Option<(Stamp, Option<String>, When)>,
     /// The newest version that was deleted by its id, as its creation time in microseconds. The version `null` has 0.
     removed: Option<(u64, When)>,
+    /// The last deletion of the version `null` while it was the current object, with its stamp in microseconds.
+    removed_current_null: Option<(u64, When)>,
     /// `ETag`s that the key has had.
     etags: BTreeMap<String, Stamp>,
     pub(super) has_new_tags: bool,
@@ -67,7 +69,11 @@ impl Evidence {
             }
             // A lifecycle rule deletes only versions that are not the current object.
             (ChangeKind::Delete, _) if event.cause.operation == Cause::LIFECYCLE => {}
-            (ChangeKind::Delete, Some(VersionName::Null)) => evidence.removed = Some((0, when)),
+            (ChangeKind::Delete, Some(VersionName::Null)) => {
+                evidence.removed = Some((0, when));
+                evidence.removed_current_null =
+                    (!change.etag.is_empty()).then_some((event.stamp.micros, when));
+            }
             (ChangeKind::Delete, Some(VersionName::Kept(id))) => {
                 evidence.removed = id.created_micros().zip(Some(when));
             }
@@ -78,6 +84,7 @@ impl Evidence {
     pub(super) fn merge(&mut self, other: Self) {
         self.last = self.last.take().max(other.last);
         self.removed = self.removed.max(other.removed);
+        self.removed_current_null = self.removed_current_null.max(other.removed_current_null);
         self.etags.extend(other.etags);
         self.has_new_tags |= other.has_new_tags;
         self.has_replay |= other.has_replay;
@@ -120,9 +127,10 @@ impl Evidence {
     ) -> bool {
         // A purge may have removed a later version, so nothing from before it explains the present state.
         let is_after_purge = |micros: u64| ours.last_purge.is_none_or(|purge| purge.micros < micros);
-        let removal = self
-            .removed
-            .filter(|(created, _)| Some(*created) > ours.newest_version && is_after_purge(*created));
+        let was_newest = |(micros, _): &(u64, When)| Some(*micros) > ours.newest_version;
+        let dated = self.removed.filter(was_newest).filter(|(created, _)| is_after_purge(*created));
+        let null = self.removed_current_null.filter(was_newest).filter(|_| ours.last_purge.is_none());
+        let removal = dated.max(null);
         let events = [self.cause_of(ours.etag), removal.map(|(_, when)| when)].into_iter().flatten();
         let is_replaced = |written: &Stamp| Some(*written) < ours.stamp && is_after_purge(written.micros);
         // Round down to seconds, the precision of HEAD, so that dates from HEAD and from listings lead to the same decision.

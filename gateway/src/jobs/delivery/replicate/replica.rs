@@ -79,10 +79,8 @@ impl Replica {
             etag: ours.map(|head| head.version.etag.as_str()),
             stamp,
             changed_ms: changed_ms.filter(|ms| ours.is_some() || *ms >= rules_id(&settings).0 / 1000),
-            // While versioning is suspended, the version `null` is the newest, and its name has no date.
-            newest_version: newest
-                .and_then(|version| version.id.created_micros())
-                .filter(|_| versioning == VersioningMode::Enabled),
+            // An id without a date belongs to a version `null` that has never been noncurrent, so all other versions are older.
+            newest_version: newest.map(|version| version.id.created_micros().unwrap_or(u64::MAX)),
             last_purge,
         };
         let copy = (theirs.etag.as_str(), theirs.modified_ms);
