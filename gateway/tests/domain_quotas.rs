@@ -4,6 +4,7 @@ use crate::replicas::Replicas;
 use bytes::Bytes;
 use futures::StreamExt as _;
 use hayloft_common::k2v::Context;
+use hayloft_common::schema::setting::{self, Setting as _, Versioning, VersioningStatus};
 use hayloft_common::schema::{KeyId, Quotas};
 use hayloft_gateway::data::{
     BodyChecks, BodyError, BodyFault, Bucket, DomainError, Gateway, Right, UploadRef,
@@ -196,4 +197,28 @@ async fn uploads_in_parts_are_refused_before_they_are_in_vain() {
         g.objects.complete_upload(complete_of(upload, &parts)).await.unwrap();
     }
     assert_eq!(refused(g.objects.create_upload(upload_of(&bucket, "b")).await), (1, 1, 1));
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_object_that_becomes_a_noncurrent_version_still_counts() {
+    let (world, bucket) = World::new(1, Some(1000), None).await;
+    let g = &world.gateway;
+    let set_versioning = async |status: VersioningStatus| {
+        let document = setting::encode(&Versioning { status, mfa_delete: None }).unwrap();
+        g.control.set_setting(bucket.id(), Versioning::NUMBER, Some(document)).await.unwrap();
+    };
+    set_versioning(VersioningStatus::Enabled).await;
+    put(g, &bucket, "a", &[1; 700]).await.unwrap();
+    for status in [VersioningStatus::Enabled, VersioningStatus::Suspended] {
+        set_versioning(status).await;
+        assert_eq!(refused(put(g, &bucket, "a", &[2; 400]).await), (700, 1000, 400));
+        let upload = begin_upload(g, upload_of(&bucket, "a")).await;
+        let checks = BodyChecks { length: Some(400), ..BodyChecks::default() };
+        let part = g.objects.put_part(upload, 1, checks, body_of(&[2; 400], 400)).await;
+        assert_eq!(refused(part), (700, 1000, 400));
+    }
+    // While versioning is suspended, the version `null` is replaced.
+    for _ in 0..2 {
+        put(g, &bucket, "a", &[3; 300]).await.unwrap();
+    }
 }

@@ -22,13 +22,7 @@ impl Objects {
         let max_growth = [1, size as i64, 0];
         let growth = || {
             async move {
-                // With versioning enabled, the replaced object is preserved and still counts.
-                let replaced = match self.control.versioning_mode(bucket.id()).await? {
-                    VersioningMode::Enabled => None,
-                    VersioningMode::Unversioned | VersioningMode::Suspended => {
-                        self.size_of(bucket, key).await?
-                    }
-                };
+                let replaced = self.replaced_size(bucket, key).await?;
                 Ok(minus(max_growth, replaced.map_or([0; 3], |size| [1, size, 0])))
             }
             .boxed()
@@ -50,7 +44,7 @@ impl Objects {
             async move {
                 let sort_key = PartRow::sort_key_of(&upload.key, &upload.upload, number);
                 let part = self.rows.read::<PartRow>(upload.partition_key(), sort_key);
-                let (object, part) = tokio::try_join!(self.size_of(&upload.bucket, &upload.key), part)?;
+                let (object, part) = tokio::try_join!(self.replaced_size(&upload.bucket, &upload.key), part)?;
                 let part = part.as_ref().and_then(PartRow::live).map_or(0, |part| part.size as i64);
                 Ok(minus(max_growth, [0, object.unwrap_or(0), part]))
             }
@@ -59,8 +53,14 @@ impl Objects {
         self.control.admit(&upload.bucket, max_growth, growth).await
     }
 
-    async fn size_of(&self, bucket: &Bucket, key: &str) -> DomainResult<Option<i64>> {
+    /// The size of the current object, if a write would discard it. An object that becomes a noncurrent version still counts.
+    async fn replaced_size(&self, bucket: &Bucket, key: &str) -> DomainResult<Option<i64>> {
+        if self.control.versioning_mode(bucket.id()).await? == VersioningMode::Enabled {
+            return Ok(None);
+        }
         let row = self.row(Consistency::Plain, bucket, key).await?;
-        Ok(row.and_then(|row| row.live().map(|version| version.size as i64)))
+        Ok(row.and_then(|row| {
+            row.live().filter(|version| !version.id.is_versioned()).map(|version| version.size as i64)
+        }))
     }
 }
