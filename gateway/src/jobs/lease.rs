@@ -84,7 +84,7 @@ impl<R: LeaseRecord> Lease<R> {
     }
 
     /// The absolute time since the last renewal. Future dates expire too, or one wrong clock would stop the work until that date.
-    fn age(&self, now_ms: u64) -> Duration {
+    pub(crate) fn age(&self, now_ms: u64) -> Duration {
         Duration::from_millis(now_ms.abs_diff(self.record.renewed_ms()))
     }
 }

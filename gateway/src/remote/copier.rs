@@ -27,7 +27,6 @@ const ABORT_RETRY_MS: u64 = 10 * 60_000;
 /// How an object in the other store differs from ours.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) enum Difference {
-    Missing,
     Content,
     Header(String),
     Tags,
@@ -125,7 +124,17 @@ impl Copier {
         let about =
             if is_imported { self.other.head(key, None).await? } else { self.other.peek(key).await? };
         let Some(about) = about else { return self.send(key, head).await };
-        match self.compare(key, head, &about).await? {
+        self.update_copy(key, head, &about).await
+    }
+
+    /// As [`Copier::update`], for a copy that has just been looked up.
+    pub(crate) async fn update_copy(
+        &self,
+        key: &str,
+        head: &ObjectHead,
+        about: &RemoteHead,
+    ) -> Result<Update, DomainError> {
+        match self.compare(key, head, about).await? {
             // Outdated tags that cannot be changed are replaced together with the object.
             Compared::Differs(Difference::Tags) if self.set_tags(key, head).await? => {
                 return Ok(Update::Sent { bytes: 0 });
@@ -230,9 +239,9 @@ impl Copier {
         &self,
         key: &str,
         head: &ObjectHead,
+        about: &RemoteHead,
     ) -> Result<Option<Difference>, DomainError> {
-        let Some(about) = self.other.head(key, None).await? else { return Ok(Some(Difference::Missing)) };
-        let mut lacking = match self.compare(key, head, &about).await? {
+        let mut lacking = match self.compare(key, head, about).await? {
             Compared::Differs(difference) => return Ok(Some(difference)),
             Compared::Lacks(lacking) if lacking.is_empty() => return Ok(None),
             Compared::Lacks(lacking) => lacking,

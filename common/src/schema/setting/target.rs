@@ -168,6 +168,14 @@ impl Destination {
         })
         .map_or("", |(address, _)| address)
     }
+
+    /// Removes a store's host and port from a message, because only the operator may know them.
+    pub fn redact_address(&self, text: &str) -> String {
+        match self.address().split_once("://") {
+            Some((_, host)) => text.replace(host, "the store"),
+            None => text.to_owned(),
+        }
+    }
 }
 
 impl fmt::Debug for Destination {

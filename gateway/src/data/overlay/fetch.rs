@@ -32,7 +32,7 @@ impl ImportGuard for NotDeleted {
     }
 }
 
-pub(super) fn body_of(content: Content) -> Body {
+pub(crate) fn body_of(content: Content) -> Body {
     let incomplete =
         |error: DomainError| BodyError { fault: BodyFault::Incomplete, reason: error.to_string() };
     content.map(move |piece| piece.map_err(incomplete)).boxed()

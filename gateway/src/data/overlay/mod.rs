@@ -9,7 +9,7 @@
 //! in the settings cache, and none for a read that finds its object.
 
 pub(crate) mod attributes;
-mod fetch;
+pub(crate) mod fetch;
 pub(crate) mod history;
 mod in_flight;
 pub(crate) mod journal;

@@ -163,8 +163,8 @@ fn repeat_pause(repeats: u32) -> Duration {
 fn is_due(settings: &SettingsRow, next: &RoundRecord, now_ms: u64) -> bool {
     Lease::<RoundRecord>::read(settings, LIFECYCLE_LEASE).is_none_or(|last| {
         let is_same = (last.record.day, &last.record.rules) == (next.day, &next.rules);
-        let age = Duration::from_millis(now_ms.abs_diff(last.record.seen_ms));
-        let must_repeat = last.record.repeats.is_some_and(|repeats| age >= repeat_pause(repeats));
+        let must_repeat =
+            last.record.repeats.is_some_and(|repeats| last.age(now_ms) >= repeat_pause(repeats));
         !is_same || if last.record.done { must_repeat } else { !last.is_live(now_ms) }
     })
 }

@@ -29,7 +29,7 @@ use hayloft_proto::transport::flow_control::Flow;
 use http::{HeaderMap, Method, Response, StatusCode};
 pub(crate) use multipart::discard_upload;
 use parking_lot::Mutex;
-pub(crate) use prepared::SOURCE;
+pub(crate) use prepared::{SOURCE, source_etag};
 use std::collections::BTreeMap;
 use std::ops::Range;
 use std::sync::Arc;

@@ -16,6 +16,12 @@ pub(crate) const SOURCE: &str = "x-amz-meta-hayloft-source";
 /// Objects up to this size are read once and sent from memory.
 const MAX_BUFFERED: u64 = 128 << 10;
 
+/// The ETag in a [`SOURCE`] header. `None` if the object's `md5` shows that an application has rewritten it and kept its metadata.
+pub(crate) fn source_etag(header: Option<&str>, md5: Option<[u8; 16]>) -> Option<&str> {
+    let (sent, etag) = header?.split_once(':')?;
+    md5.is_none_or(|md5| hex::encode(md5) == sent).then_some(etag)
+}
+
 /// A range of an object that is sent with one request.
 pub(super) struct Part {
     pub(super) range: Range<u64>,

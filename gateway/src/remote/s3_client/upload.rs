@@ -2,7 +2,9 @@
 
 use super::multipart::{Completion, Multipart};
 use super::optional::CHECKSUM;
-use super::prepared::{Part, Prepared, SOURCE, are_uniform, equal_parts, not_comparable, own_parts};
+use super::prepared::{
+    Part, Prepared, SOURCE, are_uniform, equal_parts, not_comparable, own_parts, source_etag,
+};
 use super::transport::{Call, Pairs, Reply};
 use super::{ENCRYPTION, S3Bucket, reply};
 use crate::api::s3::xml::XmlWriter;
@@ -134,10 +136,7 @@ impl S3Bucket {
     /// Whether the remote object's [`SOURCE`] metadata identifies it as a copy of a version with this ETag.
     pub(super) async fn has_source(&self, key: &str, etag: &str) -> Result<bool, DomainError> {
         let Some(headers) = self.headers(key, None).await? else { return Ok(false) };
-        let source = headers.get(SOURCE).and_then(|value| value.to_str().ok()?.split_once(':'));
-        // An application may have rewritten the object and kept its metadata.
-        let has_content =
-            |sent: &str| reply::reported_md5(&headers).is_none_or(|md5| hex::encode(md5) == sent);
-        Ok(source.is_some_and(|(md5, source)| source == etag && has_content(md5)))
+        let source = headers.get(SOURCE).and_then(|value| value.to_str().ok());
+        Ok(source_etag(source, reply::reported_md5(&headers)) == Some(etag))
     }
 }

@@ -28,23 +28,21 @@ pub(super) async fn test_destination(
     let subscriber = Subscriber { kind: SubscriberKind::Replication, target: rules.target().to_owned() };
     let destination = &subscriber.resolve(&targets, id)?.destination;
     let Destination::Store(store) = destination else { return Ok(None) };
-    // Only the operator may know a target's address.
-    let without_address = |text: String| match destination.address().split_once("://") {
-        Some((_, host)) => text.replace(host, "the store"),
-        None => text,
-    };
     let text = match trial::run(control, &gateway.overlay, store, &Plan::of(id, rules)).await {
         Ok(warnings) if warnings.is_empty() => return Ok(None),
         Ok(warnings) => Vec::from_iter(warnings).join(" "),
         Err(TrialError::Inconclusive(why)) => format!("The destination could not be tested: {why}."),
         Err(TrialError::Refused(why)) => {
-            let reason =
-                format!("the destination {} cannot be used: {}", rules.destination(), without_address(why));
+            let reason = format!(
+                "the destination {} cannot be used: {}",
+                rules.destination(),
+                destination.redact_address(&why)
+            );
             return Err(DomainError::InvalidArgument { reason });
         }
     };
     let printable = |c: char| if c == ' ' || c.is_ascii_graphic() { c } else { '?' };
-    let text: String = without_address(text).chars().take(MAX_WARNING).map(printable).collect();
+    let text: String = destination.redact_address(&text).chars().take(MAX_WARNING).map(printable).collect();
     tracing::warn!(
         bucket = bucket.name,
         warning = text,

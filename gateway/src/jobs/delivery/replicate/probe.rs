@@ -65,8 +65,5 @@ async fn record_loss(subscription: &Subscription) -> Result<(), DomainError> {
 /// Formats an error for the lease status. The store's address is removed, because storage nodes can read that status.
 pub(super) fn describe(subscription: &Subscription, error: &DomainError) -> String {
     let DomainError::Origin { reason } = error else { return error.to_string() };
-    match subscription.destination.address().split_once("://") {
-        Some((_, host)) => reason.replace(host, "the store"),
-        None => reason.clone(),
-    }
+    subscription.destination.redact_address(reason)
 }

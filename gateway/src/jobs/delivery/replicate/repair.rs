@@ -1,9 +1,10 @@
 //! Fetches objects back from the replica (`hayloft bucket repair`).
 
 use super::evidence::Evidence;
-use super::replica::{Replica, invalid};
+use super::replica::Replica;
 use crate::data::blocks::body::{Body, BodyError, BodyFault};
 use crate::data::objects::import::{Import, ImportGuard};
+use crate::data::overlay::fetch::body_of;
 use crate::data::overlay::history::history_of;
 use crate::data::rows::precondition::Precondition;
 use crate::data::{
@@ -11,7 +12,7 @@ use crate::data::{
     VersionName,
 };
 use crate::remote::copier::Copier;
-use crate::remote::s3_client::SOURCE;
+use crate::remote::s3_client::{SOURCE, source_etag};
 use async_trait::async_trait;
 use futures::StreamExt as _;
 use hayloft_common::schema::Lock;
@@ -36,13 +37,15 @@ pub async fn repair(
         Some(name) => Box::pin(restore_content(&replica.copier, key, name)).await,
         None => Box::pin(restore_object(&replica, key)).await,
     };
-    result.map_err(|error| if matches!(error, DomainError::BadDigest) { invalid(CORRUPT) } else { error })
+    result.map_err(|error| {
+        if matches!(error, DomainError::BadDigest) { DomainError::invalid_argument(CORRUPT) } else { error }
+    })
 }
 
 async fn restore_content(copier: &Copier, key: &str, name: VersionName) -> Result<u64, DomainError> {
     let head = copier.objects.head_version(&copier.bucket, key, Some(name), None).await?;
     if head.verified_key().is_err() {
-        return Err(invalid("SSE-C objects are not replicated"));
+        return Err(DomainError::invalid_argument("SSE-C objects are not replicated"));
     }
     let Download { about, body, .. } = open_copy(copier, key, &head).await?;
     // The `ETag` of a migrated object is the old store's, and need not be a digest of the content.
@@ -71,7 +74,7 @@ async fn open_copy(copier: &Copier, key: &str, ours: &ObjectHead) -> Result<Down
             return Ok(old);
         }
     }
-    Err(invalid(NO_COPY))
+    Err(DomainError::invalid_argument(NO_COPY))
 }
 
 /// An import guard that always allows the write, because the write's precondition is sufficient.
@@ -89,13 +92,13 @@ async fn restore_object(replica: &Replica, key: &str) -> Result<u64, DomainError
     let Replica { gateway, copier, .. } = replica;
     let ours = copier.head(key).await?;
     let Download { about, body, .. } =
-        copier.other.open(key, None, None).await?.ok_or_else(|| invalid(NO_COPY))?;
+        copier.other.open(key, None, None).await?.ok_or_else(|| DomainError::invalid_argument(NO_COPY))?;
     let theirs = &about.head.version;
     if replica.rules.for_key(key).is_none() {
-        return Err(invalid("the bucket's rules do not replicate this key"));
+        return Err(DomainError::invalid_argument("the bucket's rules do not replicate this key"));
     }
     if replica.is_superseded(key, ours.as_ref(), theirs, &Evidence::default()).await? {
-        return Err(invalid("a client has replaced or deleted it since it was copied"));
+        return Err(DomainError::invalid_argument("a client has replaced or deleted it since it was copied"));
     }
     let mut metadata = about.head.metadata().clone();
     let etag = original_etag(&about).to_owned();
@@ -110,15 +113,13 @@ async fn restore_object(replica: &Replica, key: &str) -> Result<u64, DomainError
     let put = PutObject { bucket: copier.bucket.clone(), key: key.to_owned(), metadata, checks, class: None };
     let import = Import { etag, modified_ms: theirs.modified_ms, guard: Arc::new(Unguarded) };
     let unchanged = ours.map_or(Precondition::Absent, |head| Precondition::Etag(head.version.etag));
-    copier.objects.put_as(put, Some(import), Some(unchanged.into()), false, checked(body, None)).await?;
+    copier.objects.put_as(put, Some(import), Some(unchanged.into()), false, body_of(body)).await?;
     Ok(theirs.size)
 }
 
-/// A copy's original local `ETag`, from its `SOURCE` header. The header is ignored if the content was rewritten with the metadata unchanged.
+/// The `ETag` that a copy's object had in this bucket.
 fn original_etag(copy: &RemoteHead) -> &str {
-    let mark = copy.head.metadata().header(SOURCE).and_then(|mark| mark.split_once(':'));
-    let mark = mark.filter(|(sent, _)| copy.md5.is_none_or(|md5| hex::encode(md5) == *sent));
-    mark.map_or(&copy.head.version.etag, |(_, etag)| etag)
+    source_etag(copy.head.metadata().header(SOURCE), copy.md5).unwrap_or(&copy.head.version.etag)
 }
 
 fn body_checks(size: u64, md5: Option<[u8; 16]>) -> BodyChecks {
@@ -127,13 +128,12 @@ fn body_checks(size: u64, md5: Option<[u8; 16]>) -> BodyChecks {
 
 /// The body fails at its last piece if it does not have the expected `ETag`.
 fn checked(content: Content, mut etag: Option<MultipartEtag>) -> Body {
-    let failure = |reason| BodyError { fault: BodyFault::Incomplete, reason };
-    let pieces = content.map(move |piece| {
-        let piece = piece.map_err(|error| failure(error.to_string()))?;
+    let pieces = body_of(content).map(move |piece| {
+        let piece = piece?;
         if etag.as_mut().is_none_or(|etag| etag.update(&piece)) {
             Ok(piece)
         } else {
-            Err(failure(CORRUPT.into()))
+            Err(BodyError { fault: BodyFault::Incomplete, reason: CORRUPT.into() })
         }
     });
     pieces.boxed()

@@ -23,16 +23,12 @@ pub(super) struct Replica {
     pub(super) planted: PlantedBugs,
 }
 
-pub(super) fn invalid(reason: impl Into<String>) -> DomainError {
-    DomainError::InvalidArgument { reason: reason.into() }
-}
-
 impl Replica {
     /// Connects to the destination of the bucket's present rules.
     pub(super) async fn open(gateway: &Arc<Gateway>, bucket: Arc<Bucket>) -> Result<Self, DomainError> {
         let rules = gateway.control.setting::<Replication>(&bucket).await?;
         let Some(rules) = rules.filter(Replication::is_enabled) else {
-            return Err(invalid(
+            return Err(DomainError::invalid_argument(
                 "the bucket has no enabled replication rule. To check a migration, use `hayloft bucket origin verify`",
             ));
         };
@@ -40,7 +36,9 @@ impl Replica {
         let Some(Destination::Store(store)) =
             targets.usable_by(name, bucket.id()).map(|target| &target.destination)
         else {
-            return Err(invalid(format!("the target `{name}` is not an S3 store that the bucket may use")));
+            return Err(DomainError::invalid_argument(format!(
+                "the target `{name}` is not an S3 store that the bucket may use"
+            )));
         };
         let to = store.bucket(rules.destination());
         let other = gateway.overlay.connect_replica(&to)?;

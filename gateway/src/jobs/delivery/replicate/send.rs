@@ -6,7 +6,7 @@
 
 use super::evidence::Evidence;
 use super::queue::Job;
-use super::replica::{NEWER_COPY, Replica, invalid};
+use super::replica::{NEWER_COPY, Replica};
 use crate::data::{DomainError, ListStart, ObjectHead, RemoteBucket, VersionName};
 use crate::remote::copier::{Difference, Update, is_unchanged};
 use futures::TryStreamExt as _;
@@ -84,7 +84,7 @@ impl Replica {
         worker: &impl WorkerHandle,
     ) -> Result<(), DomainError> {
         if is_ambiguous(&*self.copier.other, key).await? {
-            let refusal = DomainError::InvalidArgument { reason: LEADING_SLASH.into() };
+            let refusal = DomainError::invalid_argument(LEADING_SLASH);
             return if self.read(key, false).await?.is_some() { Err(refusal) } else { Ok(()) };
         }
         let (is_new, has_versions) = (std::mem::take(&mut job.is_new), !job.versions.is_empty());
@@ -170,7 +170,11 @@ impl Replica {
                     return Ok(());
                 }
                 (progress.is_outdated, progress.is_extra) = (false, current.is_none());
-                return if progress.is_extra { Ok(()) } else { Err(invalid(NEWER_COPY)) };
+                return if progress.is_extra {
+                    Ok(())
+                } else {
+                    Err(DomainError::invalid_argument(NEWER_COPY))
+                };
             };
             if let Some(head) = &current {
                 progress.sent.add_etag(&head.version.etag, head.stamp);
@@ -235,13 +239,13 @@ impl Replica {
     ) -> Result<Option<Update>, DomainError> {
         let copier = &self.copier;
         let is_explained = evidence.explains(current.map(|head| head.version.etag.as_str()));
-        let may_replace = || async {
+        let may_delete = || async {
             let Some(theirs) = copier.other.head(key, None).await? else { return Ok(true) };
             self.is_superseded(key, current, &theirs.head.version, evidence).await
         };
         let update = match current {
             None if !self.follows_deletions(key) => Update::Nothing,
-            None if is_explained || may_replace().await? => copier.delete(key).await?,
+            None if is_explained || may_delete().await? => copier.delete(key).await?,
             None => return Ok(None),
             Some(head)
                 if is_new
@@ -251,27 +255,33 @@ impl Replica {
                 copier.send(key, head).await?
             }
             Some(head) if is_explained || head.verified_key().is_err() => copier.update(key, head).await?,
-            Some(head) => match copier.difference(key, head).await? {
-                None => Update::Nothing,
-                Some(Difference::Missing) => copier.send(key, head).await?,
-                Some(Difference::Content | Difference::Header(_)) if !may_replace().await? => {
-                    return Ok(None);
-                }
-                Some(Difference::Tags)
-                    if !evidence.has_new_tags && !self.has_later_row(key, head).await? =>
-                {
-                    return Ok(None);
-                }
-                Some(_) => copier.update(key, head).await?,
-            },
+            Some(head) => return self.update_if_outdated(key, head, evidence).await,
         };
         Ok(Some(update))
     }
 
-    /// Whether the object's row has changed since its copy was uploaded. Tags have no date of their own.
-    async fn has_later_row(&self, key: &str, ours: &ObjectHead) -> Result<bool, DomainError> {
-        let theirs = self.copier.other.head(key, None).await?;
-        Ok(theirs.is_none_or(|theirs| theirs.head.version.modified_ms <= ours.stamp.micros / 1000))
+    /// As [`Replica::update`], for an object that no recent event explains.
+    async fn update_if_outdated(
+        &self,
+        key: &str,
+        ours: &ObjectHead,
+        evidence: &Evidence,
+    ) -> Result<Option<Update>, DomainError> {
+        let copier = &self.copier;
+        let Some(copy) = copier.other.head(key, None).await? else {
+            return copier.send(key, ours).await.map(Some);
+        };
+        let theirs = &copy.head.version;
+        let is_outdated = match copier.difference(key, ours, &copy).await? {
+            None => return Ok(Some(Update::Nothing)),
+            Some(Difference::Content | Difference::Header(_)) => {
+                self.is_superseded(key, Some(ours), theirs, evidence).await?
+            }
+            // Tags have no date of their own, so that of the object's row is used.
+            Some(Difference::Tags) => evidence.has_new_tags || theirs.modified_ms <= ours.stamp.micros / 1000,
+            Some(Difference::NotKept(_)) => true,
+        };
+        if is_outdated { copier.update_copy(key, ours, &copy).await.map(Some) } else { Ok(None) }
     }
 
     /// Reads the current object by quorum.

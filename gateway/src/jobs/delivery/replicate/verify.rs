@@ -5,12 +5,12 @@
 use super::evidence::Evidence;
 use super::position::Position;
 use super::probe::is_bucket_missing;
-use super::replica::{NEWER_COPY, Replica, invalid};
+use super::replica::{NEWER_COPY, Replica};
 use super::send::{LEADING_SLASH, is_ambiguous};
 use crate::data::PROBE_NAME;
 use crate::data::overlay::remote::Tokens;
 use crate::data::rows::all;
-use crate::data::{Bucket, DomainError, Gateway, ListStart, ObjectEntry, ObjectHead};
+use crate::data::{Bucket, DomainError, Gateway, ListStart, ObjectEntry, ObjectHead, RemoteHead};
 use crate::remote::copier::{CONTENTS_DIFFER, Difference, is_unchanged};
 use crate::remote::scan::Scan;
 use hayloft_common::limits::MAX_LIST_PAGE;
@@ -48,9 +48,10 @@ pub async fn verify(
 ) -> Result<ReplicaComparison, DomainError> {
     let verifier = Verifier { replica: Replica::open(gateway, bucket).await?, is_deep };
     let position = after.as_deref().map_or(Ok(Position::REPLICA), serde_json::from_str);
-    let position = position.map_err(|_| invalid("`after` must be the `next` of the previous response"))?;
+    let position = position
+        .map_err(|_| DomainError::invalid_argument("`after` must be the `next` of the previous response"))?;
     match verifier.page(&position).await {
-        Err(error) if is_bucket_missing(&error) => Err(invalid(format!(
+        Err(error) if is_bucket_missing(&error) => Err(DomainError::invalid_argument(format!(
             "the destination bucket `{}` does not exist in the other store. Create it, and all objects are copied again",
             verifier.replica.rules.destination()
         ))),
@@ -137,10 +138,13 @@ impl Verifier {
         })
     }
 
-    async fn different(&self, key: &str, ours: &ObjectHead, how: String) -> Result<Verdict, DomainError> {
-        let Some(theirs) = self.replica.copier.other.head(key, None).await? else {
-            return Ok(Verdict::Missing);
-        };
+    async fn different(
+        &self,
+        key: &str,
+        ours: &ObjectHead,
+        theirs: &RemoteHead,
+        how: String,
+    ) -> Result<Verdict, DomainError> {
         let is_older =
             self.replica.is_superseded(key, Some(ours), &theirs.head.version, &Evidence::default()).await?;
         Ok(if is_older { Verdict::Different(how) } else { Verdict::Newer(how) })
@@ -155,7 +159,10 @@ impl Verifier {
             return Ok(Verdict::Different(format!("it is not sent, because {LEADING_SLASH}")));
         }
         let compare = async {
-            Ok::<_, DomainError>(match self.replica.copier.difference(key, &head).await? {
+            let Some(copy) = self.replica.copier.other.head(key, None).await? else {
+                return Ok(Verdict::Missing);
+            };
+            Ok::<_, DomainError>(match self.replica.copier.difference(key, &head, &copy).await? {
                 None | Some(Difference::NotKept(_))
                     if self.is_deep && !self.replica.copier.has_same_bytes(key, &head.version).await? =>
                 {
@@ -163,12 +170,11 @@ impl Verifier {
                 }
                 None => Verdict::Same,
                 Some(Difference::NotKept(what)) => Verdict::Warning(what),
-                Some(Difference::Missing) => Verdict::Missing,
                 Some(Difference::Content) => {
-                    self.different(key, &head, "the size or the ETag differs".into()).await?
+                    self.different(key, &head, &copy, "the size or the ETag differs".into()).await?
                 }
                 Some(Difference::Header(name)) => {
-                    self.different(key, &head, format!("the header {name} differs")).await?
+                    self.different(key, &head, &copy, format!("the header {name} differs")).await?
                 }
                 Some(Difference::Tags) => Verdict::Different("the tags differ".into()),
             })
