@@ -9,7 +9,7 @@ use std::time::Duration;
 /// Minimum blocks in flight per upload, unless the link is saturated. High latency raises it (`proto::transport::flow_control::window`).
 pub const MIN_PUT_WINDOW: usize = 3;
 /// Blocks of one version rewritten concurrently when too few shares are available for a new reference's storage class.
-pub const PUT_AGAIN_BLOCKS_IN_FLIGHT: usize = 4;
+pub const BLOCK_REWRITE_CONCURRENCY: usize = 4;
 /// Minimum read-ahead of a download in blocks, including the one being sent, unless the link is saturated. High latency raises it.
 pub const MIN_GET_WINDOW: usize = 4;
 /// Work on up to this many bytes runs inline, because a thread handoff would cost as much.
@@ -21,7 +21,7 @@ pub const DIGEST_GATHER: Duration = Duration::from_millis(30);
 /// The maximum number of attempts of a write that conflicts with others. Each is stamped above the newest stamp seen.
 pub const MAX_WRITE_ATTEMPTS: usize = 12;
 /// Longest wait for this gateway's other conditional writes of the same row.
-pub const TURN_WAIT: Duration = Duration::from_secs(5);
+pub const ROW_LOCK_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long the gateway polls for the outcome of a conditional write whose accept got no quorum, and at what interval.
 pub const OUTCOME_TIMEOUT: Duration = Duration::from_secs(5);
 pub const OUTCOME_POLL_INTERVAL: Duration = Duration::from_millis(250);
@@ -72,7 +72,7 @@ pub const MAX_K2V_RESPONSE: usize = 16 << 20;
 /// Concurrent searches of one ReadBatch.
 pub const K2V_RANGE_CONCURRENCY: usize = 4;
 /// Single items of one partition key that are read at once.
-pub const K2V_SINGLES: usize = 50;
+pub const K2V_READ_BATCH: usize = 50;
 /// The average memory per waiting poll, for markers and keys.
 pub const K2V_POLL_MEMORY: usize = 4 << 10;
 /// The default and maximum number of partition keys in an index page.

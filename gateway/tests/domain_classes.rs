@@ -19,7 +19,7 @@ use hayloft_gateway::data::{
     PutDone, PutObject, Restore,
 };
 use hayloft_gateway::jobs::lifecycle::{Converter, LifecycleRules, RequestCount};
-use hayloft_gateway::limits::PUT_AGAIN_BLOCKS_IN_FLIGHT;
+use hayloft_gateway::limits::BLOCK_REWRITE_CONCURRENCY;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -152,7 +152,7 @@ async fn a_slow_copy_back_to_standard_runs_in_parallel_and_renews_its_references
     world.copy("k", "k", Some(Standard)).await;
     let took = world.env.now().saturating_sub(began);
     assert!(
-        took > COMMIT_MAX_AGE && took < delay * (60 / PUT_AGAIN_BLOCKS_IN_FLIGHT as u32) + HEARTBEAT,
+        took > COMMIT_MAX_AGE && took < delay * (60 / BLOCK_REWRITE_CONCURRENCY as u32) + HEARTBEAT,
         "{took:?}"
     );
     assert_eq!((world.store.count("get_block"), world.store.trim()), (60, 0));

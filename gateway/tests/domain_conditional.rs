@@ -368,7 +368,10 @@ async fn a_name_goes_from_bucket_to_bucket_without_being_anybodys_twice() {
 async fn a_call_that_took_effect_succeeds_again() {
     let (_, gateways) = gateways(10);
     let (one, two, bucket) = (&gateways[0], &gateways[1], bucket(1));
-    let call = |name: &str, holds| Condition { holds, call: Some(IdempotencyToken::of(name.as_bytes())) };
+    let call = |name: &str, precondition| Condition {
+        precondition,
+        call: Some(IdempotencyToken::of(name.as_bytes())),
+    };
     let put = async |gateway: &Gateway, data: &[u8], condition| {
         let put = put_of(&bucket, "lock", Some(data.len() as u64));
         gateway.objects.put_if(put, Some(condition), false, body_of(data, 700)).await

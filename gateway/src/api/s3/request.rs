@@ -57,16 +57,16 @@ impl S3Request {
 
     /// A write's precondition, with an idempotency token from the SDK's invocation id, which retries keep.
     pub fn condition(&self) -> S3Result<Option<Condition>> {
-        Ok(condition::of_write(&self.headers)?.map(|holds| self.with_token(holds)))
+        Ok(condition::of_write(&self.headers)?.map(|precondition| self.with_token(precondition)))
     }
 
     /// Attaches the request's idempotency token to a precondition.
-    pub fn with_token(&self, holds: Precondition) -> Condition {
+    pub fn with_token(&self, precondition: Precondition) -> Condition {
         let call = self.headers.get("amz-sdk-invocation-id").zip(self.requester.caller.key.as_ref());
         let token = |(call, key): (&HeaderValue, &Arc<KeyRow>)| {
             IdempotencyToken::of(&[key.id.0.as_bytes(), b"\n", call.as_bytes()].concat())
         };
-        Condition { holds, call: call.map(token) }
+        Condition { precondition, call: call.map(token) }
     }
 
     /// A header as text.

@@ -10,7 +10,7 @@ use crate::data::error::{DomainError, DomainResult};
 use crate::data::rows::all;
 use crate::data::rows::moment::Moment;
 use crate::data::store::{RefPurpose, StoreError, row_bytes};
-use crate::limits::{PUT_AGAIN_BLOCKS_IN_FLIGHT, REFER_BATCH};
+use crate::limits::{BLOCK_REWRITE_CONCURRENCY, REFER_BATCH};
 use futures::stream::{self, StreamExt as _, TryStreamExt as _};
 use hayloft_common::block;
 use hayloft_common::env::Env;
@@ -129,7 +129,7 @@ impl Blocks {
     async fn transfer_all(&self, referrer: Referrer<'_>, blocks: Vec<BlockEntry>) -> DomainResult<()> {
         let mut transfers = stream::iter(blocks)
             .map(|entry| self.transfer(referrer, entry))
-            .buffer_unordered(PUT_AGAIN_BLOCKS_IN_FLIGHT);
+            .buffer_unordered(BLOCK_REWRITE_CONCURRENCY);
         while transfers.try_next().await?.is_some() {}
         Ok(())
     }

@@ -9,7 +9,7 @@ use super::single::of_total;
 use super::types::{K2vDelete, K2vSearch};
 use crate::data::control::types::Bucket;
 use crate::data::error::DomainError;
-use crate::limits::{K2V_RANGE_CONCURRENCY, K2V_SINGLES, MAX_K2V_RESPONSE};
+use crate::limits::{K2V_RANGE_CONCURRENCY, K2V_READ_BATCH, MAX_K2V_RESPONSE};
 use futures::stream::{self, StreamExt as _, TryStreamExt as _};
 use hayloft_common::k2v::{Item, KeyRange};
 use hayloft_proto::quorum::k2v::{IndexPage, IndexQuery, Insert, RangePage, RangeQuery, insert_of};
@@ -97,7 +97,7 @@ impl Items {
         self.claim_response(pages, cost).await
     }
 
-    /// Runs single-item searches, with one read per [`K2V_SINGLES`] items of a partition key.
+    /// Runs single-item searches, with one read per [`K2V_READ_BATCH`] items of a partition key.
     async fn read_singles(
         &self,
         bucket: &Bucket,
@@ -110,8 +110,10 @@ impl Items {
         for index in singles {
             by_key.entry(&searches[*index].partition_key).or_default().push(*index);
         }
-        let groups: Vec<(&str, &[usize])> =
-            by_key.iter().flat_map(|(key, all)| all.chunks(K2V_SINGLES).map(|chunk| (*key, chunk))).collect();
+        let groups: Vec<(&str, &[usize])> = by_key
+            .iter()
+            .flat_map(|(key, all)| all.chunks(K2V_READ_BATCH).map(|chunk| (*key, chunk)))
+            .collect();
         let reads: Vec<_> = groups
             .into_iter()
             .map(|(partition_key, group)| async move {

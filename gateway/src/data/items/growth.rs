@@ -4,7 +4,7 @@ use super::Items;
 use crate::data::control::types::Bucket;
 use crate::data::control::usage::{Admitted, Amount, minus, plus};
 use crate::data::error::{DomainError, DomainResult};
-use crate::limits::{K2V_RANGE_CONCURRENCY, K2V_SINGLES};
+use crate::limits::{K2V_RANGE_CONCURRENCY, K2V_READ_BATCH};
 use futures::FutureExt as _;
 use futures::stream::{self, StreamExt as _};
 use hayloft_common::k2v::{Item, WriterId};
@@ -41,14 +41,14 @@ impl Items {
         self.control.admit(bucket, max_growth, || self.growth(bucket, inserts).boxed()).await
     }
 
-    /// Reads the affected items, [`K2V_SINGLES`] of a partition key at a time.
+    /// Reads the affected items, [`K2V_READ_BATCH`] of a partition key at a time.
     async fn growth(&self, bucket: &Bucket, inserts: &[Insert]) -> DomainResult<Amount> {
         let mut written: BTreeMap<(&str, &str), Vec<&Insert>> = BTreeMap::new();
         for insert in inserts {
             written.entry((&insert.partition_key, &insert.sort_key)).or_default().push(insert);
         }
         let written: Vec<Written<'_>> = written.into_iter().collect();
-        let groups = written.chunk_by(|a, b| a.0.0 == b.0.0).flat_map(|group| group.chunks(K2V_SINGLES));
+        let groups = written.chunk_by(|a, b| a.0.0 == b.0.0).flat_map(|group| group.chunks(K2V_READ_BATCH));
         let reads: Vec<_> = groups.map(|group| self.group_growth(bucket, group)).collect();
         let mut reads = stream::iter(reads).buffer_unordered(K2V_RANGE_CONCURRENCY);
         let mut sum = [0; 3];

@@ -217,7 +217,7 @@ impl Objects {
     ) -> DomainResult<Removal> {
         let (stamp, current) = (write.stamp(), write.row());
         if let Some(condition) = condition {
-            condition.holds.check(version.live(), key)?;
+            condition.precondition.check(version.live(), key)?;
         }
         let enforces_locks = !self.blocks.config.planted.has(PlantedBug::GatewayIgnoresLocks);
         if enforces_locks {

@@ -74,7 +74,7 @@ impl Rows {
         let read = read_object(shard, key);
         let turn = self.turns.join(&read);
         let operation =
-            self.store.conditional(&self.clock, read, condition.holds.wanted(), Stamp::ZERO, None);
+            self.store.conditional(&self.clock, read, condition.precondition.wanted(), Stamp::ZERO, None);
         ConditionalWrite::begin(operation, Some(condition), key, turn, self.feed.outbox(shard)).await
     }
 

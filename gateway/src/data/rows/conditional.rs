@@ -207,7 +207,7 @@ impl ConditionalWrite {
         }
         let mut write = Self {
             operation,
-            condition: condition.map(|condition| condition.holds),
+            condition: condition.map(|condition| condition.precondition),
             key: key.to_owned(),
             turn_guard: turn.wait().await,
             turn,

@@ -68,15 +68,15 @@ impl Compound {
 /// A precondition and the request that it belongs to.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Condition {
-    pub holds: Precondition,
+    pub precondition: Precondition,
     /// The request's idempotency token, if the client sent one. A retry of a request that took effect then succeeds,
     /// instead of failing its condition on the object that it wrote itself.
     pub call: Option<IdempotencyToken>,
 }
 
 impl From<Precondition> for Condition {
-    fn from(holds: Precondition) -> Self {
-        Self { holds, call: None }
+    fn from(precondition: Precondition) -> Self {
+        Self { precondition, call: None }
     }
 }
 

@@ -9,9 +9,9 @@
 //! state. A state that was only read in a prepare cannot fail a condition; it only lets the next write skip its early
 //! prepare, which saves a round trip.
 //!
-//! Turns are an optimization and correctness does not depend on them. After [`TURN_WAIT`] a write proceeds without one.
+//! Turns are an optimization and correctness does not depend on them. After [`ROW_LOCK_TIMEOUT`] a write proceeds without one.
 
-use crate::limits::TURN_WAIT;
+use crate::limits::ROW_LOCK_TIMEOUT;
 use hayloft_common::map::HashMap;
 use hayloft_proto::message::table::ReadRow;
 use parking_lot::Mutex;
@@ -72,7 +72,7 @@ impl Turns {
 impl Turn {
     /// Waits for this write's turn. Returns `None` on timeout.
     pub(crate) async fn wait(&self) -> Option<TurnGuard> {
-        tokio::time::timeout(TURN_WAIT, self.queue.clone().lock_owned()).await.ok()
+        tokio::time::timeout(ROW_LOCK_TIMEOUT, self.queue.clone().lock_owned()).await.ok()
     }
 
     /// The current value of the logical clock, for the `since` argument of `record`.

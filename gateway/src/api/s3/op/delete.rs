@@ -13,7 +13,8 @@ use std::sync::Arc;
 pub(in crate::api::s3) async fn one(cx: Context, bucket: Arc<Bucket>) -> S3Result<S3Response> {
     lock::check_clock(&cx, &bucket).await?;
     let version = cx.version();
-    let condition = condition::of_delete(&cx.request.headers)?.map(|holds| cx.request.with_token(holds));
+    let condition =
+        condition::of_delete(&cx.request.headers)?.map(|precondition| cx.request.with_token(precondition));
     let key = cx.object_key()?;
     let deletion =
         Deletion { key: key.to_owned(), version, condition, bypass: lock::bypasses(&cx, cx.permit()?)? };
@@ -32,10 +33,10 @@ pub(in crate::api::s3) async fn many(mut cx: Context, bucket: Arc<Bucket>) -> S3
     lock::check_clock(&cx, &bucket).await?;
     let batch = cx.take_batch();
     let (mut allowed, mut permits, mut refused) = (Vec::new(), Vec::new(), Vec::new());
-    for (DeletedObject { key, version, holds, .. }, decided) in batch.entries {
+    for (DeletedObject { key, version, precondition, .. }, decided) in batch.entries {
         match decided {
             Ok(permit) => {
-                let condition = holds.map(|holds| cx.request.with_token(holds));
+                let condition = precondition.map(|precondition| cx.request.with_token(precondition));
                 allowed.push(Deletion { key, version, condition, bypass: lock::bypasses(&cx, &permit)? });
                 permits.push(permit);
             }

@@ -21,7 +21,7 @@ pub struct DeletedObject {
     pub key: String,
     pub version: Option<VersionName>,
     /// The entry's precondition.
-    pub holds: Option<Precondition>,
+    pub precondition: Option<Precondition>,
     /// The `ETag` of the condition as it was sent, for policies.
     pub etag: Option<String>,
 }
@@ -85,7 +85,7 @@ pub fn parse_delete(bytes: &[u8]) -> S3Result<DeleteRequest> {
         };
         let condition = condition::of_entry(field("ETag")?, field("Size")?, field("LastModifiedTime")?)?;
         let etag = field("ETag")?.map(str::to_owned);
-        objects.push(DeletedObject { key: key.to_owned(), version, holds: condition, etag });
+        objects.push(DeletedObject { key: key.to_owned(), version, precondition: condition, etag });
     }
     if objects.is_empty() || objects.len() > MAX_LIST_PAGE {
         return Err(S3Error::malformed_xml("it must name 1 to 1000 objects"));
@@ -139,8 +139,12 @@ mod tests {
     #[test]
     fn delete_objects_body_keeps_keys_verbatim() {
         let xml = b"<Delete xmlns=\"x\"><Object><Key> a\t</Key></Object><Object><Key>b</Key><VersionId>null</VersionId></Object><Object><ETag>&quot;e&quot;</ETag><Key>c</Key></Object><Object><Key>d</Key><ETag>*</ETag></Object><Quiet>true</Quiet></Delete>";
-        let object =
-            |key: &str, version, holds| DeletedObject { key: key.into(), version, holds, etag: None };
+        let object = |key: &str, version, precondition| DeletedObject {
+            key: key.into(),
+            version,
+            precondition,
+            etag: None,
+        };
         let objects = vec![
             object(" a\t", None, None),
             object("b", Some(VersionName::Null), None),
