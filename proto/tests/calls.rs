@@ -133,6 +133,8 @@ async fn a_dropped_call_cancels_its_handler() {
 #[tokio::test]
 async fn a_deadline_ends_the_call_here_and_the_handler_there() {
     for (a, b) in pairs().await {
+        // Connect first, because a handshake on a busy machine can outlast the deadline.
+        a.call(&b, ECHO, b"", Body::empty()).await.unwrap();
         let mut options = options(Class::Small);
         options.deadline = Duration::from_millis(200);
         let answer = a.pool.call(b.id, options, HANG, Bytes::new(), Body::empty()).await;

@@ -199,7 +199,7 @@ impl World {
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_write_takes_a_prepare_and_an_accept_and_a_failure_on_what_stands_a_prepare() {
     let world = world().await;
     let End::Written(stamp) = world.create(1).await.end else { panic!() };
@@ -223,11 +223,12 @@ async fn a_write_takes_a_prepare_and_an_accept_and_a_failure_on_what_stands_a_pr
     }
     let failed = world.create(3).await;
     assert_eq!(failed.end, End::Failed);
+    until(|| world.holders(&row).is_empty()).await;
     let newer = world.nodes[0].with(|state| state.row.clone().unwrap());
     assert!(newer.stamp() > row.stamp() && newer == row.restamped(newer.stamp()));
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn both_sets_of_a_change_of_layout_must_promise_and_accept() {
     let world = world().await;
     assert!(world.cluster.learn(layouts().1).await);
@@ -249,7 +250,7 @@ async fn both_sets_of_a_change_of_layout_must_promise_and_accept() {
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_try_ends_with_the_epoch_that_it_was_begun_at() {
     let world = world().await;
     let mut operation = world.operation(Wanted::Nothing);
@@ -275,7 +276,7 @@ async fn a_try_ends_with_the_epoch_that_it_was_begun_at() {
     until(|| world.holders(&alias("name", second, 1)) == [1, 2, 3, 4, 5, 6]).await;
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_plain_write_is_outdated_below_a_promise_and_goes_on_as_what_it_was_if_some_took_it() {
     let world = world().await;
     let mut operation = world.operation(Wanted::Nothing);
@@ -302,7 +303,7 @@ async fn a_plain_write_is_outdated_below_a_promise_and_goes_on_as_what_it_was_if
     assert!(matches!(done.end, End::Written(_)), "{done:?}");
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn rows_written_together_are_accounted_for_one_by_one() {
     let world = world().await;
     let stamp = Stamp { micros: 5, writer: 2 };
@@ -314,7 +315,7 @@ async fn rows_written_together_are_accounted_for_one_by_one() {
     let result = cas::put(&world.cluster, place, stamp, rows(), Vec::new()).await.unwrap();
     let Put::Outdated { tried: Some(tried), .. } = result else { panic!("{result:?}") };
     // These nodes hold one row only: it is the first that was taken.
-    assert_eq!(world.holders(&alias("new", stamp, 1)), [1, 2, 3]);
+    until(|| world.holders(&alias("new", stamp, 1)) == [1, 2, 3]).await;
     let carry_on = |n| {
         Operation::new(
             &world.cluster,

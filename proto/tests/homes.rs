@@ -1,6 +1,6 @@
 //! Gossiping nodes with real TLS on an in-memory network, where a node may be behind NAT. Tests run on a paused clock.
 
-use crate::support::{ECHO, MemoryNet, cluster_of, message_of, options, peer_info};
+use crate::support::{ECHO, cluster_of, memory_env, message_of, options, peer_info};
 use async_trait::async_trait;
 use bytes::Bytes;
 use hayloft_common::config::{Peer, RpcSecret};
@@ -36,9 +36,8 @@ pub(crate) const ROLE: u16 = 999;
 /// The registrars' time.
 pub(crate) const NOW_MS: u64 = 1_000;
 
-#[derive(Default)]
 pub(crate) struct Network {
-    net: MemoryNet,
+    base: Env,
     /// Addresses at which attempts to connect hang.
     closed: Mutex<BTreeSet<String>>,
     starts: AtomicU64,
@@ -50,18 +49,18 @@ impl Net for Network {
         if self.closed.lock().contains(addr) {
             return std::future::pending().await;
         }
-        self.net.dial(addr).await
+        self.base.net.dial(addr).await
     }
 
     async fn listen(&self, addr: &str) -> io::Result<Box<dyn Listener>> {
-        self.net.listen(addr).await
+        self.base.net.listen(addr).await
     }
 }
 
 impl Network {
     pub(crate) fn with_closed(addresses: &[&str]) -> Arc<Self> {
         let closed = addresses.iter().map(ToString::to_string).collect();
-        Arc::new(Self { closed: Mutex::new(closed), ..Self::default() })
+        Arc::new(Self { base: memory_env(), closed: Mutex::new(closed), starts: AtomicU64::new(0) })
     }
 
     pub(crate) fn close(&self, address: &str) {
@@ -73,7 +72,7 @@ impl Network {
     }
 
     pub(crate) fn env(self: &Arc<Self>) -> Env {
-        Env { net: self.clone(), ..Env::real() }
+        Env { net: self.clone(), ..self.base.clone() }
     }
 }
 

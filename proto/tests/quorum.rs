@@ -1,11 +1,11 @@
 //! Quorum operations against nodes that refuse, lag behind, are ahead, or say nothing; blocks that nodes pass on.
 
-use crate::support::{cluster_of, gateway_pool, layout_on, member, memory_env, serve_at};
+use crate::support::{cluster_of, gateway_pool, layout_on, member, memory_env, serve_at, until};
 use async_trait::async_trait;
 use bytes::Bytes;
 use hayloft_common::codec;
 use hayloft_common::config::BlockRelay;
-use hayloft_common::env::{Clock, Env};
+use hayloft_common::env::Env;
 use hayloft_common::hash::Hash;
 use hayloft_common::id::NodeId;
 use hayloft_common::layout::ActiveLayout;
@@ -308,25 +308,11 @@ async fn a_write_waits_seconds_for_a_node_that_is_not_ready_while_another_is_dow
     assert!(nodes[2].epochs.lock().unwrap().is_empty());
 }
 
-/// Follows tokio's paused time.
-struct PausedClock(tokio::time::Instant);
-
-impl Clock for PausedClock {
-    fn wall_micros(&self) -> u64 {
-        Env::real().clock.wall_micros()
-    }
-
-    fn monotonic(&self) -> Duration {
-        self.0.elapsed()
-    }
-}
-
 /// Garbage collection of tombstones relies on this.
 #[tokio::test(start_paused = true)]
 async fn no_write_of_rows_begins_an_attempt_after_the_call_deadline() {
     for is_plain_put in [false, true] {
-        let clock = Arc::new(PausedClock(tokio::time::Instant::now()));
-        let (cluster, nodes) = cluster_with(Env { clock, ..memory_env() }, None).await;
+        let (cluster, nodes) = cluster().await;
         for node in &nodes {
             node.set(Behavior::SlowToRefuse);
         }
@@ -352,8 +338,7 @@ async fn every_call_of_a_try_carries_the_epoch_of_the_sets_it_counts_by() {
     assert_eq!(cluster.layout().epoch, 2);
 }
 
-/// In real time: the line must carry a ping.
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_node_that_answers_pings_but_no_calls_is_passed_over() {
     let (cluster, nodes) = cluster().await;
     read(&cluster).await.unwrap();
@@ -429,11 +414,18 @@ async fn a_block_leaves_as_often_as_a_quorum_needs() {
 async fn the_node_that_keeps_a_block_at_hand_is_asked_for_it_and_each_has_its_share() {
     let (cluster, nodes) = cluster().await;
     let relay = Relay::new(cluster.clone(), BlockRelay::Never, Arc::new(Stragglers::new(1 << 20)));
+    // Nodes are ranked equally only once all are connected and measured.
+    put_block(&relay, &nodes).await;
+    let is_measured = |n| cluster.pool().peer_stats(NodeId([n; 32])).srtt.is_some();
+    until(|| (1..=3).all(is_measured)).await;
     let mut shares = [0; 3];
     for n in 0..30 {
         let block = Hash([n; 32]);
+        nodes[0].readers.lock().unwrap().clear();
         let reference = RowBytes { table: TableId::BlockRef, bytes: vec![] };
         soon(relay.put(PutBlock::new(block, reference), Bytes::from(vec![0; 1000]))).await.unwrap();
+        // The quorum may have been reached without this node.
+        until(|| !nodes[0].readers.lock().unwrap().is_empty()).await;
         let reader = *nodes[0].readers.lock().unwrap().last().unwrap();
         let message = ReadRow { table: TableId::Object, partition_key: vec![1], sort_key: vec![] };
         let any = quorum::fetch::any(&cluster, Hash::of(block.as_bytes()), message, 0, |_, _| Ok(()));

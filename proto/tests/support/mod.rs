@@ -3,7 +3,7 @@
 
 use async_trait::async_trait;
 use bytes::Bytes;
-use hayloft_common::env::{Accepted, BackOff, BoxStream, Env, Listener, Net};
+use hayloft_common::env::{Accepted, BackOff, BoxStream, Clock, Entropy, Env, Listener, Net};
 use hayloft_common::id::NodeId;
 use hayloft_common::layout::{self, ActiveLayout, ConsistencyMode, Parameters, ZoneRedundancy};
 use hayloft_proto::cluster::{Cluster, NoLayoutStore};
@@ -202,8 +202,35 @@ pub(crate) async fn memory_pair(limits: Limits) -> (Node, Node) {
     (a, b)
 }
 
+/// Follows tokio's time, which tests pause.
+struct TokioClock(tokio::time::Instant);
+
+impl Clock for TokioClock {
+    fn wall_micros(&self) -> u64 {
+        1_900_000_000_000_000 + self.monotonic().as_micros() as u64
+    }
+
+    fn monotonic(&self) -> Duration {
+        self.0.elapsed()
+    }
+}
+
+struct SeededEntropy(Mutex<blake3::OutputReader>);
+
+impl Entropy for SeededEntropy {
+    fn fill(&self, bytes: &mut [u8]) {
+        self.0.lock().unwrap().fill(bytes);
+    }
+}
+
+/// Deterministic on paused time. With the real clock, the machine's load would decide round trips, and so which node is asked first.
 pub(crate) fn memory_env() -> Env {
-    Env { net: Arc::new(MemoryNet::default()), ..Env::real() }
+    Env {
+        clock: Arc::new(TokioClock(tokio::time::Instant::now())),
+        entropy: Arc::new(SeededEntropy(Mutex::new(blake3::Hasher::new().finalize_xof()))),
+        net: Arc::new(MemoryNet::default()),
+        ..Env::real()
+    }
 }
 
 /// Serves `handler` without TLS until the test ends.
