@@ -50,7 +50,7 @@ def test_a_dead_node_causes_one_alert_and_its_return_another(own_cluster: Cluste
         node = cluster.processes("storage")[1]
         cluster.kill(node)
         wait_for(lambda: program.accepted and ntfy.accepted, 180)
-        wait_for(lambda: any(b"hayloft:Alert" in request.body for request in limited.accepted), 20)
+        wait_for(lambda: any(b"hayloft:Alert" in request.body for request in limited.accepted))
         cluster.ctl("bucket", "notify", "dev", "--off")
         problems = cluster.ctl("status")["health"]["problems"]
 

@@ -381,7 +381,8 @@ def test_retry_after_pauses_the_target_and_one_request_follows(
     hook.respond, hook.error_headers = respond, {"Retry-After": "3"}
     configure(s3, bucket, queue(bucket))
     put(s3, bucket, "first")
-    wait_for(lambda: hook.refused)
+    # The receiver sees the first refusal before the gateway does. The retry proves that the gateway has paused.
+    wait_for(lambda: len(hook.refused) == 2)
     put(s3, bucket, *map(str, range(30)))
     wait_until_delivered(cluster, bucket)
     assert min(times[1] - times[0], times[2] - times[1]) >= 3 and len(hook.keys()) == 31

@@ -95,6 +95,10 @@ def pair(home: Cluster, request: pytest.FixtureRequest, tmp_path_factory: pytest
     try:
         if kind in (Minio, SeaweedFS):
             store.client().create_bucket(Bucket=BUCKET)
+        if kind is SeaweedFS:
+            # Its S3 port can open before it has a volume. The client retries until then.
+            store.client().put_object(Bucket=BUCKET, Key="ready", Body=b"x")
+            store.client().delete_object(Bucket=BUCKET, Key="ready")
         pair = Pair(home, home.client(), f"b-{secrets.token_hex(6)}", store)
         pair.s3.create_bucket(Bucket=pair.bucket)
         add_store(home, pair.bucket, store, home.dir, "--bucket", pair.bucket)

@@ -5,6 +5,7 @@ import os
 import pathlib
 import shutil
 import subprocess
+import time
 from collections.abc import Iterator
 from typing import Any
 
@@ -42,6 +43,8 @@ def start_replicated(cluster: Cluster, store: Any, **options: Any) -> Any:
 
 def lose_all_blocks(cluster: Cluster) -> list[str]:
     wait_until_in_step(cluster, "dev")
+    # A copy that arrived after the others were corrupted would repair them.
+    shares.wait_until_verified(cluster)
     nodes = shares.members(cluster)
     blocks = sorted({record.block.hex() for record in shares.records(nodes[0]) if len(record.payload) >= SIZE // 4})
     for node in nodes:
@@ -89,6 +92,8 @@ def test_a_loss_never_reaches_the_replica(own_cluster: Cluster, store: Any, loss
     shares.stop(node)
     shutil.copytree(node["dir"], cluster.dir / "image", ignore=shutil.ignore_patterns("*.sock"))
     shares.bring_back(cluster, node)
+    # The store dates a copy to the second, and the lost write must be dated after the restored one.
+    time.sleep(1)
     objects = [put(s3, key, SIZE) for key in ("film", "later")]
     wait_until_in_step(cluster, "dev")
     intact = etags(s3, "dev")

@@ -162,6 +162,8 @@ async fn world() -> World {
         pool.set_addresses(id, vec![addr]);
         nodes.push(node);
     }
+    // A prepare is cancelled once a quorum has promised, and never reaches a node that is still connecting.
+    until(|| (1..=6).all(|n| pool.peer_stats(NodeId([n; 32])).connected)).await;
     let cluster = cluster_of(&env, Arc::new(pool), layouts().0);
     World { cluster, nodes, clock: HybridClock::new(env) }
 }

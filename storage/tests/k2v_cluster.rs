@@ -356,6 +356,8 @@ async fn deleted_items_are_forgotten_once_everywhere_and_a_late_write_of_the_key
     let cluster = TestCluster::start(settings).await;
     let k2v = clients(&cluster).await;
     k2v[0].insert(BUCKET, vec![fresh("p", "s", "a")]).await.unwrap();
+    // A node that has yet to get the value would look as if it had the deletion.
+    cluster.until_all("all have the value", |node| rows(node, TableId::K2vItem) == (1, 1)).await;
     let first = k2v[0].poll_range(BUCKET, "p", KeyRange::all(), None, LONG, false).await.unwrap().unwrap();
     let seen = read(&k2v[0], "p", "s").await.unwrap().context();
     k2v[1].insert(BUCKET, vec![insert_of("p", "s", seen.clone(), None)]).await.unwrap();
