@@ -12,6 +12,7 @@ use hayloft_common::id::{BucketId, NodeId};
 use hayloft_common::layout::ActiveLayout;
 use hayloft_common::schema::{AliasRow, TableId};
 use hayloft_common::stamp::{HybridClock, Stamp};
+use hayloft_common::times::CALL_DEADLINE;
 use hayloft_proto::cluster::Cluster;
 use hayloft_proto::error::{RemoteCode, RpcError};
 use hayloft_proto::message::cas::{AcceptRow, PrepareRow, PrepareRowReply, ReleasePromises};
@@ -162,9 +163,12 @@ async fn world() -> World {
         pool.set_addresses(id, vec![addr]);
         nodes.push(node);
     }
-    // A prepare is cancelled once a quorum has promised, and never reaches a node that is still connecting.
-    until(|| (1..=6).all(|n| pool.peer_stats(NodeId([n; 32])).connected)).await;
     let cluster = cluster_of(&env, Arc::new(pool), layouts().0);
+    // A prepare is cancelled once a quorum has promised, and would never reach a node that is still connecting.
+    let learn = LearnLayout { layout: layouts().0 };
+    for n in 1..=6 {
+        cluster.request(NodeId([n; 32]), &learn, CALL_DEADLINE).await.unwrap();
+    }
     World { cluster, nodes, clock: HybridClock::new(env) }
 }
 

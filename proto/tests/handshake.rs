@@ -5,10 +5,19 @@ use bytes::Bytes;
 use hayloft_common::env::Env;
 use hayloft_common::id::{ClusterId, NodeId};
 use hayloft_proto::error::{Refusal, RpcError};
+use hayloft_proto::limits::Limits;
 use hayloft_proto::transport::body::Body;
 use hayloft_proto::transport::handshake::hello::{Member, Role};
 use std::time::Duration;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
+
+fn short_timeouts() -> Limits {
+    Limits {
+        hello_timeout: Duration::from_millis(500),
+        connect_timeout: Duration::from_secs(2),
+        ..quick_limits()
+    }
+}
 
 /// What a node with `calling` gets from one with `called`.
 async fn meet(calling: Member, called: Member) -> Result<(), RpcError> {
@@ -81,7 +90,7 @@ async fn a_peer_that_speaks_no_tls_is_an_error_not_a_hang() {
 async fn a_silent_peer_costs_the_time_limit_on_either_side() {
     let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
     let addr = listener.local_addr().unwrap().to_string();
-    let a = Node::tls(member(1), quick_limits()).await;
+    let a = Node::tls(member(1), short_timeouts()).await;
     let error = a.pool.dial_unknown(&addr).await.unwrap_err();
     assert!(error.to_string().contains("timed out after"), "{error}");
     // The other way round: a client that says nothing, and one that says a little at a time.
@@ -94,7 +103,7 @@ async fn a_silent_peer_costs_the_time_limit_on_either_side() {
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn garbage_after_tls_is_refused_and_told_so() {
     let env = memory_env();
     let _node = Node::in_memory(&env, 1, "a", quick_limits()).await;
@@ -110,7 +119,7 @@ async fn garbage_after_tls_is_refused_and_told_so() {
 #[tokio::test]
 async fn an_unfinished_handshake_times_out() {
     let env = memory_env();
-    let node = Node::in_memory(&env, 1, "a", quick_limits()).await;
+    let node = Node::in_memory(&env, 1, "a", short_timeouts()).await;
     let mut stream = env.net.dial("a").await.unwrap();
     stream.write_all(&[2; 32]).await.unwrap();
     let mut received = Vec::new();

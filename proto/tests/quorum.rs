@@ -185,6 +185,18 @@ async fn cluster_with(env: Env, third: Option<&str>) -> (Arc<Cluster>, Vec<Arc<N
     (cluster_of(&env, Arc::new(pool), layouts().0), nodes)
 }
 
+/// As [`cluster`], with equal measured round trips, so that the ranking of the nodes does not change by itself.
+async fn measured_cluster() -> (Arc<Cluster>, Vec<Arc<Node>>) {
+    let (cluster, nodes) = cluster().await;
+    write(&cluster).await.unwrap();
+    for (n, node) in (1..=3).zip(&nodes) {
+        let stats = || cluster.pool().peer_stats(NodeId([n; 32]));
+        until(|| stats().srtt.is_some() && stats().last_answer.is_some()).await;
+        node.epochs.lock().unwrap().clear();
+    }
+    (cluster, nodes)
+}
+
 fn judge(reply: &WriteRowsReply) -> Verdict {
     if reply.outcomes.contains(&RowOutcome::Written) { Verdict::Accept } else { Verdict::Reject }
 }
@@ -367,8 +379,7 @@ async fn put_block(relay: &Relay, nodes: &[Arc<Node>]) -> Vec<Vec<bool>> {
 #[tokio::test(start_paused = true)]
 async fn a_thin_line_is_waited_for_once() {
     for thin in 0..3 {
-        let (cluster, nodes) = cluster().await;
-        write(&cluster).await.unwrap();
+        let (cluster, nodes) = measured_cluster().await;
         let relay = Relay::new(cluster.clone(), BlockRelay::Always, Arc::new(Stragglers::new(1 << 20)));
         put_block(&relay, &nodes).await;
         nodes[thin].set(Behavior::SlowLink);
@@ -384,9 +395,7 @@ async fn a_thin_line_is_waited_for_once() {
 
 #[tokio::test(start_paused = true)]
 async fn a_block_leaves_as_often_as_a_quorum_needs() {
-    let (cluster, nodes) = cluster().await;
-    read(&cluster).await.unwrap();
-    write(&cluster).await.unwrap();
+    let (cluster, nodes) = measured_cluster().await;
     let relay = |when| Relay::new(cluster.clone(), when, Arc::new(Stragglers::new(1 << 20)));
     let always = relay(BlockRelay::Always);
     let mut received = put_block(&always, &nodes).await;
@@ -412,12 +421,8 @@ async fn a_block_leaves_as_often_as_a_quorum_needs() {
 
 #[tokio::test(start_paused = true)]
 async fn the_node_that_keeps_a_block_at_hand_is_asked_for_it_and_each_has_its_share() {
-    let (cluster, nodes) = cluster().await;
+    let (cluster, nodes) = measured_cluster().await;
     let relay = Relay::new(cluster.clone(), BlockRelay::Never, Arc::new(Stragglers::new(1 << 20)));
-    // Nodes are ranked equally only once all are connected and measured.
-    put_block(&relay, &nodes).await;
-    let is_measured = |n| cluster.pool().peer_stats(NodeId([n; 32])).srtt.is_some();
-    until(|| (1..=3).all(is_measured)).await;
     let mut shares = [0; 3];
     for n in 0..30 {
         let block = Hash([n; 32]);

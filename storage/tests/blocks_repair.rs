@@ -60,6 +60,8 @@ async fn a_deleted_directory_is_made_anew_and_its_blocks_are_fetched_again() {
 async fn many_blocks_are_fetched_in_disk_order() {
     let mut machines = [Machine::in_memory(&disks(&["a"])), Machine::in_memory(&disks(&["b"]))];
     machines[0].settings.resync_parallel = 1;
+    // The source has its blocks before their references, and must not release them meanwhile.
+    machines[1].settings.block_grace = std::time::Duration::from_hours(1);
     let running = start_all(&machines).await;
     let (node, source) = (&running[0].node, &running[1].node);
     let mut hashes = Vec::new();

@@ -82,8 +82,8 @@ async fn references_of_an_upload_live_as_long_as_they_are_renewed() {
     let cluster = TestCluster::start(short_delays()).await;
     let blocks = cluster.put_blocks(version(1), &owner("kept"), &[b"kept"]).await;
     cluster.put_blocks(version(2), &owner("left"), &[b"left"]).await;
-    for _ in 0..20 {
-        tokio::time::sleep(Duration::from_millis(200)).await;
+    for _ in 0..60 {
+        tokio::time::sleep(short_delays().uncommitted_age / 20).await;
         cluster.renew(version(1), &owner("kept"), &blocks).await;
     }
     cluster.put(&[object("kept", 10, version(1), blocks)]).await;
@@ -100,7 +100,7 @@ async fn a_version_that_only_one_node_has_keeps_its_references() {
     let write = WriteRows::new(WriteMode::Put, rows_of);
     let one = cluster.node(2).id;
     cluster.client().call(one, &write, Body::empty(), Duration::from_secs(5)).await.unwrap();
-    tokio::time::sleep(Duration::from_secs(4)).await;
+    tokio::time::sleep(isolated().uncommitted_age + Duration::from_secs(3)).await;
     for node in cluster.up() {
         assert_eq!(rows(node, TableId::BlockRef), (1, 1));
         assert_eq!(keys(node, Space::BlockIndex).len(), 1);
@@ -120,6 +120,7 @@ async fn a_retained_version_is_not_collected_during_a_change() {
     let head = |stamp| ObjectRow { stamp, ..newer.clone() };
     let first = stamp_at(20);
     cluster.put(&[head(first), live(first)]).await;
+    cluster.until_all("all nodes have it", |node| rows(node, TableId::Object) == (2, 2)).await;
 
     let read = read_request(&head(first));
     let clock = HybridClock::new(Env::real());

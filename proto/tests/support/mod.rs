@@ -116,10 +116,11 @@ pub(crate) fn member(n: u8) -> Member {
     Member::new(secret(n), Role::Storage)
 }
 
+/// Reconnects quickly. The timeouts are long, because a handshake on a busy machine can take seconds.
 pub(crate) fn quick_limits() -> Limits {
     Limits {
-        hello_timeout: Duration::from_millis(500),
-        connect_timeout: Duration::from_secs(2),
+        hello_timeout: Duration::from_secs(20),
+        connect_timeout: Duration::from_secs(20),
         back_off: BackOff { first: Duration::from_millis(10), longest: Duration::from_millis(50) },
         ..Limits::default()
     }

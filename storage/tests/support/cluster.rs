@@ -33,7 +33,8 @@ pub(crate) fn short_delays() -> Settings {
         block_grace: ms(100),
         tombstone_delay: ms(200),
         tombstone_settle: ms(100),
-        uncommitted_age: ms(1000),
+        // A test fails if a busy machine delays a commit or a renewal for this long.
+        uncommitted_age: ms(4000),
         down_after: ms(2000),
         ..Settings::default()
     }
