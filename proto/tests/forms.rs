@@ -2,8 +2,8 @@
 
 use hayloft_common::sample::Golden;
 use hayloft_proto::message::{
-    Message, block, bridge, cas, decode, encode, feed, flow, k2v, membership, operate, reseal, stale, sync,
-    table,
+    Message, block, bridge, cas, decode, encode, feed, flow, k2v, membership, operate, recovery, reseal,
+    stale, sync, table,
 };
 
 fn check<M: Message>(golden: &mut Golden<'_>) {
@@ -74,6 +74,10 @@ fn messages_and_replies_keep_their_form() {
         operate::RetryBlocks,
         operate::TakeSnapshot,
         operate::ReadFindings,
+        recovery::ReadRecovery,
+        recovery::EnablePoints,
+        recovery::TakePoint,
+        recovery::ReleasePoints,
         reseal::ScanRows,
         stale::ReadStaleRow,
         stale::ReadStaleRange,

@@ -9,6 +9,7 @@ use crate::http::body::ResponseBody;
 use crate::http::date;
 use crate::http::response::{set_header, typed_response};
 use hayloft_common::schema::setting::Refusal as SettingRefusal;
+use hayloft_proto::message::recovery::FULL_DISK_REMEDY;
 use http::{HeaderName, HeaderValue, Response, StatusCode, header};
 
 pub(super) const DELETE_MARKER: HeaderName = HeaderName::from_static("x-amz-delete-marker");
@@ -295,7 +296,12 @@ impl From<DomainError> for S3Error {
             D::NoReachableCopy { detail } => no_reachable_copy(&detail),
             D::NoSpace { detail } => {
                 tracing::warn!(detail, "request failed: the storage nodes have no space left; add capacity");
-                Self::new(Code::InsufficientStorage, "The storage nodes have no space left.")
+                let remedy = if detail.contains(FULL_DISK_REMEDY) {
+                    format!(" {FULL_DISK_REMEDY}")
+                } else {
+                    String::new()
+                };
+                Self::new(Code::InsufficientStorage, format!("The storage nodes have no space left.{remedy}"))
             }
             D::SpoolFull { why } => {
                 tracing::warn!(why, "request failed: the witness's spool is full");

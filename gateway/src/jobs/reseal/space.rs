@@ -41,7 +41,8 @@ impl SpaceBudget {
         *remaining = remaining.checked_sub(bytes).ok_or_else(|| {
             let reason = format!(
                 "it lacks the space to encrypt {} more and still take uploads. The space of encrypted objects' plaintext returns \
-                 by itself; if this lasts, check its disks in `hayloft status`, delete data or add a disk",
+                 by itself, once no recovery point needs it; if this lasts, check its disks in `hayloft status`, \
+                 release recovery points, delete data or add a disk",
                 human_size(bytes)
             );
             (*node, reason)
