@@ -102,6 +102,16 @@ pub enum PlantedBug {
     RowBeforeBlock,
     /// After a crash, a node applies staged rows without copying their blocks to a quorum.
     ReplayAlone,
+    /// After a restart, a node assumes that its metadata mirror is up to date.
+    MirrorSkipsComparison,
+    /// A node frees released blocks that a recovery point needs.
+    PointBlocksFreed,
+    /// A node expires recovery points by its wall clock alone.
+    PointAgesByWallClock,
+    /// A node releases its recovery points when a disk is full.
+    FullDiskDropsPoints,
+    /// A node that was restored from its metadata mirror serves without catching up.
+    RestoredNodeTrusted,
 }
 
 /// A set of planted bugs. The default is empty.

@@ -5,8 +5,8 @@
 //! its disks may be treated as an orphan.
 
 use crate::blocks::{
-    self, BlockConfig, BlockIndex, BlockStore, DiskConfig, DiskId, DiskStats, Location, OpenError, ScanDepth,
-    ScanItem,
+    self, BlockConfig, BlockIndex, BlockStore, DiskConfig, DiskId, DiskStats, Location, OpenError,
+    RetainedCopy, ScanDepth, ScanItem,
 };
 use crate::meta::format::{self, INDEX_KEY};
 use crate::meta::{Batch, Engine, KeyRange, MetaError, Space, View};
@@ -30,6 +30,17 @@ const PROGRESS: u64 = 20_000;
 /// has fully synced.
 const UNREFERENCED_GRACE: Duration = Duration::from_hours(6);
 
+/// The keyspaces whose entries locate copies.
+pub(crate) const COPY_SPACES: [Space; 2] = [Space::BlockIndex, Space::Retained];
+
+/// Decodes an entry of one of [`COPY_SPACES`].
+pub(crate) fn decode_copy(space: Space, key: &[u8], value: &[u8]) -> Option<(Hash, Location)> {
+    match space {
+        Space::Retained => RetainedCopy::decode(key, value).map(|copy| (copy.block, copy.location)),
+        _ => key.try_into().ok().map(Hash).zip(Location::decode(value).ok()),
+    }
+}
+
 /// The block index in the metadata engine, or in a frozen view of it.
 pub struct EngineIndex(pub Arc<dyn View>);
 
@@ -37,6 +48,17 @@ impl BlockIndex for EngineIndex {
     fn get(&self, hash: &Hash) -> Option<Location> {
         let entry = self.0.get(Space::BlockIndex, hash.as_bytes()).ok()??;
         Location::decode(&entry).ok()
+    }
+
+    fn for_each_retained(&self, visit: &mut dyn FnMut(Location)) {
+        let scanned = self.0.for_each(Space::Retained, &KeyRange::all(), &mut |key, value| {
+            if let Some(copy) = RetainedCopy::decode(key, value) {
+                visit(copy.location);
+            }
+        });
+        if let Err(error) = scanned {
+            tracing::error!(%error, "cannot count the retained blocks; disk usage will be underreported");
+        }
     }
 
     fn for_each(&self, visit: &mut dyn FnMut(Hash, Location)) {
@@ -113,7 +135,7 @@ fn index_unknown_disks(engine: &dyn Engine, store: &BlockStore, env: &Env) -> Re
     };
     let mut added = Rebuilt::default();
     let items = store.scan_disks(&unknown, ScanDepth::Headers).filter(is_new);
-    index_all(engine, items, &mut added, &mut log_progress)?;
+    index_all(engine, items, &Fragments::new(), &mut added, &mut log_progress)?;
     if added != Rebuilt::default() {
         tracing::warn!(blocks = added.blocks, "indexed a data disk that the metadata did not know");
         let not_before_ms = env.wall_millis() + UNREFERENCED_GRACE.as_millis() as u64;
@@ -266,8 +288,9 @@ pub fn rebuild(
 ) -> Result<Rebuilt, MetaError> {
     // Mark the index as incomplete, so that the next start repeats an interrupted rebuild.
     engine.commit(Batch::of_delete(Space::Node, INDEX_KEY), true)?;
+    let retained = retained_fragments(&**engine)?;
     let mut rebuilt = Rebuilt { dropped: drop_scanned(&**engine, store)?, ..Rebuilt::default() };
-    index_all(&**engine, store.scan(ScanDepth::Headers), &mut rebuilt, progress)?;
+    index_all(&**engine, store.scan(ScanDepth::Headers), &retained, &mut rebuilt, progress)?;
     // References lost with the metadata are restored from other nodes. Blocks that are still unreferenced afterwards are released.
     let lost = engine.is_empty(Space::Table(hayloft_common::schema::TableId::BlockRef))?;
     let from = env.wall_millis() + if lost { UNREFERENCED_GRACE.as_millis() as u64 } else { 0 };
@@ -287,21 +310,37 @@ pub fn rebuild(
     Ok(rebuilt)
 }
 
+/// Blocks, each with the index of a fragment.
+type Fragments = BTreeSet<(Hash, u8)>;
+
+/// The fragments of earlier layouts that only recovery points need. They must not displace the present ones in a new index.
+fn retained_fragments(engine: &dyn Engine) -> Result<Fragments, MetaError> {
+    let mut fragments = Fragments::new();
+    engine.for_each(Space::Retained, &KeyRange::all(), &mut |key, value| {
+        fragments.extend(
+            RetainedCopy::decode(key, value).and_then(|copy| Some((copy.block, copy.location.fragment?))),
+        );
+    })?;
+    Ok(fragments)
+}
+
 /// Removes the entries of disks that are about to be scanned, and entries that cannot be decoded.
 fn drop_scanned(engine: &dyn Engine, store: &BlockStore) -> Result<u64, MetaError> {
     let mut dropped = 0;
-    let mut from = Some(Vec::new());
-    while let Some(start) = from {
-        let mut batch = Batch::new();
-        let range = KeyRange { from: start, to: None };
-        from = engine.scan_page(Space::BlockIndex, &range, BATCH, &mut |key, value| {
-            if Location::decode(value).map_or(true, |location| store.is_readable(&location)) {
-                batch.delete(Space::BlockIndex, key.to_vec());
-                dropped += 1;
+    for space in COPY_SPACES {
+        let mut from = Some(Vec::new());
+        while let Some(start) = from {
+            let mut batch = Batch::new();
+            let range = KeyRange { from: start, to: None };
+            from = engine.scan_page(space, &range, BATCH, &mut |key, value| {
+                if decode_copy(space, key, value).is_none_or(|(_, location)| store.is_readable(&location)) {
+                    batch.delete(space, key.to_vec());
+                    dropped += 1;
+                }
+            })?;
+            if !batch.is_empty() {
+                engine.commit(batch, false)?;
             }
-        })?;
-        if !batch.is_empty() {
-            engine.commit(batch, false)?;
         }
     }
     Ok(dropped)
@@ -310,6 +349,7 @@ fn drop_scanned(engine: &dyn Engine, store: &BlockStore) -> Result<u64, MetaErro
 fn index_all(
     engine: &dyn Engine,
     items: impl Iterator<Item = ScanItem>,
+    retained: &Fragments,
     rebuilt: &mut Rebuilt,
     progress: &mut dyn FnMut(&Rebuilt),
 ) -> Result<(), MetaError> {
@@ -330,13 +370,13 @@ fn index_all(
         }
         if found.len() >= BATCH {
             let before = rebuilt.blocks / PROGRESS;
-            index_blocks(engine, &mut found, rebuilt)?;
+            index_blocks(engine, &mut found, retained, rebuilt)?;
             if rebuilt.blocks / PROGRESS > before {
                 progress(rebuilt);
             }
         }
     }
-    index_blocks(engine, &mut found, rebuilt)
+    index_blocks(engine, &mut found, retained, rebuilt)
 }
 
 /// Adds scanned blocks to the index. The last occurrence of a block wins, which on one disk is the newest, but a fragment never replaces a whole
@@ -344,6 +384,7 @@ fn index_all(
 fn index_blocks(
     engine: &dyn Engine,
     found: &mut Vec<(Hash, Location)>,
+    retained: &Fragments,
     rebuilt: &mut Rebuilt,
 ) -> Result<(), MetaError> {
     let mut batch = Batch::new();
@@ -357,6 +398,21 @@ fn index_blocks(
             let is_whole = Location::decode(&known).is_ok_and(|known| known.fragment.is_none());
             if is_whole && location.fragment.is_some() {
                 continue;
+            }
+            if let Ok(known) = Location::decode(&known)
+                && !location.share().covers(known.share())
+            {
+                // A recovery point may need the other fragment.
+                let was_retained = location.fragment.is_some_and(|index| retained.contains(&(hash, index)));
+                let other = RetainedCopy {
+                    block: hash,
+                    location: if was_retained { location } else { known },
+                    point: None,
+                };
+                batch.put(Space::Retained, RetainedCopy::key(&hash, &other.location), other.value());
+                if was_retained {
+                    continue;
+                }
             }
         } else {
             rebuilt.blocks += 1;

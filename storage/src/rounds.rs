@@ -44,8 +44,10 @@ impl Format for Round {
     const NAME: &'static str = "round of background work";
 }
 
+pub(crate) const ROUND_PREFIX: &[u8] = b"round:";
+
 pub(crate) fn round_key(name: &str) -> Vec<u8> {
-    [b"round:", name.as_bytes()].concat()
+    [ROUND_PREFIX, name.as_bytes()].concat()
 }
 
 impl Round {

@@ -188,7 +188,7 @@ fn sync(path: &Path) -> std::io::Result<()> {
 }
 
 /// Copies every keyspace. Returns the number of entries.
-fn copy_all(view: &dyn View, copy: &dyn Engine) -> Result<u64, MetaError> {
+pub(crate) fn copy_all(view: &dyn View, copy: &dyn Engine) -> Result<u64, MetaError> {
     let mut entries = 0;
     let mut batch = Batch::new();
     for space in Space::ALL {

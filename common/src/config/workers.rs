@@ -6,6 +6,9 @@ use crate::times::{MIN_PROMISE_KEEP, MIN_TOMBSTONE_SETTLE, MIN_UNCOMMITTED_AGE};
 use serde::{Deserialize, Deserializer};
 use std::time::Duration;
 
+/// The longest retention, in intervals. Each recovery point adds a file that readers of the later ones keep open.
+const MAX_DAILY_POINTS: u32 = 200;
+
 /// The settings of a storage node's background workers.
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize)]
 #[serde(default, deny_unknown_fields)]
@@ -56,6 +59,14 @@ pub struct WorkerSettings {
     /// The interval between automatic metadata snapshots; `None` disables them. The last two are kept.
     #[serde(deserialize_with = "de_option_duration")]
     pub snapshot_interval: Option<Duration>,
+    /// Whether the node takes recovery points. If unset, it starts to when an operator runs `hayloft recovery-points enable`.
+    pub recovery_points: Option<bool>,
+    /// The interval between daily recovery points.
+    #[serde(deserialize_with = "de_duration")]
+    pub recovery_point_interval: Duration,
+    /// How long a recovery point is kept after the next daily one was taken.
+    #[serde(deserialize_with = "de_duration")]
+    pub recovery_point_retention: Duration,
 }
 
 impl Default for WorkerSettings {
@@ -77,6 +88,9 @@ impl Default for WorkerSettings {
             compact_dead_percent: 50,
             compact_min_size: 1 << 20,
             snapshot_interval: None,
+            recovery_points: None,
+            recovery_point_interval: Duration::from_hours(24),
+            recovery_point_retention: Duration::from_hours(7 * 24),
         }
     }
 }
@@ -111,6 +125,13 @@ impl WorkerSettings {
             ("uncommitted_age", self.uncommitted_age, 5 * second, 30 * day),
             ("down_after", self.down_after, 5 * second, day),
             ("scrub_interval", self.scrub_interval, 60 * second, 3650 * day),
+            ("recovery_point_interval", self.recovery_point_interval, second, 30 * day),
+            (
+                "recovery_point_retention",
+                self.recovery_point_retention,
+                second,
+                self.recovery_point_interval.max(second).saturating_mul(MAX_DAILY_POINTS),
+            ),
         ] {
             check.range(&format!("workers.{name}"), value, min, max, format_duration);
         }

@@ -69,18 +69,13 @@ const FRAGMENT: u8 = 3;
 
 impl Location {
     /// The location of a block in a file of its own.
-    pub(super) fn of_file(disk: DiskId, len: u32) -> Self {
+    pub(crate) fn of_file(disk: DiskId, len: u32) -> Self {
         Self { disk, place: DiskAddress::Plain, len, fragment: None }
     }
 
     /// How much of the block is stored here.
     pub fn share(&self) -> Share {
         self.fragment.map_or(Share::Whole, Share::Fragment)
-    }
-
-    /// Whether the block has a file of its own on `disk`.
-    pub(crate) fn is_file_on(&self, disk: DiskId) -> bool {
-        self.disk == disk && self.place == DiskAddress::Plain
     }
 
     /// Whether an encoded location is that of a fragment.
@@ -134,12 +129,52 @@ impl Location {
     }
 }
 
+/// A copy that has left the index, and stays on its disk while a recovery point may need it.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct RetainedCopy {
+    pub block: Hash,
+    pub location: Location,
+    /// The sequence number of the newest point that needs it. `None` until that is decided.
+    pub point: Option<u64>,
+}
+
+impl RetainedCopy {
+    /// The key of the entry for the copy at this address.
+    pub fn key(block: &Hash, location: &Location) -> Vec<u8> {
+        [&block.0[..], &Location { len: 0, fragment: None, ..*location }.encode()].concat()
+    }
+
+    pub fn value(&self) -> Vec<u8> {
+        [&self.point.unwrap_or(0).to_le_bytes()[..], &self.location.encode()].concat()
+    }
+
+    pub fn decode(key: &[u8], value: &[u8]) -> Option<Self> {
+        let (point, location) = value.split_first_chunk()?;
+        let point = Some(u64::from_le_bytes(*point)).filter(|point| *point != 0);
+        Some(Self { block: Hash(*key.first_chunk()?), location: Location::decode(location).ok()?, point })
+    }
+}
+
+/// Follows the changes of the index. Each is reported after its commit, and before its job is answered.
+pub trait IndexObserver: Send + Sync {
+    fn entry_changed(&self, old: Option<Location>, new: Option<Location>);
+
+    /// As `entry_changed`, for a [`RetainedCopy`].
+    fn retained_changed(&self, old: Option<Location>, new: Option<Location>);
+
+    /// Whether a copy that leaves the index must become a [`RetainedCopy`].
+    fn is_retaining(&self) -> bool;
+}
+
 /// The node's index of blocks.
 pub trait BlockIndex: Send + Sync {
     /// A block's location, or `None` if this node does not have it.
     fn get(&self, hash: &Hash) -> Option<Location>;
     /// Calls `visit` for each entry, in any order.
     fn for_each(&self, visit: &mut dyn FnMut(Hash, Location));
+
+    /// Calls `visit` for each [`RetainedCopy`].
+    fn for_each_retained(&self, _visit: &mut dyn FnMut(Location)) {}
 }
 
 /// An index in memory: for tests, and to collect what a rebuild finds.

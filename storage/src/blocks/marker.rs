@@ -101,6 +101,15 @@ impl MarkerFault {
     }
 }
 
+/// The node that a directory belongs to, and its disk ID. `None` if it has no marker.
+pub fn owner(disk: &dyn Disk) -> Result<Option<(Identity, DiskId)>, OpenError> {
+    let checked = |marker: Marker| {
+        let identity = Identity { cluster: marker.cluster, node: marker.node };
+        marker.check(&disk.name(), &identity).map(|id| (identity, id))
+    };
+    load(disk).and_then(|marker| marker.map(checked).transpose()).map_err(|error| error.for_operator(disk))
+}
+
 /// Whether a node could use the directory. Writes nothing.
 pub fn inspect(disk: &dyn Disk, identity: &Identity) -> Result<(), OpenError> {
     let inspect = || match load(disk)? {
@@ -222,11 +231,12 @@ pub(super) fn make_dirs(disk: &dyn Disk) -> io::Result<()> {
     Ok(())
 }
 
-/// Fails unless the directory is empty, apart from `lost+found` and the leftovers of an interrupted `create`.
+/// Fails unless the directory is empty, apart from `lost+found`, a metadata mirror and the leftovers of an interrupted `create`.
 fn require_empty(disk: &dyn Disk) -> Result<(), MarkerFault> {
     for entry in disk.list("")? {
         match entry.name.as_str() {
             "lost+found" | MARKER_TMP | TMP => {}
+            "recovery" if entry.is_dir => {}
             SEGMENTS | BLOCKS if entry.is_dir => {
                 if let Some(entry) = first_file(disk, &entry.name)? {
                     return Err(OpenError::MarkerMissing { disk: disk.name(), entry }.into());

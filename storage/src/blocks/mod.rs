@@ -27,6 +27,7 @@ mod marker;
 mod pack;
 pub mod place;
 mod plain;
+mod retained;
 mod scan;
 mod stats;
 mod upkeep;
@@ -38,8 +39,10 @@ pub use config::{BlockConfig, DiskConfig, Purpose};
 pub use disk_health::Health;
 pub use error::{BlockError, OpenError};
 pub use hayloft_common::id::Identity;
-pub use index::{BlockIndex, DiskAddress, DiskId, Location, LocationError, MemoryIndex};
-pub use marker::{MARKER, adopt, inspect, move_to_cluster};
+pub use index::{
+    BlockIndex, DiskAddress, DiskId, IndexObserver, Location, LocationError, MemoryIndex, RetainedCopy,
+};
+pub use marker::{MARKER, adopt, inspect, move_to_cluster, owner};
 pub use scan::{RedoRecords, Scan, ScanDepth, ScanItem, StoredRedo};
 pub use stats::DiskStats;
 pub use upkeep::DiskUse;
@@ -93,6 +96,7 @@ struct Inner {
     /// Blocks that a disk failed to read lately.
     unreadable: Mutex<BTreeSet<Hash>>,
     counted: AtomicBool,
+    retention: retained::Retention,
     metrics: OnceLock<BlockMetrics>,
 }
 
@@ -147,7 +151,17 @@ impl BlockStore {
         let unreadable = Mutex::default();
         let counted = AtomicBool::new(false);
         let metrics = OnceLock::new();
-        Ok(Self(Arc::new(Inner { env, config, identity, disks, reopened, unreadable, counted, metrics })))
+        Ok(Self(Arc::new(Inner {
+            env,
+            config,
+            identity,
+            disks,
+            reopened,
+            unreadable,
+            counted,
+            retention: retained::Retention::default(),
+            metrics,
+        })))
     }
 
     /// Starts recording metrics. Only the first call has an effect.
@@ -175,6 +189,11 @@ impl BlockStore {
         index.for_each(&mut |_, location| {
             if let Some(volume) = volumes.get(&location.disk) {
                 volume.usage.lock().add(&location);
+            }
+        });
+        index.for_each_retained(&mut |location| {
+            if let Some(volume) = volumes.get(&location.disk) {
+                volume.usage.lock().change_retained(&location, 1);
             }
         });
         self.0.counted.store(true, Ordering::Release);

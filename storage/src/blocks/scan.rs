@@ -7,12 +7,13 @@
 //! were deleted but not yet compacted are found too; they have no reference and are deleted again.
 
 use super::format::{
-    BLOCKS, FormatError, HEADER, RecordHeader, RecordKind, aligned, plain_hash, segment_path,
+    BLOCKS, FormatError, HEADER, RecordHeader, RecordKind, SegmentHeader, aligned, plain_hash, segment_path,
 };
 use super::index::{DiskAddress, DiskId, Location};
 use super::pack::list_segments;
 use super::volume::Volume;
-use crate::disk::{Access, DiskFile};
+use crate::disk::{Access, Disk, DiskFile};
+use crate::limits::MAX_STORED_BLOCK;
 use bytes::Bytes;
 use hayloft_common::hash::Hash;
 use std::collections::VecDeque;
@@ -65,7 +66,7 @@ impl RedoRecords {
         let mut work = VecDeque::new();
         for segment in list_segments(&*volume.disk)?.into_iter().filter(|segment| *segment >= first) {
             let from = if segment == first { u64::from(offset) } else { 0 };
-            work.push_back(Work::Range(volume.clone(), segment, from.max(HEADER as u64)..u64::MAX));
+            work.push_back(Work::Range(volume.clone().into(), segment, from.max(HEADER as u64)..u64::MAX));
         }
         Ok(Self(Scan { work, redo_records: Some(VecDeque::new()), ..Scan::new([], ScanDepth::Full) }))
     }
@@ -110,12 +111,33 @@ pub struct Scan {
 
 /// A pending step of the scan.
 enum Work {
-    Volume(Arc<Volume>),
+    Volume(Source),
     /// A segment that is not open yet.
-    Range(Arc<Volume>, u32, Range<u64>),
-    Segment(Arc<Volume>, SegmentScan),
-    Directory(Arc<Volume>, String),
-    Plain(Arc<Volume>, String, String),
+    Range(Source, u32, Range<u64>),
+    Segment(Source, SegmentScan),
+    Directory(Source, String),
+    Plain(Source, String, String),
+}
+
+/// The disk that is scanned.
+#[derive(Clone)]
+struct Source {
+    id: DiskId,
+    disk: Arc<dyn Disk>,
+    max_stored: usize,
+    /// `None` in a salvage scan.
+    in_use: Option<Arc<Volume>>,
+}
+
+impl From<Arc<Volume>> for Source {
+    fn from(volume: Arc<Volume>) -> Self {
+        Self {
+            id: volume.id,
+            disk: volume.disk.clone(),
+            max_stored: volume.config.max_stored,
+            in_use: Some(volume),
+        }
+    }
 }
 
 struct SegmentScan {
@@ -140,20 +162,56 @@ struct ValidRecord {
 
 impl Scan {
     pub(super) fn new(volumes: impl IntoIterator<Item = Arc<Volume>>, depth: ScanDepth) -> Self {
-        let work = volumes.into_iter().map(Work::Volume).collect();
+        let work = volumes.into_iter().map(|volume| Work::Volume(volume.into())).collect();
         Self { work, ready: VecDeque::new(), depth, after: None, redo_records: None, failed: None }
     }
 
     /// The records in a range of one segment.
     pub(super) fn segment_of(volume: Arc<Volume>, segment: u32, range: Range<u64>) -> Self {
-        let work = VecDeque::from([Work::Range(volume, segment, range)]);
+        let work = VecDeque::from([Work::Range(volume.into(), segment, range)]);
         Self { work, ..Self::new([], ScanDepth::Full) }
     }
 
     /// The files of one directory.
     pub(super) fn directory_of(volume: Arc<Volume>, dir: String, depth: ScanDepth) -> Self {
-        let work = VecDeque::from([Work::Directory(volume, dir)]);
+        let work = VecDeque::from([Work::Directory(volume.into(), dir)]);
         Self { work, ..Self::new([], depth) }
+    }
+
+    /// Everything on a disk, without a block store. It writes nothing, continues past unreadable sectors and directories, and
+    /// reads only the names of large blocks.
+    pub(crate) fn salvage(disk: Arc<dyn Disk>, id: DiskId) -> Self {
+        let source = Source { id, disk, max_stored: MAX_STORED_BLOCK, in_use: None };
+        let segments = list_segments(&*source.disk).unwrap_or_default();
+        // Newest first, because that is where moved blocks are.
+        let segments = segments
+            .into_iter()
+            .rev()
+            .map(|segment| Work::Range(source.clone(), segment, HEADER as u64..u64::MAX));
+        let work = block_dirs().map(|dir| Work::Directory(source.clone(), dir)).chain(segments).collect();
+        Self { work, ..Self::new([], ScanDepth::Names) }
+    }
+
+    /// A disk's ID according to its first intact header, so that the marker is not needed. `None` if it holds no blocks.
+    pub(crate) fn disk_id(disk: &dyn Disk) -> io::Result<Option<DiskId>> {
+        let (segments, mut failed) =
+            list_segments(disk).map_or_else(|error| (Vec::new(), Some(error)), |all| (all, None));
+        let files = block_dirs().flat_map(|dir| {
+            disk.list(&dir)
+                .unwrap_or_default()
+                .into_iter()
+                .map(move |entry| (format!("{dir}/{}", entry.name), None))
+        });
+        for (path, segment) in
+            segments.into_iter().map(|segment| (segment_path(segment), Some(segment))).chain(files)
+        {
+            match disk.open(&path, Access::Read).and_then(|file| first_disk_id(file, segment)) {
+                Ok(None) => {}
+                Ok(id) => return Ok(id),
+                Err(error) => failed = Some(error),
+            }
+        }
+        failed.map_or(Ok(None), Err)
     }
 
     /// Skips the files up to this path.
@@ -183,7 +241,7 @@ impl Scan {
         }
     }
 
-    fn volume(&mut self, volume: &Arc<Volume>) -> io::Result<()> {
+    fn volume(&mut self, volume: &Source) -> io::Result<()> {
         let mut next = VecDeque::new();
         for segment in list_segments(&*volume.disk)? {
             next.push_back(Work::Range(volume.clone(), segment, HEADER as u64..u64::MAX));
@@ -197,13 +255,19 @@ impl Scan {
     }
 
     /// Opens a segment; one that was removed meanwhile is empty.
-    fn open_segment(&mut self, volume: Arc<Volume>, segment: u32, range: Range<u64>) -> io::Result<()> {
+    fn open_segment(&mut self, volume: Source, segment: u32, range: Range<u64>) -> io::Result<()> {
         let path = segment_path(segment);
         let file = match volume.disk.open(&path, Access::Read) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
             other => other?,
         };
-        let window = Window { len: file.len()?.min(range.end), file, start: 0, bytes: Vec::new() };
+        let window = Window {
+            len: file.len()?.min(range.end),
+            file,
+            start: 0,
+            bytes: Vec::new(),
+            skips_errors: volume.in_use.is_none(),
+        };
         let scan =
             SegmentScan { path, segment, window, offset: range.start, damage: None, previous_block: None };
         self.work.push_front(Work::Segment(volume, scan));
@@ -211,10 +275,10 @@ impl Scan {
     }
 
     /// Advances to the next record of a segment, and requeues the segment if more remain.
-    fn segment(&mut self, volume: Arc<Volume>, mut scan: SegmentScan) -> io::Result<()> {
+    fn segment(&mut self, volume: Source, mut scan: SegmentScan) -> io::Result<()> {
         let disk = volume.id;
         while scan.offset + (HEADER as u64) <= scan.window.len {
-            match scan.record(disk, volume.config.max_stored)? {
+            match scan.record(disk, volume.max_stored)? {
                 Ok(ValidRecord { header, redo, next }) => {
                     let RecordHeader { kind, hash, place, len, fragment, .. } = header;
                     self.ready.extend(scan.end_damage(disk));
@@ -252,9 +316,10 @@ impl Scan {
         Ok(())
     }
 
-    fn directory(&mut self, volume: &Arc<Volume>, dir: &str) -> io::Result<()> {
+    fn directory(&mut self, volume: &Source, dir: &str) -> io::Result<()> {
         let entries = volume.disk.list(dir)?;
-        if !entries.is_empty() && volume.health().accepts_deletions() && self.depth != ScanDepth::Names {
+        let is_writable = volume.in_use.as_ref().is_some_and(|volume| volume.health().accepts_deletions());
+        if !entries.is_empty() && is_writable && self.depth != ScanDepth::Names {
             // A killed process may have renamed a file without syncing the directory. Sync it, so that a file that gets an index entry
             // cannot vanish in a power cut. A scan of names only is never used to create index entries.
             volume.disk.sync_dir(dir)?;
@@ -268,7 +333,7 @@ impl Scan {
         Ok(())
     }
 
-    fn plain(&mut self, volume: &Arc<Volume>, dir: &str, name: &str) -> io::Result<()> {
+    fn plain(&mut self, volume: &Source, dir: &str, name: &str) -> io::Result<()> {
         let disk = volume.id;
         let path = format!("{dir}/{name}");
         let damaged =
@@ -287,7 +352,7 @@ impl Scan {
             other => other?,
         };
         let len = file.len()?;
-        match check_plain(&*file, len, &hash, disk, self.depth, volume.config.max_stored)? {
+        match check_plain(&*file, len, &hash, disk, self.depth, volume.max_stored)? {
             Ok(len) => self.ready.push_back(ScanItem::Block { hash, location: Location::of_file(disk, len) }),
             Err(reason) => self.ready.push_back(damaged(reason.to_string(), len)),
         }
@@ -307,6 +372,31 @@ impl Iterator for Scan {
             self.step(work);
         }
     }
+}
+
+fn block_dirs() -> impl Iterator<Item = String> {
+    (0..=u8::MAX).map(|first| format!("{BLOCKS}/{first:02x}"))
+}
+
+/// The disk ID in the first intact header of a segment, or of a large block's file.
+fn first_disk_id(file: Arc<dyn DiskFile>, segment: Option<u32>) -> io::Result<Option<DiskId>> {
+    /// The offset of the disk ID in a record header.
+    const DISK_AT: usize = 56;
+    let mut window = Window { len: file.len()?, file, start: 0, bytes: Vec::new(), skips_errors: true };
+    if let Ok(header) = SegmentHeader::decode(window.get(0, HEADER)?) {
+        return Ok(Some(header.disk));
+    }
+    for offset in (0..segment.map_or(1, |_| window.len)).step_by(HEADER) {
+        let place = segment
+            .map_or(DiskAddress::Plain, |segment| DiskAddress::Packed { segment, offset: offset as u32 });
+        let header = window.get(offset, HEADER)?;
+        let claimed =
+            header.get(DISK_AT..).and_then(<[u8]>::first_chunk).map(|id| DiskId(u32::from_le_bytes(*id)));
+        if claimed.is_some_and(|id| RecordHeader::decode(header, id, place).is_ok()) {
+            return Ok(claimed);
+        }
+    }
+    Ok(None)
 }
 
 fn check_plain(
@@ -381,19 +471,34 @@ struct Window {
     len: u64,
     start: u64,
     bytes: Vec<u8>,
+    /// Whether unreadable sectors read as zeros.
+    skips_errors: bool,
 }
 
 /// The size of one read, in bytes.
 const STEP: usize = 512 << 10;
 
 impl Window {
+    /// Fills the buffer in small reads, with zeros for those that fail. Returns its length.
+    fn read_sectors(&mut self, offset: u64) -> usize {
+        const SECTOR: usize = 4096;
+        for (sector, at) in self.bytes.chunks_mut(SECTOR).zip((offset..).step_by(SECTOR)) {
+            let read = self.file.read_at(sector, at).unwrap_or(0);
+            sector[read..].fill(0);
+        }
+        self.bytes.len()
+    }
+
     /// The bytes at `offset`, fewer than `len` only at the end of the file.
     fn get(&mut self, offset: u64, len: usize) -> io::Result<&[u8]> {
         let end = offset + len as u64;
         let buffered = self.start..self.start + self.bytes.len() as u64;
         if !(buffered.contains(&offset) && end <= buffered.end) {
             self.bytes.resize(len.max(STEP), 0);
-            let read = self.file.read_at(&mut self.bytes, offset)?;
+            let read = match self.file.read_at(&mut self.bytes, offset) {
+                Err(_) if self.skips_errors => self.read_sectors(offset),
+                read => read?,
+            };
             self.bytes.truncate(read);
             self.start = offset;
         }

@@ -24,6 +24,8 @@ pub struct DiskStats {
     pub live_bytes: u64,
     /// Bytes of deleted packed blocks, freed by compaction.
     pub dead_bytes: u64,
+    /// Bytes of released blocks that are kept for recovery points.
+    pub retained_bytes: u64,
     /// Corrupt copies found since the daemon started.
     pub corrupt: u64,
     pub health: Health,
@@ -45,7 +47,8 @@ pub(super) fn volume_stats(volume: &Volume) -> DiskStats {
         weight: volume.weight,
         blocks: usage.blocks(),
         live_bytes: usage.live_bytes(),
-        dead_bytes: usage.file_bytes().saturating_sub(usage.live_bytes()),
+        dead_bytes: usage.file_bytes().saturating_sub(usage.live_bytes() + usage.retained_bytes()),
+        retained_bytes: usage.retained_bytes(),
         corrupt: volume.corrupt.load(Ordering::Relaxed),
         health: volume.health(),
         shares: volume.file_system.filter(|_| volume.capacity.is_none()),
@@ -63,6 +66,7 @@ pub(super) fn absent_stats(id: Option<DiskId>, path: &str, reason: &str) -> Disk
         blocks: 0,
         live_bytes: 0,
         dead_bytes: 0,
+        retained_bytes: 0,
         corrupt: 0,
         health: Health::Failed { reason: reason.to_owned() },
         shares: None,

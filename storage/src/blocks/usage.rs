@@ -31,6 +31,15 @@ struct Live {
     bytes: i64,
 }
 
+impl Live {
+    fn of(location: &Location, blocks: i64) -> Self {
+        let len = location.len as usize;
+        let size =
+            if location.place == DiskAddress::Plain { (HEADER + len) as u64 } else { record_size(len) };
+        Self { blocks, bytes: blocks * size as i64 }
+    }
+}
+
 impl AddAssign for Live {
     fn add_assign(&mut self, other: Self) {
         self.blocks += other.blocks;
@@ -50,6 +59,8 @@ pub(super) struct Usage {
     plain: Live,
     /// Also counted in their segments.
     fragments: Live,
+    /// Copies that are kept for recovery points. Also counted in `plain` or in their segments, so that compaction keeps them.
+    retained: Live,
     segments: BTreeMap<u32, Segment>,
 }
 
@@ -73,7 +84,7 @@ impl Usage {
 
     /// Resets the live counts before a recount.
     pub(super) fn reset_live(&mut self) {
-        (self.plain, self.fragments) = (Live::default(), Live::default());
+        (self.plain, self.fragments, self.retained) = Default::default();
         for segment in self.segments.values_mut() {
             segment.live = Live::default();
         }
@@ -87,12 +98,20 @@ impl Usage {
         self.change(location, -1);
     }
 
+    pub(super) fn change_retained(&mut self, location: &Location, blocks: i64) {
+        self.retained += Live::of(location, blocks);
+        self.change(&Location { fragment: None, ..*location }, blocks);
+    }
+
+    pub(super) fn retained_bytes(&self) -> u64 {
+        positive(self.retained.bytes)
+    }
+
     fn change(&mut self, location: &Location, blocks: i64) {
-        let len = location.len as usize;
+        let change = Live::of(location, blocks);
         match location.place {
-            DiskAddress::Plain => self.plain += Live { blocks, bytes: blocks * (HEADER + len) as i64 },
+            DiskAddress::Plain => self.plain += change,
             DiskAddress::Packed { segment, .. } => {
-                let change = Live { blocks, bytes: blocks * record_size(len) as i64 };
                 if location.fragment.is_some() {
                     self.fragments += change;
                 }
@@ -107,7 +126,10 @@ impl Usage {
     }
 
     pub(super) fn blocks(&self) -> u64 {
-        positive(self.plain.blocks + self.segments.values().map(|s| s.live.blocks).sum::<i64>())
+        positive(
+            self.plain.blocks - self.retained.blocks
+                + self.segments.values().map(|s| s.live.blocks).sum::<i64>(),
+        )
     }
 
     /// The number of fragments in the index, and their bytes.
@@ -117,7 +139,10 @@ impl Usage {
 
     /// Bytes of blocks in the index.
     pub(super) fn live_bytes(&self) -> u64 {
-        positive(self.plain.bytes + self.segments.values().map(|s| s.live.bytes).sum::<i64>())
+        positive(
+            self.plain.bytes - self.retained.bytes
+                + self.segments.values().map(|s| s.live.bytes).sum::<i64>(),
+        )
     }
 
     /// Bytes the blocks take on the disk, dead ones included.

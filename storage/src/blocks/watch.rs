@@ -144,6 +144,11 @@ fn count(volume: &Volume, index: &dyn BlockIndex, unindexed: &BTreeSet<DiskId>, 
             volume.usage.lock().add(&location);
         }
     });
+    index.for_each_retained(&mut |location| {
+        if location.disk == volume.id {
+            volume.usage.lock().change_retained(&location, 1);
+        }
+    });
     if unindexed.contains(&volume.id) || !is_indexed && has_blocks(volume) {
         volume.event(Event::Unusable("its blocks are not indexed".into()));
     }

@@ -183,7 +183,8 @@ impl Job {
         Self::step(Step::Collect(tombstones))
     }
 
-    /// Sets a block's index entry to `to`, or removes it for `None`, if it still equals `from`. [`Outcome::done`] says whether it did.
+    /// Sets a block's index entry to `to`, or removes it for `None`, if it still equals `from`. A retained copy at `from` is treated alike.
+    /// [`Outcome::done`] says whether anything changed.
     pub fn relocate(block: Hash, from: Bytes, to: Option<Bytes>) -> Self {
         Self::step(Step::Relocate { block, from, to })
     }

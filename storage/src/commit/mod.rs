@@ -20,6 +20,7 @@
 //!
 //! Memory is bounded: each job holds a permit for its size from before it is queued until it completes.
 
+mod block_index;
 mod job;
 mod queue;
 mod stats;
@@ -30,4 +31,4 @@ pub use job::{CommitError, FeedOfWrite, Job, Outcome};
 pub use queue::{CommitQueue, Config};
 pub use stats::StatsSnapshot;
 pub use watchers::{Watcher, Watchers};
-pub use writer::{EpochSource, IndexObserver};
+pub use writer::EpochSource;

@@ -3,7 +3,8 @@
 use super::job::{CommitError, Job, Outcome};
 use super::stats::StatsSnapshot;
 use super::watchers::Watchers;
-use super::writer::{EpochSource, IndexObserver, Waiting, Writer};
+use super::writer::{EpochSource, Waiting, Writer};
+use crate::blocks::IndexObserver;
 use crate::k2v::K2v;
 use crate::limits::DEFAULT_LEAF_INDEX_ROWS;
 use crate::meta::{Batch, Engine};
@@ -63,7 +64,7 @@ impl CommitQueue {
         config: Config,
         epoch: EpochSource,
     ) -> Self {
-        Self::start_observed(env, engine, tables, config, epoch, Arc::new(|_, _| {}))
+        Self::start_observed(env, engine, tables, config, epoch, None)
     }
 
     /// As [`CommitQueue::start`], and reports the changes of the block index to `index_observer`.
@@ -73,7 +74,7 @@ impl CommitQueue {
         tables: Tables,
         config: Config,
         epoch: EpochSource,
-        index_observer: IndexObserver,
+        index_observer: Option<Arc<dyn IndexObserver>>,
     ) -> Self {
         let (jobs, waiting) = mpsc::channel(config.queue.max(1));
         let max_bytes = config.queue_bytes.clamp(1, u32::MAX as usize >> 4);

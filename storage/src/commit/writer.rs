@@ -1,14 +1,14 @@
 //! Applies a group of jobs in order, writes them as one batch, and answers all.
 
+use super::block_index::{IndexChanges, relocate, relocate_retained};
 use super::job::{CommitError, Job, Outcome, Step};
 use super::stats::StatsSnapshot;
 use super::watchers::Watchers;
-use crate::blocks::Location;
+use crate::blocks::{IndexObserver, Location};
 use crate::k2v::K2v;
-use crate::meta::{Batch, Engine, MetaError, Space, View};
+use crate::meta::{Batch, Engine, MetaError, Space};
 use crate::tables::queue::{self, Entry, Work};
 use crate::tables::{Overlay, Tables, TablesError};
-use bytes::Bytes;
 use hayloft_common::cas::AcceptReply;
 use hayloft_common::codec;
 use hayloft_common::hash::Hash;
@@ -29,12 +29,6 @@ pub(super) struct Waiting {
 /// Returns the node's current layout epoch.
 pub type EpochSource = Arc<dyn Fn() -> u64 + Send + Sync>;
 
-/// Is called with the old and the new location for every change of the block index, after the commit and before its jobs are answered.
-pub type IndexObserver = Arc<dyn Fn(Option<Location>, Option<Location>) + Send + Sync>;
-
-/// The old and the new location of a block.
-type IndexChange = (Option<Location>, Option<Location>);
-
 /// Writes a group of jobs. Runs on a blocking thread.
 #[derive(Clone)]
 pub(super) struct Writer {
@@ -46,7 +40,7 @@ pub(super) struct Writer {
     pub(super) stats: Arc<Mutex<StatsSnapshot>>,
     pub(super) k2v: Arc<K2v>,
     pub(super) watchers: Arc<Watchers>,
-    pub(super) index_observer: IndexObserver,
+    pub(super) index_observer: Option<Arc<dyn IndexObserver>>,
 }
 
 impl Writer {
@@ -63,12 +57,17 @@ impl Writer {
             callers.push((result_sender, permit));
         }
         let written = self.k2v.number(&*self.engine, &mut overlay).and_then(|numbered| {
-            let batch = overlay.into_batch();
+            let mut batch = overlay.into_batch();
             let affected = self.watchers.affected(&batch);
-            let changes = index_changes(&*snapshot, &batch)?;
+            let observer = self.index_observer.as_deref();
+            let changes = IndexChanges::collect(
+                &*snapshot,
+                &mut batch,
+                observer.is_some_and(IndexObserver::is_retaining),
+            )?;
             self.commit(batch)?;
-            for (old, new) in changes {
-                (self.index_observer)(old, new);
+            if let Some(observer) = observer {
+                changes.report(observer);
             }
             for watchers in affected {
                 watchers.send_replace(());
@@ -172,7 +171,10 @@ impl Writer {
                     outcome.done.push(self.tables.collect(overlay, table, &key, hash, self.now_ms)?);
                 }
             }
-            Step::Relocate { block, from, to } => outcome.done.push(relocate(overlay, block, &from, to)?),
+            Step::Relocate { block, from, to } => {
+                let is_retained = relocate_retained(overlay, block, &from, to.as_deref())?;
+                outcome.done.push(relocate(overlay, block, &from, to)? || is_retained);
+            }
             Step::Trim { block, from, to, references } => {
                 let is_confirmed = self.tables.references(overlay, &block)?.digest == Some(references);
                 outcome.done.push(is_confirmed && relocate(overlay, block, &from, to)?);
@@ -238,34 +240,6 @@ impl Writer {
         stats.syncs += u64::from(self.fsync);
         Ok(())
     }
-}
-
-/// The block index changes that the batch makes, as old and new locations. A corrupt entry is treated as absent.
-fn index_changes(before: &dyn View, batch: &Batch) -> Result<Vec<IndexChange>, MetaError> {
-    let decode = |entry: &Bytes| Location::decode(entry).ok();
-    let mut changes = Vec::new();
-    for (key, new) in batch.with_prefix(Space::BlockIndex, &[]) {
-        let old = before.get(Space::BlockIndex, key)?;
-        changes.push((old.as_ref().and_then(decode), new.and_then(decode)));
-    }
-    Ok(changes)
-}
-
-/// Replaces or removes a block's index entry if it equals `from`. Returns whether it did.
-fn relocate(
-    overlay: &mut Overlay<'_>,
-    block: Hash,
-    from: &[u8],
-    to: Option<Bytes>,
-) -> Result<bool, TablesError> {
-    let is_unchanged = overlay.get(Space::BlockIndex, block.as_bytes())?.is_some_and(|at| at == from);
-    if is_unchanged {
-        match to {
-            Some(to) => overlay.put(Space::BlockIndex, block.as_bytes().to_vec(), to),
-            None => overlay.delete(Space::BlockIndex, block.as_bytes().to_vec()),
-        }
-    }
-    Ok(is_unchanged)
 }
 
 /// Whether a work queue entry is unchanged since it was read.

@@ -39,6 +39,8 @@ pub enum MetaError {
         "metadata: {path} is in use by another process; stop that process, or configure a different `metadata_dir`"
     )]
     Locked { path: PathBuf },
+    #[error("the metadata mirror is unreadable: {reason}")]
+    Mirror { reason: String },
     #[error("metadata: the engine was closed")]
     Closed,
 }

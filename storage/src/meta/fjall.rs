@@ -137,7 +137,19 @@ impl FjallEngine {
     /// Opens or creates the directory and checks its owner (see [`format::claim`]). Marks the metadata as untrusted if it may be incomplete
     /// ([`format::mark_untrusted`]).
     pub fn open(config: &Config, identity: &Identity) -> Result<Self, MetaError> {
-        let engine = Self::open_unclaimed(config)?;
+        Self::claim(Self::open_unclaimed(config)?, identity)
+    }
+
+    /// Opens a private copy of any node's directory. It must be a copy, because opening writes to it.
+    pub fn open_copy(path: &Path) -> Result<Self, MetaError> {
+        let engine = Self::open_unclaimed(&Config::new(path))?;
+        match format::owner(&engine)? {
+            Some(owner) => Self::claim(engine, &owner),
+            None => Ok(engine),
+        }
+    }
+
+    fn claim(engine: Self, identity: &Identity) -> Result<Self, MetaError> {
         format::claim(&engine, identity)?;
         for space in format::vanished(&engine, &engine.created)? {
             format::mark_untrusted(&engine, &format!("the tables of `{}` are missing", space.name()))?;

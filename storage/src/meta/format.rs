@@ -11,7 +11,7 @@ use serde::{Deserialize, Serialize};
 
 /// The keyspace format version that this release writes. Version 1 is the first.
 pub const FORMAT: u16 = 1;
-const RECORD_KEY: &[u8] = b"format";
+pub(crate) const RECORD_KEY: &[u8] = b"format";
 
 #[derive(Serialize, Deserialize)]
 struct Record {
@@ -58,6 +58,13 @@ pub fn claim(engine: &dyn Engine, identity: &Identity) -> Result<(), MetaError> 
         return Err(MetaError::OtherNode { found: record.node, expected: identity.node });
     }
     Ok(())
+}
+
+/// The cluster and node that the metadata belongs to. `None` if it was never claimed.
+pub fn owner(view: &dyn super::View) -> Result<Option<Identity>, MetaError> {
+    let record = view.get(Space::Node, RECORD_KEY)?.map(|bytes| codec::decode::<Record>(&bytes)).transpose();
+    let record = record.map_err(|error| MetaError::corrupt(Record::NAME, error))?;
+    Ok(record.map(|Record { cluster, node, .. }| Identity { cluster, node }))
 }
 
 fn write_record(engine: &dyn Engine, identity: &Identity) -> Result<(), MetaError> {

@@ -3,6 +3,7 @@
 //! There is one keyspace per replicated table, not per partition, because 2,560 keyspaces take a minute to create. Instead, every row key starts with
 //! its partition. Keyspace names are part of the on-disk format and must never be reused.
 
+use super::range::KeyRange;
 use hayloft_common::schema::TableId;
 
 /// A keyspace.
@@ -24,13 +25,15 @@ pub enum Space {
     Promise,
     /// The K2V change log and the index of K2V partition keys (`tables::k2v`).
     K2v,
+    /// Copies of blocks that have left the index, and that a recovery point may need (`blocks::RetainedCopy`).
+    Retained,
     /// Node-local state: format record, layout, settings.
     Node,
 }
 
 impl Space {
     /// Number of keyspaces.
-    pub const COUNT: usize = TableId::ALL.len() + 8;
+    pub const COUNT: usize = TableId::ALL.len() + 9;
 
     /// Every keyspace.
     pub const ALL: [Self; Self::COUNT] = {
@@ -47,6 +50,7 @@ impl Space {
         all[i + 4] = Self::Queue;
         all[i + 5] = Self::Promise;
         all[i + 6] = Self::K2v;
+        all[i + 7] = Self::Retained;
         all
     };
 
@@ -62,7 +66,8 @@ impl Space {
             Self::Queue => tables + 4,
             Self::Promise => tables + 5,
             Self::K2v => tables + 6,
-            Self::Node => tables + 7,
+            Self::Retained => tables + 7,
+            Self::Node => tables + 8,
         }
     }
 
@@ -77,8 +82,36 @@ impl Space {
             Self::Queue => "queue",
             Self::Promise => "promise",
             Self::K2v => "k2v_order",
+            Self::Retained => "retained",
             Self::Node => "node",
         }
+    }
+
+    /// The byte that precedes the keyspace's keys in the metadata mirror. It is part of the on-disk format.
+    pub(crate) fn tag(self) -> u8 {
+        match self {
+            Self::Table(table) => table.into(),
+            Self::Detail => 128,
+            Self::BlockIndex => 129,
+            Self::Counters => 130,
+            Self::Fingerprint => 131,
+            Self::Queue => 132,
+            Self::Promise => 133,
+            Self::K2v => 134,
+            Self::Retained => 135,
+            Self::Node => 136,
+        }
+    }
+
+    pub(crate) fn tagged(self, key: &[u8]) -> Vec<u8> {
+        [&[self.tag()], key].concat()
+    }
+
+    pub(crate) fn tagged_range(self, range: &KeyRange) -> KeyRange {
+        KeyRange::new(
+            self.tagged(&range.from),
+            range.to.as_ref().map_or_else(|| vec![self.tag() + 1], |to| self.tagged(to)),
+        )
     }
 
     /// Whether every object write adds entries to it, so that it needs a larger memtable.

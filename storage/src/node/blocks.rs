@@ -2,6 +2,7 @@
 
 use super::rows::Rows;
 use crate::arrivals::Arrivals;
+use crate::blocks::RetainedCopy;
 use crate::blocks::{BlockStore, Location};
 use crate::meta::{Batch, MetaError, Space, View};
 use crate::write_ahead::Checkpoints;
@@ -75,6 +76,11 @@ impl Blocks {
         self.rows.read_inline(read).await
     }
 
+    /// See [`copy_at`].
+    pub(crate) async fn copy_at(&self, block: Hash, at: Location) -> Result<Option<Location>, RpcError> {
+        self.rows.read_inline(move |rows| Ok(copy_at(&*rows.engine.snapshot(), &block, &at)?)).await
+    }
+
     /// The locally readable share of a block with this index entry.
     pub fn held(&self, location: Option<Location>) -> Share {
         location
@@ -97,4 +103,23 @@ pub fn index_entry(block: Hash, location: &Location) -> Batch {
 /// A block's location according to the index. A corrupt entry counts as missing.
 pub(crate) fn indexed_location(view: &dyn View, block: &Hash) -> Result<Option<Location>, MetaError> {
     Ok(view.get(Space::BlockIndex, block.as_bytes())?.and_then(|entry| Location::decode(&entry).ok()))
+}
+
+/// The retained copy of a block at the address of `at`.
+pub(crate) fn retained_at(
+    view: &dyn View,
+    block: &Hash,
+    at: &Location,
+) -> Result<Option<RetainedCopy>, MetaError> {
+    let key = RetainedCopy::key(block, at);
+    Ok(view.get(Space::Retained, &key)?.and_then(|value| RetainedCopy::decode(&key, &value)))
+}
+
+/// The indexed or retained copy of a block at the address of `at`. Bytes may be freed only if there is none. `view` must be a snapshot,
+/// because a copy moves from the index to the retained ones.
+pub(crate) fn copy_at(view: &dyn View, block: &Hash, at: &Location) -> Result<Option<Location>, MetaError> {
+    match indexed_location(view, block)? {
+        Some(indexed) if indexed.same_address(at) => Ok(Some(indexed)),
+        _ => Ok(retained_at(view, block, at)?.map(|copy| copy.location)),
+    }
 }

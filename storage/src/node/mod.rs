@@ -10,8 +10,8 @@ mod rows;
 mod shares;
 mod staged;
 
-pub(crate) use blocks::indexed_location;
 pub use blocks::{Blocks, index_entry};
+pub(crate) use blocks::{copy_at, indexed_location, retained_at};
 pub use control::Control;
 pub use rows::{DataPlane, Rows};
 pub use shares::Holding;

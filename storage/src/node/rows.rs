@@ -2,6 +2,7 @@
 
 use super::control::Control;
 use super::inline_reads::InlineReads;
+use crate::blocks::IndexObserver;
 use crate::commit::{self, CommitError, CommitQueue, Job, Outcome};
 use crate::meta::{Engine, Space, View};
 use crate::space::MetadataSpace;
@@ -27,7 +28,7 @@ pub struct Rows {
     pub engine: Arc<dyn Engine>,
     pub metadata_space: MetadataSpace,
     commit_config: commit::Config,
-    index_observer: commit::IndexObserver,
+    index_observer: Arc<dyn IndexObserver>,
     plane: OnceLock<DataPlane>,
     inline_reads: InlineReads,
 }
@@ -39,7 +40,7 @@ impl Rows {
         engine: Arc<dyn Engine>,
         metadata_space: MetadataSpace,
         commit_config: commit::Config,
-        index_observer: commit::IndexObserver,
+        index_observer: Arc<dyn IndexObserver>,
     ) -> Self {
         let (plane, inline_reads) = (OnceLock::new(), InlineReads::default());
         Self { env, control, engine, metadata_space, commit_config, index_observer, plane, inline_reads }
@@ -56,7 +57,7 @@ impl Rows {
             let cluster = self.control.cluster.clone();
             let epoch = Arc::new(move || cluster.layout().epoch);
             let (engine, config) = (self.engine.clone(), self.commit_config.clone());
-            let observer = self.index_observer.clone();
+            let observer = Some(self.index_observer.clone());
             let commit = CommitQueue::start_observed(&self.env, engine, tables, config, epoch, observer);
             DataPlane { tables, commit }
         }))

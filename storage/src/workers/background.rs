@@ -8,6 +8,7 @@ use super::state::findings::Verification;
 use super::state::sync_state::SyncState;
 use crate::commit::Job;
 use crate::node::Node;
+use crate::recovery::Mirror;
 use crate::snapshot::Snapshots;
 use crate::tables::queue::{self, Work};
 use hayloft_common::env::Env;
@@ -40,6 +41,7 @@ pub struct Background {
     pub compaction_requested: AtomicBool,
     /// `None` if the metadata is not file-backed.
     pub snapshots: Option<Arc<Snapshots>>,
+    pub recovery: Arc<Mirror>,
 }
 
 impl Host for Background {
@@ -61,7 +63,12 @@ impl Host for Background {
 }
 
 impl Background {
-    pub fn new(node: Arc<Node>, settings: Settings, snapshots: Option<Arc<Snapshots>>) -> Self {
+    pub fn new(
+        node: Arc<Node>,
+        settings: Settings,
+        snapshots: Option<Arc<Snapshots>>,
+        recovery: Arc<Mirror>,
+    ) -> Self {
         Self {
             bandwidth: Bandwidth::new(node.control.cluster.clone()),
             node,
@@ -73,6 +80,7 @@ impl Background {
             verification: Verification::default(),
             compaction_requested: AtomicBool::new(false),
             snapshots,
+            recovery,
         }
     }
 

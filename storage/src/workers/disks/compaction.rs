@@ -11,11 +11,9 @@
 //! (`serve::block`). Only the index determines which blocks are live. The usage counters by which segments are selected are hints.
 
 use crate::blocks::{DiskId, DiskUse, Location, SegmentUsage};
-use crate::node::{Node, indexed_location};
+use crate::node::{Node, copy_at};
 use crate::rounds::Round;
-use crate::workers::support::block_copies::{
-    Moved, entries_in_segment, is_in_segment, relocate, wait_for_puts,
-};
+use crate::workers::support::block_copies::{Moved, entries_in_segment, relocate, wait_for_puts};
 use crate::workers::support::pull::reading;
 use crate::workers::support::scan_batch::ScanBatch;
 use crate::workers::{Background, Next, Report, Worker, WorkerError};
@@ -64,7 +62,7 @@ struct SegmentProgress {
     /// Where the next batch begins.
     offset: u64,
     /// The live blocks before `offset`.
-    blocks: Vec<Hash>,
+    blocks: Vec<(Hash, Location)>,
     /// Whether any record before `offset` was unreadable.
     damaged: bool,
 }
@@ -203,7 +201,7 @@ async fn compact_batch(
     let records = node.blocks.store.scan_segment(disk, segment, offset)?;
     let batch = reading(node, move |node| Ok(ScanBatch::read(node, records, bytes)?)).await?;
     let damaged = damaged || batch.damaged;
-    blocks.extend(batch.live.iter().map(|(block, _)| *block));
+    blocks.extend(&batch.live);
     report.count(0, copy(background, batch.live).await?);
     if let Some(offset) = batch.next {
         return Ok(Some(SegmentProgress { disk, segment, offset, blocks, damaged }));
@@ -217,10 +215,10 @@ async fn compact_batch(
     if damaged || is_counted_live {
         // The scan misses indexed blocks whose headers are unreadable, or zeroed so that they look like a hole.
         let rest = entries_in_segment(node, disk, segment).await?;
-        blocks.extend(rest.iter().map(|(block, _)| *block));
+        blocks.extend(&rest);
         report.count(0, copy(background, rest).await?);
     }
-    if is_still_indexed(node, disk, segment, blocks).await? {
+    if is_any_left(node, blocks).await? {
         return Err(WorkerError::Other(format!(
             "segment {segment} of disk {disk} still contains live blocks"
         )));
@@ -253,17 +251,12 @@ async fn copy(background: &Arc<Background>, live: Vec<(Hash, Location)>) -> Resu
     Ok(copied)
 }
 
-/// Whether the index entry of any of the blocks still points into the segment.
-async fn is_still_indexed(
-    node: &Arc<Node>,
-    disk: DiskId,
-    segment: u32,
-    blocks: Vec<Hash>,
-) -> Result<bool, WorkerError> {
+/// Whether any of the copies is still indexed or retained.
+async fn is_any_left(node: &Arc<Node>, copies: Vec<(Hash, Location)>) -> Result<bool, WorkerError> {
     reading(node, move |node| {
-        for block in blocks {
-            let location = indexed_location(&*node.rows.engine, &block)?;
-            if location.is_some_and(|location| is_in_segment(&location, disk, segment)) {
+        let view = node.rows.engine.snapshot();
+        for (block, location) in copies {
+            if copy_at(&*view, &block, &location)?.is_some() {
                 return Ok(true);
             }
         }

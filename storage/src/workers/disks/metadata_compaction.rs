@@ -53,6 +53,9 @@ impl Worker<Background> for MetadataCompaction {
             }
             reading(node, move |node| Ok(node.rows.engine.replace_journal()?)).await?;
         }
+        if is_requested {
+            background.recovery.rewrite().await.map_err(WorkerError::other)?;
+        }
         let spaces = node.rows.engine.stats().spaces;
         for stats in spaces.into_iter().filter(|stats| is_requested || should_compact(stats, is_removing)) {
             // The whole keyspace is rewritten before the old files are deleted.

@@ -5,6 +5,7 @@
 //! round walks the index in hash order and resumes after a restart.
 
 use crate::blocks::{DiskId, Location};
+use crate::data_disks::{COPY_SPACES, decode_copy};
 use crate::meta::{Direction, KeyRange, Space, Step};
 use crate::node::Node;
 use crate::rounds::Round;
@@ -119,21 +120,26 @@ struct Page {
 async fn read_page(node: &Arc<Node>, from: Vec<u8>) -> Result<Page, WorkerError> {
     reading(node, move |node| {
         let mut page = Page { moves: Vec::new(), next: None, examined: 0 };
-        let range = KeyRange { from, to: None };
-        node.rows.engine.scan(Space::BlockIndex, &range, Direction::Forward, &mut |key, value| {
-            if page.examined >= PAGE || page.moves.len() >= MOVES {
-                page.next = Some(key.to_vec());
-                return Step::Stop;
-            }
-            page.examined += 1;
-            if let (Ok(block), Ok(at)) = (<[u8; 32]>::try_from(&key[..]), Location::decode(value))
-                && node.blocks.store.is_readable(&at)
-                && let Some(to) = node.blocks.store.preferred(&Hash(block)).filter(|to| *to != at.disk)
-            {
-                page.moves.push((Hash(block), at, to));
-            }
-            Step::Next
-        })?;
+        let view = node.rows.engine.snapshot();
+        // The keys of both keyspaces begin with the hash, so one cursor serves both.
+        for space in COPY_SPACES {
+            let range = KeyRange { from: from.clone(), to: page.next.clone() };
+            let (max_examined, max_moves) = (page.examined + PAGE, page.moves.len() + MOVES);
+            view.scan(space, &range, Direction::Forward, &mut |key, value| {
+                if page.examined >= max_examined || page.moves.len() >= max_moves {
+                    page.next = Some(key.to_vec());
+                    return Step::Stop;
+                }
+                page.examined += 1;
+                if let Some((block, at)) = decode_copy(space, key, value)
+                    && node.blocks.store.is_readable(&at)
+                    && let Some(to) = node.blocks.store.preferred(&block).filter(|to| *to != at.disk)
+                {
+                    page.moves.push((block, at, to));
+                }
+                Step::Next
+            })?;
+        }
         Ok(page)
     })
     .await

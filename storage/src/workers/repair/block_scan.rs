@@ -10,7 +10,7 @@
 
 use crate::blocks::{DiskId, Location, ScanDepth, ScanItem};
 use crate::meta::{Direction, KeyRange, Space, Step};
-use crate::node::{Node, indexed_location};
+use crate::node::{Node, copy_at};
 use crate::rounds::{BLOCK_SCAN, Round};
 use crate::tables::stored::Stored;
 use crate::tables::{Overlay, TablesError, key};
@@ -290,8 +290,8 @@ async fn unindexed(node: &Arc<Node>, disk: DiskId, first: u8) -> Result<(usize, 
         let (mut listed, mut unindexed) = (0, Vec::new());
         for item in files {
             listed += 1;
-            let ScanItem::Block { hash, .. } = item else { continue };
-            if !indexed_location(&*node.rows.engine, &hash)?.is_some_and(|at| at.is_file_on(disk)) {
+            let ScanItem::Block { hash, location } = item else { continue };
+            if copy_at(&*node.rows.engine.snapshot(), &hash, &location)?.is_none() {
                 unindexed.push(hash);
             }
         }

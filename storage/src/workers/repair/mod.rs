@@ -16,7 +16,7 @@ pub mod read_ahead;
 pub mod recount;
 pub mod resync;
 mod resync_order;
-mod resync_queue;
+pub(crate) mod resync_queue;
 mod resync_window;
 pub mod scrub;
 pub mod table_sync;

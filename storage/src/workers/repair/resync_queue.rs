@@ -15,6 +15,8 @@ use hayloft_common::schema::{TableId, place_of_block};
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+/// Present while a node that started with used disks waits for its role and its rows. Until then, any of its blocks may be needed.
+pub(crate) const ADOPTING_KEY: &[u8] = b"adopting";
 /// Blocks processed in one step, which is the limit of one `HaveBlocks` request.
 const BATCH: usize = 4096;
 /// Entries read in one step, due or not.
@@ -157,6 +159,10 @@ pub(super) fn evaluate(
     let partition = layout.partition_of(&place_of_block(block));
     let held = layout.holds(node.id, partition);
     if !tables.is_referenced(overlay, block)? {
+        if overlay.view().get(Space::Node, ADOPTING_KEY)?.is_some() {
+            // The block scan that ends the adoption queues the block again.
+            return Ok(Some(Action::Finished));
+        }
         // Do not release the block while references are still being synced, because one of them may refer to it.
         let is_unsynced = layout.has_shares(partition)
             && node.control.synced() < layout.current.version

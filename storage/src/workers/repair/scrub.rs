@@ -9,8 +9,8 @@
 
 use super::block_scan;
 use crate::blocks::format::plain_hash;
-use crate::blocks::{DiskId, ScanItem, SegmentUsage};
-use crate::node::{Node, indexed_location};
+use crate::blocks::{DiskId, Location, ScanItem, SegmentUsage};
+use crate::node::{Node, copy_at};
 use crate::rounds::Round;
 use crate::tables::TablesError;
 use crate::workers::support::block_copies::{entries_in_segment, remove_unindexed, verify};
@@ -197,7 +197,7 @@ fn ahead(round: &Round, now_ms: u64, interval_ms: u64) -> Option<Duration> {
 
 async fn bytes_on_disks(node: &Arc<Node>) -> Result<u64, WorkerError> {
     let disks = node.blocks.store.stats().await?;
-    Ok(disks.iter().map(|disk| disk.live_bytes + disk.dead_bytes).sum())
+    Ok(disks.iter().map(|disk| disk.live_bytes + disk.retained_bytes + disk.dead_bytes).sum())
 }
 
 /// What one step found on a disk.
@@ -268,6 +268,7 @@ impl Scrub {
         let now = node.env.wall_millis();
         tracing::info!(bytes = round.done, bad_copies = round.faults, "scrub finished");
         background.block_work.advance_round(node, NAME, round.number, |round| round.finish(now)).await?;
+        background.recovery.request_verification();
         block_scan::start(background).await
     }
 
@@ -286,11 +287,11 @@ impl Scrub {
             }
         }
         for block in &found.suspects {
-            match node.blocks.locate(*block).await? {
-                Some(at) if at.is_file_on(disk) => {
+            match node.blocks.copy_at(*block, Location::of_file(disk, 0)).await? {
+                Some(at) => {
                     faults += u64::from(verify(background, *block, &at).await?);
                 }
-                _ => drop(remove_unindexed(node, *block, disk).await),
+                None => drop(remove_unindexed(node, *block, disk).await),
             }
         }
         for block in &found.unindexed {
@@ -356,7 +357,7 @@ fn read_files(node: &Node, disk: DiskId, position: Position) -> Result<StepResul
                 ended = false;
                 break;
             }
-            found.read_file(node, disk, item)?;
+            found.read_file(node, item)?;
         }
         if ended {
             found.position.after = None;
@@ -370,12 +371,12 @@ fn read_files(node: &Node, disk: DiskId, position: Position) -> Result<StepResul
 }
 
 impl StepResult {
-    fn read_file(&mut self, node: &Node, disk: DiskId, item: ScanItem) -> Result<(), TablesError> {
+    fn read_file(&mut self, node: &Node, item: ScanItem) -> Result<(), TablesError> {
         match item {
             ScanItem::Block { hash, location } => {
                 self.bytes += u64::from(location.len);
                 self.blocks += 1;
-                if !indexed_location(&*node.rows.engine, &hash)?.is_some_and(|at| at.is_file_on(disk)) {
+                if copy_at(&*node.rows.engine.snapshot(), &hash, &location)?.is_none() {
                     self.unindexed.push(hash);
                 }
                 self.position.after = Some(hash);

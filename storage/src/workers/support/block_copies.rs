@@ -4,10 +4,11 @@
 //! on disk. A put holds the lock shared, from its first byte to its commit. An index entry therefore never points to removed bytes.
 
 use super::block_fragments;
-use crate::blocks::{BlockError, DiskAddress, DiskId, Location, Purpose};
+use crate::blocks::{BlockError, DiskAddress, DiskId, Location, Purpose, RetainedCopy};
 use crate::commit::Job;
-use crate::meta::{KeyRange, Space};
-use crate::node::{Node, index_entry};
+use crate::data_disks::{COPY_SPACES, decode_copy};
+use crate::meta::{Batch, KeyRange, Space};
+use crate::node::{Node, index_entry, retained_at};
 use crate::tables::queue::Work;
 use crate::workers::state::block_state::StrayBytes;
 use crate::workers::support::pull::reading;
@@ -166,11 +167,40 @@ pub(crate) async fn trim(
     Ok(Trimmed::Freed(u64::from(from.len.saturating_sub(new.map_or(0, |new| new.len)))))
 }
 
-/// Frees bytes that no index entry points to any more. If that fails, they stay until the disk is scrubbed.
+/// Frees the bytes at `location`, unless they are an indexed or retained copy. If that fails, they stay until the disk is scrubbed.
 pub(crate) async fn free(node: &Arc<Node>, block: &Hash, location: &Location) {
-    if let Err(error) = node.blocks.store.delete(block, location).await {
+    if matches!(node.blocks.copy_at(*block, *location).await, Ok(None))
+        && let Err(error) = node.blocks.store.delete(block, location).await
+    {
         tracing::debug!(%block, %error, "cannot delete a block's data yet");
     }
+}
+
+/// Records that `point` needs a retained copy, or frees the copy if none does. Does nothing if its entry has changed meanwhile, or
+/// the node's points are no longer `points`.
+pub(crate) async fn keep_or_free(
+    background: &Background,
+    copy: RetainedCopy,
+    point: Option<u64>,
+    points: &[u64],
+) -> Result<(), WorkerError> {
+    let (node, RetainedCopy { block, location, .. }) = (&background.node, copy);
+    let _guard = lock(node, &block).await?;
+    // A block in its own file can be stored again at the same address, included in a new point, and released again.
+    if background.recovery.point_ids() != points
+        || node.rows.read_inline(move |rows| Ok(retained_at(&*rows.engine, &block, &location)?)).await?
+            != Some(copy)
+    {
+        return Ok(());
+    }
+    let key = RetainedCopy::key(&block, &location);
+    let entry = match point {
+        Some(_) => Batch::of_put(Space::Retained, key, RetainedCopy { point, ..copy }.value()),
+        None => Batch::of_delete(Space::Retained, key),
+    };
+    node.rows.plane()?.commit.submit(Job::entries(entry)).await?;
+    free(node, &block, &location).await;
+    Ok(())
 }
 
 /// The result of moving a block.
@@ -193,7 +223,7 @@ pub(crate) async fn relocate(
 ) -> Result<Moved, WorkerError> {
     let node = &background.node;
     let _guard = lock(node, &block).await?;
-    if node.blocks.locate(block).await?.as_ref() != Some(from) {
+    if node.blocks.copy_at(block, *from).await?.as_ref() != Some(from) {
         return Ok(Moved::NotThere);
     }
     let envelope = match node.blocks.store.get(&block, from).await {
@@ -239,7 +269,7 @@ pub(crate) async fn discard_copy(
 ) -> Result<bool, WorkerError> {
     let node = &background.node;
     let _guard = lock(node, &block).await?;
-    if node.blocks.locate(block).await?.as_ref() != Some(location) {
+    if node.blocks.copy_at(block, *location).await?.as_ref() != Some(location) {
         return Ok(false);
     }
     // Read again, because the corruption may be transient, as with a bad cable.
@@ -273,36 +303,38 @@ pub(crate) async fn verify(
     }
 }
 
-/// The blocks whose index entries point into one segment. Reads the whole index, a page at a time.
+/// The indexed and retained copies in one segment. Reads the whole index, a page at a time.
 pub(crate) async fn entries_in_segment(
     node: &Arc<Node>,
     disk: DiskId,
     segment: u32,
 ) -> Result<Vec<(Hash, Location)>, WorkerError> {
     let mut found = Vec::new();
-    let mut from = Some(Vec::new());
-    while let Some(start) = from {
-        let read = reading(node, move |node| {
-            let mut page = Vec::new();
-            let range = KeyRange { from: start, to: None };
-            let engine = &node.rows.engine;
-            let next = engine.scan_page(Space::BlockIndex, &range, INDEX_PAGE, &mut |key, value| {
-                if let (Ok(hash), Ok(location)) = (<[u8; 32]>::try_from(&key[..]), Location::decode(value))
-                    && is_in_segment(&location, disk, segment)
-                {
-                    page.push((Hash(hash), location));
-                }
-            })?;
-            Ok((page, next))
-        });
-        let (page, next) = read.await?;
-        found.extend(page);
-        from = next;
+    for space in COPY_SPACES {
+        let mut from = Some(Vec::new());
+        while let Some(start) = from {
+            let read = reading(node, move |node| {
+                let mut page = Vec::new();
+                let range = KeyRange { from: start, to: None };
+                let engine = &node.rows.engine;
+                let next = engine.scan_page(space, &range, INDEX_PAGE, &mut |key, value| {
+                    if let Some((block, location)) = decode_copy(space, key, value)
+                        && is_in_segment(&location, disk, segment)
+                    {
+                        page.push((block, location));
+                    }
+                })?;
+                Ok((page, next))
+            });
+            let (page, next) = read.await?;
+            found.extend(page);
+            from = next;
+        }
     }
     Ok(found)
 }
 
-pub(crate) fn is_in_segment(location: &Location, disk: DiskId, segment: u32) -> bool {
+fn is_in_segment(location: &Location, disk: DiskId, segment: u32) -> bool {
     location.disk == disk
         && matches!(location.place, DiskAddress::Packed { segment: at, .. } if at == segment)
 }
@@ -314,20 +346,26 @@ async fn discard_locked(
     why: &BlockError,
 ) -> Result<(), WorkerError> {
     let node = &background.node;
-    tracing::warn!(%block, error = %why, "this node's copy of a block is lost; fetching it from another node");
-    let layout = node.control.cluster.layout();
-    if location.fragment.is_none() && layout.has_shares(layout.partition_of(&place_of_block(&block))) {
-        let mut lost = node.blocks.lost_whole.lock();
-        if lost.len() < MAX_LOST_WHOLE {
-            lost.insert(block);
+    let (commit, remove) = (&node.rows.plane()?.commit, Job::relocate(block, location.encode().into(), None));
+    if node.blocks.locate(block).await?.as_ref() == Some(location) {
+        tracing::warn!(%block, error = %why, "this node's copy of a block is lost; fetching it from another node");
+        let layout = node.control.cluster.layout();
+        if location.fragment.is_none() && layout.has_shares(layout.partition_of(&place_of_block(&block))) {
+            let mut lost = node.blocks.lost_whole.lock();
+            if lost.len() < MAX_LOST_WHOLE {
+                lost.insert(block);
+            }
         }
+        background.check_blocks(&[block]).await?;
+        commit.submit(remove.clone()).await?;
+    } else {
+        tracing::error!(%block, error = %why, "a block that this node kept for its recovery points is lost");
     }
-    background.check_blocks(&[block]).await?;
-    let job = Job::relocate(block, location.encode().into(), None);
-    let done = node.rows.plane()?.commit.submit(job).await?;
-    if done.done.first() == Some(&true) {
-        free(node, &block, location).await;
+    // Removing the index entry may have retained the copy, which is of no use to a point.
+    if node.blocks.copy_at(block, *location).await?.is_some() {
+        commit.submit(remove).await?;
     }
+    free(node, &block, location).await;
     Ok(())
 }
 
@@ -349,15 +387,11 @@ pub(crate) async fn free_stray(node: &Arc<Node>, stray: &StrayBytes) -> Result<(
     let block = stray.block;
     let _guard = lock(node, &block).await?;
     node.rows.plane()?.commit.barrier().await?;
-    let entry = node.blocks.locate(block).await?;
     match stray.location {
-        Some(location) if entry.is_some_and(|entry| entry.same_address(&location)) => {}
         Some(location) => free(node, &block, &location).await,
         None => {
             for disk in node.blocks.store.disks().into_iter().filter(|disk| disk.writable) {
-                if !entry.is_some_and(|at| at.is_file_on(disk.disk)) {
-                    node.blocks.store.remove_orphan(disk.disk, block).await?;
-                }
+                remove_file(node, block, disk.disk).await?;
             }
         }
     }
@@ -368,8 +402,12 @@ pub(crate) async fn free_stray(node: &Arc<Node>, stray: &StrayBytes) -> Result<(
 pub(crate) async fn remove_unindexed(node: &Node, block: Hash, disk: DiskId) -> Result<bool, WorkerError> {
     let _guard = lock(node, &block).await?;
     node.rows.plane()?.commit.barrier().await?;
-    let entry = node.blocks.locate(block).await?;
-    if entry.is_some_and(|at| at.is_file_on(disk)) {
+    remove_file(node, block, disk).await
+}
+
+/// As [`remove_unindexed`], for a caller that holds the block's lock.
+async fn remove_file(node: &Node, block: Hash, disk: DiskId) -> Result<bool, WorkerError> {
+    if node.blocks.copy_at(block, Location::of_file(disk, 0)).await?.is_some() {
         return Ok(false);
     }
     Ok(node.blocks.store.remove_orphan(disk, block).await?)

@@ -4,7 +4,7 @@
 use crate::blocks::format::record_size;
 use crate::blocks::{DiskAddress, Location, Scan, ScanItem};
 use crate::meta::MetaError;
-use crate::node::{Node, indexed_location};
+use crate::node::{Node, copy_at};
 use hayloft_common::hash::Hash;
 
 /// The maximum number of live blocks in a batch.
@@ -13,7 +13,7 @@ const MAX_BLOCKS: usize = 1024;
 /// The records in one contiguous part of a segment.
 #[derive(Default)]
 pub(crate) struct ScanBatch {
-    /// The live records: those that the index points to.
+    /// The live records: indexed and retained copies.
     pub(crate) live: Vec<(Hash, Location)>,
     /// All records, dead ones too.
     pub(crate) records: u64,
@@ -38,7 +38,7 @@ impl ScanBatch {
                 }
             };
             batch.records += 1;
-            if indexed_location(&*node.rows.engine, &hash)? == Some(location) {
+            if copy_at(&*node.rows.engine.snapshot(), &hash, &location)? == Some(location) {
                 batch.live.push((hash, location));
             }
             let size = record_size(location.len as usize);

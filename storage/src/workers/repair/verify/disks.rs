@@ -2,7 +2,7 @@
 
 use crate::blocks::{DiskAddress, Location, ScanDepth, ScanItem};
 use crate::meta::{Direction, KeyRange, Space, Step};
-use crate::node::{Node, indexed_location};
+use crate::node::{Node, copy_at};
 use crate::tables::Overlay;
 use crate::tables::queue::{Kind, Work};
 use crate::workers::WorkerError;
@@ -70,8 +70,7 @@ pub(super) async fn files(node: &Arc<Node>, found: &mut StepFindings) -> Result<
             for item in node.blocks.store.scan(ScanDepth::Headers) {
                 match item {
                     ScanItem::Block { hash, location } => {
-                        let entry = indexed_location(&*node.rows.engine, &hash)?;
-                        let known = entry.is_some_and(|entry| entry.same_address(&location));
+                        let known = copy_at(&*node.rows.engine.snapshot(), &hash, &location)?.is_some();
                         match location.place {
                             _ if known => {}
                             DiskAddress::Packed { .. } => dead += u64::from(location.len),

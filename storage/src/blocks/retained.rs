@@ -1,0 +1,66 @@
+//! The block store's part in recovery points: accounts for retained copies, and lends its directories to the metadata mirror.
+
+use super::BlockStore;
+use super::error::BlockError;
+use super::index::{DiskId, IndexObserver, Location};
+use crate::disk::Disk;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+
+#[derive(Default)]
+pub(super) struct Retention {
+    is_on: AtomicBool,
+    changes: AtomicU64,
+}
+
+impl BlockStore {
+    pub(crate) fn set_retaining(&self, is_on: bool) {
+        self.0.retention.is_on.store(is_on, Ordering::SeqCst);
+    }
+
+    /// Rises whenever the entry of a retained copy changes.
+    pub(crate) fn retained_changes(&self) -> u64 {
+        self.0.retention.changes.load(Ordering::SeqCst)
+    }
+
+    pub fn retained_bytes(&self) -> u64 {
+        self.0.disks.read().volumes.values().map(|volume| volume.usage.lock().retained_bytes()).sum()
+    }
+
+    /// The free space that blocks leave on each disk.
+    pub(crate) fn disk_reserve(&self) -> u64 {
+        self.0.config.disk_reserve
+    }
+
+    /// A disk's directory, after checking that the disk is still mounted there. Blocks its thread.
+    pub(crate) fn mounted_directory(&self, disk: DiskId) -> Result<Arc<dyn Disk>, BlockError> {
+        let volume = self.volume_of(disk)?;
+        volume.check_health();
+        let health = volume.health();
+        if !health.accepts_reads() {
+            return Err(BlockError::DiskFailed { disk: volume.name.clone(), reason: health.to_string() });
+        }
+        Ok(volume.disk.clone())
+    }
+}
+
+impl IndexObserver for BlockStore {
+    fn entry_changed(&self, old: Option<Location>, new: Option<Location>) {
+        BlockStore::entry_changed(self, old, new);
+    }
+
+    fn retained_changed(&self, old: Option<Location>, new: Option<Location>) {
+        for (location, blocks) in [(new, 1), (old, -1)] {
+            if let Some(location) = location
+                && let Ok(volume) = self.volume(&location)
+            {
+                volume.usage.lock().change_retained(&location, blocks);
+            }
+        }
+        self.0.retention.changes.fetch_add(1, Ordering::SeqCst);
+    }
+
+    fn is_retaining(&self) -> bool {
+        self.0.retention.is_on.load(Ordering::SeqCst)
+    }
+}

@@ -1,0 +1,180 @@
+//! The catalog of a disk's metadata mirror: its states, the runs that they consist of, and which runs to merge.
+
+use super::error::RecoveryError;
+use crate::blocks::format::crc32c;
+use crate::disk::{Access, Disk};
+use hayloft_common::codec::{self, CodecError, Format};
+use hayloft_common::id::{ClusterId, NodeId};
+use serde::{Deserialize, Serialize};
+use std::collections::BTreeMap;
+use std::io;
+
+/// The mirror's directory in a data directory.
+pub const DIRECTORY: &str = "recovery";
+const PATH: &str = "recovery/catalog";
+const TEMPORARY_PATH: &str = "recovery/catalog.tmp";
+/// The catalog is stored twice, in different sectors, because nothing can be read without it.
+const SECTOR: usize = 4096;
+const MAX_FILE_BYTES: u64 = 1 << 30;
+/// A run is merged with the later ones when they have this many times its entries.
+const MERGE_RATIO: u64 = 3;
+
+/// A frame's length and checksum.
+pub(super) const FRAME_HEADER: usize = 8;
+
+pub(super) fn append_frame(out: &mut Vec<u8>, payload: &[u8]) {
+    out.extend((payload.len() as u32).to_le_bytes());
+    out.extend(crc32c(payload).to_le_bytes());
+    out.extend_from_slice(payload);
+}
+
+/// The payload of the frame at the start of `bytes`, if it is intact. Zeros are no frame.
+pub(super) fn frame_payload(bytes: &[u8]) -> Option<&[u8]> {
+    let (len, rest) = bytes.split_first_chunk()?;
+    let (crc, rest) = rest.split_first_chunk()?;
+    let payload = rest.get(..u32::from_le_bytes(*len) as usize)?;
+    (!payload.is_empty() && crc32c(payload) == u32::from_le_bytes(*crc)).then_some(payload)
+}
+
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct RunInfo {
+    pub(super) id: u64,
+    pub(super) bytes: u64,
+    pub(super) index_offset: u64,
+    pub(super) entries: u64,
+    pub(super) deletions: u64,
+    /// Whether it changes rows or the block index.
+    pub(super) has_data: bool,
+}
+
+pub(super) fn run_path(id: u64) -> String {
+    format!("{DIRECTORY}/{id:016x}.run")
+}
+
+/// A consistent state of a node's metadata.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct State {
+    /// Random, and equal on all disks of the node.
+    pub id: u64,
+    pub node: NodeId,
+    /// Identifies the node's database, which keeps this number when it is restored.
+    pub database: u64,
+    /// Rises with each state of the node.
+    pub sequence: u64,
+    pub taken_ms: u64,
+    pub is_point: bool,
+    pub partition_bits: u8,
+    /// The node's roster file. Empty in a cluster without a roster.
+    #[serde(with = "serde_bytes")]
+    pub roster: Vec<u8>,
+    /// Oldest first. An entry overrides those with its key in earlier runs.
+    pub(super) runs: Vec<RunInfo>,
+}
+
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Catalog {
+    pub cluster: ClusterId,
+    /// The key of the newest state's node, from `Trust::escrowed_key`.
+    #[serde(with = "serde_bytes")]
+    pub node_key: Vec<u8>,
+    /// Oldest first.
+    pub states: Vec<State>,
+}
+
+impl Format for Catalog {
+    const NAME: &'static str = "catalog of a metadata mirror";
+}
+
+impl Catalog {
+    /// `None` if the disk has no mirror. Blocks its thread.
+    pub fn load(disk: &dyn Disk) -> Result<Option<Self>, RecoveryError> {
+        let file = match disk.open(PATH, Access::Read) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
+            file => file.map_err(RecoveryError::io(disk))?,
+        };
+        let half = file.len().map_err(RecoveryError::io(disk))?.min(MAX_FILE_BYTES).div_ceil(2);
+        let read = |offset| {
+            let bytes = file.read_range(offset, half as usize).map_err(RecoveryError::io(disk))?;
+            match frame_payload(&bytes).map(codec::decode) {
+                Some(Ok(catalog)) => Ok(Some(catalog)),
+                Some(Err(CodecError::UnknownFormat { .. })) => {
+                    Err(RecoveryError::UnknownFormat { disk: disk.name() })
+                }
+                _ => Err(RecoveryError::CorruptCatalog { disk: disk.name() }),
+            }
+        };
+        match read(0) {
+            Err(RecoveryError::CorruptCatalog { .. }) => read(half),
+            Err(error) => read(half).or(Err(error)),
+            intact => intact,
+        }
+    }
+
+    /// Replaces the disk's catalog atomically and durably. The contents of its runs must be synced.
+    pub(super) fn save(&self, disk: &dyn Disk) -> io::Result<()> {
+        let mut bytes = Vec::new();
+        append_frame(&mut bytes, &codec::encode(self));
+        bytes.resize(bytes.len().next_multiple_of(SECTOR), 0);
+        if disk.exists(TEMPORARY_PATH)? {
+            disk.remove(TEMPORARY_PATH)?;
+        }
+        disk.create_filled(TEMPORARY_PATH, &[&bytes, &bytes], true)?.sync()?;
+        // The names of new runs must be durable before the catalog that refers to them.
+        disk.sync_dir(DIRECTORY)?;
+        disk.rename(TEMPORARY_PATH, PATH)?;
+        disk.sync_dir(DIRECTORY)
+    }
+
+    pub fn newest(&self) -> Option<&State> {
+        self.states.last()
+    }
+
+    pub(super) fn state(&self, id: u64) -> Option<&State> {
+        self.states.iter().find(|state| state.id == id)
+    }
+
+    /// The size of every run, by its ID.
+    pub(super) fn run_sizes(&self) -> BTreeMap<u64, u64> {
+        self.states.iter().flat_map(|state| &state.runs).map(|run| (run.id, run.bytes)).collect()
+    }
+
+    /// Whether rows or blocks have changed since the state `id`, or that state is not here.
+    pub(super) fn has_changed_since(&self, id: u64) -> bool {
+        let earlier = self.state(id).map_or(&[][..], |state| &state.runs);
+        self.newest()
+            .is_some_and(|newest| newest.runs.iter().any(|run| run.has_data && !earlier.contains(run)))
+    }
+
+    /// The next runs to merge, and whether they include the oldest. No merge crosses the end of a point, so points share all their runs.
+    pub(super) fn next_merge(&self, max_bytes: u64) -> Option<(Vec<RunInfo>, bool)> {
+        let ends_point =
+            |run: &RunInfo| self.states.iter().any(|state| state.is_point && state.runs.last() == Some(run));
+        for (number, period) in self.newest()?.runs.split_inclusive(ends_point).enumerate() {
+            for (at, run) in period[..period.len() - 1].iter().enumerate() {
+                let later = &period[at + 1..];
+                let entries: u64 = later.iter().map(|run| run.entries).sum();
+                let is_oldest = number == 0 && at == 0;
+                let is_due = if is_oldest {
+                    // A deletion counts twice, because this merge also drops the entry that it deletes.
+                    entries + later.iter().map(|run| run.deletions).sum::<u64>() >= run.entries
+                } else {
+                    entries >= MERGE_RATIO * run.entries
+                        || number > 0 && period.last().is_some_and(ends_point)
+                };
+                if is_due && period[at..].iter().map(|run| run.bytes).sum::<u64>() <= max_bytes {
+                    return Some((period[at..].to_vec(), is_oldest));
+                }
+            }
+        }
+        None
+    }
+
+    /// Replaces `inputs` with the result of their merge in every state that has them all.
+    pub(super) fn replace_runs(&mut self, inputs: &[RunInfo], merged: Option<RunInfo>) {
+        for state in &mut self.states {
+            if let Some(at) = state.runs.windows(inputs.len()).position(|runs| runs == inputs) {
+                state.runs.splice(at..at + inputs.len(), merged);
+            }
+        }
+    }
+}

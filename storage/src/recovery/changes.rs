@@ -1,0 +1,136 @@
+//! Records the changes that are committed to the metadata engine, in memory, until the mirror takes them.
+
+use super::schedule;
+use crate::meta::{Batch, Direction, Engine, KeyRange, MetaError, Space, Stats, View, Visitor};
+use crate::rounds::ROUND_PREFIX;
+use bytes::Bytes;
+use parking_lot::Mutex;
+use std::sync::Arc;
+use tokio::sync::Notify;
+
+/// Changes of this size are written without further delay.
+const FLUSH_BYTES: usize = 8 << 20;
+/// Changes beyond this size are dropped, so that a slow disk never holds up commits. The mirror then finds them by comparison.
+pub(super) const MAX_BYTES: usize = 32 << 20;
+
+pub(super) type Change = (Space, Bytes, Option<Bytes>);
+
+/// Changes in commit order.
+#[derive(Default)]
+pub(super) struct Changes {
+    /// Empty if `bytes` exceeds [`MAX_BYTES`].
+    pub(super) list: Vec<Change>,
+    pub(super) bytes: usize,
+    /// False if they only record the progress of background work, which is not worth waking a disk for.
+    is_significant: bool,
+}
+
+impl Changes {
+    fn record(&mut self, batch: &Batch) {
+        self.bytes = self.bytes.saturating_add(batch.bytes() + batch.len() * size_of::<Change>());
+        self.is_significant |= batch.iter().any(|(space, key, _)| {
+            space != Space::Node || !(key.starts_with(ROUND_PREFIX) || key == schedule::KEY)
+        });
+        if self.bytes > MAX_BYTES {
+            self.list = Vec::new();
+        } else {
+            self.list.extend(batch.iter().map(|(space, key, value)| (space, key.clone(), value.cloned())));
+        }
+    }
+}
+
+/// An engine whose commits are recorded for the mirror.
+pub struct RecordingEngine {
+    inner: Arc<dyn Engine>,
+    /// Held during a commit, so that changes are recorded in commit order.
+    committing: Mutex<()>,
+    changes: Mutex<Changes>,
+    pub(super) filled: Notify,
+}
+
+impl RecordingEngine {
+    pub fn new(inner: Arc<dyn Engine>) -> Arc<Self> {
+        Arc::new(Self {
+            inner,
+            committing: Mutex::default(),
+            changes: Mutex::default(),
+            filled: Notify::new(),
+        })
+    }
+
+    pub(super) fn has_changes(&self) -> bool {
+        self.changes.lock().is_significant
+    }
+
+    pub(super) fn is_filled(&self) -> bool {
+        self.changes.lock().bytes >= FLUSH_BYTES
+    }
+
+    /// Commits `last` durably. Returns the resulting state, and the changes since the previous call.
+    pub(super) fn take_changes(&self, last: Batch) -> Result<(Arc<dyn View>, Changes), MetaError> {
+        let _guard = self.committing.lock();
+        self.commit_locked(last, true)?;
+        Ok((self.inner.snapshot(), std::mem::take(&mut *self.changes.lock())))
+    }
+
+    fn commit_locked(&self, batch: Batch, durable: bool) -> Result<(), MetaError> {
+        let was_filled = self.is_filled();
+        // If the commit fails, so do all later ones, and these changes are never taken.
+        self.changes.lock().record(&batch);
+        if !was_filled && self.is_filled() {
+            self.filled.notify_one();
+        }
+        self.inner.commit(batch, durable)
+    }
+}
+
+impl View for RecordingEngine {
+    fn get(&self, space: Space, key: &[u8]) -> Result<Option<Bytes>, MetaError> {
+        self.inner.get(space, key)
+    }
+
+    fn scan(
+        &self,
+        space: Space,
+        range: &KeyRange,
+        direction: Direction,
+        visit: &mut Visitor<'_>,
+    ) -> Result<(), MetaError> {
+        self.inner.scan(space, range, direction, visit)
+    }
+}
+
+impl Engine for RecordingEngine {
+    fn commit(&self, batch: Batch, durable: bool) -> Result<(), MetaError> {
+        let _guard = self.committing.lock();
+        self.commit_locked(batch, durable)
+    }
+
+    fn sync(&self) -> Result<(), MetaError> {
+        self.inner.sync()
+    }
+
+    fn snapshot(&self) -> Arc<dyn View> {
+        self.inner.snapshot()
+    }
+
+    fn compact(&self, space: Space) -> Result<(), MetaError> {
+        self.inner.compact(space)
+    }
+
+    fn replace_journal(&self) -> Result<(), MetaError> {
+        self.inner.replace_journal()
+    }
+
+    fn tidy(&self) -> Result<(), MetaError> {
+        self.inner.tidy()
+    }
+
+    fn stats(&self) -> Stats {
+        self.inner.stats()
+    }
+
+    fn is_poisoned(&self) -> bool {
+        self.inner.is_poisoned()
+    }
+}

@@ -1,0 +1,158 @@
+//! Runs the I/O of one disk's mirror on blocking threads, so that a slow or hung disk delays neither the node nor its other disks.
+
+use super::catalog::Catalog;
+use super::changes::Changes;
+use super::disk_copy::{Backlog, DiskCopy, Update};
+use super::error::RecoveryError;
+use crate::blocks::{BlockStore, DiskId};
+use hayloft_common::env::Env;
+use parking_lot::Mutex;
+use std::sync::Arc;
+use tokio::sync::watch;
+
+struct Progress {
+    /// `None` until the catalog has been read.
+    copy: Option<Arc<DiskCopy>>,
+    /// Whether the schedule knows the catalog's points. An update would drop them otherwise.
+    is_imported: bool,
+    backlog: Backlog,
+    is_merging: bool,
+    error: Option<String>,
+}
+
+pub(super) struct DiskTask {
+    id: DiskId,
+    store: BlockStore,
+    env: Env,
+    progress: Mutex<Progress>,
+    /// Whether the catalog is being read, or a state written.
+    is_busy: watch::Sender<bool>,
+}
+
+impl DiskTask {
+    /// Starts to read the disk's catalog.
+    pub(super) fn start(id: DiskId, store: BlockStore, env: Env, backlog: Backlog) -> Arc<Self> {
+        let progress =
+            Mutex::new(Progress { copy: None, is_imported: false, backlog, is_merging: false, error: None });
+        let task = Arc::new(Self { id, store, env, progress, is_busy: watch::Sender::new(false) });
+        task.load();
+        task
+    }
+
+    fn load(self: &Arc<Self>) {
+        self.spawn(|task| {
+            let copy = DiskCopy::open(task.store.mounted_directory(task.id)?, task.store.disk_reserve())?;
+            task.progress.lock().copy = Some(Arc::new(copy));
+            Ok(())
+        });
+    }
+
+    fn spawn(self: &Arc<Self>, work: impl FnOnce(&Arc<Self>) -> Result<(), RecoveryError> + Send + 'static) {
+        self.is_busy.send_replace(true);
+        let task = self.clone();
+        self.env.tasks.run_blocking(Box::new(move || {
+            let error = work(&task).err().map(|error| error.to_string());
+            let previous = std::mem::replace(&mut task.progress.lock().error, error.clone());
+            if let Some(error) = error.filter(|error| Some(error) != previous.as_ref()) {
+                tracing::warn!(error, "cannot update the metadata mirror; retrying");
+            }
+            task.is_busy.send_replace(false);
+        }));
+    }
+
+    pub(super) fn is_busy(&self) -> bool {
+        *self.is_busy.borrow()
+    }
+
+    pub(super) async fn idle(&self) {
+        // Waiting cannot fail, because `self` owns the sender.
+        let _ = self.is_busy.subscribe().wait_for(|is_busy| !is_busy).await;
+    }
+
+    pub(super) fn copy(&self) -> Option<Arc<DiskCopy>> {
+        self.progress.lock().copy.clone()
+    }
+
+    pub(super) fn error(&self) -> Option<String> {
+        self.progress.lock().error.clone()
+    }
+
+    /// Returns the catalog once after it was read. The caller must import its points.
+    pub(super) fn take_loaded(&self) -> Option<Arc<Catalog>> {
+        let mut progress = self.progress.lock();
+        let catalog = progress.copy.as_ref().filter(|_| !progress.is_imported)?.catalog();
+        progress.is_imported = true;
+        Some(catalog)
+    }
+
+    /// Whether the disk may have points that the schedule does not know yet.
+    pub(super) fn is_loading(&self) -> bool {
+        let progress = self.progress.lock();
+        !progress.is_imported && progress.error.is_none()
+    }
+
+    pub(super) fn is_writable(&self) -> bool {
+        self.store.disks().iter().any(|disk| disk.disk == self.id && disk.writable)
+    }
+
+    pub(super) fn needs_update(&self) -> bool {
+        !self.progress.lock().backlog.is_empty() && !self.is_busy() && self.is_writable()
+    }
+
+    pub(super) fn request(&self, backlog: Backlog) {
+        self.progress.lock().backlog.append(backlog);
+    }
+
+    /// Starts to write a state, and returns whether it did. A disk that cannot do so now keeps the changes for a later state.
+    pub(super) fn update(self: &Arc<Self>, update: Arc<Update>, changes: Arc<Changes>) -> bool {
+        let is_writable = self.is_writable();
+        self.request(if is_writable { Backlog::Changes(vec![changes]) } else { Backlog::Compare });
+        if self.is_busy() {
+            return false;
+        }
+        let Some(copy) = self.copy() else {
+            self.load();
+            return false;
+        };
+        if !is_writable || !self.progress.lock().is_imported {
+            return false;
+        }
+        let backlog = std::mem::replace(&mut self.progress.lock().backlog, Backlog::NONE);
+        self.spawn(move |task| {
+            let mounted = task.store.mounted_directory(task.id).map_err(RecoveryError::from);
+            let result = mounted.and_then(|_| copy.update(&update, &backlog));
+            if result.is_err() {
+                let mut progress = task.progress.lock();
+                let later = std::mem::replace(&mut progress.backlog, backlog);
+                progress.backlog.append(later);
+            }
+            // A merge can also free the space that a failed update lacked.
+            if matches!(result, Ok(()) | Err(RecoveryError::NoSpace { .. })) {
+                task.start_merges(copy);
+            }
+            result
+        });
+        true
+    }
+
+    fn start_merges(self: &Arc<Self>, copy: Arc<DiskCopy>) {
+        if copy.catalog().next_merge(u64::MAX).is_none()
+            || std::mem::replace(&mut self.progress.lock().is_merging, true)
+        {
+            return;
+        }
+        let task = self.clone();
+        self.env.tasks.run_blocking(Box::new(move || {
+            loop {
+                match copy.merge(task.env.random_u64()) {
+                    Ok(true) => continue,
+                    Ok(false) => {}
+                    Err(RecoveryError::Damaged(_)) => task.request(Backlog::Compare),
+                    Err(error) => tracing::warn!(%error, "cannot merge the files of the metadata mirror"),
+                }
+                break;
+            }
+            task.progress.lock().is_merging = false;
+        }));
+    }
+}

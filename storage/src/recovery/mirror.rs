@@ -1,0 +1,479 @@
+//! The mirror of a running node: decides when a state is written, which states are recovery points, and when those expire.
+
+use super::catalog::{Catalog, State};
+use super::changes::RecordingEngine;
+use super::disk_copy::{Backlog, Update};
+use super::disk_task::DiskTask;
+use super::error::RecoveryError;
+use super::points::Points;
+use super::schedule::{Point, Schedule};
+use crate::blocks::DiskId;
+use crate::meta::{Engine as _, MetaError};
+use crate::node::Node;
+use futures::future::join_all;
+use hayloft_common::config::WorkerSettings;
+use hayloft_common::hash::Hash;
+use hayloft_common::planted::PlantedBug;
+use hayloft_proto::message::recovery::RecoveryStatus;
+use parking_lot::Mutex;
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+/// How long a change waits for others. A crash and restart can double it, which still keeps the mirror less than a minute behind.
+const WRITE_DELAY: Duration = Duration::from_secs(20);
+/// How long a caller waits for the disks. Slower ones finish in the background.
+const DISK_TIMEOUT: Duration = Duration::from_secs(4);
+/// Further requests are refused, because displacing a point would let a message shorten its retention.
+const MAX_EXTRA_POINTS: usize = 16;
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Kind {
+    Newest,
+    DailyPoint,
+    ExtraPoint,
+}
+
+/// Times are on the monotonic clock.
+struct Inner {
+    schedule: Schedule,
+    disks: BTreeMap<DiskId, Arc<DiskTask>>,
+    /// Running time is counted up to here.
+    counted_ms: u64,
+    /// When the first change after the last state was noticed.
+    changed_at: Option<Duration>,
+    /// As `changed_at`, for changes that no disk has stored yet, with the first state that includes them.
+    unwritten: Option<(Duration, u64)>,
+    /// A daily point that failed is not tried again before this.
+    retry_daily_at: Duration,
+    /// The roster of the last state.
+    roster: Option<Hash>,
+}
+
+impl Inner {
+    fn catalogs(&self) -> impl Iterator<Item = Arc<Catalog>> {
+        self.disks.values().filter_map(|disk| Some(disk.copy()?.catalog()))
+    }
+
+    /// An unreadable catalog counts only while the schedule has no points, as after the loss of the database.
+    fn may_have_unknown_points(&self) -> bool {
+        let is_unreadable = |disk: &DiskTask| disk.copy().is_none() && disk.is_writable();
+        self.disks
+            .values()
+            .any(|disk| disk.is_loading() || self.schedule.points.is_empty() && is_unreadable(disk))
+    }
+
+    fn errors(&self) -> Vec<String> {
+        self.disks.values().filter(|disk| disk.is_writable()).filter_map(|disk| disk.error()).collect()
+    }
+
+    /// Whether a new daily point would differ from the last, or would let extra points begin to age.
+    fn needs_daily_point(&self) -> bool {
+        let last = self.schedule.points.last();
+        let mut writable =
+            self.disks.values().filter(|disk| disk.is_writable()).filter_map(|disk| disk.copy());
+        last.is_none_or(|point| {
+            !point.is_daily
+                || point.is_aging()
+                || writable.any(|copy| copy.catalog().has_changed_since(point.id))
+        })
+    }
+}
+
+pub struct Mirror {
+    node: Arc<Node>,
+    engine: Arc<RecordingEngine>,
+    /// The host's setting, which overrides an operator's request.
+    configured: Option<bool>,
+    interval_ms: u64,
+    retention_ms: u64,
+    inner: Mutex<Inner>,
+    /// Serializes the operations that take a state.
+    operation: Arc<tokio::sync::Mutex<()>>,
+}
+
+/// Proves that no other state is being taken. The blocking task holds a clone, because its caller may be cancelled.
+type Operation = Arc<tokio::sync::OwnedMutexGuard<()>>;
+
+impl Mirror {
+    /// Must run before the node commits any job. Blocks its thread.
+    pub fn open(
+        node: Arc<Node>,
+        engine: Arc<RecordingEngine>,
+        settings: &WorkerSettings,
+    ) -> Result<Arc<Self>, MetaError> {
+        let env = &node.env;
+        let mut schedule = Schedule::load(&*engine)?.unwrap_or_else(|| {
+            Schedule::new(
+                env.random_u64(),
+                node.control.cluster.layout().is_empty().then(|| env.wall_millis()),
+            )
+        });
+        schedule.keep_interrupted();
+        // Until the catalogs are read, any disk may have points.
+        node.blocks.store.set_retaining(true);
+        let inner = Inner {
+            schedule,
+            disks: BTreeMap::new(),
+            counted_ms: env.now().as_millis() as u64,
+            changed_at: None,
+            unwritten: None,
+            retry_daily_at: Duration::ZERO,
+            roster: None,
+        };
+        let mirror = Arc::new(Self {
+            node,
+            engine,
+            configured: settings.recovery_points,
+            interval_ms: settings.recovery_point_interval.as_millis() as u64,
+            retention_ms: settings.recovery_point_retention.as_millis() as u64,
+            inner: Mutex::new(inner),
+            operation: Arc::default(),
+        });
+        mirror.follow_disks(&mut mirror.inner.lock());
+        Ok(mirror)
+    }
+
+    /// Completes when so many changes are waiting that [`Mirror::step`] should run now.
+    pub async fn filled(&self) {
+        self.engine.filled.notified().await;
+    }
+
+    /// Does whatever is due. Call it every few seconds; it does no I/O on an idle node.
+    pub async fn step(self: &Arc<Self>) -> Result<(), RecoveryError> {
+        let operation = self.begin(DiskTask::is_loading).await;
+        if let Some(kind) = self.due() {
+            self.write(&operation, kind).await?;
+        }
+        Ok(())
+    }
+
+    /// Writes the current state now.
+    pub async fn flush(self: &Arc<Self>) -> Result<(), RecoveryError> {
+        if !self.has_layout() {
+            return Ok(());
+        }
+        let operation = self.begin(DiskTask::is_busy).await;
+        let id = self.write(&operation, Kind::Newest).await?;
+        self.check_written(id)
+    }
+
+    /// Turns recovery points on, and takes the first.
+    pub async fn enable(self: &Arc<Self>) -> Result<(), RecoveryError> {
+        if self.configured == Some(false) {
+            return Err(RecoveryError::RefusedByHost);
+        }
+        let operation = self.begin(DiskTask::is_busy).await;
+        {
+            let schedule = &mut self.inner.lock().schedule;
+            if self.is_enabled(schedule) {
+                return Ok(());
+            }
+            (schedule.is_requested, schedule.last_daily) = (true, None);
+        }
+        if self.is_frozen() {
+            return self.save(&operation).await;
+        }
+        self.write(&operation, Kind::DailyPoint).await.map(drop)
+    }
+
+    /// Takes an extra point, and returns its ID.
+    pub async fn take_point(self: &Arc<Self>) -> Result<u64, RecoveryError> {
+        let operation = self.begin(DiskTask::is_busy).await;
+        let schedule = self.inner.lock().schedule.clone();
+        let extra_points = schedule.points.iter().filter(|point| !point.is_daily).count();
+        if self.configured == Some(false) {
+            return Err(RecoveryError::RefusedByHost);
+        } else if !self.is_enabled(&schedule) {
+            return Err(RecoveryError::Disabled);
+        } else if self.is_frozen() {
+            return Err(RecoveryError::NoRole);
+        } else if extra_points >= MAX_EXTRA_POINTS {
+            return Err(RecoveryError::TooManyPoints(extra_points));
+        }
+        let id = self.write(&operation, Kind::ExtraPoint).await?;
+        self.check_written(id).map(|()| id)
+    }
+
+    /// Releases points early. The caller must have verified an order signed by the recovery key.
+    pub async fn release(self: &Arc<Self>, ids: &[u64]) -> Result<(), RecoveryError> {
+        let operation = self.begin(DiskTask::is_busy).await;
+        self.inner.lock().schedule.release(ids);
+        self.write(&operation, Kind::Newest).await.map(drop)
+    }
+
+    /// Has every disk's mirror read and compared with the database.
+    pub fn request_verification(&self) {
+        self.inner.lock().disks.values().for_each(|disk| disk.request(Backlog::Compare));
+    }
+
+    /// Writes the mirror anew, so that overwritten rows remain only in existing points.
+    pub async fn rewrite(self: &Arc<Self>) -> Result<(), RecoveryError> {
+        let operation = self.begin(DiskTask::is_busy).await;
+        self.inner.lock().disks.values().for_each(|disk| disk.request(Backlog::Rewrite));
+        self.write(&operation, Kind::Newest).await.map(drop)
+    }
+
+    /// Does no I/O.
+    pub fn status(&self) -> RecoveryStatus {
+        let (inner, env) = (self.inner.lock(), &self.node.env);
+        let (is_enabled, is_frozen) = (self.is_enabled(&inner.schedule), self.is_frozen());
+        let will_take_point =
+            is_enabled && !is_frozen && (inner.needs_daily_point() || self.engine.has_changes());
+        let behind_since = inner.unwritten.map(|(since, _)| since).or(inner.changed_at);
+        RecoveryStatus {
+            is_enabled,
+            is_frozen: is_frozen && !inner.schedule.points.is_empty(),
+            interval_ms: self.interval_ms,
+            retention_ms: self.retention_ms,
+            next_point_in_ms: will_take_point
+                .then(|| inner.schedule.next_daily_in_ms(env.wall_millis(), self.interval_ms)),
+            points: inner.schedule.list(),
+            retained_bytes: self.node.blocks.store.retained_bytes(),
+            mirror_bytes: inner.catalogs().flat_map(|catalog| catalog.run_sizes().into_values()).sum(),
+            mirror_lag_ms: behind_since.map_or(0, |since| env.now().saturating_sub(since).as_millis() as u64),
+            errors: inner.errors(),
+        }
+    }
+
+    pub fn point_ids(&self) -> Vec<u64> {
+        self.inner.lock().schedule.points.iter().map(|point| point.id).collect()
+    }
+
+    /// Every point that may need a copy which was released before this call. `None` while a point is being written or looked for.
+    pub async fn points(&self) -> Option<Points> {
+        let _operation = self.begin(DiskTask::is_loading).await;
+        let inner = self.inner.lock();
+        let copies_of = |point: &Point| {
+            let copies = inner.disks.values().filter_map(|disk| disk.copy());
+            let copies =
+                copies.filter_map(|copy| Some((copy.disk.clone(), copy.catalog().state(point.id)?.clone())));
+            point.is_written.then(|| (point.sequence, copies.collect()))
+        };
+        let points: Option<_> = inner.schedule.points.iter().map(copies_of).collect();
+        points.filter(|_| !inner.may_have_unknown_points()).map(Points::new)
+    }
+
+    pub fn set_retained_bytes(&self, by_point: &BTreeMap<u64, u64>) {
+        for point in &mut self.inner.lock().schedule.points {
+            point.retained_bytes = by_point.get(&point.sequence).copied().unwrap_or(0);
+        }
+    }
+
+    fn is_enabled(&self, schedule: &Schedule) -> bool {
+        self.configured.unwrap_or(schedule.is_requested)
+    }
+
+    /// A node without a layout has nothing to mirror, and must not replace the state on a disk that it has yet to restore.
+    fn has_layout(&self) -> bool {
+        !self.node.control.cluster.layout().is_empty()
+    }
+
+    /// Nobody watches a removed node, so damage might not be noticed before its points expire.
+    fn is_frozen(&self) -> bool {
+        let (cluster, id) = (&self.node.control.cluster, self.node.id);
+        !cluster.layout().has_role(id) || cluster.pool().trust().role_of(id).is_err()
+    }
+
+    /// Begins an operation, after a bounded wait for the selected disks.
+    async fn begin(&self, waits_for: fn(&DiskTask) -> bool) -> Operation {
+        let operation = Arc::new(self.operation.clone().lock_owned().await);
+        let disks: Vec<_> =
+            self.inner.lock().disks.values().filter(|disk| waits_for(disk)).cloned().collect();
+        self.wait_for(&disks).await;
+        operation
+    }
+
+    async fn wait_for(&self, disks: &[Arc<DiskTask>]) {
+        let _ = tokio::time::timeout(DISK_TIMEOUT, join_all(disks.iter().map(|disk| disk.idle()))).await;
+        let mut inner = self.inner.lock();
+        let now_ms = self.node.env.now().as_millis() as u64;
+        let elapsed_ms = now_ms.saturating_sub(std::mem::replace(&mut inner.counted_ms, now_ms));
+        if !self.is_frozen() {
+            inner.schedule.add_running_time(elapsed_ms);
+        }
+        self.follow_disks(&mut inner);
+        self.follow_catalogs(&mut inner);
+    }
+
+    /// Starts a task for each new disk, and imports the points that were found on it.
+    fn follow_disks(&self, inner: &mut Inner) {
+        let store = &self.node.blocks.store;
+        let disks = store.disks();
+        inner.disks.retain(|id, _| disks.iter().any(|disk| disk.disk == *id));
+        for disk in disks.iter().filter(|disk| disk.readable) {
+            inner.disks.entry(disk.disk).or_insert_with(|| {
+                // Changes may have been lost in a crash, or made by an offline command or an earlier release.
+                let backlog = if self.node.control.planted.has(PlantedBug::MirrorSkipsComparison) {
+                    Backlog::NONE
+                } else {
+                    Backlog::Compare
+                };
+                DiskTask::start(disk.disk, store.clone(), self.node.env.clone(), backlog)
+            });
+        }
+        for catalog in inner.disks.values().filter_map(|disk| disk.take_loaded()) {
+            inner.schedule.import(&catalog);
+        }
+        let may_have_points = !inner.schedule.points.is_empty() || inner.may_have_unknown_points();
+        store.set_retaining(may_have_points);
+    }
+
+    /// Records what the disks have stored, and forgets the points that none of them has.
+    fn follow_catalogs(&self, inner: &mut Inner) {
+        // This comes first, so that the catalogs include the result of every finished write.
+        let is_settled = !inner.disks.values().any(|disk| disk.is_busy());
+        let catalogs: Vec<_> = inner.catalogs().collect();
+        let store = &self.node.blocks.store;
+        let has_all_catalogs = catalogs.len() == store.disks().len() && !store.has_missing_disk();
+        for point in inner.schedule.points.clone() {
+            if catalogs.iter().any(|catalog| catalog.state(point.id).is_some()) {
+                inner.schedule.mark_written(point.id, self.node.env.wall_millis());
+            } else if is_settled && (has_all_catalogs || !point.is_written) {
+                inner.schedule.points.retain(|other| other.id != point.id);
+            }
+        }
+        let written =
+            catalogs.iter().filter_map(|catalog| catalog.newest()).map(|state| state.sequence).max();
+        inner.unwritten.take_if(|(_, sequence)| Some(*sequence) <= written);
+    }
+
+    /// Expires points, and returns the state to write now.
+    fn due(&self) -> Option<Kind> {
+        if !self.has_layout() {
+            return None;
+        }
+        let (inner, env) = (&mut *self.inner.lock(), &self.node.env);
+        let roster = self.node.control.cluster.pool().trust().roster().map(|roster| roster.digest());
+        if self.engine.has_changes()
+            || roster != inner.roster
+            || inner.disks.values().any(|disk| disk.needs_update())
+        {
+            inner.changed_at.get_or_insert(env.now());
+        }
+        let is_active = !self.is_frozen();
+        let has_expired = is_active && self.expire(&mut inner.schedule);
+        if is_active
+            && self.is_enabled(&inner.schedule)
+            && inner.schedule.next_daily_in_ms(env.wall_millis(), self.interval_ms) == 0
+            && inner.retry_daily_at <= env.now()
+            && inner.schedule.points.iter().all(|point| point.is_written)
+            && inner.needs_daily_point()
+        {
+            inner.retry_daily_at = env.now() + self.write_delay();
+            return Some(Kind::DailyPoint);
+        }
+        let has_waited = inner.changed_at.is_some_and(|since| since + self.write_delay() <= env.now());
+        (has_expired || has_waited || self.engine.is_filled()).then_some(Kind::Newest)
+    }
+
+    fn write_delay(&self) -> Duration {
+        WRITE_DELAY.min(Duration::from_millis(self.interval_ms))
+    }
+
+    /// Returns whether any point expired.
+    fn expire(&self, schedule: &mut Schedule) -> bool {
+        let (planted, now_ms) = (self.node.control.planted, self.node.env.wall_millis());
+        if !self.is_enabled(schedule) {
+            schedule.begin_aging(usize::MAX, now_ms);
+        }
+        let min_running_ms =
+            if planted.has(PlantedBug::PointAgesByWallClock) { 0 } else { self.retention_ms };
+        let mut expired = schedule.expired(now_ms, self.retention_ms, min_running_ms);
+        if planted.has(PlantedBug::FullDiskDropsPoints)
+            && self.node.blocks.store.disks().iter().any(|disk| disk.is_low_on_space)
+        {
+            expired.extend(schedule.points.iter().map(|point| point.id));
+        }
+        schedule.release(&expired);
+        !expired.is_empty()
+    }
+
+    /// Takes a state, waits a bounded time for the disks, and returns its ID.
+    async fn write(self: &Arc<Self>, operation: &Operation, kind: Kind) -> Result<u64, RecoveryError> {
+        let id = self.node.env.random_u64();
+        if !self.has_layout() {
+            return self.save(operation).await.map(|()| id);
+        }
+        if kind != Kind::Newest {
+            self.node.blocks.store.set_retaining(true);
+            // A batch that is being written may have been built while nothing was retained.
+            if let Some(plane) = self.node.rows.started_plane() {
+                plane.commit.barrier().await.map_err(|error| RecoveryError::NotWritten(error.to_string()))?;
+            }
+        }
+        let writing = self.blocking(operation, move |mirror| mirror.take_state(id, kind)).await?;
+        self.wait_for(&writing).await;
+        if kind != Kind::Newest {
+            // Otherwise a start without the disks would take the point for one that was never written.
+            self.save(operation).await?;
+        }
+        Ok(id)
+    }
+
+    /// Returns the disks that have started to write the state. Blocks its thread.
+    fn take_state(&self, id: u64, kind: Kind) -> Result<Vec<Arc<DiskTask>>, MetaError> {
+        let (env, cluster) = (&self.node.env, &self.node.control.cluster);
+        let mut inner = self.inner.lock();
+        inner.schedule.sequence += 1;
+        let mut state = State {
+            id,
+            node: self.node.id,
+            database: inner.schedule.database,
+            sequence: inner.schedule.sequence,
+            taken_ms: env.wall_millis(),
+            is_point: kind != Kind::Newest,
+            partition_bits: cluster.layout().current.bits,
+            ..State::default()
+        };
+        if state.is_point {
+            inner.schedule.add(&state, kind == Kind::DailyPoint);
+        }
+        let changed_at = inner.changed_at.take().unwrap_or(env.now());
+        inner.unwritten.get_or_insert((changed_at, state.sequence));
+        let (record, disks) = (inner.schedule.to_batch(), inner.disks.clone());
+        drop(inner);
+        let (view, changes) = self.engine.take_changes(record)?;
+        // The roster is read after the rows, so that it has the keys of all of them.
+        let trust = cluster.pool().trust();
+        let saved = trust.saved_roster();
+        self.inner.lock().roster = saved.as_ref().map(|saved| saved.roster.digest());
+        state.roster = saved.map(|saved| saved.encode()).unwrap_or_default();
+        let (points, node_key) = (self.point_ids().into_iter().collect(), trust.escrowed_key(&*env.entropy));
+        let (update, changes) =
+            (Arc::new(Update { state, view, points, cluster: trust.cluster(), node_key }), Arc::new(changes));
+        Ok(disks.into_values().filter(|disk| disk.update(update.clone(), changes.clone())).collect())
+    }
+
+    /// Stores the schedule without taking a state.
+    async fn save(self: &Arc<Self>, operation: &Operation) -> Result<(), RecoveryError> {
+        let record = self.inner.lock().schedule.to_batch();
+        self.blocking(operation, move |mirror| mirror.engine.commit(record, true)).await
+    }
+
+    async fn blocking<T: Send + 'static>(
+        self: &Arc<Self>,
+        operation: &Operation,
+        work: impl FnOnce(&Self) -> Result<T, MetaError> + Send + 'static,
+    ) -> Result<T, RecoveryError> {
+        let (mirror, operation) = (self.clone(), operation.clone());
+        let done = self.node.env.run_blocking(move || {
+            let _operation = operation;
+            work(&mirror)
+        });
+        Ok(done.await.map_err(|_| MetaError::Closed)??)
+    }
+
+    fn check_written(&self, id: u64) -> Result<(), RecoveryError> {
+        let inner = self.inner.lock();
+        if inner.catalogs().any(|catalog| catalog.state(id).is_some()) {
+            return Ok(());
+        }
+        let errors = inner.errors();
+        Err(RecoveryError::NotWritten(if errors.is_empty() {
+            "the disks are busy, spinning up or offline; check `hayloft recovery-points` in a minute".into()
+        } else {
+            errors.join("; ")
+        }))
+    }
+}

@@ -1,0 +1,30 @@
+//! The metadata mirror on the data disks, and recovery points (`storage/docs/recovery-format.md`).
+//!
+//! Every data disk holds a copy of the node's metadata as immutable sorted files (`run`). A `catalog` lists *states*, each a list of runs.
+//! The last state follows the database. A recovery point is an earlier state that is kept, and shares its runs with the later ones.
+//!
+//! `changes` records what is committed, `mirror` decides when a state is written, and `disk_copy` writes it to one disk. `schedule` has the
+//! rules for points. `view` reads a state, for `restore`, for extraction, and to decide which released blocks a point needs.
+
+mod catalog;
+mod changes;
+mod disk_copy;
+mod disk_task;
+mod error;
+mod mirror;
+mod points;
+mod restore;
+mod run;
+mod schedule;
+#[cfg(test)]
+mod tests;
+mod view;
+
+pub use catalog::{Catalog, DIRECTORY, State};
+pub use changes::RecordingEngine;
+pub use error::{Damage, RecoveryError};
+pub use mirror::Mirror;
+pub use points::Points;
+pub use restore::prepare;
+pub use schedule::{KEY, list_stopped, release_stopped, sequence};
+pub use view::{OnDamage, StateView};

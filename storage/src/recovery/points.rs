@@ -1,0 +1,49 @@
+//! Decides whether a recovery point needs a released copy of a block.
+
+use super::catalog::State;
+use super::view::{OnDamage, OpenRuns, StateView};
+use crate::blocks::RetainedCopy;
+use crate::disk::Disk;
+use crate::node::indexed_location;
+use std::cmp::Reverse;
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+/// A point's sequence number, and its state on each disk that has it.
+pub(super) type PointCopies = (u64, Vec<(Arc<dyn Disk>, State)>);
+
+/// All recovery points of a node. Their files are opened on first use, so that sleeping disks are not woken in vain.
+pub struct Points {
+    /// Newest first.
+    copies: Vec<PointCopies>,
+    views: BTreeMap<usize, StateView>,
+    runs: OpenRuns,
+}
+
+impl Points {
+    pub(super) fn new(mut copies: Vec<PointCopies>) -> Self {
+        copies.sort_by_key(|(sequence, _)| Reverse(*sequence));
+        Self { copies, views: BTreeMap::new(), runs: OpenRuns::default() }
+    }
+
+    /// The sequence number of the newest point that needs a copy. A point that cannot be read needs every copy. Blocks its thread.
+    pub fn needing(&mut self, copy: &RetainedCopy) -> Option<u64> {
+        for (at, (sequence, copies)) in self.copies.iter().enumerate() {
+            match copy.point {
+                Some(known) if known == *sequence => return copy.point,
+                // Later points rely on another copy of the block, such as the fragment that replaced this one.
+                Some(known) if known < *sequence => continue,
+                _ => {}
+            }
+            let view = self
+                .views
+                .entry(at)
+                .or_insert_with(|| StateView::open_with(&mut self.runs, copies, OnDamage::Fail));
+            match indexed_location(view, &copy.block) {
+                Ok(held) if !held.is_some_and(|held| copy.location.share().covers(held.share())) => {}
+                _ => return Some(*sequence),
+            }
+        }
+        None
+    }
+}

@@ -1,0 +1,193 @@
+//! The node's record of its recovery points, and the rules by which they age and expire. The rules do no I/O.
+//!
+//! A point leaves the disks only when it is listed as released here. An unknown point on a disk is added to the record, so losing the
+//! record or rolling it back can only keep points longer.
+
+use super::catalog::{Catalog, State};
+use crate::meta::{Batch, Engine, MetaError, Space, View};
+use hayloft_common::codec::{self, Format};
+use hayloft_proto::message::recovery::RecoveryPoint;
+use serde::{Deserialize, Serialize};
+
+/// The key of the record in [`Space::Node`].
+pub const KEY: &[u8] = b"recovery";
+/// Released points are remembered for disks that are offline or read-only.
+const MAX_RELEASED: usize = 256;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct Point {
+    pub(super) id: u64,
+    pub(super) sequence: u64,
+    pub(super) taken_ms: u64,
+    pub(super) is_daily: bool,
+    /// Whether a disk has stored it.
+    pub(super) is_written: bool,
+    /// The wall clock when it began to age, and the node's running time since then.
+    age: Option<(u64, u64)>,
+    pub(super) retained_bytes: u64,
+}
+
+impl Point {
+    pub(super) fn is_aging(&self) -> bool {
+        self.age.is_some()
+    }
+}
+
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct Schedule {
+    /// As in the newest [`State`].
+    pub(super) database: u64,
+    pub(super) sequence: u64,
+    /// Whether an operator has asked for points.
+    pub(super) is_requested: bool,
+    /// The wall clock at the last daily point or at the node's installation, and its running time since then.
+    pub(super) last_daily: Option<(u64, u64)>,
+    /// In the order in which they were added.
+    pub(super) points: Vec<Point>,
+    released: Vec<u64>,
+}
+
+impl Format for Schedule {
+    const NAME: &'static str = "record of recovery points";
+}
+
+impl Schedule {
+    /// A new node takes its first point an interval after `installed_ms`, when it has something to keep.
+    pub(super) fn new(database: u64, installed_ms: Option<u64>) -> Self {
+        Self { database, last_daily: installed_ms.map(|ms| (ms, 0)), ..Self::default() }
+    }
+
+    pub(super) fn load(view: &dyn View) -> Result<Option<Self>, MetaError> {
+        let stored = view.get(Space::Node, KEY)?;
+        stored
+            .map(|bytes| {
+                codec::decode(&bytes)
+                    .map_err(|error| MetaError::corrupt("the record of recovery points", error))
+            })
+            .transpose()
+    }
+
+    pub(super) fn to_batch(&self) -> Batch {
+        Batch::of_put(Space::Node, KEY, codec::encode(self))
+    }
+
+    pub(super) fn has_point(&self, id: u64) -> bool {
+        self.points.iter().any(|point| point.id == id)
+    }
+
+    pub(super) fn add(&mut self, state: &State, is_daily: bool) {
+        self.points.push(Point {
+            id: state.id,
+            sequence: state.sequence,
+            taken_ms: state.taken_ms,
+            is_daily,
+            is_written: false,
+            age: None,
+            retained_bytes: 0,
+        });
+    }
+
+    /// Whether this database has passed through `state`.
+    pub(super) fn continues(&self, state: &State) -> bool {
+        state.database == self.database && state.sequence <= self.sequence
+    }
+
+    /// Adds a disk's unknown points. Its newest state becomes a point unless this database continues it, because it may be the only copy.
+    pub(super) fn import(&mut self, catalog: &Catalog) {
+        for state in &catalog.states {
+            if (state.is_point || !self.continues(state))
+                && !self.has_point(state.id)
+                && !self.released.contains(&state.id)
+            {
+                self.add(state, false);
+            }
+        }
+        self.sequence = catalog.states.iter().map(|state| state.sequence).fold(self.sequence, u64::max);
+    }
+
+    /// Records that a disk has the point `id`. A daily point lets the earlier ones begin to age.
+    pub(super) fn mark_written(&mut self, id: u64, now_ms: u64) {
+        let Some(at) = self.points.iter().position(|point| point.id == id && !point.is_written) else {
+            return;
+        };
+        self.points[at].is_written = true;
+        if self.points[at].is_daily {
+            self.last_daily = Some((self.points[at].taken_ms, 0));
+            self.begin_aging(at, now_ms);
+        }
+    }
+
+    /// At startup: a point whose write was interrupted may be on a disk that is offline, so it counts as an extra point until all are read.
+    pub(super) fn keep_interrupted(&mut self) {
+        for point in self.points.iter_mut().filter(|point| !point.is_written) {
+            (point.is_written, point.is_daily) = (true, false);
+        }
+    }
+
+    /// Lets the first `count` points age.
+    pub(super) fn begin_aging(&mut self, count: usize, now_ms: u64) {
+        for point in self.points.iter_mut().take(count) {
+            point.age.get_or_insert((now_ms, 0));
+        }
+    }
+
+    pub(super) fn add_running_time(&mut self, elapsed_ms: u64) {
+        let ages = self.points.iter_mut().filter_map(|point| point.age.as_mut());
+        for (_, running_ms) in ages.chain(&mut self.last_daily) {
+            *running_ms = running_ms.saturating_add(elapsed_ms);
+        }
+    }
+
+    /// The time until the next daily point. Either clock suffices, because an early point costs only space.
+    pub(super) fn next_daily_in_ms(&self, now_ms: u64, interval_ms: u64) -> u64 {
+        self.last_daily.map_or(0, |(wall_ms, running_ms)| {
+            interval_ms.saturating_sub(now_ms.saturating_sub(wall_ms).max(running_ms))
+        })
+    }
+
+    /// The points that have aged enough by both clocks. The wall clock counts in either direction, so that a point which began to age under a
+    /// clock that was years ahead still expires.
+    pub(super) fn expired(&self, now_ms: u64, min_wall_ms: u64, min_running_ms: u64) -> Vec<u64> {
+        let is_over = |(wall_ms, running_ms): (u64, u64)| {
+            now_ms.abs_diff(wall_ms) >= min_wall_ms && running_ms >= min_running_ms
+        };
+        self.points.iter().filter(|point| point.age.is_some_and(is_over)).map(|point| point.id).collect()
+    }
+
+    pub(super) fn release(&mut self, ids: &[u64]) {
+        self.released
+            .extend(self.points.extract_if(.., |point| ids.contains(&point.id)).map(|point| point.id));
+        self.released.drain(..self.released.len().saturating_sub(MAX_RELEASED));
+    }
+
+    /// The points that a disk has stored, oldest first.
+    pub(super) fn list(&self) -> Vec<RecoveryPoint> {
+        let describe = |point: &Point| RecoveryPoint {
+            id: point.id,
+            taken_ms: point.taken_ms,
+            is_daily: point.is_daily,
+            aged_ms: point.age.map(|(_, running_ms)| running_ms),
+            retained_bytes: point.retained_bytes,
+        };
+        let mut points: Vec<_> = self.points.iter().filter(|point| point.is_written).map(describe).collect();
+        points.sort_by_key(|point| point.taken_ms);
+        points
+    }
+}
+
+/// The [`State::sequence`] of the last state that was taken of this database.
+pub fn sequence(view: &dyn View) -> Result<u64, MetaError> {
+    Ok(Schedule::load(view)?.unwrap_or_default().sequence)
+}
+
+/// The recovery points of a stopped node.
+pub fn list_stopped(engine: &dyn Engine) -> Result<Vec<RecoveryPoint>, MetaError> {
+    Ok(Schedule::load(engine)?.unwrap_or_default().list())
+}
+
+/// Releases points of a stopped node. It frees their space after its next start.
+pub fn release_stopped(engine: &dyn Engine, ids: &[u64]) -> Result<(), MetaError> {
+    let Some(mut schedule) = Schedule::load(engine)? else { return Ok(()) };
+    schedule.release(ids);
+    engine.commit(schedule.to_batch(), true)
+}
