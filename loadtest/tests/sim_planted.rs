@@ -7,7 +7,7 @@ use hayloft_loadtest::sim::{Bug, Options, simulate};
 const SEARCHED_SEEDS: u64 = 100;
 const BRIEF: Option<u64> = Some(5);
 /// The bugs that scripted scenarios in `src/sim` find, because random runs seldom do.
-const SCRIPTED: [Bug; 15] = [
+const SCRIPTED: [Bug; 20] = [
     Bug::NoFsync,
     Bug::DroppedEpochCheck,
     Bug::OnlyRowsCount,
@@ -23,6 +23,11 @@ const SCRIPTED: [Bug; 15] = [
     Bug::NoSecondRead,
     Bug::ReplicaFollowsLoss,
     Bug::NeighboursNotReplaced,
+    Bug::MirrorSkipsComparison,
+    Bug::PointBlocksFreed,
+    Bug::PointAgesByWallClock,
+    Bug::FullDiskDropsPoints,
+    Bug::RestoredNodeTrusted,
 ];
 
 fn run(seed: u64, seconds: Option<u64>) -> Options {

@@ -147,6 +147,15 @@ fn a_witness_works_with_a_key_rotation_and_k2v() {
     );
 }
 
+#[test]
+fn objects_are_extracted_from_recovery_points_with_coding_and_a_key_rotation() {
+    let (encryption, redundancy) = (Some(Encryption::Rotation), Redundancy::Coding);
+    passes(
+        Options { encryption, redundancy, points: true, nodes: Some(3), ..options(FIRST) },
+        &["points: objects extracted", "points: retained blocks read"],
+    );
+}
+
 /// With sparse gossip, connections on demand, index shards and the leaf index.
 fn large(seed: u64) {
     passes(Options { large: true, ..options(seed) }, &["put: ok"]);

@@ -109,7 +109,7 @@ pub(super) async fn power_cut(cx: &mut Context<'_>, bed: &mut Testbed) -> Result
     whole(cx, bed, &data, clients).await
 }
 
-/// A node loses its metadata and keeps its key and blocks: it is just started. Then one loses its key as well: it is a
+/// A node loses its metadata and keeps its key and blocks: it is just started, and restores its mirror. Then one loses its key as well: it is a
 /// new node, which replaces its former self. Both find their blocks again on their disks.
 pub(super) async fn lost_metadata(cx: &mut Context<'_>, bed: &mut Testbed) -> Result<()> {
     let data = data(cx, bed).await?;

@@ -19,7 +19,7 @@ use std::time::Duration;
 const SLOW_SEED: Duration = Duration::from_mins(5);
 
 /// The prefixes of the counts that are not the workloads' requests. They show whether the runs have exercised a feature at all.
-const EVENTS: [&str; 4] = ["shares: ", "accident: ", "operator: ", "archive: "];
+const EVENTS: [&str; 5] = ["shares: ", "points: ", "accident: ", "operator: ", "archive: "];
 
 fn is_event(name: &str) -> bool {
     EVENTS.iter().any(|prefix| name.starts_with(prefix))
@@ -73,8 +73,11 @@ pub struct SimArgs {
     /// Run repairs, purges and skips at random moments; drawn from the seed if not given.
     #[arg(long, value_name = "BOOL", num_args = 0..=1, default_missing_value = "true")]
     commands: Option<bool>,
+    /// Keep recovery points, and extract objects from them; drawn from the seed if not given.
+    #[arg(long, value_name = "BOOL", num_args = 0..=1, default_missing_value = "true")]
+    points: Option<bool>,
     /// Use erasure coding or a witness, destroy a zone, and check throughout that acknowledged data survives that.
-    #[arg(long, conflicts_with_all = ["nodes", "workload", "k2v", "redundancy", "accidents", "archive", "commands", "feed", "members", "nat", "thin", "dishonest", "recovery"])]
+    #[arg(long, conflicts_with_all = ["nodes", "workload", "k2v", "redundancy", "accidents", "archive", "commands", "points", "feed", "members", "nat", "thin", "dishonest", "recovery"])]
     shares: bool,
     /// Let a few nodes use the mechanisms of a large cluster: sparse gossip, connections on demand and index shards.
     #[arg(long, conflicts_with = "shares")]
@@ -142,6 +145,7 @@ impl SimArgs {
             accidents: self.accidents.unwrap_or(drawn.accidents),
             archive: self.archive.unwrap_or(drawn.archive),
             commands: self.commands.unwrap_or(drawn.commands),
+            points: self.points.unwrap_or(drawn.points),
             shares: self.shares,
             large: self.large,
             feed: self.feed,

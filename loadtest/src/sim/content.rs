@@ -48,11 +48,15 @@ impl Named {
     }
 
     pub(super) fn of(head: &ObjectHead) -> Option<Self> {
-        let text = head.metadata().header(NAME)?;
+        Self::from_metadata(head.metadata(), head.version.size)
+    }
+
+    pub(super) fn from_metadata(metadata: &ObjectMetadata, len: u64) -> Option<Self> {
+        let text = metadata.header(NAME)?;
         let mut words = text.splitn(3, ' ');
         let generation = words.next()?.parse().ok()?;
         let origin = words.next()?.parse().ok()?;
-        Some(Self { generation, origin: (words.next()?.to_owned(), origin), len: head.version.size })
+        Some(Self { generation, origin: (words.next()?.to_owned(), origin), len })
     }
 
     /// A third of all contents compress, the others do not.

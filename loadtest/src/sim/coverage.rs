@@ -26,6 +26,7 @@ impl Options {
             accidents: random.random_bool(0.4),
             archive: random.random_bool(0.3),
             commands: random.random_bool(0.4),
+            points: random.random_bool(0.5),
             ..Self::default()
         }
     }
@@ -45,6 +46,7 @@ fn pairs(options: &Options) -> BTreeSet<Pair> {
         ("accidents", options.accidents),
         ("archive", options.archive),
         ("commands", options.commands),
+        ("recovery points", options.points),
         ("versioning", knobs.versions),
         ("monotonic reads", knobs.monotonic),
         ("index shards", knobs.domain.index_shards > 1),

@@ -81,7 +81,7 @@ async fn run(site: &Site, trial: &Trial) -> Option<Vec<String>> {
     if let Some(host) = trial.loses_metadata {
         world.log.event(FAULT, format!("{} restarts without its metadata", world.name(host)));
         world.crash(host, true, 0);
-        world.metadata(host).wipe();
+        world.lose_metadata(host);
         world.start(host);
     }
     let give_up = world.log.now() + trial.wait;

@@ -50,6 +50,26 @@ fn a_cluster_that_nobody_uses_writes_nothing() {
     });
 }
 
+#[test]
+fn an_idle_cluster_keeps_its_last_recovery_point_and_writes_nothing() {
+    let with_points = |knobs: &mut Knobs| {
+        knobs.workers = Settings {
+            recovery_points: Some(true),
+            recovery_point_interval: MINUTE,
+            recovery_point_retention: 7 * MINUTE,
+            ..Settings::default()
+        };
+    };
+    QuietCluster::with(with_points).run(|site| async move {
+        for key in ["first", "second"] {
+            put(&site, 0, key, 2 * BLOCK, None, Duration::ZERO).await.unwrap();
+            tokio::time::sleep(2 * MINUTE).await;
+        }
+        assert_idle(&site.world).await;
+        assert_eq!(site.world.background(0).unwrap().recovery.status().points.len(), 1);
+    });
+}
+
 /// Readers and waiters keep waiting, and the gateway renews its leases and trims.
 #[test]
 fn a_feed_that_nobody_writes_to_causes_no_writes() {

@@ -20,7 +20,7 @@ use hayloft_common::schema::{
 };
 use hayloft_common::sealing::{self, Sealable};
 use hayloft_proto::message::table::{IndexCounters, ReadCounters};
-use hayloft_storage::blocks::{DiskAddress, Location, ScanDepth, ScanItem};
+use hayloft_storage::blocks::{DiskAddress, Location, RetainedCopy, ScanDepth, ScanItem};
 use hayloft_storage::meta::{Direction, KeyRange, Space, Step, View};
 use hayloft_storage::node::Node;
 use hayloft_storage::tables::Tables;
@@ -191,6 +191,11 @@ async fn look_at(
         let kind = kind.split([' ', '{', '(']).next().unwrap_or_default().to_owned();
         *view.queued.entry(kind).or_default() += 1;
     }
+    let has_points = world.background(host).is_some_and(|node| !node.recovery.status().points.is_empty());
+    anyhow::ensure!(
+        has_points || engine.is_empty(Space::Retained)?,
+        "it retains blocks, but has no recovery point"
+    );
     let index = index(&*engine)?;
     view.copies = index.keys().map(|hash| (*hash, None)).collect();
     view.fragments = index.iter().filter_map(|(hash, location)| Some((*hash, location.fragment?))).collect();
@@ -269,10 +274,14 @@ async fn blocks(node: &Arc<Node>, index: &BTreeMap<Hash, Location>, strays: bool
     if !strays {
         return;
     }
+    let is_retained = |hash: &Hash, location: &Location| {
+        matches!(node.rows.engine.get(Space::Retained, &RetainedCopy::key(hash, location)), Ok(Some(_)))
+    };
     for item in node.blocks.store.scan(ScanDepth::Headers) {
         if let ScanItem::Block { hash, location } = item
             && location.place == DiskAddress::Plain
             && index.get(&hash).is_none_or(|known| !known.same_address(&location))
+            && !is_retained(&hash, &location)
         {
             out.strays.push(hash);
         }
@@ -318,17 +327,9 @@ impl Reader<'_> {
 
     /// The whole row, opened.
     fn row<R: Sealable>(&self, stored: &Stored, key: &[u8]) -> anyhow::Result<R> {
-        let is_invented =
-            !self.inventions.is_empty() && self.is_invented(&codec::decode::<R>(&stored.short)?);
+        let is_invented = |row: R| self.inventions.iter().any(|invention| invention.is_at(&row));
+        let is_invented = !self.inventions.is_empty() && is_invented(codec::decode(&stored.short)?);
         open_row(self.view, self.keys.filter(|_| !is_invented), stored, key)
-    }
-
-    fn is_invented<R: Row>(&self, row: &R) -> bool {
-        self.inventions.iter().any(|Invention { place, .. }| {
-            place.table == R::TABLE
-                && place.sort_key == row.sort_key()
-                && place.partition_key == row.partition_key()
-        })
     }
 
     fn count<R: React>(&mut self, row: &R, key: &Bytes) {

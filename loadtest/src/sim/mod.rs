@@ -5,11 +5,12 @@
 //! crashed; bytes are right; listings are the set of objects; conditional and plain writes of one object have one order
 //! that explains all answers; what is kept of versions stays until it is deleted; nodes start again after every crash; and once all is
 //! healed the cluster answers. It also checks joining, removal and roles (`members`), and secrecy, key changes and
-//! forgeries (`encryption`), the change feed with its consumers (`feed`), and erasure coding and witnesses (`shares`).
+//! forgeries (`encryption`), the change feed with its consumers (`feed`), erasure coding and witnesses (`shares`), and recovery points (`points`).
 //! Requests enter at the gateways' domain layer: HTTP and signatures are not simulated.
 //!
 //! From below: `options failure scan net seams secure log knobs forge time_bounds` ← `world` ← `faults liveness inspect admin` ← `clients feed::journal` ← `members` ←
-//! `operator commands archive k2v` ← `workload transfers contend keep settle health encryption feed` ← `shares` ← `accidents` ← `run` ← `meta scale` ← `command`.
+//! `operator commands archive k2v` ← `workload transfers contend keep settle health encryption feed` ← `shares` ←
+//! `accidents points` ← `run` ← `meta scale` ← `command`.
 
 mod accidents;
 mod admin;
@@ -45,6 +46,7 @@ mod meta;
 mod net;
 mod operator;
 mod options;
+mod points;
 #[cfg(test)]
 mod quiet;
 #[cfg(test)]

@@ -100,6 +100,16 @@ pub enum Bug {
     RowBeforeBlock,
     /// After a crash, a node applies staged rows without copying their blocks to a quorum.
     ReplayAlone,
+    /// After a restart, a node assumes that its metadata mirror is up to date.
+    MirrorSkipsComparison,
+    /// A node frees released blocks that a recovery point needs.
+    PointBlocksFreed,
+    /// A node expires recovery points by its wall clock alone.
+    PointAgesByWallClock,
+    /// A node releases its recovery points when a disk is full.
+    FullDiskDropsPoints,
+    /// A node that was restored from its metadata mirror serves without catching up.
+    RestoredNodeTrusted,
 }
 
 /// What clients do.
@@ -205,6 +215,7 @@ pub(super) enum Needs {
     Feed,
     Shares,
     LargeCluster,
+    Points,
 }
 
 impl Bug {
@@ -262,6 +273,11 @@ impl Bug {
             Self::NoScanAfterForce => (&[PlantedBug::NoScanAfterForce], Objects, Needs::Nothing),
             Self::RowBeforeBlock => (&[PlantedBug::RowBeforeBlock], Objects, Needs::Nothing),
             Self::ReplayAlone => (&[PlantedBug::ReplayAlone], Objects, Needs::Nothing),
+            Self::MirrorSkipsComparison => (&[PlantedBug::MirrorSkipsComparison], Objects, Needs::Points),
+            Self::PointBlocksFreed => (&[PlantedBug::PointBlocksFreed], Objects, Needs::Points),
+            Self::PointAgesByWallClock => (&[PlantedBug::PointAgesByWallClock], Objects, Needs::Points),
+            Self::FullDiskDropsPoints => (&[PlantedBug::FullDiskDropsPoints], Objects, Needs::Points),
+            Self::RestoredNodeTrusted => (&[PlantedBug::RestoredNodeTrusted], Objects, Needs::Points),
             Self::NoFsync | Self::Dangerous => (&[], Objects, Needs::Nothing),
             Self::WrittenTwice => (&[], Objects, Needs::K2v),
         }
@@ -311,6 +327,8 @@ pub struct Options {
     pub archive: bool,
     /// The operator also runs repairs, purges and skips at random moments.
     pub commands: bool,
+    /// The nodes keep recovery points, from which objects are extracted.
+    pub points: bool,
     /// A run with erasure coding or a witness, in which a zone is destroyed. It has a cluster and a workload of its own.
     pub shares: bool,
     /// A few nodes use the mechanisms of a large cluster: sparse gossip, connections on demand, index shards and the leaf index.
@@ -353,6 +371,7 @@ impl Options {
             ("redundancy", is_common.then(|| name_of(&self.redundancy))),
             ("archive", flag(is_common.then_some(self.archive))),
             ("commands", flag(is_common.then_some(self.commands))),
+            ("points", flag(is_common.then_some(self.points))),
             ("accidents", flag(is_common.then_some(self.accidents))),
             ("feed", flag(self.feed)),
             ("members", self.members.as_ref().map(name_of)),
@@ -377,6 +396,10 @@ impl Options {
 
     pub(super) fn has_shares(&self) -> bool {
         self.shares || self.bug_needs(Needs::Shares)
+    }
+
+    pub(super) fn has_points(&self) -> bool {
+        self.points || self.bug_needs(Needs::Points)
     }
 
     pub(super) fn is_large(&self) -> bool {

@@ -57,7 +57,7 @@ async fn completes(world: &World, wait: Duration, done: impl Fn() -> bool) {
 
 fn lose_metadata(world: &World) {
     world.crash(DAMAGED, true, 0);
-    world.metadata(DAMAGED).wipe();
+    world.wipe_metadata_and_mirror(DAMAGED);
     world.start(DAMAGED);
 }
 

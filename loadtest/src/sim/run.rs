@@ -11,8 +11,8 @@ use super::options::{Dishonesty, Needs, Options, Redundancy};
 use super::report::Report;
 use super::world::{Front, Standing, World};
 use super::{
-    accidents, commands, contend, encryption, faults, health, k2v, keep, members, operator, row_monitor,
-    settle, shares, transfers, workload,
+    accidents, commands, contend, encryption, faults, health, k2v, keep, members, operator, points,
+    row_monitor, settle, shares, transfers, workload,
 };
 use crate::check;
 use futures::future::OptionFuture;
@@ -86,6 +86,7 @@ async fn with_copies(site: &Site, contest: &Contest, options: &Options) {
     if site.world.knobs.encryption.dishonesty == Dishonesty::Off {
         row_monitor::start(&site.world);
     }
+    let points = options.has_points().then(|| points::Monitor::start(site));
     let ready = async {
         set_up(&site.world).await?;
         encryption::set_up(site).await?;
@@ -105,12 +106,16 @@ async fn with_copies(site: &Site, contest: &Contest, options: &Options) {
         Ok((feed, archive)) => Box::pin(rounds(site, contest, options, feed, archive)).await,
         Err(error) => site.world.fault(format!("set-up failed: {error:#}")),
     }
+    OptionFuture::from(points.as_ref().map(points::Monitor::at_rest)).await;
     members::check_roles(site).await;
     encryption::judge(site, crypt::ledger::finish());
     if options.accidents {
         Box::pin(accidents::check(site, replica)).await;
     } else {
         health::check(site).await;
+    }
+    if let Some(points) = points {
+        points.finish();
     }
 }
 
@@ -203,6 +208,9 @@ async fn rounds(
         world.tester.spawn("operator", operator::run(world.clone(), ledger.clone(), until));
         if options.commands {
             world.spawn_chore("commands", commands::run(site.clone(), until));
+        }
+        if options.has_points() {
+            world.spawn_chore("recovery points", points::operate(site.clone(), until));
         }
         encryption::start_round(site, until);
         if let Some(feed) = &feed {

@@ -30,6 +30,7 @@ use hayloft_proto::transport::bridge::Bridge;
 use hayloft_proto::transport::join::Registrar;
 use hayloft_proto::transport::server::{Connection, Handler, Incoming};
 use hayloft_storage::disk::{Access, Disk as _, MemoryDisk};
+use hayloft_storage::recovery;
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -153,10 +154,10 @@ impl Receiver {
     }
 }
 
-/// Rows reach a data disk only in redo records. A file that a fault has made unreadable cannot be replayed either.
+/// Outside the mirror, rows reach a data disk only in redo records. A file that a fault has made unreadable cannot be replayed either.
 pub(super) fn is_staged(disks: &[MemoryDisk], row: &[u8]) -> bool {
     disks.iter().any(|disk| {
-        disk.files().iter().any(|path| {
+        disk.files().iter().filter(|path| !path.starts_with(recovery::DIRECTORY)).any(|path| {
             let bytes =
                 disk.open(path, Access::Read).and_then(|file| file.read_range(0, file.len()? as usize));
             bytes.is_ok_and(|bytes| memchr::memmem::find(&bytes, row).is_some())

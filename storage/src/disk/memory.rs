@@ -61,6 +61,22 @@ impl MemoryDisk {
         copy
     }
 
+    /// Copies the durable entries whose paths begin with `prefix` to a read-only disk that has no other faults.
+    #[must_use]
+    pub fn salvage(&self, prefix: &str) -> Self {
+        let (state, mut copy) = (self.state.lock(), State::new(UNBOUNDED));
+        for (path, node) in state.durable.iter().filter(|(path, _)| path.starts_with(prefix)) {
+            copy.current.insert(path.clone(), *node);
+            if let Node::File(id) = node
+                && let Some(inode) = state.inodes.get(id)
+            {
+                copy.inodes.insert(*id, Inode { current: inode.durable.clone(), ..Inode::default() });
+            }
+        }
+        copy.faults.read_only = true;
+        Self { name: self.name.clone(), state: Arc::new(Mutex::new(copy)) }
+    }
+
     /// Crashes the machine now and starts it again: unsynced changes survive as `seed` decides, handles
     /// opened before are dead. Other faults stay as they are.
     pub fn crash(&self, seed: u64) {
@@ -128,6 +144,14 @@ impl MemoryDisk {
         let mut state = self.state.lock();
         state.current.clear();
         state.durable.clear();
+        state.collect();
+    }
+
+    /// As [`MemoryDisk::wipe`], for the contents of one directory.
+    pub fn wipe_dir(&self, dir: &str) {
+        let (mut state, prefix) = (self.state.lock(), format!("{dir}/"));
+        state.current.retain(|path, _| !path.starts_with(&prefix));
+        state.durable.retain(|path, _| !path.starts_with(&prefix));
         state.collect();
     }
 

@@ -13,7 +13,10 @@ pub(super) enum Accident {
     StopOthers(HostId),
     StartAll,
     LoseDisks(HostId),
+    /// It loses its database and the mirror on its data disks.
     LoseMetadata(HostId),
+    /// It loses its database, and restores it from the mirror.
+    LoseDatabase(HostId),
     /// All its disks return to a state from before one object was written and another was deleted.
     RollBack(HostId),
     /// A copy of it runs beside it for a while.
@@ -51,8 +54,9 @@ pub(super) fn draw(world: &World) -> Vec<Accident> {
     let (random, mut accidents) = (&mut world.rng("accidents"), Vec::new());
     for _ in 0..random.random_range(1..=3) {
         let Some(host) = any(random, &members) else { break };
-        accidents.push(match random.random_range(0..12) {
+        accidents.push(match random.random_range(0..13) {
             0..3 => A::LoseDisks(host),
+            12 => A::LoseDatabase(host),
             3 => A::LoseMetadata(host),
             4 => A::RollBack(host),
             5 => A::Clone(host),
@@ -60,8 +64,9 @@ pub(super) fn draw(world: &World) -> Vec<Accident> {
             _ => A::Stop(host),
         });
         let has_stopped = accidents.iter().any(|earlier| matches!(earlier, A::Stop(_)));
-        let has_lost_rows =
-            accidents.iter().any(|earlier| matches!(earlier, A::LoseMetadata(_) | A::RollBack(_)));
+        let has_lost_rows = accidents
+            .iter()
+            .any(|earlier| matches!(earlier, A::LoseMetadata(_) | A::LoseDatabase(_) | A::RollBack(_)));
         accidents.extend(match random.random_range(0..12) {
             0..3 => Some(A::FollowAdvice),
             3..6 if has_stopped => Some(A::GiveUpOnNodes { accepts_loss: random.random_bool(0.3) }),

@@ -198,7 +198,12 @@ impl Scene<'_> {
         let mut left = Inventory::take(world, self.operator.wanted)?;
         if let Accident::LoseMetadata(host) = accident {
             world.crash(host, true, 0);
+            world.wipe_metadata_and_mirror(host);
+            left.lose_metadata(host);
+        } else if let Accident::LoseDatabase(host) = accident {
+            world.crash(host, true, 0);
             world.metadata(host).wipe();
+            // The mirror may be corrupt, or lack what the node has just refilled.
             left.lose_metadata(host);
         }
         Ok(left)
@@ -210,7 +215,9 @@ impl Scene<'_> {
         match accident {
             Accident::Stop(_) | Accident::StopOthers(_) => {}
             Accident::StartAll => world.hosts().for_each(|host| world.start(host)),
-            Accident::LoseDisks(host) | Accident::LoseMetadata(host) => world.start(host),
+            Accident::LoseDisks(host) | Accident::LoseMetadata(host) | Accident::LoseDatabase(host) => {
+                world.start(host)
+            }
             Accident::RollBack(host) => {
                 world.start(host);
                 let until = world.log.now() + RECONNECT / 2;

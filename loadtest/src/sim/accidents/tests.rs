@@ -295,7 +295,7 @@ fn a_first_layout_is_refused_on_disks_whose_metadata_was_lost() {
         let (world, admin) = (&site.world, AdminClient { world: &site.world, gateway: 0 });
         put(&site, 0, "block", BLOCK, None, Duration::ZERO).await.unwrap();
         world.hosts().for_each(|host| world.crash(host, true, 0));
-        world.storage_hosts().for_each(|host| world.metadata(host).wipe());
+        world.storage_hosts().for_each(|host| world.wipe_metadata_and_mirror(host));
         world.hosts().for_each(|host| world.start(host));
         sleep(MINUTE).await;
         let role = |host| json!({ "id": world.id(host), "zone": world.name(host), "capacity": 1_u64 << 40, "tags": [] });
@@ -343,7 +343,7 @@ fn a_block_is_purged_only_when_no_former_replica_offers_it() {
         force(world, 0).await;
         // Only the gateway reaches the former replica, so the survivor cannot fetch its fragment.
         world.network.cut(&[(0, 1), (1, 0)]);
-        world.metadata(1).wipe();
+        world.wipe_metadata_and_mirror(1);
         restart(world, 1).await;
         let index = inspect::index(&*world.node(0).unwrap().rows.engine.snapshot()).unwrap();
         let purge = Command::Purge(index.into_keys().next().unwrap());
@@ -352,7 +352,7 @@ fn a_block_is_purged_only_when_no_former_replica_offers_it() {
 
         world.crash(1, true, 0);
         (0..world.knobs.disks).for_each(|disk| world.new_disk(1, disk));
-        world.metadata(1).wipe();
+        world.wipe_metadata_and_mirror(1);
         restart(world, 1).await;
         purge.run(&site, 0).await.unwrap();
     });
@@ -363,7 +363,7 @@ fn forcing_a_node_that_is_refilling_names_the_erasure_of_its_blocks() {
     with_objects(None, |site| async move {
         let world = &site.world;
         world.crash(0, true, 0);
-        world.metadata(0).wipe();
+        world.wipe_metadata_and_mirror(0);
         restart(world, 0).await;
         let named = super::force_new_cluster(world, 0).await.unwrap();
         assert_eq!(named.erased.len(), named.loss.partitions);

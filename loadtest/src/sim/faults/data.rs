@@ -5,19 +5,28 @@ use super::super::world::{World, WriteFault};
 use super::draw::{any, any_storage, hold, later};
 use super::ledger::Ledger;
 use hayloft_storage::blocks::MARKER;
+use hayloft_storage::recovery;
 use rand::rngs::StdRng;
 use rand::{Rng as _, RngExt as _};
 use std::time::Duration;
 
-/// Flips a few bits in files of blocks. (A disk whose marker rots is as lost.)
+/// Flips a few bits in files of blocks, and sometimes one in the metadata mirror. (A disk whose marker rots is as lost.)
 pub(super) fn rot(world: &World, ledger: &Ledger, random: &mut StdRng) {
     let Some(host) = any_storage(world, random).filter(|host| ledger.may_lose(*host)) else { return };
     let disk = random.random_range(0..world.knobs.disks);
     world.note_rot(host);
-    for _ in 0..random.random_range(1..4) {
-        if let Some(file) = world.disk(host, disk).corrupt_among(random.next_u64(), &|path| path != MARKER) {
+    let flip = |seed, in_mirror: bool| {
+        let is_eligible = |path: &str| path != MARKER && path.starts_with(recovery::DIRECTORY) == in_mirror;
+        if let Some(file) = world.disk(host, disk).corrupt_among(seed, &is_eligible) {
             world.log.event(FAULT, format!("a bit of {file} on disk {disk} of {} rots", world.name(host)));
         }
+    };
+    for _ in 0..random.random_range(1..4) {
+        flip(random.next_u64(), false);
+    }
+    if random.random_bool(0.5) {
+        world.note_damaged_mirror(host, disk);
+        flip(random.next_u64(), true);
     }
 }
 
@@ -29,6 +38,7 @@ pub(super) fn disk_lost(world: &World, ledger: &Ledger, random: &mut StdRng) {
     let how = if removed { "removed" } else { "unplugged" };
     world.log.event(FAULT, format!("disk {disk} of {} is {how}", world.name(host)));
     let lost = world.disk(host, disk);
+    world.note_lost_disk(host, disk);
     if removed {
         lost.wipe();
     } else {
@@ -94,13 +104,13 @@ pub(super) fn metadata_full(world: &World, random: &mut StdRng) {
     });
 }
 
-/// A node that is down loses its metadata, and starts with none.
+/// A node that is down loses its metadata. It starts with none, or with that of its mirror.
 pub(super) fn metadata_lost(world: &World, ledger: &Ledger, random: &mut StdRng) {
     let Some(host) = any_storage(world, random).filter(|host| ledger.may_lose(*host)) else { return };
     let (seed, hold) = (random.next_u64(), hold(random));
     world.log.event(FAULT, format!("{} crashes for {hold:?} and loses its metadata", world.name(host)));
     world.crash(host, true, seed);
-    world.metadata(host).wipe();
+    world.lose_metadata(host);
     later(world, hold, move |world| world.start(host));
 }
 

@@ -46,6 +46,15 @@ pub(super) struct Invention {
 }
 
 impl Invention {
+    pub(in crate::sim) fn is_at<R: Row>(&self, row: &R) -> bool {
+        let place = &self.place;
+        place.table == R::TABLE
+            && place.sort_key == row.sort_key()
+            && place.partition_key == row.partition_key()
+    }
+}
+
+impl Invention {
     pub(super) fn of<R: Row>(row: &R) -> Self {
         Self {
             place: ReadRow { table: R::TABLE, partition_key: row.partition_key(), sort_key: row.sort_key() },

@@ -221,7 +221,20 @@ impl Knobs {
         knobs.draw_feed(options);
         knobs.draw_thin_links(options);
         knobs.set_redundancy(options.redundancy);
+        if options.has_points() {
+            knobs.draw_points(options.seed);
+        }
         knobs
+    }
+
+    /// Times so short that points are taken among the faults, and expire before the run ends.
+    fn draw_points(&mut self, seed: u64) {
+        let random = &mut rng(seed, "points");
+        let (interval, retention) = pick(random, &[(3, 10), (7, 5), (7, 40), (15, 90)]);
+        // Otherwise the operator enables them.
+        self.workers.recovery_points = random.random_bool(0.7).then_some(true);
+        self.workers.recovery_point_interval = Duration::from_secs(interval);
+        self.workers.recovery_point_retention = Duration::from_secs(retention);
     }
 
     fn set_redundancy(&mut self, wanted: Redundancy) {

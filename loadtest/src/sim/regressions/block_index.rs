@@ -39,7 +39,7 @@ fn outdate_index(world: &World) {
 fn a_disk_that_was_away_after_the_loss_of_the_metadata_keeps_its_blocks() {
     start_without_disk(|world| {
         world.crash(0, true, 0);
-        world.metadata(0).wipe();
+        world.wipe_metadata_and_mirror(0);
     });
 }
 

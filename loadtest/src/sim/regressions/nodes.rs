@@ -28,7 +28,7 @@ fn a_node_keeps_waiting_for_its_disk_while_another_needs_it_for_a_refill() {
         sleep(5 * SECOND).await;
         world.crash(WIPED, true, 0);
         world.crash(UNPLUGGED, true, 0);
-        world.metadata(WIPED).wipe();
+        world.wipe_metadata_and_mirror(WIPED);
         world.disk(UNPLUGGED, 0).unplug();
         world.start(WIPED);
         world.start(UNPLUGGED);

@@ -26,7 +26,7 @@ pub(super) fn location(view: &dyn View, block: &Hash) -> anyhow::Result<Option<L
 }
 
 /// The share that the index claims.
-pub(super) fn indexed_share(view: &dyn View, block: &Hash) -> anyhow::Result<Share> {
+pub(in crate::sim) fn indexed_share(view: &dyn View, block: &Hash) -> anyhow::Result<Share> {
     Ok(location(view, block)?.map_or(Share::Nothing, |location| location.share()))
 }
 
@@ -97,7 +97,12 @@ pub(super) fn read_record(disk: &MemoryDisk, block: &Hash, location: &Location) 
 }
 
 /// The share that is really on a node's disks, and its bytes. While a disk does not answer, the index is believed.
-fn stored(world: &World, host: HostId, block: &Hash, location: &Location) -> (Share, Option<Bytes>) {
+pub(in crate::sim) fn stored(
+    world: &World,
+    host: HostId,
+    block: &Hash,
+    location: &Location,
+) -> (Share, Option<Bytes>) {
     let mut share = Share::Nothing;
     for disk in 0..world.knobs.disks {
         match read_record(&world.disk(host, disk), block, location) {

@@ -116,7 +116,7 @@ pub(super) async fn strike_node(monitor: &Monitor, knobs: &ShareKnobs, loss: Los
             world.log.event(FAULT, format!("{count} blocks of {} have rotted", world.name(host)));
         }
         Loss::Disk => world.new_disk(host, random.random_range(0..world.knobs.disks)),
-        Loss::Metadata => world.metadata(host).wipe(),
+        Loss::Metadata => world.lose_metadata(host),
         Loss::Snapshot => {
             if let Some(Err(error)) = snapshot.map(|snapshot| restore(world, host, &*snapshot)) {
                 world.fault(format!("the snapshot of {} cannot be restored: {error}", world.name(host)));

@@ -10,7 +10,7 @@ mod monitor;
 mod operator;
 mod races;
 
-pub(super) use holdings::stored_share;
+pub(super) use holdings::{indexed_share, stored, stored_share};
 pub(super) use monitor::Monitor;
 
 use super::faults::{self, ledger::Ledger};

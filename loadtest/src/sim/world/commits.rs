@@ -2,7 +2,9 @@
 
 use crate::sim::net::HostId;
 use bytes::Bytes;
+use hayloft_storage::meta::memory::{MemoryDisk, MemoryEngine};
 use hayloft_storage::meta::{Batch, Direction, Engine, KeyRange, MetaError, Space, Stats, View, Visitor};
+use hayloft_storage::recovery;
 use std::sync::Arc;
 
 /// A batch that a node has just committed.
@@ -10,28 +12,32 @@ pub(in crate::sim) struct Commit<'a> {
     pub(in crate::sim) host: HostId,
     pub(in crate::sim) batch: &'a Batch,
     pub(in crate::sim) before: &'a dyn View,
-    pub(in crate::sim) after: &'a dyn View,
+    pub(in crate::sim) after: &'a dyn Engine,
+}
+
+impl Commit<'_> {
+    /// Whether it changes the record of recovery points. A node does that directly before it takes a state for its mirror.
+    pub(in crate::sim) fn may_begin_state(&self) -> bool {
+        self.batch.with_prefix(Space::Node, recovery::KEY).next().is_some()
+    }
 }
 
 pub(super) type CommitHook = Arc<dyn Fn(&Commit<'_>) + Send + Sync>;
 
-/// An engine that calls `hook` after each commit, before any other task runs.
+/// Opens an engine that calls `hooks` after each commit, before any other task runs.
 pub(super) fn observed(
     host: HostId,
-    engine: impl Engine + 'static,
-    hook: Option<CommitHook>,
-) -> Arc<dyn Engine> {
-    let inner = Arc::new(engine);
-    match hook {
-        Some(hook) => Arc::new(ObservedEngine { host, inner, hook }),
-        None => inner,
-    }
+    disk: MemoryDisk,
+    hooks: Vec<CommitHook>,
+) -> Result<Arc<dyn Engine>, MetaError> {
+    Ok(Arc::new(ObservedEngine { host, inner: disk.open()?, disk, hooks }))
 }
 
 struct ObservedEngine {
     host: HostId,
-    inner: Arc<dyn Engine>,
-    hook: CommitHook,
+    inner: MemoryEngine,
+    disk: MemoryDisk,
+    hooks: Vec<CommitHook>,
 }
 
 impl View for ObservedEngine {
@@ -54,7 +60,12 @@ impl Engine for ObservedEngine {
     fn commit(&self, batch: Batch, durable: bool) -> Result<(), MetaError> {
         let before = self.inner.snapshot();
         self.inner.commit(batch.clone(), durable)?;
-        (self.hook)(&Commit { host: self.host, batch: &batch, before: &*before, after: &*self.inner });
+        let commit = Commit { host: self.host, batch: &batch, before: &*before, after: &self.inner };
+        if commit.may_begin_state() {
+            // Torn snapshots model a read during a commit, and the mirror takes its snapshot while no commit can run.
+            self.disk.tear_snapshots(false);
+        }
+        self.hooks.iter().for_each(|hook| hook(&commit));
         Ok(())
     }
 

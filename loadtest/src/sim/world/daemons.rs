@@ -142,11 +142,12 @@ impl World {
     fn start_storage(&self, host: HostId, env: Env) -> anyhow::Result<()> {
         let (engine, data_disks, running) = {
             let mut state = self.state.lock();
-            let hook = state.commit_hook.clone();
+            let hooks = state.commit_hooks.clone();
             let storage = &mut state.storage[host];
             storage.restart = false;
-            let engine = storage.metadata.open().context("the metadata engine does not open")?;
-            (observed(host, engine, hook), storage.disks.clone(), storage.running.clone())
+            let engine = observed(host, storage.metadata.clone(), hooks)
+                .context("the metadata engine does not open")?;
+            (engine, storage.disks.clone(), storage.running.clone())
         };
         let parts = self.storage_parts(host, env.clone(), engine, &data_disks)?;
         let (this, knobs) = (self.clone(), self.knobs.encryption);
@@ -261,7 +262,7 @@ impl World {
             let mut state = self.state.lock();
             state.hosts[host].env = None;
             state.hosts[host].tasks.crash();
-            let is_observed = state.commit_hook.is_some();
+            let is_observed = !state.commit_hooks.is_empty();
             if let Some(storage) = state.storage.get_mut(host) {
                 if is_observed && let Some(running) = &*storage.running.lock() {
                     storage.at_crash = Some(running.node.rows.engine.snapshot());
@@ -301,8 +302,8 @@ impl World {
     pub(in crate::sim) fn end(&self) {
         // Hooks may refer to the world, which would then never be freed.
         let hooks = std::mem::take(&mut self.state.lock().gateway_hooks);
-        let commit_hook = self.state.lock().commit_hook.take();
-        drop((hooks, commit_hook));
+        let commit_hooks = std::mem::take(&mut self.state.lock().commit_hooks);
+        drop((hooks, commit_hooks));
         for host in self.hosts() {
             self.crash(host, false, 0);
             self.roster_disk(host).forget_observers();

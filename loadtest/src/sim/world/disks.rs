@@ -1,11 +1,14 @@
 //! The data and metadata disks of the simulated storage nodes.
 
 use super::commits::Commit;
-use super::{Storage, World};
+use super::{Losses, Storage, World};
 use crate::sim::knobs::Knobs;
+use crate::sim::log::FAULT;
 use crate::sim::net::HostId;
 use hayloft_storage::daemon::Running;
-use hayloft_storage::{disk, meta};
+use hayloft_storage::disk::Disk as _;
+use hayloft_storage::{disk, meta, recovery};
+use rand::RngExt as _;
 use std::sync::Arc;
 
 impl Storage {
@@ -17,6 +20,7 @@ impl Storage {
             disks_made: knobs.disks,
             restart: false,
             rotten: false,
+            losses: Losses::default(),
             running: Arc::default(),
             at_crash: None,
         }
@@ -36,6 +40,42 @@ impl World {
         self.state.lock().storage[host].disks[disk].clone()
     }
 
+    pub(in crate::sim) fn disks(&self, host: HostId) -> Vec<disk::MemoryDisk> {
+        self.state.lock().storage[host].disks.clone()
+    }
+
+    pub(in crate::sim) fn losses(&self, host: HostId) -> Losses {
+        self.state.lock().storage[host].losses.clone()
+    }
+
+    pub(in crate::sim) fn note_damaged_mirror(&self, host: HostId, disk: usize) {
+        let storage = &mut self.state.lock().storage[host];
+        storage.losses.mirrors.insert(storage.disks[disk].name());
+    }
+
+    pub(in crate::sim) fn note_lost_disk(&self, host: HostId, disk: usize) {
+        self.note_damaged_mirror(host, disk);
+        self.state.lock().storage[host].losses.has_lost_blocks = true;
+    }
+
+    /// Erases the metadata of a node that is down, and the mirror from which it would restore it.
+    pub(in crate::sim) fn wipe_metadata_and_mirror(&self, host: HostId) {
+        let storage = &mut self.state.lock().storage[host];
+        storage.metadata.wipe();
+        storage.disks.iter().for_each(|disk| disk.wipe_dir(recovery::DIRECTORY));
+        storage.losses.mirror_resets += 1;
+    }
+
+    /// Erases the metadata of a node that is down, and in half of the cases its mirror too.
+    pub(in crate::sim) fn lose_metadata(&self, host: HostId) {
+        if self.rng(&format!("mirror at {:?}", self.log.now())).random_bool(0.5) {
+            self.log.event(FAULT, format!("{} also loses its metadata mirror", self.name(host)));
+            self.wipe_metadata_and_mirror(host);
+        } else {
+            self.metadata(host).wipe();
+        }
+    }
+
     /// What is below a storage node's metadata engine.
     pub(in crate::sim) fn metadata(&self, host: HostId) -> meta::memory::MemoryDisk {
         self.state.lock().storage[host].metadata.clone()
@@ -43,6 +83,7 @@ impl World {
 
     /// Puts an empty disk in the place of one; the node must be down.
     pub(in crate::sim) fn new_disk(&self, host: HostId, disk: usize) {
+        self.note_lost_disk(host, disk);
         let mut state = self.state.lock();
         let storage = &mut state.storage[host];
         storage.disks[disk] = new_disk(storage.disks_made, host, &self.knobs);
@@ -74,7 +115,8 @@ impl World {
 
     /// Bits of a node's disks have rotted.
     pub(in crate::sim) fn note_rot(&self, host: HostId) {
-        self.state.lock().storage[host].rotten = true;
+        let storage = &mut self.state.lock().storage[host];
+        (storage.rotten, storage.losses.has_lost_blocks) = (true, true);
     }
 
     /// Whether a node may have bad copies that nothing has found yet: only a scrub looks at what nobody reads.
@@ -106,7 +148,7 @@ impl World {
 
     /// Calls `hook` for every commit of the nodes that start from now on.
     pub(in crate::sim) fn on_commit(&self, hook: impl Fn(&Commit<'_>) + Send + Sync + 'static) {
-        self.state.lock().commit_hook = Some(Arc::new(hook));
+        self.state.lock().commit_hooks.push(Arc::new(hook));
     }
 
     /// A node's metadata. For a node that does not run, this is its state at the crash, and only in runs with [`World::on_commit`]:

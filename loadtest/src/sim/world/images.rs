@@ -30,6 +30,7 @@ impl World {
     /// The node must be down.
     pub(in crate::sim) fn restore(&self, host: HostId, image: &Image) {
         let storage = &mut self.state.lock().storage[host];
+        storage.losses.mirror_resets += 1;
         storage.metadata = image.metadata.copy();
         storage.disks = image.disks.iter().map(disk::MemoryDisk::copy).collect();
     }
@@ -52,7 +53,7 @@ impl World {
         };
         let Image { metadata, disks } = self.image(original);
         // The clone can take the original's place in a quorum.
-        let engine = observed(original, metadata.open()?, self.state.lock().commit_hook.clone());
+        let engine = observed(original, metadata, self.state.lock().commit_hooks.clone())?;
         let parts = self.storage_parts(original, env, engine, &disks)?;
         let clone = daemon::start(Parts { rpc_bind_addr: address(host), ..parts }).await?;
         self.attach(original, &clone.node.control.cluster);

@@ -39,6 +39,7 @@ use hayloft_storage::{disk, meta};
 use parking_lot::Mutex;
 use rand::rngs::StdRng;
 use rand::{Rng as _, RngExt as _};
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::Instant;
@@ -85,6 +86,16 @@ struct Host {
     standing: Standing,
 }
 
+/// What faults have destroyed on a node's data disks. No other node can repair that for its recovery points.
+#[derive(Clone, Default)]
+pub(super) struct Losses {
+    pub(super) has_lost_blocks: bool,
+    /// The names of the disks whose mirror is lost or corrupt.
+    pub(super) mirrors: BTreeSet<String>,
+    /// How often all mirrors were erased or rolled back.
+    pub(super) mirror_resets: u32,
+}
+
 /// A storage node's disks, and what runs on them.
 struct Storage {
     metadata: meta::memory::MemoryDisk,
@@ -97,6 +108,7 @@ struct Storage {
     restart: bool,
     /// Bits have rotted on its disks.
     rotten: bool,
+    losses: Losses,
     running: Arc<Mutex<Option<Running>>>,
     /// See [`World::metadata_view`].
     at_crash: Option<Arc<dyn meta::View>>,
@@ -121,7 +133,7 @@ struct State {
     gateways: Vec<Option<Front>>,
     /// See [`World::on_gateway_start`].
     gateway_hooks: Vec<GatewayHook>,
-    commit_hook: Option<commits::CommitHook>,
+    commit_hooks: Vec<commits::CommitHook>,
     round: u32,
     /// Requests that nodes had refused for their sender's role when they crashed.
     forbidden: u64,
@@ -216,7 +228,7 @@ impl World {
             storage,
             gateways,
             gateway_hooks: Vec::new(),
-            commit_hook: None,
+            commit_hooks: Vec::new(),
             round: 0,
             forbidden: 0,
             rejections: Vec::new(),

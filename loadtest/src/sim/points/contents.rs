@@ -1,0 +1,107 @@
+//! Compares a recovery point on the disks with its model: every entry of the metadata, and every share of a block.
+
+use crate::sim::clients::Site;
+use crate::sim::net::HostId;
+use crate::sim::world::World;
+use crate::sim::{inspect, shares};
+use anyhow::{Context as _, ensure};
+use bytes::Bytes;
+use hayloft_storage::blocks::{Location, RetainedCopy};
+use hayloft_storage::disk::Disk;
+use hayloft_storage::meta::{KeyRange, Space, View};
+use hayloft_storage::recovery::{self, Catalog, OnDamage, State, StateView};
+use std::sync::Arc;
+
+pub(super) struct Point {
+    pub(super) host: HostId,
+    pub(super) id: u64,
+    /// The node's metadata when it took the point.
+    pub(super) model: Arc<dyn View>,
+}
+
+impl Point {
+    pub(super) fn name(&self, world: &World) -> String {
+        format!("the point {:016x} of {}", self.id, world.name(self.host))
+    }
+
+    /// The point on each disk that has it, and whose mirror no fault has damaged.
+    pub(super) fn intact_copies(&self, world: &World) -> anyhow::Result<Vec<StateView>> {
+        intact_states(world, self.host, |catalog| {
+            catalog.states.into_iter().find(|state| state.id == self.id)
+        })
+    }
+
+    pub(super) fn check(&self, site: &Site) -> anyhow::Result<()> {
+        self.check_entries(site)
+            .and_then(|()| self.check_blocks(site))
+            .with_context(|| self.name(&site.world))
+    }
+
+    fn check_entries(&self, site: &Site) -> anyhow::Result<()> {
+        for copy in self.intact_copies(&site.world)? {
+            for space in Space::ALL {
+                let (found, expected) = (entries(&copy, space)?, entries(&*self.model, space)?);
+                ensure!(
+                    found == expected,
+                    "it differs from the database in {space:?}: {} entries for {}",
+                    found.len(),
+                    expected.len()
+                );
+            }
+            site.tally("points: metadata compared");
+        }
+        Ok(())
+    }
+
+    /// A copy counts only if the running node knows it, because compaction erases all others.
+    fn check_blocks(&self, site: &Site) -> anyhow::Result<()> {
+        let (world, host) = (&site.world, self.host);
+        let Some(node) = world.node(host) else { return Ok(()) };
+        if world.losses(host).has_lost_blocks || world.needs_restart(host) {
+            return Ok(());
+        }
+        let now = &*node.rows.engine;
+        for (block, held) in inspect::index(&*self.model)? {
+            if shares::stored_share(world, host, now, &block)?.covers(held.share()) {
+                continue;
+            }
+            let mut retained = Vec::new();
+            now.for_each(Space::Retained, &KeyRange::prefix(&block.0), &mut |key, value| {
+                retained.extend(RetainedCopy::decode(key, value).map(|copy| copy.location));
+            })?;
+            let has_share = |at: &Location| shares::stored(world, host, &block, at).0.covers(held.share());
+            ensure!(
+                retained.iter().any(has_share),
+                "it has lost block {block} at {held:?}; retained are {retained:?}"
+            );
+            site.tally("points: retained blocks read");
+        }
+        Ok(())
+    }
+}
+
+/// The newest state on each disk whose mirror no fault has damaged. A disk without a mirror counts as an empty state.
+pub(super) fn newest_states(world: &World, host: HostId) -> anyhow::Result<Vec<StateView>> {
+    intact_states(world, host, |mut catalog| Some(catalog.states.pop().unwrap_or_default()))
+}
+
+fn intact_states(
+    world: &World,
+    host: HostId,
+    select: impl Fn(Catalog) -> Option<State>,
+) -> anyhow::Result<Vec<StateView>> {
+    let (damaged, mut views) = (world.losses(host).mirrors, Vec::new());
+    for disk in world.disks(host).iter().filter(|disk| !damaged.contains(&disk.name())) {
+        let disk: Arc<dyn Disk> = Arc::new(disk.salvage(recovery::DIRECTORY));
+        if let Some(state) = select(Catalog::load(&*disk)?.unwrap_or_default()) {
+            views.push(StateView::open(&[(disk, state)], OnDamage::Fail));
+        }
+    }
+    Ok(views)
+}
+
+fn entries(view: &dyn View, space: Space) -> anyhow::Result<Vec<(Bytes, Bytes)>> {
+    let mut entries = Vec::new();
+    view.for_each(space, &KeyRange::all(), &mut |key, value| entries.push((key.clone(), value.clone())))?;
+    Ok(entries)
+}

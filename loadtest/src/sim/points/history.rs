@@ -1,0 +1,134 @@
+//! Follows the recovery points of one node, and checks that none leaves a disk while it is promised.
+
+use super::contents::Point;
+use crate::sim::clients::Site;
+use crate::sim::net::HostId;
+use anyhow::ensure;
+use hayloft_common::codec;
+use hayloft_proto::message::recovery::RecoveryStatus;
+use hayloft_storage::disk::{Disk as _, MemoryDisk};
+use hayloft_storage::meta::{Space, View};
+use hayloft_storage::recovery::{self, Catalog};
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::Duration;
+
+const CATALOG: &str = "recovery/catalog";
+
+#[derive(Default)]
+struct Promise {
+    /// `None` until the point was found in a catalog.
+    sequence: Option<u64>,
+    /// The names of the disks on which it was found.
+    disks: BTreeSet<String>,
+    /// The earliest true time at which it may expire. `None` while it must not age.
+    until: Option<Duration>,
+}
+
+pub(super) struct NodeHistory {
+    site: Site,
+    host: HostId,
+    /// The engine at each commit that may have begun a state, by sequence number. Rollbacks and clones repeat numbers.
+    snapshots: BTreeMap<u64, Vec<Arc<dyn View>>>,
+    /// Every point that the node has listed.
+    listed: BTreeSet<u64>,
+    promises: BTreeMap<u64, Promise>,
+    /// When the node's status was last read.
+    last_status: Duration,
+    /// The disks' syncs and the number of listed points when the catalogs were last read.
+    last_catalogs: (u64, usize),
+    mirror_resets: u32,
+}
+
+impl NodeHistory {
+    pub(super) fn new(site: Site, host: HostId) -> Self {
+        Self {
+            site,
+            host,
+            snapshots: BTreeMap::new(),
+            listed: BTreeSet::new(),
+            promises: BTreeMap::new(),
+            last_status: Duration::ZERO,
+            last_catalogs: (0, 0),
+            mirror_resets: 0,
+        }
+    }
+
+    pub(super) fn record(&mut self, snapshot: Arc<dyn View>) -> anyhow::Result<()> {
+        self.snapshots.entry(recovery::sequence(&*snapshot)?).or_default().push(snapshot);
+        Ok(())
+    }
+
+    /// The promised points.
+    pub(super) fn points(&self) -> impl Iterator<Item = Point> {
+        self.promises.iter().filter_map(|(id, promise)| self.point(*id, promise))
+    }
+
+    fn point(&self, id: u64, promise: &Promise) -> Option<Point> {
+        let candidates = self.snapshots.get(&promise.sequence?)?.clone();
+        // A newest state that was made a point later is not in its own record. Nothing has retained its blocks in between.
+        let encoded_id = codec::msgpack(&[], &id);
+        let names_point = |view: &Arc<dyn View>| matches!(view.get(Space::Node, recovery::KEY), Ok(Some(record)) if memchr::memmem::find(&record, &encoded_id).is_some());
+        Some(Point { host: self.host, id, model: candidates.into_iter().find(names_point)? })
+    }
+
+    /// Returns the points whose promise ends before the next poll, and forgets them.
+    pub(super) fn poll(&mut self, next_in: Duration) -> anyhow::Result<Vec<Point>> {
+        let world = self.site.world.clone();
+        let (losses, now) = (world.losses(self.host), world.log.now());
+        if std::mem::replace(&mut self.mirror_resets, losses.mirror_resets) != losses.mirror_resets {
+            self.promises.clear();
+        }
+        if let Some(background) = world.background(self.host) {
+            self.follow_status(&background.recovery.status());
+            self.last_status = now;
+        }
+        self.promises.retain(|_, promise| promise.until.is_none_or(|until| until > now));
+        let disks = world.disks(self.host);
+        let progress = (disks.iter().map(MemoryDisk::syncs).sum(), self.listed.len());
+        if std::mem::replace(&mut self.last_catalogs, progress) != progress {
+            for disk in disks.iter().filter(|disk| !losses.mirrors.contains(&disk.name())) {
+                self.follow_catalog(disk)?;
+            }
+        }
+        let is_ending =
+            |_: &u64, promise: &mut Promise| promise.until.is_some_and(|until| until <= now + next_in);
+        let ending: Vec<_> = self.promises.extract_if(.., is_ending).collect();
+        Ok(ending.iter().filter_map(|(id, promise)| self.point(*id, promise)).collect())
+    }
+
+    fn follow_status(&mut self, status: &RecoveryStatus) {
+        let world = &self.site.world;
+        let new: Vec<_> = status.points.iter().filter(|point| self.listed.insert(point.id)).collect();
+        for point in &new {
+            let kind = if point.is_daily { "daily" } else { "extra" };
+            world
+                .log
+                .event("t", format!("{} lists the {kind} point {:016x}", world.name(self.host), point.id));
+            self.site.tally(&format!("points: {kind}"));
+            self.promises.insert(point.id, Promise::default());
+        }
+        for (id, promise) in &mut self.promises {
+            if !status.is_enabled || new.iter().any(|point| point.is_daily && point.id != *id) {
+                promise.until.get_or_insert(self.last_status + world.knobs.workers.recovery_point_retention);
+            }
+        }
+    }
+
+    fn follow_catalog(&mut self, disk: &MemoryDisk) -> anyhow::Result<()> {
+        let (catalog, name) = (Catalog::load(&disk.salvage(CATALOG))?.unwrap_or_default(), disk.name());
+        for (id, promise) in &mut self.promises {
+            if let Some(state) = catalog.states.iter().find(|state| state.id == *id && state.is_point) {
+                promise.sequence = Some(state.sequence);
+                promise.disks.insert(name.clone());
+            } else {
+                ensure!(
+                    !promise.disks.contains(&name),
+                    "the point {id:016x} has left {name} early; it is promised until {:?}",
+                    promise.until
+                );
+            }
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,171 @@
+//! Recovery points and the metadata mirror (`storage/docs/recovery-format.md`).
+//!
+//! The model of a state is a snapshot of the node's engine at the commit that begins it. A point is promised from the moment its node lists
+//! it, until the retention has passed in true time since the next daily point. `history` follows the points of one node, `contents` compares
+//! them with the model, and `extraction` reads objects from them.
+
+mod contents;
+mod extraction;
+mod history;
+#[cfg(test)]
+mod tests;
+
+use super::admin::AdminClient;
+use super::clients::Site;
+use super::inspect::rows_of;
+use super::net::HostId;
+use super::world::World;
+use anyhow::{Context as _, ensure};
+use contents::Point;
+use hayloft_common::schema::TableId;
+use hayloft_proto::admin::Endpoint;
+use hayloft_storage::meta::Space;
+use history::NodeHistory;
+use parking_lot::Mutex;
+use rand::RngExt as _;
+use rand::rngs::StdRng;
+use rand::seq::IteratorRandom as _;
+use serde_json::Value;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::time::sleep;
+
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
+/// The mirror is at most this far behind.
+const MAX_LAG: Duration = Duration::from_mins(1);
+const MAX_OPERATOR_PAUSE_MS: u64 = 12_000;
+/// An extraction copies whole disks, so only this share of the points is extracted just before it may expire.
+const EXTRACTED_SHARE: f64 = 0.08;
+
+/// Cheap to clone.
+#[derive(Clone)]
+pub(super) struct Monitor {
+    site: Site,
+    nodes: Arc<Mutex<Vec<NodeHistory>>>,
+}
+
+impl Monitor {
+    /// Must be called before any node starts.
+    pub(super) fn start(site: &Site) -> Self {
+        let monitor = Self::new(site);
+        let this = monitor.clone();
+        site.world.tester.spawn("point monitor", async move {
+            let random = &mut this.site.world.rng("extraction");
+            // A violation usually lasts, so only the first is reported.
+            while this.report(this.poll(random)) {
+                sleep(POLL_INTERVAL).await;
+            }
+        });
+        monitor
+    }
+
+    fn new(site: &Site) -> Self {
+        let nodes = site.world.storage_hosts().map(|host| NodeHistory::new(site.clone(), host)).collect();
+        let monitor = Self { site: site.clone(), nodes: Arc::new(Mutex::new(nodes)) };
+        let this = monitor.clone();
+        site.world.on_commit(move |commit| {
+            if commit.may_begin_state() {
+                let recorded = this.nodes.lock()[commit.host].record(commit.after.snapshot());
+                this.report(recorded);
+            }
+        });
+        monitor
+    }
+
+    /// Returns whether the check has passed.
+    fn report(&self, result: anyhow::Result<()>) -> bool {
+        result.map_err(|error| self.site.world.fault(format!("recovery points: {error:#}"))).is_ok()
+    }
+
+    fn poll(&self, random: &mut StdRng) -> anyhow::Result<()> {
+        let mut ending = Vec::new();
+        for (host, node) in self.nodes.lock().iter_mut().enumerate() {
+            ending.extend(node.poll(POLL_INTERVAL).with_context(|| self.site.world.name(host))?);
+        }
+        for point in ending {
+            point.check(&self.site)?;
+            if random.random_bool(EXTRACTED_SHARE) {
+                self.extract(point, random)?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Extracts from `point` alone, or together with a random point of some other nodes.
+    fn extract(&self, point: Point, random: &mut StdRng) -> anyhow::Result<()> {
+        let (host, mut points) = (point.host, vec![point]);
+        let share = if random.random_bool(0.5) { 0.7 } else { 0.0 };
+        for (other, node) in self.nodes.lock().iter().enumerate() {
+            if other != host && random.random_bool(share) {
+                points.extend(node.points().choose(random));
+            }
+        }
+        extraction::check(&self.site, &points).map(drop)
+    }
+
+    /// Waits until the mirrors are up to date, the earlier points have expired, and their blocks are freed.
+    pub(super) async fn at_rest(&self) {
+        let world = &self.site.world;
+        let workers = &world.knobs.workers;
+        let end = world.log.now() + world.knobs.settles_within() + workers.recovery_point_retention + MAX_LAG;
+        let mut hosts: Vec<HostId> = world.storage_hosts().filter(|host| !world.is_gone(*host)).collect();
+        while let Some(&host) = hosts.last()
+            && world.faults().is_empty()
+        {
+            match check_at_rest(world, host) {
+                Ok(()) => drop(hosts.pop()),
+                Err(_) if world.log.now() < end => sleep(5 * POLL_INTERVAL).await,
+                failed => drop(self.report(failed.context(world.name(host)))),
+            }
+        }
+    }
+
+    /// Checks the points that are still promised.
+    pub(super) fn finish(&self) {
+        if self.site.world.faults().is_empty() {
+            self.report(self.check_all());
+        }
+    }
+
+    fn check_all(&self) -> anyhow::Result<()> {
+        let random = &mut self.site.world.rng("last extraction");
+        self.poll(random)?;
+        let points: Vec<Point> = self.nodes.lock().iter().flat_map(NodeHistory::points).collect();
+        points.iter().try_for_each(|point| point.check(&self.site))?;
+        points.into_iter().choose(random).map_or(Ok(()), |point| self.extract(point, random))
+    }
+}
+
+fn check_at_rest(world: &World, host: HostId) -> anyhow::Result<()> {
+    let Some(background) = world.background(host) else { return Ok(()) };
+    let (status, engine) = (background.recovery.status(), &*background.node.rows.engine);
+    ensure!(status.errors.is_empty(), "its mirror cannot be written: {:?}", status.errors);
+    ensure!(
+        status.is_frozen || engine.is_empty(Space::Retained)? && status.retained_bytes == 0,
+        "its retained blocks are never freed: {status:?}"
+    );
+    let rows = rows_of(engine, TableId::Object)?;
+    for newest in contents::newest_states(world, host)? {
+        ensure!(rows_of(&newest, TableId::Object)? == rows, "its mirror never catches up: {status:?}");
+    }
+    Ok(())
+}
+
+/// The operator turns points on, and takes extra ones.
+pub(super) async fn operate(site: Site, until: Duration) {
+    let (world, random) = (&site.world, &mut site.world.rng("point commands"));
+    let mut endpoint = Endpoint::EnableRecoveryPoints;
+    while world.log.now() < until {
+        sleep(Duration::from_millis(random.random_range(0..MAX_OPERATOR_PAUSE_MS))).await;
+        let admin = AdminClient { world, gateway: random.random_range(0..world.knobs.gateways.len()) };
+        // Faults can make it fail, which is logged.
+        if admin.post(endpoint, Value::Null).await.is_ok() {
+            site.tally(&format!("operator: {} done", endpoint.name()));
+        }
+        endpoint = if random.random_bool(0.3) {
+            Endpoint::EnableRecoveryPoints
+        } else {
+            Endpoint::CreateRecoveryPoint
+        };
+    }
+}
