@@ -114,3 +114,17 @@ groups:
         annotations:
           summary: "The witness's spool is more than 80% full"
           description: "Once it is full, uploads fail while a zone is down. Bring the zone back, or enlarge the spool."
+      - alert: HayloftMirrorStale
+        expr: "hayloft_recovery_mirror_failing_disks > 0 or hayloft_recovery_mirror_lag_seconds > 300"
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "The metadata mirror of {{ $labels.instance }} is not up to date"
+          description: "A recovery from its data disks could lack recent changes. `hayloft status` shows the cause."
+      - alert: HayloftMassDeletion
+        expr: "hayloft_recovery_recently_retained_bytes >= clamp_min(hayloft_block_live_bytes / 3, 100000000)"
+        for: 1m
+        labels: {severity: warning}
+        annotations:
+          summary: "A quarter or more of the data on {{ $labels.instance }} was deleted, overwritten or moved"
+          description: "If this is unexpected, restore it with `hayloft extract` before the recovery points expire."

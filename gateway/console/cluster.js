@@ -225,7 +225,7 @@ function nodeRow(node, view) {
   const { id, name, state, role, stagedRole, resyncQueueLen: queue } = node;
   const { routes = [] } = status;
   const bridged = routes.filter(({ via }) => via === id).map(({ to }) => to);
-  const shares = health.nodes?.find((known) => known.id === id)?.shares;
+  const { shares, recovery } = health.nodes?.find((known) => known.id === id) ?? {};
   const line = (/** @type {unknown[]} */ ...parts) => h("small", {}, parts.filter(Boolean).join(" · "));
   return h(
     "li",
@@ -249,6 +249,7 @@ function nodeRow(node, view) {
         !hasBar && role?.capacity && `${role.witness ? "Spool" : "Capacity"} ${size(role.capacity)}`,
         stagedRole?.capacity && `${size(stagedRole.capacity)} staged in ${stagedRole.zone}`,
         !hasBar && !node.bridgeOnly && typeof node.usedBytes === "number" && `${size(node.usedBytes)} used`,
+        recovery?.retainedBytes && `${size(recovery.retainedBytes)} of its used space is retained by recovery points`,
         queue && `${count(queue, "block")} to fetch`,
       ),
       shares &&

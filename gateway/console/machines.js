@@ -100,7 +100,7 @@ async function confirmRemoval(key, changed) {
   }
   const force = risks.length > 0;
   const effect = [
-    "The machine is cut off at once, and can return only as a new machine. Its disks are not erased. ",
+    "The machine is cut off at once, and can return only as a new machine. Its disks are not erased. They keep its recovery points. ",
     manualLink("layout#remove-a-machine"),
   ];
   const question = isInvitation

@@ -11,6 +11,7 @@ import { clusterMap } from "./overview/map.js";
 import { figures, problemList, shareCards, verdict } from "./overview/summary.js";
 import { trafficCard } from "./overview/traffic.js";
 import { layoutProgress, repairProgress } from "./progress.js";
+import { recoveryPointsCard } from "./recovery-points.js";
 import { card, failure, poll, warningList } from "./ui.js";
 
 /**
@@ -75,6 +76,7 @@ export async function showOverview(place) {
       !(history instanceof Error) && layoutProgress(history),
       h("div", { class: "overview" }, zonesCard(health, status, topology), figures(health)),
       shareCards(health),
+      recoveryPointsCard(health, status instanceof Error ? [] : status.nodes),
       !(status instanceof Error) && bandwidthCard(status),
       !(status instanceof Error) && repairProgress(status.nodes),
     );

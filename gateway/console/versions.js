@@ -109,7 +109,7 @@ export async function versionHistory({ bucket, key, version: selected }, select,
         }
       : {
           title: "Delete this version permanently?",
-          text: `The version of ${time} cannot be restored afterwards.`,
+          text: `The version of ${time} cannot be restored afterwards, except from a recovery point.`,
           action: "Delete version",
         };
     const drop = () =>

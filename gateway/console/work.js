@@ -15,7 +15,11 @@ const REPAIRS = [
   { title: "Repair blocks", text: "Fetch missing blocks, and release unreferenced ones.", type: "blocks" },
   { title: "Repair counters", text: "Recompute the object and byte counts of all buckets.", type: "counters" },
   { title: "Rebalance", text: "Spread each node's blocks over its disks.", type: "rebalance" },
-  { title: "Compact", text: "Reclaim the space of deleted blocks and rows.", type: "compact" },
+  {
+    title: "Compact",
+    text: "Reclaim the space of deleted blocks and rows that no recovery point needs.",
+    type: "compact",
+  },
 ];
 
 /**

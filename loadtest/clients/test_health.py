@@ -21,6 +21,8 @@ MAY_REST = re.compile(
     r"delete_counter|waiting_polls|hayloft_peer_rtt|api_(admin|web)_|refilling|cluster_stored_bytes|rejected|"
     # Only traffic with other zones is counted.
     r"hayloft_bandwidth_bytes_per_second|"
+    # Recovery points are off in this cluster, and its metadata mirror may not be due yet.
+    r"hayloft_recovery_|"
     # These are zero in a cluster with neither erasure coding nor a witness.
     r"_fragment|_trim_bytes|_without_spare|_coded_|_witness_spool_"
 )

@@ -4,16 +4,18 @@ import copy
 import json
 import os
 import pathlib
+import threading
 import urllib.error
 import urllib.parse
 import urllib.request
+from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from typing import Any
 
 import pytest
 from conftest import ROOT, Cluster, wait_for
 from feeds import Receiver
 from jsonschema import Draft202012Validator, ValidationError
-from machines import Machine
+from machines import Machine, hayloft
 
 DOCUMENT = json.loads((ROOT / "deploy/docs/reference/openapi.json").read_text())
 OPERATIONS = {
@@ -21,6 +23,8 @@ OPERATIONS = {
     for path, methods in DOCUMENT["paths"].items()
     for method, operation in methods.items()
 }
+# An order to release no recovery points, with an empty signature.
+UNSIGNED_ORDER = {"order": "kpDEAA=="}
 # The document allows unknown fields, so that clients keep working with later releases. Here they are errors.
 CLOSED = copy.deepcopy(DOCUMENT["components"])
 for named in CLOSED["schemas"].values():
@@ -189,6 +193,10 @@ def operate_nodes(api: Api, cluster: Cluster, block: str) -> None:
     api("LaunchRepairOperation", {"repairType": {"scrub": "start"}})
     api("LaunchRepairOperation", {"repairType": "verify"})
     api("GetVerification")
+    for name in ["EnableRecoveryPoints", "CreateRecoveryPoint", "ListRecoveryPoints"]:
+        assert api(name)["success"]
+    assert api.attempt("ReleaseRecoveryPoints", {"order": "junk"})[0] == 400
+    assert not api("ReleaseRecoveryPoints", UNSIGNED_ORDER)["success"]
     api("GetMetadataTrustPreview", node="*")
     api("ListWorkers", {"busyOnly": True})
     api("GetWorkerInfo", {"id": 0}, node="self")
@@ -231,12 +239,43 @@ def remove_a_dead_node(api: Api, cluster: Cluster) -> None:
     wait_for(lambda: api("GetClusterTraffic")["points"])
 
 
+def release_points(api: Api, machine: Machine) -> None:
+    """Only the command line can sign an order, so its requests are relayed through `api`."""
+    orders = []
+
+    class Relay(BaseHTTPRequestHandler):
+        def do_GET(self, body: Any = None) -> None:
+            name, _, query = self.path.removeprefix("/v2/").partition("?")
+            answer = json.dumps(api(name, body, **dict(urllib.parse.parse_qsl(query)))).encode()
+            self.send_response(200)
+            self.send_header("Content-Length", str(len(answer)))
+            self.send_header("Connection", "close")
+            self.end_headers()
+            self.wfile.write(answer)
+
+        def do_POST(self) -> None:
+            orders.append(json.loads(self.rfile.read(int(self.headers["Content-Length"]))))
+            self.do_GET(orders[-1])
+
+    wait_for(lambda: api("CreateRecoveryPoint")["success"])
+    with ThreadingHTTPServer(("127.0.0.1", 0), Relay) as relay:
+        threading.Thread(target=relay.serve_forever, daemon=True).start()
+        connection = ["--admin-url", f"http://127.0.0.1:{relay.server_port}", "--admin-token", "unused"]
+        release = ["recovery-points", "release", "--all", "--yes"]
+        result = hayloft(*connection, *release, "--recovery-key-file", machine.recovery_key)
+        relay.shutdown()
+    assert result.returncode == 0, result.stderr
+    assert api("CreateRecoveryPoint")["success"]
+    assert list(api("ReleaseRecoveryPoints", orders[0])["success"].values()) == [{"count": 0}], "a replay releases nothing"
+
+
 def manage_machines(api: Api, directory: pathlib.Path) -> None:
     """These endpoints need a cluster with a roster."""
     paris, lyon = Machine(directory / "paris"), Machine(directory / "lyon")
     try:
         paris.init()
         api.admin = {"url": paris.admin_url, "token": paris.admin_token.strip()}
+        release_points(api, paris)
         lyon.join(api("CreateInvitation", {"name": "lyon"})["token"])
         api("CreateInvitation", {"name": "vps", "bridgeOnly": True, "expiresInSecs": 60})
         api("ImportRoster", {"roster": api("GetRoster")["roster"]})
@@ -265,6 +304,7 @@ def test_every_endpoint_matches_the_document(extended: str, own_cluster: Cluster
     try:
         api.admin = with_secret.start().info["admin"]
         with_secret.client().put_object(Bucket="dev", Key="moved", Body=os.urandom(100_000))
+        assert "release-points" in str(api("ReleaseRecoveryPoints", UNSIGNED_ORDER)["error"])
         remove_a_dead_node(api, with_secret)
     finally:
         with_secret.stop()

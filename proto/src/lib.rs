@@ -22,6 +22,7 @@ pub mod limits;
 pub mod membership;
 pub mod message;
 pub mod quorum;
+pub mod release_order;
 pub mod roster;
 pub mod transport;
 pub mod watched;

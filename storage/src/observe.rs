@@ -130,6 +130,7 @@ impl Observer {
                 self.disks.set_disk(&disk.path, healthy, disk_free(disk), disk_size(disk));
             }
             self.blocks.rc_size.set(i64::try_from(sum(|d| d.blocks)).unwrap_or(i64::MAX));
+            self.blocks.live_bytes.set(gauge(sum(|d| d.live_bytes)));
             self.blocks.corruption_counter.set(sum(|d| d.corrupt));
         }
         if let Some((available, total)) = self.background.node.rows.metadata_space.now() {
@@ -146,6 +147,7 @@ impl Observer {
             self.commits.failed.set(commits.failed);
         }
         self.count_work().await;
+        self.count_recovery();
         match self.metrics.render() {
             Ok(metrics) => text(StatusCode::OK, metrics),
             Err(error) => text(StatusCode::INTERNAL_SERVER_ERROR, format!("{error}\n")),
@@ -154,7 +156,6 @@ impl Observer {
 
     /// Updates the gauges of background work.
     async fn count_work(&self) {
-        let gauge = |n: u64| i64::try_from(n).unwrap_or(i64::MAX);
         let shares = self.background.share_stats();
         self.blocks.shares.fragments.set(gauge(shares.fragments));
         self.blocks.shares.fragment_bytes.set(gauge(shares.fragment_bytes));
@@ -174,6 +175,26 @@ impl Observer {
         }
     }
 
+    fn count_recovery(&self) {
+        let (node, gauges) = (&self.background.node, &self.blocks.recovery);
+        let status = self.background.recovery.status();
+        let summary = status.summary(node.env.wall_millis());
+        let drops_all_blocks = status.is_frozen || node.control.cluster.layout().current.is_witness(node.id);
+        gauges.enabled.set(status.is_enabled.into());
+        gauges.points.set(gauge(status.points.len() as u64));
+        gauges.oldest_age.set(summary.oldest_secs_ago.map_or(0, gauge));
+        gauges.newest_age.set(summary.newest_secs_ago.map_or(0, gauge));
+        gauges.retained_bytes.set(gauge(status.retained_bytes));
+        gauges.recently_retained_bytes.set(if drops_all_blocks {
+            0
+        } else {
+            gauge(summary.recently_retained_bytes)
+        });
+        gauges.mirror_bytes.set(gauge(status.mirror_bytes));
+        gauges.mirror_lag.set(gauge(summary.mirror_lag_secs));
+        gauges.mirror_failing_disks.set(gauge(status.errors.len() as u64));
+    }
+
     fn may_read_metrics(&self, request: &Request<Incoming>) -> bool {
         let config = self.config.borrow();
         let Some(token) = config.admin.metrics_token() else { return !config.admin.metrics_require_token };
@@ -181,6 +202,10 @@ impl Observer {
         let given = given.and_then(|value| value.strip_prefix("Bearer ")).unwrap_or_default();
         token.matches(given)
     }
+}
+
+fn gauge(value: u64) -> i64 {
+    i64::try_from(value).unwrap_or(i64::MAX)
 }
 
 /// A status line that starts with `healthy` only if the node is a working cluster member. It reveals no names, because `/health` is unauthenticated.

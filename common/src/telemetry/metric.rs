@@ -6,6 +6,7 @@
 
 use super::feed::FeedMetrics;
 use super::process;
+use super::recovery::RecoveryMetrics;
 use super::shares::{ClusterShareMetrics, NodeShareMetrics};
 use parking_lot::Mutex;
 use prometheus::core::Collector;
@@ -289,7 +290,9 @@ pub struct BlockState {
     pub resync_counter: MirroredCounter,
     /// Copies found damaged on disk.
     pub corruption_counter: MirroredCounter,
+    pub live_bytes: IntGauge,
     pub shares: NodeShareMetrics,
+    pub recovery: RecoveryMetrics,
 }
 
 impl BlockState {
@@ -304,7 +307,10 @@ impl BlockState {
             )?,
             resync_counter: mirrored("block_resync_counter", "Blocks checked by resync")?,
             corruption_counter: mirrored("block_corruption_counter", "Corrupt block copies found")?,
+            live_bytes: m
+                .int_gauge("hayloft_block_live_bytes", "Bytes of the blocks that this node serves")?,
             shares: NodeShareMetrics::new(|name, help| m.int_gauge(name, help))?,
+            recovery: RecoveryMetrics::new(|name, help| m.int_gauge(name, help))?,
         })
     }
 }

@@ -10,6 +10,7 @@ pub mod feed;
 pub mod libraries;
 pub mod metric;
 mod process;
+pub mod recovery;
 pub mod shares;
 pub mod span;
 pub mod totals;

@@ -66,7 +66,7 @@ pub enum BucketCommand {
     Verify(replica::VerifyOptions),
     /// Fetch unreadable objects back from their replicas; exits with 1 if any cannot be fetched
     Repair(replica::RepairOptions),
-    /// Delete an empty bucket
+    /// Delete an empty bucket. Recovery points keep its former contents until they expire
     Delete {
         /// Name or id of the bucket
         bucket: String,

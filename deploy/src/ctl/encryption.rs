@@ -30,7 +30,8 @@ const AFTER_CONVERSION: &str = "Until the conversion has finished, storage nodes
     - Replace all access keys (`hayloft key create`, `hayloft key delete`) and the credentials of migration sources.\n\
     - Check `hayloft key list`, `hayloft token list` and the buckets' policies for entries that you did not make.\n\
     - Delete old metadata snapshots and backups of the nodes.\n\
-    - The nodes erase their plaintext about 30 minutes after the conversion. Remnants can stay in free space, and in the metadata\n  \
+    - Recovery points from before keep their plaintext until they expire or are released: see `hayloft recovery-points`.\n\
+    - The nodes erase their other plaintext about 30 minutes after the conversion. Remnants can stay in free space, and in the metadata\n  \
     of large nodes. To be certain, wipe and refill one node at a time.\n";
 
 /// Options of `hayloft encrypt` and `hayloft rotate`.
@@ -154,6 +155,20 @@ async fn check_space(client: &Client) -> anyhow::Result<()> {
         human_size(needed),
         human_size(usable)
     );
+    let has_points = health
+        .nodes
+        .iter()
+        .filter_map(|node| node.recovery.as_ref())
+        .any(|recovery| recovery.point_count > 0);
+    let free = capacity.coded.map_or(capacity.free_bytes, |coded| coded.free_bytes);
+    anyhow::ensure!(
+        !has_points || needed <= free.saturating_sub(usable / 10),
+        "nothing was changed, because recovery points keep the plaintext, and the encrypted objects may not fit beside it. They take \
+         up to {} of {} free, and a tenth of the space must stay free. Add disks, or run `hayloft recovery-points release --all`. \
+         If the objects compress well, add --ignore-space",
+        human_size(needed),
+        human_size(free)
+    );
     Ok(())
 }
 
@@ -165,7 +180,7 @@ pub(super) async fn rotate(client: &Client, options: &KeyChange) -> anyhow::Resu
     let what = if options.readmit {
         "accept rows of retired keys again, including any that were forged with a removed gateway's key, and re-encrypt them"
     } else {
-        "start a new key generation, and re-encrypt all metadata with it"
+        "start a new key generation, and re-encrypt all metadata with it, except in existing recovery points"
     };
     confirm(options.yes, what)?;
     let signer = Signer::new(client, options.recovery_key_file.as_deref()).await?;

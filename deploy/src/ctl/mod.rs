@@ -23,9 +23,10 @@ mod origin;
 pub mod plan;
 mod progress;
 mod protect;
+mod recovery_points;
 mod replica;
 mod replicate;
-mod report;
+pub(crate) mod report;
 mod setting;
 mod signer;
 mod snapshot;
@@ -232,6 +233,13 @@ pub enum Command {
     /// Snapshot or recover the metadata of storage nodes
     #[command(subcommand)]
     Meta(operate::MetaCommand),
+    /// List, turn on, take or release the daily states that each node keeps against ransomware and mistakes
+    #[command(after_help = "Examples:\n  hayloft recovery-points\n  hayloft recovery-points enable\n  \
+            hayloft recovery-points release --older-than 3d --node lyon --yes")]
+    RecoveryPoints {
+        #[command(subcommand)]
+        command: Option<recovery_points::RecoveryCommand>,
+    },
     /// Check all stored data for missing or orphaned entries
     Verify(operate::Verify),
     /// Manage access keys
@@ -302,6 +310,7 @@ pub async fn run(client: &Client, command: &Command) -> anyhow::Result<Report> {
         Command::Worker(command) => operate::worker(client, command).await,
         Command::Block(command) => operate::block(client, command).await,
         Command::Meta(command) => operate::meta(client, command).await,
+        Command::RecoveryPoints { command } => recovery_points::run(client, command.as_ref()).await,
         Command::Verify(verify) => operate::verify(client, verify).await,
         Command::Key(command) => key::run(client, command).await,
         Command::Token(command) => token::run(client, command).await,

@@ -31,7 +31,7 @@ pub(super) use verify::verify;
 pub struct OnNodes {
     /// Only this storage node: its machine name, host name, id, or id prefix (8 digits or more for a change) [default: all nodes]
     #[arg(long, value_name = "NODE")]
-    node: Option<String>,
+    pub(super) node: Option<String>,
 }
 
 impl OnNodes {
@@ -66,7 +66,8 @@ pub(super) enum RepairKind {
     Counters,
     /// Rebalance blocks across the node's disks
     Rebalance,
-    /// Reclaim the space of deleted blocks and rows. In an encrypted cluster, also replace the metadata journal, which writes 64 MB
+    /// Reclaim the space of deleted blocks and rows that no recovery point needs. In an encrypted cluster, also replace the metadata
+    /// journal, which writes 64 MB
     Compact,
     /// Read and verify every block
     Scrub,
@@ -153,7 +154,7 @@ pub enum BlockCommand {
         on: OnNodes,
     },
     /// Purge blocks that the nodes cannot restore: deletes every object and aborts every upload that references them. A version
-    /// that a lock or snapshot protects is kept, and its loss is acknowledged
+    /// that a lock or snapshot protects is kept, and its loss is acknowledged. Recovery points are not changed
     Purge {
         /// The blocks' hashes
         #[arg(required = true)]
@@ -167,7 +168,7 @@ pub enum BlockCommand {
 /// Commands about the nodes' metadata.
 #[derive(Subcommand, Debug)]
 pub enum MetaCommand {
-    /// Write a consistent snapshot of each node's metadata; the last two are kept
+    /// Write a consistent snapshot of each node's metadata, and update the mirror on its data disks; the last two snapshots are kept
     Snapshot {
         #[command(flatten)]
         on: OnNodes,
@@ -190,7 +191,11 @@ pub struct Verify {
     on: OnNodes,
 }
 
-async fn get<T: DeserializeOwned>(client: &Client, endpoint: Endpoint, on: &OnNodes) -> Parsed<PerNode<T>> {
+pub(super) async fn get<T: DeserializeOwned>(
+    client: &Client,
+    endpoint: Endpoint,
+    on: &OnNodes,
+) -> Parsed<PerNode<T>> {
     client.get_as(endpoint, &on.query()).await
 }
 
@@ -204,7 +209,7 @@ async fn post<T: DeserializeOwned>(
 }
 
 /// As [`post`], for a request that changes the nodes.
-async fn change<T: DeserializeOwned>(
+pub(super) async fn change<T: DeserializeOwned>(
     client: &Client,
     endpoint: Endpoint,
     on: &OnNodes,
@@ -228,11 +233,7 @@ fn done_on<T>(what: &str, responses: &PerNode<T>) -> String {
 
 /// A report that fails if a node did not answer.
 fn report(json: Value, text: String, errors: &BTreeMap<NodeId, String>) -> Report {
-    let refusal = (!errors.is_empty()).then(|| {
-        let errors = errors.iter().map(|(node, error)| format!("\n  {}: {error}", node.short()));
-        format!("the command failed on these nodes:{}", errors.collect::<String>())
-    });
-    Report { json, text, refusal }
+    Report::with_node_errors(json, text, errors, |node| node.short())
 }
 
 pub(super) async fn repair(client: &Client, repair: &Repair) -> anyhow::Result<Report> {

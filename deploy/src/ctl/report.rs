@@ -2,8 +2,10 @@
 
 use super::table::printable;
 use hayloft_common::config::size::human_duration;
+use hayloft_common::id::NodeId;
 use hayloft_proto::admin::NextStep;
 use serde_json::Value;
+use std::collections::BTreeMap;
 use std::fmt::Write as _;
 use std::io::{IsTerminal as _, Write as _};
 use std::time::Duration;
@@ -31,6 +33,21 @@ impl Report {
     pub(super) fn new(json: Value, text: String) -> Self {
         Self { json, text, refusal: None }
     }
+
+    /// A report that fails if there are `errors`, and lists them under the nodes' names.
+    pub(super) fn with_node_errors(
+        json: Value,
+        text: String,
+        errors: &BTreeMap<NodeId, String>,
+        name: impl Fn(NodeId) -> String,
+    ) -> Self {
+        let refusal = (!errors.is_empty()).then(|| {
+            let errors =
+                errors.iter().map(|(node, error)| format!("\n  {}: {}", name(*node), printable(error)));
+            format!("the command failed on these nodes:{}", errors.collect::<String>())
+        });
+        Self { json, text, refusal }
+    }
 }
 
 /// Prints a warning on standard error, where it does not disturb `--json`.
@@ -39,18 +56,18 @@ pub(super) fn warn(text: &str) {
 }
 
 /// Shows progress on standard error: one line rewritten on a terminal, or periodic lines otherwise.
-pub(super) struct ProgressLine {
+pub(crate) struct ProgressLine {
     pub(super) is_terminal: bool,
     shown_at: Option<Instant>,
 }
 
 impl ProgressLine {
-    pub(super) fn new() -> Self {
+    pub(crate) fn new() -> Self {
         Self { is_terminal: std::io::stderr().is_terminal(), shown_at: None }
     }
 
     /// When standard error is not a terminal, lines are rate-limited, except the first of a new phase.
-    pub(super) fn show(&mut self, line: &str, is_new_phase: bool) {
+    pub(crate) fn show(&mut self, line: &str, is_new_phase: bool) {
         let mut out = std::io::stderr().lock();
         // Ignore write errors: progress output must not fail the command.
         if self.is_terminal {
@@ -64,7 +81,7 @@ impl ProgressLine {
         self.shown_at = Some(Instant::now());
     }
 
-    pub(super) fn clear(&self) {
+    pub(crate) fn clear(&self) {
         if self.is_terminal && self.shown_at.is_some() {
             let _ = write!(std::io::stderr(), "\r\x1b[2K");
         }

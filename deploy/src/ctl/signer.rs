@@ -1,4 +1,4 @@
-//! Signs roster entries with the recovery key, which never leaves this process.
+//! Signs roster entries and release orders with the recovery key, which never leaves this process.
 
 use crate::client::Client;
 use crate::recovery_key;
@@ -7,8 +7,10 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD as BASE64;
 use hayloft_common::crypt::Generation;
 use hayloft_common::env::Env;
+use hayloft_common::id::NodeId;
 use hayloft_proto::admin::{Endpoint, ImportRoster, RosterDelivery};
 use hayloft_proto::roster::{RecoveryKey, Roster, RosterError, Statement};
+use hayloft_proto::{message, release_order};
 use std::path::Path;
 
 /// The cluster's roster, and the entries that were signed since it was fetched.
@@ -32,17 +34,17 @@ impl Signer {
         Ok(Self { key, fetched: roster.clone(), roster })
     }
 
-    pub(super) fn roster(&self) -> &Roster {
+    pub(crate) fn roster(&self) -> &Roster {
         &self.roster
     }
 
-    pub(super) fn sign(&mut self, statement: &Statement) -> Result<(), RosterError> {
+    pub(crate) fn sign(&mut self, statement: &Statement) -> Result<(), RosterError> {
         self.roster = self.roster.signed(statement, &self.key.root_key())?;
         Ok(())
     }
 
     /// Starts the next key generation. Rows from generation `oldest` on stay valid until they have been re-encrypted.
-    pub(super) fn start_generation(&mut self, oldest: Generation) -> Result<(), RosterError> {
+    pub(crate) fn start_generation(&mut self, oldest: Generation) -> Result<(), RosterError> {
         self.roster = self.roster.with_new_key(&self.key, oldest, &*Env::real().entropy)?;
         Ok(())
     }
@@ -57,6 +59,12 @@ impl Signer {
     pub(super) fn encode(&self) -> Result<String, RosterError> {
         let new = self.roster.entries().filter(|entry| !self.fetched.contains(entry)).cloned().collect();
         Ok(BASE64.encode(Roster::new(self.roster.authority()).with_entries(new)?.encode()))
+    }
+
+    /// An encoded order for `node` to release recovery points, each given by its ID and time.
+    pub(super) fn release_order(&self, node: NodeId, points: Vec<(u64, u64)>) -> String {
+        let cluster = self.roster.authority().cluster;
+        BASE64.encode(message::encode(&release_order::sign(&self.key, cluster, node, points)))
     }
 
     /// Sends the new entries to the cluster.

@@ -4,7 +4,7 @@ use super::layout_text::show_warnings;
 use super::progress::{get_history, one_line};
 use super::report::{Report, ago, fields, show_steps, span};
 use super::table::{Table, printable};
-use super::{encryption, feed, status_bandwidth};
+use super::{encryption, feed, recovery_points, status_bandwidth};
 use crate::client::{Client, read};
 use hayloft_common::config::size::human_size;
 use hayloft_common::id::NodeId;
@@ -106,6 +106,7 @@ fn routes(status: &ClusterStatus) -> String {
 fn show(status: &ClusterStatus, health: &ClusterHealth, history: &ClusterLayoutHistory) -> String {
     let mut text = nodes(status, health)
         + &disks(&status.nodes)
+        + &recovery_points::status_section(status, health)
         + &routes(status)
         + &status_bandwidth::section(&status.bandwidth)
         + &feed::status_section(&health.feeds);

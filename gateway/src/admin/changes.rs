@@ -432,6 +432,9 @@ impl Admin {
                 format!("set {} to {}", text(&body["variable"]), text(&body["value"]))
             }
             E::CreateMetadataSnapshot => "took a metadata snapshot".to_owned(),
+            E::EnableRecoveryPoints => "turned recovery points on".to_owned(),
+            E::CreateRecoveryPoint => "took a recovery point".to_owned(),
+            E::ReleaseRecoveryPoints => "released recovery points".to_owned(),
             E::RetryBlockResync => "retried failed blocks".to_owned(),
             E::PurgeBlocks => format!("purged lost blocks{}", with_affixes(": ", body, "")),
             other => format!("called {}", other.name()),

@@ -27,8 +27,14 @@ pub(super) struct HealthTracker {
 /// A problem's text without its numbers and their units, which change while it lasts.
 pub(super) fn problem_key(problem: &str) -> String {
     const UNITS: [&str; 12] = ["B", "kB", "MB", "GB", "TB", "PB", "EB", "s", "min", "h", "days", "years"];
+    // A node without a name appears as its short ID, which may begin with a digit.
+    let is_id = |word: &str| {
+        word.get(..8)
+            .is_some_and(|id| id.bytes().all(|b| b.is_ascii_hexdigit()) && id.parse::<u32>().is_err())
+    };
     let is_quantity = |word: &&str| {
-        word.starts_with(|c: char| c.is_ascii_digit()) || UNITS.contains(&word.trim_end_matches(['.', ',']))
+        word.starts_with(|c: char| c.is_ascii_digit()) && !is_id(word)
+            || UNITS.contains(&word.trim_end_matches(['.', ',']))
     };
     problem.split(' ').filter(|word| !is_quantity(word)).collect::<Vec<_>>().join(" ")
 }
@@ -119,6 +125,14 @@ impl Admin {
 mod tests {
     use super::*;
     use hayloft_proto::admin::Event;
+
+    #[test]
+    fn a_node_id_is_not_a_quantity() {
+        let key =
+            |id: &str, count: u32| problem_key(&format!("Storage node {id}: {count} blocks are missing."));
+        assert_ne!(key("3fa91c07", 5), key("7b20e4d1", 5));
+        assert_eq!(key("3fa91c07", 5), key("3fa91c07", 12_345_678));
+    }
 
     #[test]
     fn a_problem_and_its_resolution_are_each_logged_once() {

@@ -17,6 +17,9 @@ mod model;
 mod monitor;
 mod next_steps;
 mod problems;
+mod recovery;
+#[cfg(test)]
+mod recovery_tests;
 mod registrar;
 mod removal;
 mod routes;
@@ -42,6 +45,7 @@ pub(super) use {
     links::zone_links,
     next_steps::next_steps,
     problems::Problem,
+    recovery::{has_recovery_warning, recovery_warnings},
     registrar::{AddressScope, choose_registrar},
     removal::{removal_ends_majority, removal_risks},
     routes::{bridged_routes, has_open_port},

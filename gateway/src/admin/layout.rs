@@ -17,6 +17,7 @@ use hayloft_proto::admin::{
     AppliedLayout, AppliedState, ApplyClusterLayout, ClusterLayout, LayoutNode, LayoutParameters,
     LayoutPreview, RoleChange, SkipDeadNodes, SkippedDeadNodes, UpdateClusterLayout,
 };
+use hayloft_proto::message::membership::NodeReport;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
@@ -137,10 +138,11 @@ impl Admin {
         let usage = facts.nodes.iter().filter_map(|(id, node)| {
             let report = node.report.as_deref()?;
             let fragment_bytes = report.shares.as_ref().map_or(0, |shares| shares.fragment_bytes);
-            Some(peak::Usage { node: *id, bytes: report.used_bytes?, fragment_bytes })
+            Some(peak::Usage { node: *id, bytes: report.current_bytes()?, fragment_bytes })
         });
         let sizes = peak::PartitionBytes::estimate(before.read_layout(), usage);
-        match peak::overflow(before.newest(), next, sizes) {
+        let retained = |id| facts.report(id).map_or(0, NodeReport::retained_bytes);
+        match peak::overflow(before.newest(), next, sizes, retained) {
             Some(peak::Overflow { node, peak, capacity }) => {
                 Err(ApplyError::PeakTooLarge { node: self.name_of(node), peak, capacity })
             }

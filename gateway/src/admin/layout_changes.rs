@@ -75,7 +75,7 @@ pub enum ApplyError {
     )]
     PartitionsNeedUpgrade { partitions: usize, members: String, since: Release },
     #[error(
-        "the change does not fit: node {node} would hold about {} before it can free anything, but its capacity is {}. Raise its capacity, add a node to its zone, or delete data first",
+        "the change does not fit: node {node} would hold about {} before it can free anything, but its capacity is {}. Raise its capacity, add a node to its zone, or delete data first. Deleted data counts while recovery points retain it: see `hayloft recovery-points`",
         human_size(*peak),
         human_size(*capacity)
     )]

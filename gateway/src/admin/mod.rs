@@ -30,6 +30,7 @@ mod operate;
 mod origins;
 mod overview;
 mod plan;
+mod recovery;
 mod search;
 mod state;
 mod strict;
@@ -404,6 +405,10 @@ impl Admin {
             Endpoint::CreateMetadataSnapshot => json(&self.snapshot(call).await?),
             Endpoint::GetMetadataTrustPreview => json(&self.preview_trust(call).await?),
             Endpoint::GetVerification => json(&self.verification(call).await?),
+            Endpoint::ListRecoveryPoints => json(&self.list_recovery_points(call).await?),
+            Endpoint::EnableRecoveryPoints => json(&self.enable_recovery_points(call).await?),
+            Endpoint::CreateRecoveryPoint => json(&self.create_recovery_point(call).await?),
+            Endpoint::ReleaseRecoveryPoints => json(&self.release_recovery_points(call).await?),
             Endpoint::ListEvents => json(&self.list_events(call).await?),
             Endpoint::GetBucketOrigin => json(&self.bucket_origin(call).await?),
             Endpoint::SetBucketOrigin => json(&self.set_bucket_origin(call.json()?).await?),

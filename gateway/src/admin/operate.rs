@@ -15,6 +15,7 @@ use hayloft_proto::admin::{
     Retried, RetryBlockResync, ScrubCommand, SetWorkerVariable, Snapshot, Verification, Worker,
     WorkerLastError, WorkerList, WorkerState,
 };
+use hayloft_proto::error::RpcError;
 use hayloft_proto::message::Message;
 use hayloft_proto::message::operate as wire;
 use hayloft_proto::quorum::QuorumError;
@@ -22,10 +23,10 @@ use hayloft_proto::quorum::fetch::{self, Length};
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-const DEADLINE: Duration = Duration::from_secs(30);
+pub(super) const DEADLINE: Duration = Duration::from_secs(30);
 const RECONNECT_TIMEOUT: Duration = Duration::from_secs(1);
 /// A snapshot copies the whole metadata.
-const SNAPSHOT_DEADLINE: Duration = Duration::from_mins(30);
+pub(super) const SNAPSHOT_DEADLINE: Duration = Duration::from_mins(30);
 
 /// What `?node=` selects: this gateway, or storage nodes.
 pub(super) enum NodeSelection {
@@ -114,10 +115,21 @@ impl Admin {
         deadline: Duration,
         convert: impl Fn(M::Reply) -> T,
     ) -> AdminResult<PerNode<T>> {
+        let convert = |reply: Result<M::Reply, RpcError>| reply.map(&convert).map_err(|e| e.to_string());
+        Ok(self.call_each(self.nodes(call)?, message, deadline, convert).await)
+    }
+
+    pub(super) async fn call_each<M: Message, T>(
+        &self,
+        nodes: Vec<NodeId>,
+        message: M,
+        deadline: Duration,
+        convert: impl Fn(Result<M::Reply, RpcError>) -> Result<T, String>,
+    ) -> PerNode<T> {
         let (cluster, message) = (self.membership.cluster(), &message);
         let send = |node| async move { (node, cluster.request(node, message, deadline).await) };
-        let replies = futures::future::join_all(self.nodes(call)?.into_iter().map(send)).await.into_iter();
-        Ok(per_node(replies.map(|(node, reply)| (node, reply.map(&convert).map_err(|e| e.to_string())))))
+        let replies = futures::future::join_all(nodes.into_iter().map(send)).await.into_iter();
+        per_node(replies.map(|(node, reply)| (node, convert(reply))))
     }
 
     pub(super) async fn launch_repair(&self, call: &Call) -> AdminResult<PerNode<()>> {

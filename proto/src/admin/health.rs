@@ -1,6 +1,6 @@
 //! JSON of GetClusterHealth and ForgetClusterNode.
 
-use super::{BucketFeed, EncryptionStatus};
+use super::{BucketFeed, EncryptionStatus, RecoverySummary};
 use hayloft_common::id::NodeId;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -211,6 +211,9 @@ pub struct NodeHealth {
     /// Present with erasure coding or a witness, if the node answers.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub shares: Option<NodeShares>,
+    /// Absent if the node does not answer, or runs a release up to 0.3.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub recovery: Option<RecoverySummary>,
 }
 
 /// A node's fragments, and the whole copies that it has yet to trim.

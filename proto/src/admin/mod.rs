@@ -134,6 +134,10 @@ endpoints! {
     CreateMetadataSnapshot POST,
     GetMetadataTrustPreview GET,
     GetVerification GET,
+    ListRecoveryPoints GET,
+    EnableRecoveryPoints POST,
+    CreateRecoveryPoint POST,
+    ReleaseRecoveryPoints POST,
     ListEvents GET,
     GetBucketOrigin GET,
     SetBucketOrigin POST,
@@ -233,7 +237,7 @@ pub struct Node {
     /// *Extension*: the estimated time to fetch them.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub resync_secs_left: Option<u64>,
-    /// *Extension*: bytes of blocks on its disks; absent if it is down or runs a release before 0.3.
+    /// *Extension*: bytes of blocks on its disks, with those that recovery points retain; absent if it is down or runs a release before 0.3.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub used_bytes: Option<u64>,
     /// *Extension*: the disks with its blocks.

@@ -1,6 +1,7 @@
-//! JSON of the per-node endpoints: workers, repairs, resync errors, snapshots, verification. All take `?node=` (an id, or `*`).
+//! JSON of the per-node endpoints: workers, repairs, resync errors, snapshots, verification, recovery points. All take `?node=` (an id, or `*`).
 
 use crate::message::operate::Findings;
+pub use crate::message::recovery::RecoverySummary;
 use hayloft_common::hash::Hash;
 use hayloft_common::id::{NodeId, VersionId};
 use hayloft_common::schema::BlockOwner;
@@ -232,3 +233,46 @@ pub struct Snapshot {
 
 /// Response of GetVerification (*extension*), for each node.
 pub type Verification = Findings;
+
+/// Response of ListRecoveryPoints (*extension*), for each node.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase")]
+pub struct NodeRecoveryPoints {
+    pub summary: RecoverySummary,
+    pub interval_secs: u64,
+    pub retention_secs: u64,
+    /// The oldest first.
+    pub points: Vec<RecoveryPointInfo>,
+}
+
+/// A recovery point. Also the response of CreateRecoveryPoint (*extension*), for each node.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase")]
+pub struct RecoveryPointInfo {
+    /// 16 hexadecimal digits.
+    pub id: String,
+    /// By the node's clock.
+    pub taken: String,
+    /// False for an extra point.
+    pub is_daily: bool,
+    /// How much longer the node must run before the point expires; `null` while the point does not age.
+    pub expires_in_secs: Option<u64>,
+    /// Blocks that neither the current data nor a later point needs. Earlier points may need them too.
+    pub retained_bytes: u64,
+}
+
+/// Request of ReleaseRecoveryPoints (*extension*).
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase")]
+pub struct ReleaseRecoveryPoints {
+    /// The order for one node, in base 64, as `hayloft recovery-points release` signs it with the recovery key.
+    pub order: String,
+}
+
+/// Response of ReleaseRecoveryPoints (*extension*), for each node.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase")]
+pub struct ReleasedRecoveryPoints {
+    /// Excludes points that had already expired or been released.
+    pub count: usize,
+}

@@ -2,12 +2,14 @@
 
 use super::block::ShareStats;
 use super::message;
+use super::recovery::RecoverySummary;
 use hayloft_common::hash::Hash;
 use hayloft_common::id::NodeId;
 use hayloft_common::layout::{
     AcceptReply, Acks, ActiveLayout, Ballot, Partition, PrepareReply, StagedChanges,
 };
 use hayloft_common::telemetry::totals::RequestTotals;
+use serde::ser::SerializeTuple as _;
 use serde::{Deserialize, Serialize, Serializer};
 use serde_bytes::ByteBuf;
 use std::collections::BTreeMap;
@@ -183,7 +185,7 @@ pub struct NodeReport {
     pub not_serving: Vec<Partition>,
     /// False if the metadata disk is full or the engine has failed.
     pub metadata_writable: bool,
-    /// Bytes of blocks on its working disks, if known.
+    /// Bytes of blocks on its working disks, if known. Includes those that only recovery points need.
     pub used_bytes: Option<u64>,
     pub peers: Vec<PeerLink>,
     /// Blocks that it needs, and of which no other node has a good copy.
@@ -206,6 +208,21 @@ pub struct NodeReport {
     /// Its last finished verification found unreadable versions whose loss an operator has acknowledged.
     #[serde(default)]
     pub has_acknowledged_losses: bool,
+    /// Nodes up to 0.3 send none.
+    #[serde(default)]
+    pub recovery: Option<RecoverySummary>,
+}
+
+impl NodeReport {
+    /// The part of `used_bytes` that only recovery points need.
+    pub fn retained_bytes(&self) -> u64 {
+        self.recovery.as_ref().map_or(0, |recovery| recovery.retained_bytes)
+    }
+
+    /// The rest of `used_bytes`.
+    pub fn current_bytes(&self) -> Option<u64> {
+        self.used_bytes.map(|used| used.saturating_sub(self.retained_bytes()))
+    }
 }
 
 /// Fields are positional, so an empty one may be left out only if all later ones are.
@@ -225,36 +242,41 @@ impl Serialize for NodeReport {
             has_staged_rows,
             cloned_peers,
             has_acknowledged_losses,
+            recovery,
         } = self;
-        if *is_catching_up
+        let has_findings = *is_catching_up
             || *verify_problems > 0
             || *has_staged_rows
             || !cloned_peers.is_empty()
-            || *has_acknowledged_losses
-        {
-            (
-                status,
-                synced,
-                not_serving,
-                metadata_writable,
-                used_bytes,
-                peers,
-                lost_blocks,
-                shares,
-                is_catching_up,
-                verify_problems,
-                has_staged_rows,
-                cloned_peers,
-                has_acknowledged_losses,
-            )
-                .serialize(serializer)
-        } else if shares.is_some() {
-            (status, synced, not_serving, metadata_writable, used_bytes, peers, lost_blocks, shares)
-                .serialize(serializer)
-        } else {
-            (status, synced, not_serving, metadata_writable, used_bytes, peers, lost_blocks)
-                .serialize(serializer)
+            || *has_acknowledged_losses;
+        let length = match (recovery, has_findings, shares) {
+            (Some(_), ..) => 14,
+            (None, true, _) => 13,
+            (None, false, Some(_)) => 8,
+            (None, false, None) => 7,
+        };
+        let mut fields = serializer.serialize_tuple(length)?;
+        fields.serialize_element(status)?;
+        fields.serialize_element(synced)?;
+        fields.serialize_element(not_serving)?;
+        fields.serialize_element(metadata_writable)?;
+        fields.serialize_element(used_bytes)?;
+        fields.serialize_element(peers)?;
+        fields.serialize_element(lost_blocks)?;
+        if length >= 8 {
+            fields.serialize_element(shares)?;
         }
+        if length >= 13 {
+            fields.serialize_element(is_catching_up)?;
+            fields.serialize_element(verify_problems)?;
+            fields.serialize_element(has_staged_rows)?;
+            fields.serialize_element(cloned_peers)?;
+            fields.serialize_element(has_acknowledged_losses)?;
+        }
+        if length >= 14 {
+            fields.serialize_element(recovery)?;
+        }
+        fields.end()
     }
 }
 

@@ -13,6 +13,7 @@ pub mod k2v;
 pub mod membership;
 mod newer;
 pub mod operate;
+pub mod recovery;
 pub mod reseal;
 pub mod stale;
 pub mod sync;

@@ -75,7 +75,8 @@ impl Service {
     pub(super) async fn report(&self, _: Request<ReadReport>) -> Answer {
         let disks = self.disk_stats().await?;
         let working = disks.iter().filter(|disk| disk.health.accepts_reads());
-        let used_bytes = Some(working.map(|disk| disk.live_bytes + disk.dead_bytes).sum());
+        let used_bytes =
+            Some(working.map(|disk| disk.live_bytes + disk.dead_bytes + disk.retained_bytes).sum());
         let status = self.node_status(disks).await?;
         let (control, rows) = (&self.node.control, &self.node.rows);
         let pool = control.cluster.pool();
@@ -104,6 +105,7 @@ impl Service {
             has_staged_rows: !control.staged.is_empty(),
             cloned_peers: control.membership.cloned_peers(),
             has_acknowledged_losses: self.background.verification.acknowledged_losses() > 0,
+            recovery: Some(self.background.recovery.status().summary(self.node.env.wall_millis())),
         })
     }
 

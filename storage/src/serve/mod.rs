@@ -12,6 +12,7 @@ mod flow;
 mod k2v;
 mod membership;
 mod operate;
+mod recovery;
 mod repair_row;
 mod reseal;
 mod rollback_gate;
@@ -178,6 +179,12 @@ answers! {
         TakeSnapshot => take_snapshot,
         ReadFindings => findings,
     }
+    recovery {
+        ReadRecovery => read_recovery,
+        EnablePoints => enable_points,
+        TakePoint => take_point,
+        ReleasePoints => release_points,
+    }
     membership {
         Exchange => exchange,
         StageChanges => stage_changes,
@@ -258,7 +265,7 @@ impl Handler for Service {
             trace::follow(&span, context);
         }
         self.rollback_gate.pass(call.peer, call.method).await;
-        self.dispatch(call).instrument(span).await
+        self.dispatch(call).instrument(span).await.map_err(|error| self.with_full_disk_remedy(error))
     }
 
     fn connected(&self, connection: &Connection<'_>) {

@@ -119,11 +119,21 @@ impl Service {
     }
 
     pub(super) async fn take_snapshot(&self, _: Request<TakeSnapshot>) -> Answer {
+        // Each is attempted even if the other fails, because they are written to different disks.
+        let flushed = self.background.recovery.flush().await;
         let Some(snapshots) = self.background.snapshots.clone() else {
             return Err(RpcError::remote(RemoteCode::Unsupported, "this node has no snapshot directory"));
         };
         let taken = snapshots.take(&self.node.env, &self.node.rows.engine).await;
-        reply(&taken.map_err(|e| RpcError::remote(RemoteCode::Io, e.to_string()))?)
+        let taken = taken.map_err(|e| RpcError::remote(RemoteCode::Io, e.to_string()))?;
+        if let Err(error) = flushed {
+            let text = format!(
+                "the snapshot is in {}, but the metadata mirror was not updated: {error}",
+                taken.path
+            );
+            return Err(RpcError::remote(RemoteCode::Io, text));
+        }
+        reply(&taken)
     }
 
     pub(super) async fn findings(&self, _: Request<ReadFindings>) -> Answer {

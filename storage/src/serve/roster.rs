@@ -37,7 +37,7 @@ impl Service {
         }
     }
 
-    fn forbid(&self, peer: NodeId, reason: String) -> RpcError {
+    pub(super) fn forbid(&self, peer: NodeId, reason: String) -> RpcError {
         self.node.forbidden.fetch_add(1, Ordering::Relaxed);
         tracing::debug!(peer = %peer.short(), reason, "a request was forbidden");
         RpcError::remote(RemoteCode::Forbidden, reason)

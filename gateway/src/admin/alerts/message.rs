@@ -1,7 +1,7 @@
 //! Selects the problems to alert on, and builds the text, JSON and headers of an alert.
 
 use super::state::{Alert, Observation, Trouble};
-use crate::admin::health::{Problem, nearly_full_spool};
+use crate::admin::health::{Problem, has_recovery_warning, nearly_full_spool};
 use crate::jobs::delivery::Heading;
 use hayloft_proto::admin::{ClusterHealth, HealthStatus};
 use serde::Serialize;
@@ -79,11 +79,16 @@ impl Message {
         } else {
             (Severity::Problem, "Hayloft needs attention")
         };
-        let is_only_feeds = severity == Severity::Problem && health.status == HealthStatus::Healthy;
+        let is_only_warnings = severity == Severity::Problem && health.status == HealthStatus::Healthy;
         // A new cluster problem may only be masking the old one: a node that is down reports no disks.
-        let ended =
-            if severity == Severity::Resolved || is_only_feeds { "Resolved" } else { "No longer reported" };
-        let summary = if is_only_feeds {
+        let ended = if severity == Severity::Resolved || is_only_warnings {
+            "Resolved"
+        } else {
+            "No longer reported"
+        };
+        let summary = if is_only_warnings && has_recovery_warning(health) {
+            "All nodes are serving."
+        } else if is_only_warnings {
             "Notifications or replication have a problem. The cluster itself is healthy."
         } else {
             &health.summary

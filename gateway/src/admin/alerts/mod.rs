@@ -9,7 +9,7 @@ mod state;
 #[cfg(test)]
 mod tests;
 
-use super::health::{Monitor, assess, feed_problems, unrecovered};
+use super::health::{Monitor, Problem, assess, feed_problems, recovery_warnings, unrecovered};
 use crate::data::{DomainError, Gateway, Shard};
 use crate::jobs::delivery::{Throttles, WebhookClient, waiting_alerts};
 use crate::jobs::lease::NodeLease;
@@ -195,9 +195,10 @@ impl Alerts {
         let (health, feeds) = (assess(&facts), facts.feeds.as_deref().map(feed_problems));
         let mut observation = message::observation(&health, feeds, &self.instance, &self.hostname);
         let failures = unrecovered(facts.feeds.as_deref().unwrap_or_default()).into_iter();
-        observation.lingering = failures
-            .map(|problem| Trouble { what: problem.what, advice: problem.advice, gateway: None })
-            .collect();
+        let to_trouble =
+            |problem: Problem| Trouble { what: problem.what, advice: problem.advice, gateway: None };
+        observation.lingering = failures.map(to_trouble).collect();
+        observation.troubles.extend(recovery_warnings(&facts).into_iter().map(to_trouble));
         tracker.observe(self.now(), observation);
         health
     }

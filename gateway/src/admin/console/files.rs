@@ -24,7 +24,7 @@ pub(super) const ASSETS: &[(&str, &str)] = embed! {
     "migration.js" "nodes.js" "object-actions.js"
     "object-list.js" "objects.js" "overview.js" "overview/chart.js" "overview/map.js" "overview/summary.js"
     "overview/traffic.js" "pager.js" "plan.js" "plan/chart.js" "plan/sites.js"
-    "policy.js" "preview.js" "progress.js" "routes.js" "rules.js"
+    "policy.js" "preview.js" "progress.js" "recovery-points.js" "routes.js" "rules.js"
     "settings.js" "sign-in.js" "targets.js" "thumbnails.js" "tokens.js" "ui.js" "upload-sources.js" "upload.js"
     "versions.js" "work.js"
 };
@@ -34,9 +34,9 @@ pub(super) const MANUAL: &[(&str, &str)] = embed! {
     "../../../../deploy/docs/":
     "README.md" "access-control.md" "admin-api.md" "backups.md" "bandwidth.md" "comparison.md" "configuration.md"
     "console.md" "containers.md" "contributing.md" "disaster-recovery.md" "encryption.md" "erasure-coding.md"
-    "getting-started.md" "hardware.md" "installation.md"
+    "extract.md" "getting-started.md" "hardware.md" "installation.md"
     "k2v.md" "layout.md" "limits.md" "locks.md" "migration.md" "monitoring.md" "networking.md"
-    "notifications.md" "offline-reads.md" "planning.md" "providers.md" "recipes.md" "replication.md"
+    "notifications.md" "offline-reads.md" "planning.md" "providers.md" "recipes.md" "recovery-points.md" "replication.md"
     "reference/admin-api.md" "reference/cli.md" "reference/configuration.md" "reference/metrics.md" "s3.md"
-    "security.md" "tls.md" "troubleshooting.md" "upgrading.md" "witness.md"
+    "security.md" "several-disks.md" "tls.md" "troubleshooting.md" "upgrading.md" "witness.md"
 };

@@ -156,7 +156,7 @@ pub(super) fn warnings(facts: &Facts) -> Vec<String> {
     });
     let cleanup = (facts.encryption.progress.stage == Stage::Cleanup).then(|| {
         "The storage nodes still hold plaintext from before the conversion, and are erasing it. That takes about 30 minutes, and \
-         needs every node."
+         needs every node. Recovery points keep theirs until they expire."
             .to_owned()
     });
     without_key.into_iter().chain(cleanup).collect()

@@ -4,6 +4,7 @@ use super::spool_trend::SpoolTrend;
 use crate::http::tls::Renewal;
 use crate::jobs::reseal::Progress;
 use hayloft_common::capability::{OldMember, UpgradeRequired};
+use hayloft_common::config::size::human_size;
 use hayloft_common::crypt::KeyState;
 use hayloft_common::id::NodeId;
 use hayloft_common::layout::{
@@ -172,6 +173,19 @@ impl Facts {
         } else {
             ""
         }
+    }
+
+    /// The sentences that follow any advice to make space on a node. Empty if it has no recovery points.
+    pub(super) fn release_advice(&self, id: NodeId) -> String {
+        let recovery = self.report(id).and_then(|report| report.recovery.as_ref());
+        recovery.filter(|recovery| recovery.point_count > 0).map_or(String::new(), |recovery| {
+            format!(
+                " Its recovery points keep deleted data until they expire, now {}. If nothing has to be restored, \
+                 `hayloft recovery-points release --all --node {}` frees that space.",
+                human_size(recovery.retained_bytes),
+                self.argument(id)
+            )
+        })
     }
 
     /// A node's name in messages.
@@ -379,7 +393,7 @@ impl Facts {
     /// Whether a connected node without a role has blocks, while the members have lost some.
     pub(super) fn may_offer_lost_blocks(&self, id: NodeId) -> bool {
         self.former_member(id).is_some_and(|node| {
-            let has_blocks = node.current().is_none_or(|report| report.used_bytes != Some(0));
+            let has_blocks = node.current().is_none_or(|report| report.current_bytes() != Some(0));
             node.connected && has_blocks && self.lost_blocks() > 0
         })
     }

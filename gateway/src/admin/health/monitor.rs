@@ -454,6 +454,7 @@ impl Monitor {
             has_staged_rows: false,
             cloned_peers: Vec::new(),
             has_acknowledged_losses: false,
+            recovery: None,
             shares: None,
         }
     }

@@ -147,7 +147,9 @@ fn apply_commands(facts: &Facts, roles: &BTreeMap<NodeId, Role>, copies: usize) 
     let is_too_strict =
         matches!(redundancy, ZoneRedundancy::AtLeast(needed) if needed > copies.min(zones_of(roles).len()));
     let relax = is_too_strict.then(|| "hayloft layout config --zone-redundancy maximum".to_owned());
-    let cannot_code = parameters.coding && zones_of(roles).len() < RECOMMENDED_COPIES;
+    let cannot_code = parameters.coding
+        && zones_of(roles).len() < RECOMMENDED_COPIES
+        && !Role::are_disks_of_one_machine(roles.values());
     let stop_coding = cannot_code.then(|| "hayloft layout config --coding off".to_owned());
     relax.into_iter().chain(stop_coding).chain([format!("hayloft layout apply --copies {copies}")]).collect()
 }

@@ -76,7 +76,8 @@ pub(super) fn problems(facts: &Facts, states: &BTreeMap<NodeId, NodeState>) -> V
         )
     }));
     for (id, report) in reports().filter(|(id, _)| !facts.is_bridge_only(*id)) {
-        all.extend(disks(&facts.name(id), report, free_space_advice(facts, id)));
+        let advice = free_space_advice(facts, id).to_owned() + &facts.release_advice(id);
+        all.extend(disks(&facts.name(id), report, &advice));
     }
     for (id, node) in &facts.nodes {
         all.extend(clock(&facts.name(*id), node.clock_ahead_ms, facts.is_time_disputed));

@@ -95,9 +95,14 @@ pub(crate) fn choose_registrar(
     if addresses.is_empty() {
         return best.map(|(_, id, name, address)| info(id, name, vec![address.clone()]));
     }
-    let rank = |(id, node, _): &(NodeId, &NodeFacts, &str)| {
+    let rank = |(id, node, name): &(NodeId, &NodeFacts, &str)| {
         let is_announced = node.address.as_ref().is_some_and(|address| addresses.contains(address));
-        (!is_announced, !node.is_colocated, best.is_none_or(|(_, best, ..)| best != *id))
+        (
+            !is_announced,
+            !node.is_colocated,
+            !gateways.contains(*name),
+            best.is_none_or(|(_, best, ..)| best != *id),
+        )
     };
     members().min_by_key(rank).map(|(id, _, name)| info(id, name, addresses.to_vec()))
 }

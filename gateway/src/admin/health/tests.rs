@@ -49,6 +49,7 @@ pub(super) fn good_node(node: usize) -> NodeFacts {
         has_staged_rows: false,
         cloned_peers: vec![],
         has_acknowledged_losses: false,
+        recovery: None,
     };
     NodeFacts {
         hostname: Some(hostname),

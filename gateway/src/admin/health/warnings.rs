@@ -5,6 +5,7 @@ use super::encryption;
 use super::facts::{Facts, zones_of};
 use super::feeds::feed_problems;
 use super::problems::{NODE_DOWN, Problem, connection};
+use super::recovery::recovery_warnings;
 use super::routes::{list_ends, sole_bridges};
 use super::shares::is_needed;
 use super::spool::{nearly_full_spool, witness_status};
@@ -26,8 +27,10 @@ pub(super) fn warnings(facts: &Facts, states: &BTreeMap<NodeId, NodeState>) -> V
     let to_warning = |problem: Problem| (problem.manual, format!("{} {}", problem.what, problem.advice));
     let newest = facts.layout.newest();
     let mut all: Vec<_> = encryption::warnings(facts).into_iter().map(with_manual("encryption.md")).collect();
+    all.extend(recovery_warnings(facts).into_iter().map(to_warning));
     let of_layout = layout_warnings(facts, &newest.roles, newest.parameters.replication_factor);
     all.extend(of_layout.into_iter().chain(shared_zone(newest)).map(with_manual("layout.md")));
+    all.extend(majority_of_disks(&newest.roles).map(with_manual("several-disks.md#grow-to-three-homes")));
     all.extend(witness_status(facts).as_ref().and_then(nearly_full_spool).map(to_warning));
     for (id, state) in states.iter().filter(|(id, _)| !facts.matters(**id)) {
         if *state == NodeState::Down && !facts.layout.has_role(*id) {
@@ -131,6 +134,18 @@ fn shared_zone(layout: &Layout) -> Option<String> {
     })
 }
 
+/// Warns if the disks of one machine are at least half of the nodes, although the data would survive its loss.
+fn majority_of_disks(roles: &BTreeMap<NodeId, Role>) -> Option<String> {
+    let zones = Some(zones_of(roles)).filter(|zones| zones.len() >= 3)?;
+    zones.into_iter().find_map(|zone| {
+        let nodes = || roles.values().filter(|role| role.zone == zone);
+        let (count, all) = (nodes().count(), roles.len());
+        (2 * count >= all && Role::are_disks_of_one_machine(nodes())).then(|| {
+            format!("Zone {zone} has {count} of {all} nodes, so the layout could not be changed after its loss. Merge its disks into one node.")
+        })
+    })
+}
+
 fn upgrade_warning(facts: &Facts) -> Option<String> {
     let members: Vec<OldMember> = facts.old_members().into_iter().cloned().collect();
     let waiting: Vec<&str> =
@@ -196,7 +211,11 @@ fn capacity_warning(facts: &Facts, id: NodeId, role: &Role) -> Option<String> {
     let report = facts.report(id)?;
     // An overfull spool is reported separately.
     if let Some(used) = report.used_bytes.filter(|used| *used > capacity && !role.witness) {
-        return Some(format!("{subject}, but already stores {}. Raise it, or add a node.", human_size(used)));
+        return Some(format!(
+            "{subject}, but already stores {}. Raise it, or add a node.{}",
+            human_size(used),
+            facts.release_advice(id)
+        ));
     }
     let size = size_of_disks(report);
     // Allow 25% extra, because a file system holds less than the disk's nominal size. A failed disk is reported separately.

@@ -91,7 +91,13 @@ pub(super) struct Overflow {
 }
 
 /// The first node that has to fetch data and lacks the space for it. Changes between layouts without shares are not checked.
-pub(super) fn overflow(before: &Layout, next: &Layout, sizes: PartitionBytes) -> Option<Overflow> {
+/// `retained` gives the bytes that only a node's recovery points need.
+pub(super) fn overflow(
+    before: &Layout,
+    next: &Layout,
+    sizes: PartitionBytes,
+    retained: impl Fn(NodeId) -> u64,
+) -> Option<Overflow> {
     if before.shares.is_empty() && next.shares.is_empty() {
         return None;
     }
@@ -99,8 +105,9 @@ pub(super) fn overflow(before: &Layout, next: &Layout, sizes: PartitionBytes) ->
     next.roles.iter().filter(|(_, role)| !role.witness).find_map(|(&node, role)| {
         // A node that is being shrunk still has its old capacity during the change.
         let old = before.roles.get(&node).filter(|old| !old.witness).map_or(0, |old| old.capacity);
-        let (peak, capacity) = (sizes.on(node, &during), role.capacity.max(old));
-        (peak > capacity && peak > sizes.on(node, &now)).then_some(Overflow { node, peak, capacity })
+        let (blocks, capacity) = (sizes.on(node, &during), role.capacity.max(old));
+        let peak = blocks.saturating_add(retained(node));
+        (peak > capacity && blocks > sizes.on(node, &now)).then_some(Overflow { node, peak, capacity })
     })
 }
 
@@ -132,20 +139,24 @@ mod tests {
         let nodes = [(1, 8), (2, 8), (3, 8)];
         let coded = layout(None, nodes, true);
         let plain = layout(Some(&coded), nodes, false);
-        assert_eq!(overflow(&coded, &plain, reported(&coded, 5, 3)), None);
+        assert_eq!(overflow(&coded, &plain, reported(&coded, 5, 3), |_| 0), None);
+        assert!(overflow(&coded, &plain, reported(&coded, 5, 3), |_| GIB).is_some());
         let expected = Overflow { node: NodeId([1; 32]), peak: 9 * GIB, capacity: 8 * GIB };
-        assert_eq!(overflow(&coded, &plain, reported(&coded, 5, 4)), Some(expected));
+        assert_eq!(overflow(&coded, &plain, reported(&coded, 5, 4), |_| 0), Some(expected));
         let again = layout(Some(&plain), nodes, true);
-        assert_eq!(overflow(&plain, &again, reported(&plain, 9, 0)), None, "nothing is fetched");
+        assert_eq!(overflow(&plain, &again, reported(&plain, 9, 0), |_| 0), None, "nothing is fetched");
     }
 
     #[test]
     fn replacement_needs_space_only_for_the_share_it_takes_over() {
         let coded = layout(None, [(1, 8), (2, 8), (3, 8)], true);
         let full = reported(&coded, 8, 8);
-        assert_eq!(overflow(&coded, &layout(Some(&coded), [(1, 8), (2, 8), (4, 8)], true), full), None);
+        assert_eq!(
+            overflow(&coded, &layout(Some(&coded), [(1, 8), (2, 8), (4, 8)], true), full, |_| 0),
+            None
+        );
         let smaller = layout(Some(&coded), [(1, 8), (2, 8), (4, 4)], true);
-        assert!(overflow(&coded, &smaller, full).is_some());
-        assert_eq!(overflow(&coded, &smaller, reported(&coded, 4, 4)), None);
+        assert!(overflow(&coded, &smaller, full, |_| 0).is_some());
+        assert_eq!(overflow(&coded, &smaller, reported(&coded, 4, 4), |_| 0), None);
     }
 }

@@ -283,6 +283,10 @@ impl Operation {
             E::CreateMetadataSnapshot => {
                 NODES.per_node::<api::Snapshot>("Take a snapshot of the nodes' metadata")
             }
+            E::ListRecoveryPoints => NODES.per_node::<api::NodeRecoveryPoints>("List the nodes' recovery points"),
+            E::EnableRecoveryPoints => NODES.per_node::<()>("Turn daily recovery points on"),
+            E::CreateRecoveryPoint => NODES.per_node::<api::RecoveryPointInfo>("Take an extra recovery point"),
+            E::ReleaseRecoveryPoints => NODES.per_node::<api::ReleasedRecoveryPoints>("Release recovery points by a signed order").body::<api::ReleaseRecoveryPoints>(),
             E::ListWorkers => WORKERS
                 .op::<api::WorkerList>("List the background workers")
                 .query(&[NODE])

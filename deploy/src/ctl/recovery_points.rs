@@ -1,0 +1,309 @@
+//! `hayloft recovery-points`, and the section of `hayloft status` about them.
+
+use super::find::confirm;
+use super::operate::{OnNodes, change, get};
+use super::report::{Report, ago, span};
+use super::signer::Signer;
+use super::table::{Table, printable};
+use crate::client::Client;
+use anyhow::Context as _;
+use clap::{ArgGroup, Args, Subcommand};
+use hayloft_common::config::size::{human_size, parse_duration};
+use hayloft_common::env::Env;
+use hayloft_common::id::NodeId;
+use hayloft_proto::admin::{
+    ClusterHealth, ClusterStatus, Endpoint, Node, NodeRecoveryPoints, NodeState, PerNode, RecoveryPointInfo,
+    RecoverySummary, ReleaseRecoveryPoints, ReleasedRecoveryPoints,
+};
+use hayloft_proto::roster::Roster;
+use jiff::Timestamp;
+use serde_json::{Value, json};
+use std::collections::BTreeMap;
+use std::fmt::Write as _;
+use std::path::PathBuf;
+use std::time::Duration;
+
+const HOW_TO_ENABLE: &str =
+    "To keep each day's data recoverable for a week, run `hayloft recovery-points enable`.";
+const NO_NEW_POINT: &str =
+    "A node has no new point until its next daily one, or until you run `hayloft recovery-points take`.";
+
+/// Commands about recovery points.
+#[derive(Subcommand, Debug)]
+pub enum RecoveryCommand {
+    /// List each node's points, their age and the space that they hold (the default)
+    List(OnNodes),
+    /// Turn daily points on. Only a node's own configuration can turn them off again
+    Enable(OnNodes),
+    /// Take an extra point now
+    Take(OnNodes),
+    /// Delete points before they expire, to free their space; needs the recovery key. Without --yes, shows what would be lost
+    Release(Release),
+}
+
+/// Options of `hayloft recovery-points release`. Points are chosen by time, which the nodes verify, so a gateway cannot substitute others.
+#[derive(Args, Debug)]
+#[command(group = ArgGroup::new("points").required(true), override_usage = "hayloft recovery-points release [OPTIONS] [TIME]...")]
+pub struct Release {
+    /// The points that were taken at these times, exactly as they are listed. Required without --older-than or --all
+    #[arg(value_name = "TIME", group = "points")]
+    times: Vec<Timestamp>,
+    /// The points that are older than this, such as 3d
+    #[arg(long, value_name = "DURATION", value_parser = parse_duration, group = "points")]
+    older_than: Option<Duration>,
+    /// All points
+    #[arg(long, group = "points")]
+    all: bool,
+    #[command(flatten)]
+    on: OnNodes,
+    /// File that holds the recovery key [env: HAYLOFT_RECOVERY_KEY holds the key itself] [default: ask on the terminal]
+    #[arg(long, value_name = "FILE")]
+    recovery_key_file: Option<PathBuf>,
+    /// Confirm the permanent loss of the data that only these points have
+    #[arg(long)]
+    yes: bool,
+}
+
+/// The nodes' names, for output.
+struct Names(Vec<Node>);
+
+impl Names {
+    fn of(&self, id: NodeId) -> String {
+        let name = self.0.iter().find(|node| node.id == id).and_then(Node::name);
+        name.map_or(id.short(), |name| format!("{} ({})", printable(name), id.short()))
+    }
+
+    /// A report that fails if a node did.
+    fn report(&self, json: Value, text: String, errors: &BTreeMap<NodeId, String>) -> Report {
+        Report::with_node_errors(json, text, errors, |id| self.of(id))
+    }
+}
+
+pub(super) async fn run(client: &Client, command: Option<&RecoveryCommand>) -> anyhow::Result<Report> {
+    // A token that may not read the status sees IDs only.
+    let names = Names(client.status().await.map(|status| status.nodes).unwrap_or_default());
+    // A node's first point copies all its metadata.
+    let patient = client.without_timeout();
+    match command {
+        None => list(client, &names, &OnNodes::default()).await,
+        Some(RecoveryCommand::List(on)) => list(client, &names, on).await,
+        Some(RecoveryCommand::Enable(on)) => {
+            let (json, done) = change::<()>(&patient, Endpoint::EnableRecoveryPoints, on, &json!({})).await?;
+            let mut text = String::new();
+            for id in done.success.keys() {
+                let _ = writeln!(text, "Recovery points are on for {}.", names.of(*id));
+            }
+            if !text.is_empty() {
+                text += "Deleted data now takes space until its points expire. `hayloft recovery-points` lists them.\n";
+            }
+            Ok(names.report(json, text, &done.error))
+        }
+        Some(RecoveryCommand::Take(on)) => {
+            let (json, taken) =
+                change::<RecoveryPointInfo>(&patient, Endpoint::CreateRecoveryPoint, on, &json!({})).await?;
+            let mut table = Table::new(&["Node", "New recovery point"]);
+            for (id, point) in taken.success {
+                table.row([names.of(id), point.taken]);
+            }
+            Ok(names.report(json, table.or_if_empty(""), &taken.error))
+        }
+        Some(RecoveryCommand::Release(options)) => release(&patient, &names, options).await,
+    }
+}
+
+async fn list(client: &Client, names: &Names, on: &OnNodes) -> anyhow::Result<Report> {
+    let (json, nodes) = get::<NodeRecoveryPoints>(client, Endpoint::ListRecoveryPoints, on).await?;
+    let mut text = summaries(nodes.success.iter().map(|(id, node)| (names.of(*id), Ok(&node.summary))));
+    let points = points_table(names, &nodes.success);
+    if !points.is_empty() {
+        let _ = write!(
+            text,
+            "\n{points}\nTo read a point on its node's machine, see `hayloft extract --help`.\n"
+        );
+    }
+    Ok(names.report(json, text, &nodes.error))
+}
+
+fn points_table(names: &Names, nodes: &BTreeMap<NodeId, NodeRecoveryPoints>) -> Table {
+    let mut table = Table::new(&["Node", "Taken", "Kind", ">Retained", "Expires"]);
+    for (id, node) in nodes {
+        for point in &node.points {
+            let expires = match point.expires_in_secs {
+                Some(secs) => format!("in {}", span(secs)),
+                None if node.summary.is_frozen => "never: the node was removed".to_owned(),
+                None => format!("{} after the next daily point", span(node.retention_secs)),
+            };
+            let kind = if point.is_daily { "daily" } else { "extra" };
+            table.row([
+                names.of(*id),
+                point.taken.clone(),
+                kind.to_owned(),
+                human_size(point.retained_bytes),
+                expires,
+            ]);
+        }
+    }
+    table
+}
+
+/// A table with each node's totals, or the reason why they are unknown.
+fn summaries<'a>(nodes: impl Iterator<Item = (String, Result<&'a RecoverySummary, &'a str>)>) -> String {
+    let mut table =
+        Table::new(&["Node", "Recovery points", "Oldest", "Newest", "Next", ">Retained", ">Metadata"]);
+    let (mut is_any_off, mut retains) = (false, false);
+    for (name, summary) in nodes {
+        match summary {
+            Ok(summary) => {
+                is_any_off |= !summary.is_enabled && !summary.is_frozen;
+                retains |= summary.retained_bytes > 0;
+                table.row([name].into_iter().chain(summary_cells(summary)));
+            }
+            Err(reason) => table.row([name, reason.to_owned()]),
+        }
+    }
+    let mut text = table.or_if_empty("");
+    if retains {
+        text += "Retained space holds deleted data. It counts as used, and becomes free when its points expire.\n";
+    }
+    if is_any_off {
+        let _ = writeln!(text, "{HOW_TO_ENABLE}");
+    }
+    text
+}
+
+fn summary_cells(summary: &RecoverySummary) -> [String; 6] {
+    let (count, next) = match summary.point_count {
+        count if summary.is_frozen => (format!("{count}, kept until released"), String::new()),
+        0 if !summary.is_enabled => ("off".to_owned(), String::new()),
+        count if !summary.is_enabled => (format!("off, {count} left"), String::new()),
+        count => (
+            count.to_string(),
+            summary.next_in_secs.map_or("after a change".to_owned(), |secs| format!("in {}", span(secs))),
+        ),
+    };
+    let [oldest, newest] =
+        [summary.oldest_secs_ago, summary.newest_secs_ago].map(|secs| secs.map(ago).unwrap_or_default());
+    [count, oldest, newest, next, human_size(summary.retained_bytes), human_size(summary.mirror_bytes)]
+}
+
+/// Empty before the first layout, and if the gateway or all nodes are too old to report points.
+pub(super) fn status_section(status: &ClusterStatus, health: &ClusterHealth) -> String {
+    let mut known = health.nodes.iter().filter_map(|node| node.recovery.as_ref()).peekable();
+    if status.layout_version == 0 || known.peek().is_none() {
+        return String::new();
+    }
+    if known.all(|summary| !summary.is_enabled && summary.point_count == 0) {
+        return format!("\nRecovery points are off. {HOW_TO_ENABLE}\n");
+    }
+    let nodes = status.nodes.iter().filter(|node| !node.bridge_only).filter_map(|node| {
+        let known = health.nodes.iter().find(|known| known.id == node.id)?;
+        let reason = match known.state {
+            NodeState::Up | NodeState::Refilling | NodeState::ReadOnly => "none: release 0.3 or earlier",
+            NodeState::Down => "unknown: down",
+            NodeState::Unreachable | NodeState::Unresponsive | NodeState::Unknown => "unknown: no report",
+        };
+        Some((node.name().map_or(node.id.short(), str::to_owned), known.recovery.as_ref().ok_or(reason)))
+    });
+    format!("\n{}", summaries(nodes))
+}
+
+/// A point's ID and time, as an order has them.
+fn identity(point: &RecoveryPointInfo) -> anyhow::Result<(u64, u64)> {
+    let taken_ms =
+        point.taken.parse::<Timestamp>().ok().and_then(|time| u64::try_from(time.as_millisecond()).ok());
+    u64::from_str_radix(&point.id, 16)
+        .ok()
+        .zip(taken_ms)
+        .context("the gateway listed a malformed recovery point")
+}
+
+impl Release {
+    /// Drops the points that the options do not select, and the nodes that are left without any.
+    fn select(&self, nodes: &mut BTreeMap<NodeId, NodeRecoveryPoints>, now_ms: u64) -> anyhow::Result<()> {
+        let is_at = |point: &RecoveryPointInfo, time: &Timestamp| {
+            point.taken.parse::<Timestamp>().is_ok_and(|taken| taken == *time)
+        };
+        for time in &self.times {
+            anyhow::ensure!(
+                nodes.values().flat_map(|node| &node.points).any(|point| is_at(point, time)),
+                "nothing was released, because no node that answered has a point of {time}: see `hayloft recovery-points`"
+            );
+        }
+        let is_old = |(_, taken_ms): (u64, u64)| {
+            self.older_than.is_some_and(|age| Duration::from_millis(now_ms.saturating_sub(taken_ms)) > age)
+        };
+        nodes.retain(|_, node| {
+            node.points.retain(|point| {
+                self.all
+                    || identity(point).is_ok_and(is_old)
+                    || self.times.iter().any(|time| is_at(point, time))
+            });
+            !node.points.is_empty()
+        });
+        Ok(())
+    }
+
+    /// Checks `--node` against the signed roster, because the gateway could have answered with other nodes.
+    fn check_node(&self, roster: &Roster, id: NodeId) -> anyhow::Result<()> {
+        let Some(wanted) = &self.on.node else { return Ok(()) };
+        let has_name = roster.member(id).is_some_and(|member| member.name.eq_ignore_ascii_case(wanted));
+        anyhow::ensure!(
+            has_name || wanted.starts_with(&id.short()) && id.to_string().starts_with(wanted),
+            "nothing was released, because the roster does not confirm that `{}` is node {}: give --node a machine name, or at least 8 digits of an id",
+            printable(wanted),
+            id.short()
+        );
+        Ok(())
+    }
+}
+
+async fn release(client: &Client, names: &Names, options: &Release) -> anyhow::Result<Report> {
+    anyhow::ensure!(
+        client.roster().await?.roster.is_some(),
+        "this cluster has no recovery key to sign the order with: stop a node, and run `hayloft storage release-points` on its machine"
+    );
+    let (_, mut chosen) =
+        get::<NodeRecoveryPoints>(client, Endpoint::ListRecoveryPoints, &options.on).await?;
+    options.select(&mut chosen.success, Env::real().wall_millis())?;
+    if chosen.success.is_empty() {
+        let text = "No recovery point matches, so nothing was released.\n".to_owned();
+        return Ok(names.report(serde_json::to_value(&chosen)?, text, &chosen.error));
+    }
+    let mut preview = points_table(names, &chosen.success).to_string();
+    for (id, error) in &chosen.error {
+        let _ = writeln!(preview, "{} keeps its points: {}", names.of(*id), printable(error));
+    }
+    let what =
+        "delete these recovery points, and with them all deleted or overwritten data that only they have";
+    if let Err(refusal) = confirm(options.yes, what) {
+        let text = format!("{preview}\n{NO_NEW_POINT}\n");
+        return Ok(Report { json: serde_json::to_value(&chosen)?, text, refusal: Some(refusal.to_string()) });
+    }
+    // Shown before the prompt for the key.
+    eprintln!("{preview}");
+    let signer = Signer::new(client, options.recovery_key_file.as_deref()).await?;
+    chosen.success.keys().try_for_each(|id| options.check_node(signer.roster(), *id))?;
+    let mut done = PerNode::<ReleasedRecoveryPoints> { success: BTreeMap::new(), error: chosen.error };
+    for (id, node) in chosen.success {
+        let points = node.points.iter().map(identity).collect::<Result<_, _>>()?;
+        let request = ReleaseRecoveryPoints { order: signer.release_order(id, points) };
+        match client
+            .post_as::<PerNode<_>>(Endpoint::ReleaseRecoveryPoints, &[("node", &id.to_string())], &request)
+            .await
+        {
+            Ok((_, mut response)) => {
+                done.success.append(&mut response.success);
+                done.error.append(&mut response.error);
+            }
+            Err(error) => drop(done.error.insert(id, error.to_string())),
+        }
+    }
+    let mut text = String::new();
+    for (id, released) in &done.success {
+        let _ = writeln!(text, "Recovery points released on {}: {}.", names.of(*id), released.count);
+    }
+    if !text.is_empty() {
+        let _ = writeln!(text, "Space that no other point needs is freed in the background.\n{NO_NEW_POINT}");
+    }
+    Ok(names.report(serde_json::to_value(&done)?, text, &done.error))
+}

@@ -1,0 +1,132 @@
+//! Messages about a node's metadata mirror and recovery points.
+
+use super::message;
+use hayloft_common::id::{ClusterId, NodeId};
+use serde::{Deserialize, Serialize};
+
+/// A node appends this to a `NoSpace` error while its points hold space. It names no node, so gateways pass it on to S3 clients.
+pub const FULL_DISK_REMEDY: &str = "Recovery points hold deleted data: an operator can free that space with `hayloft recovery-points release`.";
+
+/// A state of a node that it keeps for `hayloft extract --as-of`.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct RecoveryPoint {
+    /// Random, so that an order to release a point cannot be replayed for another.
+    pub id: u64,
+    /// By the node's wall clock.
+    pub taken_ms: u64,
+    /// False for an extra point.
+    pub is_daily: bool,
+    /// The node's running time since the next daily point was taken. `None` until then.
+    pub aged_ms: Option<u64>,
+    /// The bytes of released blocks for which this is the newest point that needs them.
+    pub retained_bytes: u64,
+}
+
+/// The metadata mirror and the recovery points of one node.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct RecoveryStatus {
+    pub is_enabled: bool,
+    /// The node was removed from the roster or the layout, so it neither takes nor expires points.
+    pub is_frozen: bool,
+    pub interval_ms: u64,
+    pub retention_ms: u64,
+    /// The time until the next daily point. `None` if points are off, or nothing has changed since the last one.
+    pub next_point_in_ms: Option<u64>,
+    /// Oldest first.
+    pub points: Vec<RecoveryPoint>,
+    /// The bytes of all released blocks that are still stored.
+    pub retained_bytes: u64,
+    /// The size of the mirror and the points' metadata, summed over the data disks.
+    pub mirror_bytes: u64,
+    /// The age of the oldest change that no data disk has yet; 0 if there is none.
+    pub mirror_lag_ms: u64,
+    /// Why the mirror could not be written, for each data disk whose last update failed.
+    pub errors: Vec<String>,
+}
+
+impl RecoveryStatus {
+    /// Ages are counted up to the wall-clock time `now_ms`.
+    pub fn summary(&self, now_ms: u64) -> RecoverySummary {
+        let age = |point: &RecoveryPoint| now_ms.saturating_sub(point.taken_ms) / 1000;
+        // Includes the points of the previous interval, so that a deletion just before a daily point is still reported for a day.
+        let recent =
+            self.points.iter().filter(|point| point.aged_ms.is_none_or(|aged| aged < self.interval_ms));
+        RecoverySummary {
+            is_enabled: self.is_enabled,
+            is_frozen: self.is_frozen,
+            point_count: self.points.len(),
+            oldest_secs_ago: self.points.first().map(age),
+            newest_secs_ago: self.points.last().map(age),
+            next_in_secs: self.next_point_in_ms.map(|ms| ms.div_ceil(1000)),
+            retained_bytes: self.retained_bytes,
+            recently_retained_bytes: recent.map(|point| point.retained_bytes).fold(0, u64::saturating_add),
+            mirror_bytes: self.mirror_bytes,
+            mirror_lag_secs: self.mirror_lag_ms / 1000,
+            mirror_error: self.errors.first().cloned(),
+        }
+    }
+}
+
+/// The totals of a node's recovery points, and the state of the metadata mirror on its data disks.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, schemars::JsonSchema)]
+#[serde(rename_all = "camelCase")]
+pub struct RecoverySummary {
+    pub is_enabled: bool,
+    /// The node was removed from the roster or the layout, so it neither takes nor expires points.
+    pub is_frozen: bool,
+    pub point_count: usize,
+    pub oldest_secs_ago: Option<u64>,
+    pub newest_secs_ago: Option<u64>,
+    /// The time until the next daily point; `null` if points are off, or nothing has changed since the last one.
+    pub next_in_secs: Option<u64>,
+    /// Blocks that only recovery points need. They count as used space until those points expire.
+    pub retained_bytes: u64,
+    /// The part of them that was deleted, overwritten or moved away in the current or the previous daily interval.
+    pub recently_retained_bytes: u64,
+    /// The size of the mirror and the points' metadata, summed over the data disks.
+    pub mirror_bytes: u64,
+    /// The age of the oldest change that no data disk has yet.
+    pub mirror_lag_secs: u64,
+    /// Why the last update of the mirror failed on some disk.
+    pub mirror_error: Option<String>,
+}
+
+/// Lists the node's points. Nodes up to 0.3 know none of the messages in this module.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ReadRecovery {}
+
+/// Turns recovery points on. No message turns them off.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct EnablePoints {}
+
+/// Takes an extra point.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct TakePoint {}
+
+/// Releases points before they expire. Returns how many of them still existed.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ReleasePoints {
+    /// Each point's ID and `taken_ms`. The time is signed too, because the operator chooses points by the times that a gateway reports.
+    pub points: Vec<(u64, u64)>,
+    /// The root key's signature of [`ReleasePoints::signed_bytes`].
+    #[serde(with = "serde_bytes")]
+    pub signature: Vec<u8>,
+}
+
+impl ReleasePoints {
+    pub(crate) fn signed_bytes(&self, cluster: ClusterId, node: NodeId) -> Vec<u8> {
+        let mut bytes = [b"hayloft release recovery points", cluster.as_bytes(), node.as_bytes()].concat();
+        bytes.extend(
+            self.points
+                .iter()
+                .flat_map(|&(id, taken_ms)| [id.to_be_bytes(), taken_ms.to_be_bytes()])
+                .flatten(),
+        );
+        bytes
+    }
+}
+
+message!(ReadRecovery => RecoveryStatus, 89, Small, epoch: false, from: Gateways);
+message!(EnablePoints => (), 90, Small, epoch: false, from: Gateways);
+message!(TakePoint => RecoveryPoint, 91, Small, epoch: false, from: Gateways);
+message!(ReleasePoints => usize, 92, Small, epoch: false, from: Gateways);

@@ -1,0 +1,76 @@
+//! Handlers for recovery points. A gateway may add protection, but only an order signed by the recovery key removes any.
+
+use super::{Answer, Request, Service, reply};
+use crate::blocks::BlockError;
+use crate::recovery::RecoveryError;
+use hayloft_proto::error::{RemoteCode, RpcError};
+use hayloft_proto::message::recovery::{
+    EnablePoints, FULL_DISK_REMEDY, ReadRecovery, ReleasePoints, TakePoint,
+};
+use hayloft_proto::release_order;
+
+const HAS_SECRET: &str = "a node that is configured with rpc_secret accepts no such order: stop it, and run `hayloft storage release-points` on its machine";
+
+impl Service {
+    pub(super) async fn read_recovery(&self, _: Request<ReadRecovery>) -> Answer {
+        reply(&self.background.recovery.status())
+    }
+
+    pub(super) async fn enable_points(&self, _: Request<EnablePoints>) -> Answer {
+        self.background.recovery.enable().await.map_err(recovery_error)?;
+        reply(&())
+    }
+
+    pub(super) async fn take_point(&self, _: Request<TakePoint>) -> Answer {
+        let recovery = &self.background.recovery;
+        let id = recovery.take_point().await.map_err(recovery_error)?;
+        let point = recovery.status().points.into_iter().find(|point| point.id == id);
+        reply(&point.ok_or_else(|| RpcError::internal("the new point has already been released"))?)
+    }
+
+    pub(super) async fn release_points(
+        &self,
+        Request { message, peer, .. }: Request<ReleasePoints>,
+    ) -> Answer {
+        let recovery = &self.background.recovery;
+        let trust = self.node.control.cluster.pool().trust();
+        // Anyone who has the secret can give a node its first roster, and so choose the recovery key.
+        let roster = trust.roster().filter(|_| trust.secret().is_none());
+        let authority =
+            roster.ok_or_else(|| RpcError::remote(RemoteCode::Forbidden, HAS_SECRET))?.authority();
+        let ids = release_order::verify(&message, authority, self.node.id, &recovery.status().points)
+            .map_err(|error| self.forbid(peer, error.to_string()))?;
+        if !ids.is_empty() {
+            recovery.release(&ids).await.map_err(recovery_error)?;
+            tracing::warn!(
+                count = ids.len(),
+                "released recovery points by an order signed with the recovery key"
+            );
+        }
+        reply(&ids.len())
+    }
+
+    /// Adds the remedy to the error of full data disks, if recovery points hold space on them.
+    pub(super) fn with_full_disk_remedy(&self, error: RpcError) -> RpcError {
+        match error {
+            // A full metadata disk and a full spool have the same code, but releasing points does not help them.
+            RpcError::Remote { code: code @ RemoteCode::NoSpace, message }
+                if message.ends_with(&BlockError::NoSpace.to_string())
+                    && self
+                        .background
+                        .recovery
+                        .status()
+                        .points
+                        .iter()
+                        .any(|point| point.retained_bytes > 0) =>
+            {
+                RpcError::remote(code, format!("{message}. {FULL_DISK_REMEDY}"))
+            }
+            error => error,
+        }
+    }
+}
+
+fn recovery_error(error: RecoveryError) -> RpcError {
+    RpcError::internal(error.to_string())
+}
