@@ -4,7 +4,7 @@
 
 use crate::bench::{Group, Meter, Scope};
 use crate::client::S3;
-use crate::cluster::disk_usage;
+use crate::cluster::{block_usage, disk_usage};
 use crate::load::median;
 use crate::peer::wait;
 use crate::report::{Case, Table};
@@ -181,7 +181,7 @@ fn comparison(standard: &[Case], coded: &[Case]) -> Table {
 fn allocated(bed: &Testbed) -> Result<[u64; 2]> {
     let (mut blocks, mut metadata) = (0, 0);
     for node in &bed.processes.cluster.storage {
-        blocks += data_dirs(&node.config)?.iter().map(|dir| disk_usage(dir)).sum::<u64>();
+        blocks += data_dirs(&node.config)?.iter().map(|dir| block_usage(dir)).sum::<u64>();
         metadata += disk_usage(&metadata_dir(&node.config)?);
     }
     Ok([blocks, metadata])

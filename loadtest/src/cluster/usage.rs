@@ -71,6 +71,11 @@ pub fn disk_usage(path: &Path) -> u64 {
     sum(path, &|data| data.blocks() * 512)
 }
 
+/// As [`disk_usage`] for a data directory, without its metadata mirror.
+pub fn block_usage(data_dir: &Path) -> u64 {
+    disk_usage(data_dir).saturating_sub(disk_usage(&data_dir.join("recovery")))
+}
+
 /// Lengths of the files under `path`: also what is reserved and not written yet.
 pub fn file_lengths(path: &Path) -> u64 {
     sum(path, &std::fs::Metadata::len)

@@ -4,7 +4,7 @@
 //! must not fail where the promise says so: one node or one zone of three may go without anybody noticing.
 
 use super::context::Context;
-use crate::cluster::{Daemon, disk_usage};
+use crate::cluster::{Daemon, block_usage};
 use crate::faults::{Fault, heal, heal_until_serving};
 use crate::testbed::{
     Load, RETRY_TIMEOUT, Testbed, data_dirs, delete_dir, fill_mib, judge, metadata_dir, no_failures, verify,
@@ -122,7 +122,7 @@ pub(super) async fn lost_metadata(cx: &mut Context<'_>, bed: &mut Testbed) -> Re
         let config = bed.processes.member(victim)?.config.clone();
         let metadata = metadata_dir(&config)?;
         delete_dir(&if key_too { metadata } else { metadata.join("db") })?;
-        let blocks: u64 = data_dirs(&config)?.iter().map(|dir| disk_usage(dir)).sum();
+        let blocks: u64 = data_dirs(&config)?.iter().map(|dir| block_usage(dir)).sum();
         cx.figures.mib(format!("{name}: blocks kept on its disks"), blocks);
         tokio::time::sleep(WORK).await;
         let sent = links.bytes_of_node(&name);

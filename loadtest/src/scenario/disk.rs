@@ -1,7 +1,7 @@
 //! Disks that go: a directory deleted under a running node, and a dead disk taken out of the configuration.
 
 use super::context::Context;
-use crate::cluster::{Daemon, disk_usage, machine_disk_free};
+use crate::cluster::{Daemon, block_usage, machine_disk_free};
 use crate::faults::{Fault, heal};
 use crate::testbed::{Load, Testbed, data_dirs, fill_mib, no_failures, retry, verify, verify_from_node};
 use anyhow::{Context as _, Result, ensure};
@@ -28,8 +28,8 @@ pub(super) async fn run(cx: &mut Context<'_>, bed: &mut Testbed, taken_out: bool
     cx.figures.add("written at", bytes as f64 / 1e6 / took.as_secs_f64(), "MB/s");
     bed.converged(false, cx.args.limit()).await.context("before the disk went")?;
 
-    let usage = |dirs: &[PathBuf]| dirs.iter().map(|dir| disk_usage(dir)).sum::<u64>();
-    let (before, gone) = (usage(&dirs), disk_usage(&dirs[1]));
+    let usage = |dirs: &[PathBuf]| dirs.iter().map(|dir| block_usage(dir)).sum::<u64>();
+    let (before, gone) = (usage(&dirs), block_usage(&dirs[1]));
     ensure!(gone > bytes / 10, "the second disk holds only {gone} bytes: nothing to lose");
     let links = bed.links()?;
     let reader = Load::readers(&site, &keys, cx.args.clients, cx.seed);

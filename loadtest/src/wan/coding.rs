@@ -6,7 +6,7 @@ use super::netns;
 use super::operator::Operator;
 use super::store::Store;
 use super::topology::{Host, HostRole, Topology};
-use crate::cluster::disk_usage;
+use crate::cluster::block_usage;
 use crate::load::median;
 use crate::peer::{BUCKET, stop, wait};
 use crate::report::Table;
@@ -136,11 +136,11 @@ async fn measure_on(
 async fn repair(env: &Env, operator: &Operator, spare: usize, bytes: u64) -> Result<f64> {
     let node = |host| operator.nodes.get(&host).context("the host has no storage node");
     let (old, new) = (node(LOST)?, node(spare)?);
-    let (start, empty) = (env.now(), disk_usage(&new.data));
+    let (start, empty) = (env.now(), block_usage(&new.data));
     operator.run(&["node", "replace", &old.id, &new.id, "--apply"]).await?;
     let filled_to = |goal: u64| {
         retry(env, TIMEOUT, POLL_INTERVAL, async move |_| {
-            let (now, restored) = (env.now(), disk_usage(&new.data).saturating_sub(empty));
+            let (now, restored) = (env.now(), block_usage(&new.data).saturating_sub(empty));
             ensure!(restored >= goal, "only {restored} of {bytes} bytes were restored in {TIMEOUT:?}");
             Ok((now, restored))
         })

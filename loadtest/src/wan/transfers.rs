@@ -7,7 +7,7 @@ use super::session::Session;
 use super::store::Store;
 use super::topology::{HostRole, Topology};
 use crate::client::{Content, Error, Payload, S3};
-use crate::cluster::disk_usage;
+use crate::cluster::block_usage;
 use anyhow::{Context as _, Result, ensure};
 use futures::stream::{self, StreamExt as _};
 use hayloft_common::env::Env;
@@ -225,11 +225,11 @@ impl Meter<'_> {
         if !self.upload("upload, one node down", plan, "missed").await? {
             return Ok(false);
         }
-        let full = disk_usage(&data) + self.payload;
+        let full = block_usage(&data) + self.payload;
         let refill = async |_: &Client| {
             store.start_host(plan.returning)?;
             let filled = async {
-                while disk_usage(&data) < full {
+                while block_usage(&data) < full {
                     tokio::time::sleep(POLL_INTERVAL).await;
                 }
             };
