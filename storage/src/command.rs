@@ -3,11 +3,13 @@
 
 use crate::daemon::{self, Accepted};
 use crate::data_disks::Rebuilt;
+use crate::{process, recovery};
 use clap::{Parser, Subcommand};
 use hayloft_common::config::StorageConfig;
 use hayloft_common::config::bandwidth::{self, Schedule};
+use hayloft_common::config::size::human_size;
 use hayloft_common::env::{Env, stop_signal};
-use hayloft_common::{file, telemetry};
+use hayloft_common::{date, file, telemetry};
 use std::path::{Path, PathBuf};
 
 /// The name of the standalone binary.
@@ -59,6 +61,20 @@ enum Command {
         #[arg(long)]
         yes: bool,
     },
+    /// Release this machine's recovery points before they expire. The next start frees the space of deleted data, which can
+    /// then no longer be extracted. Without --yes, it shows what would be released.
+    ReleasePoints {
+        /// Release only the points taken before this time, such as 2030-01-31 (midnight UTC) or 2030-01-31T12:00:00Z.
+        #[arg(long, value_name = "DATE", value_parser = parse_date)]
+        before: Option<u64>,
+        /// Confirm that the points are released permanently.
+        #[arg(long)]
+        yes: bool,
+    },
+}
+
+fn parse_date(text: &str) -> Result<u64, &'static str> {
+    date::read_iso(text).ok_or("expected a date such as 2030-01-31, or a time such as 2030-01-31T12:00:00Z")
 }
 
 /// How long shutdown waits for background disk work, which may take minutes and is safe to interrupt.
@@ -76,7 +92,9 @@ pub fn run(arguments: &Arguments) -> anyhow::Result<()> {
         return check(&config, &arguments.config);
     }
     if arguments.print_node_id {
-        println!("{}", daemon::identity(&config)?.id());
+        for node in config.nodes() {
+            println!("{}", daemon::identity(&node)?.id());
+        }
         return Ok(());
     }
     let runtime = tokio::runtime::Builder::new_multi_thread()
@@ -90,9 +108,10 @@ pub fn run(arguments: &Arguments) -> anyhow::Result<()> {
             None => {
                 let lines = telemetry.log_lines();
                 let newest = loaded.follow(&env, move |log| lines.change(log));
-                daemon::run(newest, bandwidth_file, env.clone(), stop_signal()).await
+                process::run(newest, bandwidth_file, env.clone(), stop_signal()).await
             }
-            Some(Command::RebuildIndex) => rebuild_index(&config, &env).await,
+            Some(Command::RebuildIndex) => rebuild_indexes(&config, &env).await,
+            Some(Command::ReleasePoints { before, yes }) => release_points(&config, *before, *yes),
             Some(Command::AcceptDisk { path }) => accept_disk(&config, path),
             Some(Command::ForceNewCluster { yes }) => force_new_cluster(&config, &env, *yes).await,
         };
@@ -104,13 +123,55 @@ pub fn run(arguments: &Arguments) -> anyhow::Result<()> {
 }
 
 fn check(config: &StorageConfig, file: &Path) -> anyhow::Result<()> {
-    let (file, problems) = (file.display(), daemon::check(config)?);
+    let (file, mut problems) = (file.display(), Vec::new());
+    for node in config.nodes() {
+        problems.extend(daemon::check(&node)?);
+    }
     for problem in &problems {
         eprintln!("{file}: {}: {problem}", if problem.is_warning() { "warning" } else { "error" });
     }
     let errors = problems.iter().filter(|problem| !problem.is_warning()).count();
     anyhow::ensure!(errors == 0, "{file} is not valid");
     println!("{file} is valid.");
+    Ok(())
+}
+
+fn release_points(config: &StorageConfig, before_ms: Option<u64>, yes: bool) -> anyhow::Result<()> {
+    let mut count = 0;
+    for node in config.nodes() {
+        let (engine, owner) = daemon::open_stopped(&node)?;
+        let mut points = recovery::list_stopped(&*engine)?;
+        points.retain(|point| before_ms.is_none_or(|before| point.taken_ms < before));
+        for point in &points {
+            println!(
+                "Point {:016x} of node {}, taken at {}, retains {}.",
+                point.id,
+                owner.node.short(),
+                date::write_iso(point.taken_ms),
+                human_size(point.retained_bytes)
+            );
+        }
+        if yes && !points.is_empty() {
+            recovery::release_stopped(&*engine, &points.iter().map(|point| point.id).collect::<Vec<_>>())?;
+        }
+        count += points.len();
+    }
+    if count == 0 {
+        println!("There are no recovery points to release.");
+        return Ok(());
+    }
+    anyhow::ensure!(
+        yes,
+        "nothing was changed. Data that only these points hold would be lost permanently. To release them, repeat the command with --yes"
+    );
+    println!("These points are released. Start the node to free their space.");
+    Ok(())
+}
+
+async fn rebuild_indexes(config: &StorageConfig, env: &Env) -> anyhow::Result<()> {
+    for node in config.nodes() {
+        rebuild_index(&node, env).await?;
+    }
     Ok(())
 }
 
@@ -132,6 +193,11 @@ async fn rebuild_index(config: &StorageConfig, env: &Env) -> anyhow::Result<()> 
 }
 
 async fn force_new_cluster(config: &StorageConfig, env: &Env, yes: bool) -> anyhow::Result<()> {
+    let [config] = &config.nodes()[..] else {
+        anyhow::bail!(
+            "this machine runs one node per disk, and only one node can continue: leave only that node's entries in `data_dir`"
+        );
+    };
     let (forced, version) = daemon::force_new_cluster(config, env, yes).await?;
     for (node, zone) in &forced.others {
         println!("Node {} in zone {} is abandoned.", node.short(), zone.escape_debug());

@@ -1,6 +1,6 @@
 //! Startup and shutdown: assembles a storage node's components in order, and stops them in reverse. Only this file depends on all of them.
 //!
-//! [`start`] takes its network, clock and disks from the caller, so that the simulator can run the same node on simulated ones. [`run`] passes the
+//! [`start`] takes its network, clock and disks from the caller, so that the simulator can run the same node on simulated ones. `process.rs` passes the
 //! real ones and waits for the stop signal.
 
 use crate::blocks::{self, BlockConfig, DiskConfig};
@@ -12,15 +12,17 @@ use crate::limits::DEFAULT_DISK_RESERVE;
 use crate::meta::fjall::{self, FjallEngine};
 use crate::meta::{self, Engine, MetaError};
 use crate::node::{Blocks, Control, LastUse, Node, Rows, StagedRows};
-use crate::observe::{self, Observer};
 use crate::preflight;
+use crate::recovery::{self, Mirror, RecordingEngine};
 use crate::serve::Service;
 use crate::snapshot::{self, Snapshots};
 use crate::space::MetadataSpace;
 use crate::tables;
 use crate::workers::disks::compaction::Compaction;
 use crate::workers::disks::metadata_compaction::MetadataCompaction;
+use crate::workers::disks::metadata_mirror::MetadataMirror;
 use crate::workers::disks::rebalance::Rebalance;
+use crate::workers::disks::retained_blocks::RetainedBlocks;
 use crate::workers::disks::trim::Trim;
 use crate::workers::disks::{checkpoint, disk_monitor, scheduled_snapshot, staged_rows};
 use crate::workers::gc::check_references::CheckRefs;
@@ -42,33 +44,28 @@ use crate::write_ahead;
 use anyhow::Context as _;
 use arc_swap::ArcSwapOption;
 use hayloft_common::config::{DataDir, Peer, StorageConfig};
-use hayloft_common::env::{Env, advise_on_tcp};
+use hayloft_common::env::Env;
 use hayloft_common::file::remove_world_access;
 use hayloft_common::id::{ClusterId, NodeId};
 use hayloft_common::layout::{ActiveLayout, ConsistencyMode, Parameters, ZoneRedundancy};
 use hayloft_common::limits::DEFAULT_PARTITION_BITS;
 use hayloft_common::planted::{PlantedBug, PlantedBugs};
-use hayloft_common::service;
 use hayloft_proto::cluster::Cluster;
 use hayloft_proto::limits::Limits;
 use hayloft_proto::membership::Membership;
 use hayloft_proto::message::membership::PeerInfo;
-use hayloft_proto::roster::file::{RosterFile, SavedRoster};
+use hayloft_proto::roster::file::SavedRoster;
 use hayloft_proto::roster::identity::Identity;
 use hayloft_proto::roster::trust::{Trust, cluster_of};
 use hayloft_proto::transport::handshake::hello::{Member, Role};
 use hayloft_proto::transport::pool::Pool;
-use hayloft_proto::transport::secure::tls::TlsSecure;
 use hayloft_proto::transport::secure::{Secure, local_socket_name};
 use hayloft_proto::transport::server::{self, Server};
-use std::future::Future;
-use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
-use tokio::sync::watch;
 
 /// The node's key, in its metadata directory.
-const IDENTITY_FILE: &str = "node_key.pem";
+pub(crate) const IDENTITY_FILE: &str = "node_key.pem";
 /// How long in-flight calls may take to finish at shutdown.
 const STOP_GRACE: Duration = Duration::from_secs(5);
 
@@ -118,6 +115,9 @@ impl Running {
         if let Err(error) = checkpoint::advance(&self.node, true).await {
             tracing::warn!(%error, "cannot write the final checkpoint; the next start will replay the write-ahead records");
         }
+        if let Err(error) = self.background.recovery.flush().await {
+            tracing::warn!(%error, "the metadata mirror lacks the last changes until the next start");
+        }
         let blocks = self.node.blocks.store.clone();
         let closed = self.node.env.run_blocking(move || {
             blocks.close();
@@ -147,7 +147,10 @@ pub async fn start_wrapped(
     meta::format::claim(&*engine, &identity)?;
     apply_state_loss_bugs(&*engine, parts.planted)?;
 
+    recovery::prepare(&*engine, &parts.disks, &identity, parts.planted)?;
     let blocks = data_disks::open(&engine, parts.disks, identity, parts.blocks, &env).await?;
+    let recording = RecordingEngine::new(engine);
+    let engine: Arc<dyn Engine> = recording.clone();
 
     let layout_store = Arc::new(LayoutStore::open(env.clone(), engine.clone(), id, empty_layout(3))?);
     let (layout, staged) = layout_store.kept().await;
@@ -189,9 +192,10 @@ pub async fn start_wrapped(
         None
     });
     let address = parts.rpc_public_addr.clone().unwrap_or_else(|| listener.local_addr());
+    let is_unannounced = *addr == StorageConfig::UNANNOUNCED_ADDR && parts.rpc_public_addr.is_none();
     let me = PeerInfo {
         id,
-        addresses: announced_addresses(address, &trust),
+        addresses: announced_addresses(address, is_unannounced, &trust),
         hostname: parts.hostname,
         program: env!("CARGO_PKG_VERSION").into(),
         incarnation,
@@ -206,7 +210,7 @@ pub async fn start_wrapped(
         staged: StagedRows::default(),
         planted: parts.planted,
     });
-    let (space, count_usage) = (MetadataSpace::new(parts.metadata_disk), usage_counter(blocks.clone()));
+    let (space, count_usage) = (MetadataSpace::new(parts.metadata_disk), Arc::new(blocks.clone()));
     let rows = Arc::new(Rows::new(env.clone(), control.clone(), engine, space, parts.commit, count_usage));
     let blocks = Arc::new(Blocks::new(rows.clone(), blocks));
     let node = Arc::new(Node {
@@ -220,11 +224,12 @@ pub async fn start_wrapped(
         rows,
         blocks,
     });
+    let mirror = Mirror::open(node.clone(), recording, &parts.settings)?;
     if parts.planted.has(PlantedBug::SkipRedo) {
         recovery.discard();
     }
     checkpoint::replay(&node, recovery).await?;
-    let background = Arc::new(Background::new(node.clone(), parts.settings, parts.snapshots));
+    let background = Arc::new(Background::new(node.clone(), parts.settings, parts.snapshots, mirror));
     let service = Arc::new(Service::new(background.clone()));
     pool.set_local(service.clone());
     let mut server = server::serve(env.clone(), listener, local, secure, member, wrap(service), parts.rpc);
@@ -246,11 +251,6 @@ fn empty_layout(replication_factor: usize) -> ActiveLayout {
     ActiveLayout::empty(parameters, DEFAULT_PARTITION_BITS)
 }
 
-/// Keeps the disks' live usage equal to the block index (invariant B9).
-fn usage_counter(store: blocks::BlockStore) -> commit::IndexObserver {
-    Arc::new(move |old, new| store.entry_changed(old, new))
-}
-
 /// Applies the planted bugs that make a node lose state on restart.
 fn apply_state_loss_bugs(engine: &dyn Engine, planted: PlantedBugs) -> Result<(), crate::meta::MetaError> {
     if planted.has(PlantedBug::PromisesNotDurable) {
@@ -264,8 +264,12 @@ fn apply_state_loss_bugs(engine: &dyn Engine, planted: PlantedBugs) -> Result<()
 
 /// The addresses to advertise. Peers that dial a wildcard address reach their own machine, so a wildcard is advertised only in clusters that use
 /// `rpc_secret`, which rely on this behaviour.
-fn announced_addresses(address: String, trust: &Trust) -> Vec<String> {
-    if trust.secret().is_none() && preflight::is_wildcard(&address) { Vec::new() } else { vec![address] }
+fn announced_addresses(address: String, is_unannounced: bool, trust: &Trust) -> Vec<String> {
+    if trust.secret().is_none() && (is_unannounced || preflight::is_wildcard(&address)) {
+        Vec::new()
+    } else {
+        vec![address]
+    }
 }
 
 /// Starts the background workers.
@@ -280,6 +284,8 @@ fn start_workers(background: &Arc<Background>) {
     workers::start(background, Compaction::default());
     workers::start(background, MetadataCompaction);
     workers::start(background, Rebalance);
+    workers::start(background, MetadataMirror);
+    workers::start(background, RetainedBlocks::default());
     workers::start(background, Trim::new(&*background.node.rows.engine));
     workers::start(background, Scrub::default());
     workers::start(background, TableSync::default());
@@ -342,16 +348,6 @@ pub fn check(config: &StorageConfig) -> anyhow::Result<Vec<preflight::Problem>> 
     }
 }
 
-/// Fails a new node's startup on a preflight error. A node that has a layout only logs the problem, because its cluster may depend on it and may
-/// still reach it at a configured address.
-fn refuse_if_new(problem: preflight::Problem, is_new: bool) -> Result<(), preflight::Problem> {
-    if is_new && !problem.is_warning() {
-        return Err(problem);
-    }
-    tracing::warn!("{problem}");
-    Ok(())
-}
-
 /// Checks that no other node answers at this node's public address. Only a new node waits for the result.
 async fn probe_public_addr(
     env: &Env,
@@ -370,7 +366,7 @@ async fn probe_public_addr(
     Ok(())
 }
 
-fn disk_configs(config: &StorageConfig) -> Vec<DiskConfig> {
+pub(crate) fn disk_configs(config: &StorageConfig) -> Vec<DiskConfig> {
     let disk = |dir: &DataDir| {
         let disk =
             RealDisk::new(&dir.path).with_preallocation(dir.preallocate.unwrap_or(config.data_preallocate));
@@ -390,11 +386,10 @@ fn disk_reserve(dirs: &[DataDir]) -> u64 {
     DEFAULT_DISK_RESERVE.min(smallest / 50)
 }
 
-fn hostname() -> String {
-    rustix::system::uname().nodename().to_string_lossy().into_owned()
-}
-
-fn open_engine(config: &StorageConfig, identity: &meta::Identity) -> Result<FjallEngine, MetaError> {
+pub(crate) fn open_engine(
+    config: &StorageConfig,
+    identity: &meta::Identity,
+) -> Result<FjallEngine, MetaError> {
     let mut fjall = fjall::Config::new(config.metadata_dir.join("db")).for_node(&identity.node);
     fjall.cache_bytes = config.meta_cache_size;
     FjallEngine::open(&fjall, identity)
@@ -426,10 +421,10 @@ pub fn accept_disk(config: &StorageConfig, path: &std::path::Path) -> anyhow::Re
     let resolved = path.canonicalize().ok();
     let matches_path =
         |dir: &&DataDir| dir.path == path || resolved.is_some() && dir.path.canonicalize().ok() == resolved;
-    let dir = config.data_dir.iter().find(matches_path);
-    let path = &dir
-        .with_context(|| format!("{} is not listed in `data_dir` of the configuration", path.display()))?
-        .path;
+    let nodes = config.nodes();
+    let found = nodes.iter().find_map(|node| Some((node, &node.data_dir.iter().find(matches_path)?.path)));
+    let (config, path) = found
+        .with_context(|| format!("{} is not listed in `data_dir` of the configuration", path.display()))?;
     let (engine, identity) = open_stopped(config)?;
     if let Some(previous) = blocks::adopt(&RealDisk::new(path), &identity)? {
         return Ok(Accepted::Adopted(previous));
@@ -457,118 +452,16 @@ pub async fn force_new_cluster(
 }
 
 /// Opens the metadata of a node that must not run meanwhile.
-fn open_stopped(config: &StorageConfig) -> anyhow::Result<(Arc<dyn Engine>, meta::Identity)> {
+pub(crate) fn open_stopped(config: &StorageConfig) -> anyhow::Result<(Arc<dyn Engine>, meta::Identity)> {
     let owner = meta::Identity { cluster: cluster_id(config)?, node: identity(config)?.id() };
     let engine = open_engine(config, &owner).context("cannot open the metadata; is the node stopped?")?;
     Ok((Arc::new(engine), owner))
 }
 
-fn block_config(config: &StorageConfig) -> BlockConfig {
+pub(crate) fn block_config(config: &StorageConfig) -> BlockConfig {
     BlockConfig {
         data_fsync: config.data_fsync,
         disk_reserve: disk_reserve(&config.data_dir),
         ..BlockConfig::default()
-    }
-}
-
-/// Runs a storage node until `stop` completes, and applies reloadable settings as they change.
-pub async fn run(
-    newest: watch::Receiver<Arc<StorageConfig>>,
-    bandwidth_file: PathBuf,
-    env: Env,
-    stop: impl Future<Output = ()>,
-) -> anyhow::Result<()> {
-    let config = newest.borrow().clone();
-    let config = &*config;
-    advise_on_tcp(&*env.net);
-    let key = identity(config)?;
-    let (saved, store) =
-        (SavedRoster::load(&config.roster_path())?, RosterFile::new(env.clone(), config.roster_path()));
-    let trust = Trust::new(key.signing_key(), config.rpc_secret().cloned(), saved, Some(store))?;
-    trust.check_own_key()?;
-    let owner = meta::Identity { cluster: trust.cluster(), node: key.id() };
-    let engine = open_engine(config, &owner)?;
-    let is_new = meta::format::is_unused(&engine)?;
-    preflight::at_start(config).into_iter().try_for_each(|problem| refuse_if_new(problem, is_new))?;
-    let disks = disk_configs(config);
-    data_disks::reassign_unused_disks(&engine, &disks, &owner)?;
-    let parts = Parts {
-        secure: Arc::new(TlsSecure::new(&key)?),
-        trust,
-        engine: Arc::new(engine),
-        disks,
-        metadata_disk: Some(Arc::new(RealDisk::new(&config.metadata_dir))),
-        blocks: block_config(config),
-        commit: commit::Config { fsync: config.metadata_fsync, ..commit::Config::default() },
-        rpc: if config.rpc_bridge {
-            Limits::default()
-        } else {
-            Limits { max_bridged: 0, ..Limits::default() }
-        },
-        rpc_bind_addr: config.rpc_bind_addr.clone(),
-        rpc_public_addr: config.rpc_public_addr.clone(),
-        rpc_local_socket: config.rpc_local_socket,
-        bootstrap: config.bootstrap_peers.clone(),
-        hostname: hostname(),
-        settings: config.workers.clone(),
-        snapshots: Some(Snapshots::new(
-            config.snapshots_dir(),
-            config.metadata_dir.join(IDENTITY_FILE),
-            config.roster_path(),
-        )),
-        planted: PlantedBugs::default(),
-        env: env.clone(),
-    };
-    let running = start(parts).await?;
-    running.background.bandwidth.follow(bandwidth_file).await;
-    if let Some(addr) = &config.admin.api_bind_addr {
-        let listener = env.net.listen(addr).await;
-        let listener = listener.with_context(|| format!("cannot listen on {addr} (admin.api_bind_addr)"))?;
-        let observer = Observer::new(running.background.clone(), newest)?;
-        env.spawn("admin port", observe::serve(Arc::new(observer), listener));
-    }
-    tracing::info!(node = %key.id(), rpc = running.rpc_addr(), "storage node is up");
-    service::ready();
-    tokio::select! { biased;
-        () = stop => {}
-        reason = wait_for_engine_failure(&running.node) => {
-            tracing::error!(reason, "the metadata engine no longer accepts writes; exiting so that the node can be restarted");
-            // Exit immediately: the failed engine could block a graceful shutdown forever.
-            std::process::exit(1);
-        }
-    }
-    tracing::info!("stopping");
-    service::stopping();
-    running.stop().await;
-    Ok(())
-}
-
-/// The time between checks of the metadata engine.
-const ENGINE_CHECK_INTERVAL: Duration = Duration::from_secs(10);
-/// A write that takes longer than this counts as hung, because no disk needs this long to spin up.
-const ENGINE_WRITE_TIMEOUT: Duration = Duration::from_mins(5);
-
-/// Completes when the metadata engine has failed and the node must restart to restore writes. While the file system is full, a restart would not
-/// help, so the node stays up to serve reads. Pings the service manager's watchdog while waiting.
-async fn wait_for_engine_failure(node: &Arc<Node>) -> String {
-    let pause =
-        service::watchdog().map_or(ENGINE_CHECK_INTERVAL, |interval| interval.min(ENGINE_CHECK_INTERVAL));
-    loop {
-        service::ping_watchdog();
-        tokio::time::sleep(pause).await;
-        let engine = node.rows.engine.clone();
-        let synced = tokio::time::timeout(ENGINE_WRITE_TIMEOUT, node.env.run_blocking(move || engine.sync()));
-        let reason = match synced.await {
-            Ok(Ok(Err(error))) => error.to_string(),
-            Err(_) => format!("a write has not completed within {ENGINE_WRITE_TIMEOUT:?}"),
-            Ok(_) => continue,
-        };
-        if node.rows.metadata_space.has_free_space(0) {
-            return reason;
-        }
-        tracing::warn!(
-            reason,
-            "the metadata engine accepts no writes because its file system is full; free some space"
-        );
     }
 }

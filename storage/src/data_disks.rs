@@ -145,7 +145,7 @@ fn index_unknown_disks(engine: &dyn Engine, store: &BlockStore, env: &Env) -> Re
 }
 
 /// The disks whose paths are recorded.
-fn known_disks(engine: &dyn Engine) -> Result<BTreeSet<DiskId>, MetaError> {
+pub(crate) fn known_disks(engine: &dyn View) -> Result<BTreeSet<DiskId>, MetaError> {
     let mut known = BTreeSet::new();
     engine.for_each(Space::Node, &KeyRange::prefix(&disk_key("")), &mut |_, id| {
         known.extend(decode_ids(id));

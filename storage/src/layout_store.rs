@@ -5,7 +5,7 @@
 //! up a state takes no lock.
 
 use crate::meta::format::{LAYOUT_KEY as REGISTER_KEY, STAGED_KEY};
-use crate::meta::{Batch, Engine, MetaError, Space};
+use crate::meta::{Batch, Engine, MetaError, Space, View};
 use crate::rounds;
 use arc_swap::ArcSwap;
 use async_trait::async_trait;
@@ -25,7 +25,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use tokio::sync::Mutex;
 
-const HOLDINGS_KEY: &[u8] = b"partitions";
+pub(crate) const HOLDINGS_KEY: &[u8] = b"partitions";
 const INCARNATION_KEY: &[u8] = b"incarnation";
 const ROUNDS_KEY: &[u8] = b"collection rounds";
 
@@ -365,7 +365,15 @@ impl LayoutStore {
     }
 }
 
-fn load<T: Format>(engine: &dyn Engine, key: &[u8]) -> Result<Option<T>, MetaError> {
+/// The committed layout and the known collection rounds in a node's metadata. `None` if it has no layout.
+pub(crate) fn stored_state(
+    view: &dyn View,
+) -> Result<Option<(ActiveLayout, BTreeMap<NodeId, u64>)>, MetaError> {
+    let Rounds(rounds) = load(view, ROUNDS_KEY)?.unwrap_or_default();
+    Ok(load::<LayoutRegister>(view, REGISTER_KEY)?.map(|register| (register.committed().clone(), rounds)))
+}
+
+fn load<T: Format>(engine: &dyn View, key: &[u8]) -> Result<Option<T>, MetaError> {
     let Some(bytes) = engine.get(Space::Node, key)? else { return Ok(None) };
     codec::decode(&bytes).map(Some).map_err(|e| MetaError::corrupt("the node's layout record", e))
 }

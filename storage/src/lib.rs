@@ -2,6 +2,7 @@
 //!
 //! See the README of this crate for the map of modules and the invariants they keep.
 
+pub mod adoption;
 pub mod arrivals;
 pub mod blocks;
 pub mod command;
@@ -9,6 +10,7 @@ pub mod commit;
 pub mod daemon;
 pub mod data_disks;
 pub mod disk;
+pub mod extract;
 #[cfg(test)]
 mod forms;
 pub mod k2v;
@@ -19,6 +21,8 @@ pub mod meta;
 pub mod node;
 pub mod observe;
 pub mod preflight;
+mod process;
+pub mod recovery;
 pub mod rounds;
 pub mod serve;
 pub mod snapshot;

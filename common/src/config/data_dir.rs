@@ -23,6 +23,13 @@ pub struct DataDir {
     /// Overrides `data_preallocate` for this directory.
     #[serde(default)]
     pub preallocate: Option<Preallocate>,
+    /// Which of this machine's storage nodes uses the directory. With one node per disk, the layout keeps copies on different disks.
+    #[serde(default = "first_node")]
+    pub node: u8,
+}
+
+fn first_node() -> u8 {
+    1
 }
 
 /// Whether segment files are filled with zeros before blocks are written to them.
@@ -39,7 +46,7 @@ pub enum Preallocate {
 impl DataDir {
     /// A writable directory that may fill its file system.
     pub(super) fn new(path: impl Into<PathBuf>) -> Self {
-        Self { path: path.into(), capacity: None, read_only: false, preallocate: None }
+        Self { path: path.into(), capacity: None, read_only: false, preallocate: None, node: first_node() }
     }
 }
 
@@ -114,6 +121,9 @@ pub(super) fn check(dirs: &[DataDir], metadata_dir: &Path, check: &mut Check<'_>
         }
         if dir.read_only && dir.capacity.is_some() {
             check.fail("data_dir", format!("{path} is read-only: remove its capacity"));
+        }
+        if dir.node == 0 {
+            check.fail("data_dir", format!("{path} has node = 0: nodes are numbered from 1"));
         }
         if dir.capacity == Some(0) {
             check.fail(

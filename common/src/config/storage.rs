@@ -13,6 +13,7 @@ use super::secret::{Secret, Source};
 use super::size::{de_size, format_size};
 use super::workers::WorkerSettings;
 use serde::Deserialize;
+use std::collections::BTreeSet;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 
@@ -129,6 +130,37 @@ fn default_rpc_bind() -> String {
 }
 
 impl StorageConfig {
+    /// Where the further nodes of a machine listen. Local members reach them through their sockets, and all others through a bridge.
+    pub const UNANNOUNCED_ADDR: &'static str = "127.0.0.1:0";
+
+    /// Where node `number` of a machine keeps the files that node 1 keeps in `dir`.
+    pub fn node_dir(dir: &Path, number: u8) -> PathBuf {
+        if number == 1 { dir.to_owned() } else { dir.join(format!("disk{number}")) }
+    }
+
+    /// The configuration of each node that `data_dir` names. The first one gets the machine's ports.
+    pub fn nodes(&self) -> Vec<Self> {
+        let numbers: BTreeSet<u8> = self.data_dir.iter().map(|dir| dir.node).collect();
+        let first_addr = match self.rpc_bind_addr.parse::<SocketAddr>() {
+            Ok(addr) if addr.ip().is_unspecified() => format!("127.0.0.1:{}", addr.port()),
+            _ => self.rpc_bind_addr.clone(),
+        };
+        let node = |(index, number): (usize, u8)| {
+            let mut node = self.clone();
+            node.data_dir.retain(|dir| dir.node == number);
+            node.metadata_dir = Self::node_dir(&self.metadata_dir, number);
+            node.metadata_snapshots_dir = node.metadata_snapshots_dir.map(|dir| Self::node_dir(&dir, number));
+            node.roster_file = node.roster_file.filter(|_| number == 1);
+            if index > 0 {
+                node.rpc_bind_addr = Self::UNANNOUNCED_ADDR.into();
+                (node.rpc_public_addr, node.admin.api_bind_addr, node.rpc_bridge) = (None, None, false);
+                node.bootstrap_peers.extend(first_addr.parse::<Peer>());
+            }
+            node
+        };
+        numbers.into_iter().enumerate().map(node).collect()
+    }
+
     /// Loads and validates the file at `path`, with this process's environment overrides.
     pub fn load(path: &Path) -> Result<Self, ConfigError> {
         Loaded::read(path).map(|loaded| loaded.config)
@@ -216,6 +248,12 @@ impl File for StorageConfig {
         check.optional_path("metadata_snapshots_dir", self.metadata_snapshots_dir.as_deref());
         check.optional_path("bandwidth_file", self.bandwidth_file.as_deref());
         data_dir::check(&self.data_dir, &self.metadata_dir, check);
+        if self.roster_file.is_none() && self.data_dir.iter().any(|dir| dir.node > 1) {
+            check.fail(
+                "data_dir",
+                "`node` needs a roster: set the machine up with `hayloft init --redundant`".into(),
+            );
+        }
         check.range("meta_cache_size", self.meta_cache_size, 8 << 20, 1 << 40, format_size);
         check.bind_addr("rpc_bind_addr", Some(&self.rpc_bind_addr));
         if let Some(addr) = &self.rpc_public_addr

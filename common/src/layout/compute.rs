@@ -30,7 +30,10 @@ pub fn compute(
     }
     let mut problem = Problem::new(roles, parameters, bits);
     // A change that only switches coding on moves no rows.
-    if parameters.coding && previous.is_none_or(|old| old.parameters.coding || old.roles != *roles) {
+    if parameters.coding
+        && problem.redundancy == problem.copies
+        && previous.is_none_or(|old| old.parameters.coding || old.roles != *roles)
+    {
         problem.fill_zones_evenly();
     }
     let partition_size = problem

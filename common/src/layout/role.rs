@@ -16,6 +16,18 @@ pub struct Role {
     pub witness: bool,
 }
 
+impl Role {
+    /// The tag of a node that is one disk of a machine.
+    pub const DISK_TAG: &'static str = "disk";
+
+    /// Whether these roles are the disks of one machine. Each node is then a failure domain of its own.
+    pub fn are_disks_of_one_machine<'a>(roles: impl IntoIterator<Item = &'a Self>) -> bool {
+        let mut roles = roles.into_iter().peekable();
+        let Some(first) = roles.peek().copied() else { return false };
+        roles.all(|role| role.zone == first.zone && role.tags.iter().any(|tag| tag == Self::DISK_TAG))
+    }
+}
+
 /// In how many zones the copies of a partition must lie.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, schemars::JsonSchema)]
 #[serde(rename_all = "camelCase")]

@@ -29,6 +29,9 @@ pub(super) fn check(roles: &BTreeMap<NodeId, Role>, parameters: &Parameters) -> 
             }
         }
         (None, _) if !parameters.coding => return Ok(()),
+        (None, _) if copies == SHARE_HOLDERS && Role::are_disks_of_one_machine(roles.values()) => {
+            return Ok(());
+        }
         (None, _) if zones < SHARE_HOLDERS => return Err(LayoutError::CodingZones { found: zones }),
         (None, _) if copies != SHARE_HOLDERS => {
             return Err(LayoutError::CodingReplicationFactor { found: copies });
@@ -42,7 +45,7 @@ pub(super) fn check(roles: &BTreeMap<NodeId, Role>, parameters: &Parameters) -> 
 }
 
 /// Checks the shares of a layout whose sets are valid. Each node of a set is then in a zone of its own, so shares that survive
-/// the loss of any node also survive that of any zone.
+/// the loss of any node also survive that of any zone. The disks of one machine are the exception: they share a zone.
 pub(super) fn validate(
     roles: &BTreeMap<NodeId, Role>,
     parameters: &Parameters,

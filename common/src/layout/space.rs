@@ -27,6 +27,9 @@ impl Layout {
             *zones.entry(&role.zone).or_default() += u128::from(role.capacity);
         }
         let (total, largest) = (zones.values().sum::<u128>(), zones.values().copied().max().unwrap_or(0));
+        // In a single zone, the nodes are the failure domains.
+        let largest_node = self.roles.values().map(|role| u128::from(role.capacity)).max();
+        let largest = largest_node.filter(|_| zones.len() == 1 && self.parameters.coding).unwrap_or(largest);
         u64::try_from((total - largest).min(total * 2 / 3)).unwrap_or(u64::MAX)
     }
 

@@ -118,7 +118,7 @@ pub struct Config {
     /// Choose enough partitions for this many storage nodes; only before the first layout is applied
     #[arg(long, value_parser = value_parser!(u16).range(1..=i64::from(MAX_PLANNED_NODES)), value_name = "NODES", conflicts_with = "partition_bits")]
     plan_for: Option<u16>,
-    /// Allow the erasure-coded storage class, which needs three zones. It takes as little as half the space of three copies,
+    /// Allow the erasure-coded storage class, which needs three zones, or three disks of `init --redundant`. It takes as little as half the space of three copies,
     /// and survives one loss, not two
     #[arg(long, value_parser = parse_switch, value_name = "on|off")]
     coding: Option<bool>,

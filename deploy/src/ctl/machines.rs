@@ -344,7 +344,11 @@ fn show_removal(removed: &RemovedMachine) -> String {
     let mut text = match (removed.is_invitation, removed.keys.is_empty()) {
         (true, false) => format!("The invitation for {name} is cancelled.\n"),
         (true, true) => format!("The invitation for {name} was already cancelled.\n"),
-        (false, false) => format!("Machine {name} is removed. {}\n", exposure(removed)),
+        (false, false) => format!(
+            "Machine {name} is removed. {} Its recovery points no longer expire: its host can delete them with \
+             `hayloft storage release-points`.\n",
+            exposure(removed)
+        ),
         (false, true) => format!("Machine {name} was already removed.\n"),
     };
     if !removed.delivery.unconfirmed.is_empty() {

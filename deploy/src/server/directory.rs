@@ -1,6 +1,7 @@
 //! Checks and locks the server's directory. One that holds other data is left untouched.
 
 use anyhow::{Context as _, bail, ensure};
+use hayloft_storage::blocks::MARKER;
 use std::fs::{self, File, TryLockError};
 use std::io::{self, ErrorKind};
 use std::path::Path;
@@ -14,7 +15,7 @@ pub(super) fn lock(dir: &Path, data_dirs: &[std::path::PathBuf]) -> anyhow::Resu
     let dir_name = dir.display();
     ensure!(
         !dir.to_string_lossy().contains("...}"),
-        "{dir_name} is MinIO's notation for several disks: give one directory, and each further disk with --data"
+        "{dir_name} is MinIO's notation for several disks: give one directory, and each disk with --data; --redundant keeps copies on them"
     );
     let unusable = |error: io::Error| {
         let user = rustix::process::geteuid().as_raw();
@@ -29,6 +30,10 @@ pub(super) fn lock(dir: &Path, data_dirs: &[std::path::PathBuf]) -> anyhow::Resu
         }
     };
     refuse_minio(dir)?;
+    ensure!(
+        !dir.join(MARKER).exists(),
+        "{dir_name} is a Hayloft data directory. Keep its files: give it with --data, and another directory to the server"
+    );
     fs::create_dir_all(dir).map_err(unusable)?;
     if !dir.join("etc/hayloft").is_dir() {
         for entry in fs::read_dir(dir).map_err(unusable)? {
@@ -71,7 +76,9 @@ fn refuse_foreign(entry: &Path, data_dirs: &[std::path::PathBuf]) -> anyhow::Res
         return Ok(());
     }
     refuse_minio(entry)?;
-    let advice = if name == "meta" {
+    let advice = if entry.join(MARKER).exists() && !entry.with_file_name("meta").exists() {
+        "It holds Hayloft data. Keep its files, and give it with --data"
+    } else if entry.with_file_name("meta").exists() {
         "It may belong to a storage node with a shared secret: keep running that with `hayloft storage`"
     } else {
         "Choose an empty directory. Directories do not become buckets: name those in HAYLOFT_BUCKETS"

@@ -163,7 +163,7 @@ impl Server<'_> {
         }
     }
 
-    /// Creates or joins a cluster, unless that is done. Returns whether this is the first start.
+    /// Creates, joins or recovers a cluster, unless that is done. Returns whether this is the first start.
     async fn set_up(&self) -> anyhow::Result<bool> {
         let Installed { has_node, has_gateway, is_founding, .. } = self.settings.installed()?;
         let is_first_start = !has_node && !has_gateway;
@@ -172,6 +172,10 @@ impl Server<'_> {
             self.settings.refuse_token_of_another_cluster(token)?;
         }
         if has_gateway {
+            return Ok(false);
+        }
+        let key_file = options::variable("HAYLOFT_RECOVERY_KEY_FILE").map(Into::into);
+        if is_first_start && matches!(given, Ok(None)) && Box::pin(self.settings.recover(key_file)).await? {
             return Ok(false);
         }
         let token = match (given, &self.members) {

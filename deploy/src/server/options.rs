@@ -2,6 +2,7 @@
 
 use crate::setup::{self, Address, DEFAULT_RPC_PORT};
 use anyhow::{Context as _, anyhow};
+use clap::builder::BoolishValueParser;
 use clap::{Args, value_parser};
 use hayloft_common::config::{GatewayConfig, Secret, SecretError, StorageConfig, fields, read_secret_file};
 use std::io::ErrorKind;
@@ -56,9 +57,14 @@ pub struct Options {
     /// First start: space to offer, such as 500G [env: HAYLOFT_CAPACITY] [default: the free space]
     #[arg(long, value_name = "SIZE", value_parser = setup::parse_capacity)]
     capacity: Option<u64>,
-    /// First start: empty directory for blocks; repeat it for each disk [default: inside DIR]
+    /// First start: directory for blocks; repeat it for each disk. Data in it is kept, given a join token or the recovery key
+    /// [default: inside DIR]
     #[arg(long, value_name = "DIR")]
     data: Vec<PathBuf>,
+    /// First start: keep copies on different --data disks, so that a new cluster survives the loss of one [default: ask on a
+    /// terminal, otherwise no]
+    #[arg(long, value_name = "yes|no", num_args = 0..=1, require_equals = true, default_missing_value = "yes", value_parser = BoolishValueParser::new(), hide_possible_values = true)]
+    redundant: Option<bool>,
     /// First start: local IP address for other members [default: all interfaces]
     #[arg(long, value_name = "IP")]
     bind: Option<IpAddr>,
@@ -181,6 +187,7 @@ impl Options {
             zone: or_variable(self.zone.as_ref(), "HAYLOFT_ZONE", setup::parse_zone)?,
             address: or_variable(self.public_address.as_ref(), "HAYLOFT_PUBLIC_ADDRESS", str::parse)?,
             data: self.data.clone(),
+            redundant: self.redundant,
             capacity: or_variable(self.capacity.as_ref(), "HAYLOFT_CAPACITY", setup::parse_capacity)?,
             bind: self.bind,
             rpc_port: self.rpc_port,

@@ -100,7 +100,8 @@ async fn apply_bucket(client: &Client, bucket: &Bucket) -> anyhow::Result<()> {
     let name = &bucket.name;
     let declared_policy = policy(name, bucket.anonymous);
     let stored = info.settings.get("policy").and_then(|setting| setting["Policy"].as_str());
-    let stored = stored.and_then(|text| serde_json::from_str::<Value>(text).ok());
+    let stored =
+        stored.and_then(|text| serde_json::from_str::<Value>(text.trim_start_matches('\u{feff}')).ok());
     if let Some(actions) = stored.as_ref().map(anonymous_actions)
         && actions != declared_policy.as_ref().map(anonymous_actions).unwrap_or_default()
     {

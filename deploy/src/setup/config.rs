@@ -31,6 +31,9 @@ pub(super) fn path_line(key: &str, path: &Path) -> String {
 /// The values that go into a new `storage.toml`.
 pub(super) struct Storage<'a> {
     pub(super) data: &'a [PathBuf],
+    /// The node that uses each directory. Empty if the machine has one node.
+    pub(super) nodes: &'a [u8],
+    pub(super) is_witness: bool,
     pub(super) rpc: SocketAddr,
     pub(super) metrics: SocketAddr,
     pub(super) public_addr: Option<&'a str>,
@@ -43,10 +46,20 @@ impl Storage<'_> {
             Some(address) => format!("rpc_public_addr = {}", string(address)),
             None => format!("#rpc_public_addr = \"home.example.org:{}\"", self.rpc.port()),
         };
+        let data_dir = if self.nodes.is_empty() {
+            list(self.data.iter().map(|dir| dir.display()))
+        } else {
+            let entry = |(dir, node): (&PathBuf, &u8)| {
+                format!("    {{ {}, node = {node} }},", path_line("path", dir))
+            };
+            format!("[\n{}\n]", self.data.iter().zip(self.nodes).map(entry).collect::<Vec<_>>().join("\n"))
+        };
+        // Recovery points would fill a witness's spool.
+        let workers = if self.is_witness { "" } else { "\n[workers]\nrecovery_points = true\n" };
         [
             "# Storage node. You may edit this file. Every key: /usr/share/doc/hayloft/storage.example.toml",
             &path_line("metadata_dir", &paths.metadata_dir()),
-            &format!("data_dir = {}", list(self.data.iter().map(|dir| dir.display()))),
+            &format!("data_dir = {data_dir}"),
             &path_line("roster_file", &paths.roster(Kind::Storage)),
             "",
             &format!("rpc_bind_addr = {}", string(self.rpc)),
@@ -56,7 +69,7 @@ impl Storage<'_> {
             &format!("bootstrap_peers = {}", list(self.peers)),
             "",
             "[admin]",
-            &format!("api_bind_addr = {}\n", string(self.metrics)),
+            &format!("api_bind_addr = {}\n{workers}", string(self.metrics)),
         ]
         .join("\n")
     }
@@ -143,11 +156,23 @@ mod tests {
         replace_private(&paths.admin_token(), b"token").unwrap();
         let (data, peers) = ([paths.data_dir(), "/mnt/a\n[log]".into()], ["[fd00::1]:3901".to_owned()]);
         let (open, local) = ("[::]:1".parse().unwrap(), "127.0.0.1:2".parse().unwrap());
-        for public_addr in [None, Some("a.example:1")] {
-            let text =
-                Storage { data: &data, rpc: open, metrics: local, public_addr, peers: &peers }.text(&paths);
+        for (public_addr, nodes) in [(None, &[][..]), (Some("a.example:1"), &[1, 2])] {
+            let text = Storage {
+                data: &data,
+                nodes,
+                is_witness: false,
+                rpc: open,
+                metrics: local,
+                public_addr,
+                peers: &peers,
+            }
+            .text(&paths);
             let config = StorageConfig::parse(&text).unwrap();
             assert_eq!(config.rpc_public_addr.as_deref(), public_addr);
+            assert_eq!(
+                (config.nodes().len(), config.workers.recovery_points),
+                (nodes.len().max(1), Some(true))
+            );
             assert!(config.data_dir.iter().map(|dir| &dir.path).eq(&data));
         }
         let text = Gateway { zone: "\"\\", s3: open, admin: local, peers: &peers }.text(&paths);

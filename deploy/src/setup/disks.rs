@@ -1,12 +1,14 @@
 //! Checks the data directories of a new node and measures their free space, before a token or a recovery key is used.
 
-use super::files::{Files, User, failed, read_text};
+use super::adopt;
+use super::files::{Files, User, exists, failed, read_text};
 use super::options::MachineOptions;
 use super::outcome::Outcome;
-use super::paths::{self, Paths};
+use super::paths::{self, Kind, Paths};
 use super::services;
 use crate::ctl::round_down_to_three_digits;
 use hayloft_common::config::size::human_size;
+use hayloft_storage::adoption::UsedDisk;
 use rustix::fs::{Access, access, statvfs};
 use std::fs;
 use std::os::unix::fs::MetadataExt as _;
@@ -51,6 +53,10 @@ enum DiskError {
 /// The checked data directories of a node.
 pub(super) struct Disks {
     pub(super) dirs: Vec<PathBuf>,
+    /// The node that uses each directory. Empty if the machine has one node.
+    pub(super) nodes: Vec<u8>,
+    /// The directories that hold a node's data already.
+    pub(super) used: Vec<UsedDisk>,
     pub(super) capacity: u64,
 }
 
@@ -81,34 +87,34 @@ pub(super) fn check(
     files: &Files,
     outcome: &mut Outcome,
 ) -> anyhow::Result<Disks> {
-    let mut dirs = options.data.iter().map(|dir| paths::absolute(dir)).collect::<anyhow::Result<Vec<_>>>()?;
-    if dirs.is_empty() {
-        dirs.push(paths.data_dir());
-    }
+    let dirs = data_dirs(paths, options)?;
     let (root, metadata) =
         (ResolvedDir::of(paths.prefix().to_owned())?, ResolvedDir::of(paths.metadata_dir())?);
     let unmounted = unmounted(&read_text(&paths.at("etc/fstab"))?.unwrap_or_default(), &root.real)?;
     let is_sandboxed = services::is_systemd_running(paths) && !options.no_start;
     let (mut checked, mut warnings, mut free) = (Vec::<ResolvedDir>::new(), Vec::new(), 0_u64);
+    let place = Placement { root: &root.real, unmounted, is_sandboxed, user: files.service_user() };
+    if paths.meta.is_some() {
+        place.check(&metadata)?;
+        check_directory(&metadata, paths, exists(&paths.key(Kind::Storage))?)?;
+    }
+    let mut used = Vec::new();
     for dir in &dirs {
         let data_dir = ResolvedDir::of(dir.clone())?;
         let is_below = |area: &&str| data_dir.real.starts_with(root.real.join(area));
-        if let Some(mount) = unmounted.iter().find(|mount| data_dir.real.starts_with(mount)) {
-            anyhow::bail!(DiskError::NotMounted { dir: dir.clone(), mount: mount.clone() });
-        }
-        if let Some(area) = SANDBOXED.into_iter().find(is_below).filter(|_| is_sandboxed) {
-            anyhow::bail!(DiskError::Sandboxed { dir: dir.clone(), area });
-        }
+        place.check(&data_dir)?;
         let overlaps = |other: &&ResolvedDir| {
             other.real.starts_with(&data_dir.real) || data_dir.real.starts_with(&other.real)
         };
         if let Some(other) = checked.iter().chain([&metadata]).find(overlaps) {
             anyhow::bail!(DiskError::Overlap(other.dir.clone(), dir.clone()));
         }
-        check_directory(&data_dir, paths)?;
-        if let Some(user) = files.service_user() {
-            check_reachable(&data_dir, &root.real, user)?;
+        let found = adopt::inspect(dir, &used)?;
+        check_directory(&data_dir, paths, found.is_some())?;
+        if found.is_some() {
+            free = free.saturating_add(stored_bytes(dir).map_err(failed("measure", dir))?);
         }
+        used.extend(found);
         if MOUNT_DIRS.iter().any(is_below) && data_dir.device == root.device {
             warnings.push(format!(
                 "{} is on the root file system, so its disk may not be mounted",
@@ -120,8 +126,7 @@ pub(super) fn check(
             warnings
                 .push(format!("{first} and {second} are on one file system, so a disk may not be mounted"));
         } else {
-            let space = statvfs(&data_dir.existing).map_err(|error| failed("measure", dir)(error.into()))?;
-            free = free.saturating_add(space.f_bavail.saturating_mul(space.f_frsize));
+            free = free.saturating_add(free_bytes(&data_dir.existing)?);
         }
         checked.push(data_dir);
     }
@@ -137,15 +142,66 @@ pub(super) fn check(
             human_size(free)
         ));
     }
-    Ok(Disks { dirs, capacity })
+    Ok(Disks { dirs, nodes: Vec::new(), used, capacity })
 }
 
-fn check_directory(data_dir: &ResolvedDir, paths: &Paths) -> anyhow::Result<()> {
+/// The directories of `--data`, or else the default one.
+pub(super) fn data_dirs(paths: &Paths, options: &MachineOptions) -> anyhow::Result<Vec<PathBuf>> {
+    if options.data.is_empty() {
+        return Ok(vec![paths.data_dir()]);
+    }
+    options.data.iter().map(|dir| paths::absolute(dir)).collect()
+}
+
+pub(super) fn free_bytes(dir: &Path) -> anyhow::Result<u64> {
+    let space = statvfs(dir).map_err(|error| failed("measure", dir)(error.into()))?;
+    Ok(space.f_bavail.saturating_mul(space.f_frsize))
+}
+
+/// The size of the files below `dir`. On an adopted disk, it counts towards the capacity.
+fn stored_bytes(dir: &Path) -> std::io::Result<u64> {
+    let mut sum = 0_u64;
+    for entry in fs::read_dir(dir)? {
+        let entry = entry?;
+        let found = entry.metadata()?;
+        let is_data_dir = found.is_dir() && entry.file_name() != "lost+found";
+        sum = sum.saturating_add(if is_data_dir { stored_bytes(&entry.path())? } else { found.len() });
+    }
+    Ok(sum)
+}
+
+/// What decides whether the storage node can reach a directory.
+struct Placement<'a> {
+    root: &'a Path,
+    unmounted: Vec<PathBuf>,
+    is_sandboxed: bool,
+    user: Option<User>,
+}
+
+impl Placement<'_> {
+    fn check(&self, resolved: &ResolvedDir) -> anyhow::Result<()> {
+        let ResolvedDir { dir, real, .. } = resolved;
+        if let Some(mount) = self.unmounted.iter().find(|mount| real.starts_with(mount)) {
+            anyhow::bail!(DiskError::NotMounted { dir: dir.clone(), mount: mount.clone() });
+        }
+        if let Some(area) =
+            SANDBOXED.into_iter().find(|area| self.is_sandboxed && real.starts_with(self.root.join(area)))
+        {
+            anyhow::bail!(DiskError::Sandboxed { dir: dir.clone(), area });
+        }
+        self.user.map_or(Ok(()), |user| check_reachable(resolved, self.root, user))
+    }
+}
+
+fn check_directory(data_dir: &ResolvedDir, paths: &Paths, is_ours: bool) -> anyhow::Result<()> {
     let dir = &data_dir.dir;
     if data_dir.real == data_dir.existing {
         for entry in fs::read_dir(dir).map_err(failed("list", dir))? {
             let entry = entry.map_err(failed("list", dir))?.file_name();
-            anyhow::ensure!(entry == "lost+found", DiskError::NotEmpty { dir: dir.clone(), entry });
+            anyhow::ensure!(
+                is_ours || entry == "lost+found",
+                DiskError::NotEmpty { dir: dir.clone(), entry }
+            );
         }
     } else if data_dir.real.parent() != Some(&data_dir.existing) && dir.parent() != Some(&paths.storage_dir())
     {

@@ -8,7 +8,7 @@ use hayloft_common::file::replace_with;
 use rustix::fs::{FlockOperation, flock};
 use std::fs::{self, DirBuilder, File, Permissions};
 use std::io;
-use std::os::unix::fs::{DirBuilderExt as _, MetadataExt as _, PermissionsExt as _, chown, fchown};
+use std::os::unix::fs::{DirBuilderExt as _, MetadataExt as _, PermissionsExt as _, chown, fchown, lchown};
 use std::path::{Path, PathBuf};
 
 /// The user and group of the systemd units.
@@ -131,7 +131,27 @@ impl Files {
         chown(dir, Some(uid), Some(gid)).map_err(failed("give the user hayloft the directory", dir))
     }
 
-    fn create_parents(&mut self, dir: &Path) -> Result<(), FileError> {
+    /// Makes the services the owner of all that a directory holds, because their user ID differs between installations. Symbolic links are skipped, so
+    /// that a disk from elsewhere cannot give them other files.
+    pub(super) fn own_contents(&self, dir: &Path) -> Result<(), FileError> {
+        let Some(User { uid, gid }) = self.service_user else { return Ok(()) };
+        for entry in fs::read_dir(dir).map_err(failed("list", dir))? {
+            let path = entry.map_err(failed("list", dir))?.path();
+            let found = path.symlink_metadata().map_err(failed("access", &path))?;
+            if found.is_symlink() || path.ends_with("lost+found") {
+                continue;
+            }
+            if found.is_dir() {
+                self.own_contents(&path)?;
+            }
+            if found.uid() != uid {
+                lchown(&path, Some(uid), Some(gid)).map_err(failed("give the user hayloft", &path))?;
+            }
+        }
+        Ok(())
+    }
+
+    pub(super) fn create_parents(&mut self, dir: &Path) -> Result<(), FileError> {
         let missing: Vec<&Path> = dir.ancestors().skip(1).take_while(|parent| !parent.exists()).collect();
         missing.into_iter().rev().try_for_each(|parent| self.create_dir(parent, 0o755))
     }

@@ -6,7 +6,7 @@ use super::machine::Machine;
 use super::options::InitOptions;
 use super::outcome::Outcome;
 use super::services;
-use super::{local_api, names, network, new_key};
+use super::{adopt, local_api, names, network, new_key, redundant};
 use crate::client::Client;
 use crate::ctl::Connection;
 use crate::recovery_key;
@@ -46,9 +46,9 @@ pub(super) async fn run(options: &InitOptions) -> anyhow::Result<Outcome> {
     }
     files::remove(&installer.machine.paths.unfinished_cluster())?;
     let is_applied = if let Some(layout) = FirstLayout::pending(options, &installer.machine)? {
-        installer.outcome.capacity = layout.role.capacity;
-        if let Some(capacity) = layout.role.capacity.filter(|_| !is_new) {
-            save_pending(&mut installer, &pending_text(capacity, layout.plan_for))?;
+        installer.outcome.capacity = Some(layout.capacity);
+        if !is_new {
+            save_pending(&mut installer, &pending_text(layout.capacity, layout.plan_for))?;
         }
         start_with_layout(options, &mut installer, &layout, is_new).await?
     } else {
@@ -90,10 +90,16 @@ fn check_founder(options: &InitOptions, installer: &Installer<'_>) -> anyhow::Re
 
 pub(super) fn create(options: &InitOptions, installer: &mut Installer<'_>) -> anyhow::Result<()> {
     let address = installer.address();
-    let plan = installer.plan(BOTH, &[])?;
-    let roster = if let Some(roster) = installer.machine.roster.clone() {
+    let mut plan = installer.plan(BOTH, &[])?;
+    adopt::refuse_for_new_cluster(plan.used_disks())?;
+    let mut numbers = Vec::new();
+    if let Some(disks) = &mut plan.disks {
+        numbers = redundant::choose(options.redundant, disks.dirs.len(), installer)?;
+        disks.nodes.clone_from(&numbers);
+    }
+    let saved = if let Some(roster) = installer.machine.roster.clone() {
         installer.make_keys(&plan)?;
-        roster
+        SavedRoster { roster, addresses: Addresses::new() }
     } else {
         let (key, keys) = new_keys(options.recovery_key_file.as_deref(), installer, &plan)?;
         let capacity = plan.capacity().context("the storage node has a configuration, but no roster")?;
@@ -102,20 +108,24 @@ pub(super) fn create(options: &InitOptions, installer: &mut Installer<'_>) -> an
         installer.files.write(&pending, text.as_bytes(), Access::State)?;
         let name = options.name.clone().unwrap_or_else(names::of_this_host);
         let zone = options.zone.clone().unwrap_or_else(|| name.clone());
-        let add =
-            Statement::Add(Grant { name, zone, storage: true, gateway: true, witness: false }, keys.public());
-        let roster = Roster::new(key.authority())
-            .signed(&add, &key.root_key())?
-            .signed(&Statement::RetireSecret, &key.root_key())?;
-        if options.no_encryption {
-            roster
-        } else {
-            roster.with_new_key(&key, FIRST_GENERATION, &*Env::real().entropy)?
+        let grant = Grant { name, zone, storage: true, gateway: true, witness: false };
+        let mut keys = keys.public();
+        if !numbers.is_empty() {
+            keys.node = Some(key.disk_node_key(1)?.id());
         }
+        let roster = Roster::new(key.authority())
+            .signed(&Statement::Add(grant.clone(), keys), &key.root_key())?
+            .signed(&Statement::RetireSecret, &key.root_key())?;
+        let mut roster = redundant::enrol(roster, &grant, &numbers, &key)?;
+        if !options.no_encryption {
+            roster = roster.with_new_key(&key, FIRST_GENERATION, &*Env::real().entropy)?;
+        }
+        let saved = SavedRoster { roster, addresses: Addresses::new() };
+        redundant::write_nodes(installer, &numbers, &key, &saved)?;
+        saved
     };
-    let member = installer.machine.node.id().and_then(|id| roster.member(id));
+    let member = installer.machine.node.id().and_then(|id| saved.roster.member(id));
     let zone = member.context("the storage node's key is not in its roster")?.zone.clone();
-    let saved = SavedRoster { roster, addresses: Addresses::new() };
     installer
         .write(&plan, &Membership { saved: &saved, zone: &zone, public_addr: address.as_deref(), peers: &[] })
 }
@@ -167,8 +177,8 @@ fn save_pending(installer: &mut Installer<'_>, text: &str) -> anyhow::Result<()>
 /// The layout of a cluster that has this machine alone.
 pub(super) struct FirstLayout {
     client: Client,
-    node: NodeId,
-    role: NodeRole,
+    roles: Vec<(NodeId, NodeRole)>,
+    capacity: u64,
     plan_for: Option<u16>,
 }
 
@@ -176,16 +186,18 @@ impl FirstLayout {
     /// Applies this layout, unless the cluster already has one.
     pub(super) async fn apply(&self, client: &Client) -> anyhow::Result<()> {
         let status = client.status().await?;
-        let is_up = status.nodes.iter().any(|node| node.id == self.node && node.is_up);
+        let is_up =
+            self.roles.iter().all(|(id, _)| status.nodes.iter().any(|node| node.id == *id && node.is_up));
         anyhow::ensure!(is_up, "the storage node is not up");
         if status.layout_version == 0 {
             let parameters = LayoutParameters {
                 zone_redundancy: Some(ZoneRedundancy::Maximum),
-                replication_factor: Some(1),
+                replication_factor: Some(redundant::copies(self.roles.len())),
                 partition_bits: self.plan_for.map(usize::from).map(partition_bits_for),
                 coding: None,
             };
-            let roles = vec![RoleChange::Assign { id: self.node, role: self.role.clone() }];
+            let roles =
+                self.roles.iter().cloned().map(|(id, role)| RoleChange::Assign { id, role }).collect();
             let update = UpdateClusterLayout { roles, parameters: Some(parameters) };
             client.post(Endpoint::UpdateClusterLayout, &[], &update).await?;
             client.post(Endpoint::ApplyClusterLayout, &[], &ApplyClusterLayout { version: 1 }).await?;
@@ -203,10 +215,9 @@ impl FirstLayout {
         let plan_for = plan_for.with_context(|| format!("{} is damaged: give --plan-for", file.display()))?;
         let node = machine.roster.as_ref().zip(machine.node.id()).and_then(|(roster, id)| roster.member(id));
         let (config, node) = machine.gateway.config.as_ref().zip(node).context("a daemon is not set up")?;
-        let role =
-            NodeRole { zone: node.zone.clone(), capacity: Some(capacity), tags: Vec::new(), witness: false };
+        let roles = redundant::roles(machine, &node.zone, capacity)?;
         let client = local_api::gateway(config, &Connection::default())?;
-        Ok(Some(Self { client, node: node.id, role, plan_for }))
+        Ok(Some(Self { client, roles, capacity, plan_for }))
     }
 }
 
@@ -280,7 +291,13 @@ fn describe(options: &InitOptions, installer: &mut Installer<'_>, is_applied: bo
     ));
     describe_encryption(options, outcome);
     new_key::advise(options.recovery_key_file.as_deref(), outcome);
-    if let Some(capacity) = outcome.capacity.filter(|_| is_applied) {
+    let redundancy = redundant::summary(machine);
+    if options.redundant.is_some_and(|is_wanted| is_wanted != redundancy.is_some()) {
+        outcome.warn("--redundant is ignored, because the machine is set up already".into());
+    }
+    if let Some(text) = redundancy.filter(|_| outcome.capacity.is_some()) {
+        outcome.add_line(text);
+    } else if let Some(capacity) = outcome.capacity.filter(|_| is_applied) {
         outcome.add_line(format!(
             "The cluster is running, with {} and one copy of its data.",
             human_size(capacity)

@@ -7,13 +7,14 @@ use super::machine::Machine;
 use super::network;
 use super::options::{MachineOptions, Ports};
 use super::outcome::Outcome;
-use super::paths::{self, Kind, Paths};
+use super::paths::{self, Kind, NODE_KEY, Paths};
 use super::services::{self, Started};
 use hayloft_common::config::read_secret_file;
 use hayloft_common::env::Env;
 use hayloft_proto::roster::file::SavedRoster;
 use hayloft_proto::roster::identity::Identity;
 use hayloft_proto::roster::{MachineKeys, SigningKey};
+use hayloft_storage::adoption::UsedDisk;
 
 /// Which daemons a command sets up.
 #[derive(Clone, Copy)]
@@ -26,11 +27,17 @@ pub(super) struct Daemons {
 pub(super) struct Plan {
     daemons: Daemons,
     /// `Some` only if this run sets up the storage node.
-    disks: Option<Disks>,
+    pub(super) disks: Option<Disks>,
+    pub(super) is_witness: bool,
     sets_up_gateway: bool,
 }
 
 impl Plan {
+    /// The data directories that hold a node's data already.
+    pub(super) fn used_disks(&self) -> &[UsedDisk] {
+        self.disks.as_ref().map_or(&[], |disks| &disks.used)
+    }
+
     /// `Some` only if this run sets up the storage node.
     pub(super) fn capacity(&self) -> Option<u64> {
         self.disks.as_ref().map(|disks| disks.capacity)
@@ -72,7 +79,8 @@ pub(super) struct Installer<'a> {
 impl<'a> Installer<'a> {
     /// Locks and reads the machine.
     pub(super) fn open(options: &'a MachineOptions) -> anyhow::Result<Self> {
-        let paths = Paths::new(&options.prefix)?;
+        let mut paths = Paths::new(&options.prefix)?;
+        paths.meta = options.meta.as_deref().map(paths::absolute).transpose()?;
         let files = Files::lock(&paths)?;
         let machine = Machine::read(paths)?;
         Ok(Self { options, ports: Ports::new(options), files, machine, outcome: Outcome::default() })
@@ -106,7 +114,7 @@ impl<'a> Installer<'a> {
             }
         }
         network::check_free(&listeners)?;
-        Ok(Plan { daemons, disks, sets_up_gateway })
+        Ok(Plan { daemons, disks, is_witness: false, sets_up_gateway })
     }
 
     /// Creates the directories, and the keys that are missing. They are durable when it returns.
@@ -130,15 +138,50 @@ impl<'a> Installer<'a> {
         })
     }
 
+    /// Writes the key of one of the machine's nodes, and its roster unless [`Self::write`] does that.
+    pub(super) fn write_node(
+        &mut self,
+        number: u8,
+        key: Identity,
+        saved: &SavedRoster,
+    ) -> anyhow::Result<()> {
+        let dir = self.machine.paths.node_dir(number);
+        self.files.state_dir(&dir)?;
+        self.files.write(&dir.join(NODE_KEY), key.to_pem().as_bytes(), Access::State)?;
+        if number == 1 {
+            self.machine.node.key = Some(key);
+        } else {
+            self.files.write(&dir.join("roster"), &saved.encode(), Access::State)?;
+        }
+        Ok(())
+    }
+
     /// Writes the rosters, then the configuration, whose presence says that a daemon is set up.
     pub(super) fn write(&mut self, plan: &Plan, membership: &Membership<'_>) -> anyhow::Result<()> {
         let (Machine { paths, node, .. }, files, ports) = (&self.machine, &mut self.files, self.ports);
         let Membership { saved, zone, public_addr, peers } = *membership;
         let mut texts = Vec::new();
         let mut node_bind = node.config.as_ref().map(|config| config.rpc_bind_addr.clone());
-        if let Some(Disks { dirs, .. }) = &plan.disks {
-            let storage =
-                config::Storage { data: dirs, rpc: ports.rpc, metrics: ports.metrics, public_addr, peers };
+        if let Some(Disks { dirs, nodes, used, .. }) = &plan.disks {
+            services::require_metadata_mount(paths, files)?;
+            files.own_contents(&paths.metadata_dir())?;
+            for disk in used {
+                // The marker will name the node's key, so that must outlast a failure.
+                files.keep();
+                if let Some(id) = node.id().filter(|_| nodes.is_empty()) {
+                    disk.assign_to(id)?;
+                }
+                files.own_contents(&disk.path)?;
+            }
+            let storage = config::Storage {
+                data: dirs,
+                nodes,
+                is_witness: plan.is_witness,
+                rpc: ports.rpc,
+                metrics: ports.metrics,
+                public_addr,
+                peers,
+            };
             texts.push((Kind::Storage, storage.text(paths)));
             node_bind = Some(ports.rpc.to_string());
         }
@@ -197,6 +240,16 @@ impl<'a> Installer<'a> {
             self.options.data.iter().map(|dir| paths::absolute(dir)).collect::<anyhow::Result<Vec<_>>>()?;
         if dirs.iter().any(|dir| config.data_dir.iter().all(|known| known.path != *dir)) {
             ignored.push(("--data", "data_dir"));
+        }
+        if self
+            .options
+            .meta
+            .as_deref()
+            .map(paths::absolute)
+            .transpose()?
+            .is_some_and(|dir| dir != config.metadata_dir)
+        {
+            self.outcome.warn(format!("--meta is ignored, because the node is set up already: stop it, move {}, and change `metadata_dir` and `roster_file` in {}", config.metadata_dir.display(), file.display()));
         }
         for (option, key) in ignored {
             self.outcome.warn(format!(

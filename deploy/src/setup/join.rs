@@ -1,5 +1,6 @@
 //! `hayloft join`: makes this machine a member with an invitation's token.
 
+use super::adopt;
 use super::files::{self, failed};
 use super::install::{Daemons, Installer, Membership};
 use super::local_api;
@@ -19,6 +20,7 @@ use hayloft_proto::roster::identity::Identity;
 use hayloft_proto::roster::{Entry, Grant, InvitationState, MemberRole, Roster, Statement, Token};
 use hayloft_proto::transport::join::{Applicant, Application, JoinError, JoinRefusal, Offer};
 use hayloft_proto::transport::secure::tls::TlsSecure;
+use hayloft_storage::adoption::UsedDisk;
 use std::collections::BTreeSet;
 use std::io::Read as _;
 use std::net::SocketAddr;
@@ -30,10 +32,11 @@ const TOKEN_VARIABLE: &str = "HAYLOFT_JOIN_TOKEN";
 const MAX_TOKEN_FILE: u64 = 16 << 10;
 const CONTACT_TIMEOUT: Duration = Duration::from_secs(20);
 
-/// The result of the RPC port's reachability test.
-struct Reachability {
+/// A node that was set up: the result of its RPC port's reachability test, and the disks that it adopted.
+struct NewNode {
     verified: Option<String>,
     lan: Option<SocketAddr>,
+    adopted: Vec<UsedDisk>,
 }
 
 pub(super) async fn run(options: &JoinOptions) -> anyhow::Result<Outcome> {
@@ -53,7 +56,7 @@ pub(super) async fn run(options: &JoinOptions) -> anyhow::Result<Outcome> {
         return Err(explain(JoinRefusal::Removed.into(), options, machine));
     }
     let (is_new, invitation) = (!has_joined(machine, &token), token.key().id());
-    let reachability = if is_new { admit(options, &mut installer, token).await? } else { None };
+    let new_node = if is_new { admit(options, &mut installer, token).await? } else { None };
     if installer.start().await? == Started::Yes && is_new {
         await_contact(&mut installer).await?;
     }
@@ -64,7 +67,7 @@ pub(super) async fn run(options: &JoinOptions) -> anyhow::Result<Outcome> {
         let Grant { name, zone, witness, .. } = invited.invitation.grant.clone();
         (installer.outcome.name, installer.outcome.zone, is_witness) = (name, zone, witness);
     }
-    describe(&mut installer, reachability, is_new, is_witness);
+    describe(&mut installer, new_node, is_new, is_witness);
     Ok(installer.outcome)
 }
 
@@ -108,13 +111,16 @@ async fn admit(
     options: &JoinOptions,
     installer: &mut Installer<'_>,
     token: Token,
-) -> anyhow::Result<Option<Reachability>> {
+) -> anyhow::Result<Option<NewNode>> {
     let (env, peers) = (Env::real(), token.addresses.clone());
     let applicant =
         Applicant { env: env.clone(), secure: Arc::new(TlsSecure::new(&Identity::generate()?)?), token };
     let offer = applicant.inspect().await?;
     let grant = &offer.invitation.grant;
-    let plan = installer.plan(daemons(options, &offer, &installer.machine)?, &peers)?;
+    let mut plan = installer.plan(daemons(options, &offer, &installer.machine)?, &peers)?;
+    plan.is_witness = grant.witness;
+    adopt::check_cluster(plan.used_disks(), offer.authority.cluster)?;
+    adopt::read_mirrors(plan.used_disks(), &mut installer.outcome);
     let (address, bind) = (installer.address(), installer.ports.rpc);
     let keys = installer.make_keys(&plan)?;
     let observed = offer.observed.parse::<SocketAddr>().ok();
@@ -155,7 +161,7 @@ async fn admit(
     let membership = Membership { saved: &joined.saved, zone: &grant.zone, public_addr, peers: &peers };
     installer.write(&plan, &membership)?;
     installer.outcome.capacity = capacity;
-    Ok(plan.capacity().map(|_| Reachability { verified, lan }))
+    Ok(plan.capacity().map(|_| NewNode { verified, lan, adopted: plan.used_disks().to_vec() }))
 }
 
 /// Selects the daemons to set up. When an interrupted join is resumed, selects those that the cluster already admitted.
@@ -216,20 +222,15 @@ async fn await_contact(installer: &mut Installer<'_>) -> anyhow::Result<()> {
     Ok(())
 }
 
-fn describe(
-    installer: &mut Installer<'_>,
-    reachability: Option<Reachability>,
-    is_new: bool,
-    is_witness: bool,
-) {
+fn describe(installer: &mut Installer<'_>, new_node: Option<NewNode>, is_new: bool, is_witness: bool) {
     let verb = if is_new { "Joined" } else { "Already joined" };
     let outcome = &mut installer.outcome;
     outcome.add_line(format!(
         "{verb} cluster {} as {}, in zone {}.",
         outcome.cluster_id, outcome.name, outcome.zone
     ));
-    if let Some(reachability) = reachability {
-        describe_reachability(installer, &reachability);
+    if let Some(new_node) = &new_node {
+        describe_reachability(installer, new_node);
     }
     let Installer { machine, outcome, .. } = installer;
     if let Some(size) = outcome.capacity.map(human_size) {
@@ -276,6 +277,8 @@ fn describe(
         );
     }
     if let (Some(roster), Some(_)) = (&machine.roster, outcome.capacity) {
+        let adopted = new_node.map(|node| node.adopted).unwrap_or_default();
+        adopt::describe(&adopted, roster, machine.node.id(), outcome);
         let (text, command) = next_step(roster, &outcome.zone, is_witness);
         outcome.next(text, &[command.into()]);
     }
@@ -286,13 +289,13 @@ fn was_converted(roster: &Roster) -> bool {
     statements.any(|statement| matches!(statement, Statement::NewKey(new) if new.state.oldest == PLAINTEXT))
 }
 
-fn describe_reachability(installer: &mut Installer<'_>, reachability: &Reachability) {
+fn describe_reachability(installer: &mut Installer<'_>, new_node: &NewNode) {
     let (given, port) = (installer.address(), installer.ports.rpc.port());
     let (file, outcome) = (installer.machine.paths.config(Kind::Storage), &mut installer.outcome);
-    let here = reachability.lan.map_or("this machine".into(), |lan| lan.ip().to_string());
-    outcome.reachable = Some(reachability.verified.is_some());
+    let here = new_node.lan.map_or("this machine".into(), |lan| lan.ip().to_string());
+    outcome.reachable = Some(new_node.verified.is_some());
     let is_bridge = outcome.capacity.is_none();
-    match (&reachability.verified, given) {
+    match (&new_node.verified, given) {
         (Some(address), _) if is_bridge && network::is_private(address) => outcome.warn(format!(
             "this bridge is reachable at {address}, which other sites cannot dial: set rpc_public_addr in {} to its public \
              address, and restart the node",
@@ -319,7 +322,7 @@ fn describe_reachability(installer: &mut Installer<'_>, reachability: &Reachabil
             ));
         }
     }
-    if is_bridge && reachability.verified.is_none() {
+    if is_bridge && new_node.verified.is_none() {
         outcome.warn(format!(
             "a bridge is useful only if the other members can connect to it: open TCP port {port}"
         ));

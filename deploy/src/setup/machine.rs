@@ -24,7 +24,7 @@ enum MachineError {
     UsesSecret { found: PathBuf, start_over: String },
     #[error(
         "this machine was set up before, but {} is missing. Check that its disk is mounted, or restore it from a backup. If it is lost, \
-         the machine needs an invitation under a new name: see \"Disaster recovery\" in the manual. {start_over}",
+         the machine needs `hayloft recover`, or an invitation under a new name: see \"Disaster recovery\" in the manual. {start_over}",
         missing.display()
     )]
     Incomplete { missing: PathBuf, start_over: String },
@@ -63,8 +63,9 @@ pub(super) struct Machine {
 }
 
 impl Machine {
-    pub(super) fn read(paths: Paths) -> anyhow::Result<Self> {
+    pub(super) fn read(mut paths: Paths) -> anyhow::Result<Self> {
         let (node, gateway) = (read_node(&paths)?, read_gateway(&paths)?);
+        paths.meta = node.config.as_ref().map(|config| config.metadata_dir.clone()).or(paths.meta);
         let roster = match (&node.saved, &gateway.saved) {
             (Some(first), Some(second)) => {
                 let merged = first.roster.merged(&second.roster.encode());
@@ -127,24 +128,18 @@ impl Machine {
     }
 
     pub(super) fn start_over(&self) -> String {
-        let metadata_dir = self.node.config.as_ref().map(|config| config.metadata_dir.clone());
-        advice_to_move(&self.paths, metadata_dir)
+        start_over(&self.paths)
     }
 }
 
-fn start_over(paths: &Paths) -> String {
-    advice_to_move(paths, None)
-}
-
 /// How to make this a new machine without deleting anything.
-fn advice_to_move(paths: &Paths, metadata_dir: Option<PathBuf>) -> String {
+fn start_over(paths: &Paths) -> String {
     let mut all = vec![paths.config(Kind::Storage), paths.config(Kind::Gateway), paths.metadata_dir()];
-    all.extend(metadata_dir.filter(|dir| *dir != paths.metadata_dir()));
     all.extend([paths.data_dir(), paths.gateway_dir()]);
     let moves: Vec<String> = all.into_iter().filter(|path| path.exists()).map(move_aside).collect();
     format!(
-        "To set it up as a new machine instead, stop its services, move its files aside, and repeat this command with empty \
-         data directories. This deletes nothing:\n{}",
+        "To set it up as a new machine instead, stop its services, move its files aside, and repeat this command. `join` and \
+         `recover` can reuse a data directory of their cluster: give it with --data. This deletes nothing:\n{}",
         moves.join("\n")
     )
 }
@@ -166,13 +161,16 @@ fn parse<C>(
     parse(text).map_err(|problems| ConfigError { path: paths.config(kind), problems })
 }
 
-fn load_key(path: PathBuf) -> anyhow::Result<Option<Identity>> {
+pub(super) fn load_key(path: PathBuf) -> anyhow::Result<Option<Identity>> {
     Ok(exists(&path)?.then(|| Identity::load(&path)).transpose()?)
 }
 
 fn read_node(paths: &Paths) -> anyhow::Result<Daemon<StorageConfig>> {
     let (file, database) = (paths.config(Kind::Storage), paths.metadata_dir().join("db"));
-    let has_data = exists(&database)?;
+    // A directory that `--meta` names may have outlived the system disk, and with it the configuration.
+    let has_survived =
+        paths.meta.is_some() && exists(&paths.roster(Kind::Storage))? && exists(&paths.key(Kind::Storage))?;
+    let has_data = exists(&database)? && !has_survived;
     let start_over = start_over(paths);
     // A node with data needs its configuration, even if that is the package's.
     let Some(text) = read_text(&file)?.filter(|text| has_data || !is_packaged(Kind::Storage, text)) else {

@@ -5,6 +5,7 @@
 //! never replaces a configuration that somebody has edited.
 
 mod add_peer;
+mod adopt;
 mod config;
 mod convert;
 mod disks;
@@ -21,6 +22,8 @@ mod options;
 mod outcome;
 mod paths;
 mod recover;
+mod redundant;
+mod reinstall;
 mod services;
 mod survivors;
 pub(crate) mod unattended;
@@ -49,8 +52,9 @@ pub enum Command {
         Examples:\n  sudo hayloft join hl1-... --data /mnt/disk1/hayloft --data /mnt/disk2/hayloft\n  \
         sudo hayloft join --token-file token.txt --address lyon.example.org --json")]
     Join(options::JoinOptions),
-    /// Make this machine a gateway of a cluster that has lost all its gateways; needs the recovery key
+    /// Bring a reinstalled machine back from its data disks, or give a cluster that has lost all its gateways a new one; needs the recovery key
     #[command(after_help = "Examples:\n  sudo hayloft recover --address paris.example.org --zone paris\n  \
+        sudo hayloft recover --address paris.example.org --data /mnt/disk1/hayloft\n  \
         sudo hayloft recover --no-storage --peer lyon.example.org:3901")]
     Recover(options::RecoverOptions),
     /// Make this machine dial another storage node, such as when the only one that it knew is lost, and restart its daemons

@@ -2,6 +2,7 @@
 
 use super::names;
 use super::network::{self, Address, DEFAULT_RPC_PORT};
+use clap::builder::BoolishValueParser;
 use clap::{Args, value_parser};
 use hayloft_common::config::Secret;
 use hayloft_common::config::size::parse_size;
@@ -20,9 +21,13 @@ pub(super) struct MachineOptions {
     /// DNS name or IP address at which other sites reach this machine; the default port is that of --rpc-port
     #[arg(long, value_name = "HOST[:PORT]")]
     pub(super) address: Option<Address>,
-    /// Empty directory for blocks; repeat it for each disk [default: /var/lib/hayloft/data]
+    /// Directory for blocks; repeat it for each disk. `join` and `recover` keep the data of the same cluster in it
+    /// [default: /var/lib/hayloft/data]
     #[arg(long, value_name = "DIR")]
     pub(super) data: Vec<PathBuf>,
+    /// Directory for the metadata and the node's key, preferably on an SSD [default: /var/lib/hayloft/meta]
+    #[arg(long, value_name = "DIR")]
+    pub(super) meta: Option<PathBuf>,
     /// Space to offer to the cluster, such as 500G or 2TiB [default: the free space on the data disks]. For a witness, the size
     /// of its spool [default: half of that]
     #[arg(long, value_name = "SIZE", value_parser = parse_capacity)]
@@ -88,13 +93,16 @@ pub struct InitOptions {
     /// Store data unencrypted, so that equal data is stored once and the recovery key is not needed to read it
     #[arg(long)]
     pub(super) no_encryption: bool,
+    /// Keep copies on different --data disks, so that the data survives the loss of one [default: ask on a terminal, otherwise no]
+    #[arg(long, value_name = "yes|no", num_args = 0..=1, default_missing_value = "yes", value_parser = BoolishValueParser::new(), hide_possible_values = true)]
+    pub(super) redundant: Option<bool>,
     /// Choose enough partitions for this many storage nodes; their number cannot be changed later [default: 64]
     #[arg(long, value_parser = value_parser!(u16).range(1..=i64::from(MAX_PLANNED_NODES)), value_name = "NODES")]
     pub(super) plan_for: Option<u16>,
     /// Convert a running cluster from rpc_secret to a roster. Run it on the machine of each gateway
     #[arg(long, conflicts_with_all = [
         "address", "data", "capacity", "bind", "rpc_port", "s3_port", "admin_port", "metrics_port", "no_encryption",
-        "plan_for",
+        "plan_for", "meta", "redundant",
     ])]
     pub(super) existing: bool,
     /// With --existing: stop accepting rpc_secret, once all nodes and gateways are in the roster. Stopped gateways are not checked
@@ -117,7 +125,7 @@ pub struct JoinOptions {
     #[arg(long, value_name = "FILE", conflicts_with = "token")]
     pub(super) token_file: Option<PathBuf>,
     /// Set up only a gateway, also on a machine that is a member already; needs an invitation with --gateway
-    #[arg(long, conflicts_with_all = ["data", "capacity"])]
+    #[arg(long, conflicts_with_all = ["data", "meta", "capacity"])]
     pub(super) no_storage: bool,
     #[command(flatten)]
     pub(super) machine: MachineOptions,
@@ -142,7 +150,7 @@ pub struct RecoverOptions {
     #[arg(long, value_parser = names::parse_zone)]
     pub(super) zone: Option<String>,
     /// Set up only a gateway
-    #[arg(long, conflicts_with_all = ["data", "capacity"])]
+    #[arg(long, conflicts_with_all = ["data", "meta", "capacity"])]
     pub(super) no_storage: bool,
     #[command(flatten)]
     pub(super) machine: MachineOptions,

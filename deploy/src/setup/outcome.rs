@@ -81,6 +81,11 @@ impl Outcome {
         self.warnings.push(text);
     }
 
+    /// The commands that the operator should run next.
+    pub(super) fn next_commands(&self) -> &[String] {
+        &self.next_commands
+    }
+
     pub(super) fn report(mut self) -> anyhow::Result<Report> {
         self.changed = !self.changes.is_empty();
         let head = if self.changed { "" } else { "Nothing was changed.\n" };

@@ -1,6 +1,7 @@
 //! Where a machine's files are: at the package's paths, below the directory of `--prefix`.
 
 use anyhow::Context as _;
+use hayloft_common::config::StorageConfig;
 use std::path::{Path, PathBuf};
 
 /// The name under which a storage node keeps its key in `metadata_dir`.
@@ -26,6 +27,8 @@ impl Kind {
 #[derive(Clone, Debug)]
 pub(super) struct Paths {
     prefix: PathBuf,
+    /// The metadata directory, if `--meta` or the configuration names one.
+    pub(super) meta: Option<PathBuf>,
 }
 
 /// The path as a configuration file can hold it: absolute, and UTF-8.
@@ -48,7 +51,7 @@ pub(crate) fn config_files(prefix: &Path) -> anyhow::Result<[PathBuf; 2]> {
 
 impl Paths {
     pub(super) fn new(prefix: &Path) -> anyhow::Result<Self> {
-        Ok(Self { prefix: absolute(prefix)? })
+        Ok(Self { prefix: absolute(prefix)?, meta: None })
     }
 
     pub(super) fn prefix(&self) -> &Path {
@@ -77,7 +80,12 @@ impl Paths {
     }
 
     pub(super) fn metadata_dir(&self) -> PathBuf {
-        self.storage_dir().join("meta")
+        self.meta.clone().unwrap_or_else(|| self.storage_dir().join("meta"))
+    }
+
+    /// The metadata directory of one of the machine's nodes.
+    pub(super) fn node_dir(&self, number: u8) -> PathBuf {
+        StorageConfig::node_dir(&self.metadata_dir(), number)
     }
 
     pub(super) fn data_dir(&self) -> PathBuf {

@@ -1,30 +1,44 @@
-//! `hayloft recover`: the recovery key makes this machine a gateway of a cluster that has none left.
+//! `hayloft recover`: the recovery key makes this machine a gateway of a cluster that has none left, and brings back the nodes of its data disks.
 //!
 //! The machine starts with a roster that has only its own signed entry. The surviving nodes verify it, and send the full roster. Only then
 //! is the key generation known, so a machine that reaches no node gets the keys when the command is repeated.
 
 use super::files;
-use super::install::{Daemons, Installer, Membership};
+use super::install::{Daemons, Installer, Membership, Plan};
 use super::machine::Machine;
 use super::network::DEFAULT_RPC_PORT;
 use super::options::RecoverOptions;
 use super::outcome::Outcome;
-use super::{local_api, names, new_key, services, survivors};
+use super::reinstall::{self, Returning};
+use super::{adopt, disks, local_api, names, new_key, redundant, services, survivors};
 use crate::ctl::table::quoted;
 use crate::ctl::{Connection, Signer};
 use crate::recovery_key;
 use anyhow::Context as _;
 use hayloft_common::config::size::format_size;
+use hayloft_common::crypt::MAX_GENERATION;
 use hayloft_common::env::Env;
 use hayloft_proto::admin::EncryptionState;
 use hayloft_proto::roster::file::SavedRoster;
 use hayloft_proto::roster::identity::Identity;
-use hayloft_proto::roster::{Authority, Grant, Roster, Statement};
+use hayloft_proto::roster::{Authority, Grant, MachineKeys, RecoveryKey, Roster, Statement};
+use hayloft_storage::blocks::MARKER;
 use std::time::Duration;
 
 /// Digits of the gateway's key that are added to the name, since the names in use are not known yet.
 const SUFFIX_DIGITS: usize = 6;
+const NO_CLUSTER: &str = "this machine could not find the cluster: name a surviving node with --peer. If none is reachable, set up a storage node \
+     with --address: that of the lost machine, which the others keep dialling, or a new one for `hayloft add-peer`";
 const SAVE_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// What became of the machine's storage node.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Recovered {
+    /// It came back from its data disks, with its role.
+    SameNode,
+    /// It is new, has survived, or does not exist.
+    Gateway,
+}
 
 pub(super) async fn run(options: &RecoverOptions) -> anyhow::Result<Outcome> {
     let mut installer = Installer::open(&options.machine)?;
@@ -63,14 +77,18 @@ pub(super) async fn run(options: &RecoverOptions) -> anyhow::Result<Outcome> {
         ));
     }
     let is_new = machine.gateway.config.is_none();
-    if is_new {
-        enrol(options, &mut installer, &peers).await?;
-    }
+    let recovered = if is_new {
+        enrol(options, &mut installer, &peers).await?
+    } else if has_lost_gateway(machine) {
+        Recovered::SameNode
+    } else {
+        Recovered::Gateway
+    };
     installer.start().await?;
-    if !is_new && lacks_key(&installer.machine) {
-        wrap_key(options, &mut installer).await.context("cannot give the encryption keys to the gateway")?;
+    if !is_new && (lacks_key(&installer.machine) || has_lost_gateway(&installer.machine)) {
+        finish(options, &mut installer).await.context("cannot finish setting up the gateway")?;
     }
-    describe(&mut installer, &peers);
+    describe(&mut installer, &peers, recovered);
     Ok(installer.outcome)
 }
 
@@ -78,28 +96,35 @@ async fn enrol(
     options: &RecoverOptions,
     installer: &mut Installer<'_>,
     peers: &[String],
-) -> anyhow::Result<()> {
+) -> anyhow::Result<Recovered> {
     let (address, machine) = (installer.address(), &installer.machine);
     // If this machine has a surviving storage node, only a gateway is added.
     let has_node = machine.node.config.is_some();
     let daemons =
         Daemons { node: !has_node && (!options.no_storage || machine.node.is_enrolled()), gateway: true };
-    anyhow::ensure!(
-        has_node || !peers.is_empty() || daemons.node && address.is_some(),
-        "this machine could not find the cluster: name a surviving node with --peer. If none is reachable, set up a storage node \
-         with --address: that of the lost machine, which the others keep dialling, or a new one for `hayloft add-peer`"
-    );
-    let plan = installer.plan(daemons, peers)?;
+    let can_find_cluster = has_node || !peers.is_empty() || daemons.node && address.is_some();
+    let has_data =
+        disks::data_dirs(&machine.paths, &options.machine)?.iter().any(|dir| dir.join(MARKER).exists());
+    anyhow::ensure!(can_find_cluster || has_data, NO_CLUSTER);
+    let mut plan = installer.plan(daemons, peers)?;
     let key = recovery_key::read(options.recovery_key_file.as_deref())?;
     let known = installer.machine.roster.clone();
     if let Some(roster) = &known {
         new_key::check(&key, roster.authority())?;
     }
+    if let Some(returning) = Returning::find(&plan, &key, installer)? {
+        return bring_back(options, installer, &mut plan, &key, returning, peers).await;
+    }
+    let own = known.as_ref().map_or(key.authority(), Roster::authority);
+    let authority = Authority { cluster: options.cluster_id.unwrap_or(own.cluster), ..own };
+    adopt::check_cluster(plan.used_disks(), authority.cluster)?;
+    anyhow::ensure!(can_find_cluster, NO_CLUSTER);
+    if !plan.used_disks().is_empty() {
+        installer.outcome.warn("the data disks hold no metadata of a current member, so a new node adopts their blocks. It needs the other nodes to make objects of them".into());
+    }
     let keys = installer.make_keys(&plan)?.public();
     let machine = &installer.machine;
     let gateway = machine.gateway.key.as_ref().context("the gateway has no key")?;
-    let authority =
-        Authority { cluster: options.cluster_id.unwrap_or(key.authority().cluster), ..key.authority() };
     let mut roster = known.unwrap_or_else(|| Roster::new(authority));
     if keys.iter().any(|id| roster.member(id).is_none()) {
         roster = roster.signed(&Statement::Add(grant(options, machine, gateway), keys), &key.root_key())?;
@@ -107,13 +132,102 @@ async fn enrol(
     let zone = roster.member(gateway.id()).context("the gateway is not in its roster")?.zone.clone();
     let addresses = machine.node.saved.as_ref().map(|saved| saved.addresses.clone()).unwrap_or_default();
     let mut saved = SavedRoster { roster, addresses };
-    let merged = survivors::merged_roster(gateway, &saved, peers, &mut installer.outcome).await?;
+    let (merged, _) = survivors::merged_roster(gateway, &saved, peers, &mut installer.outcome).await?;
     saved.roster = merged.with_wrapped_keys(&key, &*Env::real().entropy)?;
     if machine.roster.is_none() {
         files::remove(&machine.paths.first_layout())?;
     }
     installer.outcome.capacity = plan.capacity();
-    installer.write(&plan, &Membership { saved: &saved, zone: &zone, public_addr: address.as_deref(), peers })
+    installer
+        .write(&plan, &Membership { saved: &saved, zone: &zone, public_addr: address.as_deref(), peers })?;
+    Ok(Recovered::Gateway)
+}
+
+/// Sets up the nodes of the data disks, and a gateway that replaces the machine's lost one.
+async fn bring_back(
+    options: &RecoverOptions,
+    installer: &mut Installer<'_>,
+    plan: &mut Plan,
+    key: &RecoveryKey,
+    returning: Returning,
+    peers: &[String],
+) -> anyhow::Result<Recovered> {
+    let (mut saved, member, root) = (returning.saved.clone(), returning.member.clone(), key.root_key());
+    adopt::check_cluster(plan.used_disks(), saved.roster.authority().cluster)?;
+    returning.assign_disks(plan, &mut installer.outcome)?;
+    plan.is_witness = returning.is_witness();
+    if options.name.as_ref().is_some_and(|name| *name != member.name)
+        || options.zone.as_ref().is_some_and(|zone| *zone != member.zone)
+    {
+        installer.outcome.warn(format!(
+            "--name and --zone are ignored, because the disks belong to {}, in zone {}",
+            member.name, member.zone
+        ));
+    }
+    let keys = installer.make_keys(plan)?.public();
+    let gateway = installer.machine.gateway.key.as_ref().context("the gateway has no key")?;
+    let grant = Grant { name: member.name, zone: member.zone, storage: true, gateway: true, witness: false };
+    saved.roster =
+        saved.roster.signed(&Statement::Add(grant.clone(), MachineKeys { node: None, ..keys }), &root)?;
+    // The nodes learn the gateway's key now, so a repeated command must use the same one.
+    installer.files.keep();
+    let (mut roster, answered) =
+        survivors::merged_roster(gateway, &saved, peers, &mut installer.outcome).await?;
+    anyhow::ensure!(
+        !answered.iter().any(|id| returning.has_node(*id)),
+        "the node {} of these disks is still running elsewhere. Stop it for good and repeat this command. To add this machine beside it instead, \
+         run `hayloft remove {} --yes` on a gateway's machine, move {} aside, and use `hayloft join` with the same disks",
+        quoted(&grant.name),
+        gateway.id().short(),
+        installer.machine.paths.gateway_dir().display()
+    );
+    let recovered = if roster.is_removed(member.id) { Recovered::Gateway } else { Recovered::SameNode };
+    if recovered == Recovered::Gateway {
+        installer
+            .outcome
+            .warn(format!("{} was removed from the cluster, so a new node adopts its blocks", grant.name));
+        roster = roster.signed(&Statement::Add(grant.clone(), keys), &root)?;
+        installer.outcome.capacity = plan.capacity();
+        if let Some(disks) = &mut plan.disks {
+            disks.nodes.clear();
+        }
+    } else if (!answered.is_empty() || returning.is_alone(&roster))
+        && let Some(removal) = reinstall::lost_gateways(&roster, gateway.id())
+    {
+        roster = revoke(&roster, &removal, key)?;
+    }
+    saved.roster = roster.with_wrapped_keys(key, &*Env::real().entropy)?;
+    if recovered == Recovered::SameNode {
+        returning.write(installer, &saved)?;
+    }
+    files::remove(&installer.machine.paths.first_layout())?;
+    let address = installer.address();
+    installer.write(
+        plan,
+        &Membership { saved: &saved, zone: &grant.zone, public_addr: address.as_deref(), peers },
+    )?;
+    Ok(recovered)
+}
+
+/// The lost system disk held the encryption keys, so they are rotated too.
+fn revoke(roster: &Roster, removal: &Statement, key: &RecoveryKey) -> anyhow::Result<Roster> {
+    let roster = roster.signed(removal, &key.root_key())?;
+    if !can_rotate(&roster) {
+        return Ok(roster);
+    }
+    Ok(roster.with_new_key(key, roster.key_state().oldest, &*Env::real().entropy)?)
+}
+
+fn can_rotate(roster: &Roster) -> bool {
+    roster.key_state().is_encrypted() && roster.key_state().newest < MAX_GENERATION
+}
+
+fn has_lost_gateway(machine: &Machine) -> bool {
+    machine
+        .roster
+        .as_ref()
+        .zip(machine.gateway.id())
+        .is_some_and(|(roster, own)| reinstall::lost_gateways(roster, own).is_some())
 }
 
 fn grant(options: &RecoverOptions, machine: &Machine, gateway: &Identity) -> Grant {
@@ -136,11 +250,29 @@ fn grant(options: &RecoverOptions, machine: &Machine, gateway: &Identity) -> Gra
     }
 }
 
-/// Gives the keys to a gateway that has learned only after its start that the cluster is encrypted.
-async fn wrap_key(options: &RecoverOptions, installer: &mut Installer<'_>) -> anyhow::Result<()> {
+/// Takes the steps that need another node's roster: revokes the machine's lost gateway, and gives the newest keys to the new one.
+async fn finish(options: &RecoverOptions, installer: &mut Installer<'_>) -> anyhow::Result<()> {
     let Some(config) = &installer.machine.gateway.config else { return Ok(()) };
     let client = local_api::gateway(config, &Connection::default())?;
+    let own = redundant::nodes(&installer.machine)
+        .iter()
+        .map(redundant::node_id)
+        .collect::<anyhow::Result<Vec<_>>>()?;
+    let has_contact = client.status().await?.nodes.iter().any(|node| node.is_up && !own.contains(&node.id));
     let mut signer = Signer::new(&client, options.recovery_key_file.as_deref()).await?;
+    let removal =
+        installer.machine.gateway.id().and_then(|own| reinstall::lost_gateways(signer.roster(), own));
+    if let Some(removal) = removal {
+        anyhow::ensure!(
+            has_contact,
+            "no other machine's node is up yet: wait until `hayloft status` shows one, then repeat this command"
+        );
+        signer.sign(&removal)?;
+        if can_rotate(signer.roster()) {
+            signer.start_generation(signer.roster().key_state().oldest)?;
+        }
+        installer.outcome.changes.push("removed the lost gateway".into());
+    }
     signer.wrap_key()?;
     signer.import(&client).await?;
     // The gateway saves its roster in the background.
@@ -148,7 +280,7 @@ async fn wrap_key(options: &RecoverOptions, installer: &mut Installer<'_>) -> an
     let reread = async || {
         let machine = Machine::read(paths.clone())?;
         anyhow::ensure!(
-            !lacks_key(&machine),
+            !lacks_key(&machine) && !has_lost_gateway(&machine),
             "the gateway has not saved the key: see its log, or run `hayloft rotate`"
         );
         Ok(machine)
@@ -192,7 +324,19 @@ fn describe_encryption(machine: &Machine, outcome: &mut Outcome) -> bool {
     true
 }
 
-fn describe(installer: &mut Installer<'_>, peers: &[String]) {
+fn describe_return(machine: &Machine, outcome: &mut Outcome) {
+    if has_lost_gateway(machine) {
+        outcome.next("No other node has answered yet. Once `hayloft status` shows one, repeat this command, which revokes the lost gateway:", &[machine.command("recover")]);
+        outcome.add_line("If all other machines are lost, see \"Recover from the loss of quorum\" in the manual, or use `hayloft extract`.");
+    } else {
+        outcome.next(
+            "Any earlier gateway of this machine is revoked. Check the cluster:",
+            &["hayloft status".into()],
+        );
+    }
+}
+
+fn describe(installer: &mut Installer<'_>, peers: &[String], recovered: Recovered) {
     let Installer { machine, outcome, ports, .. } = installer;
     let gateway =
         machine.roster.as_ref().zip(machine.gateway.id()).and_then(|(roster, id)| roster.member(id));
@@ -212,6 +356,9 @@ fn describe(installer: &mut Installer<'_>, peers: &[String]) {
     }
     let is_known = describe_encryption(machine, outcome);
     services::describe(&machine.daemons(), outcome);
+    if recovered == Recovered::SameNode {
+        return describe_return(machine, outcome);
+    }
     outcome.next(
         "Wait until the surviving nodes are up, and the lost machines are listed:",
         &["hayloft status".into()],

@@ -1,6 +1,6 @@
 //! Starts the daemons under systemd, or says how to start them.
 
-use super::files::Files;
+use super::files::{Access, Files};
 use super::outcome::{Outcome, shell_arg};
 use super::paths::{Kind, Paths};
 use anyhow::Context as _;
@@ -14,6 +14,19 @@ pub(super) fn is_systemd_running(paths: &Paths) -> bool {
 
 fn unit(kind: Kind) -> String {
     format!("hayloft-{}", kind.name())
+}
+
+/// Makes the storage unit wait at boot for the disk of `--meta`.
+pub(super) fn require_metadata_mount(paths: &Paths, files: &mut Files) -> anyhow::Result<()> {
+    let Some(dir) = paths.meta.as_ref().filter(|_| is_systemd_running(paths)) else { return Ok(()) };
+    let dir = dir.to_string_lossy().replace('\\', r"\\").replace('"', "\\\"").replace('%', "%%");
+    anyhow::ensure!(
+        !dir.contains(char::is_control),
+        "--meta has a control character, which systemd cannot read: choose another directory"
+    );
+    let file = paths.at("etc/systemd/system/hayloft-storage.service.d/metadata.conf");
+    files.create_parents(&file)?;
+    Ok(files.write(&file, format!("[Unit]\nRequiresMountsFor=\"{dir}\"\n").as_bytes(), Access::Config)?)
 }
 
 /// Whether this command has made sure that the daemons run.

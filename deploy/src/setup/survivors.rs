@@ -6,6 +6,7 @@ use super::outcome::Outcome;
 use anyhow::Context as _;
 use futures::future::join_all;
 use hayloft_common::env::Env;
+use hayloft_common::id::NodeId;
 use hayloft_common::layout::{ActiveLayout, ConsistencyMode, Parameters, StagedChanges, ZoneRedundancy};
 use hayloft_common::limits::DEFAULT_PARTITION_BITS;
 use hayloft_proto::cluster::{Cluster, NoLayoutStore};
@@ -34,7 +35,7 @@ fn membership(gateway: &Identity, saved: &SavedRoster) -> anyhow::Result<Arc<Mem
     Ok(Membership::new(cluster, None, Vec::new(), StagedChanges::default()))
 }
 
-/// The union of `saved` and the rosters of the peers, of the nodes that `saved` remembers, and of the nodes that those know.
+/// The union of `saved` and the rosters of the peers, of the nodes that `saved` remembers, and of the nodes that those know. Also returns the nodes that answered.
 ///
 /// Connecting to the peers detects a wrong key or cluster ID before any file is written. Each failed connection produces a warning.
 pub(super) async fn merged_roster(
@@ -42,7 +43,7 @@ pub(super) async fn merged_roster(
     saved: &SavedRoster,
     peers: &[String],
     outcome: &mut Outcome,
-) -> anyhow::Result<Roster> {
+) -> anyhow::Result<(Roster, Vec<NodeId>)> {
     let membership = membership(gateway, saved)?;
     let pool = membership.cluster().pool();
     let (mut nodes, mut problems, mut refusal) = (Vec::new(), Vec::new(), None);
@@ -84,5 +85,6 @@ pub(super) async fn merged_roster(
             .add_line(format!("{succeeded} of {} storage nodes have sent their rosters.", responses.len()));
     }
     let roster = pool.trust().roster().context("the gateway has no roster")?;
-    Ok(Roster::clone(&roster))
+    let answered = responses.into_iter().filter(|(_, result)| result.is_ok()).map(|(node, _)| node);
+    Ok((Roster::clone(&roster), answered.collect()))
 }

@@ -1,4 +1,4 @@
-//! `init` and `join` for `hayloft server`, which starts the daemons itself.
+//! `init`, `join` and `recover` for `hayloft server`, which starts the daemons itself.
 
 use super::files;
 use super::init::{self, FirstLayout};
@@ -6,12 +6,15 @@ use super::install::Installer;
 use super::join;
 use super::machine::Machine;
 use super::network::Address;
-use super::options::{InitOptions, JoinOptions, MachineOptions};
+use super::options::{InitOptions, JoinOptions, MachineOptions, RecoverOptions};
 use super::paths::Paths;
+use super::{disks, new_key, recover, redundant};
 use crate::client::Client;
+use crate::ctl::table::printable;
 use crate::local;
 use hayloft_common::config::Secret;
 use hayloft_proto::roster::Token;
+use hayloft_storage::blocks::MARKER;
 use std::net::IpAddr;
 use std::path::PathBuf;
 
@@ -23,6 +26,7 @@ pub(crate) struct Settings {
     pub(crate) zone: Option<String>,
     pub(crate) address: Option<Address>,
     pub(crate) data: Vec<PathBuf>,
+    pub(crate) redundant: Option<bool>,
     pub(crate) capacity: Option<u64>,
     pub(crate) bind: Option<IpAddr>,
     pub(crate) rpc_port: Option<u16>,
@@ -48,6 +52,7 @@ impl Settings {
             address,
             data,
             capacity,
+            meta: None,
             no_start: true,
             prefix: dir,
             bind,
@@ -64,6 +69,7 @@ impl Settings {
             zone: self.zone.clone(),
             recovery_key_file: Some(self.dir.join(local::RECOVERY_KEY)),
             no_encryption: false,
+            redundant: self.redundant,
             plan_for: None,
             existing: false,
             finish: false,
@@ -91,7 +97,42 @@ impl Settings {
         let options = self.init_options();
         let mut installer = Installer::open(&options.machine)?;
         init::create(&options, &mut installer)?;
+        if let Some(text) = redundant::summary(&installer.machine) {
+            eprintln!("{text}");
+        }
         Ok(files::remove(&installer.machine.paths.unfinished_cluster())?)
+    }
+
+    fn has_used_disks(&self) -> anyhow::Result<bool> {
+        let dirs = disks::data_dirs(&Paths::new(&self.dir)?, &self.machine_options())?;
+        Ok(dirs.iter().any(|dir| dir.join(MARKER).exists()))
+    }
+
+    /// Brings the machine back if its disks hold data and the recovery key is supplied. Returns whether it did.
+    pub(crate) async fn recover(&self, key_file: Option<PathBuf>) -> anyhow::Result<bool> {
+        let recovery_key_file =
+            key_file.or_else(|| Some(self.dir.join(local::RECOVERY_KEY)).filter(|file| file.exists()));
+        if !self.has_used_disks()? || recovery_key_file.is_none() && !new_key::is_supplied(None) {
+            return Ok(false);
+        }
+        let (name, zone, machine) = (self.name.clone(), self.zone.clone(), self.machine_options());
+        let options = RecoverOptions {
+            peer: Vec::new(),
+            cluster_id: None,
+            recovery_key_file,
+            name,
+            zone,
+            no_storage: false,
+            machine,
+        };
+        let outcome = recover::run(&options).await?;
+        eprintln!(
+            "This machine was recovered from its data disks. The server no longer needs the recovery key."
+        );
+        for command in outcome.next_commands() {
+            eprintln!("Once the cluster is up, run: {}", printable(command));
+        }
+        Ok(true)
     }
 
     /// A server that first started without its token has created a cluster of its own, and cannot join another.
@@ -114,7 +155,23 @@ impl Settings {
         if no_storage {
             (machine.address, machine.data, machine.capacity) = (None, Vec::new(), None);
         }
-        join::run(&JoinOptions { token: Some(token), token_file: None, no_storage, machine }).await.map(drop)
+        let adopts = !no_storage && self.has_used_disks()?;
+        if !no_storage && self.redundant == Some(true) {
+            eprintln!(
+                "Warning: --redundant applies only to a new cluster. The other machines hold copies of this one's data."
+            );
+        }
+        let outcome =
+            join::run(&JoinOptions { token: Some(token), token_file: None, no_storage, machine }).await?;
+        if adopts {
+            eprintln!(
+                "The node has adopted the blocks on its disks. If it replaces their former node, run this on a gateway's machine:"
+            );
+            for command in outcome.next_commands() {
+                eprintln!("  {}", printable(command));
+            }
+        }
+        Ok(())
     }
 
     /// Applies the first layout, if that is still due.

@@ -58,7 +58,8 @@ impl Encryption {
     pub(super) fn ring_for(&self, gateway: &SigningKey) -> Option<Ring> {
         let candidates = self.wrapped_keys.get(&gateway.id())?.iter();
         candidates
-            .filter_map(|wrapped| wrapped_key::unwrap(wrapped, self.state.newest, gateway))
+            .filter_map(|wrapped| wrapped_key::unwrap(wrapped, gateway))
+            .map(|secret| Ring::new(self.state.newest, secret))
             .find(|ring| Some(ring.check()) == self.check)
     }
 }

@@ -10,6 +10,9 @@ use std::io;
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
 
+/// What precedes the seed in the PKCS#8 encoding of an Ed25519 key (RFC 8410, section 7).
+const PKCS8_PREFIX: &[u8] = b"\x30\x2e\x02\x01\x00\x30\x05\x06\x03\x2b\x65\x70\x04\x22\x04\x20";
+
 /// Why there is no usable node key.
 #[derive(Debug, thiserror::Error)]
 pub enum IdentityError {
@@ -44,6 +47,11 @@ impl Identity {
     /// Reads the PKCS#8 PEM form.
     pub fn from_pem(pem: &str) -> Result<Self, IdentityError> {
         Self::from_key(rcgen::KeyPair::from_pkcs8_pem_and_sign_algo(pem, &rcgen::PKCS_ED25519)?)
+    }
+
+    pub(super) fn from_seed(seed: &[u8; 32]) -> Result<Self, IdentityError> {
+        let der = PrivatePkcs8KeyDer::from([PKCS8_PREFIX, seed.as_slice()].concat());
+        Self::from_key(rcgen::KeyPair::from_pkcs8_der_and_sign_algo(&der, &rcgen::PKCS_ED25519)?)
     }
 
     fn from_key(key: rcgen::KeyPair) -> Result<Self, IdentityError> {

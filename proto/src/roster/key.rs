@@ -35,10 +35,13 @@ impl SigningKey {
         self.id
     }
 
+    pub(super) fn seed(&self) -> Option<[u8; 32]> {
+        self.pair.seed().ok()?.as_be_bytes().ok()?.as_ref().try_into().ok()
+    }
+
     /// The X25519 key with the same secret scalar (RFC 8032, section 5.1.5).
     pub(super) fn agreement_key(&self) -> Option<PrivateKey> {
-        let seed = self.pair.seed().ok()?.as_be_bytes().ok()?;
-        PrivateKey::from_private_key(&X25519, digest(&SHA512, seed.as_ref()).as_ref().get(..32)?).ok()
+        PrivateKey::from_private_key(&X25519, digest(&SHA512, &self.seed()?).as_ref().get(..32)?).ok()
     }
 
     pub(crate) fn sign(&self, message: &[u8]) -> Vec<u8> {

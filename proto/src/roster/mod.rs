@@ -5,6 +5,7 @@
 
 mod encryption;
 mod entry;
+pub mod escrow;
 mod evaluate;
 pub mod file;
 pub mod identity;
@@ -232,8 +233,9 @@ impl Roster {
 
     /// The statement that wraps `ring` for [`Roster::gateways_without_key`], if there are any.
     pub(crate) fn wrapping_statement(&self, ring: &Ring, entropy: &dyn Entropy) -> Option<Statement> {
-        let wrap =
-            |gateway: &RosterMember| Some((gateway.id, wrapped_key::wrap(ring, gateway.id, entropy)?.into()));
+        let wrap = |gateway: &RosterMember| {
+            Some((gateway.id, wrapped_key::wrap(ring.secret(), gateway.id, entropy)?.into()))
+        };
         let wrapped_keys: Vec<_> = self.gateways_without_key().filter_map(wrap).collect();
         (!wrapped_keys.is_empty()).then_some(Statement::WrapKey { check: ring.check(), wrapped_keys })
     }

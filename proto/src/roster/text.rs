@@ -4,6 +4,7 @@
 //! mail program or copied from paper still works.
 
 use super::entry::Authority;
+use super::identity::{Identity, IdentityError};
 use super::key::SigningKey;
 use data_encoding::{Encoding, Specification};
 use hayloft_common::crypt::Ring;
@@ -71,8 +72,14 @@ impl RecoveryKey {
         SigningKey::from_seed(&blake3::derive_key("hayloft root key", &self.0))
     }
 
+    /// The key of node `number` of the founding machine, if that runs one node per disk. It is derived, so that a node can return even if
+    /// its data disk is lost together with the system disk.
+    pub fn disk_node_key(&self, number: u8) -> Result<Identity, IdentityError> {
+        Identity::from_seed(&blake3::derive_key("hayloft disk node key", &[&self.0[..], &[number]].concat()))
+    }
+
     /// The encryption keys of all generations of a cluster.
-    pub(super) fn ring(&self, cluster: ClusterId) -> Ring {
+    pub fn ring(&self, cluster: ClusterId) -> Ring {
         Ring::from_seed(blake3::derive_key(
             "hayloft encryption keys",
             &[&self.0[..], cluster.as_bytes()].concat(),

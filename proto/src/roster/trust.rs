@@ -6,7 +6,7 @@
 
 use crate::error::{Refusal, RemoteCode, RpcError};
 use crate::roster::file::{Addresses, RosterFileError, RosterStore, SavedRoster};
-use crate::roster::{Entry, MemberRole, Roster, RosterError, SigningKey, Statement};
+use crate::roster::{Entry, MemberRole, Roster, RosterError, SigningKey, Statement, escrow};
 use crate::watched::Watched;
 use hayloft_common::config::RpcSecret;
 use hayloft_common::crypt::KeyState;
@@ -148,6 +148,22 @@ impl Trust {
 
     pub fn roster(&self) -> Option<Arc<Roster>> {
         self.state.read(|state| state.roster.clone())
+    }
+
+    /// The roster and the known addresses, as a roster file holds them.
+    pub fn saved_roster(&self) -> Option<SavedRoster> {
+        let State { roster, addresses } = self.state.get();
+        roster.map(|roster| SavedRoster { roster: (*roster).clone(), addresses: (*addresses).clone() })
+    }
+
+    /// This member's key, which only the recovery key opens, or the cluster secret if there is no roster. Empty if it has no key.
+    pub fn escrowed_key(&self, entropy: &dyn Entropy) -> Vec<u8> {
+        let root = self.roster().map(|roster| roster.authority().root);
+        let recipient = root.or_else(|| Some(escrow::key_of_secret(self.secret()?.own()).id()));
+        self.key()
+            .zip(recipient)
+            .and_then(|(key, recipient)| escrow::wrap(key, recipient, entropy))
+            .unwrap_or_default()
     }
 
     /// The key generations that are in use. A cluster without a roster is not encrypted.

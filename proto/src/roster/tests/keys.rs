@@ -115,19 +115,19 @@ fn a_generated_identity_unwraps_its_key_before_and_after_it_is_saved() {
 #[test]
 fn a_wrapped_key_opens_only_unchanged_and_only_for_its_gateway() {
     let (ring, gateway) = (ring(1), key(GATEWAY));
-    let wrapped = wrapped_key::wrap(&ring, gateway.id(), &Fixed).unwrap();
-    assert_eq!(wrapped_key::unwrap(&wrapped, 1, &gateway).unwrap().secret(), ring.secret());
-    assert!(wrapped_key::unwrap(&wrapped, 1, &key(SECOND)).is_none());
+    let wrapped = wrapped_key::wrap(ring.secret(), gateway.id(), &Fixed).unwrap();
+    assert_eq!(&wrapped_key::unwrap(&wrapped, &gateway).unwrap(), ring.secret());
+    assert!(wrapped_key::unwrap(&wrapped, &key(SECOND)).is_none());
     for at in 0..wrapped.len() {
         let mut changed = wrapped.clone();
         changed[at] ^= 0x80;
-        assert!(wrapped_key::unwrap(&changed, 1, &gateway).is_none(), "{at}");
-        assert!(wrapped_key::unwrap(&wrapped[..at], 1, &gateway).is_none(), "{at}");
+        assert!(wrapped_key::unwrap(&changed, &gateway).is_none(), "{at}");
+        assert!(wrapped_key::unwrap(&wrapped[..at], &gateway).is_none(), "{at}");
     }
     // The neutral element, with which anybody could compute the agreed key, and a value that is not on the curve.
     for y in [1, 2] {
         let invalid = NodeId(std::array::from_fn(|at| if at == 0 { y } else { 0 }));
-        assert!(wrapped_key::wrap(&ring, invalid, &Fixed).is_none(), "{y}");
+        assert!(wrapped_key::wrap(ring.secret(), invalid, &Fixed).is_none(), "{y}");
     }
 }
 
@@ -145,7 +145,7 @@ fn a_gateway_that_joins_gets_the_key_from_another_gateway_or_from_the_recovery_k
 #[test]
 fn a_wrapped_key_with_another_secret_is_not_used() {
     let roster = with_gateway(&encrypted(), id(THIRD));
-    let wrong = wrapped_key::wrap(&Ring::new(1, [1; 32]), id(THIRD), &Fixed).unwrap();
+    let wrong = wrapped_key::wrap(&[1; 32], id(THIRD), &Fixed).unwrap();
     let statement =
         Statement::WrapKey { check: ring(1).check(), wrapped_keys: vec![(id(THIRD), wrong.into())] };
     assert_eq!(held_by(&roster.signed(&statement, &key(SECOND)).unwrap(), THIRD), None);
@@ -302,10 +302,13 @@ fn statements_wrapped_keys_and_sealed_values_keep_their_encoding() {
     golden.check_written("roster", &history().encode(), |bytes| {
         Roster::decode(bytes).is_ok_and(|roster| roster.encode() == bytes && is_end_of_history(&roster))
     });
-    golden.check_written("share", &wrapped_key::wrap(&ring(1), id(GATEWAY), &Fixed).unwrap(), |bytes| {
-        wrapped_key::unwrap(bytes, 1, &key(GATEWAY))
-            .is_some_and(|unwrapped| unwrapped.check() == ring(1).check())
-    });
+    golden.check_written(
+        "share",
+        &wrapped_key::wrap(ring(1).secret(), id(GATEWAY), &Fixed).unwrap(),
+        |bytes| {
+            wrapped_key::unwrap(bytes, &key(GATEWAY)).is_some_and(|unwrapped| unwrapped == *ring(1).secret())
+        },
+    );
     let sealed = Keys::new(&ring(1), 1).seal(b"context", b"value").unwrap();
     golden.check_written("sealed under the recovery key", &sealed.0, |bytes| {
         Keys::new(&ring(3), 1).open(b"context", bytes).is_ok_and(|value| value == b"value")

@@ -1,0 +1,165 @@
+//! `init --redundant`: one storage node per disk, all in the machine's zone, so that the layout keeps copies on different disks
+//! (`deploy/docs/several-disks.md`).
+
+use super::disks::free_bytes;
+use super::install::Installer;
+use super::machine::{Machine, load_key};
+use super::names;
+use super::paths::NODE_KEY;
+use anyhow::Context as _;
+use hayloft_common::config::StorageConfig;
+use hayloft_common::id::NodeId;
+use hayloft_common::layout::Role;
+use hayloft_proto::admin::NodeRole;
+use hayloft_proto::roster::file::SavedRoster;
+use hayloft_proto::roster::{Grant, MachineKeys, RecoveryKey, Roster, Statement};
+use std::io::{self, IsTerminal as _};
+use std::time::Duration;
+
+/// Each node has its own caches and threads.
+pub(super) const MAX_DISKS: u8 = 32;
+/// A container or a script can have a terminal at which nobody answers.
+const ANSWER_TIMEOUT: Duration = Duration::from_mins(1);
+
+/// Three copies let writes continue while a disk is out.
+pub(super) fn copies(nodes: usize) -> usize {
+    nodes.min(3)
+}
+
+/// The node number of each of a new cluster's disks. Empty if one node gets them all.
+pub(super) fn choose(
+    option: Option<bool>,
+    disks: usize,
+    installer: &mut Installer<'_>,
+) -> anyhow::Result<Vec<u8>> {
+    let is_wanted = match (&installer.machine.roster, option) {
+        // An interrupted run has decided already.
+        (Some(roster), _) => {
+            let nodes = roster.members().count() - roster.gateways().count();
+            anyhow::ensure!(
+                nodes == 1 || nodes == disks,
+                "an interrupted run set this machine up for {nodes} disks: give each with --data"
+            );
+            nodes > 1
+        }
+        (None, Some(is_wanted)) => is_wanted,
+        (None, None) => disks > 1 && ask(disks)?,
+    };
+    if is_wanted {
+        anyhow::ensure!(
+            (2..=MAX_DISKS.into()).contains(&disks),
+            "--redundant needs 2 to {MAX_DISKS} disks: give a directory on each with --data"
+        );
+        return Ok((1..=MAX_DISKS).take(disks).collect());
+    }
+    if disks > 1 {
+        installer.outcome.warn(format!(
+            "the data is spread over {disks} disks with one copy. Until other machines hold copies, the loss of any one disk destroys nearly all \
+             large objects. A cluster that is created with --redundant survives that"
+));
+    }
+    Ok(Vec::new())
+}
+
+fn ask(disks: usize) -> io::Result<bool> {
+    let stdin = io::stdin();
+    if !(stdin.is_terminal() && io::stderr().is_terminal()) {
+        return Ok(false);
+    }
+    let copies = copies(disks);
+    eprintln!(
+        "With one copy, the loss of any of the {disks} disks destroys nearly all large objects. {copies} copies take {copies} times the space."
+    );
+    loop {
+        eprint!("Keep {copies} copies on different disks, so that the data survives the loss of one? [Y/n] ");
+        let mut line = String::new();
+        if !has_input(&stdin)? || stdin.read_line(&mut line)? == 0 {
+            eprintln!("\nNo answer: keeping one copy.");
+            return Ok(false);
+        }
+        match line.trim().to_lowercase().as_str() {
+            "" | "y" | "yes" => return Ok(true),
+            "n" | "no" => return Ok(false),
+            _ => {}
+        }
+    }
+}
+
+fn has_input(stdin: &io::Stdin) -> io::Result<bool> {
+    const POLL_INTERVAL: Duration = Duration::from_millis(50);
+    for _ in 0..ANSWER_TIMEOUT.as_millis() / POLL_INTERVAL.as_millis() {
+        if rustix::io::ioctl_fionread(stdin)? > 0 {
+            return Ok(true);
+        }
+        std::thread::sleep(POLL_INTERVAL);
+    }
+    Ok(false)
+}
+
+/// Adds the nodes after the first, which `machine` has admitted.
+pub(super) fn enrol(
+    mut roster: Roster,
+    machine: &Grant,
+    numbers: &[u8],
+    key: &RecoveryKey,
+) -> anyhow::Result<Roster> {
+    for number in numbers.iter().skip(1) {
+        let name = names::with_suffix(&machine.name, &format!("disk{number}"));
+        let keys = MachineKeys { node: Some(key.disk_node_key(*number)?.id()), gateway: None };
+        roster = roster.signed(
+            &Statement::Add(Grant { name, gateway: false, ..machine.clone() }, keys),
+            &key.root_key(),
+        )?;
+    }
+    Ok(roster)
+}
+
+pub(super) fn write_nodes(
+    installer: &mut Installer<'_>,
+    numbers: &[u8],
+    key: &RecoveryKey,
+    saved: &SavedRoster,
+) -> anyhow::Result<()> {
+    numbers.iter().try_for_each(|number| installer.write_node(*number, key.disk_node_key(*number)?, saved))
+}
+
+pub(super) fn nodes(machine: &Machine) -> Vec<StorageConfig> {
+    machine.node.config.as_ref().map(StorageConfig::nodes).unwrap_or_default()
+}
+
+pub(super) fn node_id(node: &StorageConfig) -> anyhow::Result<NodeId> {
+    let file = node.metadata_dir.join(NODE_KEY);
+    Ok(load_key(file.clone())?.with_context(|| format!("{} is missing", file.display()))?.id())
+}
+
+/// The first roles of the machine's nodes, which share `capacity` in proportion to their free space.
+pub(super) fn roles(machine: &Machine, zone: &str, capacity: u64) -> anyhow::Result<Vec<(NodeId, NodeRole)>> {
+    let role =
+        |capacity, tags| NodeRole { zone: zone.to_owned(), capacity: Some(capacity), tags, witness: false };
+    let nodes = nodes(machine);
+    if let [node] = &nodes[..] {
+        return Ok(vec![(node_id(node)?, role(capacity, Vec::new()))]);
+    }
+    let free = |node: &StorageConfig| -> anyhow::Result<u128> {
+        node.data_dir.iter().map(|dir| free_bytes(&dir.path).map(u128::from)).sum()
+    };
+    let free = nodes.iter().map(free).collect::<anyhow::Result<Vec<_>>>()?;
+    let total = free.iter().sum::<u128>().max(1);
+    let share = |(node, free): (&StorageConfig, u128)| {
+        let capacity = u64::try_from(u128::from(capacity) * free / total)?;
+        Ok((node_id(node)?, role(capacity, vec![Role::DISK_TAG.to_owned()])))
+    };
+    nodes.iter().zip(free).map(share).collect()
+}
+
+/// What a new cluster on this machine survives. `None` if it has one copy.
+pub(super) fn summary(machine: &Machine) -> Option<String> {
+    match nodes(machine).len() {
+0 | 1 => None,
+2 => Some("Both disks hold all data. If one fails, everything stays readable, and uploads resume once it is replaced.".into()),
+disks => Some(format!(
+            "The data has 3 copies on {disks} disks. If one fails, reads and writes continue. Erasure coding takes half that space: see \"One \
+             machine with several disks\" in the manual."
+)),
+}
+}

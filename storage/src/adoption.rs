@@ -1,0 +1,184 @@
+//! Data disks that already hold data when a node is set up: whose they are, whether they are in use, and how a node takes them over.
+//!
+//! A node either *returns* under the key that its disks hold in escrow, and restores its metadata from them, or *adopts* another node's disks. An
+//! adopting node takes only the blocks. Its rows come from its peers, so nothing that was deleted comes back.
+
+use crate::blocks::{self, DiskId, Identity, OpenError};
+use crate::data_disks::known_disks;
+use crate::disk::{Disk, RealDisk};
+use crate::layout_store::stored_state;
+use crate::meta::{Batch, Engine, MetaError, Space, View as _};
+use crate::recovery::{Catalog, OnDamage, RecoveryError, State, StateView};
+use crate::rounds::{BLOCK_SCAN, Round, round_key};
+use crate::workers::repair::block_scan;
+use crate::workers::repair::resync_queue::ADOPTING_KEY;
+use crate::workers::{Background, WorkerError};
+use hayloft_common::codec;
+use hayloft_common::config::StorageConfig;
+use hayloft_common::id::NodeId;
+use hayloft_common::layout::ActiveLayout;
+use hayloft_proto::roster::{escrow, identity};
+use std::collections::{BTreeMap, BTreeSet};
+use std::fs::{File, TryLockError};
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::Duration;
+
+/// A file in the metadata directory that makes the next start accept the restored metadata as complete. `hayloft recover` writes it if all nodes
+/// of the cluster return at once, because each would wait for the others to refill it.
+pub const TRUST_FILE: &str = "trust_restored";
+/// The most by which the mirrors of nodes that stopped together differ. No tombstone is collected that soon after its deletion.
+const MAX_MIRROR_SKEW_MS: u64 = 60_000;
+const POLL_INTERVAL: Duration = Duration::from_secs(2);
+
+/// A data directory that has a marker.
+#[derive(Clone, Debug)]
+pub struct UsedDisk {
+    pub path: PathBuf,
+    pub owner: Identity,
+    pub id: DiskId,
+}
+
+/// What a disk's metadata mirror says about the disk's node.
+pub struct MirroredNode {
+    pub state: State,
+    pub escrowed_key: Vec<u8>,
+    /// The disks that the node was using.
+    pub disks: BTreeSet<DiskId>,
+    pub layout: ActiveLayout,
+    rounds: BTreeMap<NodeId, u64>,
+}
+
+/// Why a metadata mirror cannot be read.
+#[derive(Debug, thiserror::Error)]
+pub enum MirrorError {
+    #[error(transparent)]
+    Catalog(#[from] RecoveryError),
+    #[error(transparent)]
+    State(#[from] MetaError),
+}
+
+impl UsedDisk {
+    /// `None` if the directory has no marker.
+    pub fn at(path: &Path) -> Result<Option<Self>, OpenError> {
+        Ok(blocks::owner(&RealDisk::new(path))?.map(|(owner, id)| Self { path: path.to_owned(), owner, id }))
+    }
+
+    /// Whether a running node has locked the directory.
+    pub fn is_in_use(&self) -> bool {
+        let directory = File::options().read(true).open(&self.path);
+        directory.is_ok_and(|directory| matches!(directory.try_lock(), Err(TryLockError::WouldBlock)))
+    }
+
+    /// `None` if the disk's owner has written no mirror to it.
+    pub fn mirrored_node(&self) -> Result<Option<MirroredNode>, MirrorError> {
+        let disk: Arc<dyn Disk> = Arc::new(RealDisk::new(&self.path));
+        let Some(catalog) = Catalog::load(&*disk)? else { return Ok(None) };
+        let Some(state) = catalog.newest().filter(|state| state.node == self.owner.node).cloned() else {
+            return Ok(None);
+        };
+        let view = StateView::open(&[(disk, state.clone())], OnDamage::Fail);
+        let scan = view.get(Space::Node, &round_key(BLOCK_SCAN))?;
+        let scan: Round = scan.and_then(|bytes| codec::decode(&bytes).ok()).unwrap_or_default();
+        // The recorded paths include retired disks, so they count only until the first scan.
+        let disks =
+            if scan.disks.is_empty() { known_disks(&view)? } else { scan.disks.into_keys().collect() };
+        let escrowed_key = catalog.node_key;
+        Ok(stored_state(&view)?.map(|(layout, rounds)| MirroredNode {
+            state,
+            escrowed_key,
+            disks,
+            layout,
+            rounds,
+        }))
+    }
+
+    /// Assigns the disk to another node of its cluster.
+    pub fn assign_to(&self, node: NodeId) -> Result<(), OpenError> {
+        blocks::adopt(&RealDisk::new(&self.path), &Identity { node, ..self.owner }).map(drop)
+    }
+}
+
+impl MirroredNode {
+    /// Whether `other` shows that this disk dropped out before a layout change or a garbage collection, so that it may hold deleted rows.
+    pub fn is_outdated_by(&self, other: &Self) -> bool {
+        let node = &self.state.node;
+        other.state.taken_ms.abs_diff(self.state.taken_ms) > MAX_MIRROR_SKEW_MS
+            && (other.layout.epoch > self.layout.epoch || other.rounds.get(node) > self.rounds.get(node))
+    }
+}
+
+/// Disks whose markers cannot be read are left out. Opening the block store reports them.
+fn used_disks(config: &StorageConfig) -> impl Iterator<Item = UsedDisk> {
+    config.data_dir.iter().filter_map(|dir| UsedDisk::at(&dir.path).ok().flatten())
+}
+
+/// The key of the node that owns the configured disks, if the cluster secret opens it.
+pub(crate) fn escrowed_identity(config: &StorageConfig) -> Option<identity::Identity> {
+    let secret = config.rpc_secret()?;
+    used_disks(config).filter(|disk| !disk.is_in_use()).find_map(|disk| {
+        let mirrored = disk
+            .mirrored_node()
+            .inspect_err(|error| tracing::warn!(%error, "cannot read the node's key from a data disk"));
+        escrow::open_with_secret(&mirrored.ok()??.escrowed_key, secret)
+    })
+}
+
+/// Suspends the release of blocks on a new node whose disks were used before.
+pub(crate) fn begin(engine: &dyn Engine, config: &StorageConfig) -> Result<(), MetaError> {
+    if used_disks(config).next().is_none() {
+        return Ok(());
+    }
+    engine.commit(Batch::of_put(Space::Node, ADOPTING_KEY, "1"), true)
+}
+
+/// Starts the tasks that lock the node's disks and end its adoption.
+pub(crate) fn watch(background: &Arc<Background>) {
+    let (env, background) = (&background.node.env, background.clone());
+    env.spawn("lock data disks", lock_disks(background.clone()));
+    env.spawn("finish adoption", async move {
+        while let Err(error) = finish(&background).await {
+            tracing::warn!(%error, "cannot finish adopting the data disks; retrying");
+            tokio::time::sleep(POLL_INTERVAL).await;
+        }
+    });
+}
+
+/// Ends an adoption once the node has a role and all its rows, and releases the blocks that it does not need.
+async fn finish(background: &Arc<Background>) -> Result<(), WorkerError> {
+    let node = &background.node;
+    if node.rows.blocking(|rows| Ok(rows.engine.get(Space::Node, ADOPTING_KEY)?)).await?.is_none() {
+        return Ok(());
+    }
+    let has_rows = || {
+        let layout = node.control.cluster.layout();
+        layout.current.roles.contains_key(&node.id) && node.control.synced() >= layout.newest().version
+    };
+    while !has_rows() {
+        tokio::time::sleep(POLL_INTERVAL).await;
+    }
+    node.rows
+        .blocking(|rows| Ok(rows.engine.commit(Batch::of_delete(Space::Node, ADOPTING_KEY), true)?))
+        .await?;
+    block_scan::start(background).await
+}
+
+/// Holds a shared lock on each data directory that is online, so that no setup command takes it. An offline disk is unlocked, because an open
+/// directory cannot be unmounted.
+async fn lock_disks(background: Arc<Background>) {
+    let (env, store) = (&background.node.env, &background.node.blocks.store);
+    loop {
+        let online = store.readable_disks();
+        let Ok(disks) = store.stats().await else { return };
+        // Some file systems cannot lock directories. The node works without the lock.
+        let lock = |path: &str| {
+            File::options().read(true).open(path).ok().filter(|directory| directory.lock_shared().is_ok())
+        };
+        let readable = disks.into_iter().filter(|disk| disk.health.accepts_reads());
+        let _locks =
+            env.run_blocking(move || readable.filter_map(|disk| lock(&disk.path)).collect::<Vec<_>>()).await;
+        while store.readable_disks() == online {
+            tokio::time::sleep(POLL_INTERVAL).await;
+        }
+    }
+}

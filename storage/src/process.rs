@@ -1,0 +1,189 @@
+//! The storage daemon's process: runs the nodes that its configuration names, on real disks and sockets, until it is stopped.
+
+use crate::adoption::{self, TRUST_FILE};
+use crate::daemon::{
+    IDENTITY_FILE, Parts, Running, block_config, disk_configs, identity, open_engine, start,
+};
+use crate::disk::RealDisk;
+use crate::node::Node;
+use crate::observe::{self, Observer};
+use crate::snapshot::Snapshots;
+use crate::workers::on_demand;
+use crate::{commit, data_disks, meta, preflight, recovery};
+use anyhow::Context as _;
+use futures::future::{join_all, select_all};
+use hayloft_common::config::StorageConfig;
+use hayloft_common::env::{Env, advise_on_tcp};
+use hayloft_common::planted::PlantedBugs;
+use hayloft_common::service;
+use hayloft_proto::limits::Limits;
+use hayloft_proto::message::operate::Repair;
+use hayloft_proto::roster::file::{RosterFile, SavedRoster};
+use hayloft_proto::roster::trust::Trust;
+use hayloft_proto::transport::secure::tls::TlsSecure;
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::sync::watch;
+
+/// Runs the machine's storage nodes until `stop` completes, and applies reloadable settings as they change.
+pub(crate) async fn run(
+    newest: watch::Receiver<Arc<StorageConfig>>,
+    bandwidth_file: PathBuf,
+    env: Env,
+    stop: impl Future<Output = ()>,
+) -> anyhow::Result<()> {
+    let configs = newest.borrow().nodes();
+    advise_on_tcp(&*env.net);
+    let mut nodes = Vec::new();
+    for config in &configs {
+        let running = start_node(config, &env).await?;
+        running.background.bandwidth.follow(bandwidth_file.clone()).await;
+        if let Some(addr) = &config.admin.api_bind_addr {
+            let listener = env.net.listen(addr).await;
+            let listener =
+                listener.with_context(|| format!("cannot listen on {addr} (admin.api_bind_addr)"))?;
+            let observer = Observer::new(running.background.clone(), newest.clone())?;
+            env.spawn("admin port", observe::serve(Arc::new(observer), listener));
+        }
+        nodes.push(running);
+    }
+    for running in &nodes {
+        tracing::info!(node = %running.node.id, rpc = running.rpc_addr(), "storage node is up");
+    }
+    let failure =
+        select_all(nodes.iter().map(|running| Box::pin(wait_for_engine_failure(running.node.clone()))));
+    service::ready();
+    tokio::select! { biased;
+        () = stop => {}
+        (reason, ..) = failure => {
+            tracing::error!(reason, "the metadata engine no longer accepts writes; exiting so that the node can be restarted");
+            // Exit immediately: the failed engine could block a graceful shutdown forever.
+            std::process::exit(1);
+        }
+    }
+    tracing::info!("stopping");
+    service::stopping();
+    join_all(nodes.into_iter().map(Running::stop)).await;
+    Ok(())
+}
+
+async fn start_node(config: &StorageConfig, env: &Env) -> anyhow::Result<Running> {
+    restore_key(config)?;
+    let key = identity(config)?;
+    let (saved, store) =
+        (SavedRoster::load(&config.roster_path())?, RosterFile::new(env.clone(), config.roster_path()));
+    let trust = Trust::new(key.signing_key(), config.rpc_secret().cloned(), saved, Some(store))?;
+    trust.check_own_key()?;
+    let owner = meta::Identity { cluster: trust.cluster(), node: key.id() };
+    let engine = open_engine(config, &owner)?;
+    let is_new = meta::format::is_unused(&engine)?;
+    preflight::at_start(config).into_iter().try_for_each(|problem| refuse_if_new(problem, is_new))?;
+    let disks = disk_configs(config);
+    data_disks::reassign_unused_disks(&engine, &disks, &owner)?;
+    if is_new {
+        adoption::begin(&engine, config)?;
+    }
+    let trust_file = config.metadata_dir.join(TRUST_FILE);
+    let mut is_trusted = trust_file.exists();
+    if is_trusted {
+        // A node whose mirror is damaged starts empty, and must be refilled.
+        recovery::prepare(&engine, &disks, &owner, PlantedBugs::default())?;
+        is_trusted = !meta::format::is_unused(&engine)?;
+    }
+    let parts = Parts {
+        secure: Arc::new(TlsSecure::new(&key)?),
+        trust,
+        engine: Arc::new(engine),
+        disks,
+        metadata_disk: Some(Arc::new(RealDisk::new(&config.metadata_dir))),
+        blocks: block_config(config),
+        commit: commit::Config { fsync: config.metadata_fsync, ..commit::Config::default() },
+        rpc: if config.rpc_bridge {
+            Limits::default()
+        } else {
+            Limits { max_bridged: 0, ..Limits::default() }
+        },
+        rpc_bind_addr: config.rpc_bind_addr.clone(),
+        rpc_public_addr: config.rpc_public_addr.clone(),
+        rpc_local_socket: config.rpc_local_socket,
+        bootstrap: config.bootstrap_peers.clone(),
+        hostname: hostname(),
+        settings: config.workers.clone(),
+        snapshots: Some(Snapshots::new(
+            config.snapshots_dir(),
+            config.metadata_dir.join(IDENTITY_FILE),
+            config.roster_path(),
+        )),
+        planted: PlantedBugs::default(),
+        env: env.clone(),
+    };
+    let running = start(parts).await?;
+    if is_trusted {
+        on_demand::start(&running.background, Repair::TrustLost).await?;
+    }
+    if trust_file.exists() {
+        std::fs::remove_file(&trust_file)
+            .with_context(|| format!("cannot remove {}", trust_file.display()))?;
+    }
+    adoption::watch(&running.background);
+    Ok(running)
+}
+
+/// Brings back the key of a node with a shared secret that has lost its metadata directory. With a roster, `hayloft recover` does that.
+fn restore_key(config: &StorageConfig) -> anyhow::Result<()> {
+    let (dir, file) = (&config.metadata_dir, config.metadata_dir.join(IDENTITY_FILE));
+    if !file.exists()
+        && let Some(key) = adoption::escrowed_identity(config)
+    {
+        tracing::warn!(node = %key.id(), "the node's key is missing; restoring it from the data disks");
+        std::fs::create_dir_all(dir)
+            .with_context(|| format!("cannot create metadata_dir {}", dir.display()))?;
+        key.save(&file)?;
+    }
+    Ok(())
+}
+
+/// Fails a new node's startup on a preflight error. A node that has a layout only logs the problem, because its cluster may depend on it and may
+/// still reach it at a configured address.
+fn refuse_if_new(problem: preflight::Problem, is_new: bool) -> Result<(), preflight::Problem> {
+    if is_new && !problem.is_warning() {
+        return Err(problem);
+    }
+    tracing::warn!("{problem}");
+    Ok(())
+}
+
+fn hostname() -> String {
+    rustix::system::uname().nodename().to_string_lossy().into_owned()
+}
+
+/// The time between checks of the metadata engine.
+const ENGINE_CHECK_INTERVAL: Duration = Duration::from_secs(10);
+/// A write that takes longer than this counts as hung, because no disk needs this long to spin up.
+const ENGINE_WRITE_TIMEOUT: Duration = Duration::from_mins(5);
+
+/// Completes when the metadata engine has failed and the node must restart to restore writes. While the file system is full, a restart would not
+/// help, so the node stays up to serve reads. Pings the service manager's watchdog while waiting.
+async fn wait_for_engine_failure(node: Arc<Node>) -> String {
+    let pause =
+        service::watchdog().map_or(ENGINE_CHECK_INTERVAL, |interval| interval.min(ENGINE_CHECK_INTERVAL));
+    loop {
+        service::ping_watchdog();
+        tokio::time::sleep(pause).await;
+        let engine = node.rows.engine.clone();
+        let synced = tokio::time::timeout(ENGINE_WRITE_TIMEOUT, node.env.run_blocking(move || engine.sync()));
+        let reason = match synced.await {
+            Ok(Ok(Err(error))) => error.to_string(),
+            Err(_) => format!("a write has not completed within {ENGINE_WRITE_TIMEOUT:?}"),
+            Ok(_) => continue,
+        };
+        if node.rows.metadata_space.has_free_space(0) {
+            return reason;
+        }
+        tracing::warn!(
+            reason,
+            "the metadata engine accepts no writes because its file system is full; free some space"
+        );
+    }
+}
