@@ -143,14 +143,16 @@ impl S3Object {
     }
 }
 
+/// The text of the first XML element of this name.
+pub(crate) fn element(body: &[u8], name: &str) -> Option<String> {
+    let text = String::from_utf8_lossy(body);
+    let (_, rest) = text.split_once(&format!("<{name}>"))?;
+    Some(rest.split_once(&format!("</{name}>"))?.0.to_owned())
+}
+
 /// The code and the message of an S3 error document.
 pub(crate) fn code_of(body: &[u8]) -> (String, String) {
-    let text = String::from_utf8_lossy(body);
-    let element = |name: &str| {
-        let (_, rest) = text.split_once(&format!("<{name}>"))?;
-        Some(rest.split_once(&format!("</{name}>"))?.0.to_owned())
-    };
-    (element("Code").unwrap_or_default(), element("Message").unwrap_or_default())
+    (element(body, "Code").unwrap_or_default(), element(body, "Message").unwrap_or_default())
 }
 
 /// Whether a request that got this error response may succeed if it is repeated.

@@ -9,7 +9,7 @@ const GROUPS: [(&str, &[&str]); 7] = [
     ("Store data", &["bucket", "key", "target", "import", "watch", "k2v", "lock"]),
     ("Monitor", &["status", "health", "events", "worker", "drill"]),
     ("Change the cluster", &["machines", "remove", "layout", "node", "bandwidth"]),
-    ("Repair and recover", &["verify", "repair", "block", "meta", "recover"]),
+    ("Repair and recover", &["verify", "repair", "block", "meta", "recovery-points", "extract", "recover"]),
     ("Secure", &["recovery-key", "token", "encryption", "encrypt", "rotate", "rotate-secret"]),
     ("Daemons and tools", &["storage", "gateway", "completions", "manual"]),
 ];

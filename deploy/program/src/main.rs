@@ -10,7 +10,7 @@ mod reference;
 
 use clap::{CommandFactory as _, Parser, Subcommand};
 use hayloft_deploy::{
-    bandwidth, ctl, dev, drill, k2v, lock, rotate_secret, server, setup, supervisor, watch,
+    bandwidth, ctl, dev, drill, extract, k2v, lock, rotate_secret, server, setup, supervisor, watch,
 };
 use hayloft_gateway::command as gateway;
 use hayloft_storage::command as storage;
@@ -73,6 +73,8 @@ enum Command {
         sudo hayloft bandwidth --clear"
     )]
     Bandwidth(bandwidth::Options),
+    /// List or copy buckets from data disks or their recovery points, without a running cluster
+    Extract(Box<extract::Options>),
     /// Read and write key-value items (uses the K2V API and an access key)
     K2v(k2v::K2vOptions),
     /// Run a storage node: stores metadata and blocks on the disks of this machine
@@ -163,6 +165,10 @@ fn main() -> ExitCode {
         Command::Gateway(arguments) => return exit(gateway::NAME, gateway::run(arguments)),
         Command::Lock(command) => return wait(run_lock(&cli.connection, command)),
         Command::Watch(options) => return wait(run_watch(&cli.connection, options)),
+        Command::Extract(options) => match extract::run(options, &cli.connection) {
+            Ok(code) => return code,
+            Err(error) => Err(error),
+        },
         Command::Completions { shell } => manual::completions(*shell),
         Command::RotateSecret { file } => {
             rotate_secret::run(file).map(|instructions| print!("{instructions}"))

@@ -2,11 +2,14 @@
 
 import concurrent.futures
 import contextlib
+import json
 import os
 import pathlib
 import re
+import shutil
 import signal
 import socket
+import subprocess
 import time
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass, replace
@@ -166,6 +169,44 @@ def tls(plan: Plan) -> Json:
     return {"stores": [{"name": name, "cases": cases[name]} for name in targets]}
 
 
+def timed_extract(plan: Plan, cluster: pathlib.Path) -> Json:
+    """Extracts a stopped cluster's only disk, with none of its files in the page cache."""
+    disk, target = cluster / "storage1" / "data", plan.work / "files"
+    os.sync()
+    for path in filter(pathlib.Path.is_file, disk.rglob("*")):
+        with path.open("rb") as file:
+            os.posix_fadvise(file.fileno(), 0, 0, os.POSIX_FADV_DONTNEED)
+    command = words("hayloft", "--json", "extract", disk, "--to", target, "--recovery-key-file", cluster / "recovery_key")
+    start = time.monotonic()
+    with subprocess.Popen(command, stdout=subprocess.PIPE, text=True) as process:
+        output = "".join(process.stdout or [])
+        _, status, usage = os.wait4(process.pid, 0)
+    seconds = time.monotonic() - start
+    if status != 0:
+        raise BenchmarkError(f"`hayloft extract` failed:\n{output}")
+    shutil.rmtree(target)
+    done = json.loads(output)["extracted"]
+    return {**done, "seconds": seconds, "mb_per_second": done["bytes"] / seconds / 1e6, "peak_mib": usage.ru_maxrss >> 10}
+
+
+def extract(plan: Plan) -> Json:
+    """`hayloft extract`: its rate for objects of 300 KB on an emulated hard disk, and its memory for a million blocks."""
+    cluster = plan.work / "rate"
+    with hard_disk.mounted(cluster / "storage1" / "data", plan.work / "disk"):
+        with local(cluster, "--storage", 1) as node:
+            node.endpoint().bench(plan.work, "--only", "photos/c4", "--photos", plan.size(4000, 200), "--keep")
+        rate = timed_extract(plan, cluster)
+    # Without inlining, each of the listing's objects of 16 bytes is a block. One block per object needs the most memory.
+    cluster, blocks = plan.work / "memory", plan.size(1_000_000, 500)
+    with local(cluster, "--storage", 1) as node:
+        config = pathlib.Path(node.info["config"]["gateway1"])
+    config.write_text("inline_max = 0\n" + config.read_text())
+    node.file.unlink(missing_ok=True)
+    with local(cluster, "--storage", 1) as node:
+        node.endpoint().bench(plan.work, "--only", f"list/{blocks}", "--list-keys", blocks, "--keep")
+    return {"disk_mb_per_second": hard_disk.RATE / 1e6, "hard_disk": rate, "small_blocks": timed_extract(plan, cluster)}
+
+
 MEASUREMENTS: dict[str, Callable[[Plan], Json]] = {
-    each.__name__: each for each in (distance, thin_uplink, photos, memory, tls)
+    each.__name__: each for each in (distance, thin_uplink, photos, memory, tls, extract)
 }

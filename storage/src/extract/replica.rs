@@ -1,0 +1,85 @@
+//! One node's metadata: which partitions it held, and which ranges could not be read.
+
+use crate::layout_store;
+use crate::meta::format::UNTRUSTED_KEY;
+use crate::meta::{Direction, KeyRange, MetaError, Space, View, Visitor};
+use crate::recovery::StateView;
+use hayloft_common::codec;
+use hayloft_common::id::NodeId;
+use hayloft_common::layout::{Holdings, Partition, PartitionState};
+use parking_lot::Mutex;
+use std::sync::Arc;
+
+/// How much of a partition's rows a node has.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Coverage {
+    None,
+    /// The rows may lack writes and deletions.
+    Stale,
+    /// The node receives all new writes, but may lack earlier rows.
+    Filling,
+    Complete,
+}
+
+pub(super) struct Replica {
+    pub(super) view: Arc<dyn View>,
+    /// The same view, if it is of a state on the data disks.
+    state: Option<Arc<StateView>>,
+    /// By partition. Empty if the node's layout record is unreadable.
+    coverage: Vec<Coverage>,
+    failed_scans: Mutex<Vec<(Space, KeyRange, MetaError)>>,
+}
+
+impl Replica {
+    pub(super) fn new(node: NodeId, view: Arc<dyn View>) -> Self {
+        let coverage = read_coverage(&*view, node).unwrap_or_default();
+        Self { view, state: None, coverage, failed_scans: Mutex::default() }
+    }
+
+    pub(super) fn of_state(node: NodeId, state: Arc<StateView>) -> Self {
+        Self { state: Some(state.clone()), ..Self::new(node, state) }
+    }
+
+    pub(super) fn coverage(&self, partition: u16) -> Coverage {
+        self.coverage.get(usize::from(partition)).copied().unwrap_or(Coverage::Stale)
+    }
+
+    /// Scans forward. An error ends the scan, and is kept for [`Replica::damage`].
+    pub(super) fn scan(&self, space: Space, range: &KeyRange, visit: &mut Visitor<'_>) {
+        if let Err(error) = self.view.scan(space, range, Direction::Forward, visit) {
+            self.failed_scans.lock().push((space, range.clone(), error));
+        }
+    }
+
+    /// Describes the damage that reads have found in a range so far, if there is any.
+    pub(super) fn damage(&self, space: Space, range: &KeyRange) -> Option<String> {
+        let mut skipped = self.state.iter().flat_map(|state| state.damage());
+        if let Some(damage) = skipped.find(|damage| damage.affects(space, range)) {
+            return Some(damage.to_string());
+        }
+        let failed_scans = self.failed_scans.lock();
+        let failed =
+            failed_scans.iter().find(|(of, scanned, _)| *of == space && range.contains(&scanned.from));
+        failed.map(|(_, _, error)| error.to_string())
+    }
+}
+
+fn read_coverage(view: &dyn View, node: NodeId) -> Result<Vec<Coverage>, MetaError> {
+    let Some((layout, _)) = layout_store::stored_state(view)? else { return Ok(Vec::new()) };
+    let holdings = match view.get(Space::Node, layout_store::HOLDINGS_KEY)? {
+        Some(bytes) => {
+            codec::decode(&bytes).map_err(|error| MetaError::corrupt("the partition states", error))?
+        }
+        None => Holdings::from_legacy(node, &layout),
+    };
+    let is_trusted = view.get(Space::Node, UNTRUSTED_KEY)?.is_none();
+    let mut filling = holdings.to_sync(node, &layout);
+    filling.retain(|partition| !layout.old.as_ref().is_some_and(|old| old.holds(node, *partition)));
+    let coverage = |partition| match holdings.state(partition) {
+        PartitionState::None => Coverage::None,
+        PartitionState::Member if is_trusted && filling.contains(&partition) => Coverage::Filling,
+        PartitionState::Member if is_trusted => Coverage::Complete,
+        _ => Coverage::Stale,
+    };
+    Ok((0..layout.current.partitions()).map(|number| coverage(Partition(number as u16))).collect())
+}
