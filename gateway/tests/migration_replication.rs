@@ -440,7 +440,7 @@ async fn deleting_a_version_changes_the_copy_only_if_it_was_the_current_object()
         }
         world.remove("marked").await;
         world.set_versioning(last).await;
-        world.replicate(true).await;
+        let delivery = world.replicate(true).await;
         // The replica has later writes of these keys, which the bucket has lost in a restore.
         for key in ["marked", "noncurrent"] {
             let newer = Stored::of(b"3".to_vec(), world.env.wall_millis());
@@ -453,6 +453,7 @@ async fn deleting_a_version_changes_the_copy_only_if_it_was_the_current_object()
         let expected = [("current", b"1"), ("marked", b"3"), ("noncurrent", b"3")];
         let expected = expected.map(|(key, content)| (key.to_owned(), content.to_vec()));
         assert_eq!(world.other.objects(), expected.into(), "{case}");
+        delivery.stop().await;
     }
 }
 
