@@ -224,6 +224,9 @@ fn the_last_fragments_survive_the_replacement_of_a_node_that_was_only_down() {
         Accident::Stop(2),
         Accident::LoseDisks(1),
         Accident::GiveUpOnNodes { accepts_loss: false },
+        // The node stays down until the layout change can have ended without it.
+        Accident::Stop(2),
+        Accident::Stop(2),
         Accident::StartAll,
     ];
     is_found(Bug::OnlyRowsCount, with_a_spare, &accidents, "could be recovered before");
