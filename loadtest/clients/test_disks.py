@@ -69,8 +69,8 @@ def settle(machine: Machine) -> None:
 
 def await_refill(machine: Machine) -> None:
     """Health alone could pass before a node has noticed which blocks it lacks."""
-    settle(machine)
     eventually(lambda: machine.ctl("verify"))
+    settle(machine)
 
 
 def shut_down(machine: Machine) -> None:
@@ -236,7 +236,7 @@ def test_a_redundant_machine_survives_each_disk_and_grows(new: NewMachine, tmp_p
     shutil.rmtree(disks[0])
     recover(paris, *data(*reversed(disks)))
     eventually(photos.check)
-    settle(paris)
+    await_refill(paris)
 
     lyon, nantes = new("lyon"), new("nantes")
     lyon.join(paris.invite("lyon", "--gateway"), *CAPACITY)
@@ -245,6 +245,7 @@ def test_a_redundant_machine_survives_each_disk_and_grows(new: NewMachine, tmp_p
     roles = paris.ctl("layout", "show")["roles"]
     zones = ["paris", "lyon", "nantes"]
     assert len({sum(role["storedPartitions"] for role in roles if role["zone"] == zone) for zone in zones}) == 1
+    assert "hayloft remove paris-disk2" in paris.run("remove", "paris").stderr
     photos.s3 = lyon.s3(photos.key)
     eventually(photos.check)
     paris.stop()
@@ -261,6 +262,7 @@ def test_a_server_returns_from_its_disks(new_server: NewServer, tmp_path: pathli
     assert "HAYLOFT_RECOVERY_KEY" in server.fails(**KEY)
     server.start(**KEY, HAYLOFT_RECOVERY_KEY=key).ready()
     assert server.client().get_object(Bucket="photos", Key="cat")["Body"].read() == body
+    eventually(lambda: server.run("health", "--strict"))
 
 
 @needs_root

@@ -21,7 +21,7 @@ use hayloft_proto::message::operate::Repair;
 use hayloft_proto::roster::file::{RosterFile, SavedRoster};
 use hayloft_proto::roster::trust::Trust;
 use hayloft_proto::transport::secure::tls::TlsSecure;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::watch;
@@ -38,6 +38,10 @@ pub(crate) async fn run(
     let mut nodes = Vec::new();
     for config in &configs {
         let running = start_node(config, &env).await?;
+        if let Some(first) = nodes.first() {
+            let flow = |running: &Running| running.node.control.cluster.pool().flow().clone();
+            flow(&running).share_limits_of(flow(first));
+        }
         running.background.bandwidth.follow(bandwidth_file.clone()).await;
         if let Some(addr) = &config.admin.api_bind_addr {
             let listener = env.net.listen(addr).await;
@@ -48,7 +52,13 @@ pub(crate) async fn run(
         }
         nodes.push(running);
     }
-    for running in &nodes {
+    for (running, config) in nodes.iter().zip(&configs) {
+        // A trusted node verifies itself against the others, so all must have started.
+        let trust_file = config.metadata_dir.join(TRUST_FILE);
+        if trust_file.exists() {
+            on_demand::start(&running.background, Repair::TrustLost).await?;
+            remove(&trust_file)?;
+        }
         tracing::info!(node = %running.node.id, rpc = running.rpc_addr(), "storage node is up");
     }
     let failure =
@@ -68,6 +78,10 @@ pub(crate) async fn run(
     Ok(())
 }
 
+fn remove(file: &Path) -> anyhow::Result<()> {
+    std::fs::remove_file(file).with_context(|| format!("cannot remove {}", file.display()))
+}
+
 async fn start_node(config: &StorageConfig, env: &Env) -> anyhow::Result<Running> {
     restore_key(config)?;
     let key = identity(config)?;
@@ -85,11 +99,12 @@ async fn start_node(config: &StorageConfig, env: &Env) -> anyhow::Result<Running
         adoption::begin(&engine, config)?;
     }
     let trust_file = config.metadata_dir.join(TRUST_FILE);
-    let mut is_trusted = trust_file.exists();
-    if is_trusted {
+    if trust_file.exists() {
         // A node whose mirror is damaged starts empty, and must be refilled.
         recovery::prepare(&engine, &disks, &owner, PlantedBugs::default())?;
-        is_trusted = !meta::format::is_unused(&engine)?;
+        if meta::format::is_unused(&engine)? {
+            remove(&trust_file)?;
+        }
     }
     let parts = Parts {
         secure: Arc::new(TlsSecure::new(&key)?),
@@ -119,13 +134,6 @@ async fn start_node(config: &StorageConfig, env: &Env) -> anyhow::Result<Running
         env: env.clone(),
     };
     let running = start(parts).await?;
-    if is_trusted {
-        on_demand::start(&running.background, Repair::TrustLost).await?;
-    }
-    if trust_file.exists() {
-        std::fs::remove_file(&trust_file)
-            .with_context(|| format!("cannot remove {}", trust_file.display()))?;
-    }
     adoption::watch(&running.background);
     Ok(running)
 }

@@ -275,6 +275,7 @@ pub(super) async fn remove(client: &Client, options: &Remove) -> anyhow::Result<
         RemoveMachine { name: options.name.clone(), force: options.force, dry_run: true, roster: None };
     let (json, plan) = client.post_as::<RemovedMachine>(Endpoint::RemoveMachine, &[], &request).await?;
     let name = printable(&plan.name);
+    warn_of_disk_nodes(client, &plan.name).await;
     let risks = plan.risks.iter().fold(String::new(), |text, risk| text + "- " + &printable(risk) + "\n");
     let is_confirmed = options.force && options.yes;
     if !risks.is_empty() && !is_confirmed {
@@ -302,6 +303,21 @@ pub(super) async fn remove(client: &Client, options: &Remove) -> anyhow::Result<
     let request = RemoveMachine { name, force: options.force, dry_run: false, roster };
     let (json, info) = client.post_as(Endpoint::RemoveMachine, &[], &request).await?;
     Ok(Report::new(json, show_removal(&info)))
+}
+
+/// A machine of `init --redundant` has further members, which keep their access until each is removed.
+async fn warn_of_disk_nodes(client: &Client, name: &str) {
+    // A token may be allowed to remove machines, but not to list them.
+    let Ok(info) = client.roster().await else { return };
+    for machine in info.machines.iter().filter(|machine| !machine.removed) {
+        let number = machine.name.strip_prefix(name).and_then(|rest| rest.strip_prefix("-disk"));
+        if number.is_some_and(|number| number.parse::<u8>().is_ok()) {
+            let other = printable(&machine.name);
+            warn(&format!(
+                "{other} runs on the same machine, and stays a member until you run `hayloft remove {other}`"
+            ));
+        }
+    }
 }
 
 /// The removal of a gateway also rotates the keys, so that nothing written afterwards is readable with its key.

@@ -22,7 +22,7 @@ use budget::Budget;
 use hayloft_common::id::NodeId;
 use hayloft_common::layout::ActiveLayout;
 use parking_lot::RwLock;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 use window::Window;
 use zones::Zones;
@@ -53,6 +53,8 @@ pub struct Rates {
 pub struct Flow {
     windows: [Arc<Window>; 2],
     budgets: [Budget; 2],
+    /// The first node of this machine, if this is a further one. It counts and limits the traffic of all.
+    first_node: OnceLock<Arc<Flow>>,
     zones: RwLock<Zones>,
 }
 
@@ -62,7 +64,16 @@ impl Flow {
     }
 
     fn budget(&self, direction: Direction) -> &Budget {
-        &self.budgets[direction as usize]
+        &self.charged_budgets()[direction as usize]
+    }
+
+    fn charged_budgets(&self) -> &[Budget; 2] {
+        self.first_node.get().map_or(&self.budgets, |first| &first.budgets)
+    }
+
+    /// Charges all traffic to another node of this process, so that the limits hold for the machine. Only the first call has an effect.
+    pub fn share_limits_of(&self, first_node: Arc<Self>) {
+        let _ = self.first_node.set(first_node);
     }
 
     /// Takes effect at once, on open connections too. A limit below [`MIN_LIMIT`] is raised to it.
@@ -85,7 +96,7 @@ impl Flow {
 
     /// Whether clients are queueing for the link in either direction.
     pub(crate) fn is_saturated(&self) -> bool {
-        self.budgets.iter().any(Budget::is_saturated)
+        self.charged_budgets().iter().any(Budget::is_saturated)
     }
 
     /// On a gateway: its usage since the last call, for the node on its machine.
@@ -95,7 +106,7 @@ impl Flow {
 
     /// On a storage node: charges the usage of a gateway on its machine. Returns how long the machine must pause to stay within its limits.
     pub fn add_usage(&self, usage: [Usage; 2]) -> [Duration; 2] {
-        std::array::from_fn(|index| self.budgets[index].add_usage(usage[index]))
+        std::array::from_fn(|index| self.charged_budgets()[index].add_usage(usage[index]))
     }
 
     /// On a gateway: applies the pauses that [`Flow::add_usage`] returned.
