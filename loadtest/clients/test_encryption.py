@@ -218,7 +218,7 @@ def test_a_conversion_leaves_no_plaintext_after_a_compaction(new: NewMachine) ->
     paris, marked = new("paris"), Marked()
     paris.init(*CAPACITY, "--no-encryption")
     delays = "".join(f'{name} = "1s"\n' for name in ["drop_delay", "block_grace", "tombstone_delay", "tombstone_settle"])
-    paris.config("storage").write_text(f"{paris.config('storage').read_text().replace('points = true', 'points = false')}{delays}")
+    paris.config("storage").write_text(f"{paris.config('storage').read_text()}\n[workers]\n{delays}")
     paris.stop()
     paris.start()
     gateways = Gateways(paris)

@@ -33,6 +33,8 @@ pub struct StorageConfig {
     /// Blocks are on stable storage before they are acknowledged. If disabled, a power cut may lose acknowledged blocks.
     #[serde(default = "yes")]
     pub data_fsync: bool,
+    /// Whether the node takes recovery points. If unset, it starts to when an operator runs `hayloft recovery-points enable`.
+    pub recovery_points: Option<bool>,
     /// Whether segment files are filled with zeros before blocks are written to them.
     #[serde(default)]
     pub data_preallocate: Preallocate,
@@ -147,6 +149,7 @@ impl StorageConfig {
         };
         let node = |(index, number): (usize, u8)| {
             let mut node = self.clone();
+            node.workers.recovery_points = self.recovery_points;
             node.data_dir.retain(|dir| dir.node == number);
             node.metadata_dir = Self::node_dir(&self.metadata_dir, number);
             node.metadata_snapshots_dir = node.metadata_snapshots_dir.map(|dir| Self::node_dir(&dir, number));

@@ -59,7 +59,8 @@ pub struct WorkerSettings {
     /// The interval between automatic metadata snapshots; `None` disables them. The last two are kept.
     #[serde(deserialize_with = "de_option_duration")]
     pub snapshot_interval: Option<Duration>,
-    /// Whether the node takes recovery points. If unset, it starts to when an operator runs `hayloft recovery-points enable`.
+    /// The top-level key of that name, which setup writes. Scripts can therefore still append a `[workers]` section.
+    #[serde(skip)]
     pub recovery_points: Option<bool>,
     /// The interval between daily recovery points.
     #[serde(deserialize_with = "de_duration")]

@@ -55,13 +55,13 @@ impl Storage<'_> {
             format!("[\n{}\n]", self.data.iter().zip(self.nodes).map(entry).collect::<Vec<_>>().join("\n"))
         };
         // Recovery points would fill a witness's spool.
-        let workers = if self.is_witness { "" } else { "\n[workers]\nrecovery_points = true\n" };
+        let points = if self.is_witness { "" } else { "recovery_points = true\n" };
         [
             "# Storage node. You may edit this file. Every key: /usr/share/doc/hayloft/storage.example.toml",
             &path_line("metadata_dir", &paths.metadata_dir()),
             &format!("data_dir = {data_dir}"),
             &path_line("roster_file", &paths.roster(Kind::Storage)),
-            "",
+            points,
             &format!("rpc_bind_addr = {}", string(self.rpc)),
             "# Where other members dial this node. Those that cannot reach it there use a bridge.",
             &public_addr,
@@ -69,7 +69,7 @@ impl Storage<'_> {
             &format!("bootstrap_peers = {}", list(self.peers)),
             "",
             "[admin]",
-            &format!("api_bind_addr = {}\n{workers}", string(self.metrics)),
+            &format!("api_bind_addr = {}\n", string(self.metrics)),
         ]
         .join("\n")
     }
@@ -169,10 +169,7 @@ mod tests {
             .text(&paths);
             let config = StorageConfig::parse(&text).unwrap();
             assert_eq!(config.rpc_public_addr.as_deref(), public_addr);
-            assert_eq!(
-                (config.nodes().len(), config.workers.recovery_points),
-                (nodes.len().max(1), Some(true))
-            );
+            assert_eq!((config.nodes().len(), config.recovery_points), (nodes.len().max(1), Some(true)));
             assert!(config.data_dir.iter().map(|dir| &dir.path).eq(&data));
         }
         let text = Gateway { zone: "\"\\", s3: open, admin: local, peers: &peers }.text(&paths);

@@ -96,7 +96,8 @@ struct Inner {
     /// Blocks that a disk failed to read lately.
     unreadable: Mutex<BTreeSet<Hash>>,
     counted: AtomicBool,
-    retention: retained::Retention,
+    is_retaining: AtomicBool,
+    retained_changes: AtomicU64,
     metrics: OnceLock<BlockMetrics>,
 }
 
@@ -159,7 +160,8 @@ impl BlockStore {
             reopened,
             unreadable,
             counted,
-            retention: retained::Retention::default(),
+            is_retaining: AtomicBool::new(false),
+            retained_changes: AtomicU64::new(0),
             metrics,
         })))
     }

@@ -5,22 +5,16 @@ use super::error::BlockError;
 use super::index::{DiskId, IndexObserver, Location};
 use crate::disk::Disk;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-
-#[derive(Default)]
-pub(super) struct Retention {
-    is_on: AtomicBool,
-    changes: AtomicU64,
-}
+use std::sync::atomic::Ordering;
 
 impl BlockStore {
     pub(crate) fn set_retaining(&self, is_on: bool) {
-        self.0.retention.is_on.store(is_on, Ordering::SeqCst);
+        self.0.is_retaining.store(is_on, Ordering::SeqCst);
     }
 
     /// Rises whenever the entry of a retained copy changes.
     pub(crate) fn retained_changes(&self) -> u64 {
-        self.0.retention.changes.load(Ordering::SeqCst)
+        self.0.retained_changes.load(Ordering::SeqCst)
     }
 
     pub fn retained_bytes(&self) -> u64 {
@@ -57,10 +51,10 @@ impl IndexObserver for BlockStore {
                 volume.usage.lock().change_retained(&location, blocks);
             }
         }
-        self.0.retention.changes.fetch_add(1, Ordering::SeqCst);
+        self.0.retained_changes.fetch_add(1, Ordering::SeqCst);
     }
 
     fn is_retaining(&self) -> bool {
-        self.0.retention.is_on.load(Ordering::SeqCst)
+        self.0.is_retaining.load(Ordering::SeqCst)
     }
 }

@@ -51,6 +51,8 @@ pub(super) struct Update {
     /// Without runs. Its ID also names the new run.
     pub(super) state: State,
     pub(super) view: Arc<dyn View>,
+    /// An estimate of the size of a complete copy.
+    pub(super) database_bytes: u64,
     /// The earlier states to keep.
     pub(super) points: BTreeSet<u64>,
     pub(super) cluster: ClusterId,
@@ -141,6 +143,11 @@ impl DiskCopy {
         } else {
             if matches!(backlog, Backlog::Rewrite) {
                 runs.clear();
+            }
+            // A copy that cannot fit would make the disk refuse blocks during every attempt.
+            let available = self.disk.space().map_err(RecoveryError::io(&*self.disk))?.available;
+            if runs.is_empty() && available < self.reserve / 2 + update.database_bytes {
+                return Err(RecoveryError::NoSpace { disk: self.disk.name() });
             }
             write_differences(self.read(&runs), &*update.view, &mut writer)?;
         }

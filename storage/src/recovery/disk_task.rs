@@ -8,7 +8,11 @@ use crate::blocks::{BlockStore, DiskId};
 use hayloft_common::env::Env;
 use parking_lot::Mutex;
 use std::sync::Arc;
+use std::time::Duration;
 use tokio::sync::watch;
+
+/// After an update that ran out of space, the next waits this many times as long as it took.
+const RETRY_FACTOR: u32 = 20;
 
 struct Progress {
     /// `None` until the catalog has been read.
@@ -17,6 +21,8 @@ struct Progress {
     is_imported: bool,
     backlog: Backlog,
     is_merging: bool,
+    /// On the monotonic clock.
+    retry_at: Duration,
     error: Option<String>,
 }
 
@@ -32,8 +38,14 @@ pub(super) struct DiskTask {
 impl DiskTask {
     /// Starts to read the disk's catalog.
     pub(super) fn start(id: DiskId, store: BlockStore, env: Env, backlog: Backlog) -> Arc<Self> {
-        let progress =
-            Mutex::new(Progress { copy: None, is_imported: false, backlog, is_merging: false, error: None });
+        let progress = Mutex::new(Progress {
+            copy: None,
+            is_imported: false,
+            backlog,
+            is_merging: false,
+            retry_at: Duration::ZERO,
+            error: None,
+        });
         let task = Arc::new(Self { id, store, env, progress, is_busy: watch::Sender::new(false) });
         task.load();
         task
@@ -107,7 +119,7 @@ impl DiskTask {
     pub(super) fn update(self: &Arc<Self>, update: Arc<Update>, changes: Arc<Changes>) -> bool {
         let is_writable = self.is_writable();
         self.request(if is_writable { Backlog::Changes(vec![changes]) } else { Backlog::Compare });
-        if self.is_busy() {
+        if self.is_busy() || self.env.now() < self.progress.lock().retry_at {
             return false;
         }
         let Some(copy) = self.copy() else {
@@ -119,12 +131,16 @@ impl DiskTask {
         }
         let backlog = std::mem::replace(&mut self.progress.lock().backlog, Backlog::NONE);
         self.spawn(move |task| {
+            let began = task.env.now();
             let mounted = task.store.mounted_directory(task.id).map_err(RecoveryError::from);
             let result = mounted.and_then(|_| copy.update(&update, &backlog));
             if result.is_err() {
                 let mut progress = task.progress.lock();
                 let later = std::mem::replace(&mut progress.backlog, backlog);
                 progress.backlog.append(later);
+                if matches!(result, Err(RecoveryError::NoSpace { .. })) {
+                    progress.retry_at = began + task.env.now().saturating_sub(began) * RETRY_FACTOR;
+                }
             }
             // A merge can also free the space that a failed update lacked.
             if matches!(result, Ok(()) | Err(RecoveryError::NoSpace { .. })) {

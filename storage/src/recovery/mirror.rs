@@ -24,6 +24,9 @@ use std::time::Duration;
 const WRITE_DELAY: Duration = Duration::from_secs(20);
 /// How long a caller waits for the disks. Slower ones finish in the background.
 const DISK_TIMEOUT: Duration = Duration::from_secs(4);
+/// How long a new point waits for its first disk, which may have to spin up.
+const POINT_TIMEOUT: Duration = Duration::from_secs(30);
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// Further requests are refused, because displacing a point would let a message shorten its retention.
 const MAX_EXTRA_POINTS: usize = 16;
 
@@ -405,6 +408,13 @@ impl Mirror {
         let writing = self.blocking(operation, move |mirror| mirror.take_state(id, kind)).await?;
         self.wait_for(&writing).await;
         if kind != Kind::Newest {
+            let deadline = self.node.env.now() + POINT_TIMEOUT;
+            let is_pending =
+                || self.inner.lock().schedule.points.iter().any(|point| point.id == id && !point.is_written);
+            while is_pending() && self.node.env.now() < deadline {
+                tokio::time::sleep(POLL_INTERVAL).await;
+                self.wait_for(&writing).await;
+            }
             // Otherwise a start without the disks would take the point for one that was never written.
             self.save(operation).await?;
         }
@@ -440,8 +450,17 @@ impl Mirror {
         self.inner.lock().roster = saved.as_ref().map(|saved| saved.roster.digest());
         state.roster = saved.map(|saved| saved.encode()).unwrap_or_default();
         let (points, node_key) = (self.point_ids().into_iter().collect(), trust.escrowed_key(&*env.entropy));
-        let (update, changes) =
-            (Arc::new(Update { state, view, points, cluster: trust.cluster(), node_key }), Arc::new(changes));
+        let (update, changes) = (
+            Arc::new(Update {
+                state,
+                view,
+                database_bytes: self.engine.stats().bytes(),
+                points,
+                cluster: trust.cluster(),
+                node_key,
+            }),
+            Arc::new(changes),
+        );
         Ok(disks.into_values().filter(|disk| disk.update(update.clone(), changes.clone())).collect())
     }
 

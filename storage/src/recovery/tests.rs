@@ -79,6 +79,7 @@ impl Model {
         let update = Update {
             state,
             view,
+            database_bytes: 0,
             points: self.points.clone(),
             cluster: ClusterId::default(),
             node_key: Vec::new(),

@@ -13,14 +13,17 @@ use std::sync::Arc;
 
 type OpenRun = Result<Arc<Run>, Damage>;
 
-/// Opens each run once, however many states have it.
+/// Opens each run once, however many states have it. Disks are identified by their address, because names can repeat.
 #[derive(Default)]
-pub(super) struct OpenRuns(BTreeMap<(String, u64), OpenRun>);
+pub(super) struct OpenRuns(BTreeMap<(usize, u64), OpenRun>);
 
 impl OpenRuns {
     pub(super) fn open(&mut self, disk: &dyn Disk, runs: &[RunInfo]) -> Vec<OpenRun> {
         let open = |run: &RunInfo| {
-            self.0.entry((disk.name(), run.id)).or_insert_with(|| Run::open(disk, run).map(Arc::new)).clone()
+            self.0
+                .entry((std::ptr::from_ref(disk).addr(), run.id))
+                .or_insert_with(|| Run::open(disk, run).map(Arc::new))
+                .clone()
         };
         runs.iter().map(open).collect()
     }

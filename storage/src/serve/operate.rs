@@ -119,20 +119,15 @@ impl Service {
     }
 
     pub(super) async fn take_snapshot(&self, _: Request<TakeSnapshot>) -> Answer {
-        // Each is attempted even if the other fails, because they are written to different disks.
-        let flushed = self.background.recovery.flush().await;
+        // The snapshot does not depend on the data disks, and the status reports a failing mirror.
+        if let Err(error) = self.background.recovery.flush().await {
+            tracing::warn!(%error, "cannot update the metadata mirror");
+        }
         let Some(snapshots) = self.background.snapshots.clone() else {
             return Err(RpcError::remote(RemoteCode::Unsupported, "this node has no snapshot directory"));
         };
         let taken = snapshots.take(&self.node.env, &self.node.rows.engine).await;
         let taken = taken.map_err(|e| RpcError::remote(RemoteCode::Io, e.to_string()))?;
-        if let Err(error) = flushed {
-            let text = format!(
-                "the snapshot is in {}, but the metadata mirror was not updated: {error}",
-                taken.path
-            );
-            return Err(RpcError::remote(RemoteCode::Io, text));
-        }
         reply(&taken)
     }
 
