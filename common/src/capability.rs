@@ -77,6 +77,7 @@ capabilities! {
     StagedRows since Release(0, 3), StorageNodes, "uploads of small files with one disk sync";
     TargetOptions since Release(0, 4), AllMembers,
         "targets with server-side encryption, a storage class or the Gotify format";
+    DiskCoding since Release(0, 4), AllMembers, "erasure coding across the disks of one machine";
 }
 
 /// One use of a capability.

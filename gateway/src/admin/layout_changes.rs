@@ -225,6 +225,9 @@ impl LayoutManager {
         self.check_nodes(&before, &layout)?;
         if !layout.shares.is_empty() {
             self.check_releases(&before, &layout.nodes)?;
+            if Role::are_disks_of_one_machine(layout.roles.values()) {
+                self.require_on_all_nodes(Capability::DiskCoding)?;
+            }
         }
         check(&before, &layout)?;
         let previous = before.newest().clone();
