@@ -144,7 +144,7 @@ pub(crate) fn watch(background: &Arc<Background>) {
     });
 }
 
-/// Ends an adoption once the node has a role and all its rows, and releases the blocks that it does not need.
+/// Ends an adoption once the node has partitions and all their rows, and releases the blocks that it does not need.
 async fn finish(background: &Arc<Background>) -> Result<(), WorkerError> {
     let node = &background.node;
     if node.rows.blocking(|rows| Ok(rows.engine.get(Space::Node, ADOPTING_KEY)?)).await?.is_none() {
@@ -152,7 +152,7 @@ async fn finish(background: &Arc<Background>) -> Result<(), WorkerError> {
     }
     let has_rows = || {
         let layout = node.control.cluster.layout();
-        layout.current.roles.contains_key(&node.id) && node.control.synced() >= layout.newest().version
+        !layout.current.partitions_of(node.id).is_empty() && node.control.synced() >= layout.newest().version
     };
     while !has_rows() {
         tokio::time::sleep(POLL_INTERVAL).await;

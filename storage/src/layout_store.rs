@@ -365,10 +365,11 @@ impl LayoutStore {
     }
 }
 
-/// The committed layout and the known collection rounds in a node's metadata. `None` if it has no layout.
-pub(crate) fn stored_state(
-    view: &dyn View,
-) -> Result<Option<(ActiveLayout, BTreeMap<NodeId, u64>)>, MetaError> {
+/// The committed layout and the known collection rounds.
+type StoredState = (ActiveLayout, BTreeMap<NodeId, u64>);
+
+/// `None` if the metadata has no layout.
+pub(crate) fn stored_state(view: &dyn View) -> Result<Option<StoredState>, MetaError> {
     let Rounds(rounds) = load(view, ROUNDS_KEY)?.unwrap_or_default();
     Ok(load::<LayoutRegister>(view, REGISTER_KEY)?.map(|register| (register.committed().clone(), rounds)))
 }

@@ -165,7 +165,7 @@ impl<'a> Files<'a> {
             }
             None => return Ok(true),
             Some(stat) if self.receipts.binary_search(&receipt(&file.name, &stat)).is_ok() => {
-                self.output.present.add(file.size)
+                self.output.present.add(file.size);
             }
             Some(stat)
                 if FileType::from_raw_mode(stat.st_mode).is_file() && stat.st_size as u64 == file.size =>

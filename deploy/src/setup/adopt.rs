@@ -77,7 +77,7 @@ pub(super) fn read_mirrors(disks: &[UsedDisk], outcome: &mut Outcome) -> Vec<Mir
         match disk.mirrored_node() {
             Ok(mirrored) => all.extend(mirrored),
             Err(error) => {
-                outcome.warn(format!("the metadata on {} cannot be read: {error}", disk.path.display()))
+                outcome.warn(format!("the metadata on {} cannot be read: {error}", disk.path.display()));
             }
         }
     }

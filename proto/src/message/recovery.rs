@@ -108,7 +108,7 @@ pub struct TakePoint {}
 pub struct ReleasePoints {
     /// Each point's ID and `taken_ms`. The time is signed too, because the operator chooses points by the times that a gateway reports.
     pub points: Vec<(u64, u64)>,
-    /// The root key's signature of [`ReleasePoints::signed_bytes`].
+    /// The root key's signature of `signed_bytes`.
     #[serde(with = "serde_bytes")]
     pub signature: Vec<u8>,
 }

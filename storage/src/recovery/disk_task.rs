@@ -6,10 +6,10 @@ use super::disk_copy::{Backlog, DiskCopy, Update};
 use super::error::RecoveryError;
 use crate::blocks::{BlockStore, DiskId};
 use hayloft_common::env::Env;
+use hayloft_proto::watched::Watched;
 use parking_lot::Mutex;
 use std::sync::Arc;
 use std::time::Duration;
-use tokio::sync::watch;
 
 /// After an update that ran out of space, the next waits this many times as long as it took.
 const RETRY_FACTOR: u32 = 20;
@@ -32,7 +32,7 @@ pub(super) struct DiskTask {
     env: Env,
     progress: Mutex<Progress>,
     /// Whether the catalog is being read, or a state written.
-    is_busy: watch::Sender<bool>,
+    is_busy: Watched<bool>,
 }
 
 impl DiskTask {
@@ -46,7 +46,7 @@ impl DiskTask {
             retry_at: Duration::ZERO,
             error: None,
         });
-        let task = Arc::new(Self { id, store, env, progress, is_busy: watch::Sender::new(false) });
+        let task = Arc::new(Self { id, store, env, progress, is_busy: Watched::new(false) });
         task.load();
         task
     }
@@ -60,7 +60,7 @@ impl DiskTask {
     }
 
     fn spawn(self: &Arc<Self>, work: impl FnOnce(&Arc<Self>) -> Result<(), RecoveryError> + Send + 'static) {
-        self.is_busy.send_replace(true);
+        self.is_busy.set(true);
         let task = self.clone();
         self.env.tasks.run_blocking(Box::new(move || {
             let error = work(&task).err().map(|error| error.to_string());
@@ -68,17 +68,16 @@ impl DiskTask {
             if let Some(error) = error.filter(|error| Some(error) != previous.as_ref()) {
                 tracing::warn!(error, "cannot update the metadata mirror; retrying");
             }
-            task.is_busy.send_replace(false);
+            task.is_busy.set(false);
         }));
     }
 
     pub(super) fn is_busy(&self) -> bool {
-        *self.is_busy.borrow()
+        self.is_busy.get()
     }
 
     pub(super) async fn idle(&self) {
-        // Waiting cannot fail, because `self` owns the sender.
-        let _ = self.is_busy.subscribe().wait_for(|is_busy| !is_busy).await;
+        self.is_busy.wait_for(|is_busy| !is_busy).await;
     }
 
     pub(super) fn copy(&self) -> Option<Arc<DiskCopy>> {

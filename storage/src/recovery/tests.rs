@@ -23,7 +23,7 @@ fn contents(view: &dyn View) -> Result<Contents, MetaError> {
     let mut all = Contents::new();
     for space in SPACES {
         view.for_each(space, &KeyRange::all(), &mut |key, value| {
-            assert!(all.insert((space, key.clone()), value.clone()).is_none())
+            assert!(all.insert((space, key.clone()), value.clone()).is_none());
         })?;
     }
     Ok(all)

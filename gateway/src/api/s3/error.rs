@@ -216,6 +216,13 @@ fn no_reachable_copy(detail: &str) -> S3Error {
     S3Error::new(Code::ServiceUnavailable, text)
 }
 
+fn no_space(detail: &str) -> S3Error {
+    tracing::warn!(detail, "request failed: the storage nodes have no space left; add capacity");
+    let remedy =
+        if detail.contains(FULL_DISK_REMEDY) { format!(" {FULL_DISK_REMEDY}") } else { String::new() };
+    S3Error::new(Code::InsufficientStorage, format!("The storage nodes have no space left.{remedy}"))
+}
+
 impl From<DomainError> for S3Error {
     fn from(error: DomainError) -> Self {
         use DomainError as D;
@@ -294,15 +301,7 @@ impl From<DomainError> for S3Error {
                 Self::new(Code::ServiceUnavailable, format!("Too few storage nodes are responding. {end}"))
             }
             D::NoReachableCopy { detail } => no_reachable_copy(&detail),
-            D::NoSpace { detail } => {
-                tracing::warn!(detail, "request failed: the storage nodes have no space left; add capacity");
-                let remedy = if detail.contains(FULL_DISK_REMEDY) {
-                    format!(" {FULL_DISK_REMEDY}")
-                } else {
-                    String::new()
-                };
-                Self::new(Code::InsufficientStorage, format!("The storage nodes have no space left.{remedy}"))
-            }
+            D::NoSpace { detail } => no_space(&detail),
             D::SpoolFull { why } => {
                 tracing::warn!(why, "request failed: the witness's spool is full");
                 Self::new(Code::InsufficientStorage, format!("A second copy cannot be stored: {why}."))

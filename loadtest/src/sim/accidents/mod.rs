@@ -216,7 +216,7 @@ impl Scene<'_> {
             Accident::Stop(_) | Accident::StopOthers(_) => {}
             Accident::StartAll => world.hosts().for_each(|host| world.start(host)),
             Accident::LoseDisks(host) | Accident::LoseMetadata(host) | Accident::LoseDatabase(host) => {
-                world.start(host)
+                world.start(host);
             }
             Accident::RollBack(host) => {
                 world.start(host);

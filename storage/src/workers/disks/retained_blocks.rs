@@ -62,7 +62,7 @@ impl Worker<Background> for RetainedBlocks {
         let read = reading(node, move |node| {
             let mut copies = Vec::new();
             let next = node.rows.engine.scan_page(Space::Retained, &range, PAGE, &mut |key, value| {
-                copies.extend(RetainedCopy::decode(key, value))
+                copies.extend(RetainedCopy::decode(key, value));
             })?;
             Ok((copies, next))
         });
