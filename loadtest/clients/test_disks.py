@@ -263,6 +263,13 @@ def test_a_server_returns_from_its_disks(new_server: NewServer, tmp_path: pathli
     server.start(**KEY, HAYLOFT_RECOVERY_KEY=key).ready()
     assert server.client().get_object(Bucket="photos", Key="cat")["Body"].read() == body
     eventually(lambda: server.run("health", "--strict"))
+    server.stop()
+    (tmp_path / "unused").mkdir()
+    shutil.copy(tmp_path / "a/hayloft-disk", tmp_path / "unused")
+    server.options += [f"--data={tmp_path / name}" for name in ["empty", "unused"]]
+    (tmp_path / "empty").mkdir()
+    log = server.fails(**KEY)
+    assert "empty is ignored" in log and "unused holds Hayloft data" in log
 
 
 @needs_root

@@ -93,7 +93,15 @@ fn changes(
     // `hayloft remove` has already staged the removal of a removed machine's role.
     let applied = || status.nodes.iter().find(|node| node.id == old && node.removed)?.role.clone();
     let in_newest = layout.roles.iter().any(|node| node.id == old);
+    let is_assigned = layout.roles.iter().any(|node| node.id == new);
     let Some(role) = role_of(layout, old).or_else(|| applied().filter(|_| in_newest)) else {
+        let next = if in_newest || !is_assigned { "apply" } else { "wait" };
+        anyhow::ensure!(
+            role_of(layout, new).is_none(),
+            "node {} has no role left to hand over, and {} already has one: finish with `hayloft layout {next}`",
+            replace.old,
+            replace.new
+        );
         anyhow::bail!(
             "node {} has no role: there is nothing to replace (give {} a role with `hayloft layout assign`)",
             replace.old,
@@ -103,9 +111,9 @@ fn changes(
     // Joining stages a role with the capacity that the machine offers.
     let is_machine = status.nodes.iter().any(|node| node.id == new && node.machine.is_some());
     let offered = role_of(layout, new);
-    if offered.is_some() && !is_machine || layout.roles.iter().any(|node| node.id == new) {
+    if offered.is_some() && !is_machine || is_assigned {
         anyhow::bail!(
-            "node {} has a role already: a replacement must have none. To remove {} and spread its data over the other nodes, use `hayloft layout remove`",
+            "node {} has a role already. To finish the replacement, run `hayloft layout remove {}`, then `hayloft layout apply`",
             replace.new,
             replace.old
         );
@@ -218,6 +226,8 @@ mod tests {
             ("99", "cc", "no node's id starts with `99`"),
             ("cc", "nas", "node cc has no role"),
             ("aa", "nas", "has a role already"),
+            ("aa", "nas", "`hayloft layout remove aa`"),
+            ("cc", "nas", "`hayloft layout wait`"),
             ("aa", "cellar", "not connected"),
             ("aa", &"12".repeat(32), "not connected"),
             ("aa", "aa", "cannot replace itself"),

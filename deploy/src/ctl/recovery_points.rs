@@ -270,6 +270,8 @@ async fn release(client: &Client, names: &Names, options: &Release) -> anyhow::R
         return Ok(names.report(serde_json::to_value(&chosen)?, text, &chosen.error));
     }
     let mut preview = points_table(names, &chosen.success).to_string();
+    preview +=
+        "Recently deleted data may not be counted as retained yet, so more can be lost than is shown.\n";
     for (id, error) in &chosen.error {
         let _ = writeln!(preview, "{} keeps its points: {}", names.of(*id), printable(error));
     }

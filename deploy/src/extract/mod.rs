@@ -156,6 +156,9 @@ fn open(inputs: &Inputs, options: &Options, output: &mut Output) -> anyhow::Resu
             other.node.short()
         ));
     }
+    if options.as_of.is_none() && sources.states().iter().any(|state| state.is_point) {
+        output.note("These disks have recovery points. To read data that was since deleted or overwritten, choose one with --as-of.");
+    }
     output.field("statesRead", &list::states_json(&chosen));
     Ok(archive)
 }

@@ -171,10 +171,14 @@ impl Server<'_> {
         if let Ok(Some(token)) = &given {
             self.settings.refuse_token_of_another_cluster(token)?;
         }
+        if !is_first_start {
+            self.settings.check_ignored_disks()?;
+        }
         if has_gateway {
             return Ok(false);
         }
-        let key_file = options::variable("HAYLOFT_RECOVERY_KEY_FILE").map(Into::into);
+        let key_file = options::variable("HAYLOFT_RECOVERY_KEY_FILE").map(std::path::PathBuf::from);
+        let has_key = key_file.is_some() || options::variable(crate::recovery_key::VARIABLE).is_some();
         if is_first_start && matches!(given, Ok(None)) && Box::pin(self.settings.recover(key_file)).await? {
             return Ok(false);
         }
@@ -197,6 +201,13 @@ impl Server<'_> {
                     members.refuse_second_cluster(&self.settings).await?;
                 }
                 self.settings.init()?;
+                if has_key {
+                    eprintln!(
+                        "Warning: a NEW, EMPTY cluster was created. The supplied recovery key recovered nothing, because no data \
+                         directory holds Hayloft data. To recover instead, stop this server, and start it on an empty volume with \
+                         the key and a --data option for each mounted disk."
+                    );
+                }
             }
             _ => {}
         }

@@ -79,7 +79,7 @@ pub(super) async fn run(options: &RecoverOptions) -> anyhow::Result<Outcome> {
     let is_new = machine.gateway.config.is_none();
     let recovered = if is_new {
         enrol(options, &mut installer, &peers).await?
-    } else if has_lost_gateway(machine) {
+    } else if has_lost_gateway(machine) || is_whole_cluster(machine) {
         Recovered::SameNode
     } else {
         Recovered::Gateway
@@ -220,6 +220,19 @@ fn revoke(roster: &Roster, removal: &Statement, key: &RecoveryKey) -> anyhow::Re
 
 fn can_rotate(roster: &Roster) -> bool {
     roster.key_state().is_encrypted() && roster.key_state().newest < MAX_GENERATION
+}
+
+/// Whether the cluster has no member on another machine.
+fn is_whole_cluster(machine: &Machine) -> bool {
+    let nodes = redundant::nodes(machine);
+    let is_own = |id| {
+        machine.gateway.id() == Some(id)
+            || nodes.iter().any(|node| redundant::node_id(node).is_ok_and(|own| own == id))
+    };
+    machine
+        .roster
+        .as_ref()
+        .is_some_and(|roster| is_from_nodes(roster) && roster.members().all(|member| is_own(member.id)))
 }
 
 fn has_lost_gateway(machine: &Machine) -> bool {

@@ -16,7 +16,7 @@ use hayloft_common::config::Secret;
 use hayloft_proto::roster::Token;
 use hayloft_storage::blocks::MARKER;
 use std::net::IpAddr;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 /// What the first start writes into the configuration.
 #[derive(Clone)]
@@ -101,6 +101,33 @@ impl Settings {
             eprintln!("{text}");
         }
         Ok(files::remove(&installer.machine.paths.unfinished_cluster())?)
+    }
+
+    /// Only the first start reads `--data`. A later one must not appear to serve a disk that it does not use.
+    pub(crate) fn check_ignored_disks(&self) -> anyhow::Result<()> {
+        let machine = self.machine()?;
+        let resolve = |dir: &Path| dir.canonicalize().or_else(|_| std::path::absolute(dir)).ok();
+        for dir in &self.data {
+            let mut configured = machine.node.config.iter().flat_map(|config| &config.data_dir);
+            if configured.any(|used| resolve(&used.path) == resolve(dir)) {
+                continue;
+            }
+            let config = self.dir.join(local::STORAGE_CONFIG);
+            anyhow::ensure!(
+                !dir.join(MARKER).exists(),
+                "--data {} holds Hayloft data, but this server is set up without it. Keep its files. To recover from it, start the \
+                 server on an empty volume, with all its --data disks and HAYLOFT_RECOVERY_KEY. If the disk belongs to this \
+                 server, list it in `data_dir` in {}. Otherwise remove the option",
+                dir.display(),
+                config.display()
+            );
+            eprintln!(
+                "Warning: --data {} is ignored after the first start. To use the disk, add it to `data_dir` in {}.",
+                dir.display(),
+                config.display()
+            );
+        }
+        Ok(())
     }
 
     fn has_used_disks(&self) -> anyhow::Result<bool> {

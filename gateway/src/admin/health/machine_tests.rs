@@ -147,6 +147,17 @@ fn a_removal_is_safe_only_if_quorums_and_routes_remain() {
 }
 
 #[test]
+fn a_new_node_replaces_one_that_is_down_in_its_zone() {
+    let mut facts = open_cluster(3, 3);
+    join(&mut facts, 3);
+    let role = facts.layout.newest().roles.get(&id(1)).cloned();
+    facts.staged.stage_role(id(3), role, Stamp { micros: 9, writer: 1 });
+    assert_eq!(commands(&facts), ["apply --copies 3"]);
+    stop(&mut facts, 1);
+    assert_eq!(commands(&facts), ["hayloft node replace m1 m3 --apply"]);
+}
+
+#[test]
 fn the_next_command_follows_the_number_of_zones() {
     let mut facts = open_cluster(1, 1);
     assert_eq!(next_steps(&facts), []);

@@ -97,7 +97,7 @@ pub(crate) fn next_steps(facts: &Facts) -> Vec<NextStep> {
     } else if is_leaving {
         steps.push(after_removal(facts, &roles, &unstaged));
     } else if !joined.is_empty() && not_started.is_empty() {
-        steps.extend(after_joining(facts, &roles));
+        steps.extend(replacement(facts, &roles, &joined).or_else(|| after_joining(facts, &roles)));
     }
     steps
 }
@@ -174,6 +174,30 @@ fn without_misplaced_witnesses(
         usable.extend(stays.and_then(|id| witnesses.remove_entry(&id)));
     }
     (usable, witnesses.keys().map(|id| format!("hayloft layout remove {}", id.short())).collect())
+}
+
+/// The step for a node that has joined the zone of one that is down. Applying its role alone could leave all partitions on the old node.
+fn replacement(facts: &Facts, roles: &BTreeMap<NodeId, Role>, joined: &[NodeId]) -> Option<NextStep> {
+    let mut down =
+        roles.iter().filter(|(id, _)| facts.is_member(**id) && facts.state(**id) == NodeState::Down);
+    let (old, new) = down.find_map(|(old, role)| {
+        let fits = |other: &Role| other.zone == role.zone && other.witness == role.witness;
+        let new = joined.iter().find(|id| roles.get(*id).is_some_and(fits))?;
+        Some((facts.argument(*old), facts.argument(*new)))
+    })?;
+    if !has_live_majority(facts) {
+        return Some(step(
+            format!("Bring back {old}: too few nodes are up to agree on a layout with {new}."),
+            Vec::new(),
+        ));
+    }
+    let text = format!(
+        "{new} has joined the zone of {old}, which is down. To keep both, bring back {old} first. If {new} replaces it, run this, \
+         then check the status again:"
+    );
+    // `--apply` is refused while other nodes' roles are staged.
+    let apply = if joined.len() == 1 { " --apply" } else { "" };
+    Some(step(text, vec![format!("hayloft node replace {old} {new}{apply}")]))
 }
 
 fn after_joining(facts: &Facts, roles: &BTreeMap<NodeId, Role>) -> Option<NextStep> {

@@ -10,7 +10,7 @@ use super::shares::is_needed;
 use crate::http::tls::Renewal;
 use hayloft_common::config::size::{human_duration, human_size};
 use hayloft_common::id::NodeId;
-use hayloft_common::layout::ZoneRedundancy;
+use hayloft_common::layout::{Role, ZoneRedundancy};
 use hayloft_proto::admin::NodeState;
 use hayloft_proto::message::membership::NodeReport;
 use std::collections::{BTreeMap, BTreeSet};
@@ -113,6 +113,16 @@ fn lost_blocks(facts: &Facts) -> Option<Problem> {
     ))
 }
 
+/// Whether the node is one disk of a machine that has a connected node.
+fn is_disk_of_running_machine(facts: &Facts, id: NodeId) -> bool {
+    let roles = &facts.layout.newest().roles;
+    roles.get(&id).is_some_and(|own| {
+        roles
+            .iter()
+            .any(|(other, role)| facts.is_connected(*other) && Role::are_disks_of_one_machine([own, role]))
+    })
+}
+
 fn advice_while_down(facts: &Facts, id: NodeId) -> &'static str {
     if facts.nodes.keys().any(|other| facts.is_member(*other) && lost_bridges(facts, *other).contains(&id)) {
         "Other nodes need it as their bridge. Check this site's internet connection, then bring it back. If it is gone for good, \
@@ -126,6 +136,9 @@ fn advice_while_down(facts: &Facts, id: NodeId) -> &'static str {
          unless its disks are destroyed."
     } else if !facts.layout.newest().roles.contains_key(&id) {
         "It is already being removed from the layout; `hayloft layout history` shows the progress."
+    } else if is_disk_of_running_machine(facts, id) {
+        "It is one disk of a machine that is up. Check that the disk is mounted and is listed in `data_dir` with its `node` number, \
+         then restart the storage service. If the node stays down, read that service's log."
     } else if !has_live_majority(facts) {
         "Check that the machine and its network are up, and keep its disks: without a majority, no node can be replaced. If the nodes \
          that are down are destroyed, see \"Recover from the loss of quorum\" in the manual."
@@ -342,8 +355,8 @@ fn disks(name: &str, report: &NodeReport, free_space: &str) -> Vec<Problem> {
 
 /// Nodes of every release report a disk's health only as text, in the form `STATE: CAUSE`.
 fn unwritable_disk(subject: &str, health: &str) -> Problem {
-    const REPAIR: &str =
-        "Repair or replace it, then restart the node. Lost blocks are fetched from the other copies.";
+    const REPAIR: &str = "Repair or replace it, then restart the node. A new disk needs `hayloft storage accept-disk PATH` while the node is stopped. \
+         Lost blocks are fetched from the other copies.";
     let (state, cause) = health.split_once(": ").unwrap_or((health, health));
     if cause == "configured" {
         let advice = "When its blocks have moved to other disks, remove it from data_dir. To keep it, remove its read_only setting.";
@@ -352,7 +365,8 @@ fn unwritable_disk(subject: &str, health: &str) -> Problem {
     let (what, advice) = if cause.contains("mounted") {
         (
             "is not mounted, or was emptied",
-            "Mount it: it returns without a restart, unless the block index was rebuilt meanwhile. If it is lost, replace it.",
+            "Mount it: it returns without a restart, unless the block index was rebuilt meanwhile. If it is lost, replace it, \
+             and run `hayloft storage accept-disk PATH` while the node is stopped.",
         )
     } else if cause.contains("not indexed") {
         (
@@ -451,6 +465,7 @@ mod tests {
             let found = unwritable_disk("Disk", &health);
             assert_eq!(found.what, format!("Disk {what}."));
             assert_eq!(found.advice.contains("restart the node"), needs_restart, "{health}");
+            assert!(what != "has failed" || found.advice.contains("storage accept-disk"));
         }
     }
 
