@@ -154,6 +154,9 @@ fn a_new_node_replaces_one_that_is_down_in_its_zone() {
     facts.staged.stage_role(id(3), role, Stamp { micros: 9, writer: 1 });
     assert_eq!(commands(&facts), ["apply --copies 3"]);
     stop(&mut facts, 1);
+    for peer in [0, 2, 3] {
+        report(&mut facts, peer).peers.clear();
+    }
     assert_eq!(commands(&facts), ["hayloft node replace m1 m3 --apply"]);
 }
 
