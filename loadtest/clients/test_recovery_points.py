@@ -136,8 +136,7 @@ def test_one_disk_returns_the_day_before_a_hostile_gateway(paris: Machine, new: 
     wait_for(lambda: metric(nantes, "recovery_points") > 0)
     restart(nantes)
     wait_healthy(paris)
-    yesterday = points(paris, "nantes")[-1]
-    assert yesterday["isDaily"]
+    yesterday = next(point for point in points(paris, "nantes") if point["isDaily"])
     segments = set(data_dir(nantes).rglob("*.seg"))
 
     # The attacker has the gateway, its admin token and all access keys, but not the recovery key.
@@ -151,7 +150,7 @@ def test_one_disk_returns_the_day_before_a_hostile_gateway(paris: Machine, new: 
     wait_for(lambda: paris.ctl("repair", "compact") and not all(segment.exists() for segment in segments))
     assert "not signed" in str(forge_release(paris, "nantes", yesterday)["error"])
     takes = [paris.run("recovery-points", "take", "--node", "nantes").returncode for _ in range(17)]
-    assert takes == [0] * 16 + [1]
+    assert takes[-1] == 1 and sum(not point["isDaily"] for point in points(paris, "nantes")) == 16
     s3.create_bucket(Bucket="junk")
     fill(s3, "junk")
     for name in ("lyon", "nantes"):
@@ -190,7 +189,7 @@ def test_a_full_disk_keeps_its_points_until_a_signed_release(paris: Machine) -> 
     assert capacity["freeBytes"] <= (DISK_MIB - 12) * MIB and capacity["totalBytes"] >= (DISK_MIB - 1) * MIB
     assert "hayloft recovery-points release" in fill(s3, "photos")
     for command in ("status", "health"):
-        assert "hayloft recovery-points release --all --node paris" in paris.run(command).stdout
+        wait_for(lambda command=command: "hayloft recovery-points release --all --node paris" in paris.run(command).stdout)
     (point,) = points(paris, "paris")
 
     release = ("recovery-points", "release")

@@ -206,6 +206,14 @@ async fn a_node_that_lost_its_metadata_finds_its_blocks_again_and_keeps_those_th
     let hashes = put_some(&running, 50).await;
     running.into_iter().next().unwrap().stop().await;
     machine.metadata.wipe();
+    let restored = machine.start().await;
+    assert!(!restored.node.control.cluster.layout().is_empty(), "the mirror was not restored");
+    assert_eq!(locations(&restored.node, &hashes).await.len(), hashes.len());
+    restored.stop().await;
+    for disk in &own {
+        disk.wipe_dir(hayloft_storage::recovery::DIRECTORY);
+    }
+    machine.metadata.wipe();
     let again = machine.start().await;
     for hash in &hashes {
         assert!(has(&again.node, hash).await);
