@@ -58,8 +58,8 @@ class Receiver(http.server.ThreadingHTTPServer):
 
     request_queue_size = 64
 
-    def __init__(self) -> None:
-        super().__init__(("127.0.0.1", 0), Handler)
+    def __init__(self, port: int = 0) -> None:
+        super().__init__(("127.0.0.1", port), Handler)
         self.url = f"http://127.0.0.1:{self.server_port}/hook"
         self.respond: Callable[[Request], int | None] = lambda _: 200
         self.error_headers: dict[str, str] = {}

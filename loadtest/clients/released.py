@@ -4,20 +4,22 @@ To make such an archive, build the release and run
 
     HAYLOFT_BIN=DIRECTORY_OF_ITS_PROGRAMS python released.py DIRECTORY_OF_ITS_PROGRAMS released/VERSION.tar.xz
 
-This file writes and reads what release 0.1 can store; released_0_2.py adds what came with 0.2.
+This file writes and reads what release 0.1 can store; released_0_2.py and released_0_3.py add what came with those releases.
+The data can contain the host name, so set a neutral one first, for example under `unshare --uts`.
 """
 
 import hashlib
 import json
 import os
 import pathlib
+import subprocess
 import sys
-import tarfile
 import tempfile
 import time
 from typing import Any
 
 import released_0_2
+import released_0_3
 from k2v_http import K2V
 from released_home import Home, pattern
 
@@ -107,7 +109,9 @@ def main() -> None:
     with tempfile.TemporaryDirectory() as directory:
         data = pathlib.Path(directory) / "home/data"
         data.mkdir(parents=True)
-        with released_0_2.origin_store() as origin, Home(programs, data) as home:
+        has_roster = archive.name not in ["0.1.tar.xz", "0.2.tar.xz"]
+        home = released_0_3.create(programs, data) if has_roster else Home(programs, data)
+        with released_0_2.origin_store() as origin, home:
             key = fill(home)
             # The parts of the finished upload go a little later.
             while home.ctl("bucket", "info", "photos")["unfinishedMultipartUploadParts"] != 2:
@@ -116,13 +120,17 @@ def main() -> None:
             if archive.name != "0.1.tar.xz":
                 credentials = released_0_2.fill(home, origin)
                 held["0.2"] = {"credentials": credentials, "seen": released_0_2.look(home)}
+            if has_roster:
+                released_0_3.fill(home)
+                held["0.3"] = released_0_3.look(home)
             held["seen"] = look(home)
             if "0.2" in held:
                 released_0_2.write_and_crash(home)
         (data / "held.json").write_text(json.dumps(held, indent=1))
         archive.parent.mkdir(exist_ok=True)
-        with tarfile.open(archive, "w:xz", preset=9) as packed:
-            packed.add(data, "data")
+        # Segments and journals are mostly zeros, and Python's tarfile cannot write sparse files.
+        options = ["--sparse", "--hole-detection=raw", "--numeric-owner", "--use-compress-program=xz -9"]
+        subprocess.run(["tar", *options, "-cf", archive, "-C", data.parent, "data"], check=True)
     print(f"{os.path.getsize(archive)} bytes")
 
 

@@ -24,18 +24,21 @@ def hide(path: pathlib.Path, text: str) -> pathlib.Path:
 class Home:
     """One storage node and one gateway on a directory of data; programs of any release."""
 
-    def __init__(self, programs: pathlib.Path, data: pathlib.Path) -> None:
+    def __init__(self, programs: pathlib.Path, data: pathlib.Path, membership: str | None = None) -> None:
+        """`membership` replaces the gateway's settings for its peers and the shared secret."""
         self.programs, self.data, self.running = programs, data, list[subprocess.Popen[bytes]]()
         rpc, s3, k2v, self.admin, health = (free_port() for _ in range(5))
-        self.storage = hide(
+        storage = hide(
             data.parent / "storage.toml",
             f'metadata_dir = "{data}/meta"\ndata_dir = "{data}/blocks"\nrpc_secret = "{SECRET}"\n'
             f'rpc_bind_addr = "127.0.0.1:{rpc}"\nrpc_local_socket = false\n'
             f'[admin]\napi_bind_addr = "127.0.0.1:{health}"\n',
         )
+        self.storage = [storage]
+        membership = membership or f'storage_peers = ["127.0.0.1:{rpc}"]\nrpc_secret = "{SECRET}"\n'
         self.gateway = hide(
             data.parent / "gateway.toml",
-            f'storage_peers = ["127.0.0.1:{rpc}"]\nrpc_secret = "{SECRET}"\nblock_size = "64KiB"\n'
+            f'{membership}block_size = "64KiB"\n'
             f'[s3_api]\napi_bind_addr = "127.0.0.1:{s3}"\n[k2v_api]\napi_bind_addr = "127.0.0.1:{k2v}"\n'
             f'[admin]\napi_bind_addr = "127.0.0.1:{self.admin}"\nadmin_token = "{TOKEN}"\n',
         )
@@ -46,8 +49,8 @@ class Home:
         self.s3 = {"endpoints": [f"http://127.0.0.1:{s3}"], "region": "hayloft", "access_key": "", "secret_key": ""}
 
     def __enter__(self) -> "Home":
-        for name, config in [("storage", self.storage), ("gateway", self.gateway)]:
-            with (self.data.parent / f"{name}.log").open("ab") as log:
+        for name, config in [*(("storage", path) for path in self.storage), ("gateway", self.gateway)]:
+            with (self.data.parent / f"{config.stem}.log").open("ab") as log:
                 program = self.programs / f"hayloft-{name}"
                 self.running.append(subprocess.Popen([program, "--config", config], stdout=log, stderr=log))
         return self

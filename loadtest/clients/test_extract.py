@@ -15,6 +15,9 @@ import pytest
 import shares
 from conftest import BIN, Cluster, contents
 from k2v_http import K2V
+from released_0_2 import LAST_OBJECT
+from released_0_3 import CODED_OBJECTS, NODES
+from released_home import pattern
 from shares import MIB, RECORD_HEADER, RECORD_MAGIC, Json
 from test_released import ARCHIVES
 
@@ -300,10 +303,18 @@ def test_a_stopped_node_of_an_earlier_release(archive: pathlib.Path, tmp_path: p
         packed.extractall(tmp_path)
     data, target = tmp_path / "data", tmp_path / "files"
     before = change_times(data)
-    assert "--meta" in run(data / "blocks", code=1).stderr
-    run(data / "blocks", "--meta", data / "meta", "--to", target, code=INCOMPLETE)
+    held = json.loads((data / "held.json").read_text())
+    sources, options = [data / "blocks"], [f"--meta={data}/meta"]
+    if "0.3" in held:
+        sources = [data / node / "data" for node in NODES]
+        options = [f"--recovery-key-file={data}/recovery_key", *(f"--meta={data}/{node}/meta" for node in NODES)]
+    assert "--meta" in run(*sources, code=1).stderr
+    run(*sources, *options, "--to", target, code=INCOMPLETE)
+    if "0.3" in held:
+        assert contents(target / "coded") == CODED_OBJECTS
+        assert contents(target / "last") == {LAST_OBJECT["Key"]: pattern(30_000, 203)}
     assert {problem["kind"] for problem in records(target, "problems.jsonl")} == {"k2vItem"}
-    seen = json.loads((data / "held.json").read_text())["seen"]
+    seen = held["seen"]
     expected = {name.removeprefix("object "): value[1] for name, value in seen.items() if name.startswith("object ")}
     assert {key: hashlib.sha256(body).hexdigest() for key, body in contents(target / "photos").items()} == expected
     assert change_times(data) == before

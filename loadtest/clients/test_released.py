@@ -8,6 +8,7 @@ from typing import Any
 
 import pytest
 import released_0_2
+import released_0_3
 from conftest import BIN
 from hostile_store import HostileStore
 from released import look
@@ -39,17 +40,22 @@ def test_stored_data_open_whole(archive: pathlib.Path, tmp_path: pathlib.Path, o
         packed.extractall(tmp_path)
     data = tmp_path / "data"
     held = json.loads((data / "held.json").read_text())
+    open_cluster = released_0_3.ThreeZones if "0.3" in held else Home
     # Started twice: the first start may migrate what it finds.
     for _ in range(2):
-        with Home(BIN, data) as home:
+        with open_cluster(BIN, data) as home:
             home.use(held["key"])
             home.ctl("key", "list")
             assert differences(look(home), held["seen"]) == []
             if added := held.get("0.2"):
                 assert differences(released_0_2.look(home), added["seen"]) == []
-    with Home(BIN, data) as home:
+            if "0.3" in held:
+                assert differences(released_0_3.look(home), held["0.3"]) == []
+    with open_cluster(BIN, data) as home:
         home.use(held["key"])
         home.ctl("key", "list")
+        if "0.3" in held:
+            released_0_3.check_work_continues(home)
         s3 = home.client()
         s3.put_object(Bucket="photos", Key="overwritten", Body=b"fourth")
         assert s3.get_object(Bucket="photos", Key="overwritten")["Body"].read() == b"fourth"
@@ -59,4 +65,4 @@ def test_stored_data_open_whole(archive: pathlib.Path, tmp_path: pathlib.Path, o
 
 
 def test_there_is_an_archive_of_each_release() -> None:
-    assert [path.name for path in ARCHIVES] == ["0.1.tar.xz", "0.2.tar.xz"]
+    assert [path.name for path in ARCHIVES] == ["0.1.tar.xz", "0.2.tar.xz", "0.3.tar.xz"]
