@@ -4,6 +4,7 @@ Set HAYLOFT_BIN to use other binaries, HAYLOFT_CLUSTER to a file written by `hay
 cluster (the tests that break a cluster start their own all the same).
 """
 
+import contextlib
 import functools
 import gc
 import json
@@ -302,10 +303,13 @@ def has_ended(pid):
         return True
 
 
-def contents(top):
-    """Every file below `top` with its bytes."""
-    top = pathlib.Path(top)
-    return {str(p.relative_to(top)): p.read_bytes() for p in top.rglob("*") if p.is_file()}
+def contents(top, pattern="*"):
+    """Every matching file below `top` with its bytes. A running node may delete a file after it was listed."""
+    top, found = pathlib.Path(top), {}
+    for path in filter(pathlib.Path.is_file, top.rglob(pattern)):
+        with contextlib.suppress(FileNotFoundError):
+            found[str(path.relative_to(top))] = path.read_bytes()
+    return found
 
 
 def run(args, env, **kwargs):

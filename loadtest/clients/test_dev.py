@@ -1,11 +1,10 @@
 """`hayloft dev` across restarts: encrypted or not, with rotated keys, and with daemons that lost their directories."""
 
 import os
-import pathlib
 import shutil
 
 import pytest
-from conftest import Cluster
+from conftest import Cluster, contents
 from machines import hayloft
 
 SINGLE = {"storage": 1, "zones": 1, "gateways": 1, "replication": 1}
@@ -13,8 +12,7 @@ BODY = os.urandom(100_000)
 
 
 def is_on_disk(cluster: Cluster, data: bytes) -> bool:
-    files = pathlib.Path(cluster.processes("storage")[0]["dir"]).rglob("*")
-    return any(file.is_file() and data in file.read_bytes() for file in files)
+    return any(data in content for content in contents(cluster.processes("storage")[0]["dir"]).values())
 
 
 @pytest.mark.parametrize("encrypted", [True, False])

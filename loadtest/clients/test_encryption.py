@@ -130,7 +130,7 @@ def test_a_gateway_gets_the_keys_and_its_removal_rotates_them(new: NewMachine) -
     wait_for(lambda: lyon.ctl("encryption")["hasKeys"])
     marked.check(Gateways(lyon, key=gateways.key))
 
-    blocks = contents(paris.dir / "var/lib/hayloft/data")
+    blocks = contents(paris.dir / "var/lib/hayloft/data", "*.seg")
     assert paris.ctl("remove", "lyon", "--yes", *key)["newGeneration"] == 2
     wait_for(lambda: "refuse this gateway, because it was removed" in lyon.run("health").stdout)
     refused(paris.run("rotate", *key), "--yes")
@@ -140,7 +140,7 @@ def test_a_gateway_gets_the_keys_and_its_removal_rotates_them(new: NewMachine) -
     done = paris.ctl("encryption", "--wait")
     assert (done["state"], done["oldestGeneration"], done["removedGatewaysWithKey"], done["rejections"]) == ("on", 3, [], [])
     marked.check(gateways)
-    assert contents(paris.dir / "var/lib/hayloft/data") == blocks
+    assert contents(paris.dir / "var/lib/hayloft/data", "*.seg") == blocks != {}
     assert "rotate the keys to generation 2" in text(paris.run("events"))
     wait_for(lambda: "encrypted under key generation 3" in text(paris.run("events")))
 

@@ -23,7 +23,7 @@ MIB = 1 << 20
 
 
 def block_files(process):
-    return [p for p in pathlib.Path(process["dir"]).rglob("*") if p.is_file() and "data" in p.parts and p.stat().st_size > 1000]
+    return [p for p in pathlib.Path(process["dir"]).rglob("*") if p.suffix in (".seg", ".blk") and p.stat().st_size > 1000]
 
 
 def test_a_killed_storage_node_fails_no_request_and_serves_again(own_cluster):

@@ -5,7 +5,6 @@ import json
 import os
 import pathlib
 import re
-import shutil
 import time
 import urllib.request
 from typing import Any
@@ -77,7 +76,8 @@ def test_a_lost_disk_is_named_everywhere(own_cluster: Cluster) -> None:
     assert cluster.ctl("health")["says"].startswith("healthy")
     victim = cluster.processes("storage")[1]
     data = next(path for path in pathlib.Path(victim["dir"]).rglob("data") if path.is_dir())
-    shutil.rmtree(data)
+    # In one step, because the node may be writing its metadata mirror.
+    data.rename(data.with_name("lost"))
     began = time.time()
     wait_for(lambda: any(str(data) in problem for problem in health(cluster).get("problems", [])), 15)
     assert time.time() - began < 12

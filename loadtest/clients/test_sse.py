@@ -359,8 +359,11 @@ def test_customer_keys_work_in_an_unencrypted_cluster(plain: Unencrypted) -> Non
 
 def found_in(path: pathlib.Path, marks: list[bytes]) -> list[bytes]:
     """The marks that occur in the first 16 MiB of a file."""
-    with path.open("rb") as file:
-        start = file.read(16 << 20)
+    try:
+        with path.open("rb") as file:
+            start = file.read(16 << 20)
+    except FileNotFoundError:  # Merged into another file meanwhile.
+        return []
     return [mark for mark in marks if mark in start]
 
 
