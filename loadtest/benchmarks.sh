@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Takes every measurement on the benchmarks page (docs/benchmarks.md), in about 40 minutes. Needs root and an idle machine.
+# Takes every measurement on the benchmarks page (docs/benchmarks.md), in about an hour. Needs root and an idle machine.
 #
 #     loadtest/benchmarks.sh [SECTION...]
 #
@@ -10,7 +10,7 @@
 set -euo pipefail
 cd "$(dirname "$0")/.."
 
-sections=(distance thin_uplink photos memory stores one_node tls encryption one_client contention writes migration wan outage recovery page)
+sections=(distance thin_uplink photos memory stores one_node tls encryption one_client contention writes migration wan outage recovery extract page)
 results=$(realpath -m "${HAYLOFT_RESULTS:-target/benchmarks}")
 work=$(mktemp -d)
 clusters=()
@@ -66,6 +66,7 @@ thin_uplink() { python_section thin_uplink "${tuned[@]}"; }
 photos() { python_section photos; }
 memory() { python_section memory; }
 tls() { python_section tls; }
+extract() { python_section extract; }
 page() { python_section page; }
 
 # Compares all stores with $2 copies, and saves the result as $1.json.
