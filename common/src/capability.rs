@@ -78,6 +78,7 @@ capabilities! {
     TargetOptions since Release(0, 4), AllMembers,
         "targets with server-side encryption, a storage class or the Gotify format";
     DiskCoding since Release(0, 4), AllMembers, "erasure coding across the disks of one machine";
+    Signatures since Release(0, 4), AllMembers, "signed layouts (`hayloft require-signatures`)";
 }
 
 /// One use of a capability.

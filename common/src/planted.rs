@@ -112,6 +112,14 @@ pub enum PlantedBug {
     FullDiskDropsPoints,
     /// A node that was restored from its metadata mirror serves without catching up.
     RestoredNodeTrusted,
+    /// A member adopts a layout without checking its signature.
+    LayoutUnsigned,
+    /// A restarted gateway adopts any signed layout, however old.
+    LayoutReplayed,
+    /// A member accepts a node's addresses and progress without that node's signature.
+    HearsayBelieved,
+    /// A member merges staged changes without checking their signatures.
+    StagedUnsigned,
 }
 
 /// A set of planted bugs. The default is empty.

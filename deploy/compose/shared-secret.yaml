@@ -20,6 +20,7 @@ services:
       nofile: 65536
     environment: &environment
       HAYLOFT_BANDWIDTH_FILE: /var/lib/hayloft-bandwidth/bandwidth.toml
+      HAYLOFT_HOSTING_FILE: /var/lib/hayloft-bandwidth/hosting.toml
     volumes:
       - ./etc/storage.toml:/etc/hayloft/storage.toml:ro
       - ./etc/rpc_secret:/etc/hayloft/rpc_secret:ro

@@ -7,6 +7,7 @@ import contextlib
 import json
 import os
 import pathlib
+import pwd
 import shlex
 import shutil
 import socket
@@ -20,7 +21,9 @@ import pytest
 from conftest import s3_client
 
 ROOT = pathlib.Path(__file__).resolve().parents[2]
-OURS = [pathlib.Path("/etc/hayloft"), pathlib.Path("/var/lib/hayloft")]
+USERS = ["hayloft-anna-gateway", "hayloft-anna", "hayloft-gateway", "hayloft"]
+DROP_INS = pathlib.Path("/etc/systemd/system/hayloft-gateway.service.d")
+OURS = [DROP_INS, *(pathlib.Path(parent, user) for parent in ["/etc", "/var/lib"] for user in USERS)]
 
 
 def run(*arguments: str | pathlib.Path) -> str:
@@ -31,7 +34,10 @@ def run(*arguments: str | pathlib.Path) -> str:
 
 def unit(name: str) -> dict[str, str]:
     """The settings of a unit; of those that stand there twice, the last."""
-    text = pathlib.Path(f"/usr/lib/systemd/system/hayloft-{name}.service").read_text()
+    daemon, at, instance = name.partition("@")
+    files = [pathlib.Path(f"/usr/lib/systemd/system/hayloft-{daemon}{at}.service")]
+    files += pathlib.Path(f"/etc/systemd/system/hayloft-{name}.service.d").glob("*.conf")
+    text = "".join(file.read_text() for file in files).replace("%i", instance)
     return dict(line.split("=", 1) for line in text.splitlines() if "=" in line and not line.startswith("#"))
 
 
@@ -88,20 +94,24 @@ def machine(directory: pathlib.Path) -> Iterator[pathlib.Path]:
         pytest.skip("packages can be installed only by root, on a Debian system")
     if shutil.which("hayloft", path="/usr/bin") or any(path.exists() for path in OURS):
         pytest.skip("Hayloft is installed on this machine: its data is not for tests")
+    known = {user.pw_name for user in pwd.getpwall()}
     yield directory
     for service in Service.started:
         service.kill()
     subprocess.run(["dpkg", "--purge", "hayloft"], capture_output=True)
     for path in OURS:
         shutil.rmtree(path, ignore_errors=True)
+    for user in USERS:
+        if user not in known:
+            subprocess.run(["userdel", user], capture_output=True)
 
 
 @contextlib.contextmanager
-def serving(directory: pathlib.Path) -> Iterator[tuple[Service, Service]]:
+def serving(directory: pathlib.Path, suffix: str = "") -> Iterator[tuple[Service, Service]]:
     """A storage node and a gateway that are ready, and stop in good order."""
-    storage = Service("storage", directory)
+    storage = Service(f"storage{suffix}", directory)
     storage.wait(b"READY=1")
-    gateway = Service("gateway", directory)
+    gateway = Service(f"gateway{suffix}", directory)
     gateway.wait(b"READY=1")
     yield storage, gateway
     gateway.stop()
@@ -141,6 +151,49 @@ def build(revision: int) -> pathlib.Path:
     return ROOT / lines[-1]
 
 
+def readers(file: str | pathlib.Path) -> list[str]:
+    """The daemons' users that exist and can read the file."""
+    check = ["--", "test", "-r", str(file)]
+    return [user for user in USERS if subprocess.run(["runuser", "-u", user, *check], capture_output=True).returncode == 0]
+
+
+def test_an_instance_outlives_upgrade_and_purge(machine: pathlib.Path) -> None:
+    run("dpkg", "--install", build(1))
+    anna = ["hayloft", "--instance", "anna"]
+    run(*anna, "init", "--address", "127.0.0.1", "--no-start", "--recovery-key-file", machine / "key")
+    run("systemd-analyze", "verify", "hayloft-storage@anna.service", "hayloft-gateway@anna.service")
+    with serving(machine, "@anna"):
+        run(*anna, "init", "--no-start")
+        run(*anna, "bucket", "create", "photos")
+        run("dpkg", "--install", package := build(2))
+    assert "/etc/hayloft-anna" in run("dpkg", "--purge", "hayloft")
+    run("dpkg", "--install", package)
+    for file in ["/etc/hayloft-anna/admin_token", "/var/lib/hayloft-anna-gateway/gateway_key.pem"]:
+        assert readers(file) == ["hayloft-anna-gateway"]
+    with serving(machine, "@anna"):
+        assert "photos" in run(*anna, "bucket", "list")
+
+
+def test_an_installation_with_one_user_keeps_running_and_can_be_separated(machine: pathlib.Path) -> None:
+    run("dpkg", "--install", build(1))
+    # Without the second user, `init` writes the files as 0.3 did.
+    run("userdel", "hayloft-gateway")
+    run("hayloft", "init", "--address", "127.0.0.1", "--no-start", "--recovery-key-file", machine / "key")
+    package = build(2)
+    assert "Separate the gateway's user" in run("dpkg", "--install", package)
+    with serving(machine):
+        run("hayloft", "init", "--no-start")
+        run("hayloft", "bucket", "create", "photos")
+
+    section = (ROOT / "deploy/docs/installation.md").read_text().partition("### Separate the gateway's user")[2]
+    run("sh", "-ec", "systemctl() { :; }" + section.split("```")[1].removeprefix("sh"))
+    run("dpkg", "--install", package)
+    for file in ["/etc/hayloft/admin_token", "/var/lib/hayloft-gateway/gateway_key.pem"]:
+        assert readers(file) == ["hayloft-gateway"]
+    with serving(machine):
+        assert "photos" in run("hayloft", "bucket", "list")
+
+
 def test_data_outlives_upgrade_and_removal(machine: pathlib.Path) -> None:
     run("dpkg", "--install", build(1))
     for command in ["hayloft", "hayloft-storage", "hayloft-gateway"]:
@@ -149,7 +202,7 @@ def test_data_outlives_upgrade_and_removal(machine: pathlib.Path) -> None:
     run("systemd-analyze", "verify", "hayloft-storage.service", "hayloft-gateway.service")
     assert pathlib.Path("/usr/share/man/man1/hayloft-storage.1.gz").exists()
     config = pathlib.Path("/etc/hayloft/gateway.toml")
-    assert config.stat().st_mode & 0o007 == 4 and config.parent.stat().st_mode & 0o007 == 0
+    assert readers(config) == readers("/etc/hayloft/admin_token") == ["hayloft-gateway"]
 
     with serving(machine) as (storage, gateway):
         storage.wait(b"WATCHDOG=1")

@@ -9,7 +9,7 @@
 #   deploy/scripts/test.sh reference  tests nothing: regenerates the pages in deploy/docs/reference
 #   deploy/scripts/test.sh release    all of the following, which `all` leaves out; takes hours
 #   deploy/scripts/test.sh simulator  500 new seeds of the simulator on the release build, and more of each workload
-#   deploy/scripts/test.sh fuzz       each fuzz target for a minute (or as many seconds as given); needs a nightly compiler
+#   deploy/scripts/test.sh fuzz       each fuzz target for a minute (or: fuzz SECONDS [TARGET]); needs a nightly compiler
 #   deploy/scripts/test.sh packages   builds the files of a release; installs, uses and removes the package, and runs the image; needs root, podman and runc
 #   deploy/scripts/test.sh arm64      cross-builds the package for arm64 and serves S3 from it under QEMU; names the tools it needs
 #   deploy/scripts/test.sh rust-sdk   the Rust SDK of AWS, which takes minutes to compile
@@ -224,15 +224,19 @@ chart_tools() {
     PATH=$PATH:$1/bin
 }
 
-# Runs each fuzz target for $1 seconds. An input that fails is saved in the crate's fuzz/artifacts.
+# Runs the fuzz target $2, or each, for $1 seconds. Further arguments go to cargo-fuzz. An input that fails is saved in the crate's
+# fuzz/artifacts. AddressSanitizer is off, because the parsers are safe Rust.
 fuzz() {
     local crate file
     unset RUSTC_WORKSPACE_WRAPPER
     cargo fuzz --version >/dev/null 2>&1 || cargo install --locked cargo-fuzz
-    for file in */fuzz/fuzz_targets/*.rs; do
+    for file in */fuzz/fuzz_targets/${2:-*}.rs; do
         step "$file"
         crate=${file%%/*}
-        cargo +nightly fuzz run --fuzz-dir "$crate/fuzz" --target-dir target/fuzz "$(basename "$file" .rs)" -- -max_total_time="$1"
+        # Fuzz with the versions of the dependencies that are shipped.
+        cp Cargo.lock "$crate/fuzz/"
+        cargo +nightly fuzz run --sanitizer none --fuzz-dir "$crate/fuzz" --target-dir target/fuzz "${@:3}" "$(basename "$file" .rs)" \
+            -- -max_total_time="$1" -timeout=60 -len_control=0
     done
 }
 
@@ -259,7 +263,7 @@ simulator)
     first=$(date +%s)
     RUSTC_WORKSPACE_WRAPPER= cargo run --release --locked -p hayloft-loadtest -- sim --seeds "$first..$((first + 500))"
     ;;
-fuzz) fuzz "${1:-60}" ;;
+fuzz) fuzz "${1:-60}" "${@:2}" ;;
 release) release_suites ;;
 packages)
     deploy/scripts/release.sh --quick

@@ -3,6 +3,7 @@
 //! Responses are returned as the JSON that the gateway sent, so that `--json` also shows fields this program does not know.
 
 use crate::http::{HttpClient, HttpError, Limits, SetupError};
+use crate::instance::Instance;
 use bytes::Bytes;
 use hayloft_common::config::Secret;
 use hayloft_common::env::Env;
@@ -30,7 +31,7 @@ pub enum ClientError {
     #[error("the admin token is not plain ASCII: check the file or variable it comes from")]
     Token,
     #[error(
-        "cannot reach the admin API at {url}: {reason}. Check that the gateway is running, or choose another with --admin-url"
+        "cannot reach the admin API at {url}: {reason}. Check that the gateway is running, or choose another with --admin-url. On a machine without a gateway, run `sudo hayloft status`"
     )]
     Unreachable { url: String, reason: String },
     #[error(transparent)]
@@ -90,6 +91,8 @@ pub struct Client {
     pub s3_url: Option<String>,
     /// Whether the server is a storage node, which reports only its own health.
     pub is_storage_node: bool,
+    /// The instance that the command line selected.
+    pub instance: Instance,
     limits: Limits,
 }
 
@@ -145,6 +148,7 @@ impl Client {
             no_token: None,
             s3_url: None,
             is_storage_node: false,
+            instance: Instance::default(),
             limits: LIMITS,
         })
     }

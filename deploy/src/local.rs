@@ -36,7 +36,7 @@ pub(crate) fn await_start(dir: &Path) {
 }
 
 /// The directory in [`VARIABLE`], or else that of the container's server, unless a package configuration exists in `/etc/hayloft`.
-pub(crate) fn server_dir() -> Option<PathBuf> {
+pub fn server_dir() -> Option<PathBuf> {
     if let Some(dir) = std::env::var_os(VARIABLE).filter(|dir| !dir.is_empty()) {
         return Some(dir.into());
     }

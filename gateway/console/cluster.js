@@ -5,7 +5,7 @@ import { h, update } from "./dom.js";
 import { count, size } from "./format.js";
 import { readHealth } from "./health.js";
 import { addMachine } from "./machine-add.js";
-import { conversionNotice, kindOf, nextSteps, otherMachinesCard, removalButton } from "./machines.js";
+import { conversionNotice, kindOf, nextSteps, otherMachinesCard, removalButton, reviewCard } from "./machines.js";
 import { gatewayName, gatewayState, lastSeen, nameList, routeText, stateLabel, zonesOf } from "./nodes.js";
 import { layoutProgress } from "./progress.js";
 import {
@@ -124,8 +124,16 @@ function diskRow(name, { available, total, trouble }) {
  */
 function capacityRow({ name, role, usedBytes: used }) {
   if (!role?.capacity || typeof used !== "number") return null;
-  const { capacity, witness } = role;
-  const label = witness ? "Spool" : "Capacity";
+  return usageRow(role.witness ? "Spool" : "Capacity", name, used, role.capacity);
+}
+
+/**
+ * @param {string} label
+ * @param {string} name the node's
+ * @param {number} used
+ * @param {number} capacity
+ */
+function usageRow(label, name, used, capacity) {
   return h(
     "li",
     { class: "capacity" },
@@ -144,13 +152,13 @@ function capacityRow({ name, role, usedBytes: used }) {
  * @param {Api.Machine} machine
  * @param {Api.GatewayStatus[]} gateways
  */
-function machineLine({ node, gateway, bridgeOnly, witness }, gateways) {
+function machineLine({ node, gateway, bridgeOnly, witness, pending }, gateways) {
   const announced = gateways.find(({ id }) => id === gateway);
   // The list is empty only if it could not be read. A gateway that has been down for an hour is not in it.
   const state = announced?.isUp
     ? ` · gateway up, version ${announced.version}`
     : gateway && gateways.length > 0 && h("span", { class: "bad" }, " · gateway down");
-  return h("small", {}, kindOf({ node, gateway, bridgeOnly, witness }), state);
+  return h("small", {}, kindOf({ node, gateway, bridgeOnly, witness, pending }), !pending && state);
 }
 
 /**
@@ -183,10 +191,12 @@ function nodeDetail(node, health) {
     );
   }
   if (node.bridgeOnly) return h("p", { class: "soft" }, "Holds no data.");
+  const hosting = health.nodes?.find((known) => known.id === id)?.hosting;
   return h(
     "ul",
     { class: "plain disks" },
     capacityRow(node),
+    hosting?.limitBytes ? usageRow("Host's limit", node.name, hosting.usedBytes, hosting.limitBytes) : null,
     disks.map((disk) => diskRow(disk.path, disk)),
     metadata && diskRow("Metadata", metadata),
   );
@@ -225,7 +235,7 @@ function nodeRow(node, view) {
   const { id, name, state, role, stagedRole, resyncQueueLen: queue } = node;
   const { routes = [] } = status;
   const bridged = routes.filter(({ via }) => via === id).map(({ to }) => to);
-  const { shares, recovery } = health.nodes?.find((known) => known.id === id) ?? {};
+  const { shares, recovery, hosting } = health.nodes?.find((known) => known.id === id) ?? {};
   const line = (/** @type {unknown[]} */ ...parts) => h("small", {}, parts.filter(Boolean).join(" · "));
   return h(
     "li",
@@ -240,6 +250,7 @@ function nodeRow(node, view) {
         stateLabel(state),
         machine?.gateway && machine.gateway === roster?.gatewayId && badge("This machine"),
         role?.witness && badge("Witness"),
+        hosting?.isLeaving && badge("Wants to leave"),
         role?.tags.map((tag) => badge(tag)),
       ),
       machine && machineLine(machine, gateways),
@@ -315,7 +326,7 @@ export async function showCluster(place, session) {
   const actions = h("div", { class: "row" });
   /** @returns {Promise<void>} */
   const draw = async () => {
-    const [status, health, progress, topology, roster] = await Promise.all([
+    const [status, health, progress, topology, roster, review] = await Promise.all([
       read("GetClusterStatus"),
       readHealth(),
       // This fails while no node is reachable, when the rest of the page matters most.
@@ -324,6 +335,8 @@ export async function showCluster(place, session) {
       ),
       read("GetClusterTopology").catch((/** @type {Error} */ error) => error),
       mayCall(session, "GetRoster") ? read("GetRoster") : null,
+      // Without a quorum nothing can be confirmed, and the page shows that problem instead.
+      mayCall(session, "*") ? read("GetReview").catch(() => null) : null,
     ]);
     const gateways = topology instanceof Error ? [] : topology.gateways;
     const view = { session, status, health, gateways, roster: roster?.roster ? roster : null, changed: draw };
@@ -331,6 +344,7 @@ export async function showCluster(place, session) {
       content,
       warningList(health.warnings ?? [], health.warningManual),
       nextSteps(session, status),
+      reviewCard(review, view),
       progress,
       view.roster && !view.roster.secretRetired && conversionNotice(view.roster),
       nodeCards(view),

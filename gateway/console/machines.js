@@ -1,4 +1,4 @@
-// The machines and open invitations of a cluster with a roster, and their removal.
+// The machines and open invitations of a cluster with a roster, their removal, and the review that follows a gateway's.
 
 import { act, mayCall } from "./api.js";
 import { h } from "./dom.js";
@@ -68,14 +68,14 @@ function riskNotice(risks) {
 }
 
 /** @param {Api.RemovedMachine} removed */
-function reportRemoval({ name, isInvitation, delivery }) {
+function reportRemoval({ name, isInvitation, delivery, isIncomplete }) {
   const done = isInvitation ? `Invitation for ${name} cancelled` : `Machine ${name} removed`;
-  if (!delivery.unconfirmed.length) {
+  if (!delivery.unconfirmed.length && !isIncomplete) {
     say(`${done}.`);
     return;
   }
   show(
-    done,
+    isIncomplete ? `The removal of ${name} is not complete` : done,
     notice(
       "warn",
       h("p", {}, "These nodes have not confirmed the change. Each learns of it when it next reaches another member."),
@@ -117,11 +117,11 @@ async function confirmRemoval(key, changed) {
   });
 }
 
-/** @param {{node: unknown, gateway: unknown, bridgeOnly: boolean, witness?: boolean}} parts */
-export function kindOf({ node, gateway, bridgeOnly, witness }) {
-  if (!node) return "Gateway";
+/** @param {{node: unknown, gateway: unknown, bridgeOnly: boolean, witness?: boolean, pending?: boolean}} parts */
+export function kindOf({ node, gateway, bridgeOnly, witness, pending }) {
+  if (!node) return pending ? "Pending gateway" : "Gateway";
   const kind = bridgeOnly ? "Bridge" : witness ? "Witness" : "Storage";
-  return gateway ? `${kind} and gateway` : kind;
+  return gateway ? `${kind} and ${pending ? "pending " : ""}gateway` : kind;
 }
 
 /** @param {Api.RosterInfo} roster */
@@ -148,6 +148,41 @@ export function removalButton(text, label, key, { session, changed }) {
 }
 
 /**
+ * What a removed gateway could have left behind, for as long as the operator has not confirmed all of it.
+ * @param {Api.ReviewInfo | null} review
+ * @param {import("./cluster.js").View} view
+ */
+export function reviewCard(review, { changed }) {
+  if (!review?.isOpen) return null;
+  /** @type {(label: string, text: string, request: Api.ConfirmReview) => () => void} */
+  const confirm = (label, text, request) => () =>
+    ask({ title: `Confirm ${label}?`, text: h("p", {}, withCode(text)), action: "Confirm" }, async () => {
+      await act("ConfirmReview", request);
+      await changed();
+    });
+  const rows = review.items.map(({ id, description, advice, isPaused }) => [
+    h("strong", {}, id),
+    stateLabel(isPaused ? { tone: "info", text: "Paused" } : { tone: "warn", text: "Active" }),
+    description,
+    button("Confirm", confirm(id, advice, { items: [id] }), "small", { "aria-label": `Confirm ${id}`, "data-key": id }),
+  ]);
+  const text = [
+    "A removed gateway could have created or changed any of these. Confirm those that you keep. ",
+    manualLink("encryption#revoke-a-stolen-gateway"),
+  ];
+  const actions = button(
+    "Confirm all",
+    confirm("all items", "Everything resumes, and the review ends.", { all: true }),
+  );
+  return card(
+    "Review",
+    { text, actions },
+    review.warnings.map((warning) => notice("warn", warning)),
+    rows.length > 0 && table("Review", ["Item", "State", "Details", ""], rows),
+  );
+}
+
+/**
  * The invitations, and the machines that have no row among the storage nodes.
  * @param {import("./cluster.js").View} view
  */
@@ -156,7 +191,7 @@ export function otherMachinesCard(view) {
   if (!roster) return null;
   const others = roster.machines.filter(({ node }) => !status.nodes.some(({ id }) => id === node));
   const machines = others.map((machine) => {
-    const { name, zone, node, gateway, bridgeOnly, witness, removed, isUp } = machine;
+    const { name, zone, node, gateway, removed, isUp } = machine;
     const announced = gateways.find(({ id }) => id === gateway);
     return [
       h("span", { class: "row" }, h("strong", {}, name), gateway === roster.gatewayId && badge("This machine")),
@@ -165,7 +200,7 @@ export function otherMachinesCard(view) {
         announced && h("small", {}, announced.isUp ? `Version ${announced.version}` : lastSeen(announced)),
       ],
       zone,
-      kindOf({ node, gateway, bridgeOnly, witness }),
+      kindOf(machine),
       !removed && removalButton("Remove", `Remove ${name}`, node ?? gateway ?? name, view),
     ];
   });

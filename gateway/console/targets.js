@@ -149,7 +149,14 @@ function row(target, session, reload) {
   const users = usedBy.map((bucket) => h("a", { href: settingsLink(bucket.name, "feed") }, bucket.name));
   return [
     [h("span", { class: "token-name" }, name), h("small", {}, h("code", {}, address))],
-    h("span", { class: "chips" }, kind, uploads, alerts && badge("Alerts", "info")),
+    h(
+      "span",
+      { class: "chips" },
+      kind,
+      uploads,
+      alerts && badge("Alerts", "info"),
+      target.paused && badge("Paused for review", "warn"),
+    ),
     allBuckets ? "All buckets" : buckets.map((bucket) => bucket.name).join(", ") || none(),
     users.length > 0 ? h("span", { class: "chips" }, users) : none(),
     h(

@@ -24,6 +24,7 @@ use crate::http::observe::{Finished, Observer, Traffic};
 use crate::http::server::{Handler, Server, ServerConfig};
 use crate::http::tls::{Tls, TlsFiles};
 use crate::jobs::delivery::{self, Delivery};
+use crate::jobs::layout::LayoutDriver;
 use crate::jobs::reseal::Resealer;
 use crate::jobs::{event_log, lifecycle, migration, snapshots};
 use crate::limits::DomainConfig;
@@ -93,7 +94,7 @@ pub struct Core {
 /// How long a gateway that starts may wait for a layout and for the cluster's keys before it opens the S3 port.
 const START_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Starts the layers below the ports: transport, gossip, the data layer and the reseal job.
+/// Starts the layers below the ports: transport, gossip, the data layer and the layout and reseal jobs.
 pub fn start(parts: Parts) -> Core {
     let Parts { env, secure, trust, zone, mode, storage_peers, domain, rpc } = parts;
     let member = Member::with_trust(trust, Role::Gateway);
@@ -114,6 +115,7 @@ pub fn start(parts: Parts) -> Core {
     let gateway = Gateway::with_clock(env.clone(), order, store, domain.clone());
     let stale = gateway.for_offline_reads(env.clone(), reachable, domain);
     let offline = Offline::new(cluster, gateway.clone(), stale);
+    worker::start(&gateway, LayoutDriver::new(membership.clone(), planted));
     let resealer = Resealer::start(&gateway, membership.clone(), request_count(&traffic), planted);
     Core { env, gateway, membership, resealer, offline, traffic }
 }

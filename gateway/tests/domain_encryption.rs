@@ -238,7 +238,7 @@ async fn a_retried_conditional_put_recognizes_its_own_object() {
 }
 
 #[tokio::test]
-async fn copies_between_all_modes_transfer_no_block() {
+async fn copies_transfer_blocks_only_if_the_customer_key_changes() {
     // Inline, with the block list in the row, and with manifest rows.
     for len in [50, 3000, 70_000] {
         let (world, data) = (World::new(true, 1000), noise(len, 1));
@@ -248,7 +248,7 @@ async fn copies_between_all_modes_transfer_no_block() {
             for to in [None, Some(1), Some(2)] {
                 let before = world.transfers();
                 let done = world.copy(&source, "to", to).await.unwrap();
-                assert_eq!(world.transfers(), before);
+                assert_eq!(world.transfers() == before, from == to || len == 50);
                 assert_eq!(done.etag == md5_hex(&data), to.is_none());
                 assert!(to.is_none() || done.etag != original.etag);
                 assert_eq!(done.encryption.mode.is_some(), to.is_some());
@@ -257,6 +257,31 @@ async fn copies_between_all_modes_transfer_no_block() {
             }
         }
         world.assert_nothing_leaks(&["from", "to"]).await;
+    }
+}
+
+#[tokio::test]
+async fn objects_with_different_customer_keys_share_no_block() {
+    let keys = [(None, Some(1)), (Some(1), Some(2)), (Some(1), None), (Some(1), Some(1))];
+    for (from, to) in keys {
+        for (is_encrypted, by_parts) in [(true, false), (true, true), (false, false), (false, true)] {
+            let (world, data) = (World::new(is_encrypted, 1000), noise(3000, 1));
+            world.put("from", &data, from).await;
+            let source = world.head("from", from).await.unwrap();
+            if by_parts {
+                let (upload, key) = (world.begin("to", to).await, customer(to));
+                let part =
+                    world.gateway.objects.copy_part(upload.clone(), 1, &source, None, key.as_ref()).await;
+                world.complete(upload, &[part.unwrap()]).await;
+            } else {
+                world.copy(&source, "to", to).await.unwrap();
+            }
+            world.store.collect_all();
+            assert_eq!(world.store.blocks(), if from == to { 3 } else { 6 }, "{from:?} to {to:?}");
+            assert!(world.has("to", &data, to).await);
+            assert_eq!(get(&world.gateway, &world.bucket, "to").await.is_ok(), to.is_none());
+            world.assert_nothing_leaks(&["from", "to"]).await;
+        }
     }
 }
 
@@ -304,18 +329,15 @@ async fn parts_need_the_key_of_their_upload_and_completing_does_not() {
 }
 
 #[tokio::test]
-async fn a_part_copied_from_a_customer_object_has_its_true_md5_and_leaves_no_mixed_version() {
+async fn a_part_copied_from_a_customer_object_has_its_true_md5() {
     let world = World::new(false, 64 << 10);
     let (one, two) = (noise(FIVE_MIB, 1), noise(3000, 2));
     world.put("source", &one, Some(1)).await;
     let (source, upload) = (world.head("source", Some(1)).await.unwrap(), world.begin("k", None).await);
-    let before = world.transfers();
     let first = world.gateway.objects.copy_part(upload.clone(), 1, &source, None, None).await.unwrap();
-    assert_eq!((world.transfers(), &first.etag), (before, &md5_hex(&one)));
+    assert_eq!(first.etag, md5_hex(&one));
     let second = world.part(&upload, 2, &two, None).await.unwrap();
-    // The block keys are in plain rows.
     assert!(!world.complete(upload, &[first, second]).await.encryption.is_encrypted);
-    world.assert_hidden(&two);
     assert!(world.has("k", &[one, two].concat(), None).await);
     world.assert_nothing_leaks(&["k", "source"]).await;
 }

@@ -22,6 +22,7 @@ mod domain_tombstones;
 mod domain_version_races;
 mod domain_versions;
 mod domain_windows;
+mod forged_blocks;
 mod http_backpressure;
 mod k2v_items;
 mod k2v_polls;

@@ -146,7 +146,7 @@ def inline_calls(page: str) -> Iterator[list[str]]:
 
 def links(page: str) -> Iterator[tuple[str, str]]:
     """The path and anchor of each relative link."""
-    for target in re.findall(r"\]\(([^)\s]+)\)", prose(page)):
+    for target in re.findall(r'\]\(([^)\s]+)(?: "[^"]*")?\)', prose(page)):
         if "://" not in target:
             path, _, anchor = target.partition("#")
             yield path, anchor

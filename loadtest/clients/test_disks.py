@@ -1,5 +1,6 @@
 """Data disks that outlive their system: reinstalled machines, adopted disks, and one machine with several disks."""
 
+import json
 import os
 import pathlib
 import shlex
@@ -68,7 +69,10 @@ def settle(machine: Machine) -> None:
 
 
 def await_refill(machine: Machine) -> None:
-    """Health alone could pass before a node has noticed which blocks it lacks."""
+    """An operator removes the next disk once the cluster is healthy, so no copy may be missing by then."""
+    settle(machine)
+    for findings in json.loads(machine.run("--json", "verify").stdout)["success"].values():
+        assert "missing block" not in findings["pending"] | findings["wrong"], findings
     eventually(lambda: machine.ctl("verify"))
     settle(machine)
 
@@ -228,7 +232,9 @@ def test_a_redundant_machine_survives_each_disk_and_grows(new: NewMachine, tmp_p
         wait_for(lambda: paris.nodes_up() == count)
         photos.put("degraded")
     shut_down(paris)
-    assert hayloft("storage", "--config", paris.config("storage"), "accept-disk", disks[1]).returncode == 0
+    accept: list[Word] = ["storage", "--config", paris.config("storage"), "accept-disk"]
+    refused(hayloft(*accept, disks[0]), "already uses")
+    assert hayloft(*accept, disks[1]).returncode == 0
     paris.start()
     await_refill(paris)
 
@@ -250,6 +256,33 @@ def test_a_redundant_machine_survives_each_disk_and_grows(new: NewMachine, tmp_p
     eventually(photos.check)
     paris.stop()
     eventually(photos.check)
+
+
+def test_a_lost_disk_counts_neither_as_a_copy_nor_for_its_points(
+    new: NewMachine, tmp_path: pathlib.Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    paris, disks = new("paris"), [tmp_path / "a", tmp_path / "b"]
+    paris.init(*data(*disks), "--redundant")
+    settle(paris)
+    Photos(paris)
+    paris.ctl("recovery-points", "take")
+    shut_down(paris)
+    shutil.rmtree(disks[1])
+    paris.start()
+
+    def point_counts() -> set[int]:
+        return {node["recovery"]["pointCount"] for node in paris.ctl("health")["nodes"] if node.get("recovery")}
+
+    wait_for(lambda: point_counts() == {0, 1})
+    shut_down(paris)
+    assert hayloft("storage", "--config", paris.config("storage"), "accept-disk", disks[1]).returncode == 0
+    # The refill stalls after its first blocks.
+    monkeypatch.setitem(machines.ENVIRONMENT, "HAYLOFT_WORKERS_RESYNC_BANDWIDTH", "1KiB")
+    monkeypatch.setitem(machines.ENVIRONMENT, "HAYLOFT_WORKERS_RESYNC_PARALLEL", "1")
+    paris.start()
+    wait_for(lambda: "Blocks left to fetch" in paris.run("status").stdout)
+    assert paris.run("health", "--strict").returncode != 0
+    wait_for(lambda: "still being fetched" in paris.run("verify").stdout)
 
 
 def test_a_server_returns_from_its_disks(new_server: NewServer, tmp_path: pathlib.Path) -> None:  # noqa: F811

@@ -21,6 +21,7 @@ from manual_pages import PageError
 
 DOCS = ROOT / "deploy/docs"
 PAGES = [ROOT / "README.md", *sorted(DOCS.glob("*.md"))]
+HOUSEHOLDS = DOCS / "households.md"
 REFERENCES = sorted(DOCS.glob("reference/*.md"))
 
 Sandbox = Callable[[str], subprocess.CompletedProcess[str]]
@@ -50,9 +51,15 @@ def assert_succeeds(result: subprocess.CompletedProcess[str]) -> None:
     assert result.returncode == 0, last_command.partition("==> /var/log/")[0]
 
 
-@pytest.mark.parametrize("page", [page for page in PAGES if has_commands_to_run(page)], ids=name)
+@pytest.mark.parametrize("page", [page for page in PAGES if has_commands_to_run(page) and page != HOUSEHOLDS], ids=name)
 def test_the_commands_of_a_page_succeed(page: pathlib.Path, sandbox: Sandbox) -> None:
     assert_succeeds(sandbox(manual_pages.script(name(page), page.read_text())))
+
+
+@pytest.mark.usefixtures("sandbox")
+def test_three_households_keep_data_in_all_homes_and_cannot_read_each_other(tmp_path: pathlib.Path) -> None:
+    script = manual_pages.script(name(HOUSEHOLDS), HOUSEHOLDS.read_text()) + (run.SUPPORT / "households.sh").read_text()
+    assert_succeeds(run.run(script, BIN, tmp_path, real_users=run.can_create_users()))
 
 
 @pytest.mark.parametrize(("proxy", "language"), [("nginx", "nginx"), ("caddy", "caddyfile")])

@@ -282,6 +282,9 @@ def manage_machines(api: Api, directory: pathlib.Path) -> None:
         api("GetClusterStatus")
         api("GetClusterTopology")
         api("RemoveMachine", {"name": "lyon"})
+        api("CreateKey", {"name": "reviewed"})
+        paris.ctl("review", "pause-clients", "--yes", "--recovery-key-file", paris.recovery_key)
+        api("ConfirmReview", {"items": [item["id"] for item in api("GetReview")["items"]]})
     finally:
         paris.stop()
         lyon.stop()

@@ -99,6 +99,34 @@ def test_an_upgrade_node_by_node_and_back(own_cluster: Cluster, release: str) ->
         load.check()
 
 
+def test_an_upgrade_from_0_3_switches_to_signed_layouts_under_load(own_cluster: Cluster) -> None:
+    own_cluster.options |= {"storage": 4}
+    cluster = own_cluster.start(programs=programs_of("0.3"))
+    switch = ["require-signatures", "--recovery-key-file", str(cluster.recovery_key)]
+    (first, second), (*nodes, last) = cluster.processes("gateway"), cluster.processes("storage")
+    with Load(cluster, clients=2) as load:
+        assert "runs release 0.3" in refusal(cluster, *switch, "--yes")
+        for process in [*nodes, first]:
+            cluster.replace(process)
+        assert f"node {last['node_id'][:8]} runs 0.3" in cluster.ctl(*switch, "--yes", check=False).stdout
+        cluster.replace(last)
+        wait_for(lambda: "runs an earlier release" in cluster.ctl(*switch, check=False).stdout)
+        cluster.replace(second)
+        wait_for(lambda: "hayloft require-signatures" in text(cluster, "status"), timeout=120)
+        wait_for(lambda: cluster.ctl("health", "--strict", check=False).returncode == 0)
+        assert "--yes" in refusal(cluster, *switch)
+        assert cluster.ctl(*switch, "--yes")["requiresSignatures"]
+        assert "already" in text(cluster, *switch) and "require-signatures" not in text(cluster, "status")
+
+        cluster.ctl("layout", "remove", last["node_id"])
+        cluster.ctl("layout", "apply", "--version", "2")
+        cluster.ctl("layout", "wait", "--timeout", "100s")
+        # A gateway stores no layout, so it has to verify the one that the nodes have.
+        cluster.replace(first)
+        assert len(cluster.ctl("layout", "show")["roles"]) == 3
+    load.check()
+
+
 def write_locked_version(s3: Any, body: bytes) -> str:
     """Writes a tagged version under a legal hold, and a delete marker on top of it. Returns the version's id."""
     version: str = s3.put_object(**RECORD, Body=body, Tagging="team=web", ObjectLockLegalHoldStatus="ON")["VersionId"]

@@ -7,7 +7,7 @@ use hayloft_loadtest::sim::{Bug, Options, simulate};
 const SEARCHED_SEEDS: u64 = 100;
 const BRIEF: Option<u64> = Some(5);
 /// The bugs that scripted scenarios in `src/sim` find, because random runs seldom do.
-const SCRIPTED: [Bug; 20] = [
+const SCRIPTED: [Bug; 24] = [
     Bug::NoFsync,
     Bug::DroppedEpochCheck,
     Bug::OnlyRowsCount,
@@ -28,6 +28,10 @@ const SCRIPTED: [Bug; 20] = [
     Bug::PointAgesByWallClock,
     Bug::FullDiskDropsPoints,
     Bug::RestoredNodeTrusted,
+    Bug::LayoutUnsigned,
+    Bug::LayoutReplayed,
+    Bug::HearsayBelieved,
+    Bug::StagedUnsigned,
 ];
 
 fn run(seed: u64, seconds: Option<u64>) -> Options {
@@ -71,7 +75,7 @@ planted! {
     tries_stay: TriesStay, run(4, BRIEF), "nobody was told of";
     torn_reads: TornReads, run(94, None), "allowed were";
     written_twice: WrittenTwice, run(5, BRIEF), "twice";
-    invitation_twice: InvitationTwice, run(1, BRIEF), "acknowledged the admission";
+    invitation_twice: InvitationTwice, run(1, BRIEF), "cannot join with a valid token";
     roster_goes_back: RosterGoesBack, run(0, BRIEF), "has not saved its roster";
     removal_keeps_connections: RemovalKeepsConnections, run(1, BRIEF), "was removed, but";
     late_counts: LateCounts, run(0, BRIEF), "neither an event nor a gap";

@@ -19,6 +19,7 @@ pub mod cluster;
 pub mod error;
 pub mod http;
 pub mod limits;
+pub mod machines;
 pub mod membership;
 pub mod message;
 pub mod quorum;

@@ -64,6 +64,8 @@ fn messages_and_replies_keep_their_form() {
         membership::AnnounceGateway,
         membership::ListGateways,
         membership::SyncRoster,
+        membership::MergeRoster,
+        membership::ReadLayout,
         membership::ReadBandwidth,
         operate::ListWorkers,
         operate::ReadVariables,

@@ -6,14 +6,13 @@ use bytes::Bytes;
 use hayloft_common::config::{Peer, RpcSecret};
 use hayloft_common::env::{BoxStream, Env, Listener, Net, RealTasks, TaskFuture, TaskHandle, Tasks};
 use hayloft_common::id::NodeId;
-use hayloft_common::layout::{ActiveLayout, Parameters, StagedChanges, ZoneRedundancy};
+use hayloft_common::layout::{self, ActiveLayout, Parameters, StagedChanges, ZoneRedundancy};
 use hayloft_proto::error::RpcError;
 use hayloft_proto::limits::Limits;
 use hayloft_proto::membership::Membership;
 use hayloft_proto::message::bridge::{AwaitCallers, OpenBridge};
 use hayloft_proto::message::membership::{Exchange, PeerInfo, SyncRoster};
 use hayloft_proto::message::{Class, Message, encode};
-use hayloft_proto::roster::Grant;
 use hayloft_proto::roster::file::{RosterFileError, RosterStore, SavedRoster};
 use hayloft_proto::roster::identity::Identity;
 use hayloft_proto::roster::trust::Trust;
@@ -217,8 +216,13 @@ impl Registrar for Home {
         self.membership.peers()
     }
 
-    async fn stage(&self, node: NodeId, _grant: &Grant, capacity: u64) -> Result<(), String> {
-        self.staged.lock().push((node, capacity));
+    async fn stage(
+        &self,
+        node: NodeId,
+        role: layout::Role,
+        _offer: Option<StagedChanges>,
+    ) -> Result<(), String> {
+        self.staged.lock().push((node, role.capacity));
         Ok(())
     }
 }

@@ -15,3 +15,4 @@ mod quorum;
 mod roster;
 mod sealing;
 mod support;
+mod wiretap;

@@ -44,7 +44,7 @@ fn with_machines(authority: Authority, machines: &[&Machine]) -> Roster {
 fn added(address: &'static str) -> Machine {
     let machine = Machine::new(address, None);
     let roster = with_machines(recovery_key().authority(), &[&machine]);
-    *machine.disk.saved.lock() = Some(SavedRoster { roster, addresses: [].into() });
+    *machine.disk.saved.lock() = Some(SavedRoster { roster, addresses: [].into(), epoch: 0 });
     machine
 }
 
@@ -63,6 +63,7 @@ async fn invite(registrar: &Home, n: u8, expires_ms: u64) -> Token {
         registrar: registrar.id,
         expires_ms,
         keys: KeyState::default(),
+        signed_nodes: None,
     };
     sign(registrar, |_| Statement::Invite(invitation)).await;
     token
@@ -165,8 +166,11 @@ async fn the_role_comes_from_the_roster_and_a_stranger_is_refused() {
     let answer = lyon.pool.call(paris.id, options(Class::Small), ROLE, Bytes::new(), Body::empty()).await;
     assert_eq!(answer.unwrap().0, "Storage");
     let stranger = Machine::new("stranger", None);
-    *stranger.disk.saved.lock() =
-        Some(SavedRoster { roster: (*paris.pool.trust().roster().unwrap()).clone(), addresses: [].into() });
+    *stranger.disk.saved.lock() = Some(SavedRoster {
+        roster: (*paris.pool.trust().roster().unwrap()).clone(),
+        addresses: [].into(),
+        epoch: 0,
+    });
     let stranger = stranger.start(&network, &[]).await;
     assert_eq!(stranger.pool.dial_unknown("paris").await, Err(RpcError::Refused(Refusal::NotInRoster)));
     assert!(stranger.pool.trust().check_own_key().is_err());
@@ -230,7 +234,8 @@ fn a_roster_file_reads_back_and_a_damaged_one_is_named() {
     let (path, machine) = (dir.path().join("roster"), added("paris"));
     assert!(SavedRoster::load(&path).unwrap().is_none());
     let roster = machine.disk.saved.lock().take().unwrap().roster;
-    let saved = SavedRoster { roster, addresses: [(machine.id(), vec!["paris:1".to_owned()])].into() };
+    let saved =
+        SavedRoster { roster, addresses: [(machine.id(), vec!["paris:1".to_owned()])].into(), epoch: 0 };
     saved.save(&path).unwrap();
     assert_eq!(SavedRoster::load(&path).unwrap().unwrap().encode(), saved.encode());
     for end in 0..saved.encode().len() {

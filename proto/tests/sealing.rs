@@ -141,7 +141,7 @@ fn key_changes() -> [(Roster, Roster); 2] {
 }
 
 fn member(n: u8, roster: &Roster, role: Role) -> Member {
-    let saved = SavedRoster { roster: roster.clone(), addresses: [].into() };
+    let saved = SavedRoster { roster: roster.clone(), addresses: [].into(), epoch: 0 };
     Member::with_trust(Trust::new(key(n), None, Some(saved), None).unwrap(), role)
 }
 

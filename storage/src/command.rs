@@ -7,6 +7,7 @@ use crate::{process, recovery};
 use clap::{Parser, Subcommand};
 use hayloft_common::config::StorageConfig;
 use hayloft_common::config::bandwidth::{self, Schedule};
+use hayloft_common::config::hosting::{self, HostSettings};
 use hayloft_common::config::size::human_size;
 use hayloft_common::env::{Env, stop_signal};
 use hayloft_common::{date, file, telemetry};
@@ -86,9 +87,11 @@ pub fn run(arguments: &Arguments) -> anyhow::Result<()> {
     let loaded = StorageConfig::open(&arguments.config)?;
     let config = loaded.config.clone();
     let bandwidth_file = bandwidth::path(config.bandwidth_file.as_deref(), &arguments.config);
+    let hosting_file = hosting::path(config.hosting_file.as_deref(), &arguments.config);
     if arguments.check {
         anyhow::ensure!(arguments.command.is_none(), "--check cannot be combined with a subcommand");
         Schedule::load(&bandwidth_file)?;
+        HostSettings::load(&hosting_file)?;
         return check(&config, &arguments.config);
     }
     if arguments.print_node_id {
@@ -108,7 +111,7 @@ pub fn run(arguments: &Arguments) -> anyhow::Result<()> {
             None => {
                 let lines = telemetry.log_lines();
                 let newest = loaded.follow(&env, move |log| lines.change(log));
-                process::run(newest, bandwidth_file, env.clone(), stop_signal()).await
+                process::run(newest, bandwidth_file, hosting_file, env.clone(), stop_signal()).await
             }
             Some(Command::RebuildIndex) => rebuild_indexes(&config, &env).await,
             Some(Command::ReleasePoints { before, yes }) => release_points(&config, *before, *yes),
@@ -227,6 +230,9 @@ async fn force_new_cluster(config: &StorageConfig, env: &Env, yes: bool) -> anyh
     };
     println!(
         "This node is now the cluster's only member (layout version {version}). Start it to resume service."
+    );
+    println!(
+        "If layouts are signed, a gateway on another machine follows only after `hayloft remove NAME --force` for each lost machine."
     );
     Ok(())
 }

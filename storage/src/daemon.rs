@@ -199,6 +199,7 @@ pub async fn start_wrapped(
         hostname: parts.hostname,
         program: env!("CARGO_PKG_VERSION").into(),
         incarnation,
+        signature: None,
     };
     let membership = Membership::new(cluster.clone(), Some(me), parts.bootstrap, staged);
     let control = Arc::new(Control {
@@ -428,6 +429,14 @@ pub fn accept_disk(config: &StorageConfig, path: &std::path::Path) -> anyhow::Re
     let (engine, identity) = open_stopped(config)?;
     if let Some(previous) = blocks::adopt(&RealDisk::new(path), &identity)? {
         return Ok(Accepted::Adopted(previous));
+    }
+    if let Some((_, mounted)) = blocks::owner(&RealDisk::new(path))? {
+        anyhow::ensure!(
+            data_disks::known_at(&*engine, path)?.first().is_none_or(|(_, known)| *known != mounted),
+            "nothing was changed: {} still holds disk {mounted}, which this node already uses. Give the path of the disk that was replaced, \
+             or mount the new disk there first",
+            path.display()
+        );
     }
     let previous = data_disks::accept(&*engine, path)?;
     previous.map(Accepted::Forgotten).with_context(|| {

@@ -203,7 +203,7 @@ fn disk_key(name: &str) -> Vec<u8> {
 }
 
 /// The keys and disks recorded for `path` in any spelling (`/mnt/a`, `/mnt/a/`), the exact one first.
-fn known_at(engine: &dyn Engine, path: &Path) -> Result<Vec<(Vec<u8>, DiskId)>, MetaError> {
+pub(crate) fn known_at(engine: &dyn Engine, path: &Path) -> Result<Vec<(Vec<u8>, DiskId)>, MetaError> {
     let (prefix, exact) = (disk_key(""), disk_key(&path.display().to_string()));
     let mut known = Vec::new();
     engine.for_each(Space::Node, &KeyRange::prefix(&prefix), &mut |key, id| {

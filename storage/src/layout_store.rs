@@ -120,6 +120,10 @@ impl LayoutStore {
         (persisted.register.committed().clone(), persisted.staged.clone())
     }
 
+    pub async fn register(&self) -> LayoutRegister {
+        self.persisted.lock().await.register.clone()
+    }
+
     /// The partition's state on this node. Data requests are served only in the `Member` state.
     pub fn state(&self, partition: Partition) -> PartitionState {
         self.holdings.load().state(partition)
@@ -265,6 +269,7 @@ impl LayoutStore {
         let has_promised = persisted.register.promised() != Ballot::ZERO;
         match register.learn(layout) {
             Ok(true) => holdings.learn(self.me, persisted.register.committed(), layout, has_promised),
+            Ok(false) if register.replace_signature(layout) => {}
             Ok(false) => return Ok(Ok(())),
             Err(error) => return Ok(Err(error)),
         }

@@ -13,6 +13,7 @@ pub mod disk;
 pub mod extract;
 #[cfg(test)]
 mod forms;
+pub mod hosting;
 pub mod k2v;
 pub mod layout_store;
 mod leases;

@@ -1,6 +1,7 @@
-//! The node's own small HTTP port: `/health` for supervisors and load balancers, `/metrics` for Prometheus.
+//! The node's own small HTTP port: `/health` for supervisors and load balancers, `/metrics` for Prometheus, `/status` for its host.
 
-use crate::node::Control;
+use crate::hosting::status::ClusterState;
+use crate::hosting::{Machine, cluster_state};
 use crate::space::{disk_free, disk_size};
 use crate::workers::Background;
 use crate::workers::gc::tombstones;
@@ -10,7 +11,6 @@ use hayloft_common::telemetry::metric::{
     BlockMetrics, BlockState, CommitMetrics, DiskMetrics, MetricError, Metrics, RpcMetrics, TableMetrics,
 };
 use hayloft_common::telemetry::worker::WorkerMetrics;
-use hayloft_proto::membership::one_way::Direction;
 use http_body_util::Full;
 use hyper::body::{Bytes, Incoming};
 use hyper::header::{AUTHORIZATION, CONTENT_TYPE};
@@ -20,9 +20,10 @@ use std::convert::Infallible;
 use std::sync::Arc;
 use tokio::sync::{Semaphore, watch};
 
-/// The state behind `/health` and `/metrics`.
+/// The state behind the port.
 pub struct Observer {
     background: Arc<Background>,
+    machine: Arc<Machine>,
     metrics: Metrics,
     disks: DiskMetrics,
     tables: TableMetrics,
@@ -68,8 +69,9 @@ pub async fn serve(observer: Arc<Observer>, listener: Box<dyn hayloft_common::en
 
 impl Observer {
     /// Registers the node's metrics. Access tokens are read from the latest value of `config`.
-    pub fn new(
+    pub(crate) fn new(
         background: Arc<Background>,
+        machine: Arc<Machine>,
         config: watch::Receiver<Arc<StorageConfig>>,
     ) -> Result<Self, MetricError> {
         let metrics = Metrics::new(env!("CARGO_PKG_VERSION"))?;
@@ -84,6 +86,7 @@ impl Observer {
             commits: CommitMetrics::new(&metrics)?,
             metrics,
             background,
+            machine,
             config,
         })
     }
@@ -94,13 +97,15 @@ impl Observer {
         }
         match request.uri().path() {
             "/health" => self.health().await,
-            "/metrics" if !self.may_read_metrics(request) => {
+            "/metrics" | "/status" if !self.may_read_metrics(request) => {
                 text(StatusCode::FORBIDDEN, "a metrics token is required\n".into())
             }
             "/metrics" => self.scrape().await,
-            _ => {
-                text(StatusCode::NOT_FOUND, "not found: this port serves only /health and /metrics\n".into())
-            }
+            "/status" => self.status().await,
+            _ => text(
+                StatusCode::NOT_FOUND,
+                "not found: this port serves only /health, /metrics and /status\n".into(),
+            ),
         }
     }
 
@@ -113,9 +118,22 @@ impl Observer {
         }
         match self.background.node.blocks.store.stats().await {
             Ok(disks) if disks.iter().any(|disk| disk.health.accepts_writes()) => {
-                text(StatusCode::OK, format!("{}\n", cluster_state(&self.background.node.control)))
+                text(StatusCode::OK, format!("{}\n", health_line(cluster_state(&self.background.node))))
             }
             Ok(_) => text(StatusCode::SERVICE_UNAVAILABLE, "no data disk accepts new blocks\n".into()),
+            Err(error) => text(StatusCode::SERVICE_UNAVAILABLE, format!("{error}\n")),
+        }
+    }
+
+    async fn status(&self) -> Response<Full<Bytes>> {
+        match self.machine.status(&self.background).await {
+            Ok(status) => {
+                let mut response = text(StatusCode::OK, serde_json::json!(status).to_string());
+                response
+                    .headers_mut()
+                    .insert(CONTENT_TYPE, http::HeaderValue::from_static("application/json"));
+                response
+            }
             Err(error) => text(StatusCode::SERVICE_UNAVAILABLE, format!("{error}\n")),
         }
     }
@@ -124,7 +142,9 @@ impl Observer {
     async fn scrape(&self) -> Response<Full<Bytes>> {
         if let Ok(disks) = self.background.node.blocks.store.stats().await {
             let sum = |part: fn(&crate::blocks::DiskStats) -> u64| disks.iter().map(part).sum();
-            self.disks.set("data", sum(disk_free), sum(disk_size));
+            let space = &self.machine.space_limit;
+            let [free, size] = [space.free(), space.limit()].map(|bytes| bytes.unwrap_or(u64::MAX));
+            self.disks.set("data", free.min(sum(disk_free)), size.min(sum(disk_size)));
             for disk in &disks {
                 let healthy = disk.health.accepts_reads() && disk.health.accepts_writes();
                 self.disks.set_disk(&disk.path, healthy, disk_free(disk), disk_size(disk));
@@ -177,7 +197,7 @@ impl Observer {
 
     fn count_recovery(&self) {
         let (node, gauges) = (&self.background.node, &self.blocks.recovery);
-        let status = self.background.recovery.status();
+        let status = self.background.recovery.readable_status();
         let summary = status.summary(node.env.wall_millis());
         let drops_all_blocks = status.is_frozen || node.control.cluster.layout().current.is_witness(node.id);
         gauges.enabled.set(status.is_enabled.into());
@@ -209,27 +229,26 @@ fn gauge(value: u64) -> i64 {
 }
 
 /// A status line that starts with `healthy` only if the node is a working cluster member. It reveals no names, because `/health` is unauthenticated.
-fn cluster_state(control: &Control) -> &'static str {
-    let (layout, membership) = (control.cluster.layout(), &control.membership);
-    let peers = membership.peers().into_iter().map(|info| info.id).filter(|id| *id != control.id);
-    let pool = control.cluster.pool();
-    let connected: Vec<_> =
-        peers.filter(|id| pool.peer_stats(*id).connected && !pool.is_undialled(*id)).collect();
-    let expects_peers = layout.storage_nodes().iter().any(|id| *id != control.id);
-    let read_layout = layout.read_layout();
-    let is_behind = read_layout.roles.contains_key(&control.id) && control.synced() < read_layout.version;
-    if connected.is_empty() && layout.is_empty() {
-        "alone: this node has no layout and no peers. Unless it is the first node, check bootstrap_peers and rpc_secret."
-    } else if connected.is_empty() && expects_peers {
-        "alone: this node cannot reach any other storage node. Its log says why."
-    } else if !layout.has_role(control.id) {
-        "unassigned: this node is connected, but has no role in a layout. See `hayloft layout assign`."
-    } else if is_behind || !control.not_serving().is_empty() {
-        "refilling: this node is fetching its data from other nodes and does not count as a copy yet."
-    } else if connected.iter().any(|id| membership.one_way(*id) == Some(Direction::Outbound)) {
-        "unreachable: this node reaches a peer that cannot reach it. Forward the RPC port, or correct rpc_public_addr."
-    } else {
-        "healthy"
+fn health_line(state: ClusterState) -> &'static str {
+    match state {
+        ClusterState::Removed => "removed: this machine was removed from the cluster.",
+        ClusterState::New => {
+            "alone: this node has no layout and no peers. Unless it is the first node, check bootstrap_peers and rpc_secret."
+        }
+        ClusterState::CutOff => "alone: this node cannot reach any other storage node. Its log says why.",
+        ClusterState::Unassigned => {
+            "unassigned: this node is connected, but has no role in a layout. See `hayloft layout assign`."
+        }
+        ClusterState::Full => {
+            "full: this node uses all the space that its host offers. See `hayloft capacity`."
+        }
+        ClusterState::Refilling => {
+            "refilling: this node is fetching its data from other nodes and does not count as a copy yet."
+        }
+        ClusterState::Unreachable => {
+            "unreachable: this node reaches a peer that cannot reach it. Forward the RPC port, or correct rpc_public_addr."
+        }
+        ClusterState::Healthy => "healthy",
     }
 }
 

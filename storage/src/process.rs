@@ -1,10 +1,12 @@
 //! The storage daemon's process: runs the nodes that its configuration names, on real disks and sockets, until it is stopped.
 
 use crate::adoption::{self, TRUST_FILE};
+use crate::blocks::BlockConfig;
 use crate::daemon::{
     IDENTITY_FILE, Parts, Running, block_config, disk_configs, identity, open_engine, start,
 };
 use crate::disk::RealDisk;
+use crate::hosting::Machine;
 use crate::node::Node;
 use crate::observe::{self, Observer};
 use crate::snapshot::Snapshots;
@@ -30,29 +32,33 @@ use tokio::sync::watch;
 pub(crate) async fn run(
     newest: watch::Receiver<Arc<StorageConfig>>,
     bandwidth_file: PathBuf,
+    hosting_file: PathBuf,
     env: Env,
     stop: impl Future<Output = ()>,
 ) -> anyhow::Result<()> {
     let configs = newest.borrow().nodes();
     advise_on_tcp(&*env.net);
+    let machine = Machine::start(&env, hosting_file)?;
     let mut nodes = Vec::new();
     for config in &configs {
-        let running = start_node(config, &env).await?;
+        let running = start_node(config, &machine, &env).await?;
+        machine.add(&running.background).await;
         if let Some(first) = nodes.first() {
             let flow = |running: &Running| running.node.control.cluster.pool().flow().clone();
             flow(&running).share_limits_of(flow(first));
         }
         running.background.bandwidth.follow(bandwidth_file.clone()).await;
+        nodes.push(running);
+    }
+    for (running, config) in nodes.iter().zip(&configs) {
+        // The status covers the whole machine, so the port opens only after all nodes have started.
         if let Some(addr) = &config.admin.api_bind_addr {
             let listener = env.net.listen(addr).await;
             let listener =
                 listener.with_context(|| format!("cannot listen on {addr} (admin.api_bind_addr)"))?;
-            let observer = Observer::new(running.background.clone(), newest.clone())?;
+            let observer = Observer::new(running.background.clone(), machine.clone(), newest.clone())?;
             env.spawn("admin port", observe::serve(Arc::new(observer), listener));
         }
-        nodes.push(running);
-    }
-    for (running, config) in nodes.iter().zip(&configs) {
         // A trusted node verifies itself against the others, so all must have started.
         let trust_file = config.metadata_dir.join(TRUST_FILE);
         if trust_file.exists() {
@@ -82,7 +88,7 @@ fn remove(file: &Path) -> anyhow::Result<()> {
     std::fs::remove_file(file).with_context(|| format!("cannot remove {}", file.display()))
 }
 
-async fn start_node(config: &StorageConfig, env: &Env) -> anyhow::Result<Running> {
+async fn start_node(config: &StorageConfig, machine: &Machine, env: &Env) -> anyhow::Result<Running> {
     restore_key(config)?;
     let key = identity(config)?;
     let (saved, store) =
@@ -112,7 +118,7 @@ async fn start_node(config: &StorageConfig, env: &Env) -> anyhow::Result<Running
         engine: Arc::new(engine),
         disks,
         metadata_disk: Some(Arc::new(RealDisk::new(&config.metadata_dir))),
-        blocks: block_config(config),
+        blocks: BlockConfig { space_limit: machine.space_limit.clone(), ..block_config(config) },
         commit: commit::Config { fsync: config.metadata_fsync, ..commit::Config::default() },
         rpc: if config.rpc_bridge {
             Limits::default()

@@ -2,7 +2,7 @@
 //! resume after a restart.
 
 use crate::blocks::DiskId;
-use crate::meta::{Batch, Engine, MetaError, Space};
+use crate::meta::{Batch, Engine, MetaError, Space, View};
 use hayloft_common::codec::{self, Format};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
@@ -36,7 +36,7 @@ pub struct Round {
     pub paused: bool,
     /// The number of faults found by the last finished round.
     pub faults: u64,
-    /// The disks that the last finished round knew, each with its share of the blocks.
+    /// The disks that the last finished round knew, each with its share of the blocks. A block scan marks lost disks here instead.
     pub disks: BTreeMap<DiskId, u64>,
 }
 
@@ -80,10 +80,17 @@ impl Round {
     }
 }
 
+/// The stored record of a kind of round. A corrupt one counts as missing.
+pub(crate) fn stored(view: &dyn View, name: &str) -> Result<Round, MetaError> {
+    Ok(view
+        .get(Space::Node, &round_key(name))?
+        .and_then(|bytes| codec::decode(&bytes).ok())
+        .unwrap_or_default())
+}
+
 /// Requests a round before the node has started.
 pub fn request_at_start(engine: &dyn Engine, name: &str, from_ms: u64) -> Result<(), MetaError> {
-    let stored = engine.get(Space::Node, &round_key(name))?;
-    let mut round: Round = stored.and_then(|bytes| codec::decode(&bytes).ok()).unwrap_or_default();
+    let mut round = stored(engine, name)?;
     round.ask(from_ms);
     engine.commit(Batch::of_put(Space::Node, round_key(name), codec::encode(&round)), true)
 }

@@ -20,6 +20,7 @@ use hayloft_common::env::Env;
 use hayloft_proto::message::operate::SnapshotTaken;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
 
 /// Snapshots kept; older ones are removed when a new one is complete.
 const MAX_SNAPSHOTS: usize = 2;
@@ -53,12 +54,19 @@ pub struct Snapshots {
     key: PathBuf,
     roster: PathBuf,
     in_progress: tokio::sync::Mutex<()>,
+    count: AtomicUsize,
 }
 
 impl Snapshots {
     /// Snapshots in `dir` (made when the first is taken), with a copy of the node's key and roster.
     pub fn new(dir: PathBuf, key: PathBuf, roster: PathBuf) -> Arc<Self> {
-        Arc::new(Self { dir, key, roster, in_progress: tokio::sync::Mutex::new(()) })
+        Arc::new(Self {
+            dir,
+            key,
+            roster,
+            in_progress: tokio::sync::Mutex::new(()),
+            count: AtomicUsize::new(0),
+        })
     }
 
     /// Takes a snapshot. Its name is the wall clock time in milliseconds, raised above the previous snapshot's if the clock is behind.
@@ -132,7 +140,13 @@ impl Snapshots {
             found.extend(date.map(|date: u64| (date, path)));
         }
         found.sort();
+        self.count.store(found.len().min(MAX_SNAPSHOTS), Ordering::Relaxed);
         Ok(found)
+    }
+
+    /// How many snapshots were kept at the last call of [`Self::complete`]. Does no I/O.
+    pub(crate) fn count(&self) -> usize {
+        self.count.load(Ordering::Relaxed)
     }
 
     fn list(&self) -> Result<Vec<PathBuf>, SnapshotError> {

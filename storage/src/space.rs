@@ -2,11 +2,17 @@
 //!
 //! The engine stops accepting writes after a failed journal write, because it cannot know what reached the disk. It also needs free space for
 //! compaction. Below a reserve, writes therefore fail with `NoSpace` until space is freed. Reads continue.
+//!
+//! The host's limit refuses only the rows that add data, so that deletions can bring a node back below it.
 
-use crate::blocks::DiskStats;
+use crate::blocks::{BlockError, DiskStats, SpaceLimit};
 use crate::disk::Disk;
+use crate::tables::with_row;
+use hayloft_common::codec;
 use hayloft_common::env::Env;
+use hayloft_common::schema::{ObjectRow, Row as _, TableId};
 use hayloft_proto::error::{RemoteCode, RpcError};
+use hayloft_proto::message::table::RowBytes;
 use parking_lot::Mutex;
 use std::sync::Arc;
 
@@ -56,6 +62,32 @@ impl MetadataSpace {
             }
             _ => Ok(()),
         }
+    }
+}
+
+/// Counts rows against the host's limit, and refuses them if they would add data beyond it.
+pub(crate) fn admit_rows(limit: &SpaceLimit, rows: &[RowBytes]) -> Result<(), BlockError> {
+    let fits = limit.claim_rows(rows.iter().map(|row| row.bytes.len() as u64).sum());
+    if fits || !rows.iter().any(adds_data) { Ok(()) } else { Err(BlockError::NoSpace) }
+}
+
+/// False for deletions, for the references and events that they can need, and for control records such as keys and bucket settings.
+pub(crate) fn adds_data(row: &RowBytes) -> bool {
+    match row.table {
+        TableId::Object => codec::decode::<ObjectRow>(&row.bytes)
+            .is_ok_and(|row| row.live().is_some_and(|version| !version.is_marker())),
+        TableId::Upload | TableId::Part | TableId::K2vItem => {
+            with_row!(row.table, R => codec::decode::<R>(&row.bytes).is_ok_and(|row| row.is_live()))
+        }
+        TableId::Manifest
+        | TableId::BlockRef
+        | TableId::Key
+        | TableId::Bucket
+        | TableId::Alias
+        | TableId::AdminToken
+        | TableId::Floor
+        | TableId::Settings
+        | TableId::Feed => false,
     }
 }
 

@@ -28,6 +28,7 @@ mod k2v_tables;
 mod layout_driver;
 mod nodes_stay_equal;
 mod reseal;
+mod roles;
 mod support;
 mod sync_index;
 mod sync_rows;

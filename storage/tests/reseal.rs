@@ -10,6 +10,7 @@ use hayloft_common::crypt::{Generation, Keys, PLAINTEXT, Ring};
 use hayloft_common::env::Env;
 use hayloft_common::hash::Hash;
 use hayloft_common::id::VersionId;
+use hayloft_common::layout::Partition;
 use hayloft_common::schema::{
     BlockEntry, BlockOwner, ObjectData, ObjectRow, ObjectState, Row, SettingsRow, TableId,
 };
@@ -17,6 +18,7 @@ use hayloft_common::sealing::Sealable;
 use hayloft_common::stamp::Stamp;
 use hayloft_proto::error::RpcError;
 use hayloft_proto::message::reseal::{ScanRows, ScanRowsReply, Selection};
+use hayloft_proto::message::sync::CollectTombstones;
 use hayloft_proto::message::table::{WriteMode, WriteRows};
 use hayloft_proto::roster::{Authority, RecoveryKey, Roster};
 use hayloft_proto::transport::body::Body;
@@ -108,6 +110,20 @@ async fn a_node_reports_each_old_row_until_it_is_resealed() {
     assert_eq!(pages(&cluster, 1, request(Selection::PlainBlocks, false)).await, [ScanRowsReply::default()]);
     tokio::time::sleep(Duration::from_secs(3)).await;
     assert_eq!(rows(cluster.node(1), TableId::Settings), (1, 0), "its tombstone is permanent");
+}
+
+#[tokio::test]
+async fn a_node_refuses_to_collect_permanent_tombstones() {
+    let cluster = TestCluster::start(isolated()).await;
+    encrypt(&cluster);
+    let collect = async |table| {
+        let request = CollectTombstones { table, partition: Partition(0), rows: Vec::new() };
+        cluster.client().call(cluster.node(1).id, &request, Body::empty(), DEADLINE).await.map(drop)
+    };
+    collect(TableId::Object).await.unwrap();
+    for table in [TableId::Key, TableId::AdminToken, TableId::Bucket, TableId::Settings] {
+        assert!(collect(table).await.unwrap_err().to_string().contains("never collected"));
+    }
 }
 
 #[tokio::test]

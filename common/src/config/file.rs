@@ -5,10 +5,11 @@ use super::environment::{Origin, Variables};
 use super::keys::Keys;
 use super::known::KnownKeys;
 use super::log::LogConfig;
-use super::problem::{ConfigError, Problem};
+use super::problem::{ConfigError, Problem, line_of};
 use super::secret::EnvVars;
 use super::{keys, secret};
 use serde::de::DeserializeOwned;
+use std::io::ErrorKind;
 use std::path::Path;
 use toml::de::DeTable;
 
@@ -34,7 +35,7 @@ pub(super) fn load<T: File>(path: &Path, env: EnvVars<'_>) -> Result<(T, Keys), 
     let text = match std::fs::read_to_string(path) {
         Ok(text) => text,
         Err(error)
-            if error.kind() == std::io::ErrorKind::NotFound
+            if error.kind() == ErrorKind::NotFound
                 && path == Path::new(T::DEFAULT_PATH)
                 && !Variables::read(&T::known(), env).is_empty() =>
         {
@@ -89,4 +90,30 @@ pub(super) fn parse_with_keys<T: File>(text: &str, env: EnvVars<'_>) -> Result<(
 /// Reads an environment variable of this process.
 pub(super) fn process_env(name: &str) -> Option<String> {
     std::env::var(name).ok()
+}
+
+/// Reads a file of settings that may be missing, in which case all have their defaults.
+pub(super) fn read_optional<T: Default>(
+    path: &Path,
+    parse: fn(&str) -> Result<T, Problem>,
+) -> Result<T, ConfigError> {
+    let unreadable = |text| Err(Problem { line: None, text });
+    let parsed = match std::fs::read_to_string(path) {
+        Ok(text) => parse(&text),
+        Err(error) => match error.kind() {
+            ErrorKind::NotFound => Ok(T::default()),
+            ErrorKind::InvalidData => unreadable("this file is not UTF-8 text: save it as UTF-8".into()),
+            _ => unreadable(format!("cannot read this file: {error}")),
+        },
+    };
+    parsed.map_err(|problem| ConfigError { path: path.into(), problems: vec![problem] })
+}
+
+/// Parses TOML without environment overrides.
+pub(super) fn parse_toml<T: DeserializeOwned>(text: &str) -> Result<T, Problem> {
+    let text = text.trim_start_matches('\u{feff}');
+    toml::from_str(text).map_err(|error| Problem {
+        line: error.span().map(|span| line_of(text, span.start)),
+        text: error.message().trim().to_owned(),
+    })
 }

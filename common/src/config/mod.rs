@@ -15,6 +15,7 @@ mod data_dir;
 mod environment;
 mod file;
 mod gateway;
+pub mod hosting;
 mod keys;
 mod known;
 mod log;

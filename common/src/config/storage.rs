@@ -49,6 +49,8 @@ pub struct StorageConfig {
     pub roster_file: Option<PathBuf>,
     /// The limits for traffic to other zones. None: see [`super::bandwidth::path`].
     pub bandwidth_file: Option<PathBuf>,
+    /// The host's limit for space, and its request to leave. None: see [`super::hosting::path`].
+    pub hosting_file: Option<PathBuf>,
     /// The address for peers and gateways.
     #[serde(default = "default_rpc_bind")]
     pub rpc_bind_addr: String,
@@ -250,6 +252,7 @@ impl File for StorageConfig {
         check.path("metadata_dir", &self.metadata_dir);
         check.optional_path("metadata_snapshots_dir", self.metadata_snapshots_dir.as_deref());
         check.optional_path("bandwidth_file", self.bandwidth_file.as_deref());
+        check.optional_path("hosting_file", self.hosting_file.as_deref());
         data_dir::check(&self.data_dir, &self.metadata_dir, check);
         if self.roster_file.is_none() && self.data_dir.iter().any(|dir| dir.node > 1) {
             check.fail(

@@ -108,7 +108,7 @@ impl BlockKey {
         self.flags & MASKED != 0
     }
 
-    /// The `len` plain bytes of the block. Decryption authenticates `stored`, so its hash need not be verified. Unshared
+    /// The `len` plain bytes of the block. Anybody who knows this key can forge `stored`, which only its hash reveals. Unshared
     /// `Bytes` are decrypted in place.
     pub fn decrypt(&self, stored: impl Into<BytesMut>, len: usize) -> Result<Bytes, Undecryptable> {
         let stored = stored.into();

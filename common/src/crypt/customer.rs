@@ -1,6 +1,6 @@
 //! Keys that clients send with their requests (S3's SSE-C). They are never stored.
 //!
-//! A customer key encrypts only the keys of blocks, so it works without the cluster's keys, and changing it rewrites no block. BLAKE3's
+//! A customer key encrypts only the keys of blocks, so it works without the cluster's keys. BLAKE3's
 //! keyed hash is the stream cipher, with the block's hash as its nonce: each hash belongs to exactly one block key.
 
 use super::block::BlockKey;

@@ -1,7 +1,7 @@
-//! Sockets between processes of one user on one machine: Unix sockets with abstract names (unix(7)).
+//! Sockets between the daemons of one installation on one machine: Unix sockets with abstract names (unix(7)).
 //!
-//! Guarantee: the kernel reports the peer's user ID, and both sides reject other users. Such a name belongs to a network namespace, so containers
-//! with networks of their own don't see each other.
+//! Guarantee: the kernel reports the peer's user ID, and both sides accept only their own user or its counterpart ([`are_counterparts`]).
+//! Such a name belongs to a network namespace, so containers with networks of their own don't see each other.
 
 use super::{Accepted, BoxStream, Listener};
 use async_trait::async_trait;
@@ -19,13 +19,13 @@ fn address(name: &str) -> io::Result<SockAddr> {
     SockAddr::unix(format!("\0{name}"))
 }
 
-/// Returns `None` if there is no listener, or if it runs as another user.
+/// Returns `None` if there is no listener, or if its user is not trusted.
 pub(super) fn dial(name: &str) -> Option<BoxStream> {
     let connect = || {
         let socket = Socket::new(Domain::UNIX, Type::STREAM.nonblocking(), None)?;
         // The connect succeeds or fails immediately. "Would block" means that the listener's backlog is full.
         socket.connect(&address(name)?)?;
-        require_same_user(UnixStream::from_std(socket.into())?)
+        require_trusted_user(UnixStream::from_std(socket.into())?)
     };
     match connect() {
         Ok(stream) => Some(Box::new(stream)),
@@ -38,11 +38,28 @@ pub(super) fn dial(name: &str) -> Option<BoxStream> {
     }
 }
 
-/// Rejects a peer that runs as another user.
-fn require_same_user(stream: UnixStream) -> io::Result<UnixStream> {
+/// Whether these are the users of one installation's storage node and gateway, such as `hayloft` and `hayloft-gateway`. Only root can name a
+/// user, whereas a common group could include anyone.
+fn are_counterparts(passwd: &str, first: u32, second: u32) -> bool {
+    let users = || {
+        passwd.lines().filter_map(|line| {
+            let mut fields = line.strip_prefix("hayloft")?.split(':');
+            Some((fields.next()?, fields.nth(1)?.parse::<u32>().ok()?))
+        })
+    };
+    let is_pair = |node: u32, gateway: u32| {
+        let mut stems =
+            users().filter(|(_, uid)| *uid == gateway).filter_map(|(name, _)| name.strip_suffix("-gateway"));
+        stems.any(|stem| users().any(|user| user == (stem, node)))
+    };
+    is_pair(first, second) || is_pair(second, first)
+}
+
+/// Rejects a peer that runs neither as this process's user nor as its counterpart.
+fn require_trusted_user(stream: UnixStream) -> io::Result<UnixStream> {
     let (us, them) = (rustix::process::geteuid().as_raw(), stream.peer_cred()?.uid());
-    if us != them {
-        let text = format!("the peer runs as user {them}, expected user {us}");
+    if us != them && !are_counterparts(&std::fs::read_to_string("/etc/passwd")?, us, them) {
+        let text = format!("the peer runs as user {them}, expected user {us} or its counterpart");
         return Err(io::Error::new(io::ErrorKind::PermissionDenied, text));
     }
     SockRef::from(&stream).set_send_buffer_size(BUFFER)?;
@@ -65,7 +82,7 @@ pub(super) fn listen(name: &str) -> io::Result<Box<dyn Listener>> {
 impl Listener for Local {
     async fn accept(&self) -> io::Result<Accepted> {
         loop {
-            match require_same_user(self.socket.accept().await?.0) {
+            match require_trusted_user(self.socket.accept().await?.0) {
                 Ok(stream) => return Ok(Accepted::new(Box::new(stream), "this machine".into())),
                 Err(error) => tracing::debug!(%error, "rejected a connection on the local Unix socket"),
             }
@@ -74,5 +91,19 @@ impl Listener for Local {
 
     fn local_addr(&self) -> String {
         self.name.clone()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_the_users_of_one_instance_share_a_local_socket() {
+        let passwd = "hayloft:x:1:1\nhayloft-gateway:x:2:1\nhayloft-anna:x:3:1\nhayloft-anna-gateway:x:4:1\nweb:x:5:1\nweb-gateway:x:6:1\n";
+        let all = (0..8).flat_map(|first| (0..8).map(move |second| (first, second)));
+        let trusted: Vec<_> =
+            all.filter(|(first, second)| are_counterparts(passwd, *first, *second)).collect();
+        assert_eq!(trusted, [(1, 2), (2, 1), (3, 4), (4, 3)]);
     }
 }

@@ -26,7 +26,7 @@ pub trait Net: Send + Sync + 'static {
     fn dial_local(&self, _name: &str) -> Option<BoxStream> {
         None
     }
-    /// Listens for local processes of the same user. The traffic never leaves the kernel, which also authenticates the peer's user. Returns `None` if
+    /// Listens for local processes of the same installation. The traffic never leaves the kernel, which also authenticates the peer's user. Returns `None` if
     /// such sockets are unsupported.
     fn listen_local(&self, _name: &str) -> io::Result<Option<Box<dyn Listener>>> {
         Ok(None)

@@ -13,6 +13,7 @@ use super::partition::Partition;
 use super::quorum::{ConsistencyMode, read_quorum};
 use super::role::Parameters;
 use super::share::Share;
+use super::signature::Endorsement;
 use crate::codec::{Format, encode};
 use crate::hash::Hash;
 use crate::id::NodeId;
@@ -55,6 +56,8 @@ pub struct ActiveLayout {
     /// For each partition, the version in which its replica set last changed. A node that missed versions uses it to tell whether it may have left
     /// the set in between.
     pub set_since: Vec<u64>,
+    #[serde(skip_serializing_if = "Endorsement::is_none")]
+    pub signature: Endorsement,
 }
 
 #[derive(Deserialize)]
@@ -70,6 +73,8 @@ struct Wire {
     skipped: BTreeSet<NodeId>,
     #[serde(default)]
     set_since: Vec<u64>,
+    #[serde(default)]
+    signature: Endorsement,
 }
 
 impl ActiveLayout {
@@ -83,6 +88,7 @@ impl ActiveLayout {
             queued: Vec::new(),
             skipped: BTreeSet::new(),
             set_since: Vec::new(),
+            signature: Endorsement::default(),
         }
     }
 
@@ -286,7 +292,11 @@ impl ActiveLayout {
 
     fn following(self, before: &Self) -> Result<Self, InvalidLayout> {
         self.check_follows(before)?;
-        Ok(self)
+        Ok(self.unsigned())
+    }
+
+    fn unsigned(self) -> Self {
+        Self { signature: Endorsement::default(), ..self }
     }
 
     /// Checks that this may be the very next epoch after `before`.
@@ -382,9 +392,9 @@ impl ActiveLayout {
         Ok((nodes, quorum.min(waited_for)))
     }
 
-    /// A hash that identifies this state.
+    /// A hash that identifies this state, whoever has signed it.
     pub fn digest(&self) -> Hash {
-        Hash::of(&encode(self))
+        Hash::of(&encode(&self.clone().unsigned()))
     }
 
     fn validate(&self) -> Result<(), InvalidLayout> {
@@ -430,12 +440,12 @@ impl TryFrom<Wire> for ActiveLayout {
     type Error = InvalidLayout;
 
     fn try_from(wire: Wire) -> Result<Self, InvalidLayout> {
-        let Wire { epoch, phase, old, current, queued, skipped, mut set_since } = wire;
+        let Wire { epoch, phase, old, current, queued, skipped, mut set_since, signature } = wire;
         if set_since.is_empty() && !current.is_empty() {
             // The encoding predates `set_since`, so assume that every set changed in the current version.
             set_since = vec![current.version; current.partitions()];
         }
-        let active = Self { epoch, phase, old, current, queued, skipped, set_since };
+        let active = Self { epoch, phase, old, current, queued, skipped, set_since, signature };
         active.validate()?;
         Ok(active)
     }

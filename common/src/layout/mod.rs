@@ -23,6 +23,7 @@ mod role;
 mod shapes;
 mod share;
 mod share_rules;
+mod signature;
 mod solve;
 mod space;
 mod staged;
@@ -42,4 +43,5 @@ pub use quorum::{ConsistencyMode, QuorumState, Tracker, read_quorum, write_quoru
 pub use register::{AcceptReply, Ballot, LayoutRegister, LearnError, PrepareReply};
 pub use role::{Parameters, Role, ZoneRedundancy};
 pub use share::Share;
+pub use signature::{Endorsement, Signature, Signed};
 pub use staged::{Change, StagedChanges};

@@ -16,6 +16,7 @@ use super::active::{ActiveLayout, Phase};
 use super::assignment::Layout;
 use super::partition::Partition;
 use super::quorum::{ConsistencyMode, read_quorum};
+use super::signature::Signature;
 use crate::id::NodeId;
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
@@ -35,6 +36,9 @@ pub struct Progress {
     /// Partitions it still has to pull rows of, and blocks it still has to fetch, for the current version.
     pub partitions_left: u32,
     pub blocks_left: u64,
+    /// By the node itself, in a cluster that requires signatures.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub signature: Option<Signature>,
 }
 
 impl Progress {

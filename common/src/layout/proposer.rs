@@ -133,6 +133,11 @@ impl Proposer {
         &self.acceptors.nodes
     }
 
+    /// How many of [`Proposer::nodes`] must agree.
+    pub fn quorum(&self) -> usize {
+        self.acceptors.quorum
+    }
+
     /// Starts the next round, above every ballot seen. `random` must be unique, as in [`Proposer::new`].
     pub fn restart(&mut self, random: u64) {
         self.ballot = self.ballot.max(self.outbid).next(random);

@@ -142,6 +142,15 @@ impl LayoutRegister {
         AcceptReply::Accepted
     }
 
+    /// Takes the signature of `layout`, if that is the committed layout. Returns whether the register has changed.
+    pub fn replace_signature(&mut self, layout: &ActiveLayout) -> bool {
+        let is_new = self.committed == *layout && self.committed.signature.0 != layout.signature.0;
+        if is_new {
+            self.committed.signature = layout.signature.clone();
+        }
+        is_new
+    }
+
     /// Adopts a layout that a peer or proposer reports as committed. Returns true if it is new, in which case the caller must persist the register.
     pub fn learn(&mut self, layout: &ActiveLayout) -> Result<bool, LearnError> {
         let ours = &self.committed;

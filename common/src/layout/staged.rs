@@ -6,12 +6,14 @@
 use super::assignment::Layout;
 use super::partition::partition_bits_for;
 use super::role::{Parameters, Role};
-use crate::codec::Format;
+use super::signature::Signed;
+use crate::codec::{Format, msgpack};
 use crate::crdt::{Crdt, Lww, LwwMap};
+use crate::hash::Hash;
 use crate::id::NodeId;
 use crate::limits::DEFAULT_PARTITION_BITS;
 use crate::stamp::Stamp;
-use serde::{Deserialize, Serialize};
+use serde::{Deserialize, Serialize, Serializer};
 use std::collections::BTreeMap;
 
 /// What is staged for one node.
@@ -27,13 +29,44 @@ pub enum Change {
 }
 
 /// The staged changes of the whole cluster.
-#[derive(Clone, Debug, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Default, Deserialize)]
 pub struct StagedChanges {
     roles: LwwMap<NodeId, Change>,
     parameters: Lww<Option<Parameters>>,
     /// The number of partitions of the first layout, as a power of two. Not encoded unless it was ever staged.
-    #[serde(default, skip_serializing_if = "was_never_staged")]
+    #[serde(default)]
     partition_bits: Lww<Option<u8>>,
+    /// In a cluster that requires signatures: that of each register, by the register's digest.
+    #[serde(default)]
+    signatures: BTreeMap<Hash, Signed>,
+}
+
+/// Fields are positional, so an empty one may be left out only if all later ones are.
+impl Serialize for StagedChanges {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        let Self { roles, parameters, partition_bits, signatures } = self;
+        if !signatures.is_empty() {
+            (roles, parameters, partition_bits, signatures).serialize(serializer)
+        } else if was_never_staged(partition_bits) {
+            (roles, parameters).serialize(serializer)
+        } else {
+            (roles, parameters, partition_bits).serialize(serializer)
+        }
+    }
+}
+
+/// Names a register.
+#[derive(Clone, Copy, Serialize)]
+enum Subject {
+    Role(NodeId),
+    Parameters,
+    PartitionBits,
+}
+
+impl Subject {
+    fn with_digest<T: Serialize>(self, register: &Lww<T>) -> (Self, Hash) {
+        (self, Hash::of(&msgpack(&[], &(self, register))))
+    }
 }
 
 fn was_never_staged(register: &Lww<Option<u8>>) -> bool {
@@ -41,6 +74,70 @@ fn was_never_staged(register: &Lww<Option<u8>>) -> bool {
 }
 
 impl StagedChanges {
+    /// The role that a joining node offers to take. Its stamp is below those of all gateways, so any change by an operator overrides it.
+    pub fn offer(node: NodeId, role: Role, now_ms: u64) -> Self {
+        let mut offer = Self::default();
+        offer.stage_role(node, Some(role), Stamp { micros: 0, writer: now_ms });
+        offer
+    }
+
+    /// Withdraws the offers of the nodes that have a role in `layout`, which only an operator may change.
+    pub fn withdraw_offers(&mut self, layout: &Layout) {
+        for node in &layout.nodes {
+            if self.offered_by(*node, Subject::Role(*node)).is_some() {
+                self.withdraw_role(*node, Stamp { micros: 1, writer: 0 });
+            }
+        }
+    }
+
+    /// The registers that were ever written, with their digests.
+    fn registers(&self) -> Vec<(Subject, Hash)> {
+        let roles = self.roles.iter().map(|(node, register)| Subject::Role(*node).with_digest(register));
+        let parameters =
+            (self.parameters != Lww::default()).then(|| Subject::Parameters.with_digest(&self.parameters));
+        let bits = (!was_never_staged(&self.partition_bits))
+            .then(|| Subject::PartitionBits.with_digest(&self.partition_bits));
+        roles.chain(parameters).chain(bits).collect()
+    }
+
+    /// Signs the digest of each register that has no signature.
+    pub fn sign(&mut self, sign: impl Fn(Hash) -> Signed) {
+        let signed =
+            |(_, digest)| (digest, self.signatures.get(&digest).copied().unwrap_or_else(|| sign(digest)));
+        self.signatures = self.registers().into_iter().map(signed).collect();
+    }
+
+    /// Keeps the registers whose signature is in `verified`, or passes `is_valid`. That also gets the role, if it is the signer's own offer.
+    pub fn retain_signed(
+        &mut self,
+        verified: &Self,
+        is_valid: impl Fn(Hash, &Signed, Option<&Role>) -> bool,
+    ) {
+        let signatures = std::mem::take(&mut self.signatures);
+        for (subject, digest) in self.registers() {
+            let signed = signatures.get(&digest).filter(|signed| {
+                verified.signatures.get(&digest) == Some(*signed)
+                    || is_valid(digest, signed, self.offered_by(signed.signer, subject))
+            });
+            match (signed, subject) {
+                (Some(signed), _) => _ = self.signatures.insert(digest, *signed),
+                (None, Subject::Role(node)) => _ = self.roles.remove(&node),
+                (None, Subject::Parameters) => self.parameters = Lww::default(),
+                (None, Subject::PartitionBits) => self.partition_bits = Lww::default(),
+            }
+        }
+    }
+
+    fn offered_by(&self, signer: NodeId, subject: Subject) -> Option<&Role> {
+        match (subject, self.roles.get(&signer)?) {
+            (
+                Subject::Role(node),
+                Lww { stamp: Stamp { micros: 0, .. }, value: Change::Assign(role), .. },
+            ) if node == signer => Some(role),
+            _ => None,
+        }
+    }
+
     /// Whether there is nothing to apply.
     pub fn is_empty(&self) -> bool {
         self.parameters.value.is_none() && self.roles().next().is_none()
@@ -134,6 +231,12 @@ impl Crdt for StagedChanges {
         Crdt::merge(&mut self.roles, &other.roles);
         self.parameters.merge(&other.parameters);
         self.partition_bits.merge(&other.partition_bits);
+        if !self.signatures.is_empty() || !other.signatures.is_empty() {
+            let signed = |(_, digest)| {
+                Some((digest, *self.signatures.get(&digest).max(other.signatures.get(&digest))?))
+            };
+            self.signatures = self.registers().into_iter().filter_map(signed).collect();
+        }
     }
 }
 

@@ -11,6 +11,7 @@
 use super::{ObjectRow, ObjectVersion, Slot};
 use crate::id::VersionId;
 use crate::stamp::Stamp;
+use std::cmp::Reverse;
 
 /// The prefix of the ids of kept versions. Other ids are random, so one in four billion has it by chance. That is harmless as long
 /// as the id alone is not taken as proof that a version is kept ([`ObjectRow::has_version_row`]).
@@ -90,6 +91,28 @@ impl ObjectRow {
     /// Whether this is a current row whose blocks and bytes are accounted to the version's own row.
     pub fn has_version_row(&self) -> bool {
         self.is_current() && self.live().is_some_and(|version| version.id.slot().is_some())
+    }
+
+    /// Reduces the rows of one key to one row for each version: the current version, then the others from newest to oldest. A kept version
+    /// is represented by its own row.
+    pub fn history(mut rows: Vec<Self>) -> Vec<Self> {
+        let id_of = |row: &Self| row.live().map(|version| version.id);
+        let current_row = rows.iter().find(|row| row.is_current());
+        let current = current_row.and_then(id_of);
+        // A row newer than the current object belongs to an attempt that has not taken effect.
+        let newest = current_row.map(|row| {
+            current.and_then(VersionId::created_at).unwrap_or(Stamp { writer: u64::MAX, ..row.stamp })
+        });
+        let took_effect = |id: VersionId| newest.is_none_or(|newest| id.created_at() <= Some(newest));
+        // The `null` version can briefly appear both in the object's row and in its own. The object's row takes precedence.
+        let is_replaced_null = |id: VersionId| {
+            !id.is_versioned() && current.is_some_and(|current| current != id && current.slot().is_none())
+        };
+        rows.retain(|row| {
+            !row.has_version_row() && id_of(row).is_some_and(|id| took_effect(id) && !is_replaced_null(id))
+        });
+        rows.sort_by_key(|row| (id_of(row) != current, Reverse(id_of(row).and_then(VersionId::created_at))));
+        rows
     }
 }
 

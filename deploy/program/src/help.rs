@@ -4,13 +4,26 @@ use clap::Command;
 use std::fmt::Write as _;
 
 /// A command that is not named here is listed in the last group.
-const GROUPS: [(&str, &[&str]); 7] = [
+const GROUPS: [(&str, &[&str]); 8] = [
     ("Set up", &["server", "init", "invite", "join", "add-peer", "plan", "dev"]),
     ("Store data", &["bucket", "key", "target", "import", "watch", "k2v", "lock"]),
     ("Monitor", &["status", "health", "events", "worker", "drill"]),
-    ("Change the cluster", &["machines", "remove", "layout", "node", "bandwidth"]),
+    ("Change the cluster", &["machines", "remove", "layout", "node"]),
+    ("Host a node", &["capacity", "bandwidth", "leave"]),
     ("Repair and recover", &["verify", "repair", "block", "meta", "recovery-points", "extract", "recover"]),
-    ("Secure", &["recovery-key", "token", "encryption", "encrypt", "rotate", "rotate-secret"]),
+    (
+        "Secure",
+        &[
+            "recovery-key",
+            "token",
+            "encryption",
+            "encrypt",
+            "rotate",
+            "rotate-secret",
+            "review",
+            "require-signatures",
+        ],
+    ),
     ("Daemons and tools", &["storage", "gateway", "completions", "manual"]),
 ];
 

@@ -5,12 +5,13 @@
 #[cfg(feature = "jemalloc")]
 mod allocator;
 mod help;
+mod instances;
 mod manual;
 mod reference;
 
 use clap::{CommandFactory as _, Parser, Subcommand};
 use hayloft_deploy::{
-    bandwidth, ctl, dev, drill, extract, k2v, lock, rotate_secret, server, setup, supervisor, watch,
+    bandwidth, ctl, dev, drill, extract, host, k2v, lock, rotate_secret, server, setup, supervisor, watch,
 };
 use hayloft_gateway::command as gateway;
 use hayloft_storage::command as storage;
@@ -73,6 +74,8 @@ enum Command {
         sudo hayloft bandwidth --clear"
     )]
     Bandwidth(bandwidth::Options),
+    #[command(flatten)]
+    Host(host::Command),
     /// List or copy buckets from data disks or their recovery points, without a running cluster
     Extract(Box<extract::Options>),
     /// Read and write key-value items (uses the K2V API and an access key)
@@ -92,9 +95,8 @@ enum Command {
     /// Rotate the cluster secret without downtime; run it once for each of the three steps
     #[command(alias = "next-secret")]
     RotateSecret {
-        /// The file that `rpc_secret_file` names
-        #[arg(default_value = "/etc/hayloft/rpc_secret")]
-        file: PathBuf,
+        /// The file that `rpc_secret_file` names [default: /etc/hayloft/rpc_secret]
+        file: Option<PathBuf>,
     },
     /// Distributed locks with fencing tokens, stored as objects (uses the S3 API and an access key)
     #[command(subcommand)]
@@ -137,6 +139,10 @@ fn main() -> ExitCode {
         return exit("hayloft", Err(error.into()));
     }
     match program(arguments.first()) {
+        Some(name @ (storage::NAME | gateway::NAME)) if instances::is_named_in(&arguments) => {
+            let daemon = OsString::from(name.trim_start_matches("hayloft-"));
+            arguments.splice(..1, ["hayloft".into(), daemon]);
+        }
         Some(storage::NAME) => {
             return exit(storage::NAME, storage::run(&storage::Arguments::parse_from(&arguments)));
         }
@@ -157,7 +163,17 @@ fn main() -> ExitCode {
         }
         _ => {}
     }
-    let cli = parse(&arguments);
+    match instances::select(&parse(&arguments), arguments) {
+        Ok(cli) => run(&cli),
+        Err(error) => exit("hayloft", Err(error)),
+    }
+}
+
+fn run(cli: &Cli) -> ExitCode {
+    let instance = &cli.connection.instance;
+    let exit = |name, result: anyhow::Result<()>| {
+        exit(name, result.map_err(|error| anyhow::anyhow!(instance.qualify(&format!("{error:#}")))))
+    };
     let result = match &cli.command {
         Command::Server(options) => wait(Box::pin(server::run(options))),
         Command::RecoveryKey(command) => server::key_file::run(command),
@@ -171,7 +187,8 @@ fn main() -> ExitCode {
         },
         Command::Completions { shell } => manual::completions(*shell),
         Command::RotateSecret { file } => {
-            rotate_secret::run(file).map(|instructions| print!("{instructions}"))
+            let file = file.clone().unwrap_or_else(|| instance.config_dir(Path::new("/")).join("rpc_secret"));
+            rotate_secret::run(&file).map(|instructions| print!("{instructions}"))
         }
         Command::Manual { dir } => manual::write_pages(dir),
         Command::Reference { dir } => reference::write(dir),
@@ -192,6 +209,12 @@ fn main() -> ExitCode {
             let (cluster, json) = (cli.connection.cluster.as_deref(), cli.connection.json.is_some());
             wait(k2v::run(options, cluster, cli.connection.ca_cert().as_deref(), json))
         }
+        Command::Host(command) => {
+            wait(host::run(command, &cli.connection)).and_then(|done| report(&cli.connection, done))
+        }
+        Command::Ctl(ctl::Command::Status(location)) => {
+            wait(host::status(location, &cli.connection)).and_then(|done| report(&cli.connection, done))
+        }
         Command::Ctl(command) => {
             wait(control(&cli.connection, command)).and_then(|done| report(&cli.connection, done))
         }
@@ -200,8 +223,8 @@ fn main() -> ExitCode {
 }
 
 /// Exits after printing help or a usage error. The grouped help is built only then, because that takes longer than parsing.
-fn parse(arguments: &[OsString]) -> Cli {
-    Cli::try_parse_from(arguments).unwrap_or_else(|error| {
+fn parse(arguments: &[OsString]) -> clap::ArgMatches {
+    Cli::command().try_get_matches_from(arguments).unwrap_or_else(|error| {
         help::grouped(Cli::command()).try_get_matches_from(arguments).err().unwrap_or(error).exit()
     })
 }
@@ -258,7 +281,7 @@ fn report(connection: &ctl::Connection, report: ctl::Report) -> anyhow::Result<(
     let text = if connection.json.is_some() {
         serde_json::to_string_pretty(&report.json)? + "\n"
     } else {
-        report.text
+        connection.instance.qualify(&report.text)
     };
     // A closed pipe (`| head`) is not an error.
     let _ = std::io::stdout().write_all(text.as_bytes());
@@ -298,6 +321,8 @@ mod tests {
             "join --token-file token.txt --no-storage --prefix /srv/lyon --s3-port 4900",
             "recover --address paris.example.org --peer lyon.example.org:3901 --peer nantes.example.org",
             "status --json",
+            "--instance anna join hl1-ABC",
+            "add-peer lyon.example.org:3911 --instance anna",
             "server /data --address :9000 --console-address :9001",
             "server --console-address :9001 /data --public-address paris.example.org",
             "invite lyon nantes --apply",

@@ -1,21 +1,18 @@
 //! Finds the daemons of this machine by their configuration files, and reads their rates and limits from their metrics.
 
-use crate::http::{HttpClient, Limits};
-use crate::setup::{config_files, local_url};
-use anyhow::{Context as _, bail, ensure};
-use bytes::Bytes;
+use crate::ctl::ConfigLocation;
+use crate::host::local::{config_files, fetch};
+use crate::instance::Instance;
+use crate::setup::local_url;
+use anyhow::{Context as _, bail};
 use hayloft_common::config::bandwidth::{self, Schedule, TimeOfDay};
 use hayloft_common::config::{ConfigError, GatewayConfig, Secret, StorageConfig};
 use hayloft_common::env::Env;
 use hayloft_common::telemetry::bandwidth::{FILE_VALID, LIMIT, RATE};
 use hayloft_proto::admin::TransferRate;
-use hyper::header::AUTHORIZATION;
 use std::fs::File;
 use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
-use std::time::Duration;
-
-const SCRAPE_LIMITS: Limits = Limits { timeout: Duration::from_secs(5), max_response_bytes: 64 << 20 };
 
 /// The configured daemons, and the bandwidth file that they share.
 pub(super) struct Machine {
@@ -39,19 +36,8 @@ pub(super) struct Usage {
 }
 
 impl Machine {
-    pub(super) fn find(config: Option<&Path>, prefix: Option<&Path>) -> anyhow::Result<Self> {
-        let [storage, gateway] = if let Some(path) = config {
-            [path.to_owned(), path.to_owned()]
-        } else {
-            let [storage, gateway] =
-                config_files(prefix.or(crate::local::server_dir().as_deref()).unwrap_or(Path::new("/")))?;
-            let from_env =
-                |variable| std::env::var_os(variable).filter(|path| prefix.is_none() && !path.is_empty());
-            [
-                from_env("HAYLOFT_STORAGE_CONFIG").map_or(storage, PathBuf::from),
-                from_env("HAYLOFT_GATEWAY_CONFIG").map_or(gateway, PathBuf::from),
-            ]
-        };
+    pub(super) fn find(location: &ConfigLocation, instance: &Instance) -> anyhow::Result<Self> {
+        let [storage, gateway] = config_files(location, instance)?;
         // A machine often runs one daemon and has no usable configuration for the other.
         let daemons = match (Daemon::storage(&storage), Daemon::gateway(&gateway)) {
             (Err(storage), Err(gateway)) => return Err(no_daemon(&storage, &gateway)),
@@ -113,20 +99,8 @@ impl Daemon {
 
     pub(super) async fn usage(&self, env: &Env) -> anyhow::Result<Usage> {
         let addr = self.admin_addr.as_deref().context("it has no admin port to ask (admin.api_bind_addr)")?;
-        let http = HttpClient::new(env.clone(), &local_url(addr), None)?;
-        let mut request = http.request("GET", "/metrics", &[]);
-        if let Some(token) = &self.metrics_token {
-            request = request.header(AUTHORIZATION, format!("Bearer {}", token.expose()));
-        }
-        let response = match http.send(request.body(Bytes::new())?, SCRAPE_LIMITS).await {
-            Ok(response) => response,
-            Err(error) if !error.may_have_been_sent() => {
-                bail!("not running (nothing answers at {})", http.url())
-            }
-            Err(error) => return Err(error.into()),
-        };
-        ensure!(response.status().is_success(), "{}/metrics answered {}", http.url(), response.status());
-        Usage::parse(&String::from_utf8_lossy(response.body()))
+        let metrics = fetch(env, &local_url(addr), "/metrics", self.metrics_token.as_ref()).await?;
+        Usage::parse(&String::from_utf8_lossy(&metrics))
             .context("it runs a release without bandwidth limits: restart it to run the installed one")
     }
 }

@@ -6,17 +6,14 @@
 mod daemon;
 mod show;
 
-use crate::ctl::{Connection, Report};
-use anyhow::{Context as _, anyhow, bail, ensure};
+use crate::ctl::{ConfigLocation, Connection, Report};
+use crate::host::local::edit_file;
+use anyhow::{anyhow, bail, ensure};
 use clap::Args;
 use daemon::{Daemon, Machine, Usage};
 use hayloft_common::config::bandwidth::{Limit, Period, Schedule, TimeOfDay, TimeRange};
 use hayloft_common::env::Env;
-use hayloft_common::file::replace_with;
-use std::fs::{File, Permissions};
-use std::io::{self, ErrorKind};
-use std::os::unix::fs::PermissionsExt as _;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::time::Duration;
 use tokio::time::Instant;
 
@@ -38,13 +35,8 @@ pub struct Options {
     /// First remove all limits and the schedule; with --between, only that period
     #[arg(long)]
     clear: bool,
-    /// Configuration file of the daemon [env: HAYLOFT_STORAGE_CONFIG, HAYLOFT_GATEWAY_CONFIG] [default: both files in
-    /// /etc/hayloft]
-    #[arg(short, long, value_name = "FILE", conflicts_with = "prefix")]
-    config: Option<PathBuf>,
-    /// The directory that was given to `hayloft init` or `hayloft join` as --prefix
-    #[arg(long, value_name = "DIR")]
-    prefix: Option<PathBuf>,
+    #[command(flatten)]
+    location: ConfigLocation,
 }
 
 impl Options {
@@ -86,7 +78,7 @@ pub async fn run(options: &Options, connection: &Connection) -> anyhow::Result<R
     );
     let is_change = options.clear || options.sets_a_limit();
     ensure!(is_change || options.between.is_none(), "--between needs --upload, --download or --clear");
-    let machine = Machine::find(options.config.as_deref(), options.prefix.as_deref())?;
+    let machine = Machine::find(&options.location, &connection.instance)?;
     let schedule = if is_change { change(&machine.file, options)? } else { load(&machine.file)? };
     let deadline = Instant::now() + if is_change { APPLY_TIMEOUT } else { Duration::ZERO };
     let env = Env::real();
@@ -102,27 +94,7 @@ fn load(file: &Path) -> anyhow::Result<Schedule> {
 }
 
 fn change(file: &Path, options: &Options) -> anyhow::Result<Schedule> {
-    let failed = |error: io::Error| {
-        let advice = match error.kind() {
-            ErrorKind::PermissionDenied => ". Run this command with sudo, or as the owner of the directory",
-            ErrorKind::ReadOnlyFilesystem | ErrorKind::ResourceBusy => {
-                ". In a container, set `bandwidth_file` to a path in a writable directory"
-            }
-            _ => "",
-        };
-        anyhow!("cannot write {}: {error}{advice}", file.display())
-    };
-    // Symbolic links are preserved, so that several daemons can share one file.
-    let target = file.canonicalize().or_else(|_| std::path::absolute(file)).map_err(failed)?;
-    let dir = target.parent().with_context(|| format!("{} is not a file", file.display()))?;
-    // Held until the file is replaced, so that concurrent commands lose no change.
-    let lock = File::options().read(true).open(dir).map_err(failed)?;
-    lock.lock().map_err(failed)?;
-    let schedule = options.apply(|| load(file))?;
-    // The file is world-readable: it holds no secret, and the daemons may run as any user that can enter its directory.
-    let readable = |file: &File| file.set_permissions(Permissions::from_mode(0o644));
-    replace_with(&target, schedule.to_string().as_bytes(), readable).map_err(failed)?;
-    Ok(schedule)
+    edit_file(file, "bandwidth_file", || options.apply(|| load(file)))
 }
 
 /// Polls a daemon's usage until it has applied the schedule or the deadline passes.
@@ -145,6 +117,7 @@ async fn usage_after_change(
 mod tests {
     use super::*;
     use clap::Parser;
+    use std::os::unix::fs::PermissionsExt as _;
 
     fn run(file: &Path, line: &str) -> anyhow::Result<Schedule> {
         #[derive(Parser)]

@@ -3,8 +3,8 @@
 use super::daemon::{Machine, Usage};
 use crate::ctl::Report;
 use crate::ctl::table::{Table, printable};
+use crate::host::rate_and_limit;
 use hayloft_common::config::bandwidth::{Limit, Schedule, TimeOfDay, human_rate};
-use hayloft_proto::admin::TransferRate;
 use serde_json::{Value, json};
 use std::fmt::Write as _;
 
@@ -79,12 +79,6 @@ fn limits(schedule: &Schedule) -> Table {
         table.row([period.between.to_string(), upload, download]);
     }
     table
-}
-
-fn rate_and_limit(TransferRate { bytes_per_sec, limit_bytes_per_sec }: TransferRate) -> String {
-    let limit =
-        limit_bytes_per_sec.map_or(", no limit".to_owned(), |limit| format!(" of {}", human_rate(limit)));
-    human_rate(bytes_per_sec) + &limit
 }
 
 /// `null` is no limit, and a direction that is not set is left out.

@@ -5,7 +5,7 @@
 use super::find::confirm;
 use super::layout_text::show_warnings;
 use super::report::{ProgressLine, Report, ago, fields, show_steps, warn};
-use super::signer::Signer;
+use super::signer::{Signer, check_plan};
 use super::table::{Table, printable};
 use crate::client::Client;
 use anyhow::Context as _;
@@ -114,6 +114,7 @@ pub(super) async fn encrypt(client: &Client, options: &KeyChange) -> anyhow::Res
         return Ok(Report { refusal: Some(refusal.to_owned()), ..response.report() });
     }
     let is_new = must_convert(response.keys(), options.readmit);
+    let mut recipients = String::new();
     if is_new {
         let what = if response.keys().is_encrypted() {
             "accept plaintext rows again, including any that a storage node has forged, and encrypt them"
@@ -128,11 +129,12 @@ pub(super) async fn encrypt(client: &Client, options: &KeyChange) -> anyhow::Res
         let signer = Signer::new(client, options.recovery_key_file.as_deref()).await?;
         // Check again, because another operator may have started the conversion during the prompt.
         if must_convert(signer.roster().key_state(), options.readmit) {
-            start_generation(client, signer, PLAINTEXT).await?;
+            recipients = start_generation(client, signer, response.keys(), PLAINTEXT).await?;
         }
     }
     let is_conversion = is_new || response.info.status.state == EncryptionState::Converting;
-    Ok(with_advice(follow(client, options).await?, is_conversion))
+    let report = with_advice(follow(client, options).await?, is_conversion);
+    Ok(Report { text: recipients + &report.text, ..report })
 }
 
 /// Fails if the encrypted data may not fit. Encryption can increase usage, because copies and identical uploads stop sharing blocks.
@@ -173,8 +175,9 @@ async fn check_space(client: &Client) -> anyhow::Result<()> {
 }
 
 pub(super) async fn rotate(client: &Client, options: &KeyChange) -> anyhow::Result<Report> {
+    let shown = Response::get(client).await?.keys();
     anyhow::ensure!(
-        Response::get(client).await?.keys().is_encrypted(),
+        shown.is_encrypted(),
         "this cluster is not encrypted, so it has no keys to rotate: see `hayloft encrypt`, or `hayloft rotate-secret` for rpc_secret"
     );
     let what = if options.readmit {
@@ -185,11 +188,21 @@ pub(super) async fn rotate(client: &Client, options: &KeyChange) -> anyhow::Resu
     confirm(options.yes, what)?;
     let signer = Signer::new(client, options.recovery_key_file.as_deref()).await?;
     let oldest = oldest_for_rotation(signer.roster().key_state(), options.readmit);
-    start_generation(client, signer, oldest).await?;
-    follow(client, options).await
+    let recipients = start_generation(client, signer, shown, oldest).await?;
+    let report = follow(client, options).await?;
+    Ok(Report { text: recipients + &report.text, ..report })
 }
 
-async fn start_generation(client: &Client, mut signer: Signer, oldest: Generation) -> anyhow::Result<()> {
+/// `shown` is the state for which the user confirmed the change. Returns [`Signer::key_recipients`].
+async fn start_generation(
+    client: &Client,
+    mut signer: Signer,
+    shown: KeyState,
+    oldest: Generation,
+) -> anyhow::Result<String> {
+    // With an older roster, a rotation would encrypt the cluster or accept retired keys again.
+    let keys = signer.roster().key_state();
+    check_plan(keys.newest >= shown.newest && keys.oldest >= shown.oldest, "to go back to earlier keys")?;
     signer.start_generation(oldest)?;
     for node in signer.import(client).await?.unconfirmed {
         warn(&format!(
@@ -197,7 +210,7 @@ async fn start_generation(client: &Client, mut signer: Signer, oldest: Generatio
             node.name, node.error
         ));
     }
-    Ok(())
+    Ok(signer.key_recipients())
 }
 
 async fn follow(client: &Client, options: &KeyChange) -> anyhow::Result<Report> {

@@ -1,12 +1,12 @@
-//! `hayloft invite`, `remove` and `machines`.
+//! `hayloft invite` and `machines`.
 //!
-//! The gateway checks every request. A change that needs the recovery key is validated in a dry run, then signed locally.
+//! The gateway checks every request. A change that needs the recovery key is planned in a dry run, compared with the request, and signed locally.
 
-use super::find::{confirm, known_nodes};
+use super::find::known_nodes;
 use super::layout::apply_copies;
 use super::layout_text::show_warnings;
-use super::report::{Report, show_steps, warn};
-use super::signer::Signer;
+use super::report::Report;
+use super::signer::{Signer, check_plan};
 use super::table::{Table, printable};
 use crate::client::{Client, Parsed};
 use anyhow::Context as _;
@@ -15,11 +15,9 @@ use hayloft_common::config::size::parse_duration;
 use hayloft_common::crypt::KeyState;
 use hayloft_common::date::read_iso;
 use hayloft_common::env::Env;
-use hayloft_common::id::NodeId;
-use hayloft_proto::admin::{
-    CreateInvitation, CreatedInvitation, EncryptionState, Endpoint, RemoveMachine, RemovedMachine, RosterInfo,
-};
-use hayloft_proto::roster::{Grant, Invitation, MemberRole, Statement, Token};
+use hayloft_proto::admin::{CreateInvitation, CreatedInvitation, EncryptionState, Endpoint, RosterInfo};
+use hayloft_proto::machines::unused;
+use hayloft_proto::roster::{Grant, Invitation, Roster, Statement, Token};
 use std::fmt::Write as _;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -28,6 +26,8 @@ const JOIN_POLL_INTERVAL: Duration = Duration::from_secs(1);
 const RECOMMENDED_COPIES: usize = 3;
 /// The longest that an invitation may last.
 const MEMBER_INVITATION_SECS: u64 = 30 * 24 * 3600;
+/// How far the cluster's clock may be ahead of this machine's when it plans an expiry.
+const CLOCK_TOLERANCE_SECS: u64 = 300;
 
 /// Options of `hayloft invite`.
 #[derive(Args, Debug)]
@@ -63,23 +63,6 @@ pub struct Invite {
     recovery_key_file: Option<PathBuf>,
 }
 
-/// Options of `hayloft remove`.
-#[derive(Args, Debug)]
-pub struct Remove {
-    /// Name of a machine or an unused invitation, or at least 8 digits of one of its keys
-    name: String,
-    /// Confirm the removal of a machine, which cannot be undone
-    #[arg(long)]
-    yes: bool,
-    /// Remove the machine even if that loses data or interrupts service
-    #[arg(long)]
-    force: bool,
-    /// File that holds the recovery key, which a machine with a gateway needs [env: HAYLOFT_RECOVERY_KEY holds the key itself]
-    /// [default: ask on the terminal]
-    #[arg(long, value_name = "FILE")]
-    recovery_key_file: Option<PathBuf>,
-}
-
 async fn create(client: &Client, request: &CreateInvitation) -> Parsed<CreatedInvitation> {
     client.post_as(Endpoint::CreateInvitation, &[], request).await
 }
@@ -93,9 +76,8 @@ pub(super) async fn invite(client: &Client, options: &Invite) -> anyhow::Result<
     }
     if options.apply {
         // Print the tokens now, because the machines need them to join while this command waits.
-        eprintln!(
-            "{text}Waiting for the machines to join. Ctrl-C leaves the tokens valid; then finish with `hayloft layout apply`."
-        );
+        text += "Waiting for the machines to join. Ctrl-C leaves the tokens valid; then finish with `hayloft layout apply`.";
+        eprintln!("{}", client.instance.qualify(&text));
         let applied = async {
             loop {
                 match apply_joined(client, &options.names).await {
@@ -152,7 +134,7 @@ pub(crate) async fn invite_member(
         dry_run: true,
     };
     let mut signer = Signer::new(client, Some(key_file)).await?;
-    invite_signed(client, &mut signer, create(client, &request).await?.1, seed).await.map(drop)
+    invite_signed(client, &mut signer, &request, seed).await.map(drop)
 }
 
 async fn invite_one(client: &Client, options: &Invite, name: &str) -> anyhow::Result<Report> {
@@ -168,10 +150,7 @@ async fn invite_one(client: &Client, options: &Invite, name: &str) -> anyhow::Re
     };
     let (json, created, is_member) = if create(client, &request).await?.1.needs_recovery_key {
         let mut signer = Signer::new(client, options.recovery_key_file.as_deref()).await?;
-        // Checked again: an earlier invitation may have been used during the prompt.
-        let created =
-            invite_signed(client, &mut signer, create(client, &request).await?.1, Env::real().random_bytes())
-                .await?;
+        let created = invite_signed(client, &mut signer, &request, Env::real().random_bytes()).await?;
         let is_member = signer.roster().members().any(|member| member.name == created.name);
         (serde_json::to_value(&created)?, created, is_member)
     } else {
@@ -181,12 +160,48 @@ async fn invite_one(client: &Client, options: &Invite, name: &str) -> anyhow::Re
     Ok(Report::new(json, show_invitation(&created, is_member)))
 }
 
+/// The gateway chooses only the registrar. Everything else that gets signed must follow from the request and the roster.
+fn check_invitation(
+    request: &CreateInvitation,
+    plan: &CreatedInvitation,
+    roster: &Roster,
+    expires_ms: u64,
+) -> anyhow::Result<()> {
+    let member = roster.members().find(|member| member.name == request.name);
+    let zone = request.zone.as_ref().or(member.map(|member| &member.zone)).unwrap_or(&request.name);
+    check_plan(plan.name == request.name && plan.zone == *zone, "another name or zone")?;
+    check_plan(
+        (plan.gateway, plan.bridge_only, plan.witness)
+            == (request.gateway, request.bridge_only, request.witness),
+        "another role",
+    )?;
+    let lifetime_secs = expires_ms.saturating_sub(Env::real().wall_millis()) / 1000;
+    check_plan(
+        Some(lifetime_secs.saturating_sub(CLOCK_TOLERANCE_SECS)) <= request.expires_in_secs,
+        "a later expiry (by this machine's clock)",
+    )?;
+    let is_node = roster.member(plan.registrar.id).is_some_and(|member| !member.role.is_gateway());
+    check_plan(
+        is_node && (request.addresses.is_empty() || request.addresses == plan.registrar.addresses),
+        "another registrar",
+    )?;
+    let earlier = unused(roster)
+        .map(|invited| &invited.invitation)
+        .filter(|earlier| earlier.grant.name.eq_ignore_ascii_case(&request.name));
+    let earlier: Vec<_> = earlier.map(|earlier| earlier.key).collect();
+    check_plan(plan.replaces.iter().all(|key| earlier.contains(key)), "to revoke other keys")
+}
+
 async fn invite_signed(
     client: &Client,
     signer: &mut Signer,
-    plan: CreatedInvitation,
+    request: &CreateInvitation,
     seed: [u8; 16],
 ) -> anyhow::Result<CreatedInvitation> {
+    // Planned after the prompt for the key, during which an earlier invitation may have been used.
+    let (_, plan) = create(client, request).await?;
+    let expires_ms = read_iso(&plan.expires).context("the gateway sent an invalid expiry")?;
+    check_invitation(request, &plan, signer.roster(), expires_ms)?;
     let root = signer.roster().authority().root;
     let token = Token::new(seed, root, plan.registrar.addresses.clone());
     let key = token.key().id();
@@ -200,7 +215,8 @@ async fn invite_signed(
             witness: plan.witness,
         },
         registrar: plan.registrar.id,
-        expires_ms: read_iso(&plan.expires).context("the gateway sent an invalid expiry")?,
+        signed_nodes: signer.roster().signed_nodes(),
+        expires_ms,
         keys: if plan.gateway { signer.roster().key_state() } else { KeyState::default() },
     };
     signer.sign(&Statement::Invite(invitation))?;
@@ -270,112 +286,6 @@ fn show_invitation(created: &CreatedInvitation, is_member: bool) -> String {
     )
 }
 
-pub(super) async fn remove(client: &Client, options: &Remove) -> anyhow::Result<Report> {
-    let request =
-        RemoveMachine { name: options.name.clone(), force: options.force, dry_run: true, roster: None };
-    let (json, plan) = client.post_as::<RemovedMachine>(Endpoint::RemoveMachine, &[], &request).await?;
-    let name = printable(&plan.name);
-    warn_of_disk_nodes(client, &plan.name).await;
-    let risks = plan.risks.iter().fold(String::new(), |text, risk| text + "- " + &printable(risk) + "\n");
-    let is_confirmed = options.force && options.yes;
-    if !risks.is_empty() && !is_confirmed {
-        return Ok(Report {
-            json,
-            text: format!("Removing {name} now is not safe:\n{risks}"),
-            refusal: Some("nothing was changed. To remove it anyway, for example because it was stolen, add --force --yes".to_owned()),
-        });
-    }
-    if !plan.is_invitation && !plan.keys.is_empty() {
-        if let Some(warning) = &plan.warning {
-            eprintln!("Warning about {name}: {}", printable(warning));
-        }
-        confirm(options.yes, &format!("cut {name} off from the cluster for good"))?;
-    }
-    let roster = if plan.needs_recovery_key {
-        let signer = Signer::new(client, options.recovery_key_file.as_deref()).await?;
-        Some(sign_removal(signer, &plan.keys)?)
-    } else {
-        None
-    };
-    // Remove by key: if the invitation was used in the meantime, removing by name would remove the new machine without confirmation.
-    let key = plan.keys.first().filter(|_| plan.keys.len() == 1 || !plan.is_invitation);
-    let name = key.map_or(request.name, NodeId::to_string);
-    let request = RemoveMachine { name, force: options.force, dry_run: false, roster };
-    let (json, info) = client.post_as(Endpoint::RemoveMachine, &[], &request).await?;
-    Ok(Report::new(json, show_removal(&info)))
-}
-
-/// A machine of `init --redundant` has further members, which keep their access until each is removed.
-async fn warn_of_disk_nodes(client: &Client, name: &str) {
-    // A token may be allowed to remove machines, but not to list them.
-    let Ok(info) = client.roster().await else { return };
-    for machine in info.machines.iter().filter(|machine| !machine.removed) {
-        let number = machine.name.strip_prefix(name).and_then(|rest| rest.strip_prefix("-disk"));
-        if number.is_some_and(|number| number.parse::<u8>().is_ok()) {
-            let other = printable(&machine.name);
-            warn(&format!(
-                "{other} runs on the same machine, and stays a member until you run `hayloft remove {other}`"
-            ));
-        }
-    }
-}
-
-/// The removal of a gateway also rotates the keys, so that nothing written afterwards is readable with its key.
-fn sign_removal(mut signer: Signer, keys: &[NodeId]) -> anyhow::Result<String> {
-    let roster = signer.roster();
-    let has_gateway =
-        roster.members().any(|member| member.role == MemberRole::Gateway && keys.contains(&member.id));
-    let (removal, state) = (roster.removal(keys.to_vec()), roster.key_state());
-    signer.sign(&removal)?;
-    // A failed rotation is only a warning: a stolen gateway must be removable even if the key generations are exhausted.
-    if has_gateway
-        && state.is_encrypted()
-        && let Err(error) = signer.start_generation(state.oldest)
-    {
-        warn(&format!("the removed gateway keeps the current key: {error}"));
-    }
-    Ok(signer.encode()?)
-}
-
-/// Describes the data and secrets that a removed machine still holds, and what the operator should do.
-fn exposure(removed: &RemovedMachine) -> String {
-    if let Some(generation) = removed.new_generation {
-        return format!(
-            "The keys are rotated to generation {generation}, so it cannot read new data. Its gateway could read everything until now: if \
-             you do not trust its host, run `hayloft encryption --wait`, then replace all access keys and admin tokens, and check \
-             rights and policies."
-        );
-    }
-    let text = if removed.encryption.has_plaintext() {
-        "Unless it was only a bridge, it keeps the data and secrets on its disks: if you do not trust its host, replace the access \
-         keys and admin tokens that it may have seen."
-    } else {
-        "A storage node keeps names, sizes and encrypted data on its disks, and whatever it saw before the cluster was encrypted."
-    };
-    text.to_owned()
-}
-
-fn show_removal(removed: &RemovedMachine) -> String {
-    let name = printable(&removed.name);
-    let mut text = match (removed.is_invitation, removed.keys.is_empty()) {
-        (true, false) => format!("The invitation for {name} is cancelled.\n"),
-        (true, true) => format!("The invitation for {name} was already cancelled.\n"),
-        (false, false) => format!(
-            "Machine {name} is removed. {} Its recovery points no longer expire: its host can delete them with \
-             `hayloft storage release-points`.\n",
-            exposure(removed)
-        ),
-        (false, true) => format!("Machine {name} was already removed.\n"),
-    };
-    if !removed.delivery.unconfirmed.is_empty() {
-        text += "\nThese nodes have not confirmed it, and may accept its keys until they hear from another member:\n";
-    }
-    for node in &removed.delivery.unconfirmed {
-        let _ = writeln!(text, "- {}: {}", printable(&node.name), printable(&node.error));
-    }
-    text + &show_steps(&removed.next_steps)
-}
-
 pub(super) async fn list(client: &Client) -> anyhow::Result<Report> {
     let (json, info) = client.get_as(Endpoint::GetRoster, &[]).await?;
     Ok(Report::new(json, show_roster(&info)))
@@ -404,6 +314,7 @@ fn show_roster(info: &RosterInfo) -> String {
     for machine in &info.machines {
         let state = match (machine.removed, machine.is_up) {
             (true, _) => "removed, still in the layout",
+            (false, _) if machine.pending => "gateway PENDING: see `hayloft status`",
             (false, true) => "up",
             (false, false) => "DOWN",
         };

@@ -24,10 +24,13 @@ pub mod plan;
 mod progress;
 mod protect;
 mod recovery_points;
+mod remove;
 mod replica;
 mod replicate;
 pub(crate) mod report;
+mod review;
 mod setting;
+mod signatures;
 mod signer;
 mod snapshot;
 mod status;
@@ -39,10 +42,12 @@ mod token;
 pub(crate) use apply::round_down_to_three_digits;
 pub use report::Report;
 pub(crate) use signer::Signer;
+pub use status::ConfigLocation;
 use table::printable;
 
 use crate::client::{Client, ClientError};
 use crate::cluster_file::ClusterFile;
+use crate::instance::{self, Instance};
 use crate::local;
 use anyhow::Context as _;
 use clap::{Args, Subcommand};
@@ -58,6 +63,9 @@ const DEFAULT_TOKEN_FILE: &str = "/etc/hayloft/admin_token";
 /// How to reach the cluster.
 #[derive(Args, Debug, Default)]
 pub struct Connection {
+    /// On a machine that belongs to several clusters: which one to set up or use. Each has its own users, ports and files
+    #[arg(long, global = true, value_name = "NAME", default_value = instance::DEFAULT, hide_default_value = true)]
+    pub instance: Instance,
     /// Admin API of a gateway, as http://HOST:PORT or https://HOST [env: HAYLOFT_ADMIN_URL] [default:
     /// http://127.0.0.1:3903]
     #[arg(long, global = true, value_name = "URL")]
@@ -91,16 +99,33 @@ impl Connection {
 
     /// Creates a client. The options take precedence, then the cluster file, the environment, and this machine's server.
     pub fn client(&self) -> anyhow::Result<Client> {
-        let variable = |name: &str| std::env::var(name).ok().filter(|value| !value.is_empty());
+        let mut client = self.find_client()?;
+        client.instance = self.instance.clone();
+        Ok(client)
+    }
+
+    fn find_client(&self) -> anyhow::Result<Client> {
+        // The variables may belong to another cluster than the instance.
+        let is_named = self.instance.name().is_some() && self.admin_url.is_none();
+        let variable = |name: &str| std::env::var(name).ok().filter(|value| !value.is_empty() && !is_named);
         let (url, token) = self.resolve(&variable)?;
         let ca_cert = self.ca_cert();
         let is_local =
             self.admin_url.is_none() && self.cluster.is_none() && variable("HAYLOFT_ADMIN_URL").is_none();
-        if let Some(dir) = is_local.then(local::server_dir).flatten() {
-            local::await_start(&dir);
-            return server_client(&dir, token.as_ref());
+        if is_local {
+            let server = local::server_dir();
+            let dir = server.as_deref().unwrap_or(Path::new("/"));
+            self.instance.check_exists(dir)?;
+            if server.is_some() || is_named {
+                local::await_start(dir);
+                return server_client(dir, &self.instance, token.as_ref());
+            }
         }
-        let mut client = match token.map_or_else(|| default_token(&url, Path::new(DEFAULT_TOKEN_FILE)), Ok) {
+        let own_token = || match self.instance.name() {
+            Some(_) => Err("the token of --instance is not sent to --admin-url".to_owned()),
+            None => default_token(&url, Path::new(DEFAULT_TOKEN_FILE)),
+        };
+        let mut client = match token.map_or_else(own_token, Ok) {
             Ok(token) => Client::new(&url, Some(&token), ca_cert.as_deref())?,
             // Not an error yet: `health` needs no token.
             Err(reason) => Client::new(&url, None, ca_cert.as_deref())?.without_token_because(reason),
@@ -141,14 +166,15 @@ impl Connection {
     }
 }
 
-/// A client for the gateway configured in a server's directory, or for the storage node if the server has no gateway.
-fn server_client(dir: &Path, token: Option<&Secret>) -> anyhow::Result<Client> {
+/// A client for the gateway of a server's directory or of an instance, or for the storage node if there is no gateway.
+fn server_client(dir: &Path, instance: &Instance, token: Option<&Secret>) -> anyhow::Result<Client> {
     let url = |bind: Option<&str>| {
         bind.map(|bind| format!("http://{}", local::local_dial_addr(bind)))
             .context("the server has no admin port: set admin.api_bind_addr")
     };
-    let (gateway, storage) = (dir.join(local::GATEWAY_CONFIG), dir.join(local::STORAGE_CONFIG));
-    let unreadable = || format!("cannot read {}: run this command as the server's user", dir.display());
+    let [storage, gateway] = instance.config_files(dir);
+    let unreadable =
+        || format!("cannot read {}: run this command as the server's user, or with sudo", gateway.display());
     if gateway.try_exists().with_context(unreadable)? {
         let config = GatewayConfig::load(&gateway)?;
         let token = token.or(config.admin.admin_token());
@@ -184,7 +210,11 @@ fn default_token(url: &str, file: &Path) -> Result<Secret, String> {
 #[derive(Subcommand, Debug)]
 pub enum Command {
     /// Show the nodes of the cluster, their disks and roles, and the cluster's health
-    Status,
+    #[command(
+        after_help = "On a machine without a gateway, or with --config or --prefix, it shows this machine's storage node: its space, \
+        traffic, disks and connections."
+    )]
+    Status(ConfigLocation),
     /// Check one gateway or storage node. Fails if it cannot serve requests; with --strict, on any problem
     #[command(
         after_help = "Without --strict, a degraded cluster that still serves every request is a success.\n\n\
@@ -199,9 +229,24 @@ pub enum Command {
         after_help = "Examples:\n  hayloft invite lyon\n  hayloft invite lyon nantes --apply\n  hayloft invite nice --gateway\n  hayloft invite vps --bridge"
     )]
     Invite(machines::Invite),
-    /// Cut a machine off from the cluster for good, or cancel an unused invitation. Removing a gateway rotates the keys
-    #[command(after_help = "Example:\n  hayloft remove lyon --yes")]
-    Remove(machines::Remove),
+    /// Cut a machine off from the cluster for good, or cancel an unused invitation. Removing a gateway rotates the keys and starts a review
+    #[command(
+        after_help = "Examples:\n  hayloft remove lyon --yes\n  hayloft remove lyon --force --yes --pause-clients    # a stolen gateway"
+    )]
+    Remove(remove::Remove),
+    /// List and confirm what a removed gateway could have left behind: targets, rules, keys, tokens and machines
+    #[command(
+        after_help = "Examples:\n  hayloft review\n  hayloft review confirm target/offsite lifecycle/photos"
+    )]
+    Review {
+        #[command(subcommand)]
+        command: Option<review::ReviewCommand>,
+    },
+    /// After an upgrade from 0.3, accept only layouts that a gateway has signed; needs the recovery key, and cannot be undone
+    #[command(
+        after_help = "Without --yes, it shows the gateways and the layout that it makes final.\n\nExample:\n  hayloft require-signatures --yes"
+    )]
+    RequireSignatures(signatures::RequireSignatures),
     /// List the machines of the cluster and the open invitations
     Machines,
     /// Show whether the cluster is encrypted, the progress of a key change, and which nodes sent rejected rows
@@ -284,22 +329,16 @@ pub enum Command {
 
 pub async fn run(client: &Client, command: &Command) -> anyhow::Result<Report> {
     match command {
-        Command::Status if client.is_storage_node => {
-            let report = health(client, &Health { quiet: false, strict: false }).await?;
-            let text = format!(
-                "Storage node: {}The status of the cluster is shown on a gateway's machine.\n",
-                report.text
-            );
-            Ok(Report { text, ..report })
-        }
         _ if client.is_storage_node && !matches!(command, Command::Health(_)) => {
             anyhow::bail!("this machine runs only a storage node: run this command on a gateway's machine")
         }
-        Command::Status => status::run(client).await,
+        Command::Status(_) => status::run(client).await,
         Command::Health(options) => health(client, options).await,
         Command::Events(options) => events::run(client, options).await,
         Command::Invite(options) => machines::invite(client, options).await,
-        Command::Remove(options) => machines::remove(client, options).await,
+        Command::Remove(options) => remove::remove(client, options).await,
+        Command::Review { command } => review::run(client, command.as_ref()).await,
+        Command::RequireSignatures(options) => signatures::run(client, options).await,
         Command::Machines => machines::list(client).await,
         Command::Encryption(options) => encryption::state(client, options).await,
         Command::Encrypt(options) => encryption::encrypt(client, options).await,

@@ -92,12 +92,12 @@ pub(super) fn span(seconds: u64) -> String {
     human_duration(Duration::from_secs(seconds))
 }
 
-pub(super) fn ago(seconds: u64) -> String {
+pub(crate) fn ago(seconds: u64) -> String {
     format!("{} ago", span(seconds))
 }
 
 /// Lines of `name: value`, aligned.
-pub(super) fn fields(pairs: &[(&str, String)]) -> String {
+pub(crate) fn fields(pairs: &[(&str, String)]) -> String {
     let width = pairs.iter().map(|(name, _)| name.chars().count()).max().unwrap_or(0);
     pairs.iter().fold(String::new(), |text, (name, value)| {
         let pad = " ".repeat(width - name.chars().count());

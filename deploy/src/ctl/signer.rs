@@ -1,5 +1,8 @@
 //! Signs roster entries and release orders with the recovery key, which never leaves this process.
+//!
+//! The gateway that answers may be stolen. What gets signed follows from the command line and the signed roster, never from its plans.
 
+use super::table::printable;
 use crate::client::Client;
 use crate::recovery_key;
 use anyhow::Context as _;
@@ -7,11 +10,27 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD as BASE64;
 use hayloft_common::crypt::Generation;
 use hayloft_common::env::Env;
+use hayloft_common::hash::Hash;
 use hayloft_common::id::NodeId;
-use hayloft_proto::admin::{Endpoint, ImportRoster, RosterDelivery};
-use hayloft_proto::roster::{RecoveryKey, Roster, RosterError, Statement};
+use hayloft_proto::admin::{Endpoint, ImportRoster, RosterDelivery, RosterInfo};
+use hayloft_proto::roster::{RecoveryKey, Review, Roster, RosterError, Statement};
 use hayloft_proto::{message, release_order};
 use std::path::Path;
+
+/// Refuses to sign if the gateway's plan is not what the user asked for. `difference` completes "the gateway proposed".
+pub(super) fn check_plan(is_as_asked: bool, difference: &str) -> anyhow::Result<()> {
+    anyhow::ensure!(
+        is_as_asked,
+        "nothing was signed, because the gateway proposed {difference}, which you did not ask for. Try again. If it repeats, that gateway \
+         may be compromised: use another one"
+    );
+    Ok(())
+}
+
+/// Decodes the roster of a GetRoster response. Its root key is still to be checked.
+pub(super) fn roster_in(info: &RosterInfo) -> anyhow::Result<Roster> {
+    Ok(Roster::decode(&BASE64.decode(info.roster.as_ref().context("this cluster has no roster")?)?)?)
+}
 
 /// The cluster's roster, and the entries that were signed since it was fetched.
 pub(crate) struct Signer {
@@ -24,8 +43,7 @@ impl Signer {
     pub(crate) async fn new(client: &Client, file: Option<&Path>) -> anyhow::Result<Self> {
         // The roster is fetched after the prompt, which may take long.
         let key = recovery_key::read(file)?;
-        let info = client.roster().await?;
-        let roster = Roster::decode(&BASE64.decode(info.roster.context("this cluster has no roster")?)?)?;
+        let roster = roster_in(&client.roster().await?)?;
         anyhow::ensure!(
             roster.authority().root == key.root_key().id(),
             "this recovery key belongs to another cluster: use the one that `hayloft init` gave for cluster {}",
@@ -49,6 +67,34 @@ impl Signer {
         Ok(())
     }
 
+    /// Names the gateways that got a new key generation, if one was started. That reveals a roster from which a removal was withheld.
+    pub(super) fn key_recipients(&self) -> String {
+        if self.roster.key_state().newest == self.fetched.key_state().newest {
+            return String::new();
+        }
+        let without: Vec<NodeId> = self.roster.gateways_without_key().map(|gateway| gateway.id).collect();
+        let names: Vec<_> = self
+            .roster
+            .gateways()
+            .filter(|gateway| !without.contains(&gateway.id))
+            .map(|gateway| printable(&gateway.name))
+            .collect();
+        format!(
+            "Gateways with the new key: {}.\n",
+            if names.is_empty() { "none".to_owned() } else { names.join(", ") }
+        )
+    }
+
+    /// Pauses what a removed gateway could have left behind. Earlier confirmations no longer count.
+    pub(super) fn start_review(&mut self, pauses_clients: bool) -> Result<(), RosterError> {
+        self.sign(&Statement::Review(Review {
+            serial: self.roster.review().map_or(0, |last| last.serial.saturating_add(1)),
+            pauses_clients,
+            generation: self.roster.key_state().newest,
+            nonce: Hash(Env::real().random_bytes()),
+        }))
+    }
+
     /// Gives the newest key to the gateways that lack it.
     pub(crate) fn wrap_key(&mut self) -> Result<(), RosterError> {
         self.roster = self.roster.with_wrapped_keys(&self.key, &*Env::real().entropy)?;
@@ -56,9 +102,8 @@ impl Signer {
     }
 
     /// An encoded roster with only the new entries; the whole roster could exceed the size limit of a request.
-    pub(super) fn encode(&self) -> Result<String, RosterError> {
-        let new = self.roster.entries().filter(|entry| !self.fetched.contains(entry)).cloned().collect();
-        Ok(BASE64.encode(Roster::new(self.roster.authority()).with_entries(new)?.encode()))
+    pub(super) fn encode(&self) -> String {
+        BASE64.encode(self.roster.encode_missing_in(&self.fetched))
     }
 
     /// An encoded order for `node` to release recovery points, each given by its ID and time.
@@ -69,6 +114,6 @@ impl Signer {
 
     /// Sends the new entries to the cluster.
     pub(crate) async fn import(&self, client: &Client) -> anyhow::Result<RosterDelivery> {
-        Ok(client.post_as(Endpoint::ImportRoster, &[], &ImportRoster { roster: self.encode()? }).await?.1)
+        Ok(client.post_as(Endpoint::ImportRoster, &[], &ImportRoster { roster: self.encode() }).await?.1)
     }
 }

@@ -14,6 +14,19 @@ use hayloft_proto::admin::{
 };
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
+use std::path::PathBuf;
+
+/// Where this machine's configuration is, for commands that act on its daemons.
+#[derive(clap::Args, Clone, Debug, Default)]
+pub struct ConfigLocation {
+    /// Configuration file of the daemon [env: HAYLOFT_STORAGE_CONFIG, HAYLOFT_GATEWAY_CONFIG] [default: the files in
+    /// /etc/hayloft]
+    #[arg(short, long, value_name = "FILE", conflicts_with = "prefix")]
+    pub(crate) config: Option<PathBuf>,
+    /// The directory that was given to `hayloft init` or `hayloft join` as --prefix
+    #[arg(long, value_name = "DIR")]
+    pub(crate) prefix: Option<PathBuf>,
+}
 
 pub(super) async fn run(client: &Client) -> anyhow::Result<Report> {
     let mut json = client.get(Endpoint::GetClusterStatus, &[]).await?;
@@ -65,7 +78,12 @@ fn nodes(status: &ClusterStatus, health: &ClusterHealth) -> String {
             .map(|disk| format!("{} ({}%)", human_size(disk.available), percent(disk.available, disk.total)));
         // A node that has announced its host name but no address has no open port.
         let address = node.addr.clone().or_else(|| node.hostname.as_ref().map(|_| "no open port".into()));
-        let capacity = role.and_then(|role| role.capacity).map(|bytes| human_size(bytes) + spool + staged);
+        let hosting = health.nodes.iter().find(|known| known.id == node.id).and_then(|known| known.hosting);
+        let capacity = role.and_then(|role| role.capacity).map(|bytes| {
+            let limit = hosting.and_then(|hosting| hosting.limit_bytes).filter(|limit| *limit != bytes);
+            let offer = limit.map(|limit| format!(" (host offers {})", human_size(limit)));
+            human_size(bytes) + spool + staged + &offer.unwrap_or_default()
+        });
         table.row([
             node.id.to_string()[..16].to_owned(),
             node.name().unwrap_or_default().to_owned(),

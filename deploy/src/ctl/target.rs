@@ -451,7 +451,7 @@ fn show_list(targets: &[TargetInfo]) -> String {
     let mut table = Table::new(&["Name", "Kind", "Address", "Alerts", "Allowed buckets", "Used by"]);
     for target in targets {
         table.row([
-            target.name.clone(),
+            format!("{}{}", target.name, if target.paused { " (paused)" } else { "" }),
             kind(target),
             target.address.clone(),
             yes_or_no(target.alerts),
@@ -469,6 +469,7 @@ fn show(target: &TargetInfo) -> String {
         ("Address", target.address.clone()),
         ("ARN", target.arn.clone()),
     ];
+    pairs.extend(target.paused.then(|| ("State", "paused: see `hayloft review`".to_owned())));
     match target.kind {
         TargetKind::Webhook => pairs
             .extend([("Token", yes_or_no(target.has_token)), ("Health alerts", yes_or_no(target.alerts))]),

@@ -50,7 +50,7 @@ pub(super) fn complete(state: &State, node_ids: &[String], dir: &Path, env: &Env
     for ((node, _), saved) in daemons.iter().zip(files) {
         if saved.as_ref().is_none_or(|saved| saved.roster.digest() != roster.digest()) {
             let addresses = saved.map(|saved| saved.addresses).unwrap_or_default();
-            SavedRoster { roster: roster.clone(), addresses }.save(&node.roster(dir))?;
+            SavedRoster { roster: roster.clone(), addresses, epoch: 0 }.save(&node.roster(dir))?;
         }
     }
     Ok(())
@@ -66,6 +66,7 @@ fn create_roster(dir: &Path, env: &Env) -> anyhow::Result<Roster> {
     }
     let key = recovery_key::read(Some(&file))?;
     let roster = Roster::new(key.authority()).signed(&Statement::RetireSecret, &key.root_key())?;
+    let roster = roster.signed(&roster.signature_requirement(), &key.root_key())?;
     Ok(roster.with_new_key(&key, 1, &*env.entropy)?)
 }
 

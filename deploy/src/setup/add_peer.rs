@@ -17,7 +17,8 @@ use tokio::net::TcpStream;
 const PROBE_TIMEOUT: Duration = Duration::from_secs(3);
 
 pub(super) async fn run(options: &AddPeerOptions) -> anyhow::Result<Outcome> {
-    let paths = Paths::new(&options.prefix)?;
+    let paths = Paths::new(&options.prefix, &options.instance)?;
+    options.instance.check_exists(paths.prefix())?;
     let mut files = Files::lock(&paths)?;
     let machine = Machine::read(paths)?;
     let roster = machine.roster.as_ref().filter(|_| !machine.daemons().is_empty());
@@ -45,8 +46,8 @@ pub(super) async fn run(options: &AddPeerOptions) -> anyhow::Result<Outcome> {
         }
         // Restart even without an edit, since an earlier run may have been interrupted before the restart.
         let line = match services::restart(&machine.paths, kind, &mut outcome).await? {
-            Started::Yes => format!("Restarted hayloft-{}, which now dials {peer}.", kind.name()),
-            Started::LeftToUser => format!("Restart hayloft-{}, so that it dials {peer}.", kind.name()),
+            Started::Yes => format!("Restarted {}, which now dials {peer}.", machine.paths.unit(kind)),
+            Started::LeftToUser => format!("Restart {}, so that it dials {peer}.", machine.paths.unit(kind)),
         };
         outcome.add_line(line);
     }

@@ -1,14 +1,10 @@
 //! The text of the configuration files: new ones, and edits that keep the rest of a file.
 
 use super::paths::{Kind, Paths};
+use crate::instance::{PACKAGED_GATEWAY, PACKAGED_STORAGE};
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use toml::de::DeTable;
-
-/// The package's files are conffiles, which `init` and `join` replace. dpkg keeps the replacement without asking only for as long
-/// as the packaged version stays the same, so these two must not change.
-const PACKAGED_STORAGE: &str = include_str!("../../package/storage.toml");
-const PACKAGED_GATEWAY: &str = include_str!("../../package/gateway.toml");
 
 /// Whether this is the package's file, unedited.
 pub(super) fn is_packaged(kind: Kind, text: &str) -> bool {
@@ -85,6 +81,11 @@ pub(super) struct Gateway<'a> {
 
 impl Gateway<'_> {
     pub(super) fn text(&self, paths: &Paths) -> String {
+        // The default directory belongs to the default instance.
+        let acme = paths
+            .instance
+            .name()
+            .map(|_| path_line("acme_state_dir", &paths.gateway_dir().join("acme")) + "\n");
         [
             "# Gateway. You may edit this file. Every key: /usr/share/doc/hayloft/gateway.example.toml",
             &format!("zone = {}", string(self.zone)),
@@ -94,7 +95,7 @@ impl Gateway<'_> {
             "",
             "[s3_api]",
             &format!("api_bind_addr = {}", string(self.s3)),
-            "",
+            &acme.unwrap_or_default(),
             "[admin]",
             &format!("api_bind_addr = {}", string(self.admin)),
             &(path_line("admin_token_file", &paths.admin_token()) + "\n"),
@@ -151,7 +152,8 @@ mod tests {
     #[test]
     fn new_files_are_valid_whatever_the_paths_and_zone_contain() {
         let dir = tempfile::tempdir().unwrap();
-        let paths = Paths::new(&dir.path().join("a \"b\" 'c' \\d")).unwrap();
+        let paths =
+            Paths::new(&dir.path().join("a \"b\" 'c' \\d"), &crate::instance::Instance::default()).unwrap();
         std::fs::create_dir_all(paths.config_dir()).unwrap();
         replace_private(&paths.admin_token(), b"token").unwrap();
         let (data, peers) = ([paths.data_dir(), "/mnt/a\n[log]".into()], ["[fd00::1]:3901".to_owned()]);

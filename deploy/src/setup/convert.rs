@@ -53,6 +53,15 @@ impl Gateway {
         let decode = |text: &String| anyhow::Ok(Roster::decode(&BASE64.decode(text)?)?);
         let roster =
             info.roster.as_ref().map(decode).transpose().context("the gateway sent an invalid roster")?;
+        // While the secret is accepted, the recovery key admits every node that the gateway lists.
+        if !roster.as_ref().is_some_and(Roster::is_secret_retired) {
+            let saved = config.roster_file.as_deref().map(SavedRoster::load).transpose()?.flatten();
+            anyhow::ensure!(
+                saved.is_none_or(|saved| !saved.roster.is_secret_retired()),
+                "nothing was signed, because the gateway at {} denies that the conversion is finished, as this machine's roster says: check --admin-url",
+                client.url()
+            );
+        }
         Ok(Self { paths, file, config, client, info, roster })
     }
 
@@ -77,7 +86,7 @@ impl Gateway {
 
 /// Adds the storage nodes and this machine's gateway to the roster, which the first run creates.
 pub(super) async fn run(options: &InitOptions, connection: &Connection) -> anyhow::Result<Outcome> {
-    let paths = Paths::new(&options.machine.prefix)?;
+    let paths = options.machine.paths()?;
     let (mut files, mut outcome) = (Files::lock(&paths)?, Outcome::default());
     let gateway = Gateway::query(options, connection, paths).await?;
     let key_file = gateway.key_file();
@@ -101,7 +110,7 @@ pub(super) async fn run(options: &InitOptions, connection: &Connection) -> anyho
         known => {
             let (roster, recovery) = with_recovery_key(options, known.as_ref(), &gateway.info, &mut outcome)?;
             make_parent(&mut files, &gateway.paths, &key_file)?;
-            install::make_key(&mut files, &key_file, &mut key)?;
+            install::make_key(&mut files, Kind::Gateway, &key_file, &mut key)?;
             files.keep();
             let id = key.as_ref().context("the gateway has no key")?.id();
             let roster = add_nodes(roster, &nodes, &recovery.root_key(), &mut outcome)?;
@@ -212,7 +221,7 @@ fn add_gateway(
 /// Creates the gateway's usual directory if `file` belongs there. Any other directory is the user's choice.
 fn make_parent(files: &mut Files, paths: &Paths, file: &Path) -> anyhow::Result<()> {
     if file.parent() == Some(&paths.gateway_dir()) {
-        files.state_dir(&paths.gateway_dir())?;
+        files.state_dir(&paths.gateway_dir(), Kind::Gateway)?;
     }
     Ok(())
 }
@@ -223,8 +232,8 @@ fn write_files(gateway: &Gateway, files: &mut Files, roster: Roster) -> anyhow::
     let roster_file = config.roster_file.clone().unwrap_or_else(|| paths.roster(Kind::Gateway));
     if config.roster_file.is_none() || !files::exists(&roster_file)? {
         make_parent(files, paths, &roster_file)?;
-        let saved = SavedRoster { roster, addresses: Addresses::new() };
-        files.write(&roster_file, &saved.encode(), Access::State)?;
+        let saved = SavedRoster { roster, addresses: Addresses::new(), epoch: 0 };
+        files.write(&roster_file, &saved.encode(), Access::State(Kind::Gateway))?;
         files.keep();
     }
     let mut lines = Vec::new();
@@ -256,7 +265,7 @@ fn describe(options: &InitOptions, gateway: &Gateway, must_restart: bool, outcom
     new_key::advise(options.recovery_key_file.as_deref(), outcome);
     if must_restart {
         let commands = if services::is_systemd_running(&gateway.paths) {
-            vec!["systemctl restart hayloft-gateway".into()]
+            vec![format!("systemctl restart {}", gateway.paths.unit(Kind::Gateway))]
         } else {
             Vec::new()
         };
@@ -277,7 +286,7 @@ fn describe(options: &InitOptions, gateway: &Gateway, must_restart: bool, outcom
 
 /// Retires the secret, unless that would cut off a node or a gateway.
 pub(super) async fn finish(options: &InitOptions, connection: &Connection) -> anyhow::Result<Outcome> {
-    let gateway = Gateway::query(options, connection, Paths::new(&options.machine.prefix)?).await?;
+    let gateway = Gateway::query(options, connection, options.machine.paths()?).await?;
     let roster = gateway
         .roster
         .as_ref()
@@ -313,6 +322,10 @@ pub(super) async fn finish(options: &InitOptions, connection: &Connection) -> an
         config::path_line("roster_file", &gateway.paths.roster(Kind::Storage))
     ));
     outcome.add_line("  3. Delete the secret's file. No restart is needed.");
+    if !roster.requires_signatures() {
+        outcome
+            .next("To keep storage nodes from changing the layout:", &["hayloft require-signatures".into()]);
+    }
     if !roster.key_state().is_encrypted() {
         outcome.next(
             "The data is not encrypted. To encrypt it while the cluster runs:",

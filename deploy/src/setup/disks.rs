@@ -1,12 +1,15 @@
 //! Checks the data directories of a new node and measures their free space, before a token or a recovery key is used.
 
 use super::adopt;
-use super::files::{Files, User, exists, failed, read_text};
+use super::files::{Files, exists, failed, read_text};
+use super::neighbours::Neighbours;
 use super::options::MachineOptions;
 use super::outcome::Outcome;
 use super::paths::{self, Kind, Paths};
 use super::services;
+use super::users::User;
 use crate::ctl::round_down_to_three_digits;
+use crate::instance::Instance;
 use hayloft_common::config::size::human_size;
 use hayloft_storage::adoption::UsedDisk;
 use rustix::fs::{Access, access, statvfs};
@@ -34,16 +37,22 @@ enum DiskError {
     #[error("{} and {} overlap: give each data directory its own place, apart from the metadata", .0.display(), .1.display())]
     Overlap(PathBuf, PathBuf),
     #[error(
+        "cannot use {}, because {} belongs to the instance {other}. Keep its files. Choose a directory beside it, or select that instance \
+         with --instance {other}",
+        dir.display(), theirs.display()
+    )]
+    OtherInstance { dir: PathBuf, theirs: PathBuf, other: Instance },
+    #[error(
         "the systemd unit does not let the storage node write below /{area}, so it cannot use {}: choose another directory, \
          or bind-mount this one at a path such as /srv/hayloft",
         dir.display()
     )]
     Sandboxed { dir: PathBuf, area: &'static str },
     #[error(
-        "the user hayloft cannot reach {}, because it may not enter {}: run `chmod o+x` on that directory, or choose another",
+        "the user {user} cannot reach {}, because it may not enter {}: run `chmod o+x` on that directory, or choose another",
         dir.display(), closed.display()
     )]
-    Closed { dir: PathBuf, closed: PathBuf },
+    Closed { dir: PathBuf, closed: PathBuf, user: String },
     #[error("{0}. If that is intended, say how much space to offer with --capacity")]
     PossiblyUnmounted(String),
     #[error("the data disks have no free space: free some, or choose another disk with --data")]
@@ -78,6 +87,34 @@ impl ResolvedDir {
         let device = fs::metadata(&existing).map_err(failed("access", &existing))?.dev();
         Ok(Self { dir, real, existing, device })
     }
+
+    fn overlaps(&self, other: &Self) -> bool {
+        self.real.starts_with(&other.real) || other.real.starts_with(&self.real)
+    }
+}
+
+/// Refuses a directory in or around one of another instance, because its owner would change.
+pub(super) fn check_neighbours(
+    paths: &Paths,
+    options: &MachineOptions,
+    neighbours: &Neighbours,
+) -> anyhow::Result<()> {
+    let mut own = data_dirs(paths, options)?;
+    own.extend([paths.storage_dir(), paths.metadata_dir()]);
+    for (other, theirs) in neighbours.dirs() {
+        // A link to a disk that is not mounted cannot be resolved, and neither can any path below it.
+        let Ok(resolved) = ResolvedDir::of(theirs.clone()) else { continue };
+        for dir in &own {
+            if ResolvedDir::of(dir.clone())?.overlaps(&resolved) {
+                anyhow::bail!(DiskError::OtherInstance {
+                    dir: dir.clone(),
+                    theirs: theirs.clone(),
+                    other: other.clone()
+                });
+            }
+        }
+    }
+    Ok(())
 }
 
 /// Validates the data directories and determines the capacity. It changes nothing on disk.
@@ -93,7 +130,8 @@ pub(super) fn check(
     let unmounted = unmounted(&read_text(&paths.at("etc/fstab"))?.unwrap_or_default(), &root.real)?;
     let is_sandboxed = services::is_systemd_running(paths) && !options.no_start;
     let (mut checked, mut warnings, mut free) = (Vec::<ResolvedDir>::new(), Vec::new(), 0_u64);
-    let place = Placement { root: &root.real, unmounted, is_sandboxed, user: files.service_user() };
+    let place =
+        Placement { root: &root.real, unmounted, is_sandboxed, user: files.users.planned_node(paths) };
     if paths.meta.is_some() {
         place.check(&metadata)?;
         check_directory(&metadata, paths, exists(&paths.key(Kind::Storage))?)?;
@@ -103,10 +141,7 @@ pub(super) fn check(
         let data_dir = ResolvedDir::of(dir.clone())?;
         let is_below = |area: &&str| data_dir.real.starts_with(root.real.join(area));
         place.check(&data_dir)?;
-        let overlaps = |other: &&ResolvedDir| {
-            other.real.starts_with(&data_dir.real) || data_dir.real.starts_with(&other.real)
-        };
-        if let Some(other) = checked.iter().chain([&metadata]).find(overlaps) {
+        if let Some(other) = checked.iter().chain([&metadata]).find(|other| other.overlaps(&data_dir)) {
             anyhow::bail!(DiskError::Overlap(other.dir.clone(), dir.clone()));
         }
         let found = adopt::inspect(dir, &used)?;
@@ -189,7 +224,7 @@ impl Placement<'_> {
         {
             anyhow::bail!(DiskError::Sandboxed { dir: dir.clone(), area });
         }
-        self.user.map_or(Ok(()), |user| check_reachable(resolved, self.root, user))
+        self.user.as_ref().map_or(Ok(()), |user| check_reachable(resolved, self.root, user))
     }
 }
 
@@ -212,7 +247,7 @@ fn check_directory(data_dir: &ResolvedDir, paths: &Paths, is_ours: bool) -> anyh
 }
 
 /// The service user will own the directory itself, so only its ancestors are checked.
-fn check_reachable(data_dir: &ResolvedDir, root: &Path, user: User) -> anyhow::Result<()> {
+fn check_reachable(data_dir: &ResolvedDir, root: &Path, user: &User) -> anyhow::Result<()> {
     for parent in
         data_dir.existing.ancestors().filter(|path| *path != data_dir.real && !root.starts_with(path))
     {
@@ -222,7 +257,11 @@ fn check_reachable(data_dir: &ResolvedDir, root: &Path, user: User) -> anyhow::R
             (false, true) => 0o010,
             (false, false) => 0o001,
         };
-        let closed = DiskError::Closed { dir: data_dir.dir.clone(), closed: parent.to_owned() };
+        let closed = DiskError::Closed {
+            dir: data_dir.dir.clone(),
+            closed: parent.to_owned(),
+            user: user.name.clone(),
+        };
         anyhow::ensure!(found.mode() & search != 0, closed);
     }
     Ok(())

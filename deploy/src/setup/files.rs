@@ -3,7 +3,8 @@
 //! Only one command at a time can change a machine. What a command has created is removed again if it fails before
 //! [`Files::keep`], so that a refused token leaves nothing behind.
 
-use super::paths::Paths;
+use super::paths::{Kind, Paths};
+use super::users::{User, UserError, Users};
 use hayloft_common::file::replace_with;
 use rustix::fs::{FlockOperation, flock};
 use std::fs::{self, DirBuilder, File, Permissions};
@@ -11,15 +12,14 @@ use std::io;
 use std::os::unix::fs::{DirBuilderExt as _, MetadataExt as _, PermissionsExt as _, chown, fchown, lchown};
 use std::path::{Path, PathBuf};
 
-/// The user and group of the systemd units.
-const SERVICE_USER: &str = "hayloft";
-
 #[derive(Debug, thiserror::Error)]
 pub(super) enum FileError {
     #[error("cannot {action} {}: {reason}{}", path.display(), advice(reason))]
     Io { action: &'static str, path: PathBuf, reason: io::Error },
     #[error("another hayloft command is setting up this machine: wait for it to finish, then try again")]
     Busy,
+    #[error(transparent)]
+    User(#[from] UserError),
 }
 
 fn advice(reason: &io::Error) -> &'static str {
@@ -46,36 +46,20 @@ pub(super) fn exists(path: &Path) -> Result<bool, FileError> {
     path.try_exists().map_err(failed("access", path))
 }
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct User {
-    pub(super) uid: u32,
-    pub(super) gid: u32,
-}
-
-impl User {
-    fn find(passwd: &str, name: &str) -> Option<Self> {
-        passwd.lines().find_map(|line| match line.split(':').collect::<Vec<_>>()[..] {
-            [found, _, uid, gid, ..] if found == name => {
-                Some(Self { uid: uid.parse().ok()?, gid: gid.parse().ok()? })
-            }
-            _ => None,
-        })
-    }
-}
-
 /// The owner and mode of a file.
 #[derive(Clone, Copy)]
 pub(super) enum Access {
-    /// The services read it, and only root changes it.
-    Config,
-    /// Owned by the service user, and private to it.
-    State,
+    /// The daemon's group reads it, and only root changes it.
+    Config(Kind),
+    /// Owned by the daemon's user, and private to it.
+    State(Kind),
 }
 
 pub(super) struct Files {
-    /// `None` if there is no such user, or if this process cannot change file ownership.
-    service_user: Option<User>,
-    config_dir: PathBuf,
+    pub(super) users: Users,
+    paths: Paths,
+    /// The parent of all configuration directories. Named instances lock it, so that two cannot choose the same ports or disks at once.
+    _instances_lock: Option<File>,
     /// The open configuration directory. It is locked as soon as it exists.
     lock: Option<File>,
     /// The paths to remove if the command fails, in order of creation.
@@ -86,25 +70,24 @@ pub(super) struct Files {
 impl Files {
     /// Locks the configuration directory if it exists, without writing anything. Call it before reading the machine's state.
     pub(super) fn lock(paths: &Paths) -> Result<Self, FileError> {
-        let passwd =
-            if rustix::process::geteuid().is_root() { read_text(&paths.at("etc/passwd"))? } else { None };
-        let config_dir = paths.config_dir();
+        let (config_dir, parent) = (paths.config_dir(), paths.at("etc"));
+        let locks_parent = paths.instance.name().is_some() && exists(&parent)?;
         Ok(Self {
-            service_user: passwd.and_then(|passwd| User::find(&passwd, SERVICE_USER)),
+            _instances_lock: locks_parent.then(|| lock_dir(&parent)).transpose()?,
+            users: Users::read(paths)?,
             lock: exists(&config_dir)?.then(|| lock_dir(&config_dir)).transpose()?,
-            config_dir,
+            paths: paths.clone(),
             created: Vec::new(),
             written: Vec::new(),
         })
     }
 
-    pub(super) fn service_user(&self) -> Option<User> {
-        self.service_user
-    }
-
-    /// Creates the configuration directory if it is missing, and locks it.
+    /// Creates the users and the configuration directory if they are missing, and locks the directory.
     pub(super) fn begin(&mut self) -> Result<(), FileError> {
-        let dir = self.config_dir.clone();
+        if matches!(self.users, Users::Missing) {
+            self.users = Users::create(&self.paths)?;
+        }
+        let dir = self.paths.config_dir();
         if self.lock.is_none() {
             self.create_parents(&dir)?;
             match self.create_dir(&dir, 0o750) {
@@ -115,26 +98,27 @@ impl Files {
             }
             self.lock = Some(lock_dir(&dir)?);
         }
-        chown(&dir, None, self.service_user.map(|user| user.gid)).map_err(failed("set the group of", &dir))
+        chown(&dir, None, self.users.of(Kind::Storage).map(|user| user.gid))
+            .map_err(failed("set the group of", &dir))
     }
 
-    /// Creates a directory for the services, or makes them the owner of an existing one.
-    pub(super) fn state_dir(&mut self, dir: &Path) -> Result<(), FileError> {
+    /// Creates a directory for a daemon, or makes it the owner of an existing one.
+    pub(super) fn state_dir(&mut self, dir: &Path, kind: Kind) -> Result<(), FileError> {
         if !exists(dir)? {
             self.create_parents(dir)?;
             self.create_dir(dir, 0o700)?;
         }
-        let Some(User { uid, gid }) = self.service_user else { return Ok(()) };
+        let Some(&User { uid, gid, .. }) = self.users.of(kind) else { return Ok(()) };
         if fs::metadata(dir).map_err(failed("access", dir))?.uid() == uid {
             return Ok(());
         }
-        chown(dir, Some(uid), Some(gid)).map_err(failed("give the user hayloft the directory", dir))
+        chown(dir, Some(uid), Some(gid)).map_err(failed("set the owner of", dir))
     }
 
-    /// Makes the services the owner of all that a directory holds, because their user ID differs between installations. Symbolic links are skipped, so
+    /// Makes a daemon the owner of all that a directory holds, because its user ID differs between installations. Symbolic links are skipped, so
     /// that a disk from elsewhere cannot give them other files.
-    pub(super) fn own_contents(&self, dir: &Path) -> Result<(), FileError> {
-        let Some(User { uid, gid }) = self.service_user else { return Ok(()) };
+    pub(super) fn own_contents(&self, dir: &Path, kind: Kind) -> Result<(), FileError> {
+        let Some(&User { uid, gid, .. }) = self.users.of(kind) else { return Ok(()) };
         for entry in fs::read_dir(dir).map_err(failed("list", dir))? {
             let path = entry.map_err(failed("list", dir))?.path();
             let found = path.symlink_metadata().map_err(failed("access", &path))?;
@@ -142,10 +126,10 @@ impl Files {
                 continue;
             }
             if found.is_dir() {
-                self.own_contents(&path)?;
+                self.own_contents(&path, kind)?;
             }
             if found.uid() != uid {
-                lchown(&path, Some(uid), Some(gid)).map_err(failed("give the user hayloft", &path))?;
+                lchown(&path, Some(uid), Some(gid)).map_err(failed("set the owner of", &path))?;
             }
         }
         Ok(())
@@ -167,10 +151,11 @@ impl Files {
 
     /// Creates or replaces a file.
     pub(super) fn write(&mut self, path: &Path, content: &[u8], access: Access) -> Result<(), FileError> {
-        let (uid, gid) = self.service_user.map(|user| (user.uid, user.gid)).unzip();
+        let (Access::Config(kind) | Access::State(kind)) = access;
+        let (uid, gid) = self.users.of(kind).map(|user| (user.uid, user.gid)).unzip();
         let (mode, uid) = match access {
-            Access::Config => (0o640, None),
-            Access::State => (0o600, uid),
+            Access::Config(_) => (0o640, None),
+            Access::State(_) => (0o600, uid),
         };
         let is_new = !exists(path)?;
         replace(path, content, mode, uid, gid).map_err(failed("write", path))?;
@@ -242,25 +227,19 @@ fn sync_parent(path: &Path) -> io::Result<()> {
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn the_service_user_is_found_by_its_whole_name() {
-        let passwd = "hayloft2:x:1:1::/:/bin/sh\nbroken\nhayloft:x:990:991:Hayloft:/var/lib/hayloft:/usr/sbin/nologin\n";
-        assert_eq!(User::find(passwd, "hayloft"), Some(User { uid: 990, gid: 991 }));
-        assert_eq!(User::find(passwd, "hay"), None);
-    }
+    use crate::instance::Instance;
 
     #[test]
     fn a_failed_command_removes_only_what_it_created_since_the_last_keep() {
         let dir = tempfile::tempdir().unwrap();
-        let paths = Paths::new(dir.path()).unwrap();
+        let paths = Paths::new(dir.path(), &Instance::default()).unwrap();
         let mut files = Files::lock(&paths).unwrap();
         files.begin().unwrap();
-        files.write(&paths.admin_token(), b"token", Access::Config).unwrap();
+        files.write(&paths.admin_token(), b"token", Access::Config(Kind::Gateway)).unwrap();
         files.keep();
-        files.write(&paths.admin_token(), b"other", Access::Config).unwrap();
-        files.state_dir(&paths.metadata_dir()).unwrap();
-        files.write(&paths.first_layout(), b"1", Access::State).unwrap();
+        files.write(&paths.admin_token(), b"other", Access::Config(Kind::Gateway)).unwrap();
+        files.state_dir(&paths.metadata_dir(), Kind::Storage).unwrap();
+        files.write(&paths.first_layout(), b"1", Access::State(Kind::Storage)).unwrap();
         drop(files);
         assert!(paths.admin_token().exists() && !paths.at("var").exists());
     }
@@ -268,7 +247,7 @@ mod tests {
     #[test]
     fn only_one_command_changes_a_machine() {
         let dir = tempfile::tempdir().unwrap();
-        let paths = Paths::new(dir.path()).unwrap();
+        let paths = Paths::new(dir.path(), &Instance::default()).unwrap();
         let (mut first, mut second) = (Files::lock(&paths).unwrap(), Files::lock(&paths).unwrap());
         first.begin().unwrap();
         assert!(matches!(second.begin(), Err(FileError::Busy)));
@@ -282,7 +261,10 @@ mod tests {
         fs::write(&file, "old").unwrap();
         fs::set_permissions(&file, Permissions::from_mode(0o604)).unwrap();
         std::os::unix::fs::symlink(&file, &link).unwrap();
-        Files::lock(&Paths::new(dir.path()).unwrap()).unwrap().edit(&link, b"new").unwrap();
+        Files::lock(&Paths::new(dir.path(), &Instance::default()).unwrap())
+            .unwrap()
+            .edit(&link, b"new")
+            .unwrap();
         assert_eq!(fs::read(&file).unwrap(), b"new");
         assert!(link.is_symlink() && fs::metadata(&file).unwrap().mode() & 0o777 == 0o604);
     }

@@ -5,6 +5,7 @@ use super::install::{Daemons, Installer, Keys, Membership, Plan};
 use super::machine::Machine;
 use super::options::InitOptions;
 use super::outcome::Outcome;
+use super::paths::Kind;
 use super::services;
 use super::{adopt, local_api, names, network, new_key, redundant};
 use crate::client::Client;
@@ -38,6 +39,13 @@ pub(super) async fn run(options: &InitOptions) -> anyhow::Result<Outcome> {
     check_founder(options, &installer)?;
     let is_new = installer.machine.daemons().len() < 2;
     if is_new {
+        if installer.address().is_none() && !installer.neighbours.names().is_empty() {
+            options
+                .machine
+                .instance
+                .check_exists(installer.machine.paths.prefix())
+                .context("a new cluster needs --address")?;
+        }
         anyhow::ensure!(
             installer.address().is_some() || installer.machine.node.config.is_some(),
             "a new cluster needs --address: the DNS name or IP address at which the other sites will reach this machine"
@@ -48,6 +56,9 @@ pub(super) async fn run(options: &InitOptions) -> anyhow::Result<Outcome> {
     let is_applied = if let Some(layout) = FirstLayout::pending(options, &installer.machine)? {
         installer.outcome.capacity = Some(layout.capacity);
         if !is_new {
+            if options.machine.capacity.is_some() {
+                installer.write_limit(options.machine.capacity)?;
+            }
             save_pending(&mut installer, &pending_text(layout.capacity, layout.plan_for))?;
         }
         start_with_layout(options, &mut installer, &layout, is_new).await?
@@ -77,7 +88,7 @@ fn check_founder(options: &InitOptions, installer: &Installer<'_>) -> anyhow::Re
         .all(|id| id.and_then(|id| roster.member(id)).is_some());
     anyhow::ensure!(
         has_both && !has_joined,
-        "this machine belongs to cluster {} as {}, and `hayloft init` would create another. {}",
+        "this machine belongs to cluster {} as {}, and `hayloft init` would create another. To run both, add --instance with a new name. {}",
         roster.authority().cluster,
         machine.name(),
         machine.start_over()
@@ -99,13 +110,13 @@ pub(super) fn create(options: &InitOptions, installer: &mut Installer<'_>) -> an
     }
     let saved = if let Some(roster) = installer.machine.roster.clone() {
         installer.make_keys(&plan)?;
-        SavedRoster { roster, addresses: Addresses::new() }
+        SavedRoster { roster, addresses: Addresses::new(), epoch: 0 }
     } else {
         let (key, keys) = new_keys(options.recovery_key_file.as_deref(), installer, &plan)?;
         let capacity = plan.capacity().context("the storage node has a configuration, but no roster")?;
         let pending = installer.machine.paths.first_layout();
         let text = pending_text(capacity, options.plan_for);
-        installer.files.write(&pending, text.as_bytes(), Access::State)?;
+        installer.files.write(&pending, text.as_bytes(), Access::State(Kind::Storage))?;
         let name = options.name.clone().unwrap_or_else(names::of_this_host);
         let zone = options.zone.clone().unwrap_or_else(|| name.clone());
         let grant = Grant { name, zone, storage: true, gateway: true, witness: false };
@@ -117,10 +128,11 @@ pub(super) fn create(options: &InitOptions, installer: &mut Installer<'_>) -> an
             .signed(&Statement::Add(grant.clone(), keys), &key.root_key())?
             .signed(&Statement::RetireSecret, &key.root_key())?;
         let mut roster = redundant::enrol(roster, &grant, &numbers, &key)?;
+        roster = roster.signed(&roster.signature_requirement(), &key.root_key())?;
         if !options.no_encryption {
             roster = roster.with_new_key(&key, FIRST_GENERATION, &*Env::real().entropy)?;
         }
-        let saved = SavedRoster { roster, addresses: Addresses::new() };
+        let saved = SavedRoster { roster, addresses: Addresses::new(), epoch: 0 };
         redundant::write_nodes(installer, &numbers, &key, &saved)?;
         saved
     };
@@ -150,7 +162,11 @@ fn new_keys(
         let key = RecoveryKey::new(Env::real().random_bytes());
         if file.is_some() {
             installer.make_keys(plan)?;
-            installer.files.write(&marker, key.authority().cluster.to_string().as_bytes(), Access::State)?;
+            installer.files.write(
+                &marker,
+                key.authority().cluster.to_string().as_bytes(),
+                Access::State(Kind::Storage),
+            )?;
         }
         new_key::deliver(&key, file, &mut installer.outcome)?;
         key
@@ -168,7 +184,7 @@ fn pending_text(capacity: u64, plan_for: Option<u16>) -> String {
 fn save_pending(installer: &mut Installer<'_>, text: &str) -> anyhow::Result<()> {
     let file = installer.machine.paths.first_layout();
     if files::read_text(&file)?.as_deref() != Some(text) {
-        installer.files.write(&file, text.as_bytes(), Access::State)?;
+        installer.files.write(&file, text.as_bytes(), Access::State(Kind::Storage))?;
         installer.outcome.changes.extend(installer.files.commit());
     }
     Ok(())

@@ -4,11 +4,15 @@ use super::config;
 use super::disks::{self, Disks};
 use super::files::{self, Access, Files};
 use super::machine::Machine;
+use super::neighbours::Neighbours;
 use super::network;
-use super::options::{MachineOptions, Ports};
+use super::options::MachineOptions;
 use super::outcome::Outcome;
-use super::paths::{self, Kind, NODE_KEY, Paths};
+use super::paths::{self, Kind, NODE_KEY};
+use super::ports::Ports;
 use super::services::{self, Started};
+use super::users::Users;
+use hayloft_common::config::hosting::{self, HostSettings};
 use hayloft_common::config::read_secret_file;
 use hayloft_common::env::Env;
 use hayloft_proto::roster::file::SavedRoster;
@@ -73,17 +77,20 @@ pub(super) struct Installer<'a> {
     pub(super) ports: Ports,
     pub(super) files: Files,
     pub(super) machine: Machine,
+    pub(super) neighbours: Neighbours,
     pub(super) outcome: Outcome,
 }
 
 impl<'a> Installer<'a> {
     /// Locks and reads the machine.
     pub(super) fn open(options: &'a MachineOptions) -> anyhow::Result<Self> {
-        let mut paths = Paths::new(&options.prefix)?;
+        let mut paths = options.paths()?;
         paths.meta = options.meta.as_deref().map(paths::absolute).transpose()?;
         let files = Files::lock(&paths)?;
         let machine = Machine::read(paths)?;
-        Ok(Self { options, ports: Ports::new(options), files, machine, outcome: Outcome::default() })
+        let neighbours = Neighbours::of(&machine.paths)?;
+        let ports = Ports::choose(options, &machine, &neighbours)?;
+        Ok(Self { options, ports, files, machine, neighbours, outcome: Outcome::new(&options.instance) })
     }
 
     /// `--address`, with its port.
@@ -96,6 +103,7 @@ impl<'a> Installer<'a> {
         let (Machine { paths, node, gateway, .. }, ports) = (&self.machine, self.ports);
         let (mut disks, mut listeners) = (None, Vec::new());
         if daemons.node && node.config.is_none() {
+            disks::check_neighbours(paths, self.options, &self.neighbours)?;
             disks = Some(disks::check(paths, self.options, &self.files, &mut self.outcome)?);
             listeners.extend([(ports.rpc, "--rpc-port"), (ports.metrics, "--metrics-port")]);
             if let Some(address) = self.address().filter(|address| network::is_loopback(address))
@@ -113,8 +121,54 @@ impl<'a> Installer<'a> {
                 read_secret_file(&paths.admin_token(), false)?;
             }
         }
+        self.neighbours.check_ports(&listeners)?;
         network::check_free(&listeners)?;
+        self.warn_of_sharing(disks.is_some(), sets_up_gateway);
         Ok(Plan { daemons, disks, is_witness: false, sets_up_gateway })
+    }
+
+    /// Warns of what the new daemons will share with each other, or with other instances.
+    fn warn_of_sharing(&mut self, sets_up_node: bool, sets_up_gateway: bool) {
+        if sets_up_gateway && matches!(self.files.users, Users::Shared(_)) {
+            self.outcome.warn("the gateway has no user of its own, so a storage node on this machine can read its keys: see \"Separate the gateway's user\" in the manual".into());
+        }
+        let others = self.neighbours.names().join(", ");
+        if others.is_empty() || !self.machine.daemons().is_empty() {
+            return;
+        }
+        if self.options.instance.name().is_none() {
+            self.outcome.warn(format!(
+                "without --instance, this sets up a further instance, the default one, beside: {others}"
+            ));
+        }
+        if matches!(self.files.users, Users::Unmanaged) {
+            self.outcome.warn("this instance gets no users of its own, because that needs root and the system's directories. Daemons that run as one user can read each other's keys".into());
+        }
+        if sets_up_node && self.options.capacity.is_none() {
+            self.outcome.warn(format!("without --capacity, this instance offers all free space on its disks, which other instances may count on too: {others}"));
+        }
+    }
+
+    /// Says where a named instance is, because its ports may have been chosen for it.
+    fn describe_instance(&mut self) {
+        let Machine { paths, node, gateway, .. } = &self.machine;
+        let Some(name) = paths.instance.name() else { return };
+        let (node, gateway) = (node.config.as_ref(), gateway.config.as_ref());
+        let listeners = [
+            ("cluster", node.map(|config| &config.rpc_bind_addr)),
+            ("node metrics", node.and_then(|config| config.admin.api_bind_addr.as_ref())),
+            ("S3", gateway.map(|config| &config.s3_api.api_bind_addr)),
+            ("console", gateway.and_then(|config| config.admin.api_bind_addr.as_ref())),
+        ];
+        let ports: Vec<String> = listeners
+            .into_iter()
+            .filter_map(|(label, address)| Some(format!("{} ({label})", network::port_of(address?)?)))
+            .collect();
+        self.outcome.add_line(format!(
+            "The instance {name} is configured in {}. Its ports: {}.",
+            paths.config_dir().display(),
+            ports.join(", ")
+        ));
     }
 
     /// Creates the directories, and the keys that are missing. They are durable when it returns.
@@ -123,14 +177,15 @@ impl<'a> Installer<'a> {
         if let Some(disks) = &plan.disks {
             files.begin()?;
             for dir in [paths.storage_dir(), paths.metadata_dir()].iter().chain(&disks.dirs) {
-                files.state_dir(dir)?;
+                files.state_dir(dir, Kind::Storage)?;
             }
-            make_key(files, &paths.key(Kind::Storage), &mut node.key)?;
+            make_key(files, Kind::Storage, &paths.key(Kind::Storage), &mut node.key)?;
         }
         if plan.sets_up_gateway {
             files.begin()?;
-            files.state_dir(&paths.gateway_dir())?;
-            make_key(files, &paths.key(Kind::Gateway), &mut gateway.key)?;
+            files.state_dir(&paths.gateway_dir(), Kind::Gateway)?;
+            files.own_contents(&paths.gateway_dir(), Kind::Gateway)?;
+            make_key(files, Kind::Gateway, &paths.key(Kind::Gateway), &mut gateway.key)?;
         }
         Ok(Keys {
             node: node.key.as_ref().filter(|_| plan.daemons.node).map(Identity::signing_key),
@@ -146,32 +201,46 @@ impl<'a> Installer<'a> {
         saved: &SavedRoster,
     ) -> anyhow::Result<()> {
         let dir = self.machine.paths.node_dir(number);
-        self.files.state_dir(&dir)?;
-        self.files.write(&dir.join(NODE_KEY), key.to_pem().as_bytes(), Access::State)?;
+        self.files.state_dir(&dir, Kind::Storage)?;
+        self.files.write(&dir.join(NODE_KEY), key.to_pem().as_bytes(), Access::State(Kind::Storage))?;
         if number == 1 {
             self.machine.node.key = Some(key);
         } else {
-            self.files.write(&dir.join("roster"), &saved.encode(), Access::State)?;
+            self.files.write(&dir.join("roster"), &saved.encode(), Access::State(Kind::Storage))?;
+        }
+        Ok(())
+    }
+
+    /// Makes `--capacity` the limit of a new node. The settings of an earlier node on this machine are dropped.
+    pub(super) fn write_limit(&mut self, capacity: Option<u64>) -> anyhow::Result<()> {
+        let file = hosting::path(None, &self.machine.paths.config(Kind::Storage));
+        if capacity.is_some() || files::exists(&file)? {
+            let text = HostSettings { capacity, leaving: false }.to_string();
+            self.files.write(&file, text.as_bytes(), Access::Config(Kind::Storage))?;
         }
         Ok(())
     }
 
     /// Writes the rosters, then the configuration, whose presence says that a daemon is set up.
     pub(super) fn write(&mut self, plan: &Plan, membership: &Membership<'_>) -> anyhow::Result<()> {
+        if plan.disks.is_some() {
+            // A witness's capacity is its spool, which the layout limits.
+            self.write_limit(self.options.capacity.filter(|_| !plan.is_witness))?;
+        }
         let (Machine { paths, node, .. }, files, ports) = (&self.machine, &mut self.files, self.ports);
         let Membership { saved, zone, public_addr, peers } = *membership;
         let mut texts = Vec::new();
         let mut node_bind = node.config.as_ref().map(|config| config.rpc_bind_addr.clone());
         if let Some(Disks { dirs, nodes, used, .. }) = &plan.disks {
             services::require_metadata_mount(paths, files)?;
-            files.own_contents(&paths.metadata_dir())?;
+            files.own_contents(&paths.metadata_dir(), Kind::Storage)?;
             for disk in used {
                 // The marker will name the node's key, so that must outlast a failure.
                 files.keep();
                 if let Some(id) = node.id().filter(|_| nodes.is_empty()) {
                     disk.assign_to(id)?;
                 }
-                files.own_contents(&disk.path)?;
+                files.own_contents(&disk.path, Kind::Storage)?;
             }
             let storage = config::Storage {
                 data: dirs,
@@ -190,18 +259,18 @@ impl<'a> Installer<'a> {
             let peers: Vec<String> = local.into_iter().chain(peers.iter().cloned()).collect();
             let gateway = config::Gateway { zone, s3: ports.s3, admin: ports.admin, peers: &peers };
             texts.push((Kind::Gateway, gateway.text(paths)));
-            // An existing token is kept, but written again so that the services can read it.
+            // An existing token is kept, but written again so that only the gateway can read it.
             let token = files::read_text(&paths.admin_token())?;
             let token = token.unwrap_or_else(|| hex::encode(Env::real().random_bytes::<32>()));
-            files.write(&paths.admin_token(), token.as_bytes(), Access::Config)?;
+            files.write(&paths.admin_token(), token.as_bytes(), Access::Config(Kind::Gateway))?;
         }
         for (kind, _) in &texts {
             files.keep();
-            files.write(&paths.roster(*kind), &saved.encode(), Access::State)?;
+            files.write(&paths.roster(*kind), &saved.encode(), Access::State(*kind))?;
         }
         for (kind, text) in &texts {
             files.keep();
-            files.write(&paths.config(*kind), text.as_bytes(), Access::Config)?;
+            files.write(&paths.config(*kind), text.as_bytes(), Access::Config(*kind))?;
         }
         self.outcome.changes.extend(files.commit());
         self.machine = Machine::read(paths.clone())?;
@@ -211,6 +280,7 @@ impl<'a> Installer<'a> {
     /// Starts the daemons if allowed, and records this machine's identity.
     pub(super) async fn start(&mut self) -> anyhow::Result<Started> {
         self.warn_of_ignored_options()?;
+        self.describe_instance();
         let Machine { paths, node, gateway, roster } = &self.machine;
         if let Some(roster) = roster {
             let node_id = node.id().filter(|_| node.config.is_some());
@@ -219,8 +289,8 @@ impl<'a> Installer<'a> {
         // Only a note, not a warning: the current capacity is unknown here, and automation passes the same `--capacity` on every run.
         if self.options.capacity.is_some() && self.outcome.capacity.is_none() {
             self.outcome.add_line(format!(
-                "--capacity counts only when the node is set up. To change it, run `hayloft layout assign {} --capacity SIZE` on a \
-                 gateway's machine.",
+                "--capacity counts only when the node is set up. To change it, run `hayloft capacity SIZE` here, and \
+                 `hayloft layout assign {} --capacity SIZE` on a gateway's machine.",
                 self.outcome.name
             ));
         }
@@ -264,12 +334,13 @@ impl<'a> Installer<'a> {
 /// Generates a key and writes it to `path` if `key` is `None`.
 pub(super) fn make_key(
     files: &mut Files,
+    kind: Kind,
     path: &std::path::Path,
     key: &mut Option<Identity>,
 ) -> anyhow::Result<()> {
     if key.is_none() {
         let new = Identity::generate()?;
-        files.write(path, new.to_pem().as_bytes(), Access::State)?;
+        files.write(path, new.to_pem().as_bytes(), Access::State(kind))?;
         *key = Some(new);
     }
     Ok(())

@@ -31,6 +31,10 @@ const TOKEN_VARIABLE: &str = "HAYLOFT_JOIN_TOKEN";
 /// The maximum number of bytes read from a token file.
 const MAX_TOKEN_FILE: u64 = 16 << 10;
 const CONTACT_TIMEOUT: Duration = Duration::from_secs(20);
+const CONFIRMATION_TIMEOUT: Duration = Duration::from_secs(10);
+pub(super) const PENDING_GATEWAY: &str = "The new gateway is pending: it gets no keys and serves no requests until another gateway has confirmed it, because only \
+    a gateway is trusted to check the token's expiry. That is automatic if one is running before the token expires. Otherwise run `hayloft remove` \
+    on that gateway's machine, and invite this one again.";
 
 /// A node that was set up: the result of its RPC port's reachability test, and the disks that it adopted.
 struct NewNode {
@@ -43,10 +47,18 @@ pub(super) async fn run(options: &JoinOptions) -> anyhow::Result<Outcome> {
     let token = read_token(options)?;
     let mut installer = Installer::open(&options.machine)?;
     let machine = &installer.machine;
+    let is_own = machine.roster.as_ref().map(|roster| token.is_for(roster.authority().root));
+    // A new name is taken as intended: it sets up a second member of that cluster.
+    let is_intended = is_own.unwrap_or(options.machine.instance.name().is_some());
+    if !is_intended && let Some(other) = installer.neighbours.in_cluster_of(&token) {
+        anyhow::bail!(
+            "the token is for the cluster of the instance {other}: repeat this command with --instance {other}"
+        );
+    }
     if let Some(roster) = &machine.roster {
         anyhow::ensure!(
-            token.is_for(roster.authority().root),
-            "this machine belongs to cluster {} as {}, but the token is for another cluster. {}",
+            is_own == Some(true),
+            "this machine belongs to cluster {} as {}, but the token is for another cluster. To be in both, add --instance with a new name. {}",
             roster.authority().cluster,
             machine.name(),
             machine.start_over()
@@ -59,6 +71,7 @@ pub(super) async fn run(options: &JoinOptions) -> anyhow::Result<Outcome> {
     let new_node = if is_new { admit(options, &mut installer, token).await? } else { None };
     if installer.start().await? == Started::Yes && is_new {
         await_contact(&mut installer).await?;
+        await_confirmation(&mut installer).await;
     }
     let mut is_witness = false;
     // A gateway that is added to a member may have been invited under another name than the machine's node.
@@ -210,16 +223,34 @@ async fn await_contact(installer: &mut Installer<'_>) -> anyhow::Result<()> {
     let client = Client::new(&local_api::url(bind), None, None)?;
     let is_connected = async || {
         let (status, state) = client.health().await?;
-        anyhow::ensure!(status.is_success() && !state.starts_with("alone:"), state);
+        anyhow::ensure!(
+            status.is_success() && !state.starts_with("alone:") && !state.starts_with("removed:"),
+            state
+        );
         Ok(())
     };
     if let Err(error) = local_api::retry(CONTACT_TIMEOUT, is_connected).await {
         let text = format!(
-            "the storage node has not reached the cluster yet; see `journalctl -u hayloft-storage` ({error})"
+            "the storage node has not reached the cluster yet; see `journalctl -u {}` ({error})",
+            installer.machine.paths.unit(Kind::Storage)
         );
         installer.outcome.warn(text);
     }
     Ok(())
+}
+
+/// Waits until a gateway that was just started has saved its confirmation.
+async fn await_confirmation(installer: &mut Installer<'_>) {
+    let paths = installer.machine.paths.clone();
+    let confirmed = async || {
+        let machine = Machine::read(paths.clone())?;
+        anyhow::ensure!(!machine.has_pending_gateway());
+        Ok(machine)
+    };
+    // The join is complete either way, and `describe` explains a gateway that is still pending.
+    if let Ok(machine) = local_api::retry(CONFIRMATION_TIMEOUT, confirmed).await {
+        installer.machine = machine;
+    }
 }
 
 fn describe(installer: &mut Installer<'_>, new_node: Option<NewNode>, is_new: bool, is_witness: bool) {
@@ -245,6 +276,9 @@ fn describe(installer: &mut Installer<'_>, new_node: Option<NewNode>, is_new: bo
         outcome.add_line(
             "It runs a gateway: anyone who controls this machine can read and change all data in the cluster.",
         );
+        if machine.has_pending_gateway() {
+            outcome.add_line(PENDING_GATEWAY);
+        }
         if is_new && outcome.encryption != Some(EncryptionState::Off) {
             outcome.add_line("It gets the encryption keys from another gateway, and serves requests once any of them has been running.");
         }
@@ -269,11 +303,10 @@ fn describe(installer: &mut Installer<'_>, new_node: Option<NewNode>, is_new: bo
             .add_line("It is a bridge: it stores no data, and cannot read the connections that it carries.");
     }
     services::describe(&machine.daemons(), outcome);
-    let bind = machine.node.config.as_ref().and_then(|config| config.admin.api_bind_addr.as_deref());
-    if let Some(bind) = bind.filter(|_| machine.gateway.config.is_none()) {
+    if machine.gateway.config.is_none() {
         outcome.show_commands(
-            "`hayloft status` works only on a gateway's machine. To check the node on this one:",
-            &[format!("hayloft --admin-url {} health", local_api::url(bind))],
+            "To see this node's space, traffic, disks and connections:",
+            &[machine.command("status")],
         );
     }
     if let (Some(roster), Some(_)) = (&machine.roster, outcome.capacity) {

@@ -10,7 +10,7 @@ use hayloft_common::id::NodeId;
 use hayloft_proto::roster::file::SavedRoster;
 use hayloft_proto::roster::identity::Identity;
 use hayloft_proto::roster::trust::cluster_of;
-use hayloft_proto::roster::{MachineKeys, Roster};
+use hayloft_proto::roster::{MachineKeys, MemberRole, Roster};
 use std::path::{Path, PathBuf};
 
 /// Why a machine cannot be set up as it is.
@@ -101,6 +101,12 @@ impl Machine {
         self.roster.as_ref().is_some_and(|roster| ids.any(|id| roster.is_removed(id)))
     }
 
+    /// Whether the local roster lacks the confirmation of this machine's gateway.
+    pub(super) fn has_pending_gateway(&self) -> bool {
+        let member = self.roster.as_ref().zip(self.gateway.id()).and_then(|(roster, id)| roster.member(id));
+        member.is_some_and(|member| member.role == MemberRole::PendingGateway)
+    }
+
     /// How to get new keys after a removal. A node that is still a member keeps its files, and with them its data.
     pub(super) fn renew_keys(&self, only_gateway: bool) -> String {
         let is_removed = |id: Option<NodeId>| {
@@ -152,7 +158,7 @@ fn move_aside(path: PathBuf) -> String {
 }
 
 /// Parses a daemon's configuration without environment overrides, because the daemon does not share this command's environment.
-fn parse<C>(
+pub(super) fn parse<C>(
     paths: &Paths,
     kind: Kind,
     text: &str,

@@ -16,24 +16,26 @@ mod join;
 mod local_api;
 mod machine;
 mod names;
+mod neighbours;
 mod network;
 mod new_key;
 mod options;
 mod outcome;
 mod paths;
+mod ports;
 mod recover;
 mod redundant;
 mod reinstall;
 mod services;
 mod survivors;
 pub(crate) mod unattended;
+mod users;
 
 pub(crate) use join::decode as decode_text;
 pub(crate) use local_api::url as local_url;
 pub(crate) use names::{from_host, parse_name, parse_zone};
 pub(crate) use network::{Address, DEFAULT_RPC_PORT, all_interfaces};
 pub(crate) use options::parse_capacity;
-pub(crate) use paths::config_files;
 
 use crate::ctl::{Connection, Report};
 use clap::Subcommand;
@@ -50,6 +52,7 @@ pub enum Command {
     /// Add this machine to a cluster, with a token from `hayloft invite`
     #[command(after_help = "It is safe to repeat, and never replaces a configuration that was edited.\n\n\
         Examples:\n  sudo hayloft join hl1-... --data /mnt/disk1/hayloft --data /mnt/disk2/hayloft\n  \
+        sudo hayloft join hl1-... --instance anna --data /mnt/disk1/anna --capacity 1T\n  \
         sudo hayloft join --token-file token.txt --address lyon.example.org --json")]
     Join(options::JoinOptions),
     /// Bring a reinstalled machine back from its data disks, or give a cluster that has lost all its gateways a new one; needs the recovery key
@@ -64,7 +67,7 @@ pub enum Command {
     AddPeer(options::AddPeerOptions),
 }
 
-/// Runs a command. Only `init --existing` uses `connection`.
+/// Runs a command. Only `init --existing` uses the address and token of `connection`.
 pub async fn run(command: &Command, connection: &Connection) -> anyhow::Result<Report> {
     let outcome = match command {
         Command::Init(options) if options.finish => convert::finish(options, connection).await,
@@ -74,5 +77,5 @@ pub async fn run(command: &Command, connection: &Connection) -> anyhow::Result<R
         Command::AddPeer(options) => add_peer::run(options).await,
         Command::Recover(options) => recover::run(options).await,
     };
-    outcome?.report()
+    outcome?.report(&connection.instance)
 }

@@ -99,6 +99,10 @@ pub(super) fn check_free(addresses: &[(SocketAddr, &str)]) -> anyhow::Result<()>
     Ok(())
 }
 
+pub(super) fn port_of(address: &str) -> Option<u16> {
+    address.rsplit_once(':')?.1.parse().ok()
+}
+
 pub(super) fn is_loopback(address: &str) -> bool {
     address.parse::<SocketAddr>().is_ok_and(|address| address.ip().to_canonical().is_loopback())
         || address.to_ascii_lowercase().starts_with("localhost:")

@@ -1,7 +1,9 @@
 //! The command lines of `init`, `join`, `recover` and `add-peer`.
 
 use super::names;
-use super::network::{self, Address, DEFAULT_RPC_PORT};
+use super::network::Address;
+use super::paths::Paths;
+use crate::instance::Instance;
 use clap::builder::BoolishValueParser;
 use clap::{Args, value_parser};
 use hayloft_common::config::Secret;
@@ -9,7 +11,7 @@ use hayloft_common::config::size::parse_size;
 use hayloft_common::id::ClusterId;
 use hayloft_common::limits::MAX_PLANNED_NODES;
 use std::convert::Infallible;
-use std::net::{IpAddr, Ipv4Addr, SocketAddr};
+use std::net::IpAddr;
 use std::path::PathBuf;
 
 /// A smaller capacity most likely means that the unit was forgotten.
@@ -38,43 +40,28 @@ pub(super) struct MachineOptions {
     /// Put all files below this directory, such as for several machines on one host
     #[arg(long, value_name = "DIR", default_value = "/")]
     pub(super) prefix: PathBuf,
+    #[arg(from_global)]
+    pub(super) instance: Instance,
     /// Local IP address for the RPC and S3 ports [default: all interfaces]
     #[arg(long, value_name = "IP")]
     pub(super) bind: Option<IpAddr>,
-    /// Local port for other members [default: the port of --address if it is above 1023, otherwise 3901]
+    /// Local port for other members [default: the port of --address if it is above 1023, otherwise 3901, or a free one with --instance]
     #[arg(long, value_name = "PORT", value_parser = value_parser!(u16).range(1..))]
     pub(super) rpc_port: Option<u16>,
-    /// Port of the gateway's S3 API
-    #[arg(long, value_name = "PORT", value_parser = value_parser!(u16).range(1..), default_value_t = 3900)]
-    pub(super) s3_port: u16,
-    /// Port of the gateway's admin API, on 127.0.0.1
-    #[arg(long, value_name = "PORT", value_parser = value_parser!(u16).range(1..), default_value_t = 3903)]
-    pub(super) admin_port: u16,
-    /// Port for the storage node's health and metrics, on 127.0.0.1
-    #[arg(long, value_name = "PORT", value_parser = value_parser!(u16).range(1..), default_value_t = 3905)]
-    pub(super) metrics_port: u16,
+    /// Port of the gateway's S3 API [default: 3900, or a free one with --instance]
+    #[arg(long, value_name = "PORT", value_parser = value_parser!(u16).range(1..))]
+    pub(super) s3_port: Option<u16>,
+    /// Port of the gateway's admin API, on 127.0.0.1 [default: 3903, or a free one with --instance]
+    #[arg(long, value_name = "PORT", value_parser = value_parser!(u16).range(1..))]
+    pub(super) admin_port: Option<u16>,
+    /// Port for the storage node's health and metrics, on 127.0.0.1 [default: 3905, or a free one with --instance]
+    #[arg(long, value_name = "PORT", value_parser = value_parser!(u16).range(1..))]
+    pub(super) metrics_port: Option<u16>,
 }
 
-/// Where the daemons of a new machine listen.
-#[derive(Clone, Copy)]
-pub(super) struct Ports {
-    pub(super) rpc: SocketAddr,
-    pub(super) metrics: SocketAddr,
-    pub(super) s3: SocketAddr,
-    pub(super) admin: SocketAddr,
-}
-
-impl Ports {
-    pub(super) fn new(options: &MachineOptions) -> Self {
-        let ip = options.bind.unwrap_or_else(network::all_interfaces);
-        let forwarded = options.address.as_ref().and_then(Address::unprivileged_port);
-        let rpc = options.rpc_port.or(forwarded);
-        Self {
-            rpc: (ip, rpc.unwrap_or(DEFAULT_RPC_PORT)).into(),
-            metrics: (Ipv4Addr::LOCALHOST, options.metrics_port).into(),
-            s3: (ip, options.s3_port).into(),
-            admin: (Ipv4Addr::LOCALHOST, options.admin_port).into(),
-        }
+impl MachineOptions {
+    pub(super) fn paths(&self) -> anyhow::Result<Paths> {
+        Paths::new(&self.prefix, &self.instance)
     }
 }
 
@@ -165,6 +152,8 @@ pub struct AddPeerOptions {
     /// The directory below which this machine was set up
     #[arg(long, value_name = "DIR", default_value = "/")]
     pub(super) prefix: PathBuf,
+    #[arg(from_global)]
+    pub(super) instance: Instance,
 }
 
 pub(crate) fn parse_capacity(text: &str) -> Result<u64, String> {

@@ -2,6 +2,7 @@
 
 use crate::ctl::Report;
 use crate::ctl::table::{printable, quoted};
+use crate::instance::Instance;
 use hayloft_common::id::NodeId;
 use hayloft_proto::admin::EncryptionState;
 use hayloft_proto::roster::Roster;
@@ -36,6 +37,9 @@ pub(super) struct Outcome {
     warnings: Vec<String>,
     #[serde(skip)]
     text: String,
+    /// Named in commands and units.
+    #[serde(skip)]
+    pub(super) instance: Instance,
 }
 
 /// A path as a single shell argument.
@@ -46,6 +50,10 @@ pub(super) fn shell_arg(path: &Path) -> String {
 }
 
 impl Outcome {
+    pub(super) fn new(instance: &Instance) -> Self {
+        Self { instance: instance.clone(), ..Self::default() }
+    }
+
     /// Records this machine's identity.
     pub(super) fn identify(&mut self, roster: &Roster, node: Option<NodeId>, gateway: Option<NodeId>) {
         if let Some(member) = node.into_iter().chain(gateway).find_map(|id| roster.member(id)) {
@@ -77,6 +85,7 @@ impl Outcome {
 
     /// Prints the warning at once, so that it is seen even if the command fails later.
     pub(super) fn warn(&mut self, text: String) {
+        let text = self.instance.qualify(&text);
         eprintln!("hayloft: warning: {}", printable(&text));
         self.warnings.push(text);
     }
@@ -86,7 +95,10 @@ impl Outcome {
         &self.next_commands
     }
 
-    pub(super) fn report(mut self) -> anyhow::Result<Report> {
+    pub(super) fn report(mut self, instance: &Instance) -> anyhow::Result<Report> {
+        for command in &mut self.next_commands {
+            *command = instance.qualify_command(command);
+        }
         self.changed = !self.changes.is_empty();
         let head = if self.changed { "" } else { "Nothing was changed.\n" };
         Ok(Report { json: serde_json::to_value(&self)?, text: format!("{head}{}", self.text), refusal: None })

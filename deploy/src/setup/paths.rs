@@ -1,5 +1,6 @@
-//! Where a machine's files are: at the package's paths, below the directory of `--prefix`.
+//! Where a machine's files are: at the paths of its instance, below the directory of `--prefix`.
 
+use crate::instance::Instance;
 use anyhow::Context as _;
 use hayloft_common::config::StorageConfig;
 use std::path::{Path, PathBuf};
@@ -27,6 +28,7 @@ impl Kind {
 #[derive(Clone, Debug)]
 pub(super) struct Paths {
     prefix: PathBuf,
+    pub(super) instance: Instance,
     /// The metadata directory, if `--meta` or the configuration names one.
     pub(super) meta: Option<PathBuf>,
 }
@@ -43,15 +45,9 @@ pub(super) fn absolute(path: &Path) -> anyhow::Result<PathBuf> {
     Ok(path.components().collect())
 }
 
-/// The configuration files of the storage node and of the gateway.
-pub(crate) fn config_files(prefix: &Path) -> anyhow::Result<[PathBuf; 2]> {
-    let paths = Paths::new(prefix)?;
-    Ok([Kind::Storage, Kind::Gateway].map(|kind| paths.config(kind)))
-}
-
 impl Paths {
-    pub(super) fn new(prefix: &Path) -> anyhow::Result<Self> {
-        Ok(Self { prefix: absolute(prefix)?, meta: None })
+    pub(super) fn new(prefix: &Path, instance: &Instance) -> anyhow::Result<Self> {
+        Ok(Self { prefix: absolute(prefix)?, instance: instance.clone(), meta: None })
     }
 
     pub(super) fn prefix(&self) -> &Path {
@@ -63,8 +59,25 @@ impl Paths {
         self.prefix.join(path)
     }
 
+    pub(super) fn unit(&self, kind: Kind) -> String {
+        self.instance.unit(kind.name())
+    }
+
+    /// A file that amends a daemon's unit.
+    pub(super) fn drop_in(&self, kind: Kind, name: &str) -> PathBuf {
+        self.at(&format!("etc/systemd/system/{}.service.d/{name}", self.unit(kind)))
+    }
+
+    /// The user and group of a daemon's unit. The local socket recognizes the pair by these names.
+    pub(super) fn user(&self, kind: Kind) -> String {
+        match kind {
+            Kind::Storage => self.instance.user(),
+            Kind::Gateway => self.instance.user() + "-gateway",
+        }
+    }
+
     pub(super) fn config_dir(&self) -> PathBuf {
-        self.at("etc/hayloft")
+        self.instance.config_dir(&self.prefix)
     }
 
     pub(super) fn config(&self, kind: Kind) -> PathBuf {
@@ -76,7 +89,7 @@ impl Paths {
     }
 
     pub(super) fn storage_dir(&self) -> PathBuf {
-        self.at("var/lib/hayloft")
+        self.at("var/lib").join(self.user(Kind::Storage))
     }
 
     pub(super) fn metadata_dir(&self) -> PathBuf {
@@ -104,7 +117,7 @@ impl Paths {
     }
 
     pub(super) fn gateway_dir(&self) -> PathBuf {
-        self.at("var/lib/hayloft-gateway")
+        self.at("var/lib").join(self.user(Kind::Gateway))
     }
 
     pub(super) fn key(&self, kind: Kind) -> PathBuf {

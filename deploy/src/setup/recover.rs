@@ -131,7 +131,7 @@ async fn enrol(
     }
     let zone = roster.member(gateway.id()).context("the gateway is not in its roster")?.zone.clone();
     let addresses = machine.node.saved.as_ref().map(|saved| saved.addresses.clone()).unwrap_or_default();
-    let mut saved = SavedRoster { roster, addresses };
+    let mut saved = SavedRoster { roster, addresses, epoch: 0 };
     let (merged, _) = survivors::merged_roster(gateway, &saved, peers, &mut installer.outcome).await?;
     saved.roster = merged.with_wrapped_keys(&key, &*Env::real().entropy)?;
     if machine.roster.is_none() {
@@ -346,6 +346,7 @@ fn describe_return(machine: &Machine, outcome: &mut Outcome) {
             "Any earlier gateway of this machine is revoked. Check the cluster:",
             &["hayloft status".into()],
         );
+        outcome.add_line("If its system disk was stolen, also run `hayloft review pause-clients`.");
     }
 }
 

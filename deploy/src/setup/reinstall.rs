@@ -5,6 +5,7 @@
 use super::files::{Access, exists};
 use super::install::{Installer, Plan};
 use super::outcome::Outcome;
+use super::paths::Kind;
 use super::redundant::MAX_DISKS;
 use super::{adopt, new_key};
 use anyhow::Context as _;
@@ -12,7 +13,7 @@ use hayloft_common::date::write_iso;
 use hayloft_common::id::NodeId;
 use hayloft_proto::roster::file::SavedRoster;
 use hayloft_proto::roster::identity::Identity;
-use hayloft_proto::roster::{MemberRole, RecoveryKey, Roster, RosterMember, Statement, escrow};
+use hayloft_proto::roster::{RecoveryKey, Roster, RosterMember, Statement, escrow};
 use hayloft_storage::adoption::{MirroredNode, TRUST_FILE};
 use std::collections::BTreeMap;
 
@@ -68,7 +69,7 @@ impl Returning {
 
     /// Whether no other machine has a node, so that no newer roster exists.
     pub(super) fn is_alone(&self, roster: &Roster) -> bool {
-        roster.members().all(|member| member.role == MemberRole::Gateway || self.has_node(member.id))
+        roster.members().all(|member| member.role.is_gateway() || self.has_node(member.id))
     }
 
     /// Gives each directory to its node, and the empty ones to the nodes whose disks are lost.
@@ -115,7 +116,7 @@ self.keys.len()));
                 continue;
             }
             if has_no_source && !self.mirrors.iter().any(|other| mirror.is_outdated_by(other)) {
-                installer.files.write(&dir.join(TRUST_FILE), b"", Access::State)?;
+                installer.files.write(&dir.join(TRUST_FILE), b"", Access::State(Kind::Storage))?;
             }
             installer.outcome.add_line(format!(
                 "Node {} returns with its blocks, and its metadata of {}.",

@@ -12,10 +12,6 @@ pub(super) fn is_systemd_running(paths: &Paths) -> bool {
     paths.at("run/systemd/system").is_dir()
 }
 
-fn unit(kind: Kind) -> String {
-    format!("hayloft-{}", kind.name())
-}
-
 /// Makes the storage unit wait at boot for the disk of `--meta`.
 pub(super) fn require_metadata_mount(paths: &Paths, files: &mut Files) -> anyhow::Result<()> {
     let Some(dir) = paths.meta.as_ref().filter(|_| is_systemd_running(paths)) else { return Ok(()) };
@@ -24,9 +20,13 @@ pub(super) fn require_metadata_mount(paths: &Paths, files: &mut Files) -> anyhow
         !dir.contains(char::is_control),
         "--meta has a control character, which systemd cannot read: choose another directory"
     );
-    let file = paths.at("etc/systemd/system/hayloft-storage.service.d/metadata.conf");
+    let file = paths.drop_in(Kind::Storage, "metadata.conf");
     files.create_parents(&file)?;
-    Ok(files.write(&file, format!("[Unit]\nRequiresMountsFor=\"{dir}\"\n").as_bytes(), Access::Config)?)
+    Ok(files.write(
+        &file,
+        format!("[Unit]\nRequiresMountsFor=\"{dir}\"\n").as_bytes(),
+        Access::Config(Kind::Storage),
+    )?)
 }
 
 /// Whether this command has made sure that the daemons run.
@@ -45,24 +45,25 @@ pub(super) async fn start(
     outcome: &mut Outcome,
 ) -> anyhow::Result<Started> {
     if !is_systemd_running(paths) {
-        let user = if files.service_user().is_some() { "runuser -u hayloft -- " } else { "" };
         let command = |kind: &Kind| {
+            let user =
+                files.users.of(*kind).map(|user| format!("runuser -u {} -- ", user.name)).unwrap_or_default();
             format!("{user}hayloft {} --config {}", kind.name(), shell_arg(&paths.config(*kind)))
         };
         outcome.start_commands = daemons.iter().map(command).collect();
         return Ok(Started::LeftToUser);
     }
+    let units: Vec<String> = daemons.iter().map(|kind| paths.unit(*kind)).collect();
     if no_start {
-        let units: Vec<String> = daemons.iter().copied().map(unit).collect();
         outcome.start_commands = vec![format!("systemctl enable --now {}", units.join(" "))];
         return Ok(Started::LeftToUser);
     }
-    for kind in daemons {
+    for unit in &units {
         for (check, action, done) in [("is-enabled", "enable", "enabled"), ("is-active", "start", "started")]
         {
-            if !query(check, *kind).await? {
-                execute(action, *kind).await?;
-                outcome.changes.push(format!("{done} {}", unit(*kind)));
+            if !query(check, unit).await? {
+                execute(action, unit).await?;
+                outcome.changes.push(format!("{done} {unit}"));
             }
         }
     }
@@ -73,7 +74,7 @@ pub(super) async fn start(
 pub(super) fn describe(daemons: &[Kind], outcome: &mut Outcome) {
     let commands = outcome.start_commands.clone();
     if commands.is_empty() {
-        let units: Vec<String> = daemons.iter().copied().map(unit).collect();
+        let units: Vec<String> = daemons.iter().map(|kind| outcome.instance.unit(kind.name())).collect();
         outcome.add_line(format!("Running, and enabled at boot: {}.", units.join(", ")));
     } else {
         outcome
@@ -83,11 +84,12 @@ pub(super) fn describe(daemons: &[Kind], outcome: &mut Outcome) {
 
 /// Restarts a daemon if systemd runs it.
 pub(super) async fn restart(paths: &Paths, kind: Kind, outcome: &mut Outcome) -> anyhow::Result<Started> {
-    if !is_systemd_running(paths) || !query("is-active", kind).await? {
+    let unit = paths.unit(kind);
+    if !is_systemd_running(paths) || !query("is-active", &unit).await? {
         return Ok(Started::LeftToUser);
     }
-    execute("restart", kind).await?;
-    outcome.changes.push(format!("restarted {}", unit(kind)));
+    execute("restart", &unit).await?;
+    outcome.changes.push(format!("restarted {unit}"));
     Ok(Started::Yes)
 }
 
@@ -98,13 +100,12 @@ async fn systemctl(arguments: &[&str]) -> anyhow::Result<Output> {
     )
 }
 
-async fn query(check: &str, kind: Kind) -> anyhow::Result<bool> {
-    Ok(systemctl(&[check, "--quiet", &unit(kind)]).await?.status.success())
+async fn query(check: &str, unit: &str) -> anyhow::Result<bool> {
+    Ok(systemctl(&[check, "--quiet", unit]).await?.status.success())
 }
 
-async fn execute(action: &str, kind: Kind) -> anyhow::Result<()> {
-    let unit = unit(kind);
-    let output = systemctl(&[action, &unit]).await?;
+async fn execute(action: &str, unit: &str) -> anyhow::Result<()> {
+    let output = systemctl(&[action, unit]).await?;
     anyhow::ensure!(
         output.status.success(),
         "the files are written, but `systemctl {action} {unit}` failed: {}\nCheck that the unit is installed, and its log with \

@@ -7,10 +7,10 @@ use super::join;
 use super::machine::Machine;
 use super::network::Address;
 use super::options::{InitOptions, JoinOptions, MachineOptions, RecoverOptions};
-use super::paths::Paths;
 use super::{disks, new_key, recover, redundant};
 use crate::client::Client;
 use crate::ctl::table::printable;
+use crate::instance::Instance;
 use crate::local;
 use hayloft_common::config::Secret;
 use hayloft_proto::roster::Token;
@@ -55,11 +55,12 @@ impl Settings {
             meta: None,
             no_start: true,
             prefix: dir,
+            instance: Instance::default(),
             bind,
             rpc_port,
-            s3_port,
-            admin_port,
-            metrics_port,
+            s3_port: Some(s3_port),
+            admin_port: Some(admin_port),
+            metrics_port: Some(metrics_port),
         }
     }
 
@@ -79,7 +80,7 @@ impl Settings {
     }
 
     fn machine(&self) -> anyhow::Result<Machine> {
-        Machine::read(Paths::new(&self.dir)?)
+        Machine::read(self.machine_options().paths()?)
     }
 
     pub(crate) fn installed(&self) -> anyhow::Result<Installed> {
@@ -131,7 +132,7 @@ impl Settings {
     }
 
     fn has_used_disks(&self) -> anyhow::Result<bool> {
-        let dirs = disks::data_dirs(&Paths::new(&self.dir)?, &self.machine_options())?;
+        let dirs = disks::data_dirs(&self.machine_options().paths()?, &self.machine_options())?;
         Ok(dirs.iter().any(|dir| dir.join(MARKER).exists()))
     }
 
@@ -190,6 +191,9 @@ impl Settings {
         }
         let outcome =
             join::run(&JoinOptions { token: Some(token), token_file: None, no_storage, machine }).await?;
+        if self.machine()?.has_pending_gateway() {
+            eprintln!("{}", join::PENDING_GATEWAY);
+        }
         if adopts {
             eprintln!(
                 "The node has adopted the blocks on its disks. If it replaces their former node, run this on a gateway's machine:"

@@ -5,13 +5,13 @@ import { h } from "../dom.js";
 import { copyable } from "../ui.js";
 
 /** @typedef {import("../dom.js").Child} Child */
-/** @typedef {(target: string, content: Child[]) => Child} Link makes the element for a link */
+/** @typedef {(target: string, content: Child[], title?: string) => Child} Link makes the element for a link */
 
 const INLINE = new RegExp(
   [
     /\\(?<escaped>[^\w\s])/,
     /(?<ticks>`+)(?<code>.+?)\k<ticks>(?!`)/,
-    /!?\[(?<label>(?:`[^`]*`|[^\]`])+)\]\((?<target>[^)\s]+)\)/,
+    /!?\[(?<label>(?:`[^`]*`|[^\]`])+)\]\((?<target>[^)\s]+)(?: "(?<title>[^"]*)")?\)/,
     /<(?<url>https?:[^>\s]+)>/,
     /\*\*(?<strong>.+?)\*\*/,
     /\*(?<emphasis>[^*\s][^*`]*)\*/,
@@ -45,12 +45,12 @@ function inline(text, link) {
   const parts = [];
   let end = 0;
   for (const match of text.matchAll(INLINE)) {
-    const { escaped, code, label, target = "", url, strong, emphasis = "" } = match.groups ?? {};
+    const { escaped, code, label, target = "", title, url, strong, emphasis = "" } = match.groups ?? {};
     parts.push(text.slice(end, match.index));
     end = match.index + match[0].length;
     if (escaped) parts.push(escaped);
     else if (code) parts.push(h("code", {}, code));
-    else if (label) parts.push(link(target, inline(label, link)));
+    else if (label) parts.push(link(target, inline(label, link), title));
     else if (url) parts.push(link(url, [url]));
     else parts.push(h(strong ? "strong" : "em", {}, inline(strong ?? emphasis, link)));
   }

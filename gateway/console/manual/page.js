@@ -20,11 +20,12 @@ function pageAt(url) {
  * @returns {import("./markdown.js").Link}
  */
 function linksFrom(base) {
-  return (target, content) => {
+  return (target, content, title) => {
     if (/^https?:/.test(target)) return h("a", { href: target, target: "_blank", rel: "noreferrer" }, content);
     const url = new URL(target, base);
     const page = pageAt(url);
-    if (!page) return h("span", { title: `In the source tree: ${target}` }, content);
+    const source = title ? `${title} in ${target}` : target;
+    if (!page) return h("span", { title: `In the source tree: ${source}` }, content);
     return h("a", { href: `#/manual/${page}${url.hash.replace("#", "?section=")}` }, content);
   };
 }

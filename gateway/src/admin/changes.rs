@@ -418,6 +418,8 @@ impl Admin {
                 let force = text_if(&body["force"], ", with force");
                 format!("removed {}{force}{}", self.removal_label(&text(&body["name"])), signed())
             }
+            E::ConfirmReview if body["all"] == true => "confirmed all items of the review".to_owned(),
+            E::ConfirmReview => format!("confirmed items of the review{}", details([text(&body["items"])])),
             E::RevertClusterLayout => "discarded the staged layout changes".to_owned(),
             E::ApplyClusterLayout => format!("applied layout version {}", body["version"]),
             E::ClusterLayoutSkipDeadNodes => {

@@ -6,7 +6,7 @@ use hayloft_common::capability::Capability;
 use hayloft_common::id::NodeId;
 use hayloft_common::layout::{ActiveLayout, Role};
 use hayloft_proto::admin::{ClusterStatus, Disk, DiskSpace, ForgetClusterNode, Node, NodeRole, NodeState};
-use hayloft_proto::message::membership::{DiskStatus, NodeStatus, ReadStatus};
+use hayloft_proto::message::membership::{DiskStatus, NodeReport, NodeStatus, ReadStatus};
 use std::time::Duration;
 
 /// The timeout of a node's status request.
@@ -26,11 +26,15 @@ impl Admin {
         let (routes, mut next_steps) = (bridged_routes(&facts), next_steps(&facts));
         if next_steps.is_empty() {
             next_steps.extend(suggest_witness(&facts));
+            next_steps.extend(self.signature_step());
         }
+        next_steps.extend(self.pending_gateway_steps());
+        next_steps.extend(self.review_step().await);
         let Facts { layout, staged, nodes, .. } = facts;
         let staged_role = |id: NodeId| staged.roles().find(|(node, _)| *node == id)?.1.map(node_role);
         let to_api = |(id, node): (NodeId, NodeFacts)| Node {
             used_bytes: node.current().and_then(|report| report.used_bytes),
+            data_partition: node.current().map(offered_space),
             machine: node.machine.clone(),
             bridge_only: node.bridge_only,
             removed: node.removed,
@@ -88,10 +92,6 @@ impl Admin {
         let cluster = self.membership.cluster();
         let info = self.membership.peers().into_iter().find(|info| info.id == id);
         let last_received = cluster.pool().peer_stats(id).last_received;
-        let disks = status.as_ref().map(|s| DiskSpace {
-            available: s.disks.iter().filter(|d| d.healthy).map(|d| d.available).sum(),
-            total: s.disks.iter().map(|d| d.total).sum(),
-        });
         Node {
             id,
             is_up: status.is_some(),
@@ -105,7 +105,7 @@ impl Admin {
                 _ => None,
             },
             role: layout.current.roles.get(&id).map(node_role),
-            data_partition: disks,
+            data_partition: status.as_ref().map(disk_space),
             used_bytes: None,
             machine: None,
             bridge_only: false,
@@ -117,6 +117,20 @@ impl Admin {
             metadata_partition: status.map(|s| DiskSpace { available: s.metadata.0, total: s.metadata.1 }),
         }
     }
+}
+
+fn disk_space(status: &NodeStatus) -> DiskSpace {
+    DiskSpace {
+        available: status.disks.iter().filter(|d| d.healthy).map(|d| d.available).sum(),
+        total: status.disks.iter().map(|d| d.total).sum(),
+    }
+}
+
+/// The space of a node's disks, within its host's limit.
+fn offered_space(report: &NodeReport) -> DiskSpace {
+    let DiskSpace { available, total } = disk_space(&report.status);
+    let limit = report.hosting.and_then(|hosting| hosting.limit_bytes).unwrap_or(total);
+    DiskSpace { available: available.min(report.allowed_bytes()), total: total.min(limit) }
 }
 
 fn disk_to_api(disk: &DiskStatus) -> Disk {

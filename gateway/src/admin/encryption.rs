@@ -5,7 +5,7 @@ use super::{Admin, AdminError, AdminResult, Call};
 use hayloft_common::capability::{Capability, Requirement, UpgradeRequired};
 use hayloft_common::crypt::KeyState;
 use hayloft_proto::admin::{EncryptionInfo, NextStep};
-use hayloft_proto::roster::{Invitation, InvitationState, Roster};
+use hayloft_proto::roster::{Invitation, InvitationState, MemberRole, Roster};
 
 /// Includes expired invitations, because only the registrar enforces the expiry.
 fn unused_gateway_invitations(roster: &Roster) -> impl Iterator<Item = &Invitation> {
@@ -79,6 +79,13 @@ impl Admin {
             ));
         }
         let roster = self.trust().roster();
+        let members = roster
+            .iter()
+            .filter(|roster| roster.key_state().is_encrypted())
+            .flat_map(|roster| roster.members());
+        let pending = members
+            .filter(|member| member.role == MemberRole::PendingGateway)
+            .map(|member| member.name.clone());
         Ok(EncryptionInfo {
             status: encryption_status(&facts),
             rejections: rejected_rows(&facts),
@@ -90,7 +97,7 @@ impl Admin {
             },
             skipped: facts.encryption.progress.skipped.count,
             skipped_examples: facts.encryption.progress.skipped.examples,
-            gateways_without_key: facts.encryption.gateways_without_key,
+            gateways_without_key: facts.encryption.gateways_without_key.into_iter().chain(pending).collect(),
             removed_gateways_with_key: facts.encryption.removed_gateways_with_key,
         })
     }
@@ -149,6 +156,7 @@ mod tests {
             registrar: NodeId([9; 32]),
             expires_ms: 1,
             keys,
+            signed_nodes: None,
         })
     }
 

@@ -10,6 +10,7 @@ mod encryption;
 mod facts;
 mod feeds;
 mod gauges;
+mod hosts;
 mod links;
 #[cfg(test)]
 mod machine_tests;
@@ -42,12 +43,13 @@ pub(super) use {
     encryption::{encryption_notes, encryption_state, encryption_status, rejected_rows},
     facts::is_plain_name,
     feeds::{feed_problems, unrecovered},
+    hosts::{has_leave_request, leave_requests},
     links::zone_links,
     next_steps::next_steps,
     problems::Problem,
     recovery::{has_recovery_warning, recovery_warnings},
     registrar::{AddressScope, choose_registrar},
-    removal::{removal_ends_majority, removal_risks},
+    removal::{leaves_quorum, removal_ends_majority, removal_risks},
     routes::{bridged_routes, has_open_port},
     spool::{nearly_full_spool, suggest_witness},
     survey::{all_feeds, bucket_feed},

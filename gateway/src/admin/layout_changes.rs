@@ -1,9 +1,9 @@
 //! Layout operations for operators: stage changes, compute the result, apply it, and skip dead nodes (`common/docs/design.md`, "Layout").
 //!
 //! The computation and the valid transitions are in `common::layout`; consensus among the storage nodes is in
-//! `proto::membership::layout_consensus`. An applied layout is introduced, or queued behind the change in progress, and the storage nodes
-//! continue from there. If several callers apply the same version, at most one succeeds, whatever they computed. Losing an epoch to a storage
-//! node that only advances the change is not a conflict: the operation is retried on top of it.
+//! `proto::membership::layout_consensus`. An applied layout is introduced, or queued behind the change in progress, and the "layout" workers
+//! continue from there. If several callers apply the same version, at most one succeeds, whatever they computed. Losing an epoch to a
+//! worker that only advances the change is not a conflict: the operation is retried on top of it.
 
 use hayloft_common::capability::{Capability, OldMember, Release, UpgradeRequired, list_members};
 use hayloft_common::config::size::human_size;
@@ -130,13 +130,22 @@ impl LayoutManager {
         self.membership.cluster()
     }
 
+    /// See [`Agreement::endorse`]. After a failure, the "layout" job retries and reports it.
+    pub async fn endorse(&self) {
+        if let Err(error) = self.agreement.endorse().await {
+            tracing::warn!(%error, "the layout is not signed yet");
+        }
+    }
+
     /// Fetches the active layout and the staged changes from the storage nodes.
     pub async fn current(&self) -> Result<(Arc<ActiveLayout>, StagedChanges), ApplyError> {
         if !self.membership.round().await {
             let detail = "no storage node is reachable; check `storage_peers` and the network".into();
             return Err(ApplyError::Unreachable { detail });
         }
-        Ok((self.cluster().layout(), self.membership.staged()))
+        let (layout, mut staged) = (self.cluster().layout(), self.membership.staged());
+        staged.withdraw_offers(layout.newest());
+        Ok((layout, staged))
     }
 
     /// Stages changes on top of those that are staged; `edit` gets a stamp above all of them.
@@ -157,20 +166,24 @@ impl LayoutManager {
 
     /// Sends the staged changes to all storage nodes. At least one must accept them.
     async fn send_staged(&self, staged: &StagedChanges) -> Result<(), ApplyError> {
-        let message = StageChanges { staged: staged.clone() };
+        let message = StageChanges { staged: self.cluster().pool().trust().sign_staged(staged.clone()) };
         let nodes = self.membership.peers().into_iter().map(|peer| peer.id).collect();
         let mut is_accepted = false;
         let mut errors = Vec::new();
         for (node, result) in self.call_all(nodes, &message).await {
             match result {
                 Ok(merged) => {
-                    is_accepted = true;
+                    is_accepted |= !self.cluster().pool().trust().is_bridge(node);
                     self.membership.merge_staged(&merged);
                 }
                 Err(error) => errors.push(format!("{}: {error}", node.short())),
             }
         }
-        if is_accepted { Ok(()) } else { Err(ApplyError::Unreachable { detail: errors.join("; ") }) }
+        if !is_accepted {
+            return Err(ApplyError::Unreachable { detail: errors.join("; ") });
+        }
+        self.membership.merge_staged(&message.staged);
+        Ok(())
     }
 
     async fn call_all<M: Message>(

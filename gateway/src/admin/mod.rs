@@ -199,7 +199,9 @@ impl From<ApplyError> for AdminError {
             | E::Agree(AgreeError::Conflict { .. } | AgreeError::Contended) => {
                 (StatusCode::CONFLICT, "LayoutConflict")
             }
-            E::Unreachable { .. } | E::Interrupted(_) | E::Agree(AgreeError::Unreachable { .. }) => {
+            E::Unreachable { .. }
+            | E::Interrupted(_)
+            | E::Agree(AgreeError::Unreachable { .. } | AgreeError::Unsigned) => {
                 (StatusCode::SERVICE_UNAVAILABLE, "ServiceUnavailable")
             }
             E::Upgrade(_) | E::UnknownRelease { .. } | E::PartitionsNeedUpgrade { .. } => {
@@ -319,6 +321,7 @@ impl Admin {
             let text = format!("{path} takes {}, not {}", endpoint.method(), request.method());
             return Err(AdminError::new(StatusCode::METHOD_NOT_ALLOWED, "MethodNotAllowed", text));
         }
+        self.check_token_review(&holder, endpoint).await?;
         let query = Query::parse(request.uri().query().unwrap_or_default())
             .map_err(|_| AdminError::bad("the query string is malformed"))?;
         let omits_extensions = strict::omits_extensions(request.headers(), &query);
@@ -349,6 +352,8 @@ impl Admin {
             Endpoint::ImportRoster => json(&self.import_roster(&call.holder, call.json()?).await?),
             Endpoint::CreateInvitation => json(&self.create_invitation(&call.holder, call.json()?).await?),
             Endpoint::RemoveMachine => json(&self.remove_machine(&call.holder, call.json()?).await?),
+            Endpoint::GetReview => json(&self.review_info(&call.holder).await?),
+            Endpoint::ConfirmReview => json(&self.confirm_review(&call.holder, call.json()?).await?),
             Endpoint::GetEncryption => json(&self.encryption_info(call).await?),
             Endpoint::GetNodeInfo => json(&self.node_info(call).await?),
             Endpoint::GetNodeStatistics => json(&self.node_statistics(call).await?),

@@ -5,6 +5,7 @@ use super::search::find_one;
 use super::state::Holder;
 use super::{Admin, AdminError, AdminResult, Call};
 use crate::data::TokenChange;
+use crate::data::control::confirmations::Item;
 use crate::http::date;
 use hayloft_common::schema::AdminTokenRow;
 use hayloft_proto::admin::{AdminToken, AdminTokenSettings, Endpoint};
@@ -51,8 +52,11 @@ impl Admin {
         if self.access.load().admin_token.as_ref().is_some_and(|token| token.matches(bearer_token)) {
             return Ok(Holder::Master);
         }
-        let row = self.gateway.control.find_admin_token(bearer_token).await?;
-        row.map(Holder::Token).ok_or_else(wrong)
+        let row = self.gateway.control.find_admin_token(bearer_token).await?.ok_or_else(wrong)?;
+        if self.gateway.control.is_paused_for_clients(|| Item::Token(row.id.clone())).await? {
+            return Err(AdminError::unconfirmed_token());
+        }
+        Ok(Holder::Token(row))
     }
 
     fn token_to_api(&self, row: &AdminTokenRow) -> AdminToken {

@@ -14,6 +14,7 @@ use crate::api::s3::headers::REDIRECT;
 use crate::api::s3::op::read_response;
 use crate::api::s3::operation::GET_OBJECT;
 use crate::api::s3::{S3Response, conceal};
+use crate::data::control::confirmations::Item;
 use crate::data::{DomainError, Gateway, OpenObject};
 use crate::http::body::{RequestBody, ResponseBody};
 use crate::http::observe::Endpoint;
@@ -90,6 +91,10 @@ impl Web {
             let text = "The specified bucket does not have a website configuration";
             S3Error::new(Code::NoSuchWebsiteConfiguration, text).with("BucketName", bucket)
         })?;
+        // Redirects need no authorization, so they are stopped here.
+        if self.gateway.control.is_paused_for_clients(|| Item::Access(access.bucket.id())).await? {
+            return Err(S3Error::new(Code::AccessDenied, "The operator has paused this website."));
+        }
         let requester =
             Requester::new(Caller::anonymous(), &parts.headers, info, self.env.wall_millis() / 1000);
         Ok(WebRequest { gateway: &self.gateway, parts, info, host, bucket, site, requester })

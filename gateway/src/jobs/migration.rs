@@ -3,6 +3,7 @@
 //! Gateways with a recent heartbeat divide the keys by hash. There is no checkpoint: each round lists the origin again and fetches what is
 //! missing. A bucket is filled when every gateway's last round found nothing to do under the same key assignment.
 
+use crate::data::control::confirmations::Item;
 use crate::data::overlay::history::{History, histories, is_complete, sole_version};
 use crate::data::overlay::local::versions_of;
 use crate::data::overlay::remote::{Tokens, unexpected};
@@ -148,7 +149,7 @@ impl Migration {
         let Some(origin) = gateway.overlay.origin_in(&settings)? else {
             return origin::clean_up(gateway, &bucket).await.map(|()| Work::Done);
         };
-        if origin.is_filled {
+        if origin.is_filled || gateway.control.awaits_review(Item::Origin(id)).await? {
             return Ok(Work::Done);
         }
         if let Some(backoff) = backoff.as_ref().filter(|backoff| env.now() < backoff.until) {
@@ -261,12 +262,13 @@ impl Round<'_> {
         }
     }
 
-    /// Saves this gateway's progress, and returns that of all live gateways. `None`: the origin or the versioning has changed.
+    /// Saves this gateway's progress, and returns that of all live gateways. `None`: the origin is paused, or it or the versioning has changed.
     async fn heartbeat(&self) -> DomainResult<Option<BTreeMap<u16, Progress>>> {
         let current = async || {
             let settings = self.gateway.control.read_settings(self.bucket.id()).await?;
             let is_same = settings.get::<setting::Origin>()?.as_ref() == Some(&self.setting)
-                && (settings.versioning_mode()? == VersioningMode::Enabled) == self.is_versioned;
+                && (settings.versioning_mode()? == VersioningMode::Enabled) == self.is_versioned
+                && !self.gateway.control.awaits_review(Item::Origin(self.bucket.id())).await?;
             Ok::<_, DomainError>(is_same.then_some(settings))
         };
         if current().await?.is_none() {

@@ -4,6 +4,7 @@
 mod buckets;
 pub mod delivery;
 pub mod event_log;
+pub mod layout;
 pub(crate) mod lease;
 pub mod lifecycle;
 pub mod migration;

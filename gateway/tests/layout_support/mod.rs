@@ -103,6 +103,7 @@ impl Node {
             hostname: format!("home{number}"),
             program: version.into(),
             incarnation: 1,
+            signature: None,
         };
         let membership = Membership::new(cluster.clone(), Some(info), peers, StagedChanges::default());
         let (peer, server) = (Peer { id: Some(id), addr }, Mutex::new(None));

@@ -93,7 +93,24 @@ rented() {
     unpack_on "$1"
 }
 
-open_port() { on "$1-router" nft add rule ip router ports iifname wan tcp dport 3901 dnat to $LAN.2; }
+# instance_users NAME...: gives the three homes their own /etc. With REAL_USERS, Hayloft creates the users of these instances there.
+# Otherwise they are other names for root.
+instance_users() {
+    local name
+    for name; do
+        [ "$REAL_USERS" ] || printf '%s:x:0:0::/:/bin/false\n' "hayloft-$name" "hayloft-$name-gateway" >>/etc/passwd
+    done
+    for name in lyon nantes; do
+        on $name sh -ec "mkdir /run/etc-$name; cd /etc; cp -R alternatives group hayloft hosts ld.so.cache nsswitch.conf passwd /run/etc-$name"
+        on $name mount --bind "/run/etc-$name" /etc
+    done
+    # Other users may be unable to enter the directory of the build.
+    install -m 755 "$(command -v hayloft)" /run/bin/hayloft
+    for name in storage gateway; do ln -s hayloft /run/bin/hayloft-$name; done
+}
+
+# open_port HOME [PORT]
+open_port() { on "$1-router" nft add rule ip router ports iifname wan tcp dport "${2:-3901}" dnat to $LAN.2; }
 close_port() { on "$1-router" nft flush chain ip router ports; }
 
 # Like a router that restarts: neither end of a connection is told.

@@ -19,7 +19,14 @@ def obstacle() -> str | None:
     return f"the sandbox needs user namespaces: {probe.stderr}" if probe.returncode else None
 
 
-def run(script: str, programs: pathlib.Path, scratch: pathlib.Path, seconds: int = 300) -> subprocess.CompletedProcess[str]:
+def can_create_users() -> bool:
+    has_all_ids = int(pathlib.Path("/proc/self/uid_map").read_text().split()[2]) >= 1000
+    return os.geteuid() == 0 and has_all_ids and shutil.which("systemd-sysusers") is not None
+
+
+def run(
+    script: str, programs: pathlib.Path, scratch: pathlib.Path, seconds: int = 300, *, real_users: bool = False
+) -> subprocess.CompletedProcess[str]:
     """`programs` is the directory of Hayloft's programs. The result's `stdout` includes the errors."""
     tools = [path for tool in TOOLS if (path := shutil.which(tool))]
     directories = [str(programs.resolve()), "/usr/bin", "/bin", "/usr/sbin", "/sbin", *map(os.path.dirname, tools)]
@@ -28,6 +35,7 @@ def run(script: str, programs: pathlib.Path, scratch: pathlib.Path, seconds: int
         "HOME": "/root",
         "PYTHON": sys.executable,
         "REPOSITORY": str(ROOT),
+        "REAL_USERS": "yes" if real_users else "",
         "AWS_EC2_METADATA_DISABLED": "true",
         "AWS_LC_SYS_NO_JITTER_ENTROPY": "1",
     }

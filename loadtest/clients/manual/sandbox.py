@@ -15,20 +15,22 @@ import struct
 import subprocess
 import sys
 
-UNSHARE = ["unshare", "--user", "--map-root-user", "--mount", "--net", "--uts", "--ipc", "--pid", "--fork", "--kill-child"]
+NAMESPACES = ["--mount", "--net", "--uts", "--ipc", "--pid", "--fork", "--kill-child"]
+UNSHARE = ["unshare", "--user", "--map-root-user", *NAMESPACES]
 SYSTEM = ["/usr", "/bin", "/sbin", "/lib", "/lib64", "/sys", "/etc/alternatives", "/etc/ld.so.cache", "/etc/ssl"]
 DEVICES = ["/dev/null", "/dev/tty", "/dev/urandom", "/dev/zero"]
 DIRECTORIES = ["dev/pts", "etc/hayloft", "mnt", "proc", "root", "run", "tmp", "var/lib", "var/log"]
 FILES = {
-    # A user namespace maps one user, so `hayloft` is another name for root. File permissions are therefore not tested.
-    "etc/passwd": "root:x:0:0::/root:/bin/bash\nhayloft:x:0:0::/var/lib/hayloft:/bin/false\n",
-    "etc/group": "root:x:0:\nhayloft:x:0:\n",
+    # Only root can map several users, so these are other names for root. `instance_users` in homes.sh has real ones.
+    "etc/passwd": "root:x:0:0::/root:/bin/bash\nhayloft:x:0:0::/:/bin/false\nhayloft-gateway:x:0:0::/:/bin/false\n",
+    "etc/group": "root:x:0:\nhayloft:x:0:\nhayloft-gateway:x:0:\n",
     "etc/hosts": "127.0.0.1 localhost paris paris.example.org s3.example.org\n",
     "etc/nsswitch.conf": "passwd: files\ngroup: files\nhosts: files\n",
 }
 
 SYS_MOUNT_SETATTR, AT_FDCWD, AT_RECURSIVE, MOUNT_ATTR_RDONLY = 442, -100, 0x8000, 1
 SIOCSIFFLAGS, IFF_UP = 0x8914, 1
+CLONE_NEWUSER = 0x10000000
 
 
 def mount(*arguments: str | pathlib.Path) -> None:
@@ -74,9 +76,24 @@ def enter(root: pathlib.Path, shared: list[str]) -> None:
     os.chdir("/root")
 
 
+def unshare_with_system_users() -> None:
+    """Enters a user namespace with the IDs below 1000. Only a process outside it may map them, so a child does."""
+    script = "read -r go && echo 0 0 1000 >/proc/$PPID/uid_map && echo 0 0 1000 >/proc/$PPID/gid_map"
+    mapper = subprocess.Popen(["sh", "-c", script], stdin=subprocess.PIPE)
+    if ctypes.CDLL(None, use_errno=True).unshare(CLONE_NEWUSER):
+        raise OSError(ctypes.get_errno(), "cannot create a user namespace")
+    mapper.communicate(b"\n")
+    if mapper.returncode:
+        sys.exit("cannot map the system's users into the sandbox")
+
+
 def main() -> None:
     if sys.argv[1] != "--inside":
-        os.execvp("unshare", [*UNSHARE, sys.executable, __file__, "--inside", *sys.argv[1:]])
+        command = UNSHARE
+        if os.environ.get("REAL_USERS"):
+            unshare_with_system_users()
+            command = ["unshare", *NAMESPACES]
+        os.execvp("unshare", [*command, sys.executable, __file__, "--inside", *sys.argv[1:]])
     if os.getpid() != 1:
         sys.exit("--inside is only for the first process of new namespaces")
     root, script, *shared = sys.argv[2:]

@@ -2,6 +2,7 @@
 
 import os
 import pathlib
+import pwd
 import re
 import signal
 import socket
@@ -27,10 +28,16 @@ def running(unit: str) -> int | None:
 def start(unit: str) -> None:
     if running(unit):
         return
-    (command,) = re.findall(r"(?m)^ExecStart=(.*)$", (UNITS / f"{unit}.service").read_text())
+    name, at, instance = unit.partition("@")
+    text = (UNITS / f"{name}{at}.service").read_text().replace("%i", instance)
+    service = dict(re.findall(r"(?m)^(\w+)=(.*)$", text))
+    command = service["ExecStart"]
+    if pwd.getpwnam(service["User"]).pw_uid != 0:
+        command = f"setpriv --reuid={service['User']} --regid={service['Group']} --init-groups {command}"
     address = f"/run/{unit}.{os.getpid()}.notify"
     with socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as notices, open(f"/var/log/{PREFIX}{unit}.log", "ab") as log:
         notices.bind(address)
+        pathlib.Path(address).chmod(0o777)
         notices.settimeout(0.1)
         # Like a service, the daemon does not inherit the variables of the operator's shell.
         environment = {name: os.environ[name] for name in ("PATH", "AWS_LC_SYS_NO_JITTER_ENTROPY")}

@@ -1,6 +1,7 @@
 """The sandbox's operator: `terminal.py COMMAND_LINE` runs it on a terminal, answers its prompts and takes notes.
 
 The notes are files in $NOTES: the last `token` and `recovery-key` that were printed, and the last command's `output`.
+The first two are also kept for each machine, as in `recovery-key.paris`.
 """
 
 import os
@@ -46,6 +47,7 @@ def main(command: str) -> int:
         for name, pattern in NOTEWORTHY.items():
             if found := re.search(pattern, output):
                 (NOTES / name).write_text(found[0])
+                (NOTES / f"{name}.{os.uname().nodename}").write_text(found[0])
         if reply := answer(output.rpartition("\n")[2]):
             os.write(terminal, f"{reply}\n".encode())
     (NOTES / "output").write_text(output)

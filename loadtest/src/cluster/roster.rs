@@ -22,6 +22,7 @@ impl Enrolment {
     pub fn new(env: &Env) -> Result<Self> {
         let key = RecoveryKey::new(env.random_bytes());
         let roster = Roster::new(key.authority()).signed(&Statement::RetireSecret, &key.root_key())?;
+        let roster = roster.signed(&roster.signature_requirement(), &key.root_key())?;
         Ok(Self { env: env.clone(), roster: roster.with_new_key(&key, 1, &*env.entropy)?, key })
     }
 
@@ -46,6 +47,7 @@ impl Enrolment {
 
     /// Writes the roster file of a daemon that is not running.
     pub fn save(&self, roster_file: &Path) -> Result<()> {
-        Ok(SavedRoster { roster: self.roster.clone(), addresses: Addresses::new() }.save(roster_file)?)
+        Ok(SavedRoster { roster: self.roster.clone(), addresses: Addresses::new(), epoch: 0 }
+            .save(roster_file)?)
     }
 }

@@ -19,7 +19,7 @@ use std::time::Duration;
 const SLOW_SEED: Duration = Duration::from_mins(5);
 
 /// The prefixes of the counts that are not the workloads' requests. They show whether the runs have exercised a feature at all.
-const EVENTS: [&str; 5] = ["shares: ", "points: ", "accident: ", "operator: ", "archive: "];
+const EVENTS: [&str; 6] = ["lie: ", "shares: ", "points: ", "accident: ", "operator: ", "archive: "];
 
 fn is_event(name: &str) -> bool {
     EVENTS.iter().any(|prefix| name.starts_with(prefix))

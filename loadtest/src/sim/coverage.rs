@@ -1,6 +1,6 @@
 //! The common draw of features, and which pairs of them a set of runs has covered.
 
-use super::knobs::{Knobs, rng};
+use super::knobs::{Knobs, Signatures, rng};
 use super::options::{Options, Redundancy, Workload, name_of};
 use rand::RngExt as _;
 use std::collections::BTreeSet;
@@ -51,6 +51,9 @@ fn pairs(options: &Options) -> BTreeSet<Pair> {
         ("monotonic reads", knobs.monotonic),
         ("index shards", knobs.domain.index_shards > 1),
         ("layout changes", knobs.layout_every.is_some()),
+        ("signatures from the start", knobs.members.signatures == Signatures::FromStart),
+        ("switch to signatures", knobs.members.signatures == Signatures::Later),
+        ("lying bridge", knobs.members.liars.len() > 1),
         ("nat", !knobs.nat.closed.is_empty()),
         ("thin links", knobs.thin.is_some()),
         ("feed", knobs.feed.is_some()),

@@ -4,11 +4,12 @@
 //! It checks: an acknowledged write is seen by every later read until it is overwritten, also when everything has
 //! crashed; bytes are right; listings are the set of objects; conditional and plain writes of one object have one order
 //! that explains all answers; what is kept of versions stays until it is deleted; nodes start again after every crash; and once all is
-//! healed the cluster answers. It also checks joining, removal and roles (`members`), and secrecy, key changes and
+//! healed the cluster answers. It also checks joining, removal and roles (`members`), false gossip and layouts (`lies`), secrecy, key changes and
 //! forgeries (`encryption`), the change feed with its consumers (`feed`), erasure coding and witnesses (`shares`), and recovery points (`points`).
 //! Requests enter at the gateways' domain layer: HTTP and signatures are not simulated.
 //!
-//! From below: `options failure scan net seams secure log knobs forge time_bounds` ← `world` ← `faults liveness inspect admin` ← `clients feed::journal` ← `members` ←
+//! From below: `options failure scan net seams secure log knobs intercept forge lies time_bounds` ← `world` ← `faults liveness inspect admin` ←
+//! `clients feed::journal` ← `members` ←
 //! `operator commands archive k2v` ← `workload transfers contend keep settle health encryption feed` ← `shares` ←
 //! `accidents points` ← `run` ← `meta scale` ← `command`.
 
@@ -32,11 +33,13 @@ mod health;
 #[cfg(test)]
 mod idle;
 mod inspect;
+mod intercept;
 mod k2v;
 mod keep;
 mod knobs;
 #[cfg(test)]
 mod late_calls;
+mod lies;
 mod liveness;
 mod log;
 #[cfg(test)]

@@ -280,7 +280,7 @@ pub(super) async fn run(world: World, ledger: Ledger, until: Duration) {
                 let (changes, rivals) = ([change], [rival]);
                 let both =
                     futures::future::join(apply(&world, &at, &changes), apply(&world, &other, &rivals));
-                let (one, two) = both.await;
+                let (one, two) = Box::pin(both).await;
                 tell(&world, one);
                 tell(&world, two);
             }

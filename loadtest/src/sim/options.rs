@@ -110,6 +110,14 @@ pub enum Bug {
     FullDiskDropsPoints,
     /// A node that was restored from its metadata mirror serves without catching up.
     RestoredNodeTrusted,
+    /// Members adopt layouts without checking their signatures.
+    LayoutUnsigned,
+    /// A restarted gateway adopts any signed layout, however old.
+    LayoutReplayed,
+    /// Members accept a node's addresses and progress without that node's signature.
+    HearsayBelieved,
+    /// Members merge staged changes without checking their signatures.
+    StagedUnsigned,
 }
 
 /// What clients do.
@@ -216,6 +224,8 @@ pub(super) enum Needs {
     Shares,
     LargeCluster,
     Points,
+    /// A node lies about membership in a cluster that requires signatures.
+    Lies,
 }
 
 impl Bug {
@@ -278,6 +288,10 @@ impl Bug {
             Self::PointAgesByWallClock => (&[PlantedBug::PointAgesByWallClock], Objects, Needs::Points),
             Self::FullDiskDropsPoints => (&[PlantedBug::FullDiskDropsPoints], Objects, Needs::Points),
             Self::RestoredNodeTrusted => (&[PlantedBug::RestoredNodeTrusted], Objects, Needs::Points),
+            Self::LayoutUnsigned => (&[PlantedBug::LayoutUnsigned], Objects, Needs::Lies),
+            Self::LayoutReplayed => (&[PlantedBug::LayoutReplayed], Objects, Needs::Lies),
+            Self::HearsayBelieved => (&[PlantedBug::HearsayBelieved], Objects, Needs::Lies),
+            Self::StagedUnsigned => (&[PlantedBug::StagedUnsigned], Objects, Needs::Lies),
             Self::NoFsync | Self::Dangerous => (&[], Objects, Needs::Nothing),
             Self::WrittenTwice => (&[], Objects, Needs::K2v),
         }

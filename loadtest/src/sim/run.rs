@@ -6,6 +6,7 @@ use super::contend::Contest;
 use super::faults::ledger::Ledger;
 use super::feed::Consumers;
 use super::knobs::{Knobs, ShareKnobs};
+use super::lies::Lying;
 use super::log::{FAULT, Log};
 use super::options::{Dishonesty, Needs, Options, Redundancy};
 use super::report::Report;
@@ -106,6 +107,7 @@ async fn with_copies(site: &Site, contest: &Contest, options: &Options) {
         Ok((feed, archive)) => Box::pin(rounds(site, contest, options, feed, archive)).await,
         Err(error) => site.world.fault(format!("set-up failed: {error:#}")),
     }
+    site.counts.lock().extend(site.world.lies.finish());
     OptionFuture::from(points.as_ref().map(points::Monitor::at_rest)).await;
     members::check_roles(site).await;
     encryption::judge(site, crypt::ledger::finish());
@@ -212,6 +214,7 @@ async fn rounds(
         if options.has_points() {
             world.spawn_chore("recovery points", points::operate(site.clone(), until));
         }
+        members::start_lies(site, Lying::WithFaults, until);
         encryption::start_round(site, until);
         if let Some(feed) = &feed {
             feed.start_round(until);
@@ -244,6 +247,7 @@ async fn rounds(
         members::at_rest(site).await;
         answers(site).await;
         settle::settle(world, &ledger).await;
+        members::check_nodes_are_listed(world);
         encryption::before_reads(site, round == world.knobs.rounds).await;
         let rest = world.log.now();
         at_rest(site).await;

@@ -4,6 +4,7 @@
 
 use super::faults::ledger::Ledger;
 use super::inspect;
+use super::lies::Lying;
 use super::log::FAULT;
 use super::operator;
 use super::world::World;
@@ -22,7 +23,9 @@ const SHOWN: usize = 12;
 /// Waits until the cluster is at rest; what is still wrong when the time is over is a fault of the run.
 pub(super) async fn settle(world: &World, ledger: &Ledger) {
     let start = world.log.now();
-    if !operator::finish(world, LAYOUT_WITHIN).await {
+    let is_at_rest = operator::finish(world, LAYOUT_WITHIN).await;
+    world.lies.set_lying(Lying::Off);
+    if !is_at_rest {
         let state = inspect::cluster(world, false).await.err().map(|error| error.to_string());
         return world.fault(format!("the layout does not come to rest: {}", state.unwrap_or_default()));
     }

@@ -1,6 +1,7 @@
 //! JSON of GetClusterHealth and ForgetClusterNode.
 
 use super::{BucketFeed, EncryptionStatus, RecoverySummary};
+pub use crate::message::membership::HostingSummary;
 use hayloft_common::id::NodeId;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -214,6 +215,9 @@ pub struct NodeHealth {
     /// Absent if the node does not answer, or runs a release up to 0.3.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub recovery: Option<RecoverySummary>,
+    /// Present if the node answers, and its host has set a limit or wants to leave.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub hosting: Option<HostingSummary>,
 }
 
 /// A node's fragments, and the whole copies that it has yet to trim.

@@ -7,6 +7,7 @@
 mod access;
 mod bandwidth;
 mod encryption;
+mod error;
 mod event;
 mod feed;
 mod health;
@@ -16,6 +17,7 @@ pub mod openapi;
 mod operate;
 mod origin;
 mod overview;
+mod review;
 mod roster;
 mod statistics;
 mod storage_class;
@@ -26,6 +28,7 @@ mod website;
 pub use access::*;
 pub use bandwidth::*;
 pub use encryption::*;
+pub use error::*;
 pub use event::*;
 pub use feed::*;
 use hayloft_common::id::{BucketId, NodeId};
@@ -36,6 +39,7 @@ pub use object::*;
 pub use operate::*;
 pub use origin::*;
 pub use overview::*;
+pub use review::*;
 pub use roster::*;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -82,6 +86,8 @@ endpoints! {
     ImportRoster POST,
     CreateInvitation POST,
     RemoveMachine POST,
+    GetReview GET,
+    ConfirmReview POST,
     GetEncryption GET,
     GetClusterLayout GET,
     GetClusterLayoutHistory GET,
@@ -166,22 +172,6 @@ impl Endpoint {
     pub fn path(self) -> String {
         format!("/v2/{}", self.name())
     }
-}
-
-/// The body of every response with a status of 400 or more.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-pub struct ErrorBody {
-    /// For programs, such as `NoSuchBucket`.
-    pub code: String,
-    /// For people: what is wrong and what to do.
-    pub message: String,
-    /// The cluster's S3 region.
-    pub region: String,
-    /// The path of the request.
-    pub path: String,
-    /// *Extension*: where a refused bucket policy is wrong, such as `Statement[0].Action`.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub location: Option<String>,
 }
 
 // ---- Cluster ----

@@ -3,7 +3,7 @@
 //! The recovery key never reaches a gateway. A change that needs it is checked with `dryRun`, signed by the caller, and sent as
 //! an encoded roster.
 
-use super::EncryptionState;
+use super::{EncryptionState, ReviewInfo};
 use hayloft_common::id::{ClusterId, NodeId};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -18,6 +18,12 @@ pub struct RosterInfo {
     pub cluster_id: ClusterId,
     /// Whether `rpc_secret` is no longer accepted. Machines can be invited only then.
     pub secret_retired: bool,
+    /// Whether members accept only layouts that a gateway has signed. Absent if the gateway is too old to sign them.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub requires_signatures: Option<bool>,
+    /// Why signatures cannot be required yet.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub signature_obstacles: Vec<String>,
     /// The key of the gateway that answers.
     pub gateway_id: NodeId,
     /// In order of name. A removed machine is listed for as long as it has a role in the layout.
@@ -40,6 +46,9 @@ pub struct Machine {
     pub node: Option<NodeId>,
     /// The key of its gateway.
     pub gateway: Option<NodeId>,
+    /// No other gateway has confirmed the admission of its gateway, which therefore has no keys and no rights.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub pending: bool,
     /// Its node only bridges connections, and can have no role in the layout.
     pub bridge_only: bool,
     /// Its node is a witness in the layout, or is staged as one.
@@ -211,6 +220,12 @@ pub struct RemovedMachine {
     pub new_generation: Option<u16>,
     /// Empty in a dry run.
     pub delivery: RosterDelivery,
+    /// Too few nodes have confirmed: none at all, or a removed gateway can still form a quorum. Repeat the call when more are up.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_incomplete: bool,
+    /// For a machine with a gateway and a caller with the scope `*`: the response of GetReview, unless it cannot be read.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub review: Option<ReviewInfo>,
     /// The steps that complete the removal, in order.
     pub next_steps: Vec<NextStep>,
 }

@@ -79,6 +79,9 @@ pub struct TargetInfo {
     pub buckets: Vec<TargetBucket>,
     /// The buckets whose notification or replication configuration names it.
     pub used_by: Vec<TargetBucket>,
+    /// Nothing is sent to it until it is confirmed with ConfirmReview.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub paused: bool,
 }
 
 /// Request of CreateTarget and UpdateTarget, which take `?name=`. In an update, omitted fields stay unchanged.

@@ -8,13 +8,14 @@
 
 mod call_metrics;
 pub(crate) mod forced_layout;
+mod learn;
 pub mod releases;
 
 use crate::cluster::call_metrics::Calls;
 use crate::cluster::releases::Releases;
 use crate::error::{RemoteCode, RpcError};
 use crate::message::block::TRANSFERS;
-use crate::message::membership::{LearnLayout, SyncRoster};
+use crate::message::membership::{MergeRoster, SyncRoster};
 use crate::message::{self, Class, Message};
 use crate::roster::row_keys::{OpenedReply, Rejections, Sealer};
 use crate::transport::body::Body;
@@ -26,12 +27,11 @@ use arc_swap::ArcSwap;
 use async_trait::async_trait;
 use bytes::Bytes;
 use hayloft_common::capability::{Capability, OldMember, UpgradeRequired};
-use hayloft_common::codec;
 use hayloft_common::crypt::{KeyState, Keys, Rejection};
 use hayloft_common::env::Env;
 use hayloft_common::hash::Hash;
 use hayloft_common::id::NodeId;
-use hayloft_common::layout::{ActiveLayout, ConsistencyMode, is_forced_since, read_quorum, write_quorum};
+use hayloft_common::layout::{ActiveLayout, ConsistencyMode, read_quorum, write_quorum};
 use hayloft_common::planted::{PlantedBug, PlantedBugs};
 use hayloft_common::schema::TableId;
 use hayloft_common::sealing::{Opener, RejectedRow};
@@ -39,7 +39,7 @@ use hayloft_common::telemetry::metric::RpcMetrics;
 use hayloft_common::watch;
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::AtomicU64;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 use tracing::Instrument as _;
@@ -47,9 +47,6 @@ use tracing::Instrument as _;
 /// Receives the destination, the method and the head of a call.
 pub type CallHook = Box<dyn Fn(NodeId, u16, &[u8]) + Send + Sync>;
 
-/// The timeout of sending the layout to an outdated node, and the minimum interval between two such calls.
-const SEND_LAYOUT_DEADLINE: Duration = Duration::from_secs(5);
-const SEND_LAYOUT_INTERVAL: Duration = Duration::from_millis(500);
 /// The timeout of an exchange of rosters.
 const ROSTER_DEADLINE: Duration = Duration::from_secs(5);
 /// The bounds of the hedge delay: the wait for a slow replica before another one is called too.
@@ -112,6 +109,8 @@ pub struct Cluster {
     layouts_sent: Mutex<BTreeMap<NodeId, (u64, Duration)>>,
     /// The last forced epoch that was refused and logged.
     refused: AtomicU64,
+    /// Counts the layouts that were refused for their signature or age.
+    unverified: watch::Sender<u64>,
     releases: Releases,
     /// The current epoch.
     epochs: watch::Sender<u64>,
@@ -141,6 +140,7 @@ impl Cluster {
             suspects: Mutex::default(),
             layouts_sent: Mutex::default(),
             refused: AtomicU64::new(0),
+            unverified: watch::Sender::default(),
             releases: Releases::default(),
             planted: OnceLock::new(),
             call_hook: OnceLock::new(),
@@ -210,6 +210,10 @@ impl Cluster {
     /// Whether a capability may be used now, or which members must be upgraded first. It sends no message, and a member whose
     /// release is unknown does not block.
     pub fn require(&self, capability: Capability) -> Result<(), UpgradeRequired> {
+        // Older members cannot connect, so any report of one is false.
+        if capability.since() <= Capability::Signatures.since() && self.pool.trust().requires_signatures() {
+            return Ok(());
+        }
         let has_role = |node| self.layout.load().has_role(node);
         let members = self.releases.lacking(capability, self.pool.local_id(), has_role);
         if members.is_empty() {
@@ -238,75 +242,6 @@ impl Cluster {
     /// The read quorum of a replica set of this size.
     pub fn read_quorum(&self, set: usize) -> usize {
         read_quorum(self.mode, set)
-    }
-
-    /// Adopts `layout` if it is newer than the current one. Returns whether the current one is now at least as new.
-    pub async fn learn(&self, layout: ActiveLayout) -> bool {
-        if layout.epoch <= self.layout.load().epoch {
-            return true;
-        }
-        if is_forced_since(self.layout.load().epoch, layout.epoch)
-            && !self.pool.trust().has_bug(PlantedBug::FollowsForcedLayout)
-            && (self.store.has_partitions()
-                || forced_layout::is_contested(&self.pool, self.colocated_node(), &self.layout(), &layout))
-        {
-            if self.refused.swap(layout.epoch, Ordering::Relaxed) != layout.epoch {
-                tracing::error!(
-                    epoch = layout.epoch,
-                    "refusing a layout that was forced with `force-new-cluster` on another machine; no data is dropped here. See \
-                     `hayloft status`"
-                );
-            }
-            return false;
-        }
-        if let Err(error) = self.store.keep(&layout).await {
-            tracing::error!(epoch = layout.epoch, %error, "cannot store a newer layout, so it is not used; check the metadata disk");
-            return false;
-        }
-        let new = Arc::new(layout);
-        self.layout.rcu(|old| if old.epoch < new.epoch { new.clone() } else { old.clone() });
-        self.update_zones();
-        self.epochs.send_if_modified(|epoch| {
-            let newer = *epoch < new.epoch;
-            *epoch = new.epoch.max(*epoch);
-            newer
-        });
-        tracing::info!(
-            epoch = new.epoch, version = new.current.version, phase = ?new.phase, "layout adopted"
-        );
-        true
-    }
-
-    /// As [`Cluster::learn`], from the encoded form that a refusal carries.
-    pub async fn learn_encoded(&self, layout: &[u8]) -> bool {
-        match codec::decode::<ActiveLayout>(layout) {
-            Ok(layout) => self.learn(layout).await,
-            Err(error) => {
-                tracing::warn!(%error, "cannot decode a layout sent by a peer");
-                false
-            }
-        }
-    }
-
-    /// Sends the current layout in the background to a node that seems outdated. Repeats for one epoch are rate-limited.
-    pub fn send_layout(self: &Arc<Self>, node: NodeId) {
-        let (layout, now) = (self.layout(), self.env.now());
-        let mut layouts_sent = self.layouts_sent.lock();
-        let is_recent = |(epoch, when): &(u64, Duration)| {
-            *epoch == layout.epoch && now.saturating_sub(*when) < SEND_LAYOUT_INTERVAL
-        };
-        if layout.is_empty() || layouts_sent.get(&node).is_some_and(is_recent) {
-            return;
-        }
-        layouts_sent.insert(node, (layout.epoch, now));
-        drop(layouts_sent);
-        let this = self.clone();
-        self.env.spawn("teach the layout", async move {
-            let learn = LearnLayout { layout: (*layout).clone() };
-            if let Err(error) = this.request(node, &learn, SEND_LAYOUT_DEADLINE).await {
-                tracing::debug!(node = %node.short(), %error, "cannot send the layout to an outdated node");
-            }
-        });
     }
 
     /// Calls one node at the current epoch.
@@ -367,6 +302,9 @@ impl Cluster {
         deadline: Duration,
         opened: Option<&OpenedReply>,
     ) -> Result<(M::Reply, Body), RpcError> {
+        if M::CHECKS_EPOCH && self.pool.trust().is_bridge(node) {
+            return Err(RpcError::remote(RemoteCode::Forbidden, "a bridge stores no data"));
+        }
         if let Some(hook) = self.call_hook.get() {
             hook(node, M::METHOD, &head);
         }
@@ -456,14 +394,29 @@ impl Cluster {
     /// Exchanges rosters with a storage node. On success, that node has saved all that this member knew.
     pub async fn sync_roster(&self, node: NodeId) -> Result<(), RpcError> {
         let trust = self.pool.trust();
-        let request = SyncRoster { roster: trust.roster().map(|roster| roster.encode().into()) };
-        let options = CallOptions { class: SyncRoster::CLASS, deadline: ROSTER_DEADLINE, trace: None };
-        let head = message::encode_request(self.layout.load().epoch, &request);
-        let (head, _) = self.pool.call(node, options, SyncRoster::METHOD, head, Body::empty()).await?;
-        if let Some(theirs) = message::decode::<<SyncRoster as Message>::Reply>(SyncRoster::NAME, &head)? {
-            trust.learn(&theirs)?;
+        let Some(roster) = trust.roster().filter(|roster| roster.requires_signatures()) else {
+            let request = SyncRoster { roster: trust.roster().map(|roster| roster.encode().into()) };
+            if let Some(theirs) = self.call_for_roster(node, &request).await? {
+                trust.learn(&theirs)?;
+            }
+            return Ok(());
+        };
+        // The root key's entries go first, so that a removal never waits for the transfer of entries that it voids.
+        let entries = roster.encode_if(|_, entry| entry.signers() == [roster.authority().root]).into();
+        let theirs = self.call_for_roster(node, &MergeRoster { entries, held: roster.entry_ids() }).await?;
+        let missing = trust.exchange_entries(&theirs)?;
+        if !missing.held.is_subset(&theirs.held) {
+            self.call_for_roster(node, &missing).await?;
         }
         Ok(())
+    }
+
+    /// Bypasses [`Cluster::call`], which may itself exchange rosters.
+    async fn call_for_roster<M: Message>(&self, node: NodeId, request: &M) -> Result<M::Reply, RpcError> {
+        let options = CallOptions { class: M::CLASS, deadline: ROSTER_DEADLINE, trace: None };
+        let head = message::encode_request(self.layout.load().epoch, request);
+        let (head, _) = self.pool.call(node, options, M::METHOD, head, Body::empty()).await?;
+        Ok(message::decode(M::NAME, &head)?)
     }
 
     fn keys_for<M: Message>(&self) -> Result<Option<Arc<Keys>>, RpcError> {

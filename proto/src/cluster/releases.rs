@@ -135,7 +135,14 @@ mod tests {
 
     fn node(releases: &Releases, n: u8, version: &str) -> NodeId {
         let (id, hostname, program) = (NodeId([n; 32]), format!("host{n}"), version.to_owned());
-        releases.record_node(&PeerInfo { id, addresses: Vec::new(), hostname, program, incarnation: 1 });
+        releases.record_node(&PeerInfo {
+            id,
+            addresses: Vec::new(),
+            hostname,
+            program,
+            incarnation: 1,
+            signature: None,
+        });
         id
     }
 

@@ -29,7 +29,9 @@ impl Membership {
 
     fn middle_offsets(&self) -> [i64; 2] {
         let layout = self.cluster.layout();
-        let counts = |node: NodeId| layout.is_empty() || layout.has_role(node);
+        let counts = |node: NodeId| {
+            layout.is_empty() && !self.cluster.pool().trust().is_bridge(node) || layout.has_role(node)
+        };
         let mut offsets: Vec<i64> = self
             .clocks
             .lock()

@@ -6,7 +6,7 @@ use super::journal::{Cursor, Entries};
 use crate::cluster::forced_layout;
 use crate::membership::one_way::Direction;
 use crate::message;
-use crate::message::membership::{Exchange, ExchangeReply, Notices};
+use crate::message::membership::{Exchange, ExchangeReply, LayoutNotice, Notices};
 use hayloft_common::hash::Hash;
 use hayloft_common::id::NodeId;
 use hayloft_common::layout::{ActiveLayout, Progress, is_forced_since};
@@ -51,8 +51,21 @@ impl Membership {
                 forgotten: entries.forgotten,
                 old_gateways: self.cluster.releases().connected_gateways(),
                 roster: self.cluster.pool().trust().digest(),
+                layout: self.layout_notice(&layout),
             },
         }
+    }
+
+    fn layout_notice(&self, layout: &ActiveLayout) -> Option<LayoutNotice> {
+        let pool = self.cluster.pool();
+        pool.trust().requires_signatures().then(|| LayoutNotice {
+            lacks_signature: pool.trust().lacks_signature(layout),
+            down_after_ms: self
+                .down_after
+                .lock()
+                .get(&pool.local_id())
+                .map_or(u64::MAX, |after| after.as_millis() as u64),
+        })
     }
 
     /// Records an exchange in which a storage node presents an older incarnation than its latest known one.
@@ -71,7 +84,12 @@ impl Membership {
     /// All local entries, and the digest of peers and progress. Those two lists are omitted if `theirs` equals the digest.
     pub(super) fn entries_unless_equal(&self, theirs: &[u8]) -> (Entries, Vec<u8>) {
         let others = self.peers.lock().values().cloned().collect();
-        let (peers, progress) = (self.with_own(others), self.progress());
+        // Reading the progress signs this node's entries, so it comes first.
+        let (mut progress, mut peers) = (self.progress(), self.with_own(others));
+        if self.cluster.pool().trust().requires_signatures() {
+            peers.retain(|info| info.signature.is_some());
+            progress.retain(|_, progress| progress.signature.is_some());
+        }
         let digest = Hash::of(&message::encode(&(&peers, &progress))).0.to_vec();
         let forgotten = self.forgotten.lock().clone();
         if digest == theirs {
@@ -100,12 +118,13 @@ impl Membership {
         reply.known == request.known
             && reply.epoch == request.epoch
             && reply.staged.is_none()
+            && reply.notices.layout.is_none_or(|notice| !notice.lacks_signature)
             && reply.notices.old_gateways.is_empty()
             && reply.notices.roster == self.cluster.pool().trust().digest()
     }
 
     /// Whether a newly started member should delay adopting a forced `layout` until it hears from nodes that may not have adopted it.
-    fn awaits_earlier_layout(&self, layout: &ActiveLayout) -> bool {
+    pub(super) fn awaits_earlier_layout(&self, layout: &ActiveLayout) -> bool {
         if !self.cluster.layout().is_empty() {
             return false;
         }
@@ -148,7 +167,7 @@ impl Membership {
             Some(before) => self.in_sync.lock().insert(id, before),
             None => self.in_sync.lock().remove(&id),
         };
-        let reply = match answer {
+        let mut reply = match answer {
             Ok(reply) => reply,
             Err(error) => {
                 tracing::debug!(peer = %id.short(), %error, "gossip failed");
@@ -162,31 +181,43 @@ impl Membership {
         self.merge_peers(&reply.peers);
         self.merge_progress(&reply.progress);
         // Record this report first, so that `merge_forgotten` drops it if the peer is forgotten.
-        self.cluster.releases().record_gateways(id, reply.notices.old_gateways);
+        self.cluster.releases().record_gateways(id, std::mem::take(&mut reply.notices.old_gateways));
         self.merge_forgotten(&reply.notices.forgotten);
         self.record_exchange(id, Direction::Outbound);
         if let Some(sent) = sent {
             self.advance_link(id, sent, &reply.known);
         }
-        self.known_by.lock().insert(id, reply.known);
+        self.known_by.lock().insert(id, std::mem::take(&mut reply.known));
         if reply.wall_ms > 0 {
             self.clocks.lock().insert(id, Reading::new(self.cluster.env(), reply.wall_ms));
         }
-        if let Some(staged) = &reply.staged {
-            self.merge_staged(staged);
-        }
-        if let Some(layout) = reply.layout {
-            if !self.awaits_earlier_layout(&layout) {
-                self.cluster.learn(layout).await;
-            }
-        } else if reply.epoch < self.cluster.layout().epoch {
-            self.cluster.send_layout(id);
-        }
+        // The roster comes before the layout, which may have a new signer.
         if reply.notices.roster != self.cluster.pool().trust().digest()
             && let Err(error) = self.cluster.sync_roster(id).await
         {
             tracing::warn!(peer = %id.short(), %error, "cannot exchange rosters");
         }
+        self.merge_layout(id, reply).await;
         true
+    }
+
+    async fn merge_layout(&self, peer: NodeId, reply: ExchangeReply) {
+        let (trust, current) = (self.cluster.pool().trust(), self.cluster.layout());
+        let notice = reply.notices.layout;
+        if let Some(notice) = notice {
+            self.set_down_after(peer, Duration::from_millis(notice.down_after_ms));
+        }
+        if let Some(staged) = &reply.staged {
+            self.merge_staged(staged);
+        }
+        let needs_signature =
+            notice.is_some_and(|notice| notice.lacks_signature) && !trust.lacks_signature(&current);
+        if let Some(layout) = reply.layout {
+            if !self.awaits_earlier_layout(&layout) {
+                self.cluster.learn(layout).await;
+            }
+        } else if reply.epoch < current.epoch || needs_signature {
+            self.cluster.send_layout(peer);
+        }
     }
 }

@@ -79,6 +79,21 @@ impl Journal {
         self.entries.insert(self.head, entry);
     }
 
+    pub(super) fn retain_signed(&mut self) {
+        self.entries.retain(|_, entry| {
+            let is_signed = match entry {
+                Entry::Peer(info) => info.signature.is_some(),
+                Entry::Progress(_, progress) => progress.signature.is_some(),
+                Entry::Forgotten(..) => false,
+            };
+            if !is_signed {
+                self.digest ^= entry.fingerprint();
+                self.positions.remove(&entry.key());
+            }
+            is_signed
+        });
+    }
+
     /// The position of the latest entry.
     pub(super) fn head(&self) -> u64 {
         self.head

@@ -1,20 +1,25 @@
 //! Consensus on the next layout epoch: drives [`Proposer`] over the network, and announces the result to all nodes.
 //!
-//! Gateways propose when an operator applies, queues or skips a change, and storage nodes when a phase ends. An interrupted proposer needs no
-//! cleanup: the next one finds and completes any value that may have been decided. An unresponsive node is waited for only if no decision is
-//! possible without it.
+//! Gateways propose when an operator applies, queues or skips a change. The end of a phase is proposed by gateways where signatures are required,
+//! and by storage nodes elsewhere. An interrupted proposer needs no cleanup: the next one finds and completes any value that may have been decided.
+//! An unresponsive node is waited for only if no decision is possible without it.
 
 use crate::cluster::Cluster;
 use crate::error::RpcError;
 use crate::membership::Membership;
 use crate::message::Message;
 use crate::message::membership::{AcceptLayout, LearnLayout, PrepareLayout};
+use crate::roster::signed::Decision;
 use futures::StreamExt as _;
 use futures::future::BoxFuture;
 use futures::stream::FuturesUnordered;
 use hayloft_common::env::BackOff;
 use hayloft_common::id::NodeId;
-use hayloft_common::layout::{AcceptReply, ActiveLayout, InvalidLayout, PrepareReply, Proposer, Step};
+use hayloft_common::layout::{
+    AcceptReply, ActiveLayout, Ballot, InvalidLayout, PrepareReply, Proposer, Step, may_advance,
+};
+use hayloft_common::planted::{PlantedBug, PlantedBugs};
+use std::borrow::Cow;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
@@ -30,6 +35,8 @@ const CONTENTION: BackOff =
 const MAX_REBASES: usize = 10;
 /// How long the announcement of a decision waits for replies. Slower nodes receive it later.
 const ANNOUNCE_TIMEOUT: Duration = Duration::from_secs(2);
+/// See [`Agreement::credible`].
+const MAX_ROUND_STEP: u64 = 1 << 20;
 
 /// Why a layout was not agreed on.
 #[derive(Debug, thiserror::Error)]
@@ -52,6 +59,10 @@ pub enum AgreeError {
     Refused { node: NodeId, why: String },
     #[error("too many concurrent layout proposals; try again")]
     Contended,
+    #[error(
+        "the current layout cannot be signed until most storage nodes confirm it; bring them online, or remove lost machines with `hayloft remove`"
+    )]
+    Unsigned,
 }
 
 fn names(nodes: &[NodeId]) -> String {
@@ -63,10 +74,33 @@ fn fail_if_behind(proposer: &mut Proposer, node: NodeId, step: Step) -> Step {
     if matches!(step, Step::SendLearn(_)) { proposer.fail(node) } else { step }
 }
 
+/// Counts the promises whose accepted layout has no valid signature. Such a layout is either false, or was proposed by a gateway that is now
+/// removed or before signatures were required. It is real if two nodes report it. Otherwise it is ignored, unless it may have been chosen
+/// together with the `unknown` acceptors that gave no promise.
+fn count_unverified(
+    proposer: &mut Proposer,
+    promises: &[(NodeId, Ballot, ActiveLayout)],
+    unknown: usize,
+) -> Step {
+    for (node, accepted, layout) in promises {
+        let is_real = promises.iter().any(|(other, _, same)| other != node && same == layout);
+        let step = if is_real || unknown == 0 || unknown + 1 < proposer.quorum() {
+            let accepted = is_real.then(|| (*accepted, layout.clone()));
+            proposer.on_prepare(*node, proposer.ballot(), PrepareReply::Promise { accepted })
+        } else {
+            proposer.fail(*node)
+        };
+        if step != Step::Wait {
+            return step;
+        }
+    }
+    Step::Wait
+}
+
 /// Proposes layout changes.
 #[derive(Clone)]
 pub struct Agreement {
-    membership: Arc<Membership>,
+    pub(super) membership: Arc<Membership>,
 }
 
 type Call<R> = BoxFuture<'static, (NodeId, Result<R, RpcError>)>;
@@ -76,7 +110,7 @@ impl Agreement {
         Self { membership }
     }
 
-    fn cluster(&self) -> &Arc<Cluster> {
+    pub(super) fn cluster(&self) -> &Arc<Cluster> {
         self.membership.cluster()
     }
 
@@ -96,12 +130,40 @@ impl Agreement {
         Err(AgreeError::Contended.into())
     }
 
+    /// Whether the nodes' progress allows the next phase to begin.
+    pub fn may_advance(&self, layout: &ActiveLayout, down: &BTreeSet<NodeId>, planted: PlantedBugs) -> bool {
+        let mut layout = Cow::Borrowed(layout);
+        if planted.has(PlantedBug::PhaseSkipsHolder) {
+            let layout = layout.to_mut();
+            layout.old.iter_mut().chain([&mut layout.current]).for_each(|layout| layout.shares.clear());
+        }
+        may_advance(&layout, &self.membership.progress(), down)
+    }
+
+    /// Commits the phase after that of `layout`, unless another proposal wins the epoch.
+    pub async fn advance(&self, layout: &ActiveLayout) -> Result<(), AgreeError> {
+        match self.agree(layout, layout.next_phase()?).await {
+            Ok(ActiveLayout { epoch, phase, current, .. }) => {
+                tracing::info!(
+                    epoch,
+                    version = current.version,
+                    ?phase,
+                    "the layout change entered its next phase"
+                );
+                Ok(())
+            }
+            Err(AgreeError::Conflict { .. }) => Ok(()),
+            Err(error) => Err(error),
+        }
+    }
+
     /// Commits `wanted` as the epoch after `before`, and announces it. Returns the resulting layout: `wanted`, or a later one that includes it.
     pub async fn agree(
         &self,
         before: &ActiveLayout,
         wanted: ActiveLayout,
     ) -> Result<ActiveLayout, AgreeError> {
+        Box::pin(self.endorse()).await?;
         let env = self.cluster().env().clone();
         let mut proposer = Proposer::new(before.clone(), wanted, env.random_u64())?;
         for round in 0..MAX_ROUNDS {
@@ -111,6 +173,12 @@ impl Agreement {
             }
             match self.one_round(&mut proposer).await {
                 Step::Done { layout, won } => {
+                    let trust = self.cluster().pool().trust();
+                    let layout = if trust.gateway_key().is_some() {
+                        trust.sign_layout(layout, Decision::Committed)
+                    } else {
+                        layout
+                    };
                     self.announce(before, &layout).await;
                     if won {
                         return Ok(layout);
@@ -127,13 +195,47 @@ impl Agreement {
 
     /// Runs both phases once. Returns the step that ended the round.
     async fn one_round(&self, proposer: &mut Proposer) -> Step {
-        let ballot = proposer.ballot();
+        {
+            let mut highest = self.membership.highest_round.lock();
+            *highest = (proposer.epoch(), proposer.ballot().round).max(*highest);
+        }
+        match self.prepare(proposer).await {
+            Step::Accept => self.accept(proposer).await,
+            step => step,
+        }
+    }
+
+    async fn prepare(&self, proposer: &mut Proposer) -> Step {
+        let (ballot, trust) = (proposer.ballot(), self.cluster().pool().trust());
         let prepare = PrepareLayout { epoch: proposer.epoch(), ballot };
-        let is_behind = |reply: &PrepareReply| matches!(reply, PrepareReply::Behind { .. });
-        let mut calls = self.call_acceptors(proposer, prepare, is_behind);
-        let step = loop {
-            let Some((node, result)) = calls.next().await else { return Step::Wait };
+        let mut calls =
+            self.call_acceptors(proposer, prepare, |reply| matches!(reply, PrepareReply::Behind { .. }));
+        let (mut unverified, mut unknown) = (Vec::new(), 0);
+        while let Some((node, result)) = calls.next().await {
+            unknown += usize::from(
+                !matches!(result, Ok(PrepareReply::Promise { .. })) && trust.role_of(node).is_ok(),
+            );
             let step = match result {
+                Ok(PrepareReply::Promise { accepted: Some((accepted, layout)) })
+                    if layout != *proposer.value()
+                        && !trust.is_signed_layout(&layout, Decision::Proposed) =>
+                {
+                    unverified.push((node, accepted, layout));
+                    continue;
+                }
+                Ok(PrepareReply::Promise { accepted: Some((_, layout)) })
+                    if layout.epoch != proposer.epoch() =>
+                {
+                    proposer.fail(node)
+                }
+                Ok(PrepareReply::Decided(layout)) if !self.is_decision(proposer, &layout) => {
+                    proposer.fail(node)
+                }
+                Ok(PrepareReply::Outbid { promised }) => proposer.on_prepare(
+                    node,
+                    ballot,
+                    PrepareReply::Outbid { promised: self.credible(promised) },
+                ),
                 Ok(reply) => proposer.on_prepare(node, ballot, reply),
                 Err(error) => {
                     tracing::debug!(node = %node.short(), %error, "no response to a layout proposal");
@@ -142,26 +244,54 @@ impl Agreement {
             };
             let step = fail_if_behind(proposer, node, step);
             if step != Step::Wait {
-                break step;
-            }
-        };
-        if step != Step::Accept {
-            return step;
-        }
-        let accept = AcceptLayout { ballot, layout: proposer.value().clone() };
-        let mut calls =
-            self.call_acceptors(proposer, accept, |reply| matches!(reply, AcceptReply::Behind { .. }));
-        while let Some((node, result)) = calls.next().await {
-            let step = match result {
-                Ok(reply) => proposer.on_accept(node, ballot, reply),
-                Err(_) => proposer.fail(node),
-            };
-            let step = fail_if_behind(proposer, node, step);
-            if step != Step::Wait {
                 return step;
             }
         }
+        count_unverified(proposer, &unverified, unknown)
+    }
+
+    async fn accept(&self, proposer: &mut Proposer) -> Step {
+        let (ballot, trust) = (proposer.ballot(), self.cluster().pool().trust());
+        let accept =
+            AcceptLayout { ballot, layout: trust.sign_layout(proposer.value().clone(), Decision::Proposed) };
+        let mut calls =
+            self.call_acceptors(proposer, accept, |reply| matches!(reply, AcceptReply::Behind { .. }));
+        let mut refusal = None;
+        while let Some((node, result)) = calls.next().await {
+            let step = match result {
+                Ok(AcceptReply::Decided(layout)) if !self.is_decision(proposer, &layout) => {
+                    proposer.fail(node)
+                }
+                Ok(AcceptReply::Outbid { promised }) => proposer.on_accept(
+                    node,
+                    ballot,
+                    AcceptReply::Outbid { promised: self.credible(promised) },
+                ),
+                // One node has no veto.
+                Ok(AcceptReply::Invalid { why }) => {
+                    refusal = Some(Step::Invalid { node, why });
+                    proposer.fail(node)
+                }
+                Ok(reply) => proposer.on_accept(node, ballot, reply),
+                Err(_) => proposer.fail(node),
+            };
+            match fail_if_behind(proposer, node, step) {
+                Step::Wait => {}
+                step @ Step::Unreachable { .. } => return refusal.unwrap_or(step),
+                step => return step,
+            }
+        }
         Step::Wait
+    }
+
+    fn is_decision(&self, proposer: &Proposer, layout: &ActiveLayout) -> bool {
+        layout.epoch >= proposer.epoch() && self.cluster().verify(layout)
+    }
+
+    /// Limits a reported round to one step above the highest that this member has used. A false maximal ballot would block the epoch for good.
+    fn credible(&self, promised: Ballot) -> Ballot {
+        let (_, highest) = *self.membership.highest_round.lock();
+        Ballot { round: promised.round.min(highest.saturating_add(MAX_ROUND_STEP)), ..promised }
     }
 
     /// Calls all acceptors. One that lacks the layout preceding the proposal is sent that layout, and called again.

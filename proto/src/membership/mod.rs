@@ -11,6 +11,7 @@ mod clock_reading;
 mod clocks;
 mod clones;
 mod discovery;
+mod endorse;
 mod exchange;
 pub mod gateways;
 mod journal;
@@ -27,6 +28,7 @@ pub mod usage_report;
 use crate::cluster::Cluster;
 use crate::membership::one_way::{Direction, OneWay};
 use crate::message::membership::{Forgotten, PeerInfo};
+use crate::roster::signed::Claim;
 use hayloft_common::codec;
 use hayloft_common::config::Peer;
 use hayloft_common::crdt::Crdt as _;
@@ -83,6 +85,10 @@ pub struct Membership {
     /// The peers whose latest reply showed that they are in sync, with this member's state at that time.
     in_sync: Mutex<BTreeMap<NodeId, Snapshot>>,
     clocks: Mutex<BTreeMap<NodeId, clock_reading::Reading>>,
+    /// The `down_after` that each storage node has reported, or set for itself.
+    down_after: Mutex<BTreeMap<NodeId, Duration>>,
+    /// The latest epoch that this member has proposed, and its highest ballot round for it.
+    highest_round: Mutex<(u64, u64)>,
     /// Asks for a round of gossip at once.
     gossip_now: Notify,
     /// Peers with an exchange in progress, and whether another is queued.
@@ -99,10 +105,16 @@ struct LocalState {
 }
 
 impl LocalState {
-    fn adopt(&mut self, epoch: u64) {
+    /// Records the current epoch, and signs what has changed.
+    fn refresh(&mut self, cluster: &Cluster) {
+        let (epoch, trust) = (cluster.layout().epoch, cluster.pool().trust());
         if self.progress.epoch != epoch {
-            self.progress.epoch = epoch;
-            self.progress.seq += 1;
+            self.progress = Progress { epoch, seq: self.progress.seq + 1, signature: None, ..self.progress };
+        }
+        if trust.requires_signatures() {
+            self.info.signature = self.info.signature.or_else(|| trust.sign_own(&Claim::peer(&self.info)));
+            self.progress.signature =
+                self.progress.signature.or_else(|| trust.sign_own(&Claim::progress(&self.progress)));
         }
     }
 }
@@ -140,6 +152,8 @@ impl Membership {
             known_by: Mutex::default(),
             in_sync: Mutex::default(),
             clocks: Mutex::default(),
+            down_after: Mutex::default(),
+            highest_round: Mutex::default(),
             gossip_now: Notify::new(),
             busy: Mutex::default(),
             answered: AtomicBool::new(false),
@@ -177,6 +191,10 @@ impl Membership {
     }
 
     fn merge_forgotten(&self, reported: &Forgotten) {
+        // Marks have no signature. Every node is in the roster then, and only its removal hides it.
+        if self.cluster.pool().trust().requires_signatures() {
+            return;
+        }
         let mut forgotten = self.forgotten.lock();
         for (node, counter) in reported {
             let known = forgotten.entry(*node).or_default();
@@ -244,7 +262,7 @@ impl Membership {
         acks.retain(|_, progress| !is_forced_since(epoch, progress.epoch));
         if let Some(me) = &self.me {
             let mut me = me.lock();
-            me.adopt(self.cluster.layout().epoch);
+            me.refresh(&self.cluster);
             acks.insert(me.info.id, me.progress);
         }
         acks
@@ -259,6 +277,7 @@ impl Membership {
             return;
         }
         now.seq += 1;
+        now.signature = None;
         let urgent = now.synced != me.progress.synced;
         me.progress = now;
         drop(me);
@@ -291,6 +310,18 @@ impl Membership {
         nodes.into_iter().filter(|node| is_removed(*node) || self.silent_for(*node) >= after).collect()
     }
 
+    pub fn set_down_after(&self, node: NodeId, after: Duration) {
+        self.down_after.lock().insert(node, after);
+    }
+
+    /// The median `down_after` of the layout's nodes. Gateways have no such setting of their own.
+    pub fn down_after(&self) -> Duration {
+        let (nodes, reported) = (self.cluster.layout().storage_nodes(), self.down_after.lock());
+        let mut values: Vec<Duration> = nodes.iter().filter_map(|node| reported.get(node).copied()).collect();
+        values.sort_unstable();
+        values.get(values.len() / 2).copied().unwrap_or(Duration::MAX)
+    }
+
     /// The incarnation of a later state of this storage node that peers have reported, if any. This node was then rolled back (restored from a
     /// copy, or wiped) and may lack writes that it acknowledged. It must take a higher incarnation ([`Membership::renew`]) before it serves
     /// data.
@@ -308,6 +339,7 @@ impl Membership {
         let Some(me) = &self.me else { return };
         let mut me = me.lock();
         me.info.incarnation = incarnation;
+        me.info.signature = None;
         me.progress = Progress { incarnation, ..Progress::default() };
         drop(me);
         self.newer_incarnation.send_modify(|latest| {
@@ -323,10 +355,18 @@ impl Membership {
         self.staged.lock().clone()
     }
 
-    /// Merges staged changes and returns all of them.
+    /// Those of the changes that have the required signatures.
+    pub fn verify_staged(&self, mut changes: StagedChanges) -> StagedChanges {
+        self.cluster.pool().trust().retain_signed(&mut changes, &self.staged.lock());
+        changes
+    }
+
+    /// Merges the authentic changes, and returns all that are staged.
     pub fn merge_staged(&self, other: &StagedChanges) -> StagedChanges {
         let mut staged = self.staged.lock();
-        staged.merge(other);
+        let mut other = other.clone();
+        self.cluster.pool().trust().retain_signed(&mut other, &staged);
+        staged.merge(&other);
         *self.staged_digest.lock() = staged_digest(&staged);
         staged.clone()
     }
@@ -338,17 +378,23 @@ impl Membership {
 
     /// Merges a peer's list of storage nodes. New ones are dialled in the next round.
     fn merge_peers(&self, infos: &[PeerInfo]) {
+        let trust = self.cluster.pool().trust();
         for info in infos {
+            let is_authentic = || trust.is_own_claim(info.id, &Claim::peer(info), info.signature);
             if let Some(me) = self.me.as_ref().filter(|me| me.lock().info.id == info.id) {
-                if me.lock().info.incarnation < info.incarnation {
+                if me.lock().info.incarnation < info.incarnation && is_authentic() {
                     self.record_newer_incarnation(info.incarnation);
                 }
                 continue;
             }
             let mut peers = self.peers.lock();
-            if peers.get(&info.id).is_none_or(|known| known.incarnation < info.incarnation) {
+            // An entry from before signatures were required may be false, so any signed one replaces it.
+            let replaces = |known: &PeerInfo| {
+                known.incarnation < info.incarnation || known.signature.is_none() && info.signature.is_some()
+            };
+            if peers.get(&info.id).is_none_or(replaces) && is_authentic() {
                 self.cluster.pool().set_addresses(info.id, self.addresses(info.id, &info.addresses));
-                self.cluster.pool().trust().record_addresses(info.id, &info.addresses);
+                trust.record_addresses(info.id, &info.addresses);
                 self.cluster.releases().record_node(info);
                 peers.insert(info.id, info.clone());
                 self.journal.lock().record(Entry::Peer(info.clone()));
@@ -366,15 +412,20 @@ impl Membership {
 
     fn merge_progress(&self, reported: &Acks) {
         let mut newer = false;
+        let trust = self.cluster.pool().trust();
         for (node, progress) in reported {
+            let is_authentic = || trust.is_own_claim(*node, &Claim::progress(progress), progress.signature);
             if let Some(me) = self.me.as_ref().filter(|me| me.lock().info.id == *node) {
-                if progress.is_newer_than(&me.lock().progress) {
+                if progress.is_newer_than(&me.lock().progress) && is_authentic() {
                     self.record_newer_incarnation(progress.incarnation);
                 }
                 continue;
             }
             let mut acks = self.acks.lock();
-            if acks.get(node).is_none_or(|known| progress.is_newer_than(known)) {
+            let replaces = |known: &Progress| {
+                progress.is_newer_than(known) || known.signature.is_none() && progress.signature.is_some()
+            };
+            if acks.get(node).is_none_or(replaces) && is_authentic() {
                 acks.insert(*node, *progress);
                 self.journal.lock().record(Entry::Progress(*node, *progress));
                 newer = true;
@@ -429,12 +480,15 @@ impl Membership {
     async fn gossip(self: Arc<Self>) {
         let mut epochs = self.cluster.epochs();
         loop {
+            // A wrong clock may have delayed a confirmation.
+            self.accept_new_members();
             for node in self.due(self.plan_round()) {
                 self.schedule_exchange(node);
             }
             let eager = !self.answered.swap(false, Ordering::Relaxed)
                 || (self.cluster.layout().is_empty() && self.is_small())
-                || self.cluster.keys().is_err();
+                || self.cluster.keys().is_err()
+                || self.is_pending();
             if eager {
                 self.clear_in_sync();
             }

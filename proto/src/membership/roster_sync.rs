@@ -1,10 +1,12 @@
-//! Spreads and saves the roster. Gossip carries only its digest; rosters are exchanged whole when the digests differ.
+//! Spreads and saves the roster. Gossip carries only its digest; rosters are exchanged when the digests differ.
 
-use super::Membership;
+use super::{Membership, staged_digest};
 use crate::error::RpcError;
 use crate::message::membership::SyncRoster;
+use crate::roster::MemberRole;
 use hayloft_common::env::BackOff;
 use hayloft_common::id::NodeId;
+use hayloft_common::layout::StagedChanges;
 use serde_bytes::ByteBuf;
 use std::sync::Arc;
 use std::time::Duration;
@@ -13,15 +15,17 @@ const SAVE_RETRY: BackOff = BackOff { first: Duration::from_secs(1), longest: Du
 
 impl Membership {
     pub(super) fn start_roster_sync(self: &Arc<Self>) {
+        self.drop_unsigned();
         let (this, trust) = (self.clone(), self.cluster.pool().trust().clone());
         self.cluster.env().spawn("roster changes", async move {
             let on_change = || {
-                this.distribute_keys();
+                this.drop_unsigned();
+                this.accept_new_members();
                 let nodes = this.peers.lock().keys().copied().collect();
                 this.update_pool(nodes);
                 this.gossip_now();
             };
-            this.distribute_keys();
+            this.accept_new_members();
             this.cluster.pool().trust().watch_roster(on_change).await;
         });
         self.cluster.env().spawn("save the roster", async move {
@@ -39,10 +43,33 @@ impl Membership {
         });
     }
 
-    fn distribute_keys(&self) {
-        if let Err(error) = self.cluster.pool().trust().distribute_keys(&*self.cluster.env().entropy) {
-            tracing::warn!(%error, "cannot share the cluster's keys with a new gateway");
+    /// A token must be valid by both clocks: the registrar influences the cluster's, and the local one may be unset.
+    pub(super) fn accept_new_members(&self) {
+        let env = self.cluster.env();
+        let now_ms = env.wall_millis().saturating_add_signed(self.clock_offset_ms().max(0));
+        if let Err(error) = self.cluster.pool().trust().accept_new_members(now_ms, &*env.entropy) {
+            tracing::warn!(%error, "cannot confirm a new machine, or give its gateway the cluster's keys");
         }
+    }
+
+    pub(super) fn is_pending(&self) -> bool {
+        let pool = self.cluster.pool();
+        pool.trust().role_of(pool.local_id()) == Ok(Some(MemberRole::PendingGateway))
+    }
+
+    /// Drops what peers would refuse under the current roster, so that all digests become equal again.
+    fn drop_unsigned(&self) {
+        let trust = self.cluster.pool().trust();
+        if !trust.requires_signatures() {
+            return;
+        }
+        self.forgotten.lock().clear();
+        self.journal.lock().retain_signed();
+        // The cursors have passed any entries that were refused because their node was not yet in the roster.
+        self.overlay.lock().links.clear();
+        let mut staged = self.staged.lock();
+        trust.retain_signed(&mut staged, &StagedChanges::default());
+        *self.staged_digest.lock() = staged_digest(&staged);
     }
 
     /// [`crate::cluster::Cluster::sync_roster`] with all storage nodes that are members, at the same time.

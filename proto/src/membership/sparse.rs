@@ -105,8 +105,10 @@ impl Membership {
     fn publish(&self) {
         let Some(me) = &self.me else { return };
         let (mut me, now) = (me.lock(), self.cluster.env().now());
-        me.adopt(self.cluster.layout().epoch);
-        let urgent_fields = |progress: &Progress| (progress.incarnation, progress.epoch, progress.synced);
+        me.refresh(&self.cluster);
+        let urgent_fields = |progress: &Progress| {
+            (progress.incarnation, progress.epoch, progress.synced, progress.signature.is_some())
+        };
         let mut overlay = self.overlay.lock();
         let is_due = overlay.published.is_none_or(|(last, at)| {
             urgent_fields(&last) != urgent_fields(&me.progress) || now.saturating_sub(at) >= PROGRESS_INTERVAL

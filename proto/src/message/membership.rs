@@ -6,13 +6,14 @@ use super::recovery::RecoverySummary;
 use hayloft_common::hash::Hash;
 use hayloft_common::id::NodeId;
 use hayloft_common::layout::{
-    AcceptReply, Acks, ActiveLayout, Ballot, Partition, PrepareReply, StagedChanges,
+    AcceptReply, Acks, ActiveLayout, Ballot, LayoutRegister, Partition, PrepareReply, Signature,
+    StagedChanges,
 };
 use hayloft_common::telemetry::totals::RequestTotals;
 use serde::ser::SerializeTuple as _;
 use serde::{Deserialize, Serialize, Serializer};
 use serde_bytes::ByteBuf;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 /// For each node that was ever forgotten, a counter that is odd while it is forgotten and even once it has returned.
 /// The higher counter wins.
@@ -29,6 +30,9 @@ pub struct PeerInfo {
     pub program: String,
     /// Increases at every start of the node and whenever this description changes. The higher one wins.
     pub incarnation: u64,
+    /// By the node itself, in a cluster that requires signatures.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub signature: Option<Signature>,
 }
 
 /// One gossip exchange: the sender's state, answered with the receiver's. State that both have is omitted.
@@ -82,6 +86,18 @@ pub struct Notices {
     /// The digest of the replier's roster, if it has one.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub roster: Option<Hash>,
+    /// Present if that roster requires signatures.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub layout: Option<LayoutNotice>,
+}
+
+/// What the gateways need from a node to maintain a signed layout.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct LayoutNotice {
+    /// No current gateway has signed the node's copy of the layout.
+    pub lacks_signature: bool,
+    /// The node's `down_after`.
+    pub down_after_ms: u64,
 }
 
 impl Notices {
@@ -156,7 +172,7 @@ pub struct ToFetch {
     pub blocks: u64,
     /// The estimated time at the current rate.
     pub secs: Option<u64>,
-    /// How many of them, in partitions with shares, were on a failed disk or could not be fetched. Excludes [`NodeReport::lost_blocks`].
+    /// How many of them were on a failed disk or, in partitions with shares, could not be fetched. Excludes [`NodeReport::lost_blocks`].
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub stuck: Option<u64>,
 }
@@ -211,9 +227,33 @@ pub struct NodeReport {
     /// Nodes up to 0.3 send none.
     #[serde(default)]
     pub recovery: Option<RecoverySummary>,
+    /// `None` unless the node's host has set a limit or wants to leave.
+    #[serde(default)]
+    pub hosting: Option<HostingSummary>,
+}
+
+/// What the host of a node's machine has decided.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, schemars::JsonSchema)]
+#[serde(rename_all = "camelCase")]
+pub struct HostingSummary {
+    /// The space that the host offers for the whole machine; `null` without a limit.
+    pub limit_bytes: Option<u64>,
+    /// What counts against that limit: blocks, metadata and its copies.
+    pub used_bytes: u64,
+    /// This node's part of the rest; `null` without a limit.
+    pub free_bytes: Option<u64>,
+    /// The host has run `hayloft leave`.
+    pub is_leaving: bool,
+    /// The node has no role, and the other nodes have confirmed that they hold all data.
+    pub is_drained: bool,
 }
 
 impl NodeReport {
+    /// How many more bytes the host's limit allows. `u64::MAX` if there is none.
+    pub fn allowed_bytes(&self) -> u64 {
+        self.hosting.and_then(|hosting| hosting.free_bytes).unwrap_or(u64::MAX)
+    }
+
     /// The part of `used_bytes` that only recovery points need.
     pub fn retained_bytes(&self) -> u64 {
         self.recovery.as_ref().map_or(0, |recovery| recovery.retained_bytes)
@@ -243,6 +283,7 @@ impl Serialize for NodeReport {
             cloned_peers,
             has_acknowledged_losses,
             recovery,
+            hosting,
         } = self;
         let has_findings = *is_catching_up
             || *verify_problems > 0
@@ -250,6 +291,7 @@ impl Serialize for NodeReport {
             || !cloned_peers.is_empty()
             || *has_acknowledged_losses;
         let length = match (recovery, has_findings, shares) {
+            _ if hosting.is_some() => 15,
             (Some(_), ..) => 14,
             (None, true, _) => 13,
             (None, false, Some(_)) => 8,
@@ -275,6 +317,9 @@ impl Serialize for NodeReport {
         }
         if length >= 14 {
             fields.serialize_element(recovery)?;
+        }
+        if length >= 15 {
+            fields.serialize_element(hosting)?;
         }
         fields.end()
     }
@@ -367,8 +412,22 @@ pub struct SyncRoster {
     pub roster: Option<ByteBuf>,
 }
 
+/// Replaces [`SyncRoster`] where signatures are required. The receiver merges and saves the entries, and answers with those that the sender lacks.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct MergeRoster {
+    /// An encoded part of the sender's roster.
+    pub entries: ByteBuf,
+    /// The IDs of all its entries.
+    pub held: BTreeSet<Hash>,
+}
+
+/// Asks for a node's committed and accepted layouts. Nodes up to 0.3 do not know it.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ReadLayout {}
+
 message!(Exchange => ExchangeReply, 40, Small, epoch: false, from: Members);
 message!(StageChanges => StagedChanges, 41, Small, epoch: false, from: Gateways);
+// Where signatures are required, only gateways may send these two.
 message!(PrepareLayout => PrepareReply, 42, Small, epoch: false, from: Layout);
 message!(AcceptLayout => AcceptReply, 43, Small, epoch: false, from: Layout);
 // Part of gossip, whose replies carry layouts too. A node that is behind may not know the sender's role yet.
@@ -379,4 +438,6 @@ message!(ReadReport => NodeReport, 47, Small, epoch: false, from: Gateways);
 message!(AnnounceGateway => (), 48, Small, epoch: false, from: Gateways);
 message!(ListGateways => Vec<GatewayRecord>, 49, Small, epoch: false, from: Gateways);
 message!(SyncRoster => Option<ByteBuf>, 50, Small, epoch: false, from: Members);
+message!(ReadLayout => LayoutRegister, 54, Small, epoch: false, from: Gateways);
+message!(MergeRoster => MergeRoster, 55, Small, epoch: false, from: Members);
 message!(ReadBandwidth => BandwidthReport, 58, Small, epoch: false, from: Gateways);

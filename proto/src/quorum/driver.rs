@@ -231,7 +231,12 @@ impl<R> Attempt<R> {
             Err(error) => error,
         };
         match &error {
-            RpcError::StaleEpoch { layout } => self.is_obsolete = self.cluster.learn_encoded(layout).await,
+            RpcError::StaleEpoch { layout } => {
+                let is_known = self.cluster.learn_encoded(layout).await;
+                self.is_obsolete = self.cluster.layout().epoch > self.layout.epoch;
+                // A node may still be storing the newer layout. Its word alone must not restart the attempt.
+                self.has_unready_node |= is_known && !self.is_obsolete;
+            }
             RpcError::Remote { code: RemoteCode::NotReady, .. } => {
                 self.has_unready_node = true;
                 self.cluster.send_layout(node);

@@ -5,7 +5,8 @@ use crate::message;
 use hayloft_common::crypt::KeyState;
 use hayloft_common::hash::Hash;
 use hayloft_common::id::{ClusterId, NodeId};
-use serde::{Deserialize, Serialize};
+use hayloft_common::layout::Role;
+use serde::{Deserialize, Serialize, Serializer};
 use serde_bytes::ByteBuf;
 use std::collections::BTreeSet;
 
@@ -49,6 +50,11 @@ pub struct Grant {
 }
 
 impl Grant {
+    /// The role that is staged when the machine joins.
+    pub fn role(&self, capacity: u64) -> Role {
+        Role { zone: self.zone.clone(), capacity, tags: Vec::new(), witness: self.witness }
+    }
+
     /// Names are limited in length, so that a member's credential fits into a handshake.
     pub fn is_valid(&self) -> bool {
         [&self.name, &self.zone]
@@ -58,24 +64,37 @@ impl Grant {
 }
 
 /// Permission for one machine to join.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Deserialize)]
 pub struct Invitation {
     /// The public half of the token's key.
     pub key: NodeId,
     pub grant: Grant,
     /// The one node that may confirm the admission. It confirms only the first, which makes the token single-use.
     pub registrar: NodeId,
-    /// The expiry, by the registrar's view of the cluster's time.
+    /// The registrar checks the expiry. For a gateway, so does the gateway that confirms it.
     pub expires_ms: u64,
     /// For a gateway, the key state when it was invited. Its registrar therefore cannot make it accept or write plaintext by
     /// withholding other entries.
-    #[serde(default, skip_serializing_if = "is_unencrypted")]
+    #[serde(default)]
     pub keys: KeyState,
+    /// [`super::Roster::signed_nodes`] at the time of the invitation. The machine refuses a roster with less, so its registrar can hide
+    /// neither that signatures are required nor the other nodes.
+    #[serde(default)]
+    pub signed_nodes: Option<usize>,
 }
 
-#[expect(clippy::trivially_copy_pass_by_ref, reason = "serde passes a reference")]
-fn is_unencrypted(keys: &KeyState) -> bool {
-    !keys.is_encrypted()
+/// Fields are positional, so an empty one may be left out only if all later ones are.
+impl Serialize for Invitation {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        let Self { key, grant, registrar, expires_ms, keys, signed_nodes } = self;
+        if signed_nodes.is_some() {
+            (key, grant, registrar, expires_ms, keys, signed_nodes).serialize(serializer)
+        } else if keys.is_encrypted() {
+            (key, grant, registrar, expires_ms, keys).serialize(serializer)
+        } else {
+            (key, grant, registrar, expires_ms).serialize(serializer)
+        }
+    }
 }
 
 /// The start of a key generation.
@@ -86,6 +105,18 @@ pub struct NewKey {
     pub check: Hash,
     /// The gateways that had been removed. No gateway wraps the key for them, even if it has not heard of their removal.
     pub excluded: BTreeSet<NodeId>,
+}
+
+/// Pauses what a removed gateway could have left behind, until the operator confirms it. Only the greatest one counts.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub struct Review {
+    pub serial: u32,
+    /// Access keys, admin tokens and anonymous access are paused too.
+    pub pauses_clients: bool,
+    /// The key generation that authenticates confirmations. The removed gateway does not have it.
+    pub generation: hayloft_common::crypt::Generation,
+    /// Random, so that nothing can be confirmed in advance.
+    pub nonce: Hash,
 }
 
 /// What an entry says. Variants may only be appended.
@@ -114,6 +145,15 @@ pub enum Statement {
     /// All rows are sealed under the generation with this check, so earlier ones are rejected. Signed by the root key or by a gateway,
     /// which cannot know the check of a generation in advance.
     RetireKeys { check: Hash },
+    /// From now on, layouts and gossip need signatures, and gateways need [`Statement::Confirm`]. Signed by the root key.
+    RequireSignatures {
+        /// Confirms the present members.
+        admissions: BTreeSet<Hash>,
+    },
+    /// Makes these `Admit` entries final. Signed by the root key or by a gateway.
+    Confirm { admissions: BTreeSet<Hash> },
+    /// Signed by the root key.
+    Review(Review),
 }
 
 /// A statement and its signatures.
@@ -148,6 +188,12 @@ impl Entry {
     /// The hash of the statement and its signers. Excludes the signatures, because a signer can produce several valid ones.
     pub fn id(&self) -> Hash {
         Hash::of(&message::encode(&(&self.body, self.signers())))
+    }
+
+    /// The bytes of the statement, the keys and the signatures.
+    pub(super) fn size(&self) -> usize {
+        self.body.len()
+            + self.signatures.iter().map(|(key, signature)| key.0.len() + signature.len()).sum::<usize>()
     }
 
     pub(super) fn is_authentic(&self, authority: Authority) -> bool {

@@ -2,10 +2,10 @@
 //!
 //! Entries are evaluated in four stages, and no stage changes the authority of an earlier one: the root key's entries, the
 //! admissions to its invitations, the gateways' entries, and the admissions to theirs. So the result depends only on the set of
-//! entries, and nothing that a gateway signs can affect another gateway.
+//! entries, and nothing that a gateway signs can remove another gateway.
 
 use super::encryption::Encryption;
-use super::entry::{Entry, Grant, Invitation, MachineKeys, Statement};
+use super::entry::{Entry, Grant, Invitation, MachineKeys, Review, Statement};
 use super::types::{InvitationState, Invited, MemberRole, RosterMember};
 use hayloft_common::hash::Hash;
 use hayloft_common::id::NodeId;
@@ -22,39 +22,50 @@ pub(super) struct Evaluation {
     pub(super) removed: BTreeMap<NodeId, BTreeSet<Hash>>,
     /// For each member and invitation, the entries that link it to the root key.
     pub(super) basis: BTreeMap<NodeId, Vec<Hash>>,
+    /// The key that signed each invitation.
+    pub(super) issuers: BTreeMap<NodeId, NodeId>,
+    /// The `Admit` entry of each used invitation.
+    pub(super) admissions: BTreeMap<NodeId, Hash>,
+    /// The `Admit` entries that are final.
+    pub(super) confirmed: BTreeSet<Hash>,
+    pub(super) requires_signatures: bool,
     pub(super) secret_retired: bool,
+    pub(super) review: Option<Review>,
     pub(super) encryption: Encryption,
 }
 
-struct Parsed<'a> {
-    id: Hash,
-    entry: &'a Entry,
-    signers: Vec<NodeId>,
-    statement: Option<Statement>,
+pub(super) struct Parsed<'a> {
+    pub(super) id: Hash,
+    pub(super) entry: &'a Entry,
+    pub(super) signers: Vec<NodeId>,
+    pub(super) statement: Option<Statement>,
 }
 
-impl Evaluation {
-    /// Evaluates the entries. The caller must have verified their signatures.
-    pub(super) fn of(root: NodeId, entries: &BTreeMap<Hash, Entry>) -> Self {
-        let all: Vec<Parsed<'_>> = entries
+impl<'a> Parsed<'a> {
+    pub(super) fn all(entries: &'a BTreeMap<Hash, Entry>) -> Vec<Self> {
+        entries
             .iter()
-            .map(|(id, entry)| Parsed {
+            .map(|(id, entry)| Self {
                 id: *id,
                 entry,
                 signers: entry.signers(),
                 statement: entry.statement(),
             })
-            .collect();
+            .collect()
+    }
+}
+
+impl Evaluation {
+    /// Evaluates the entries. The caller must have verified their signatures.
+    pub(super) fn of(root: NodeId, entries: &BTreeMap<Hash, Entry>) -> Self {
+        let all = Parsed::all(entries);
         let mut this = Self::default();
         for parsed in all.iter().filter(|parsed| parsed.signers == [root]) {
             this.apply_root_entry(parsed);
         }
         this.apply_admissions(&all);
-        let by_gateways: Vec<&Parsed<'_>> = all
-            .iter()
-            .filter(|parsed| matches!(parsed.signers[..], [signer] if this.is_gateway(signer)))
-            .filter(|parsed| !this.is_void(parsed))
-            .collect();
+        this.apply_confirmations(&all);
+        let by_gateways: Vec<&Parsed<'_>> = all.iter().filter(|parsed| this.is_by_gateway(parsed)).collect();
         for parsed in by_gateways {
             this.apply_gateway_entry(parsed);
         }
@@ -70,8 +81,31 @@ impl Evaluation {
         this
     }
 
-    fn is_gateway(&self, key: NodeId) -> bool {
-        self.members.get(&key).is_some_and(|member| member.role == MemberRole::Gateway)
+    pub(super) fn is_by_gateway(&self, parsed: &Parsed<'_>) -> bool {
+        let is_gateway = |key| self.members.get(key).is_some_and(|member| member.role == MemberRole::Gateway);
+        matches!(&parsed.signers[..], [signer] if is_gateway(signer)) && !self.is_void(parsed)
+    }
+
+    /// Promotes pending gateways. Each may have confirmed others, so this repeats until none is promoted.
+    fn apply_confirmations(&mut self, all: &[Parsed<'_>]) {
+        let mut is_promoted = self.requires_signatures;
+        while std::mem::take(&mut is_promoted) {
+            for parsed in all {
+                if let Some(Statement::Confirm { admissions }) = &parsed.statement
+                    && self.is_by_gateway(parsed)
+                {
+                    self.confirmed.extend(admissions);
+                }
+            }
+            for member in self.members.values_mut().filter(|member| member.role == MemberRole::PendingGateway)
+            {
+                let admission = self.basis.get(&member.id).and_then(|basis| basis.last());
+                if admission.is_some_and(|id| self.confirmed.contains(id)) {
+                    member.role = MemberRole::Gateway;
+                    is_promoted = true;
+                }
+            }
+        }
     }
 
     /// Whether a signer was removed before it signed this entry.
@@ -85,12 +119,20 @@ impl Evaluation {
 
     fn apply_root_entry(&mut self, parsed: &Parsed<'_>) {
         match &parsed.statement {
-            Some(Statement::Add(grant, keys)) if grant.is_valid() => self.add(grant, *keys, &[parsed.id]),
+            Some(Statement::Add(grant, keys)) if grant.is_valid() => {
+                self.add(grant, *keys, MemberRole::Gateway, &[parsed.id]);
+            }
             Some(Statement::Invite(invitation)) if self.is_new(invitation) => {
-                self.invite(invitation, vec![parsed.id]);
+                self.invite(parsed, invitation, vec![parsed.id]);
             }
             Some(Statement::Remove { keys, keep }) => keys.iter().for_each(|key| self.remove(*key, keep)),
             Some(Statement::RetireSecret) => self.secret_retired = true,
+            Some(Statement::Review(review)) => self.review = self.review.max(Some(*review)),
+            Some(Statement::RequireSignatures { admissions }) => {
+                self.requires_signatures = true;
+                self.confirmed.extend(admissions);
+            }
+            Some(Statement::Confirm { admissions }) => self.confirmed.extend(admissions),
             // A statement of a later release is passed on, so that rosters become equal during an upgrade.
             Some(Statement::NewKey(_) | Statement::WrapKey { .. } | Statement::RetireKeys { .. }) | None => {}
             Some(_) => return,
@@ -103,18 +145,20 @@ impl Evaluation {
             Some(Statement::Invite(invitation)) if self.is_new(invitation) && !invitation.grant.gateway => {
                 let issuer = parsed.signers.iter().filter_map(|key| self.basis.get(key)).flatten();
                 let basis = issuer.copied().chain([parsed.id]).collect();
-                self.invite(invitation, basis);
+                self.invite(parsed, invitation, basis);
             }
             Some(Statement::Remove { keys, keep }) => {
                 for key in keys {
                     let invites_gateway =
                         self.invitations.get(key).is_some_and(|invited| invited.invitation.grant.gateway);
-                    if !self.is_gateway(*key) && !invites_gateway {
+                    let is_gateway = self.members.get(key).is_some_and(|member| member.role.is_gateway());
+                    if !is_gateway && !invites_gateway {
                         self.remove(*key, keep);
                     }
                 }
             }
-            Some(Statement::WrapKey { .. } | Statement::RetireKeys { .. }) | None => {}
+            Some(Statement::WrapKey { .. } | Statement::RetireKeys { .. } | Statement::Confirm { .. })
+            | None => {}
             Some(_) => return,
         }
         self.accept(parsed);
@@ -145,10 +189,13 @@ impl Evaluation {
             basis.extend(admissions.iter().map(|(parsed, _)| parsed.id));
             let basis = basis.clone();
             let Some(invited) = self.invitations.get_mut(&key) else { continue };
-            if let [(_, keys)] = admissions[..] {
+            if let [(parsed, keys)] = admissions[..] {
+                self.admissions.insert(key, parsed.id);
                 invited.state = InvitationState::Used(keys);
                 let grant = invited.invitation.grant.clone();
-                self.add(&grant, keys, &basis);
+                let role =
+                    if self.requires_signatures { MemberRole::PendingGateway } else { MemberRole::Gateway };
+                self.add(&grant, keys, role, &basis);
             } else {
                 invited.state = InvitationState::UsedTwice;
             }
@@ -159,17 +206,18 @@ impl Evaluation {
         invitation.grant.is_valid() && !self.basis.contains_key(&invitation.key)
     }
 
-    fn invite(&mut self, invitation: &Invitation, basis: Vec<Hash>) {
+    fn invite(&mut self, parsed: &Parsed<'_>, invitation: &Invitation, basis: Vec<Hash>) {
+        self.issuers.extend(parsed.signers.first().map(|issuer| (invitation.key, *issuer)));
         let invited = Invited { invitation: invitation.clone(), state: InvitationState::Open };
         self.invitations.insert(invitation.key, invited);
         self.basis.insert(invitation.key, basis);
     }
 
     /// A key keeps the first role that it gets.
-    fn add(&mut self, grant: &Grant, keys: MachineKeys, basis: &[Hash]) {
+    fn add(&mut self, grant: &Grant, keys: MachineKeys, gateway_role: MemberRole, basis: &[Hash]) {
         let node_role = if grant.storage { MemberRole::Storage } else { MemberRole::Bridge };
         let gateway = keys.gateway.filter(|_| grant.gateway);
-        for (id, role) in [(keys.node, node_role), (gateway, MemberRole::Gateway)] {
+        for (id, role) in [(keys.node, node_role), (gateway, gateway_role)] {
             if let Some(id) = id.filter(|id| !self.basis.contains_key(id)) {
                 let member = RosterMember { id, name: grant.name.clone(), zone: grant.zone.clone(), role };
                 self.members.insert(id, member);

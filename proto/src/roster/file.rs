@@ -11,6 +11,7 @@ use serde::{Deserialize, Serialize};
 use serde_bytes::ByteBuf;
 use std::collections::BTreeMap;
 use std::io;
+use std::num::NonZeroU64;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -23,12 +24,16 @@ pub type Addresses = BTreeMap<NodeId, Vec<String>>;
 pub struct SavedRoster {
     pub roster: Roster,
     pub addresses: Addresses,
+    /// The epoch of a gateway's latest signed layout, or 0. No single node can make it return to an older one.
+    pub epoch: u64,
 }
 
 #[derive(Serialize, Deserialize)]
 struct Encoded {
     roster: ByteBuf,
     addresses: Addresses,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    epoch: Option<NonZeroU64>,
 }
 
 impl Format for Encoded {
@@ -48,12 +53,16 @@ pub enum RosterFileError {
 
 impl SavedRoster {
     pub fn encode(&self) -> Vec<u8> {
-        codec::encode(&Encoded { roster: self.roster.encode().into(), addresses: self.addresses.clone() })
+        codec::encode(&Encoded {
+            roster: self.roster.encode().into(),
+            addresses: self.addresses.clone(),
+            epoch: NonZeroU64::new(self.epoch),
+        })
     }
 
     pub fn decode(bytes: &[u8]) -> Result<Self, RosterError> {
-        let Encoded { roster, addresses } = codec::decode(bytes)?;
-        Ok(Self { roster: Roster::decode(&roster)?, addresses })
+        let Encoded { roster, addresses, epoch } = codec::decode(bytes)?;
+        Ok(Self { roster: Roster::decode(&roster)?, addresses, epoch: epoch.map_or(0, NonZeroU64::get) })
     }
 
     /// `None` if there is no such file. Blocks on file I/O.

@@ -3,6 +3,7 @@
 //! A roster is a set of signed entries. Two rosters merge by union, after which entries without authority are dropped, so it
 //! spreads by gossip and needs no consensus. Everything here is pure.
 
+mod confirmation;
 mod encryption;
 mod entry;
 pub mod escrow;
@@ -10,7 +11,9 @@ mod evaluate;
 pub mod file;
 pub mod identity;
 pub(crate) mod key;
+mod merge;
 pub mod row_keys;
+pub mod signed;
 #[cfg(test)]
 mod tests;
 mod text;
@@ -18,8 +21,9 @@ pub mod trust;
 mod types;
 mod wrapped_key;
 
-pub use entry::{Authority, Entry, Grant, Invitation, MAX_NAME, MachineKeys, NewKey, Statement};
+pub use entry::{Authority, Entry, Grant, Invitation, MAX_NAME, MachineKeys, NewKey, Review, Statement};
 pub use key::SigningKey;
+pub use merge::MAX_ENTRIES;
 pub use text::{RecoveryKey, TextError, Token};
 pub use types::{InvitationState, Invited, MemberRole, RosterMember};
 
@@ -29,13 +33,12 @@ use hayloft_common::crypt::{Generation, KeyState, MAX_GENERATION, Ring};
 use hayloft_common::env::Entropy;
 use hayloft_common::hash::Hash;
 use hayloft_common::id::NodeId;
+use merge::{GATEWAY_QUOTA, Merged};
 use serde::{Deserialize, Serialize};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
-/// The roster's size limit, which keeps it far below the message size limit. Adding a machine takes two entries, and removing it one.
-pub const MAX_ENTRIES: usize = 16_384;
-/// Invitations are refused beyond this many entries, which leaves room for their admissions and removals.
-pub const MAX_ENTRIES_TO_INVITE: usize = MAX_ENTRIES / 3;
+/// Invitations are refused beyond this many entries, which leaves room for their admissions and removals, also in release 0.3.
+pub const MAX_ENTRIES_TO_INVITE: usize = 5461;
 
 /// Why a roster or an entry was rejected.
 #[derive(Clone, Debug, thiserror::Error)]
@@ -48,6 +51,8 @@ pub enum RosterError {
     BadSignature,
     #[error("the roster would exceed its limit of {MAX_ENTRIES} entries")]
     TooLarge,
+    #[error("this gateway has used up its {} MiB of the roster: make the change through another gateway", GATEWAY_QUOTA >> 20)]
+    QuotaExceeded,
     #[error("the signer may not make this change: only the recovery key can add or remove a gateway")]
     NotAuthorized,
     #[error("the keys cannot be rotated more than {MAX_GENERATION} times")]
@@ -76,11 +81,10 @@ pub struct Roster {
 impl Roster {
     /// A roster without entries.
     pub fn new(authority: Authority) -> Self {
-        Self::evaluate(authority, &BTreeMap::new())
+        Self::of(authority, Evaluation::default())
     }
 
-    fn evaluate(authority: Authority, entries: &BTreeMap<Hash, Entry>) -> Self {
-        let state = Evaluation::of(authority.root, entries);
+    fn of(authority: Authority, state: Evaluation) -> Self {
         let ids: Vec<u8> = state.entries.keys().flat_map(|id| id.0).collect();
         Self { authority, digest: Hash::of(&[authority.root.as_bytes(), &ids].concat()), state }
     }
@@ -88,11 +92,28 @@ impl Roster {
     /// Decodes a roster and verifies its entries against its embedded authority. The caller decides whether to trust that authority.
     pub fn decode(bytes: &[u8]) -> Result<Self, RosterError> {
         let Encoded { authority, entries } = codec::decode(bytes)?;
-        Self::new(authority).with_entries(entries)
+        Ok(Self::of(authority, Evaluation::of(authority.root, &Self::new(authority).union(entries)?)))
     }
 
     pub fn encode(&self) -> Vec<u8> {
-        codec::encode(&Encoded { authority: self.authority, entries: self.entries().cloned().collect() })
+        self.encode_if(|_, _| true)
+    }
+
+    /// The encoded entries that `older` lacks, for [`Roster::merged`].
+    pub fn encode_missing_in(&self, older: &Self) -> Vec<u8> {
+        self.encode_if(|id, _| !older.state.entries.contains_key(id))
+    }
+
+    pub(crate) fn encode_if(&self, is_wanted: impl Fn(&Hash, &Entry) -> bool) -> Vec<u8> {
+        let wanted = self.state.entries.iter().filter(|(id, entry)| is_wanted(id, entry));
+        codec::encode(&Encoded {
+            authority: self.authority,
+            entries: wanted.map(|(_, entry)| entry.clone()).collect(),
+        })
+    }
+
+    pub(crate) fn entry_ids(&self) -> BTreeSet<Hash> {
+        self.state.entries.keys().copied().collect()
     }
 
     /// The union with an encoded roster of the same authority.
@@ -109,8 +130,18 @@ impl Roster {
         Ok(entries)
     }
 
-    /// The union with `more`. Entries that are authentic but have no authority are dropped.
+    /// The union with `more`. Authentic entries are dropped if they have no authority, reuse a token, or exceed a gateway's quota.
     pub fn with_entries(&self, more: Vec<Entry>) -> Result<Self, RosterError> {
+        Ok(Self::of(self.authority, self.merge(more)?.state))
+    }
+
+    fn merge(&self, more: Vec<Entry>) -> Result<Merged, RosterError> {
+        let merged = merge::merge(self.authority.root, &self.state, self.union(more)?);
+        if merged.state.entries.len() > MAX_ENTRIES { Err(RosterError::TooLarge) } else { Ok(merged) }
+    }
+
+    /// Verifies the signatures of `more`.
+    fn union(&self, more: Vec<Entry>) -> Result<BTreeMap<Hash, Entry>, RosterError> {
         if more.len() > MAX_ENTRIES {
             return Err(RosterError::TooLarge);
         }
@@ -121,14 +152,16 @@ impl Roster {
             }
             entries.entry(entry.id()).or_insert(entry);
         }
-        let roster = Self::evaluate(self.authority, &entries);
-        if roster.state.entries.len() > MAX_ENTRIES { Err(RosterError::TooLarge) } else { Ok(roster) }
+        Ok(entries)
     }
 
     /// Adds a statement. Fails if the signer has no authority for it.
     pub fn signed(&self, statement: &Statement, signer: &SigningKey) -> Result<Self, RosterError> {
         let entry = Entry::new(self.authority, statement, signer);
-        let roster = self.with_entries(vec![entry.clone()])?;
+        let Merged { state, is_over_quota: false } = self.merge(vec![entry.clone()])? else {
+            return Err(RosterError::QuotaExceeded);
+        };
+        let roster = Self::of(self.authority, state);
         let is_effective = match statement {
             Statement::Remove { keys, .. } => keys.iter().all(|key| roster.is_removed(*key)),
             _ => roster.contains(&entry),
@@ -136,12 +169,28 @@ impl Roster {
         if is_effective { Ok(roster) } else { Err(RosterError::NotAuthorized) }
     }
 
-    /// The statement that revokes `keys` and keeps all that they have signed in this roster. The roster should be up to date,
+    /// The statement that revokes `keys` and keeps those of their entries that members depend on. The roster should be up to date,
     /// because a machine whose admission depends on an entry that is missing here loses its membership.
     pub fn removal(&self, keys: Vec<NodeId>) -> Statement {
         let signed = |entry: &&Entry| entry.signers().iter().any(|signer| keys.contains(signer));
-        let keep = self.entries().filter(signed).map(Entry::id).collect();
+        let keep =
+            self.entries().filter(signed).filter(|entry| self.depends_on(entry)).map(Entry::id).collect();
         Statement::Remove { keys, keep }
+    }
+
+    fn depends_on(&self, entry: &Entry) -> bool {
+        let state = &self.state;
+        match entry.statement() {
+            Some(Statement::Invite(invitation)) => state.admissions.contains_key(&invitation.key),
+            Some(Statement::Confirm { admissions }) => {
+                state.admissions.values().any(|id| admissions.contains(id))
+            }
+            Some(Statement::WrapKey { check, .. } | Statement::RetireKeys { check }) => {
+                state.encryption.check == Some(check)
+            }
+            Some(_) => true,
+            None => false,
+        }
     }
 
     pub fn authority(&self) -> Authority {
@@ -198,6 +247,10 @@ impl Roster {
         self.state.secret_retired
     }
 
+    pub fn review(&self) -> Option<Review> {
+        self.state.review
+    }
+
     /// The key generations that are in use.
     pub fn key_state(&self) -> KeyState {
         self.state.encryption.state
@@ -225,18 +278,24 @@ impl Roster {
     /// Wraps the newest key for the gateways that lack it, as after `Statement::Add`. Changes nothing without encryption.
     pub fn with_wrapped_keys(&self, key: &RecoveryKey, entropy: &dyn Entropy) -> Result<Self, RosterError> {
         let ring = key.ring(self.authority.cluster).at(self.key_state().newest);
-        match ring.and_then(|ring| self.wrapping_statement(&ring, entropy)) {
+        match ring.and_then(|ring| self.wrapping_statement(&ring, entropy, |_| true)) {
             Some(statement) => self.signed(&statement, &key.root_key()),
             None => Ok(self.clone()),
         }
     }
 
-    /// The statement that wraps `ring` for [`Roster::gateways_without_key`], if there are any.
-    pub(crate) fn wrapping_statement(&self, ring: &Ring, entropy: &dyn Entropy) -> Option<Statement> {
+    /// The statement that wraps `ring` for the allowed [`Roster::gateways_without_key`], if there are any.
+    pub(crate) fn wrapping_statement(
+        &self,
+        ring: &Ring,
+        entropy: &dyn Entropy,
+        is_allowed: impl Fn(NodeId) -> bool,
+    ) -> Option<Statement> {
         let wrap = |gateway: &RosterMember| {
             Some((gateway.id, wrapped_key::wrap(ring.secret(), gateway.id, entropy)?.into()))
         };
-        let wrapped_keys: Vec<_> = self.gateways_without_key().filter_map(wrap).collect();
+        let wrapped_keys: Vec<_> =
+            self.gateways_without_key().filter(|gateway| is_allowed(gateway.id)).filter_map(wrap).collect();
         (!wrapped_keys.is_empty()).then_some(Statement::WrapKey { check: ring.check(), wrapped_keys })
     }
 
@@ -258,7 +317,7 @@ impl Roster {
     }
 
     fn removed_gateways(&self) -> impl Iterator<Item = &RosterMember> {
-        self.removed_members().filter(|member| member.role == MemberRole::Gateway)
+        self.removed_members().filter(|member| member.role.is_gateway())
     }
 
     /// The keys that were wrapped for a gateway.

@@ -1,6 +1,8 @@
 //! Tests which signers have authority for which statements, and that merging does not depend on order.
 
+mod hostile;
 mod keys;
+mod signatures;
 
 use super::*;
 use crate::limits::MAX_HELLO;
@@ -38,6 +40,7 @@ fn invite(invitation: u8, gateway: bool, registrar: u8) -> Statement {
         registrar,
         expires_ms: u64::MAX,
         keys: KeyState::default(),
+        signed_nodes: None,
     })
 }
 
@@ -66,6 +69,15 @@ fn grown() -> Roster {
         admit(20, 21, None, 11),
     ];
     founded().with_entries(entries).unwrap()
+}
+
+fn switched(roster: &Roster) -> Roster {
+    roster.signed(&roster.signature_requirement(), &key(ROOT)).unwrap()
+}
+
+fn trust(roster: &Roster, member: u8) -> std::sync::Arc<trust::Trust> {
+    let saved = file::SavedRoster { roster: roster.clone(), addresses: [].into(), epoch: 0 };
+    trust::Trust::new(key(member), None, Some(saved), None).unwrap()
 }
 
 #[test]
@@ -112,10 +124,15 @@ fn an_admission_needs_every_signature_and_gives_no_more_than_was_granted() {
 }
 
 #[test]
-fn an_invitation_that_was_confirmed_twice_admits_nobody() {
-    let roster = grown().with_entries(vec![admit(20, 22, None, 11)]).unwrap();
-    assert_eq!((role(&roster, 21), role(&roster, 22)), (None, None));
-    assert_eq!(roster.invitation(id(20)).unwrap().state, InvitationState::UsedTwice);
+fn two_admissions_that_arrive_together_admit_nobody() {
+    let entries = vec![
+        entry(&invite(30, false, NODE), &[GATEWAY]),
+        admit(30, 31, None, NODE),
+        admit(30, 32, None, NODE),
+    ];
+    let roster = grown().with_entries(entries).unwrap();
+    assert_eq!((role(&roster, 31), role(&roster, 32)), (None, None));
+    assert_eq!(roster.invitation(id(30)).unwrap().state, InvitationState::UsedTwice);
 }
 
 #[test]

@@ -5,11 +5,12 @@
 //! an admission is saved first, because its registrar must never forget it and confirm a second one.
 
 use crate::error::{Refusal, RemoteCode, RpcError};
+use crate::message::membership::MergeRoster;
 use crate::roster::file::{Addresses, RosterFileError, RosterStore, SavedRoster};
-use crate::roster::{Entry, MemberRole, Roster, RosterError, SigningKey, Statement, escrow};
+use crate::roster::{Entry, MemberRole, Review, Roster, RosterError, SigningKey, Statement, escrow};
 use crate::watched::Watched;
 use hayloft_common::config::RpcSecret;
-use hayloft_common::crypt::KeyState;
+use hayloft_common::crypt::{KeyState, Ring};
 use hayloft_common::env::Entropy;
 use hayloft_common::hash::Hash;
 use hayloft_common::id::{ClusterId, NodeId};
@@ -57,6 +58,7 @@ impl From<TrustError> for RpcError {
 struct State {
     roster: Option<Arc<Roster>>,
     addresses: Arc<Addresses>,
+    epoch: u64,
 }
 
 impl State {
@@ -65,7 +67,8 @@ impl State {
     }
 
     fn equals(&self, other: &Self) -> bool {
-        self.digest() == other.digest() && (self.roster.is_none() || self.addresses == other.addresses)
+        self.digest() == other.digest()
+            && (self.roster.is_none() || (&self.addresses, self.epoch) == (&other.addresses, other.epoch))
     }
 }
 
@@ -103,6 +106,7 @@ impl Trust {
         let state = saved.map_or_else(State::default, |saved| State {
             roster: Some(Arc::new(saved.roster)),
             addresses: Arc::new(saved.addresses),
+            epoch: saved.epoch,
         });
         Ok(Arc::new(Self { key: Some(key), store, ..Self::with_state(cluster, secret, state) }))
     }
@@ -146,14 +150,27 @@ impl Trust {
         self.key.as_ref()
     }
 
+    /// This member's key, if it is a confirmed gateway.
+    pub(crate) fn gateway_key(&self) -> Option<&SigningKey> {
+        self.key().filter(|key| self.role_of(key.id()) == Ok(Some(MemberRole::Gateway)))
+    }
+
+    pub fn requires_signatures(&self) -> bool {
+        self.state.read(|state| state.roster.as_ref().is_some_and(|roster| roster.requires_signatures()))
+    }
+
+    pub fn is_bridge(&self, peer: NodeId) -> bool {
+        self.role_of(peer) == Ok(Some(MemberRole::Bridge))
+    }
+
     pub fn roster(&self) -> Option<Arc<Roster>> {
         self.state.read(|state| state.roster.clone())
     }
 
     /// The roster and the known addresses, as a roster file holds them.
     pub fn saved_roster(&self) -> Option<SavedRoster> {
-        let State { roster, addresses } = self.state.get();
-        roster.map(|roster| SavedRoster { roster: (*roster).clone(), addresses: (*addresses).clone() })
+        let State { roster, addresses, epoch } = self.state.get();
+        roster.map(|roster| SavedRoster { roster: (*roster).clone(), addresses: (*addresses).clone(), epoch })
     }
 
     /// This member's key, which only the recovery key opens, or the cluster secret if there is no roster. Empty if it has no key.
@@ -178,20 +195,38 @@ impl Trust {
             .await;
     }
 
+    pub fn review(&self) -> Option<Review> {
+        self.state.read(|state| state.roster.as_ref()?.review())
+    }
+
+    /// Completes when [`Trust::review`] is no longer `known`.
+    pub async fn review_changed(&self, known: Option<Review>) {
+        self.state.wait_for(|state| state.roster.as_ref().and_then(|roster| roster.review()) != known).await;
+    }
+
+    /// The keys that were wrapped for this gateway.
+    pub fn ring(&self) -> Option<Ring> {
+        self.roster()?.ring_for(self.key()?)
+    }
+
     /// Completes when the roster no longer has this digest.
-    pub(crate) async fn roster_changed(&self, known: Option<Hash>) {
+    pub async fn roster_changed(&self, known: Option<Hash>) {
         self.state.wait_for(|state| state.digest() != known).await;
     }
 
-    /// Wraps the cluster's keys for the gateways that have joined, if this member has the keys.
-    pub(crate) fn distribute_keys(&self, entropy: &dyn Entropy) -> Result<(), TrustError> {
-        let Some((roster, key)) = self.roster().zip(self.key()) else { return Ok(()) };
+    /// On a gateway: confirms the machines that have joined, and wraps the cluster's keys for their gateways.
+    pub(crate) fn accept_new_members(&self, now_ms: u64, entropy: &dyn Entropy) -> Result<(), TrustError> {
+        let Some((mut roster, key)) = self.roster().zip(self.gateway_key()) else { return Ok(()) };
+        if let Some(confirmation) = roster.confirmation(now_ms) {
+            roster = self.sign(&confirmation)?;
+        }
         let ring = roster.gateways_without_key().next().and_then(|_| roster.ring_for(key));
-        let statement = ring.and_then(|ring| roster.wrapping_statement(&ring, entropy));
+        let is_allowed = |gateway| roster.may_receive_keys(gateway, now_ms);
+        let statement = ring.and_then(|ring| roster.wrapping_statement(&ring, entropy, is_allowed));
         statement.map_or(Ok(()), |statement| self.sign(&statement).map(drop))
     }
 
-    pub(crate) fn digest(&self) -> Option<Hash> {
+    pub fn digest(&self) -> Option<Hash> {
         self.state.read(State::digest)
     }
 
@@ -236,6 +271,15 @@ impl Trust {
             known
         };
         self.add(&known.unknown_entries(bytes)?)
+    }
+
+    /// Merges a peer's entries, and returns those that the peer lacks.
+    pub fn exchange_entries(&self, theirs: &MergeRoster) -> Result<MergeRoster, TrustError> {
+        let roster = self.learn(&theirs.entries)?;
+        Ok(MergeRoster {
+            entries: roster.encode_if(|id, _| !theirs.held.contains(id)).into(),
+            held: roster.entry_ids(),
+        })
     }
 
     /// Merges the credential of a peer that is not authenticated yet. That is safe, because only validly signed entries have an effect.
@@ -312,7 +356,11 @@ impl Trust {
             // If this is cancelled or fails, the store's content is unknown.
             *saved = State::default();
             store
-                .save(SavedRoster { roster: (**roster).clone(), addresses: (*state.addresses).clone() })
+                .save(SavedRoster {
+                    roster: (**roster).clone(),
+                    addresses: (*state.addresses).clone(),
+                    epoch: state.epoch,
+                })
                 .await?;
         }
         *saved = state;
@@ -332,6 +380,15 @@ impl Trust {
     pub(crate) async fn unsaved(&self) {
         let saved = self.saved.lock().await.clone();
         self.state.wait_for(|state| !state.equals(&saved)).await;
+    }
+
+    /// See [`SavedRoster::epoch`].
+    pub(crate) fn saved_epoch(&self) -> u64 {
+        self.state.read(|state| state.epoch)
+    }
+
+    pub(crate) fn record_epoch(&self, epoch: u64) {
+        self.state.modify(|state| std::mem::replace(&mut state.epoch, epoch) != epoch);
     }
 
     pub(crate) fn addresses(&self) -> Arc<Addresses> {

@@ -10,6 +10,15 @@ pub enum MemberRole {
     /// A storage node that only gossips and bridges connections. It never receives rows or blocks.
     Bridge,
     Gateway,
+    /// A gateway whose admission no other gateway has confirmed. It may only gossip, and gets no keys.
+    PendingGateway,
+}
+
+impl MemberRole {
+    /// Whether the member is a gateway daemon, confirmed or not.
+    pub fn is_gateway(self) -> bool {
+        matches!(self, Self::Gateway | Self::PendingGateway)
+    }
 }
 
 /// One daemon. A machine with a node and a gateway is two members of the same name.
@@ -34,6 +43,6 @@ pub enum InvitationState {
     Open,
     Used(MachineKeys),
     Cancelled,
-    /// Its registrar confirmed two machines. The intended one is unknown, so neither is a member.
+    /// Two admissions arrived together, and neither is confirmed. The intended machine is unknown, so neither is a member.
     UsedTwice,
 }

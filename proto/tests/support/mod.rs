@@ -252,7 +252,7 @@ pub(crate) fn cluster_of(env: &Env, pool: Arc<Pool>, layout: ActiveLayout) -> Ar
 
 pub(crate) fn peer_info(id: NodeId, addr: &str, incarnation: u64) -> PeerInfo {
     let addresses = vec![addr.to_owned()];
-    PeerInfo { id, addresses, hostname: String::new(), program: String::new(), incarnation }
+    PeerInfo { id, addresses, hostname: String::new(), program: String::new(), incarnation, signature: None }
 }
 
 pub(crate) fn message_of<M: Message>(call: &Incoming) -> Result<M, RpcError> {

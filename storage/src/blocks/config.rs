@@ -2,6 +2,7 @@
 
 use super::error::OpenError;
 use super::index::DiskId;
+use super::space_limit::SpaceLimit;
 use crate::disk::{Disk, RealDisk};
 use crate::limits;
 use std::path::PathBuf;
@@ -58,6 +59,7 @@ pub struct BlockConfig {
     pub verify_on_put: bool,
     /// Free space below which a disk counts as full.
     pub disk_reserve: u64,
+    pub space_limit: Arc<SpaceLimit>,
     /// Longest envelope accepted.
     pub max_stored: usize,
     pub reads_per_disk: usize,
@@ -75,6 +77,7 @@ impl Default for BlockConfig {
             data_fsync: true,
             verify_on_put: true,
             disk_reserve: limits::DEFAULT_DISK_RESERVE,
+            space_limit: Arc::default(),
             max_stored: limits::MAX_STORED_BLOCK,
             reads_per_disk: limits::DEFAULT_READS_PER_DISK,
             writes_per_disk: limits::DEFAULT_WRITES_PER_DISK,

@@ -19,7 +19,9 @@ pub enum BlockError {
     /// Too many puts wait for this disk; try again later or elsewhere.
     #[error("{disk}: the write queue is full")]
     Busy { disk: String },
-    #[error("no space: all writable data disks are full; free some space or add a disk")]
+    #[error(
+        "no space: all writable data disks are full, or the host's limit is reached; see `hayloft status`"
+    )]
     NoSpace,
     #[error("no data disk is writable: {states}")]
     ReadOnly { states: String },

@@ -29,6 +29,7 @@ pub mod place;
 mod plain;
 mod retained;
 mod scan;
+mod space_limit;
 mod stats;
 mod upkeep;
 mod usage;
@@ -44,6 +45,7 @@ pub use index::{
 };
 pub use marker::{MARKER, adopt, inspect, move_to_cluster, owner};
 pub use scan::{RedoRecords, Scan, ScanDepth, ScanItem, StoredRedo};
+pub use space_limit::SpaceLimit;
 pub use stats::DiskStats;
 pub use upkeep::DiskUse;
 pub use usage::SegmentUsage;

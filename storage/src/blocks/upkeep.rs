@@ -10,7 +10,7 @@ use super::format::{BLOCKS, HEADER, plain_path};
 use super::index::{DiskId, Location};
 use super::usage::SegmentUsage;
 use super::volume::Volume;
-use super::{BlockStore, Purpose, RedoRecords, Scan, ScanDepth};
+use super::{BlockStore, Purpose, RedoRecords, Scan, ScanDepth, SpaceLimit};
 use bytes::Bytes;
 use hayloft_common::fragment;
 use hayloft_common::hash::Hash;
@@ -27,7 +27,7 @@ pub struct DiskUse {
     /// Whether it accepts writes, now or once space is freed.
     pub writable: bool,
     pub readable: bool,
-    /// Whether it is full, or nine tenths of its configured capacity are taken.
+    /// Whether it is full, or nine tenths of its configured capacity or of the host's limit are taken.
     pub is_low_on_space: bool,
 }
 
@@ -38,7 +38,9 @@ impl BlockStore {
             let health = volume.health();
             let (writable, readable) = (health.accepts_deletions(), health.accepts_reads());
             let is_nearly_used = |capacity| volume.usage.lock().file_bytes() >= capacity / 10 * 9;
-            let is_low_on_space = health == Health::Full || volume.capacity.is_some_and(is_nearly_used);
+            let is_low_on_space = health == Health::Full
+                || volume.capacity.is_some_and(is_nearly_used)
+                || self.space_limit().is_nearly_reached();
             DiskUse { disk: volume.id, weight: volume.weight, writable, readable, is_low_on_space }
         };
         self.0.disks.read().volumes.values().map(describe).collect()
@@ -83,6 +85,9 @@ impl BlockStore {
         envelope: Bytes,
         redo: Bytes,
     ) -> Result<Location, BlockError> {
+        if !self.space_limit().claim_block((envelope.len() + redo.len()) as u64) {
+            return Err(BlockError::NoSpace);
+        }
         let mut last = None;
         for volume in self.writable(&hash).await? {
             match self.put_on(&volume, purpose, hash, envelope.clone(), redo.clone()).await {
@@ -97,6 +102,16 @@ impl BlockStore {
     pub fn is_present(&self, hash: &Hash, location: &Location) -> Result<bool, BlockError> {
         let volume = self.volume(location)?;
         volume.is_present(hash, location).map_err(|error| BlockError::io(&volume.name, "look up", &error))
+    }
+
+    /// The host's limit. It does not apply to [`BlockStore::put_to`], which moves blocks that are here already.
+    pub fn space_limit(&self) -> &SpaceLimit {
+        &self.0.config.space_limit
+    }
+
+    /// The bytes of all block files, including deleted and retained blocks.
+    pub fn file_bytes(&self) -> u64 {
+        self.0.disks.read().volumes.values().map(|volume| volume.usage.lock().file_bytes()).sum()
     }
 
     /// The bytes of all blocks in the index.

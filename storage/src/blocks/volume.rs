@@ -455,7 +455,10 @@ impl Volume {
         let batches = self.batches.load(Ordering::Relaxed);
         let is_idle = self.batches_at_last_preallocation.swap(batches, Ordering::Relaxed) == batches;
         let min_free = self.config.segment_size.saturating_mul(PREALLOCATION_MIN_FREE_SEGMENTS);
-        let has_space = || self.refresh().is_some_and(|(_, available)| available >= min_free);
+        let has_space = || {
+            self.config.space_limit.free().is_none_or(|free| free >= min_free)
+                && self.refresh().is_some_and(|(_, available)| available >= min_free)
+        };
         if !is_idle || !self.config.data_fsync || !self.disk.wants_preallocation() {
             return;
         }

@@ -8,8 +8,6 @@ use hayloft_common::schema::{
     BlockEntry, ManifestRow, ObjectData, ObjectRow, ObjectState, ObjectVersion, Slot, index_partition_key,
     sort_key,
 };
-use hayloft_common::stamp::Stamp;
-use std::cmp::Reverse;
 
 /// Which versions of each key are selected.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -131,26 +129,17 @@ pub(super) fn list<'a>(
 
 /// Selects among the rows of one key, by the rules of `common/docs/versions.md`.
 fn select(rows: Vec<ObjectRow>, versions: Versions) -> Vec<Object> {
-    let current_row = rows.first().filter(|row| row.is_current());
-    let current = current_row.and_then(ObjectRow::live).map(|version| version.id);
-    let newest = current_row.map(|row| {
-        row.live()
-            .and_then(|version| version.id.created_at())
-            .unwrap_or(Stamp { writer: u64::MAX, ..row.stamp })
-    });
-    let mut history: Vec<Object> = rows.into_iter().filter_map(Object::of).collect();
-    history.retain(|object| {
-        let id = object.version.id;
-        let repeats_current =
-            current.is_some_and(|current| current == id || !(current.is_versioned() || id.is_versioned()));
-        let took_effect = newest.is_none_or(|newest| id.created_at() <= Some(newest));
-        object.is_current || took_effect && !repeats_current
-    });
-    history.sort_by_key(|object| (!object.is_current, Reverse(object.version.id.created_at())));
+    // The current version is taken from the object's row, because its own row may be damaged or not selected.
+    let current = rows.first().filter(|row| row.is_current()).cloned().and_then(Object::of);
+    let current_id = current.as_ref().map(|object| object.version.id);
+    let older = ObjectRow::history(rows)
+        .into_iter()
+        .filter_map(Object::of)
+        .filter(|object| Some(object.version.id) != current_id);
     let chosen = match versions {
-        Versions::All => return history,
-        Versions::Current => history.into_iter().find(|object| object.is_current),
-        Versions::At(ms) => history.into_iter().find(|object| object.version.modified_ms <= ms),
+        Versions::All => return current.into_iter().chain(older).collect(),
+        Versions::Current => current,
+        Versions::At(ms) => current.into_iter().chain(older).find(|object| object.version.modified_ms <= ms),
     };
     let chosen = chosen.filter(|object| !object.version.is_marker());
     chosen.map(|object| Object { is_current: true, ..object }).into_iter().collect()

@@ -5,8 +5,10 @@ use crate::meta::format::UNTRUSTED_KEY;
 use crate::meta::{Direction, KeyRange, MetaError, Space, View, Visitor};
 use crate::recovery::StateView;
 use hayloft_common::codec;
+use hayloft_common::crypt::{Generation, PLAINTEXT};
 use hayloft_common::id::NodeId;
 use hayloft_common::layout::{Holdings, Partition, PartitionState};
+use hayloft_proto::roster::Roster;
 use parking_lot::Mutex;
 use std::sync::Arc;
 
@@ -27,21 +29,37 @@ pub(super) struct Replica {
     state: Option<Arc<StateView>>,
     /// By partition. Empty if the node's layout record is unreadable.
     coverage: Vec<Coverage>,
+    /// The oldest key generation that the node's roster accepts.
+    oldest_generation: Generation,
     failed_scans: Mutex<Vec<(Space, KeyRange, MetaError)>>,
 }
 
 impl Replica {
-    pub(super) fn new(node: NodeId, view: Arc<dyn View>) -> Self {
+    pub(super) fn new(node: NodeId, view: Arc<dyn View>, roster: Option<&Roster>) -> Self {
+        let oldest_generation = roster.map_or(PLAINTEXT, |roster| roster.key_state().oldest);
         let coverage = read_coverage(&*view, node).unwrap_or_default();
-        Self { view, state: None, coverage, failed_scans: Mutex::default() }
+        Self { view, state: None, coverage, oldest_generation, failed_scans: Mutex::default() }
     }
 
-    pub(super) fn of_state(node: NodeId, state: Arc<StateView>) -> Self {
-        Self { state: Some(state.clone()), ..Self::new(node, state) }
+    pub(super) fn of_state(node: NodeId, state: Arc<StateView>, roster: Option<&Roster>) -> Self {
+        Self { state: Some(state.clone()), ..Self::new(node, state, roster) }
     }
 
     pub(super) fn coverage(&self, partition: u16) -> Coverage {
         self.coverage.get(usize::from(partition)).copied().unwrap_or(Coverage::Stale)
+    }
+
+    /// The generation below which this node refutes other nodes' copies of a row. `own` is the generation of its own copy.
+    ///
+    /// A complete replica has every row resealed before a generation is retired, so an older copy elsewhere is outdated or forged. If its own
+    /// copy is older too, its roster is ahead of its rows and proves nothing.
+    pub(super) fn min_generation(&self, partition: u16, own: Option<Generation>) -> Generation {
+        let is_resealed = own.is_none_or(|own| own >= self.oldest_generation);
+        if is_resealed && self.coverage(partition) == Coverage::Complete {
+            self.oldest_generation
+        } else {
+            PLAINTEXT
+        }
     }
 
     /// Scans forward. An error ends the scan, and is kept for [`Replica::damage`].
@@ -82,4 +100,12 @@ fn read_coverage(view: &dyn View, node: NodeId) -> Result<Vec<Coverage>, MetaErr
         _ => Coverage::Stale,
     };
     Ok((0..layout.current.partitions()).map(|number| coverage(Partition(number as u16))).collect())
+}
+
+#[cfg(test)]
+impl Replica {
+    /// A node of a cluster with one partition.
+    pub(super) fn for_test(view: Arc<dyn View>, coverage: Coverage, oldest_generation: Generation) -> Self {
+        Self { coverage: vec![coverage], oldest_generation, ..Self::new(NodeId::default(), view, None) }
+    }
 }

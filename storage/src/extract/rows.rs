@@ -8,7 +8,7 @@ use crate::tables::read::PAGE_BYTES;
 use crate::tables::stored::{self, Stored};
 use crate::tables::{Tables, TablesError, key};
 use bytes::Bytes;
-use hayloft_common::crypt::{Keys, Rejection};
+use hayloft_common::crypt::{Generation, Keys, PLAINTEXT, Rejection};
 use hayloft_common::schema::TableId;
 use hayloft_common::sealing::{RejectedRow, Sealable};
 use std::collections::BTreeMap;
@@ -27,6 +27,10 @@ pub(super) struct Merged<R> {
     pub(super) problem: Option<Problem>,
 }
 
+/// The stored copies of rows, by key.
+type Page<'a> = BTreeMap<Bytes, Vec<(&'a Replica, Bytes)>>;
+type RowCopy<'a, R> = (&'a Replica, Result<R, TablesError>);
+
 impl Rows {
     fn coverage(&self, partition: u16) -> Coverage {
         self.replicas.iter().map(|replica| replica.coverage(partition)).max().unwrap_or(Coverage::None)
@@ -44,10 +48,13 @@ impl Rows {
     /// One row with its detail.
     pub(super) fn get<R: Sealable>(&self, partition_key: &[u8], sort_key: &[u8]) -> Merged<R> {
         let key = self.tables.key(partition_key, sort_key);
-        let copies = self
-            .replicas_of(partition_key)
-            .filter_map(|replica| stored::load::<R>(&*replica.view, key.as_bytes()).transpose());
-        self.merge(key.as_bytes(), copies.map(|copy| copy.map(|(row, _)| row)))
+        let copies = self.replicas_of(partition_key).filter_map(|replica| {
+            Some((replica, stored::load::<R>(&*replica.view, key.as_bytes()).transpose()?))
+        });
+        self.merge(
+            key.as_bytes(),
+            copies.map(|(replica, copy)| (replica, copy.map(|(row, _)| row))).collect(),
+        )
     }
 
     /// The rows whose sort keys begin with `prefix`, in order and without details.
@@ -64,21 +71,14 @@ impl Rows {
             Some(page)
         });
         pages.flatten().map(|(key, values)| {
-            self.merge(
-                &key,
-                values.iter().map(|value| Stored::parse(R::TABLE, &key, value)?.decode_short(&key)),
-            )
+            let decode = |value: &Bytes| Stored::parse(R::TABLE, &key, value)?.decode_short(&key);
+            self.merge(&key, values.iter().map(|(replica, value)| (*replica, decode(value))).collect())
         })
     }
 
     /// All copies of the first rows of a range, and the key at which the next page begins.
-    fn page(
-        &self,
-        table: TableId,
-        partition_key: &[u8],
-        range: &KeyRange,
-    ) -> (BTreeMap<Bytes, Vec<Bytes>>, Option<Vec<u8>>) {
-        let mut page = BTreeMap::<Bytes, Vec<Bytes>>::new();
+    fn page(&self, table: TableId, partition_key: &[u8], range: &KeyRange) -> (Page<'_>, Option<Vec<u8>>) {
+        let mut page = Page::new();
         let mut next: Option<Vec<u8>> = None;
         for replica in self.replicas_of(partition_key) {
             let range = KeyRange { from: range.from.clone(), to: next.clone().or_else(|| range.to.clone()) };
@@ -89,7 +89,7 @@ impl Rows {
                     return Step::Stop;
                 }
                 bytes += key.len() + value.len();
-                page.entry(key.clone()).or_default().push(value.clone());
+                page.entry(key.clone()).or_default().push((replica, value.clone()));
                 Step::Next
             });
         }
@@ -97,14 +97,21 @@ impl Rows {
         (page, next)
     }
 
-    fn merge<R: Sealable>(
-        &self,
-        key: &[u8],
-        copies: impl Iterator<Item = Result<R, TablesError>>,
-    ) -> Merged<R> {
+    /// Copies below this generation are rejected, because a removed gateway could have sealed them.
+    fn min_generation<R: Sealable>(&self, partition_key: &[u8], copies: &[RowCopy<'_, R>]) -> Generation {
+        let partition = self.tables.partition(partition_key);
+        let of_replica = |replica: &Replica| {
+            let own = copies.iter().find(|(holder, _)| std::ptr::eq(*holder, replica));
+            replica.min_generation(partition, own.and_then(|(_, copy)| copy.as_ref().ok()?.generation()))
+        };
+        self.replicas.iter().map(of_replica).max().unwrap_or(PLAINTEXT)
+    }
+
+    fn merge<R: Sealable>(&self, key: &[u8], copies: Vec<RowCopy<'_, R>>) -> Merged<R> {
         let (partition_key, sort_key) = key::split(key).unwrap_or_default();
         let (mut merged, mut invalid) = (None::<R>, Vec::new());
-        for copy in copies {
+        let min_generation = self.min_generation(partition_key, &copies);
+        for (_, copy) in copies {
             let mut row = match copy {
                 Ok(row) => row,
                 Err(error) => {
@@ -118,7 +125,11 @@ impl Rows {
                 }
             };
             let is_in_place = row.partition_key() == partition_key && row.sort_key() == sort_key;
-            let opened = if is_in_place { row.open(&self.keys) } else { Err(Rejection::Misplaced) };
+            let opened = match row.generation() {
+                _ if !is_in_place => Err(Rejection::Misplaced),
+                Some(generation @ 1..) if generation < min_generation => Err(Rejection::Retired(generation)),
+                _ => row.open(&self.keys),
+            };
             match (opened, &mut merged) {
                 (Ok(()), Some(merged)) => merged.merge(&row),
                 (Ok(()), None) => merged = Some(row),
@@ -174,5 +185,50 @@ impl Rows {
             }
         };
         Some(Problem::new(kind, format!("{what} {reason}. Add another node's disks")))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::meta::{Engine as _, memory};
+    use hayloft_common::crdt::Lww;
+    use hayloft_common::crypt::Ring;
+    use hayloft_common::id::BucketId;
+    use hayloft_common::schema::{AliasRow, Row as _};
+    use hayloft_common::stamp::Stamp;
+
+    fn keys(generation: Generation) -> Keys {
+        Keys::new(&Ring::new(2, [1; 32]).at(generation).unwrap(), 1)
+    }
+
+    fn alias(micros: u64, generation: Generation) -> AliasRow {
+        let target = Lww::new(Stamp { micros, writer: 1 }, Some(BucketId([1; 16])));
+        let mut row = AliasRow { name: "photos".into(), target };
+        row.seal(&keys(generation));
+        row
+    }
+
+    #[test]
+    fn a_row_under_a_retired_key_is_rejected_if_a_complete_replica_refutes_it() {
+        let view = memory::MemoryDisk::new().open().unwrap().snapshot();
+        // The first node knows that generation 1 is retired. The second has a later row under it.
+        for (coverage, own, extracted) in [
+            (Coverage::Complete, Some(alias(10, 2)), Some(10)),
+            (Coverage::Complete, None, None),
+            (Coverage::Complete, Some(alias(10, 1)), Some(20)),
+            (Coverage::Filling, None, Some(20)),
+        ] {
+            let nodes = [(coverage, 2), (Coverage::Complete, 1)];
+            let replicas = nodes.map(|(coverage, oldest)| Replica::for_test(view.clone(), coverage, oldest));
+            let (rows, later) =
+                (Rows { replicas: replicas.into(), tables: Tables::new(0), keys: keys(2) }, alias(20, 1));
+            let key = rows.tables.key(&later.partition_key(), &later.sort_key());
+            let copies =
+                rows.replicas.iter().zip([own, Some(later)]).filter_map(|(node, row)| Some((node, Ok(row?))));
+            let merged = rows.merge(key.as_bytes(), copies.collect());
+            assert_eq!(merged.row.map(|row| row.target.stamp.micros), extracted);
+            assert_eq!(merged.problem.is_some(), extracted != Some(20));
+        }
     }
 }

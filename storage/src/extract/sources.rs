@@ -143,20 +143,16 @@ impl Sources {
         let (cluster, _) = self.cluster.as_ref().ok_or(ExtractError::NoMetadata)?;
         let (mut replicas, mut rosters, mut partition_bits) = (Vec::new(), Vec::new(), None);
         for database in self.databases.iter().filter(|_| *when == When::Newest) {
-            replicas.push(Replica::new(database.node, database.view.clone()));
+            replicas.push(Replica::new(database.node, database.view.clone(), database.roster.as_ref()));
             rosters.extend(database.roster.clone());
             partition_bits = Some(database.partition_bits);
         }
         for state in self.choose(when) {
-            replicas.push(Replica::of_state(state.node, self.view_of(state)));
-            if !state.roster.is_empty() {
-                let name = format!("the roster of node {}", state.node.short());
-                rosters.push(
-                    SavedRoster::decode(&state.roster)
-                        .map_err(|e| ExtractError::unreadable(&name, e))?
-                        .roster,
-                );
-            }
+            let name = format!("the roster of node {}", state.node.short());
+            let saved = (!state.roster.is_empty()).then(|| SavedRoster::decode(&state.roster)).transpose();
+            let roster = saved.map_err(|e| ExtractError::unreadable(&name, e))?.map(|saved| saved.roster);
+            replicas.push(Replica::of_state(state.node, self.view_of(state), roster.as_ref()));
+            rosters.extend(roster);
             partition_bits = Some(state.partition_bits);
         }
         let nothing =
@@ -187,7 +183,7 @@ impl Sources {
 }
 
 /// Unlike a gateway's keys, these include retired generations: a node that lagged may have a row under no other. Unauthenticated rows
-/// are still rejected once the cluster is fully encrypted.
+/// are still rejected once the cluster is fully encrypted, and so are rows that another node refutes ([`Replica::min_generation`]).
 fn derive_keys(key: &RecoveryKey, cluster: ClusterId, state: Option<KeyState>) -> Keys {
     let KeyState { newest, oldest } = state.unwrap_or(KeyState { newest: MAX_GENERATION, oldest: PLAINTEXT });
     let ring = key.ring(cluster).at(newest.saturating_add(GENERATIONS_AHEAD).min(MAX_GENERATION));

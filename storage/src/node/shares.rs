@@ -124,7 +124,7 @@ impl Node {
     }
 
     /// A node's machine name or host name, as `hayloft status` shows it.
-    fn name_of(&self, node: NodeId) -> String {
+    pub(crate) fn name_of(&self, node: NodeId) -> String {
         let roster = self.control.cluster.pool().trust().roster();
         let machine = roster.and_then(|roster| Some(roster.member(node)?.name.clone()));
         let host = || {

@@ -239,6 +239,19 @@ impl Mirror {
         }
     }
 
+    /// As [`Mirror::status`], without the points that are only on offline disks. Those protect nothing now, but can still be released.
+    pub fn readable_status(&self) -> RecoveryStatus {
+        let (mut status, readable) = (self.status(), self.node.blocks.store.readable_disks());
+        let inner = self.inner.lock();
+        status.points.retain(|point| {
+            let mut disks = readable.iter().filter_map(|id| inner.disks.get(id));
+            disks.any(|disk| {
+                disk.is_loading() || disk.copy().is_some_and(|copy| copy.catalog().state(point.id).is_some())
+            })
+        });
+        status
+    }
+
     pub fn point_ids(&self) -> Vec<u64> {
         self.inner.lock().schedule.points.iter().map(|point| point.id).collect()
     }

@@ -150,6 +150,9 @@ impl Service {
         if fragment::index_of(&envelope).is_some() {
             return Err(RpcError::bad_request("a put must bring the whole block, not a fragment"));
         }
+        if let Some((write, _)) = &object {
+            self.check_space(&write.rows).await?;
+        }
         let mut guard = self.node.blocks.checkpoints.begin();
         let (_lock, before) = self.lock_for_put(block).await?;
         let replaces_fragment = before.is_some_and(|before| before.fragment.is_some());

@@ -3,6 +3,7 @@
 
 use super::collect::check_count;
 use super::{Answer, Request, Service, check_at_most, reply};
+use crate::blocks::BlockError;
 use crate::commit::Job;
 use crate::k2v::hub::{HubError, PollOutcome};
 use crate::node::Rows;
@@ -73,6 +74,13 @@ impl Service {
             self.node.control.check_placement(place)?;
         }
         self.node.rows.metadata_space.check()?;
+        let added = items
+            .iter()
+            .filter_map(|item| Some((item.sort_key.len() + item.value.as_ref()?.len()) as u64))
+            .sum();
+        if added > 0 && !self.node.blocks.store.space_limit().claim_rows(added) {
+            return Err(BlockError::NoSpace.into());
+        }
         let done = self.node.rows.submit_at(epoch, Job::insert_k2v(bucket, items)).await?;
         let (mut rows, mut refused) = (Vec::with_capacity(placements.len()), Vec::new());
         for ((index, place), inserted) in (0..).zip(placements).zip(done.inserted) {

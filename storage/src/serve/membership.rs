@@ -5,15 +5,16 @@ use crate::blocks::DiskStats;
 use crate::meta::{Direction, KeyRange, Space, Step};
 use crate::node::Rows;
 use crate::space::{disk_free, disk_size, divide_shared_space};
-use crate::workers::repair::backlog;
-use hayloft_common::layout::Partition;
+use crate::workers::repair::{backlog, block_scan};
+use hayloft_common::layout::{Partition, StagedChanges};
 use hayloft_common::schema::TableId;
 use hayloft_proto::error::{RemoteCode, RpcError};
 use hayloft_proto::membership::one_way::Direction as LinkDirection;
 use hayloft_proto::message::block::ShareStats;
 use hayloft_proto::message::membership::{
     AcceptLayout, AnnounceGateway, DiskStatus, Exchange, Inventory, LearnLayout, ListGateways, NodeReport,
-    NodeStatus, PeerLink, PrepareLayout, ReadBandwidth, ReadInventory, ReadReport, ReadStatus, StageChanges,
+    NodeStatus, PeerLink, PrepareLayout, ReadBandwidth, ReadInventory, ReadLayout, ReadReport, ReadStatus,
+    StageChanges,
 };
 use std::collections::BTreeSet;
 
@@ -27,15 +28,31 @@ impl Service {
     }
 
     pub(super) async fn stage_changes(&self, Request { message, .. }: Request<StageChanges>) -> Answer {
-        let staged = self.node.control.layout_store.stage(&message.staged).await?;
-        reply(&self.node.control.membership.merge_staged(&staged))
+        reply(&self.stage_durably(message.staged).await?)
     }
 
-    pub(super) async fn prepare_layout(&self, Request { message, .. }: Request<PrepareLayout>) -> Answer {
+    /// Stores the authentic changes, and returns all that are staged.
+    pub(super) async fn stage_durably(&self, changes: StagedChanges) -> Result<StagedChanges, RpcError> {
+        let control = &self.node.control;
+        let changes = control.membership.verify_staged(changes);
+        control.layout_store.stage(&changes).await?;
+        Ok(control.membership.merge_staged(&changes))
+    }
+
+    pub(super) async fn read_layout(&self, _: Request<ReadLayout>) -> Answer {
+        reply(&self.node.control.layout_store.register().await)
+    }
+
+    pub(super) async fn prepare_layout(
+        &self,
+        Request { message, peer, .. }: Request<PrepareLayout>,
+    ) -> Answer {
+        self.authorize_proposal(peer)?;
         reply(&self.node.control.layout_store.prepare(message.epoch, message.ballot).await?)
     }
 
-    pub(super) async fn accept_layout(&self, Request { message, .. }: Request<AcceptLayout>) -> Answer {
+    pub(super) async fn accept_layout(&self, Request { message, peer, .. }: Request<AcceptLayout>) -> Answer {
+        self.authorize_proposal(peer)?;
         reply(&self.node.control.layout_store.accept(message.ballot, &message.layout).await?)
     }
 
@@ -77,6 +94,9 @@ impl Service {
         let working = disks.iter().filter(|disk| disk.health.accepts_reads());
         let used_bytes =
             Some(working.map(|disk| disk.live_bytes + disk.dead_bytes + disk.retained_bytes).sum());
+        // This is read before the queue, so that a lost block shows in at least one of the two.
+        let has_unqueued_losses =
+            self.node.blocking(|node| Ok(block_scan::has_unqueued_losses(node)?)).await?;
         let status = self.node_status(disks).await?;
         let (control, rows) = (&self.node.control, &self.node.rows);
         let pool = control.cluster.pool();
@@ -90,10 +110,16 @@ impl Service {
             rtt_micros: pool.peer_stats(info.id).srtt.map(|rtt| rtt.as_micros() as u64),
             via: pool.bridge_to(info.id),
         });
+        let hosting = self.background.host.lock().report(self.node.blocks.store.space_limit(), status.epoch);
         reply(&NodeReport {
+            hosting,
             status,
-            // Report the node as unsynced until the required verification has run, so that cluster health does not count it as a replica.
-            synced: if self.background.verification.is_required() { 0 } else { control.synced() },
+            // Report the node as unsynced until it knows what it lacks, so that cluster health does not count it as a replica.
+            synced: if has_unqueued_losses || self.background.verification.is_required() {
+                0
+            } else {
+                control.synced()
+            },
             not_serving: control.not_serving(),
             metadata_writable: !rows.engine.is_poisoned() && rows.metadata_space.check().is_ok(),
             used_bytes,
@@ -105,7 +131,7 @@ impl Service {
             has_staged_rows: !control.staged.is_empty(),
             cloned_peers: control.membership.cloned_peers(),
             has_acknowledged_losses: self.background.verification.acknowledged_losses() > 0,
-            recovery: Some(self.background.recovery.status().summary(self.node.env.wall_millis())),
+            recovery: Some(self.background.recovery.readable_status().summary(self.node.env.wall_millis())),
         })
     }
 
@@ -117,12 +143,12 @@ impl Service {
         if let Some(zone) = request.message.info.zone.clone() {
             self.node.control.cluster.pool().flow().set_gateway_zone(request.peer, zone);
         }
-        self.gateways.record(request.message, self.node.env.now());
+        self.background.gateways.record(request.message, self.node.env.now());
         reply(&())
     }
 
     pub(super) async fn list_gateways(&self, request: Request<ListGateways>) -> Answer {
-        reply(&self.gateways.list(request.message.with_traffic, self.node.env.now()))
+        reply(&self.background.gateways.list(request.message.with_traffic, self.node.env.now()))
     }
 
     async fn disk_stats(&self) -> Result<Vec<DiskStats>, RpcError> {

@@ -32,7 +32,6 @@ use async_trait::async_trait;
 use bytes::Bytes;
 use hayloft_common::id::NodeId;
 use hayloft_proto::error::{RemoteCode, RpcError};
-use hayloft_proto::membership::gateways::Directory;
 use hayloft_proto::message::block::{GetBlock, PutBlock};
 use hayloft_proto::message::{self, Head, Message};
 use hayloft_proto::quorum::stragglers::Stragglers;
@@ -58,7 +57,6 @@ pub struct Service {
     relay_budget: Arc<Semaphore>,
     /// Held while a corrupt row is being replaced.
     repairing_row: Arc<Semaphore>,
-    gateways: Directory,
     watch_slots: Semaphore,
     leases: Leases,
     rollback_gate: Arc<RollbackGate>,
@@ -188,6 +186,8 @@ answers! {
     membership {
         Exchange => exchange,
         StageChanges => stage_changes,
+        ReadLayout => read_layout,
+        MergeRoster => merge_roster,
         PrepareLayout => prepare_layout,
         AcceptLayout => accept_layout,
         LearnLayout => learn_layout,
@@ -216,7 +216,6 @@ impl Service {
             k2v_stragglers: Arc::new(Stragglers::new(K2V_STRAGGLER_BYTES)),
             relay_budget: Arc::new(Semaphore::new(MAX_RELAY_BYTES)),
             repairing_row: Arc::new(Semaphore::new(1)),
-            gateways: Directory::default(),
             watch_slots: Semaphore::new(MAX_WATCHERS),
             leases: Leases::default(),
             rollback_gate: RollbackGate::new(),

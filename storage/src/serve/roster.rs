@@ -7,8 +7,7 @@ use hayloft_common::layout::{Role, StagedChanges};
 use hayloft_common::stamp::HybridClock;
 use hayloft_proto::error::{RemoteCode, RpcError};
 use hayloft_proto::message::Senders;
-use hayloft_proto::message::membership::{PeerInfo, SyncRoster};
-use hayloft_proto::roster::Grant;
+use hayloft_proto::message::membership::{MergeRoster, PeerInfo, SyncRoster};
 use hayloft_proto::roster::MemberRole;
 use hayloft_proto::transport::join::Registrar;
 use std::sync::atomic::Ordering;
@@ -33,14 +32,34 @@ impl Service {
             (Some(MemberRole::Storage), Senders::Gateways) => {
                 Err(self.forbid(peer, format!("only a gateway may send {what}")))
             }
+            (Some(MemberRole::PendingGateway), _) => Err(RpcError::remote(
+                RemoteCode::NotReady,
+                "no other gateway has confirmed this one yet; see `hayloft status` there",
+            )),
             (Some(MemberRole::Bridge), _) => Err(self.forbid(peer, format!("a bridge may not send {what}"))),
         }
+    }
+
+    /// The refusal is transient, because a node may propose before it has heard that signatures are required.
+    pub(super) fn authorize_proposal(&self, peer: NodeId) -> Result<(), RpcError> {
+        let trust = self.node.control.cluster.pool().trust();
+        if trust.requires_signatures() && trust.role_of(peer) != Ok(Some(MemberRole::Gateway)) {
+            return Err(RpcError::remote(RemoteCode::NotReady, "only a gateway may propose a layout"));
+        }
+        Ok(())
     }
 
     pub(super) fn forbid(&self, peer: NodeId, reason: String) -> RpcError {
         self.node.forbidden.fetch_add(1, Ordering::Relaxed);
         tracing::debug!(peer = %peer.short(), reason, "a request was forbidden");
         RpcError::remote(RemoteCode::Forbidden, reason)
+    }
+
+    pub(super) async fn merge_roster(&self, request: Request<MergeRoster>) -> Answer {
+        let trust = self.node.control.cluster.pool().trust();
+        let missing = trust.exchange_entries(&request.message)?;
+        trust.save().await?;
+        reply(&missing)
     }
 
     pub(super) async fn sync_roster(&self, request: Request<SyncRoster>) -> Answer {
@@ -58,17 +77,17 @@ impl Registrar for Service {
         self.node.control.membership.peers()
     }
 
-    async fn stage(&self, node: NodeId, grant: &Grant, capacity: u64) -> Result<(), String> {
+    async fn stage(&self, node: NodeId, role: Role, offer: Option<StagedChanges>) -> Result<(), String> {
         let control = &self.node.control;
         if control.cluster.layout().has_role(node) {
             return Ok(());
         }
-        let stamp = HybridClock::new(self.node.env.clone()).above(control.membership.staged().floor());
-        let mut change = StagedChanges::default();
-        let role = Role { zone: grant.zone.clone(), capacity, tags: Vec::new(), witness: grant.witness };
-        change.stage_role(node, Some(role), stamp);
-        let staged = control.layout_store.stage(&change).await.map_err(|error| error.to_string())?;
-        control.membership.merge_staged(&staged);
-        Ok(())
+        let change = offer.unwrap_or_else(|| {
+            let stamp = HybridClock::new(self.node.env.clone()).above(control.membership.staged().floor());
+            let mut change = StagedChanges::default();
+            change.stage_role(node, Some(role), stamp);
+            change
+        });
+        self.stage_durably(change).await.map(drop).map_err(|error| error.to_string())
     }
 }

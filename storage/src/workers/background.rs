@@ -5,6 +5,7 @@ use super::error::WorkerError;
 use super::state::block_state::BlockWork;
 use super::state::clock_monitor::ClockMonitor;
 use super::state::findings::Verification;
+use super::state::host_state::HostState;
 use super::state::sync_state::SyncState;
 use crate::commit::Job;
 use crate::node::Node;
@@ -18,7 +19,9 @@ use hayloft_common::schema::TableId;
 use hayloft_common::worker::{Host, Workers};
 use hayloft_proto::error::RpcError;
 use hayloft_proto::membership::bandwidth::Bandwidth;
+use hayloft_proto::membership::gateways::Directory;
 use hayloft_proto::message::block::ShareStats;
+use parking_lot::Mutex;
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 
@@ -42,6 +45,9 @@ pub struct Background {
     /// `None` if the metadata is not file-backed.
     pub snapshots: Option<Arc<Snapshots>>,
     pub recovery: Arc<Mirror>,
+    pub host: Mutex<HostState>,
+    /// The gateways that have announced themselves.
+    pub gateways: Directory,
 }
 
 impl Host for Background {
@@ -81,6 +87,8 @@ impl Background {
             compaction_requested: AtomicBool::new(false),
             snapshots,
             recovery,
+            host: Mutex::default(),
+            gateways: Directory::default(),
         }
     }
 

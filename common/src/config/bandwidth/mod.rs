@@ -8,10 +8,10 @@ mod time_range;
 pub use rate::{Limit, MIN_RATE, RateError, human_rate};
 pub use time_range::{TimeOfDay, TimeRange, TimeRangeError};
 
-use super::problem::{ConfigError, Problem, line_of};
+use super::file::{parse_toml, read_optional};
+use super::problem::{ConfigError, Problem};
 use serde::Deserialize;
 use std::fmt;
-use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 
 const FILE_NAME: &str = "bandwidth.toml";
@@ -70,24 +70,11 @@ impl Period {
 impl Schedule {
     /// Reads the file. Blocks its thread.
     pub fn load(path: &Path) -> Result<Self, ConfigError> {
-        let unreadable = |text| Err(Problem { line: None, text });
-        let parsed = match std::fs::read_to_string(path) {
-            Ok(text) => Self::parse(&text),
-            Err(error) => match error.kind() {
-                ErrorKind::NotFound => Ok(Self::default()),
-                ErrorKind::InvalidData => unreadable("this file is not UTF-8 text: save it as UTF-8".into()),
-                _ => unreadable(format!("cannot read this file: {error}")),
-            },
-        };
-        parsed.map_err(|problem| ConfigError { path: path.into(), problems: vec![problem] })
+        read_optional(path, Self::parse)
     }
 
     fn parse(text: &str) -> Result<Self, Problem> {
-        let text = text.trim_start_matches('\u{feff}');
-        let schedule: Self = toml::from_str(text).map_err(|error| Problem {
-            line: error.span().map(|span| line_of(text, span.start)),
-            text: error.message().trim().to_owned(),
-        })?;
+        let schedule: Self = parse_toml(text)?;
         for (i, period) in schedule.periods.iter().enumerate() {
             let invalid = |text| Problem { line: None, text };
             if period.upload.or(period.download).is_none() {

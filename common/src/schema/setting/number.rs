@@ -65,6 +65,8 @@ numbers! {
     REPLICATION_STATE = 10_033,
     /// The lease and the progress of the gateway that converts existing objects to the coded class.
     CLASS_CONVERSION = 10_040,
+    /// What the operator has confirmed since a gateway was removed. It is stored under the bucket id zero.
+    REVIEW = 10_050,
 }
 
 /// Records of purges of lost objects. The hash of the object's key selects the number, and only the document's stamp is used.

@@ -24,6 +24,7 @@ const DEAD_BYTES: &str = "dead bytes in packed files";
 
 const LOST_BLOCK: &str = "block without a good copy on any node";
 const LOST_REFERENCE: &str = "version without its reference";
+const MISSING_BLOCK: &str = "missing block";
 const NEEDS_ABSENT: &str = "block that needs an unreachable node";
 const UNLISTED: &str = "block whose object does not fit in the list";
 const UNREACHABLE: &str = "replica unreachable";
@@ -148,9 +149,10 @@ async fn report_blocked(client: &Client, verify: &Verify, reported: &mut BTreeSe
         let Some(error) = failing.and_then(|worker| worker.last_error) else { continue };
         if reported.insert(node) {
             eprintln!(
-                "Node {} cannot continue verifying: {}. Waiting for it; see `hayloft status`.",
+                "Node {} cannot continue verifying: {}. Waiting for it; see `{}`.",
                 node.short(),
-                printable(&error.message)
+                printable(&error.message),
+                client.instance.qualify_command("hayloft status")
             );
         }
     }
@@ -265,7 +267,14 @@ fn verdict(answers: &PerNode<Verification>, wrong: u64) -> String {
         );
     }
     let is_pending = answers.success.values().any(|findings| !findings.pending.is_empty());
-    let pending = if is_pending { " Pending work is done in the background." } else { "" };
+    let is_fetching = answers.success.values().any(|findings| findings.pending.contains_key(MISSING_BLOCK));
+    let pending = if is_fetching {
+        " Some copies are still being fetched: remove no disk or node until no missing block is pending."
+    } else if is_pending {
+        " Pending work is done in the background."
+    } else {
+        ""
+    };
     format!("OK: no problems found on {nodes} nodes.{pending}\n")
 }
 

@@ -1,7 +1,7 @@
 //! Selects the problems to alert on, and builds the text, JSON and headers of an alert.
 
 use super::state::{Alert, Observation, Trouble};
-use crate::admin::health::{Problem, has_recovery_warning, nearly_full_spool};
+use crate::admin::health::{Problem, has_leave_request, has_recovery_warning, nearly_full_spool};
 use crate::jobs::delivery::Heading;
 use hayloft_proto::admin::{ClusterHealth, HealthStatus};
 use serde::Serialize;
@@ -86,7 +86,7 @@ impl Message {
         } else {
             "No longer reported"
         };
-        let summary = if is_only_warnings && has_recovery_warning(health) {
+        let summary = if is_only_warnings && (has_recovery_warning(health) || has_leave_request(health)) {
             "All nodes are serving."
         } else if is_only_warnings {
             "Notifications or replication have a problem. The cluster itself is healthy."

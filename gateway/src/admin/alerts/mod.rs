@@ -9,7 +9,9 @@ mod state;
 #[cfg(test)]
 mod tests;
 
-use super::health::{Monitor, Problem, assess, feed_problems, recovery_warnings, unrecovered};
+use super::health::{
+    Monitor, Problem, assess, feed_problems, leave_requests, recovery_warnings, unrecovered,
+};
 use crate::data::{DomainError, Gateway, Shard};
 use crate::jobs::delivery::{Throttles, WebhookClient, waiting_alerts};
 use crate::jobs::lease::NodeLease;
@@ -198,7 +200,9 @@ impl Alerts {
         let to_trouble =
             |problem: Problem| Trouble { what: problem.what, advice: problem.advice, gateway: None };
         observation.lingering = failures.map(to_trouble).collect();
-        observation.troubles.extend(recovery_warnings(&facts).into_iter().map(to_trouble));
+        observation
+            .troubles
+            .extend(recovery_warnings(&facts).into_iter().chain(leave_requests(&facts)).map(to_trouble));
         tracker.observe(self.now(), observation);
         health
     }
@@ -227,7 +231,7 @@ impl Alerts {
                 None => Record::default(),
             };
             // Read after the record, so that a target which is missing here was removed, and not just added.
-            let receivers = receivers(control.targets().await?);
+            let receivers = receivers(control.active_targets().await?);
             let names: Vec<&str> = receivers.keys().map(String::as_str).collect();
             if let Some(record) = tracker.merge(&stored, &names) {
                 control.set_record(Targets::BUCKET, ALERTS, &record).await?;

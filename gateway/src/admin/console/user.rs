@@ -6,6 +6,7 @@ use super::session::{self, Claims, Subject};
 use crate::admin::Holder;
 use crate::api::auth::{Caller, Payload, Proof, SignatureVersion};
 use crate::data::DomainError;
+use crate::data::control::confirmations::Item;
 use crate::http::query::Query;
 use hayloft_common::id::BucketId;
 use hayloft_common::schema::{KeyId, KeyRow};
@@ -32,6 +33,11 @@ impl Console {
                 Some(token) => (User::Operator(Holder::Master), token.expose().to_owned()),
                 None => return Ok(None),
             },
+            Subject::Token(id)
+                if self.gateway.control.is_paused_for_clients(|| Item::Token(id.clone())).await? =>
+            {
+                return Ok(None);
+            }
             Subject::Token(id) => match self.gateway.control.admin_token(id).await? {
                 Some(row) if !row.is_expired(self.env.wall_millis()) => {
                     let proof = row.secret.to_string();

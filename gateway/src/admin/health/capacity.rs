@@ -45,11 +45,15 @@ fn space(facts: &Facts, class: StorageClass) -> Option<(u64, u64, NodeId)> {
     let halves = |id: NodeId| by_node.get(&id).copied().unwrap_or(0);
     let (free, fullest) = limit(facts, halves, |capacity, report| {
         Some(report.map_or(capacity, |report| {
-            capacity.saturating_sub(report.used_bytes.unwrap_or(0)).min(free_on_disks(report))
+            capacity
+                .saturating_sub(report.used_bytes.unwrap_or(0))
+                .min(free_on_disks(report))
+                .min(report.allowed_bytes())
         }))
     })?;
     let (total, _) = limit(facts, halves, |capacity, report| {
-        Some(report.map_or(capacity, |r| capacity.min(size_of_disks(r))))
+        let offered = report.and_then(|report| report.hosting?.limit_bytes).unwrap_or(u64::MAX);
+        Some(report.map_or(capacity, |r| capacity.min(size_of_disks(r))).min(offered))
     })?;
     Some((free, total, fullest))
 }
@@ -71,5 +75,8 @@ pub(super) fn capacity(facts: &Facts) -> Option<Capacity> {
 pub(crate) fn usable_metadata(facts: &Facts) -> u64 {
     let counts = facts.layout.current.partition_counts();
     let halves = |id: NodeId| 2 * counts.get(&id).copied().unwrap_or(0) as u64;
-    limit(facts, halves, |_, report| Some(report?.status.metadata.0)).map_or(0, |(bytes, _)| bytes)
+    limit(facts, halves, |_, report| {
+        report.map(|report| report.status.metadata.0.min(report.allowed_bytes()))
+    })
+    .map_or(0, |(bytes, _)| bytes)
 }

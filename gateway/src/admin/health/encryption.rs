@@ -150,7 +150,8 @@ pub(super) fn warnings(facts: &Facts) -> Vec<String> {
     // If this gateway lacks the keys, that is already reported as a problem, with the same advice.
     let without_key = (!names.is_empty() && !facts.encryption.lacks_keys).then(|| {
         format!(
-            "The gateway on {} has not received the cluster's keys. If this lasts, run `hayloft rotate --yes`.",
+            "The gateway on {} has not received the cluster's keys. If this lasts, it may have joined with an expired token: remove it, \
+             or if it is yours, run `hayloft rotate --yes`.",
             names.join(", ")
         )
     });

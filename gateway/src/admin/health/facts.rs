@@ -144,10 +144,10 @@ pub(super) fn writable_disks(report: &NodeReport) -> impl Iterator<Item = &DiskS
 
 /// Whether a node can store both rows and blocks.
 pub(super) fn is_writable(report: &NodeReport) -> bool {
-    report.metadata_writable && writable_disks(report).next().is_some()
+    report.metadata_writable && report.allowed_bytes() > 0 && writable_disks(report).next().is_some()
 }
 
-/// The number of blocks whose share a node lost with a disk, or fails to fetch. Only layouts with shares have such blocks.
+/// The number of blocks that a node lost with a disk, or whose share it fails to fetch.
 pub(super) fn stuck_blocks(report: &NodeReport) -> u64 {
     report.status.to_fetch.and_then(|left| left.stuck).unwrap_or(0)
 }
@@ -363,7 +363,8 @@ impl Facts {
         // A new node is expected to fetch blocks during a change of layout.
         let to_fetch = report.status.to_fetch.filter(|_| self.layout.phase == Phase::Stable);
         let has_bad_disk = report.status.disks.iter().any(|disk| !disk.healthy);
-        let lacks_blocks = to_fetch.is_some_and(|left| has_bad_disk || left.blocks >= BLOCK_BACKLOG);
+        let lacks_blocks = to_fetch
+            .is_some_and(|left| has_bad_disk || report.allowed_bytes() == 0 || left.blocks >= BLOCK_BACKLOG);
         read.roles.contains_key(&id)
             && (report.synced < read.version || lacks_blocks || stuck_blocks(report) > 0)
     }

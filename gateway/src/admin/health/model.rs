@@ -67,7 +67,8 @@ pub fn assess(facts: &Facts) -> ClusterHealth {
     let node = |(id, state): (NodeId, NodeState)| {
         let rejected_rows = facts.encryption.rejections.get(&id).map(|rejections| rejections.count);
         let recovery = facts.report(id).and_then(|report| report.recovery.clone());
-        NodeHealth { id, state, rejected_rows, shares: node_shares(facts, id), recovery }
+        let hosting = facts.report(id).and_then(|report| report.hosting);
+        NodeHealth { id, state, rejected_rows, shares: node_shares(facts, id), recovery, hosting }
     };
     let (warning_manual, warnings) =
         warnings(facts, &states).into_iter().map(|(manual, text)| (manual.to_owned(), text)).unzip();

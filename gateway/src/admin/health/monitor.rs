@@ -455,6 +455,7 @@ impl Monitor {
             cloned_peers: Vec::new(),
             has_acknowledged_losses: false,
             recovery: None,
+            hosting: None,
             shares: None,
         }
     }

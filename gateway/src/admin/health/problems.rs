@@ -28,6 +28,7 @@ pub(super) const NODE_DOWN: &str = "troubleshooting.md#a-node-is-down-or-does-no
 const NODE_UNREACHABLE: &str = "troubleshooting.md#a-node-is-unreachable";
 const REMOVE_MACHINE: &str = "layout.md#remove-a-machine";
 const DISK_FULL: &str = "troubleshooting.md#a-disk-is-full";
+const HOST_LIMIT: &str = "hosting.md#limit-the-space";
 const DISK_FAILED: &str = "disaster-recovery.md#replace-a-failed-disk";
 const METADATA_FAILED: &str = "disaster-recovery.md#recover-lost-or-corrupt-metadata";
 const AFTER_CRASH: &str = "disaster-recovery.md#a-node-waits-after-a-crash";
@@ -78,6 +79,7 @@ pub(super) fn problems(facts: &Facts, states: &BTreeMap<NodeId, NodeState>) -> V
     for (id, report) in reports().filter(|(id, _)| !facts.is_bridge_only(*id)) {
         let advice = free_space_advice(facts, id).to_owned() + &facts.release_advice(id);
         all.extend(disks(&facts.name(id), report, &advice));
+        all.extend(host_limit(facts, id, report));
     }
     for (id, node) in &facts.nodes {
         all.extend(clock(&facts.name(*id), node.clock_ahead_ms, facts.is_time_disputed));
@@ -321,6 +323,24 @@ fn refill(facts: &Facts, id: NodeId, report: &NodeReport) -> Option<Problem> {
         format!("Storage node {} is being refilled and does not count as a copy yet.", facts.name(id)),
         format!("Do not stop another node until this is over. {left}"),
     ))
+}
+
+fn host_limit(facts: &Facts, id: NodeId, report: &NodeReport) -> Option<Problem> {
+    let hosting = report.hosting?;
+    let limit = hosting.limit_bytes.filter(|_| facts.is_member(id))?;
+    let low = if hosting.used_bytes < limit {
+        low_space(limit - hosting.used_bytes, limit)?
+    } else {
+        "is full".to_owned()
+    };
+    let advice = format!(
+        "The node uses {} of {}, and takes no new data at that limit. Have `hayloft capacity SIZE` run on that machine, delete data, or \
+         replace the node with a larger one.{}",
+        human_size(hosting.used_bytes),
+        human_size(limit),
+        facts.release_advice(id)
+    );
+    Some(problem(HOST_LIMIT, format!("The space that the host of {} offers {low}.", facts.name(id)), advice))
 }
 
 fn disks(name: &str, report: &NodeReport, free_space: &str) -> Vec<Problem> {

@@ -7,7 +7,7 @@ use super::next_steps::{change_commands, has_majority};
 use super::routes::{list_ends, sole_bridges};
 use super::shares::{is_needed, shares_of};
 use hayloft_common::id::NodeId;
-use hayloft_common::layout::{ConsistencyMode, Share, write_quorum};
+use hayloft_common::layout::{ConsistencyMode, Share, read_quorum, write_quorum};
 use hayloft_proto::admin::NodeState;
 use std::collections::BTreeSet;
 
@@ -23,6 +23,20 @@ pub(crate) fn removal_risks(facts: &Facts, node: NodeId) -> Vec<String> {
 /// Whether the nodes that are left could never agree on another layout.
 pub(crate) fn removal_ends_majority(facts: &Facts, node: NodeId) -> bool {
     facts.layout.has_role(node) && !has_majority(facts, |id| id == node)
+}
+
+/// Whether a removed gateway could still read or write a partition through members that have not `confirmed` its removal. Removed
+/// nodes count as its helpers, since they can be on the stolen machine.
+pub(crate) fn leaves_quorum(facts: &Facts, confirmed: &[NodeId]) -> bool {
+    facts.layout.live().any(|layout| {
+        let (mode, copies) = (ConsistencyMode::Consistent, layout.parameters.replication_factor);
+        let quorum = read_quorum(mode, copies).min(write_quorum(mode, copies));
+        let unaware = layout.roles.keys().filter(|id| !confirmed.contains(id) && !facts.is_removed(**id));
+        let mut sets = unaware
+            .flat_map(|id| layout.partitions_of(*id))
+            .filter_map(|partition| layout.nodes_of(partition).ok());
+        sets.any(|set| set.iter().filter(|id| !confirmed.contains(id)).count() >= quorum)
+    })
 }
 
 fn data_risk(facts: &Facts, node: NodeId) -> Option<String> {

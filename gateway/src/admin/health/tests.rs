@@ -32,6 +32,7 @@ pub(super) fn good_node(node: usize) -> NodeFacts {
         hostname: hostname.clone(),
         program: String::new(),
         incarnation: 1,
+        signature: None,
     };
     let disks = vec![disk(100 * GB, true)];
     let status = NodeStatus { info, epoch: 1, uptime_secs: 1, metadata: (GB, GB), disks, to_fetch: None };
@@ -50,6 +51,7 @@ pub(super) fn good_node(node: usize) -> NodeFacts {
         cloned_peers: vec![],
         has_acknowledged_losses: false,
         recovery: None,
+        hosting: None,
     };
     NodeFacts {
         hostname: Some(hostname),

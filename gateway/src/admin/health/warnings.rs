@@ -4,6 +4,7 @@ use super::capacity::size_of_disks;
 use super::encryption;
 use super::facts::{Facts, zones_of};
 use super::feeds::feed_problems;
+use super::hosts::leave_requests;
 use super::problems::{NODE_DOWN, Problem, connection};
 use super::recovery::recovery_warnings;
 use super::routes::{list_ends, sole_bridges};
@@ -27,7 +28,7 @@ pub(super) fn warnings(facts: &Facts, states: &BTreeMap<NodeId, NodeState>) -> V
     let to_warning = |problem: Problem| (problem.manual, format!("{} {}", problem.what, problem.advice));
     let newest = facts.layout.newest();
     let mut all: Vec<_> = encryption::warnings(facts).into_iter().map(with_manual("encryption.md")).collect();
-    all.extend(recovery_warnings(facts).into_iter().map(to_warning));
+    all.extend(recovery_warnings(facts).into_iter().chain(leave_requests(facts)).map(to_warning));
     let of_layout = layout_warnings(facts, &newest.roles, newest.parameters.replication_factor);
     all.extend(of_layout.into_iter().chain(shared_zone(newest)).map(with_manual("layout.md")));
     all.extend(majority_of_disks(&newest.roles).map(with_manual("several-disks.md#grow-to-three-homes")));
@@ -209,6 +210,15 @@ fn capacity_warning(facts: &Facts, id: NodeId, role: &Role) -> Option<String> {
         return Some(format!("{subject}. A number without a unit means bytes: write 500G or 2T."));
     }
     let report = facts.report(id)?;
+    let limit = report.hosting.and_then(|hosting| hosting.limit_bytes);
+    if let Some(limit) = limit.filter(|limit| *limit < capacity) {
+        return Some(format!(
+            "{subject}, but its host offers only {}. Lower it with `hayloft layout assign {} {flag} SIZE`, or have `hayloft capacity SIZE` \
+             run on that machine.",
+            human_size(limit),
+            facts.argument(id)
+        ));
+    }
     // An overfull spool is reported separately.
     if let Some(used) = report.used_bytes.filter(|used| *used > capacity && !role.witness) {
         return Some(format!(

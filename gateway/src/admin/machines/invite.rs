@@ -1,6 +1,6 @@
 //! CreateInvitation: validates the request, chooses a registrar, and signs the invitation into the roster.
 
-use super::{FULL_SCOPE, gateway_machines, list};
+use super::{FULL_SCOPE, gateway_machines};
 use crate::admin::health::{AddressScope, choose_registrar, encryption_state, is_plain_name};
 use crate::admin::state::Holder;
 use crate::admin::{Admin, AdminError, AdminResult};
@@ -10,9 +10,10 @@ use hayloft_common::crypt::KeyState;
 use hayloft_common::id::NodeId;
 use hayloft_common::layout::Role;
 use hayloft_proto::admin::{CreateInvitation, CreatedInvitation, EncryptionState, RegistrarInfo};
+use hayloft_proto::machines;
 use hayloft_proto::roster::trust::TrustError;
 use hayloft_proto::roster::{
-    Grant, Invitation, MAX_ENTRIES_TO_INVITE, MAX_NAME, MemberRole, Roster, RosterMember, Statement, Token,
+    Grant, Invitation, MAX_ENTRIES_TO_INVITE, MAX_NAME, Roster, RosterMember, Statement, Token,
 };
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -78,7 +79,7 @@ fn check_roster(roster: &Roster, grant: &Grant) -> AdminResult<()> {
     // A gateway that is added to a member keeps the member's name, so that one removal revokes both keys.
     let name = &grant.name;
     let gains_gateway =
-        |member: &RosterMember| grant.gateway && member.name == *name && member.role != MemberRole::Gateway;
+        |member: &RosterMember| grant.gateway && member.name == *name && !member.role.is_gateway();
     if roster.members().any(|member| member.name.eq_ignore_ascii_case(name) && !gains_gateway(member)) {
         let text = format!(
             "a machine named `{name}` is already a member: choose another name, or first run `hayloft remove {name}`"
@@ -173,7 +174,7 @@ impl Admin {
                         and set its rpc_public_addr (HAYLOFT_PUBLIC_ADDRESS in a container), or give the address with --address (`addresses`)";
             AdminError::conflict("NoRegistrar", text)
         })?;
-        let earlier: Vec<&Invitation> = list::unused(&roster)
+        let earlier: Vec<&Invitation> = machines::unused(&roster)
             .map(|invited| &invited.invitation)
             .filter(|earlier| earlier.grant.name.eq_ignore_ascii_case(&grant.name))
             .collect();
@@ -208,7 +209,14 @@ impl Admin {
             self.trust().sign(&roster.removal(created.replaces.clone()))?;
         }
         // Only a gateway's invitation records the key state.
-        let invitation = Invitation { key, grant, registrar, expires_ms, keys: KeyState::default() };
+        let invitation = Invitation {
+            key,
+            grant,
+            registrar,
+            expires_ms,
+            keys: KeyState::default(),
+            signed_nodes: roster.signed_nodes(),
+        };
         self.trust().sign(&Statement::Invite(invitation))?;
         let unconfirmed = self.deliver_roster().await.unconfirmed;
         let failure = |id: NodeId| unconfirmed.iter().find(|node| node.id == id);

@@ -1,23 +1,29 @@
-//! The roster's endpoints: listing machines, importing what the recovery key has signed, inviting and removing.
+//! The roster's endpoints: listing machines, importing what the recovery key has signed, inviting, removing, and the review after a removal.
 
+mod inventory;
 mod invite;
-mod list;
 mod remove;
+mod review;
+mod signatures;
 
 use super::announce;
 use super::health::Facts;
 use super::state::Holder;
 use super::{Admin, AdminError, AdminResult};
 use crate::data::DomainError;
+use crate::http::date;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD as BASE64;
 use hayloft_common::capability::{Capability, OldMember};
 use hayloft_common::crypt::{KeyState, PLAINTEXT};
 use hayloft_common::id::NodeId;
-use hayloft_proto::admin::{ImportRoster, RosterDelivery, RosterInfo, SecretUser, UnconfirmedNode};
+use hayloft_proto::admin::{
+    ImportRoster, OpenInvitation, RosterDelivery, RosterInfo, SecretUser, UnconfirmedNode,
+};
+use hayloft_proto::machines::{machines, unused};
 use hayloft_proto::message::membership::GatewayInfo;
 use hayloft_proto::roster::trust::{Trust, TrustError};
-use hayloft_proto::roster::{MemberRole, Roster, RosterError, Statement};
+use hayloft_proto::roster::{Invited, Roster, RosterError, Statement};
 use http::StatusCode;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -98,7 +104,7 @@ impl Admin {
         let mut results: BTreeMap<NodeId, Result<(), String>> =
             replies.map(|(id, result)| (id, result.map_err(|error| error.to_string()))).collect();
         if let Some(roster) = self.trust().roster() {
-            for member in roster.members().filter(|member| member.role != MemberRole::Gateway) {
+            for member in roster.members().filter(|member| !member.role.is_gateway()) {
                 results
                     .entry(member.id)
                     .or_insert_with(|| Err("this gateway has not heard from it".to_owned()));
@@ -125,6 +131,8 @@ impl Admin {
             roster: None,
             cluster_id: self.trust().cluster(),
             secret_retired,
+            requires_signatures: Some(self.trust().requires_signatures()),
+            signature_obstacles: self.signature_obstacles(),
             gateway_id: self.announcer.id(),
             machines: Vec::new(),
             invitations: Vec::new(),
@@ -136,7 +144,7 @@ impl Admin {
             let is_up =
                 |id: NodeId| facts.is_connected(id) || gateways.iter().any(|gateway| gateway.id == id);
             info.roster = Some(BASE64.encode(roster.encode()));
-            info.machines = list::machines(&roster, is_up);
+            info.machines = machines(&roster, is_up);
             info.machines.retain(|machine| {
                 !machine.removed || machine.node.is_some_and(|id| facts.layout.has_role(id))
             });
@@ -146,7 +154,7 @@ impl Admin {
                     roles.get(&id).map_or_else(|| facts.layout.newest().is_witness(id), |role| role.witness)
                 });
             }
-            info.invitations = list::open_invitations(&roster, self.announcer.wall_millis());
+            info.invitations = open_invitations(&roster, self.announcer.wall_millis());
             info.registrar = super::health::choose_registrar(&facts, &gateway_machines(&roster), &[]);
         }
         info
@@ -169,12 +177,17 @@ impl Admin {
         let after =
             if let Some(before) = &before { before.merged(&bytes)? } else { self.first_roster(&bytes)? };
         self.check_key_change(before.as_deref(), &after)?;
+        if after.requires_signatures() {
+            self.check_signature_switch()?;
+        }
         if after.is_secret_retired() && !before.is_some_and(|before| before.is_secret_retired()) {
             self.check_retirement(&after, &facts)?;
             self.check_other_gateways(&after).await?;
         }
         self.trust().learn(&bytes)?;
-        Ok(self.deliver_roster().await)
+        let delivery = self.deliver_roster().await;
+        self.layout.endorse().await;
+        Ok(delivery)
     }
 
     fn first_roster(&self, bytes: &[u8]) -> AdminResult<Roster> {
@@ -264,10 +277,31 @@ impl Admin {
                 owners(wrapped_keys.iter().map(|(gateway, _)| *gateway).collect())
             )),
             Statement::RetireKeys { .. } => Some("retire the earlier key generations".to_owned()),
-            Statement::Admit { .. } => None,
+            Statement::RequireSignatures { .. } => Some("require signed layouts".to_owned()),
+            Statement::Review(review) if review.pauses_clients => {
+                Some("pause clients for a review".to_owned())
+            }
+            Statement::Review(_) => Some("start a review".to_owned()),
+            Statement::Admit { .. } | Statement::Confirm { .. } => None,
         };
         new.filter_map(|entry| describe(entry.statement()?)).collect()
     }
+}
+
+fn open_invitations(roster: &Roster, now_ms: u64) -> Vec<OpenInvitation> {
+    let to_api = |Invited { invitation, .. }: &Invited| OpenInvitation {
+        id: invitation.key,
+        name: invitation.grant.name.clone(),
+        zone: invitation.grant.zone.clone(),
+        gateway: invitation.grant.gateway,
+        bridge_only: !invitation.grant.storage,
+        witness: invitation.grant.witness,
+        expires: date::iso(invitation.expires_ms),
+        expired: invitation.expires_ms <= now_ms,
+    };
+    let mut all: Vec<OpenInvitation> = unused(roster).map(to_api).collect();
+    all.sort_by(|a, b| a.name.cmp(&b.name));
+    all
 }
 
 fn describe_new_key(before: KeyState, new: KeyState) -> String {

@@ -1,14 +1,16 @@
 //! RemoveMachine: checks the risks, revokes the machine's keys, and stages the removal of its role.
 
-use super::list::{self, FindError, Target};
 use super::{FULL_SCOPE, decode_base64};
-use crate::admin::health::{Facts, encryption_state, next_steps, removal_ends_majority, removal_risks};
+use crate::admin::health::{
+    Facts, encryption_state, leaves_quorum, next_steps, removal_ends_majority, removal_risks,
+};
 use crate::admin::state::Holder;
 use crate::admin::{Admin, AdminError, AdminResult};
 use hayloft_common::id::NodeId;
 use hayloft_proto::admin::{Machine, RemoveMachine, RemovedMachine, RosterDelivery};
+use hayloft_proto::machines::{self, FindError, Target};
 use hayloft_proto::roster::trust::TrustError;
-use hayloft_proto::roster::{InvitationState, MemberRole, Roster, Statement};
+use hayloft_proto::roster::{MemberRole, Roster};
 
 impl From<FindError> for AdminError {
     fn from(error: FindError) -> Self {
@@ -19,23 +21,8 @@ impl From<FindError> for AdminError {
     }
 }
 
-/// A machine's keys, plus the open invitations to cancel: those that its gateway signed (it may have kept the tokens), those for its name,
-/// and those for which it is the registrar. The last kind is kept if cancelling it would be the only reason to need the recovery key.
-fn keys_to_revoke(roster: &Roster, machine: &Machine) -> Vec<NodeId> {
-    let invitations = roster.entries().filter_map(|entry| {
-        let Statement::Invite(invitation) = entry.statement()? else { return None };
-        let is_signer = machine.gateway.is_some_and(|gateway| entry.signers().contains(&gateway));
-        let is_named = invitation.grant.name.eq_ignore_ascii_case(&machine.name);
-        let is_registrar = machine.node == Some(invitation.registrar);
-        let may_cancel = !invitation.grant.gateway || machine.gateway.is_some();
-        let is_open = roster.invitation(invitation.key)?.state == InvitationState::Open;
-        (is_open && (is_signer || is_named || is_registrar && may_cancel)).then_some(invitation.key)
-    });
-    list::keys_of(machine).chain(invitations).collect()
-}
-
 fn is_or_invites_gateway(roster: &Roster, key: NodeId) -> bool {
-    roster.member(key).is_some_and(|member| member.role == MemberRole::Gateway)
+    roster.member(key).is_some_and(|member| member.role.is_gateway())
         || roster.invitation(key).is_some_and(|invited| invited.invitation.grant.gateway)
 }
 
@@ -48,31 +35,15 @@ impl Admin {
         // Refresh first: the removal invalidates any of the machine's roster entries that this gateway has not seen.
         let (roster, facts) = self.refresh().await;
         let roster = roster.ok_or(TrustError::NoRoster)?;
-        let target = list::find(&roster, &request.name)?;
-        let (name, keys, risks) = match &target {
-            Target::Invitation { name, keys } => (name, keys.clone(), Vec::new()),
-            Target::Machine(machine) if machine.removed => (&machine.name, Vec::new(), Vec::new()),
-            Target::Machine(machine) => {
-                (&machine.name, keys_to_revoke(&roster, machine), self.risks(&roster, &facts, machine))
-            }
-        };
-        let node = if let Target::Machine(machine) = &target { machine.node } else { None };
-        let ends_majority = !keys.is_empty() && node.is_some_and(|node| removal_ends_majority(&facts, node));
-        let is_enrolled = roster.member(self.announcer.id()).is_some();
-        let mut removed = RemovedMachine {
-            name: name.clone(),
-            is_invitation: matches!(target, Target::Invitation { .. }),
-            needs_recovery_key: ends_majority
-                || keys.iter().any(|key| !is_enrolled || is_or_invites_gateway(&roster, *key)),
-            keys,
-            risks,
-            warning: node.and_then(|node| facts.abandoned_writes(node)).map(str::to_owned),
-            encryption: encryption_state(&facts),
-            new_generation: None,
-            delivery: RosterDelivery::default(),
-            next_steps: Vec::new(),
-        };
+        let target = machines::find(&roster, &request.name)?;
+        let (node, gateway) =
+            target.machine().map_or((None, None), |machine| (machine.node, machine.gateway));
+        let had_keys = gateway.is_some() && target.machine().is_some_and(|machine| !machine.pending);
+        let (name, mut removed) = (target.name(), self.plan_removal(&roster, &facts, &target));
         if request.dry_run {
+            if had_keys {
+                removed.review = self.review_for_removal(holder, false).await;
+            }
             return Ok(removed);
         }
         if !removed.risks.is_empty() && !request.force {
@@ -87,9 +58,12 @@ impl Admin {
         }
         let signed = request.roster.as_deref().map(decode_base64).transpose()?;
         let merged = signed.as_ref().map(|bytes| roster.merged(bytes)).transpose()?;
-        let merged = merged.filter(|merged| removed.keys.iter().all(|key| merged.is_removed(*key)));
+        // A gateway can keep adding keys under its name, so only its own must be revoked. Its new entries become void.
+        let required = gateway.map_or_else(|| removed.keys.clone(), |gateway| vec![gateway]);
+        let merged = merged.filter(|merged| required.iter().all(|key| merged.is_removed(*key)));
         if let Some(merged) = &merged {
             self.check_key_change(Some(&*roster), merged)?;
+            removed.keys.retain(|key| merged.is_removed(*key));
             removed.new_generation =
                 Some(merged.key_state().newest).filter(|new| *new > roster.key_state().newest);
         } else if removed.needs_recovery_key {
@@ -99,13 +73,24 @@ impl Admin {
             ));
         }
         // Staged first, because a gateway that removes its own machine can do nothing afterwards.
-        self.stage_removals(&facts, node).await?;
+        match self.stage_removals(&facts, node).await {
+            // Nothing may keep a gateway from being revoked. The next steps name the roles that are left.
+            Err(error) if gateway.is_some() => tracing::warn!(%error, "cannot stage the removal of a role"),
+            staged => staged?,
+        }
         if let Some(bytes) = signed.filter(|_| merged.is_some()) {
             self.trust().learn(&bytes)?;
         } else if !removed.keys.is_empty() {
             self.trust().sign(&roster.removal(removed.keys.clone()))?;
         }
         removed.delivery = self.deliver_roster().await;
+        let confirmed = &removed.delivery.confirmed;
+        removed.is_incomplete =
+            confirmed.is_empty() || had_keys && leaves_quorum(&self.monitor.facts(), confirmed);
+        if had_keys && !confirmed.is_empty() {
+            self.layout.endorse().await;
+            removed.review = self.review_for_removal(holder, removed.delivery.unconfirmed.is_empty()).await;
+        }
         if node.is_some_and(|node| facts.layout.has_role(node)) {
             // Refresh again: the removal cut the connections that this machine relayed, and those nodes appear down until they reconnect.
             removed.next_steps = next_steps(&self.refresh().await.1);
@@ -113,9 +98,34 @@ impl Admin {
         Ok(removed)
     }
 
+    fn plan_removal(&self, roster: &Roster, facts: &Facts, target: &Target) -> RemovedMachine {
+        let (keys, machine) = (target.keys(roster), target.machine());
+        let node = machine.and_then(|machine| machine.node);
+        let ends_majority = !keys.is_empty() && node.is_some_and(|node| removal_ends_majority(facts, node));
+        let is_enrolled = roster.member(self.announcer.id()).is_some();
+        RemovedMachine {
+            name: target.name().to_owned(),
+            is_invitation: machine.is_none(),
+            needs_recovery_key: ends_majority
+                || keys.iter().any(|key| !is_enrolled || is_or_invites_gateway(roster, *key)),
+            keys,
+            risks: machine
+                .filter(|machine| !machine.removed)
+                .map(|machine| self.risks(roster, facts, machine))
+                .unwrap_or_default(),
+            warning: node.and_then(|node| facts.abandoned_writes(node)).map(str::to_owned),
+            encryption: encryption_state(facts),
+            new_generation: None,
+            delivery: RosterDelivery::default(),
+            is_incomplete: false,
+            review: None,
+            next_steps: Vec::new(),
+        }
+    }
+
     /// Describes the machine or invitation that a request names, for the event log.
     pub(in crate::admin) fn removal_label(&self, text: &str) -> String {
-        match self.trust().roster().and_then(|roster| list::find(&roster, text).ok()) {
+        match self.trust().roster().and_then(|roster| machines::find(&roster, text).ok()) {
             Some(Target::Machine(machine)) => format!("the machine \"{}\"", machine.name),
             Some(Target::Invitation { name, .. }) => format!("the invitation for \"{name}\""),
             None => format!("the machine \"{text}\""),
@@ -124,7 +134,7 @@ impl Admin {
 
     fn risks(&self, roster: &Roster, facts: &Facts, machine: &Machine) -> Vec<String> {
         let mut risks = machine.node.map(|node| removal_risks(facts, node)).unwrap_or_default();
-        if machine.gateway.is_some() && roster.gateways().count() == 1 {
+        if machine.gateway.is_some() && !machine.pending && roster.gateways().count() == 1 {
             risks.push(
                 "It runs the last gateway, so no client or command could reach the cluster. First add another with `hayloft invite \
                  NAME --gateway`."
@@ -176,7 +186,7 @@ impl Admin {
             Ok(Some(MemberRole::Bridge)) => {
                 "it was invited as a bridge only; to store data on it, remove it and invite it again"
             }
-            Ok(Some(MemberRole::Gateway)) => "that is the key of a gateway",
+            Ok(Some(MemberRole::Gateway | MemberRole::PendingGateway)) => "that is the key of a gateway",
             Err(_) => "it is not a member; add it with `hayloft invite`",
         };
         Err(format!("node {} cannot have a role: {why}", self.name_of(node)))

@@ -4,6 +4,7 @@ mod settings;
 
 use super::buckets::no_such_bucket;
 use super::{Admin, AdminError, Call};
+use crate::data::control::confirmations::{Confirmations, Item};
 use crate::data::trial::{self, Plan, Warnings};
 use crate::data::{Control, DomainError, bucket_name};
 use crate::http::date;
@@ -14,11 +15,14 @@ use hayloft_proto::admin::{TargetBucket, TargetInfo, TargetKind, TargetTest, Tes
 use serde_json::json;
 use settings::{changed_target, format_to_api, new_target};
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 
 /// The existing buckets, and the targets that their settings name.
 struct Usage {
     names: BTreeMap<BucketId, String>,
     users: BTreeMap<String, BTreeSet<BucketId>>,
+    /// Set while a review is open.
+    confirmed: Option<Arc<Confirmations>>,
 }
 
 impl Usage {
@@ -72,6 +76,10 @@ impl Usage {
             all_buckets: target.all_buckets,
             buckets: self.shown(&target.buckets),
             used_by: self.users_of(name),
+            paused: self
+                .confirmed
+                .as_ref()
+                .is_some_and(|confirmed| !confirmed.covers(&Item::Target(name.to_owned()))),
         }
     }
 
@@ -106,7 +114,8 @@ impl Admin {
                 users.entry(subscriber.target).or_default().insert(row.bucket);
             }
         }
-        Ok(Usage { names: buckets.iter().map(|row| (row.id, bucket_name(row))).collect(), users })
+        let confirmed = control.open_review().await?.map(|(_, confirmed)| confirmed);
+        Ok(Usage { names: buckets.iter().map(|row| (row.id, bucket_name(row))).collect(), users, confirmed })
     }
 
     async fn target(&self, name: &str) -> Result<Target, AdminError> {
@@ -169,7 +178,7 @@ impl Admin {
         }
         let info = usage.info(name, &target);
         self.gateway.control.set_target(name, Some(target)).await?;
-        Ok(info)
+        Ok(TargetInfo { paused: self.gateway.control.target_pause(name).await?.is_some(), ..info })
     }
 
     pub(super) async fn delete_target(&self, call: &Call) -> Result<(), AdminError> {
@@ -280,6 +289,7 @@ mod tests {
         let usage = Usage {
             names: [(kept, "photos".into())].into(),
             users: [("t".into(), [kept, deleted].into())].into(),
+            confirmed: None,
         };
         for settings in [
             json!({"webhook": "https://a.example/SECRET", "token": "SECRET", "buckets": [kept, deleted]}),

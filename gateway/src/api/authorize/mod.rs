@@ -14,6 +14,7 @@ mod request;
 pub use request::{AccessRequest, Action, Requester};
 
 use crate::data::access::Answer;
+use crate::data::control::confirmations::Item;
 use crate::data::{Bucket, CallerAccess, DomainError, DomainResult, Gateway, Right, VersionName};
 use crate::limits::CONTROL_REFRESH;
 use hayloft_common::policy::{ConditionKey, Evaluation, Policy, PolicyQuery, Verdict};
@@ -182,6 +183,11 @@ async fn access(
         Ok(access) if requester.is_operator() => Ok(CallerAccess { given: Permissions::ALL, ..access }),
         Err(DomainError::NoSuchBucket { .. }) if requester.is_anonymous() => {
             Err(request.denied(request.action))
+        }
+        Ok(access) if requester.is_anonymous() => {
+            let is_paused =
+                gateway.control.is_paused_for_clients(|| Item::Access(access.bucket.id())).await?;
+            if is_paused { Err(request.denied(request.action)) } else { Ok(access) }
         }
         found => Ok(found?),
     }

@@ -1,7 +1,6 @@
 //! Decides which blocks are encrypted, generates their secrets, and applies customer keys (`common/docs/encryption.md`).
 //!
-//! A block is encrypted if the cluster is, or if the request has a customer key. That key masks the block's own key in the block list,
-//! so a copy to another mode changes only the list.
+//! A block is encrypted if the cluster is, or if the request has a customer key. That key masks the block's own key in the block list.
 
 use super::Blocks;
 use super::receive::EncodedBlock;
@@ -30,13 +29,13 @@ impl BlockSecret {
 }
 
 /// The entry as it is stored in an object with this customer key.
-pub(super) fn masked(entry: BlockEntry, customer_key: Option<&CustomerKey>) -> BlockEntry {
+fn masked(entry: BlockEntry, customer_key: Option<&CustomerKey>) -> BlockEntry {
     let Some(customer_key) = customer_key else { return entry };
     BlockEntry { key: entry.key.map(|key| customer_key.mask(&entry.hash, key)), ..entry }
 }
 
 /// Reverses [`masked`]. The caller must have verified the customer key: a wrong one makes good copies look corrupt.
-pub(crate) fn unmasked(entry: BlockEntry, customer_key: Option<&CustomerKey>) -> BlockEntry {
+pub(super) fn unmasked(entry: BlockEntry, customer_key: Option<&CustomerKey>) -> BlockEntry {
     let Some(customer_key) = customer_key else { return entry };
     BlockEntry { key: entry.key.map(|key| customer_key.unmask(&entry.hash, key)), ..entry }
 }
@@ -71,9 +70,9 @@ impl Blocks {
     }
 
     /// Whether the list has plaintext blocks to encrypt before a new version can use them. A version never mixes both kinds.
-    pub(crate) fn must_encrypt(&self, blocks: &[BlockEntry], customer_key: Option<&CustomerKey>) -> bool {
+    pub(crate) fn must_encrypt(&self, blocks: &[BlockEntry]) -> bool {
         blocks.iter().any(|block| block.key.is_none())
-            && (self.encrypts(customer_key) || blocks.iter().any(|block| block.key.is_some()))
+            && (self.rows.store.is_encrypted() || blocks.iter().any(|block| block.key.is_some()))
     }
 
     /// Generates the secret for the block at `position` of a body.

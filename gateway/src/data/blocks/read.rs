@@ -142,7 +142,7 @@ pub(crate) struct Piece {
 }
 
 impl Piece {
-    pub(super) fn whole(entry: BlockEntry) -> Self {
+    pub(crate) fn whole(entry: BlockEntry) -> Self {
         Self { entry, from: 0, to: entry.len as usize }
     }
 

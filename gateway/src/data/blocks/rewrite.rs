@@ -1,11 +1,11 @@
 //! Builds a new version from stored blocks: for copies, and for encrypting blocks that were stored in plaintext.
 //!
-//! A block that can be reused unchanged only gets a reference. Parts of blocks, and plain blocks that must be encrypted, are read
-//! and stored again, under upload flow control. That can take hours, so the version's references are renewed meanwhile.
+//! A block that can be reused unchanged only gets a reference. Parts of blocks, plain blocks that must be encrypted, and blocks whose
+//! customer key changes are read and stored again, under upload flow control. That can take hours, so the version's references are renewed
+//! meanwhile.
 
 use super::Blocks;
 use super::budget::hold;
-use super::encrypt::masked;
 use super::read::{Fetch, Piece};
 use super::receive::EncodedBlock;
 use super::references::{ReferencedBlocks, Referrer};
@@ -33,10 +33,10 @@ pub(crate) struct Destination<'a> {
 }
 
 /// The destination's block list, with a gap for each piece that must be stored again, and those pieces in order.
-fn plan(pieces: &[Piece], encrypt: bool) -> (Vec<Option<BlockEntry>>, Vec<Piece>) {
+fn plan(pieces: &[Piece], can_share: impl Fn(&BlockEntry) -> bool) -> (Vec<Option<BlockEntry>>, Vec<Piece>) {
     let (mut list, mut gaps) = (Vec::with_capacity(pieces.len()), Vec::new());
     for piece in pieces {
-        if piece.is_whole() && piece.entry.key.is_some() == encrypt {
+        if piece.is_whole() && can_share(&piece.entry) {
             list.push(Some(piece.entry));
             continue;
         }
@@ -51,19 +51,18 @@ fn plan(pieces: &[Piece], encrypt: bool) -> (Vec<Option<BlockEntry>>, Vec<Piece>
 impl Blocks {
     /// As [`Blocks::adopt`], but stores plain blocks again, encrypted, where [`Blocks::must_encrypt`] says so. The destination gets no
     /// reference to those plain blocks, and must not already have one, because such a reference would never be deleted.
+    /// The blocks keep their customer key, if they have one.
     pub(crate) async fn adopt_encrypted(
         self: &Arc<Self>,
-        to: Destination<'_>,
-        mut blocks: Vec<BlockEntry>,
+        referrer: Referrer<'_>,
+        blocks: Vec<BlockEntry>,
     ) -> DomainResult<ReferencedBlocks> {
-        if self.must_encrypt(&blocks, to.customer_key) {
+        if self.must_encrypt(&blocks) {
             let pieces: Vec<Piece> = blocks.into_iter().map(Piece::whole).collect();
-            return Box::pin(self.adopt_pieces(to, &pieces)).await;
+            let to = Destination { referrer, customer_key: None };
+            return Box::pin(self.adopt_pieces(to, &pieces, None)).await;
         }
-        for block in &mut blocks {
-            *block = masked(*block, to.customer_key);
-        }
-        self.adopt(to.referrer, blocks).await
+        self.adopt(referrer, blocks).await
     }
 
     /// Replaces the blocks of the uncommitted version `old` by encrypted ones that belong to `new`. Garbage collection later removes
@@ -74,32 +73,34 @@ impl Blocks {
         new: VersionId,
         referenced: &mut ReferencedBlocks,
     ) -> DomainResult<()> {
-        let to = Destination { referrer: Referrer { version: new, ..old }, customer_key: None };
-        let work = self.adopt_encrypted(to, referenced.blocks.clone());
+        let work = self.adopt_encrypted(Referrer { version: new, ..old }, referenced.blocks.clone());
         // Keep renewing the old references: without them, the plaintext blocks could be garbage-collected before they are read.
         *referenced = self.while_renewing(old, referenced, work).await?;
         Ok(())
     }
 
-    /// Builds the destination's block list from `pieces`, with manifest rows if it needs them. Pieces that are stored again must be unmasked.
+    /// Builds the destination's block list from `pieces`, with manifest rows if it needs them. `source_key` is their customer key.
+    ///
+    /// Versions with different customer keys share no block. Otherwise the row of one, even from an old snapshot, would decrypt the other.
     pub(crate) async fn adopt_pieces(
         self: &Arc<Self>,
         to: Destination<'_>,
         pieces: &[Piece],
+        source_key: Option<&CustomerKey>,
     ) -> DomainResult<ReferencedBlocks> {
-        let encrypt = self.encrypts(to.customer_key) || pieces.iter().any(|piece| piece.entry.key.is_some());
-        let (list, gaps) = plan(pieces, encrypt);
+        let keeps_key = source_key == to.customer_key;
+        let encrypt = self.encrypts(to.customer_key)
+            || (keeps_key && pieces.iter().any(|piece| piece.entry.key.is_some()));
+        let (list, gaps) = plan(pieces, |entry| keeps_key && entry.key.is_some() == encrypt);
+        let gaps: Vec<Piece> = gaps.into_iter().map(|piece| piece.unmasked(source_key)).collect();
         let shared: Vec<BlockEntry> = list.iter().flatten().copied().collect();
         let began = Moment::now(&self.rows.env);
         let refer = self.add_references(to.referrer, &shared);
         let (lacking, stored) =
             tokio::try_join!(refer, self.store_again(to, encrypt, &gaps, &shared, began))?;
         let mut new = stored.blocks.into_iter();
-        let blocks: Vec<BlockEntry> = list
-            .into_iter()
-            .filter_map(|shared| shared.or_else(|| new.next()))
-            .map(|entry| masked(entry, to.customer_key))
-            .collect();
+        let blocks: Vec<BlockEntry> =
+            list.into_iter().filter_map(|shared| shared.or_else(|| new.next())).collect();
         self.write_manifest_if_long(to.referrer.version, &blocks).await?;
         let mut referenced = ReferencedBlocks { blocks, since: stored.since };
         self.put_again(to.referrer, &mut referenced, lacking).await?;
@@ -201,8 +202,8 @@ mod tests {
     #[test]
     fn the_largest_plain_block_becomes_two_encrypted_ones() {
         let entry = BlockEntry { hash: Hash::default(), len: MAX_BLOCK_SIZE as u32, key: None };
-        assert_eq!(plan(&[Piece::whole(entry)], false), (vec![Some(entry)], Vec::new()));
-        let (list, gaps) = plan(&[Piece::whole(entry)], true);
+        assert_eq!(plan(&[Piece::whole(entry)], |_| true), (vec![Some(entry)], Vec::new()));
+        let (list, gaps) = plan(&[Piece::whole(entry)], |_| false);
         let ranges: Vec<_> = gaps.iter().map(|piece| (piece.from, piece.to)).collect();
         assert_eq!(list, [None, None]);
         assert_eq!(ranges, [(0, MAX_PLAIN_BLOCK), (MAX_PLAIN_BLOCK, MAX_BLOCK_SIZE)]);

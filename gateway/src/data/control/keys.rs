@@ -7,6 +7,7 @@
 //! on different buckets, all survive. For the same field, the last writer wins.
 
 use super::Control;
+use super::confirmations::Item;
 use super::types::{KeyChange, NewKey};
 use crate::data::error::{DomainError, DomainResult};
 use crate::limits::MEMORY_WAIT;
@@ -19,11 +20,11 @@ impl Control {
         DomainError::NoSuchKeyId { id: id.to_string() }
     }
 
-    /// A live, unexpired key, from the cache if possible; misses are never cached.
+    /// A live key that is neither expired nor paused, from the cache if possible; misses are never cached.
     pub async fn key(&self, id: &KeyId) -> DomainResult<Arc<KeyRow>> {
         let cached = || self.keys.get(self.rows.env.now(), id).filter(|row| self.is_valid(row));
         if let Some(row) = cached() {
-            return Ok(row);
+            return self.unless_paused(row).await;
         }
         // Unauthenticated clients can send arbitrary IDs, so concurrent lookups are limited.
         let permit = tokio::time::timeout(MEMORY_WAIT, self.lookups.acquire()).await;
@@ -31,7 +32,7 @@ impl Control {
             what: "too many concurrent lookups of unknown access keys",
         })?;
         match cached() {
-            Some(row) => Ok(row),
+            Some(row) => self.unless_paused(row).await,
             None => self.key_fresh(id).await,
         }
     }
@@ -39,7 +40,12 @@ impl Control {
     /// As `key`, but always a quorum read.
     pub async fn key_fresh(&self, id: &KeyId) -> DomainResult<Arc<KeyRow>> {
         let row = Arc::new(self.key_info(id).await?);
-        if self.is_valid(&row) { Ok(row) } else { Err(Self::no_such_key(id)) }
+        if self.is_valid(&row) { self.unless_paused(row).await } else { Err(Self::no_such_key(id)) }
+    }
+
+    async fn unless_paused(&self, row: Arc<KeyRow>) -> DomainResult<Arc<KeyRow>> {
+        let is_paused = self.is_paused_for_clients(|| Item::Key(row.id.to_string())).await?;
+        if is_paused { Err(Self::no_such_key(&row.id)) } else { Ok(row) }
     }
 
     fn is_valid(&self, row: &KeyRow) -> bool {
@@ -101,6 +107,7 @@ impl Control {
         };
         row.validate().map_err(DomainError::invalid_argument)?;
         self.rows.write_merge(&row).await?;
+        self.confirm_new(Item::Key(row.id.to_string())).await;
         Ok(row)
     }
 

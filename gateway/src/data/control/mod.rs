@@ -2,6 +2,7 @@
 
 mod buckets;
 pub(crate) mod cache;
+pub(crate) mod confirmations;
 pub(crate) mod encryption;
 mod feed;
 mod keys;
@@ -10,6 +11,7 @@ mod names;
 pub(crate) mod offline_reads;
 mod quota;
 mod refresh;
+mod review;
 mod settings;
 mod shards;
 mod snapshots;
@@ -63,6 +65,7 @@ pub struct Control {
     last_targets: parking_lot::Mutex<Targets>,
     /// Held while this gateway changes a target.
     target_changes: tokio::sync::Mutex<()>,
+    review_state: confirmations::ReviewState,
 }
 
 impl Control {
@@ -91,6 +94,7 @@ impl Control {
             subscribers_changed: Notify::new(),
             last_targets: parking_lot::Mutex::default(),
             target_changes: tokio::sync::Mutex::default(),
+            review_state: confirmations::ReviewState::default(),
         });
         if source == Source::Quorum {
             control.start_refresh();

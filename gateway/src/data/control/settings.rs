@@ -5,6 +5,7 @@
 //! a target which the bucket may not use, or the coded class while erasure coding is off.
 
 use super::Control;
+use super::confirmations::Item;
 use super::known::Settings;
 use super::subscribers::SubscriberKind;
 use super::types::{Bucket, VersioningMode};
@@ -129,6 +130,12 @@ impl Control {
         }
         self.rows.write_merge(&next.row).await?;
         self.settings.put(self.rows.env.now(), bucket, Arc::new(next));
+        // A change does not confirm a setting, because clients send back the rules that they have read.
+        match (number, known.row.document(number)) {
+            (Lifecycle::NUMBER, None) => self.confirm_new(Item::Lifecycle(bucket)).await,
+            (Origin::NUMBER, None) => self.confirm_new(Item::Origin(bucket)).await,
+            _ => {}
+        }
         if subscribers.is_some() || number == TARGETS {
             self.announce_subscriber_change();
         }

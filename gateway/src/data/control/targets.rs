@@ -1,6 +1,7 @@
 //! Reads and changes the operator's targets (`common::schema::setting::Targets`).
 
 use super::Control;
+use super::confirmations::Item;
 use crate::data::error::DomainError;
 use hayloft_common::schema::SettingsRow;
 use hayloft_common::schema::setting::number::TARGETS;
@@ -26,9 +27,31 @@ impl Control {
         Ok(targets)
     }
 
-    /// The result of the last successful [`Control::targets`], so that alerts can be sent while there is no quorum.
+    /// The targets that no review has paused.
+    pub async fn active_targets(&self) -> Result<Targets, DomainError> {
+        let targets = self.targets().await?;
+        self.open_review().await?;
+        Ok(self.without_paused(targets))
+    }
+
+    /// [`Control::active_targets`] as of the last successful read, so that alerts can be sent while there is no quorum.
     pub fn last_known_targets(&self) -> Targets {
-        self.last_targets.lock().clone()
+        let targets = self.last_targets.lock().clone();
+        self.without_paused(targets)
+    }
+
+    fn without_paused(&self, mut targets: Targets) -> Targets {
+        targets.0.retain(|name, _| self.is_known_confirmed(&Item::Target(name.clone())));
+        targets
+    }
+
+    /// Why nothing is sent to a target, if a review has paused it.
+    pub(crate) async fn target_pause(&self, name: &str) -> Result<Option<DomainError>, DomainError> {
+        Ok(self.awaits_review(Item::Target(name.to_owned())).await?.then(|| {
+            DomainError::invalid_argument(format!(
+                "target `{name}` is paused, because a gateway was removed: see `hayloft review`"
+            ))
+        }))
     }
 
     /// Adds, replaces or removes a target. Buckets that name a removed target keep their backlog, and nothing is delivered.
@@ -45,12 +68,15 @@ impl Control {
             if targets.0.get(name) == target.as_ref() {
                 return Ok(());
             }
-            match &target {
+            let replaced = match &target {
                 Some(target) => targets.0.insert(name.to_owned(), target.clone()),
                 None => targets.0.remove(name),
             };
             let json = targets.encode().map_err(DomainError::invalid_argument)?;
             self.set_setting(Targets::BUCKET, TARGETS, (!targets.0.is_empty()).then_some(json)).await?;
+            if replaced.is_none() {
+                self.confirm_new(Item::Target(name.to_owned())).await;
+            }
             tokio::time::sleep(SETTLE).await;
         }
         Err(DomainError::Contention)

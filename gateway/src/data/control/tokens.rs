@@ -4,6 +4,7 @@
 //! mistakes one for a token.
 
 use super::Control;
+use super::confirmations::Item;
 use crate::data::error::{DomainError, DomainResult};
 use hayloft_common::capability::Capability;
 use hayloft_common::crdt::Lww;
@@ -78,6 +79,7 @@ impl Control {
             tag: None,
         };
         self.write_admin_token(&row).await?;
+        self.confirm_new(Item::Token(id.clone())).await;
         Ok((row, format!("{id}.{text}")))
     }
 

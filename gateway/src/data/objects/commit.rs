@@ -274,7 +274,7 @@ impl Objects {
             }
         }
         if let Some(referenced) = &mut prepared.referenced
-            && self.blocks.must_encrypt(&referenced.blocks, None)
+            && self.blocks.must_encrypt(&referenced.blocks)
         {
             let (old, new) = (referrer(&prepared.version, &prepared.owner), new_id());
             Box::pin(self.blocks.encrypt_uncommitted(old, new, referenced)).await?;

@@ -164,7 +164,7 @@ impl Objects {
             return Ok(());
         };
         // The cluster's encryption began during the download.
-        if self.blocks.must_encrypt(&referenced.blocks, None) {
+        if self.blocks.must_encrypt(&referenced.blocks) {
             return Err(DomainError::Conflict);
         }
         let Target { version: blocks_id, owner, class, .. } = target;

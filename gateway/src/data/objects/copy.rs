@@ -7,8 +7,8 @@
 //! A copy always gets its own block references, even if it overwrites its source. Copying is the only way to move from the coded class to the
 //! standard class, because a reference's class is never lowered. Blocks that are under-replicated for the copy's class are rewritten.
 //!
-//! A change of customer key masks the block keys and conceals the ETag anew. Only plain blocks that the destination needs encrypted
-//! are stored again.
+//! A copy that adds, changes or removes a customer key stores all blocks again, and conceals the ETag anew. Plain blocks are also stored
+//! again if the cluster is encrypted.
 
 use super::commit::NewVersion;
 use super::encryption::VerifiedKey;
@@ -17,8 +17,8 @@ use super::types::{CopyObject, ObjectHead, PutDone, detail_of};
 use super::{Objects, checksums};
 use crate::data::blocks::checksum::{Checksum, ChecksumAlgorithm};
 use crate::data::blocks::digest::{DigestTask, Digester, Digests};
-use crate::data::blocks::encrypt::{inline_bytes, unmasked};
-use crate::data::blocks::read::{self, pieces};
+use crate::data::blocks::encrypt::inline_bytes;
+use crate::data::blocks::read::{self, Piece, pieces};
 use crate::data::blocks::receive::Content;
 use crate::data::blocks::references::{ReferencedBlocks, Referrer};
 use crate::data::blocks::rewrite::Destination;
@@ -156,11 +156,14 @@ impl Objects {
         if let Some(bytes) = inline_bytes(&from.data, source_key)? {
             return Ok((Content::Inline(self.blocks.inline(bytes.into_owned(), to.customer_key)), checksum));
         }
-        let mut blocks = self.all_blocks(&source.version).await?;
-        for block in &mut blocks {
-            *block = unmasked(*block, source_key);
-        }
-        Ok((Content::Blocks(self.blocks.adopt_encrypted(to, blocks).await?), checksum))
+        let blocks = self.all_blocks(&source.version).await?;
+        let referenced = if source_key == to.customer_key {
+            self.blocks.adopt_encrypted(to.referrer, blocks).await?
+        } else {
+            let pieces: Vec<Piece> = blocks.into_iter().map(Piece::whole).collect();
+            Box::pin(self.blocks.adopt_pieces(to, &pieces, source_key)).await?
+        };
+        Ok((Content::Blocks(referenced), checksum))
     }
 
     /// Gives `target` the blocks of `source`, with references and manifest rows. In an encrypted cluster, plain blocks are stored again,
@@ -171,7 +174,7 @@ impl Objects {
         target: Referrer<'_>,
     ) -> DomainResult<ReferencedBlocks> {
         let blocks = self.all_blocks(source).await?;
-        self.blocks.adopt_encrypted(Destination { referrer: target, customer_key: None }, blocks).await
+        self.blocks.adopt_encrypted(target, blocks).await
     }
 
     pub(super) async fn all_blocks(&self, version: &ObjectVersion) -> DomainResult<Vec<BlockEntry>> {

@@ -131,7 +131,7 @@ impl Objects {
             }
         };
         if let Some(referenced) = &mut referenced
-            && self.blocks.must_encrypt(&referenced.blocks, None)
+            && self.blocks.must_encrypt(&referenced.blocks)
         {
             id = self.id_at(at.position);
             Box::pin(self.blocks.encrypt_uncommitted(target.referrer(), id, referenced)).await?;

@@ -15,10 +15,8 @@ use crate::data::control::types::Bucket;
 use crate::data::error::{DomainError, DomainResult};
 use crate::data::rows::all_shards;
 use crate::data::rows::read::Consistency;
-use hayloft_common::id::VersionId;
 use hayloft_common::limits::MAX_LIST_PAGE;
 use hayloft_common::schema::{ObjectRow, ObjectVersion, Slot, index_partition_key, sort_key};
-use hayloft_common::stamp::Stamp;
 use std::collections::VecDeque;
 
 /// The number of rows per range read, which the shards divide among them.
@@ -74,26 +72,10 @@ fn in_order(rows: Vec<ObjectRow>, is_whole: bool) -> Vec<VersionEntry> {
         stamp: row.stamp,
         version: version.clone(),
     };
-    let object = rows.iter().find(|row| row.is_current());
-    let current = object.and_then(ObjectRow::live).map(|version| version.id);
-    // A row newer than the current object belongs to an attempt that has not taken effect.
-    let newest = object.map(|row| {
-        current.and_then(VersionId::created_at).unwrap_or(Stamp { writer: u64::MAX, ..row.stamp })
-    });
-    let took_effect =
-        |version: &ObjectVersion| newest.is_none_or(|newest| version.id.created_at() <= Some(newest));
-    let mut entries: Vec<VersionEntry> = rows
-        .iter()
-        .filter(|row| !row.has_version_row())
-        .filter_map(|row| Some(entry(row, row.live().filter(|version| took_effect(version))?)))
-        .collect();
-    // The `null` version can briefly appear both in the object's row and in its own. The object's row takes precedence.
-    if current.is_some_and(|id| id.slot().is_none()) {
-        entries.retain(|entry| entry.name != VersionName::Null || Some(entry.version.id) == current);
-    }
-    entries.sort_by_key(|entry| {
-        (Some(entry.version.id) != current, std::cmp::Reverse(created_at(&entry.version)))
-    });
+    let current =
+        rows.iter().find(|row| row.is_current()).and_then(ObjectRow::live).map(|version| version.id);
+    let mut entries: Vec<VersionEntry> =
+        ObjectRow::history(rows).iter().filter_map(|row| Some(entry(row, row.live()?))).collect();
     if let Some(first) = entries.first_mut().filter(|_| is_whole) {
         first.is_latest = Some(first.version.id) == current || current.is_none() && first.version.is_marker();
     }
@@ -237,8 +219,9 @@ fn after_marker(entries: Vec<VersionEntry>, resume_after: Option<VersionName>) -
 mod tests {
     use super::*;
     use crate::data::objects::row::empty_version;
-    use hayloft_common::id::BucketId;
+    use hayloft_common::id::{BucketId, VersionId};
     use hayloft_common::schema::ObjectState;
+    use hayloft_common::stamp::Stamp;
 
     fn object(micros: u64, writer: u64) -> ObjectRow {
         let stamp = Stamp { micros, writer: writer << 32 };

@@ -11,7 +11,7 @@
 //!   cached the upload's.
 //! - A copy takes two if it covers the whole source and the source's MD5 is known. Otherwise the gateway reads the data
 //!   once to compute the part's MD5. Only blocks that straddle the ends of the range are stored again, and plain
-//!   blocks that the upload needs encrypted.
+//!   blocks that the upload needs encrypted. If the customer keys of the source and the upload differ, all blocks are.
 //! - A listing takes one per 1,000 parts.
 
 use super::encryption::VerifiedKey;
@@ -194,7 +194,7 @@ impl Objects {
                 part.id = self.new_version();
                 self.blocks.adopt_again(part_referrer(part.id, &owner), &mut part.referenced).await?;
             }
-            if self.blocks.must_encrypt(&part.referenced.blocks, None) {
+            if self.blocks.must_encrypt(&part.referenced.blocks) {
                 let old = part_referrer(part.id, &owner);
                 part.id = self.new_version();
                 Box::pin(self.blocks.encrypt_uncommitted(old, part.id, &mut part.referenced)).await?;
@@ -283,7 +283,7 @@ impl Objects {
         self.commit_part(&upload, open.class, number, part).await
     }
 
-    /// Gives a part the bytes of a range. Whole blocks only get references; partial blocks and inline data are stored as new blocks.
+    /// Gives a part the bytes of a range. Whole blocks get references where possible; partial blocks and inline data are stored as new blocks.
     async fn copy_blocks(
         &self,
         to: Destination<'_>,
@@ -295,11 +295,8 @@ impl Objects {
             let bytes = bytes.get(range.start as usize..range.end as usize).unwrap_or_default();
             return self.blocks.adopt_bytes(to, Bytes::copy_from_slice(bytes)).await;
         }
-        let mut all = pieces(&self.blocks, source.version.blocks_id(), data, range).await?;
-        for piece in &mut all {
-            *piece = piece.unmasked(source_key);
-        }
-        self.blocks.adopt_pieces(to, &all).await
+        let all = pieces(&self.blocks, source.version.blocks_id(), data, range).await?;
+        self.blocks.adopt_pieces(to, &all, source_key).await
     }
 
     /// Lists up to `max` parts (at most 1,000) whose numbers are greater than `after`.

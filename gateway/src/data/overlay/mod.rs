@@ -22,6 +22,7 @@ pub(crate) mod whiteouts;
 mod write;
 
 use crate::data::control::Control;
+use crate::data::control::confirmations::Item;
 use crate::data::control::known::Settings;
 use crate::data::control::types::Bucket;
 use crate::data::error::DomainResult;
@@ -132,7 +133,11 @@ impl Overlay {
 
     /// The bucket's origin, from the settings cache.
     pub async fn origin(&self, bucket: &Bucket) -> DomainResult<Option<Origin>> {
-        self.origin_in(&*self.control.settings(bucket.id()).await?)
+        let origin = self.origin_in(&*self.control.settings(bucket.id()).await?)?;
+        if origin.is_some() && self.control.is_paused_for_clients(|| Item::Origin(bucket.id())).await? {
+            return Err(unexpected("it is paused until the operator confirms it with `hayloft review`"));
+        }
+        Ok(origin)
     }
 
     pub(crate) fn origin_in(&self, settings: &Settings) -> DomainResult<Option<Origin>> {

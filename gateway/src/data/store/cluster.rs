@@ -4,7 +4,8 @@
 use super::error::{failed, put_failed};
 use super::feed::{ClusterFeeds, FeedStore, Receipt};
 use super::items::K2vStore;
-use super::local::{self, LocalBlockReader};
+use super::local::LocalBlockReader;
+use super::verify::{ExpectedBlock, KeyExposure};
 use super::{
     Conditional, ConditionalError, EarlyRow, Put, RefusedWrite, Replies, RowsOfBlock, Store, StoreError,
     StoredRow, WriteOutcome,
@@ -36,6 +37,7 @@ use hayloft_proto::quorum::references::{self, RefPurpose};
 use hayloft_proto::quorum::relay::Relay;
 use hayloft_proto::quorum::stragglers::Stragglers;
 use hayloft_proto::quorum::{self, EarlyRead, QuorumError, Verdict, distance, fetch};
+use hayloft_proto::roster::trust::Trust;
 use hayloft_proto::transport::body::Body;
 use hayloft_proto::transport::flow_control::{Direction, Flow};
 use serde_bytes::ByteBuf;
@@ -57,6 +59,7 @@ pub struct ClusterStore {
     k2v: Arc<K2v>,
     feeds: ClusterFeeds,
     local_reader: LocalBlockReader,
+    key_exposure: KeyExposure,
     /// When to try `put_whole` again, in seconds. A node of release 0.1 does not support it.
     put_whole_retry_at: AtomicU64,
 }
@@ -68,18 +71,21 @@ impl ClusterStore {
         let k2v = K2v::new(cluster.clone(), config.k2v.max_polls);
         let feeds = ClusterFeeds::new(cluster.clone());
         let local_reader = LocalBlockReader::default();
-        Self { cluster, relay, k2v, feeds, local_reader, put_whole_retry_at: AtomicU64::new(0) }
+        Self {
+            cluster,
+            relay,
+            k2v,
+            feeds,
+            local_reader,
+            key_exposure: KeyExposure::default(),
+            put_whole_retry_at: AtomicU64::new(0),
+        }
     }
 
-    /// Fetches a valid copy of a block of at most `max` plain bytes, or rebuilds it from fragments, and decodes it with `open`.
-    async fn fetch_valid<E: std::fmt::Display>(
-        &self,
-        block: Hash,
-        max: usize,
-        open: impl Fn(Bytes) -> Result<Bytes, E>,
-    ) -> Result<Bytes, StoreError> {
-        let found =
-            fetch::block(&self.cluster, block, max + block::OVERHEAD, None, open).await.map_err(failed)?;
+    /// Fetches a valid copy of a block, or rebuilds it from fragments.
+    async fn fetch_valid(&self, block: Hash, expected: ExpectedBlock) -> Result<Bytes, StoreError> {
+        let (max, open) = (expected.stored_len() + block::OVERHEAD, |envelope| expected.open(envelope));
+        let found = fetch::block(&self.cluster, block, max, None, open).await.map_err(failed)?;
         self.report(block, found.bad);
         Ok(found.value)
     }
@@ -254,6 +260,10 @@ impl Store for ClusterStore {
         self.cluster.key_state().is_encrypted()
     }
 
+    fn trust(&self) -> Option<&Trust> {
+        Some(self.cluster.pool().trust())
+    }
+
     fn has_keys(&self) -> bool {
         self.cluster.keys().is_ok()
     }
@@ -422,21 +432,22 @@ impl Store for ClusterStore {
     }
 
     async fn get_block(&self, block: Hash, max: usize) -> Result<Bytes, StoreError> {
-        if let Some(plain) = self.local_reader.get(&self.cluster, block, max, None).await {
+        // An encrypted cluster trusts no node, so there the local node's checksum is not enough.
+        let local = ExpectedBlock { hash: self.is_encrypted().then_some(block), key: None, len: max };
+        if let Some(plain) = self.local_reader.get(&self.cluster, block, local).await {
             return Ok(plain);
         }
-        let open = |envelope: Bytes| block::open(&envelope, &block, max);
-        self.fetch_valid(block, max, open).await
+        self.fetch_valid(block, ExpectedBlock { hash: Some(block), ..local }).await
     }
 
     async fn get_decrypted(&self, block: Hash, key: BlockKey, len: usize) -> Result<Bytes, StoreError> {
-        let max = key.stored_len();
-        if let Some(plain) = self.local_reader.get(&self.cluster, block, len, Some(key)).await {
+        let roster = self.cluster.pool().trust().roster();
+        let needs_hash = roster.is_some_and(|roster| self.key_exposure.is_possible(&roster));
+        let expected = ExpectedBlock { hash: needs_hash.then_some(block), key: Some(key), len };
+        if let Some(plain) = self.local_reader.get(&self.cluster, block, expected).await {
             return Ok(plain);
         }
-        // Decryption authenticates the bytes, so they are not hashed as well.
-        let open = move |envelope| local::decrypt(envelope, key, len);
-        self.fetch_valid(block, max, open).await
+        self.fetch_valid(block, expected).await
     }
 
     async fn get_slice(&self, block: BlockEntry, range: Range<usize>) -> Result<Bytes, StoreError> {

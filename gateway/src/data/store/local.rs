@@ -1,13 +1,13 @@
-//! Reads blocks directly from the disk of a storage node on the same machine, which saves two copies of every byte and the
-//! hash.
+//! Reads blocks directly from the disk of a storage node on the same machine, which saves two copies of every byte.
 //!
 //! The node supplies the file, the offset and a checksum, and remains responsible for formats and repair. If the read fails or
-//! is slow, the block is fetched by RPC. A checksum is enough because the node verified the hash when it stored the block.
+//! is slow, the block is fetched by RPC. In an unencrypted cluster the checksum replaces the hash, which the node verified when it
+//! stored the block.
 
-use bytes::{Buf as _, Bytes};
+use super::verify::ExpectedBlock;
+use bytes::Bytes;
 use crc_fast::{CrcAlgorithm, checksum};
 use hayloft_common::block;
-use hayloft_common::crypt::{BlockKey, Undecryptable};
 use hayloft_common::file::read_range;
 use hayloft_common::hash::Hash;
 use hayloft_common::schema::place_of_block;
@@ -44,15 +44,14 @@ impl Default for LocalBlockReader {
 }
 
 impl LocalBlockReader {
-    /// The plain bytes of a block, if its preferred node is on this machine. The length is at most `max`, or exactly `max` with a `key`.
+    /// The plain bytes of a block, if its preferred node is on this machine.
     pub(crate) async fn get(
         &self,
         cluster: &Arc<Cluster>,
         block: Hash,
-        max: usize,
-        key: Option<BlockKey>,
+        expected: ExpectedBlock,
     ) -> Option<Bytes> {
-        if max < MIN_BLOCK_BYTES {
+        if expected.len < MIN_BLOCK_BYTES {
             return None;
         }
         let node = fetch::preferred_node(cluster, place_of_block(&block))?;
@@ -71,7 +70,7 @@ impl LocalBlockReader {
             };
             let read = cluster.env().run_blocking(move || {
                 let _permit = permit;
-                read(&found, max, key)
+                read(&found, expected)
             });
             read.await.map_err(|error| error.to_string())?.map(Some).map_err(|error| error.to_string())
         };
@@ -86,21 +85,9 @@ impl LocalBlockReader {
     }
 }
 
-/// The `len` plain bytes in the envelope of an encrypted block.
-pub(super) fn decrypt(mut envelope: Bytes, key: BlockKey, len: usize) -> Result<Bytes, Undecryptable> {
-    if envelope.try_get_u8() != Ok(block::RAW) {
-        return Err(Undecryptable);
-    }
-    key.decrypt(envelope, len)
-}
-
-fn read(
-    FoundBlock { file, at, len, crc }: &FoundBlock,
-    max: usize,
-    key: Option<BlockKey>,
-) -> io::Result<Bytes> {
+fn read(FoundBlock { file, at, len, crc }: &FoundBlock, expected: ExpectedBlock) -> io::Result<Bytes> {
     let len = *len as usize;
-    if len > key.map_or(max, |key| key.stored_len()) + block::OVERHEAD {
+    if len > expected.stored_len() + block::OVERHEAD {
         return Err(io::Error::other("the stored block exceeds the expected size"));
     }
     let file = OpenOptions::new().read(true).open(file)?;
@@ -108,14 +95,11 @@ fn read(
     if envelope.len() < len {
         return Err(io::ErrorKind::UnexpectedEof.into());
     }
-    if let Some(key) = key {
-        // Skip the checksum, because decryption authenticates the data.
-        return decrypt(envelope.into(), key, max).map_err(io::Error::other);
-    }
-    if checksum(CrcAlgorithm::Crc32Iscsi, &envelope) as u32 != *crc {
+    let needs_checksum = expected.hash.is_none() && expected.key.is_none();
+    if needs_checksum && checksum(CrcAlgorithm::Crc32Iscsi, &envelope) as u32 != *crc {
         return Err(io::Error::other("checksum mismatch: the block was moved or is corrupt"));
     }
-    block::plain(&Bytes::from(envelope), max).map_err(io::Error::other)
+    expected.open(envelope.into()).map_err(io::Error::other)
 }
 
 #[cfg(test)]
@@ -132,14 +116,15 @@ mod tests {
         let crc = checksum(CrcAlgorithm::Crc32Iscsi, &envelope) as u32;
         let found =
             FoundBlock { file: path.to_str().unwrap().into(), at: 4, len: envelope.len() as u32, crc };
-        assert_eq!(read(&found, 1000, None).unwrap(), vec![7; 1000]);
+        let expected = ExpectedBlock { hash: None, key: None, len: 1000 };
+        assert_eq!(read(&found, expected).unwrap(), vec![7; 1000]);
         let wrong = [
             FoundBlock { at: 5, ..found.clone() },
             FoundBlock { at: 9, ..found.clone() },
             FoundBlock { file: "/nowhere".into(), ..found.clone() },
         ];
-        assert!(wrong.iter().all(|wrong| read(wrong, 1000, None).is_err()));
-        assert!(read(&found, 900, None).is_err());
+        assert!(wrong.iter().all(|wrong| read(wrong, expected).is_err()));
+        assert!(read(&found, ExpectedBlock { len: 900, ..expected }).is_err());
     }
 
     #[test]
@@ -152,12 +137,37 @@ mod tests {
         let found =
             FoundBlock { file: path.to_str().unwrap().into(), at: 0, len: envelope.len() as u32, crc: 0 };
         std::fs::write(&path, &envelope).unwrap();
-        assert_eq!(read(&found, plain.len(), Some(key)).unwrap(), plain);
+        let expected = ExpectedBlock { hash: None, key: Some(key), len: plain.len() };
+        assert_eq!(read(&found, expected).unwrap(), plain);
         for at in [0, 1, 5000, envelope.len() - 1] {
             let mut damaged = envelope.to_vec();
             damaged[at] ^= 1;
             std::fs::write(&path, damaged).unwrap();
-            assert!(read(&found, plain.len(), Some(key)).is_err(), "{at}");
+            assert!(read(&found, expected).is_err(), "{at}");
+        }
+    }
+
+    #[test]
+    fn the_hash_rejects_other_bytes_with_a_valid_key_and_checksum() {
+        let file = tempfile::NamedTempFile::new().unwrap();
+        let [genuine, forged] =
+            [1, 2].map(|byte| EncryptedBlock::new([2; 32], BlockCipher::fastest(), &[byte; 100], None));
+        for (envelope, is_genuine) in [(genuine.envelope, true), (forged.envelope, false)] {
+            std::fs::write(&file, &envelope).unwrap();
+            let crc = checksum(CrcAlgorithm::Crc32Iscsi, &envelope) as u32;
+            let found = FoundBlock {
+                file: file.path().to_str().unwrap().into(),
+                at: 0,
+                len: envelope.len() as u32,
+                crc,
+            };
+            for (key, len) in [(Some(genuine.key), 100), (None, genuine.key.stored_len())] {
+                assert!(read(&found, ExpectedBlock { hash: None, key, len }).is_ok());
+                assert_eq!(
+                    read(&found, ExpectedBlock { hash: Some(genuine.hash), key, len }).is_ok(),
+                    is_genuine
+                );
+            }
         }
     }
 }

@@ -15,6 +15,7 @@ pub mod items;
 mod local;
 pub(crate) mod reachable;
 mod refusing;
+mod verify;
 
 use async_trait::async_trait;
 use bytes::Bytes;
@@ -36,6 +37,7 @@ use hayloft_proto::message::table::{
 use hayloft_proto::quorum::cas::StepOutcome;
 pub use hayloft_proto::quorum::cas::{Put, RefusedWrite, RowsOfBlock};
 pub use hayloft_proto::quorum::references::RefPurpose;
+use hayloft_proto::roster::trust::Trust;
 use hayloft_proto::transport::flow_control::{Direction, Flow};
 use items::K2vStore;
 use std::ops::Range;
@@ -158,6 +160,11 @@ pub trait Store: Send + Sync + 'static {
         false
     }
 
+    /// This gateway's credentials and roster. `None` for a test store.
+    fn trust(&self) -> Option<&Trust> {
+        None
+    }
+
     /// False while a gateway of an encrypted cluster waits for the keys.
     fn has_keys(&self) -> bool {
         true
@@ -271,7 +278,7 @@ pub trait Store: Send + Sync + 'static {
     /// are its ciphertext.
     async fn get_block(&self, block: Hash, max: usize) -> Result<Bytes, StoreError>;
 
-    /// The `len` plain bytes of an encrypted block, from the nearest node whose copy can be decrypted. `key` must not be masked.
+    /// The `len` plain bytes of an encrypted block, from the nearest node that has a good copy. `key` must not be masked.
     async fn get_decrypted(&self, block: Hash, key: BlockKey, len: usize) -> Result<Bytes, StoreError> {
         let stored = self.get_block(block, key.stored_len()).await?;
         key.decrypt(stored, len).map_err(|error| StoreError::Damaged(format!("block {block}: {error}")))

@@ -25,6 +25,7 @@ use hayloft_proto::message::table::{
     IndexCounters, ListKeys, ListKeysReply, ReadRange, ReadRangeReply, ReadRow, RowBytes, WriteMode,
 };
 use hayloft_proto::quorum::reachable;
+use hayloft_proto::roster::trust::Trust;
 use hayloft_proto::transport::flow_control::{Direction, Flow};
 use serde_bytes::ByteBuf;
 use std::ops::Range;
@@ -103,6 +104,10 @@ impl Store for ReachableStore {
 
     fn is_encrypted(&self) -> bool {
         self.ordinary.is_encrypted()
+    }
+
+    fn trust(&self) -> Option<&Trust> {
+        self.ordinary.trust()
     }
 
     fn has_keys(&self) -> bool {

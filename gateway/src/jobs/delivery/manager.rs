@@ -156,7 +156,7 @@ async fn find(
     throttles: &Throttles,
 ) -> Result<Vec<Subscription>, DomainError> {
     let (control, mut found) = (&gateway.control, Vec::new());
-    let targets = control.targets().await?;
+    let targets = control.active_targets().await?;
     if targets.0.is_empty() {
         return Ok(found);
     }

@@ -69,7 +69,10 @@ pub async fn subscriber_state(
     let has_nothing_to_send = subscriber.kind == SubscriberKind::Notification
         && backlogs.iter().all(|backlog| backlog.events == 0 && !backlog.is_lost);
     let failing = failing.filter(|_| !has_nothing_to_send);
-    let refusal = subscriber.resolve(targets, bucket.id).err();
+    let refusal = subscriber
+        .resolve(targets, bucket.id)
+        .err()
+        .or(gateway.control.target_pause(&subscriber.target).await?);
     let age = |ms: u64| now_ms.saturating_sub(ms) / 1000;
     let oldest_secs = backlogs.iter().filter_map(|backlog| backlog.oldest_ms).min().map(age);
     Ok(FeedSubscriber {

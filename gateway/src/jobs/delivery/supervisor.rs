@@ -60,14 +60,27 @@ async fn work(subscription: &Subscription) {
     let (env, mut failures) = (&subscription.env, 0);
     loop {
         let began = env.now();
-        let stop = match subscription.subscriber.kind {
-            SubscriberKind::Notification => Box::pin(notify::run(subscription)).await,
-            SubscriberKind::Replication => Box::pin(replicate::run(subscription)).await,
+        // Polled first, so that the worker takes no further step once a gateway's removal is known.
+        let stop = tokio::select! { biased;
+            () = subscription.gateway.control.next_review() => continue,
+            stop = run_unless_paused(subscription) => stop,
         };
         let Stop::Failed(reason) = stop else { return };
         subscription.set_error(Some(reason));
         failures = if env.now().saturating_sub(began) < STABLE { failures + 1 } else { 1 };
         sleep(RESTART.spread(failures, env.random_u64())).await;
+    }
+}
+
+async fn run_unless_paused(subscription: &Subscription) -> Stop {
+    if let Ok(Some(error)) | Err(error) =
+        subscription.gateway.control.target_pause(&subscription.subscriber.target).await
+    {
+        return error.into();
+    }
+    match subscription.subscriber.kind {
+        SubscriberKind::Notification => Box::pin(notify::run(subscription)).await,
+        SubscriberKind::Replication => Box::pin(replicate::run(subscription)).await,
     }
 }
 

@@ -16,6 +16,7 @@ pub use conversion::Converter;
 pub use pace::RequestCount;
 pub(crate) use pace::Throttle;
 
+use crate::data::control::confirmations::Item;
 use crate::data::{
     Bucket, Cause, DomainError, Gateway, ListUploads, ListVersions, Listed, Transition, UploadEntry,
     UploadRef, UploadStart, VersionEntry, VersionKind, VersionStart, caused_by,
@@ -45,6 +46,7 @@ const MAX_DOUBLINGS: u32 = 8;
 const DAY_MS: u64 = 24 * 60 * 60 * 1000;
 /// Removals and transitions between two throttle pauses.
 const BATCH_SIZE: usize = 50;
+const PAUSED: &str = "lifecycle rules are paused, because a gateway was removed: see `hayloft review`";
 
 /// The lease record of a bucket's latest round. Gateways of release 0.2 read and write it too.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -130,6 +132,10 @@ impl LifecycleRules {
             report.notes(vec![note.into()]);
             return Ok(Work::Done);
         };
+        if gateway.control.awaits_review(Item::Lifecycle(settings.bucket)).await? {
+            report.notes(vec![PAUSED.into()]);
+            return Ok(Work::Done);
+        }
         let now_ms = env.wall_millis();
         let rules = Hash::of(settings.document(Lifecycle::NUMBER).unwrap_or_default()).to_string();
         let last = Lease::<RoundRecord>::read(&settings, LIFECYCLE_LEASE);
@@ -281,6 +287,9 @@ impl Round<'_> {
 
     /// Applies the actions that are still due once the tags are known.
     async fn apply(&mut self, batch: Vec<Candidate>, now_ms: u64) -> Result<(), DomainError> {
+        if self.gateway.control.awaits_review(Item::Lifecycle(self.bucket.id())).await? {
+            return Err(DomainError::BucketState { reason: PAUSED });
+        }
         let (round, concurrency) = (&*self, self.pace.concurrency());
         let confirmed = batch.into_iter().map(|seen| round.confirm(seen, now_ms));
         let batch: Vec<(Candidate, Due)> =

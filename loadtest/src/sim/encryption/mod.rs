@@ -6,7 +6,7 @@
 mod dishonest;
 mod keys;
 mod marked;
-mod recover;
+pub(super) mod recover;
 mod secrecy;
 #[cfg(test)]
 mod tests;

@@ -21,12 +21,8 @@ pub(super) async fn replace_gateways(site: &Site) {
         world.crash(host, true, 0);
     }
     for host in world.gateway_hosts() {
-        world.set_key(host, SigningKey::from_seed(&world.rng(&format!("recovered key {host}")).random()));
-        match recovered_roster(world, host) {
-            Ok(roster) => {
-                world.roster_disk(host).install(&SavedRoster { roster, addresses: Addresses::new() });
-            }
-            Err(error) => return world.fault(format!("E3: no gateway can be recovered: {error:#}")),
+        if let Err(error) = replace_gateway(world, host) {
+            return world.fault(format!("E3: no gateway can be recovered: {error:#}"));
         }
     }
     for host in world.gateway_hosts() {
@@ -36,7 +32,9 @@ pub(super) async fn replace_gateways(site: &Site) {
     site.tally("recovery: gateways replaced");
 }
 
-fn recovered_roster(world: &World, host: HostId) -> anyhow::Result<Roster> {
+/// Gives a gateway's host, which must be down, a new key and a roster that has it.
+pub(in crate::sim) fn replace_gateway(world: &World, host: HostId) -> anyhow::Result<()> {
+    world.set_key(host, SigningKey::from_seed(&world.rng(&format!("recovered key {host}")).random()));
     let mut roster = Roster::new(world.authority());
     for node in world.storage_hosts().filter(|node| world.standing(*node) == Standing::Member) {
         if let Some(theirs) = world.membership(node).and_then(|node| node.cluster().pool().trust().roster()) {
@@ -46,5 +44,7 @@ fn recovered_roster(world: &World, host: HostId) -> anyhow::Result<Roster> {
     let key = world.recovery_key();
     let grant = Grant { name: format!("recovered{host}"), ..world.grant(host) };
     let roster = roster.signed(&Statement::Add(grant, world.machine_keys(host)), &key.root_key())?;
-    Ok(roster.with_wrapped_keys(&key, &*world.tester.entropy)?)
+    let roster = roster.with_wrapped_keys(&key, &*world.tester.entropy)?;
+    world.roster_disk(host).install(&SavedRoster { roster, addresses: Addresses::new(), epoch: 0 });
+    Ok(())
 }

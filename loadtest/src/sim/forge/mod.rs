@@ -7,11 +7,10 @@ mod rows;
 
 pub(super) use rows::plain_object;
 
-use async_trait::async_trait;
+use super::intercept::{Answer, Interceptor, request};
 use bytes::Bytes;
 use hayloft_common::codec;
 use hayloft_common::schema::{Row, TableId};
-use hayloft_proto::error::RpcError;
 use hayloft_proto::message::cas::{PrepareRow, PrepareRowReply};
 use hayloft_proto::message::feed::{EventPage, ReadEvents};
 use hayloft_proto::message::k2v::{
@@ -22,10 +21,8 @@ use hayloft_proto::message::table::{
 };
 use hayloft_proto::message::{self, Message, MessageError};
 use hayloft_proto::transport::body::Body;
-use hayloft_proto::transport::bridge::Bridge;
 use hayloft_proto::transport::handshake::hello::Role;
-use hayloft_proto::transport::join::Registrar;
-use hayloft_proto::transport::server::{Connection, Handler, Incoming};
+use hayloft_proto::transport::server::{Handler, Incoming};
 use parking_lot::Mutex;
 use rand::RngExt as _;
 use rand::rngs::StdRng;
@@ -99,14 +96,6 @@ impl Forger {
     pub(super) fn counts(&self) -> BTreeMap<String, u64> {
         self.0.lock().counts.clone()
     }
-
-    pub(super) fn wrap(self, honest: Arc<dyn Handler>) -> Arc<dyn Handler> {
-        Arc::new(Dishonest { honest, forger: self })
-    }
-}
-
-fn request<M: Message>(head: &[u8]) -> Result<M, MessageError> {
-    Ok(message::decode_request::<M>(head)?.message)
 }
 
 /// The rows of a reply.
@@ -234,40 +223,18 @@ impl State {
     }
 }
 
-struct Dishonest {
-    honest: Arc<dyn Handler>,
-    forger: Forger,
-}
-
-#[async_trait]
-impl Handler for Dishonest {
-    async fn handle(&self, call: Incoming) -> Result<(Bytes, Body), RpcError> {
+impl Interceptor for Forger {
+    async fn intercept(&self, call: Incoming, honest: &dyn Handler) -> Answer {
         if call.peer_role != Role::Gateway {
-            return self.honest.handle(call).await;
+            return honest.handle(call).await;
         }
         let (method, head) = (call.method, call.head.clone());
-        let invented = self.forger.0.lock().invented_reply(method, &head);
+        let invented = self.0.lock().invented_reply(method, &head);
         if let Some(reply) = invented {
             return Ok((reply, Body::empty()));
         }
-        let (reply, body) = self.honest.handle(call).await?;
-        let reply = self.forger.0.lock().alter(method, &head, reply)?;
+        let (reply, body) = honest.handle(call).await?;
+        let reply = self.0.lock().alter(method, &head, reply)?;
         Ok((reply, body))
-    }
-
-    fn connected(&self, connection: &Connection<'_>) {
-        self.honest.connected(connection);
-    }
-
-    fn disconnected(&self, number: u64) {
-        self.honest.disconnected(number);
-    }
-
-    fn bridge(&self) -> Option<&Bridge> {
-        self.honest.bridge()
-    }
-
-    fn registrar(&self) -> Option<&dyn Registrar> {
-        self.honest.registrar()
     }
 }

@@ -1,6 +1,6 @@
 //! What a seed decides about encryption: whether the keys change, and whether a node is dishonest.
 
-use super::{EncryptionKnobs, Knobs, ZONES, pick, rng};
+use super::{EncryptionKnobs, Knobs, pick, rng};
 use crate::sim::options::{Dishonesty, Encryption, Members, Options, name_of};
 use rand::RngExt as _;
 
@@ -19,11 +19,7 @@ impl Knobs {
             pick(random, &[Dishonesty::Off, Dishonesty::Off, Dishonesty::Replies, Dishonesty::Tables]);
         let dishonesty =
             options.dishonesty().unwrap_or(if drawn.works_with(mode) { drawn } else { Dishonesty::Off });
-        // The first nodes have a role, and the number of their zone. A dishonest node counts as failed, so it must not be among those
-        // that faults spare. Otherwise it is the one that the first gateway asks first.
-        let nearest = self.gateways[0].zone;
-        let forger =
-            [nearest].into_iter().chain(0..ZONES).find(|host| self.may_fail(*host)).unwrap_or(nearest);
+        let forger = self.dishonest_node();
         let ends_with_recovery = mode != Off && (options.recovery || random.random_bool(0.3));
         self.encryption = EncryptionKnobs { mode, dishonesty, forger, ends_with_recovery };
     }

@@ -1,6 +1,6 @@
-//! What a seed decides about membership: secret or roster, and which machines join and leave.
+//! What a seed decides about membership: secret or roster, signatures, and which machines join, leave and lie.
 
-use super::{HostKnobs, JoinPlan, Knobs, Rival, ZONES, clock_offset, pick, rng};
+use super::{HostKnobs, JoinPlan, Knobs, Rival, Signatures, ZONES, clock_offset, pick, rng};
 use crate::sim::faults::mix::Kind;
 use crate::sim::net::HostId;
 use crate::sim::options::{Members, Needs, Options};
@@ -52,6 +52,7 @@ impl Knobs {
         let drawn =
             match pick(random, &[Secret, Secret, Roster, Roster, Joining, Joining, Joining, Conversion]) {
                 _ if options.bug_needs(Needs::Joining) => Joining,
+                _ if options.bug_needs(Needs::Lies) => Roster,
                 // A run that looks for another bug must not fail for a reason of membership.
                 _ if options.bug.is_some() => Secret,
                 // Turmoil needs exactly one spare node for each node in the layout.
@@ -63,6 +64,7 @@ impl Knobs {
         if matches!(self.members.kind, Joining | Conversion) {
             self.mix.add(Kind::RosterDisk, 25);
         }
+        self.draw_signatures(options);
         if self.members.kind != Joining {
             return;
         }
@@ -74,6 +76,30 @@ impl Knobs {
         if self.may_fail(gateway) && random.random_bool(0.3) {
             self.members.joins.push(JoinPlan { applicant: gateway, rival: None, leaves: false });
         }
+    }
+
+    /// The node that forges rows or lies, if one does. It counts as failed, so it must not be among those that faults spare. Otherwise it is the
+    /// one that the first gateway asks first. The first nodes have a role, and the number of their zone.
+    pub(super) fn dishonest_node(&self) -> HostId {
+        let nearest = self.gateways[0].zone;
+        [nearest].into_iter().chain(0..ZONES).find(|host| self.may_fail(*host)).unwrap_or(nearest)
+    }
+
+    fn draw_signatures(&mut self, options: &Options) {
+        let random = &mut rng(options.seed, "signatures");
+        self.members.signatures = match (self.members.kind, random.random_range(0..10)) {
+            (Members::Roster, _) if options.bug_needs(Needs::Lies) => Signatures::FromStart,
+            _ if options.bug.is_some() => return,
+            (Members::Secret, _) | (_, 0) => return,
+            (Members::Conversion, _) | (_, 1..3) => Signatures::Later,
+            _ => Signatures::FromStart,
+        };
+        // Every further host makes a run slower, so only some get a bridge just for this.
+        if self.members.bridges.is_empty() && random.random_bool(0.4) {
+            self.add_bridge(random.random_range(0..ZONES), clock_offset(random));
+        }
+        self.members.liars =
+            [self.dishonest_node()].into_iter().chain(self.members.bridges.first().copied()).collect();
     }
 
     fn draw_join(&mut self, random: &mut StdRng) {

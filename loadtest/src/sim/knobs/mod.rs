@@ -14,7 +14,7 @@ mod topology;
 pub(super) use consumers::{FeedKnobs, Trimming};
 pub(super) use large::replaced_of;
 pub(super) use share_settings::{CAPACITIES, Loss, Shape, ShareKnobs, Trigger, WITNESS_ZONE};
-pub(super) use topology::{EncryptionKnobs, JoinPlan, MemberKnobs, Nat, Rival, ThinLinks};
+pub(super) use topology::{EncryptionKnobs, JoinPlan, MemberKnobs, Nat, Rival, Signatures, ThinLinks};
 
 use super::faults::mix::Mix;
 use super::net::HostId;

@@ -43,6 +43,18 @@ pub(in crate::sim) struct MemberKnobs {
     /// Nodes that never get a role in the layout: the bridges, and those that join only to be removed again.
     pub(in crate::sim) without_data: Vec<HostId>,
     pub(in crate::sim) joins: Vec<JoinPlan>,
+    pub(in crate::sim) signatures: Signatures,
+    /// The hosts that send false membership messages once signatures are required: one storage node, and at most one bridge.
+    pub(in crate::sim) liars: Vec<HostId>,
+}
+
+/// When the roster requires signed layouts and gossip.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(in crate::sim) enum Signatures {
+    Never,
+    FromStart,
+    /// The cluster switches over while clients work.
+    Later,
 }
 
 /// One invitation, and the machines that try to use it.
@@ -70,6 +82,8 @@ impl Default for MemberKnobs {
             bridges: Vec::new(),
             without_data: Vec::new(),
             joins: Vec::new(),
+            signatures: Signatures::Never,
+            liars: Vec::new(),
         }
     }
 }

@@ -2,6 +2,7 @@
 
 use super::remove::{call, successful_calls};
 use crate::sim::clients::Site;
+use crate::sim::knobs::Signatures;
 use crate::sim::log::FAULT;
 use crate::sim::net::HostId;
 use crate::sim::options::Members;
@@ -15,7 +16,7 @@ use hayloft_proto::message::block::GetBlock;
 use hayloft_proto::message::membership::StageChanges;
 use hayloft_proto::message::operate::ListWorkers;
 use hayloft_proto::message::table::{ReadRow, WriteMode, WriteRows};
-use hayloft_proto::roster::InvitationState;
+use hayloft_proto::roster::{InvitationState, MemberRole};
 use std::time::Duration;
 
 /// A save that failed is repeated after a minute at the latest.
@@ -67,6 +68,12 @@ pub(super) fn rosters_agree(world: &World) -> Result<(), String> {
     if world.knobs.members.kind == Members::Conversion && !roster.is_secret_retired() {
         return Err("the secret is not retired".into());
     }
+    if roster.requires_signatures() == (world.knobs.members.signatures == Signatures::Never) {
+        return Err(format!("signatures are not required as planned: {:?}", world.knobs.members.signatures));
+    }
+    if let Some(pending) = roster.members().find(|member| member.role == MemberRole::PendingGateway) {
+        return Err(format!("{} is not confirmed", pending.name));
+    }
     for host in world.hosts() {
         let (id, standing) = (world.id(host), world.standing(host));
         let is_right = match standing {
@@ -111,7 +118,7 @@ pub(super) async fn contacts(world: &World, removed: HostId) -> Vec<String> {
 /// No member was refused for its role during the run; and each node is refused what its role does not allow.
 pub(in crate::sim) async fn check_roles(site: &Site) {
     let world = &site.world;
-    if let count @ 1.. = world.forbidden() {
+    if let count @ 1.. = world.forbidden().saturating_sub(world.lies.forbidden()) {
         world.fault(format!("{count} requests of honest members were forbidden; -vv shows them"));
     }
     let Some(front) = world.front(0) else { return };

@@ -1,5 +1,5 @@
 //! Converts a cluster from the secret to a roster, as `hayloft init --existing` does: one machine at a time, then the secret
-//! is retired, and then daemons restart without it.
+//! is retired, and then daemons restart without it. Also switches a roster over to signatures, as `hayloft require-signatures` does.
 
 use super::publish::{RETRY, Signer, choose_gateway, pause, push, sign};
 use crate::sim::clients::Site;
@@ -7,7 +7,7 @@ use crate::sim::faults::crash::crash;
 use crate::sim::log::FAULT;
 use crate::sim::net::HostId;
 use crate::sim::world::World;
-use hayloft_proto::roster::Statement;
+use hayloft_proto::roster::{Roster, Statement};
 use rand::RngExt as _;
 use rand::rngs::StdRng;
 use rand::seq::SliceRandom as _;
@@ -20,7 +20,8 @@ pub(super) async fn convert(site: Site) {
     hosts.shuffle(random);
     for host in &hosts {
         world.log.event(FAULT, format!("{} is added to the roster", world.name(*host)));
-        publish(world, random, Statement::Add(world.grant(*host), world.machine_keys(*host))).await;
+        publish(world, random, |_| true, |_| Statement::Add(world.grant(*host), world.machine_keys(*host)))
+            .await;
     }
     // A member without a roster can only get one from a peer that still has the secret.
     let is_converted = |host: &HostId| {
@@ -31,7 +32,9 @@ pub(super) async fn convert(site: Site) {
         tokio::time::sleep(RETRY).await;
     }
     world.log.event(FAULT, "the secret is retired");
-    publish(world, random, Statement::RetireSecret).await;
+    // The secret can only be retired with a roster that has every member.
+    let is_complete = |roster: &Roster| roster.members().count() == hosts.len();
+    publish(world, random, is_complete, |_| Statement::RetireSecret).await;
     site.tally("conversion: done");
     for host in world.victims(true, true) {
         if random.random_bool(0.5) {
@@ -41,16 +44,39 @@ pub(super) async fn convert(site: Site) {
     }
 }
 
-/// Repeats a statement of the root key until a gateway has saved it.
-async fn publish(world: &World, random: &mut StdRng, statement: Statement) {
+pub(super) async fn switch_over(site: Site) {
+    let world = &site.world;
+    let random = &mut world.rng("require signatures");
+    for _ in 0..2 {
+        pause(world, random).await;
+    }
+    // A gateway without a roster would start one.
+    let has_roster = |host| matches!(world.roster_disk(host).load(), Ok(Some(_)));
+    while !world.knobs.members.starts_with_roster() && !world.gateway_hosts().all(has_roster) {
+        tokio::time::sleep(RETRY).await;
+    }
+    require_signatures(world, random).await;
+    site.tally("operator: signatures required");
+}
+
+pub(super) async fn require_signatures(world: &World, random: &mut StdRng) {
+    let statement = |roster: &Roster| {
+        world.log.event(FAULT, "signatures are required");
+        roster.signature_requirement()
+    };
+    publish(world, random, Roster::is_secret_retired, statement).await;
+}
+
+/// Repeats a statement of the root key until a gateway has saved it whose roster fulfils `knows`.
+async fn publish(
+    world: &World,
+    random: &mut StdRng,
+    knows: impl Fn(&Roster) -> bool,
+    statement: impl Fn(&Roster) -> Statement,
+) {
     loop {
-        // The secret can only be retired with a roster that has every member.
-        let is_last = statement == Statement::RetireSecret;
-        let gateway = choose_gateway(world, random, |roster| {
-            !is_last || roster.members().count() == world.hosts().len()
-        })
-        .await;
-        sign(world, gateway, Signer::Root, |_| statement.clone());
+        let gateway = choose_gateway(world, random, &knows).await;
+        sign(world, gateway, Signer::Root, &statement);
         if !push(world, gateway).await.is_empty() {
             return;
         }

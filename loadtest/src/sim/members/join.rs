@@ -219,6 +219,7 @@ impl Join {
                 }
             });
             let invitation = |roster: &Roster| Invitation {
+                signed_nodes: roster.signed_nodes(),
                 key,
                 grant: grant.clone(),
                 registrar: world.id(registrar),

@@ -6,17 +6,21 @@
 mod checks;
 mod convert;
 mod join;
+mod liars;
 mod publish;
 mod remove;
+#[cfg(test)]
+mod signed_tests;
 #[cfg(test)]
 mod tests;
 
 pub(super) use checks::{at_rest, check_roles};
+pub(super) use liars::{check_nodes_are_listed, start_lies};
 pub(super) use remove::start_removal;
 
 use super::clients::Site;
 use super::faults;
-use super::knobs::JoinPlan;
+use super::knobs::{JoinPlan, Signatures};
 use super::options::Members;
 use super::world::World;
 use publish::pause;
@@ -31,6 +35,9 @@ pub(super) fn start(site: &Site) {
     let world = &site.world;
     if world.knobs.members.kind == Members::Conversion {
         world.spawn_chore("conversion", convert::convert(site.clone()));
+    }
+    if world.knobs.members.signatures == Signatures::Later {
+        world.spawn_chore("require signatures", convert::switch_over(site.clone()));
     }
     for plan in &world.knobs.members.joins {
         world.spawn_chore("join", come_and_go(site.clone(), *plan));

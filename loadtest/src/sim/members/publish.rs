@@ -1,6 +1,7 @@
 //! Changes the roster at a gateway and pushes it to the storage nodes, as the admin API does.
 
 use crate::sim::faults::draw::any;
+use crate::sim::knobs::Signatures;
 use crate::sim::log::FAULT;
 use crate::sim::net::HostId;
 use crate::sim::world::{Standing, World};
@@ -18,6 +19,14 @@ pub(super) async fn pause(world: &World, random: &mut StdRng) {
     tokio::time::sleep(Duration::from_millis(random.random_range(0..=world.knobs.seconds * 333))).await;
 }
 
+/// A gateway that has joined needs a confirmation, also if signatures come to be required just as it joins.
+fn may_sign(world: &World, gateway: HostId, roster: &Roster) -> bool {
+    let members = &world.knobs.members;
+    members.signatures == Signatures::Never
+        || !members.joins_later(gateway)
+        || roster.requires_signatures() && roster.gateways().any(|member| member.id == world.id(gateway))
+}
+
 /// Waits until a gateway runs whose roster, if it has one, fulfils `knows`.
 pub(super) async fn choose_gateway(
     world: &World,
@@ -29,7 +38,12 @@ pub(super) async fn choose_gateway(
         gateways.retain(|host| {
             let running = world.membership(*host).filter(|_| !world.storage_hosts().contains(host));
             running.is_some_and(|gateway| {
-                gateway.cluster().pool().trust().roster().is_none_or(|roster| knows(&roster))
+                gateway
+                    .cluster()
+                    .pool()
+                    .trust()
+                    .roster()
+                    .is_none_or(|roster| may_sign(world, *host, &roster) && knows(&roster))
             })
         });
         if let Some(gateway) = any(random, &gateways) {

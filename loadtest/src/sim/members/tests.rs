@@ -5,7 +5,7 @@ use super::join::{self, Crash, Join, PARTIES, Party, STEPS};
 use super::remove::remove;
 use crate::sim::clients::Site;
 use crate::sim::faults;
-use crate::sim::knobs::{JoinPlan, Knobs, Rival};
+use crate::sim::knobs::{JoinPlan, Knobs, Rival, Signatures};
 use crate::sim::net::HostId;
 use crate::sim::options::Members;
 use crate::sim::quiet::{QuietCluster, put};
@@ -28,6 +28,7 @@ const RIVAL: HostId = 4;
 fn with_applicants<F: Future<Output = ()>>(test: impl FnOnce(Site) -> F) {
     let change = |knobs: &mut Knobs| {
         (knobs.members.kind, knobs.members.anchor, knobs.victims) = (Members::Joining, REGISTRAR, None);
+        knobs.members.signatures = Signatures::FromStart;
         let (applicant, rival) = (knobs.add_node(1, 0), knobs.add_node(2, 0));
         knobs.members.joins = vec![JoinPlan { applicant, rival: Some((rival, Rival::Later)), leaves: false }];
     };
@@ -38,12 +39,13 @@ fn with_applicants<F: Future<Output = ()>>(test: impl FnOnce(Site) -> F) {
 fn with_roster<F: Future<Output = ()>>(change: impl FnOnce(&mut Knobs), test: impl FnOnce(Site) -> F) {
     let change = |knobs: &mut Knobs| {
         (knobs.members.kind, knobs.victims) = (Members::Roster, None);
+        knobs.members.signatures = Signatures::FromStart;
         change(knobs);
     };
     QuietCluster::with(change).gateways(&[NOW, NOW]).run(test);
 }
 
-fn restart(world: &World, host: HostId) {
+pub(super) fn restart(world: &World, host: HostId) {
     world.crash(host, true, 0);
     world.start(host);
 }

@@ -15,7 +15,7 @@ use super::clients::Site;
 use super::knobs::Knobs;
 use super::net::HostId;
 use super::quiet::{MINUTE, QuietCluster, SECOND};
-use super::world::{World, role};
+use super::world::{Standing, World, role};
 use hayloft_common::layout::{Phase, StagedChanges};
 use std::time::Duration;
 use tokio::time::{Instant, sleep};
@@ -35,7 +35,7 @@ fn scenario_with<F: Future<Output = ()>>(change: impl FnOnce(&mut Knobs), test: 
     QuietCluster::with(change).run(test);
 }
 
-async fn wait_until(what: &str, timeout: Duration, done: impl Fn() -> bool) {
+pub(super) async fn wait_until(what: &str, timeout: Duration, done: impl Fn() -> bool) {
     let start = Instant::now();
     while !done() {
         assert!(start.elapsed() < timeout, "timed out after {timeout:?} waiting until {what}");
@@ -48,7 +48,7 @@ fn is_serving(world: &World, host: HostId) -> bool {
 }
 
 /// Applies the second layout, which adds each host to the given zone.
-async fn add_nodes(world: &World, zones: &[(HostId, usize)]) {
+pub(super) async fn add_nodes(world: &World, zones: &[(HostId, usize)]) {
     let manager = world.front(0).unwrap().layout;
     let add = |staged: &mut StagedChanges, stamp| {
         for (host, zone) in zones {
@@ -59,10 +59,13 @@ async fn add_nodes(world: &World, zones: &[(HostId, usize)]) {
     manager.apply(2).await.unwrap();
 }
 
-async fn wait_for_second_layout(world: &World) {
+pub(super) async fn wait_for_second_layout(world: &World) {
     let is_stable = |host| {
         let layout = world.membership(host).unwrap().cluster().layout();
         layout.current.version == 2 && layout.phase == Phase::Stable
     };
-    wait_until("the layout is stable", 5 * MINUTE, || world.hosts().all(is_stable)).await;
+    wait_until("the layout is stable", 5 * MINUTE, || {
+        world.hosts_that_are(Standing::Member).into_iter().all(is_stable)
+    })
+    .await;
 }

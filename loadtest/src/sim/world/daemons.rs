@@ -2,6 +2,7 @@
 
 use super::commits::observed;
 use super::{Front, PARAMETERS, Standing, World, address};
+use crate::sim::intercept::Interceptor as _;
 use crate::sim::knobs::rng;
 use crate::sim::log::FAULT;
 use crate::sim::net::HostId;
@@ -16,9 +17,11 @@ use hayloft_common::env::Env;
 use hayloft_common::id::NodeId;
 use hayloft_common::layout::{ActiveLayout, ConsistencyMode, StagedChanges};
 use hayloft_common::planted::PlantedBug;
+use hayloft_common::worker;
 use hayloft_gateway::admin::layout_changes::LayoutManager;
 use hayloft_gateway::data::Gateway;
 use hayloft_gateway::data::store::cluster::ClusterStore;
+use hayloft_gateway::jobs::layout::LayoutDriver;
 use hayloft_gateway::jobs::reseal::Resealer;
 use hayloft_proto::cluster::{Cluster, NoLayoutStore};
 use hayloft_proto::error::RpcError;
@@ -154,17 +157,19 @@ impl World {
         let forger =
             (knobs.dishonesty != Dishonesty::Off && knobs.forger == host).then(|| self.forger.clone());
         let (bounds, id, name) = (self.time_bounds.clone(), self.id(host), self.name(host));
+        let lies = self.lies.clone();
         let wrap = move |honest: Arc<dyn Handler>| {
             let handler = match forger {
                 Some(forger) => forger.wrap(honest),
                 None => honest,
             };
-            bounds.watch_node(id, name, data_disks, handler)
+            bounds.watch_node(id, name, data_disks, lies.wrap(host, id, handler))
         };
         env.spawn("start", async move {
             match daemon::start_wrapped(parts, wrap).await {
                 Ok(started) => {
                     this.attach(host, &started.node.control.cluster);
+                    this.lies.watch(host, this.name(host), Role::Storage, &started.node.control.membership);
                     *running.lock() = Some(started);
                 }
                 Err(error) => this.start_failed(host, &error),
@@ -215,6 +220,7 @@ impl World {
         let cluster = Cluster::new(env.clone(), pool, zone, mode, empty, Arc::new(NoLayoutStore));
         self.attach(host, &cluster);
         let membership = Membership::new(cluster.clone(), None, self.peers(host), StagedChanges::default());
+        self.lies.watch(host, self.name(host), Role::Gateway, &membership);
         membership.start();
         cluster.plant_bugs(self.bug.map(Bug::planted).unwrap_or_default());
         let k2v = K2v::new(cluster.clone(), MAX_POLLS);
@@ -225,6 +231,7 @@ impl World {
         }
         let store = Arc::new(ClusterStore::new(cluster, &domain));
         let gateway = Gateway::new(env.clone(), store, domain);
+        worker::start(&gateway, LayoutDriver::new(membership.clone(), self.knobs.domain.planted));
         // It is told of no client requests, so that it competes with them at full speed.
         let resealer =
             Resealer::start(&gateway, membership.clone(), Arc::new(|| 0), self.knobs.domain.planted);

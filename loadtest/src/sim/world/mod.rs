@@ -16,6 +16,7 @@ pub(super) use roster_store::{Moment, RosterDisk, WriteFault};
 
 use super::forge::Forger;
 use super::knobs::{Knobs, Shape, WITNESS_ZONE, ZONES, rng};
+use super::lies::Lies;
 use super::log::{FAULT, Log};
 use super::net::{HostId, SimNetwork};
 use super::options::{Bug, Options, Redundancy};
@@ -127,6 +128,7 @@ pub(super) struct Front {
 
 type GatewayHook = Arc<dyn Fn(&Front) + Send + Sync>;
 
+#[derive(Default)]
 struct State {
     hosts: Vec<Host>,
     storage: Vec<Storage>,
@@ -155,6 +157,7 @@ pub(super) struct World {
     pub(super) tester: Env,
     /// It has an effect only in runs with a dishonest node.
     pub(super) forger: Forger,
+    pub(super) lies: Lies,
     pub(super) time_bounds: TimeBounds,
     seed: u64,
     pub(super) bug: Option<Bug>,
@@ -223,22 +226,22 @@ impl World {
         }
         let time_bounds = TimeBounds::new(log.clone());
         let gateways = vec![None; knobs.gateways.len()];
-        let state = State {
-            hosts,
-            storage,
-            gateways,
-            gateway_hooks: Vec::new(),
-            commit_hooks: Vec::new(),
-            round: 0,
-            forbidden: 0,
-            rejections: Vec::new(),
-            chores: 0,
-            faults: Vec::new(),
-        };
+        let state = State { hosts, storage, gateways, ..State::default() };
         let (bug, state) = (options.bug, Arc::new(Mutex::new(state)));
         let forger = Forger::new(rng(seed, "forger"));
-        let world =
-            Self { log, network, knobs: Arc::new(knobs), tester, forger, time_bounds, seed, bug, state };
+        let lies = Lies::new(log.clone(), tester.clone(), knobs.members.liars.clone(), rng(seed, "lies"));
+        let world = Self {
+            log,
+            network,
+            knobs: Arc::new(knobs),
+            tester,
+            forger,
+            lies,
+            time_bounds,
+            seed,
+            bug,
+            state,
+        };
         world.found_cluster();
         for spare in world.storage_hosts().filter(|host| world.knobs.is_spare(*host)) {
             world.set_standing(spare, Standing::Spare);
@@ -372,7 +375,7 @@ impl World {
 
     /// What was noted.
     pub(super) fn faults(&self) -> Vec<String> {
-        [self.state.lock().faults.clone(), self.time_bounds.violations()].concat()
+        [self.state.lock().faults.clone(), self.time_bounds.violations(), self.lies.violations()].concat()
     }
 
     /// Makes a host's wall clock wrong by this many microseconds.

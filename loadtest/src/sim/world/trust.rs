@@ -1,7 +1,7 @@
 //! The credentials of the simulated hosts: their keys, the secret, the recovery key and the first roster.
 
 use super::{Promise, RosterDisk, Standing, World};
-use crate::sim::knobs::rng;
+use crate::sim::knobs::{Signatures, rng};
 use crate::sim::net::HostId;
 use crate::sim::options::{Bug, Encryption};
 use hayloft_common::config::RpcSecret;
@@ -80,9 +80,9 @@ impl World {
             Entry::new(authority, &Statement::Add(self.grant(*host), self.machine_keys(*host)), &root)
         };
         let roster = Roster::new(authority).with_entries(founders.iter().map(add).collect());
-        match roster.and_then(|roster| self.with_first_key(roster)) {
+        match roster.and_then(|roster| self.with_first_statements(roster)) {
             Ok(roster) => {
-                let saved = SavedRoster { roster, addresses: Addresses::new() };
+                let saved = SavedRoster { roster, addresses: Addresses::new(), epoch: 0 };
                 for host in founders {
                     self.roster_disk(host).install(&saved);
                 }
@@ -91,13 +91,15 @@ impl World {
         }
     }
 
-    /// Prepares the first roster for the run's encryption.
-    fn with_first_key(&self, roster: Roster) -> Result<Roster, RosterError> {
-        let mode = self.knobs.encryption.mode;
-        if mode == Encryption::Off {
-            return Ok(roster);
+    /// Prepares the first roster for the run's encryption and signatures.
+    fn with_first_statements(&self, mut roster: Roster) -> Result<Roster, RosterError> {
+        let (mode, signatures) = (self.knobs.encryption.mode, self.knobs.members.signatures);
+        if mode != Encryption::Off || signatures != Signatures::Never {
+            roster = roster.signed(&Statement::RetireSecret, &self.root_key())?;
         }
-        let roster = roster.signed(&Statement::RetireSecret, &self.root_key())?;
+        if signatures == Signatures::FromStart {
+            roster = roster.signed(&roster.signature_requirement(), &self.root_key())?;
+        }
         if mode.is_on_from_start() {
             roster.with_new_key(&self.recovery_key(), 1, &*self.tester.entropy)
         } else {

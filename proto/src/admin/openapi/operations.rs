@@ -160,6 +160,8 @@ impl Operation {
                     "Cut a machine off and stage the removal of its role, or cancel an invitation",
                 )
                 .body::<api::RemoveMachine>(),
+E::GetReview => MACHINES.op::<api::ReviewInfo>("List what a removed gateway could have left behind; needs the scope `*`"),
+E::ConfirmReview => MACHINES.op::<api::ReviewInfo>("Confirm items of the review, which resumes them; needs the scope `*`").body::<api::ConfirmReview>(),
             E::GetEncryption => CLUSTER
                 .op::<api::EncryptionInfo>(
                     "Get the state of encryption, the progress of a key change, and the rejected rows",

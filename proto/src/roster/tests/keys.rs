@@ -18,7 +18,7 @@ const SECOND: u8 = 12;
 const THIRD: u8 = 32;
 
 /// Makes wrapped keys reproducible.
-struct Fixed;
+pub(super) struct Fixed;
 
 impl Entropy for Fixed {
     fn fill(&self, bytes: &mut [u8]) {
@@ -42,11 +42,11 @@ fn encrypted() -> Roster {
     grown().with_new_key(&recovery(), 1, &Fixed).unwrap()
 }
 
-fn rotated(roster: &Roster) -> Roster {
+pub(super) fn rotated(roster: &Roster) -> Roster {
     roster.with_new_key(&recovery(), roster.key_state().oldest, &Fixed).unwrap()
 }
 
-fn retired(roster: &Roster) -> Roster {
+pub(super) fn retired(roster: &Roster) -> Roster {
     roster.signed(&roster.retirement().unwrap(), &key(GATEWAY)).unwrap()
 }
 
@@ -55,12 +55,13 @@ fn with_gateway(roster: &Roster, gateway: NodeId) -> Roster {
     roster.signed(&add, &key(ROOT)).unwrap()
 }
 
-fn without(roster: &Roster, gateway: u8) -> Roster {
+pub(super) fn without(roster: &Roster, gateway: u8) -> Roster {
     roster.signed(&roster.removal(vec![id(gateway)]), &key(ROOT)).unwrap()
 }
 
 fn wrapped_by(roster: &Roster, gateway: u8) -> Roster {
-    let statement = roster.wrapping_statement(&roster.ring_for(&key(gateway)).unwrap(), &Fixed).unwrap();
+    let statement =
+        roster.wrapping_statement(&roster.ring_for(&key(gateway)).unwrap(), &Fixed, |_| true).unwrap();
     roster.signed(&statement, &key(gateway)).unwrap()
 }
 
@@ -71,7 +72,7 @@ fn hiding(roster: &Roster, is_hidden: fn(&Statement) -> bool) -> Roster {
 }
 
 /// The generation that a member can take from the roster. Its secret must be that of the recovery key.
-fn held_by(roster: &Roster, member: u8) -> Option<Generation> {
+pub(super) fn held_by(roster: &Roster, member: u8) -> Option<Generation> {
     let held = roster.ring_for(&key(member))?;
     assert_eq!(held.secret(), ring(held.generation()).secret());
     Some(held.generation())
@@ -84,7 +85,14 @@ fn ids<'a>(members: impl Iterator<Item = &'a RosterMember>) -> BTreeSet<NodeId> 
 /// Invites [`THIRD`] as a gateway, and admits it.
 fn with_invited(roster: &Roster) -> Roster {
     let (registrar, keys) = (id(NODE), roster.key_state());
-    let invitation = Invitation { key: id(30), grant: grant(true), registrar, expires_ms: u64::MAX, keys };
+    let invitation = Invitation {
+        key: id(30),
+        grant: grant(true),
+        registrar,
+        expires_ms: u64::MAX,
+        keys,
+        signed_nodes: None,
+    };
     let entries = vec![entry(&Statement::Invite(invitation), &[ROOT]), admit(30, 31, Some(THIRD), NODE)];
     roster.with_entries(entries).unwrap()
 }
@@ -138,7 +146,7 @@ fn a_gateway_that_joins_gets_the_key_from_another_gateway_or_from_the_recovery_k
     assert_eq!(held_by(&joined, THIRD), None);
     for roster in [wrapped_by(&joined, SECOND), joined.with_wrapped_keys(&recovery(), &Fixed).unwrap()] {
         assert_eq!(held_by(&roster, THIRD), Some(1));
-        assert!(roster.wrapping_statement(&ring(1), &Fixed).is_none());
+        assert!(roster.wrapping_statement(&ring(1), &Fixed, |_| true).is_none());
     }
 }
 
@@ -158,7 +166,7 @@ fn only_the_root_key_starts_a_generation_and_nodes_neither_wrap_nor_retire_keys(
     for (statement, signer) in [
         (Statement::NewKey(new.clone()), GATEWAY),
         (Statement::NewKey(new), NODE),
-        (roster.wrapping_statement(&ring(2), &Fixed).unwrap(), NODE),
+        (roster.wrapping_statement(&ring(2), &Fixed, |_| true).unwrap(), NODE),
         (roster.retirement().unwrap(), NODE),
     ] {
         let result = roster.signed(&statement, &key(signer));
@@ -195,7 +203,7 @@ fn a_removed_gateway_gets_no_later_key_even_from_one_that_missed_the_removal() {
     assert_eq!([GATEWAY, SECOND].map(|member| held_by(&roster, member)), [Some(2), None]);
     let deceived = hiding(&roster, |statement| matches!(statement, Statement::Remove { .. }));
     assert!(deceived.member(id(SECOND)).is_some());
-    assert!(deceived.wrapping_statement(&ring(2), &Fixed).is_none());
+    assert!(deceived.wrapping_statement(&ring(2), &Fixed, |_| true).is_none());
 }
 
 #[test]
@@ -262,7 +270,8 @@ fn a_registrar_cannot_hide_from_an_invited_gateway_that_the_cluster_is_encrypted
 #[test]
 fn only_the_invitation_of_a_gateway_sets_the_key_state() {
     let (registrar, keys) = (id(NODE), state(9, PLAINTEXT));
-    let invitation = Invitation { key: id(30), grant: grant(false), registrar, expires_ms: 0, keys };
+    let invitation =
+        Invitation { key: id(30), grant: grant(false), registrar, expires_ms: 0, keys, signed_nodes: None };
     let roster = encrypted().signed(&Statement::Invite(invitation), &key(GATEWAY)).unwrap();
     assert_eq!(roster.key_state(), state(1, 1));
 }

@@ -25,6 +25,8 @@ const MAGIC: &[u8; 8] = b"HAYLOFT\n";
 const PREFIX: usize = 10;
 /// The total size of the fields that the first release sent.
 const FIELDS: usize = 2 + 2 + 16 + 1 + 1 + 16 + 32;
+/// The first protocol version with signed layouts.
+const SIGNING_PROTOCOL: u16 = 3;
 /// Bytes of a verdict.
 pub const VERDICT_LEN: usize = 4;
 
@@ -232,7 +234,9 @@ impl Hello {
     /// Authenticates the peer's hello and negotiates the connection's parameters. `kind` is used only on the dialling side.
     pub fn evaluate(&self, member: &Member, session: &Session, kind: Kind) -> Result<Negotiated, Refusal> {
         let protocol = self.max.min(member.protocol.1);
-        if protocol < self.min.max(member.protocol.0) {
+        if protocol < self.min.max(member.protocol.0)
+            || protocol < SIGNING_PROTOCOL && member.trust.requires_signatures()
+        {
             return Err(Refusal::WrongProtocol);
         }
         // blake3's comparison is constant-time.
@@ -241,7 +245,7 @@ impl Hello {
             blake3::Hash::from_bytes(expected) == blake3::Hash::from_bytes(self.proof)
         };
         let role = match member.trust.role_of(session.peer) {
-            Ok(Some(MemberRole::Gateway)) => Role::Gateway,
+            Ok(Some(MemberRole::Gateway | MemberRole::PendingGateway)) => Role::Gateway,
             Ok(Some(MemberRole::Storage | MemberRole::Bridge)) => Role::Storage,
             Ok(None) if member.trust.secret().is_some_and(|secret| secret.accepted().any(is_proof_of)) => {
                 self.role

@@ -4,12 +4,14 @@ use super::wire::{self, JOIN_TIMEOUT, JoinRefusal, Probe, Reply, Request};
 use crate::limits::MAX_HEAD;
 use crate::message::membership::PeerInfo;
 use crate::roster::file::SavedRoster;
+use crate::roster::signed::Claim;
 use crate::roster::{
     Authority, Entry, Invitation, InvitationState, MachineKeys, Roster, SigningKey, Statement, Token,
 };
 use crate::transport::preamble;
 use crate::transport::secure::{Secure, SocketKind};
 use hayloft_common::env::Env;
+use hayloft_common::layout::StagedChanges;
 use std::io;
 use std::sync::Arc;
 use std::time::Duration;
@@ -118,13 +120,22 @@ impl Applicant {
             .iter()
             .chain(&gateway)
             .fold(admission, |entry, key| entry.countersigned(offer.authority, key));
-        let application = wire::Application { admission, capacity, probe };
+        let mut staged = StagedChanges::default();
+        if let Some((key, capacity)) = node.as_ref().zip(capacity) {
+            staged =
+                StagedChanges::offer(key.id(), offer.invitation.grant.role(capacity), self.env.wall_millis());
+            staged.sign(|digest| Claim::Staged(digest).sign(offer.authority, key));
+        }
+        let application = wire::Application { admission, capacity, probe, offer: Some(staged) };
         let (roster, Reply { peers, .. }) = self.request(&offer.address, Some(application)).await?;
-        if !keys.iter().all(|key| roster.member(key).is_some()) {
+        let own_nodes = usize::from(keys.node.is_some() && offer.invitation.grant.storage);
+        let is_complete = roster.signed_nodes().map(|nodes| nodes.saturating_sub(own_nodes))
+            >= offer.invitation.signed_nodes;
+        if !is_complete || !keys.iter().all(|key| roster.member(key).is_some()) {
             return Err(JoinError::Impostor { address: offer.address.clone() });
         }
         let addresses = peers.iter().map(|peer| (peer.id, peer.addresses.clone())).collect();
-        Ok(Joined { saved: SavedRoster { roster, addresses }, peers })
+        Ok(Joined { saved: SavedRoster { roster, addresses, epoch: 0 }, peers })
     }
 
     async fn request(

@@ -3,13 +3,12 @@
 use super::wire::{self, Application, JoinRefusal, MAX_REQUEST, Probe, Reply, Request};
 use crate::message::membership::PeerInfo;
 use crate::roster::trust::{Trust, TrustError};
-use crate::roster::{
-    Entry, Grant, Invitation, InvitationState, Invited, Roster, RosterError, Statement, key,
-};
+use crate::roster::{Entry, Invitation, InvitationState, Invited, Roster, RosterError, Statement, key};
 use crate::transport::secure::Secured;
 use async_trait::async_trait;
 use hayloft_common::env::Env;
 use hayloft_common::id::NodeId;
+use hayloft_common::layout::{Role, StagedChanges};
 use hayloft_common::planted::PlantedBug;
 use std::io;
 use std::time::Duration;
@@ -23,8 +22,9 @@ pub trait Registrar: Send + Sync {
     /// The cluster's time, in milliseconds since the epoch.
     fn now_ms(&self) -> u64;
     fn peers(&self) -> Vec<PeerInfo>;
-    /// Stages a role for a node that has joined, unless it has one. The error is for the applicant's operator.
-    async fn stage(&self, node: NodeId, grant: &Grant, capacity: u64) -> Result<(), String>;
+    /// Stages a role for a node that has joined, unless it has one. Where signatures are required, `offer` is that role as the node
+    /// has signed it. The error is for the applicant's operator.
+    async fn stage(&self, node: NodeId, role: Role, offer: Option<StagedChanges>) -> Result<(), String>;
 }
 
 impl From<TrustError> for JoinRefusal {
@@ -69,10 +69,15 @@ async fn decide(
         |roster: &Roster| usable(roster, request.invitation, own_key.id(), registrar.now_ms()).cloned();
     let Invited { invitation: Invitation { grant, .. }, .. } = check(&roster)?;
     let observed = from.to_owned();
-    let Some(Application { admission, capacity, probe }) = request.application else {
+    let Some(Application { admission, capacity, probe, offer }) = request.application else {
         let roster = roster.credential(request.invitation).into();
         return Ok(Reply { roster, peers: Vec::new(), observed });
     };
+    if offer.is_none() && roster.requires_signatures() {
+        return Err(JoinRefusal::Failed(
+            "this cluster needs Hayloft 0.4 or later: upgrade this machine".into(),
+        ));
+    }
     let keys = match admission.statement() {
         Some(Statement::Admit { invitation, keys })
             if invitation == request.invitation && keys.iter().count() > 0 && keys.node != keys.gateway =>
@@ -97,7 +102,8 @@ async fn decide(
     let roster = trust.add_durably(confirm).await?;
     tracing::info!(name = ?grant.name, from, "a machine has joined the cluster");
     if let (Some(node), Some(capacity @ 1..), true) = (keys.node, capacity, grant.storage) {
-        registrar.stage(node, &grant, capacity).await.map_err(JoinRefusal::Failed)?;
+        let offer = offer.filter(|_| roster.requires_signatures());
+        registrar.stage(node, grant.role(capacity), offer).await.map_err(JoinRefusal::Failed)?;
     }
     if let Some(probe) = probe {
         send_probe(env, &probe).await;

@@ -4,6 +4,7 @@ use crate::message::{self, membership::PeerInfo};
 use crate::roster::Entry;
 use hayloft_common::env::BoxStream;
 use hayloft_common::id::NodeId;
+use hayloft_common::layout::StagedChanges;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use serde_bytes::{ByteArray, ByteBuf};
@@ -31,6 +32,9 @@ pub(super) struct Application {
     pub(super) admission: Entry,
     pub(super) capacity: Option<u64>,
     pub(super) probe: Option<Probe>,
+    /// The role for `capacity`, signed by the node. Empty if it offers none, and `None` from release 0.3.
+    #[serde(default)]
+    pub(super) offer: Option<StagedChanges>,
 }
 
 /// Asks the registrar to connect to `address` and send `nonce`. Only the arrival of the nonce tells the result, so the

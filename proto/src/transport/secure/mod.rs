@@ -3,7 +3,7 @@
 //! Production uses [`tls`]. The simulator has a plaintext implementation, which no daemon can be configured to use. Cluster membership is
 //! checked afterwards by the handshake ([`crate::transport::handshake::hello`]), which is bound to this session by [`Secured::binding`].
 //!
-//! Processes of one user on one machine use a local socket ([`SocketKind::LocalSocket`]), unencrypted after the TLS handshake, because encryption took
+//! Processes of one installation on one machine use a local socket ([`SocketKind::LocalSocket`]), unencrypted after the TLS handshake, because encryption took
 //! a tenth of the gateway's CPU in a download. Anyone who could read those bytes (root, the same user) can also read the daemons' memory and
 //! files. Another user's process that takes a node's socket name is rejected, because the kernel reports the peer's user (`SO_PEERCRED`). The
 //! binding differs between a local socket and the network, so a proxy cannot present one as the other. TCP on loopback is always encrypted: with
@@ -19,7 +19,7 @@ use hayloft_common::id::NodeId;
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum SocketKind {
     Network,
-    /// A socket between processes of one user on one machine (`Net::dial_local`). The peer is authenticated as usual, but later traffic is not
+    /// A socket between processes of one installation on one machine (`Net::dial_local`). The peer is authenticated as usual, but later traffic is not
     /// encrypted. The module's documentation explains why that is safe.
     LocalSocket,
 }

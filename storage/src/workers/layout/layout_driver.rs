@@ -1,9 +1,9 @@
 //! The "layout" worker: advances a layout change to its next phase when the current one is complete, and starts queued layout changes
-//! (`common/docs/layout-phases.md`).
+//! (`common/docs/layout-phases.md`). Where layouts need signatures, the gateways do this instead.
 //!
 //! Of the storage nodes with a role, the reachable one with the lowest ID acts immediately and the others after increasing delays, so
 //! another takes over if one stops midway. Concurrent drivers are safe because each epoch is decided by consensus. Whether the data is
-//! complete is decided by [`may_advance`], from the progress that all nodes report.
+//! complete is decided by [`Agreement::may_advance`], from the progress that all nodes report.
 //!
 //! With sparse gossip, only the first few reachable nodes dial the nodes that a phase waits for, and so find out which are down. The
 //! others check less often.
@@ -15,11 +15,9 @@ use crate::node::Node;
 use crate::workers::disks::missing_disk;
 use crate::workers::start as start_worker;
 use crate::workers::{Background, Next, Report, Worker, WorkerError};
-use hayloft_common::layout::{ActiveLayout, WaitReason, may_advance, waits_for};
-use hayloft_common::planted::PlantedBug;
-use hayloft_proto::membership::layout_consensus::{AgreeError, Agreement};
+use hayloft_common::layout::{ActiveLayout, WaitReason, waits_for};
+use hayloft_proto::membership::layout_consensus::Agreement;
 use parking_lot::Mutex;
-use std::borrow::Cow;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -55,6 +53,7 @@ struct Displaced {
 
 /// Starts the driver and the task that wakes it.
 pub fn start(background: &Arc<Background>) {
+    background.node.control.membership.set_down_after(background.node.id, background.settings.down_after);
     start_worker(background, LayoutDriver::default());
     let background = background.clone();
     let env = background.node.env.clone();
@@ -98,6 +97,9 @@ impl Worker<Background> for LayoutDriver {
             *self.ready.lock() = None;
             return Ok(Next::After(IDLE_INTERVAL));
         }
+        if node.control.cluster.pool().trust().requires_signatures() {
+            return Ok(Next::After(STANDBY_INTERVAL));
+        }
         let poll = watch_nodes(node, &layout);
         let Some(wait) = self.wait(background, &layout) else { return Ok(Next::After(poll)) };
         if !wait.is_zero() {
@@ -136,13 +138,9 @@ impl LayoutDriver {
         let node = &background.node;
         let down = node.control.membership.down(background.settings.down_after);
         let mut ready = self.ready.lock();
-        let mut evaluated = Cow::Borrowed(layout);
-        if node.control.planted.has(PlantedBug::PhaseSkipsHolder) {
-            let evaluated = evaluated.to_mut();
-            evaluated.old.iter_mut().chain([&mut evaluated.current]).for_each(|layout| layout.shares.clear());
-        }
+        let agreement = Agreement::new(node.control.membership.clone());
         // The others refuse proposals from a bridge, and from any other node without a role.
-        if !layout.has_role(node.id) || !may_advance(&evaluated, &node.control.membership.progress(), &down) {
+        if !layout.has_role(node.id) || !agreement.may_advance(layout, &down, node.control.planted) {
             *ready = None;
             return None;
         }
@@ -159,26 +157,11 @@ impl LayoutDriver {
     }
 
     async fn advance(&self, node: &Arc<Node>, layout: &ActiveLayout) -> Result<(), WorkerError> {
-        let next = layout.next_phase().map_err(WorkerError::other)?;
-        let (version, phase) = (next.current.version, next.phase);
-        match Agreement::new(node.control.membership.clone()).agree(layout, next).await {
-            Ok(agreed) => {
-                tracing::info!(
-                    epoch = agreed.epoch,
-                    version,
-                    ?phase,
-                    "the layout change entered its next phase"
-                );
-                Ok(())
-            }
-            // Another node's proposal won, so continue from its epoch.
-            Err(AgreeError::Conflict { .. }) => Ok(()),
-            Err(error) => {
-                // Restart the rank delay, so that the other nodes get their turn before the retry.
-                *self.ready.lock() = None;
-                Err(WorkerError::other(error))
-            }
-        }
+        Agreement::new(node.control.membership.clone()).advance(layout).await.map_err(|error| {
+            // Restart the rank delay, so that the other nodes get their turn before the retry.
+            *self.ready.lock() = None;
+            WorkerError::other(error)
+        })
     }
 }
 

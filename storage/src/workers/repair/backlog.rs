@@ -1,7 +1,7 @@
 //! The blocks that this node lacks, for its report: how many are queued, and how many of those are stuck.
 //!
 //! A few missing blocks are normal, because writes do not wait for the slowest node. A block is *stuck* if that does not explain it: it
-//! was on a failed disk, or its fetches keep failing. With shares, one such block leaves an object without redundancy.
+//! was on a failed disk, or the fetches of its share keep failing. One such block can leave an object without redundancy.
 
 use crate::meta::{Direction, Space, Step, View};
 use crate::node::Node;
@@ -33,8 +33,8 @@ pub fn to_fetch(
     let has_shares = |block: &Hash| layout.has_shares(layout.partition_of(&place_of_block(block)));
     let stuck = RefCell::new(BTreeSet::new());
     let left = work.fetched.left(view, now, |block| {
-        if !has_shares(block) {
-            return Ok(!is_indexed(view, block)?);
+        if !has_shares(block) && !is_indexed(view, block)? {
+            return Ok(true);
         }
         let lack = missing_reason(node, &layout, view, block)?;
         if lack == Some(MissingReason::Unreadable) {
@@ -42,10 +42,10 @@ pub fn to_fetch(
         }
         Ok(lack.is_some())
     })?;
-    if layout.live().all(|layout| layout.shares.is_empty()) {
+    let mut stuck = stuck.into_inner();
+    if stuck.is_empty() && layout.live().all(|layout| layout.shares.is_empty()) {
         return Ok(left);
     }
-    let mut stuck = stuck.into_inner();
     for (block, failure) in work.resync_errors().into_iter().take(MAX_EXAMINED) {
         if failure.lost {
             stuck.remove(&block);

@@ -9,9 +9,9 @@
 //! shares, and on demand (`hayloft repair blocks`). It resumes after a restart.
 
 use crate::blocks::{DiskId, Location, ScanDepth, ScanItem};
-use crate::meta::{Direction, KeyRange, Space, Step};
+use crate::meta::{Direction, KeyRange, MetaError, Space, Step};
 use crate::node::{Node, copy_at};
-use crate::rounds::{BLOCK_SCAN, Round};
+use crate::rounds::{self, BLOCK_SCAN, Round};
 use crate::tables::stored::Stored;
 use crate::tables::{Overlay, TablesError, key};
 use crate::workers::support::block_copies::{queue_for_resync, remove_unindexed};
@@ -42,6 +42,16 @@ pub struct BlockScan {
 pub async fn start(background: &Arc<Background>) -> Result<(), WorkerError> {
     background.request_round(NAME).await
 }
+
+/// Whether a disk was lost whose blocks are not all queued yet, so that the queue understates what the node lacks. Blocks its thread.
+pub(crate) fn has_unqueued_losses(node: &Node) -> Result<bool, MetaError> {
+    let readable = node.blocks.store.readable_disks();
+    Ok(rounds::stored(&*node.rows.engine, NAME)?.disks.keys().any(|disk| !readable.contains(disk)))
+}
+
+/// The values in [`Round::disks`]. A lost disk stays there until the first pass has queued its blocks.
+const PRESENT: u64 = 0;
+const LOST: u64 = 1;
 
 /// The first byte of a round's cursor is the pass.
 const REFERENCES: u8 = 0;
@@ -81,7 +91,9 @@ impl Worker<Background> for BlockScan {
             let all = estimate(node);
             let init = |round: &mut Round| {
                 round.cursor = vec![REFERENCES];
-                (round.all, round.disks, round.faults) = (all, disks, 0);
+                (round.all, round.faults) = (all, 0);
+                round.disks = round.disks.keys().map(|disk| (*disk, LOST)).collect();
+                round.disks.extend(disks);
             };
             round = background.block_work.begin_round(node, NAME, now, init).await?;
             *self.reopened.lock() = node.blocks.store.reopened();
@@ -99,7 +111,7 @@ fn knows_references(node: &Node) -> bool {
 
 /// The disks that can be read.
 fn present(node: &Node) -> BTreeMap<DiskId, u64> {
-    node.blocks.store.readable_disks().into_iter().map(|disk| (disk, 0)).collect()
+    node.blocks.store.readable_disks().into_iter().map(|disk| (disk, PRESENT)).collect()
 }
 
 fn estimate(node: &Node) -> u64 {
@@ -112,7 +124,7 @@ impl BlockScan {
     /// Whether a disk was lost or reopened, so that blocks found by the last or current round may be missing.
     fn disks_changed(&self, node: &Node, round: &Round) -> bool {
         let now = present(node);
-        let lost = round.disks.keys().any(|disk| !now.contains_key(disk));
+        let lost = round.disks.iter().any(|(disk, state)| *state == PRESENT && !now.contains_key(disk));
         lost || node.blocks.store.reopened() != *self.reopened.lock()
     }
 
@@ -136,6 +148,9 @@ impl BlockScan {
             round.done += examined;
             round.faults += found;
             if let Some(cursor) = cursor {
+                if cursor.first() != Some(&REFERENCES) {
+                    round.disks.retain(|_, state| *state == PRESENT);
+                }
                 round.cursor = cursor;
             } else {
                 round.finish(now);

@@ -107,9 +107,12 @@ impl Worker<Background> for Resync {
         }
         let mut page = self.read_page(background).await?;
         former_members::defer_needed_releases(node, &mut page.tasks).await;
+        // At the host's limit, blocks stay queued, so that none is downloaded only to be refused.
+        let has_space = !node.blocks.store.space_limit().is_reached();
+        page.tasks.retain(|task| has_space || !matches!(task.action, Action::Fetch(_)));
         self.repair_queue(background, &page).await?;
         let (next, ended) = self.record_progress(&page, report);
-        let reads_ahead = self.reads_ahead(node, &page);
+        let reads_ahead = has_space && self.reads_ahead(node, &page);
         self.run_tasks(background, page.tasks, reads_ahead, report).await?;
         if reads_ahead {
             self.fetch_in_order(background, report).await?;
@@ -335,6 +338,9 @@ impl Resync {
         });
         let done = admitted.map(|(task, units, memory)| async move {
             let slot = window.acquire(units).await?;
+            if background.node.blocks.store.space_limit().is_reached() {
+                return None;
+            }
             self.wait_for_bandwidth(background).await;
             let transfer = self.fetch(background, task.block, None, Some((slot, memory)), report);
             let fetched = tokio::time::timeout(TRANSFER_LIFETIME, transfer).await;

@@ -14,6 +14,9 @@ pub(crate) const LOST_BLOCK: &str = "block without a good copy on any node";
 /// A live version lacks a block reference. The object counts as lost, because nodes do not keep unreferenced blocks.
 pub(crate) const LOST_REFERENCE: &str = "version without its reference";
 pub(crate) const NEEDS_ABSENT: &str = "block that needs an unreachable node";
+pub(crate) const MISSING_BLOCK: &str = "missing block";
+pub(crate) const NO_REDUNDANCY: &str = "block without a spare";
+pub(crate) const UNREFERENCED_BLOCK: &str = "block without reference";
 const ACKNOWLEDGED: &str = "acknowledged loss";
 const ACKNOWLEDGED_UNLISTED: &str = "further acknowledged losses do not fit in the list";
 const UNLISTED: &str = "block whose object does not fit in the list";
@@ -71,10 +74,19 @@ impl ObjectList {
     }
 }
 
+/// What a verification reports.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Scope {
+    Everything,
+    /// Leaves out what the refills and the block scan after a recovery repair, because health would still report it afterwards.
+    LastingDamage,
+}
+
 /// The position of a verification.
 #[derive(Clone)]
 pub(crate) struct Cursor {
     pub(crate) round: u64,
+    pub(crate) scope: Scope,
     pub(crate) partitions: Vec<Partition>,
     /// Index into `partitions`. After the last one, the disks are checked.
     pub(crate) at: usize,
@@ -131,7 +143,7 @@ impl Verification {
     }
 
     /// Starts a new round. `is_synced` says whether the node has synced with its peers.
-    pub(crate) fn begin(&self, partitions: Vec<Partition>, is_synced: bool) {
+    pub(crate) fn begin(&self, partitions: Vec<Partition>, is_synced: bool, scope: Scope) {
         let mut state = self.0.lock();
         if state.requirement != Requirement::None {
             state.requirement = if is_synced { Requirement::Begun } else { Requirement::Waiting };
@@ -141,7 +153,7 @@ impl Verification {
         state.findings = Findings { round, running: true, progress, ..Findings::default() };
         (state.lost, state.acknowledged) = (ObjectList::default(), ObjectList::default());
         state.cursor =
-            Some(Cursor { round, partitions, at: 0, table: 0, from: None, silent: BTreeSet::new() });
+            Some(Cursor { round, scope, partitions, at: 0, table: 0, from: None, silent: BTreeSet::new() });
     }
 
     pub(crate) fn cursor(&self) -> Option<Cursor> {
@@ -229,13 +241,13 @@ mod tests {
             verification.add(round, StepFindings::default(), None);
             verification.is_fulfilled()
         };
-        verification.begin(Vec::new(), true);
+        verification.begin(Vec::new(), true, Scope::Everything);
         verification.set_required(true);
         assert!(!is_fulfilled_after(1), "it began before the requirement");
-        verification.begin(Vec::new(), false);
+        verification.begin(Vec::new(), false, Scope::Everything);
         assert!(!is_fulfilled_after(2), "the node was not synced");
-        verification.begin(Vec::new(), true);
-        verification.begin(Vec::new(), true);
+        verification.begin(Vec::new(), true, Scope::Everything);
+        verification.begin(Vec::new(), true, Scope::Everything);
         assert!(!is_fulfilled_after(3), "its findings were discarded");
         assert!(is_fulfilled_after(4));
     }
@@ -244,8 +256,8 @@ mod tests {
     fn lost_objects_are_listed_once_and_truncation_is_reported() {
         for (objects, is_truncated) in [(500, false), (100_000, true)] {
             let (verification, mut found) = (Verification::default(), StepFindings::default());
-            verification.begin(Vec::new(), true);
-            for kind in ["missing block", LOST_BLOCK] {
+            verification.begin(Vec::new(), true, Scope::Everything);
+            for kind in [MISSING_BLOCK, LOST_BLOCK] {
                 (0..2 * objects).for_each(|n| found.wrong(kind, format!("{n}, of object {}", n / 2)));
             }
             found.acknowledged = (0..2 * objects).map(|n| format!("{n}, of object {n}")).collect();

@@ -3,5 +3,6 @@
 pub(super) mod block_state;
 pub(super) mod clock_monitor;
 pub(super) mod findings;
+pub(super) mod host_state;
 pub(super) mod resync_progress;
 pub(super) mod sync_state;

@@ -7,6 +7,7 @@
 
 use crate::commit::Job;
 use crate::node::Node;
+use crate::space::{adds_data, admit_rows};
 use crate::tables::TablesError;
 use crate::tables::compare::{self, Walk};
 use crate::tables::queue::Entry;
@@ -226,9 +227,13 @@ async fn merge(
         if node.env.now().saturating_sub(requested_at) > PULLED_MAX_AGE {
             return Err(RpcError::Timeout.into());
         }
+        // Deletions are merged even at the host's limit. The pull still fails, so that the partition does not count as synchronized.
+        let admitted = admit_rows(node.blocks.store.space_limit(), &job);
+        job.retain(|row| admitted.is_ok() || !adds_data(row));
         let count = job.len() as u64;
         let job = Job::rows(WriteRows::new(WriteMode::Merge, job)).at_epoch(epoch);
         let done = plane.commit.submit(job).await?;
+        admitted?;
         missing |= !done.missing.is_empty();
         pulled += Pulled { rows: count, bytes: bytes as u64 };
     }

@@ -40,6 +40,9 @@ impl Replica {
                 "the target `{name}` is not an S3 store that the bucket may use"
             )));
         };
+        if let Some(pause) = gateway.control.target_pause(name).await? {
+            return Err(pause);
+        }
         let to = store.bucket(rules.destination());
         let other = gateway.overlay.connect_replica(&to)?;
         let copier = Copier::new(gateway, bucket, to, other);

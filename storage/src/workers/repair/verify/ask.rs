@@ -7,7 +7,7 @@ use crate::tables::fingerprint::Leaves;
 use crate::tables::queue::Work;
 use crate::workers::WorkerError;
 use crate::workers::gc::{merge_copies, write_merge};
-use crate::workers::state::findings::{LOST_BLOCK, LOST_REFERENCE, StepFindings};
+use crate::workers::state::findings::{LOST_BLOCK, LOST_REFERENCE, MISSING_BLOCK, StepFindings};
 use futures::stream::{self, StreamExt as _};
 use hayloft_common::codec;
 use hayloft_common::hash::Hash;
@@ -28,7 +28,6 @@ use std::time::Duration;
 
 /// Requests in flight at once.
 const PARALLEL: usize = 64;
-const MISSING_BLOCK: &str = "missing block";
 /// How often a replica is asked before it counts as different or unreachable, and the pause between attempts.
 pub(super) const ATTEMPTS: usize = 6;
 pub(super) const PAUSE: Duration = Duration::from_secs(1);

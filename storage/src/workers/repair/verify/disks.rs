@@ -6,7 +6,7 @@ use crate::node::{Node, copy_at};
 use crate::tables::Overlay;
 use crate::tables::queue::{Kind, Work};
 use crate::workers::WorkerError;
-use crate::workers::state::findings::StepFindings;
+use crate::workers::state::findings::{StepFindings, UNREFERENCED_BLOCK};
 use hayloft_common::hash::Hash;
 use std::sync::Arc;
 
@@ -54,7 +54,7 @@ pub(super) async fn index(node: &Arc<Node>, found: &mut StepFindings) -> Result<
             if !referred && queued {
                 found.pending("block to be released");
             } else if !referred {
-                found.wrong("block without reference", hash.to_string());
+                found.wrong(UNREFERENCED_BLOCK, hash.to_string());
             }
         }
         from = next;

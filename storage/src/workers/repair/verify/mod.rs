@@ -16,7 +16,9 @@ mod shares;
 
 use super::table_sync;
 use crate::rounds::{Round, VERIFY as NAME};
-use crate::workers::state::findings::{Cursor, StepFindings};
+use crate::workers::state::findings::{
+    Cursor, MISSING_BLOCK, NO_REDUNDANCY, Scope, StepFindings, UNREFERENCED_BLOCK,
+};
 use crate::workers::{Background, Next, Report, Worker, WorkerError};
 use hayloft_common::layout::Partition;
 use hayloft_common::schema::TableId;
@@ -38,13 +40,17 @@ pub(crate) async fn request(background: &Background) -> Result<(), WorkerError> 
 
 /// Starts a verification of this node, replacing any that is running.
 pub fn start(background: &Arc<Background>) {
+    begin(background, Scope::Everything);
+}
+
+fn begin(background: &Arc<Background>, scope: Scope) {
     let node = &background.node;
     let layout = node.control.cluster.layout();
     let all = 0..(1u32 << layout.current.bits);
     let partitions = all.map(|p| Partition(p as u16)).filter(|p| layout.holds(node.id, *p)).collect();
     // A write needs only a quorum, so a healthy replica can lack rows until its next anti-entropy round.
     table_sync::compare_now(background);
-    background.verification.begin(partitions, node.control.synced() > 0);
+    background.verification.begin(partitions, node.control.synced() > 0, scope);
     background.workers.wake(NAME);
 }
 
@@ -68,7 +74,7 @@ impl Worker<Background> for Verify {
                 if node.control.synced() == 0 {
                     return Ok(Next::After(SYNC_POLL_INTERVAL));
                 }
-                start(background);
+                begin(background, Scope::LastingDamage);
                 return Ok(Next::Again);
             }
             return Ok(Next::After(Duration::from_hours(1)));
@@ -92,7 +98,9 @@ impl Worker<Background> for Verify {
                 for stale in rows::sums(node, partition, &mut found).await? {
                     background.rebuild_leaf_index(partition, stale);
                 }
-                ask::replicas(node, partition, &mut found).await?;
+                if cursor.scope == Scope::Everything {
+                    ask::replicas(node, partition, &mut found).await?;
+                }
                 Some(Cursor { at: cursor.at + 1, table: 0, from: None, ..cursor.clone() })
             } else {
                 Some(Cursor { table, from: next, ..cursor.clone() })
@@ -103,6 +111,11 @@ impl Worker<Background> for Verify {
             disks::queue(node, &mut found).await?;
             None
         };
+        if cursor.scope == Scope::LastingDamage {
+            found
+                .wrong
+                .retain(|(kind, _)| ![MISSING_BLOCK, NO_REDUNDANCY, UNREFERENCED_BLOCK].contains(kind));
+        }
         let is_last = next.is_none();
         report.progress(cursor.at as u64 + u64::from(is_last), cursor.partitions.len() as u64 + 1);
         report.count(found.rows, 0);

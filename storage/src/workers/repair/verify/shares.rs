@@ -7,7 +7,7 @@ use super::ask::{ATTEMPTS, DEADLINE, PAUSE, describe, is_still_down, is_wanted};
 use super::rows::{Claim, Page};
 use crate::node::Node;
 use crate::workers::WorkerError;
-use crate::workers::state::findings::{LOST_BLOCK, NEEDS_ABSENT, StepFindings};
+use crate::workers::state::findings::{LOST_BLOCK, NEEDS_ABSENT, NO_REDUNDANCY, StepFindings};
 use futures::future::try_join_all;
 use hayloft_common::hash::Hash;
 use hayloft_common::id::NodeId;
@@ -18,8 +18,6 @@ use hayloft_proto::message::sync::HaveBlocks;
 use hayloft_proto::transport::body::Body;
 use std::collections::BTreeSet;
 use std::sync::Arc;
-
-const NO_REDUNDANCY: &str = "block without a spare";
 
 /// Classifies a block by its replicas' shares: lost, without redundancy, or healthy (`None`).
 fn finding(shares: &[Share]) -> Option<&'static str> {

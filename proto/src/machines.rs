@@ -1,17 +1,20 @@
 //! Groups the roster's keys into machines, and finds the machine or invitation that an operator names.
+//!
+//! The command line resolves a name itself before it signs, so that a gateway cannot choose what the recovery key revokes.
 
-use crate::http::date;
+use crate::admin::Machine;
+use crate::roster::{InvitationState, Invited, MemberRole, Roster, RosterMember, Statement};
 use hayloft_common::id::NodeId;
-use hayloft_proto::admin::{Machine, OpenInvitation};
-use hayloft_proto::roster::{InvitationState, Invited, MemberRole, Roster, RosterMember};
 use std::collections::BTreeMap;
 
 /// The shortest key prefix that is unlikely to be a word or a typing error.
 const MIN_KEY_DIGITS: usize = 8;
+/// How many of a gateway's own invitations its removal names, so that it cannot inflate that entry. The others become void with its key.
+const MAX_OWN_INVITATIONS: usize = 16;
 
 /// What an operator's name refers to.
 #[derive(Debug, PartialEq, Eq)]
-pub(super) enum Target {
+pub enum Target {
     Machine(Machine),
     /// The matching invitations. `keys` has the keys of the open ones, and is empty if all were cancelled.
     Invitation {
@@ -20,26 +23,46 @@ pub(super) enum Target {
     },
 }
 
+impl Target {
+    pub fn name(&self) -> &str {
+        let (Self::Machine(Machine { name, .. }) | Self::Invitation { name, .. }) = self;
+        name
+    }
+
+    pub fn machine(&self) -> Option<&Machine> {
+        if let Self::Machine(machine) = self { Some(machine) } else { None }
+    }
+
+    /// The keys that its removal revokes. Empty if that is done already.
+    pub fn keys(&self, roster: &Roster) -> Vec<NodeId> {
+        match self {
+            Self::Invitation { keys, .. } => keys.clone(),
+            Self::Machine(machine) if machine.removed => Vec::new(),
+            Self::Machine(machine) => keys_to_revoke(roster, machine),
+        }
+    }
+}
+
 /// Why a name does not resolve to exactly one machine.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
-pub(super) enum FindError {
+pub enum FindError {
     #[error("no machine or invitation has that name or key: see `hayloft machines`")]
     Unknown,
     #[error("several machines match: name one by its key: {}", .0.join(", "))]
     Ambiguous(Vec<String>),
 }
 
-pub(super) fn keys_of(machine: &Machine) -> impl Iterator<Item = NodeId> + use<> {
+fn keys_of(machine: &Machine) -> impl Iterator<Item = NodeId> + use<> {
     machine.node.into_iter().chain(machine.gateway)
 }
 
 /// All machines, removed ones too, in order of name.
-pub(super) fn machines(roster: &Roster, is_up: impl Fn(NodeId) -> bool) -> Vec<Machine> {
+pub fn machines(roster: &Roster, is_up: impl Fn(NodeId) -> bool) -> Vec<Machine> {
     let mut by_name: BTreeMap<(&str, bool), Vec<&RosterMember>> = BTreeMap::new();
     for member in roster.members().chain(roster.removed_members()) {
         by_name.entry((member.name.as_str(), roster.is_removed(member.id))).or_default().push(member);
     }
-    let is_gateway = |member: &&&RosterMember| member.role == MemberRole::Gateway;
+    let is_gateway = |member: &&&RosterMember| member.role.is_gateway();
     let mut groups = Vec::new();
     for members in by_name.into_values() {
         let gateways = members.iter().filter(is_gateway).count();
@@ -62,6 +85,7 @@ pub(super) fn machines(roster: &Roster, is_up: impl Fn(NodeId) -> bool) -> Vec<M
             node: node.map(|node| node.id),
             gateway: members.iter().find(is_gateway).map(|gateway| gateway.id),
             bridge_only: node.is_some_and(|node| node.role == MemberRole::Bridge),
+            pending: members.iter().any(|member| member.role == MemberRole::PendingGateway),
             witness: false,
             removed: roster.is_removed(first.id),
             is_up: members.iter().all(|member| is_up(member.id)),
@@ -71,28 +95,37 @@ pub(super) fn machines(roster: &Roster, is_up: impl Fn(NodeId) -> bool) -> Vec<M
 }
 
 /// The invitations that are neither used nor cancelled, expired ones too.
-pub(super) fn unused(roster: &Roster) -> impl Iterator<Item = &Invited> {
+pub fn unused(roster: &Roster) -> impl Iterator<Item = &Invited> {
     roster.invitations().filter(|invited| invited.state == InvitationState::Open)
 }
 
-pub(super) fn open_invitations(roster: &Roster, now_ms: u64) -> Vec<OpenInvitation> {
-    let to_api = |Invited { invitation, .. }: &Invited| OpenInvitation {
-        id: invitation.key,
-        name: invitation.grant.name.clone(),
-        zone: invitation.grant.zone.clone(),
-        gateway: invitation.grant.gateway,
-        bridge_only: !invitation.grant.storage,
-        witness: invitation.grant.witness,
-        expires: date::iso(invitation.expires_ms),
-        expired: invitation.expires_ms <= now_ms,
-    };
-    let mut all: Vec<OpenInvitation> = unused(roster).map(to_api).collect();
-    all.sort_by(|a, b| a.name.cmp(&b.name));
-    all
+/// A machine's keys, plus the open invitations to cancel: those for its name, those that its gateway signed (it may have kept the tokens),
+/// and those for which it is the registrar. The last kind is kept if cancelling it would be the only reason to need the recovery key.
+fn keys_to_revoke(roster: &Roster, machine: &Machine) -> Vec<NodeId> {
+    let (mut keys, mut own): (Vec<NodeId>, _) = (keys_of(machine).collect(), Vec::new());
+    for entry in roster.entries() {
+        let Some(Statement::Invite(invitation)) = entry.statement() else { continue };
+        if roster
+            .invitation(invitation.key)
+            .is_none_or(|known| known.state != InvitationState::Open || known.invitation != invitation)
+        {
+            continue;
+        }
+        let is_named = invitation.grant.name.eq_ignore_ascii_case(&machine.name);
+        let is_registrar = machine.node == Some(invitation.registrar);
+        let may_cancel = !invitation.grant.gateway || machine.gateway.is_some();
+        if machine.gateway.is_some_and(|gateway| entry.signers().contains(&gateway)) {
+            own.push(invitation.key);
+        } else if is_named || is_registrar && may_cancel {
+            keys.push(invitation.key);
+        }
+    }
+    keys.extend(own.into_iter().take(MAX_OWN_INVITATIONS));
+    keys
 }
 
 /// Resolves a name or key prefix. Searches members, then open invitations, then removed or cancelled ones, so that removal is idempotent.
-pub(super) fn find(roster: &Roster, text: &str) -> Result<Target, FindError> {
+pub fn find(roster: &Roster, text: &str) -> Result<Target, FindError> {
     let prefix = text.to_ascii_lowercase();
     let is_match = |name: &str, key: NodeId| {
         name.eq_ignore_ascii_case(text)
@@ -103,6 +136,8 @@ pub(super) fn find(roster: &Roster, text: &str) -> Result<Target, FindError> {
         .filter(|machine| keys_of(machine).any(|key| is_match(&machine.name, key)));
     let (mut removed, mut members): (Vec<Machine>, Vec<Machine>) =
         matching.partition(|machine| machine.removed);
+    // Repeating the removal of a gateway checks more than that of a node with the same name.
+    removed.sort_by_key(|machine| machine.gateway.is_some());
     if members.len() > 1 {
         return Err(FindError::Ambiguous(
             members.iter().filter_map(|machine| keys_of(machine).next()).map(|key| key.short()).collect(),
@@ -129,8 +164,8 @@ pub(super) fn find(roster: &Roster, text: &str) -> Result<Target, FindError> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::roster::{Grant, Invitation, MachineKeys, RecoveryKey};
     use hayloft_common::crypt::KeyState;
-    use hayloft_proto::roster::{Grant, Invitation, MachineKeys, RecoveryKey, Statement};
 
     fn id(byte: u8) -> NodeId {
         NodeId([byte; 32])
@@ -187,6 +222,7 @@ mod tests {
                 grant: grant(name),
                 registrar: id(9),
                 expires_ms: 1,
+                signed_nodes: None,
                 keys: KeyState::default(),
             })
         };

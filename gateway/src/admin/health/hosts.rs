@@ -1,0 +1,51 @@
+//! Requests of hosts to leave. They do not degrade the cluster, but are sent as alerts.
+
+use super::facts::Facts;
+use super::next_steps::change_commands;
+use super::problems::{Problem, problem};
+use hayloft_common::id::NodeId;
+use hayloft_proto::admin::ClusterHealth;
+
+const LEAVE: &str = "hosting.md#leave-the-cluster";
+
+/// A node's last report counts even while it is down, because a host that wants to leave may switch it off.
+pub(crate) fn leave_requests(facts: &Facts) -> Vec<Problem> {
+    let requests = facts.nodes.iter().filter(|(_, node)| !node.removed).filter_map(|(id, node)| {
+        let hosting = node.report.as_ref()?.hosting.filter(|hosting| hosting.is_leaving)?;
+        let what = format!("The host of {} wants to leave the cluster.", facts.name(*id));
+        Some(problem(LEAVE, what, advice(facts, *id, hosting.is_drained)))
+    });
+    requests.collect()
+}
+
+pub(crate) fn has_leave_request(health: &ClusterHealth) -> bool {
+    health.warning_manual.iter().any(|manual| manual == LEAVE)
+}
+
+fn advice(facts: &Facts, id: NodeId, is_drained: bool) -> String {
+    let (name, newest) = (facts.argument(id), facts.layout.newest());
+    let finish = if facts.is_machine(id) {
+        format!("run `hayloft remove {name} --yes`")
+    } else {
+        format!("have it stopped, and run `hayloft node forget {name}`")
+    };
+    if is_drained && !facts.layout.has_role(id) {
+        return format!("Its data has moved: {finish}.");
+    }
+    let later = format!("When the status says that its data has moved, {finish}.");
+    if !newest.roles.contains_key(&id) {
+        return format!(
+            "It waits for the other nodes to confirm their copies; `hayloft layout wait` shows the progress. {later}"
+        );
+    }
+    let mut roles = facts.staged.apply_to(newest);
+    roles.remove(&id);
+    let replace = format!("Invite a replacement, and run `hayloft node replace {name} NEW --apply`.");
+    let Some(commands) = change_commands(facts, &roles) else { return format!("{replace} {later}") };
+    let how = if roles.len() < newest.parameters.replication_factor {
+        "continue with fewer copies"
+    } else {
+        "move its data to the other nodes"
+    };
+    format!("{replace} Or {how}: `hayloft layout remove {name}`, `{}`. {later}", commands.join("`, `"))
+}

@@ -1,0 +1,128 @@
+//! GetReview and ConfirmReview. `data::control::review` enforces the pause.
+
+use super::FULL_SCOPE;
+use super::inventory::Found;
+use crate::admin::health::leaves_quorum;
+use crate::admin::state::Holder;
+use crate::admin::{Admin, AdminError, AdminResult};
+use crate::data::control::confirmations::Item;
+use hayloft_common::capability::{Capability, list_members};
+use hayloft_proto::admin::{ConfirmReview, Endpoint, NextStep, ReviewInfo};
+use hayloft_proto::roster::Review;
+use std::time::Duration;
+
+/// The status must also answer while there is no quorum.
+const STATUS_TIMEOUT: Duration = Duration::from_secs(3);
+/// The endpoints with which a token of the removed gateway could end or bypass the pause.
+const NEED_CONFIRMED_TOKEN: [Endpoint; 8] = [
+    Endpoint::ConfirmReview,
+    Endpoint::CreateAdminToken,
+    Endpoint::UpdateAdminToken,
+    Endpoint::CreateInvitation,
+    Endpoint::CreateTarget,
+    Endpoint::UpdateTarget,
+    Endpoint::SetBucketOrigin,
+    Endpoint::ExportObjects,
+];
+
+impl AdminError {
+    pub(in crate::admin) fn unconfirmed_token() -> Self {
+        Self::forbidden(
+            "this token was refused, because a removed gateway could have created it: confirm it with `hayloft review`, using the \
+             admin token of the gateway's configuration",
+        )
+    }
+}
+
+impl Admin {
+    pub(in crate::admin) async fn check_token_review(
+        &self,
+        holder: &Holder,
+        endpoint: Endpoint,
+    ) -> AdminResult<()> {
+        if let Holder::Token(row) = holder
+            && NEED_CONFIRMED_TOKEN.contains(&endpoint)
+            && self.gateway.control.awaits_review(Item::Token(row.id.clone())).await?
+        {
+            return Err(AdminError::unconfirmed_token());
+        }
+        Ok(())
+    }
+
+    /// The open review, with its unconfirmed items.
+    async fn unconfirmed(&self) -> AdminResult<Option<(Review, Vec<Found>)>> {
+        let Some((review, confirmed)) = self.gateway.control.open_review().await? else { return Ok(None) };
+        let mut all = Box::pin(self.inventory()).await?;
+        all.retain(|found| !confirmed.covers(&found.item));
+        Ok(Some((review, all)))
+    }
+
+    pub(in crate::admin) async fn review_info(&self, holder: &Holder) -> AdminResult<ReviewInfo> {
+        holder.require(FULL_SCOPE, "list all keys, tokens and settings for a review")?;
+        let Some((review, all)) = self.unconfirmed().await? else { return Ok(ReviewInfo::default()) };
+        let old = self.membership.cluster().require(Capability::Signatures).err().map(|refusal| {
+            format!(
+                "Gateways of release 0.3 ignore the pause, so stop or upgrade them. Not upgraded: {}.",
+                list_members(&refusal.members)
+            )
+        });
+        Ok(ReviewInfo {
+            is_open: true,
+            pauses_clients: review.pauses_clients,
+            items: all.iter().map(|found| found.to_api(review)).collect(),
+            warnings: Vec::from_iter(old),
+        })
+    }
+
+    pub(in crate::admin) async fn confirm_review(
+        &self,
+        holder: &Holder,
+        request: ConfirmReview,
+    ) -> AdminResult<ReviewInfo> {
+        holder.require(FULL_SCOPE, "confirm what a removed gateway could have left behind")?;
+        let delivery = self.deliver_roster().await;
+        let Some((review, all)) = self.unconfirmed().await? else { return Ok(ReviewInfo::default()) };
+        if leaves_quorum(&self.monitor.facts(), &delivery.confirmed) {
+            return Err(AdminError::unavailable(
+                "nothing was confirmed, because the removed gateway may still write through nodes that are down: bring them back first",
+            ));
+        }
+        if let Some(id) = request.items.iter().find(|id| !all.iter().any(|found| found.id() == **id)) {
+            let text = format!(
+                "nothing was confirmed, because `{id}` is not waiting for confirmation: see `hayloft review`"
+            );
+            return Err(AdminError::not_found("NoSuchReviewItem", text));
+        }
+        let (chosen, left): (Vec<Found>, Vec<Found>) =
+            all.into_iter().partition(|found| request.all || request.items.contains(&found.id()));
+        let items = (!left.is_empty()).then(|| chosen.into_iter().map(|found| found.item).collect());
+        self.gateway.control.confirm(review, items).await?;
+        self.review_info(holder).await
+    }
+
+    /// The review for the response to a removal, which must succeed without it. A review of nothing is ended, if the caller `may_end` it.
+    pub(super) async fn review_for_removal(&self, holder: &Holder, may_end: bool) -> Option<ReviewInfo> {
+        let info = match self.review_info(holder).await {
+            Ok(info) if may_end && info.is_open && info.items.is_empty() => {
+                self.confirm_review(holder, ConfirmReview::default()).await
+            }
+            info => info,
+        };
+        info.inspect_err(
+            |error| tracing::warn!(%error, "cannot list what a removed gateway could have left behind"),
+        )
+        .ok()
+    }
+
+    pub(in crate::admin) async fn review_step(&self) -> Option<NextStep> {
+        let open = tokio::time::timeout(STATUS_TIMEOUT, self.gateway.control.open_review()).await;
+        // Without a quorum nothing can be confirmed, and the status reports that problem instead.
+        let Ok(Ok(Some((review, _)))) = open else { return None };
+        let clients = if review.pauses_clients { "clients, " } else { "" };
+        let text = format!(
+            "A gateway was removed, so {clients}replication, notifications, alerts, migrations and lifecycle rules are paused until you \
+             confirm them. `hayloft review` lists them."
+        );
+        Some(NextStep { text, commands: Vec::new() })
+    }
+}

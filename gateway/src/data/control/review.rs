@@ -1,0 +1,135 @@
+//! The review that follows the removal of a gateway: what that gateway could have left behind is paused until the operator confirms it.
+//!
+//! The recovery key signs the [`Review`] into the roster together with the removal, so the pause needs no write that the removed gateway
+//! could race or overwrite. Only confirmations are stored, with a proof that it cannot compute. Everything is suspect, whatever its
+//! author or date, because a gateway can forge both.
+
+use super::Control;
+use super::confirmations::{Confirmations, Item};
+use super::known::read_record;
+use crate::data::error::{DomainError, DomainResult};
+use futures::future::BoxFuture;
+use hayloft_common::crypt::PLAINTEXT;
+use hayloft_common::hash::Hash;
+use hayloft_common::limits::MAX_SETTING;
+use hayloft_common::schema::setting::Targets;
+use hayloft_common::schema::setting::number::REVIEW;
+use hayloft_proto::roster::Review;
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+impl Control {
+    /// The latest review, which may be finished.
+    pub(crate) fn review(&self) -> Option<Review> {
+        self.rows.store.trust()?.review()
+    }
+
+    /// Completes when a review begins after this call, even if it is first polled later.
+    pub(crate) fn next_review(&self) -> impl Future<Output = ()> + Send {
+        let known = self.review();
+        async move {
+            match self.rows.store.trust() {
+                Some(trust) => trust.review_changed(known).await,
+                None => std::future::pending().await,
+            }
+        }
+    }
+
+    fn known_confirmations(&self, review: Review) -> Option<Arc<Confirmations>> {
+        self.review_state
+            .known
+            .lock()
+            .as_ref()
+            .filter(|(of, _)| *of == review)
+            .map(|(_, known)| known.clone())
+    }
+
+    /// A member that helps the removed gateway can tell it the nonce, but not the secret of the next key generation.
+    fn proof(&self, review: Review) -> DomainResult<Hash> {
+        if review.generation == PLAINTEXT {
+            return Ok(review.nonce);
+        }
+        let ring = self.rows.store.trust().and_then(|trust| trust.ring()?.at(review.generation));
+        let ring = ring.ok_or_else(|| {
+            DomainError::Internal("this gateway lacks the key generation of the review".into())
+        })?;
+        Ok(Hash::of(&[b"hayloft review", review.nonce.as_bytes(), &ring.secret()[..]].concat()))
+    }
+
+    /// The unfinished review and its confirmations. One round trip, unless it is known to be finished.
+    pub(crate) async fn open_review(&self) -> DomainResult<Option<(Review, Arc<Confirmations>)>> {
+        let Some(review) = self.review() else { return Ok(None) };
+        let known = self.known_confirmations(review);
+        if known.as_ref().is_some_and(|known| known.is_finished) {
+            return Ok(None);
+        }
+        let settings = self.read_settings(Targets::BUCKET).await?;
+        let proof = known.map_or_else(|| self.proof(review), |known| Ok(known.proof))?;
+        let stored =
+            read_record::<Confirmations>(&settings.row, REVIEW).filter(|stored| stored.proof == proof);
+        let stored =
+            Arc::new(stored.unwrap_or(Confirmations { proof, items: BTreeSet::new(), is_finished: false }));
+        *self.review_state.known.lock() = Some((review, stored.clone()));
+        Ok((!stored.is_finished).then_some((review, stored)))
+    }
+
+    /// As the opposite of [`Control::awaits_review`], without a read. In doubt, it is false.
+    pub(super) fn is_known_confirmed(&self, item: &Item) -> bool {
+        self.review()
+            .is_none_or(|review| self.known_confirmations(review).is_some_and(|known| known.covers(item)))
+    }
+
+    /// Whether the operator has yet to confirm an item. One round trip, unless it is known to be confirmed.
+    pub(crate) async fn awaits_review(&self, item: Item) -> DomainResult<bool> {
+        if self.is_known_confirmed(&item) {
+            return Ok(false);
+        }
+        // Boxed, so that the futures of all requests do not grow for this rare case.
+        Ok(Box::pin(self.open_review()).await?.is_some_and(|(_, confirmed)| !confirmed.covers(&item)))
+    }
+
+    /// Whether a client's request that depends on an item is refused. The item is built only if clients are paused.
+    pub(crate) async fn is_paused_for_clients(
+        &self,
+        item: impl FnOnce() -> Item + Send,
+    ) -> DomainResult<bool> {
+        Ok(self.review().is_some_and(|review| review.pauses_clients) && self.awaits_review(item()).await?)
+    }
+
+    /// Confirms these items of `review`. `None` confirms everything, and ends it.
+    ///
+    /// Of concurrent changes through two gateways one can be lost, and its items are then listed again.
+    pub(crate) async fn confirm(&self, review: Review, items: Option<Vec<Item>>) -> DomainResult<()> {
+        let _turn = self.review_state.changes.lock().await;
+        let Some((current, stored)) = self.open_review().await? else { return Ok(()) };
+        if current != review {
+            return Err(DomainError::Contention);
+        }
+        let next = Confirmations {
+            proof: stored.proof,
+            is_finished: items.is_none(),
+            items: items.map(|new| stored.items.iter().cloned().chain(new).collect()).unwrap_or_default(),
+        };
+        let json = serde_json::to_vec(&next).map_err(|error| DomainError::Internal(error.to_string()))?;
+        if json.len() > MAX_SETTING {
+            return Err(DomainError::invalid_argument(
+                "too many items were confirmed one by one: end the review with `hayloft review confirm --all`",
+            ));
+        }
+        self.set_setting(Targets::BUCKET, REVIEW, Some(json)).await?;
+        self.announce_subscriber_change();
+        self.job_setting_changed.notify_waiters();
+        Ok(())
+    }
+
+    /// Exempts an item that this gateway has just created. The future is boxed because `set_setting` and this call each other.
+    pub(super) fn confirm_new(&self, item: Item) -> BoxFuture<'_, ()> {
+        Box::pin(async move {
+            if let Some(review) = self.review()
+                && let Err(error) = self.confirm(review, Some(vec![item])).await
+            {
+                tracing::warn!(%error, "cannot exempt a new item from the review: confirm it with `hayloft review`");
+            }
+        })
+    }
+}

@@ -1,0 +1,98 @@
+//! The "layout" job of a cluster that requires signatures: keeps the layout signed, and advances a change through its phases.
+//!
+//! It needs no lease, because consensus decides each epoch and all gateways propose the same one.
+
+use crate::data::Gateway;
+use hayloft_common::env::BackOff;
+use hayloft_common::planted::PlantedBugs;
+use hayloft_common::worker::{Next, Report, Worker};
+use hayloft_proto::membership::Membership;
+use hayloft_proto::membership::layout_consensus::{AgreeError, Agreement};
+use hayloft_proto::roster::MemberRole;
+use parking_lot::Mutex;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
+
+/// Nodes cannot call a gateway, so it polls their progress: often while a phase is new, and then at the pace of gossip.
+const MIN_POLL: Duration = Duration::from_millis(200);
+const MAX_POLL: Duration = Duration::from_secs(5);
+/// Every relevant change wakes the job.
+const IDLE: Duration = Duration::from_hours(1);
+/// Limits the polls that a node can cause with false layouts.
+const ENDORSE_PAUSE: Duration = Duration::from_secs(1);
+
+pub struct LayoutDriver {
+    membership: Arc<Membership>,
+    planted: PlantedBugs,
+    /// The count of unverified layouts when the nodes were last polled.
+    unverified: AtomicU64,
+    /// The current epoch, and when the job first saw it.
+    since: Mutex<(u64, Duration)>,
+}
+
+impl LayoutDriver {
+    pub fn new(membership: Arc<Membership>, planted: PlantedBugs) -> Self {
+        Self { membership, planted, unverified: AtomicU64::new(0), since: Mutex::default() }
+    }
+
+    fn poll_interval(&self, epoch: u64) -> Duration {
+        let (mut since, now) = (self.since.lock(), self.membership.cluster().env().now());
+        if since.0 != epoch {
+            *since = (epoch, now);
+        }
+        (now.saturating_sub(since.1) / 4).clamp(MIN_POLL, MAX_POLL)
+    }
+}
+
+impl Worker<Gateway> for LayoutDriver {
+    type Error = AgreeError;
+
+    const BACK_OFF: BackOff = BackOff { first: Duration::from_secs(1), longest: MAX_POLL };
+
+    fn name(&self) -> &'static str {
+        "layout"
+    }
+
+    fn wakeup(&self, _: &Gateway) -> impl Future<Output = ()> + Send {
+        let cluster = self.membership.cluster();
+        let trust = cluster.pool().trust();
+        let (mut epochs, mut unverified, roster) =
+            (cluster.epochs(), cluster.unverified_layouts(), trust.digest());
+        async move {
+            tokio::select! { biased;
+                _ = epochs.changed() => {}
+                _ = unverified.changed() => {}
+                () = trust.roster_changed(roster) => {}
+            }
+        }
+    }
+
+    async fn step(&self, _: &Arc<Gateway>, _: &Report) -> Result<Next, AgreeError> {
+        let (membership, cluster) = (&self.membership, self.membership.cluster());
+        let (pool, agreement) = (cluster.pool(), Agreement::new(membership.clone()));
+        if !pool.trust().requires_signatures()
+            || pool.trust().role_of(pool.local_id()) != Ok(Some(MemberRole::Gateway))
+        {
+            return Ok(Next::After(IDLE));
+        }
+        agreement.endorse().await?;
+        let unverified = *cluster.unverified_layouts().borrow();
+        if self.unverified.swap(unverified, Ordering::Relaxed) != unverified {
+            agreement.endorse_reported().await;
+            tokio::time::sleep(ENDORSE_PAUSE).await;
+        }
+        let layout = cluster.layout();
+        if !layout.is_changing() {
+            return Ok(Next::After(IDLE));
+        }
+        if agreement.may_advance(&layout, &membership.down(membership.down_after()), self.planted) {
+            agreement.advance(&layout).await?;
+        }
+        let interval = self.poll_interval(layout.epoch);
+        if interval < MAX_POLL {
+            membership.gossip_now();
+        }
+        Ok(Next::After(interval))
+    }
+}

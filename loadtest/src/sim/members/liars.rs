@@ -1,0 +1,158 @@
+//! Sends the requests of the lying node and bridge, and checks that no member believes their gossip.
+
+use super::remove::call;
+use crate::sim::clients::Site;
+use crate::sim::faults::draw::any;
+use crate::sim::lies::{
+    BRIDGE_AHEAD_MS, FALSE_ADDRESS, FALSE_NUMBER, Lying, MAX_BALLOT, NODE_AHEAD_MS, YEAR_MS,
+};
+use crate::sim::net::HostId;
+use crate::sim::world::{Standing, World};
+use hayloft_common::capability::Capability;
+use hayloft_proto::membership::Membership;
+use hayloft_proto::message::Message;
+use hayloft_proto::message::membership::{AcceptLayout, Exchange, LearnLayout, PrepareLayout, StageChanges};
+use hayloft_proto::roster::signed::Decision;
+use rand::RngExt as _;
+use rand::rngs::StdRng;
+use std::time::Duration;
+
+/// Between two requests of a liar, and between two checks.
+const INTERVAL: Duration = Duration::from_millis(500);
+
+/// The liars send requests until `until`. Some of their replies stay false until the layout is at rest.
+pub(in crate::sim) fn start_lies(site: &Site, lying: Lying, until: Duration) {
+    let world = &site.world;
+    if world.knobs.members.liars.is_empty() {
+        return;
+    }
+    world.lies.set_lying(lying);
+    world.tester.spawn("check beliefs", watch(world.clone(), until));
+    for liar in world.knobs.members.liars.iter().copied() {
+        let site = site.clone();
+        world.tester.spawn("liar", async move {
+            let random = &mut site.world.rng(&format!("requests of liar {liar}"));
+            while site.world.log.now() < until {
+                send_request(&site, random, liar).await;
+                tokio::time::sleep(INTERVAL).await;
+            }
+        });
+    }
+}
+
+async fn send_request(site: &Site, random: &mut StdRng, from: HostId) -> Option<()> {
+    let (world, lies) = (&site.world, &site.world.lies);
+    let nodes: Vec<HostId> =
+        world.storage_hosts().filter(|to| *to != from && lies.is_in_audience(world.id(*to))).collect();
+    let pair = (from, any(random, &nodes)?);
+    let epoch = world.membership(from)?.cluster().layout().epoch + 1;
+    let name = match random.random_range(0..9) {
+        0 => send(site, pair, PrepareLayout { epoch, ballot: MAX_BALLOT }).await?,
+        1 => {
+            send(
+                site,
+                pair,
+                lies.tell(from, |liar| AcceptLayout {
+                    ballot: MAX_BALLOT,
+                    layout: liar.invented_layout(Decision::Proposed),
+                })?,
+            )
+            .await?
+        }
+        2 => send(site, pair, lies.tell(from, |liar| StageChanges { staged: liar.staged() })?).await?,
+        // Any member may send the other two.
+        3..6 => {
+            return send(site, pair, lies.tell(from, |liar| LearnLayout { layout: liar.layout() })?)
+                .await
+                .map(drop);
+        }
+        _ => {
+            return send(site, pair, lies.tell(from, |liar| Some(Exchange { epoch, ..liar.hearsay()? }))??)
+                .await
+                .map(drop);
+        }
+    };
+    lies.report(&format!("{} has served {name} for {}", world.name(pair.1), world.name(from)));
+    Some(())
+}
+
+/// Returns the message's name if it was served.
+async fn send<M: Message>(site: &Site, (from, to): (HostId, HostId), message: M) -> Option<&'static str> {
+    site.tally(&format!("lie: {}", M::NAME));
+    call(&site.world, from, to, message).await?.ok().map(|()| M::NAME)
+}
+
+async fn watch(world: World, until: Duration) {
+    let lies = &world.lies;
+    loop {
+        for (host, member) in world.hosts().filter_map(|host| Some((host, world.membership(host)?))) {
+            let is_saved = || {
+                world
+                    .roster_disk(host)
+                    .load()
+                    .ok()
+                    .flatten()
+                    .is_some_and(|saved| saved.roster.requires_signatures())
+            };
+            if lies.is_in_audience(world.id(host)) {
+                for belief in false_beliefs(&world, host, &member) {
+                    lies.report(&format!("{} {belief}", world.name(host)));
+                }
+            } else if member.cluster().pool().trust().requires_signatures() && is_saved() {
+                lies.add_to_audience(world.id(host));
+            }
+        }
+        if lies.lying() == Lying::Off {
+            return;
+        }
+        if world.log.now() >= until {
+            lies.set_lying(Lying::WhileSettling);
+        }
+        tokio::time::sleep(INTERVAL).await;
+    }
+}
+
+fn false_beliefs(world: &World, host: HostId, member: &Membership) -> impl Iterator<Item = &'static str> {
+    let (cluster, peers) = (member.cluster(), member.peers());
+    let dials_falsely = |node| cluster.pool().addresses(node).iter().any(|address| address == FALSE_ADDRESS);
+    let own = peers.iter().find(|info| info.id == world.id(host)).map(|info| info.incarnation);
+    let is_staged =
+        member.staged().roles().any(|(_, role)| role.is_some_and(|role| role.capacity == FALSE_NUMBER));
+    // With sparse gossip, the liar may be the only voter of a node without a role, which deletes nothing.
+    let has_voters = own.is_none() || cluster.layout().storage_nodes().contains(&world.id(host));
+    let false_time_ms = world.tester.wall_millis() + NODE_AHEAD_MS - YEAR_MS / 2;
+    let beliefs = [
+        (peers.iter().any(|info| dials_falsely(info.id)), "believes a false address"),
+        (
+            member.progress().values().any(|progress| progress.synced == FALSE_NUMBER),
+            "believes false progress",
+        ),
+        (
+            own.max(member.newer_incarnation()) >= Some(FALSE_NUMBER),
+            "distrusts its disks for a false incarnation",
+        ),
+        (is_staged, "holds a false staged change"),
+        (cluster.require(Capability::Shares).is_err(), "believes in a member of an old release"),
+        (has_voters && member.confirmed_time_ms() > Some(false_time_ms), "confirms a false time"),
+        (member.clock_offset_ms().unsigned_abs() > BRIDGE_AHEAD_MS / 2, "follows the clock of a bridge"),
+    ];
+    beliefs.into_iter().filter_map(|(is_held, belief)| is_held.then_some(belief))
+}
+
+/// On a cluster at rest: no false mark has made a gateway forget a running node.
+pub(in crate::sim) fn check_nodes_are_listed(world: &World) {
+    if world.knobs.members.liars.is_empty() {
+        return;
+    }
+    let (nodes, gateways): (Vec<HostId>, Vec<HostId>) = world
+        .hosts_that_are(Standing::Member)
+        .into_iter()
+        .partition(|host| world.storage_hosts().contains(host));
+    for (gateway, peers) in
+        gateways.into_iter().filter_map(|host| Some((host, world.membership(host)?.peers())))
+    {
+        for node in nodes.iter().filter(|node| !peers.iter().any(|info| info.id == world.id(**node))) {
+            world.lies.report(&format!("{} does not list {}", world.name(gateway), world.name(*node)));
+        }
+    }
+}

@@ -1,0 +1,72 @@
+//! Confirmation of admissions. A registrar is only a storage node or a bridge, so its word alone must not create a gateway.
+
+use super::{Invitation, InvitationState, MemberRole, Roster, RosterMember, Statement};
+use hayloft_common::hash::Hash;
+use hayloft_common::id::NodeId;
+use std::collections::BTreeSet;
+
+impl Roster {
+    /// Whether layouts and gossip need signatures, and new gateways a confirmation.
+    pub fn requires_signatures(&self) -> bool {
+        self.state.requires_signatures
+    }
+
+    /// If signatures are required, the number of storage nodes, including removed ones.
+    pub fn signed_nodes(&self) -> Option<usize> {
+        self.requires_signatures()
+            .then(|| self.state.members.values().filter(|member| member.role == MemberRole::Storage).count())
+    }
+
+    /// The statement that makes the cluster require signatures. It confirms all present members, unless they are required already.
+    pub fn signature_requirement(&self) -> Statement {
+        let admissions = self.state.admissions.values().copied().filter(|_| !self.requires_signatures());
+        Statement::RequireSignatures { admissions: admissions.collect() }
+    }
+
+    /// The statement that confirms the new admissions, if there are any. That of a gateway is confirmed only until its token expires.
+    pub fn confirmation(&self, now_ms: u64) -> Option<Statement> {
+        let is_timely = |key: NodeId| {
+            self.invitation(key).is_some_and(|invited| {
+            matches!(invited.state, InvitationState::Used(keys) if keys.gateway.is_none() || now_ms < invited.invitation.expires_ms)
+        })
+        };
+        let new = self
+            .state
+            .admissions
+            .iter()
+            .filter(|(key, id)| !self.state.confirmed.contains(id) && is_timely(**key));
+        let admissions: BTreeSet<Hash> = new.map(|(_, id)| *id).collect();
+        (self.requires_signatures() && !admissions.is_empty()).then_some(Statement::Confirm { admissions })
+    }
+
+    /// Whether another gateway may give this one the keys. Without confirmations, its token must still be valid.
+    pub(super) fn may_receive_keys(&self, gateway: NodeId, now_ms: u64) -> bool {
+        self.requires_signatures()
+            || self.invitation_of(gateway).is_none_or(|invitation| now_ms < invitation.expires_ms)
+    }
+
+    /// The invitation with which a member has joined. `None` if the root key added it.
+    pub fn invitation_of(&self, member: NodeId) -> Option<&Invitation> {
+        match self.state.entries.get(self.state.basis.get(&member)?.last()?)?.statement()? {
+            Statement::Admit { invitation, .. } => Some(&self.invitation(invitation)?.invitation),
+            _ => None,
+        }
+    }
+
+    /// The current members that a gateway has invited, and the gateways that it has confirmed.
+    pub fn sponsored_by(&self, gateway: NodeId) -> impl Iterator<Item = &RosterMember> {
+        let mut confirmed = BTreeSet::new();
+        for entry in self.entries().filter(|entry| entry.signers() == [gateway]) {
+            if let Some(Statement::Confirm { admissions }) = entry.statement() {
+                confirmed.extend(admissions);
+            }
+        }
+        self.members().filter(move |member| {
+            self.invitation_of(member.id).is_some_and(|Invitation { key, .. }| {
+                let is_confirmed = self.state.admissions.get(key).is_some_and(|id| confirmed.contains(id));
+                self.state.issuers.get(key) == Some(&gateway)
+                    || member.role == MemberRole::Gateway && is_confirmed
+            })
+        })
+    }
+}

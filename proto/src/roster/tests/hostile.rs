@@ -1,0 +1,165 @@
+//! What stolen gateways, tokens and registrars cannot do to a roster.
+
+use super::keys::{Fixed, held_by, retired, rotated, without};
+use super::{GATEWAY, NODE, ROOT, admit, entry, grant, grown, id, invite, key, role, switched, trust};
+use crate::message::membership::MergeRoster;
+use crate::roster::merge::GATEWAY_QUOTA;
+use crate::roster::{Entry, Invitation, MachineKeys, MemberRole, NewKey, Roster, RosterError, Statement};
+use hayloft_common::crypt::KeyState;
+use hayloft_common::hash::Hash;
+use proptest::prelude::*;
+use proptest::sample::select;
+use std::collections::BTreeSet;
+
+const EXPIRY: u64 = 1000;
+
+fn confirm(admission: &Entry, signer: u8) -> Entry {
+    entry(&Statement::Confirm { admissions: [admission.id()].into() }, &[signer])
+}
+
+fn junk(size: usize, tag: u8) -> Statement {
+    Statement::WrapKey { check: Hash([tag; 32]), wrapped_keys: vec![(id(NODE), vec![0; size].into())] }
+}
+
+/// Gateway 32 has joined, and its registrar has accepted it.
+fn joined(roster: &Roster) -> Roster {
+    let invitation = Invitation {
+        key: id(30),
+        grant: grant(true),
+        registrar: id(NODE),
+        expires_ms: EXPIRY,
+        keys: roster.key_state(),
+        signed_nodes: None,
+    };
+    roster
+        .with_entries(vec![entry(&Statement::Invite(invitation), &[ROOT]), admit(30, 31, Some(32), NODE)])
+        .unwrap()
+}
+
+fn seen_by(roster: &Roster, member: u8, now_ms: u64) -> Roster {
+    let trust = trust(roster, member);
+    trust.accept_new_members(now_ms, &Fixed).unwrap();
+    (*trust.roster().unwrap()).clone()
+}
+
+#[test]
+fn an_expired_token_yields_neither_a_gateway_nor_keys() {
+    let unsigned = joined(&rotated(&grown()));
+    assert_eq!(
+        [EXPIRY - 1, EXPIRY].map(|now| held_by(&seen_by(&unsigned, GATEWAY, now), 32)),
+        [Some(1), None]
+    );
+
+    let roster = joined(&switched(&rotated(&grown())));
+    let timely = seen_by(&roster, 12, EXPIRY - 1);
+    assert_eq!((role(&timely, 32), held_by(&timely, 32)), (Some(MemberRole::Gateway), Some(1)));
+    assert_eq!(role(&without(&timely, 12), 32), Some(MemberRole::Gateway));
+    assert_eq!(
+        timely.sponsored_by(id(12)).map(|member| member.id).collect::<BTreeSet<_>>(),
+        [id(21), id(32)].into()
+    );
+
+    let admission = admit(30, 31, Some(32), NODE);
+    let late = seen_by(&roster, GATEWAY, EXPIRY)
+        .with_entries([NODE, 30, 31, 32].map(|by| confirm(&admission, by)).into())
+        .unwrap();
+    let late = rotated(&switched(&late));
+    assert_eq!((role(&late, 32), held_by(&late, 32)), (Some(MemberRole::PendingGateway), None));
+}
+
+#[test]
+fn a_used_token_neither_adds_nor_evicts_a_machine() {
+    for roster in [grown(), switched(&grown())] {
+        let (gateway, node) = (admit(10, 13, Some(14), NODE), admit(20, 22, None, 11));
+        let after = roster.with_entries(vec![confirm(&gateway, GATEWAY), gateway, node]).unwrap();
+        assert!(after.members().eq(roster.members()));
+    }
+}
+
+#[test]
+fn a_registrar_that_forgot_an_admission_returns_to_the_confirmed_one() {
+    let open = switched(&grown()).signed(&invite(30, false, NODE), &key(GATEWAY)).unwrap();
+    let first = seen_by(&open.with_entries(vec![admit(30, 31, None, NODE)]).unwrap(), GATEWAY, 0);
+    let second = open.with_entries(vec![admit(30, 33, None, NODE)]).unwrap();
+    assert_eq!(second.merged(&first.encode()).unwrap().digest(), first.digest());
+    assert_eq!(first.merged(&second.encode()).unwrap().digest(), first.digest());
+}
+
+#[test]
+fn a_gateway_that_fills_its_quota_blocks_neither_others_nor_its_removal() {
+    let before = switched(&grown());
+    let full = before.signed(&junk(GATEWAY_QUOTA - 2000, 0), &key(12)).unwrap();
+    assert!(matches!(full.signed(&junk(2000, 1), &key(12)), Err(RosterError::QuotaExceeded)));
+    let mixed = vec![entry(&junk(2000, 1), &[12]), entry(&full.removal(vec![id(21)]), &[GATEWAY])];
+    let full = full.with_entries(mixed).unwrap();
+    assert!(full.is_removed(id(21)) && full.entries().len() == before.entries().len() + 2);
+
+    let removed = without(&full, 12);
+    assert!(removed.encode().len() < 4000);
+    let request = MergeRoster { entries: removed.encode_missing_in(&full).into(), held: removed.entry_ids() };
+    let reply = trust(&full, NODE).exchange_entries(&request).unwrap();
+    assert_eq!(
+        (reply.held, reply.entries.into_vec()),
+        (request.held, Roster::new(full.authority()).encode())
+    );
+}
+
+/// Every key but the root's: members, used and open tokens, and strangers.
+const KEYS: &[u8] = &[NODE, GATEWAY, 10, 11, 12, 20, 21, 30, 31, 32, 40, 41, 42];
+
+fn any_statement() -> impl Strategy<Value = Statement> {
+    let key = || select(KEYS);
+    prop_oneof![
+        4 => prop::collection::vec(key(), 1..4).prop_map(|keys| Statement::Remove { keys: keys.into_iter().map(id).collect(), keep: [].into() }),
+        2 => (key(), any::<bool>(), key()).prop_map(|(token, gateway, registrar)| invite(token, gateway, registrar)),
+        1 => key().prop_map(|key| Statement::Add(grant(true), MachineKeys { node: Some(id(key)), gateway: None })),
+        1 => Just(Statement::NewKey(NewKey { state: KeyState { newest: 2, oldest: 0 }, check: Hash([0; 32]), excluded: [].into() })),
+        1 => Just(Statement::RequireSignatures { admissions: [].into() }),
+        1 => any::<u8>().prop_map(|tag| junk(GATEWAY_QUOTA * 2 / 3, tag)),
+    ]
+}
+
+fn any_entries() -> impl Strategy<Value = Vec<Entry>> {
+    let signer = || prop_oneof![3 => select(&[GATEWAY, 12, 32][..]), 1 => select(KEYS)];
+    let tokens = select(&[(10, NODE), (20, 11), (30, NODE), (40, NODE)][..]);
+    let admission = (tokens, select(KEYS), prop::option::of(select(KEYS)), prop::option::of(signer()));
+    prop_oneof![
+        (any_statement(), signer()).prop_map(|(statement, signer)| vec![entry(&statement, &[signer])]),
+        admission.prop_map(|((token, registrar), node, gateway, confirmer)| {
+            let admission = admit(token, node, gateway, registrar);
+            confirmer.map(|signer| confirm(&admission, signer)).into_iter().chain([admission]).collect()
+        }),
+    ]
+}
+
+proptest! {
+    #![proptest_config(ProptestConfig::with_cases(256))]
+
+    #[test]
+    fn only_the_root_key_removes_a_gateway_or_revives_keys_and_nothing_prevents_its_revocations(
+        is_signed: bool,
+        batches in prop::collection::vec(prop::collection::vec(any_entries(), 1..4), 1..5),
+    ) {
+        let converting = rotated(&if is_signed { switched(&grown()) } else { grown() });
+        let converting = seen_by(&joined(&converting), 12, 0).signed(&invite(40, true, NODE), &key(ROOT)).unwrap();
+        // The retirement rests on the longest chain: gateway 12 has confirmed its signer.
+        let start = converting.signed(&converting.retirement().unwrap(), &key(32)).unwrap();
+        let mut roster = start.clone();
+        for batch in batches {
+            let after = roster.with_entries(batch.concat()).unwrap();
+            prop_assert!(roster.gateways().all(|gateway| after.member(gateway.id) == Some(gateway)));
+            prop_assert!(after.gateways().count() <= 4, "only the open token may add one");
+            prop_assert_eq!((after.key_state(), after.requires_signatures()), (retired(&converting).key_state(), is_signed));
+            prop_assert!(KEYS.iter().all(|key| !roster.is_removed(id(*key)) || after.is_removed(id(*key))));
+            prop_assert_eq!(Roster::decode(&after.encode()).unwrap().digest(), after.digest());
+            roster = after;
+        }
+        // The owner may or may not have seen these entries.
+        for known in [&start, &roster] {
+            let revoked = roster.merged(&rotated(&without(known, 12)).encode()).unwrap();
+            prop_assert_eq!((role(&revoked, 12), held_by(&revoked, 12)), (None, None));
+            prop_assert_eq!([GATEWAY, 32].map(|gateway| held_by(&revoked, gateway)), [Some(2); 2]);
+            prop_assert_eq!(revoked.key_state().oldest, 1);
+        }
+    }
+}

@@ -1,0 +1,84 @@
+//! Whose signatures count on layouts, staged changes and gossip.
+
+use super::keys::without;
+use super::{GATEWAY, NODE, grant, grown, id, switched, trust};
+use crate::message::{decode, encode};
+use crate::roster::signed::{Claim, Decision};
+use hayloft_common::crdt::Crdt as _;
+use hayloft_common::layout::{ActiveLayout, Progress, Role, StagedChanges};
+use hayloft_common::sample::samples;
+use hayloft_common::stamp::Stamp;
+
+#[test]
+fn only_a_current_gateway_signs_a_layout() {
+    let (roster, layout) = (switched(&grown()), samples::<ActiveLayout>().unwrap().remove(0));
+    let signed = |signer, decision| trust(&roster, signer).sign_layout(layout.clone(), decision);
+    let valid: ActiveLayout = decode("a layout", &encode(&signed(12, Decision::Committed))).unwrap();
+    let node = trust(&roster, NODE);
+    assert!(node.is_signed_layout(&valid, Decision::Committed) && !node.lacks_signature(&valid));
+    for invalid in [
+        layout.clone(),
+        signed(11, Decision::Committed),
+        signed(12, Decision::Proposed),
+        ActiveLayout { epoch: 9, ..valid.clone() },
+    ] {
+        assert!(!node.is_signed_layout(&invalid, Decision::Committed));
+    }
+    let later = trust(&without(&roster, 12), NODE);
+    assert!(!later.is_signed_layout(&valid, Decision::Committed) && later.lacks_signature(&valid));
+    assert_eq!(
+        encode(&trust(&grown(), 12).sign_layout(layout.clone(), Decision::Committed)),
+        encode(&layout),
+        "release 0.3 must read it"
+    );
+}
+
+#[test]
+fn a_node_stages_only_its_own_offer_and_any_gateway_overrides_it() {
+    let (roster, role) = (switched(&grown()), grant(false).role(7));
+    let verified = |signer, changes| {
+        let mut changes: StagedChanges =
+            decode("changes", &encode(&trust(&roster, signer).sign_staged(changes))).unwrap();
+        trust(&roster, NODE).retain_signed(&mut changes, &StagedChanges::default());
+        changes
+    };
+    let (mut assignment, stamp) = (StagedChanges::default(), Stamp { micros: 1, writer: 0 });
+    assignment.stage_role(id(21), Some(role.clone()), stamp);
+    assignment.stage_partition_bits(9, stamp);
+    let elsewhere = Role { zone: "other".into(), ..role.clone() };
+    for changes in [
+        assignment.clone(),
+        StagedChanges::offer(id(11), role.clone(), 0),
+        StagedChanges::offer(id(21), elsewhere, 0),
+    ] {
+        assert_eq!(verified(21, changes), StagedChanges::default());
+    }
+
+    let mut offer = verified(21, StagedChanges::offer(id(21), role, u64::MAX));
+    assert!(!offer.is_empty());
+    let mut cleared = offer.clone();
+    cleared.clear(stamp);
+    let cleared = verified(GATEWAY, cleared);
+    offer.merge(&cleared);
+    assert!(offer.is_empty() && offer == cleared);
+
+    let mut left_behind = verified(12, assignment);
+    assert!(!left_behind.is_empty());
+    trust(&without(&roster, 12), NODE).retain_signed(&mut left_behind, &StagedChanges::default());
+    assert_eq!(left_behind, StagedChanges::default());
+}
+
+#[test]
+fn only_a_member_itself_signs_its_progress() {
+    let (roster, claim) = (switched(&grown()), Claim::progress(&Progress::default()));
+    let (node, by) = (trust(&roster, NODE), |signer| trust(&roster, signer).sign_own(&claim));
+    assert!(node.is_own_claim(id(11), &claim, by(11)));
+    for (subject, signature) in [(11, None), (11, by(21)), (11, by(GATEWAY)), (99, by(99))] {
+        assert!(!node.is_own_claim(id(subject), &claim, signature));
+    }
+    assert!(!node.is_own_claim(
+        id(11),
+        &Claim::progress(&Progress { synced: 1, ..Progress::default() }),
+        by(11)
+    ));
+}

@@ -1,0 +1,158 @@
+//! Applies the hosting file to all nodes of this process, and measures the space that they use.
+
+use super::drain;
+use super::state::{cluster_state, connections};
+use super::status::{ClusterState, HostStatus, LeaveProgress, SpaceUsage, Traffic};
+use crate::blocks::{BlockStore, SpaceLimit};
+use crate::space::{disk_free, disk_size, divide_shared_space};
+use crate::workers::Background;
+use hayloft_common::config::ConfigError;
+use hayloft_common::config::hosting::HostSettings;
+use hayloft_common::env::Env;
+use hayloft_proto::admin::{Disk, TransferRate};
+use hayloft_proto::error::RpcError;
+use hayloft_proto::message::membership::LimitedRate;
+use parking_lot::Mutex;
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::time::Duration;
+
+/// The file is read from the page cache and usage from counters, so polling wakes no disk.
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
+
+pub(crate) struct Machine {
+    env: Env,
+    file: PathBuf,
+    pub(crate) space_limit: Arc<SpaceLimit>,
+    nodes: Mutex<Vec<Arc<Background>>>,
+    applied: Mutex<Applied>,
+    /// Keeps an older reading of the file from replacing a newer one.
+    refreshing: Mutex<()>,
+}
+
+#[derive(Clone, Default)]
+struct Applied {
+    /// The last valid content of the file.
+    settings: HostSettings,
+    file_error: Option<String>,
+    space: SpaceUsage,
+}
+
+impl Machine {
+    /// Follows the file for as long as the process runs. Fails if it is invalid now, because the nodes would run without their limit.
+    pub(crate) fn start(env: &Env, file: PathBuf) -> Result<Arc<Self>, ConfigError> {
+        let applied = Mutex::new(Applied { settings: HostSettings::load(&file)?, ..Applied::default() });
+        let (space_limit, nodes, refreshing) = Default::default();
+        let machine = Arc::new(Self { env: env.clone(), file, space_limit, nodes, applied, refreshing });
+        let this = machine.clone();
+        env.spawn("hosting file", async move {
+            loop {
+                this.refresh().await;
+                tokio::time::sleep(POLL_INTERVAL).await;
+            }
+        });
+        Ok(machine)
+    }
+
+    /// Adds a node that has started with [`Self::space_limit`].
+    pub(crate) async fn add(self: &Arc<Self>, node: &Arc<Background>) {
+        self.nodes.lock().push(node.clone());
+        self.refresh().await;
+        if let Some(snapshots) = node.snapshots.clone()
+            && let Ok(Err(error)) = self.env.run_blocking(move || snapshots.complete()).await
+        {
+            tracing::warn!(%error, "cannot count the metadata snapshots; space usage will be underreported");
+        }
+        self.env.spawn("drain watch", drain::watch(node.clone()));
+    }
+
+    async fn refresh(self: &Arc<Self>) {
+        let this = self.clone();
+        // `run_blocking` fails only during shutdown.
+        let _ = self.env.run_blocking(move || this.apply()).await;
+    }
+
+    fn apply(&self) {
+        let _guard = self.refreshing.lock();
+        let (before, nodes) = (self.applied.lock().clone(), self.nodes.lock().clone());
+        let (settings, file_error) = match HostSettings::load(&self.file) {
+            Ok(settings) => (settings, None),
+            Err(error) => (before.settings, Some(error.to_string())),
+        };
+        if file_error.is_some() && file_error != before.file_error {
+            tracing::error!(
+                error = file_error,
+                "cannot apply the hosting file; keeping its last valid settings"
+            );
+        } else if settings != before.settings {
+            tracing::info!(
+                capacity = settings.capacity,
+                leaving = settings.leaving,
+                "the host's settings changed"
+            );
+        }
+        let metadata_bytes = nodes.iter().map(|node| metadata_bytes(node)).sum();
+        let stores = || nodes.iter().map(|background| &background.node.blocks.store);
+        let blocks = stores().map(BlockStore::file_bytes).sum();
+        self.space_limit.update(settings.capacity, blocks, metadata_bytes);
+        for node in &nodes {
+            let mut host = node.host.lock();
+            (host.nodes, host.is_leaving) = (nodes.len() as u64, settings.leaving);
+            host.is_reported &= settings.leaving;
+        }
+        let space = SpaceUsage {
+            limit_bytes: settings.capacity,
+            used_bytes: blocks + metadata_bytes,
+            metadata_bytes,
+            retained_bytes: stores().map(BlockStore::retained_bytes).sum(),
+        };
+        *self.applied.lock() = Applied { settings, file_error, space };
+    }
+
+    /// The state of the machine, after applying the file. `first` is the node that has the machine's ports.
+    pub(crate) async fn status(self: &Arc<Self>, first: &Background) -> Result<HostStatus, RpcError> {
+        self.refresh().await;
+        let (applied, nodes) = (self.applied.lock().clone(), self.nodes.lock().clone());
+        let (mut state, mut leave_progress, mut disks) =
+            (ClusterState::Healthy, LeaveProgress::SafeToWipe, Vec::new());
+        for background in &nodes {
+            state = state.min(cluster_state(&background.node));
+            leave_progress = leave_progress.min(drain::progress(background).await?);
+            disks.extend(background.node.blocks.store.stats().await?);
+        }
+        let disks = divide_shared_space(disks).into_iter().map(|disk| Disk {
+            available: disk_free(&disk),
+            total: disk_size(&disk),
+            trouble: (!disk.health.accepts_writes()).then(|| disk.health.to_string()),
+            path: disk.path,
+        });
+        let bandwidth = first.bandwidth.report();
+        let rate =
+            |LimitedRate { rate, limit }| TransferRate { bytes_per_sec: rate, limit_bytes_per_sec: limit };
+        Ok(HostStatus {
+            name: first.node.name_of(first.node.id),
+            state,
+            space: applied.space,
+            traffic: Traffic { upload: rate(bandwidth.upload), download: rate(bandwidth.download) },
+            disks: disks.collect(),
+            connections: connections(first),
+            is_leaving: applied.settings.leaving,
+            leave_progress,
+            recovery_points: nodes.iter().map(|node| node.recovery.point_ids().len()).sum(),
+            file_error: applied.file_error,
+        })
+    }
+}
+
+/// An estimate of the space of a node's database and of all its copies.
+fn metadata_bytes(background: &Background) -> u64 {
+    let stats = background.node.rows.engine.stats();
+    let database = stats.bytes();
+    // The journal is a sparse file that deletions do not shrink, so its length would keep a small node full for ever.
+    let journal = stats.journal_bytes.min(database);
+    // The mirrors lag behind, and their writes are never refused, so they count in advance.
+    let disks = background.node.blocks.store.disks().len() as u64;
+    let mirrors = background.recovery.status().mirror_bytes.max(database * disks);
+    let snapshots = background.snapshots.as_ref().map_or(0, |snapshots| snapshots.count() as u64) * database;
+    database + journal + mirrors + snapshots
+}

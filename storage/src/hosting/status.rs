@@ -1,0 +1,81 @@
+//! The JSON of a storage daemon's `/status`, which `hayloft status` shows on a machine without a gateway.
+
+use hayloft_proto::admin::{Disk, TransferRate};
+use serde::{Deserialize, Serialize};
+
+#[derive(Clone, Debug, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub struct HostStatus {
+    pub name: String,
+    pub state: ClusterState,
+    pub space: SpaceUsage,
+    pub traffic: Traffic,
+    pub disks: Vec<Disk>,
+    pub connections: Vec<PeerConnection>,
+    pub is_leaving: bool,
+    pub leave_progress: LeaveProgress,
+    pub recovery_points: usize,
+    /// Why the hosting file is not applied.
+    pub file_error: Option<String>,
+}
+
+/// A node's standing in its cluster, the worst first.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub enum ClusterState {
+    Removed,
+    /// It has neither a layout nor a peer.
+    New,
+    CutOff,
+    Unassigned,
+    /// The host's limit is reached.
+    Full,
+    Refilling,
+    Unreachable,
+    Healthy,
+}
+
+/// How far a request to leave has come, in order.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub enum LeaveProgress {
+    /// The machine was removed before the other nodes had confirmed their copies, and can no longer ask them.
+    Unconfirmed,
+    NotRequested,
+    WaitingForGateway,
+    WaitingForOwner,
+    Draining,
+    SafeToWipe,
+}
+
+/// What counts against the host's limit.
+#[derive(Clone, Copy, Debug, Default, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub struct SpaceUsage {
+    pub limit_bytes: Option<u64>,
+    pub used_bytes: u64,
+    /// The part of `used_bytes` for the database, its journal, its mirrors and its snapshots.
+    pub metadata_bytes: u64,
+    /// The part of `used_bytes` for deleted blocks that recovery points keep.
+    pub retained_bytes: u64,
+}
+
+/// Traffic with other zones.
+#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
+pub struct Traffic {
+    pub upload: TransferRate,
+    pub download: TransferRate,
+}
+
+#[derive(Clone, Debug, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub struct PeerConnection {
+    pub name: String,
+    pub is_gateway: bool,
+    pub is_connected: bool,
+    pub last_seen_secs_ago: Option<u64>,
+    /// The name of the bridge that carries the connection.
+    pub via: Option<String>,
+    pub round_trip_ms: Option<u64>,
+    pub error: Option<String>,
+}

@@ -1,0 +1,29 @@
+//! What a node knows of its host's request to leave. `hosting` keeps it current, and reports to gateways include it.
+
+use crate::blocks::SpaceLimit;
+use hayloft_proto::message::membership::HostingSummary;
+
+#[derive(Clone, Copy, Debug, Default)]
+pub struct HostState {
+    /// The number of nodes that share the machine's limit.
+    pub nodes: u64,
+    pub is_leaving: bool,
+    /// A gateway has received the request to leave since this process started.
+    pub is_reported: bool,
+    /// The layout epoch at which the other nodes last confirmed that they need nothing from this one.
+    pub drained_at: Option<u64>,
+}
+
+impl HostState {
+    /// The part of a gateway's report. `epoch` is that of the node's layout.
+    pub fn report(&mut self, space: &SpaceLimit, epoch: u64) -> Option<HostingSummary> {
+        self.is_reported = self.is_leaving;
+        (self.is_leaving || space.limit().is_some()).then(|| HostingSummary {
+            limit_bytes: space.limit(),
+            used_bytes: space.used(),
+            free_bytes: space.free().map(|free| free.div_ceil(self.nodes.max(1))),
+            is_leaving: self.is_leaving,
+            is_drained: self.drained_at == Some(epoch),
+        })
+    }
+}
