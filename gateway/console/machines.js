@@ -117,7 +117,7 @@ async function confirmRemoval(key, changed) {
   });
 }
 
-/** @param {{node: unknown, gateway: unknown, bridgeOnly: boolean, witness?: boolean, pending?: boolean}} parts */
+/** @param {{node?: unknown, gateway?: unknown, bridgeOnly: boolean, witness?: boolean, pending?: boolean}} parts */
 export function kindOf({ node, gateway, bridgeOnly, witness, pending }) {
   if (!node) return pending ? "Pending gateway" : "Gateway";
   const kind = bridgeOnly ? "Bridge" : witness ? "Witness" : "Storage";

@@ -148,7 +148,7 @@ proptest! {
                 from: from.clone(),
                 to: to.clone().map(serde_bytes::ByteBuf::from),
                 limit,
-omit: 0,
+                omit: 0,
             };
             let mut seen = Vec::new();
             loop {

@@ -168,10 +168,12 @@ fn sign_removal(
 
 fn show_review(removed: &RemovedMachine) -> String {
     match &removed.review {
-Some(info) => format!("\n{}{OTHER_SECRETS}", review::show(info)),
-None if removed.new_generation.is_some() => "\n`hayloft review` lists what it could have left behind. Gateways of release 0.3 neither list nor pause that.\n".to_owned(),
-None => String::new(),
-}
+        Some(info) => format!("\n{}{OTHER_SECRETS}", review::show(info)),
+        None if removed.new_generation.is_some() => {
+            "\n`hayloft review` lists what it could have left behind. Gateways of release 0.3 neither list nor pause that.\n".to_owned()
+        }
+        None => String::new(),
+    }
 }
 
 /// Describes the data and secrets that a removed machine still holds, and what the operator should do.

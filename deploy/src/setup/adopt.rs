@@ -89,7 +89,9 @@ pub(super) fn read_mirrors(disks: &[UsedDisk], outcome: &mut Outcome) -> Vec<Mir
             outcome.warn(format!(
                 "only {given} of the {} data disks of node {} are given. Blocks on the missing disks are fetched from other nodes, and are \
                  unreadable if there is no other copy. If you still have those disks, add them to `data_dir`, and restart the node",
-mirrored.disks.len(), node.short()));
+                mirrored.disks.len(),
+                node.short()
+            ));
         }
     }
     newest.into_values().collect()

@@ -155,11 +155,11 @@ pub(super) fn roles(machine: &Machine, zone: &str, capacity: u64) -> anyhow::Res
 /// What a new cluster on this machine survives. `None` if it has one copy.
 pub(super) fn summary(machine: &Machine) -> Option<String> {
     match nodes(machine).len() {
-0 | 1 => None,
-2 => Some("Both disks hold all data. If one fails, everything stays readable, and uploads resume once it is replaced.".into()),
-disks => Some(format!(
+        0 | 1 => None,
+        2 => Some("Both disks hold all data. If one fails, everything stays readable, and uploads resume once it is replaced.".into()),
+        disks => Some(format!(
             "The data has 3 copies on {disks} disks. If one fails, reads and writes continue. Erasure coding takes half that space: see \"One \
              machine with several disks\" in the manual."
-)),
-}
+        )),
+    }
 }

@@ -96,7 +96,8 @@ impl Returning {
             outcome.warn(format!(
                 "disk {number} of this machine's {} disks is missing, so its node stays down. Add that disk, or a new one, to `data_dir` with \
                  `node = {number}`, and restart the storage service",
-self.keys.len()));
+                self.keys.len()
+            ));
         }
         Ok(())
     }

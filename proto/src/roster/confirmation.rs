@@ -27,8 +27,9 @@ impl Roster {
     pub fn confirmation(&self, now_ms: u64) -> Option<Statement> {
         let is_timely = |key: NodeId| {
             self.invitation(key).is_some_and(|invited| {
-            matches!(invited.state, InvitationState::Used(keys) if keys.gateway.is_none() || now_ms < invited.invitation.expires_ms)
-        })
+                let InvitationState::Used(keys) = invited.state else { return false };
+                keys.gateway.is_none() || now_ms < invited.invitation.expires_ms
+            })
         };
         let new = self
             .state

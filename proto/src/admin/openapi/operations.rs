@@ -160,8 +160,11 @@ impl Operation {
                     "Cut a machine off and stage the removal of its role, or cancel an invitation",
                 )
                 .body::<api::RemoveMachine>(),
-E::GetReview => MACHINES.op::<api::ReviewInfo>("List what a removed gateway could have left behind; needs the scope `*`"),
-E::ConfirmReview => MACHINES.op::<api::ReviewInfo>("Confirm items of the review, which resumes them; needs the scope `*`").body::<api::ConfirmReview>(),
+            E::GetReview => MACHINES
+                .op::<api::ReviewInfo>("List what a removed gateway could have left behind; needs the scope `*`"),
+            E::ConfirmReview => MACHINES
+                .op::<api::ReviewInfo>("Confirm items of the review, which resumes them; needs the scope `*`")
+                .body::<api::ConfirmReview>(),
             E::GetEncryption => CLUSTER
                 .op::<api::EncryptionInfo>(
                     "Get the state of encryption, the progress of a key change, and the rejected rows",
@@ -335,7 +338,9 @@ E::ConfirmReview => MACHINES.op::<api::ReviewInfo>("Confirm items of the review,
             E::VerifyReplica => TARGETS
                 .op::<api::ReplicaComparison>("Compare a bucket with its replica")
                 .body::<api::VerifyReplica>(),
-E::RepairObject => TARGETS.op::<api::RepairedObject>("Fetch a lost object from the bucket's replica").body::<api::RepairObject>(),
+            E::RepairObject => TARGETS
+                .op::<api::RepairedObject>("Fetch a lost object from the bucket's replica")
+                .body::<api::RepairObject>(),
             E::ListTargets => TARGETS.op::<Vec<api::TargetInfo>>("List the targets"),
             E::GetTargetInfo => TARGETS.op::<api::TargetInfo>("Get a target").query(&[TARGET]),
             E::CreateTarget => TARGETS
