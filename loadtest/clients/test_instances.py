@@ -64,6 +64,7 @@ def test_join_names_the_instance_and_explains_a_pending_gateway(new: NewMachine)
     parsed(hayloft("join", token, "--instance", "anna", *lyon.options(), "--json"))
     before = contents(lyon.dir)
     refused(hayloft("join", token, "--prefix", lyon.dir), "repeat this command with --instance anna")
+    refused(hayloft("join", token, "--instance", "ana", *nice.options()[2:], "--prefix", lyon.dir), "as the instance anna")
     assert not parsed(hayloft("--instance", "anna", "join", token, *lyon.options(), "--json"))["changed"]
     assert contents(lyon.dir) == before
     assert "sudo hayloft --instance anna join hl1-" in paris.run("--instance", "anna", "invite", "nantes").stdout

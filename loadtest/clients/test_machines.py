@@ -319,3 +319,22 @@ def test_a_gateway_waits_for_its_own_node_before_it_follows_a_forced_layout(pari
     lyon.start()
     wait_for(lambda: "refusing a layout that was forced" in lyon.log("gateway").read_text())
     wait_for(lambda: "was forced into a cluster of its own" in lyon.run("status").stdout)
+
+
+def test_a_recovered_machine_adopts_a_forced_layout_and_starts_no_empty_cluster(paris: Machine, new: NewMachine) -> None:
+    lyon, nice, brest = add(paris, new("lyon")), add(paris, new("nice")), new("brest")
+    paris.ctl("bucket", "create", "photos")
+    settle(paris, 3)
+    for machine in (paris, lyon, nice):
+        machine.stop()
+    text(hayloft("storage", "--config", lyon.config("storage"), "force-new-cluster", "--yes"))
+    lyon.start()
+    key: list[Word] = ["--recovery-key-file", paris.recovery_key]
+    text(hayloft("recover", "--name", "brest", "--address", brest.address, "--peer", lyon.address, *key, *brest.options()))
+    brest.launch()
+    wait_for(lambda: "already has a layout" in brest.run("status").stdout and brest.nodes_up() == 2)
+    brest.ctl("layout", "assign", "brest", "--zone", "brest", *CAPACITY)
+    refused(brest.run("layout", "apply", "--copies", 1), "already has a layout")
+    for lost in ("paris", "nice"):
+        brest.ctl("remove", lost, "--force", "--yes", *key)
+    wait_for(lambda: "photos" in brest.run("bucket", "list").stdout)

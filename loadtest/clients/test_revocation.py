@@ -145,6 +145,7 @@ def test_stolen_credentials_read_nothing_once_clients_are_paused(paris: Machine,
     assert api(paris, "ListBuckets", token=token)[0] == 403
 
     paris.ctl("review", "confirm", "--all")
+    paris.ctl(*remove)
     assert api(paris, "ListBuckets", token=token)[0] == 200
     paris.ctl("review", "pause-clients", *signed(paris))
     assert status_of(public) == 403, "confirmations do not carry over to the next review"
@@ -162,6 +163,8 @@ def test_a_removal_fails_while_the_gateway_can_form_a_quorum(paris: Machine, new
     nice.start()
     wait_for(lambda: paris.run(*remove).returncode == 0)
     assert paris.ctl("encryption")["generation"] == 2
+    lyon.launch()
+    wait_for(lambda: "refuse this gateway, because it was removed" in lyon.run("status").stdout)
 
     # No token can end the quorum, whatever its scope.
     last = {"name": "nice", "force": True}

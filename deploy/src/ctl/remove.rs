@@ -137,11 +137,11 @@ fn sign_removal(
         "nothing was changed, because --pause-clients is only for a machine with a gateway"
     );
     let (keys, state) = (target.keys(signer.roster()), signer.roster().key_state());
-    let are_clients_paused = signer.roster().review().is_some_and(|review| review.pauses_clients)
-        && plan.review.as_ref().is_none_or(|review| review.is_open);
+    let were_clients_paused = signer.roster().review().is_some_and(|review| review.pauses_clients);
+    let are_clients_paused = were_clients_paused && plan.review.as_ref().is_none_or(|review| review.is_open);
     if keys.is_empty() {
         // A repeated command keeps what was confirmed since.
-        if options.pause_clients && !are_clients_paused {
+        if options.pause_clients && !were_clients_paused {
             confirm(options.yes, review::PAUSE_CLIENTS)?;
             signer.start_review(true)?;
         }

@@ -72,7 +72,7 @@ pub(super) fn show(info: &ReviewInfo) -> String {
             let _ = writeln!(text, "  {state}  {}: {}", printable(&item.id), printable(&item.description));
         }
     }
-    text += "\nConfirm each item that you keep, which resumes it: `hayloft review confirm KIND/NAME`. If you trust the machine's host, run \
+    text += "\nConfirm each item that you keep, which resumes it: `hayloft review confirm KIND/ID`. If you trust the machine's host, run \
              `hayloft review confirm --all`.\n";
     if !info.pauses_clients {
         text += "Clients keep working, so a thief who can reach a gateway can still use the keys, tokens and public buckets. To lock \

@@ -68,7 +68,15 @@ pub(super) async fn run(options: &JoinOptions) -> anyhow::Result<Outcome> {
         return Err(explain(JoinRefusal::Removed.into(), options, machine));
     }
     let (is_new, invitation) = (!has_joined(machine, &token), token.key().id());
-    let new_node = if is_new { admit(options, &mut installer, token).await? } else { None };
+    let other = installer.neighbours.in_cluster_of(&token).cloned();
+    let name_other = |error: anyhow::Error| match other {
+        Some(other) => {
+            error.context(format!("this machine is already in that cluster, as the instance {other}"))
+        }
+        None => error,
+    };
+    let new_node =
+        if is_new { admit(options, &mut installer, token).await.map_err(name_other)? } else { None };
     if installer.start().await? == Started::Yes && is_new {
         await_contact(&mut installer).await?;
         await_confirmation(&mut installer).await;

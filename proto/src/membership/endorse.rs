@@ -45,12 +45,19 @@ impl Agreement {
         let (cluster, trust) = (self.cluster(), self.cluster().pool().trust());
         let Some(roster) = trust.gateway_key().and(trust.roster()) else { return };
         let before = cluster.layout();
-        let voters = voters(&roster, self.verified_layout().as_deref());
+        let verified = self.verified_layout();
+        let mut voters = voters(&roster, verified.as_deref());
         let read = |node: NodeId| async move {
             Some((node, cluster.request(node, &ReadLayout {}, DEADLINE).await.ok()?))
         };
         let replies = futures::future::join_all(voters.iter().copied().map(read)).await;
-        let registers: Registers = replies.into_iter().flatten().collect();
+        let mut registers: Registers = replies.into_iter().flatten().collect();
+        // The node of a recovered machine has no layout to vote for, and would keep a single survivor from being a majority.
+        let is_new = |register: &LayoutRegister| {
+            verified.is_none() && register.committed().is_empty() && register.accepted().is_none()
+        };
+        voters.retain(|node| !registers.get(node).is_some_and(is_new));
+        registers.retain(|node, _| voters.contains(node));
         let first = first_to_sign(&voters, &registers, &before).filter(|_| trust.saved_epoch() == 0);
         let held = held_by_majority(&roster, &voters, &registers, &before).into_iter().chain(first);
         let found = held.max_by_key(|layout| layout.epoch).or_else(|| self.forced_here(&registers));

@@ -255,9 +255,12 @@ impl Facts {
     /// A removed gateway receives no more rosters, so it can detect its removal only from the nodes' connection errors.
     pub(super) fn is_gateway_removed(&self) -> bool {
         let refusal = Refusal::Removed.to_string();
-        let mut errors =
-            self.nodes.values().filter(|node| !node.removed).filter_map(|node| node.dial_error.as_ref());
-        !self.is_any_connected() && errors.any(|error| error.contains(&refusal))
+        let mut refusing = self.nodes.iter().filter(|(_, node)| {
+            !node.removed && node.dial_error.as_ref().is_some_and(|error| error.contains(&refusal))
+        });
+        // The node on its own machine was removed with it, and may not know that either.
+        let is_alone = self.nodes.values().all(|node| !node.connected || node.is_colocated);
+        is_alone && refusing.any(|(id, _)| self.is_member(*id) || !self.is_any_connected())
     }
 
     /// Whether all nodes of this gateway's forced layout have gone back to the earlier one.
@@ -399,8 +402,23 @@ impl Facts {
         })
     }
 
-    /// Why no first layout may be applied: a node that has lost its database would garbage-collect its blocks.
+    /// A storage node that has a layout, while this gateway has accepted none.
+    pub(super) fn node_with_unaccepted_layout(&self) -> Option<NodeId> {
+        let mut nodes =
+            self.reports_by_node().filter(|(id, _)| self.layout.is_empty() && !self.is_bridge_only(*id));
+        nodes.find(|(_, report)| report.status.epoch > 0).map(|(id, _)| id)
+    }
+
+    /// Why no first layout may be applied: one exists, or a node that has lost its database would garbage-collect its blocks.
     pub fn first_layout_risk(&self) -> Option<String> {
+        if let Some(id) = self.node_with_unaccepted_layout() {
+            return Some(format!(
+                "Node {} already has a layout, and a first one would start an empty cluster beside it. Keep its database. This gateway \
+                 accepts the layout once most storage nodes confirm it: bring back those that are down. If they are lost for good, see \
+                 \"Recover from the loss of quorum\" in the manual.",
+                self.name(id)
+            ));
+        }
         let has_blocks = |report: &NodeReport| report.status.epoch == 0 && report.used_bytes > Some(0);
         let (id, _) =
             self.reports_by_node().find(|(_, report)| self.layout.is_empty() && has_blocks(report))?;

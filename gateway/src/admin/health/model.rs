@@ -184,6 +184,8 @@ fn spare_zones(copies: &[&str], quorum: usize) -> usize {
 fn without_layout(facts: &Facts) -> &'static str {
     if facts.is_recovering {
         "No surviving node has accepted this recovered machine yet."
+    } else if facts.node_with_unaccepted_layout().is_some() {
+        "The cluster has a layout, but too few storage nodes have confirmed it to this gateway."
     } else if facts.is_any_connected() {
         "No layout has been applied yet, so the cluster cannot store data."
     } else {

@@ -277,7 +277,9 @@ fn without_a_layout_there_are_no_figures() {
     facts.nodes.insert(id(0), good_node(0));
     let health = assess(&facts);
     assert_eq!((health.status, health.redundancy, health.capacity), (HealthStatus::Unavailable, None, None));
-    assert!(health.summary.starts_with("No layout has been applied"));
+    assert!(health.summary.starts_with("The cluster has a layout") && facts.first_layout_risk().is_some());
+    report(&mut facts, 0).status.epoch = 0;
+    assert!(assess(&facts).summary.starts_with("No layout has been applied"));
 }
 
 /// Whether every partition has a majority of nodes that answer and take writes, without the zones in the bit set `lost`.

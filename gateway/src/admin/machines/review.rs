@@ -89,7 +89,7 @@ impl Admin {
         }
         if let Some(id) = request.items.iter().find(|id| !all.iter().any(|found| found.id() == **id)) {
             let text = format!(
-                "nothing was confirmed, because `{id}` is not waiting for confirmation: see `hayloft review`"
+                "nothing was confirmed, because no waiting item has the ID `{id}`: copy it from `hayloft review`"
             );
             return Err(AdminError::not_found("NoSuchReviewItem", text));
         }

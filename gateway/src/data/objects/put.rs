@@ -106,9 +106,7 @@ impl Objects {
         let is_enabled = settings.versioning_mode()? == VersioningMode::Enabled;
         let versioning = if is_enabled { VersioningMode::Enabled } else { versioning };
         let payload = match &received.content {
-            Content::SingleBlock(block) if !self.blocks.must_encrypt(&[block.entry]) => {
-                Payload::SingleBlock
-            }
+            Content::SingleBlock(block) if !self.blocks.must_encrypt(&[block.entry]) => Payload::SingleBlock,
             _ if is_inline => Payload::Inline,
             _ => Payload::Other,
         };
