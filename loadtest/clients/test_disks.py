@@ -271,7 +271,8 @@ def test_a_lost_disk_counts_neither_as_a_copy_nor_for_its_points(
     paris.start()
 
     def point_counts() -> set[int]:
-        return {node["recovery"]["pointCount"] for node in paris.ctl("health")["nodes"] if node.get("recovery")}
+        nodes = json.loads(paris.run("--json", "health").stdout)["health"]["nodes"]
+        return {node["recovery"]["pointCount"] for node in nodes if node.get("recovery")}
 
     wait_for(lambda: point_counts() == {0, 1})
     shut_down(paris)

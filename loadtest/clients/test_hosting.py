@@ -30,6 +30,7 @@ def homes(machines: Homes) -> Homes:
     """Paris has the gateway, lyon offers 10 MB on two disks, and nantes has no limit."""
     paris, lyon, nantes = machines
     paris.init("--capacity", "1G")
+    lyon.dir.mkdir()
     lyon.join(paris.invite("lyon"), "--capacity", "10M", "--data", lyon.dir / "a", "--data", lyon.dir / "b")
     nantes.join(paris.invite("nantes"))
     wait_for(lambda: paris.nodes_up() == 3)

@@ -16,7 +16,7 @@ def init(machine: Machine, name: str, *words: Word, env: dict[str, str] | None =
     place: list[Word] = ["--instance", name]
     if "--prefix" not in words:
         place += ["--prefix", machine.dir, "--bind", "127.0.0.1"]
-    key = machine.dir.with_name(f"{name}.key")
+    key = machine.dir.parent / f"{name}.key"
     return hayloft("init", *place, "--address", "127.0.0.1", "--recovery-key-file", key, "--json", *words, env=env)
 
 

@@ -47,7 +47,7 @@ def test_the_help_groups_commands_by_task() -> None:
     shown = subprocess.run([BIN / "hayloft", "--help"], capture_output=True, text=True, check=True).stdout
     parts = re.split(r"(?m)^ (\S.*)\n", shown.partition("\nCommands:\n")[2].partition("\n\n")[0])
     groups = {title: re.findall(r"(?m)^  (\S+)", text) for title, text in zip(parts[1::2], parts[2::2], strict=True)}
-    assert not parts[0] and len(groups) == 7 and "verify" in groups["Repair and recover"]
+    assert not parts[0] and len(groups) == 8 and "verify" in groups["Repair and recover"]
     assert groups["Daemons and tools"] == ["storage", "gateway", "completions", "manual", "help"], "a command has no group"
 
 

@@ -159,7 +159,7 @@ def test_a_removal_fails_while_the_gateway_can_form_a_quorum(paris: Machine, new
     nice.stop()
     remove: list[Word] = ["remove", "lyon", "--force", *signed(paris)]
     for _ in range(2):
-        assert "is removed" not in refused(paris.run(*remove), "NOT COMPLETE", "- nice:", "repeat this command")
+        assert "is removed" not in refused(paris.run(*remove), "NOT COMPLETE", "- nice (", "repeat this command")
     nice.start()
     wait_for(lambda: paris.run(*remove).returncode == 0)
     assert paris.ctl("encryption")["generation"] == 2

@@ -318,7 +318,7 @@ def test_a_closed_port_is_reported_and_a_bridge_offers_nothing(paris: Machine, n
     refused(hayloft("join", token, *bridge.options(), "--capacity", "1G"), "stores no data")
     outcome = bridge.join(token)
     assert outcome["capacity"] is None and "other sites cannot dial" in outcome["warnings"][0]
-    (check,) = re.findall(r"^  hayloft (.* health)$", hayloft("join", token, *bridge.options()).stdout, re.MULTILINE)
+    (check,) = re.findall(r"^  hayloft (status .*)$", hayloft("join", token, *bridge.options()).stdout, re.MULTILINE)
     assert hayloft(*check.split()).returncode == 0
     assert outcome["nodeId"] not in [role["id"] for role in paris.ctl("layout", "show")["stagedRoleChanges"]]
 

@@ -62,7 +62,7 @@ pub enum K2vCommand {
         #[arg(long, value_name = "FILE")]
         file: Option<PathBuf>,
         /// Causality token of a read: supersedes what that read showed
-        #[arg(long, value_name = "TOKEN", conflicts_with = "replace")]
+        #[arg(long, value_name = "TOKEN", allow_hyphen_values = true, conflicts_with = "replace")]
         token: Option<String>,
         /// Read the item first, and supersede all its values
         #[arg(long)]
@@ -75,7 +75,7 @@ pub enum K2vCommand {
         /// Sort key
         sort_key: String,
         /// Causality token of a read: deletes what that read showed [default: all current values]
-        #[arg(long, value_name = "TOKEN")]
+        #[arg(long, value_name = "TOKEN", allow_hyphen_values = true)]
         token: Option<String>,
     },
     /// List partition keys, or the items of one
@@ -106,7 +106,7 @@ pub enum K2vCommand {
         #[command(flatten)]
         range: Range,
         /// Wait for changes after this causality token (of an item) or marker (of a range) [default: now]
-        #[arg(long, value_name = "TOKEN")]
+        #[arg(long, value_name = "TOKEN", allow_hyphen_values = true)]
         since: Option<String>,
         /// Give up after this time, at most 10m; a bare number is seconds
         #[arg(long, value_name = "TIME", default_value = "5m", value_parser = |text: &str| parse_whole(text, TimeUnit::Seconds))]

@@ -1,6 +1,6 @@
 # Runs after the page households.md: checks where each household's data is, and who can read it.
 declare -A HOME_OF=([anna]=paris [ben]=lyon [cleo]=nantes)
-trap 'echo "== households.sh: $BASH_COMMAND"' ERR
+trap 'echo "== households.sh: $BASH_COMMAND" >&2' ERR
 
 as_owner() { on "${HOME_OF[$1]}" hayloft --instance "$1" "${@:2}"; }
 # request KEY_OF GATEWAY_OF [CURL OPTION]...

@@ -23,8 +23,10 @@ fn peers(control: &Control) -> BTreeSet<NodeId> {
 pub(crate) fn cluster_state(node: &Node) -> ClusterState {
     let control = &node.control;
     let (layout, pool) = (control.cluster.layout(), control.cluster.pool());
+    // A peer counts only after gossip: `join` may close its tunnel once this node is connected, so its address must be known by then.
+    let heard: BTreeSet<NodeId> = control.membership.peers().into_iter().map(|info| info.id).collect();
     let (connected, down): (Vec<_>, Vec<_>) =
-        peers(control).into_iter().partition(|id| pool.peer_stats(*id).connected);
+        peers(control).into_iter().partition(|id| heard.contains(id) && pool.peer_stats(*id).connected);
     // A removed node receives no more rosters, so it usually learns of its removal only from connection errors.
     let refusal = Refusal::Removed.to_string();
     let is_refused = down.iter().filter_map(|id| pool.dial_error(*id)).any(|error| error.contains(&refusal));
