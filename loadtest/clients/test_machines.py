@@ -330,10 +330,11 @@ def test_a_recovered_machine_adopts_a_forced_layout_and_starts_no_empty_cluster(
     text(hayloft("storage", "--config", lyon.config("storage"), "force-new-cluster", "--yes"))
     lyon.start()
     key: list[Word] = ["--recovery-key-file", paris.recovery_key]
-    text(hayloft("recover", "--name", "brest", "--address", brest.address, "--peer", lyon.address, *key, *brest.options()))
+    place = ["--name", "brest", "--address", brest.address, "--peer", lyon.address]
+    node = parsed(hayloft("recover", *place, *key, *brest.options(), "--json"))["nodeId"]
     brest.launch()
     wait_for(lambda: "already has a layout" in brest.run("status").stdout and brest.nodes_up() == 2)
-    brest.ctl("layout", "assign", "brest", "--zone", "brest", *CAPACITY)
+    brest.ctl("layout", "assign", node, "--zone", "brest", *CAPACITY)
     refused(brest.run("layout", "apply", "--copies", 1), "already has a layout")
     for lost in ("paris", "nice"):
         brest.ctl("remove", lost, "--force", "--yes", *key)
