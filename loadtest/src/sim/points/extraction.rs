@@ -9,9 +9,9 @@ use crate::sim::world::World;
 use anyhow::{Context as _, bail, ensure};
 use bytes::Bytes;
 use hayloft_common::codec;
-use hayloft_common::crypt::PLAINTEXT;
+use hayloft_common::crypt::{Generation, PLAINTEXT};
 use hayloft_common::id::VersionId;
-use hayloft_common::layout::{Holdings, Partition, PartitionState, Share};
+use hayloft_common::layout::{Holdings, LayoutRegister, Partition, PartitionState, Share};
 use hayloft_common::schema::{
     BlockEntry, BucketRow, ManifestRow, ObjectData, ObjectRow, ObjectVersion, Row as _, TableId,
     index_partition_key,
@@ -22,7 +22,8 @@ use hayloft_storage::blocks::format::SEGMENTS;
 use hayloft_storage::disk::Disk as _;
 use hayloft_storage::extract::{Archive, Bucket, Object, Selection, Sources, Versions, When};
 use hayloft_storage::meta::Space;
-use hayloft_storage::meta::format::UNTRUSTED_KEY;
+use hayloft_storage::meta::format::{LAYOUT_KEY, UNTRUSTED_KEY};
+use hayloft_storage::recovery::State;
 use hayloft_storage::tables::Tables;
 use hayloft_storage::tables::stored::Stored;
 use md5::{Digest as _, Md5};
@@ -48,11 +49,46 @@ pub(super) fn check(site: &Site, points: &[Point]) -> anyhow::Result<BTreeSet<St
         .context(format!("extracting from {names}"))
 }
 
+fn holdings(point: &Point) -> anyhow::Result<Holdings> {
+    Ok(codec::decode(&point.model.get(Space::Node, b"partitions")?.context("a point has no partitions")?)?)
+}
+
 /// The partitions of which a point's node was a member.
 fn partitions(point: &Point) -> anyhow::Result<BTreeSet<Partition>> {
-    let holdings: Holdings =
-        codec::decode(&point.model.get(Space::Node, b"partitions")?.context("a point has no partitions")?)?;
-    Ok(holdings.partitions_in(PartitionState::Member).into_iter().collect())
+    Ok(holdings(point)?.partitions_in(PartitionState::Member).into_iter().collect())
+}
+
+/// A point's evidence that the key generations before `oldest` are retired.
+struct Retirement<'a> {
+    point: &'a Point,
+    oldest: Generation,
+    /// The partitions of which its node had all rows.
+    complete: BTreeSet<Partition>,
+}
+
+impl<'a> Retirement<'a> {
+    fn of(point: &'a Point, state: &State) -> anyhow::Result<Self> {
+        let register: LayoutRegister =
+            codec::decode(&point.model.get(Space::Node, LAYOUT_KEY)?.context("a point has no layout")?)?;
+        let (layout, mut complete) = (register.committed(), partitions(point)?);
+        let to_sync = holdings(point)?.to_sync(state.node, layout);
+        complete.retain(|partition| {
+            !to_sync.contains(partition)
+                || layout.old.as_ref().is_some_and(|old| old.holds(state.node, *partition))
+        });
+        Ok(Self { point, oldest: SavedRoster::decode(&state.roster)?.roster.key_state().oldest, complete })
+    }
+
+    /// Whether extraction must reject a copy: it is plaintext, or this point has resealed or collected the row.
+    fn refutes(&self, table: TableId, key: &Bytes, generation: Option<Generation>) -> anyhow::Result<bool> {
+        let is_retired = |generation: Option<Generation>| generation.is_some_and(|used| used < self.oldest);
+        let own = match self.point.model.get(Space::Table(table), key)? {
+            Some(value) => generation_of(table, &Stored::parse(table, key, &value)?.short)?,
+            None => None,
+        };
+        let is_complete = partition_of(key).is_some_and(|partition| self.complete.contains(&partition));
+        Ok(is_retired(generation) && (generation == Some(PLAINTEXT) || is_complete && !is_retired(own)))
+    }
 }
 
 /// Whether a point has rows that its node did not serve. Extraction ignores those if another node has their partition.
@@ -68,15 +104,21 @@ fn has_stale_rows(point: &Point) -> anyhow::Result<bool> {
 }
 
 /// The authentic rows of a table in the points' models, merged and still sealed.
-fn merged<R: Sealable>(world: &World, points: &[&Point], allows_plaintext: bool) -> anyhow::Result<Vec<R>> {
+fn merged<R: Sealable>(
+    world: &World,
+    points: &[&Point],
+    retirements: &[Retirement<'_>],
+) -> anyhow::Result<Vec<R>> {
     let (mut rows, inventions) = (BTreeMap::<Bytes, R>::new(), world.forger.inventions());
     for Point { model, .. } in points {
         for (key, value) in rows_of(&**model, R::TABLE)? {
             let stored = Stored::parse(R::TABLE, &key, &value)?;
             let row: R = open_row(&**model, None, &stored, &key)?;
-            if (allows_plaintext || generation_of(R::TABLE, &stored.short)? != Some(PLAINTEXT))
-                && !inventions.iter().any(|invention| invention.is_at(&row))
-            {
+            let mut is_rejected = inventions.iter().any(|invention| invention.is_at(&row));
+            for retirement in retirements {
+                is_rejected |= retirement.refutes(R::TABLE, &key, generation_of(R::TABLE, &stored.short)?)?;
+            }
+            if !is_rejected {
                 rows.entry(key).and_modify(|known| known.merge(&row)).or_insert(row);
             }
         }
@@ -103,16 +145,21 @@ impl<'a> Extraction<'a> {
         }
         let when = When::States(points.iter().map(|point| point.id).collect());
         let archive = sources.open(&when, Some(&world.recovery_key()))?;
-        let mut allows_plaintext = true;
+        let mut retirements = Vec::new();
         for state in sources.choose(&when).into_iter().filter(|state| !state.roster.is_empty()) {
-            allows_plaintext &= SavedRoster::decode(&state.roster)?.roster.key_state().oldest == PLAINTEXT;
+            let point = points
+                .iter()
+                .copied()
+                .find(|point| point.id == state.id)
+                .context("another point was chosen")?;
+            retirements.push(Retirement::of(point, state)?);
         }
         Ok(Self {
             site,
             archive,
-            buckets: merged(world, &points, allows_plaintext)?,
-            objects: merged(world, &points, allows_plaintext)?,
-            manifests: merged(world, &points, allows_plaintext)?,
+            buckets: merged(world, &points, &retirements)?,
+            objects: merged(world, &points, &retirements)?,
+            manifests: merged(world, &points, &retirements)?,
             points,
         })
     }
