@@ -9,9 +9,11 @@ import tempfile
 
 from . import page
 from .clusters import BenchmarkError
-from .measure import MEASUREMENTS, Plan
+from .full_node import full_node
+from .measure import Plan, distance, extract, memory, photos, thin_uplink, tls
 
 ROOT = pathlib.Path(__file__).resolve().parents[3]
+MEASUREMENTS = {each.__name__: each for each in (distance, thin_uplink, photos, memory, tls, extract, full_node)}
 
 
 def main() -> None:

@@ -75,14 +75,18 @@ class Endpoint:
         access = ["--access-key", self.access_key, "--secret-key", self.secret_key, "--region", self.region]
         return loadtest(work, "bench", "--endpoint", self.url, "--bucket", self.bucket, *access, *arguments)
 
-    def transfer(self, key: str, upload: pathlib.Path | None = None) -> float:
-        """Uploads a file or downloads the object in one request, and returns the rate in MB/s."""
+    def curl(self) -> list[str]:
+        """The start of a command that sends signed requests."""
+        curl = ["ip", "netns", "exec", f"hlw-{self.host}", "curl"] if self.host else ["curl"]
         signature = ["--aws-sigv4", f"aws:amz:{self.region}:s3", "--user", f"{self.access_key}:{self.secret_key}"]
         options = ["--header", "x-amz-content-sha256: UNSIGNED-PAYLOAD", "--noproxy", "*", "--max-time", "600"]
-        options += ["--upload-file", str(upload)] if upload else []
+        return [*curl, "--fail", "-sS", *signature, *options]
+
+    def transfer(self, key: str, upload: pathlib.Path | None = None) -> float:
+        """Uploads a file or downloads the object in one request, and returns the rate in MB/s."""
+        options = ["--upload-file", str(upload)] if upload else []
         report = ["--output", os.devnull, "--write-out", "%{size_upload} %{size_download} %{time_total}"]
-        curl = ["ip", "netns", "exec", f"hlw-{self.host}", "curl"] if self.host else ["curl"]
-        output = run(*curl, "--fail", "-sS", *signature, *options, *report, f"{self.url}/{self.bucket}/{key}")
+        output = run(*self.curl(), *options, *report, f"{self.url}/{self.bucket}/{key}")
         sent, received, seconds = map(float, output.split())
         return (sent + received) / seconds / 1e6
 

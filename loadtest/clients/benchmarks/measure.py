@@ -11,7 +11,7 @@ import signal
 import socket
 import subprocess
 import time
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from dataclasses import dataclass, replace
 
 from . import hard_disk
@@ -205,8 +205,3 @@ def extract(plan: Plan) -> Json:
     with local(cluster, "--storage", 1) as node:
         node.endpoint().bench(plan.work, "--only", f"list/{blocks}", "--list-keys", blocks, "--keep")
     return {"disk_mb_per_second": hard_disk.RATE / 1e6, "hard_disk": rate, "small_blocks": timed_extract(plan, cluster)}
-
-
-MEASUREMENTS: dict[str, Callable[[Plan], Json]] = {
-    each.__name__: each for each in (distance, thin_uplink, photos, memory, tls, extract)
-}
