@@ -10,8 +10,8 @@ use anyhow::Context as _;
 use hayloft_common::config::Secret;
 use hayloft_common::id::NodeId;
 use hayloft_proto::admin::{
-    ApplyClusterLayout, BucketPermissions, Endpoint, KeyInfo, KeyPermissions, KeySettings, LayoutParameters,
-    NodeRole, RoleChange, UpdateClusterLayout, ZoneRedundancy,
+    ApplyClusterLayout, BucketPermissions, ClusterLayout, Endpoint, KeyInfo, KeyPermissions, KeySettings,
+    LayoutParameters, NodeRole, RoleChange, UpdateClusterLayout, ZoneRedundancy,
 };
 use std::path::Path;
 use std::time::Duration;
@@ -128,6 +128,10 @@ async fn all_up(client: &Client, ids: &[String]) -> anyhow::Result<u64> {
 }
 
 async fn apply_layout(client: &Client, state: &State, ids: &[String]) -> anyhow::Result<()> {
+    // A restarted gateway can report its nodes before it has their layout. This request asks the nodes.
+    if client.get_as::<ClusterLayout>(Endpoint::GetClusterLayout, &[]).await?.1.version > 0 {
+        return Ok(());
+    }
     let mut roles = Vec::new();
     for (node, id) in state.storage().zip(ids).filter(|(node, _)| !node.spare) {
         let spool = state.witness.filter(|_| state.members().last() == Some(node));
@@ -147,12 +151,8 @@ async fn apply_layout(client: &Client, state: &State, ids: &[String]) -> anyhow:
     };
     let update = UpdateClusterLayout { roles, parameters: Some(parameters) };
     client.post(Endpoint::UpdateClusterLayout, &[], &update).await?;
-    match client.post(Endpoint::ApplyClusterLayout, &[], &ApplyClusterLayout { version: 1 }).await {
-        Ok(_) => Ok(()),
-        // An earlier attempt succeeded, but its response was lost.
-        Err(error) if error.is_conflict() && all_up(client, ids).await? > 0 => Ok(()),
-        Err(error) => Err(error.into()),
-    }
+    client.post(Endpoint::ApplyClusterLayout, &[], &ApplyClusterLayout { version: 1 }).await?;
+    Ok(())
 }
 
 async fn create_key(client: &Client) -> anyhow::Result<Key> {
