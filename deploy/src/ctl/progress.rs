@@ -1,11 +1,12 @@
 //! The progress of a layout change: `hayloft layout history`, `hayloft layout wait`, a line of `hayloft status`.
 
-use super::report::{ProgressLine, Report, ago, fields};
+use super::report::{ProgressLine, Report, ago, fields, warn};
 use super::table::Table;
 use crate::client::{Client, Parsed};
 use hayloft_common::config::size::human_duration;
 use hayloft_proto::admin::{
-    ClusterLayoutHistory, Endpoint, LayoutNodeProgress, LayoutPhase, LayoutVersion, LayoutVersionStatus,
+    ClusterHealth, ClusterLayoutHistory, Endpoint, LayoutNodeProgress, LayoutPhase, LayoutVersion,
+    LayoutVersionStatus,
 };
 use std::fmt::Write as _;
 use std::time::Duration;
@@ -15,6 +16,8 @@ use tokio::time::Instant;
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 /// The minimum measuring time before the remaining time is estimated.
 const RATE_AFTER: Duration = Duration::from_secs(5);
+/// After this long without progress, the cluster's problems are shown, because one of them is the likely cause.
+const STALL_TIME: Duration = Duration::from_secs(20);
 /// Width of the bar, in characters.
 const BAR_WIDTH: u64 = 20;
 /// The most nodes that the progress line lists by name.
@@ -33,6 +36,7 @@ pub(super) async fn history(client: &Client) -> anyhow::Result<Report> {
 pub(super) async fn wait(client: &Client, timeout: Option<Duration>) -> anyhow::Result<Report> {
     let start = Instant::now();
     let mut display = ProgressDisplay::new();
+    let (mut state, mut explain_at) = (None, None);
     loop {
         let (json, history) = get_history(client).await?;
         if is_settled(&history) {
@@ -47,8 +51,24 @@ pub(super) async fn wait(client: &Client, timeout: Option<Duration>) -> anyhow::
             );
             return Ok(Report { json, text: show(&history), refusal: Some(refusal) });
         }
+        if state != one_line(&history) {
+            (state, explain_at) = (one_line(&history), Some(Instant::now() + STALL_TIME));
+        } else if explain_at.take_if(|at| *at <= Instant::now()).is_some() {
+            display.line.clear();
+            warn_of_problems(client).await;
+        }
         display.show(&history);
         tokio::time::sleep(POLL_INTERVAL).await;
+    }
+}
+
+async fn warn_of_problems(client: &Client) {
+    // A token may be allowed to read the layout, but not the health.
+    let Ok((_, health)) = client.get_as::<ClusterHealth>(Endpoint::GetClusterHealth, &[]).await else {
+        return;
+    };
+    for (problem, advice) in health.problems.iter().zip(&health.advice) {
+        warn(&format!("{problem} {advice}"));
     }
 }
 
@@ -209,7 +229,7 @@ fn bar(done: u64, total: u64) -> String {
 
 /// Estimates the remaining time from the rate during `elapsed`. Returns `None` for an estimate under one second, because the
 /// change is then waiting for work that these counters do not measure.
-fn time_left(done_at_start: u64, done: u64, total: u64, elapsed: Duration) -> Option<Duration> {
+pub(super) fn time_left(done_at_start: u64, done: u64, total: u64, elapsed: Duration) -> Option<Duration> {
     let since = done.checked_sub(done_at_start).filter(|since| *since > 0)?;
     if elapsed < RATE_AFTER {
         return None;

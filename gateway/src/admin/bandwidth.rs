@@ -76,6 +76,8 @@ fn catch_up(facts: &Facts, id: NodeId, node: &NodeFacts) -> Option<CatchUp> {
     let (report, layout) = (node.current()?, &facts.layout.current);
     let (blocks, secs) = match report.status.to_fetch {
         Some(left) if left.blocks > 0 => (left.blocks, left.secs),
+        // A full node refuses writes, and learns only from anti-entropy what it has missed.
+        _ if report.allowed_bytes() == 0 => return None,
         _ => (0, Some(0)),
     };
     let is_syncing = report.is_catching_up

@@ -3,7 +3,6 @@
 //! The condition is the one under which a node deletes a former partition by itself, for all partitions: the layout is stable without
 //! this node, and every replica is synchronized and lacks no block. The result is stored, because a removed node can no longer ask.
 
-use super::state::cluster_state;
 use super::status::{ClusterState, LeaveProgress};
 use crate::meta::{Batch, Space};
 use crate::node::Node;
@@ -11,7 +10,6 @@ use crate::workers::Background;
 use crate::workers::repair::former_members::complete_elsewhere;
 use hayloft_common::layout::{ActiveLayout, Partition, may_drop};
 use hayloft_proto::error::RpcError;
-use hayloft_proto::roster::MemberRole;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -32,7 +30,7 @@ pub(super) async fn watch(background: Arc<Background>) {
             background.host.lock().drained_at = None;
             continue;
         };
-        let is_bridge = node.control.cluster.pool().trust().role_of(node.id) == Ok(Some(MemberRole::Bridge));
+        let is_bridge = node.control.cluster.pool().trust().is_bridge(node.id);
         let is_complete =
             is_bridge || complete_elsewhere(node, &layout, &partitions).await.len() == partitions.len();
         if is_complete && let Err(error) = record(node, layout.epoch).await {
@@ -75,10 +73,13 @@ fn holds_nothing(node: &Node, layout: &ActiveLayout) -> bool {
     !(layout.is_empty() || has_rows || may_have_blocks)
 }
 
-pub(super) async fn progress(background: &Background) -> Result<LeaveProgress, RpcError> {
+pub(super) async fn progress(
+    background: &Background,
+    state: ClusterState,
+) -> Result<LeaveProgress, RpcError> {
     let node = &background.node;
     let (layout, host) = (node.control.cluster.layout(), *background.host.lock());
-    Ok(if cluster_state(node) == ClusterState::Removed {
+    Ok(if state == ClusterState::Removed {
         let is_safe = holds_nothing(node, &layout) || is_recorded(node, layout.epoch).await?;
         if is_safe { LeaveProgress::SafeToWipe } else { LeaveProgress::Unconfirmed }
     } else if !host.is_leaving {

@@ -116,8 +116,9 @@ impl Machine {
         let (mut state, mut leave_progress, mut disks) =
             (ClusterState::Healthy, LeaveProgress::SafeToWipe, Vec::new());
         for background in &nodes {
-            state = state.min(cluster_state(&background.node));
-            leave_progress = leave_progress.min(drain::progress(background).await?);
+            let node_state = cluster_state(&background.node);
+            state = state.min(node_state);
+            leave_progress = leave_progress.min(drain::progress(background, node_state).await?);
             disks.extend(background.node.blocks.store.stats().await?);
         }
         let disks = divide_shared_space(disks).into_iter().map(|disk| Disk {
@@ -135,7 +136,7 @@ impl Machine {
             space: applied.space,
             traffic: Traffic { upload: rate(bandwidth.upload), download: rate(bandwidth.download) },
             disks: disks.collect(),
-            connections: connections(first),
+            connections: connections(first, state),
             is_leaving: applied.settings.leaving,
             leave_progress,
             recovery_points: nodes.iter().map(|node| node.recovery.point_ids().len()).sum(),

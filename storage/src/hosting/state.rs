@@ -24,12 +24,11 @@ pub(crate) fn cluster_state(node: &Node) -> ClusterState {
     let control = &node.control;
     let (layout, pool) = (control.cluster.layout(), control.cluster.pool());
     // A peer counts only after gossip: `join` may close its tunnel once this node is connected, so its address must be known by then.
-    let heard: BTreeSet<NodeId> = control.membership.peers().into_iter().map(|info| info.id).collect();
+    let gossiped: BTreeSet<NodeId> = control.membership.peers().into_iter().map(|info| info.id).collect();
     let (connected, down): (Vec<_>, Vec<_>) =
-        peers(control).into_iter().partition(|id| heard.contains(id) && pool.peer_stats(*id).connected);
+        peers(control).into_iter().partition(|id| gossiped.contains(id) && pool.peer_stats(*id).connected);
     // A removed node receives no more rosters, so it usually learns of its removal only from connection errors.
-    let refusal = Refusal::Removed.to_string();
-    let is_refused = down.iter().filter_map(|id| pool.dial_error(*id)).any(|error| error.contains(&refusal));
+    let is_refused = down.iter().any(|id| pool.refusal(*id) == Some(Refusal::Removed));
     let expects_peers = layout.storage_nodes().iter().any(|id| *id != control.id);
     let read_layout = layout.read_layout();
     let is_behind = read_layout.roles.contains_key(&control.id) && control.synced() < read_layout.version;
@@ -52,7 +51,7 @@ pub(crate) fn cluster_state(node: &Node) -> ClusterState {
     }
 }
 
-pub(super) fn connections(background: &Background) -> Vec<PeerConnection> {
+pub(super) fn connections(background: &Background, state: ClusterState) -> Vec<PeerConnection> {
     let node = &background.node;
     let pool = node.control.cluster.pool();
     let nodes = peers(&node.control).into_iter().map(|id| {
@@ -67,7 +66,7 @@ pub(super) fn connections(background: &Background) -> Vec<PeerConnection> {
             error: pool.dial_error(id),
         }
     });
-    let is_alone = cluster_state(node) <= ClusterState::CutOff;
+    let is_alone = state <= ClusterState::CutOff;
     let gateways =
         background.gateways.list(false, node.env.now()).into_iter().map(|gateway| PeerConnection {
             name: node.name_of(gateway.info.id),

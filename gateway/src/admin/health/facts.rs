@@ -95,6 +95,7 @@ pub struct NodeFacts {
     pub split: Option<Split>,
     /// Why the gateway's last attempt to connect failed.
     pub dial_error: Option<String>,
+    pub refusal: Option<Refusal>,
     /// Whether it answered the last request for its report.
     pub answered: bool,
     /// Its last report, however old.
@@ -254,10 +255,8 @@ impl Facts {
 
     /// A removed gateway receives no more rosters, so it can detect its removal only from the nodes' connection errors.
     pub(super) fn is_gateway_removed(&self) -> bool {
-        let refusal = Refusal::Removed.to_string();
-        let mut refusing = self.nodes.iter().filter(|(_, node)| {
-            !node.removed && node.dial_error.as_ref().is_some_and(|error| error.contains(&refusal))
-        });
+        let mut refusing =
+            self.nodes.iter().filter(|(_, node)| !node.removed && node.refusal == Some(Refusal::Removed));
         // The node on its own machine was removed with it, and may not know that either.
         let is_alone = self.nodes.values().all(|node| !node.connected || node.is_colocated);
         is_alone && refusing.any(|(id, _)| self.is_member(*id) || !self.is_any_connected())

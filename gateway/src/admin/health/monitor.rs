@@ -283,6 +283,7 @@ impl Monitor {
                 connected: stats.connected && split.is_none(),
                 split,
                 dial_error: cluster.pool().dial_error(id),
+                refusal: cluster.pool().refusal(id),
                 answered: poll.is_some_and(|poll| poll.answered),
                 report: poll.and_then(|poll| poll.report.clone()),
                 clock_ahead_ms: clocks.get(&id).copied().unwrap_or(0),

@@ -13,7 +13,7 @@ mod peer;
 mod shared;
 pub(super) mod warm_up;
 
-use crate::error::RpcError;
+use crate::error::{Refusal, RpcError};
 use crate::limits::{Limits, Sparse};
 use crate::message::Class;
 use crate::roster::trust::Trust;
@@ -220,6 +220,14 @@ impl Pool {
         match self.peer(id)?.slot(Kind::Small).state.get() {
             State::Down(RpcError::Unreachable { reason, .. }) => Some(reason),
             State::Down(error) => Some(error.to_string()),
+            _ => None,
+        }
+    }
+
+    /// Why the last attempt to connect to a peer was refused, if it was.
+    pub fn refusal(&self, id: NodeId) -> Option<Refusal> {
+        match self.peer(id)?.slot(Kind::Small).state.get() {
+            State::Down(RpcError::Refused(refusal)) => Some(refusal),
             _ => None,
         }
     }
