@@ -195,7 +195,11 @@ pub fn reassign_unused_disks(
 
 /// Records a clean shutdown, so that the next start skips the checks that follow a crash.
 pub fn close(engine: &dyn Engine) -> Result<(), MetaError> {
-    engine.commit(Batch::of_delete(Space::Node, RUNNING_KEY), true)
+    engine.commit(Batch::of_delete(Space::Node, RUNNING_KEY), true)?;
+    if let Err(error) = engine.prepare_restart() {
+        tracing::warn!(%error, "cannot flush the metadata; the next start will replay its journals");
+    }
+    Ok(())
 }
 
 fn disk_key(name: &str) -> Vec<u8> {

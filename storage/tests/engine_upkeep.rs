@@ -37,6 +37,26 @@ fn of(engine: &FjallEngine, space: Space) -> (u64, u64) {
     (stats.removals, stats.bytes)
 }
 
+#[test]
+fn a_clean_stop_leaves_one_journal_to_replay() {
+    let (dir, engine) = create();
+    // A keyspace that is never flushed keeps the first journal.
+    engine.commit(Batch::of_put(Space::Promise, "key", "value"), false).unwrap();
+    let journals = || {
+        let files = std::fs::read_dir(dir.path()).unwrap().map(|entry| entry.unwrap().path());
+        files.filter(|path| path.extension().is_some_and(|extension| extension == "jnl")).count()
+    };
+    let value = random_bytes(1, 2000);
+    for _ in (0..200).take_while(|_| journals() == 1) {
+        commit(&engine, 500, |batch, n| batch.put(Space::Queue, n.to_be_bytes().to_vec(), value.clone()));
+    }
+    assert_eq!(journals(), 2);
+    // One call may time out on a busy disk.
+    assert!((0..10).any(|_| engine.prepare_restart().is_ok() && journals() == 1));
+    drop(engine);
+    assert_eq!(open_fjall(dir.path()).get(Space::Promise, b"key").unwrap().unwrap(), "value");
+}
+
 /// If every write is deleted again, no table is newer than the journal, so fjall alone would keep the journal.
 #[test]
 fn journals_of_emptied_keyspaces_are_deleted() {

@@ -329,6 +329,15 @@ impl Engine for FjallEngine {
         upkeep::flush_memtables(&self.spaces)
     }
 
+    fn prepare_restart(&self) -> Result<(), MetaError> {
+        if self.db.journal_count() > 1 {
+            self.commit(upkeep::no_op_deletes(&Space::ALL), false)?;
+            upkeep::flush_memtables(&self.spaces)?;
+            upkeep::wait(|| self.db.journal_count() == 1);
+        }
+        Ok(())
+    }
+
     fn stats(&self) -> Stats {
         let spaces = Space::ALL
             .into_iter()

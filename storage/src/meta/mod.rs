@@ -127,6 +127,11 @@ pub trait Engine: View + 'static {
         Ok(())
     }
 
+    /// Flushes what only older journals hold, so that the next start does not replay them.
+    fn prepare_restart(&self) -> Result<(), MetaError> {
+        Ok(())
+    }
+
     /// Rough sizes, for metrics and status pages.
     fn stats(&self) -> Stats;
 

@@ -126,6 +126,10 @@ impl Engine for RecordingEngine {
         self.inner.tidy()
     }
 
+    fn prepare_restart(&self) -> Result<(), MetaError> {
+        self.inner.prepare_restart()
+    }
+
     fn stats(&self) -> Stats {
         self.inner.stats()
     }

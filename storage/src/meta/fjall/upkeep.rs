@@ -119,7 +119,8 @@ pub(super) fn compact(
     Ok(())
 }
 
-fn wait(is_done: impl Fn() -> bool) {
+/// Waits for at most [`FLUSH_TIMEOUT`].
+pub(super) fn wait(is_done: impl Fn() -> bool) {
     for _ in 0..FLUSH_TIMEOUT.as_millis() / POLL_INTERVAL.as_millis() {
         if is_done() {
             return;
