@@ -93,6 +93,7 @@ fn messages_and_replies_keep_their_form() {
         sync::CollectTombstones,
         sync::ExchangeRounds,
         sync::ReadIncomplete,
+        sync::SumReferences,
         sync::WorkDone,
         sync::AreQueued,
         sync::ReadHeads,

@@ -275,7 +275,7 @@ fn announced_addresses(address: String, is_unannounced: bool, trust: &Trust) -> 
 
 /// Starts the background workers.
 fn start_workers(background: &Arc<Background>) {
-    workers::start(background, Verify);
+    workers::start(background, Verify::default());
     workers::start(background, DropVersions::default());
     workers::start(background, DropEvents::default());
     workers::start(background, CheckRefs::default());

@@ -36,4 +36,5 @@ mod tables_list;
 mod tables_order;
 mod tables_recount;
 mod tables_remove;
+mod verify;
 mod write_ahead;

@@ -6,7 +6,7 @@ use hayloft_common::hash::Hash;
 use hayloft_common::id::NodeId;
 use hayloft_common::id::VersionId;
 use hayloft_common::layout::{Partition, Share};
-use hayloft_common::schema::TableId;
+use hayloft_common::schema::{BlockOwner, TableId};
 use serde::{Deserialize, Serialize};
 use serde_bytes::ByteBuf;
 use std::collections::{BTreeMap, BTreeSet};
@@ -249,6 +249,25 @@ pub struct ExchangeRounds {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ReadIncomplete {}
 
+/// Reads a page of a partition's objects or block references as the terms of a digest (`storage::tables::digest`). Since release 0.4.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct SumReferences {
+    pub table: TableId,
+    pub partition: Partition,
+    /// The stored key at which the page starts. `None` for the first page.
+    pub from: Option<ByteBuf>,
+}
+
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ReferenceSums {
+    /// Groups, and the numbers to add to their sums.
+    pub terms: Vec<(u32, u64)>,
+    /// The versions whose blocks are listed in manifest rows, and the number of those rows. The caller adds their terms.
+    pub manifests: Vec<(BlockOwner, VersionId, u32)>,
+    pub next: Option<ByteBuf>,
+}
+
+message!(SumReferences => ReferenceSums, 73, Bulk, epoch: true, from: Layout);
 message!(ExchangeRounds => BTreeMap<NodeId, u64>, 71, Small, epoch: false, from: Layout);
 message!(ReadIncomplete => BTreeSet<Partition>, 72, Small, epoch: true, from: Members);
 message!(ReadTotals => Totals, 60, Small, epoch: true, from: Layout);

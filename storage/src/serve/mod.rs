@@ -154,6 +154,7 @@ answers! {
         ReadTotals => read_totals,
         ReadLeaves => read_leaves,
         SyncRows => sync_rows,
+        SumReferences => sum_references,
         HoldTombstones => hold_tombstones,
         CollectTombstones => collect_tombstones,
         ExchangeRounds => exchange_rounds,

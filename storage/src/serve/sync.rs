@@ -13,7 +13,7 @@ use crate::tables::compare;
 use hayloft_common::layout::Partition;
 use hayloft_proto::error::{RemoteCode, RpcError};
 use hayloft_proto::message::sync::{
-    LeavesReply, MAX_HAVE, MAX_TOTALS, ReadLeaves, ReadTotals, SyncRows, Totals,
+    LeavesReply, MAX_HAVE, MAX_TOTALS, ReadLeaves, ReadTotals, SumReferences, SyncRows, Totals,
 };
 
 impl Service {
@@ -60,6 +60,12 @@ impl Service {
             self.background.rebuild_leaf_index(partition, table);
         }
         reply(&response.reply)
+    }
+
+    pub(super) async fn sum_references(&self, Request { message, .. }: Request<SumReferences>) -> Answer {
+        self.check_copy_of(message.partition)?;
+        self.barrier().await?;
+        reply(&self.node.rows.read_tables(move |tables, view| tables.sum_references(view, message)).await?)
     }
 
     async fn barrier(&self) -> Result<(), RpcError> {

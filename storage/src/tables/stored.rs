@@ -149,12 +149,20 @@ pub(crate) fn load<R: Row>(
     source: &(impl Source + ?Sized),
     key: &[u8],
 ) -> Result<Option<(R, Stored)>, TablesError> {
-    let Some(value) = source.value(Space::Table(R::TABLE), key)? else { return Ok(None) };
-    let stored = Stored::parse(R::TABLE, key, &value)?;
+    source.value(Space::Table(R::TABLE), key)?.map(|value| decode(source, key, &value)).transpose()
+}
+
+/// As [`load`], for an entry that a scan has already read.
+pub(crate) fn decode<R: Row>(
+    source: &(impl Source + ?Sized),
+    key: &[u8],
+    value: &Bytes,
+) -> Result<(R, Stored), TablesError> {
+    let stored = Stored::parse(R::TABLE, key, value)?;
     let detail = if stored.has_detail {
         source.value(Space::Detail, &super::key::detail_key(R::TABLE, key))?
     } else {
         None
     };
-    Ok(Some((stored.decode(key, detail)?, stored)))
+    Ok((stored.decode(key, detail)?, stored))
 }

@@ -2,9 +2,10 @@
 
 use super::{Verify, bucket_names, get, post, replica_advice, report};
 use crate::client::Client;
-use crate::ctl::report::Report;
+use crate::ctl::progress::time_left;
+use crate::ctl::report::{ProgressLine, Report};
 use crate::ctl::table::{Table, printable};
-use hayloft_common::config::size::human_size;
+use hayloft_common::config::size::{human_duration, human_size};
 use hayloft_common::id::NodeId;
 use hayloft_proto::admin::{
     Endpoint, LaunchRepairOperation, ListWorkersRequest, PerNode, RepairType, Verification, Worker,
@@ -13,6 +14,7 @@ use serde_json::{Value, json};
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Write as _;
 use std::time::Duration;
+use tokio::time::Instant;
 
 /// The interval between polls of a running verification.
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
@@ -83,6 +85,7 @@ pub(crate) async fn verify(client: &Client, verify: &Verify) -> anyhow::Result<R
     }
     let round = |node: &NodeId| before.success.get(node).map_or(0, |findings| findings.round);
     let (mut polls, mut reported) = (0, BTreeSet::new());
+    let mut progress = Progress { line: ProgressLine::new(), since: Instant::now() };
     loop {
         tokio::time::sleep(POLL_INTERVAL).await;
         let (mut json, mut answers) =
@@ -98,10 +101,13 @@ pub(crate) async fn verify(client: &Client, verify: &Verify) -> anyhow::Result<R
         if answers.success.values().any(|findings| findings.running) {
             polls += 1;
             if polls % POLLS_PER_CHECK == 0 {
+                progress.line.clear();
                 report_blocked(client, verify, &mut reported).await;
+                progress.show(&answers);
             }
             continue;
         }
+        progress.line.clear();
         let lists = [TO_RESTORE, ACKNOWLEDGED].map(|list| (lost_objects(&list, &answers), list));
         let has_losses = lists.iter().any(|(lost, _)| !lost.is_empty());
         let buckets = if has_losses { bucket_names(client).await } else { BTreeMap::new() };
@@ -132,6 +138,29 @@ pub(crate) async fn verify(client: &Client, verify: &Verify) -> anyhow::Result<R
             report.refusal = Some(format!("verification found {wrong} problems"));
         }
         return Ok(report);
+    }
+}
+
+/// Shows how far the slowest node is.
+struct Progress {
+    line: ProgressLine,
+    /// When a node was last seen computing its digests, which precedes the first partition.
+    since: Instant,
+}
+
+impl Progress {
+    fn show(&mut self, answers: &PerNode<Verification>) {
+        let permille =
+            |findings: &Verification| findings.progress.0.saturating_mul(1000) / findings.progress.1.max(1);
+        let done = answers.success.values().map(permille).min().unwrap_or(0);
+        let mut text = format!("Verifying: {} %", done / 10);
+        if done == 0 {
+            self.since = Instant::now();
+            text += ", scanning the metadata";
+        } else if let Some(left) = time_left(0, done, 1000, self.since.elapsed()) {
+            let _ = write!(text, ", about {} left", human_duration(left));
+        }
+        self.line.show(&text, false);
     }
 }
 

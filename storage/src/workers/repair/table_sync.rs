@@ -62,6 +62,8 @@ struct Peer {
     failures: u32,
     /// A comparison was requested after the running round began, so another follows it.
     is_requested: bool,
+    /// A requested comparison has neither succeeded nor failed yet.
+    is_awaited: bool,
     round: Option<Round>,
 }
 
@@ -94,6 +96,7 @@ impl Peers {
                 peer.round = None;
             }
             peer.is_requested = peer.round.is_some() && (peer.is_requested || all);
+            peer.is_awaited = *connected && (peer.is_awaited || all);
             if is_new_epoch || reconnected || all {
                 peer.due = now;
                 peer.failures = 0;
@@ -121,12 +124,13 @@ impl Peers {
         match round {
             Ok(round) if !round.is_over() => peer.round = Some(round),
             Ok(round) if !round.failed => {
-                (peer.failures, peer.is_compared) = (0, true);
+                (peer.failures, peer.is_compared, peer.is_awaited) = (0, true, peer.is_requested);
                 peer.due = if peer.is_requested { now } else { now + interval };
             }
             _ => {
                 peer.due = now + (RETRY * (1 << peer.failures.min(16))).min(interval);
                 peer.failures += 1;
+                peer.is_awaited = false;
             }
         }
     }
@@ -173,6 +177,7 @@ impl Worker<Background> for TableSync {
             let are_all_due = background.sync.take_compare_request() || was_interrupted;
             peers.refresh_peers(now, layout.epoch, &nodes, are_all_due);
             background.sync.set_catching_up(peers.is_catching_up());
+            background.sync.set_comparing(peers.peers.values().any(|peer| peer.is_awaited));
             peers.choose(now)
         };
         if chosen.is_empty() {

@@ -11,6 +11,8 @@ pub struct SyncState {
     partitions: PartitionLocks,
     /// A full comparison was requested, however recent the last one is.
     compare_now: AtomicBool,
+    /// The requested comparison has begun, and has not yet ended with every connected peer.
+    is_comparing: AtomicBool,
     /// A recount of fingerprints and counters was requested.
     recount: AtomicBool,
     /// The first comparison with a peer since it connected has not ended.
@@ -27,7 +29,17 @@ impl SyncState {
 
     /// Returns and clears the request.
     pub(crate) fn take_compare_request(&self) -> bool {
-        self.compare_now.swap(false, Ordering::Relaxed)
+        // Set first, so that the comparison is pending without a gap. The caller corrects it with `set_comparing`.
+        self.set_comparing(true);
+        self.compare_now.swap(false, Ordering::SeqCst)
+    }
+
+    pub(crate) fn set_comparing(&self, is_comparing: bool) {
+        self.is_comparing.store(is_comparing, Ordering::SeqCst);
+    }
+
+    pub(crate) fn is_compare_pending(&self) -> bool {
+        self.compare_now.load(Ordering::SeqCst) || self.is_comparing.load(Ordering::SeqCst)
     }
 
     /// Whether rows from the time of an outage may still arrive, and with them more blocks to fetch.

@@ -1,5 +1,6 @@
 //! The checks that need other nodes: whether the rows that a row refers to exist, and whether replicas are equal.
 
+use super::digests::Digests;
 use super::rows::{Claim, Page};
 use crate::meta::Space;
 use crate::node::Node;
@@ -45,6 +46,7 @@ enum Verdict {
 pub(super) async fn claims(
     node: &Arc<Node>,
     page: Page,
+    digests: &Digests,
     lost: &BTreeSet<Hash>,
     first: bool,
     has_checked_shares: bool,
@@ -57,10 +59,15 @@ pub(super) async fn claims(
         found.wrong("damaged row", damaged);
     }
     found.references += page.claims.iter().filter_map(Claim::reference).count() as u64;
-    let results = page.claims.into_iter().map(|claim| {
-        let node = node.clone();
-        async move { evaluate(&node, claim, first, lost).await }
-    });
+    let is_confirmed = |claim: &Claim| match claim {
+        Claim::Version { version, .. } => !first || digests.confirms_version(*version),
+        Claim::Reference(row) => {
+            digests.confirms_block(&row.block) && (!first || digests.confirms_version(row.version))
+        }
+        Claim::Part(_) | Claim::Manifest { .. } => !first,
+    };
+    let unconfirmed = page.claims.into_iter().filter(|claim| !is_confirmed(claim));
+    let results: Vec<_> = unconfirmed.map(|claim| evaluate(node, claim, digests, first, lost)).collect();
     let mut results = stream::iter(results).buffered(PARALLEL);
     while let Some(result) = results.next().await {
         for (kind, what, verdict) in result? {
@@ -96,33 +103,34 @@ pub(super) fn is_first_connected(node: &Node, partition: Partition) -> bool {
 async fn evaluate(
     node: &Arc<Node>,
     claim: Claim,
+    digests: &Digests,
     first: bool,
     lost: &BTreeSet<Hash>,
 ) -> Result<Vec<(&'static str, String, Verdict)>, WorkerError> {
     let mut wrong = Vec::new();
     match claim {
-        Claim::Version { owner, version, blocks, manifests } if first => {
+        Claim::Version { owner, version, blocks, manifests } => {
             wrong.extend(version_has_references(node, &owner, version, &blocks, manifests).await?);
         }
-        Claim::Part(part) if first => wrong.extend(part_has_upload(node, &part).await?),
-        Claim::Manifest { version, chunk, block: Some(block) } if first => {
+        Claim::Part(part) => wrong.extend(part_has_upload(node, &part).await?),
+        Claim::Manifest { version, chunk, block: Some(block) } => {
             let referred = has_reference(node, block, version).await?;
             let what = || format!("manifest row {chunk} of version {version}");
             wrong.extend((!referred).then(|| ("manifest without reference", what(), Verdict::Problem)));
         }
         Claim::Reference(reference) => {
             wrong.extend(reference_has_block(node, &reference, lost).await?);
-            if first {
+            if first && !digests.confirms_version(reference.version) {
                 wrong.extend(reference_has_version(node, &reference).await?);
             }
         }
-        _ => {}
+        Claim::Manifest { block: None, .. } => {}
     }
     Ok(wrong)
 }
 
 /// A row merged from a read quorum.
-async fn read<R: Row>(
+pub(super) async fn read<R: Row>(
     node: &Arc<Node>,
     partition_key: Vec<u8>,
     sort_key: Vec<u8>,

@@ -1,7 +1,8 @@
 //! The local checks of blocks: compares the index with the references and the disks, and counts queued work.
 
-use crate::blocks::{DiskAddress, Location, ScanDepth, ScanItem};
-use crate::meta::{Direction, KeyRange, Space, Step};
+use super::digests::Digests;
+use crate::blocks::{Location, ScanDepth, ScanItem, SegmentUsage};
+use crate::meta::{KeyRange, Space};
 use crate::node::{Node, copy_at};
 use crate::tables::Overlay;
 use crate::tables::queue::{Kind, Work};
@@ -14,89 +15,76 @@ use std::sync::Arc;
 const PAGE: usize = 4096;
 
 /// Every block in the index must have a live reference.
-pub(super) async fn index(node: &Arc<Node>, found: &mut StepFindings) -> Result<(), WorkerError> {
-    let mut from = Some(Vec::new());
-    while let Some(start) = from {
-        let tables = node.rows.plane()?.tables;
-        let (page, next) = node
-            .blocking(move |node| {
-                let view = node.rows.engine.snapshot();
-                let mut entries: Vec<(Hash, Option<Location>)> = Vec::new();
-                let mut next = None;
-                let range = KeyRange { from: start, to: None };
-                view.scan(Space::BlockIndex, &range, Direction::Forward, &mut |key, value| {
-                    if entries.len() >= PAGE {
-                        next = Some(key.to_vec());
-                        return Step::Stop;
-                    }
-                    if let Ok(hash) = <[u8; 32]>::try_from(&key[..]) {
-                        entries.push((Hash(hash), Location::decode(value).ok()));
-                    }
-                    Step::Next
-                })?;
-                let overlay = Overlay::new(&*view);
-                let mut page = Vec::new();
-                for (hash, location) in entries {
-                    let referred = tables.is_referenced(&overlay, &hash)?;
-                    let key = Work::CheckBlock { block: hash }.key(tables.partition(&hash.0));
-                    let queued = view.get(Space::Queue, &key)?.is_some();
-                    page.push((hash, location, referred, queued));
+pub(super) async fn index(
+    node: &Arc<Node>,
+    digests: &Arc<Digests>,
+    found: &mut StepFindings,
+) -> Result<(), WorkerError> {
+    let mut next = Some(Vec::new());
+    while let Some(from) = next {
+        let (digests, mut so_far) = (digests.clone(), std::mem::take(found));
+        let page = node.rows.read_tables(move |tables, view| {
+            let (keys, mut unconfirmed) = (KeyRange { from, to: None }, Vec::new());
+            let next = view.scan_page(Space::BlockIndex, &keys, PAGE, &mut |key, value| {
+                let Ok(block) = key[..].try_into().map(Hash) else { return };
+                so_far.blocks += 1;
+                match Location::decode(value) {
+                    Ok(location) => so_far.block_bytes += u64::from(location.len),
+                    Err(_) => so_far.wrong("damaged index entry", block.to_string()),
                 }
-                Ok((page, next))
-            })
-            .await?;
-        for (hash, location, referred, queued) in page {
-            found.blocks += 1;
-            match location {
-                None => found.wrong("damaged index entry", hash.to_string()),
-                Some(location) => found.block_bytes += u64::from(location.len),
+                unconfirmed.extend((!digests.confirms_block(&block)).then_some(block));
+            })?;
+            for block in unconfirmed {
+                if tables.is_referenced(&Overlay::new(view), &block)? {
+                    continue;
+                }
+                match view.get(Space::Queue, &Work::CheckBlock { block }.key(tables.partition(&block.0)))? {
+                    Some(_) => so_far.pending("block to be released"),
+                    None => so_far.wrong(UNREFERENCED_BLOCK, block.to_string()),
+                }
             }
-            if !referred && queued {
-                found.pending("block to be released");
-            } else if !referred {
-                found.wrong(UNREFERENCED_BLOCK, hash.to_string());
-            }
-        }
-        from = next;
+            Ok((so_far, next))
+        });
+        (*found, next) = page.await?;
     }
     Ok(())
 }
 
-/// Every file on the disks must be in the index; dead records of packed files wait for compaction.
+/// Every block file must be in the index. Segments are left to the scrub, because reading their headers takes a seek for each block.
 pub(super) async fn files(node: &Arc<Node>, found: &mut StepFindings) -> Result<(), WorkerError> {
-    let (dead, stray, damaged) = node
-        .blocking(move |node| {
-            let (mut dead, mut stray, mut damaged) = (0u64, Vec::new(), Vec::new());
-            for item in node.blocks.store.scan(ScanDepth::Headers) {
+    let store = &node.blocks.store;
+    for disk in store.readable_disks().into_iter().filter(|_| store.is_counted()) {
+        // The last segment is still being filled.
+        let dead: u64 = store.segments(disk).values().rev().skip(1).map(SegmentUsage::dead_bytes).sum();
+        if dead > 0 {
+            *found.pending.entry("dead bytes in packed files").or_default() += dead;
+        }
+    }
+    let unexpected = node.blocking(|node| {
+        let (store, mut unexpected) = (&node.blocks.store, Vec::new());
+        for disk in store.readable_disks() {
+            // A disk that has failed since is reported by health.
+            let directories =
+                (0..=u8::MAX).map_while(|first| store.scan_files(disk, first, ScanDepth::Names).ok());
+            for item in directories.flatten() {
                 match item {
+                    // Left by an abandoned put or a crash. The block scan and the scrub remove it.
                     ScanItem::Block { hash, location } => {
-                        let known = copy_at(&*node.rows.engine.snapshot(), &hash, &location)?.is_some();
-                        match location.place {
-                            _ if known => {}
-                            DiskAddress::Packed { .. } => dead += u64::from(location.len),
-                            DiskAddress::Plain => stray.push(format!("{hash} on disk {}", location.disk)),
+                        if copy_at(&*node.rows.engine.snapshot(), &hash, &location)?.is_none() {
+                            unexpected.push(("file without index entry", format!("{hash} on disk {disk}")));
                         }
                     }
-                    ScanItem::Damaged { path, offset, bytes, reason, .. } => {
-                        damaged.push(format!("{path} at {offset}, {bytes} bytes: {reason}"));
+                    ScanItem::Damaged { path, reason, .. } => {
+                        unexpected.push(("damaged bytes on disk", format!("{path}: {reason}")));
                     }
                 }
             }
-            Ok((dead, stray, damaged))
-        })
-        .await?;
-    if dead > 0 {
-        found.pending.insert("dead bytes in packed files", dead);
-    }
-    for file in stray {
-        // Left by an abandoned put or a crash. The block scan and the scrub remove it.
-        found.pending("file without index entry");
-        tracing::info!(file, "verification found a block file without an index entry");
-    }
-    for place in damaged {
-        // Not counted as a problem: a torn write was never acknowledged, and bit rot is found through the block's index entry.
-        found.pending("damaged bytes on disk");
-        tracing::info!(place, "verification found a corrupt region on a disk");
+        }
+        Ok(unexpected)
+    });
+    for (kind, file) in unexpected.await? {
+        found.pending(kind);
+        tracing::info!(kind, file, "verification found an unexpected file");
     }
     Ok(())
 }

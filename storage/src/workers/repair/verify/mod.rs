@@ -6,10 +6,11 @@
 //! each one is checked again before it is counted. Checks that involve several nodes, such as whether replicas are equal, are run only
 //! by the first node of the partition's replica set, so that each finding is counted once.
 //!
-//! `rows` reads a page of a partition, `ask` queries other nodes, `shares` adds up what they hold of each block, and `disks`
-//! compares the index with the disks.
+//! `digests` confirms most blocks and versions by ordered scans. `rows` then reads a page of a partition, `ask` looks up the rest on other nodes,
+//! `shares` adds up what they hold of each block, and `disks` compares the index with the disks.
 
 mod ask;
+mod digests;
 mod disks;
 mod rows;
 mod shares;
@@ -20,12 +21,17 @@ use crate::workers::state::findings::{
     Cursor, MISSING_BLOCK, NO_REDUNDANCY, Scope, StepFindings, UNREFERENCED_BLOCK,
 };
 use crate::workers::{Background, Next, Report, Worker, WorkerError};
+use digests::Digests;
 use hayloft_common::layout::Partition;
 use hayloft_common::schema::TableId;
+use parking_lot::Mutex;
 use std::sync::Arc;
 use std::time::Duration;
 
 const SYNC_POLL_INTERVAL: Duration = Duration::from_secs(1);
+/// How long a verification waits for its anti-entropy round, and how often it checks.
+const COMPARE_TIMEOUT: Duration = Duration::from_mins(1);
+const COMPARE_POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 /// Durably requests a verification, which begins once the node has synced with its peers.
 pub(crate) async fn request(background: &Background) -> Result<(), WorkerError> {
@@ -54,7 +60,37 @@ fn begin(background: &Arc<Background>, scope: Scope) {
     background.workers.wake(NAME);
 }
 
-pub struct Verify;
+/// Holds the number and the digests of the running round.
+#[derive(Default)]
+pub struct Verify(Mutex<Option<(u64, Arc<Digests>)>>);
+
+impl Verify {
+    /// Returns the round's digests, and computes them in its first step.
+    async fn digests(
+        &self,
+        background: &Background,
+        cursor: &Cursor,
+        report: &Report,
+    ) -> Result<Arc<Digests>, WorkerError> {
+        if let Some((_, digests)) = self.0.lock().clone().filter(|(round, _)| *round == cursor.round) {
+            return Ok(digests);
+        }
+        // Digests read one replica instead of a quorum, so it should have the others' rows first.
+        let (node, deadline) = (&background.node, background.node.env.now() + COMPARE_TIMEOUT);
+        while !cursor.partitions.is_empty()
+            && background.sync.is_compare_pending()
+            && node.env.now() < deadline
+        {
+            tokio::time::sleep(COMPARE_POLL_INTERVAL).await;
+        }
+        let is_alone = background.verification.is_required();
+        let checked = cursor.partitions.iter().filter(|p| is_alone || ask::is_first(node, **p)).count();
+        let digests = Arc::new(Digests::compute(node, &cursor.partitions, checked).await?);
+        *self.0.lock() = Some((cursor.round, digests.clone()));
+        report.begin(node.env.now(), cursor.partitions.len() as u64 + 1);
+        Ok(digests)
+    }
+}
 
 impl Worker<Background> for Verify {
     type Error = WorkerError;
@@ -79,6 +115,7 @@ impl Worker<Background> for Verify {
             }
             return Ok(Next::After(Duration::from_hours(1)));
         };
+        let digests = self.digests(background, &cursor, report).await?;
         let mut found = StepFindings { silent: cursor.silent.clone(), ..StepFindings::default() };
         let next = if let Some(&partition) = cursor.partitions.get(cursor.at) {
             let from = cursor.from.clone();
@@ -87,11 +124,11 @@ impl Worker<Background> for Verify {
             let is_alone = background.verification.is_required();
             let checks_shares = is_alone || ask::is_first_connected(node, partition);
             if checks_shares {
-                shares::check(node, &page, &mut found).await?;
+                shares::check(node, &page, &digests, &mut found).await?;
             }
             let is_first = is_alone || ask::is_first(node, partition);
-            ask::claims(node, page, &background.block_work.lost(), is_first, checks_shares, &mut found)
-                .await?;
+            let lost = background.block_work.lost();
+            ask::claims(node, page, &digests, &lost, is_first, checks_shares, &mut found).await?;
             let table_done = next.is_none();
             let table = if table_done { cursor.table + 1 } else { cursor.table };
             if table == TableId::ALL.len() {
@@ -106,7 +143,7 @@ impl Worker<Background> for Verify {
                 Some(Cursor { table, from: next, ..cursor.clone() })
             }
         } else {
-            disks::index(node, &mut found).await?;
+            disks::index(node, &digests, &mut found).await?;
             disks::files(node, &mut found).await?;
             disks::queue(node, &mut found).await?;
             None
@@ -121,6 +158,7 @@ impl Worker<Background> for Verify {
         report.count(found.rows, 0);
         background.verification.add(cursor.round, found, next);
         if is_last {
+            *self.0.lock() = None;
             // Health reports the problems until a verification passes, also after a restart.
             let problems = background.verification.problems();
             let all = problems + background.verification.acknowledged_losses();

@@ -1,7 +1,8 @@
 //! The local checks of rows: reads a page of a partition, collects its references to other rows, and recomputes the partition's sums.
 
-use crate::meta::{KeyRange, Space, View, range};
+use crate::meta::{KeyRange, Space, View};
 use crate::node::Node;
+use crate::tables::digest::keys_from;
 use crate::tables::fingerprint::Leaves;
 use crate::tables::reaction::React;
 use crate::tables::stored;
@@ -9,7 +10,6 @@ use crate::tables::{TablesError, counters, k2v, key, recount, with_row};
 use crate::workers::WorkerError;
 use crate::workers::gc::tombstones::is_permanent;
 use crate::workers::state::findings::StepFindings;
-use bytes::Bytes;
 use hayloft_common::hash::Hash;
 use hayloft_common::id::VersionId;
 use hayloft_common::layout::Partition;
@@ -75,17 +75,16 @@ fn read_page<R: React>(
     partition: Partition,
     from: Option<Vec<u8>>,
 ) -> Result<Page, TablesError> {
-    let prefix = partition.0.to_be_bytes();
-    let rows = KeyRange { from: from.unwrap_or_else(|| prefix.to_vec()), to: range::after_prefix(&prefix) };
-    let mut keys: Vec<Bytes> = Vec::new();
-    let next = view.scan_page(Space::Table(R::TABLE), &rows, PAGE, &mut |key, _| keys.push(key.clone()))?;
+    let (keys, mut entries) = (keys_from(partition, from), Vec::new());
+    let next = view.scan_page(Space::Table(R::TABLE), &keys, PAGE, &mut |key, value| {
+        entries.push((key.clone(), value.clone()));
+    })?;
     let mut page = Page { partition, claims: Vec::new(), rows: 0, tombstones: 0, damaged: Vec::new(), next };
-    for key in keys {
+    for (key, value) in entries {
         page.rows += 1;
-        match stored::load::<R>(view, &key) {
-            Ok(Some((row, _))) if row.is_live() => page.claims.extend(claim_of(&row)),
-            Ok(Some(_)) => page.tombstones += 1,
-            Ok(None) => {}
+        match stored::decode::<R>(view, &key, &value) {
+            Ok((row, _)) if row.is_live() => page.claims.extend(claim_of(&row)),
+            Ok(_) => page.tombstones += 1,
             Err(error @ TablesError::Damaged { .. }) => page.damaged.push(error.to_string()),
             Err(error) => return Err(error),
         }

@@ -4,6 +4,7 @@
 //! a single node's state does not show whether a block is recoverable.
 
 use super::ask::{ATTEMPTS, DEADLINE, PAUSE, describe, is_still_down, is_wanted};
+use super::digests::Digests;
 use super::rows::{Claim, Page};
 use crate::node::Node;
 use crate::workers::WorkerError;
@@ -50,6 +51,7 @@ impl Survey {
 pub(super) async fn check(
     node: &Arc<Node>,
     page: &Page,
+    digests: &Digests,
     found: &mut StepFindings,
 ) -> Result<(), WorkerError> {
     let partition = page.partition;
@@ -57,6 +59,7 @@ pub(super) async fn check(
     let counts = |kind: &str| has_shares || kind != NO_REDUNDANCY;
     let mut references: Vec<&BlockRefRow> = page.claims.iter().filter_map(Claim::reference).collect();
     if !has_shares {
+        references.retain(|reference| !digests.confirms_block(&reference.block));
         let located =
             try_join_all(references.iter().map(|reference| node.blocks.locate(reference.block))).await?;
         let lacking =

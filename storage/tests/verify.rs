@@ -1,0 +1,83 @@
+//! Verification finds each kind of inconsistency among many consistent rows, whether or not a node holds both ends of a reference.
+
+use crate::support::{TestCluster, keys, object, object_of, owner, retry, version};
+use hayloft_common::hash::Hash;
+use hayloft_common::schema::{BlockEntry, ManifestRow, ObjectData};
+use hayloft_storage::meta::{Batch, Space};
+use hayloft_storage::workers::repair::verify;
+use std::collections::BTreeMap;
+
+/// The problems and the pending findings of all nodes, without the lengths of their queues.
+async fn findings(cluster: &TestCluster) -> BTreeMap<String, u64> {
+    let mut all = BTreeMap::new();
+    for machine in &cluster.machines {
+        let background = machine.background();
+        verify::start(background);
+        retry("the verification ends", async || !background.verification.findings().running).await;
+        let found = background.verification.findings();
+        for (kind, count) in found.wrong.into_iter().chain(found.pending) {
+            *all.entry(kind).or_default() += count;
+        }
+    }
+    all.retain(|kind, _| !kind.starts_with("queued"));
+    all
+}
+
+/// Writes an object with two manifest rows, of which only `stored` exist.
+async fn put_with_manifest(cluster: &TestCluster, id: u8, blocks: &[BlockEntry], stored: u32) {
+    for chunk in 0..stored {
+        let blocks = blocks.to_vec();
+        cluster
+            .put(&[ManifestRow { version: version(id), chunk, blocks, deleted: false, sealed: None }])
+            .await;
+    }
+    let len = blocks.iter().map(|block| u64::from(block.len)).sum();
+    let data = ObjectData::Manifest {
+        chunk_offsets: vec![0, len],
+        first: blocks[..1].to_vec(),
+        digests: Vec::new(),
+    };
+    cluster.put(&[object_of(&format!("k{id}"), 10, version(id), 2 * len, data)]).await;
+}
+
+async fn finds_every_inconsistency(copies: usize) {
+    let cluster = TestCluster::with_three_members(3, copies).await;
+    cluster.until_stable(1).await;
+    cluster.write(0, 0..40).await;
+    let store =
+        async |id: u8| cluster.put_blocks(version(id), &owner(&format!("k{id}")), &[&[id], b"shared"]).await;
+    put_with_manifest(&cluster, 100, &store(100).await, 2).await;
+    retry("nothing is found", async || findings(&cluster).await.is_empty()).await;
+
+    // The block exists, but only other versions refer to it.
+    let unreferenced = vec![BlockEntry { hash: Hash::of(&[100]), len: 1, key: None }];
+    cluster.put(&[object("k101", 10, version(101), [store(101).await, unreferenced.clone()].concat())]).await;
+    put_with_manifest(&cluster, 102, &[store(102).await, unreferenced].concat(), 2).await;
+    put_with_manifest(&cluster, 103, &store(103).await, 1).await;
+    // References without an object, and references that name another object than the one that lists them.
+    store(104).await;
+    cluster.put(&[object("other", 10, version(105), store(105).await)]).await;
+    cluster.until_converged().await;
+    // Move an index entry to a hash that nothing refers to.
+    let (engine, entries) = (&cluster.node(0).rows.engine, keys(cluster.node(0), Space::BlockIndex));
+    let location = engine.get(Space::BlockIndex, &entries[0]).unwrap().unwrap();
+    let mut batch = Batch::of_put(Space::BlockIndex, vec![7; 32], location);
+    batch.delete(Space::BlockIndex, entries[0].clone());
+    engine.commit(batch, true).unwrap();
+
+    let found = findings(&cluster).await;
+    assert_eq!(found.get("version without its reference"), Some(&3), "{found:?}");
+    assert_eq!(found.get("reference of an uncommitted version"), Some(&4), "{found:?}");
+    assert_eq!(found.get("block without reference"), Some(&1), "{found:?}");
+    assert!(found.contains_key("missing block"), "{found:?}");
+}
+
+#[tokio::test]
+async fn nodes_that_hold_all_partitions_find_every_inconsistency() {
+    finds_every_inconsistency(3).await;
+}
+
+#[tokio::test]
+async fn nodes_that_hold_different_partitions_find_every_inconsistency() {
+    finds_every_inconsistency(1).await;
+}
