@@ -73,7 +73,7 @@ impl<'a> Envelope<'a> {
         }
     }
 
-    /// The size of the plain block as the envelope claims it, in bytes; not to be trusted before `open`.
+    /// The plain size that the envelope declares, in bytes. It is unverified until `open` succeeds.
     pub fn plain_size(&self) -> Result<u64, EnvelopeError> {
         match self {
             Self::Raw(payload) => Ok(payload.len() as u64),
@@ -103,7 +103,7 @@ pub fn compressed(plain: &[u8], level: i32) -> Option<Bytes> {
     is_worth_trying.then(|| compress(plain, level, plain.len() - plain.len() / 32))?
 }
 
-/// Unwraps an envelope: the plain block, whose hash is `expect` and whose size is at most `max_size`.
+/// Decodes an envelope, and checks that the plain block has the hash `expect` and at most `max_size` bytes.
 pub fn open(envelope: &Bytes, expect: &Hash, max_size: usize) -> Result<Bytes, EnvelopeError> {
     let plain = plain(envelope, max_size)?;
     let found = Hash::of(&plain);

@@ -1,6 +1,6 @@
-//! Conditional writes are linearizable, with plain writes and deletes in between: random walks through messages lost, late
-//! and doubled, crashes, copies, collected tombstones and changes of layout; and a search through everything that can
-//! happen to few operations. Each rule is shown to be needed: without it a history is found that no order explains.
+//! Checks that conditional writes are linearizable when mixed with plain writes and deletes. Random walks inject message loss, delay and duplication,
+//! crashes, anti-entropy, tombstone collection and layout changes. An exhaustive search covers pairs of operations. Disabling any one protocol rule
+//! must produce a non-linearizable history.
 
 use crate::cas_support::history::If;
 use crate::cas_support::parts::{Action, Broken, Layout, Plan};
@@ -8,7 +8,7 @@ use crate::cas_support::world::World;
 use std::collections::BTreeSet;
 use std::hash::{DefaultHasher, Hash as _, Hasher as _};
 
-/// A small generator of numbers: the same seed, the same walk.
+/// A deterministic xorshift generator, so that a seed reproduces its walk.
 struct Rng(u64);
 
 impl Rng {
@@ -48,12 +48,12 @@ fn any_plan(rng: &mut Rng, i: usize) -> Plan {
     Plan { when, new, clock: rng.roll(12) as u64 }
 }
 
-/// The kind of a mishap.
+/// The bit that enables this kind of fault in a walk's fault mask.
 fn kind(action: Action) -> usize {
     match action {
         Action::Drop(_) => 0,
         Action::Deliver { .. } => 1,
-        Action::Silent { .. } => 2,
+        Action::Timeout { .. } => 2,
         Action::GiveUp(_) => 3,
         Action::Copy { .. } => 4,
         Action::Crash(_) => 5,
@@ -62,23 +62,23 @@ fn kind(action: Action) -> usize {
     }
 }
 
-/// One random walk of these operations, or of any. The world at its end.
+/// Runs one random walk of `plans`, or of random operations if it is `None`. Returns the final state.
 fn walk(broken: Broken, seed: u64, layout: Layout, plans: Option<&[Plan]>) -> World {
     let mut rng = Rng(seed.wrapping_mul(0x2545_F491_4F6C_DD1D) | 1);
     let any: Vec<Plan> = (0..3 + rng.roll(4)).map(|i| any_plan(&mut rng, i)).collect();
     let plans = plans.unwrap_or(&any);
     let mut world = World::new(broken, layout, plans, false, 5);
     let (fault_odds, moving, start_odds) = (2 + rng.roll(12), 2 + rng.roll(20), 1 + rng.roll(12));
-    // Not every walk has every kind of mishap: some need many of one kind and none of another.
+    // Each walk enables a random subset of fault kinds, because some bugs need many faults of one kind and none of another.
     let kinds = rng.roll(1 << 8) | rng.roll(1 << 8);
     for _ in 0..60 + rng.roll(300) {
         let mut choice = Vec::new();
         if rng.roll(fault_odds) == 0 {
-            choice = world.mishaps();
+            choice = world.faults();
             choice.retain(|action| kinds & 1 << kind(*action) != 0);
         }
         if choice.is_empty() && rng.roll(moving) == 0 {
-            choice = world.moves();
+            choice = world.layout_actions();
         }
         if choice.is_empty() {
             choice = world.actions();
@@ -87,7 +87,7 @@ fn walk(broken: Broken, seed: u64, layout: Layout, plans: Option<&[Plan]>) -> Wo
             continue;
         }
         let action = rng.pick(&choice);
-        // An operation that is not begun yet waits for its turn most of the time.
+        // Usually postpone the start of an operation, so that they do not all start together.
         if matches!(action, Action::Start(_)) && rng.roll(start_odds) > 0 {
             continue;
         }
@@ -99,7 +99,7 @@ fn walk(broken: Broken, seed: u64, layout: Layout, plans: Option<&[Plan]>) -> Wo
     world
 }
 
-/// The next seed whose walk no order explains.
+/// The first seed from `first` on whose history is not linearizable.
 fn find(broken: Broken, layouts: &[Layout], plans: Option<&[Plan]>, first: u64) -> Option<u64> {
     (first..first + 1_000_000).find(|seed| {
         let layout = layouts[*seed as usize % layouts.len()].clone();
@@ -107,7 +107,7 @@ fn find(broken: Broken, layouts: &[Layout], plans: Option<&[Plan]>, first: u64) 
     })
 }
 
-/// All walks of these seeds.
+/// Checks that the walk of each seed is linearizable under every layout.
 fn check(seeds: std::ops::Range<u64>) {
     let mut outcomes = [0; 3];
     for layout in layouts() {
@@ -129,7 +129,7 @@ fn every_walk_is_linearizable() {
 /// Takes minutes: `cargo test --release -p hayloft-common --test all -- --ignored cas_register`.
 #[test]
 #[ignore = "takes minutes"]
-fn every_walk_of_very_many_is_linearizable() {
+fn a_million_walks_are_linearizable() {
     check(4000..1_000_000);
 }
 
@@ -142,7 +142,7 @@ fn each_rule_is_needed() {
         [plan(If::Absent, 10, create), plan(If::Always, 11, put), plan(If::Never, 12, read)]
     };
     let (far, near) = (clocks(9, 0, 12), clocks(5, 1, 9));
-    // Each begins at a seed that finds it, so that the test is quick.
+    // Each search starts at a seed known to expose the bug, to keep the test fast.
     for (broken, layouts, plans, first) in [
         (Broken::PlainIgnoresPromises, stable, None, 222),
         (Broken::NoNewerRowCheck, stable, None, 58),
@@ -162,10 +162,10 @@ fn each_rule_is_needed() {
     }
 }
 
-/// Visits every state that few operations on three replicas can come to. The number of states.
-fn search(plans: &[Plan], tries: u8) -> usize {
+/// Checks every state that `plans` can reach on three replicas. Returns the number of states.
+fn search(plans: &[Plan], max_attempts: u8) -> usize {
     let layout = Layout { old: vec![0, 1, 2], new: vec![0, 1, 2] };
-    let mut open = vec![World::new(Broken::Nothing, layout, plans, true, tries)];
+    let mut open = vec![World::new(Broken::Nothing, layout, plans, true, max_attempts)];
     let mut seen = BTreeSet::new();
     while let Some(world) = open.pop() {
         let mut hasher = DefaultHasher::new();
@@ -177,7 +177,7 @@ fn search(plans: &[Plan], tries: u8) -> usize {
         for action in world.actions() {
             let mut next = world.clone();
             next.apply(action);
-            next.tidy();
+            next.canonicalize();
             open.push(next);
         }
     }
@@ -189,7 +189,7 @@ fn plan(when: If, new: u8, clock: u64) -> Plan {
 }
 
 #[test]
-fn everything_that_can_happen_to_a_create_and_a_plain_write_is_linearizable() {
+fn all_interleavings_of_a_create_and_a_plain_write_are_linearizable() {
     let states = search(&[plan(If::Absent, 1, 2), plan(If::Always, 2, 1)], 1);
     assert!(states > 10_000, "{states}");
 }
@@ -197,7 +197,7 @@ fn everything_that_can_happen_to_a_create_and_a_plain_write_is_linearizable() {
 /// Takes minutes, as above.
 #[test]
 #[ignore = "takes minutes"]
-fn everything_that_can_happen_to_two_operations_is_linearizable() {
+fn all_interleavings_of_two_operations_are_linearizable() {
     for (a, b) in [(1, 2), (2, 1)] {
         for other in [plan(If::Absent, 2, b), plan(If::Always, 2, b), plan(If::Never, 2, b)] {
             println!("{:?}: {} states", other.when, search(&[plan(If::Absent, 1, a), other], 2));

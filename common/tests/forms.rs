@@ -1,4 +1,4 @@
-//! What is stored keeps its form: bytes of every kind that earlier releases wrote are read, and written again as they were.
+//! Golden tests of the storage formats: encodings from earlier releases must decode, and re-encode to the same bytes.
 
 use hayloft_common::cas::Acceptor;
 use hayloft_common::hash::Hash;
@@ -12,7 +12,7 @@ use hayloft_common::schema::{
 use hayloft_common::{block, fragment};
 
 #[test]
-fn rows_and_records_keep_their_form() {
+fn rows_and_records_match_golden_bytes() {
     let mut golden = Golden::new(include_str!("golden/stored.txt"));
     golden.check_stored::<KeyRow>();
     golden.check_stored::<BucketRow>();
@@ -40,7 +40,7 @@ fn rows_and_records_keep_their_form() {
 }
 
 #[test]
-fn fragments_keep_their_form() {
+fn fragments_match_golden_bytes() {
     let plain: Vec<u8> = (0..20_000_u32).map(|n| (n % 251) as u8).collect();
     let (envelope, hash) = (block::encode(&plain, None), Hash::of(&plain));
     let fragments = [0, 1, 2].map(|index| fragment::cut(&envelope, &hash, index).unwrap().unwrap());

@@ -1,5 +1,4 @@
-//! The computed layout is as good as brute force can find on tiny clusters, keeps its rules on larger
-//! ones, and is the same every time.
+//! Tests that computed layouts match the brute-force optimum on tiny clusters, satisfy their constraints on larger ones, and are deterministic.
 
 use hayloft_common::codec::{decode, encode};
 use hayloft_common::id::NodeId;
@@ -46,7 +45,7 @@ fn moved(before: &Layout, after: &Layout) -> usize {
     sets(before).iter().zip(sets(after)).map(|(old, new)| new.difference(old).count()).sum()
 }
 
-/// Checks the rules from outside: copies, zones and capacities.
+/// Independently checks the constraints on copies, zones and capacities.
 fn assert_rules(layout: &Layout) {
     let zones: BTreeSet<&str> = layout.roles.values().map(|r| r.zone.as_str()).collect();
     let redundancy = layout.parameters.effective_zone_redundancy(zones.len());
@@ -64,7 +63,7 @@ fn assert_rules(layout: &Layout) {
     }
 }
 
-/// Everything that may hold one partition, as bit sets over the nodes.
+/// All valid replica sets for a partition, as bit sets over the nodes.
 fn candidates(roles: &Roles, parameters: &Parameters) -> Vec<u32> {
     let zones: Vec<&str> = roles.values().map(|r| r.zone.as_str()).collect();
     let all: BTreeSet<&str> = zones.iter().copied().collect();
@@ -120,7 +119,7 @@ fn any_parameters() -> impl Strategy<Value = Parameters> {
     (prop_oneof![Just(1usize), Just(2), Just(3), Just(5)], redundancy).prop_map(|(rf, zr)| parameters(rf, zr))
 }
 
-/// Compares one layout and the next with brute force. Returns whether there was a next.
+/// Compares two successive layouts with brute force. Returns whether the second could be computed.
 fn check_against_brute_force(before: &Roles, after: &Roles, parameters: Parameters, bits: u8) -> bool {
     let partitions = 1usize << bits;
     let first = compute(None, before, &parameters, bits);
@@ -151,7 +150,7 @@ fn check_against_brute_force(before: &Roles, after: &Roles, parameters: Paramete
     true
 }
 
-/// Compares `count` random cases with brute force. Enough of them must have had two layouts.
+/// Compares `count` random cases with brute force. Fails if too few of them yield both layouts.
 fn check_cases(count: u32, cases: &impl Strategy<Value = (Roles, Roles, Parameters, u8)>) {
     let config = ProptestConfig { failure_persistence: None, ..ProptestConfig::with_cases(count) };
     let compared = Cell::new(0);
@@ -171,7 +170,7 @@ fn the_partition_size_is_the_largest_and_moves_are_the_fewest() {
 }
 
 #[test]
-fn five_copies_are_placed_as_well_as_can_be() {
+fn five_copies_are_placed_optimally() {
     let five_copies = (1usize..4).prop_map(|zones| parameters(5, ZoneRedundancy::AtLeast(zones)));
     check_cases(200, &(tiny_roles(0..7, 5..8), tiny_roles(0..7, 5..8), five_copies, 0u8..2));
 }
@@ -180,7 +179,7 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(24))]
 
     #[test]
-    fn larger_clusters_keep_the_rules_repeat_exactly_and_move_nothing_without_a_change(
+    fn larger_layouts_are_valid_deterministic_and_stable(
         nodes in prop::collection::vec((0usize..5, 1u64..20), 5..20),
         change in (0usize..20, 0usize..5, 1u64..20),
         parameters in any_parameters(),
@@ -232,7 +231,7 @@ fn three_equal_sites_are_used_in_full() {
 }
 
 #[test]
-fn a_node_of_a_zone_with_more_than_enough_shares_the_load_by_capacity() {
+fn nodes_of_an_oversized_zone_share_the_load_by_capacity() {
     let nodes = [("a", 2 * TB), ("a", 2 * TB), ("a", TB), ("b", TB), ("c", TB)];
     let (layout, explained) = compute(None, &roles(&nodes), &MAXIMUM_3, 8).unwrap();
     let stored = [0, 1, 2].map(|i| layout.partitions_of(node(i)).len());
@@ -247,7 +246,7 @@ fn a_node_of_a_zone_with_more_than_enough_shares_the_load_by_capacity() {
 }
 
 #[test]
-fn copies_of_a_removed_node_go_to_all_that_have_room() {
+fn copies_of_a_removed_node_spread_over_all_nodes_with_free_space() {
     let mut current = roles(&[("a", TB), ("a", TB), ("a", TB), ("a", TB), ("b", TB), ("c", TB)]);
     let (first, _) = compute(None, &current, &MAXIMUM_3, 8).unwrap();
     let lost = first.partitions_of(node(0)).len();
@@ -261,7 +260,7 @@ fn copies_of_a_removed_node_go_to_all_that_have_room() {
 }
 
 #[test]
-fn partners_of_a_node_are_many_so_that_many_help_when_it_is_lost() {
+fn each_node_shares_partitions_with_many_peers() {
     let nodes: Vec<(&str, u64)> = (0..12).map(|i| (["a", "b", "c"][i % 3], TB)).collect();
     let (layout, _) = compute(None, &roles(&nodes), &MAXIMUM_3, 8).unwrap();
     for &subject in layout.storage_nodes() {
@@ -275,7 +274,7 @@ fn partners_of_a_node_are_many_so_that_many_help_when_it_is_lost() {
 }
 
 #[test]
-fn impossible_wishes_are_refused_with_what_to_do() {
+fn infeasible_layouts_are_rejected_with_advice() {
     use LayoutError as E;
     let two_zones = roles(&[("a", TB), ("a", TB), ("b", TB)]);
     let refused = |roles: &Roles, parameters: Parameters| compute(None, roles, &parameters, 8).unwrap_err();
@@ -309,7 +308,7 @@ fn impossible_wishes_are_refused_with_what_to_do() {
 }
 
 #[test]
-fn a_cluster_without_a_layout_says_so() {
+fn lookups_fail_without_a_layout() {
     let empty = Layout::empty(MAXIMUM_3, 8);
     assert_eq!(empty.nodes_of(Partition(0)), Err(LookupError::NoLayout));
     assert_eq!(decode::<Layout>(&encode(&empty)).unwrap(), empty);

@@ -24,7 +24,7 @@ fn node(number: usize) -> NodeId {
     NodeId(bytes)
 }
 
-/// Nodes of equal size, dealt out over the zones.
+/// Nodes of equal size, assigned to the zones round-robin.
 fn roles(numbers: Range<usize>, zones: usize) -> Roles {
     let role = |number: usize| Role {
         zone: format!("z{}", number % zones),
@@ -70,7 +70,7 @@ fn a_lost_zone_moves_only_its_own_copies() {
         let (first, _) = computed(None, &roles, &parameters);
         roles.retain(|_, role| role.zone != "z0");
         let (second, moved) = computed(Some(&first), &roles, &parameters);
-        // 12,288 copies on 666 nodes, or 4,096 on each 250.
+        // Either 666 nodes share 12,288 copies, or each zone of 250 nodes holds 4,096.
         assert_eq!(second.partition_size, CAPACITY / if parameters.coding { 17 } else { 19 });
         assert_eq!(moved, lost_copies(&first, &roles));
     }

@@ -1,14 +1,14 @@
-//! Read-after-write through changes of layout: random walks over a cluster of which every part moves at its own
-//! pace. Nodes adopt epochs late or skip some, are down, or lose everything; phases end by `may_advance` on stale
-//! news; sets grow and shrink; rows are collected when all who hold them agree.
+//! Tests read-after-write consistency across layout changes, with random walks over an asynchronous cluster model. Nodes adopt epochs late or skip
+//! some, go down, or lose their data; `may_advance` sees stale progress reports; replica sets grow and shrink; rows are garbage collected once all
+//! replicas hold them.
 //!
 //! Checked: no quorum read misses a write that was acknowledged before it began, and none finds a row that was
 //! collected before it began. Each of several broken rules is caught.
 //!
-//! Fault model: agreement on epochs is given (see `layout_register.rs`). A request takes effect at a node only
+//! Fault model: consensus on epochs is assumed (see `layout_register.rs`). A request takes effect at a node only
 //! if both are at the same epoch. At most one node at a time has lost its data.
 
-use crate::layout_support::{Draw, index, node};
+use crate::layout_support::{Rng, index, node};
 use hayloft_common::id::NodeId;
 use hayloft_common::layout::{
     Acks, ActiveLayout, ConsistencyMode, Holdings, Layout, Parameters, Partition, PartitionState, Phase,
@@ -21,32 +21,32 @@ const NODES: usize = 7;
 const BITS: u8 = 1;
 type Rows = BTreeSet<u64>;
 
-/// What is left out, to see that it matters.
+/// A deliberate protocol bug that the tests must detect.
 #[derive(Clone, Copy, Default, PartialEq, Debug)]
 enum Broken {
     #[default]
     Nothing,
-    /// Phases end when the driver likes.
+    /// Phases advance without waiting for any node.
     NoWaiting,
-    /// Nodes that are down are not waited for, whatever quorums may notice.
+    /// Nodes that are down are never waited for, even if they form a read quorum.
     DownDoNotCount,
-    /// A copy is taken for complete after one source.
+    /// A replica counts as synced after pulling from a single source.
     OneSource,
-    /// Rows of an earlier membership are served when it is given again.
+    /// A node serves leftover rows when their partition is reassigned to it.
     LeftoversServed,
     /// A node that lost its data serves at once.
     LostServed,
-    /// Requests of any epoch are taken.
+    /// Nodes accept requests of any epoch.
     NoEpochCheck,
 }
 
 #[derive(Clone, Default)]
 struct Node {
-    /// Index into the epochs that were decided.
+    /// The node's epoch, as an index into `World::epochs`.
     at: usize,
     holdings: Holdings,
     rows: BTreeMap<Partition, Rows>,
-    /// Sources pulled from, for the version.
+    /// The nodes that this one has pulled from, by layout version and partition.
     pulled: BTreeMap<(u64, Partition), BTreeSet<usize>>,
     incarnation: u64,
     down: bool,
@@ -72,7 +72,7 @@ struct Counts {
     acked: usize,
     read: usize,
     changes: usize,
-    advanced_without: usize,
+    advanced_while_down: usize,
     collected: usize,
     refilled: usize,
     queued: usize,
@@ -81,10 +81,10 @@ struct Counts {
 #[derive(Default)]
 struct World {
     broken: Broken,
-    draw: Draw,
+    rng: Rng,
     epochs: Vec<Rc<ActiveLayout>>,
     nodes: Vec<Node>,
-    /// What gossip has brought to the drivers.
+    /// The progress reports that gossip has delivered.
     acks: Acks,
     seq: u64,
     writes: Vec<Write>,
@@ -104,7 +104,7 @@ impl World {
         let empty = ActiveLayout::empty(parameters(3), BITS);
         let mut world = Self {
             broken,
-            draw: Draw(seed),
+            rng: Rng(seed),
             epochs: vec![Rc::new(empty)],
             nodes: vec![Node::default(); NODES],
             ..Self::default()
@@ -123,25 +123,25 @@ impl World {
     }
 
     fn random_layout(&mut self) -> Layout {
-        let factor = [2, 3, 3, 3, 5][self.draw.below(5)];
+        let factor = [2, 3, 3, 3, 5][self.rng.below(5)];
         let mut roles = BTreeMap::new();
-        while roles.len() < factor || (roles.len() < NODES && self.draw.one_in(2)) {
-            let capacity = 100 + self.draw.next() % 900;
+        while roles.len() < factor || (roles.len() < NODES && self.rng.one_in(2)) {
+            let capacity = 100 + self.rng.next() % 900;
             let role = Role { zone: "z".into(), capacity, tags: vec![], witness: false };
-            roles.insert(node(self.draw.below(NODES)), role);
+            roles.insert(node(self.rng.below(NODES)), role);
         }
         let last = self.epochs.last().unwrap().newest();
         compute(Some(last), &roles, &parameters(factor), BITS).unwrap().0
     }
 
     fn partition(&mut self) -> Partition {
-        Partition(self.draw.below(1 << BITS) as u16)
+        Partition(self.rng.below(1 << BITS) as u16)
     }
 
-    fn learn(&mut self, i: usize, at: usize, remembers: bool) {
+    fn learn(&mut self, i: usize, at: usize, has_full_history: bool) {
         let (before, after) = (&self.epochs[self.nodes[i].at], &self.epochs[at]);
         let target = &mut self.nodes[i];
-        target.holdings.learn(node(i), before, after, remembers);
+        target.holdings.learn(node(i), before, after, has_full_history);
         for partition in (0..1 << BITS).map(Partition).filter(|p| after.holds(node(i), *p)) {
             if self.broken == Broken::LeftoversServed {
                 target.holdings.dropped(node(i), after, partition);
@@ -156,15 +156,15 @@ impl World {
             || (self.broken == Broken::LostServed && state == PartitionState::Lost)
     }
 
-    /// Whether node `i` takes a request of that epoch.
-    fn takes(&self, i: usize, at: usize, partition: Partition) -> bool {
+    /// Whether node `i` accepts a request of epoch `at`.
+    fn accepts(&self, i: usize, at: usize, partition: Partition) -> bool {
         let same = self.nodes[i].at == at || self.broken == Broken::NoEpochCheck;
         let held = self.epochs[self.nodes[i].at].holds(node(i), partition);
         same && held && !self.nodes[i].down && self.serves(i, partition)
     }
 
     fn step(&mut self) -> Result<(), String> {
-        match self.draw.below(100) {
+        match self.rng.below(100) {
             0..8 => self.begin_write(),
             8..16 => self.begin_read(),
             16..35 => self.deliver_write(),
@@ -172,8 +172,8 @@ impl World {
             55..61 => {
                 for i in 0..NODES {
                     let (from, to) = (self.nodes[i].at, self.epochs.len() - 1);
-                    if !self.nodes[i].down && from < to && self.draw.one_in(2) {
-                        let at = from + 1 + self.draw.below(to - from);
+                    if !self.nodes[i].down && from < to && self.rng.one_in(2) {
+                        let at = from + 1 + self.rng.below(to - from);
                         self.learn(i, at, true);
                     }
                 }
@@ -183,22 +183,22 @@ impl World {
             85..92 => self.drive(),
             92 => self.operate(),
             93..95 => {
-                let i = self.draw.below(NODES);
+                let i = self.rng.below(NODES);
                 let others_down = self.nodes.iter().filter(|n| n.down).count();
                 let down = self.nodes[i].down;
-                self.nodes[i].down = if down { !self.draw.one_in(4) } else { others_down < 2 };
+                self.nodes[i].down = if down { !self.rng.one_in(4) } else { others_down < 2 };
             }
             95..98 => self.collect(),
-            98 if self.draw.one_in(4) => self.wipe(),
+            98 if self.rng.one_in(4) => self.wipe(),
             _ => {}
         }
         Ok(())
     }
 
-    /// An epoch that some gateway may be at.
+    /// A random recent epoch, as a lagging gateway might use.
     fn some_epoch(&mut self) -> usize {
         let last = self.epochs.len() - 1;
-        last - self.draw.below(last.min(3) + usize::from(last < 4)).min(last - 1)
+        last - self.rng.below(last.min(3) + usize::from(last < 4)).min(last - 1)
     }
 
     fn begin_write(&mut self) {
@@ -211,12 +211,12 @@ impl World {
         if self.writes.is_empty() {
             return;
         }
-        let w = self.draw.below(self.writes.len());
+        let w = self.rng.below(self.writes.len());
         let Write { at, partition, row, .. } = self.writes[w];
         let sets = self.epochs[at].write_sets(partition).unwrap();
         let targets: Vec<usize> = sets.iter().flatten().map(index).collect();
         for i in targets {
-            if self.takes(i, at, partition) && !self.draw.one_in(3) {
+            if self.accepts(i, at, partition) && !self.rng.one_in(3) {
                 self.nodes[i].rows.entry(partition).or_default().insert(row);
                 self.writes[w].acks.insert(i);
             }
@@ -241,13 +241,13 @@ impl World {
         if self.reads.is_empty() {
             return Ok(());
         }
-        let r = self.draw.below(self.reads.len());
+        let r = self.rng.below(self.reads.len());
         let (at, partition) = (self.reads[r].at, self.reads[r].partition);
         let set = self.epochs[at].read_set(partition).unwrap();
         let quorum = read_quorum(ConsistencyMode::Consistent, set.len());
         for i in set.iter().map(index) {
-            let wanted = self.reads[r].replies.len() < quorum && !self.draw.one_in(2);
-            if wanted && self.takes(i, at, partition) {
+            let wanted = self.reads[r].replies.len() < quorum && !self.rng.one_in(2);
+            if wanted && self.accepts(i, at, partition) {
                 let rows = self.nodes[i].rows.get(&partition).cloned().unwrap_or_default();
                 self.reads[r].replies.insert(i, rows);
             }
@@ -258,7 +258,7 @@ impl World {
         let read = self.reads.swap_remove(r);
         self.counts.read += 1;
         let seen: Rows = read.replies.values().flatten().copied().collect();
-        // What was collected since is gone rightly.
+        // Rows that were garbage collected during the read may be missing.
         let gone = self.collected.get(&partition).cloned().unwrap_or_default();
         if let Some(row) = read.must_see.difference(&seen).find(|row| !gone.contains(row)) {
             return Err(format!("row {row} is missing in a read at epoch {at} from {:?}", read.replies));
@@ -269,9 +269,9 @@ impl World {
         Ok(())
     }
 
-    /// The background work of one node: drop, fill again, pull.
+    /// Runs one background step on a random node: drops leftover rows, refills a lost partition, or pulls rows.
     fn work(&mut self) {
-        let (i, partition) = (self.draw.below(NODES), self.partition());
+        let (i, partition) = (self.rng.below(NODES), self.partition());
         if self.nodes[i].down || self.nodes[i].at == 0 {
             return;
         }
@@ -289,13 +289,13 @@ impl World {
         let holdings = &self.nodes[i].holdings;
         let todo = holdings.to_sync(node(i), &active);
         if holdings.synced() < version && todo.iter().all(|p| self.is_pulled(i, *p, &active)) {
-            // Refused while something is left over or lost.
+            // This fails while a partition is leftover or lost.
             let _ = self.nodes[i].holdings.set_synced(node(i), &active, version);
         }
     }
 
-    /// Nodes that would let node `i` pull: those at its epoch that have a copy.
-    fn open_sources(
+    /// The sources that node `i` can pull from now, and how many it needs.
+    fn available_sources(
         &self,
         i: usize,
         partition: Partition,
@@ -305,14 +305,14 @@ impl World {
         if self.broken == Broken::OneSource {
             needed = needed.min(1);
         }
-        let open = |n: &usize| *n == i || self.takes(*n, self.nodes[i].at, partition);
+        let open = |n: &usize| *n == i || self.accepts(*n, self.nodes[i].at, partition);
         (set.iter().map(index).filter(open).collect(), needed)
     }
 
     fn pull(&mut self, i: usize, partition: Partition, active: &ActiveLayout) {
-        let (open, _) = self.open_sources(i, partition, active);
+        let (open, _) = self.available_sources(i, partition, active);
         for from in open {
-            if self.draw.one_in(3) {
+            if self.rng.one_in(3) {
                 continue;
             }
             let rows = self.nodes[from].rows.get(&partition).cloned().unwrap_or_default();
@@ -331,7 +331,7 @@ impl World {
     }
 
     fn refill(&mut self, i: usize, partition: Partition, active: &ActiveLayout) {
-        let (mut open, needed) = self.open_sources(i, partition, active);
+        let (mut open, needed) = self.available_sources(i, partition, active);
         open.remove(&i);
         if open.len() < needed {
             return;
@@ -344,16 +344,16 @@ impl World {
         self.counts.refilled += 1;
     }
 
-    /// The drivers hear what a node says now.
+    /// Delivers the current progress of a random subset of the live nodes.
     fn gossip(&mut self) {
         for i in 0..NODES {
-            if !self.nodes[i].down && !self.draw.one_in(3) {
-                self.hear(i);
+            if !self.nodes[i].down && !self.rng.one_in(3) {
+                self.report_progress(i);
             }
         }
     }
 
-    fn hear(&mut self, i: usize) {
+    fn report_progress(&mut self, i: usize) {
         self.seq += 1;
         let progress = Progress {
             incarnation: self.nodes[i].incarnation,
@@ -381,10 +381,10 @@ impl World {
         };
         if allowed {
             self.counts.changes += usize::from(active.phase == Phase::Synced);
-            let all_there = may_advance(&active, &self.acks, &BTreeSet::new());
-            self.counts.advanced_without += usize::from(!all_there);
+            let all_acked = may_advance(&active, &self.acks, &BTreeSet::new());
+            self.counts.advanced_while_down += usize::from(!all_acked);
             self.epochs.push(Rc::new(active.next_phase().unwrap()));
-            // Requests live for a while only.
+            // Expire requests of old epochs, because messages have a bounded lifetime.
             let oldest = self.epochs.len().saturating_sub(5);
             self.writes.retain(|write| write.at >= oldest);
             self.reads.retain(|read| read.at >= oldest);
@@ -394,8 +394,8 @@ impl World {
     /// An operator applies a layout, or gives up waiting for a node.
     fn operate(&mut self) {
         let active = self.newest().clone();
-        let next = if active.is_changing() && self.draw.one_in(2) {
-            let dead = BTreeSet::from([node(self.draw.below(NODES))]);
+        let next = if active.is_changing() && self.rng.one_in(2) {
+            let dead = BTreeSet::from([node(self.rng.below(NODES))]);
             if risk(&active, &self.acks, &dead) > 0 {
                 return;
             }
@@ -408,7 +408,7 @@ impl World {
         self.epochs.extend(next.ok().map(Rc::new));
     }
 
-    /// Removes some rows that all who are to hold them hold: its deletion, in a model without deletions.
+    /// Garbage collects some rows that all replicas hold. The model has no deletions, so these rows stand in for tombstones.
     fn collect(&mut self) {
         let partition = self.partition();
         let last = self.epochs.len() - 1;
@@ -425,13 +425,13 @@ impl World {
         let rows_of = |n: &usize| self.nodes[*n].rows.get(&partition).cloned().unwrap_or_default();
         let common = holders.iter().map(rows_of).reduce(|a, b| a.intersection(&b).copied().collect());
         for row in common.unwrap_or_default() {
-            if self.draw.one_in(2) {
+            if self.rng.one_in(2) {
                 continue;
             }
             for n in &holders {
                 self.nodes[*n].rows.entry(partition).or_default().remove(&row);
             }
-            // Messages live shorter than tombstones.
+            // In-flight writes expire before a tombstone is collected.
             self.writes.retain(|write| write.row != row);
             self.acked.entry(partition).or_default().remove(&row);
             self.collected.entry(partition).or_default().insert(row);
@@ -439,18 +439,18 @@ impl World {
         }
     }
 
-    /// A node loses all it has but its name.
+    /// Wipes a random node, which keeps only its ID.
     fn wipe(&mut self) {
-        let i = self.draw.below(NODES);
+        let i = self.rng.below(NODES);
         let lost = |n: &Node| !n.holdings.partitions_in(PartitionState::Lost).is_empty() || n.at == 0;
         if self.nodes.iter().any(lost) {
             return;
         }
         let forgotten = self.nodes[i].at;
-        let at = forgotten + self.draw.below(self.epochs.len() - forgotten);
+        let at = forgotten + self.rng.below(self.epochs.len() - forgotten);
         self.nodes[i] = Node { incarnation: self.nodes[i].incarnation + 1, ..Node::default() };
-        // It hears of itself before or after it hears of the layout.
-        if self.draw.one_in(2) {
+        // The node detects its rollback either before or after it learns the layout.
+        if self.rng.one_in(2) {
             self.nodes[i].holdings.handle_rollback(node(i), &self.epochs[0]);
             self.learn(i, at, false);
         } else {
@@ -477,11 +477,11 @@ fn walk(broken: Broken, seeds: std::ops::Range<u64>, steps: usize) -> Result<Cou
 #[test]
 fn no_read_misses_a_write_or_finds_a_collected_row_through_any_changes() {
     let counts = walk(Broken::Nothing, 0..200, 1500).unwrap();
-    let Counts { acked, read, changes, advanced_without, collected, refilled, queued } = counts;
+    let Counts { acked, read, changes, advanced_while_down, collected, refilled, queued } = counts;
     let enough = acked > 1500
         && read > 2000
         && changes > 200
-        && advanced_without > 100
+        && advanced_while_down > 100
         && collected > 500
         && refilled > 100
         && queued > 300;

@@ -1,10 +1,10 @@
-//! Never two different layouts for one epoch: random walks over proposers and acceptors whose messages
-//! are lost, duplicated, delayed and reordered, and who restart at any moment.
+//! Tests that at most one layout is committed per epoch. In random walks, proposers and acceptors restart at any moment, and their messages are lost,
+//! duplicated, delayed and reordered.
 //!
-//! Fault model: acceptors keep what they had when they answered (a register is stored before its answer
-//! leaves) and forget nothing; proposers forget everything. Nodes lie never.
+//! Fault model: acceptors persist their register before replying and never lose it; proposers lose all state when they restart. There are no
+//! Byzantine faults.
 
-use crate::layout_support::{Draw, index, node};
+use crate::layout_support::{Rng, index, node};
 use hayloft_common::codec::{decode, encode};
 use hayloft_common::layout::{
     AcceptReply, ActiveLayout, Ballot, Layout, LayoutRegister, LearnError, Parameters, PrepareReply,
@@ -21,7 +21,7 @@ fn layout(previous: &Layout, nodes: &[usize], capacity: u64) -> Layout {
     compute(Some(previous), &roles, &PARAMETERS, 0).unwrap().0
 }
 
-fn nothing() -> ActiveLayout {
+fn no_layout() -> ActiveLayout {
     ActiveLayout::empty(PARAMETERS, 0)
 }
 
@@ -34,39 +34,39 @@ enum Message {
     Accepted { from: usize, to: usize, ballot: Ballot, reply: AcceptReply },
 }
 
-/// What changes between the walks.
-struct Scene {
+/// The parameters of a set of random walks.
+struct Scenario {
     /// Sets of nodes that proposals draw from.
     memberships: Vec<Vec<usize>>,
     start: ActiveLayout,
     nodes: usize,
-    /// Nobody learns what was decided: the walk stays at the first epoch, where proposals that share no
+    /// No *learn* messages are sent, so the walk stays at the first epoch, where proposals that share no
     /// node may both win.
     first_only: bool,
 }
 
 struct World<'a> {
-    scene: &'a Scene,
-    draw: Draw,
+    scenario: &'a Scenario,
+    rng: Rng,
     acceptors: Vec<LayoutRegister>,
-    /// What each proposer believes to be in force, and its attempt.
+    /// The latest committed layout that each proposer knows.
     views: Vec<ActiveLayout>,
     attempts: Vec<Option<Proposer>>,
     wire: Vec<Message>,
     /// What was committed for each epoch.
     decided: BTreeMap<u64, Vec<ActiveLayout>>,
-    /// Who accepted what at which ballot, ever.
+    /// For each epoch and ballot, the layout and all acceptors that ever accepted it.
     accepts: BTreeMap<(u64, Ballot), (ActiveLayout, BTreeSet<usize>)>,
     lost_races: usize,
 }
 
 impl<'a> World<'a> {
-    fn new(scene: &'a Scene, seed: u64) -> Self {
+    fn new(scenario: &'a Scenario, seed: u64) -> Self {
         Self {
-            scene,
-            draw: Draw(seed),
-            acceptors: (0..scene.nodes).map(|_| LayoutRegister::new(scene.start.clone())).collect(),
-            views: vec![scene.start.clone(); 2],
+            scenario,
+            rng: Rng(seed),
+            acceptors: (0..scenario.nodes).map(|_| LayoutRegister::new(scenario.start.clone())).collect(),
+            views: vec![scenario.start.clone(); 2],
             attempts: vec![None, None],
             wire: Vec::new(),
             decided: BTreeMap::new(),
@@ -82,17 +82,21 @@ impl<'a> World<'a> {
         }
         for other in known.iter() {
             let shared = other.storage_nodes().iter().any(|n| layout.current.nodes.contains(n));
-            assert!(self.scene.first_only && !shared, "two layouts are committed for epoch {}", layout.epoch);
+            assert!(
+                self.scenario.first_only && !shared,
+                "two layouts are committed for epoch {}",
+                layout.epoch
+            );
         }
         known.push(layout.clone());
     }
 
     fn step(&mut self) {
-        match self.draw.below(100) {
+        match self.rng.below(100) {
             0..80 if !self.wire.is_empty() => {
-                let at = self.draw.below(self.wire.len());
-                // One in eight is delivered and stays, to come again; one in eight is lost.
-                match self.draw.below(8) {
+                let at = self.rng.below(self.wire.len());
+                // One message in eight is duplicated, and one in eight is lost.
+                match self.rng.below(8) {
                     0 => self.deliver(self.wire[at].clone()),
                     1 => drop(self.wire.swap_remove(at)),
                     _ => {
@@ -102,22 +106,22 @@ impl<'a> World<'a> {
                 }
             }
             0..90 => {
-                let who = self.draw.below(2);
+                let who = self.rng.below(2);
                 if self.attempts[who].is_none() {
                     self.propose(who);
                 }
             }
             90..94 => {
-                let who = self.draw.below(self.acceptors.len());
+                let who = self.rng.below(self.acceptors.len());
                 self.acceptors[who] = decode(&encode(&self.acceptors[who])).unwrap();
             }
             94..96 => {
-                let who = self.draw.below(2);
+                let who = self.rng.below(2);
                 self.attempts[who] = None;
             }
-            96 => self.views[self.draw.0 as usize % 2] = self.scene.start.clone(),
+            96 => self.views[self.rng.0 as usize % 2] = self.scenario.start.clone(),
             _ => {
-                let (who, silent) = (self.draw.below(2), self.draw.below(self.scene.nodes));
+                let (who, silent) = (self.rng.below(2), self.rng.below(self.scenario.nodes));
                 if let Some(attempt) = &mut self.attempts[who] {
                     let step = attempt.fail(node(silent));
                     self.act(who, step);
@@ -128,16 +132,16 @@ impl<'a> World<'a> {
 
     fn propose(&mut self, who: usize) {
         let view = self.views[who].clone();
-        let members = &self.scene.memberships[self.draw.below(self.scene.memberships.len())];
-        let next = layout(view.newest(), members, 10 + self.draw.next() % 1000);
-        let everyone = (0..self.scene.nodes).map(node).collect();
-        let wanted = match self.draw.below(4) {
+        let members = &self.scenario.memberships[self.rng.below(self.scenario.memberships.len())];
+        let next = layout(view.newest(), members, 10 + self.rng.next() % 1000);
+        let everyone = (0..self.scenario.nodes).map(node).collect();
+        let wanted = match self.rng.below(4) {
             0 if view.is_changing() => view.skip(&everyone).or_else(|_| view.next_phase()),
             1 | 2 if view.is_changing() => view.next_phase(),
-            // Sooner or later the queue is full.
+            // `apply` fails once the queue is full.
             _ => view.apply(next).or_else(|_| view.next_phase()),
         };
-        let random = self.draw.next();
+        let random = self.rng.next();
         self.attempts[who] = Some(Proposer::new(view, wanted.unwrap(), random).unwrap());
         self.send_prepare(who);
     }
@@ -156,7 +160,7 @@ impl<'a> World<'a> {
             Step::Invalid { why, .. } => panic!("a valid layout is refused: {why}"),
             Step::Unreachable { .. } => self.attempts[who] = None,
             Step::Restart => {
-                let random = self.draw.next();
+                let random = self.rng.next();
                 if let Some(attempt) = &mut self.attempts[who] {
                     attempt.restart(random);
                 }
@@ -178,10 +182,10 @@ impl<'a> World<'a> {
                 self.record(&layout);
                 self.lost_races += usize::from(!won);
                 self.attempts[who] = None;
-                if self.scene.first_only {
+                if self.scenario.first_only {
                     return;
                 }
-                for to in 0..self.scene.nodes {
+                for to in 0..self.scenario.nodes {
                     self.wire.push(Message::Learn { to, layout: layout.clone() });
                 }
                 self.views[who] = layout;
@@ -220,7 +224,7 @@ impl<'a> World<'a> {
         }
     }
 
-    /// A layout is committed as soon as a quorum accepted it at one ballot, whether anyone knows or not.
+    /// A layout is committed as soon as a quorum has accepted it at one ballot, even if no proposer learns of it.
     fn record_accept(&mut self, acceptor: usize, ballot: Ballot, layout: &ActiveLayout) {
         let who = acceptors(self.acceptors[acceptor].committed(), layout);
         let key = (layout.epoch, ballot);
@@ -234,11 +238,11 @@ impl<'a> World<'a> {
     }
 }
 
-fn explore(scene: &Scene, seeds: u64, steps: usize) -> (usize, usize) {
+fn explore(scenario: &Scenario, seeds: u64, steps: usize) -> (usize, usize) {
     let (mut epochs, mut lost_races) = (0, 0);
     for seed in 0..seeds {
         let walk = std::panic::AssertUnwindSafe(|| {
-            let mut world = World::new(scene, seed);
+            let mut world = World::new(scenario, seed);
             (0..steps).for_each(|_| world.step());
             (world.decided.len(), world.lost_races)
         });
@@ -250,39 +254,43 @@ fn explore(scene: &Scene, seeds: u64, steps: usize) -> (usize, usize) {
 }
 
 fn started(nodes: &[usize]) -> ActiveLayout {
-    nothing().replace(layout(&nothing().current, nodes, 5)).unwrap()
+    no_layout().replace(layout(&no_layout().current, nodes, 5)).unwrap()
 }
 
 #[test]
 fn two_operators_never_commit_two_layouts_for_one_epoch() {
-    let scene =
-        Scene { memberships: vec![vec![0, 1, 2]], start: started(&[0, 1, 2]), nodes: 3, first_only: false };
-    let (epochs, lost) = explore(&scene, 400, 400);
+    let scenario = Scenario {
+        memberships: vec![vec![0, 1, 2]],
+        start: started(&[0, 1, 2]),
+        nodes: 3,
+        first_only: false,
+    };
+    let (epochs, lost) = explore(&scenario, 400, 400);
     assert!(epochs > 1000 && lost > 100, "{epochs} epochs, {lost} lost races: too little happens");
 }
 
 #[test]
-fn nor_while_the_set_of_nodes_changes() {
+fn consensus_holds_while_the_set_of_nodes_changes() {
     let memberships = vec![vec![0, 1, 2], vec![2, 3, 4], vec![1, 4], vec![3]];
-    let scene = Scene { memberships, start: started(&[0, 1, 2]), nodes: 5, first_only: false };
-    let (epochs, lost) = explore(&scene, 400, 500);
+    let scenario = Scenario { memberships, start: started(&[0, 1, 2]), nodes: 5, first_only: false };
+    let (epochs, lost) = explore(&scenario, 400, 500);
     assert!(epochs > 1000 && lost > 100, "{epochs} epochs, {lost} lost races: too little happens");
 }
 
 #[test]
-fn nor_two_first_layouts_that_share_a_node() {
+fn first_layouts_that_share_a_node_are_never_both_committed() {
     let memberships = vec![vec![0, 1, 2], vec![2, 3], vec![1, 2, 4]];
-    let scene = Scene { memberships, start: nothing(), nodes: 5, first_only: false };
-    let (epochs, lost) = explore(&scene, 400, 500);
+    let scenario = Scenario { memberships, start: no_layout(), nodes: 5, first_only: false };
+    let (epochs, lost) = explore(&scenario, 400, 500);
     assert!(epochs > 400 && lost > 100, "{epochs} epochs, {lost} lost races: too little happens");
 }
 
 #[test]
-fn nor_when_a_third_proposal_finds_one_of_two_that_exclude_each_other() {
+fn consensus_holds_when_a_first_layout_overlaps_two_disjoint_ones() {
     // The second shares a node with each of the others, which share none.
     let memberships = vec![vec![0, 1], vec![1, 2], vec![2, 3]];
-    let scene = Scene { memberships, start: nothing(), nodes: 4, first_only: true };
-    let (epochs, lost) = explore(&scene, 800, 300);
+    let scenario = Scenario { memberships, start: no_layout(), nodes: 4, first_only: true };
+    let (epochs, lost) = explore(&scenario, 800, 300);
     assert!(epochs > 400 && lost > 100, "{epochs} epochs, {lost} lost races: too little happens");
 }
 
@@ -310,7 +318,7 @@ fn answers_to_an_earlier_round_do_not_count() {
 }
 
 #[test]
-fn without_faults_the_first_of_two_operators_wins_and_the_second_is_told() {
+fn without_faults_the_first_proposal_wins_and_the_second_loses() {
     let start = started(&[0, 1, 2]);
     let mut registers: Vec<_> = (0..3).map(|_| LayoutRegister::new(start.clone())).collect();
     let apply = |registers: &mut Vec<LayoutRegister>, capacity: u64, random: u64| {
@@ -338,19 +346,19 @@ fn without_faults_the_first_of_two_operators_wins_and_the_second_is_told() {
 }
 
 #[test]
-fn learning_adopts_newer_epochs_and_reports_what_cannot_be() {
+fn learn_adopts_newer_epochs_and_rejects_inconsistent_layouts() {
     let first = started(&[0, 1, 2]);
     let second = first.apply(layout(&first.current, &[0, 1], 9)).unwrap();
-    let mut register = LayoutRegister::new(nothing());
+    let mut register = LayoutRegister::new(no_layout());
     assert!(register.learn(&second).unwrap());
     assert!(!register.learn(&first).unwrap());
     assert!(!register.learn(&second).unwrap());
     let other = first.apply(layout(&first.current, &[0, 1], 8)).unwrap();
     assert!(matches!(register.learn(&other), Err(LearnError::Conflict { epoch: 2, .. })));
     let roles = second.current.roles.clone();
-    let elsewhere = compute(None, &roles, &PARAMETERS, 1).unwrap().0;
-    let elsewhere = ActiveLayout { epoch: 9, current: Layout { version: 9, ..elsewhere }, ..first.clone() };
-    assert!(matches!(register.learn(&elsewhere), Err(LearnError::Partitions { ours: 0, theirs: 1 })));
+    let other_bits = compute(None, &roles, &PARAMETERS, 1).unwrap().0;
+    let other_bits = ActiveLayout { epoch: 9, current: Layout { version: 9, ..other_bits }, ..first.clone() };
+    assert!(matches!(register.learn(&other_bits), Err(LearnError::Partitions { ours: 0, theirs: 1 })));
     let regress = ActiveLayout { epoch: 9, ..first };
     assert!(matches!(register.learn(&regress), Err(LearnError::Regress { .. })));
     assert_eq!(register.committed(), &second);
@@ -359,8 +367,8 @@ fn learning_adopts_newer_epochs_and_reports_what_cannot_be() {
 #[test]
 fn a_first_layout_needs_all_of_its_nodes() {
     let wanted = started(&[0, 1, 2]);
-    let mut proposer = Proposer::new(nothing(), wanted, 1).unwrap();
-    let mut register = LayoutRegister::new(nothing());
+    let mut proposer = Proposer::new(no_layout(), wanted, 1).unwrap();
+    let mut register = LayoutRegister::new(no_layout());
     let ballot = proposer.ballot();
     for who in 0..2 {
         let reply = register.prepare(1, ballot);

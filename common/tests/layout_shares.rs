@@ -52,7 +52,7 @@ fn assert_holds(layout: &Layout, tb: u64, percent: u64) {
 }
 
 #[test]
-fn three_homes_hold_all_but_the_largest() {
+fn coded_capacity_of_three_zones_excludes_the_largest() {
     for (homes, tb) in [([4, 8, 8], 12), ([2, 8, 8], 10), ([8, 8, 8], 16), ([2, 4, 8], 6)] {
         let layout = next(None, &roles(&homes.map(|home| [home])), CODING);
         assert_holds(&layout, tb, 99);
@@ -126,7 +126,7 @@ fn a_witness_is_in_every_partition_and_adds_no_space() {
 }
 
 #[test]
-fn a_preview_tells_metadata_from_data() {
+fn preview_distinguishes_metadata_moves_from_data_moves() {
     let text = |previous: &Layout, roles: &Roles, parameters: Parameters| {
         compute(Some(previous), roles, &parameters, 8).unwrap().1.lines.join("\n")
     };
@@ -151,7 +151,7 @@ fn a_preview_tells_metadata_from_data() {
 }
 
 #[test]
-fn impossible_combinations_are_refused_by_their_cause() {
+fn invalid_combinations_get_specific_errors() {
     use LayoutError as E;
     let refusal = |roles: &Roles, parameters| compute(None, roles, &parameters, 4).unwrap_err();
     let (two, three) = (roles(&[[1, 1]; 2]), roles(&[[1, 1]; 3]));
@@ -206,7 +206,7 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(32))]
 
     #[test]
-    fn any_three_homes_reach_the_bound_from_any_earlier_layout(
+    fn any_three_zones_reach_the_bound_from_any_earlier_layout(
         before in prop::array::uniform3(1_u64..=16),
         after in prop::array::uniform3(1_u64..=16),
     ) {

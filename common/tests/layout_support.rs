@@ -10,11 +10,11 @@ pub(crate) fn index(id: &NodeId) -> usize {
     usize::from(id.0[0]) - 1
 }
 
-/// splitmix64: the same walk for the same seed.
+/// A splitmix64 generator, so that a seed reproduces its walk.
 #[derive(Default)]
-pub(crate) struct Draw(pub(crate) u64);
+pub(crate) struct Rng(pub(crate) u64);
 
-impl Draw {
+impl Rng {
     pub(crate) fn next(&mut self) -> u64 {
         self.0 = self.0.wrapping_add(0x9e37_79b9_7f4a_7c15);
         let mixed = (self.0 ^ (self.0 >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);

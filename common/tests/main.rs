@@ -1,5 +1,4 @@
-//! What the rules promise, checked from outside: layouts, and conditional writes under everything that can go wrong.
-//! One program for all of them: linked once, and a change is compiled once.
+//! Integration tests of layouts, storage formats and conditional writes. They share one binary to save compile and link time.
 
 #![allow(clippy::unwrap_used, reason = "a failed unwrap is a failed test")]
 

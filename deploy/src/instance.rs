@@ -1,6 +1,6 @@
 //! Instances: the installations of several clusters on one machine (`deploy/docs/households.md`).
 //!
-//! The default instance has the package's names. In those of the instance `anna`, `hayloft-anna` takes the place of `hayloft`.
+//! The default instance uses the package's user and directory names. An instance named `anna` uses `hayloft-anna` instead of `hayloft`.
 
 use std::fmt;
 use std::fs;
@@ -8,7 +8,7 @@ use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 use std::str::FromStr;
 
-/// What `--instance` calls the instance without a name.
+/// The `--instance` value that selects the unnamed default instance.
 pub const DEFAULT: &str = "default";
 /// `hayloft-NAME-gateway` must fit the 31 characters that systemd allows for a user.
 const MAX_NAME: usize = 15;
@@ -84,10 +84,10 @@ impl Instance {
         ["storage.toml", "gateway.toml"].map(|file| self.config_dir(prefix).join(file))
     }
 
-    /// Whether it has more than the package's unused files. An instance that this user may not read counts too.
+    /// Whether the instance has data or an edited configuration. Also true if this user may not read its configuration.
     fn is_set_up(&self, prefix: &Path) -> bool {
         let state = prefix.join("var/lib").join(self.user());
-        // A copy such as /etc/hayloft-backup is no instance.
+        // Require a state directory, so that a copy such as /etc/hayloft-backup is not mistaken for an instance.
         if self.name().is_some()
             && !state.exists()
             && !state.with_file_name(self.user() + "-gateway").exists()
@@ -171,7 +171,7 @@ fn program_needing_instance(command: &str) -> Option<&str> {
         .then_some(program)
 }
 
-/// Whether a line that begins like this continues with a command, and not with a name that a user has chosen.
+/// Whether the text after the line prefix `before` is a command, rather than a user-chosen name.
 fn introduces_command(before: &str) -> bool {
     let before = before.strip_suffix("sudo ").unwrap_or(before);
     let is_indent = !before.is_empty() && before.trim().is_empty();

@@ -51,7 +51,7 @@ fn shapes() -> impl Strategy<Value = Shape> {
 
 proptest! {
     #[test]
-    fn what_was_written_is_read_back_and_no_beginning_of_it(shape in shapes(), end in any::<Index>()) {
+    fn values_round_trip_and_truncated_input_is_rejected(shape in shapes(), end in any::<Index>()) {
         let bytes = msgpack(&[], &shape);
         prop_assert_eq!(&Reader::strict(&bytes).read::<Shape>().unwrap(), &shape);
         prop_assert_eq!(&Reader::lenient(&bytes, &[]).read::<Shape>().unwrap(), &shape);
@@ -59,9 +59,9 @@ proptest! {
     }
 
     #[test]
-    fn damage_is_refused_or_read_as_rmp_serde_reads_it(shape in shapes(), harms in vec(any::<(Index, u8)>(), 8)) {
+    fn corrupt_input_is_rejected_or_decodes_as_in_rmp_serde(shape in shapes(), corruptions in vec(any::<(Index, u8)>(), 8)) {
         let whole = msgpack(&[], &shape);
-        for (at, byte) in harms {
+        for (at, byte) in corruptions {
             let mut bytes = whole.clone();
             *at.get_mut(&mut bytes) = byte;
             if let Ok(read) = Reader::strict(&bytes).read::<Shape>() {
@@ -72,18 +72,18 @@ proptest! {
 }
 
 #[test]
-fn appended_fields_are_passed_over_only_where_that_is_asked_for() {
+fn appended_fields_are_skipped_only_in_lenient_mode() {
     let bytes = msgpack(&[], &([1, 2], 3));
     assert_eq!(Reader::lenient(&bytes, &[]).read::<(Empty, u8)>().unwrap(), (Empty, 3));
     for reader in [Reader::strict(&bytes), Reader::lenient(&bytes, &["Empty"])] {
         assert!(reader.read::<(Empty, u8)>().unwrap_err().to_string().contains("more fields"));
     }
-    let behind_a_kept_one = msgpack(&[], &(Empty, 3, 4));
-    assert_eq!(Reader::lenient(&behind_a_kept_one, &["Empty"]).read::<(Empty, u8)>().unwrap(), (Empty, 3));
+    let after_strict_type = msgpack(&[], &(Empty, 3, 4));
+    assert_eq!(Reader::lenient(&after_strict_type, &["Empty"]).read::<(Empty, u8)>().unwrap(), (Empty, 3));
 }
 
 #[test]
-fn lengths_and_depths_without_measure_are_refused() {
+fn excessive_lengths_and_depths_are_rejected() {
     let refusal = |bytes: &[u8]| Reader::strict(bytes).read::<Shape>().unwrap_err().to_string();
     assert_eq!(refusal(b"\x81\xa5Tuple\xdd\xff\xff\xff\xff"), "the declared length exceeds the input");
     assert_eq!(refusal(b"\x81\xa3Map\xdf\xff\xff\xff\xff"), "the declared length exceeds the input");

@@ -70,25 +70,19 @@ pub struct GatewayConfig {
     pub access_log: Option<PathBuf>,
     /// A path at which a copy of the recovery key may exist. The cluster status warns while it does.
     pub recovery_key_file: Option<PathBuf>,
-    /// The S3 port.
     #[serde(default)]
     pub s3_api: S3ApiConfig,
-    /// The website port.
     #[serde(default)]
     pub s3_web: S3WebConfig,
-    /// The K2V port.
     #[serde(default)]
     pub k2v_api: K2vApiConfig,
-    /// The admin port.
     #[serde(default)]
     pub admin: GatewayAdmin,
-    /// The console, which is on the admin port, too.
     #[serde(default)]
     pub console: ConsoleConfig,
     /// Request limits, which apply to every HTTP port.
     #[serde(default)]
     pub limits: LimitsConfig,
-    /// Caches.
     #[serde(default)]
     pub cache: CacheConfig,
     #[serde(default)]

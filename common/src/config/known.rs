@@ -2,9 +2,8 @@
 
 use serde::de::{self, DeserializeOwned, Error as _, Visitor};
 
-/// The keys of one table of the file, and which of them hold tables of known keys (or lists of such).
+/// The valid keys of one TOML table, and those of its nested tables.
 pub struct KnownKeys {
-    /// Every key.
     pub keys: &'static [&'static str],
     /// The keys whose value is a table, or a list of tables.
     pub sections: Vec<(&'static str, KnownKeys)>,

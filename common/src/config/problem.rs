@@ -15,7 +15,6 @@ pub struct Problem {
 /// An invalid configuration file, with every problem found. They are displayed one per line.
 #[derive(Debug)]
 pub struct ConfigError {
-    /// The file.
     pub path: PathBuf,
     /// At least one.
     pub problems: Vec<Problem>,

@@ -59,7 +59,7 @@ impl RpcSecret {
         Self { own, other: None, cluster: derive_cluster_id(&own) }
     }
 
-    /// The cluster that its holders belong to.
+    /// The ID of the cluster that uses this secret.
     pub fn cluster_id(&self) -> ClusterId {
         self.cluster
     }

@@ -134,10 +134,10 @@ fn default_rpc_bind() -> String {
 }
 
 impl StorageConfig {
-    /// Where the further nodes of a machine listen. Local members reach them through their sockets, and all others through a bridge.
+    /// The listen address of a machine's additional nodes. Local members reach them through Unix sockets, and all others through a bridge.
     pub const UNANNOUNCED_ADDR: &'static str = "127.0.0.1:0";
 
-    /// Where node `number` of a machine keeps the files that node 1 keeps in `dir`.
+    /// The equivalent of node 1's directory `dir` for node `number` of the same machine.
     pub fn node_dir(dir: &Path, number: u8) -> PathBuf {
         if number == 1 { dir.to_owned() } else { dir.join(format!("disk{number}")) }
     }

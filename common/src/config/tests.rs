@@ -81,7 +81,7 @@ fn every_section_refuses_unknown_keys() {
 }
 
 #[test]
-fn values_of_the_wrong_kind_are_told_with_their_line() {
+fn type_errors_are_reported_with_their_line() {
     let text = minimal_storage() + "meta_cache_size = 'lots'\n";
     assert!(only(storage(&text)).starts_with("3: `lots` is not a size"), "{}", only(storage(&text)));
     let text = minimal_gateway() + "[log]\nformat = 'xml'\n";
@@ -93,18 +93,18 @@ fn values_of_the_wrong_kind_are_told_with_their_line() {
 }
 
 #[test]
-fn limits_are_checked_and_all_problems_are_told_at_once() {
+fn all_validation_problems_are_reported_together() {
     let text = "storage_peers = []\nblock_size = '1k'\n[s3_api]\napi_bind_addr = 'localhost'\ntls_cert = 'x'\n\
                 [cache]\ncontrol_max_age = '2m'\n";
     let problems = gateway(text).unwrap_err();
-    let told = |line, start: &str| {
+    let has = |line, start: &str| {
         problems.iter().any(|problem| problem.line == Some(line) && problem.text.starts_with(start))
     };
-    assert!(told(1, "`storage_peers`: at least one"), "{problems:?}");
-    assert!(told(2, "`block_size`: 1000 is out of range: it must be from 64KiB to 16MiB"), "{problems:?}");
-    assert!(told(4, "`s3_api.api_bind_addr`: `localhost` is not a valid listen address"), "{problems:?}");
-    assert!(told(5, "`s3_api.tls_cert`: `tls_key` is missing"), "{problems:?}");
-    assert!(told(7, "`cache.control_max_age`: 2m is out of range"), "{problems:?}");
+    assert!(has(1, "`storage_peers`: at least one"), "{problems:?}");
+    assert!(has(2, "`block_size`: 1000 is out of range: it must be from 64KiB to 16MiB"), "{problems:?}");
+    assert!(has(4, "`s3_api.api_bind_addr`: `localhost` is not a valid listen address"), "{problems:?}");
+    assert!(has(5, "`s3_api.tls_cert`: `tls_key` is missing"), "{problems:?}");
+    assert!(has(7, "`cache.control_max_age`: 2m is out of range"), "{problems:?}");
 }
 
 #[test]
@@ -210,7 +210,7 @@ fn a_file_with_a_secret_in_it_must_be_private() {
 }
 
 #[test]
-fn delays_that_risk_data_are_for_trials_on_one_machine() {
+fn unsafe_delays_are_allowed_only_on_loopback_nodes() {
     let text = |bind: &str| format!("{}rpc_bind_addr = '{bind}'\n[workers]\n", minimal_storage());
     for delay in ["tombstone_settle = '119s'", "promise_keep = '30s'", "uncommitted_age = '39m'"] {
         let error = only(storage(&(text("[::]:3901") + delay)));
@@ -244,7 +244,7 @@ fn new_gives_the_same_defaults_as_an_almost_empty_file() {
     assert_eq!(gateway(&minimal_gateway()).unwrap(), made);
 }
 
-/// The keys a file shows, as `section.key`, with the lines above each; `#key = …` counts.
+/// The keys in an example file, as `section.key`, and whether each has a comment above it. Includes commented-out keys (`#key = …`).
 fn shown(text: &str) -> Vec<(String, bool)> {
     let mut section = String::new();
     let mut documented = false;
@@ -266,7 +266,7 @@ fn shown(text: &str) -> Vec<(String, bool)> {
     keys
 }
 
-/// The keys of the structs, as `section.key`, without sections and without what is only inside lists.
+/// The keys of the configuration structs, as `section.key`. Excludes section names and the keys of list items.
 fn known_keys(known: &KnownKeys) -> Vec<String> {
     let mut keys = Vec::new();
     for key in known.keys {
@@ -294,7 +294,7 @@ fn check_example(text: &str, known: &KnownKeys) {
 }
 
 #[test]
-fn the_examples_show_every_key_with_a_comment_and_no_other() {
+fn examples_document_exactly_the_known_keys() {
     check_example(STORAGE_EXAMPLE, &StorageConfig::known());
     check_example(GATEWAY_EXAMPLE, &GatewayConfig::known());
 }
@@ -313,7 +313,7 @@ fn the_examples_show_the_defaults() {
 
 #[test]
 fn the_defaults_are_written_out_not_commented_out() {
-    // A key that has a default must be visible as such: commented lines are those that are `None`.
+    // The examples state every default explicitly. Only keys that default to `None` are commented out.
     for (text, unset) in [
         (STORAGE_EXAMPLE, vec!["rpc_public_addr", "rpc_secret", "otlp_endpoint"]),
         (
@@ -354,7 +354,7 @@ fn the_commented_lines_of_the_examples_are_valid() {
     assert_eq!(config.zone.as_deref(), Some("paris"));
 }
 
-/// The environment of a container: pairs of names and values.
+/// A mock environment with these variables.
 fn variables(pairs: &[(&'static str, &'static str)]) -> impl Fn(&str) -> Option<String> {
     let pairs = pairs.to_vec();
     move |name| {
@@ -395,7 +395,7 @@ fn every_kind_of_key_can_come_from_the_environment() {
 }
 
 #[test]
-fn a_variable_that_cannot_be_used_is_named() {
+fn error_names_the_invalid_environment_variable() {
     let env = variables(&[("HAYLOFT_DATA_FSYNC", "perhaps")]);
     let error = only(parse::<StorageConfig>(&minimal_storage(), &env));
     assert!(

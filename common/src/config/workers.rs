@@ -59,7 +59,7 @@ pub struct WorkerSettings {
     /// The interval between automatic metadata snapshots; `None` disables them. The last two are kept.
     #[serde(deserialize_with = "de_option_duration")]
     pub snapshot_interval: Option<Duration>,
-    /// The top-level key of that name, which setup writes. Scripts can therefore still append a `[workers]` section.
+    /// Copied from the top-level key `recovery_points`. Setup writes the key there, so that scripts can still append a `[workers]` section.
     #[serde(skip)]
     pub recovery_points: Option<bool>,
     /// The interval between daily recovery points.

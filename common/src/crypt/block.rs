@@ -108,8 +108,8 @@ impl BlockKey {
         self.flags & MASKED != 0
     }
 
-    /// The `len` plain bytes of the block. Anybody who knows this key can forge `stored`, which only its hash reveals. Unshared
-    /// `Bytes` are decrypted in place.
+    /// Decrypts a block of `len` plain bytes, in place if the buffer is not shared. Any holder of this key can forge `stored`, so only the block's
+    /// hash authenticates it.
     pub fn decrypt(&self, stored: impl Into<BytesMut>, len: usize) -> Result<Bytes, Undecryptable> {
         let stored = stored.into();
         if stored.len() != self.stored_len() {

@@ -32,7 +32,7 @@ impl KeyState {
     }
 }
 
-/// The secret of one generation, and with it those of all earlier ones.
+/// The secret of one key generation, from which those of all earlier generations are derived.
 #[derive(Clone)]
 pub struct Ring {
     generation: Generation,

@@ -23,7 +23,7 @@ fn noise(len: usize) -> Vec<u8> {
     out
 }
 
-/// The key and the ciphertext, which a storage node has checked against the block's name.
+/// Encrypts a block and verifies its hash as a storage node does. Returns the key and the ciphertext.
 fn encrypt(cipher: BlockCipher, plain: &[u8], level: Option<i32>) -> (BlockKey, Bytes) {
     let block = EncryptedBlock::new(SECRET, cipher, plain, level);
     (block.key, crate::block::open(&block.envelope, &block.hash, MAX_BLOCK_SIZE).unwrap())
@@ -112,7 +112,7 @@ fn a_truncated_or_extended_block_is_rejected() {
             key.decrypt(&[&stored[..], &stored[..STORED]].concat()[..], plain.len()),
             Err(Undecryptable)
         );
-        // Even if the length in the key is changed to match, the new last segment lacks its mark.
+        // Even if the length in the key is changed to match, the new last segment lacks the last-segment flag.
         let (shorter, _) = encrypt(cipher, &plain[..2 * SEGMENT], None);
         assert_eq!(shorter.decrypt(&stored[..2 * STORED], 2 * SEGMENT), Err(Undecryptable));
     }
@@ -153,17 +153,18 @@ fn a_masked_key_needs_its_customer_key_and_its_block() {
     assert!(masked.is_masked() && !key.is_masked());
     assert_eq!([customer.mask(&name, masked), customer.unmask(&name, key)], [masked, key]);
     assert_eq!(customer.unmask(&name, masked), key);
-    let stranger = CustomerKey::new([6; 32]);
-    for wrong in [masked, stranger.unmask(&name, masked), customer.unmask(&Hash::of(b"other"), masked)] {
+    let other_customer = CustomerKey::new([6; 32]);
+    for wrong in [masked, other_customer.unmask(&name, masked), customer.unmask(&Hash::of(b"other"), masked)]
+    {
         assert_eq!(wrong.decrypt(&stored[..], VALUE.len()), Err(Undecryptable));
     }
 }
 
 #[test]
 fn a_key_check_recognizes_its_key_and_the_etag_depends_on_key_salt_and_content() {
-    let (customer, stranger) = (CustomerKey::new([5; 32]), CustomerKey::new([6; 32]));
+    let (customer, other_customer) = (CustomerKey::new([5; 32]), CustomerKey::new([6; 32]));
     let (check, second) = (customer.check([1; 16]), customer.check([2; 16]));
-    assert!(customer.matches(&check) && customer.matches(&second) && !stranger.matches(&check));
+    assert!(customer.matches(&check) && customer.matches(&second) && !other_customer.matches(&check));
     assert!(!customer.matches(&KeyCheck { mac: second.mac, ..check }));
     let md5 = [9; 16];
     assert_eq!(customer.reveal_md5(&check, &customer.conceal_md5(&check, &md5)), md5);
@@ -173,7 +174,7 @@ fn a_key_check_recognizes_its_key_and_the_etag_depends_on_key_salt_and_content()
         customer.conceal_md5(&check, &md5),
         customer.conceal_md5(&check, &[8; 16]),
         customer.conceal_md5(&second, &md5),
-        stranger.conceal_md5(&check, &md5),
+        other_customer.conceal_md5(&check, &md5),
     ];
     assert_eq!(BTreeSet::from(values).len(), values.len());
 }
@@ -265,7 +266,7 @@ fn check_block(golden: &mut Golden<'_>, name: &str, block: &(BlockKey, Bytes), p
 }
 
 #[test]
-fn ciphertext_and_derived_keys_keep_their_form() {
+fn ciphertext_and_derived_keys_match_golden_bytes() {
     let mut golden = Golden::new(include_str!("../../tests/golden/ciphertext.txt"));
     let (old, later, customer) = (keys(2, 2), keys(3, 1), CustomerKey::new([5; 32]));
     golden.check_written("sealed value", &old.seal(CONTEXT, VALUE).unwrap().0, |bytes| {

@@ -22,7 +22,7 @@ pub trait Net: Send + Sync + 'static {
     }
     /// Listens on `addr:port`; port 0 picks a free one.
     async fn listen(&self, addr: &str) -> io::Result<Box<dyn Listener>>;
-    /// Connects to what listens under `name` on this machine ([`Net::listen_local`]); `None` if nothing does.
+    /// Connects to the local socket `name` ([`Net::listen_local`]). Returns `None` if there is no listener.
     fn dial_local(&self, _name: &str) -> Option<BoxStream> {
         None
     }

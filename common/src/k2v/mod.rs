@@ -1,4 +1,4 @@
-//! Causality of K2V items: dotted version vector sets, the tokens that clients hand back, and what a poller has seen.
+//! Causality tracking for K2V items: dotted version vector sets, causality tokens and poll markers.
 //!
 //! After Almeida, Baquero, Gonçalves, Preguiça, Fonte: *Scalable and Accurate Causality Tracking for Eventually
 //! Consistent Stores* (DAIS 2014). Pure: no clock, no randomness, no I/O. Why writers are processes and not nodes, and

@@ -1,4 +1,4 @@
-//! The laws of dotted version vector sets, against a model that remembers every write; tokens, markers and ranges.
+//! Tests of dotted version vector sets against a model that records every write, and of tokens, markers and ranges.
 
 use super::*;
 use crate::limits::K2V_WRITERS;
@@ -6,13 +6,13 @@ use bytes::Bytes;
 use proptest::prelude::*;
 use std::collections::{BTreeMap, BTreeSet};
 
-/// One step of a few replicas of one item, each with a writer of its own.
+/// One operation on the replicas of an item. Each replica has its own writer ID.
 #[derive(Clone, Debug)]
 enum Step {
-    /// A client that read at one replica writes at another; without a token if `read` is none.
+    /// A write at replica `at`, with the causality token of replica `read`, if any.
     Write { read: Option<usize>, at: usize, value: Option<u8> },
-    /// A replica gets another one's state.
-    Spread { from: usize, to: usize },
+    /// Replica `to` merges the state of replica `from`.
+    Replicate { from: usize, to: usize },
 }
 
 const REPLICAS: usize = 3;
@@ -20,7 +20,7 @@ const REPLICAS: usize = 3;
 fn steps() -> impl Strategy<Value = Vec<Step>> {
     let write = (proptest::option::of(0..REPLICAS), 0..REPLICAS, proptest::option::of(0u8..3))
         .prop_map(|(read, at, value)| Step::Write { read, at, value });
-    let spread = (0..REPLICAS, 0..REPLICAS).prop_map(|(from, to)| Step::Spread { from, to });
+    let spread = (0..REPLICAS, 0..REPLICAS).prop_map(|(from, to)| Step::Replicate { from, to });
     proptest::collection::vec(prop_oneof![write, spread], 0..24)
 }
 
@@ -63,7 +63,7 @@ fn run(steps: &[Step]) -> Vec<(Item, Model)> {
                 model.superseded.extend(dots);
                 model.known.insert((writer, now), *value);
             }
-            Step::Spread { from, to } => {
+            Step::Replicate { from, to } => {
                 let (item, model) = replicas[*from].clone();
                 replicas[*to].0.merge(&item);
                 replicas[*to].1.known.extend(model.known);
@@ -137,7 +137,7 @@ proptest! {
     }
 
     #[test]
-    fn an_item_is_newer_than_a_token_until_its_own(steps in steps(), other in steps()) {
+    fn item_is_newer_only_than_tokens_that_miss_a_value(steps in steps(), other in steps()) {
         for ((item, _), (older, _)) in run(&steps).into_iter().zip(run(&other)) {
             prop_assert!(!item.is_newer_than(&item.context()));
             prop_assert_eq!(item.is_newer_than(&Context::new()), !visible(&item).is_empty());
@@ -147,7 +147,7 @@ proptest! {
     }
 
     #[test]
-    fn tokens_read_back_and_a_flipped_bit_is_found(
+    fn tokens_round_trip_and_bit_flips_are_detected(
         pairs in proptest::collection::btree_map(any::<u64>(), 1..=MAX_TIME, 0..6),
         at in any::<prop::sample::Index>(),
         bit in 0u32..8,
@@ -165,7 +165,7 @@ proptest! {
     }
 
     #[test]
-    fn ranges_hold_what_the_api_says(
+    fn ranges_match_the_api_specification(
         prefix in proptest::option::of("[ab]{0,2}"),
         start in proptest::option::of("[abc]{0,3}"),
         end in proptest::option::of("[abc]{0,3}"),
@@ -180,19 +180,19 @@ proptest! {
             prop_assert!(crossed);
             return Ok(());
         };
-        let behind_start = |key: &str| start.as_deref().is_none_or(|s| if reverse { key <= s } else { key >= s });
+        let is_from_start = |key: &str| start.as_deref().is_none_or(|s| if reverse { key <= s } else { key >= s });
         let before_end = end.as_deref().is_none_or(|e| if reverse { &*key > e } else { &*key < e });
-        let expected = key.starts_with(prefix.as_deref().unwrap_or("")) && behind_start(&key) && before_end;
+        let expected = key.starts_with(prefix.as_deref().unwrap_or("")) && is_from_start(&key) && before_end;
         prop_assert_eq!(range.contains(key.as_bytes()), expected);
         let rest = range.resume_from(next.as_bytes());
-        let behind_next = if reverse { key <= next } else { key >= next };
-        prop_assert_eq!(rest.contains(key.as_bytes()), expected && behind_next);
+        let is_from_next = if reverse { key <= next } else { key >= next };
+        prop_assert_eq!(rest.contains(key.as_bytes()), expected && is_from_next);
         prop_assert!(range.includes(&rest));
     }
 }
 
 #[test]
-fn tokens_have_one_form_for_good() {
+fn token_encoding_is_stable() {
     let context: Context = [(WriterId(1), 2), (WriterId(0xff), 0x0102)].into_iter().collect();
     assert_eq!(context.to_token(), "AAAAAAAAAf4AAAAAAAAAAQAAAAAAAAACAAAAAAAAAP8AAAAAAAABAg");
     assert_eq!(Context::new().to_token(), "AAAAAAAAAAA");
@@ -214,7 +214,7 @@ fn tokens_have_one_form_for_good() {
 }
 
 #[test]
-fn a_dot_is_never_made_below_what_is_known() {
+fn insert_rejects_dots_below_the_latest_known_time() {
     let mut item = Item::new();
     let w = WriterId(7);
     assert!(item.insert(w, 5, &Context::new(), None));
@@ -239,7 +239,7 @@ fn rewritten(by: std::ops::Range<u64>) -> Item {
 }
 
 #[test]
-fn an_item_forgets_writers_of_long_ago_but_no_value() {
+fn item_evicts_old_writers_but_never_values() {
     let most = K2V_WRITERS as u64;
     let item = rewritten(0..3 * most);
     assert_eq!(item.writers().len(), K2V_WRITERS);
@@ -276,7 +276,7 @@ fn marker() -> Marker {
 }
 
 #[test]
-fn markers_read_back_on_their_range_and_damage_is_found() {
+fn markers_round_trip_and_reject_other_ranges_and_corruption() {
     let marker = marker();
     let text = marker.to_text();
     assert_eq!(Marker::from_text(&text), Ok(marker.clone()));

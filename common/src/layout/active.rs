@@ -39,7 +39,7 @@ pub enum Phase {
     Synced,
 }
 
-/// The layout as it is in force, with the epoch that every data request carries.
+/// The active layout, with the epoch that every data request carries.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(try_from = "Wire")]
 pub struct ActiveLayout {
@@ -106,12 +106,12 @@ impl ActiveLayout {
         self.phase != Phase::Stable || !self.queued.is_empty()
     }
 
-    /// The layout that the next one applied builds on: the last in the queue, or the current one.
+    /// The base for the next applied layout: the last queued layout, or else the current one.
     pub fn newest(&self) -> &Layout {
         self.queued.last().unwrap_or(&self.current)
     }
 
-    /// The sets of nodes that must each give a write quorum: one, or old and current when they differ.
+    /// The replica sets in which a write needs a quorum: the current one, and also the old one if it differs.
     pub fn write_sets(&self, partition: Partition) -> Result<Vec<Vec<NodeId>>, LookupError> {
         let current = self.current.nodes_of(partition)?;
         let mut sets = Vec::with_capacity(2);
@@ -125,7 +125,7 @@ impl ActiveLayout {
         Ok(sets)
     }
 
-    /// The set of nodes that must give a read quorum.
+    /// The replica set in which a read needs a quorum.
     pub fn read_set(&self, partition: Partition) -> Result<Vec<NodeId>, LookupError> {
         self.read_layout().nodes_of(partition)
     }
@@ -184,7 +184,7 @@ impl ActiveLayout {
         self.live().any(|layout| layout.has_shares(partition))
     }
 
-    /// Whether the change under way gives `partition` other nodes or other shares.
+    /// Whether the change in progress alters the nodes or shares of `partition`.
     pub fn is_changed(&self, partition: Partition) -> bool {
         self.old.as_ref().is_some_and(|old| !old.same_placement(&self.current, partition))
     }
@@ -236,7 +236,7 @@ impl ActiveLayout {
         Ok(after)
     }
 
-    /// The next epoch after `next` was applied: it is introduced, or queued behind what is under way.
+    /// The next epoch after applying `next`, which is introduced, or queued if another change is in progress.
     pub fn apply(&self, next: Layout) -> Result<Self, InvalidLayout> {
         if self.is_changing() { self.queue(next) } else { self.introduce(next) }
     }
@@ -392,7 +392,7 @@ impl ActiveLayout {
         Ok((nodes, quorum.min(waited_for)))
     }
 
-    /// A hash that identifies this state, whoever has signed it.
+    /// A hash that identifies this state. It excludes the signature.
     pub fn digest(&self) -> Hash {
         Hash::of(&encode(&self.clone().unsigned()))
     }

@@ -9,10 +9,9 @@ use crate::schema::StorageClass;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;
 
-/// Below this partition size (100 MB) the split into partitions is too fine for the capacity: nodes differ
-/// notably in how full they are.
+/// Partitions smaller than this (100 MB) trigger a warning, because nodes then fill unevenly.
 const LOW_PARTITION_SIZE: u64 = 100_000_000;
-/// Below this share of the total capacity, in percent, too much of it is wasted.
+/// A usable capacity below this percentage of the total triggers a warning.
 const LOW_USABLE_PERCENT: u128 = 80;
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

@@ -20,7 +20,7 @@ use crate::codec::Format;
 use crate::id::NodeId;
 use serde::{Deserialize, Serialize};
 
-/// What a node holds of a partition. The numbers are stored on disk.
+/// A node's state for one partition. The numbers are stored on disk.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum PartitionState {
     None = 0,

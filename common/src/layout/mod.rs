@@ -1,5 +1,4 @@
-//! Where data lives: roles of nodes, the table partition → nodes, how it is computed, how one table
-//! follows another, and which nodes make a quorum (`common/docs/design.md`, "Layout").
+//! Data placement: node roles, the assignment of partitions to nodes, layout changes and quorums (`common/docs/design.md`, "Layout").
 //!
 //! Pure: no I/O, no clock, no randomness. A node that stores a [`LayoutRegister`] makes it durable before
 //! replying. An RPC client gets the replica sets from [`ActiveLayout`] and counts replies with a [`Tracker`].

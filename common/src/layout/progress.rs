@@ -36,7 +36,7 @@ pub struct Progress {
     /// Partitions it still has to pull rows of, and blocks it still has to fetch, for the current version.
     pub partitions_left: u32,
     pub blocks_left: u64,
-    /// By the node itself, in a cluster that requires signatures.
+    /// The node's own signature, in a cluster that requires signatures.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub signature: Option<Signature>,
 }
@@ -145,7 +145,7 @@ fn consistent_read_quorum(set: usize) -> usize {
     read_quorum(ConsistencyMode::Consistent, set)
 }
 
-/// In how many partitions data may be missing, or read stale, if `nodes` are skipped too and never come back.
+/// The number of partitions that risk data loss or stale reads if `nodes` are also skipped and never return.
 pub fn risk(active: &ActiveLayout, acks: &Acks, nodes: &BTreeSet<NodeId>) -> usize {
     let Some(old) = &active.old else { return 0 };
     let gone = |node: &NodeId| nodes.contains(node) || active.skipped.contains(node);

@@ -51,13 +51,12 @@ pub enum Step {
     Accept,
     /// Back off for a random time, call [`Proposer::restart`], and send *prepare* to all [`Proposer::nodes`].
     Restart,
-    /// This layout is committed: send *learn* with it to every node. `won` tells whether it is the
-    /// layout that was wanted; if not, someone else changed the layout at the same time.
+    /// This layout is committed: send *learn* with it to every node. `won` is false if a concurrent proposal was committed instead.
     Done { layout: ActiveLayout, won: bool },
     /// Too few acceptors answer; these are missing. Nothing is known to have changed, but the wanted
     /// layout may still come into force, if another proposer finds it accepted somewhere.
     Unreachable { missing: Vec<NodeId> },
-    /// An acceptor finds that the layout breaks a rule.
+    /// An acceptor rejected the layout as invalid.
     Invalid { node: NodeId, why: String },
 }
 
@@ -169,7 +168,7 @@ impl Proposer {
         }
     }
 
-    /// Goes on to the second phase once enough have promised.
+    /// Starts the accept phase once a quorum has promised.
     fn promised(&mut self) -> Step {
         if self.tracker.state() != QuorumState::Reached {
             return self.waiting();

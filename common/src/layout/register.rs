@@ -28,13 +28,13 @@ impl Ballot {
     }
 }
 
-/// What one storage node knows and has promised about the layout. Durable before any answer is sent.
+/// One storage node's Paxos acceptor state for the layout. It must be durable before any reply is sent.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LayoutRegister {
     committed: ActiveLayout,
-    /// For the epoch after the committed one: lower ballots are refused.
+    /// The highest ballot promised for the next epoch. Lower ballots are refused.
     promised: Ballot,
-    /// For the epoch after the committed one: what was accepted last.
+    /// The last value accepted for the next epoch.
     accepted: Option<(Ballot, ActiveLayout)>,
 }
 
@@ -55,7 +55,7 @@ pub enum PrepareReply {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[expect(clippy::large_enum_variant, reason = "few and short-lived: a box would only be in the way")]
 pub enum AcceptReply {
-    /// Accepted; a quorum of these commits.
+    /// The layout is accepted. It is committed once a quorum has accepted it.
     Accepted,
     /// A higher ballot was promised: try again above it.
     Outbid { promised: Ballot },
@@ -106,7 +106,7 @@ impl LayoutRegister {
         self.accepted.as_ref()
     }
 
-    /// First phase for `epoch`: promises to accept nothing below `ballot`, and tells what was accepted.
+    /// Handles *prepare* for `epoch`: promises to accept nothing below `ballot`, and returns the last accepted value.
     /// The register must be durable before the answer is sent.
     pub fn prepare(&mut self, epoch: u64, ballot: Ballot) -> PrepareReply {
         if epoch <= self.committed.epoch {

@@ -130,9 +130,8 @@ impl Problem {
         (fits > 0).then_some(fits)
     }
 
-    /// Evens out the new copies that each node receives, in proportion to its capacity: hands a new copy
-    /// on to another node while that lowers the sum of squares of copies received over capacity.
-    /// The number of moves does not change.
+    /// Balances new copies across nodes in proportion to their capacity. It reassigns a new copy while that lowers the sum, over all nodes, of
+    /// (copies received)² / capacity. The number of moves does not change.
     pub(super) fn spread(&self, assignment: &mut [Vec<u16>], slots: &[u64], held: &[Vec<u16>]) {
         let node_count = self.capacity.len();
         let (mut stored, mut received) = (vec![0u64; node_count], vec![0u64; node_count]);
@@ -142,7 +141,7 @@ impl Problem {
                 received[usize::from(*node)] += u64::from(!held.contains(node));
             }
         }
-        // What the k-th copy adds to the sum is (2k - 1) / capacity; compared without division.
+        // The k-th copy adds (2k - 1) / capacity to the sum. Cross-multiply to avoid the division.
         let cheaper = |(a, ka): (usize, u64), (b, kb): (usize, u64)| {
             u128::from(2 * ka - 1) * u128::from(self.capacity[b])
                 < u128::from(2 * kb - 1) * u128::from(self.capacity[a])
@@ -181,7 +180,7 @@ impl Problem {
         }
     }
 
-    /// Whether `copies` still touch enough zones with `node` in the place of `slot`.
+    /// Whether `copies` still span enough zones if `node` replaces the copy at `slot`.
     fn may_replace(&self, copies: &[u16], slot: usize, node: usize) -> bool {
         let zone_at =
             |at: usize| if at == slot { self.zone[node] } else { self.zone[usize::from(copies[at])] };

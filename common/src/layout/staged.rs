@@ -36,7 +36,7 @@ pub struct StagedChanges {
     /// The number of partitions of the first layout, as a power of two. Not encoded unless it was ever staged.
     #[serde(default)]
     partition_bits: Lww<Option<u8>>,
-    /// In a cluster that requires signatures: that of each register, by the register's digest.
+    /// Each register's signature, keyed by the register's digest. Used in clusters that require signatures.
     #[serde(default)]
     signatures: BTreeMap<Hash, Signed>,
 }
@@ -107,7 +107,7 @@ impl StagedChanges {
         self.signatures = self.registers().into_iter().map(signed).collect();
     }
 
-    /// Keeps the registers whose signature is in `verified`, or passes `is_valid`. That also gets the role, if it is the signer's own offer.
+    /// Keeps the registers whose signature is in `verified` or passes `is_valid`. For a signer's own offer, `is_valid` also receives the role.
     pub fn retain_signed(
         &mut self,
         verified: &Self,

@@ -88,7 +88,7 @@ impl<T: Copy> Weighted<T> {
 struct Run<'a> {
     placement: &'a Placement,
     scrub_interval: f64,
-    /// For each node, where a bad sector falls: a group, and the node's index in it.
+    /// For each node, the weighted locations of a bad sector: a group, and the node's index in it.
     contents: Vec<Weighted<(&'a Group, usize)>>,
     /// For each node, its disks by size.
     disks: Vec<Weighted<usize>>,

@@ -24,7 +24,7 @@ pub(super) struct Placement {
     pub bridges: Providers,
 }
 
-/// Where the gateways, or the bridges, are.
+/// The locations of the gateways, or of the bridges.
 pub(super) struct Providers {
     /// The indexes of the sites that have a provider, in ascending order.
     pub sites: Vec<usize>,
@@ -55,7 +55,7 @@ pub(super) struct Group {
 }
 
 impl Member {
-    /// The bytes that it stores for each byte of data.
+    /// The bytes that this member stores per byte of data.
     pub(super) fn size(self) -> f64 {
         self.share.halves() as f64 / 2.0
     }
@@ -129,7 +129,7 @@ impl Placement {
         self.groups.iter().filter(is_pair).map(|group| group.fraction).sum()
     }
 
-    /// Where the blocks of `node` belong: a group, the node's index in it, and that group's part of the node's bytes.
+    /// The groups that include `node`, each with the node's index in it and its fraction of the node's bytes.
     pub(super) fn contents(&self, node: usize) -> Vec<(&Group, usize, f64)> {
         let mut contents = Vec::new();
         for group in &self.groups {

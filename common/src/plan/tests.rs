@@ -5,7 +5,7 @@ use super::*;
 
 const TB: u64 = 1_000_000_000_000;
 
-/// Sites with one node each, from its disks in TB. A site without disks is a witness.
+/// A request with one node per site, given its disk sizes in TB. A site without disks is a witness.
 fn request(sites: &[&[u64]]) -> PlanRequest {
     let site = |(i, disks): (usize, &&[u64])| PlanSite {
         name: format!("site{i}"),
@@ -66,7 +66,7 @@ fn schemes_that_do_not_apply_have_a_reason() {
 
 #[test]
 fn losses_match_the_formula() {
-    // A site fails 0.03 times a year. It then lacks data for the wait of a disk or a site, and for the refill.
+    // A site fails 0.03 times a year. It then lacks data until the disk or site has been replaced and refilled.
     let lacks_data = |refill_days: f64| (0.02 * (7.0 + refill_days) + 0.01 * (30.0 + refill_days)) / 365.25;
     let (slow, fast) = (lacks_data(29.63), lacks_data(14.81));
     let pair = request(&[&[8], &[8], &[]]);
@@ -114,7 +114,7 @@ fn rates_follow_the_uplinks_and_the_resync_bandwidth() {
     assert_near(rates(&sites, Scheme::Coded).unwrap().download_bytes_per_sec.unwrap(), 20e6, 1e-9);
     assert_eq!(rates(&sites, Scheme::ThreeCopies).unwrap().download_bytes_per_sec, None);
 
-    // Copies add the uplinks up. A fragment needs both, so the slower one decides.
+    // Whole copies are fetched at the sum of the uplinks. Rebuilding a fragment needs both other sites, so the slower uplink is the limit.
     sites.sites[0].uplink_bits_per_sec = Some(8_000_000);
     assert_near(repair(&sites, Scheme::ThreeCopies), 6e6, 1e-9);
     assert_near(repair(&sites, Scheme::Coded), 1e6, 1e-9);
@@ -124,7 +124,7 @@ fn rates_follow_the_uplinks_and_the_resync_bandwidth() {
     assert_near(repair(&sites, Scheme::Coded), 0.5e6, 1e-9);
 }
 
-/// The rates are inflated so that cases come soon, but not so far that the closed form overcounts by much.
+/// The failure rates are inflated so that losses are frequent, but not so much that the closed form overcounts significantly.
 #[test]
 fn the_closed_form_is_within_ten_percent_of_the_monte_carlo_run() {
     for (mut request, scheme, disk_failure_rate, site_loss_rate) in [
@@ -157,7 +157,7 @@ fn a_run_depends_only_on_its_seed() {
 }
 
 #[test]
-fn bad_requests_are_refused_by_name() {
+fn invalid_requests_get_specific_errors() {
     let refusal = |change: fn(&mut PlanRequest)| {
         let mut request = three_sites();
         change(&mut request);
@@ -183,8 +183,8 @@ fn bad_requests_are_refused_by_name() {
 }
 
 #[test]
-fn extreme_requests_give_figures_in_range() {
-    let calm = PlanAssumptions {
+fn extreme_requests_give_estimates_in_range() {
+    let best_case = PlanAssumptions {
         disk_failure_rate: 0.0,
         bad_sector_rate: 0.0,
         site_loss_rate: 0.0,
@@ -192,14 +192,14 @@ fn extreme_requests_give_figures_in_range() {
         disk_wait_secs: 0,
         ..PlanAssumptions::default()
     };
-    let hopeless = PlanAssumptions {
+    let worst_case = PlanAssumptions {
         disk_failure_rate: 1.0,
         site_downtime: 1.0,
         uplink_bits_per_sec: 1000,
         repair_share: 1e-6,
         ..PlanAssumptions::default()
     };
-    for assumptions in [calm, hopeless] {
+    for assumptions in [best_case, worst_case] {
         let request = PlanRequest { assumptions, ..request(&[&[10_000], &[1, 1, 1], &[8], &[8], &[8]]) };
         let schemes = plan(&request).unwrap().schemes;
         assert_eq!(schemes.len(), 5);
@@ -211,7 +211,8 @@ fn extreme_requests_give_figures_in_range() {
             assert!(found.disk_repair_secs.is_none_or(f64::is_finite), "{found:?}");
         }
     }
-    let quiet = simulate(&PlanRequest { assumptions: calm, ..three_sites() }, Scheme::Coded, 1, 10).unwrap();
+    let quiet =
+        simulate(&PlanRequest { assumptions: best_case, ..three_sites() }, Scheme::Coded, 1, 10).unwrap();
     assert_eq!((quiet.loss.cases, quiet.block_loss.cases), (0, 0));
 }
 

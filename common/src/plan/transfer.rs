@@ -1,5 +1,4 @@
-//! How long repairs take, and how fast downloads are. Downlinks and the networks inside a site are taken to be fast
-//! enough.
+//! Estimates of repair times and download rates. Downlinks and the networks inside a site are assumed not to be bottlenecks.
 
 use super::assumptions::PlanAssumptions;
 use super::placement::{Group, Member, Members, Placement};

@@ -10,7 +10,7 @@ use jiff::civil::Date;
 use jiff::tz::TimeZone;
 use std::cmp::Ordering;
 
-/// How many of several values must fulfil a condition.
+/// Whether any or all values of a multi-valued key must match.
 #[derive(Clone, Copy, Debug, PartialEq)]
 enum Quantifier {
     Any,
@@ -97,7 +97,7 @@ impl Condition {
         Ok(Self { fact, test, negated, quantifier, if_exists })
     }
 
-    /// Whether the request fulfils it.
+    /// Whether the request satisfies the condition.
     pub(super) fn holds(&self, facts: &Evaluation<'_>) -> bool {
         let actual = facts.values(&self.fact);
         if let Test::Missing(missing) = self.test {

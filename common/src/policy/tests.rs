@@ -4,7 +4,7 @@ use super::*;
 
 const ANNA: &str = "HK0123456789abcdef01234567";
 
-/// A request from an address, by TLS or not, for a prefix.
+/// A request context: the source address, whether TLS is used, and the listing prefix.
 struct From<'a>(&'a str, bool, Option<&'a str>);
 
 impl PolicyContext for From<'_> {
@@ -50,7 +50,7 @@ fn a_published_folder() {
 }
 
 #[test]
-fn a_denial_counts_more_than_any_permission() {
+fn explicit_deny_overrides_any_allow() {
     let policy = policy(&format!(
         r#"[{{"Effect": "Allow", "Principal": {{"AWS": ["{ANNA}"]}}, "Action": ["s3:*"],
               "Resource": ["arn:aws:s3:::photos", "arn:aws:s3:::photos/*"]}},
@@ -70,7 +70,7 @@ fn a_denial_counts_more_than_any_permission() {
 }
 
 #[test]
-fn conditions_and_variables_see_the_request() {
+fn conditions_and_variables_use_the_request_context() {
     let policy = policy(
         r#"[{"Effect": "Allow", "Principal": "*", "Action": "s3:ListBucket", "Resource": "arn:aws:s3:::photos",
              "Condition": {"StringLike": {"s3:prefix": ["home/${aws:username}/*", "shared/*"]},
@@ -105,7 +105,7 @@ fn a_policy_for_all_but_one_key() {
 }
 
 #[test]
-fn what_can_be_read_in_two_ways_or_not_at_all_is_refused_with_its_place() {
+fn ambiguous_or_invalid_policies_are_rejected_with_their_path() {
     let good = r#""Effect": "Allow", "Principal": "*", "Action": "s3:GetObject", "Resource": "arn:aws:s3:::photos/*""#;
     let in_statement = [
         (r#""Effect": "allow""#, "Statement[0].Effect: must be `Allow` or `Deny`"),
@@ -161,7 +161,7 @@ fn what_can_be_read_in_two_ways_or_not_at_all_is_refused_with_its_place() {
 }
 
 #[test]
-fn files_as_people_save_them() {
+fn byte_order_mark_and_crlf_are_accepted() {
     let text = "\u{feff}{\r\n\"Statement\": {\"Effect\": \"Allow\", \"Principal\": \"*\", \"Action\": \"s3:GetObject\",\r\n\
                 \"Resource\": \"arn:aws:s3:::photos/*\"}}\r\n";
     assert!(Policy::parse(text.as_bytes(), "photos").unwrap().is_public());
@@ -169,7 +169,7 @@ fn files_as_people_save_them() {
 
 /// The session policy that a table catalog issues with the credentials for one table.
 #[test]
-fn a_policy_of_a_caller_narrows_what_he_may() {
+fn session_policy_restricts_the_caller() {
     let text = br#"{"Version": "2012-10-17", "Statement": [
         {"Effect": "Allow", "Action": ["s3:GetObject", "s3:GetObjectVersion"], "Resource": "arn:aws:s3:::lake/t1/*"},
         {"Effect": "Allow", "Action": "s3:ListBucket", "Resource": "arn:aws:s3:::lake",
@@ -177,7 +177,7 @@ fn a_policy_of_a_caller_narrows_what_he_may() {
         {"Effect": "Allow", "Action": ["kms:Decrypt"], "Resource": "arn:aws:kms:eu-west-1:1:key/a"}]}"#;
     let policy = Policy::parse_session(text).unwrap();
     let evaluate = |bucket, action, object| {
-        policy.evaluate_session(bucket, &PolicyQuery { key: Some("k"), action, object }, &Asks)
+        policy.evaluate_session(bucket, &PolicyQuery { key: Some("k"), action, object }, &ListContext)
     };
     assert_eq!(evaluate("lake", "s3:GetObject", Some("t1/a")), Verdict::Allowed);
     assert_eq!(evaluate("lake", "s3:ListBucket", None), Verdict::Allowed);
@@ -188,15 +188,15 @@ fn a_policy_of_a_caller_narrows_what_he_may() {
     ] {
         assert_eq!(evaluate(bucket, action, object), Verdict::NoMatch);
     }
-    let with_somebody =
+    let without_principal =
         br#"{"Version": "2012-10-17", "Statement": [{"Effect": "Allow", "Action": "*", "Resource": "*"}]}"#;
-    assert!(Policy::parse(with_somebody, "lake").is_err(), "a bucket's policy has to say whom it means");
+    assert!(Policy::parse(without_principal, "lake").is_err(), "a bucket's policy has to say whom it means");
 }
 
-/// A request for a list of `t1/`.
-struct Asks;
+/// The context of a request that lists the prefix `t1/`.
+struct ListContext;
 
-impl PolicyContext for Asks {
+impl PolicyContext for ListContext {
     fn values(&self, fact: &ConditionKey) -> Vec<String> {
         if *fact == ConditionKey::Prefix { vec!["t1/x".into()] } else { Vec::new() }
     }

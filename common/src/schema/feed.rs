@@ -40,7 +40,7 @@ pub struct Change {
     pub etag: String,
 }
 
-/// The request behind a write. Fields that are not known are empty.
+/// The request that caused a write. Unknown fields are empty.
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct Cause {
     /// The name of the S3 operation, or [`Cause::LIFECYCLE`].

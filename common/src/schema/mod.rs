@@ -147,10 +147,10 @@ pub trait Row: Format + Clone + PartialEq + Send + Sync + 'static {
     /// The largest encoded row that is accepted, in bytes.
     const MAX_SIZE: usize = crate::limits::MAX_ROW_SIZE;
 
-    /// Decides which nodes hold the row.
+    /// The key whose hash selects the row's partition.
     fn partition_key(&self) -> Vec<u8>;
 
-    /// The row's place among the rows of its partition key, ordered by bytes.
+    /// Orders the rows of one partition key, bytewise.
     fn sort_key(&self) -> Vec<u8>;
 
     /// Merges `other`, a row with the same keys. Associative, commutative and idempotent.

@@ -50,7 +50,7 @@ pub enum ObjectState {
     Live(Box<ObjectVersion>),
 }
 
-/// What a listing shows of an object; the rest is in the detail.
+/// One version of an object. Listings need all of it except `detail`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ObjectVersion {
     pub id: VersionId,
@@ -120,7 +120,7 @@ pub struct ObjectDetail {
     pub sealed: Option<Sealed>,
 }
 
-/// Where the bytes are.
+/// The location of an object's data.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum ObjectData {
     /// In the row itself.

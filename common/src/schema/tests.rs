@@ -239,7 +239,7 @@ proptest! {
 }
 
 #[test]
-fn newer_versions_of_a_key_sort_first_and_behind_the_null_version() {
+fn versions_sort_newest_first_after_the_null_version() {
     let slot = |micros| Slot::Named { stamp: Stamp { micros, writer: 1 }, version: VersionId([1; 16]) };
     let null = ObjectRow::sort_key_of("k", Slot::Null);
     let old = ObjectRow::sort_key_of("k", slot(1));
@@ -256,7 +256,7 @@ fn an_unknown_format_is_refused_by_name() {
 }
 
 #[test]
-fn a_block_has_the_place_of_its_references() {
+fn block_and_its_references_have_the_same_placement_hash() {
     let block = Hash::of(b"some bytes");
     let owner = BlockOwner::Object { bucket: BucketId::default(), shard: 0, key: "k".into() };
     let row = BlockRefRow {

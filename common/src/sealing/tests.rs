@@ -10,7 +10,7 @@ use crate::sample::Golden;
 use crate::schema::{ObjectData, StorageClass, UploadState};
 use examples::{BUCKET, Example, MARK, OTHER_BUCKET, at, item, object, version_mut};
 
-/// They differ in both bytes, so the tests of merges depend on the byte order of a generation.
+/// The two test generations differ in both bytes, so that the merge tests detect a wrong byte order.
 const OLD: Generation = 255;
 const NEW: Generation = 256;
 
@@ -44,7 +44,7 @@ fn open_as<R: Sealable>(keys: &Keys, requested: &Requested<'_>, mut bytes: Vec<u
     Ok(codec::decode(&bytes).unwrap())
 }
 
-/// Opens a row wherever it claims to belong, so that only cryptography can reject it.
+/// Opens a row without checking its keys against a request, so that only the cryptographic checks can reject it.
 fn opened<R: Sealable>(keys: &Keys, row: &R) -> Result<R, Rejection> {
     open_as(keys, &Requested::table(R::TABLE), codec::encode(row))
 }
@@ -138,7 +138,7 @@ fn a_row_opens_only_while_its_generation_is_in_use() {
     for_each_kind!(check());
 }
 
-/// Each flipped bit, a count that is off by one, and the bytes by which msgpack says that something is empty or absent.
+/// Mutations of `byte`: each single-bit flip, plus and minus one, and msgpack's markers for zero, empty and nil.
 fn replacements(byte: u8) -> impl Iterator<Item = u8> {
     let others = [byte.wrapping_add(1), byte.wrapping_sub(1), 0x00, 0x80, 0x90, 0xa0, 0xc0];
     (0..8).map(move |bit| byte ^ (1_u8 << bit)).chain(others)
@@ -229,7 +229,8 @@ fn a_detail_belongs_to_one_version_of_one_key() {
 fn a_register_belongs_to_one_field_of_one_row() {
     let key = KeyRow::states().remove(0);
     let other = sealed(&KeyRow { id: crate::schema::KeyId("other".into()), ..key.clone() }, NEW);
-    let elsewhere = sealed(&SettingsRow { bucket: OTHER_BUCKET, ..SettingsRow::states().remove(0) }, NEW);
+    let other_settings =
+        sealed(&SettingsRow { bucket: OTHER_BUCKET, ..SettingsRow::states().remove(0) }, NEW);
     let rejections = [
         rejection(|row: &mut KeyRow| row.buckets = other.buckets),
         rejection(|row: &mut KeyRow| row.local_aliases = other.local_aliases),
@@ -241,7 +242,7 @@ fn a_register_belongs_to_one_field_of_one_row() {
         rejection(|row: &mut KeyRow| row.expires_ms = genuine::<AdminTokenRow>().expires_ms),
         rejection(|row: &mut BucketRow| row.monotonic_reads = row.aliases["name"].clone()),
         rejection(|row: &mut AliasRow| row.target = genuine::<KeyRow>().local_aliases["mine"].clone()),
-        rejection(|row: &mut SettingsRow| row.documents = elsewhere.documents),
+        rejection(|row: &mut SettingsRow| row.documents = other_settings.documents),
         rejection(|row: &mut SettingsRow| row.documents = [(2, row.documents[&1].clone())].into()),
         rejection(|row: &mut SettingsRow| row.documents.get_mut(&1).unwrap().value = None),
     ];
@@ -320,7 +321,7 @@ fn a_client_value_that_begins_with_the_marker_reads_back() {
     assert_eq!(opened(&keys(NEW, NEW), &sealed(&stored, NEW)), Ok(stored));
 }
 
-/// Every state in plaintext and under two generations, each with its open form.
+/// Every example in plaintext and sealed under two key generations, each paired with its plaintext row.
 fn mixed_generations<R: Example>() -> Vec<(R, R)> {
     let forms = |row: R| [PLAINTEXT, OLD, NEW].map(|generation| (sealed(&row, generation), row.clone()));
     R::states().into_iter().flat_map(forms).collect()
@@ -344,7 +345,7 @@ fn merges_obey_the_laws_across_generations() {
     for_each_kind!(check());
 }
 
-/// Nodes merge sealed rows and gateways open ones. If they disagreed, read repair would never end.
+/// Nodes merge sealed rows, while gateways merge decrypted rows. If the results differed, read repair would never converge.
 #[test]
 fn a_merged_row_opens_to_the_merge_of_the_open_rows() {
     fn check<R: Example>() {
@@ -368,7 +369,7 @@ fn a_resealed_row_replaces_every_older_form_at_the_same_stamp() {
             for (b, open_b) in &rows {
                 let (stored, resealed) = (merged(a, b), sealed(&merged(open_a, open_b), NEW));
                 assert_eq!(merged(&stored, &resealed), resealed);
-                // A pass that goes by the reported generation misses no row that retirement would make unreadable.
+                // Re-encryption selects rows by `generation`, so it must report every row that retiring the old key would make unreadable.
                 let is_reported = stored.generation().is_some_and(|generation| generation < NEW);
                 assert_eq!(opened(&retired, &stored).is_err(), is_reported, "{stored:?}");
             }
@@ -395,9 +396,9 @@ fn without_encryption_rows_keep_the_bytes_of_earlier_releases() {
     for_each_kind!(check());
 }
 
-/// What a row is bound to is not stored, so only ciphertext of an earlier release shows that it has changed.
+/// Associated data is not stored, so only decrypting an earlier release's ciphertext detects a change to it.
 #[test]
-fn sealed_rows_keep_their_form() {
+fn sealed_rows_match_golden_bytes() {
     fn check<R: Example>(golden: &mut Golden<'_>) {
         let (later, requested) = (keys(NEW, OLD), Requested::table(R::TABLE));
         for (index, row) in R::states().iter().enumerate() {

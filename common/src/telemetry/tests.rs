@@ -5,7 +5,7 @@ use std::time::Duration;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 
 #[test]
-fn rust_log_comes_before_the_configured_level_and_nonsense_is_refused() {
+fn rust_log_overrides_the_configured_level_and_invalid_filters_are_rejected() {
     let log = LogConfig { level: "warn".into(), ..LogConfig::default() };
     assert_eq!(log_filter(&log, None).unwrap().to_string(), "warn");
     assert_eq!(log_filter(&log, Some(" ".into())).unwrap().to_string(), "warn");

@@ -1,12 +1,12 @@
-//! What clients saw, and whether it is linearizable: a search over all orders, after Wing and Gong ("Testing and Verifying
+//! A linearizability checker. It searches all orders of the operations, after Wing and Gong ("Testing and Verifying
 //! Concurrent Objects", 1993), for histories of a dozen operations on one register.
 
 use std::collections::BTreeSet;
 
-/// A value; `None`: nothing is there.
+/// The register's value; `None` if it is absent.
 pub(crate) type Value = Option<u8>;
 
-/// What an operation asks of what is there.
+/// An operation's precondition on the current value.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub(crate) enum If {
     Always,
@@ -27,19 +27,19 @@ impl If {
     }
 }
 
-/// What the client was told.
+/// The result that the client received.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub(crate) enum Outcome {
     Done,
-    /// The condition failed on this.
+    /// The condition failed on this value.
     Failed(Value),
-    /// Nothing: it may have happened, or may happen at any later time, or never.
+    /// No result: the operation may have taken effect, may do so later, or may never do so.
     Unknown,
 }
 
-/// Sets the value to `new` if the condition holds.
+/// One operation in a history. It sets the value to `new` if the condition `when` holds.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-pub(crate) struct Seen {
+pub(crate) struct HistoryEntry {
     pub(crate) when: If,
     pub(crate) new: Value,
     pub(crate) invoked: usize,
@@ -47,14 +47,14 @@ pub(crate) struct Seen {
     pub(crate) outcome: Outcome,
 }
 
-/// Whether there is an order of the operations, each at a moment between its invocation and its return, that explains all
-/// outcomes, starting from nothing.
-pub(crate) fn is_linearizable(history: &[Seen]) -> bool {
+/// Whether some sequential order of the operations produces all outcomes, starting from an empty register. Each operation must take effect between
+/// its invocation and its return.
+pub(crate) fn is_linearizable(history: &[HistoryEntry]) -> bool {
     assert!(history.len() < 32);
     search(history, 0, None, &mut BTreeSet::new())
 }
 
-fn search(history: &[Seen], done: u32, value: Value, known: &mut BTreeSet<(u32, Value)>) -> bool {
+fn search(history: &[HistoryEntry], done: u32, value: Value, known: &mut BTreeSet<(u32, Value)>) -> bool {
     let left = |i: &usize| done & (1 << i) == 0;
     if (0..history.len()).filter(left).all(|i| history[i].outcome == Outcome::Unknown) {
         return true;
@@ -68,7 +68,7 @@ fn search(history: &[Seen], done: u32, value: Value, known: &mut BTreeSet<(u32, 
     (0..history.len()).filter(left).filter(|i| history[*i].invoked < first_end).any(|i| {
         let op = &history[i];
         let after = match op.outcome {
-            // That an unknown one never happens is covered by leaving it to the end.
+            // An operation with an unknown outcome may never take effect. The search covers that by leaving it until last.
             Outcome::Done | Outcome::Unknown if op.when.holds(value) => op.new,
             Outcome::Failed(saw) if saw == value && !op.when.holds(value) => value,
             _ => return false,
@@ -78,8 +78,8 @@ fn search(history: &[Seen], done: u32, value: Value, known: &mut BTreeSet<(u32, 
 }
 
 #[test]
-fn known_histories_are_judged_rightly() {
-    let op = |when, new, invoked, returned, outcome| Seen { when, new, invoked, returned, outcome };
+fn checker_classifies_known_histories() {
+    let op = |when, new, invoked, returned, outcome| HistoryEntry { when, new, invoked, returned, outcome };
     let put = |v, a, b| op(If::Always, Some(v), a, b, Outcome::Done);
     let read = |saw, a, b| op(If::Never, None, a, b, Outcome::Failed(saw));
     let cas = |old, new, a, b| op(If::Is(old), Some(new), a, b, Outcome::Done);
@@ -101,10 +101,10 @@ fn known_histories_are_judged_rightly() {
         vec![put(1, 0, 5), read(Some(1), 1, 2), read(None, 3, 4)],
         vec![put(1, 0, 1), cas(1, 2, 2, 5), cas(1, 3, 3, 6)],
         vec![create(1, 0, 9), create(2, 1, 8)],
-        // A create that overwrites: nobody deleted what was there.
+        // A create overwrites a value that was never deleted.
         vec![put(2, 0, 1), lost(If::Absent, 1, 2), read(Some(1), 3, 4)],
         vec![lost(If::Absent, 1, 0), put(2, 1, 2), read(Some(2), 3, 4), read(Some(1), 5, 6)],
-        // A delete that is done twice.
+        // A delete takes effect twice.
         vec![
             delete(0, 9),
             create(1, 1, 2),
@@ -113,7 +113,7 @@ fn known_histories_are_judged_rightly() {
             create(3, 7, 8),
             read(None, 10, 11),
         ],
-        // Done, although it was said to have failed.
+        // A write takes effect although it was reported as failed.
         vec![op(If::Absent, Some(1), 0, 3, Outcome::Failed(Some(2))), cas(1, 2, 1, 2)],
     ] {
         assert!(!is_linearizable(&bad), "{bad:?}");

@@ -1,4 +1,4 @@
-//! What the tests of conditional writes share: a world that can go wrong, and whether an order explains what was seen.
+//! Support for the tests of conditional writes: a cluster model with fault injection, and a linearizability checker.
 
 pub(crate) mod history;
 pub(crate) mod parts;

@@ -1,4 +1,4 @@
-//! What the model is made of: replicas, operations, messages, and the actions of whoever plays it.
+//! The types of the model: replicas, operations, messages, and the actions that a test can schedule.
 
 use super::history::{If, Outcome, Value};
 use hayloft_common::cas::{
@@ -7,29 +7,29 @@ use hayloft_common::cas::{
 use hayloft_common::layout::Tracker;
 use hayloft_common::stamp::Stamp;
 
-/// A mistake to be found.
+/// A deliberate protocol bug that the tests must detect.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub(crate) enum Broken {
     Nothing,
-    /// Plain writes ask for nothing but the row, as in the first draft of the design.
+    /// Plain writes are checked against the stored row, but not against promises.
     PlainIgnoresPromises,
-    /// As before, and accepts do not ask for a newer row either.
+    /// As `PlainIgnoresPromises`, and *accept* also ignores a stored row that is newer than its base.
     NoNewerRowCheck,
     /// A crash forgets promises.
     PromiseNotDurable,
-    /// A condition that fails is reported at once.
+    /// A failed condition is reported without writing the row back to a quorum.
     NoWriteBack,
-    /// No write-back if a quorum has the row, as a copy or not.
+    /// Rows copied from other replicas count as settled, so the write-back is skipped.
     SettledByCopies,
-    /// Who starts over does not ask what became of earlier tries.
+    /// A retrying proposer does not resolve the outcome of its earlier attempts.
     NoLineage,
-    /// Plain writes that some replica took and others called outdated are written again above.
+    /// A plain write that only some replicas accepted is retried as a plain write with a higher stamp.
     PlainAgain,
     /// Promises are forgotten although the row is below them.
     ForgetAnyway,
     /// A new replica gets rows, but no promises.
     SyncRowsOnly,
-    /// While the layout changes, conditional writes ask the set only that is read.
+    /// During a layout change, conditional writes use only the read set.
     OneSet,
     /// Promises are released although they were used.
     ReleaseUsed,
@@ -56,7 +56,7 @@ impl Stamped for Row {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub(crate) struct Replica {
     pub(crate) row: Option<Row>,
-    /// The row is not a copy.
+    /// Whether the row came from a write or an accept, rather than from another replica.
     pub(super) direct: bool,
     pub(crate) floor: Stamp,
     pub(crate) acceptor: Acceptor,
@@ -78,7 +78,7 @@ impl Replica {
     }
 
     pub(super) fn write(&mut self, row: Row) {
-        // What came as a copy stays one.
+        // Rewriting a row that was copied from another replica does not make it direct.
         if self.row != Some(row) {
             self.row = Some(row);
             self.direct = true;
@@ -86,7 +86,7 @@ impl Replica {
     }
 }
 
-/// What an operation does, and how far its clock is off.
+/// An operation's condition, new value and clock offset.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub(crate) struct Plan {
     pub(crate) when: If,
@@ -97,7 +97,7 @@ pub(crate) struct Plan {
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub(super) enum Run {
     Waiting,
-    /// A plain write: 1 R.
+    /// A plain write, which takes one round trip.
     Plain {
         tried: UnackedWrite,
         stamp: Stamp,
@@ -105,7 +105,7 @@ pub(super) enum Run {
         above: Stamp,
     },
     Cas,
-    /// A try is over; the next one comes.
+    /// Between two attempts.
     Paused,
     Ended,
 }
@@ -115,7 +115,7 @@ pub(super) struct Op {
     pub(super) plan: Plan,
     pub(super) run: Run,
     pub(super) proposer: Proposer<Row>,
-    pub(super) tries: u8,
+    pub(super) attempts: u8,
     pub(super) epoch: u8,
     pub(super) invoked: usize,
     pub(super) returned: usize,
@@ -163,14 +163,14 @@ pub(crate) struct Message {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Action {
     Start(usize),
-    /// Delivers a message, and takes it off (or leaves a second one on its way).
+    /// Delivers a message. `keep` leaves a duplicate in flight or, with atomic calls, drops the reply.
     Deliver {
         at: usize,
         keep: bool,
     },
     Drop(usize),
-    /// The operation takes a node for silent.
-    Silent {
+    /// The operation times out waiting for a node.
+    Timeout {
         op: usize,
         node: usize,
     },
@@ -181,11 +181,11 @@ pub(crate) enum Action {
         to: usize,
     },
     Crash(usize),
-    /// All hold one tombstone, and nothing is under way.
+    /// Starts tombstone collection, if all replicas hold the same tombstone and no operation is in progress.
     BeginCollection,
     Collect(usize),
     Forget(usize),
-    /// The next epoch is decided; a replica adopts it; a new one pulls from an old one.
+    /// Commits the next epoch. Replicas then `Adopt` it, and new replicas `Pull` from old ones.
     Advance,
     Adopt(usize),
     Pull {
@@ -194,7 +194,7 @@ pub(crate) enum Action {
     },
 }
 
-/// The sets of the phases: write sets, and the read set.
+/// The replica sets before and after a layout change.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub(crate) struct Layout {
     pub(crate) old: Vec<usize>,

@@ -1,11 +1,10 @@
-//! A handful of replicas and operations as one value: every message, copy, crash and change of layout is an action that a
-//! walk or a search chooses. Nothing waits, nothing is random in here.
+//! A deterministic model of a few replicas and operations. Every message delivery, row copy, crash and layout change is an action that a random walk
+//! or an exhaustive search schedules.
 //!
-//! Faults: messages are lost, late, doubled, out of order; replicas crash and restart with what is durable; operations end
-//! without an answer; rows are copied between replicas at any time; tombstones are collected once all hold them, replica
-//! by replica; layouts change, replica by replica. Deliberate mistakes are switched on by [`Broken`].
+//! Faults: messages are lost, delayed, duplicated and reordered; replicas crash and keep only durable state; clients give up; rows are copied between
+//! replicas at any time. Tombstone collection and layout changes proceed one replica at a time. [`Broken`] enables deliberate bugs.
 
-use super::history::{If, Outcome, Seen, is_linearizable};
+use super::history::{HistoryEntry, If, Outcome, is_linearizable};
 use super::parts::{Action, Body, Broken, Layout, Message, Op, Plan, Replica, Row, Run};
 use hayloft_common::cas::{
     Accept, AcceptReply, Acceptor, Answer, Condition, End, Forget, IdempotencyToken, Next, Proposer,
@@ -23,9 +22,9 @@ pub(crate) struct World {
     messages: Vec<Message>,
     layout: Layout,
     epoch: u8,
-    /// A request's reply comes with it, or not at all: less to search.
+    /// Whether a reply is delivered or lost in the same step as its request. This shrinks the state space.
     atomic_calls: bool,
-    max_tries: u8,
+    max_attempts: u8,
     collecting: Option<Stamp>,
     moment: usize,
     acked: Stamp,
@@ -42,7 +41,7 @@ fn distinct(sets: &[Vec<usize>]) -> Vec<usize> {
     nodes
 }
 
-/// Each operation is a call of its own. Nobody sends one twice, so none may be taken for done before.
+/// Each operation has its own idempotency token, so none may be mistaken for a retry of another.
 fn proposer(op: usize, tried: Option<UnackedWrite>) -> Proposer<Row> {
     let mut proposer = Proposer::new(tried);
     proposer.set_token(IdempotencyToken::of(&[op as u8]));
@@ -59,14 +58,14 @@ impl World {
         layout: Layout,
         plans: &[Plan],
         atomic_calls: bool,
-        max_tries: u8,
+        max_attempts: u8,
     ) -> Self {
         let replicas = layout.old.iter().chain(&layout.new).max().map_or(0, |n| n + 1);
         let op = |(i, plan): (usize, &Plan)| Op {
             plan: *plan,
             run: Run::Waiting,
             proposer: proposer(i, None),
-            tries: 0,
+            attempts: 0,
             epoch: 0,
             invoked: 0,
             returned: 0,
@@ -80,7 +79,7 @@ impl World {
             layout,
             epoch: 0,
             atomic_calls,
-            max_tries,
+            max_attempts,
             collecting: None,
             moment: 0,
             acked: Stamp::ZERO,
@@ -91,13 +90,13 @@ impl World {
         self.ops.iter().any(|op| !matches!(op.run, Run::Waiting | Run::Ended)) || !self.messages.is_empty()
     }
 
-    /// Everything that could happen now, in a fixed order.
+    /// The enabled starts, retries and message deliveries, in a fixed order.
     pub(crate) fn actions(&self) -> Vec<Action> {
         let mut out = Vec::new();
         for (i, op) in self.ops.iter().enumerate() {
             match op.run {
                 Run::Waiting => out.push(Action::Start(i)),
-                Run::Paused if op.tries < self.max_tries => out.push(Action::Again(i)),
+                Run::Paused if op.attempts < self.max_attempts => out.push(Action::Again(i)),
                 _ => {}
             }
         }
@@ -112,15 +111,15 @@ impl World {
         out
     }
 
-    /// More of what could happen: too much for a search.
-    pub(crate) fn mishaps(&self) -> Vec<Action> {
+    /// The enabled faults and background actions. Only random walks use them, because they make the state space too large to search.
+    pub(crate) fn faults(&self) -> Vec<Action> {
         let mut out = Vec::new();
         for at in 0..self.messages.len() {
             out.extend([Action::Drop(at), Action::Deliver { at, keep: true }]);
         }
         for (op, state) in self.ops.iter().enumerate() {
             if matches!(state.run, Run::Plain { .. } | Run::Cas) {
-                out.extend((0..self.replicas.len()).map(|node| Action::Silent { op, node }));
+                out.extend((0..self.replicas.len()).map(|node| Action::Timeout { op, node }));
             }
             if matches!(state.run, Run::Plain { .. } | Run::Cas | Run::Paused) {
                 out.push(Action::GiveUp(op));
@@ -145,8 +144,8 @@ impl World {
         out
     }
 
-    /// What a change of layout adds.
-    pub(crate) fn moves(&self) -> Vec<Action> {
+    /// The enabled steps of the layout change.
+    pub(crate) fn layout_actions(&self) -> Vec<Action> {
         let mut out = Vec::new();
         if self.may_advance() {
             out.push(Action::Advance);
@@ -193,7 +192,7 @@ impl World {
             }
             Action::Deliver { at, keep } => {
                 let message = self.messages[at].clone();
-                // What writes a row reaches a node once, or not at all.
+                // Messages that write a row are delivered at most once.
                 if !keep || matches!(message.body, Body::Write(_) | Body::Accept { .. }) {
                     self.messages.remove(at);
                 }
@@ -208,7 +207,7 @@ impl World {
                 }
             }
             Action::Drop(at) => drop(self.messages.remove(at)),
-            Action::Silent { op, node } => self.silent(op, node),
+            Action::Timeout { op, node } => self.time_out(op, node),
             Action::GiveUp(op) => self.end(op, Outcome::Unknown),
             Action::Copy { from, to } => {
                 if let Some(row) = self.replicas[from].row.filter(|_| self.collecting.is_none()) {
@@ -251,19 +250,19 @@ impl World {
         }
     }
 
-    /// A try of an operation: a plain write if it is one and nobody holds an earlier try.
+    /// Starts an attempt. An unconditional operation uses a plain write, unless a replica may hold one of its earlier attempts.
     fn begin(&mut self, i: usize) {
         self.ops[i].epoch = self.epoch;
-        self.ops[i].tries += 1;
+        self.ops[i].attempts += 1;
         let sets = self.sets(i);
         let named = sets.iter().map(|set| set.iter().copied().map(id).collect()).collect();
         let nodes = distinct(&sets);
         let version = if self.epoch == 0 { 1 } else { 2 };
         let sets = ReplicaSets { sets: named, version };
         let op = &mut self.ops[i];
-        let micros = (op.plan.clock + u64::from(op.tries)).max(op.proposer.above().micros + 1);
-        // Writers: even numbers, one for each try of each operation.
-        let stamp = Stamp { micros, writer: 2 * (16 * i as u64 + u64::from(op.tries)) };
+        let micros = (op.plan.clock + u64::from(op.attempts)).max(op.proposer.above().micros + 1);
+        // Each attempt of each operation gets a unique even writer number.
+        let stamp = Stamp { micros, writer: 2 * (16 * i as u64 + u64::from(op.attempts)) };
         if op.plan.when == If::Always && !op.proposer.was_tried() {
             let tracker = Tracker::new(&sets.sets, majority);
             op.run = Run::Plain { tried: UnackedWrite::new(stamp, sets), stamp, tracker, above: stamp };
@@ -338,7 +337,7 @@ impl World {
         }
     }
 
-    /// An operation gets a reply.
+    /// Delivers a reply to its operation.
     fn answer(&mut self, message: Message) {
         let (i, node) = (message.op, message.node);
         if message.epoch != self.ops[i].epoch {
@@ -370,18 +369,18 @@ impl World {
             (Body::Failed { epoch, stamp }, Run::Cas) if stamp == op.proposer.ballot() => {
                 if epoch > op.epoch { op.proposer.restart() } else { op.proposer.fail(id(node)) }
             }
-            (Body::Failed { .. }, _) => return self.silent(i, node),
+            (Body::Failed { .. }, _) => return self.time_out(i, node),
             _ => return,
         };
         self.follow(i, next);
     }
 
-    /// A plain write was refused. If no replica holds it, it is simply done again above.
+    /// Handles a plain write that missed its quorum. If a replica refused it, the operation retries with a higher stamp.
     fn plain_refused(&mut self, i: usize) {
         let op = &mut self.ops[i];
         let Run::Plain { tried, above, stamp, .. } = &op.run else { return };
         if above == stamp {
-            // Nobody refused it.
+            // No replica refused the write: too few replied.
             return self.end(i, Outcome::Unknown);
         }
         op.plan.clock = op.plan.clock.max(above.micros);
@@ -390,7 +389,7 @@ impl World {
         op.run = Run::Paused;
     }
 
-    fn silent(&mut self, i: usize, node: usize) {
+    fn time_out(&mut self, i: usize, node: usize) {
         let op = &mut self.ops[i];
         match &mut op.run {
             Run::Plain { tracker, .. } => {
@@ -407,7 +406,7 @@ impl World {
         }
     }
 
-    /// Does what the proposer says.
+    /// Executes the proposer's next steps.
     fn follow(&mut self, i: usize, mut next: Next) {
         loop {
             let op = &mut self.ops[i];
@@ -503,7 +502,7 @@ impl World {
         }
     }
 
-    /// Layout sync: everything that `from` holds.
+    /// Layout sync: copies the row, floor and promises of `from` to `to`.
     fn pull(&mut self, from: usize, to: usize) {
         let source = self.replicas[from].clone();
         let replica = &mut self.replicas[to];
@@ -517,8 +516,8 @@ impl World {
         replica.pulled.push(from);
     }
 
-    /// Forgets what makes no difference to what can happen: the order of messages, and messages that do nothing any more.
-    pub(crate) fn tidy(&mut self) {
+    /// Sorts the messages and drops those that can no longer have an effect, so that equivalent states hash equally.
+    pub(crate) fn canonicalize(&mut self) {
         let (ops, replicas) = (&self.ops, &self.replicas);
         self.messages.retain(|message| {
             let row_stamp = replicas[message.node].row_stamp();
@@ -539,7 +538,7 @@ impl World {
         });
     }
 
-    /// What a plain read of these nodes of the read set would miss of what was acknowledged.
+    /// Asserts that no read quorum misses an acknowledged write.
     pub(crate) fn check_reads(&self) {
         let set = self.layout.read_set(self.epoch);
         if set.iter().any(|n| self.replicas[*n].epoch != self.epoch) {
@@ -550,24 +549,24 @@ impl World {
         assert!(behind < quorum, "a read quorum misses an acknowledged write: {self:#?}");
     }
 
-    /// What clients saw so far, everything still under way being lost; and a read of what is there in the end, once all
-    /// copies are equal.
-    pub(crate) fn history(&self) -> Vec<Seen> {
-        let mut history: Vec<Seen> = self
+    /// The client history so far, in which unfinished operations have unknown outcomes. It ends with a read of the value to which the replicas would
+    /// converge.
+    pub(crate) fn history(&self) -> Vec<HistoryEntry> {
+        let mut history: Vec<HistoryEntry> = self
             .ops
             .iter()
             .filter(|op| op.run != Run::Waiting)
             .map(|op| {
                 let outcome = if op.run == Run::Ended { op.outcome } else { Outcome::Unknown };
                 let Plan { when, new, .. } = op.plan;
-                Seen { when, new, invoked: op.invoked, returned: op.returned, outcome }
+                HistoryEntry { when, new, invoked: op.invoked, returned: op.returned, outcome }
             })
             .collect();
         let holders: Vec<usize> = self.layout.write_sets(self.epoch).concat();
         let last = holders.iter().filter_map(|node| self.replicas[*node].row).max_by_key(|row| row.stamp);
         let outcome = Outcome::Failed(last.and_then(|row| row.value));
         let (invoked, returned) = (usize::MAX - 1, usize::MAX);
-        history.push(Seen { when: If::Never, new: None, invoked, returned, outcome });
+        history.push(HistoryEntry { when: If::Never, new: None, invoked, returned, outcome });
         history
     }
 
@@ -575,7 +574,7 @@ impl World {
         is_linearizable(&self.history())
     }
 
-    /// Operations that ended, by what they were told: done, failed, unknown.
+    /// Counts the finished operations by outcome: done, failed, unknown.
     pub(crate) fn outcomes(&self) -> [usize; 3] {
         let mut counts = [0; 3];
         for op in self.ops.iter().filter(|op| op.run == Run::Ended) {

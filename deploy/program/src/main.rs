@@ -229,7 +229,7 @@ fn parse(arguments: &[OsString]) -> clap::ArgMatches {
     })
 }
 
-/// Runs a command that speaks to a cluster, or starts one. (Daemons have runtimes of their own.)
+/// Runs an async command on a new runtime. Daemons create their own runtimes.
 #[tokio::main]
 async fn wait<T>(command: impl Future<Output = T>) -> T {
     command.await
@@ -245,7 +245,7 @@ fn exit(name: &str, result: anyhow::Result<()>) -> ExitCode {
     }
 }
 
-/// Exits with the code that the command gives.
+/// Runs `hayloft lock`, and exits with its exit code.
 async fn run_lock(connection: &ctl::Connection, command: &lock::LockCommand) -> ExitCode {
     let ca_cert = connection.ca_cert();
     match lock::run(command, connection.cluster.as_deref(), ca_cert.as_deref(), connection.json.is_some())
@@ -276,7 +276,7 @@ async fn control(connection: &ctl::Connection, command: &ctl::Command) -> anyhow
     ctl::run(&connection.client()?, command).await
 }
 
-/// Shows what a command found or did.
+/// Prints a command's report.
 fn report(connection: &ctl::Connection, report: ctl::Report) -> anyhow::Result<()> {
     let text = if connection.json.is_some() {
         serde_json::to_string_pretty(&report.json)? + "\n"

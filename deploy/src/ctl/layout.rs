@@ -1,4 +1,4 @@
-//! `hayloft layout`: stage changes, look at what they would do, apply them.
+//! `hayloft layout`: stages, previews and applies layout changes.
 
 use super::apply::{apply, default_node_capacity, parse_capacity};
 use super::find::{confirm, find_node, get_layout, known_nodes};

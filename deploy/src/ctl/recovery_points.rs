@@ -73,7 +73,7 @@ impl Names {
         name.map_or(id.short(), |name| format!("{} ({})", printable(name), id.short()))
     }
 
-    /// A report that fails if a node did.
+    /// A report that fails if any node returned an error.
     fn report(&self, json: Value, text: String, errors: &BTreeMap<NodeId, String>) -> Report {
         Report::with_node_errors(json, text, errors, |id| self.of(id))
     }
@@ -82,13 +82,14 @@ impl Names {
 pub(super) async fn run(client: &Client, command: Option<&RecoveryCommand>) -> anyhow::Result<Report> {
     // A token that may not read the status sees IDs only.
     let names = Names(client.status().await.map(|status| status.nodes).unwrap_or_default());
-    // A node's first point copies all its metadata.
-    let patient = client.without_timeout();
+    // No timeout, because a node's first recovery point copies all its metadata.
+    let no_timeout = client.without_timeout();
     match command {
         None => list(client, &names, &OnNodes::default()).await,
         Some(RecoveryCommand::List(on)) => list(client, &names, on).await,
         Some(RecoveryCommand::Enable(on)) => {
-            let (json, done) = change::<()>(&patient, Endpoint::EnableRecoveryPoints, on, &json!({})).await?;
+            let (json, done) =
+                change::<()>(&no_timeout, Endpoint::EnableRecoveryPoints, on, &json!({})).await?;
             let mut text = String::new();
             for id in done.success.keys() {
                 let _ = writeln!(text, "Recovery points are on for {}.", names.of(*id));
@@ -100,14 +101,15 @@ pub(super) async fn run(client: &Client, command: Option<&RecoveryCommand>) -> a
         }
         Some(RecoveryCommand::Take(on)) => {
             let (json, taken) =
-                change::<RecoveryPointInfo>(&patient, Endpoint::CreateRecoveryPoint, on, &json!({})).await?;
+                change::<RecoveryPointInfo>(&no_timeout, Endpoint::CreateRecoveryPoint, on, &json!({}))
+                    .await?;
             let mut table = Table::new(&["Node", "New recovery point"]);
             for (id, point) in taken.success {
                 table.row([names.of(id), point.taken]);
             }
             Ok(names.report(json, table.or_if_empty(""), &taken.error))
         }
-        Some(RecoveryCommand::Release(options)) => release(&patient, &names, options).await,
+        Some(RecoveryCommand::Release(options)) => release(&no_timeout, &names, options).await,
     }
 }
 
@@ -207,7 +209,7 @@ pub(super) fn status_section(status: &ClusterStatus, health: &ClusterHealth) -> 
     format!("\n{}", summaries(nodes))
 }
 
-/// A point's ID and time, as an order has them.
+/// A recovery point's ID and time, in the format of a release order.
 fn identity(point: &RecoveryPointInfo) -> anyhow::Result<(u64, u64)> {
     let taken_ms =
         point.taken.parse::<Timestamp>().ok().and_then(|time| u64::try_from(time.as_millisecond()).ok());

@@ -1,4 +1,4 @@
-//! `hayloft remove`. For a gateway, one signed change revokes it, rotates the keys, and pauses what it could have left behind.
+//! `hayloft remove`. For a gateway, one signed change revokes it, rotates the keys, and pauses configuration that it could have planted.
 
 use super::find::confirm;
 use super::report::{Report, show_steps, warn};
@@ -76,7 +76,7 @@ pub(super) async fn remove(client: &Client, options: &Remove) -> anyhow::Result<
         let target = machines::find(signer.roster(), &options.name)?;
         check_removal(&plan, &target, signer.roster())?;
         sign_removal(&mut signer, options, &plan, &target)?;
-        // A gateway can remove its own node in the meantime, but not itself.
+        // Identify the machine by its gateway's key: a gateway can remove its own node in the meantime, but not itself.
         if let Some(gateway) = target.machine().and_then(|machine| machine.gateway) {
             request.name = gateway.to_string();
         }
@@ -107,8 +107,8 @@ async fn warn_of_disk_nodes(client: &Client, name: &str) {
     }
 }
 
-/// Checks that the risks were assessed for `target`, whose keys get signed. The plan may differ in what a stolen gateway can change
-/// at any time, so that it cannot block its removal: its invitations, and nodes under its name.
+/// Checks that the plan is for `target`, whose revocation is about to be signed. Differences in its invitations and in the nodes under its name are
+/// tolerated, because a stolen gateway could otherwise block its removal by changing them.
 fn check_removal(plan: &RemovedMachine, target: &Target, roster: &Roster) -> anyhow::Result<()> {
     let keys = target.keys(roster);
     let is_harmless = |key: NodeId| match roster.member(key) {
@@ -140,7 +140,7 @@ fn sign_removal(
     let were_clients_paused = signer.roster().review().is_some_and(|review| review.pauses_clients);
     let are_clients_paused = were_clients_paused && plan.review.as_ref().is_none_or(|review| review.is_open);
     if keys.is_empty() {
-        // A repeated command keeps what was confirmed since.
+        // The machine is already removed. Restart the review only to pause clients, because that discards earlier confirmations.
         if options.pause_clients && !were_clients_paused {
             confirm(options.yes, review::PAUSE_CLIENTS)?;
             signer.start_review(true)?;

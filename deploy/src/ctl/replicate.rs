@@ -134,7 +134,7 @@ fn conflict(a: &Replication, b: &Replication) -> bool {
     overlaps(a, b).iter().any(|both| *both != (Replicated::Writes, Replicated::Writes))
 }
 
-/// What two configurations for one store replicate, for each prefix that both cover.
+/// For each prefix that two configurations for the same store both cover, the operations that each replicates.
 fn overlaps(a: &Replication, b: &Replication) -> Vec<(Replicated, Replicated)> {
     let prefixes =
         a.effects().into_keys().chain(b.effects().into_keys()).filter(|_| a.destination() == b.destination());

@@ -1,4 +1,4 @@
-//! `hayloft review`: lists and confirms what a removed gateway could have left behind.
+//! `hayloft review`: lists and confirms the targets, rules and credentials that a removed gateway could have planted.
 
 use super::find::confirm;
 use super::layout_text::show_warnings;

@@ -1,4 +1,4 @@
-//! `hayloft require-signatures`: switches a cluster to signed layouts and final admissions, for good.
+//! `hayloft require-signatures`: irreversibly switches a cluster to signed layouts and final admissions.
 
 use super::find::confirm;
 use super::layout_text::{has_staged, show_current};

@@ -1,6 +1,6 @@
 //! Signs roster entries and release orders with the recovery key, which never leaves this process.
 //!
-//! The gateway that answers may be stolen. What gets signed follows from the command line and the signed roster, never from its plans.
+//! The responding gateway may be compromised. Signed content is derived from the command line and the signed roster, never from its plans.
 
 use super::table::printable;
 use crate::client::Client;
@@ -67,7 +67,7 @@ impl Signer {
         Ok(())
     }
 
-    /// Names the gateways that got a new key generation, if one was started. That reveals a roster from which a removal was withheld.
+    /// Lists the gateways that received the new key generation, if any. The operator can then notice a removal that was withheld from the roster.
     pub(super) fn key_recipients(&self) -> String {
         if self.roster.key_state().newest == self.fetched.key_state().newest {
             return String::new();
@@ -85,7 +85,7 @@ impl Signer {
         )
     }
 
-    /// Pauses what a removed gateway could have left behind. Earlier confirmations no longer count.
+    /// Starts a review, which pauses configuration that a removed gateway could have planted. Earlier confirmations are discarded.
     pub(super) fn start_review(&mut self, pauses_clients: bool) -> Result<(), RosterError> {
         self.sign(&Statement::Review(Review {
             serial: self.roster.review().map_or(0, |last| last.serial.saturating_add(1)),

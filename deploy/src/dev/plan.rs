@@ -1,5 +1,4 @@
-//! What a dev cluster consists of: decided once for a directory, kept in `state.json`, and written out as
-//! configuration files and secrets.
+//! The topology of a dev cluster. It is chosen once per directory, saved in `state.json`, and used to generate the configuration files and secrets.
 //!
 //! Configuration files are written only if they are missing, so manual edits are preserved.
 

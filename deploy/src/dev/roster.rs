@@ -1,7 +1,7 @@
 //! The roster of an encrypted dev cluster. Each daemon is a machine of its own, added with the recovery key in the directory.
 //!
-//! Every start completes what is missing before any daemon runs. That finishes an interrupted first start, and admits a daemon whose
-//! key was deleted as a new machine.
+//! Every start adds missing roster entries before any daemon runs. That finishes an interrupted first start. A daemon whose key was deleted is
+//! admitted as a new machine.
 
 use super::plan::{Node, Role, State};
 use crate::recovery_key;

@@ -34,7 +34,7 @@ pub(super) struct Transfer {
     etag: String,
     headers: Headers,
     overwrite: bool,
-    /// `None` until the target was asked.
+    /// `None` until a HEAD request has checked the target object.
     action: Option<Action>,
     /// The sizes of the remaining parts. Empty for a single PUT.
     parts: VecDeque<u64>,
@@ -126,7 +126,7 @@ pub(super) struct TargetBucket<'a> {
     runtime: Handle,
     bucket: Resource,
     overwrite: bool,
-    /// Each also returns the bytes that it held.
+    /// Each task also returns the number of bytes that it buffered.
     tasks: JoinSet<(Box<Transfer>, usize, Result<Action, UploadError>)>,
     task_bytes: usize,
 }
@@ -188,7 +188,7 @@ impl Sink for TargetBucket<'_> {
             early: BTreeMap::new(),
             error: None,
         });
-        // Reading a small object costs less than waiting for the target here.
+        // Defer the HEAD request for a small object: reading the object from disk costs less than blocking on a round trip.
         if transfer.parts.is_empty() && transfer.size < MIN_PART_SIZE {
             return Ok(Some(transfer));
         }

@@ -22,7 +22,7 @@ use std::time::{Duration, UNIX_EPOCH};
 
 pub(super) const PROBLEMS: &str = "problems.jsonl";
 pub(super) const RENAMED: &str = "renamed.jsonl";
-/// Completed files share one sync, after this time or at this number.
+/// Completed files are synced in batches, after this interval or once there are [`SYNC_FILES`] of them.
 const SYNC_INTERVAL: Duration = Duration::from_secs(2);
 const SYNC_FILES: usize = 20_000;
 /// Writes of this size start their writeback at once, so that both disks work concurrently.
@@ -44,7 +44,7 @@ pub(super) struct PendingFile {
     is_current: bool,
     /// Whether an existing file is compared instead of a new one written.
     exists: bool,
-    /// The temporary name.
+    /// The number that serves as the file's temporary name.
     number: u64,
     error: Option<io::Error>,
 }
@@ -79,7 +79,7 @@ pub(super) struct Files<'a> {
     root: Directory,
     partial: Directory,
     names: Names,
-    /// Also holds the lock on the target.
+    /// The open journal. Its file lock keeps other runs out of the target directory.
     journal: File,
     /// The journal's entries from earlier runs, sorted.
     receipts: Vec<Receipt>,
@@ -215,7 +215,7 @@ impl<'a> Files<'a> {
 
     /// Syncs the completed files, and gives them their final names.
     fn publish(&mut self) -> io::Result<()> {
-        // Taken first, because a second sync would not repeat the error of a failed one.
+        // Take the list before syncing: a failed sync must not be retried, because the retry could falsely report success.
         let files = std::mem::take(&mut self.unsynced);
         self.output.unsynced = 0;
         rustix::fs::syncfs(&self.root.0)?;
@@ -301,7 +301,7 @@ impl Sink for Files<'_> {
     fn finish(&mut self, mut file: PendingFile) -> io::Result<()> {
         if file.error.is_none() && !file.exists {
             let modified = UNIX_EPOCH + Duration::from_millis(file.modified_ms);
-            // A FAT or SMB mount of another user refuses to set times, which must not cost the content.
+            // Ignore a failure to set the time: FAT and SMB mounts of another user refuse it, but the content is intact.
             file.error = self.handle(&file).map(|handle| drop(handle.set_modified(modified))).err();
         }
         self.open = None;

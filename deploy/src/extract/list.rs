@@ -35,7 +35,7 @@ pub(super) fn states(states: &[&State], output: &mut Output) {
     output.text(&table.or_if_empty("The disks have no recovery points.\n"));
 }
 
-/// Returns the problems that it found.
+/// Prints the selected buckets, and returns the problems found.
 pub(super) fn buckets(
     archive: &Archive,
     selected: &[(Bucket, Selection)],
@@ -74,7 +74,7 @@ pub(super) fn buckets(
     problems
 }
 
-/// Returns the problems that it found.
+/// Prints the selected objects, and returns the problems found.
 pub(super) fn objects(
     archive: &Archive,
     selected: &[(Bucket, Selection)],

@@ -174,7 +174,7 @@ fn parse_when(text: &str, sources: &Sources, env: &Env) -> anyhow::Result<When> 
     })
 }
 
-/// Finds a bucket by ID, global alias or local alias, in that order. It takes the name by which it was requested.
+/// Finds a bucket by ID, global alias or local alias, in that order. The result is named as it was requested.
 fn find_bucket(archive: &Archive, name: &String) -> anyhow::Result<Bucket> {
     let all = || archive.buckets().iter();
     let exact = all()

@@ -1,7 +1,7 @@
 //! Maps object keys to relative paths. Different objects get different paths, and no path leaves the target directory.
 //!
-//! A component that cannot be used as it is gets [`MARK`] and a hash of its origin before its extension. So does one that already contains
-//! the mark, which keeps the two sets of names apart. Where names compete, the winner does not depend on the order of the keys.
+//! An unusable path component is escaped by inserting [`MARK`] and a hash of its path before the extension. Components that already contain the
+//! marker are escaped too, so escaped and plain names cannot collide. Name collisions are resolved independently of key order.
 
 use hayloft_common::date::write_iso;
 use hayloft_common::hash::Hash;
@@ -12,20 +12,20 @@ use std::collections::BTreeMap;
 pub(super) const STATE_DIR: &str = ".hayloft-extract";
 const MARK: &str = "~hl~";
 const MAX_EXTENSION: usize = 12;
-/// Set in the IDs of files, so that a directory wins a name against a file.
+/// Set in the IDs of files, so that a directory keeps its name when it collides with a file.
 const FILE_BIT: u64 = 1 << 63;
 
 /// The names that the target's file system can store.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Rules {
-    /// In bytes.
+    /// The maximum length of a file name, in bytes.
     pub(super) max_name: usize,
     pub(super) ignores_case: bool,
-    /// It refuses or changes the characters that Windows forbids, as FAT and exFAT do.
+    /// Whether the file system refuses or changes the characters that Windows forbids, as FAT and exFAT do.
     pub(super) is_restricted: bool,
 }
 
-/// What a key becomes.
+/// The kind of directory entry that an object is extracted to.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Leaf {
     File,
@@ -48,7 +48,7 @@ struct Component<'a> {
 
 pub(super) struct Names {
     rules: Rules,
-    /// The lowest ID that wants each directory entry.
+    /// For each directory entry, the lowest ID among the components that map to it. That component keeps its name.
     owners: BTreeMap<u64, u64>,
 }
 
@@ -102,7 +102,7 @@ impl Names {
     /// Registers a key. All keys must be registered before the first is mapped.
     pub(super) fn reserve(&mut self, bucket: &str, key: &str, leaf: Leaf) {
         for Component { id, entry, .. } in self.rules.components(bucket, key, leaf) {
-            // Where case matters, files never compete with each other, so they need no memory.
+            // On a case-sensitive file system, files cannot collide with each other, so they need not be recorded.
             if id & FILE_BIT == 0 || self.rules.ignores_case && leaf == Leaf::File {
                 self.owners.entry(entry).and_modify(|owner| *owner = id.min(*owner)).or_insert(id);
             }

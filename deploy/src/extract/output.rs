@@ -67,7 +67,7 @@ pub(super) struct Output {
     pub(super) bucket_names: BTreeMap<BucketId, String>,
     pub(super) selected: Count,
     pub(super) extracted: Count,
-    /// What the target already had.
+    /// The objects that already existed in the target.
     pub(super) present: Count,
     pub(super) problems: u64,
     /// Objects that are complete, but not yet counted as extracted or present.
@@ -202,7 +202,7 @@ impl Output {
         });
     }
 
-    /// Counts an object that the target turned out to have after it was read.
+    /// Counts an object whose content turned out to equal the target's existing copy.
     pub(super) fn compared_equal(&mut self, bytes: u64) {
         self.bytes_read = self.bytes_read.saturating_sub(bytes);
         self.present.add(bytes);

@@ -23,10 +23,10 @@ pub(super) enum UploadError {
         "the target bucket has other content under this key, which was left unchanged. Use --overwrite, or an empty bucket"
     )]
     Exists,
-    /// Concerns only this object.
+    /// An error that affects only this object.
     #[error("the target refused it: {0}")]
     Refused(String),
-    /// Would recur for the next object.
+    /// An error that would affect the remaining objects too.
     #[error("{0}")]
     Fatal(String),
 }
@@ -35,7 +35,7 @@ pub(super) enum UploadError {
 #[derive(Clone)]
 pub(super) struct Resource {
     pub(super) http: HttpClient,
-    /// Encoded.
+    /// The percent-encoded request path.
     pub(super) path: String,
 }
 

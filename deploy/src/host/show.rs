@@ -1,4 +1,4 @@
-//! What the host of a storage node reads: its state, space, traffic, disks and connections, and the progress of leaving.
+//! Human-readable output for a storage node's host: state, space, traffic, disks, connections and the progress of leaving the cluster.
 
 use crate::ctl::Report;
 use crate::ctl::report::{ago, fields};

@@ -80,12 +80,12 @@ pub struct Observed {
     pub state: LockState,
 }
 
-/// What a write replaces.
+/// The precondition of a write.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Precondition {
-    /// Nothing: there must be no object.
+    /// The object must not exist.
     Nothing,
-    /// The object with this `ETag`.
+    /// The object must have this `ETag`.
     Etag(String),
 }
 

@@ -48,7 +48,7 @@ pub(super) struct Bucket {
     pub(super) owner: Vec<String>,
 }
 
-/// What a request without a key may do. The names are those of `mc anonymous set`.
+/// The access level of anonymous requests. The names are those of `mc anonymous set`.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub(super) enum Anonymous {

@@ -1,5 +1,5 @@
-//! Recognizes data directories that hold Hayloft data, and says what becomes of them. No message here may suggest emptying one, because it may be the
-//! last copy.
+//! Detects data directories that already hold Hayloft data, and reports how they are adopted. No message here may suggest emptying one, because it
+//! may be the last copy.
 
 use super::outcome::{Outcome, shell_arg};
 use hayloft_common::id::{ClusterId, NodeId};

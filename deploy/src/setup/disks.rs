@@ -17,7 +17,7 @@ use std::fs;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 
-/// What the storage unit cannot write: ProtectHome, ProtectSystem, PrivateTmp and PrivateDevices.
+/// The directories that the storage unit's sandbox makes unwritable (ProtectHome, ProtectSystem, PrivateTmp and PrivateDevices).
 const SANDBOXED: [&str; 10] =
     ["home", "root", "run/user", "usr", "boot", "efi", "etc", "tmp", "var/tmp", "dev"];
 /// Where disks are usually mounted.
@@ -93,7 +93,7 @@ impl ResolvedDir {
     }
 }
 
-/// Refuses a directory in or around one of another instance, because its owner would change.
+/// Refuses a directory that contains or is inside another instance's directory, because setup would change its owner.
 pub(super) fn check_neighbours(
     paths: &Paths,
     options: &MachineOptions,
@@ -205,7 +205,7 @@ fn stored_bytes(dir: &Path) -> std::io::Result<u64> {
     Ok(sum)
 }
 
-/// What decides whether the storage node can reach a directory.
+/// The mounts, sandboxing and service user that determine whether the storage node can access a directory.
 struct Placement<'a> {
     root: &'a Path,
     unmounted: Vec<PathBuf>,

@@ -115,8 +115,8 @@ impl Files {
         chown(dir, Some(uid), Some(gid)).map_err(failed("set the owner of", dir))
     }
 
-    /// Makes a daemon the owner of all that a directory holds, because its user ID differs between installations. Symbolic links are skipped, so
-    /// that a disk from elsewhere cannot give them other files.
+    /// Recursively gives a daemon ownership of a directory's contents, because its user ID differs between installations. Symbolic links are skipped,
+    /// so that an untrusted disk cannot give the daemon files outside the directory.
     pub(super) fn own_contents(&self, dir: &Path, kind: Kind) -> Result<(), FileError> {
         let Some(&User { uid, gid, .. }) = self.users.of(kind) else { return Ok(()) };
         for entry in fs::read_dir(dir).map_err(failed("list", dir))? {

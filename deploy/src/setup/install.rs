@@ -127,7 +127,7 @@ impl<'a> Installer<'a> {
         Ok(Plan { daemons, disks, is_witness: false, sets_up_gateway })
     }
 
-    /// Warns of what the new daemons will share with each other, or with other instances.
+    /// Warns about resources that the new daemons will share with each other or with other instances.
     fn warn_of_sharing(&mut self, sets_up_node: bool, sets_up_gateway: bool) {
         if sets_up_gateway && matches!(self.files.users, Users::Shared(_)) {
             self.outcome.warn("the gateway has no user of its own, so a storage node on this machine can read its keys: see \"Separate the gateway's user\" in the manual".into());
@@ -235,7 +235,7 @@ impl<'a> Installer<'a> {
             services::require_metadata_mount(paths, files)?;
             files.own_contents(&paths.metadata_dir(), Kind::Storage)?;
             for disk in used {
-                // The marker will name the node's key, so that must outlast a failure.
+                // The disk's marker file will refer to the node's key, so the key must be kept even if this command fails.
                 files.keep();
                 if let Some(id) = node.id().filter(|_| nodes.is_empty()) {
                     disk.assign_to(id)?;

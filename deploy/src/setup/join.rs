@@ -48,7 +48,7 @@ pub(super) async fn run(options: &JoinOptions) -> anyhow::Result<Outcome> {
     let mut installer = Installer::open(&options.machine)?;
     let machine = &installer.machine;
     let is_own = machine.roster.as_ref().map(|roster| token.is_for(roster.authority().root));
-    // A new name is taken as intended: it sets up a second member of that cluster.
+    // An explicit new instance name means that the user wants another member, even if this machine is already in that cluster.
     let is_intended = is_own.unwrap_or(options.machine.instance.name().is_some());
     if !is_intended && let Some(other) = installer.neighbours.in_cluster_of(&token) {
         anyhow::bail!(

@@ -138,7 +138,7 @@ impl Machine {
     }
 }
 
-/// How to make this a new machine without deleting anything.
+/// Instructions for setting this machine up from scratch without deleting anything.
 fn start_over(paths: &Paths) -> String {
     let mut all = vec![paths.config(Kind::Storage), paths.config(Kind::Gateway), paths.metadata_dir()];
     all.extend([paths.data_dir(), paths.gateway_dir()]);

@@ -2,7 +2,7 @@
 //!
 //! Each one reads what the machine has, checks everything that it can before it changes anything, and then writes only what is
 //! missing: keys first, then rosters, then configuration. So it can be repeated after an interruption at any point, and it
-//! never replaces a configuration that somebody has edited.
+//! never replaces a manually edited configuration.
 
 mod add_peer;
 mod adopt;

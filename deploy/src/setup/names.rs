@@ -1,4 +1,4 @@
-//! Names of machines and zones: checking those that people give, and deriving unique ones from host names.
+//! Validates machine and zone names, and derives unique names from host names.
 
 use hayloft_proto::roster::MAX_NAME;
 

@@ -1,4 +1,4 @@
-//! What the other instances on this machine use. It is read from their files, so that stopped instances count too.
+//! The ports, directories and clusters of this machine's other instances. They are read from files, so that stopped instances count too.
 
 use super::config::is_packaged;
 use super::files::read_text;
@@ -73,7 +73,7 @@ impl Neighbours {
         self.0.iter().find(|other| other.ports.contains(&port)).map(|other| &other.instance)
     }
 
-    /// Each address comes with the option that changes its port.
+    /// Fails if another instance uses one of these ports. Each address is paired with the option that changes its port.
     pub(super) fn check_ports(&self, addresses: &[(SocketAddr, &str)]) -> anyhow::Result<()> {
         for (address, option) in addresses {
             if let Some(other) = self.with_port(address.port()) {

@@ -19,7 +19,7 @@ pub(super) struct Outcome {
     pub(super) name: String,
     pub(super) zone: String,
     pub(super) cluster_id: String,
-    /// `None` while a recovered machine has heard from no node.
+    /// `None` until a recovered machine has contacted a node.
     pub(super) encryption: Option<EncryptionState>,
     node_id: Option<NodeId>,
     gateway_id: Option<NodeId>,
@@ -37,7 +37,7 @@ pub(super) struct Outcome {
     warnings: Vec<String>,
     #[serde(skip)]
     text: String,
-    /// Named in commands and units.
+    /// The instance to name in the suggested commands and systemd units.
     #[serde(skip)]
     pub(super) instance: Instance,
 }

@@ -1,4 +1,4 @@
-//! `hayloft recover`: the recovery key makes this machine a gateway of a cluster that has none left, and brings back the nodes of its data disks.
+//! `hayloft recover`: uses the recovery key to make this machine a gateway of a cluster that has none left, and restores nodes from its data disks.
 //!
 //! The machine starts with a roster that has only its own signed entry. The surviving nodes verify it, and send the full roster. Only then
 //! is the key generation known, so a machine that reaches no node gets the keys when the command is repeated.
@@ -31,12 +31,12 @@ const NO_CLUSTER: &str = "this machine could not find the cluster: name a surviv
      with --address: that of the lost machine, which the others keep dialling, or a new one for `hayloft add-peer`";
 const SAVE_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// What became of the machine's storage node.
+/// What the command recovered on this machine.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Recovered {
-    /// It came back from its data disks, with its role.
+    /// The storage node was restored from its data disks, and keeps its role.
     SameNode,
-    /// It is new, has survived, or does not exist.
+    /// Only the gateway was recovered. The storage node is new, has survived, or does not exist.
     Gateway,
 }
 

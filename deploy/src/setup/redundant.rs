@@ -18,7 +18,7 @@ use std::time::Duration;
 
 /// Each node has its own caches and threads.
 pub(super) const MAX_DISKS: u8 = 32;
-/// A container or a script can have a terminal at which nobody answers.
+/// The prompt times out, because a container or a script can have an unattended terminal.
 const ANSWER_TIMEOUT: Duration = Duration::from_mins(1);
 
 /// Three copies let writes continue while a disk is out.
@@ -33,7 +33,7 @@ pub(super) fn choose(
     installer: &mut Installer<'_>,
 ) -> anyhow::Result<Vec<u8>> {
     let is_wanted = match (&installer.machine.roster, option) {
-        // An interrupted run has decided already.
+        // Keep the choice of an interrupted earlier run.
         (Some(roster), _) => {
             let nodes = roster.members().count() - roster.gateways().count();
             anyhow::ensure!(
@@ -152,7 +152,7 @@ pub(super) fn roles(machine: &Machine, zone: &str, capacity: u64) -> anyhow::Res
     nodes.iter().zip(free).map(share).collect()
 }
 
-/// What a new cluster on this machine survives. `None` if it has one copy.
+/// Describes the disk failures that the new cluster tolerates. `None` if it has one copy.
 pub(super) fn summary(machine: &Machine) -> Option<String> {
     match nodes(machine).len() {
         0 | 1 => None,

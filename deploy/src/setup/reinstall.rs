@@ -1,4 +1,4 @@
-//! The part of `hayloft recover` that brings a machine's own nodes back from its data disks, after the loss of its system disk.
+//! The part of `hayloft recover` that restores a machine's nodes from its data disks, after the loss of its system disk.
 //!
 //! It restores their keys and the roster. Each node restores its metadata when it starts.
 
@@ -17,12 +17,12 @@ use hayloft_proto::roster::{RecoveryKey, Roster, RosterMember, Statement, escrow
 use hayloft_storage::adoption::{MirroredNode, TRUST_FILE};
 use std::collections::BTreeMap;
 
-/// The nodes that the data disks can bring back.
+/// The nodes that can be restored from the data disks.
 pub(super) struct Returning {
     pub(super) saved: SavedRoster,
     /// The first node, whose name and zone are the machine's.
     pub(super) member: RosterMember,
-    /// By node number.
+    /// The nodes' private keys, by node number.
     keys: BTreeMap<u8, Identity>,
     mirrors: Vec<MirroredNode>,
 }

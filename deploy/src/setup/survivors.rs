@@ -35,7 +35,8 @@ fn membership(gateway: &Identity, saved: &SavedRoster) -> anyhow::Result<Arc<Mem
     Ok(Membership::new(cluster, None, Vec::new(), StagedChanges::default()))
 }
 
-/// The union of `saved` and the rosters of the peers, of the nodes that `saved` remembers, and of the nodes that those know. Also returns the nodes that answered.
+/// Merges `saved` with the rosters of the peers, of the nodes listed in `saved`, and of the nodes that those know. Also returns the nodes that
+/// replied.
 ///
 /// Connecting to the peers detects a wrong key or cluster ID before any file is written. Each failed connection produces a warning.
 pub(super) async fn merged_roster(

@@ -136,7 +136,7 @@ impl Settings {
         Ok(dirs.iter().any(|dir| dir.join(MARKER).exists()))
     }
 
-    /// Brings the machine back if its disks hold data and the recovery key is supplied. Returns whether it did.
+    /// Recovers the machine if its disks hold data and the recovery key is supplied. Returns whether it did.
     pub(crate) async fn recover(&self, key_file: Option<PathBuf>) -> anyhow::Result<bool> {
         let recovery_key_file =
             key_file.or_else(|| Some(self.dir.join(local::RECOVERY_KEY)).filter(|file| file.exists()));

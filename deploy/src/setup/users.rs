@@ -38,9 +38,9 @@ impl User {
 }
 
 pub(super) enum Users {
-    /// There are none, or this process cannot change file ownership.
+    /// The service users do not exist, or this process cannot change file ownership.
     Unmanaged,
-    /// Those of a named instance, before they are created.
+    /// The users of a named instance have not been created yet.
     Missing,
     /// Both daemons of the default instance run as one user.
     Shared(User),
@@ -97,7 +97,7 @@ impl Users {
         }
     }
 
-    /// The storage node's user, for checks of its rights. One that is still to be created owns nothing.
+    /// The storage node's user, for permission checks. A user that does not exist yet is treated as owning no files.
     pub(super) fn planned_node(&self, paths: &Paths) -> Option<User> {
         match self {
             Self::Missing => Some(User { name: paths.user(Kind::Storage), uid: u32::MAX, gid: u32::MAX }),

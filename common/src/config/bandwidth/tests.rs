@@ -111,7 +111,7 @@ fn periods_may_touch_but_not_overlap() {
 }
 
 #[test]
-fn files_from_other_editors_are_read_or_explained() {
+fn hand_edited_files_are_parsed_or_get_a_clear_error() {
     let dir = tempfile::tempdir().unwrap();
     let file = path(None, &dir.path().join("storage.toml"));
     assert_eq!(Schedule::load(&file).unwrap(), Schedule::default());

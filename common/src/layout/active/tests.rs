@@ -33,7 +33,7 @@ fn without_a_layout_nothing_is_written_or_read() {
 }
 
 #[test]
-fn the_sets_of_each_phase_are_those_of_the_design() {
+fn each_phase_has_the_documented_read_and_write_sets() {
     let (old, new) = (vec![node(1), node(2)], vec![node(2), node(3)]);
     let stable = first();
     assert_eq!((stable.epoch(), stable.phase), (1, Phase::Stable));
@@ -63,8 +63,8 @@ fn phases_cannot_be_skipped_or_repeated() {
     let next = layout(&stable.current, &[2, 3]);
     let introduced = stable.introduce(next.clone()).unwrap();
     assert!(introduced.finish().is_err() && introduced.introduce(next.clone()).is_err());
-    let two_on = layout(&next, &[1, 2]);
-    assert!(introduced.replace(two_on.clone()).is_err() && introduced.introduce(two_on).is_err());
+    let after_next = layout(&next, &[1, 2]);
+    assert!(introduced.replace(after_next.clone()).is_err() && introduced.introduce(after_next).is_err());
     assert!(introduced.synced().unwrap().synced().is_err());
     assert!(stable.introduce(stable.current.clone()).is_err(), "the version must rise");
     assert!(stable.replace(next).is_err(), "only the first layout is in force at once");
@@ -87,7 +87,7 @@ fn a_damaged_state_is_refused() {
 }
 
 #[test]
-fn layouts_applied_during_a_change_come_one_after_the_other() {
+fn layouts_applied_during_a_change_are_queued_in_order() {
     let stable = first();
     let second = layout(&stable.current, &[2, 3]);
     let third = layout(&second, &[3, 4]);
@@ -114,7 +114,7 @@ fn layouts_applied_during_a_change_come_one_after_the_other() {
 }
 
 #[test]
-fn a_layout_that_waits_comes_before_one_applied_later() {
+fn queued_layout_precedes_one_applied_later() {
     let stable = first();
     let second = layout(&stable.current, &[2, 3]);
     let third = layout(&second, &[3, 4]);
@@ -153,7 +153,7 @@ fn skipped_nodes_belong_to_one_change() {
 }
 
 #[test]
-fn a_decision_counts_as_carried_out_only_if_it_is_part_of_what_came() {
+fn state_includes_only_the_states_it_descends_from() {
     let introduced = first().apply(layout(&first().current, &[2, 3])).unwrap();
     let queued = introduced.queue(layout(&introduced.current, &[3, 4])).unwrap();
     let moved_on = introduced.synced().unwrap().finish().unwrap();
@@ -162,7 +162,7 @@ fn a_decision_counts_as_carried_out_only_if_it_is_part_of_what_came() {
 }
 
 #[test]
-fn each_partition_knows_since_when_its_nodes_are_the_same() {
+fn set_since_tracks_the_last_replica_set_change() {
     let stable = first();
     assert_eq!(stable.set_since, [1; 16]);
     let unmoved = stable.apply(layout(&stable.current, &[1, 2])).unwrap();
@@ -170,12 +170,12 @@ fn each_partition_knows_since_when_its_nodes_are_the_same() {
     assert!(unmoved.changed_partitions().is_empty());
     let moved = unmoved.synced().unwrap().finish().unwrap().apply(layout(&unmoved.current, &[2, 3])).unwrap();
     assert_eq!((moved.set_since.clone(), moved.changed_partitions().len()), (vec![3; 16], 16));
-    let lied = ActiveLayout { set_since: vec![1; 16], ..moved };
-    assert!(lied.check_follows(&unmoved.synced().unwrap().finish().unwrap()).is_err());
+    let wrong_set_since = ActiveLayout { set_since: vec![1; 16], ..moved };
+    assert!(wrong_set_since.check_follows(&unmoved.synced().unwrap().finish().unwrap()).is_err());
 }
 
 #[test]
-fn a_state_of_the_release_before_is_read() {
+fn encoding_without_set_since_still_decodes() {
     #[derive(Serialize, Deserialize)]
     struct Before(u64, Phase, Option<Layout>, Layout);
     impl Format for Before {

@@ -69,7 +69,7 @@ macro_rules! settings {
     ($($file:ident::$setting:ident,)*) => {
         $(pub use $file::$setting;)*
 
-        /// Every setting that there is.
+        /// All bucket settings.
         pub static SETTINGS: &[Kind] = &[$(Kind::of::<$setting>()),*];
         const _: () = assert!(([$($setting::NUMBER),*].len() - TINY_SETTINGS) * MAX_SETTING < MAX_ROW_SIZE);
     };

@@ -25,7 +25,7 @@ use std::fmt::Debug;
 pub(super) const MARK: &str = "MARKED";
 pub(super) const BUCKET: BucketId = BucketId([1; 16]);
 pub(super) const OTHER_BUCKET: BucketId = BucketId([2; 16]);
-/// Of both the access key and the admin token.
+/// The ID of both the example access key and the example admin token.
 const ID: &str = "0123456789abcdef01234567";
 const METHOD: (ChecksumAlgorithm, ChecksumKind) = (ChecksumAlgorithm::Sha256, ChecksumKind::FullObject);
 const SIZE: u64 = MARK.len() as u64;
@@ -34,7 +34,7 @@ pub(super) trait Example: Sealable + Debug {
     /// States of one row that gateways write. The first is live.
     fn states() -> Vec<Self>;
 
-    /// The parts of an open row that only a gateway can have written. A node may withhold each of them.
+    /// The authenticated parts of a decrypted row. A storage node can withhold them, but cannot forge them.
     fn authenticated(&self) -> Vec<Vec<u8>> {
         vec![codec::encode(self)]
     }

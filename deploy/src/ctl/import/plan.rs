@@ -26,7 +26,7 @@ pub(super) struct Reader {
     pub(super) key: Key,
     /// The name by which this key reaches the bucket in the old store.
     pub(super) bucket: String,
-    /// Higher for a key that may do more, and so is more likely to see versions, tags and locks.
+    /// Higher for a key with more permissions, which is more likely to see versions, tags and locks.
     pub(super) rank: usize,
 }
 

@@ -14,7 +14,7 @@ use std::time::Duration;
 const PROBE_TIMEOUT: Duration = Duration::from_secs(10);
 pub(super) const NO_READER: &str = "no imported key may list it and read all of its objects in the old store";
 
-/// What this cluster has under a planned bucket's name.
+/// The state of a planned bucket in this cluster.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Target {
     /// No bucket, or an empty one.

@@ -180,7 +180,7 @@ mod tests {
     }
 
     #[test]
-    fn figures_have_two_digits() {
+    fn numbers_have_two_significant_digits() {
         let texts = [0.346, 0.0296, 1.0 / 1537.0, 1.0 / 1_949_000.0, 0.0].map(odds);
         assert_eq!(texts, ["1 in 2.9", "1 in 34", "1 in 1,500", "1 in 1,900,000", "under 1 in a billion"]);
         assert_eq!([0.0, 90.0, 11_000.0, 2_560_000.0].map(duration), ["0.0 s", "90 s", "3.1 h", "30 days"]);

@@ -1,4 +1,4 @@
-//! Locks over an object in memory that loses answers.
+//! Tests of locks against an in-memory object store that can lose responses.
 
 use super::*;
 use parking_lot::Mutex;
@@ -8,8 +8,8 @@ use std::sync::Arc;
 struct Memory {
     seen: Option<Observed>,
     writes: u64,
-    looks: u64,
-    /// Writes whose answers get lost: of those to come, this many, done or not by turns.
+    reads: u64,
+    /// The number of upcoming writes that get no response. Every second one of them is still applied.
     lose: u64,
     down: bool,
     /// This many of the next writes fail to connect.
@@ -25,7 +25,7 @@ impl Object for Shared {
     async fn get(&self) -> Result<Option<Observed>, LockError> {
         tokio::task::yield_now().await;
         let mut memory = self.0.lock();
-        memory.looks += 1;
+        memory.reads += 1;
         if memory.down {
             return Err(LockError::Unavailable("down".into()));
         }
@@ -60,10 +60,10 @@ impl Object for Shared {
                 return Ok(PutOutcome::Unknown("lost".into()));
             }
         }
-        let there = memory.seen.as_ref().map(|seen| seen.etag.clone());
+        let current_etag = memory.seen.as_ref().map(|seen| seen.etag.clone());
         let holds = match replaces {
-            Precondition::Nothing => there.is_none(),
-            Precondition::Etag(etag) => there.as_ref() == Some(etag),
+            Precondition::Nothing => current_etag.is_none(),
+            Precondition::Etag(etag) => current_etag.as_ref() == Some(etag),
         };
         if !holds {
             return Ok(PutOutcome::Refused);
@@ -97,7 +97,7 @@ fn lock(env: &Env, object: &Shared) -> Lock<Shared> {
     Lock { env: env.clone(), object: object.clone() }
 }
 
-fn want(wait: Option<u64>) -> AcquireRequest {
+fn request(wait: Option<u64>) -> AcquireRequest {
     AcquireRequest {
         owner: "test".into(),
         lease: Duration::from_secs(30),
@@ -106,16 +106,16 @@ fn want(wait: Option<u64>) -> AcquireRequest {
 }
 
 #[tokio::test(start_paused = true)]
-async fn one_holds_it_at_a_time_and_the_fence_grows() {
+async fn lock_is_exclusive_and_the_fencing_token_increases() {
     let (env, object) = (env(), Shared::default());
     let (one, two) = (lock(&env, &object), lock(&env, &object));
     for round in 0..3 {
-        let held = one.acquire(&want(None)).await.unwrap().unwrap();
+        let held = one.acquire(&request(None)).await.unwrap().unwrap();
         assert_eq!(held.state.fence, 2 * round + 1);
-        assert_eq!(two.acquire(&want(Some(20))).await.unwrap(), None);
+        assert_eq!(two.acquire(&request(Some(20))).await.unwrap(), None);
         assert!(one.release(held.token()).await.unwrap());
         assert!(one.release(held.token()).await.unwrap(), "a repeat is no failure");
-        let next = two.acquire(&want(Some(0))).await.unwrap().unwrap();
+        let next = two.acquire(&request(Some(0))).await.unwrap().unwrap();
         assert_eq!(next.state.fence, 2 * round + 2);
         assert!(!one.release(held.token()).await.unwrap(), "it is not ours any more");
         assert!(two.release(next.token()).await.unwrap());
@@ -123,55 +123,55 @@ async fn one_holds_it_at_a_time_and_the_fence_grows() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_dead_holders_lock_is_taken_over_and_the_holder_gets_to_know() {
+async fn expired_lock_is_taken_over_and_renewal_reports_the_loss() {
     let (env, object) = (env(), Shared::default());
     let (one, two) = (lock(&env, &object), lock(&env, &object));
-    let mut held = one.acquire(&want(None)).await.unwrap().unwrap();
+    let mut held = one.acquire(&request(None)).await.unwrap().unwrap();
     let before = env.now();
-    let next = two.acquire(&want(None)).await.unwrap().unwrap();
+    let next = two.acquire(&request(None)).await.unwrap().unwrap();
     let waited = env.now().saturating_sub(before);
     assert!((Duration::from_secs(33)..Duration::from_secs(36)).contains(&waited), "{waited:?}");
     assert!(held.until() < next.sent && next.state.fence == 2);
     assert_eq!(one.renew(&mut held).await.unwrap(), Renewed::Lost);
-    assert!(object.0.lock().looks < 30, "that is polling");
+    assert!(object.0.lock().reads < 30, "that is polling");
 }
 
 #[tokio::test(start_paused = true)]
-async fn with_a_store_that_waits_the_lock_changes_hands_at_once() {
+async fn long_polling_acquires_a_released_lock_immediately() {
     let (env, object) = (env(), Shared::default());
     object.0.lock().can_wait = true;
     let client = || async {
         let lock = lock(&env, &object);
-        let held = lock.acquire(&want(None)).await.unwrap().unwrap();
+        let held = lock.acquire(&request(None)).await.unwrap().unwrap();
         tokio::time::sleep(Duration::from_secs(20)).await;
         assert!(lock.release(held.token()).await.unwrap());
     };
     tokio::join!(client(), client(), client());
     assert!(env.now() < Duration::from_millis(60_100), "{:?}", env.now());
-    assert!(object.0.lock().looks < 20, "that is polling");
+    assert!(object.0.lock().reads < 20, "that is polling");
 }
 
 #[tokio::test(start_paused = true)]
-async fn with_a_store_that_waits_the_time_limit_and_the_lease_still_apply() {
+async fn long_polling_respects_the_timeout_and_the_lease() {
     let (env, object) = (env(), Shared::default());
     object.0.lock().can_wait = true;
     let (one, two) = (lock(&env, &object), lock(&env, &object));
-    one.acquire(&want(None)).await.unwrap().unwrap();
-    assert_eq!(two.acquire(&want(Some(5))).await.unwrap(), None);
+    one.acquire(&request(None)).await.unwrap().unwrap();
+    assert_eq!(two.acquire(&request(Some(5))).await.unwrap(), None);
     assert_eq!(env.now().as_secs(), 5);
-    two.acquire(&want(None)).await.unwrap().unwrap();
+    two.acquire(&request(None)).await.unwrap().unwrap();
     assert_eq!(env.now().as_secs(), 5 + 33);
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_lock_that_is_kept_is_not_taken_over() {
+async fn renewed_lock_is_not_taken_over() {
     let (env, object) = (env(), Shared::default());
     let (one, two) = (lock(&env, &object), lock(&env, &object));
-    let mut held = one.acquire(&want(None)).await.unwrap().unwrap();
+    let mut held = one.acquire(&request(None)).await.unwrap().unwrap();
     let token = held.token().to_owned();
     let keep_alive = tokio::time::timeout(Duration::from_mins(10), one.keep_alive(&mut held));
-    let patient = want(Some(500));
-    let (kept, other) = tokio::join!(keep_alive, two.acquire(&patient));
+    let long_wait = request(Some(500));
+    let (kept, other) = tokio::join!(keep_alive, two.acquire(&long_wait));
     assert!(kept.is_err() && other.unwrap().is_none());
     assert!(one.release(&token).await.unwrap());
 }
@@ -180,9 +180,9 @@ async fn a_lock_that_is_kept_is_not_taken_over() {
 async fn a_holder_that_can_not_renew_stops_before_others_take_over() {
     let (env, object) = (env(), Shared::default());
     let (one, two) = (lock(&env, &object), lock(&env, &object));
-    let mut held = one.acquire(&want(None)).await.unwrap().unwrap();
-    // A watcher that saw the state just when it was written.
-    let watcher = async { two.acquire(&want(None)).await.map(|held| (held, env.now())) };
+    let mut held = one.acquire(&request(None)).await.unwrap().unwrap();
+    // This client first reads the lock right after it was written, so it takes over as early as possible.
+    let watcher = async { two.acquire(&request(None)).await.map(|held| (held, env.now())) };
     let holder = async {
         object.0.lock().down = true;
         let why = one.keep_alive(&mut held).await.unwrap();
@@ -195,12 +195,12 @@ async fn a_holder_that_can_not_renew_stops_before_others_take_over() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn lost_answers_are_found_out() {
+async fn lock_operations_recover_from_lost_responses() {
     for lose in 1..5 {
         let (env, object) = (env(), Shared::default());
         let one = lock(&env, &object);
         object.0.lock().lose = lose;
-        let mut held = one.acquire(&want(None)).await.unwrap().unwrap();
+        let mut held = one.acquire(&request(None)).await.unwrap().unwrap();
         assert_eq!(held.state.fence, 1);
         object.0.lock().lose = lose;
         while one.renew(&mut held).await.unwrap() != Renewed::Yes {}
@@ -211,12 +211,12 @@ async fn lost_answers_are_found_out() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn of_many_who_want_it_each_gets_it_once() {
+async fn contending_clients_each_acquire_the_lock_once() {
     let (env, object) = (env(), Shared::default());
     let inside = Mutex::new((0u32, Vec::new()));
     let client = || async {
         let lock = lock(&env, &object);
-        let held = lock.acquire(&want(None)).await.unwrap().unwrap();
+        let held = lock.acquire(&request(None)).await.unwrap().unwrap();
         inside.lock().0 += 1;
         assert_eq!(inside.lock().0, 1);
         tokio::time::sleep(Duration::from_secs(1)).await;
@@ -233,7 +233,7 @@ async fn writes_that_could_not_be_sent_are_retried() {
     let (env, object) = (env(), Shared::default());
     let one = lock(&env, &object);
     object.0.lock().unsent = 2;
-    let mut held = one.acquire(&want(None)).await.unwrap().unwrap();
+    let mut held = one.acquire(&request(None)).await.unwrap().unwrap();
     object.0.lock().unsent = 2;
     let kept = tokio::time::timeout(Duration::from_mins(2), one.keep_alive(&mut held)).await;
     assert!(kept.is_err() && object.0.lock().unsent == 0, "{kept:?}");

@@ -11,7 +11,7 @@ fn aged(key: &str, size: u64, since_ms: u64) -> LifecycleItem<'_> {
 }
 
 #[test]
-fn what_is_due_when() {
+fn rules_apply_at_their_due_time() {
     let rules = lifecycle(
         r#"{"ID": "old", "Filter": {"Prefix": "log/"}, "Status": "Enabled", "Expiration": {"Days": 2}},
            {"Filter": {}, "Status": "Enabled", "Expiration": {"Date": "1970-01-11T00:00:00.000Z"}},
@@ -29,7 +29,7 @@ fn what_is_due_when() {
 }
 
 #[test]
-fn old_versions_and_markers() {
+fn noncurrent_versions_and_delete_markers_expire() {
     let rules = lifecycle(
         r#"{"Filter": {}, "Status": "Enabled",
             "NoncurrentVersionExpiration": {"NoncurrentDays": 1, "NewerNoncurrentVersions": 2}},

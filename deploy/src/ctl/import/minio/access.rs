@@ -15,7 +15,7 @@ use std::collections::{BTreeMap, BTreeSet};
 /// In Hayloft the bucket policy enforces a key's restrictions, so a restricted key must not be able to change it.
 const POLICY_CHANGES: [&str; 2] = ["s3:PutBucketPolicy", "s3:DeleteBucketPolicy"];
 
-/// Where and when a rule applies to an action.
+/// The objects and conditions for which a rule applies to an action.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord)]
 struct Scope {
     /// A pattern for object keys; `*` for an action on the bucket.
@@ -34,7 +34,7 @@ impl Scope {
     }
 }
 
-/// What a key may do with one action.
+/// The scopes in which one action is allowed and denied for a key.
 struct Decision {
     action: &'static Action,
     allowed: BTreeSet<Scope>,
@@ -47,7 +47,7 @@ impl Decision {
     }
 }
 
-/// What a key may do in one bucket.
+/// A key's translated access to one bucket.
 pub(super) struct Access {
     pub(super) rights: BucketPermissions,
     /// Statements without a principal.

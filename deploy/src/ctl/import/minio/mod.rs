@@ -48,7 +48,7 @@ struct User {
     status: String,
 }
 
-/// A key that acts for a user.
+/// An access key that derives its permissions from a parent user.
 #[derive(Deserialize)]
 #[serde(rename_all = "camelCase")]
 struct ServiceAccount {
