@@ -39,7 +39,7 @@ pub struct Arguments {
 
 /// Raises the soft limit on open files to the hard one. Each connection needs a descriptor, and the usual 1,024 exists for programs that use
 /// `select`.
-fn allow_many_connections() {
+fn raise_open_file_limit() {
     use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
     let limit = getrlimit(Resource::Nofile);
     let all = Rlimit { current: limit.maximum, maximum: limit.maximum };
@@ -76,7 +76,7 @@ async fn check_files(config: &GatewayConfig) -> anyhow::Result<()> {
 pub fn run(arguments: &Arguments) -> anyhow::Result<()> {
     file::set_private_umask();
     let loaded = GatewayConfig::open(&arguments.config)?;
-    allow_many_connections();
+    raise_open_file_limit();
     let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().build()?;
     let bandwidth_file = bandwidth::path(loaded.config.bandwidth_file.as_deref(), &arguments.config);
     if arguments.check {

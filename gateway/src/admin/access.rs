@@ -150,7 +150,7 @@ fn read_properties(row: &BucketRow, settings: &Settings) -> Result<BucketPropert
     })
 }
 
-/// The settings of all buckets, read at once.
+/// The settings of all buckets, fetched together.
 pub(super) struct AllSettings(BTreeMap<BucketId, SettingsRow>);
 
 impl AllSettings {

@@ -46,7 +46,7 @@ pub struct Announcer {
     pub bandwidth: Arc<Bandwidth>,
 }
 
-/// The gateways that are known, each once.
+/// The known gateways, deduplicated.
 pub(super) struct Gateways {
     pub(super) records: Vec<GatewayRecord>,
     /// False if no storage node answered, so that only this gateway is listed.
@@ -190,7 +190,7 @@ impl Announcer {
     }
 }
 
-/// One record for each gateway, with the freshest description and the samples of all.
+/// Merges the records of each gateway, keeping the newest description and all traffic samples.
 fn merge(records: impl Iterator<Item = GatewayRecord>) -> Vec<GatewayRecord> {
     let mut merged: BTreeMap<GatewayKey, GatewayRecord> = BTreeMap::new();
     for record in records {

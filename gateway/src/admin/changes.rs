@@ -449,7 +449,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_dry_run_hides_only_an_endpoint_that_has_one() {
+    fn dry_run_skips_logging_only_on_endpoints_that_support_it() {
         let body = serde_json::json!({ "dryRun": true });
         assert!(is_dry_run(Endpoint::RestoreObjects, &body));
         assert!(!is_dry_run(Endpoint::DeleteBucket, &body) && !is_dry_run(Endpoint::CreateKey, &body));

@@ -21,7 +21,7 @@ pub(super) enum Escalation {
 }
 
 /// Whether the expiry `a` is later than `b`. `None` is never.
-fn outlasts(a: Option<u64>, b: Option<u64>) -> bool {
+fn expires_after(a: Option<u64>, b: Option<u64>) -> bool {
     a.unwrap_or(u64::MAX) > b.unwrap_or(u64::MAX)
 }
 
@@ -43,7 +43,7 @@ impl Holder {
 
     fn check_grant(&self, scope: &[String], expires_ms: Option<u64>) -> Result<(), Escalation> {
         scope.iter().try_for_each(|name| self.require(name, "grant more than it has"))?;
-        if outlasts(expires_ms, self.expires_ms()) {
+        if expires_after(expires_ms, self.expires_ms()) {
             return Err(Escalation::Lifetime);
         }
         Ok(())
@@ -76,7 +76,7 @@ impl Holder {
     ) -> Result<(), Escalation> {
         let scope = change.scope.as_ref().unwrap_or(&token.scope.value);
         let expires_ms = change.expires_ms.unwrap_or(token.expires_ms.value);
-        if scope.iter().all(|name| token.covers(name)) && !outlasts(expires_ms, token.expires_ms.value) {
+        if scope.iter().all(|name| token.covers(name)) && !expires_after(expires_ms, token.expires_ms.value) {
             return Ok(());
         }
         self.check_grant(scope, expires_ms)

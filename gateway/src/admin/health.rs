@@ -49,7 +49,7 @@ pub(super) use {
     problems::Problem,
     recovery::{has_recovery_warning, recovery_warnings},
     registrar::{AddressScope, choose_registrar},
-    removal::{leaves_quorum, removal_ends_majority, removal_risks},
+    removal::{can_reach_quorum, removal_ends_majority, removal_risks},
     routes::{bridged_routes, has_open_port},
     spool::{nearly_full_spool, suggest_witness},
     survey::{all_feeds, bucket_feed},

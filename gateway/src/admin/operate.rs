@@ -85,7 +85,7 @@ impl Admin {
             }
             Some(selector) => selector,
         };
-        // A machine's name comes first, since machines often share a host name. A removed one cannot be asked.
+        // Machine names take precedence, because machines often share a host name. Removed machines cannot be queried.
         let is_machine = |id: &NodeId| {
             self.trust().role_of(*id).is_ok()
                 && self.machine_name(*id).is_some_and(|name| name.eq_ignore_ascii_case(selector))

@@ -203,7 +203,7 @@ impl StsRequest<'_> {
             S3Error::new(Code::InvalidArgument, text)
         })?;
         let session = Session { key: self.key.id.0.clone(), until_secs: self.now_secs + seconds, policy };
-        session.narrowed().map_err(|error| S3Error::new(Code::MalformedPolicy, error.to_string()))?;
+        session.parse_scope().map_err(|error| S3Error::new(Code::MalformedPolicy, error.to_string()))?;
         Ok((session.credentials(&self.key.secret), session.until_secs))
     }
 }

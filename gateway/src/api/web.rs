@@ -91,7 +91,7 @@ impl Web {
             let text = "The specified bucket does not have a website configuration";
             S3Error::new(Code::NoSuchWebsiteConfiguration, text).with("BucketName", bucket)
         })?;
-        // Redirects need no authorization, so they are stopped here.
+        // Check for a review pause here, because redirects bypass authorization.
         if self.gateway.control.is_paused_for_clients(|| Item::Access(access.bucket.id())).await? {
             return Err(S3Error::new(Code::AccessDenied, "The operator has paused this website."));
         }

@@ -397,7 +397,7 @@ mod tests {
     async fn lingering_close_discards_incoming_data() {
         let (mut io, mut theirs, _activity) = pair();
         let client = async {
-            // More than the pipe holds: goes through only if the other side reads.
+            // This exceeds the pipe's capacity, so it completes only if the other side reads.
             theirs.write_all(&[0; 1000]).await.unwrap();
             let mut rest = Vec::new();
             theirs.read_to_end(&mut rest).await.unwrap();

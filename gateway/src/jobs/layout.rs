@@ -19,7 +19,7 @@ const MIN_POLL: Duration = Duration::from_millis(200);
 const MAX_POLL: Duration = Duration::from_secs(5);
 /// Every relevant change wakes the job.
 const IDLE: Duration = Duration::from_hours(1);
-/// Limits the polls that a node can cause with false layouts.
+/// Rate-limits the polls that a node can trigger by reporting unverified layouts.
 const ENDORSE_PAUSE: Duration = Duration::from_secs(1);
 
 pub struct LayoutDriver {

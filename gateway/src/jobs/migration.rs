@@ -286,7 +286,7 @@ impl Round<'_> {
     }
 
     /// Whether a key is now assigned to this gateway.
-    fn is_mine(&self, key: &str) -> bool {
+    fn is_assigned(&self, key: &str) -> bool {
         let members = &self.state.lock().members;
         let index = usize::from(Hash::of(key.as_bytes()).as_bytes()[0]) % members.len().max(1);
         members.get(index) == Some(&self.own_number)
@@ -328,7 +328,7 @@ impl Round<'_> {
             local.get(key).is_none_or(|local| all_versions && !is_complete(history, local))
         });
         // Assignment is checked as each key comes up, so that a joining gateway takes over at once.
-        let work = page.into_iter().filter(|(key, _)| self.is_mine(key));
+        let work = page.into_iter().filter(|(key, _)| self.is_assigned(key));
         let work = work.map(|(key, history)| self.copy_key(key, all_versions.then_some(history)));
         stream::iter(work).boxed().buffer_unordered(CONCURRENT_FETCHES).collect::<()>().await;
         Ok(())

@@ -103,7 +103,7 @@ impl Copier {
         self.head(key).await
     }
 
-    /// Uploads a version without looking at the other store.
+    /// Uploads a version without checking for an existing remote copy.
     pub(crate) async fn send(&self, key: &str, head: &ObjectHead) -> Result<Update, DomainError> {
         // The gateway does not have the key of an SSE-C object.
         head.verified_key()?;

@@ -1,6 +1,6 @@
 //! Selects the problems to alert on, and builds the text, JSON and headers of an alert.
 
-use super::state::{Alert, Observation, Trouble};
+use super::state::{Alert, AlertProblem, Observation};
 use crate::admin::health::{Problem, has_leave_request, has_recovery_warning, nearly_full_spool};
 use crate::jobs::delivery::Heading;
 use hayloft_proto::admin::{ClusterHealth, HealthStatus};
@@ -9,7 +9,7 @@ use serde::Serialize;
 /// Discord accepts 2,000 characters, and ntfy turns more than 4,096 bytes into an attachment.
 const MAX_TEXT_BYTES: usize = 1800;
 /// The phrases that mark a problem as local to this gateway, each with its replacement in alerts.
-const OWN_NAMES: [(&str, &str); 2] = [("This gateway", "The gateway"), ("this gateway", "the gateway")];
+const GATEWAY_PHRASES: [(&str, &str); 2] = [("This gateway", "The gateway"), ("this gateway", "the gateway")];
 
 /// Collects the current cluster and change feed problems. `feeds` is `None` until the feeds have been checked.
 pub(super) fn observation(
@@ -18,11 +18,11 @@ pub(super) fn observation(
     instance: &str,
     hostname: &str,
 ) -> Observation {
-    let trouble = |what: &str, advice: &str| {
-        let named = OWN_NAMES
+    let to_alert = |what: &str, advice: &str| {
+        let named = GATEWAY_PHRASES
             .iter()
             .fold(what.to_owned(), |text, (own, other)| text.replace(own, &format!("{other} on {hostname}")));
-        Trouble {
+        AlertProblem {
             gateway: (named != what).then(|| instance.to_owned()),
             what: named,
             advice: advice.to_owned(),
@@ -30,15 +30,15 @@ pub(super) fn observation(
     };
     let has_quorum = health.partitions > 0 && health.partitions_quorum == health.partitions;
     let outage = (!has_quorum)
-        .then(|| trouble("Requests fail: too few storage nodes are reachable for a quorum.", ""));
-    let problems = health.problems.iter().zip(&health.advice).map(|(what, advice)| trouble(what, advice));
+        .then(|| to_alert("Requests fail: too few storage nodes are reachable for a quorum.", ""));
+    let cluster = health.problems.iter().zip(&health.advice).map(|(what, advice)| to_alert(what, advice));
     let is_partial = health.status == HealthStatus::Unavailable || feeds.is_none();
-    let feeds = feeds.into_iter().flatten().map(|problem| trouble(&problem.what, &problem.advice));
-    // In a healthy cluster the spool is emptying, however full it still is.
+    let feeds = feeds.into_iter().flatten().map(|problem| to_alert(&problem.what, &problem.advice));
+    // A healthy cluster is draining its spool, so a nearly full spool needs no alert.
     let witness = health.witness.as_ref().filter(|_| health.status != HealthStatus::Healthy);
-    let spool = witness.and_then(nearly_full_spool).map(|problem| trouble(&problem.what, &problem.advice));
-    let troubles = outage.into_iter().chain(problems).chain(spool).chain(feeds).collect();
-    Observation { troubles, lingering: Vec::new(), is_partial }
+    let spool = witness.and_then(nearly_full_spool).map(|problem| to_alert(&problem.what, &problem.advice));
+    let problems = outage.into_iter().chain(cluster).chain(spool).chain(feeds).collect();
+    Observation { problems, lingering: Vec::new(), is_partial }
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
@@ -94,11 +94,11 @@ impl Message {
             &health.summary
         };
         let mut lines = vec![format!("{title}. {summary}")];
-        lines.extend(alert.began.iter().map(|trouble| format!("New: {} {}", trouble.what, trouble.advice)));
-        lines.extend(alert.ended.iter().map(|trouble| format!("{ended}: {}", trouble.what)));
-        lines.extend(alert.ongoing.iter().map(|trouble| format!("Ongoing: {}", trouble.what)));
+        lines.extend(alert.began.iter().map(|problem| format!("New: {} {}", problem.what, problem.advice)));
+        lines.extend(alert.ended.iter().map(|problem| format!("{ended}: {}", problem.what)));
+        lines.extend(alert.ongoing.iter().map(|problem| format!("Ongoing: {}", problem.what)));
         let text = format!("{}\nSent by the gateway on {hostname}.", join_within_limit(&lines));
-        let texts = |troubles: &[Trouble]| troubles.iter().map(|trouble| trouble.what.clone()).collect();
+        let texts = |problems: &[AlertProblem]| problems.iter().map(|problem| problem.what.clone()).collect();
         Self {
             event_name: "hayloft:Alert",
             records: [],
@@ -139,7 +139,7 @@ fn join_within_limit(lines: &[String]) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::admin::alerts::tests::trouble;
+    use crate::admin::alerts::tests::problem;
     use serde_json::json;
 
     fn health(status: &str, with_quorum: usize, problems: &[&str]) -> ClusterHealth {
@@ -154,9 +154,9 @@ mod tests {
     #[test]
     fn an_outage_is_reported_and_makes_the_observation_partial() {
         let seen = observation(&health("unavailable", 0, &[]), Some(Vec::new()), "id", "pi");
-        assert!(seen.is_partial && seen.troubles[0].what.starts_with("Requests fail"), "{seen:?}");
+        assert!(seen.is_partial && seen.problems[0].what.starts_with("Requests fail"), "{seen:?}");
         let seen = observation(&health("healthy", 256, &[]), Some(Vec::new()), "id", "pi");
-        assert!(!seen.is_partial && seen.troubles.is_empty(), "{seen:?}");
+        assert!(!seen.is_partial && seen.problems.is_empty(), "{seen:?}");
         assert!(observation(&health("healthy", 256, &[]), None, "id", "pi").is_partial);
     }
 
@@ -171,24 +171,24 @@ mod tests {
                 witness: serde_json::from_value(witness.clone()).unwrap(),
                 ..health(status, 256, &[])
             };
-            let troubles = observation(&health, Some(Vec::new()), "id", "pi").troubles;
-            assert_eq!(troubles.iter().map(|trouble| trouble.what.as_str()).collect::<Vec<_>>(), expected);
+            let problems = observation(&health, Some(Vec::new()), "id", "pi").problems;
+            assert_eq!(problems.iter().map(|problem| problem.what.as_str()).collect::<Vec<_>>(), expected);
         }
     }
 
     #[test]
     fn a_problem_of_this_gateway_names_it() {
-        let problems = ["Storage node lyon is down.", "The certificate of this gateway has expired."];
-        let troubles = observation(&health("degraded", 256, &problems), None, "id", "pi").troubles;
-        assert_eq!((troubles[0].gateway.as_deref(), troubles[1].gateway.as_deref()), (None, Some("id")));
-        assert_eq!(troubles[1].what, "The certificate of the gateway on pi has expired.");
+        let texts = ["Storage node lyon is down.", "The certificate of this gateway has expired."];
+        let problems = observation(&health("degraded", 256, &texts), None, "id", "pi").problems;
+        assert_eq!((problems[0].gateway.as_deref(), problems[1].gateway.as_deref()), (None, Some("id")));
+        assert_eq!(problems[1].what, "The certificate of the gateway on pi has expired.");
     }
 
     #[test]
     fn a_message_has_fields_for_chat_services_and_headers_for_ntfy() {
         let alert = Alert {
-            began: vec![trouble("Disk /a\nb is full.")],
-            ended: vec![trouble("Old.")],
+            began: vec![problem("Disk /a\nb is full.")],
+            ended: vec![problem("Old.")],
             ongoing: vec![],
         };
         let message = Message::new(&alert, &health("degraded", 256, &[]), "pi");
@@ -206,14 +206,14 @@ mod tests {
     #[test]
     fn a_recovery_is_resolved_although_a_feed_still_fails() {
         let alert =
-            Alert { began: vec![], ended: vec![trouble("Down.")], ongoing: vec![trouble("Failing.")] };
+            Alert { began: vec![], ended: vec![problem("Down.")], ongoing: vec![problem("Failing.")] };
         let text = Message::new(&alert, &health("healthy", 256, &[]), "pi").text;
         assert!(text.contains("itself is healthy.\nResolved: Down.\nOngoing: Failing."), "{text}");
     }
 
     #[test]
     fn a_long_message_fits_into_discord() {
-        let alert = Alert { began: vec![trouble(&"é".repeat(300)); 50], ..Alert::default() };
+        let alert = Alert { began: vec![problem(&"é".repeat(300)); 50], ..Alert::default() };
         let text = Message::new(&alert, &health("degraded", 256, &[]), &"h".repeat(64)).text;
         assert!(text.len() <= 2000 && text.contains("for the rest"), "{text}");
     }

@@ -22,7 +22,7 @@ use hayloft_common::worker::{Host as _, Next, Report, Worker};
 use hayloft_proto::admin::ClusterHealth;
 use message::Message;
 use parking_lot::Mutex;
-use state::{Alert, AlertScope, Record, Tracker, Trouble};
+use state::{Alert, AlertProblem, AlertScope, Record, Tracker};
 use std::collections::BTreeMap;
 use std::convert::Infallible;
 use std::sync::Arc;
@@ -197,12 +197,12 @@ impl Alerts {
         let (health, feeds) = (assess(&facts), facts.feeds.as_deref().map(feed_problems));
         let mut observation = message::observation(&health, feeds, &self.instance, &self.hostname);
         let failures = unrecovered(facts.feeds.as_deref().unwrap_or_default()).into_iter();
-        let to_trouble =
-            |problem: Problem| Trouble { what: problem.what, advice: problem.advice, gateway: None };
-        observation.lingering = failures.map(to_trouble).collect();
+        let to_alert =
+            |problem: Problem| AlertProblem { what: problem.what, advice: problem.advice, gateway: None };
+        observation.lingering = failures.map(to_alert).collect();
         observation
-            .troubles
-            .extend(recovery_warnings(&facts).into_iter().chain(leave_requests(&facts)).map(to_trouble));
+            .problems
+            .extend(recovery_warnings(&facts).into_iter().chain(leave_requests(&facts)).map(to_alert));
         tracker.observe(self.now(), observation);
         health
     }

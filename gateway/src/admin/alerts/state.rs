@@ -12,12 +12,12 @@ const MAX_STEP: Duration = Duration::from_secs(10);
 /// No alert is resolved for this long after startup, because the gateway cannot yet tell whether the problem persists.
 const WARM_UP: Duration = Duration::from_mins(1);
 /// The maximum number of problems tracked at once. The most severe take priority.
-pub(super) const MAX_TROUBLES: usize = 50;
+pub(super) const MAX_PROBLEMS: usize = 50;
 /// The maximum number of reported problems stored per target. The oldest are evicted, including those of a gateway that is gone.
-const MAX_REPORTED: usize = 4 * MAX_TROUBLES;
+const MAX_REPORTED: usize = 4 * MAX_PROBLEMS;
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) struct Trouble {
+pub(super) struct AlertProblem {
     pub what: String,
     #[serde(skip)]
     pub advice: String,
@@ -26,7 +26,7 @@ pub(super) struct Trouble {
     pub gateway: Option<String>,
 }
 
-impl Trouble {
+impl AlertProblem {
     /// Identifies the problem regardless of the numbers in its text.
     fn key(&self) -> Key {
         (problem_key(&self.what), self.gateway.clone())
@@ -39,16 +39,16 @@ type Key = (String, Option<String>);
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Record {
     #[serde(default)]
-    pub reported: BTreeMap<String, Vec<Trouble>>,
+    pub reported: BTreeMap<String, Vec<AlertProblem>>,
 }
 
 impl Record {
-    fn set(&mut self, target: &str, key: &Key, trouble: Option<&Trouble>) {
+    fn set(&mut self, target: &str, key: &Key, problem: Option<&AlertProblem>) {
         let reported = self.reported.entry(target.to_owned()).or_default();
-        match trouble {
+        match problem {
             None => reported.retain(|known| known.key() != *key),
-            Some(trouble) if reported.iter().all(|known| known.key() != *key) => {
-                reported.push(Trouble { advice: String::new(), ..trouble.clone() });
+            Some(problem) if reported.iter().all(|known| known.key() != *key) => {
+                reported.push(AlertProblem { advice: String::new(), ..problem.clone() });
                 reported.drain(..reported.len().saturating_sub(MAX_REPORTED));
             }
             Some(_) => {}
@@ -60,13 +60,13 @@ impl Record {
 /// The content of one message.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct Alert {
-    pub began: Vec<Trouble>,
-    pub ended: Vec<Trouble>,
+    pub began: Vec<AlertProblem>,
+    pub ended: Vec<AlertProblem>,
     /// Reported earlier, and still present.
-    pub ongoing: Vec<Trouble>,
+    pub ongoing: Vec<AlertProblem>,
 }
 
-/// What a gateway reports.
+/// Which problems a gateway sends alerts for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum AlertScope {
     /// Cluster-wide problems and its own.
@@ -75,12 +75,12 @@ pub(super) enum AlertScope {
     Own,
 }
 
-/// What a gateway sees at one moment.
+/// The problems that a gateway detects in one poll.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Observation {
-    pub troubles: Vec<Trouble>,
+    pub problems: Vec<AlertProblem>,
     /// Problems that count only if already reported: they delay a resolution, but never trigger an alert.
-    pub lingering: Vec<Trouble>,
+    pub lingering: Vec<AlertProblem>,
     /// Some problems may be undetectable, as during an outage, so a missing one does not count as resolved.
     pub is_partial: bool,
 }
@@ -97,7 +97,7 @@ pub(super) struct Tracker {
     /// The stored record, with `unsaved` applied.
     record: Record,
     /// Deliveries by this gateway that no read has shown in the stored record yet. `None` is a resolution.
-    unsaved: BTreeMap<(String, Key), Option<Trouble>>,
+    unsaved: BTreeMap<(String, Key), Option<AlertProblem>>,
 }
 
 impl Tracker {
@@ -115,16 +115,16 @@ impl Tracker {
 
     pub(super) fn observe(&mut self, now: Duration, mut observation: Observation) {
         let step = now.saturating_sub(self.observed_at).min(MAX_STEP);
-        let is_reported = |trouble: &Trouble| {
-            self.record.reported.values().flatten().any(|known| known.key() == trouble.key())
+        let is_reported = |problem: &AlertProblem| {
+            self.record.reported.values().flatten().any(|known| known.key() == problem.key())
         };
         observation
-            .troubles
+            .problems
             .extend(std::mem::take(&mut observation.lingering).into_iter().filter(is_reported));
         let mut levels = BTreeMap::new();
-        observation.troubles.retain(|trouble| {
-            let level = self.levels.get(&trouble.key()).map_or(Duration::ZERO, |level| *level + step);
-            levels.len() < MAX_TROUBLES && levels.insert(trouble.key(), level.min(CONFIRMATION)).is_none()
+        observation.problems.retain(|problem| {
+            let level = self.levels.get(&problem.key()).map_or(Duration::ZERO, |level| *level + step);
+            levels.len() < MAX_PROBLEMS && levels.insert(problem.key(), level.min(CONFIRMATION)).is_none()
         });
         let decay = if observation.is_partial { Duration::ZERO } else { step };
         for (key, level) in std::mem::take(&mut self.levels) {
@@ -138,37 +138,39 @@ impl Tracker {
     /// The message that `target` should get now.
     pub(super) fn due(&self, target: &str, scope: AlertScope) -> Option<Alert> {
         let reported = self.record.reported.get(target).map_or(&[][..], Vec::as_slice);
-        let has = |troubles: &[Trouble], one: &Trouble| troubles.iter().any(|other| other.key() == one.key());
-        let level = |trouble: &Trouble| self.levels.get(&trouble.key()).copied().unwrap_or_default();
-        let is_in_scope = |trouble: &Trouble| match &trouble.gateway {
+        let has = |problems: &[AlertProblem], one: &AlertProblem| {
+            problems.iter().any(|other| other.key() == one.key())
+        };
+        let level = |problem: &AlertProblem| self.levels.get(&problem.key()).copied().unwrap_or_default();
+        let is_in_scope = |problem: &AlertProblem| match &problem.gateway {
             Some(gateway) => *gateway == self.gateway,
             None => scope == AlertScope::Cluster,
         };
         let (ongoing, mut began): (Vec<_>, Vec<_>) =
-            self.present.troubles.iter().cloned().partition(|trouble| has(reported, trouble));
+            self.present.problems.iter().cloned().partition(|problem| has(reported, problem));
         began.retain(is_in_scope);
         let has_unconfirmed = !began.is_empty();
         // Half-confirmed problems join a message that is due anyway, so that one failure causes one message.
-        began.retain(|trouble| level(trouble) >= CONFIRMATION / 2);
+        began.retain(|problem| level(problem) >= CONFIRMATION / 2);
         let can_end = !self.present.is_partial && self.observed_at.saturating_sub(self.started) >= WARM_UP;
-        let is_ending = |trouble: &&Trouble| {
+        let is_ending = |problem: &&AlertProblem| {
             can_end
-                && is_in_scope(trouble)
-                && !has(&self.present.troubles, trouble)
-                && level(trouble) <= CONFIRMATION / 2
+                && is_in_scope(problem)
+                && !has(&self.present.problems, problem)
+                && level(problem) <= CONFIRMATION / 2
         };
-        let ended: Vec<Trouble> = reported.iter().filter(is_ending).cloned().collect();
-        let is_due = began.iter().any(|trouble| level(trouble) == CONFIRMATION)
-            || ended.iter().any(|trouble| level(trouble).is_zero());
+        let ended: Vec<AlertProblem> = reported.iter().filter(is_ending).cloned().collect();
+        let is_due = began.iter().any(|problem| level(problem) == CONFIRMATION)
+            || ended.iter().any(|problem| level(problem).is_zero());
         let is_false_all_clear = began.is_empty() && ongoing.is_empty() && has_unconfirmed;
         (is_due && !is_false_all_clear).then_some(Alert { began, ended, ongoing })
     }
 
     pub(super) fn delivered(&mut self, target: &str, alert: &Alert) {
-        let began = alert.began.iter().map(|trouble| (trouble.key(), Some(trouble.clone())));
-        for (key, trouble) in began.chain(alert.ended.iter().map(|trouble| (trouble.key(), None))) {
-            self.record.set(target, &key, trouble.as_ref());
-            self.unsaved.insert((target.to_owned(), key), trouble);
+        let began = alert.began.iter().map(|problem| (problem.key(), Some(problem.clone())));
+        for (key, problem) in began.chain(alert.ended.iter().map(|problem| (problem.key(), None))) {
+            self.record.set(target, &key, problem.as_ref());
+            self.unsaved.insert((target.to_owned(), key), problem);
         }
     }
 
@@ -176,11 +178,11 @@ impl Tracker {
         !self.unsaved.is_empty()
     }
 
-    /// Takes the record as it was just read, and the targets that receive alerts. Returns the record to store, if it differs.
+    /// Merges unsaved deliveries into the freshly read record and drops unsubscribed targets. Returns the record to store, if it changed.
     pub(super) fn merge(&mut self, stored: &Record, targets: &[&str]) -> Option<Record> {
         self.record = stored.clone();
-        for ((target, key), trouble) in &self.unsaved {
-            self.record.set(target, key, trouble.as_ref());
+        for ((target, key), problem) in &self.unsaved {
+            self.record.set(target, key, problem.as_ref());
         }
         self.record.reported.retain(|target, _| targets.contains(&target.as_str()));
         if self.record == *stored {

@@ -1,6 +1,6 @@
-//! The alert state machine over made-up timelines.
+//! Tests of the alert state machine with synthetic timelines.
 
-use super::state::{Alert, AlertScope, MAX_TROUBLES, Observation, Record, Tracker, Trouble};
+use super::state::{Alert, AlertProblem, AlertScope, MAX_PROBLEMS, Observation, Record, Tracker};
 use std::time::Duration;
 
 const TARGET: &str = "phone";
@@ -8,12 +8,12 @@ const DOWN: &str = "Storage node lyon is down.";
 const REFILL: &str = "Storage node lyon is being refilled.";
 const OUTAGE: &str = "Requests fail.";
 
-pub(super) fn trouble(what: &str) -> Trouble {
-    Trouble { what: what.to_owned(), advice: String::new(), gateway: None }
+pub(super) fn problem(what: &str) -> AlertProblem {
+    AlertProblem { what: what.to_owned(), advice: String::new(), gateway: None }
 }
 
-fn texts(troubles: &[Trouble]) -> Vec<&str> {
-    troubles.iter().map(|trouble| trouble.what.as_str()).collect()
+fn texts(problems: &[AlertProblem]) -> Vec<&str> {
+    problems.iter().map(|problem| problem.what.as_str()).collect()
 }
 
 /// A gateway that observes every two seconds.
@@ -23,7 +23,7 @@ struct Gateway {
     scope: AlertScope,
     has_quorum: bool,
     is_receiver_up: bool,
-    lingering: Vec<Trouble>,
+    lingering: Vec<AlertProblem>,
     writes: usize,
 }
 
@@ -41,16 +41,16 @@ impl Gateway {
         }
     }
 
-    fn run(&mut self, record: &mut Record, secs: u64, troubles: &[&str]) -> Vec<Alert> {
-        self.run_with(record, secs, &troubles.iter().copied().map(trouble).collect::<Vec<_>>())
+    fn run(&mut self, record: &mut Record, secs: u64, problems: &[&str]) -> Vec<Alert> {
+        self.run_with(record, secs, &problems.iter().copied().map(problem).collect::<Vec<_>>())
     }
 
-    fn run_with(&mut self, record: &mut Record, secs: u64, troubles: &[Trouble]) -> Vec<Alert> {
+    fn run_with(&mut self, record: &mut Record, secs: u64, problems: &[AlertProblem]) -> Vec<Alert> {
         let mut sent = Vec::new();
         for _ in 0..secs / 2 {
             self.now += Duration::from_secs(2);
             let observation = Observation {
-                troubles: troubles.to_vec(),
+                problems: problems.to_vec(),
                 lingering: self.lingering.clone(),
                 is_partial: !self.has_quorum,
             };
@@ -71,12 +71,12 @@ impl Gateway {
 }
 
 #[test]
-fn trouble_makes_one_message_and_one_write_when_it_begins_and_when_it_ends() {
+fn a_problem_and_its_resolution_each_cause_one_message_and_one_write() {
     let (mut gateway, record) = (Gateway::start("a"), &mut Record::default());
     assert_eq!(gateway.run(record, 600, &[]), []);
-    assert_eq!(gateway.run(record, 34, &[DOWN]), [Alert { began: vec![trouble(DOWN)], ..Alert::default() }]);
+    assert_eq!(gateway.run(record, 34, &[DOWN]), [Alert { began: vec![problem(DOWN)], ..Alert::default() }]);
     assert_eq!(gateway.run(record, 3600, &[DOWN]), []);
-    assert_eq!(gateway.run(record, 600, &[]), [Alert { ended: vec![trouble(DOWN)], ..Alert::default() }]);
+    assert_eq!(gateway.run(record, 600, &[]), [Alert { ended: vec![problem(DOWN)], ..Alert::default() }]);
     assert_eq!((gateway.writes, &*record), (2, &Record::default()));
     assert!(!gateway.tracker.has_unsaved());
 }
@@ -92,7 +92,7 @@ fn short_flaps_are_suppressed_but_a_crash_loop_is_reported_once() {
 }
 
 #[test]
-fn changing_figures_make_no_message_but_a_change_in_kind_does() {
+fn a_new_kind_of_problem_alerts_but_changed_numbers_do_not() {
     let (mut gateway, record) = (Gateway::start("a"), &mut Record::default());
     assert_eq!(gateway.run(record, 100, &["Disk /a is nearly full: 1.2 GB of 2.0 TB left."]).len(), 1);
     assert_eq!(gateway.run(record, 100, &["Disk /a is nearly full: 900.0 MB of 2.0 TB left."]), []);
@@ -101,7 +101,7 @@ fn changing_figures_make_no_message_but_a_change_in_kind_does() {
 }
 
 #[test]
-fn troubles_that_begin_together_share_a_message() {
+fn simultaneous_problems_share_a_message() {
     let (mut gateway, record) = (Gateway::start("a"), &mut Record::default());
     assert_eq!(gateway.run(record, 8, &[DOWN]), []);
     let sent = gateway.run(record, 100, &[DOWN, OUTAGE]);
@@ -109,7 +109,7 @@ fn troubles_that_begin_together_share_a_message() {
 }
 
 #[test]
-fn there_is_no_all_clear_while_new_trouble_is_being_confirmed() {
+fn resolution_waits_while_a_new_problem_is_unconfirmed() {
     let (mut gateway, record) = (Gateway::start("a"), &mut Record::default());
     gateway.run(record, 100, &[DOWN]);
     assert_eq!(gateway.run(record, 26, &[]), []);
@@ -132,10 +132,10 @@ fn a_restart_or_a_new_lease_holder_repeats_nothing() {
 }
 
 #[test]
-fn a_failure_that_is_counted_anew_after_a_restart_has_not_ended() {
+fn a_failure_timer_reset_by_a_restart_is_not_a_resolution() {
     let record = &mut Record::default();
     let start =
-        || Gateway { lingering: vec![trouble("It has been failing for 14 s.")], ..Gateway::start("a") };
+        || Gateway { lingering: vec![problem("It has been failing for 14 s.")], ..Gateway::start("a") };
     let mut gateway = start();
     assert_eq!(gateway.run(record, 300, &[]), []);
     assert_eq!(gateway.run(record, 100, &["It has been failing for 5 min."]).len(), 1);
@@ -161,7 +161,7 @@ fn an_outage_is_reported_without_a_quorum_and_any_gateway_can_report_its_end() {
     gateway.run(record, 100, &["Disk /a is full."]);
     gateway.has_quorum = false;
     let sent = gateway.run(record, 600, &[OUTAGE]);
-    assert_eq!(sent, [Alert { began: vec![trouble(OUTAGE)], ..Alert::default() }], "the disk is only hidden");
+    assert_eq!(sent, [Alert { began: vec![problem(OUTAGE)], ..Alert::default() }], "the disk is only hidden");
     (gateway.has_quorum, gateway.scope) = (true, AlertScope::Own);
     assert_eq!(gateway.run(record, 10, &[]), []);
     let sent = Gateway::start("b").run(record, 100, &["Disk /a is full."]);
@@ -169,7 +169,7 @@ fn an_outage_is_reported_without_a_quorum_and_any_gateway_can_report_its_end() {
 }
 
 #[test]
-fn trouble_that_an_outage_hid_has_time_to_reappear() {
+fn a_problem_masked_by_an_outage_is_not_resolved_early() {
     let (mut gateway, record) = (Gateway::start("a"), &mut Record::default());
     gateway.run(record, 100, &["Disk /a is full."]);
     gateway.has_quorum = false;
@@ -181,9 +181,9 @@ fn trouble_that_an_outage_hid_has_time_to_reappear() {
 }
 
 #[test]
-fn a_gateway_alone_reports_what_only_it_can_see() {
+fn only_the_affected_gateway_reports_a_local_problem() {
     let record = &mut Record::default();
-    let own = [Trouble { gateway: Some("b".into()), ..trouble("The certificate has expired.") }];
+    let own = [AlertProblem { gateway: Some("b".into()), ..problem("The certificate has expired.") }];
     let mut follower = Gateway { scope: AlertScope::Own, ..Gateway::start("b") };
     assert_eq!(follower.run_with(record, 100, &own).len(), 1);
     assert_eq!(Gateway::start("a").run(record, 600, &[]), []);
@@ -193,7 +193,7 @@ fn a_gateway_alone_reports_what_only_it_can_see() {
 #[test]
 fn a_write_that_another_gateway_overwrote_is_repeated() {
     let mut tracker = Tracker::new("a".into(), Duration::ZERO);
-    tracker.delivered(TARGET, &Alert { began: vec![trouble(DOWN)], ..Alert::default() });
+    tracker.delivered(TARGET, &Alert { began: vec![problem(DOWN)], ..Alert::default() });
     let written = tracker.merge(&Record::default(), &[TARGET]).unwrap();
     assert_eq!(tracker.merge(&Record::default(), &[TARGET]).as_ref(), Some(&written));
     assert_eq!(tracker.merge(&written, &[TARGET]), None);
@@ -201,8 +201,8 @@ fn a_write_that_another_gateway_overwrote_is_repeated() {
 }
 
 #[test]
-fn the_number_of_troubles_is_bounded() {
-    let many: Vec<Trouble> = (0..500).map(|n| trouble(&format!("Node n{n} is down."))).collect();
+fn the_number_of_problems_is_bounded() {
+    let many: Vec<AlertProblem> = (0..500).map(|n| problem(&format!("Node n{n} is down."))).collect();
     let sent = Gateway::start("a").run_with(&mut Record::default(), 40, &many);
-    assert_eq!((sent.len(), sent[0].began.len()), (1, MAX_TROUBLES));
+    assert_eq!((sent.len(), sent[0].began.len()), (1, MAX_PROBLEMS));
 }

@@ -15,7 +15,7 @@ const MAX_ADDRESSES: usize = 10_000;
 pub(super) struct Attempts(Mutex<BTreeMap<String, (u32, Duration)>>);
 
 impl Attempts {
-    pub(super) fn may_try(&self, from: &str, now: Duration) -> bool {
+    pub(super) fn is_allowed(&self, from: &str, now: Duration) -> bool {
         self.0
             .lock()
             .get(from)
@@ -43,12 +43,12 @@ mod tests {
     fn repeated_failures_block_an_address_for_a_minute() {
         let (attempts, at) = (Attempts::default(), Duration::from_secs);
         for second in 0..10 {
-            assert!(attempts.may_try("a", at(second)));
+            assert!(attempts.is_allowed("a", at(second)));
             attempts.failed("a", at(second));
         }
-        assert!(!attempts.may_try("a", at(10)) && attempts.may_try("b", at(10)));
-        assert!(attempts.may_try("a", at(60)));
+        assert!(!attempts.is_allowed("a", at(10)) && attempts.is_allowed("b", at(10)));
+        assert!(attempts.is_allowed("a", at(60)));
         attempts.failed("a", at(61));
-        assert!(attempts.may_try("a", at(62)));
+        assert!(attempts.is_allowed("a", at(62)));
     }
 }

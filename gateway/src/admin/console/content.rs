@@ -1,7 +1,7 @@
 //! Serves stored objects from the console's origin without letting them act as the signed-in user.
 //!
-//! Whoever uploads an object chooses its `Content-Type` and `Content-Disposition`, and browsers parse these headers in surprising
-//! ways: of `application/pdf;,text/html` they take the last type. So the stored type only selects one from a fixed list.
+//! The uploader controls an object's `Content-Type` and `Content-Disposition`, and browsers parse these headers in surprising ways: in
+//! `application/pdf;,text/html` they use the last type. The stored type therefore only selects an entry of an allowlist.
 
 use http::{HeaderMap, HeaderName, HeaderValue, header};
 

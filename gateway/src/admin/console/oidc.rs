@@ -80,7 +80,7 @@ fn is_loopback(url: &Url) -> bool {
     }
 }
 
-/// Parses one of the provider's URLs, and refuses it if the traffic could be read or changed on the way.
+/// Parses a provider URL, and rejects it if traffic to it could be intercepted.
 pub(super) fn secure_url(text: &str) -> Result<Url, OidcError> {
     let url = Url::parse(text).map_err(|_| OidcError::InvalidUrl(text.to_owned()))?;
     match url.scheme() {

@@ -35,7 +35,7 @@ impl Console {
     pub(super) async fn sign_in(&self, request: Request<RequestBody>, info: &RequestInfo) -> HttpResult {
         let from = info.peer.parse::<SocketAddr>().map_or(info.peer.clone(), |peer| peer.ip().to_string());
         let now = self.env.now();
-        if !self.attempts.may_try(&from, now) {
+        if !self.attempts.is_allowed(&from, now) {
             let text = "too many failed attempts from your address: wait a minute";
             return Err(HttpError::new(StatusCode::TOO_MANY_REQUESTS, text));
         }
@@ -110,12 +110,12 @@ impl Console {
             Identity::Operator(name) => (Subject::Person(name), sign_on.proof()),
             Identity::User(email) => {
                 let keys = self.gateway.control.list_keys().await?;
-                let is_theirs = |key: &&KeyRow| {
+                let is_user_key = |key: &&KeyRow| {
                     key.name.value.eq_ignore_ascii_case(&email) && !self.gateway.control.is_expired(key)
                 };
                 // Pick the oldest key, so that creating a key of the same name does not take over the user's sessions.
                 let key =
-                    keys.iter().filter(is_theirs).min_by_key(|key| key.created_ms).ok_or_else(|| {
+                    keys.iter().filter(is_user_key).min_by_key(|key| key.created_ms).ok_or_else(|| {
                         let text = format!(
                             "{email} is not an operator (console.oidc_operators), and no access key has that name"
                         );

@@ -30,14 +30,14 @@ fn a_former_node_is_needed_while_members_fetch_lost_blocks_from_it() {
 }
 
 #[test]
-fn a_node_that_refuses_a_forced_layout_is_not_removed_unasked() {
+fn removing_a_node_that_refuses_a_forced_layout_is_reported_as_a_risk() {
     let mut facts = cluster(&[0], 1);
     facts.nodes.insert(id(1), NodeFacts { connected: false, split: Some(Split::Abandoned), ..good_node(1) });
     assert!(removal_risks(&facts, id(1))[0].contains("only copy"));
 }
 
 #[test]
-fn a_forced_node_is_told_to_forget_only_what_the_others_can_refill() {
+fn advice_for_a_forced_node_discards_only_data_that_peers_can_restore() {
     let mut facts = cluster(&[0, 1, 2], 3);
     let forced = node(&mut facts, 0);
     (forced.connected, forced.split) = (false, Some(Split::Forced));

@@ -9,7 +9,7 @@ use hayloft_common::schema::StorageClass;
 use hayloft_proto::admin::{Capacity, CodedCapacity};
 use hayloft_proto::message::membership::NodeReport;
 
-/// Bytes that a node's disks can still take.
+/// The free bytes on a node's disks.
 pub(super) fn free_on_disks(report: &NodeReport) -> u64 {
     writable_disks(report).fold(0, |sum, disk| sum.saturating_add(disk.available))
 }

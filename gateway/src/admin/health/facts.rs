@@ -1,4 +1,4 @@
-//! What a gateway knows about the cluster at one moment, and what follows from it for each node.
+//! A snapshot of the cluster as this gateway sees it, and the node states derived from it.
 
 use super::spool_trend::SpoolTrend;
 use crate::http::tls::Renewal;
@@ -257,15 +257,15 @@ impl Facts {
     pub(super) fn is_gateway_removed(&self) -> bool {
         let mut refusing =
             self.nodes.iter().filter(|(_, node)| !node.removed && node.refusal == Some(Refusal::Removed));
-        // The node on its own machine was removed with it, and may not know that either.
+        // Ignore the colocated node: it was removed together with the gateway, and may still accept its connection.
         let is_alone = self.nodes.values().all(|node| !node.connected || node.is_colocated);
         is_alone && refusing.any(|(id, _)| self.is_member(*id) || !self.is_any_connected())
     }
 
     /// Whether all nodes of this gateway's forced layout have gone back to the earlier one.
     pub(super) fn is_force_undone(&self) -> bool {
-        let has_gone_back = |id| self.nodes.get(id).is_some_and(|node| node.split == Some(Split::Abandoned));
-        self.layout.current.roles.keys().all(has_gone_back)
+        let has_reverted = |id| self.nodes.get(id).is_some_and(|node| node.split == Some(Split::Abandoned));
+        self.layout.current.roles.keys().all(has_reverted)
     }
 
     /// A warning that removing a node may lose writes, if it is not known to have adopted a forced layout.
@@ -326,7 +326,7 @@ impl Facts {
     }
 
     /// Whether a problem with this node degrades the cluster: it has a role, or had one until a layout was forced.
-    pub(super) fn matters(&self, id: NodeId) -> bool {
+    pub(super) fn affects_health(&self, id: NodeId) -> bool {
         self.is_member(id) || self.nodes.get(&id).is_some_and(|node| node.split.is_some())
     }
 

@@ -1,4 +1,4 @@
-//! The rules for machines on made-up facts: bridges, removals, the registrar and the next commands.
+//! Tests of the machine rules with synthetic facts: bridges, removals, the registrar and suggested commands.
 
 use super::tests::{apply, cluster, good_node, id, node, report, stop};
 use super::*;
@@ -38,7 +38,7 @@ fn open_cluster(nodes: u8, copies: usize) -> Facts {
     connect(cluster(&zones, copies), &(0..zones.len()).collect::<Vec<_>>())
 }
 
-/// Three homes, and node 3 as a bridge without data.
+/// Three storage sites, and node 3 as a bridge without data.
 fn with_bridge(open: &[usize]) -> Facts {
     let mut facts = cluster(&[0, 1, 2], 3);
     facts.nodes.insert(id(3), NodeFacts { bridge_only: true, ..good_node(3) });
@@ -67,7 +67,7 @@ fn commands(facts: &Facts) -> Vec<String> {
 }
 
 #[test]
-fn the_only_open_home_is_a_single_point_of_failure() {
+fn the_only_site_with_an_open_port_is_a_single_point_of_failure() {
     let health = assess(&connect(cluster(&[0, 1, 2], 3), &[0]));
     assert_eq!((health.status, health.warnings.len()), (HealthStatus::Healthy, 1));
     let expected = "m0 (00000000) is a single point of failure: it is the only bridge between m1 (01010101) and m2 (02020202).";
@@ -88,7 +88,7 @@ fn a_reversed_connection_or_a_second_bridge_is_no_single_point_of_failure() {
 }
 
 #[test]
-fn the_advice_for_a_closed_home_without_a_route_names_rpc_bridge() {
+fn advice_for_a_site_without_an_open_port_or_route_names_rpc_bridge() {
     for address in [None, Some("closed.example.org:3901".to_owned())] {
         let mut facts = connect(cluster(&[0, 1, 2], 3), &[0]);
         let home = node(&mut facts, 1);
@@ -201,7 +201,7 @@ fn the_commands_after_a_removal_depend_on_what_is_left() {
 }
 
 #[test]
-fn the_registrar_is_reachable_public_and_preferably_beside_a_gateway() {
+fn the_registrar_is_reachable_public_and_preferably_on_a_gateway_machine() {
     let choose = |facts: &Facts, addresses: &[String]| {
         choose_registrar(facts, &BTreeSet::from(["m1"]), addresses).map(|registrar| registrar.name)
     };
@@ -222,7 +222,7 @@ fn the_registrar_is_reachable_public_and_preferably_beside_a_gateway() {
 }
 
 #[test]
-fn a_new_bridge_is_the_registrar_while_only_it_has_dialled_a_home() {
+fn a_new_bridge_is_the_registrar_while_only_it_has_dialled_a_storage_node() {
     let mut facts = cluster(&[0], 1);
     facts.nodes.insert(id(1), NodeFacts { bridge_only: true, ..good_node(1) });
     let mut facts = connect(facts, &[0, 1]);

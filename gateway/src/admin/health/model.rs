@@ -194,7 +194,7 @@ fn without_layout(facts: &Facts) -> &'static str {
     }
 }
 
-/// What can be read while every partition has a quorum and no block is reported as lost.
+/// The start of the summary sentence about available data, when every partition has a quorum and no block is reported lost.
 fn available_data(facts: &Facts) -> &'static str {
     if facts.reports().any(withholds_only_keys) {
         "The keys of interrupted uploads may be unreadable. All other data"

@@ -162,7 +162,7 @@ pub(super) fn change_commands(facts: &Facts, roles: &BTreeMap<NodeId, Role>) -> 
     Some(commands)
 }
 
-/// The roles without the witnesses that a layout cannot have, and the commands that remove those. If there are several, the new one is kept.
+/// Drops invalid witness roles. Returns the remaining roles and the removal commands. A new witness is preferred to an existing one.
 fn without_misplaced_witnesses(
     facts: &Facts,
     roles: &BTreeMap<NodeId, Role>,

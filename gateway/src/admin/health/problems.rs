@@ -53,7 +53,7 @@ pub(super) fn problem(manual: &'static str, what: String, advice: impl Into<Stri
 }
 
 pub(super) fn problems(facts: &Facts, states: &BTreeMap<NodeId, NodeState>) -> Vec<Problem> {
-    let members = || states.iter().filter(|(id, _)| facts.matters(**id));
+    let members = || states.iter().filter(|(id, _)| facts.affects_health(**id));
     let mut all: Vec<Problem> = lost_blocks(facts).into_iter().collect();
     all.extend(members().filter_map(|(id, state)| connection(facts, *id, *state)));
     let reports = || facts.reports_by_node();
@@ -299,7 +299,7 @@ fn refill(facts: &Facts, id: NodeId, report: &NodeReport) -> Option<Problem> {
     }
     let left = match (report.not_serving.len(), report.status.to_fetch) {
         _ if !facts.is_member(id) => return None,
-        // Without a disk that takes writes, nothing is being refilled; the disk is the problem.
+        // A node without a writable disk cannot resync, so only the disk problem is reported.
         (0, _) if !facts.is_behind(id, report) || !is_writable(report) => return None,
         (0, None) => "It is comparing its data with the other nodes.".to_owned(),
         (0, Some(left)) if stuck_blocks(report) > 0 => format!(

@@ -10,7 +10,7 @@ use std::net::{IpAddr, SocketAddr};
 /// Name suffixes that resolve only inside one network.
 const LOCAL_SUFFIXES: [&str; 5] = [".local", ".lan", ".internal", ".home.arpa", ".localdomain"];
 
-/// From where an address can be dialled, the widest first.
+/// The networks from which an address is reachable, widest first.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum AddressScope {
     Public,
@@ -79,12 +79,12 @@ pub(crate) fn choose_registrar(
         let address = node.address.as_ref()?;
         let (direct, failed) = dial_counts(facts, id, node);
         // If no member has dialled it, a bridge is the most likely to have an open port, since that is its purpose.
-        let is_doubtful = direct == 0 && !node.bridge_only;
+        let may_be_closed = direct == 0 && !node.bridge_only;
         let rank = (
             AddressScope::of(address)?,
             direct == 0,
             failed,
-            is_doubtful,
+            may_be_closed,
             !gateways.contains(name),
             !node.is_colocated,
         );

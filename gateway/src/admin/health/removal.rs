@@ -25,9 +25,9 @@ pub(crate) fn removal_ends_majority(facts: &Facts, node: NodeId) -> bool {
     facts.layout.has_role(node) && !has_majority(facts, |id| id == node)
 }
 
-/// Whether a removed gateway could still read or write a partition through members that have not `confirmed` its removal. Removed
-/// nodes count as its helpers, since they can be on the stolen machine.
-pub(crate) fn leaves_quorum(facts: &Facts, confirmed: &[NodeId]) -> bool {
+/// Whether a removed gateway could still reach a quorum of some partition through members that have not `confirmed` its removal. Removed nodes count
+/// towards that quorum, because they may run on the stolen machine.
+pub(crate) fn can_reach_quorum(facts: &Facts, confirmed: &[NodeId]) -> bool {
     facts.layout.live().any(|layout| {
         let (mode, copies) = (ConsistencyMode::Consistent, layout.parameters.replication_factor);
         let quorum = read_quorum(mode, copies).min(write_quorum(mode, copies));

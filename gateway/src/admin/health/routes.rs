@@ -98,7 +98,7 @@ pub(crate) fn has_open_port(facts: &Facts, id: NodeId) -> bool {
 
 /// The bridges whose loss explains why `id` is not reached: it has no public address, and all nodes that have one are down.
 ///
-/// A node without a role does not count, because `id` may not have heard of it.
+/// Nodes without a role are ignored, because `id` may not have discovered them.
 pub(super) fn lost_bridges(facts: &Facts, id: NodeId) -> Vec<NodeId> {
     let established = facts.nodes.iter().filter(|(other, node)| node.bridge_only || facts.is_member(**other));
     let bridges: Vec<NodeId> =

@@ -1,4 +1,4 @@
-//! The health rules for erasure coding and witnesses, on made-up facts.
+//! Tests of the health rules for erasure coding and witnesses, with synthetic facts.
 
 use super::spool_trend::SpoolTrend;
 use super::tests::{BITS, GB, cluster, id, lose_metadata, node, report, stop, verdict};
@@ -46,7 +46,7 @@ fn a_cluster_with_whole_copies_reports_neither_feature() {
 }
 
 #[test]
-fn data_has_no_spare_while_a_zone_with_a_share_of_it_is_away() {
+fn data_has_no_redundancy_while_a_zone_with_a_share_is_unavailable() {
     for (facts, away, exposed) in [
         (coded(), 1, Some("coded data")),
         (with_witness(0), 1, Some("data with two copies")),
@@ -226,7 +226,7 @@ fn the_time_until_a_spool_is_full_follows_its_growth_since_it_last_shrank() {
 }
 
 #[test]
-fn removing_a_running_node_must_leave_a_spare() {
+fn removing_a_running_node_must_preserve_redundancy() {
     for mut facts in [coded(), with_witness(0)] {
         assert!(removal_risks(&facts, id(1))[0].contains("no spare"));
         stop(&mut facts, 1);

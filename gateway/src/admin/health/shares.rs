@@ -13,7 +13,7 @@ fn uses_shares(facts: &Facts) -> bool {
     facts.layout.live().any(|layout| !layout.shares.is_empty())
 }
 
-/// For each partition with shares, the minimum shares of those of its nodes that are `counted`.
+/// For each partition with shares, the share of a coded block that each `counted` node stores.
 pub(super) fn shares_of<'a>(
     layout: &'a Layout,
     counted: impl Fn(NodeId) -> bool + 'a,

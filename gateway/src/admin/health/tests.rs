@@ -1,4 +1,4 @@
-//! The health model on made-up facts: each kind of fault, and a comparison with trying every set of lost zones.
+//! Tests of the health model with synthetic facts: each kind of fault, and a brute-force check of zone failure tolerance.
 
 use super::*;
 use hayloft_common::capability::{Capability, OldMember, UpgradeRequired};
@@ -144,7 +144,7 @@ fn the_zones_that_can_fail_follow_from_copies_and_their_placement() {
 }
 
 #[test]
-fn a_node_that_is_being_refilled_is_no_copy_and_is_named() {
+fn a_resyncing_node_is_reported_and_not_counted_as_a_copy() {
     let mut facts = cluster(&[0, 1, 2], 3);
     lose_metadata(&mut facts, 1);
     let health = assess(&facts);
@@ -271,7 +271,7 @@ fn the_summary_says_that_a_single_copy_can_be_lost() {
 }
 
 #[test]
-fn without_a_layout_there_are_no_figures() {
+fn without_a_layout_there_are_no_statistics() {
     let mut facts = cluster(&[], 3);
     assert!(assess(&facts).summary.contains("cannot reach any storage node"));
     facts.nodes.insert(id(0), good_node(0));
@@ -353,7 +353,7 @@ fn an_unfinished_upgrade_is_one_warning_that_names_each_member_once() {
 }
 
 #[test]
-fn a_site_that_is_cut_off_is_not_told_to_remove_the_others() {
+fn an_isolated_site_is_not_advised_to_remove_the_others() {
     let mut facts = cluster(&[0, 1, 2], 3);
     let advice = |facts: &Facts| problems::connection(facts, id(1), NodeState::Down).unwrap().advice;
     stop(&mut facts, 1);
@@ -402,7 +402,7 @@ fn the_zone_of_the_only_gateway_cannot_fail() {
 }
 
 #[test]
-fn a_node_with_a_forced_layout_is_no_copy_and_is_named() {
+fn a_node_with_a_forced_layout_is_reported_and_not_counted_as_a_copy() {
     let mut facts = cluster(&[0, 1, 2], 3);
     let forced = node(&mut facts, 2);
     (forced.connected, forced.split) = (false, Split::of(1, 1004));

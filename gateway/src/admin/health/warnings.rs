@@ -33,7 +33,7 @@ pub(super) fn warnings(facts: &Facts, states: &BTreeMap<NodeId, NodeState>) -> V
     all.extend(of_layout.into_iter().chain(shared_zone(newest)).map(with_manual("layout.md")));
     all.extend(majority_of_disks(&newest.roles).map(with_manual("several-disks.md#grow-to-three-homes")));
     all.extend(witness_status(facts).as_ref().and_then(nearly_full_spool).map(to_warning));
-    for (id, state) in states.iter().filter(|(id, _)| !facts.matters(**id)) {
+    for (id, state) in states.iter().filter(|(id, _)| !facts.affects_health(**id)) {
         if *state == NodeState::Down && !facts.layout.has_role(*id) {
             // No warning for a machine that has just joined: the next steps already tell the operator to start it.
             if facts.is_machine(*id) && facts.staged.roles().any(|(node, role)| node == *id && role.is_some())
@@ -135,7 +135,7 @@ fn shared_zone(layout: &Layout) -> Option<String> {
     })
 }
 
-/// Warns if the disks of one machine are at least half of the nodes, although the data would survive its loss.
+/// Warns if a machine with one node per disk runs at least half of all nodes. Its loss would block layout changes.
 fn majority_of_disks(roles: &BTreeMap<NodeId, Role>) -> Option<String> {
     let zones = Some(zones_of(roles)).filter(|zones| zones.len() >= 3)?;
     zones.into_iter().find_map(|zone| {

@@ -36,7 +36,7 @@ fn count_of(counts: &BTreeMap<NodeId, u64>, node: NodeId) -> u128 {
     counts.get(&node).copied().map_or(0, u128::from)
 }
 
-/// For each node, the partitions of which it stores fragments.
+/// For each node, the number of partitions for which it stores fragments.
 fn fragment_partitions(layout: &Layout) -> BTreeMap<NodeId, u64> {
     let mut counts: BTreeMap<NodeId, u64> = BTreeMap::new();
     for (index, share) in layout.assignment.iter().flatten().zip(layout.shares.iter().flatten()) {

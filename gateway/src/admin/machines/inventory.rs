@@ -1,4 +1,4 @@
-//! Finds and describes everything that a removed gateway could have left behind.
+//! Lists the credentials and settings that a removed gateway could have created or changed.
 //!
 //! An unreadable setting is listed with its error, so that the gateway cannot hide the others by damaging one.
 
@@ -22,7 +22,7 @@ type Buckets = BTreeMap<BucketId, (BucketRow, Settings)>;
 
 pub(super) struct Found {
     pub(super) item: Item,
-    /// What the commands for its kind call it.
+    /// The item's name in CLI commands.
     name: String,
     description: String,
 }

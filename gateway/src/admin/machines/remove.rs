@@ -2,7 +2,7 @@
 
 use super::{FULL_SCOPE, decode_base64};
 use crate::admin::health::{
-    Facts, encryption_state, leaves_quorum, next_steps, removal_ends_majority, removal_risks,
+    Facts, can_reach_quorum, encryption_state, next_steps, removal_ends_majority, removal_risks,
 };
 use crate::admin::state::Holder;
 use crate::admin::{Admin, AdminError, AdminResult};
@@ -58,7 +58,7 @@ impl Admin {
         }
         let signed = request.roster.as_deref().map(decode_base64).transpose()?;
         let merged = signed.as_ref().map(|bytes| roster.merged(bytes)).transpose()?;
-        // A gateway can keep adding keys under its name, so only its own must be revoked. Its new entries become void.
+        // Require only the gateway's own key to be revoked: it can keep adding keys under its name, and revocation voids those.
         let required = gateway.map_or_else(|| removed.keys.clone(), |gateway| vec![gateway]);
         let merged = merged.filter(|merged| required.iter().all(|key| merged.is_removed(*key)));
         if let Some(merged) = &merged {
@@ -74,7 +74,7 @@ impl Admin {
         }
         // Staged first, because a gateway that removes its own machine can do nothing afterwards.
         match self.stage_removals(&facts, node).await {
-            // Nothing may keep a gateway from being revoked. The next steps name the roles that are left.
+            // A staging failure must not block a gateway's revocation. The next steps list the roles that remain.
             Err(error) if gateway.is_some() => tracing::warn!(%error, "cannot stage the removal of a role"),
             staged => staged?,
         }
@@ -86,7 +86,7 @@ impl Admin {
         removed.delivery = self.deliver_roster().await;
         let confirmed = &removed.delivery.confirmed;
         removed.is_incomplete =
-            confirmed.is_empty() || had_keys && leaves_quorum(&self.monitor.facts(), confirmed);
+            confirmed.is_empty() || had_keys && can_reach_quorum(&self.monitor.facts(), confirmed);
         if had_keys && !confirmed.is_empty() {
             self.layout.endorse().await;
             removed.review = self.review_for_removal(holder, removed.delivery.unconfirmed.is_empty()).await;

@@ -2,7 +2,7 @@
 
 use super::FULL_SCOPE;
 use super::inventory::Found;
-use crate::admin::health::leaves_quorum;
+use crate::admin::health::can_reach_quorum;
 use crate::admin::state::Holder;
 use crate::admin::{Admin, AdminError, AdminResult};
 use crate::data::control::confirmations::Item;
@@ -82,7 +82,7 @@ impl Admin {
         holder.require(FULL_SCOPE, "confirm what a removed gateway could have left behind")?;
         let delivery = self.deliver_roster().await;
         let Some((review, all)) = self.unconfirmed().await? else { return Ok(ReviewInfo::default()) };
-        if leaves_quorum(&self.monitor.facts(), &delivery.confirmed) {
+        if can_reach_quorum(&self.monitor.facts(), &delivery.confirmed) {
             return Err(AdminError::unavailable(
                 "nothing was confirmed, because the removed gateway may still write through nodes that are down: bring them back first",
             ));
@@ -100,7 +100,7 @@ impl Admin {
         self.review_info(holder).await
     }
 
-    /// The review for the response to a removal, which must succeed without it. A review of nothing is ended, if the caller `may_end` it.
+    /// The review to include in a removal's response; errors are only logged. If `may_end` is set, an empty review is closed.
     pub(super) async fn review_for_removal(&self, holder: &Holder, may_end: bool) -> Option<ReviewInfo> {
         let info = match self.review_info(holder).await {
             Ok(info) if may_end && info.is_open && info.items.is_empty() => {

@@ -42,7 +42,7 @@ impl Admin {
                 ));
             }
         }
-        // The switch confirms every member, so it would give the keys to a gateway from which they are withheld.
+        // Requiring signatures confirms every member, which would release the encryption keys to these gateways.
         obstacles.extend(roster.gateways_without_key().map(|RosterMember { id, name, .. }| {
             format!(
                 "The gateway on {name} has no keys, and may have joined with an expired token. Run `hayloft remove {}`.",

@@ -67,7 +67,7 @@ impl Session {
     }
 
     /// Parses the session policy.
-    pub fn narrowed(&self) -> Result<SessionScope, PolicyError> {
+    pub fn parse_scope(&self) -> Result<SessionScope, PolicyError> {
         let policy = (!self.policy.is_empty()).then(|| Policy::parse_session(self.policy.as_bytes()));
         Ok(SessionScope { policy: policy.transpose()?, until_secs: self.until_secs })
     }

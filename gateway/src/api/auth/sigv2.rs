@@ -49,7 +49,8 @@ const SIGNED: [&str; 29] = [
 ];
 /// Sub-resources that are newer than version 2, so that many signers leave them out. A presigned URL must cover them all the same:
 /// its holder could otherwise turn it into another operation.
-const NEWER: [&str; 4] = ["attributes", "ownershipControls", "policyStatus", "publicAccessBlock"];
+const NEWER_SUBRESOURCES: [&str; 4] =
+    ["attributes", "ownershipControls", "policyStatus", "publicAccessBlock"];
 /// The parameters of a signed URL.
 pub const PARAMETERS: [&str; 3] = ["AWSAccessKeyId", "Expires", "Signature"];
 
@@ -107,10 +108,10 @@ fn is_always_signed(parameter: &str) -> bool {
 
 /// Whether a query parameter selects or changes the operation, so that a presigned URL must cover it.
 pub fn is_sub_resource(parameter: &str) -> bool {
-    is_always_signed(parameter) || NEWER.contains(&parameter)
+    is_always_signed(parameter) || NEWER_SUBRESOURCES.contains(&parameter)
 }
 
-/// Whether a query parameter of a presigned URL stands for a header.
+/// Whether a query parameter of a presigned URL represents a header.
 fn is_header(parameter: &str) -> bool {
     parameter.get(..6).is_some_and(|start| start.eq_ignore_ascii_case("x-amz-"))
         || ["content-type", "content-md5"].iter().any(|name| parameter.eq_ignore_ascii_case(name))
@@ -133,12 +134,12 @@ pub fn headers_of_url(query: &Query, sent: &HeaderMap) -> Result<HeaderMap, Auth
     let invalid = |name: &str| {
         AuthError::MalformedQuery(format!("The query parameter `{name}` has an invalid name or value."))
     };
-    let hides_another = |value: &str| {
+    let embeds_parameter = |value: &str| {
         let mut pieces = value.split('&').skip(1);
         pieces.any(|piece| is_sub_resource(piece.split_once('=').map_or(piece, |(name, _)| name)))
     };
     let is_ambiguous =
-        |name: &str, value| is_sub_resource(name) && (name.contains(['&', '=']) || hides_another(value));
+        |name: &str, value| is_sub_resource(name) && (name.contains(['&', '=']) || embeds_parameter(value));
     if let Some((name, _)) = query.iter().find(|(name, value)| is_ambiguous(name, value)) {
         return Err(invalid(name));
     }

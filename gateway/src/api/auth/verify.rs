@@ -239,8 +239,8 @@ pub(super) async fn credentials_of(
     if claimed.session.until_secs < now_secs {
         return Err(AuthError::SessionExpired);
     }
-    let narrowed = claimed.session.narrowed().map_err(|_| AuthError::SecurityToken)?;
-    Ok((key, Some(Arc::new(narrowed)), Some(secret)))
+    let scope = claimed.session.parse_scope().map_err(|_| AuthError::SecurityToken)?;
+    Ok((key, Some(Arc::new(scope)), Some(secret)))
 }
 
 fn version_2_claim(request: RequestHead<'_>) -> Result<Option<sigv2::Claim>, AuthError> {

@@ -1,4 +1,4 @@
-//! The decision itself, from the session policy and the bucket's rules. No I/O.
+//! Evaluates a request against the session policy and the bucket's rules. No I/O.
 
 use super::request::{AccessRequest, Action, Values};
 use crate::api::auth::session::SessionScope;

@@ -57,7 +57,7 @@ pub(super) fn check(method: &Method, level: Level, query: &Query, headers: &Head
 }
 
 /// Whether an error can result from mistaking a key for a bucket, or a bucket for the service.
-pub(super) fn is_symptom(error: &S3Error) -> bool {
+pub(super) fn may_be_misaddressed(error: &S3Error) -> bool {
     matches!(error.code, Code::NoSuchBucket | Code::InvalidBucketName | Code::MalformedXML)
 }
 

@@ -27,7 +27,7 @@ pub fn refusal(requester: &Requester, error: NotAuthorized) -> S3Error {
     }
 }
 
-/// The result of an operation, as far as the caller may see it.
+/// Redacts an operation's result according to the caller's permit.
 pub(super) fn result(permit: &Permit, outcome: S3Result<S3Response>) -> S3Result<S3Response> {
     let mut response = outcome.map_err(|failure| error(permit, failure))?;
     if permit.awaits_object() {

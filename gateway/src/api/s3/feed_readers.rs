@@ -1,7 +1,7 @@
 //! One reader of a shard's change feed serves all listeners of a gateway.
 //!
-//! A task reads the feed and keeps the latest batches, whatever the listeners do. A listener whose cursor is older than these,
-//! because it resumed or is slow, uses a reader of its own until it has caught up.
+//! A task reads the feed independently of the listeners and buffers the latest batches. A resumed or slow listener whose cursor precedes the buffer
+//! uses a private reader until it has caught up.
 
 use crate::data::{Batch, Feed, Reader, Shard};
 use futures::StreamExt as _;
@@ -20,9 +20,9 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 const RECENT_BATCHES: usize = 64;
 const RECENT_EVENTS: usize = 2000;
 /// Events handed to a listener at once, which bounds what a slow client buffers. Events with the same date are never split.
-const PIECE_EVENTS: usize = 64;
+const CHUNK_EVENTS: usize = 64;
 /// How many lagging listeners may buffer a whole batch while they send it. Any others re-read the rest of their batch.
-const KEPT_BATCHES: usize = 64;
+const MAX_HELD_BATCHES: usize = 64;
 const RETRY: BackOff = BackOff { first: Duration::from_millis(250), longest: Duration::from_secs(5) };
 
 /// The shared readers of a gateway.
@@ -34,7 +34,7 @@ pub(super) struct FeedReaders {
 
 impl FeedReaders {
     pub(super) fn new(env: Env) -> Self {
-        Self { env, shared: Mutex::default(), kept_batches: Arc::new(Semaphore::new(KEPT_BATCHES)) }
+        Self { env, shared: Mutex::default(), kept_batches: Arc::new(Semaphore::new(MAX_HELD_BATCHES)) }
     }
 
     /// Streams a shard's events that match `filter`, resuming from the cursor `after`, in small batches. `opened` is the cursor that
@@ -183,9 +183,9 @@ impl Follower {
             let batch = read(&mut self.feed.reader(self.shard, self.cursor)).await;
             (batch, self.kept_batches.clone().try_acquire_owned().ok())
         };
-        let piece = self.advance(&batch);
+        let chunk = self.advance(&batch);
         self.kept = permit.filter(|_| self.cursor != batch.cursor).map(|permit| (batch, permit));
-        piece
+        chunk
     }
 
     async fn next_shared(&mut self) -> Option<Arc<Batch>> {
@@ -211,30 +211,30 @@ impl Follower {
     }
 
     fn advance(&mut self, batch: &Batch) -> Batch {
-        let piece = piece_of(batch, self.cursor, &self.filter);
-        self.cursor = piece.cursor;
-        piece
+        let chunk = chunk_of(batch, self.cursor, &self.filter);
+        self.cursor = chunk.cursor;
+        chunk
     }
 }
 
 /// Returns the next chunk of matching events past the cursor. Includes the batch's gap unless the cursor has already passed it.
-fn piece_of(batch: &Batch, after: Cursor, filter: &EventFilter) -> Batch {
+fn chunk_of(batch: &Batch, after: Cursor, filter: &EventFilter) -> Batch {
     let is_new = |date: u64| after.generation != batch.cursor.generation || date > after.date;
-    let mut piece = Batch {
+    let mut chunk = Batch {
         gap: batch.gap.filter(|gap| batch.events.is_empty() || is_new(gap.to)),
         events: Vec::new(),
         cursor: batch.cursor,
     };
     for event in batch.events.iter().filter(|event| is_new(event.date) && filter.select(event).is_some()) {
-        if piece.events.len() >= PIECE_EVENTS
-            && piece.events.last().is_some_and(|last| last.date < event.date)
+        if chunk.events.len() >= CHUNK_EVENTS
+            && chunk.events.last().is_some_and(|last| last.date < event.date)
         {
-            piece.cursor.date = event.date - 1;
+            chunk.cursor.date = event.date - 1;
             break;
         }
-        piece.events.push(event.clone());
+        chunk.events.push(event.clone());
     }
-    piece
+    chunk
 }
 
 #[cfg(test)]
@@ -271,16 +271,16 @@ mod tests {
     }
 
     #[test]
-    fn pieces_cover_a_batch_once_and_never_split_a_date() {
+    fn chunks_cover_a_batch_once_and_never_split_a_timestamp() {
         let all = EventFilter { events: EventSet::ALL, ..EventFilter::default() };
         let whole = Batch { gap: Some(Gap { from: 1, to: 9 }), ..batch((0..300).map(|n| 10 + n / 3), 500) };
         let (mut cursor, mut seen, mut gaps) = (at(1), Vec::new(), 0);
         while cursor != whole.cursor {
-            let piece = piece_of(&whole, cursor, &all);
-            assert!(piece.events.len() < PIECE_EVENTS + 3);
-            gaps += usize::from(piece.gap.is_some());
-            seen.extend(dates(&piece));
-            cursor = piece.cursor;
+            let chunk = chunk_of(&whole, cursor, &all);
+            assert!(chunk.events.len() < CHUNK_EVENTS + 3);
+            gaps += usize::from(chunk.gap.is_some());
+            seen.extend(dates(&chunk));
+            cursor = chunk.cursor;
         }
         assert_eq!((seen, gaps), (dates(&whole), 1));
     }
@@ -288,8 +288,8 @@ mod tests {
     #[test]
     fn the_cursor_passes_events_that_are_not_selected() {
         let filter = EventFilter { events: EventSet::ALL, suffix: "7".into(), ..EventFilter::default() };
-        let piece = piece_of(&batch(1..30, 40), at(7), &filter);
-        assert_eq!((dates(&piece), piece.cursor), (vec![17, 27], at(40)));
+        let chunk = chunk_of(&batch(1..30, 40), at(7), &filter);
+        assert_eq!((dates(&chunk), chunk.cursor), (vec![17, 27], at(40)));
     }
 
     #[test]
@@ -299,7 +299,7 @@ mod tests {
         let rewind = Batch { gap: Some(Gap { from: 100, to: 100 }), ..batch([], 50) };
         recent.push(rewind.clone());
         assert_eq!((recent.rewind.as_deref(), recent.end()), (Some(&rewind), at(50)));
-        assert_eq!(piece_of(&rewind, at(100), &EventFilter::default()), rewind);
+        assert_eq!(chunk_of(&rewind, at(100), &EventFilter::default()), rewind);
     }
 
     #[test]

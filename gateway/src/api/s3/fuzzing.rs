@@ -51,7 +51,7 @@ pub fn presigned_query(bytes: &[u8]) {
                 let is_read = method == Method::GET || method == Method::HEAD;
                 let ignored = |v: &str| is_read || !v.is_empty();
                 assert!(
-                    query.iter().all(|(name, value)| row.operation.knows(name) || ignored(value)),
+                    query.iter().all(|(name, value)| row.operation.has_param(name) || ignored(value)),
                     "a sub-resource is ignored"
                 );
             }

@@ -215,7 +215,7 @@ impl Api for S3 {
             let mut outcome =
                 op::run(self.gateway.clone(), self.config.clone(), request, operation, &row.function).await;
             if let Err(error) = &mut outcome
-                && addressing::is_symptom(error)
+                && addressing::may_be_misaddressed(error)
                 && let Some(hint) = self.addressing_hint(key.as_deref(), &head.host, &head.path).await
             {
                 error.message = format!("{}. {hint}", error.message.trim_end_matches('.'));

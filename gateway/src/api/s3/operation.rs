@@ -33,7 +33,7 @@ pub struct Operation {
     pub with: &'static [&'static str],
     /// The other query parameters that it takes.
     pub takes: &'static [&'static str],
-    /// The headers that it can't honour, if any.
+    /// The request headers that this operation rejects as unsupported.
     pub lacks: &'static [&'static [UnsupportedHeader]],
     /// The policy action that the caller needs.
     pub action: &'static str,
@@ -98,7 +98,7 @@ impl Operation {
     }
 
     /// Whether it takes the query parameter `name`.
-    pub fn knows(&self, name: &str) -> bool {
+    pub fn has_param(&self, name: &str) -> bool {
         let selects = |selector: &&str| selector.split('=').next() == Some(name);
         self.takes.contains(&name) || self.selected_by.iter().any(selects)
     }

@@ -43,7 +43,7 @@ const OFFSET: &[UnsupportedHeader] = &[unsupported("x-amz-write-offset-bytes")];
 const DATES: &[UnsupportedHeader] = &[unsupported("if-modified-since"), unsupported("if-unmodified-since")];
 const ETAGS: &[UnsupportedHeader] = &[unsupported("if-match"), unsupported("if-none-match")];
 const ABSENCE: &[UnsupportedHeader] = &[unsupported("if-none-match")];
-/// For directory buckets.
+/// Preconditions that S3 defines for directory buckets.
 const OTHER_CONDITIONS: &[UnsupportedHeader] = &[unsupported("x-amz-if-match-*")];
 /// Objects are never archived, so none has a restore status.
 const ATTRIBUTES: &[UnsupportedHeader] =

@@ -38,7 +38,7 @@ pub(super) fn route(
         .ok_or_else(|| unknown(method, query))?;
     let only_reads = [Method::GET, Method::HEAD].contains(method);
     for (name, value) in query.iter() {
-        if row.operation.knows(name) {
+        if row.operation.has_param(name) {
             if name != EVENTS && query.iter().filter(|(other, _)| *other == name).count() > 1 {
                 return Err(S3Error::argument(name, "", "A query parameter is given more than once."));
             }

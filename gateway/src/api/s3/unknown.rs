@@ -88,7 +88,7 @@ impl Unknown {
         let headers = headers.keys().map(http::HeaderName::as_str).filter(|name| !is_known(name));
         let parameters = query.iter().map(|(name, _)| name);
         // SDKs add the operation's name to the URL.
-        let parameters = parameters.filter(|name| *name != "x-id" && !operation.knows(name));
+        let parameters = parameters.filter(|name| *name != "x-id" && !operation.has_param(name));
         for name in headers.chain(parameters) {
             if self.rule == UnknownNames::Refuse {
                 let text = format_args!("`{name}` for {} (s3_api.unknown = \"refuse\")", operation.name);

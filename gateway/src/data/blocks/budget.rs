@@ -110,7 +110,7 @@ impl Budget {
         self.pages.clone().try_acquire_many_owned(self.pages(bytes)).ok().map(Claim)
     }
 
-    /// Whether a transfer may claim `bytes` optionally, as for read-ahead. A third of the budget is reserved for required claims, so that a new
+    /// Whether an optional claim of `bytes`, such as read-ahead, is allowed. A third of the budget is reserved for required claims, so that a new
     /// request does not wait behind large or stalled ones.
     pub(crate) fn can_spare(&self, bytes: usize) -> bool {
         self.free() >= bytes + self.total / 3 * PAGE

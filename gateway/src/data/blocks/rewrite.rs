@@ -97,7 +97,7 @@ impl Blocks {
         let began = Moment::now(&self.rows.env);
         let refer = self.add_references(to.referrer, &shared);
         let (lacking, stored) =
-            tokio::try_join!(refer, self.store_again(to, encrypt, &gaps, &shared, began))?;
+            tokio::try_join!(refer, self.rewrite_pieces(to, encrypt, &gaps, &shared, began))?;
         let mut new = stored.blocks.into_iter();
         let blocks: Vec<BlockEntry> =
             list.into_iter().filter_map(|shared| shared.or_else(|| new.next())).collect();
@@ -121,7 +121,7 @@ impl Blocks {
     }
 
     /// Stores each piece as a new block. Renews the references to these and to `shared`, none of which is older than `since`.
-    async fn store_again(
+    async fn rewrite_pieces(
         self: &Arc<Self>,
         to: Destination<'_>,
         encrypt: bool,

@@ -7,7 +7,7 @@
 //! create the same name concurrently, one wins and the other's bucket is deleted. Deleting a bucket first checks its contents,
 //! so it starts in `objects::bucket`.
 
-use super::shards::{check_count, default_count, spreading_id};
+use super::shards::{balanced_id, check_count, default_count};
 use super::types::{
     Bucket, BucketCounters, BucketEntry, BucketInfo, BucketKey, CallerAccess, NewBucket, bucket_name,
     empty_row,
@@ -220,7 +220,7 @@ impl Control {
         let layout = active.newest();
         match requested.unwrap_or_else(|| default_count(layout)) {
             1 => (random, 1),
-            shards => (spreading_id(layout, shards, random), shards),
+            shards => (balanced_id(layout, shards, random), shards),
         }
     }
 

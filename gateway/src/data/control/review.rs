@@ -1,4 +1,4 @@
-//! The review that follows the removal of a gateway: what that gateway could have left behind is paused until the operator confirms it.
+//! The review after a gateway's removal: credentials and settings that it could have changed are paused until the operator confirms them.
 //!
 //! The recovery key signs the [`Review`] into the roster together with the removal, so the pause needs no write that the removed gateway
 //! could race or overwrite. Only confirmations are stored, with a proof that it cannot compute. Everything is suspect, whatever its
@@ -44,7 +44,7 @@ impl Control {
             .map(|(_, known)| known.clone())
     }
 
-    /// A member that helps the removed gateway can tell it the nonce, but not the secret of the next key generation.
+    /// Authenticates confirmations. A colluding member can leak the nonce to the removed gateway, but not the next key generation's secret.
     fn proof(&self, review: Review) -> DomainResult<Hash> {
         if review.generation == PLAINTEXT {
             return Ok(review.nonce);
@@ -73,7 +73,7 @@ impl Control {
         Ok((!stored.is_finished).then_some((review, stored)))
     }
 
-    /// As the opposite of [`Control::awaits_review`], without a read. In doubt, it is false.
+    /// The inverse of [`Control::awaits_review`], using only the cache. Returns false on a cache miss.
     pub(super) fn is_known_confirmed(&self, item: &Item) -> bool {
         self.review()
             .is_none_or(|review| self.known_confirmations(review).is_some_and(|known| known.covers(item)))
@@ -98,7 +98,7 @@ impl Control {
 
     /// Confirms these items of `review`. `None` confirms everything, and ends it.
     ///
-    /// Of concurrent changes through two gateways one can be lost, and its items are then listed again.
+    /// Concurrent confirmations through two gateways can overwrite each other. The lost items are then listed again.
     pub(crate) async fn confirm(&self, review: Review, items: Option<Vec<Item>>) -> DomainResult<()> {
         let _turn = self.review_state.changes.lock().await;
         let Some((current, stored)) = self.open_review().await? else { return Ok(()) };

@@ -130,7 +130,7 @@ impl Control {
         }
         self.rows.write_merge(&next.row).await?;
         self.settings.put(self.rows.env.now(), bucket, Arc::new(next));
-        // A change does not confirm a setting, because clients send back the rules that they have read.
+        // Only a new setting is exempt from review. An update may contain suspect rules that the client read and wrote back.
         match (number, known.row.document(number)) {
             (Lifecycle::NUMBER, None) => self.confirm_new(Item::Lifecycle(bucket)).await,
             (Origin::NUMBER, None) => self.confirm_new(Item::Origin(bucket)).await,

@@ -34,10 +34,10 @@ pub(super) fn default_count(layout: &Layout) -> u16 {
     }
 }
 
-/// Of the ids that differ from `random` in their last two bytes, the one whose shards load the nodes most evenly.
+/// Chooses the bucket id whose shards load the nodes most evenly, by varying the last two bytes of `random`.
 ///
 /// Shards are placed by hash. With an arbitrary id, the busiest of 12 nodes typically gets 7 of 16 shards instead of 4.
-pub(super) fn spreading_id(layout: &Layout, shards: u16, random: BucketId) -> BucketId {
+pub(super) fn balanced_id(layout: &Layout, shards: u16, random: BucketId) -> BucketId {
     let partitions_held = count_copies(layout, 0..layout.assignment.len());
     let candidates = (0..PLACEMENTS / shards.max(1)).map(|number| {
         let mut id = random;
@@ -113,7 +113,7 @@ mod tests {
         let layout = layout(12, 3);
         let shards = default_count(&layout);
         for seed in 0..10 {
-            let id = spreading_id(&layout, shards, BucketId([seed; 16]));
+            let id = balanced_id(&layout, shards, BucketId([seed; 16]));
             let counts = shards_by_node(&layout, shards, id);
             assert_eq!(counts.iter().sum::<u64>(), 48);
             assert!(counts.iter().all(|count| (2..=5).contains(count)), "{counts:?}");

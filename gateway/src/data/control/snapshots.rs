@@ -11,7 +11,7 @@ use std::time::Duration;
 /// response waits until that time has passed.
 const AHEAD_MS: u64 = 200;
 /// The pause before checking whether another gateway has overwritten a change.
-const SETTLE: Duration = Duration::from_millis(50);
+const READ_BACK_DELAY: Duration = Duration::from_millis(50);
 const MAX_ATTEMPTS: usize = 10;
 
 impl Control {
@@ -30,7 +30,7 @@ impl Control {
         let at_ms = at_ms.unwrap_or_else(|| self.rows.env.wall_millis() + AHEAD_MS);
         let name = match name {
             Some(name) => name,
-            None => self.free_name(bucket, at_ms).await?,
+            None => self.unused_name(bucket, at_ms).await?,
         };
         let snapshot = Snapshot { name, at: write_iso(at_ms) };
         let take = |config: &mut Snapshots| match config.named(&snapshot.name) {
@@ -51,7 +51,7 @@ impl Control {
     }
 
     /// Generates a snapshot name from its timestamp in seconds, adding milliseconds if that name is taken.
-    async fn free_name(&self, bucket: BucketId, at_ms: u64) -> DomainResult<String> {
+    async fn unused_name(&self, bucket: BucketId, at_ms: u64) -> DomainResult<String> {
         let name = Snapshot::of("", at_ms).name;
         let is_free = self.read_snapshots(bucket).await?.named(&name).is_none();
         Ok(if is_free { name } else { format!("{name}.{:03}", at_ms % 1000) })
@@ -95,7 +95,7 @@ impl Control {
             }
             let document = encode(&config).map_err(DomainError::invalid_argument)?;
             self.set_setting(bucket, Snapshots::NUMBER, Some(document)).await?;
-            tokio::time::sleep(SETTLE).await;
+            tokio::time::sleep(READ_BACK_DELAY).await;
         }
         Err(DomainError::Contention)
     }

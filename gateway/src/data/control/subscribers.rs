@@ -59,7 +59,7 @@ pub struct Subscriber {
 }
 
 impl Subscriber {
-    /// The name of its cursor and its lease in each shard. Part of the stored format.
+    /// The subscriber's cursor and lease name in each shard. Part of the stored format.
     pub fn name(&self) -> String {
         match self.kind {
             SubscriberKind::Notification => format!("notify/{}", self.target),
@@ -67,7 +67,7 @@ impl Subscriber {
         }
     }
 
-    /// Its target, if `bucket` may use it for this purpose.
+    /// Looks up the subscriber's target, and checks that `bucket` may use it for this kind of subscriber.
     ///
     /// A missing target and a forbidden one give the same error, so that a bucket's owner cannot learn which targets exist.
     pub fn resolve<'a>(&self, targets: &'a Targets, bucket: BucketId) -> Result<&'a Target, DomainError> {

@@ -9,7 +9,7 @@ use hayloft_common::schema::setting::{Target, Targets};
 use std::time::Duration;
 
 /// How long after a write a concurrent write of another gateway may still replace it.
-const SETTLE: Duration = Duration::from_millis(250);
+const READ_BACK_DELAY: Duration = Duration::from_millis(250);
 const MAX_ATTEMPTS: usize = 10;
 
 fn decode(row: &SettingsRow) -> Result<Targets, DomainError> {
@@ -77,7 +77,7 @@ impl Control {
             if replaced.is_none() {
                 self.confirm_new(Item::Target(name.to_owned())).await;
             }
-            tokio::time::sleep(SETTLE).await;
+            tokio::time::sleep(READ_BACK_DELAY).await;
         }
         Err(DomainError::Contention)
     }

@@ -128,7 +128,6 @@ pub struct NewBucket {
     pub index_shards: Option<u16>,
 }
 
-/// A new access key.
 #[derive(Clone, Debug, Default)]
 pub struct NewKey {
     pub name: String,

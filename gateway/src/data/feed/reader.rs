@@ -1,6 +1,6 @@
 //! Reads a shard's events in order of their dates (`common/docs/change-feed.md`, "Reading").
 //!
-//! A reader never looks at a wall clock. It notes when it first saw each date, and fences that date a little later.
+//! A reader never uses the wall clock. It records when it first observed each date, and fences that date after a delay.
 
 use super::client::{Feed, highest, read_object};
 use super::page::{self, Merged};
@@ -31,7 +31,7 @@ const MAX_BACKOFF: Duration = Duration::from_secs(8);
 const BACKOFF_LIFETIME: Duration = Duration::from_mins(1);
 const REMEMBERED_CHANGES: usize = 256;
 /// An idle reader reads after this many waits without a change, to notice a feed that was closed.
-const QUIET_WAITS: usize = 2;
+const MAX_IDLE_WAITS: usize = 2;
 
 /// Events between these dates may be missing.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -158,7 +158,7 @@ impl Reader {
 
     async fn wait(&mut self) {
         let Some(read_at) = self.read_at else { return };
-        for _ in 0..QUIET_WAITS {
+        for _ in 0..MAX_IDLE_WAITS {
             if self.observed.newest() > self.cursor.date {
                 break;
             }
@@ -214,7 +214,7 @@ impl Reader {
         }))
     }
 
-    /// The batch that reports lost events, if the marks show that there may be some.
+    /// Returns a batch that reports a gap if the watermarks show that events may have been lost.
     async fn gap(&self) -> Result<Option<Batch>, DomainError> {
         let (from, marks) = (self.cursor.date, self.marks);
         // A cursor above the fence belongs to another feed, or the nodes were restored from an older snapshot.

@@ -86,7 +86,7 @@ impl Feed {
             .await
     }
 
-    /// Writes `marks`, and lets the nodes drop the events up to `date`, but only once every reader is sure to report their loss.
+    /// Writes `marks`, then deletes events up to `date`. The `trimmed` watermark is stored first, so that every reader reports the gap.
     async fn drop_until(&self, shard: Shard, marks: Marks, date: u64) -> Result<(), DomainError> {
         let date = date.max(marks.trimmed);
         let trimmed = if self.planted.has(PlantedBug::DropBeforeGone) { 0 } else { date };

@@ -5,7 +5,7 @@
 use super::Items;
 use super::answer::{Claimed, cost, cost_of};
 use super::error::{ItemError, ItemResult, check_key};
-use super::single::of_total;
+use super::single::with_batch_size;
 use super::types::{K2vDelete, K2vSearch};
 use crate::data::control::types::Bucket;
 use crate::data::error::DomainError;
@@ -70,7 +70,7 @@ impl Items {
         }
         let _quota = self.admit(bucket, &items).await?;
         let total = items.len();
-        self.store().insert(bucket.id(), items).await.map_err(of_total(total))
+        self.store().insert(bucket.id(), items).await.map_err(with_batch_size(total))
     }
 
     /// Runs all searches, and returns the results in order. One round trip if all can run concurrently.
@@ -213,7 +213,7 @@ impl Items {
             if !inserts.is_empty() {
                 deleted += inserts.len() as u64;
                 let total = inserts.len();
-                self.store().insert(bucket.id(), inserts).await.map_err(of_total(total))?;
+                self.store().insert(bucket.id(), inserts).await.map_err(with_batch_size(total))?;
             }
             match page.next {
                 Some(next) => query.range = query.range.resume_from(next.as_bytes()),

@@ -9,7 +9,7 @@ use hayloft_common::k2v::{Context, Item};
 use hayloft_proto::quorum::k2v::{Insert, insert_of};
 
 /// Sets the batch size in a `Refused` error.
-pub(crate) fn of_total(total: usize) -> impl Fn(hayloft_proto::quorum::k2v::K2vError) -> ItemError {
+pub(crate) fn with_batch_size(total: usize) -> impl Fn(hayloft_proto::quorum::k2v::K2vError) -> ItemError {
     move |error| match ItemError::from(error) {
         ItemError::Refused { items, .. } => ItemError::Refused { items, total },
         other => other,
@@ -49,7 +49,7 @@ impl Items {
         self.check_insert(&item)?;
         let items = vec![item];
         let _quota = self.admit(bucket, &items).await?;
-        self.store().insert(bucket.id(), items).await.map_err(of_total(1))
+        self.store().insert(bucket.id(), items).await.map_err(with_batch_size(1))
     }
 
     /// Refuses keys and values that are too large.

@@ -147,8 +147,8 @@ fn match_parts<'a>(
             .ok_or(DomainError::InvalidPart { number })?;
         chosen.push((number, part));
     }
-    let but_last = &chosen[..chosen.len().saturating_sub(1)];
-    match but_last.iter().find(|(_, part)| part.size < MIN_PART_SIZE) {
+    let non_final = &chosen[..chosen.len().saturating_sub(1)];
+    match non_final.iter().find(|(_, part)| part.size < MIN_PART_SIZE) {
         Some((number, part)) => {
             Err(DomainError::EntityTooSmall { number: *number, size: part.size, min: MIN_PART_SIZE })
         }

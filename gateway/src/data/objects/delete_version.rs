@@ -70,7 +70,7 @@ impl Plan for RemoveVersion<'_> {
         };
         write.restore_on_abort(stored.iter().filter(|row| !row.is_current()).cloned().collect());
         let mut event = change::deleted(&deletion.key, Some(name));
-        // The name `null` has no date, so replication cannot tell from it whether the current object was deleted.
+        // The id `null` has no timestamp, so include the ETag to show replication that the current object was deleted.
         if name == VersionName::Null
             && let Some(object) = write.row().and_then(ObjectRow::live)
             && is_named(object, name)

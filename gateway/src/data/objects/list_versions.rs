@@ -190,7 +190,7 @@ impl Objects {
                     return Ok::<_, DomainError>(());
                 }
                 if is_full {
-                    // One key has filled the read, so an equal split is too small.
+                    // The versions of one key filled this shard's read, so request a full page next.
                     round.limit = PAGE;
                 }
             }

@@ -57,10 +57,10 @@ impl Overlay {
 
 /// The Object Lock settings of an imported version. Without an active retention it gets the bucket's default, like any new version. If the version is
 /// locked and the bucket has no Object Lock, fails with the reason for the lock.
-fn imported_lock(there: Lock, setting: Option<ObjectLock>, now_ms: u64) -> Result<Lock, String> {
+fn imported_lock(remote: Lock, setting: Option<ObjectLock>, now_ms: u64) -> Result<Lock, String> {
     let Some(setting) = setting else {
-        return there.protection(now_ms, false).map_or(Ok(Lock::default()), Err);
+        return remote.protection(now_ms, false).map_or(Ok(Lock::default()), Err);
     };
-    let in_force = there.retention.filter(|retention| retention.until_ms > now_ms);
-    Ok(Lock { retention: in_force.or(setting.retention(now_ms)).or(there.retention), ..there })
+    let active = remote.retention.filter(|retention| retention.until_ms > now_ms);
+    Ok(Lock { retention: active.or(setting.retention(now_ms)).or(remote.retention), ..remote })
 }

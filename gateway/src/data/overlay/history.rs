@@ -32,7 +32,7 @@ pub(crate) struct HistoryCursor {
     done: Option<String>,
 }
 
-/// A page of whole histories by key, and where the listing continues.
+/// Lists a page of keys with their complete version histories. Also returns the continuation cursor.
 pub(crate) async fn histories(
     remote: &dyn RemoteBucket,
     cursor: Option<HistoryCursor>,

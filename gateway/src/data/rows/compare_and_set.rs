@@ -37,9 +37,9 @@ impl RetryBudget {
 
     /// Consumes one retry. Returns false if the budget is exhausted.
     pub(crate) fn take(&mut self) -> bool {
-        let is_left = self.0 > 0;
-        self.0 -= usize::from(is_left);
-        is_left
+        let has_retry = self.0 > 0;
+        self.0 -= usize::from(has_retry);
+        has_retry
     }
 }
 

@@ -364,7 +364,7 @@ impl ConditionalWrite {
             result.as_ref().is_err_and(|e| e.maybe_written && matches!(e.error, StoreError::Unavailable(_)))
         };
         while self.condition.is_some() && is_unknown(&result) && Instant::now() < deadline {
-            // Nodes may answer again and show what became of the attempt. Preparing does not send it a second time.
+            // Prepare again to learn the attempt's outcome once nodes recover. This does not resend the attempt.
             tokio::time::sleep(OUTCOME_POLL_INTERVAL).await;
             result = self.operation.prepare().await;
         }
@@ -428,8 +428,8 @@ impl ConditionalWrite {
         }
     }
 
-    /// The slot of the current object, if one of this write's attempts created it. Such an attempt took effect even if nobody built on
-    /// its row: the version was found on some node when the versions above it were deleted, and became current.
+    /// The slot of the current object, if one of this write's attempts created it. Such an attempt took effect even if no writer built on its row:
+    /// when the newer versions were deleted, this version was found on some node and promoted to current.
     fn own_current_version(&self) -> Option<Slot> {
         let slot = self.row()?.live()?.id.slot()?;
         self.created.iter().any(|row| row.slot == slot).then_some(slot)

@@ -30,7 +30,6 @@ const MAX_READS: usize = 32;
 /// How long RPC is used after a failed read. The file may be in another container.
 const PAUSE: Duration = Duration::from_secs(10);
 
-/// The local block reader.
 pub(crate) struct LocalBlockReader {
     reads: Arc<Semaphore>,
     /// The end of the pause, in milliseconds of `Env::now`.

@@ -16,7 +16,7 @@ const FIRST_KEYS: KeyState = KeyState { newest: 1, oldest: 1 };
 /// What a copy of a block must match.
 #[derive(Clone, Copy)]
 pub(super) struct ExpectedBlock {
-    /// `None` if the key is enough, or without a key the local node's checksum.
+    /// `None` if decryption verifies the block or, for an unencrypted block, the local node's checksum does.
     pub(super) hash: Option<Hash>,
     pub(super) key: Option<BlockKey>,
     /// The plain length: exact with a key, and otherwise the maximum.

@@ -1,7 +1,7 @@
 //! Obtains and renews the gateway's certificate by ACME (RFC 8555), with the TLS-ALPN-01 challenge (RFC 8737).
 //!
-//! [`Acme::open`] does not use the network, so the gateway starts whatever the CA does. A certificate stays in use until
-//! another one replaces it, even if it has expired or was issued for other names.
+//! [`Acme::open`] does not use the network, so the gateway starts even if the CA is down. A certificate stays in use until another one replaces it,
+//! even if it has expired or was issued for other names.
 
 mod certificate;
 mod error;

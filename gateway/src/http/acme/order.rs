@@ -24,7 +24,7 @@ const MAX_RETRIES: u32 = 20;
 const POLL: BackOff = BackOff { first: Duration::from_millis(250), longest: Duration::from_secs(5) };
 const MAX_POLL_WAIT: Duration = Duration::from_mins(1);
 
-/// What every attempt uses.
+/// The configuration shared by all order attempts.
 pub(super) struct Setup {
     pub(super) env: Env,
     pub(super) subject: Subject,
@@ -100,8 +100,8 @@ impl<'a> Attempt<'a> {
                 }
                 Err(error) => return Err(error),
             }
-            let asked = self.setup.transport.take_retry_after().unwrap_or_default();
-            tokio::time::sleep(POLL.wait(polls).max(asked.min(MAX_POLL_WAIT))).await;
+            let requested = self.setup.transport.take_retry_after().unwrap_or_default();
+            tokio::time::sleep(POLL.wait(polls).max(requested.min(MAX_POLL_WAIT))).await;
         }
     }
 

@@ -72,7 +72,7 @@ mod tests {
 
     #[test]
     fn no_hour_has_more_than_five_orders() {
-        // 255 gives the shortest waits. Outages in between do not reset the count.
+        // A jitter value of 255 gives the shortest waits. Outages between orders do not reset the failure count.
         let (mut retries, mut elapsed) = (Retries::default(), Duration::ZERO);
         for _ in 0..5 {
             elapsed += retries.next_wait(RetryPace::Slow, None, 255);
@@ -91,7 +91,7 @@ mod tests {
 
     #[test]
     fn retry_after_only_lengthens_the_wait_and_has_a_limit() {
-        let wait = |asked| Retries::default().next_wait(RetryPace::Slow, Some(asked), 0);
+        let wait = |requested| Retries::default().next_wait(RetryPace::Slow, Some(requested), 0);
         assert_eq!(wait(Duration::ZERO), SLOW.first);
         assert_eq!(wait(Duration::from_hours(30)), Duration::from_hours(30));
         assert_eq!(wait(Duration::MAX), MAX_RETRY_AFTER);

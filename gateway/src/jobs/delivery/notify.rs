@@ -249,7 +249,7 @@ impl<'a> Notifier<'a> {
         let before = |event: &Event| Cursor { date: event.date.saturating_sub(1), ..end };
         if let Some((gap, rule)) = batch.gap.zip(rules.first()) {
             let after = batch.events.first().map_or(end, before);
-            // No object has an empty key, so a gap holds back no events.
+            // Queue the gap under the empty key, which no object has, so that it blocks no events.
             let position = Position { key: String::new(), stamp: Stamp::default(), before: self.read, after };
             self.queue.push(position, Item::Gap(gap, rule));
         }
@@ -339,7 +339,7 @@ impl<'a> Notifier<'a> {
 async fn turn(subscription: &Subscription, throttle: &Throttle) -> Turn {
     let turn = throttle.turn().await;
     if turn.is_limited() {
-        Box::pin(waiting_alerts::let_pass(&subscription.gateway, &subscription.destination)).await;
+        Box::pin(waiting_alerts::yield_to_alerts(&subscription.gateway, &subscription.destination)).await;
         throttle.until_resumed().await;
     }
     turn

@@ -1,4 +1,4 @@
-//! What a worker is given: its bucket, target and setting, and the means to report its progress.
+//! A worker's context: its bucket, target and setting, and its progress reporting.
 
 use super::options::Options;
 use super::throttle::Throttles;

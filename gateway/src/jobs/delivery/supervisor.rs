@@ -15,10 +15,10 @@ const SAVE_INTERVAL: Duration = Duration::from_secs(1);
 /// Longest time for the last save and the release of the lease.
 const HANDOVER_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long a gateway that cannot reach the target leaves the lease to others. They ask for it every [`NodeLease::RENEW_INTERVAL`].
-const YIELD: BackOff = BackOff { first: Duration::from_secs(8), longest: Duration::from_secs(32) };
+const YIELD_BACKOFF: BackOff = BackOff { first: Duration::from_secs(8), longest: Duration::from_secs(32) };
 const RESTART: BackOff = BackOff { first: Duration::from_secs(1), longest: Duration::from_secs(30) };
 /// The failure count resets after a worker has run this long.
-const STABLE: Duration = Duration::from_mins(5);
+const STABLE_PERIOD: Duration = Duration::from_mins(5);
 
 pub(super) async fn run(subscription: &Subscription, stop: &CancellationToken) {
     let (env, mut yields) = (&subscription.env, 0);
@@ -32,8 +32,8 @@ pub(super) async fn run(subscription: &Subscription, stop: &CancellationToken) {
             () = lease.hold(|| subscription.status()) => Duration::ZERO,
             never = save_cursors(subscription) => match never {},
             () = work(subscription) => {
-                yields = if env.now().saturating_sub(began) < STABLE { yields + 1 } else { 1 };
-                YIELD.spread(yields, env.random_u64())
+                yields = if env.now().saturating_sub(began) < STABLE_PERIOD { yields + 1 } else { 1 };
+                YIELD_BACKOFF.spread(yields, env.random_u64())
             }
         };
         if !matches!(timeout(HANDOVER_TIMEOUT, hand_over(subscription, lease)).await, Ok(Ok(()))) {
@@ -67,7 +67,7 @@ async fn work(subscription: &Subscription) {
         };
         let Stop::Failed(reason) = stop else { return };
         subscription.set_error(Some(reason));
-        failures = if env.now().saturating_sub(began) < STABLE { failures + 1 } else { 1 };
+        failures = if env.now().saturating_sub(began) < STABLE_PERIOD { failures + 1 } else { 1 };
         sleep(RESTART.spread(failures, env.random_u64())).await;
     }
 }

@@ -34,7 +34,7 @@ pub async fn announce(gateway: &Gateway, targets: Vec<String>) {
 }
 
 /// Returns when no alert waits for the server of `destination`.
-pub(super) async fn let_pass(gateway: &Gateway, destination: &Destination) {
+pub(super) async fn yield_to_alerts(gateway: &Gateway, destination: &Destination) {
     while let Ok(Ok(waiting)) = timeout(TIMEOUT, lease(gateway).status::<Waiting>()).await
         && waiting.announced_ms.abs_diff(gateway.env().wall_millis()) < VALID_MS
     {

@@ -52,7 +52,7 @@ impl LeaseRecord for Record {
     }
 }
 
-/// Why a gateway stops following.
+/// Why a gateway stops waiting for the lease holder.
 #[derive(PartialEq, Eq)]
 enum Turn {
     Work,
@@ -94,9 +94,9 @@ impl Holder<'_> {
     /// The lease of another gateway for the same goal, live or expired.
     async fn other(&self) -> DomainResult<Option<Lease<Record>>> {
         let settings = self.job.gateway.control.read_settings(BUCKET).await?;
-        let is_rival =
+        let is_other_holder =
             |record: &Record| record.generation == self.job.goal.generation && record.holder != self.id;
-        Ok(Lease::<Record>::read(&settings.row, self.number).filter(|lease| is_rival(&lease.record)))
+        Ok(Lease::<Record>::read(&settings.row, self.number).filter(|lease| is_other_holder(&lease.record)))
     }
 
     /// Copies the progress of the gateway that holds the lease, for as long as one does.

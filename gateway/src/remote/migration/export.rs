@@ -226,8 +226,8 @@ impl Export<'_> {
             here.truncate(last + 1);
             next = Some(here[last].key.clone());
         }
-        let (mut there, more_there) = scan.counterparts(after).await?;
-        let is_complete = after.unwrap_or(scan.from).is_empty() && more_there.is_none();
+        let (mut there, more_remote) = scan.counterparts(after).await?;
+        let is_complete = after.unwrap_or(scan.from).is_empty() && more_remote.is_none();
         let mut work = Vec::new();
         for ours in &here {
             let theirs = there.remove(&ours.key);

@@ -101,7 +101,7 @@ pub async fn status(gateway: &Gateway, bucket: BucketId) -> Result<BucketOrigin,
     let origin = settings.active_origin()?.cloned().ok_or(MigrationError::NoOrigin)?;
     let (gateways, findings) = (progress::of_gateways(&settings.row), progress::findings(&settings.row));
     let mut failures: Vec<String> = gateways.values().flat_map(|done| done.failures.clone()).collect();
-    // A departed gateway leaves its last failures behind.
+    // Hide failures once the copy is complete: a stopped gateway's record may still list stale ones.
     failures.retain(|_| !origin.is_filled);
     failures.sort_unstable();
     failures.dedup();

@@ -34,8 +34,8 @@ pub(super) async fn warnings(
         remote.versions("", None, 1).await.map(|_| None)
     };
     let locks = async {
-        let has_lock_there = remote.has_object_lock().await?;
-        if has_lock_there == Some(false) {
+        let remote_has_lock = remote.has_object_lock().await?;
+        if remote_has_lock == Some(false) {
             return Ok(None);
         }
         if denies(ObjectPermission::Retention).await? || denies(ObjectPermission::LegalHold).await? {
@@ -44,7 +44,7 @@ pub(super) async fn warnings(
             ));
         }
         let text = "Locked objects cannot be copied, because this bucket has no Object Lock. Enable it.";
-        Ok((has_lock_there == Some(true) && !has_lock).then_some(text))
+        Ok((remote_has_lock == Some(true) && !has_lock).then_some(text))
     };
     let (content, versions, tags, acls, locks) = tokio::join!(
         when_denied(ObjectPermission::Content, "Objects cannot be copied: the key needs s3:GetObject."),

@@ -25,7 +25,7 @@ use std::collections::BTreeSet;
 /// Objects that one call compares. Each takes up to three requests to the origin.
 const PAGE: usize = 250;
 
-/// `shared` counts the keys that have an object on both sides: all other local objects are here only.
+/// `shared` counts the keys that have an object on both sides. All other local objects are absent from the origin.
 #[derive(Serialize, Deserialize)]
 enum Phase {
     Objects { token: Option<String>, shared: u64 },
@@ -197,7 +197,7 @@ impl Page<'_> {
     }
 
     /// Whether `ours` is an earlier version in the origin that became current here, because a client deleted the newer ones.
-    async fn is_uncovered(&self, ours: &VersionEntry) -> Result<bool, DomainError> {
+    async fn was_promoted(&self, ours: &VersionEntry) -> Result<bool, DomainError> {
         if !self.is_versioned || !self.has_whiteout(&ours.key).await? {
             return Ok(false);
         }
@@ -218,7 +218,7 @@ impl Page<'_> {
             }
             // With versioning nothing is lost by a local write, whichever side wrote last.
             let hides_theirs = !self.is_versioned && !comparer.is_later(ours, theirs.modified_ms);
-            if hides_theirs || (comparer.is_imported(ours).await? && !self.is_uncovered(ours).await?) {
+            if hides_theirs || (comparer.is_imported(ours).await? && !self.was_promoted(ours).await?) {
                 let describe = |one: &ObjectVersion| format!("{} bytes with ETag {}", one.size, one.etag);
                 let how = format!("{} here, {} there", describe(&ours.version), describe(theirs));
                 return Ok(Verdict::Different(how));
@@ -271,7 +271,7 @@ impl Page<'_> {
             work.push(async move {
                 let is_gone = self.comparer.is_imported(ours).await?
                     && origin.remote.head(&ours.key, None).await?.is_none()
-                    && !self.is_uncovered(ours).await?;
+                    && !self.was_promoted(ours).await?;
                 Ok::<_, DomainError>(
                     is_gone.then(|| {
                         format!("{}: it was deleted in the old store after it was copied", ours.key)

@@ -33,7 +33,7 @@ pub(crate) use prepared::{SOURCE, source_etag};
 use std::collections::BTreeMap;
 use std::ops::Range;
 use std::sync::Arc;
-use transport::{Acls, Call, Learned, Pairs, Reply, Transport};
+use transport::{Acls, Call, Pairs, RemoteBehavior, Reply, Transport};
 
 /// Larger objects are uploaded in parts of this size, so that a retry repeats little.
 const PART_SIZE: u64 = 128 << 20;
@@ -43,7 +43,7 @@ const STORAGE_CLASS: &str = "x-amz-storage-class";
 const S3_VERSION_FORMAT: (&str, &str) = ("x-goog-interop-list-objects-format", "enabled");
 
 /// The detected behavior of each remote bucket, keyed by endpoint, bucket and access key.
-type Buckets = BTreeMap<(Remote, String, String), Arc<Mutex<Learned>>>;
+type Buckets = BTreeMap<(Remote, String, String), Arc<Mutex<RemoteBehavior>>>;
 
 /// Connects to other stores over HTTP.
 pub struct S3Connector {
@@ -337,7 +337,7 @@ impl RemoteBucket for S3Bucket {
 
     async fn keeps_versions(&self) -> Result<bool, DomainError> {
         let reply = self.http.ask(&Call::get("", &[("versioning", "")])).await?;
-        // A store without versioning keeps no versions. Any other refusal leaves the question open.
+        // A store that does not implement versioning has no versions. Any other error is inconclusive.
         if reply.is_not_implemented() {
             return Ok(false);
         }

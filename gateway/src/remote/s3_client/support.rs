@@ -13,7 +13,7 @@ pub(super) enum Handling {
     Denied,
 }
 
-/// What uploads have shown about a store.
+/// A store's feature support, as detected from uploads.
 #[derive(Default)]
 pub(super) struct Support {
     pub(super) since: Option<Instant>,

@@ -192,9 +192,9 @@ impl Reply {
     }
 }
 
-/// What a store's responses have shown about a bucket. All connections to that bucket with the same key use it.
+/// The detected behavior of a remote bucket, shared by all connections to it with the same access key.
 #[derive(Default)]
-pub(super) struct Learned {
+pub(super) struct RemoteBehavior {
     /// The region that a redirect named.
     region: Option<String>,
     /// Keys are not listed in byte order.
@@ -227,7 +227,7 @@ pub(super) struct Transport {
     pub(super) credentials: Credentials,
     pub(super) session_token: Option<String>,
     pub(super) is_replica: bool,
-    pub(super) learned: Arc<Mutex<Learned>>,
+    pub(super) learned: Arc<Mutex<RemoteBehavior>>,
 }
 
 /// The host that serves `region`. It is derived from the configured host, never taken from a response: a store must not be able to
@@ -266,8 +266,8 @@ impl Transport {
 
     /// Pauses all requests to the bucket if a refusal asks for that.
     fn note_pause(&self, reply: &Reply, backoff: Duration) {
-        let asked = reply.retry_after(self.env.wall_millis() / 1000).filter(|_| reply.is_transient());
-        if let Some(wait) = asked.or(reply.is_throttled().then_some(backoff)) {
+        let requested = reply.retry_after(self.env.wall_millis() / 1000).filter(|_| reply.is_transient());
+        if let Some(wait) = requested.or(reply.is_throttled().then_some(backoff)) {
             let pause = &mut self.learned.lock().pause;
             *pause = pause.take().max(Some((Instant::now() + wait, self.describe(reply))));
         }

@@ -149,8 +149,8 @@ fn guest(cx: &Context) -> Option<(&str, &Bucket)> {
 
 /// The ACL of a guest's upload that grants something to the bucket's owner.
 ///
-/// The guest keeps control of the object only where the bucket's ACL admitted it. A policy that allows uploads alone must not
-/// let it read them too.
+/// The guest gets full control of the object only if the bucket's ACL grants it write access. An upload-only policy must not also let it read its
+/// uploads.
 async fn guest_acl(cx: &Context, (id, bucket): (&str, &Bucket), allows: Permission) -> S3Result<AccessList> {
     let of_bucket = cx.gateway.control.settings(bucket.id()).await?.get::<Acl>()?;
     let mut grants = Vec::new();

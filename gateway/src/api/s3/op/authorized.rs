@@ -96,7 +96,7 @@ impl Context {
     fn access_request(&self, document: &Document) -> S3Result<AccessRequest> {
         let request = &self.request;
         // An ignored `versionId` must not turn the action into the one for versions.
-        let version = if request.operation.knows("versionId") { request.version()? } else { None };
+        let version = if request.operation.has_param("versionId") { request.version()? } else { None };
         let call = Call {
             operation: request.operation,
             bucket: &request.bucket,
@@ -116,7 +116,7 @@ impl Context {
     async fn authorize_one(&mut self) -> S3Result<()> {
         let request = &self.request;
         let overrides =
-            |(name, _): (&str, &str)| name.starts_with("response-") && request.operation.knows(name);
+            |(name, _): (&str, &str)| name.starts_with("response-") && request.operation.has_param(name);
         if request.requester.is_anonymous() && request.query.iter().any(overrides) {
             let text = "Request specific response headers cannot be used for anonymous GET requests.";
             return Err(S3Error::invalid_request(text));

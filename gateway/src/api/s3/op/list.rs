@@ -249,7 +249,7 @@ pub(in crate::api::s3) async fn uploads(cx: Context, bucket: Arc<Bucket>) -> S3R
 
 /// Writes the key that created an upload as `element`, or the caller if that is not recorded.
 pub(super) fn write_initiator(xml: &mut XmlWriter, element: &str, upload: &UploadEntry, request: &S3Request) {
-    // Anonymous callers are not told the ids of access keys.
+    // Access key ids are hidden from anonymous callers.
     match upload.initiator.as_ref().filter(|_| request.requester.caller.key.is_some()) {
         Some(initiator) => {
             xml.open(element).text("ID", &initiator.id).text("DisplayName", &initiator.name).close(element);

@@ -91,7 +91,7 @@ pub(super) async fn run(
         running = deny_overwrite(running);
     }
     if let Some(cause) = cause {
-        // The cause belongs to the boxed future, so it still applies when a keep-alive body continues the operation.
+        // Attach the event cause to the future, so that it still applies when a keep-alive body continues the operation.
         running = Box::pin(caused_by(cause, running));
     }
     let guarded = async move {

@@ -7,7 +7,6 @@ use crate::api::s3::{checksum, condition};
 use crate::data::{ChecksumAlgorithm, Precondition, VersionName};
 use hayloft_common::limits::{MAX_LIST_PAGE, MAX_PARTS};
 
-/// DeleteObjects.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct DeleteRequest {
     pub objects: Vec<DeletedObject>,

@@ -156,7 +156,7 @@ impl<T> Queue<T> {
         self.entries.values().next().map(|oldest| oldest.position.before)
     }
 
-    /// The cursor that passes the oldest entry, if that is failing or waits for a failing entry of its key.
+    /// The cursor that skips the oldest entry, if that entry is failing or is blocked by a failing entry of its key.
     pub(super) fn skip_to(&self) -> Option<Cursor> {
         let oldest = self.entries.values().next()?;
         (self.blocker_of(oldest)?.failures > 0).then_some(oldest.position.after)
@@ -168,7 +168,7 @@ impl<T> Queue<T> {
         self.next_id += 1;
         if let Some(lane) = self.lanes.get_mut(&position.key) {
             let current = self.entries.get(&lane.current).map_or(stamp, |entry| entry.position.stamp);
-            // An earlier write can come later in the feed. It goes first unless the other one was already sent.
+            // The feed can list writes out of order. Send the earlier write first, unless the later one was already sent.
             if stamp < current && self.ready.remove(&lane.current) {
                 lane.waiting.insert((current, lane.current));
                 lane.current = id;
@@ -218,7 +218,7 @@ impl<T> Queue<T> {
         Some(id)
     }
 
-    /// When [`Queue::take`] has an entry, if nothing else happens.
+    /// The earliest time at which [`Queue::take`] returns an entry, if the queue does not change.
     pub(super) fn next_due(&self) -> Option<Duration> {
         let due = if self.ready.is_empty() && self.probe.is_none() {
             self.retries.first()?.0

@@ -117,7 +117,7 @@ impl Replicator<'_> {
             }
             Position::Local { after, .. } => {
                 let (objects, last) = scan.local(after.as_deref()).await?;
-                let (listed, more_there) = scan.counterparts(after.as_deref()).await?;
+                let (listed, more_remote) = scan.counterparts(after.as_deref()).await?;
                 pass.progress.objects += objects.len() as u64;
                 let mut differing = Vec::new();
                 for ours in objects {
@@ -133,11 +133,11 @@ impl Replicator<'_> {
                         // MinIO leaves some keys out of a listing, so only a first copy relies on it.
                         let is_first =
                             matches!(pass.progress.reason, Reason::FirstCopy | Reason::ReplicaLost);
-                        let is_new = is_first && theirs.is_none() && more_there.is_none();
+                        let is_new = is_first && theirs.is_none() && more_remote.is_none();
                         jobs.push((ours.key, Job { is_new, ..Job::default() }));
                     }
                 }
-                // Such an upload can end after a client's next change. A worker that takes over must then recognize it as older.
+                // Journal these uploads: one may finish after a client's next change, and a new worker must recognize it as stale.
                 replica.copier.journal.add_queued(&differing).await?;
                 position.advance(last, &prefixes)
             }

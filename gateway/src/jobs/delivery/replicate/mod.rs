@@ -1,8 +1,8 @@
 //! Replicates a bucket to another S3 store.
 //!
-//! An event only says which key to look at. Events and the full comparison (`compare`) add jobs to one `queue`, and `send` makes the
-//! replica equal to what the key holds at that moment. So repeated, late and merged events do no harm. What the replica
-//! already has is replaced or deleted only with `evidence` that a client superseded it.
+//! An event only identifies a key to synchronize. Events and the full comparison (`compare`) add jobs to one `queue`, and `send` copies the key's
+//! current state to the replica, so duplicate, late and merged events are harmless. An object in the replica is replaced or deleted only with
+//! `evidence` that a client superseded it.
 //!
 //! One worker serves all shards of a bucket, so that the record of `state` has one writer.
 
@@ -38,7 +38,7 @@ use worker::Replicator;
 
 /// The delay before a worker restarts because the rules or the record have changed.
 const RESTART_DELAY: Duration = Duration::from_secs(2);
-const ITSELF: &str = "the destination is this bucket itself: name another bucket";
+const SAME_BUCKET_ERROR: &str = "the destination is this bucket itself: name another bucket";
 
 /// Replicates until the future is dropped, or until the store cannot be reached from this gateway.
 pub(super) async fn run(subscription: &Subscription) -> Stop {
@@ -75,7 +75,7 @@ async fn start(subscription: &Subscription) -> Result<Option<Replicator<'_>>, St
     let other = gateway.overlay.connect_replica(&to)?;
     let found = probe(subscription, &*other, &rules).await?;
     if found == Found::Itself {
-        return Err(Stop::Failed(ITSELF.into()));
+        return Err(Stop::Failed(SAME_BUCKET_ERROR.into()));
     }
     let (rules_id, store_id) =
         (rules_id(&settings), hex::encode(&Hash::of(to.endpoint.as_bytes()).as_bytes()[..8]));

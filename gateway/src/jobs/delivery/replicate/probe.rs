@@ -23,7 +23,7 @@ pub(super) async fn probe(
     other: &dyn RemoteBucket,
     rules: &Replication,
 ) -> Result<Found, Stop> {
-    let ask = async {
+    let request = async {
         if other.hayloft_bucket_id().await? == Some(subscription.bucket.id().to_string()) {
             return Ok(Found::Itself);
         }
@@ -35,7 +35,7 @@ pub(super) async fn probe(
         }
         Ok::<_, DomainError>(Found::Empty)
     };
-    let error = match ask.await {
+    let error = match request.await {
         Ok(found) => return Ok(found),
         Err(error) => error,
     };

@@ -27,7 +27,7 @@ const SECOND_READ_INTERVAL: Duration = Duration::from_secs(2);
 pub(super) const LEADING_SLASH: &str =
     "the key begins with a slash, which other stores may drop: rename the object";
 
-/// What a job can ask about the worker that started it.
+/// A job's view of the worker that started it.
 pub(super) trait WorkerHandle: Sync {
     /// Whether the worker has stopped. The next worker then repeats the job, possibly on another gateway.
     fn has_ended(&self) -> bool;
@@ -53,7 +53,7 @@ pub(super) struct Progress {
     pub(super) sent: Evidence,
 }
 
-/// Whether an error is about one object, so that retrying soon is of no use.
+/// Whether an error is specific to one object, so that an immediate retry would fail too.
 pub(super) fn is_about_object(error: &DomainError) -> bool {
     matches!(
         error,
@@ -111,7 +111,7 @@ impl Replica {
             progress.is_outdated = false;
             return Ok(());
         }
-        // An event may be about an object that has been lost since.
+        // The object that an event describes may since have been lost locally.
         let etag = current.as_ref().map(|head| head.version.etag.as_str());
         let is_new = is_new && (job.event.is_none() || job.evidence.explains(etag));
         self.converge(key, current, is_new, &job.evidence, progress, worker).await
@@ -229,7 +229,7 @@ impl Replica {
         Ok(last)
     }
 
-    /// Makes the replica hold `current`, as far as the rules ask for it. `None`: its copy differs, but no client has superseded it.
+    /// Updates the replica to `current`, as the rules require. Returns `None` if the copy differs but no client has superseded it.
     async fn update(
         &self,
         key: &str,

@@ -25,7 +25,7 @@ use tokio::time::sleep;
 
 /// No more events are read while this many wait in memory.
 const MAX_EVENTS: usize = 10_000;
-/// How often a loop that waits for the queue to drain looks at it.
+/// The poll interval while waiting for the queue to drain.
 pub(super) const DRAIN_INTERVAL: Duration = Duration::from_millis(200);
 const SAVE_INTERVAL: Duration = Duration::from_secs(1);
 /// How often the rules are read again and, while jobs fail, the store is probed.
@@ -43,7 +43,7 @@ pub(super) enum Activity {
     Save,
 }
 
-/// What the loops share. One lock covers it, so that the state and the cursors are saved as of one moment.
+/// The state shared by the loops. A single lock ensures that the state and the cursors are saved as a consistent snapshot.
 pub(super) struct Shared {
     pub(super) queue: Queue,
     pub(super) state: State,
@@ -97,7 +97,7 @@ struct Finished {
     release: Option<oneshot::Sender<()>>,
 }
 
-/// The job for an event. `None` if the rules ask for nothing.
+/// Builds the job for an event. `None` if the replication rules do not apply to it.
 fn job_for(rules: &Replication, event: &Event) -> Option<Job> {
     let replicated = rules.for_key(&event.change.key).filter(|_| !event.cause.is_replica)?;
     let version = event.change.version.as_deref().and_then(|name| name.parse().ok());
