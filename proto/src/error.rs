@@ -241,7 +241,7 @@ impl RpcError {
             5 => Self::StaleEpoch { layout: data },
             6 => Self::Remote { code: RemoteCode::from_number(code), message },
             7 => Self::StaleKeys { reason: message },
-            // A kind of a newer release: nothing is known about it but its text.
+            // An error kind from a newer release: keep its number and message.
             _ => Self::Remote { code: RemoteCode::Unknown(u16::from(kind)), message },
         })
     }

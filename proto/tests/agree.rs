@@ -1,4 +1,4 @@
-//! Agreeing on layouts over calls, and what gossip tells of nodes, with registers in memory.
+//! Layout consensus and gossip over RPC, with in-memory registers.
 
 use crate::support::{Plaintext, member, memory_env, message_of, peer_info, quick_limits, serve_at, until};
 use async_trait::async_trait;
@@ -68,7 +68,7 @@ impl Handler for Node {
     }
 }
 
-/// A storage node that knows the addresses of those before it.
+/// Starts storage node `n`, with the lower-numbered nodes as bootstrap peers.
 async fn start(env: &Env, n: u8, incarnation: u64) -> Arc<Node> {
     let (id, addr) = (NodeId([n; 32]), format!("n{n}"));
     let member = member(1);
@@ -114,7 +114,7 @@ async fn with_first_layout() -> (Env, Vec<Arc<Node>>, ActiveLayout) {
 }
 
 #[tokio::test(start_paused = true)]
-async fn of_two_that_propose_at_once_one_wins_and_the_other_is_told_of_it() {
+async fn one_of_two_concurrent_proposals_wins_and_the_other_gets_a_conflict() {
     let (_env, nodes, first) = with_first_layout().await;
     let (one, two) = tokio::join!(
         agree(&nodes[0], &first, next(&first, 2000)),
@@ -127,7 +127,7 @@ async fn of_two_that_propose_at_once_one_wins_and_the_other_is_told_of_it() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_silent_node_is_not_waited_for_and_one_that_is_behind_is_taught() {
+async fn consensus_skips_an_unresponsive_node_and_updates_an_outdated_one() {
     let (env, nodes, first) = with_first_layout().await;
     *nodes[2].silent.lock().unwrap() = true;
     let before = env.now();
@@ -137,7 +137,7 @@ async fn a_silent_node_is_not_waited_for_and_one_that_is_behind_is_taught() {
         "a call to the silent node was waited for"
     );
     *nodes[2].silent.lock().unwrap() = false;
-    // Both others are needed now, of which one missed the epoch before.
+    // The quorum now needs `nodes[2]`, which missed the previous epoch.
     *nodes[1].silent.lock().unwrap() = true;
     let third = agree(&nodes[0], &second, second.synced().unwrap()).await.unwrap();
     assert_eq!(nodes[2].register.0.lock().unwrap().committed(), &third);
@@ -147,7 +147,7 @@ async fn a_silent_node_is_not_waited_for_and_one_that_is_behind_is_taught() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_change_is_built_anew_on_what_came_first() {
+async fn a_change_is_rebased_onto_a_concurrent_one() {
     let (_env, nodes, first) = with_first_layout().await;
     let second = agree(&nodes[0], &first, next(&first, 2000)).await.unwrap();
     let other = Agreement::new(nodes[1].membership.clone());
@@ -161,7 +161,7 @@ async fn a_change_is_built_anew_on_what_came_first() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn progress_reaches_all_and_epochs_are_told_by_themselves() {
+async fn gossip_spreads_progress_and_epochs_to_all_nodes() {
     let (_env, nodes, first) = with_first_layout().await;
     nodes[2].membership.set_progress(1, 0, 0);
     let progress_of = |at: usize, of: usize| nodes[at].membership.progress().get(&nodes[of].id).copied();
@@ -173,7 +173,7 @@ async fn progress_reaches_all_and_epochs_are_told_by_themselves() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_node_with_a_role_stays_known_though_it_was_forgotten() {
+async fn a_node_with_a_role_cannot_be_forgotten() {
     let (_env, nodes, _) = with_first_layout().await;
     nodes[0].membership.forget(nodes[1].id);
     nodes[0].membership.round().await;
@@ -182,7 +182,7 @@ async fn a_node_with_a_role_stays_known_though_it_was_forgotten() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn what_both_know_does_not_travel() {
+async fn gossip_omits_entries_when_digests_match() {
     let (_env, nodes, first) = with_first_layout().await;
     let request = |known| Exchange { known, ..exchange_at(first.epoch) };
     let response = nodes[0].membership.answer(&request(Vec::new()));
@@ -194,11 +194,11 @@ async fn what_both_know_does_not_travel() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_node_that_went_back_in_time_hears_of_it_and_is_heard_again_above() {
+async fn a_rolled_back_node_detects_it_and_rejoins_with_a_higher_incarnation() {
     let (env, nodes, _) = with_first_layout().await;
     nodes[0].membership.set_progress(1, 0, 0);
     until(|| nodes[1].membership.progress().get(&nodes[0].id).is_some_and(|p| p.synced == 1)).await;
-    // The same incarnation: only what it said since tells.
+    // Restart with the same incarnation, so that only the progress recorded by peers reveals the rollback.
     let again = start(&env, 1, 1).await;
     again.membership.cluster().pool().set_addresses(nodes[1].id, vec!["n2".into()]);
     let exchange = Exchange { progress: nodes[1].membership.progress(), ..exchange_at(1) };

@@ -22,7 +22,7 @@ async fn three_homes(paris: &Machine) -> (Arc<Network>, [Arc<Home>; 3]) {
 }
 
 #[tokio::test(start_paused = true)]
-async fn two_closed_homes_call_each_other_through_the_open_one_which_calls_them_without_a_third() {
+async fn nodes_behind_nat_are_reached_by_bridge_or_connection_reversal() {
     let (_network, homes) = three_homes(&machine("paris")).await;
     let [paris, lyon, nantes] = &homes;
     within(3, "all are connected", || homes.iter().all(|a| homes.iter().all(|b| a.reaches(b)))).await;
@@ -78,7 +78,7 @@ async fn another_bridge_takes_over() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_node_that_is_no_bridge_still_calls_its_closed_peers() {
+async fn a_node_with_bridging_disabled_still_calls_peers_behind_nat() {
     let mut machine = machine("paris");
     machine.limits.max_bridged = 0;
     let (_network, [paris, lyon, nantes]) = three_homes(&machine).await;
@@ -87,7 +87,7 @@ async fn a_node_that_is_no_bridge_still_calls_its_closed_peers() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_node_stays_callable_after_its_polls_have_run_out() {
+async fn a_node_stays_reachable_after_its_long_polls_expire() {
     let (network, [paris, lyon, _nantes]) = three_homes(&machine("paris")).await;
     tokio::time::sleep(Duration::from_mins(11)).await;
     network.close("late");
@@ -96,7 +96,7 @@ async fn a_node_stays_callable_after_its_polls_have_run_out() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn an_invented_or_incomplete_ticket_gets_nothing() {
+async fn an_unknown_or_truncated_ticket_closes_the_connection() {
     let (network, _homes) = three_homes(&machine("paris")).await;
     for preamble in [&b"HAYLOFTB0123456789abcdef"[..], b"HAYLOFTB01", b"HAYL"] {
         let mut stream = network.dial("paris").await.unwrap();

@@ -27,7 +27,7 @@ fn noise(length: usize) -> Bytes {
 }
 
 #[tokio::test]
-async fn a_call_is_answered_and_errors_arrive_as_they_are() {
+async fn replies_and_errors_arrive_unchanged() {
     for (a, b) in pairs().await {
         let (head, body) = a.call(&b, ECHO, b"hello", Body::empty()).await.unwrap();
         assert_eq!((&head[..], body.len()), (&b"hello"[..], Some(0)));
@@ -55,7 +55,7 @@ async fn padding_is_read_to_its_end_and_reaches_no_handler() {
 }
 
 #[tokio::test]
-async fn many_calls_at_once_all_get_their_own_answer() {
+async fn concurrent_calls_get_their_own_replies() {
     for (a, b) in pairs().await {
         let calls = (0..3000u32).map(|i| {
             let (a, b) = (&a, &b);
@@ -71,7 +71,7 @@ async fn many_calls_at_once_all_get_their_own_answer() {
 }
 
 #[tokio::test]
-async fn a_body_of_64_mib_goes_both_ways() {
+async fn a_body_of_64_mib_round_trips() {
     let (a, b) = tls_pair(quick_limits()).await;
     let sent = noise(64 << 20);
     let options = options(Class::Bulk);
@@ -95,9 +95,9 @@ async fn bodies_of_unknown_length_and_many_chunks_arrive_whole() {
 }
 
 #[tokio::test]
-async fn small_calls_go_on_while_bulk_bodies_stand_still() {
+async fn small_calls_proceed_while_bulk_bodies_are_stalled() {
     for (a, b) in pairs().await {
-        // Eight endless bodies that nobody reads: each stops at its window.
+        // Eight endless bodies that are never read, so each stalls when its flow control window is full.
         let mut bodies = Vec::new();
         for _ in 0..8 {
             let call = a.pool.call(b.id, options(Class::Bulk), ENDLESS, Bytes::new(), Body::empty());
@@ -106,7 +106,7 @@ async fn small_calls_go_on_while_bulk_bodies_stand_still() {
         for i in 0..100u8 {
             assert_eq!(a.call(&b, ECHO, &[i], Body::empty()).await.unwrap().0, [i][..]);
         }
-        // The same connection still serves others, too.
+        // The same connection still serves other calls.
         let length = Bytes::from(50_000u64.to_be_bytes().to_vec());
         let call = a.pool.call(b.id, options(Class::Bulk), PRODUCE, length, Body::empty());
         assert_eq!(call.await.unwrap().1.collect(50_000).await.unwrap().len(), 50_000);
@@ -131,7 +131,7 @@ async fn a_dropped_call_cancels_its_handler() {
 }
 
 #[tokio::test]
-async fn a_deadline_ends_the_call_here_and_the_handler_there() {
+async fn a_deadline_fails_the_call_and_cancels_its_handler() {
     for (a, b) in pairs().await {
         // Connect first, because a handshake on a busy machine can outlast the deadline.
         a.call(&b, ECHO, b"", Body::empty()).await.unwrap();
@@ -149,14 +149,14 @@ async fn a_dropped_body_stops_its_writer() {
         let (_, mut body) = a.call(&b, ENDLESS, b"", Body::empty()).await.unwrap();
         body.next().await.unwrap().unwrap();
         drop(body);
-        // Its stream is free again: were it not, the server could not finish.
+        // The graceful shutdown can finish only if the body's stream was released.
         b.server.stop(Duration::from_secs(20)).await;
         assert_eq!(b.server.connections(), 0);
     }
 }
 
 #[tokio::test]
-async fn a_body_that_breaks_off_is_an_error_at_the_reader_on_either_side() {
+async fn a_truncated_request_or_reply_body_fails_its_reader() {
     for (a, b) in pairs().await {
         let (_, body) = a.call(&b, BREAK_OFF, b"", Body::empty()).await.unwrap();
         assert!(matches!(body.collect(1 << 20).await, Err(BodyError::Failed(_))));
@@ -170,7 +170,7 @@ async fn a_body_that_breaks_off_is_an_error_at_the_reader_on_either_side() {
 }
 
 #[tokio::test]
-async fn an_answer_that_ignores_the_body_comes_through() {
+async fn a_handler_can_reply_without_reading_the_body() {
     for (a, b) in pairs().await {
         let body = Body::from(noise(500_000));
         assert_eq!(a.call(&b, IGNORE_BODY, b"", body).await.unwrap().0, "no thanks");
@@ -179,7 +179,7 @@ async fn an_answer_that_ignores_the_body_comes_through() {
 }
 
 #[tokio::test]
-async fn a_peer_that_goes_away_in_the_middle_is_an_error_at_once() {
+async fn a_disconnect_during_a_call_fails_it_immediately() {
     for (a, b) in pairs().await {
         let (_, mut body) = a.call(&b, ENDLESS, b"", Body::empty()).await.unwrap();
         body.next().await.unwrap().unwrap();
@@ -202,7 +202,7 @@ async fn a_peer_that_goes_away_in_the_middle_is_an_error_at_once() {
 }
 
 #[tokio::test]
-async fn a_peer_that_comes_back_is_found_again() {
+async fn the_pool_reconnects_to_a_restarted_peer() {
     let a = Node::tls(member(1), quick_limits()).await;
     let identity = hayloft_proto::roster::identity::Identity::generate().unwrap();
     let b = Node::tls_as(&identity, member(1), quick_limits()).await;
@@ -224,7 +224,7 @@ async fn a_peer_that_comes_back_is_found_again() {
 }
 
 #[tokio::test]
-async fn a_peer_that_stops_finishes_what_runs_and_others_do_not_wait_for_it() {
+async fn graceful_shutdown_finishes_running_calls_and_rejects_new_ones() {
     for (a, b) in pairs().await {
         let (tx, body) = Body::channel(None);
         let running = a.call(&b, DIGEST, b"", body);
@@ -233,7 +233,7 @@ async fn a_peer_that_stops_finishes_what_runs_and_others_do_not_wait_for_it() {
             a.call(&b, ECHO, b"", Body::empty()).await.unwrap();
             let stop = b.server.stop(Duration::from_secs(20));
             let others = async {
-                // Until the word that it stops has come, calls are still taken and refused there.
+                // Call until the shutdown takes effect and new calls fail.
                 while a.call(&b, ECHO, b"", Body::empty()).await.is_ok() {}
                 tx.finish().await.unwrap();
             };
@@ -245,7 +245,7 @@ async fn a_peer_that_stops_finishes_what_runs_and_others_do_not_wait_for_it() {
 }
 
 #[tokio::test]
-async fn more_calls_than_allowed_are_told_overloaded() {
+async fn calls_over_the_concurrency_limit_fail_as_overloaded() {
     let limits = Limits { max_calls_per_peer: 2, ..quick_limits() };
     for (a, b) in [tls_pair(limits.clone()).await, memory_pair(limits).await] {
         let two = join_all((0..2).map(|_| a.call(&b, HANG, b"", Body::empty())));
@@ -257,7 +257,7 @@ async fn more_calls_than_allowed_are_told_overloaded() {
             _ = two => panic!("they hang"),
             answer = third => assert!(matches!(answer, Err(RpcError::Overloaded { .. }))),
         }
-        // The two were cancelled when dropped: there is room again.
+        // Dropping the two calls cancelled them, which frees their permits.
         b.handler.dropped.acquire_many(2).await.unwrap().forget();
         while a.call(&b, ECHO, b"", Body::empty()).await.is_err() {
             tokio::task::yield_now().await;
@@ -266,7 +266,7 @@ async fn more_calls_than_allowed_are_told_overloaded() {
 }
 
 #[tokio::test]
-async fn calls_beyond_the_peers_streams_wait_their_turn() {
+async fn calls_over_the_stream_limit_are_queued() {
     let limits = Limits { max_streams: 2, ..quick_limits() };
     let (a, b) = memory_pair(limits).await;
     let calls = (0..50u8).map(|i| {
@@ -295,7 +295,7 @@ async fn an_unknown_peer_is_unreachable_at_once() {
 }
 
 #[tokio::test]
-async fn a_trace_context_travels_unharmed() {
+async fn the_trace_context_is_propagated() {
     let (a, b) = memory_pair(quick_limits()).await;
     let trace = Some(TraceContext { trace_id: [3; 16], span_id: [4; 8], flags: 1 });
     let options = hayloft_proto::transport::pool::CallOptions { trace, ..options(Class::Small) };
@@ -304,7 +304,7 @@ async fn a_trace_context_travels_unharmed() {
 }
 
 #[tokio::test]
-async fn a_peer_that_falls_silent_is_noticed_and_given_up() {
+async fn an_unresponsive_peer_is_detected_and_disconnected() {
     let env = memory_env();
     let limits = Limits {
         ping_interval: Duration::from_millis(100),
@@ -314,12 +314,12 @@ async fn a_peer_that_falls_silent_is_noticed_and_given_up() {
     };
     let start = |n: u8, addr| Node::in_memory(&env, n, addr, limits.clone());
     let (a, b) = (start(1, "a").await, start(2, "b").await);
-    // A line between them that can go dead without closing.
+    // A proxy between the nodes that can stop forwarding without closing its connections.
     let (dead_tx, dead) = tokio::sync::watch::channel(false);
-    let line = env.net.listen("line").await.unwrap();
+    let proxy = env.net.listen("line").await.unwrap();
     let relay_net = env.net.clone();
     env.spawn("line", async move {
-        while let Ok(accepted) = line.accept().await {
+        while let Ok(accepted) = proxy.accept().await {
             let mut near = accepted.stream;
             let mut dead = dead.clone();
             let Ok(mut far) = relay_net.dial("b").await else { return };
@@ -327,7 +327,7 @@ async fn a_peer_that_falls_silent_is_noticed_and_given_up() {
                 () = async { drop(dead.wait_for(|dead| *dead).await) } => {}
                 _ = tokio::io::copy_bidirectional(&mut near, &mut far) => continue,
             }
-            // Both ends stay open, and nothing passes any more.
+            // Keep both connections open, but forward nothing.
             std::future::pending::<()>().await;
         }
     });
@@ -336,7 +336,7 @@ async fn a_peer_that_falls_silent_is_noticed_and_given_up() {
     until(|| a.pool.peer_stats(b.id).srtt.is_some()).await;
     dead_tx.send(true).unwrap();
     let hanging = a.call(&b, ECHO, b"2", Body::empty());
-    let look = async {
+    let observe = async {
         loop {
             let stats = a.pool.peer_stats(b.id);
             if stats.silent_since.is_some() || !stats.connected {
@@ -345,7 +345,7 @@ async fn a_peer_that_falls_silent_is_noticed_and_given_up() {
             tokio::time::sleep(Duration::from_millis(10)).await;
         }
     };
-    let (answer, during) = tokio::join!(hanging, look);
+    let (answer, during) = tokio::join!(hanging, observe);
     assert!(during.connected && during.silent_since.is_some(), "silence shows before the line is given up");
     assert!(matches!(answer, Err(RpcError::Unreachable { sent: true, .. })), "{:?}", answer.err());
     assert!(!a.pool.peer_stats(b.id).connected);
@@ -366,7 +366,7 @@ async fn an_idle_connection_on_demand_is_closed_and_the_next_call_dials_again() 
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_transfer_outlasts_its_deadline_while_it_moves_but_a_hung_handler_does_not() {
+async fn progress_extends_a_transfer_deadline_but_a_hung_handler_times_out() {
     let (a, b) = memory_pair(quick_limits()).await;
     a.pool.flow().set_limits(RateLimits { upload: Some(MIN_LIMIT), download: None });
     let (block, began) = (noise(256 << 10), tokio::time::Instant::now());

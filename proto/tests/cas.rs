@@ -1,5 +1,5 @@
-//! Conditional writes over nodes that hold one row each: two round trips, both sets of a change of layout, tries that the
-//! layout ends, and plain writes that some nodes take and others do not.
+//! Conditional writes against mock nodes that hold one row each: round trips, quorums and retries during a layout change, and plain
+//! writes that only some nodes accept.
 
 use crate::support::{cluster_of, gateway_pool, layout_on, member, memory_env, serve_at, until};
 use async_trait::async_trait;
@@ -34,7 +34,7 @@ struct State {
     down: bool,
     /// Refuses older epochs.
     layout: Option<ActiveLayout>,
-    /// Refuses plain writes of rows whose name begins so.
+    /// Refuses plain writes of rows whose name has this prefix.
     outdated: Option<&'static str>,
     /// Methods that were called.
     calls: Vec<u16>,
@@ -191,12 +191,12 @@ impl World {
     }
 
     async fn create(&self, n: u8) -> cas::Outcome {
-        let judge = |row: Option<&CasRow>| match row {
+        let evaluate = |row: Option<&CasRow>| match row {
             None => Condition::Holds,
             Some(_) => Condition::Fails,
         };
         let make = |stamp| vec![bytes(&alias("name", stamp, n))];
-        cas::compare_and_set(self.operation(Wanted::Nothing), judge, make).await.unwrap()
+        cas::compare_and_set(self.operation(Wanted::Nothing), evaluate, make).await.unwrap()
     }
 
     /// Nodes that hold this row.
@@ -206,7 +206,7 @@ impl World {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_write_takes_a_prepare_and_an_accept_and_a_failure_on_what_stands_a_prepare() {
+async fn a_write_needs_both_phases_and_a_failed_condition_on_a_settled_row_only_prepare() {
     let world = world().await;
     let End::Written(stamp) = world.create(1).await.end else { panic!() };
     let row = alias("name", stamp, 1);
@@ -223,7 +223,7 @@ async fn a_write_takes_a_prepare_and_an_accept_and_a_failure_on_what_stands_a_pr
         Some(row.clone())
     );
     assert!(world.nodes[..3].iter().all(|node| node.calls(AcceptRow::METHOD) == 1));
-    // Where it is known as a copy only it is written anew first, above.
+    // If nodes hold the row only as a replicated copy, it is rewritten with a higher stamp before the condition fails.
     for node in &world.nodes[..2] {
         node.with(|state| state.direct = false);
     }
@@ -235,7 +235,7 @@ async fn a_write_takes_a_prepare_and_an_accept_and_a_failure_on_what_stands_a_pr
 }
 
 #[tokio::test(start_paused = true)]
-async fn both_sets_of_a_change_of_layout_must_promise_and_accept() {
+async fn a_layout_change_requires_quorums_in_both_replica_sets() {
     let world = world().await;
     assert!(world.cluster.learn(layouts().1).await);
     world.nodes[3].with(|state| state.down = true);
@@ -243,7 +243,7 @@ async fn both_sets_of_a_change_of_layout_must_promise_and_accept() {
     let End::Written(stamp) = world.create(1).await.end else { panic!() };
     let row = alias("name", stamp, 1);
     until(|| world.holders(&row) == [2, 3, 5, 6]).await;
-    // A quorum of the one set alone does not do.
+    // A quorum in only one of the two replica sets is not enough.
     for missing in [4, 1] {
         world.nodes[missing].with(|state| state.down = true);
         let accepts = |world: &World| world.nodes.iter().map(|n| n.calls(AcceptRow::METHOD)).sum::<usize>();
@@ -257,7 +257,7 @@ async fn both_sets_of_a_change_of_layout_must_promise_and_accept() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_try_ends_with_the_epoch_that_it_was_begun_at() {
+async fn an_epoch_change_restarts_the_attempt() {
     let world = world().await;
     let mut operation = world.operation(Wanted::Nothing);
     assert_eq!(operation.prepare().await.unwrap(), StepOutcome::Row);
@@ -271,7 +271,7 @@ async fn a_try_ends_with_the_epoch_that_it_was_begun_at() {
         StepOutcome::Row,
         "it has to be judged again"
     );
-    // Whoever was not heard of any more may have taken it.
+    // A node whose reply was not awaited may have stored the first attempt.
     assert!(operation.stamp() > first && operation.was_tried());
     assert!(world.holders(&alias("name", first, 1)).is_empty());
     let second = operation.stamp();
@@ -283,7 +283,7 @@ async fn a_try_ends_with_the_epoch_that_it_was_begun_at() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_plain_write_is_outdated_below_a_promise_and_goes_on_as_what_it_was_if_some_took_it() {
+async fn a_plain_write_below_a_promise_is_refused_and_resumed_if_partly_stored() {
     let world = world().await;
     let mut operation = world.operation(Wanted::Nothing);
     operation.prepare().await.unwrap();
@@ -297,7 +297,7 @@ async fn a_plain_write_is_outdated_below_a_promise_and_goes_on_as_what_it_was_if
         matches!(result, Put::Outdated { newest, tried: None } if newest == operation.stamp()),
         "{result:?}"
     );
-    // One node forgot: it takes the row, and may have shown it.
+    // One node loses its promise, so it stores the row, and a reader may see it.
     world.nodes[2].with(|state| state.acceptor = Acceptor::default());
     let Put::Outdated { newest, tried: Some(tried) } = put(low).await.unwrap() else { panic!() };
     drop(operation);
@@ -310,7 +310,7 @@ async fn a_plain_write_is_outdated_below_a_promise_and_goes_on_as_what_it_was_if
 }
 
 #[tokio::test(start_paused = true)]
-async fn rows_written_together_are_accounted_for_one_by_one() {
+async fn each_row_of_a_refused_batch_is_tracked_separately() {
     let world = world().await;
     let stamp = Stamp { micros: 5, writer: 2 };
     let rows = || ["new", "old"].map(|name| bytes(&alias(name, stamp, 1))).to_vec();
@@ -320,9 +320,9 @@ async fn rows_written_together_are_accounted_for_one_by_one() {
     let place = Hash::of(&request("new").partition_key);
     let result = cas::put(&world.cluster, place, stamp, rows(), Vec::new()).await.unwrap();
     let Put::Outdated { tried: Some(tried), .. } = result else { panic!("{result:?}") };
-    // These nodes hold one row only: it is the first that was taken.
+    // The mock nodes hold a single row: the first of the batch, which they accepted.
     until(|| world.holders(&alias("new", stamp, 1)) == [1, 2, 3]).await;
-    let carry_on = |n| {
+    let resume = |n| {
         Operation::new(
             &world.cluster,
             &world.clock,
@@ -331,8 +331,8 @@ async fn rows_written_together_are_accounted_for_one_by_one() {
             Some(tried.of_one_row(n)),
         )
     };
-    assert!(carry_on(0).was_tried() && !carry_on(1).was_tried());
-    let mut first = carry_on(0);
+    assert!(resume(0).was_tried() && !resume(1).was_tried());
+    let mut first = resume(0);
     assert_eq!(first.prepare().await.unwrap(), StepOutcome::Finished(End::Written(stamp)), "it took effect");
     for node in &world.nodes {
         node.with(|state| state.outdated = Some(""));

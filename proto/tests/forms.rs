@@ -1,4 +1,4 @@
-//! Every message and reply keeps its form on the wire: bytes that earlier releases sent are read, and would be sent again.
+//! Wire format stability: messages and replies from earlier releases decode, and encode to the same bytes again.
 
 use hayloft_common::sample::Golden;
 use hayloft_proto::message::{
@@ -20,7 +20,7 @@ macro_rules! check {
 }
 
 #[test]
-fn messages_and_replies_keep_their_form() {
+fn message_and_reply_encodings_are_stable() {
     let mut golden = Golden::new(include_str!("golden/messages.txt"));
     let checked = check! {
         golden:

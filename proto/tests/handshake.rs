@@ -1,4 +1,4 @@
-//! Who may connect, and what both sides learn when one may not. Nothing here ever hangs.
+//! The handshake: which peers are accepted, which errors both sides get, and its timeouts.
 
 use crate::support::{ECHO, Node, member, memory_env, memory_pair, quick_limits, secret, tls_pair};
 use bytes::Bytes;
@@ -19,8 +19,8 @@ fn short_timeouts() -> Limits {
     }
 }
 
-/// What a node with `calling` gets from one with `called`.
-async fn meet(calling: Member, called: Member) -> Result<(), RpcError> {
+/// Makes one call from a node with the identity `calling` to one with the identity `called`.
+async fn connect_as(calling: Member, called: Member) -> Result<(), RpcError> {
     let a = Node::tls(calling, quick_limits()).await;
     let b = Node::tls(called, quick_limits()).await;
     a.knows(&b);
@@ -30,27 +30,27 @@ async fn meet(calling: Member, called: Member) -> Result<(), RpcError> {
 }
 
 #[tokio::test]
-async fn members_of_one_cluster_meet() {
-    meet(member(1), member(1)).await.unwrap();
-    meet(Member::new(secret(1), Role::Gateway), member(1)).await.unwrap();
+async fn members_of_one_cluster_connect() {
+    connect_as(member(1), member(1)).await.unwrap();
+    connect_as(Member::new(secret(1), Role::Gateway), member(1)).await.unwrap();
 }
 
 #[tokio::test]
-async fn a_wrong_secret_a_wrong_cluster_and_a_wrong_protocol_are_refused_by_name() {
+async fn a_wrong_secret_cluster_or_protocol_is_refused_with_its_reason() {
     let refused = |reason| Err(RpcError::Refused(reason));
-    assert_eq!(meet(member(1), member(2)).await, refused(Refusal::WrongSecret));
-    let elsewhere = Member { cluster: ClusterId([9; 16]), ..member(1) };
-    assert_eq!(meet(elsewhere.clone(), member(1)).await, refused(Refusal::WrongCluster));
-    assert_eq!(meet(member(1), elsewhere).await, refused(Refusal::WrongCluster));
+    assert_eq!(connect_as(member(1), member(2)).await, refused(Refusal::WrongSecret));
+    let other_cluster = Member { cluster: ClusterId([9; 16]), ..member(1) };
+    assert_eq!(connect_as(other_cluster.clone(), member(1)).await, refused(Refusal::WrongCluster));
+    assert_eq!(connect_as(member(1), other_cluster).await, refused(Refusal::WrongCluster));
     let newer = Member { protocol: (7, 8), ..member(1) };
-    assert_eq!(meet(newer.clone(), member(1)).await, refused(Refusal::WrongProtocol));
-    assert_eq!(meet(member(1), newer).await, refused(Refusal::WrongProtocol));
+    assert_eq!(connect_as(newer.clone(), member(1)).await, refused(Refusal::WrongProtocol));
+    assert_eq!(connect_as(member(1), newer).await, refused(Refusal::WrongProtocol));
     let rolling = Member { protocol: (1, 2), ..member(1) };
-    meet(rolling, member(1)).await.unwrap();
+    connect_as(rolling, member(1)).await.unwrap();
 }
 
 #[tokio::test]
-async fn another_node_at_the_address_is_named_beside_the_expected_one() {
+async fn a_node_id_mismatch_reports_both_ids() {
     let (a, b) = tls_pair(quick_limits()).await;
     let expected = NodeId([5; 32]);
     a.pool.set_addresses(expected, vec![b.server.local_addr().to_owned()]);
@@ -61,13 +61,13 @@ async fn another_node_at_the_address_is_named_beside_the_expected_one() {
 }
 
 #[tokio::test]
-async fn the_id_behind_an_unknown_address_is_learnt() {
+async fn dialling_an_unknown_address_returns_its_node_id() {
     let (a, b) = tls_pair(quick_limits()).await;
     assert_eq!(a.pool.dial_unknown(b.server.local_addr()).await, Ok(b.id));
     assert_eq!(b.pool.dial_unknown(b.server.local_addr()).await, Ok(b.id));
     assert!(a.pool.dial_unknown("127.0.0.1:1").await.is_err());
-    let stranger = Node::tls(member(2), quick_limits()).await;
-    let refused = a.pool.dial_unknown(stranger.server.local_addr()).await;
+    let non_member = Node::tls(member(2), quick_limits()).await;
+    let refused = a.pool.dial_unknown(non_member.server.local_addr()).await;
     assert_eq!(refused, Err(RpcError::Refused(Refusal::WrongSecret)));
 }
 
@@ -87,13 +87,13 @@ async fn a_peer_that_speaks_no_tls_is_an_error_not_a_hang() {
 }
 
 #[tokio::test]
-async fn a_silent_peer_costs_the_time_limit_on_either_side() {
+async fn both_sides_time_out_on_an_unresponsive_peer() {
     let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
     let addr = listener.local_addr().unwrap().to_string();
     let a = Node::tls(member(1), short_timeouts()).await;
     let error = a.pool.dial_unknown(&addr).await.unwrap_err();
     assert!(error.to_string().contains("timed out after"), "{error}");
-    // The other way round: a client that says nothing, and one that says a little at a time.
+    // The server side: one client sends nothing, and another only a partial TLS header.
     for bytes in [&b""[..], &b"\x16\x03\x01"[..]] {
         let mut stream = tokio::net::TcpStream::connect(a.server.local_addr()).await.unwrap();
         stream.write_all(bytes).await.unwrap();
@@ -104,14 +104,14 @@ async fn a_silent_peer_costs_the_time_limit_on_either_side() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn garbage_after_tls_is_refused_and_told_so() {
+async fn garbage_after_tls_is_refused_as_wrong_magic() {
     let env = memory_env();
     let _node = Node::in_memory(&env, 1, "a", quick_limits()).await;
     let mut stream = env.net.dial("a").await.unwrap();
     stream.write_all(&[2; 32]).await.unwrap();
     stream.write_all(b"GET / HTTP/1.1\r\n\r\n").await.unwrap();
     let mut received = Vec::new();
-    // The node waits a moment for us to hang up too, so that the reason is not lost.
+    // The node briefly waits for the client to close too, so that a TCP reset cannot discard the refusal.
     stream.read_to_end(&mut received).await.unwrap();
     assert_eq!(received[received.len() - 4..], [b'H', b'V', Refusal::WrongMagic.number(), 0]);
 }
@@ -137,7 +137,7 @@ async fn an_unfinished_handshake_times_out() {
 }
 
 #[tokio::test]
-async fn a_node_that_stops_says_so_to_those_who_come() {
+async fn a_stopped_node_closes_connections_and_rejects_calls() {
     let (a, b) = memory_pair(quick_limits()).await;
     a.call(&b, ECHO, b"1", Body::empty()).await.unwrap();
     b.server.stop(Duration::from_secs(5)).await;

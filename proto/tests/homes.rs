@@ -112,14 +112,14 @@ impl RosterStore for Disk {
     }
 }
 
-/// What survives a restart.
+/// A node's identity, disk and configuration, which survive a restart.
 pub(crate) struct Machine {
     pub(crate) address: &'static str,
     pub(crate) identity: Identity,
     pub(crate) secret: Option<RpcSecret>,
     pub(crate) disk: Arc<Disk>,
     pub(crate) limits: Limits,
-    /// What it claims to be.
+    /// The role that it claims in the handshake.
     pub(crate) role: Role,
 }
 

@@ -1,5 +1,4 @@
-//! Peers that speak to each other: greetings, calls, quorums and agreement.
-//! One program for all of them: linked once, and a change is compiled once.
+//! Integration tests of handshakes, calls, quorums and consensus. They share one binary, to save compile and link time.
 
 #![allow(clippy::unwrap_used, reason = "a failed unwrap is a failed test")]
 

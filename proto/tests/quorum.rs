@@ -1,4 +1,4 @@
-//! Quorum operations against nodes that refuse, lag behind, are ahead, or say nothing; blocks that nodes pass on.
+//! Quorum operations and block relaying, against mock nodes that reject calls, are at another epoch, or do not respond.
 
 use crate::support::{cluster_of, gateway_pool, layout_on, member, memory_env, serve_at, until};
 use async_trait::async_trait;
@@ -41,33 +41,33 @@ enum Behavior {
     Conflict,
     /// Refuses older epochs.
     At(Box<ActiveLayout>),
-    /// Is not ready so many times.
+    /// Returns `NotReady` for this many calls.
     Behind(usize),
-    /// Says that it is not ready, after [`REFUSAL_DELAY`].
+    /// Returns `NotReady` after [`REFUSAL_DELAY`].
     SlowToRefuse,
-    /// Behind a thin line: blocks take long, nothing else does.
+    /// On a low-bandwidth link: only block transfers are slow.
     SlowLink,
-    /// Knows no relaying of blocks yet.
+    /// Does not support block relaying.
     OldRelease,
-    /// Has no room to pass blocks on.
+    /// Stores blocks, but declines to relay them.
     Full,
-    /// Lets the caller's cluster adopt a layout, then is not ready, once.
+    /// Makes the caller adopt a layout during the next call, and fails that call with `NotReady`.
     Overtaken(Arc<Cluster>, Box<ActiveLayout>),
 }
 
 #[derive(Default)]
 struct Node {
     behavior: Mutex<Behavior>,
-    /// Epochs of the calls that came.
+    /// The epochs of the calls received.
     epochs: Mutex<Vec<u64>>,
-    /// Blocks that came, and whether they were to be passed on.
+    /// For each block received, whether the node was asked to relay it.
     blocks: Mutex<Vec<bool>>,
-    /// The nodes that are to keep these blocks at hand.
+    /// The `reader` of each put: the node that should cache the block.
     readers: Mutex<Vec<NodeId>>,
-    /// Blocks that it was told to fetch.
+    /// The number of `ReferBlocks` calls received.
     referred: Mutex<usize>,
-    /// Epochs of the layouts that it was taught.
-    taught: Mutex<Vec<u64>>,
+    /// The epochs of the layouts received.
+    learned_epochs: Mutex<Vec<u64>>,
 }
 
 impl Node {
@@ -105,7 +105,7 @@ impl Handler for Node {
         let (write, epoch) = match call.method {
             LearnLayout::METHOD => {
                 let learn = decode_request::<LearnLayout>(&call.head).unwrap().message;
-                self.taught.lock().unwrap().push(learn.layout.epoch);
+                self.learned_epochs.lock().unwrap().push(learn.layout.epoch);
                 return Ok((encode(&()), Body::empty()));
             }
             PutBlock::METHOD => {
@@ -197,13 +197,13 @@ async fn measured_cluster() -> (Arc<Cluster>, Vec<Arc<Node>>) {
     (cluster, nodes)
 }
 
-fn judge(reply: &WriteRowsReply) -> Verdict {
+fn evaluate(reply: &WriteRowsReply) -> Verdict {
     if reply.outcomes.contains(&RowOutcome::Written) { Verdict::Accept } else { Verdict::Reject }
 }
 
 async fn write(cluster: &Arc<Cluster>) -> Result<usize, QuorumError<WriteRowsReply>> {
     let message = WriteRows::new(WriteMode::Put, Vec::new());
-    let done = quorum::write(cluster, Hash([0; 32]), message, Bytes::new(), judge).await;
+    let done = quorum::write(cluster, Hash([0; 32]), message, Bytes::new(), evaluate).await;
     done.map(|replies| replies.len())
 }
 
@@ -212,8 +212,8 @@ async fn read(cluster: &Arc<Cluster>) -> Result<usize, QuorumError> {
     quorum::read(cluster, Hash([0; 32]), message).await.map(|replies| replies.len())
 }
 
-/// Far below the deadline of a call. The clock is paused: it leaps when all wait.
-async fn soon<T>(work: impl Future<Output = T>) -> T {
+/// Awaits `work` with a timeout far below the call deadline. The paused clock advances when all tasks are idle.
+async fn with_timeout<T>(work: impl Future<Output = T>) -> T {
     tokio::time::timeout(Duration::from_secs(8), work).await.expect("it waited for a silent node")
 }
 
@@ -222,88 +222,90 @@ async fn a_refused_write_does_not_wait_for_a_silent_node() {
     let (cluster, nodes) = cluster().await;
     nodes[0].set(Behavior::Outdated);
     nodes[1].set(Behavior::Silent);
-    assert!(matches!(soon(write(&cluster)).await, Err(QuorumError::Rejected { .. })));
+    assert!(matches!(with_timeout(write(&cluster)).await, Err(QuorumError::Rejected { .. })));
 }
 
-/// Of two nodes that restart one after the other, the first is back, and nobody has noticed yet.
+/// A rolling restart: one node is down, and the previous one is back but the pool has not reconnected to it yet.
 #[tokio::test(start_paused = true)]
-async fn a_node_that_is_back_counts_at_once() {
+async fn a_restarted_node_counts_towards_the_quorum_immediately() {
     let env = memory_env();
     let (cluster, nodes) = cluster_with(env.clone(), Some("later")).await;
     cluster.pool().set_addresses(NodeId([2; 32]), vec!["nowhere".into()]);
-    assert!(matches!(soon(write(&cluster)).await, Err(QuorumError::NoQuorum { .. })));
+    assert!(matches!(with_timeout(write(&cluster)).await, Err(QuorumError::NoQuorum { .. })));
     serve_at(&env, "later", NodeId([3; 32]), member(1), nodes[2].clone()).await;
-    assert_eq!(soon(write(&cluster)).await.unwrap(), 2);
-    assert_eq!(soon(read(&cluster)).await.unwrap(), 2);
+    assert_eq!(with_timeout(write(&cluster)).await.unwrap(), 2);
+    assert_eq!(with_timeout(read(&cluster)).await.unwrap(), 2);
 }
 
 #[tokio::test(start_paused = true)]
-async fn one_refusal_does_not_stop_a_write_that_the_others_take() {
+async fn a_write_succeeds_despite_one_rejection() {
     let (cluster, nodes) = cluster().await;
     nodes[2].set(Behavior::Outdated);
-    assert_eq!(soon(write(&cluster)).await.unwrap(), 2);
+    assert_eq!(with_timeout(write(&cluster)).await.unwrap(), 2);
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_conflict_of_one_node_is_one_of_all() {
+async fn a_conflict_on_one_node_fails_the_write() {
     let (cluster, nodes) = cluster().await;
     nodes[0].set(Behavior::Conflict);
-    // The others would do for a quorum, were they heard first.
+    // Silence one node, or the other two could form a quorum before the conflict arrives.
     nodes[1].set(Behavior::Silent);
-    let Err(QuorumError::NoQuorum { errors, .. }) = soon(write(&cluster)).await else {
+    let Err(QuorumError::NoQuorum { errors, .. }) = with_timeout(write(&cluster)).await else {
         panic!("no conflict")
     };
     assert!(errors.iter().any(|(_, error)| error.is_conflict()));
 }
 
 #[tokio::test(start_paused = true)]
-async fn only_so_much_is_on_its_way_to_a_slow_node_and_of_the_rest_it_is_told() {
+async fn a_slow_node_gets_only_references_beyond_the_straggler_limit() {
     let (cluster, nodes) = cluster().await;
     nodes[2].set(Behavior::Silent);
-    let late = Arc::new(Stragglers::new(2500));
+    let stragglers = Arc::new(Stragglers::new(2500));
     let reference = RowBytes { table: TableId::BlockRef, bytes: vec![1] };
     for n in 1..=5 {
         let message = WriteRows::new(WriteMode::Put, Vec::new());
         let body = Bytes::from(vec![0; 1000]);
-        soon(quorum::write_block(&cluster, Hash([0; 32]), message, body, &late, &reference)).await.unwrap();
+        with_timeout(quorum::write_block(&cluster, Hash([0; 32]), message, body, &stragglers, &reference))
+            .await
+            .unwrap();
         tokio::time::sleep(Duration::from_millis(1)).await;
-        assert_eq!(late.held(), 1000 * n.min(2));
+        assert_eq!(stragglers.held(), 1000 * n.min(2));
     }
     assert_eq!(*nodes[2].referred.lock().unwrap(), 3);
     tokio::time::sleep(Duration::from_secs(30)).await;
-    assert_eq!(late.held(), 0);
+    assert_eq!(stragglers.held(), 0);
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_newer_layout_starts_an_operation_over_though_a_node_is_silent() {
+async fn a_newer_layout_restarts_an_operation_despite_an_unresponsive_node() {
     for silent in 0..3 {
         let (cluster, nodes) = cluster().await;
         let second = layouts().1;
         for (i, node) in nodes.iter().enumerate() {
             node.set(if i == silent { Behavior::Silent } else { Behavior::At(Box::new(second.clone())) });
         }
-        assert_eq!(soon(read(&cluster)).await.unwrap(), 2);
+        assert_eq!(with_timeout(read(&cluster)).await.unwrap(), 2);
         assert_eq!(cluster.layout().epoch, 2);
-        assert_eq!(soon(write(&cluster)).await.unwrap(), 2);
+        assert_eq!(with_timeout(write(&cluster)).await.unwrap(), 2);
     }
 }
 
 #[tokio::test(start_paused = true)]
-async fn nodes_that_are_behind_are_given_a_moment() {
+async fn outdated_nodes_are_sent_the_layout_and_retried() {
     let (cluster, nodes) = cluster().await;
     let all = |behavior: &Behavior| nodes.iter().for_each(|node| node.set(behavior.clone()));
     all(&Behavior::Behind(3));
-    assert!(soon(write(&cluster)).await.is_ok());
+    assert!(with_timeout(write(&cluster)).await.is_ok());
     tokio::time::sleep(Duration::from_millis(100)).await;
     for node in &nodes {
-        // In three tries within 70 ms, once.
-        assert_eq!(*node.taught.lock().unwrap(), [1]);
+        // The layout is sent only once for three attempts within 70 ms.
+        assert_eq!(*node.learned_epochs.lock().unwrap(), [1]);
     }
     all(&Behavior::Behind(3));
-    assert_eq!(soon(read(&cluster)).await.unwrap(), 2);
+    assert_eq!(with_timeout(read(&cluster)).await.unwrap(), 2);
     all(&Behavior::Behind(usize::MAX));
-    assert!(matches!(soon(write(&cluster)).await, Err(QuorumError::NoQuorum { .. })));
-    assert!(matches!(soon(read(&cluster)).await, Err(QuorumError::NoQuorum { .. })));
+    assert!(matches!(with_timeout(write(&cluster)).await, Err(QuorumError::NoQuorum { .. })));
+    assert!(matches!(with_timeout(read(&cluster)).await, Err(QuorumError::NoQuorum { .. })));
 }
 
 /// A node that gets partitions back is not ready until it has dropped its old rows of them.
@@ -340,18 +342,18 @@ async fn no_write_of_rows_begins_an_attempt_after_the_call_deadline() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn every_call_of_a_try_carries_the_epoch_of_the_sets_it_counts_by() {
+async fn all_calls_of_an_attempt_carry_the_same_epoch() {
     let (cluster, nodes) = cluster().await;
-    // The first to be asked: because of its error a third node is asked, after the change.
+    // This node is called first. Its error causes a call to a third node after the layout has changed.
     nodes[0].set(Behavior::Overtaken(cluster.clone(), Box::new(layouts().1)));
-    assert_eq!(soon(read(&cluster)).await.unwrap(), 2);
+    assert_eq!(with_timeout(read(&cluster)).await.unwrap(), 2);
     let first: Vec<u64> = nodes.iter().filter_map(|n| n.epochs.lock().unwrap().first().copied()).collect();
     assert_eq!(first, [1, 1, 1], "a call after the change went out under the new epoch, by the old sets");
     assert_eq!(cluster.layout().epoch, 2);
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_node_that_answers_pings_but_no_calls_is_passed_over() {
+async fn reads_skip_a_node_that_answers_pings_but_not_calls() {
     let (cluster, nodes) = cluster().await;
     read(&cluster).await.unwrap();
     let asked = |node: usize| nodes[node].epochs.lock().unwrap().len();
@@ -359,7 +361,7 @@ async fn a_node_that_answers_pings_but_no_calls_is_passed_over() {
     nodes[hung].set(Behavior::Silent);
     // Costs a hedge delay.
     read(&cluster).await.unwrap();
-    // After such a pause a call comes with a ping.
+    // After this idle time, the next call is sent with a ping.
     tokio::time::sleep(Duration::from_millis(300)).await;
     write(&cluster).await.unwrap();
     tokio::time::sleep(Duration::from_millis(50)).await;
@@ -368,49 +370,51 @@ async fn a_node_that_answers_pings_but_no_calls_is_passed_over() {
     assert_eq!(asked(hung), before, "a pong made up for a call without an answer");
 }
 
-/// Puts a block; returns what each node got of it soon after: nothing, a block, or a block to pass on.
+/// Puts a block. Returns, for each node, the copies that it received and whether it was asked to relay each.
 async fn put_block(relay: &Relay, nodes: &[Arc<Node>]) -> Vec<Vec<bool>> {
     let reference = RowBytes { table: TableId::BlockRef, bytes: vec![] };
-    soon(relay.put(PutBlock::new(Hash([1; 32]), reference), Bytes::from(vec![0; 1000]))).await.unwrap();
+    with_timeout(relay.put(PutBlock::new(Hash([1; 32]), reference), Bytes::from(vec![0; 1000])))
+        .await
+        .unwrap();
     tokio::time::sleep(Duration::from_millis(1)).await;
     nodes.iter().map(|node| std::mem::take(&mut *node.blocks.lock().unwrap())).collect()
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_thin_line_is_waited_for_once() {
-    for thin in 0..3 {
+async fn a_slow_link_delays_only_one_put() {
+    for slow in 0..3 {
         let (cluster, nodes) = measured_cluster().await;
         let relay = Relay::new(cluster.clone(), BlockRelay::Always, Arc::new(Stragglers::new(1 << 20)));
         put_block(&relay, &nodes).await;
-        nodes[thin].set(Behavior::SlowLink);
+        nodes[slow].set(Behavior::SlowLink);
         let began = tokio::time::Instant::now();
         for _ in 0..20 {
             put_block(&relay, &nodes).await;
             write(&cluster).await.unwrap();
             tokio::time::sleep(Duration::from_millis(1)).await;
         }
-        assert!(began.elapsed() < Duration::from_millis(700), "node {thin}: {:?}", began.elapsed());
+        assert!(began.elapsed() < Duration::from_millis(700), "node {slow}: {:?}", began.elapsed());
     }
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_block_leaves_as_often_as_a_quorum_needs() {
+async fn relaying_uploads_only_the_copies_that_a_quorum_needs() {
     let (cluster, nodes) = measured_cluster().await;
     let relay = |when| Relay::new(cluster.clone(), when, Arc::new(Stragglers::new(1 << 20)));
     let always = relay(BlockRelay::Always);
     let mut received = put_block(&always, &nodes).await;
-    let passer = received.iter().position(|blocks| blocks == &[true]).expect("a node passes it on");
+    let relayer = received.iter().position(|blocks| blocks == &[true]).expect("a node passes it on");
     received.sort();
     assert_eq!(received, [vec![], vec![false], vec![true]]);
     let mut small = put_block(&relay(BlockRelay::Auto), &nodes).await;
     small.dedup();
     assert_eq!(small, [[false]], "one small block does not fill a line");
-    // Whatever is wrong with the one that should pass it on, all get the block.
+    // All nodes get the block, even if the relaying node declines, is too old or hangs.
     let all = |behavior: &Behavior| nodes.iter().for_each(|node| node.set(behavior.clone()));
     for behavior in [Behavior::Full, Behavior::OldRelease, Behavior::Silent] {
         if matches!(behavior, Behavior::Silent) {
             all(&Behavior::Healthy);
-            nodes[passer].set(behavior);
+            nodes[relayer].set(behavior);
         } else {
             all(&behavior);
         }
@@ -420,7 +424,7 @@ async fn a_block_leaves_as_often_as_a_quorum_needs() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn the_node_that_keeps_a_block_at_hand_is_asked_for_it_and_each_has_its_share() {
+async fn reads_prefer_the_caching_node_and_are_spread_over_all_nodes() {
     let (cluster, nodes) = measured_cluster().await;
     let relay = Relay::new(cluster.clone(), BlockRelay::Never, Arc::new(Stragglers::new(1 << 20)));
     let mut shares = [0; 3];
@@ -428,13 +432,13 @@ async fn the_node_that_keeps_a_block_at_hand_is_asked_for_it_and_each_has_its_sh
         let block = Hash([n; 32]);
         nodes[0].readers.lock().unwrap().clear();
         let reference = RowBytes { table: TableId::BlockRef, bytes: vec![] };
-        soon(relay.put(PutBlock::new(block, reference), Bytes::from(vec![0; 1000]))).await.unwrap();
+        with_timeout(relay.put(PutBlock::new(block, reference), Bytes::from(vec![0; 1000]))).await.unwrap();
         // The quorum may have been reached without this node.
         until(|| !nodes[0].readers.lock().unwrap().is_empty()).await;
         let reader = *nodes[0].readers.lock().unwrap().last().unwrap();
         let message = ReadRow { table: TableId::Object, partition_key: vec![1], sort_key: vec![] };
         let any = quorum::fetch::any(&cluster, Hash::of(block.as_bytes()), message, 0, |_, _| Ok(()));
-        soon(any).await.unwrap();
+        with_timeout(any).await.unwrap();
         let asked =
             nodes.iter().position(|node| !std::mem::take(&mut *node.epochs.lock().unwrap()).is_empty());
         assert_eq!(NodeId([asked.unwrap() as u8 + 1; 32]), reader);

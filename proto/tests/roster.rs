@@ -158,22 +158,22 @@ async fn the_registrar_connects_back_and_a_closed_port_does_not_fail_the_join() 
 }
 
 #[tokio::test(start_paused = true)]
-async fn the_role_comes_from_the_roster_and_a_stranger_is_refused() {
+async fn the_role_comes_from_the_roster_and_a_non_member_is_refused() {
     let network = Network::with_closed(&[]);
     let paris = added("paris").start(&network, &[]).await;
     let lyon = Machine { role: Role::Gateway, ..added("lyon") }.start(&network, &["paris"]).await;
     within(1, "a credential is enough", || lyon.reaches(&paris)).await;
     let answer = lyon.pool.call(paris.id, options(Class::Small), ROLE, Bytes::new(), Body::empty()).await;
     assert_eq!(answer.unwrap().0, "Storage");
-    let stranger = Machine::new("stranger", None);
-    *stranger.disk.saved.lock() = Some(SavedRoster {
+    let non_member = Machine::new("stranger", None);
+    *non_member.disk.saved.lock() = Some(SavedRoster {
         roster: (*paris.pool.trust().roster().unwrap()).clone(),
         addresses: [].into(),
         epoch: 0,
     });
-    let stranger = stranger.start(&network, &[]).await;
-    assert_eq!(stranger.pool.dial_unknown("paris").await, Err(RpcError::Refused(Refusal::NotInRoster)));
-    assert!(stranger.pool.trust().check_own_key().is_err());
+    let non_member = non_member.start(&network, &[]).await;
+    assert_eq!(non_member.pool.dial_unknown("paris").await, Err(RpcError::Refused(Refusal::NotInRoster)));
+    assert!(non_member.pool.trust().check_own_key().is_err());
 }
 
 #[tokio::test(start_paused = true)]
@@ -185,8 +185,8 @@ async fn a_removed_machine_is_cut_off_in_both_directions_even_by_a_node_that_can
     within(3, "bridged", || lyon.reaches(&nantes) && nantes.reaches(&lyon)).await;
     machine.disk.is_full.store(true, Ordering::Relaxed);
     sign(&paris, |roster| roster.removal(vec![nantes.id])).await;
-    let is_apart = |home: &Home| !home.reaches(&nantes) && !nantes.reaches(home);
-    within(1, "cut off", || is_apart(&paris) && is_apart(&lyon)).await;
+    let is_disconnected = |home: &Home| !home.reaches(&nantes) && !nantes.reaches(home);
+    within(1, "cut off", || is_disconnected(&paris) && is_disconnected(&lyon)).await;
     within(1, "no longer listed", || lyon.membership.peers().len() == 2).await;
     assert_eq!(nantes.pool.dial_unknown("paris").await, Err(RpcError::Refused(Refusal::Removed)));
     machine.disk.is_full.store(false, Ordering::Relaxed);
@@ -214,7 +214,7 @@ async fn a_running_cluster_adopts_a_roster_and_then_refuses_the_secret() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn closed_homes_find_a_machine_that_was_recovered_at_the_old_address() {
+async fn nodes_behind_nat_find_a_machine_recovered_at_its_old_address() {
     let network = Network::with_closed(&["lyon", "nantes"]);
     let paris = added("paris").start(&network, &[]).await;
     let (lyon, nantes) =
@@ -229,7 +229,7 @@ async fn closed_homes_find_a_machine_that_was_recovered_at_the_old_address() {
 }
 
 #[test]
-fn a_roster_file_reads_back_and_a_damaged_one_is_named() {
+fn a_roster_file_round_trips_and_corruption_is_reported() {
     let dir = tempfile::tempdir().unwrap();
     let (path, machine) = (dir.path().join("roster"), added("paris"));
     assert!(SavedRoster::load(&path).unwrap().is_none());

@@ -39,16 +39,16 @@ use std::time::Duration;
 
 const NODES: [u8; 3] = [1, 2, 3];
 const GATEWAY: u8 = 9;
-/// Must never reach a node.
+/// Plaintext that must never reach a node.
 const MARK: &str = "MARKED";
 
-/// Answers every read with the rows that it holds, whichever were requested.
+/// A mock node that answers every read with its own rows, regardless of the request.
 struct Node {
     id: NodeId,
     trust: Arc<Trust>,
     rows: Mutex<Vec<Vec<u8>>>,
     /// The heads of all requests.
-    heard: Mutex<Vec<Bytes>>,
+    heads: Mutex<Vec<Bytes>>,
 }
 
 impl Node {
@@ -56,8 +56,8 @@ impl Node {
         *self.rows.lock() = rows;
     }
 
-    fn has_heard_mark(&self) -> bool {
-        self.heard.lock().iter().any(|head| head.windows(MARK.len()).any(|window| window == MARK.as_bytes()))
+    fn has_received_plaintext(&self) -> bool {
+        self.heads.lock().iter().any(|head| head.windows(MARK.len()).any(|window| window == MARK.as_bytes()))
     }
 
     /// Like a storage node, it accepts only its newest generation.
@@ -75,7 +75,7 @@ impl Node {
 #[async_trait]
 impl Handler for Node {
     async fn handle(&self, call: Incoming) -> Result<(Bytes, Body), RpcError> {
-        self.heard.lock().push(call.head.clone());
+        self.heads.lock().push(call.head.clone());
         let rows: Vec<ByteBuf> = self.rows.lock().iter().cloned().map(ByteBuf::from).collect();
         let row = rows.first().cloned();
         let reply = match call.method {
@@ -154,7 +154,7 @@ async fn start(of_gateway: &Roster, of_nodes: &Roster) -> (Arc<Cluster>, Vec<Arc
     for n in NODES {
         let (id, address, member) = (key(n).id(), format!("n{n}"), member(n, of_nodes, Role::Storage));
         let trust = member.trust.clone();
-        let node = Arc::new(Node { id, trust, rows: Mutex::default(), heard: Mutex::default() });
+        let node = Arc::new(Node { id, trust, rows: Mutex::default(), heads: Mutex::default() });
         serve_at(&env, &address, id, member, node.clone()).await;
         pool.set_addresses(id, vec![address]);
         nodes.push(node);
@@ -244,7 +244,7 @@ async fn nodes_get_sealed_rows_and_the_caller_gets_open_ones() {
     assert_eq!(read(&cluster, &row).await.unwrap().len(), 2);
     for node in nodes {
         assert_eq!(*node.rows.lock(), [codec::encode(&sealed(&roster, row.clone()))]);
-        assert!(!node.has_heard_mark());
+        assert!(!node.has_received_plaintext());
     }
     assert!(blamed(&cluster).is_empty());
 }
@@ -298,7 +298,7 @@ async fn a_write_is_sealed_again_after_the_stale_side_has_learned_the_generation
             let written = nodes.iter().filter(|node| *node.rows.lock() == expected).count();
             assert!(written >= 2, "{written}");
             let knew_no_key = of_gateway.key_state().newest == PLAINTEXT;
-            assert!(knew_no_key || !nodes.iter().any(|node| node.has_heard_mark()));
+            assert!(knew_no_key || !nodes.iter().any(|node| node.has_received_plaintext()));
             assert!(blamed(&cluster).is_empty());
         }
     }
@@ -319,16 +319,16 @@ async fn a_stale_gateway_learns_the_generation_of_a_row_and_blames_no_node() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_gateway_without_a_share_sends_no_row_until_it_has_one() {
+async fn a_gateway_sends_no_row_until_it_has_the_key() {
     let (waiting, row) = (add(rotated(&only_nodes(), 1), GATEWAY), access_key("key"));
     let shared = waiting.with_wrapped_keys(&recovery(), &RealEntropy).unwrap();
     let (cluster, nodes) = start(&waiting, &shared).await;
     let refused = call(&cluster, &nodes[0], write_of(&row)).await;
     assert!(matches!(refused, Err(RpcError::StaleKeys { .. })), "{refused:?}");
-    assert!(nodes[0].heard.lock().is_empty());
+    assert!(nodes[0].heads.lock().is_empty());
     cluster.sync_roster(nodes[0].id).await.unwrap();
     call(&cluster, &nodes[0], write_of(&row)).await.unwrap();
-    assert!(!nodes[0].has_heard_mark());
+    assert!(!nodes[0].has_received_plaintext());
 }
 
 #[tokio::test(start_paused = true)]
@@ -386,7 +386,7 @@ async fn only_an_unencrypted_cluster_sends_the_etag_of_a_condition() {
         call(&cluster, &nodes[0], PrepareRow { row, ballot: Stamp::ZERO, wanted: etag.clone() })
             .await
             .unwrap();
-        let sent = decode_request::<PrepareRow>(&nodes[0].heard.lock()[0]).unwrap();
+        let sent = decode_request::<PrepareRow>(&nodes[0].heads.lock()[0]).unwrap();
         assert_eq!(sent.message.wanted, expected);
     }
 }

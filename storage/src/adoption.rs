@@ -27,7 +27,7 @@ use std::time::Duration;
 /// A file in the metadata directory that makes the next start accept the restored metadata as complete. `hayloft recover` writes it if all nodes
 /// of the cluster return at once, because each would wait for the others to refill it.
 pub const TRUST_FILE: &str = "trust_restored";
-/// The most by which the mirrors of nodes that stopped together differ. No tombstone is collected that soon after its deletion.
+/// The maximum time difference between the mirrors of nodes that stopped together. No tombstone is collected that soon after its deletion.
 const MAX_MIRROR_SKEW_MS: u64 = 60_000;
 const POLL_INTERVAL: Duration = Duration::from_secs(2);
 

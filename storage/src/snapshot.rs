@@ -262,7 +262,7 @@ mod tests {
     }
 
     #[test]
-    fn a_snapshot_opens_as_the_database_it_was_taken_of_and_the_last_two_are_kept() {
+    fn a_snapshot_matches_its_database_and_the_last_two_are_kept() {
         let dir = tempfile::tempdir().unwrap();
         let identity = Identity { cluster: hayloft_common::id::ClusterId([3; 16]), node: NodeId([1; 32]) };
         let engine: Arc<dyn Engine> =

@@ -6,11 +6,11 @@ use hayloft_storage::disk::MemoryDisk;
 use proptest::prelude::*;
 use std::collections::BTreeMap;
 
-/// Puts and deletes until something fails. `live` gets what was acknowledged and not deleted; a block
-/// whose deletion was begun may be there or not.
+/// Puts and deletes blocks until an operation fails. `live` collects the blocks that were acknowledged and not deleted. A block whose
+/// deletion has started may or may not survive.
 async fn work(store: &BlockStore, index: &MemoryIndex, live: &mut BTreeMap<Hash, (u64, usize)>, from: u64) {
     for seed in from..from + 8 {
-        // Packed, packed over several pages, plain.
+        // A small packed block, a packed block that spans several pages, and a block in its own file.
         for (kind, len) in [(0, 300), (1, 1000), (2, 9000)] {
             let seed = seed * 3 + kind;
             let (hash, envelope) = block(seed, len);
@@ -95,10 +95,9 @@ proptest! {
     }
 }
 
-/// A crash of the process alone: what it wrote is visible, but not all of it durable. What a scan then
-/// finds and puts in the index must survive a power cut.
+/// After a process crash, writes are visible but may not be durable. Blocks that a scan then indexes must survive a power cut.
 #[tokio::test]
-async fn what_a_scan_finds_after_a_kill_stays_found() {
+async fn blocks_scanned_after_a_kill_survive_a_power_cut() {
     for step in (530..760).step_by(3) {
         let (disk, index, mut live) = (MemoryDisk::new("a"), MemoryIndex::default(), BTreeMap::new());
         disk.crash_after(step);
@@ -127,7 +126,7 @@ async fn a_scan_syncs_no_empty_directory() {
 }
 
 #[tokio::test]
-async fn a_disk_that_was_lost_costs_its_own_blocks_only() {
+async fn a_lost_disk_loses_only_its_own_blocks() {
     let disks = [MemoryDisk::new("a"), MemoryDisk::new("b")];
     let (index, mut live) = (MemoryIndex::default(), BTreeMap::new());
     let store = open(&[&disks[0], &disks[1]], &index);

@@ -46,7 +46,7 @@ fn files_keep_what_is_written_and_gaps_are_zeros() {
 }
 
 #[test]
-fn names_are_created_once_renamed_over_and_removed() {
+fn files_are_created_exclusively_replaced_by_rename_and_removed() {
     on_both(|disk| {
         disk.create_dir("").unwrap();
         assert!(disk.create_dir("d").unwrap());
@@ -81,7 +81,7 @@ fn names_are_created_once_renamed_over_and_removed() {
 }
 
 #[test]
-fn an_open_file_outlives_its_name() {
+fn an_unlinked_file_stays_readable_while_open() {
     on_both(|disk| {
         write(disk, "a", b"old");
         write(disk, "b", b"new");
@@ -94,7 +94,7 @@ fn an_open_file_outlives_its_name() {
 }
 
 #[test]
-fn after_a_kill_all_is_visible_and_no_more_durable() {
+fn unsynced_writes_are_visible_but_not_durable_after_a_kill() {
     let disk = MemoryDisk::new("memory");
     write(&disk, "a", b"1");
     disk.sync_dir("").unwrap();
@@ -145,7 +145,7 @@ fn a_crash_keeps_what_was_synced_and_tears_the_rest() {
 }
 
 #[test]
-fn nothing_becomes_durable_by_a_sync_after_a_failed_one() {
+fn retrying_a_failed_sync_does_not_make_writes_durable() {
     let mut lost = 0;
     for seed in 0..50 {
         let disk = MemoryDisk::new("memory");
@@ -166,7 +166,7 @@ fn nothing_becomes_durable_by_a_sync_after_a_failed_one() {
 }
 
 #[test]
-fn a_full_disk_stops_part_way_and_a_planned_crash_stops_all() {
+fn a_full_disk_writes_partially_and_a_scheduled_crash_fails_all_operations() {
     let disk = MemoryDisk::new("memory");
     disk.set_capacity(10);
     let file = disk.create("a").unwrap();

@@ -1,4 +1,4 @@
-//! A disk that hangs holds up its own blocks and a bounded number of threads, however many callers give up.
+//! A hung disk delays only its own blocks and ties up a bounded number of threads, however many callers time out.
 use crate::blocks_support::{IDENTITY, block, open_store, small};
 use hayloft_common::env::Env;
 use hayloft_storage::blocks::{BlockConfig, DiskConfig, MemoryIndex};
@@ -66,7 +66,7 @@ impl Disk for Hanging {
 }
 
 #[tokio::test]
-async fn callers_that_give_up_on_a_hanging_disk_do_not_pile_up_threads() {
+async fn cancelled_calls_on_a_hung_disk_do_not_accumulate_threads() {
     let hang = Arc::new(Hang::default());
     let disk = DiskConfig::disk(Arc::new(Hanging(MemoryDisk::new("disk"), hang.clone())));
     let config = BlockConfig { reads_per_disk: 2, writes_per_disk: 2, ..small() };

@@ -1,5 +1,5 @@
-//! How fast blocks are released and fetched again, measured. Ignored: they take long and prove nothing about right or
-//! wrong. Run optimised: `cargo test --release -p hayloft-storage --test all -- --ignored --nocapture blocks_rates`.
+//! Benchmarks of block release and resync. They are ignored by default because they are slow.
+//! Run optimised: `cargo test --release -p hayloft-storage --test all -- --ignored --nocapture blocks_rates`.
 use crate::blocks_support::on_node::*;
 use crate::blocks_support::without_reserve;
 use crate::support::{Machine, now, start_all};

@@ -31,7 +31,7 @@ async fn put_some(running: &[hayloft_storage::daemon::Running], count: u64) -> V
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_deleted_directory_is_made_anew_and_its_blocks_are_fetched_again() {
+async fn a_deleted_directory_is_recreated_and_its_blocks_are_resynced() {
     let dirs = [tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap()];
     let paths: Vec<_> = dirs.iter().map(|dir| dir.path().join("data")).collect();
     let own = paths.iter().map(DiskConfig::path).collect();
@@ -124,7 +124,7 @@ async fn bad_copies_found_by_a_scrub_are_replaced_and_unneeded_files_removed() {
     let (segment, offset) = packed_at(node, hashes[29]).await;
     let file = own[0].open(&segment_path(segment), Access::Write).unwrap();
     file.write_at(&[0; 384], offset).unwrap();
-    // A node begins a round by itself, which may be past the damage.
+    // The automatic scrub round may already be past the damage, so request a new one.
     let background = &running[0].background;
     scrub::cancel(background).await.unwrap();
     scrub::start(background).await.unwrap();
@@ -227,7 +227,7 @@ async fn a_node_that_lost_its_metadata_finds_its_blocks_again_and_keeps_those_th
 }
 
 #[tokio::test]
-async fn the_index_is_rebuilt_from_the_disks_alone_however_often() {
+async fn rebuilding_the_index_from_the_disks_is_idempotent() {
     let (own, machine) = (disks(&["a", "b"]), Machine::new(Vec::new()));
     let index = MemoryIndex::default();
     let store = crate::blocks_support::open(&[&own[0], &own[1]], &index);
@@ -249,7 +249,7 @@ async fn the_index_is_rebuilt_from_the_disks_alone_however_often() {
 }
 
 #[tokio::test]
-async fn a_replaced_disk_is_taken_once_its_path_was_accepted() {
+async fn a_replacement_disk_is_used_once_its_path_is_accepted() {
     let (own, machine) = (disks(&["a", "b"]), Machine::new(Vec::new()));
     let engine: Arc<dyn Engine> = Arc::new(machine.metadata.open().unwrap());
     let open = async || {

@@ -1,4 +1,4 @@
-//! Scanning: the index can be rebuilt from the disks alone, and damage hides only what it hit.
+//! Disk scans: the index can be rebuilt from the disks alone, and corruption loses only the affected blocks.
 use crate::blocks_support::*;
 use hayloft_common::block as envelope;
 use hayloft_common::hash::Hash;
@@ -26,14 +26,14 @@ async fn a_rebuilt_index_equals_the_lost_one() {
     store.recount(&index);
     let stats = store.stats().await.unwrap();
     assert_eq!(stats.iter().map(|disk| disk.blocks).sum::<u64>(), 120);
-    // How the blocks fall on the two disks is drawn with the disks' ids; together they fill several segments.
+    // Placement depends on the random disk IDs, so check the segments of both disks together.
     let segments: Vec<_> =
         stats.iter().flat_map(|disk| store.segments(disk.id.unwrap()).into_values()).collect();
     assert!(segments.len() > 4 && segments.iter().all(|s| s.dead_bytes() == 64), "{segments:?}");
 }
 
 #[tokio::test]
-async fn damage_hides_only_the_blocks_it_hit() {
+async fn corruption_loses_only_the_affected_blocks() {
     let (disk, index) = (MemoryDisk::new("a"), MemoryIndex::default());
     let store = open(&[&disk], &index);
     for seed in 0..40 {
@@ -43,7 +43,7 @@ async fn damage_hides_only_the_blocks_it_hit() {
     let all = index.entries().len();
     for path in disk.files().iter().filter(|path| path.contains('/')) {
         let len = disk.open(path, Access::Read).unwrap().len().unwrap();
-        // A bit in some header or payload (not of a segment's own header, nor in padding).
+        // Flip a bit in a record's header or payload, avoiding the segment header and padding.
         let bit = if path.starts_with("segments") { (64 + 20) * 8 } else { len * 4 };
         disk.flip_bit(path, bit);
         let (found, damaged) = rebuild(&store);
@@ -51,22 +51,22 @@ async fn damage_hides_only_the_blocks_it_hit() {
         disk.flip_bit(path, bit);
     }
     assert_eq!(rebuild(&store).0.entries(), index.entries());
-    // Files that do not belong there are reported, not taken for blocks.
+    // Foreign files are reported, and not treated as blocks.
     disk.create("blocks/00/notes.txt").unwrap();
     assert_eq!(rebuild(&store).1, 1);
 }
 
-/// Someone stores a copy of a segment as an object: its records must not be taken for records, even when
-/// damage makes the scan look inside the block.
+/// If an object contains a copy of a segment, the scan must ignore the embedded records, even when corruption makes it search inside
+/// the block.
 #[tokio::test]
-async fn records_inside_a_block_are_not_taken_for_records() {
+async fn a_scan_ignores_records_embedded_in_a_block() {
     let (disk, index) = (MemoryDisk::new("a"), MemoryIndex::default());
     let store = open(&[&disk], &index);
     let inner = put(&store, &index, 1, 100).await;
     let path = "segments/00000001.seg";
     let mut copy = vec![0; 300];
     let len = disk.open(path, Access::Read).unwrap().read_at(&mut copy, 0).unwrap();
-    // One byte of envelope stands before the plain block: pad so that records in it are aligned.
+    // The envelope adds one byte before the data, so pad with 63 bytes to align the embedded records.
     let plain = [vec![0; 63], copy[..len].to_vec()].concat();
     let hash = Hash::of(&plain);
     let location = store.put(hash, envelope::encode(&plain, None)).await.unwrap();

@@ -12,7 +12,7 @@ use hayloft_storage::blocks::{
 use hayloft_storage::disk::{Access, Disk, MemoryDisk};
 
 #[tokio::test]
-async fn blocks_of_all_sizes_come_back_from_real_disks_after_a_restart() {
+async fn blocks_of_all_sizes_survive_a_restart_on_real_disks() {
     let dirs = [tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap()];
     let index = MemoryIndex::default();
     let open = || {
@@ -55,7 +55,7 @@ async fn blocks_of_all_sizes_come_back_from_real_disks_after_a_restart() {
 }
 
 #[tokio::test]
-async fn what_changes_while_blocks_are_counted_counts_once() {
+async fn changes_during_the_usage_count_are_counted_once() {
     let (disk, index) = (MemoryDisk::new("a"), MemoryIndex::default());
     let store = open(&[&disk], &index);
     let mut hashes = Vec::new();
@@ -117,7 +117,7 @@ async fn a_put_whose_bytes_do_not_match_its_hash_is_refused() {
 }
 
 #[tokio::test]
-async fn every_kind_of_damage_is_an_error_and_never_other_bytes() {
+async fn corruption_returns_an_error_and_never_wrong_data() {
     let (disk, index) = (MemoryDisk::new("a"), MemoryIndex::default());
     let store = open(&[&disk], &index);
     let hashes = [put(&store, &index, 1, 700).await, put(&store, &index, 2, 3000).await];
@@ -177,7 +177,7 @@ async fn a_full_disk_is_skipped_until_it_has_free_space() {
     assert!(matches!(error, BlockError::NoSpace | BlockError::Io { .. }), "{error}");
     assert!((24..=26).contains(&hashes.len()), "{}", hashes.len());
     let (hash, envelope) = block(1000, 500);
-    // What little is left may take small blocks, until nothing does.
+    // Fill the remaining space with small blocks.
     for seed in 2000..2200 {
         let (hash, envelope) = block(seed, 900);
         let _ = store.put(hash, envelope).await;
@@ -209,7 +209,7 @@ async fn the_configured_capacity_and_the_reserve_are_kept() {
 }
 
 #[tokio::test]
-async fn a_failed_sync_ends_trust_in_a_disk_until_restart() {
+async fn a_failed_sync_makes_a_disk_read_only_until_restart() {
     for len in [500, 5000] {
         let (a, b, index) = (MemoryDisk::new("a"), MemoryDisk::new("b"), MemoryIndex::default());
         let store = open(&[&a, &b], &index);
@@ -276,7 +276,7 @@ async fn read_only_and_failing_disks_are_quarantined_not_fatal() {
 
 /// A repeated put must not be deduplicated, because it may carry the last intact copy.
 #[tokio::test]
-async fn a_block_that_could_not_be_read_is_not_taken_for_stored_the_next_time() {
+async fn a_put_is_not_deduplicated_against_an_unreadable_copy() {
     let (disk, index) = (MemoryDisk::new("a"), MemoryIndex::default());
     let store = open(&[&disk], &index);
     let hash = put(&store, &index, 1, 5000).await;
@@ -290,7 +290,7 @@ async fn a_block_that_could_not_be_read_is_not_taken_for_stored_the_next_time() 
 }
 
 #[tokio::test]
-async fn foreign_and_mixed_up_directories_are_refused_by_name() {
+async fn foreign_and_mixed_up_directories_are_refused_with_the_reason() {
     let index = MemoryIndex::default();
     let refused = |disk: &MemoryDisk, identity: Identity| {
         let opened = open_store(vec![memory(disk)], identity, small(), inline_env(), &index);
@@ -332,7 +332,7 @@ async fn foreign_and_mixed_up_directories_are_refused_by_name() {
 }
 
 #[tokio::test]
-async fn an_unmounted_disk_is_not_taken_for_a_new_one() {
+async fn an_unmounted_disk_is_not_mistaken_for_a_new_one() {
     let index = MemoryIndex::default();
     let disk = MemoryDisk::new("/mnt/a");
     let id = open(&[&disk], &index).stats().await.unwrap()[0].id;
@@ -437,7 +437,7 @@ async fn a_directory_of_a_lost_node_is_taken_over_with_its_blocks() {
 }
 
 #[tokio::test]
-async fn long_packed_blocks_give_their_space_back_and_leave_their_neighbours_whole() {
+async fn deleting_a_long_packed_block_frees_its_space_and_keeps_its_neighbours_intact() {
     use std::os::unix::fs::MetadataExt as _;
     let (dir, index) = (tempfile::tempdir().unwrap(), MemoryIndex::default());
     let disks = vec![DiskConfig::path(dir.path())];

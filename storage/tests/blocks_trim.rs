@@ -137,7 +137,7 @@ async fn scrub_restores_a_corrupt_fragment() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn other_references_void_a_confirmation_and_a_trim() {
+async fn changed_references_invalidate_a_confirmation_and_a_trim() {
     let (running, _) = start(PlantedBugs::default()).await;
     for one in &running {
         one.background.workers.get(trim::NAME).unwrap().pause(true);

@@ -45,7 +45,7 @@ impl Entropy for Seeded {
     }
 }
 
-/// A node alone, holding everything, whose process can be killed.
+/// A single-node cluster whose process can be killed.
 struct SingleNode {
     machine: Machine,
     env: Env,
@@ -70,7 +70,7 @@ impl SingleNode {
         join(std::slice::from_ref(self.machine.boot(self.env.clone()).await), false).await;
     }
 
-    /// The power fails, and comes back.
+    /// Simulates a power cut and a restart.
     async fn crash(&mut self, seed: u64) {
         self.machine.kill();
         tokio::task::yield_now().await;
@@ -123,7 +123,7 @@ async fn read(node: &Arc<Node>, seed: u64) -> bool {
     }
 }
 
-/// Everything happens at once: a new disk gets its share, blocks are released, segments compacted, new blocks come.
+/// Runs a rebalance onto a new disk, releases, compaction and new puts concurrently.
 async fn run_maintenance(single: &mut SingleNode, live: &mut BTreeSet<u64>) {
     let (node, background) = (single.node().clone(), single.background().clone());
     for seed in (0..60).filter(|seed| seed % 5 != 0) {
@@ -168,7 +168,7 @@ async fn crash_at(step: u64, seed: u64) -> bool {
     tokio::time::sleep(Duration::from_mins(11)).await;
     all_readable(&node, &live).await;
     assert_eq!(scrub::variables(background).await.unwrap()["scrub-bad-copies"], "0");
-    // What was put and not acknowledged may be there, too; all else is gone.
+    // Apart from the live blocks, only unacknowledged puts may remain in the index.
     let entries = keys(&node, Space::BlockIndex).len() as u64;
     assert!((live.len() as u64..=live.len() as u64 + 12).contains(&entries), "{entries} of {}", live.len());
     let stats = node.blocks.store.stats().await.unwrap();
@@ -262,7 +262,7 @@ async fn a_requested_scrub_also_reads_what_the_periodic_one_has_passed() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn readers_do_not_notice_that_blocks_are_moved() {
+async fn reads_succeed_while_blocks_are_moved() {
     let disks = [MemoryDisk::new("a"), MemoryDisk::new("b")];
     let mut single = SingleNode::start(&disks, 1).await;
     let mut live = single.fill_and_add_disks(1).await;
@@ -285,7 +285,7 @@ async fn readers_do_not_notice_that_blocks_are_moved() {
     assert!(moved.iter().all(|disk| disk.blocks > 0), "{moved:?}");
 }
 
-/// Works for a second in each step, and has always more to do.
+/// A worker that takes one second per step and is never idle.
 struct Busy(Arc<AtomicU64>);
 
 impl Worker<Background> for Busy {

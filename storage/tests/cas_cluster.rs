@@ -114,7 +114,7 @@ async fn one_of_many_creators_wins_and_the_others_see_its_row() {
 }
 
 #[tokio::test]
-async fn a_counter_counts_what_was_acknowledged_through_power_cuts() {
+async fn acknowledged_increments_survive_power_cuts() {
     let mut cluster = TestCluster::start(short_delays()).await;
     let node = cluster.client().clone();
     put(&node, Some(0), &clock()).await;
@@ -191,9 +191,9 @@ async fn a_plain_write_between_the_phases_is_not_lost() {
 async fn promises_survive_a_power_cut_and_are_released_on_cancellation() {
     let mut cluster = TestCluster::start(short_delays()).await;
     let node = cluster.client().clone();
-    let mut given_up = operation(&node, Wanted::Nothing);
-    given_up.prepare().await.unwrap();
-    let promised = given_up.stamp();
+    let mut cancelled = operation(&node, Wanted::Nothing);
+    cancelled.prepare().await.unwrap();
+    let promised = cancelled.stamp();
     for i in 1..3 {
         cluster.crash(i);
         tokio::time::sleep(Duration::from_millis(200)).await;
@@ -204,7 +204,7 @@ async fn promises_survive_a_power_cut_and_are_released_on_cancellation() {
     let low = Stamp { micros: 5, writer: 2 };
     let result = cas::put(&node, place, low, number(7, low), Vec::new()).await.unwrap();
     assert!(matches!(result, Put::Outdated { newest, .. } if newest == promised), "{result:?}");
-    drop(given_up);
+    drop(cancelled);
     until("the promises are given back", || promises(&cluster) == [0, 0, 0]).await;
     assert!(matches!(cas::put(&node, place, low, number(7, low), Vec::new()).await.unwrap(), Put::Done(_)));
 }
@@ -228,12 +228,12 @@ async fn a_failed_condition_on_a_settled_row_writes_nothing() {
 }
 
 #[tokio::test]
-async fn promises_are_forgotten_and_unused_ones_settled() {
+async fn promises_are_collected_and_abandoned_ones_settled() {
     let settings = Settings { promise_keep: Duration::from_millis(300), ..short_delays() };
     let cluster = TestCluster::start(settings).await;
     let node = cluster.client().clone();
     create(&node, 1).await;
-    // A proposer that is never heard of again.
+    // A proposer that disappears after its prepare.
     let mut silent = operation(&node, Wanted::Anything);
     silent.prepare().await.unwrap();
     let promised = silent.stamp();
@@ -247,7 +247,7 @@ async fn promises_are_forgotten_and_unused_ones_settled() {
 }
 
 #[tokio::test]
-async fn a_node_takes_over_what_another_has_promised() {
+async fn a_node_adopts_the_promises_of_another_replica() {
     let cluster = TestCluster::start(short_delays()).await;
     let node = cluster.client().clone();
     let mut open = operation(&node, Wanted::Anything);

@@ -99,7 +99,7 @@ fn upload() -> UploadRow {
 }
 
 #[tokio::test]
-async fn a_promise_that_was_answered_survives_a_power_cut() {
+async fn an_acknowledged_promise_survives_a_power_cut() {
     let node = Node::start(MemoryDisk::new());
     assert_eq!(node.prepare(9, Wanted::Nothing).await.reply, Prepared::Promised { settled: true });
     let node = node.power_cycle();
@@ -114,7 +114,7 @@ async fn a_promise_that_was_answered_survives_a_power_cut() {
 }
 
 #[tokio::test]
-async fn plain_writes_keep_to_promises_and_copies_do_not_settle_anything() {
+async fn plain_writes_honour_promises_and_merged_copies_are_not_settled() {
     let node = Node::start(MemoryDisk::new());
     node.prepare(9, Wanted::Anything).await;
     assert_eq!(node.write(WriteMode::Put, 8).await, RowOutcome::Outdated(stamp_at(9)));
@@ -125,13 +125,13 @@ async fn plain_writes_keep_to_promises_and_copies_do_not_settle_anything() {
     assert_eq!(node.accept(10, NOTHING, vec![]).await, AcceptReply::Refused { above: stamp_at(10) });
     assert_eq!(node.write(WriteMode::Put, 12).await, RowOutcome::Written);
     assert_eq!(node.prepare(13, Wanted::Never).await.reply, Prepared::Declined { settled: true });
-    // The same row again as a copy: it was written here before.
+    // Merging a copy of a row that was written here directly leaves it settled.
     assert_eq!(node.write(WriteMode::Merge, 12).await, RowOutcome::Written);
     assert_eq!(node.prepare(13, Wanted::Never).await.reply, Prepared::Declined { settled: true });
 }
 
 #[tokio::test]
-async fn an_accept_is_done_as_a_whole_or_not_at_all() {
+async fn an_accept_is_atomic() {
     let node = Node::start(MemoryDisk::new());
     let closed = row_bytes(&upload());
     node.prepare(9, Wanted::Anything).await;
@@ -157,7 +157,7 @@ async fn promises_are_released_and_collected_once_redundant() {
     let release = ReleasePromises { row: row_key(), ballots: vec![stamp_at(9)] };
     node.job(Job::release_promises(release)).await;
     assert!(node.promises().is_empty());
-    // Without a row the floor takes over.
+    // If there is no row, deleting the promise raises the floor instead.
     node.prepare(9, Wanted::Anything).await;
     assert_eq!(node.forget().await, [true]);
     assert!(node.promises().is_empty());

@@ -55,7 +55,7 @@ async fn many_writers_share_syncs_and_each_sees_the_row_before_it() {
 }
 
 #[tokio::test]
-async fn an_outdated_put_names_the_stamp_to_go_above_even_within_one_batch() {
+async fn an_outdated_put_returns_the_newer_stamp_even_within_one_batch() {
     let (queue, engine) = start(&MemoryDisk::new(), Config::default());
     let (new, old) = tokio::join!(
         biased;
@@ -68,7 +68,7 @@ async fn an_outdated_put_names_the_stamp_to_go_above_even_within_one_batch() {
 }
 
 #[tokio::test]
-async fn a_bad_job_fails_alone() {
+async fn an_invalid_job_does_not_fail_other_jobs() {
     let (queue, engine) = start(&MemoryDisk::new(), Config::default());
     let bad = RowBytes { table: TableId::Alias, bytes: vec![9, 9] };
     let bad = Job::rows(WriteRows::new(WriteMode::Put, vec![bad]));
@@ -107,7 +107,7 @@ async fn after_a_failed_sync_every_writer_gets_a_typed_error_and_none_hangs() {
 }
 
 #[tokio::test]
-async fn a_caller_that_goes_away_neither_blocks_the_queue_nor_undoes_its_write() {
+async fn a_cancelled_caller_neither_blocks_the_queue_nor_undoes_its_write() {
     let small = Config { queue: 1, queue_bytes: 64, ..Config::default() };
     let (queue, engine) = start(&MemoryDisk::new(), small);
     {

@@ -18,7 +18,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-/// A clock that stands still unless it is set.
+/// A clock that changes only when it is set.
 struct SetClock(Arc<AtomicU64>);
 
 impl Clock for SetClock {
@@ -85,7 +85,7 @@ fn merge(rows: Vec<RowBytes>) -> Job {
 }
 
 #[tokio::test]
-async fn a_job_of_an_epoch_that_is_over_writes_nothing() {
+async fn a_job_from_an_old_epoch_writes_nothing() {
     let queue = Queue::start();
     assert!(queue.commit.submit(put_block(1, 1).at_epoch(7)).await.is_ok());
     queue.epoch.store(8, Ordering::Relaxed);
@@ -102,7 +102,7 @@ async fn finished_work_is_dequeued_unless_it_was_queued_again() {
     let read = queue.queued(Kind::CheckRef);
     assert_eq!(read[0].1.queued_ms, 1000);
     queue.now_ms.store(2000, Ordering::Relaxed);
-    // An arrival that changes nothing renews the date: it is what a heart-beat does.
+    // An unchanged reference still renews the queue entry's timestamp. Heartbeats rely on this.
     queue.commit.submit(merge(vec![reference(block(1), 1, false)])).await.unwrap();
     let again = queue.queued(Kind::CheckRef);
     assert_eq!((again.len(), again[0].1.queued_ms), (1, 2000));
@@ -127,7 +127,7 @@ async fn finished_work_is_dequeued_unless_it_was_queued_again() {
 }
 
 #[tokio::test]
-async fn a_block_of_a_version_that_was_given_up_is_refused_entirely() {
+async fn a_block_with_a_deleted_reference_is_refused() {
     let queue = Queue::start();
     queue.commit.submit(merge(vec![reference(block(1), 1, true)])).await.unwrap();
     let mut rows = vec![reference(block(2), 1, false), reference(block(1), 1, false)];
@@ -147,7 +147,7 @@ async fn a_block_of_a_version_that_was_given_up_is_refused_entirely() {
 }
 
 #[tokio::test]
-async fn an_index_entry_moves_only_from_where_it_is() {
+async fn relocation_requires_the_current_index_entry() {
     let queue = Queue::start();
     queue.commit.submit(put_block(1, 1)).await.unwrap();
     let (moved, late) = tokio::join!(
@@ -223,7 +223,7 @@ proptest! {
     ) {
         block_on(async {
             let queue = Queue::start();
-            // What each version's reference is, and whether there is an index entry.
+            // The model: the state of each version's reference, and whether the block has an index entry.
             let (mut live, mut indexed) = ([None; 3], false);
             for steps in steps.chunks(together) {
                 let jobs = steps.iter().map(|step| match step {

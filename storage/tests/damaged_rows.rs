@@ -1,4 +1,4 @@
-//! A row whose data belong to another version is never given out, and is replaced by another replica's.
+//! A row whose detail belongs to another version is never served, and is replaced with another replica's copy.
 
 use crate::support::{TestCluster, keys, object_of, read_request, short_delays, until, version};
 use hayloft_common::codec;

@@ -1,6 +1,5 @@
-//! What the engine gives back of removed and overwritten data, and how long writes wait meanwhile. Those that are ignored
-//! take long, and most only measure. Run them alone, optimised:
-//! `cargo test --release -p hayloft-storage --test all -- --ignored --nocapture engine_upkeep`.
+//! Space reclamation in the metadata engine, and write latency during it. The ignored tests are slow, and most are benchmarks.
+//! Run them alone, optimised: `cargo test --release -p hayloft-storage --test all -- --ignored --nocapture engine_upkeep`.
 
 use crate::blocks_support::{IDENTITY, random_bytes};
 use crate::support::{now, open_fjall};
@@ -96,7 +95,7 @@ fn is_in_files(dir: &std::path::Path, text: &[u8]) -> bool {
 }
 
 #[test]
-fn overwritten_rows_leave_the_disk_with_the_journal() {
+fn replacing_the_journal_erases_overwritten_rows() {
     let (dir, engine) = create();
     let places = [(ROWS, 100), (Space::Detail, 100), (Space::Detail, 3000)];
     let write = |seed: u64| {
@@ -153,7 +152,7 @@ fn put_details(engine: &FjallEngine, numbers: std::ops::Range<u64>, step: u64, r
     });
 }
 
-/// Else the engine would delete them, under its lock.
+/// Otherwise the engine would delete the files while holding its lock.
 #[test]
 fn files_held_by_a_reader_are_deleted_by_the_next_tidy() {
     let (dir, engine) = create();
@@ -169,7 +168,7 @@ fn files_held_by_a_reader_are_deleted_by_the_next_tidy() {
     assert_eq!(taken(), 2);
 }
 
-/// The engine rewrites no file of which less than a quarter is dead.
+/// The engine rewrites a file only if at least a quarter of it is dead.
 #[test]
 fn dead_bytes_left_by_a_compaction_do_not_trigger_another() {
     let (_dir, engine) = create();
@@ -179,7 +178,7 @@ fn dead_bytes_left_by_a_compaction_do_not_trigger_another() {
     engine.compact(Space::Detail).unwrap();
     assert!(details(&engine).dead_bytes >= 400_000);
     assert_eq!(details(&engine).unexamined_bytes, 0);
-    // More than a buffer holds.
+    // Write enough to force a memtable flush.
     put_details(&engine, 0..500, 1, 2);
     let is_noticed = |_| {
         std::thread::sleep(Duration::from_millis(10));
@@ -189,33 +188,33 @@ fn dead_bytes_left_by_a_compaction_do_not_trigger_another() {
 }
 
 /// The latency of small synced commits during `work`: median, 99.9th percentile and maximum.
-fn waits(engine: &Arc<FjallEngine>, work: impl FnOnce()) -> [Duration; 3] {
+fn commit_latencies(engine: &Arc<FjallEngine>, work: impl FnOnce()) -> [Duration; 3] {
     let (stop, committing) = (Arc::new(AtomicBool::new(false)), engine.clone());
     let stopped = stop.clone();
     #[expect(clippy::disallowed_methods, reason = "a measurement")]
     let thread = std::thread::spawn(move || {
-        let mut waits = Vec::new();
+        let mut times = Vec::new();
         while !stopped.load(Ordering::Relaxed) {
             let mut batch = Batch::new();
-            batch.put(ROWS, b"beside".to_vec(), random_bytes(waits.len() as u64, 200));
-            batch.put(Space::Detail, b"beside".to_vec(), random_bytes(waits.len() as u64, 500));
+            batch.put(ROWS, b"beside".to_vec(), random_bytes(times.len() as u64, 200));
+            batch.put(Space::Detail, b"beside".to_vec(), random_bytes(times.len() as u64, 500));
             let began = now();
             committing.commit(batch, true).unwrap();
-            waits.push(began.elapsed());
+            times.push(began.elapsed());
             std::thread::sleep(Duration::from_millis(1));
         }
-        waits.sort();
-        waits
+        times.sort();
+        times
     });
     work();
     stop.store(true, Ordering::Relaxed);
-    let waits = thread.join().unwrap();
-    [waits[waits.len() / 2], waits[waits.len() * 999 / 1000], waits[waits.len() - 1]]
+    let times = thread.join().unwrap();
+    [times[times.len() / 2], times[times.len() * 999 / 1000], times[times.len() - 1]]
 }
 
 #[test]
 #[ignore = "a minute"]
-fn a_million_snapshots_show_whole_batches_while_buffers_are_written_out() {
+fn snapshots_never_see_partial_batches_during_memtable_flushes() {
     let dir = tempfile::tempdir().unwrap();
     let config = Config { memtable_bytes: 1 << 20, ..Config::new(dir.path()) };
     let engine = FjallEngine::open(&config, &IDENTITY).unwrap();
@@ -241,7 +240,7 @@ fn a_million_snapshots_show_whole_batches_while_buffers_are_written_out() {
             let view = engine.snapshot();
             let row = read(&*view, ROWS);
             if n % 100 == 0 {
-                // A batch ends meanwhile.
+                // Let a batch commit between the two reads.
                 std::thread::sleep(Duration::from_micros(50));
             }
             assert_eq!(row, read(&*view, Space::Detail), "after {n} snapshots");
@@ -259,7 +258,7 @@ fn writes_while_a_million_removed_rows_are_compacted() {
         batch.put(ROWS, key(n), random_bytes(n, 250));
         batch.put(Space::Detail, key(n), random_bytes(n, 100));
     });
-    let remove = waits(&engine, || {
+    let remove = commit_latencies(&engine, || {
         commit(&engine, 1_000_000, |batch, n| {
             batch.delete(ROWS, key(n));
             batch.delete(Space::Detail, key(n));
@@ -269,7 +268,7 @@ fn writes_while_a_million_removed_rows_are_compacted() {
     rustix::fs::sync();
     let before = of(&engine, ROWS);
     let began = now();
-    let compact = waits(&engine, || {
+    let compact = commit_latencies(&engine, || {
         engine.compact(ROWS).unwrap();
         engine.compact(Space::Detail).unwrap();
     });
@@ -293,7 +292,7 @@ fn space_of_data_that_were_overwritten_three_times() {
         }
         let before = ratio();
         // Compact as a node does, although a node would not let this much accumulate.
-        let pauses = waits(&engine, || {
+        let pauses = commit_latencies(&engine, || {
             if should_compact(&details(&engine), false) {
                 engine.compact(Space::Detail).unwrap();
             }

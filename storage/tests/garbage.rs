@@ -87,8 +87,8 @@ async fn references_of_an_upload_live_as_long_as_they_are_renewed() {
         cluster.renew(version(1), &owner("kept"), &blocks).await;
     }
     cluster.put(&[object("kept", 10, version(1), blocks)]).await;
-    let looked_at = |node: &Arc<Node>| is_settled(node, 1) && keys(node, Space::BlockIndex).len() == 1;
-    cluster.until_all("the abandoned upload is gone and the committed one was looked at", looked_at).await;
+    let is_checked = |node: &Arc<Node>| is_settled(node, 1) && keys(node, Space::BlockIndex).len() == 1;
+    cluster.until_all("the abandoned upload is gone and the committed one was looked at", is_checked).await;
 }
 
 #[tokio::test]
@@ -201,7 +201,7 @@ async fn manifest_rows_are_collected_with_their_version() {
 }
 
 #[tokio::test]
-async fn a_node_that_was_away_while_an_object_was_deleted_does_not_bring_it_back() {
+async fn a_node_that_missed_a_deletion_does_not_resurrect_the_object() {
     let mut cluster = TestCluster::start(short_delays()).await;
     let blocks = cluster.put_blocks(version(1), &owner("k"), &[b"one"]).await;
     cluster.put(&[object("k", 10, version(1), blocks)]).await;
@@ -219,11 +219,11 @@ async fn a_node_that_was_away_while_an_object_was_deleted_does_not_bring_it_back
     assert!(read(&cluster, "k").await.is_none());
 }
 
-/// Prints how long it takes to let go of what many deleted objects of one block each held. Run it alone, optimised:
+/// Benchmarks the garbage collection of many deleted single-block objects. Run it alone, optimised:
 /// `cargo test --release -p hayloft-storage --test all -- --ignored --nocapture garbage`.
 #[test]
 #[ignore = "a measurement"]
-fn how_long_many_deleted_objects_take() {
+fn collection_time_of_many_deleted_objects() {
     const OBJECTS: u64 = 5_000;
     let settings = Settings {
         drop_delay: Duration::from_secs(1),
@@ -253,20 +253,21 @@ fn how_long_many_deleted_objects_take() {
             }
         }
         let began = clock.now();
-        let say = |what: &str| eprintln!("{what}: {:.1} s", clock.now().saturating_sub(began).as_secs_f64());
+        let log_elapsed =
+            |what: &str| eprintln!("{what}: {:.1} s", clock.now().saturating_sub(began).as_secs_f64());
         for chunk in numbers.chunks(1000) {
             cluster.put(&chunk.iter().map(|n| deleted(&key(*n), 20)).collect::<Vec<_>>()).await;
         }
-        say("deleted");
+        log_elapsed("deleted");
         let drops =
             |node: &Arc<Node>| queue::read(&*node.rows.engine, &Kind::DropVersion.range(), 1).unwrap().len();
         while cluster.up().any(|node| drops(node) > 0) {
             tokio::time::sleep(Duration::from_millis(200)).await;
         }
-        say("references dropped");
+        log_elapsed("references dropped");
         while cluster.up().any(|node| rows(node, TableId::Object).0 + rows(node, TableId::BlockRef).0 > 0) {
             tokio::time::sleep(Duration::from_secs(2)).await;
         }
-        say("tombstones gone");
+        log_elapsed("tombstones gone");
     });
 }

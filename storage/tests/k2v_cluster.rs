@@ -82,7 +82,7 @@ async fn a_write_replaces_seen_values_and_keeps_concurrent_ones() {
 }
 
 #[tokio::test]
-async fn a_write_survives_the_node_that_took_it_and_one_that_was_down_gets_it() {
+async fn a_write_survives_a_node_crash_and_reaches_a_node_that_was_down() {
     let mut cluster = TestCluster::start(short_delays()).await;
     let k2v = clients(&cluster).await;
     k2v[0].insert(BUCKET, vec![fresh("p", "s", "a")]).await.unwrap();
@@ -106,9 +106,9 @@ async fn a_write_survives_the_node_that_took_it_and_one_that_was_down_gets_it() 
     assert!(item.writers().len() >= 3);
 }
 
-/// A gateway of release 0.1 leaves it to a node to give the write its dot.
+/// A gateway of release 0.1 relies on a node to assign the write's dot.
 #[tokio::test]
-async fn a_gateway_of_the_release_before_writes_through_one_node() {
+async fn an_old_gateway_writes_through_one_node() {
     let cluster = TestCluster::start(short_delays()).await;
     let k2v = clients(&cluster).await;
     k2v[0].insert(BUCKET, vec![fresh("p", "s", "a")]).await.unwrap();
@@ -252,7 +252,7 @@ async fn until_watched(cluster: &TestCluster) {
 }
 
 #[tokio::test]
-async fn polls_of_an_item_are_woken_by_what_is_newer_and_time_out_without() {
+async fn item_polls_return_a_newer_value_or_time_out() {
     let cluster = TestCluster::start(short_delays()).await;
     let k2v = clients(&cluster).await;
     let poll = |seen: Context, timeout| assert_send(k2v[0].poll_item(BUCKET, "p", "s", seen, timeout, false));
@@ -278,7 +278,7 @@ async fn polls_of_an_item_are_woken_by_what_is_newer_and_time_out_without() {
 }
 
 #[tokio::test]
-async fn polls_of_a_range_give_each_change_with_a_marker_that_outlives_crashes() {
+async fn range_polls_return_each_change_and_markers_survive_crashes() {
     let mut cluster = TestCluster::start(short_delays()).await;
     let k2v = clients(&cluster).await;
     let range = KeyRange::new(Some("a"), None, None, false).unwrap();
@@ -286,12 +286,12 @@ async fn polls_of_a_range_give_each_change_with_a_marker_that_outlives_crashes()
     let first = k2v[1].poll_range(BUCKET, "p", range.clone(), None, LONG, false).await.unwrap().unwrap();
     assert_eq!(first.items.iter().map(|(key, _)| key.as_str()).collect::<Vec<_>>(), ["a1"]);
     let poll = async |k2v: &Arc<K2v>, marker: &Marker, timeout| {
-        // A gateway that starts anew knows no more than the marker.
+        // Round-trip the marker through text, because it is the only state that a restarted gateway gets.
         let marker = Some(Marker::from_text(&marker.to_text()).unwrap());
-        let news = k2v.poll_range(BUCKET, "p", range.clone(), marker, timeout, false).await.unwrap();
-        news.map(|news| {
-            let items: Vec<_> = news.items.iter().map(|(key, item)| (key.clone(), texts(item))).collect();
-            (news.marker, items)
+        let changes = k2v.poll_range(BUCKET, "p", range.clone(), marker, timeout, false).await.unwrap();
+        changes.map(|changes| {
+            let items: Vec<_> = changes.items.iter().map(|(key, item)| (key.clone(), texts(item))).collect();
+            (changes.marker, items)
         })
     };
     assert!(poll(&k2v[0], &first.marker, Duration::from_millis(200)).await.is_none());
@@ -301,8 +301,8 @@ async fn polls_of_a_range_give_each_change_with_a_marker_that_outlives_crashes()
         k2v[2].insert(BUCKET, vec![fresh("p", "b2", "x")]).await.unwrap();
         k2v[2].insert(BUCKET, vec![fresh("p", "a2", "2")]).await.unwrap();
     };
-    let (news, ()) = tokio::join!(biased; poll(&k2v[0], &first.marker, LONG), woken);
-    let (marker, items) = news.unwrap();
+    let (changes, ()) = tokio::join!(biased; poll(&k2v[0], &first.marker, LONG), woken);
+    let (marker, items) = changes.unwrap();
     assert_eq!(items, [("a2".to_owned(), vec![text("2")])]);
     // Late replication of the same change does not wake the poll.
     assert!(poll(&k2v[1], &marker, Duration::from_millis(500)).await.is_none());
@@ -330,7 +330,7 @@ async fn polls_of_a_range_give_each_change_with_a_marker_that_outlives_crashes()
 }
 
 #[tokio::test]
-async fn a_poll_goes_on_when_nodes_it_watches_crash() {
+async fn a_poll_continues_when_watched_nodes_crash() {
     let mut cluster = TestCluster::start(short_delays()).await;
     let at = cluster.node(2).control.cluster.clone();
     let k2v = K2v::new(at, 10);
@@ -351,7 +351,7 @@ async fn a_poll_goes_on_when_nodes_it_watches_crash() {
 }
 
 #[tokio::test]
-async fn deleted_items_are_forgotten_once_everywhere_and_a_late_write_of_the_key_holds() {
+async fn deleted_items_are_collected_and_later_writes_of_the_key_survive() {
     let settings = Settings { k2v_tombstone_delay: Duration::from_millis(300), ..short_delays() };
     let cluster = TestCluster::start(settings).await;
     let k2v = clients(&cluster).await;
@@ -367,9 +367,9 @@ async fn deleted_items_are_forgotten_once_everywhere_and_a_late_write_of_the_key
     let none = k2v[0].index(BUCKET, &IndexQuery { range: KeyRange::all(), limit: 9 }).await.unwrap();
     assert!(none.entries.is_empty());
     cluster.until_all("the tombstone is gone", |node| rows(node, TableId::K2vItem) == (0, 0)).await;
-    let away = k2v[0].poll_range(BUCKET, "p", KeyRange::all(), Some(first.marker), LONG, false).await;
-    assert!(matches!(away, Err(K2vError::Marker(MarkerError::Expired))), "{away:?}");
-    // A client that still has the old token, and one that knows nothing.
+    let expired = k2v[0].poll_range(BUCKET, "p", KeyRange::all(), Some(first.marker), LONG, false).await;
+    assert!(matches!(expired, Err(K2vError::Marker(MarkerError::Expired))), "{expired:?}");
+    // One client writes with the old causality token, and one without a token.
     k2v[2].insert(BUCKET, vec![insert_of("p", "s", seen, value("b"))]).await.unwrap();
     k2v[0].insert(BUCKET, vec![fresh("p", "s", "c")]).await.unwrap();
     assert_eq!(texts(&read(&k2v[1], "p", "s").await.unwrap()), [text("b"), text("c")]);

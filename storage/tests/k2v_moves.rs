@@ -23,12 +23,12 @@ async fn follow(k2v: &K2v, partition_key: &str, done: &AtomicBool, written: &Ato
             return;
         }
         let timeout = if over { LONG } else { Duration::from_millis(500) };
-        let news =
+        let changes =
             k2v.poll_range(BUCKET, partition_key, KeyRange::all(), marker.clone(), timeout, false).await;
-        match news.unwrap() {
-            Some(news) => {
-                seen.extend(news.items.into_iter().map(|(key, _)| key));
-                marker = Some(news.marker);
+        match changes.unwrap() {
+            Some(changes) => {
+                seen.extend(changes.items.into_iter().map(|(key, _)| key));
+                marker = Some(changes.marker);
             }
             None => assert!(!over, "{} of them seen", seen.len()),
         }

@@ -43,7 +43,7 @@ fn range(engine: &Arc<dyn Engine>, queue: &CommitQueue, partition_key: &str) -> 
 }
 
 #[test]
-fn items_on_files_survive_a_restart_and_their_log_goes_on() {
+fn items_and_their_change_log_survive_a_restart() {
     let dir = tempfile::tempdir().unwrap();
     let open = || -> Arc<dyn Engine> { Arc::new(open_fjall(&dir.path().join("db"))) };
     let first = block_on(async {
@@ -80,7 +80,7 @@ fn items_on_files_survive_a_restart_and_their_log_goes_on() {
 struct Write {
     partition_key: String,
     sort_key: String,
-    /// With the token of the item as it is.
+    /// Whether the write carries the item's current causality token.
     seen: bool,
     value: Option<u8>,
 }
@@ -121,7 +121,7 @@ fn check(engine: &Arc<dyn Engine>) {
     let (index, next) = TABLES().read_k2v_index(&*view, &request, &|_| true).unwrap();
     let listed: BTreeMap<_, _> = index.into_iter().map(|(key, c)| (key, (c.entries, c.values))).collect();
     assert_eq!((listed, next), (live.clone(), None));
-    // One position and one place in the log for each row, and the index.
+    // Each row has a position entry and a log entry, and each live partition key has an index entry.
     assert_eq!(scan_all(&*view, Space::K2v).len(), 2 * rows.len() + live.len());
     for partition in 0..2 {
         assert!(recount(&*view, partition).unwrap().is_empty());

@@ -4,7 +4,7 @@ use crate::support::{TestCluster, retry, rows_of};
 use hayloft_common::layout::PartitionState;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn queued_changes_go_on_without_the_node_that_drives_first_and_it_catches_up() {
+async fn queued_changes_proceed_while_the_first_driver_is_down_and_it_catches_up() {
     let mut nodes = TestCluster::with_three_members(4, 3).await;
     nodes.until_stable(1).await;
     nodes.write(0, 0..20).await;
@@ -54,7 +54,7 @@ async fn move_without_the_last_copy() -> TestCluster {
 
 /// An unacknowledged write can also leave a reference on all nodes and its block on only one.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_change_ends_though_the_last_copy_of_a_block_was_on_a_node_that_is_gone_for_good() {
+async fn a_change_finishes_although_the_only_copy_of_a_block_is_on_a_lost_node() {
     move_without_the_last_copy().await;
 }
 

@@ -1,5 +1,4 @@
-//! Storage nodes and their parts over real files and the real engine.
-//! One program for all of them: linked once, and a change is compiled once.
+//! Integration tests of storage nodes and their components. They share one binary, to save compile and link time.
 
 #![allow(clippy::unwrap_used, reason = "a failed unwrap is a failed test")]
 

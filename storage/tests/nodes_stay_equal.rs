@@ -7,7 +7,7 @@ use hayloft_storage::workers::repair::recount;
 use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_node_that_was_away_gets_what_it_missed() {
+async fn a_node_catches_up_after_an_outage() {
     let mut nodes = TestCluster::with_three_members(3, 3).await;
     nodes.write(0, 0..20).await;
     nodes.take_down(2).await;
@@ -18,7 +18,7 @@ async fn a_node_that_was_away_gets_what_it_missed() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_stale_leaf_index_is_rebuilt_and_serves_a_node_that_was_away() {
+async fn a_stale_leaf_index_is_rebuilt_and_used_to_sync_after_an_outage() {
     let mut nodes = TestCluster::with_three_members(3, 3).await;
     nodes.write(0, 0..20).await;
     nodes.until_converged().await;
@@ -43,7 +43,7 @@ async fn a_stale_leaf_index_is_rebuilt_and_serves_a_node_that_was_away() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn data_moves_to_a_new_node_while_writes_go_on_and_the_one_that_leaves_forgets_it() {
+async fn data_moves_to_a_new_node_during_writes_and_the_old_node_drops_it() {
     let nodes = TestCluster::with_three_members(4, 3).await;
     nodes.write(1, 0..100).await;
     let (moved, next) = (AtomicBool::new(false), AtomicU32::new(100));
@@ -72,7 +72,7 @@ async fn data_moves_to_a_new_node_while_writes_go_on_and_the_one_that_leaves_for
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn another_replication_factor_is_a_move_like_any_other() {
+async fn changing_the_replication_factor_moves_data() {
     let nodes = TestCluster::with_three_members(3, 1).await;
     nodes.write(0, 0..60).await;
     nodes.apply(&[0, 1, 2], 3).await;
@@ -86,7 +86,7 @@ async fn another_replication_factor_is_a_move_like_any_other() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_node_that_lost_its_metadata_fills_itself_from_the_others_before_it_serves() {
+async fn a_node_that_lost_its_metadata_refills_before_it_serves() {
     let mut nodes = TestCluster::with_three_members(3, 3).await;
     nodes.write(0, 0..60).await;
     nodes.until_converged().await;
@@ -104,7 +104,7 @@ async fn a_node_that_lost_its_metadata_fills_itself_from_the_others_before_it_se
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_node_that_is_cut_off_while_it_is_filled_goes_on_and_a_block_that_nobody_has_holds_nothing_up() {
+async fn layout_sync_finishes_despite_a_crash_and_a_lost_block() {
     let mut nodes = TestCluster::with_three_members(4, 3).await;
     nodes.write(0, 0..150).await;
     nodes.until_converged().await;

@@ -106,7 +106,7 @@ async fn a_node_reports_each_old_row_until_it_is_resealed() {
     merge(&cluster, 1, &resealed).await.unwrap();
     merge(&cluster, 1, &[sealed(settings, 1)]).await.unwrap();
     assert_eq!(pages(&cluster, 1, request(Selection::OldRows, false)).await, [ScanRowsReply::default()]);
-    // The blocks' scan looks at the same rows, and finds none.
+    // The scan for unencrypted blocks selects none of these rows.
     assert_eq!(pages(&cluster, 1, request(Selection::PlainBlocks, false)).await, [ScanRowsReply::default()]);
     tokio::time::sleep(Duration::from_secs(3)).await;
     assert_eq!(rows(cluster.node(1), TableId::Settings), (1, 0), "its tombstone is permanent");

@@ -24,7 +24,7 @@ const LARGE: usize = 40_000;
 /// No leaf reaches this threshold, so the node writes and reads like release 0.2.
 const NO_INDEX: u64 = u64::MAX;
 
-/// What a pull brought and cost. The reads exclude the fingerprints that are compared first.
+/// The result and cost of a pull. The reads exclude the fingerprints that are compared first.
 #[derive(Debug, Default)]
 struct Pulled {
     rows: Vec<Vec<u8>>,
@@ -204,13 +204,13 @@ fn check_reads<E: Engine>(open: impl Fn(usize) -> E) {
 }
 
 #[test]
-fn reads_follow_the_difference_in_memory() {
+fn reads_are_proportional_to_the_difference_in_memory() {
     let disks = [MemoryDisk::new(), MemoryDisk::new()];
     check_reads(|n| disks[n].open().unwrap());
 }
 
 #[test]
-fn reads_follow_the_difference_on_fjall() {
+fn reads_are_proportional_to_the_difference_on_fjall() {
     let dirs = [tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap()];
     check_reads(|n| open_fjall(dirs[n].path()));
 }
@@ -226,7 +226,7 @@ fn a_small_table_has_no_index() {
 }
 
 #[test]
-fn many_leaves_are_asked_in_groups_unless_the_source_scans() {
+fn many_leaves_are_requested_in_groups_unless_the_source_scans() {
     // More rows than one page of a scan visits.
     const ROWS: usize = 60_000;
     let (requester, mut source) = (Replica::in_memory(1), Replica::in_memory(1));
@@ -250,7 +250,7 @@ fn many_leaves_are_asked_in_groups_unless_the_source_scans() {
 }
 
 #[test]
-fn an_indexed_page_ends_after_its_bytes() {
+fn an_indexed_page_ends_at_the_byte_limit() {
     let (requester, source) = (Replica::in_memory(1), Replica::in_memory(1));
     source.write(&objects("key", 60, 7, 100 << 10));
     let pulled = requester.pull(&source);

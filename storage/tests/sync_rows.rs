@@ -57,7 +57,7 @@ struct PullStats {
     bytes: usize,
 }
 
-/// What `to` asks of `from` for one table, as the worker does; `rows` are given to `store`.
+/// Pulls one table from `from` for `to`, as the worker does, and passes the rows to `store`.
 fn pull_table(
     to: &dyn Engine,
     from: &dyn Engine,
@@ -118,7 +118,7 @@ fn any_row() -> impl Strategy<Value = RowBytes> {
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(64))]
 
-    /// Whatever each holds: after each has pulled from the other both hold the merge of all, and nothing is left to ask.
+    /// After two replicas have pulled from each other, both hold the merge of all rows, and a further pull finds nothing.
     #[test]
     fn replicas_are_equal_once_each_has_pulled(
         both in prop::collection::vec(any_row(), 0..60),
@@ -137,7 +137,7 @@ proptest! {
 }
 
 #[test]
-fn a_page_ends_after_its_bytes_and_the_next_goes_on_there() {
+fn a_page_ends_at_the_byte_limit_and_the_next_resumes_there() {
     let rows: Vec<_> = (0..60).map(|i| object(1, &format!("key{i:02}"), 7, 100 << 10)).collect();
     let (empty, full) = (with(&[]), with(&rows));
     let stats = pull(&*empty, &*full);
@@ -167,12 +167,12 @@ fn the_traffic_is_close_to_the_difference() {
     let lacking: usize = more.iter().map(|row| row.bytes.len()).sum();
     let stats = pull(&*one, &*other);
     assert_eq!(stats.rows, 10);
-    // 1,024 leaves of 30 bytes, some ten rows to a leaf that differs at 9 bytes each, and the rows.
+    // 1,024 leaves of 30 bytes, about ten 9-byte hashes per differing leaf, and the missing rows.
     assert!(stats.bytes < 40_000 + 1500 + lacking + 1000, "{stats:?} of {all}");
 }
 
 #[test]
-fn nothing_outside_of_the_range_the_leaves_and_the_partition_is_given() {
+fn only_rows_in_the_requested_range_leaves_and_partition_are_returned() {
     let rows: Vec<_> =
         (0..40).flat_map(|b| (0..10).map(move |i| object(b, &format!("k{i}"), 7, 3))).collect();
     let engine = with(&rows);
@@ -191,7 +191,7 @@ fn nothing_outside_of_the_range_the_leaves_and_the_partition_is_given() {
     assert_eq!(ask(&leaves, Some(from.clone()), Some(to.clone())), expected);
     let all: Vec<u16> = (0..1024).collect();
     assert_eq!(ask(&all, None, None), ours.len());
-    // A range beyond the partition's ends is cut to it.
+    // A range that extends beyond the partition is clamped to it.
     assert_eq!(ask(&all, Some(vec![0]), Some(vec![0xff; 9])), ours.len());
     assert_eq!(ask(&all, Some(to), Some(from)), 0);
     assert_eq!(ask(&[5000], None, None), 0, "no such leaf");
@@ -200,7 +200,7 @@ fn nothing_outside_of_the_range_the_leaves_and_the_partition_is_given() {
 /// A measurement: `cargo test --release -p hayloft-storage --test all -- --ignored --nocapture sync_rows`.
 #[tokio::test]
 #[ignore = "a measurement"]
-async fn rows_and_bytes_for_a_thousand_of_a_hundred_thousand() {
+async fn traffic_to_sync_1000_of_100000_rows() {
     let dirs = [tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap()];
     let engines = dirs.each_ref().map(|dir| Arc::new(open_fjall(dir.path())));
     let env = Env::real();

@@ -1,5 +1,5 @@
-//! Listings equal a naive model for hostile keys, prefixes, delimiters and limits; paging through gives
-//! exactly the whole; a big folder is skipped over, not read.
+//! Listings match a naive model for unusual keys, prefixes, delimiters and limits. Pagination returns every entry exactly once, and a
+//! large common prefix is skipped without reading its rows.
 
 use crate::support::{Counting, deleted, live_state, row_bytes, scan_all, transact, version};
 use hayloft_common::codec;
@@ -41,7 +41,7 @@ fn request(prefix: &str, delimiter: Option<&str>, from: Vec<u8>, limit: u32) -> 
     ListKeys { table, partition_key, prefix, delimiter, from, limit, tombstones: false, omit: 0 }
 }
 
-/// The definition: walk all rows in order.
+/// The reference implementation, which walks all rows in order.
 fn naive(
     rows: &BTreeMap<Vec<u8>, ObjectRow>,
     prefix: &str,
@@ -97,7 +97,7 @@ proptest! {
         let request = |from, limit| ListKeys { tombstones, ..request(&prefix, delimiter, from, limit) };
         let rows: Vec<_> = rows.iter().map(|(key, slot, live)| row(key, *slot, *live)).collect();
         let (tables, engine) = store(&rows);
-        // Later rows of the same key and stamp merge; take what is stored.
+        // Rows with the same key and stamp are merged, so build the model from the stored rows.
         let mut model = BTreeMap::new();
         for row in &rows {
             let merged: ObjectRow = tables.row(&engine, &row.partition_key(), &row.sort_key()).unwrap().unwrap();

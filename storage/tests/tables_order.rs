@@ -1,5 +1,4 @@
-//! Rows applied in any order and any grouping end in the same state, fingerprints and counters as merging
-//! them all; both equal what a scan of the rows gives.
+//! The stored rows, fingerprints and counters do not depend on the order or grouping of writes, and match a recount.
 
 use crate::support::{
     Dump, block_ref, deleted, dump_spaces, live_state, part_version, row_bytes, transact, upload_row,
@@ -68,7 +67,7 @@ fn any_row() -> impl Strategy<Value = RowBytes> {
     prop_oneof![4 => object, 1 => upload, 2 => part, 1 => reference]
 }
 
-/// Applies the groups, each one request, each `per_batch` requests one batch.
+/// Applies each group as one request, with `per_batch` requests per batch.
 fn apply(tables: Tables, groups: &[Vec<RowBytes>], per_batch: usize) -> MemoryEngine {
     let engine = MemoryDisk::new().open().unwrap();
     for chunk in groups.chunks(per_batch) {
@@ -89,7 +88,7 @@ fn dump(engine: &dyn Engine) -> Dump {
     dump_spaces(engine, Space::ALL.into_iter().filter(|space| *space != Space::Queue))
 }
 
-/// The merge of all rows, made without storage.
+/// The expected merge of all rows, computed without an engine.
 fn merged(rows: &[RowBytes]) -> Model {
     fn put<R: Row>(into: &mut Model, bytes: &[u8]) {
         let mut row: R = codec::decode(bytes).unwrap();
@@ -186,7 +185,7 @@ proptest! {
     }
 
     #[test]
-    fn a_row_more_is_seen_in_exactly_its_leaf(rows in proptest::collection::vec(any_row(), 1..20), extra in any_row()) {
+    fn an_extra_row_changes_only_one_leaf(rows in proptest::collection::vec(any_row(), 1..20), extra in any_row()) {
         let tables = Tables::new(0);
         let before = apply(tables, &grouped(&rows, 1), 1);
         let mut all = rows.clone();
@@ -236,7 +235,7 @@ fn a_put_below_the_stored_stamp_is_outdated_and_a_merge_is_not() {
     assert_eq!(node.write(WriteMode::Put, std::slice::from_ref(&old)), [RowOutcome::Outdated(new.stamp)]);
     assert_eq!(node.write(WriteMode::Merge, &[old]), [RowOutcome::Written]);
     assert_eq!(node.row(), Some(new.clone()));
-    // The same stamp with another content: the merge decides, and the loser hears of it.
+    // With equal stamps and different contents, the merge breaks the tie. The second write succeeds only if it wins.
     let (a, b) = (object(6, version(3, 1, true)), object(6, version(4, 1, true)));
     let first = node.write(WriteMode::Put, std::slice::from_ref(&a));
     let second = node.write(WriteMode::Put, std::slice::from_ref(&b));
@@ -245,7 +244,7 @@ fn a_put_below_the_stored_stamp_is_outdated_and_a_merge_is_not() {
 }
 
 #[test]
-fn one_outdated_row_keeps_its_whole_request_out() {
+fn one_outdated_row_rejects_the_whole_request() {
     let node = Node::new();
     node.write(WriteMode::Put, &[object(5, version(2, 1, true))]);
     let mut other = object(9, version(3, 1, true));

@@ -1,4 +1,4 @@
-//! Wrong or damaged fingerprints and counters are put right, also when rows change between the counting and the correction.
+//! A recount corrects wrong or corrupt fingerprints and counters, even if rows change before the correction is applied.
 
 use crate::support::{Dump, dump_spaces, inline_object, row_bytes, scan_all, transact};
 use hayloft_proto::message::table::{RowBytes, WriteMode};

@@ -41,7 +41,7 @@ fn part(bucket: u8, number: u16, micros: u64, live: bool) -> PartRow {
 #[derive(Clone, Debug)]
 enum Op {
     Write(RowBytes, WriteMode),
-    /// Removes the n-th of the tombstones stored now, with a wrong hash if so.
+    /// Collects the n-th stored tombstone. If the flag is set, it passes a wrong hash.
     Collect(usize, bool),
     Forget(u16, usize),
 }
@@ -108,7 +108,7 @@ fn check(engine: &MemoryEngine) {
     }
     let details = stored(engine).iter().filter(|(_, _, stored)| stored.has_detail).count();
     assert_eq!(scan_all(engine, Space::Detail).len(), details, "details without rows");
-    // Every tombstone is waiting to be removed, and nothing that is gone is.
+    // Every stored tombstone is queued for collection, and no removed row is.
     let waiting: BTreeSet<(TableId, Vec<u8>)> = queue::read(engine, &Kind::Collect.range(), 1000)
         .unwrap()
         .into_iter()
@@ -138,10 +138,10 @@ fn forget(engine: &MemoryEngine, partition: u16, limit: usize) {
     let prefix = partition.to_be_bytes();
     assert!(!stored(engine).iter().any(|(_, key, _)| key.starts_with(&prefix)));
     let left = queue::read(engine, &KeyRange::all(), 10_000).unwrap();
-    let of_it: Vec<_> =
+    let partition_entries: Vec<_> =
         left.into_iter().filter(|(key, _)| queue::partition_of(key) == Some(partition)).collect();
-    assert!(of_it.iter().all(|(_, entry)| entry.work.kind() == Kind::CheckBlock));
-    let checks: BTreeSet<Vec<u8>> = of_it
+    assert!(partition_entries.iter().all(|(_, entry)| entry.work.kind() == Kind::CheckBlock));
+    let checks: BTreeSet<Vec<u8>> = partition_entries
         .into_iter()
         .filter_map(|(_, entry)| match entry.work {
             Work::CheckBlock { block } => Some(block.0.to_vec()),
@@ -170,7 +170,7 @@ proptest! {
                     Op::Write(row, mode) => {
                         let object: Option<ObjectRow> =
                             (row.table == TableId::Object).then(|| codec::decode(&row.bytes).unwrap());
-                        // As it is just before: an earlier row of the batch may have put it there.
+                        // Read from the overlay, because an earlier write in this batch may have created the row.
                         let known = object.as_ref().is_some_and(|object| {
                             let key = tables().key(&object.partition_key(), &object.sort_key());
                             overlay.get(Space::Table(TableId::Object), key.as_bytes()).unwrap().is_some()
@@ -224,7 +224,7 @@ proptest! {
 }
 
 #[test]
-fn a_part_is_queued_to_go_unless_its_upload_is_open_here() {
+fn a_part_is_queued_for_deletion_unless_its_upload_is_open_locally() {
     let drops = |engine: &MemoryEngine| queue::read(engine, &Kind::DropParts.range(), 10).unwrap().len();
     let engine = MemoryDisk::new().open().unwrap();
     apply(&engine, &[row_bytes(&upload(1, false)), row_bytes(&part(1, 1, 5, true))]);

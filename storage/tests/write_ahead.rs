@@ -45,7 +45,7 @@ async fn stored(node: &Arc<Node>, n: u64) -> Option<ObjectRow> {
     reply.row.map(|row| codec::decode(&row).unwrap())
 }
 
-/// Runs a node until `work` is done; then its process is gone.
+/// Runs `work` on a new runtime, whose shutdown simulates killing the node's process.
 fn run<T>(work: impl Future<Output = T>) -> T {
     let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build().unwrap();
     let done = runtime.block_on(work);
@@ -53,7 +53,7 @@ fn run<T>(work: impl Future<Output = T>) -> T {
     done
 }
 
-/// Some are larger than what is packed without a redo record.
+/// Some lengths exceed the packing threshold, so those blocks are packed only because of their redo record.
 fn len_of(n: u64) -> usize {
     if n.is_multiple_of(3) { 2000 } else { 200 }
 }
@@ -78,7 +78,7 @@ fn an_object_of_one_block_costs_one_sync() {
 
 /// Shows that the redo records are needed: without their replay, rows are lost.
 #[test]
-fn the_engine_alone_would_lose_some() {
+fn rows_are_lost_without_redo_replay() {
     // The node's startup work also syncs, possibly after the last put.
     assert!((0..20).any(|_| loses_the_last_put_without_replay()));
 }
@@ -107,7 +107,7 @@ fn loses_the_last_put_without_replay() -> bool {
 }
 
 #[test]
-fn a_power_cut_takes_nothing_that_was_acknowledged_and_brings_nothing_back() {
+fn a_power_cut_loses_no_acknowledged_write_and_resurrects_nothing() {
     for seed in 0..24_u64 {
         let disks = [MemoryDisk::new("a"), MemoryDisk::new("b")];
         disks[0].set_preallocation(seed % 2 == 0);
@@ -172,7 +172,7 @@ fn is_member(node: &Node) -> bool {
 }
 
 #[test]
-fn a_node_waits_for_the_disk_that_knows_what_it_acknowledged_last() {
+fn a_node_waits_for_a_missing_disk_with_unreplayed_records() {
     let (machines, disk) = without_its_disk();
     run(async {
         let node = machines[0].start().await.node;
@@ -215,7 +215,7 @@ fn a_corrupt_checkpoint_makes_the_node_distrust_its_metadata() {
 }
 
 #[test]
-fn a_disk_that_comes_after_a_change_of_layout_leaves_nothing_to_trust() {
+fn a_disk_that_returns_after_a_layout_change_makes_the_metadata_untrusted() {
     for restarted in [false, true] {
         let (machines, disk) = without_its_disk();
         run(async {

@@ -11,7 +11,7 @@ static BASE32: LazyLock<Encoding> = LazyLock::new(|| {
     crockford.encoding().unwrap()
 });
 
-/// Whatever is accepted must survive printing and retyping.
+/// Accepted input must parse again after it is formatted and retyped.
 fn parse(text: &str) -> (Option<Token>, Option<RecoveryKey>) {
     let retyped = |text: String| text.to_lowercase().replace('0', "O").replace('1', "l\n");
     let token = text.parse::<Token>().ok();

@@ -1,10 +1,10 @@
-//! The JSON shapes survive a round trip, and secrets do not show.
+//! The JSON types round-trip, and debug output hides secrets.
 
 use super::*;
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
 
-/// Reads `json` as `T` and back: the shape survives.
+/// Checks that `json` is unchanged by a round trip through `T`.
 fn round_trip<T: Serialize + DeserializeOwned>(json: &Value) {
     let value: T = serde_json::from_value(json.clone()).unwrap();
     assert_eq!(&serde_json::to_value(&value).unwrap(), json);
@@ -22,11 +22,11 @@ fn endpoints_have_names_methods_and_paths() {
     assert_eq!(Endpoint::from_name("listkeys"), None);
     for endpoint in Endpoint::ALL {
         use Endpoint::{GetBlockInfo, GetWorkerInfo, GetWorkerVariable, ListWorkers};
-        // These read, but what they ask for is in the body.
+        // Reads use GET, unless their parameters are in the request body.
         let reads_object = *endpoint == Endpoint::InspectObject;
-        let asks = matches!(endpoint, GetBlockInfo | GetWorkerInfo | GetWorkerVariable | ListWorkers);
+        let has_body = matches!(endpoint, GetBlockInfo | GetWorkerInfo | GetWorkerVariable | ListWorkers);
         let reads = endpoint.name().starts_with("Get") || endpoint.name().starts_with("List");
-        let reads = reads && !asks || reads_object;
+        let reads = reads && !has_body || reads_object;
         assert_eq!(endpoint.method(), if reads { "GET" } else { "POST" }, "{endpoint:?}");
     }
 }
@@ -50,7 +50,7 @@ fn layouts_keep_their_shape() {
 }
 
 #[test]
-fn the_history_of_layouts_keeps_its_shape_and_reads_without_our_fields() {
+fn layout_history_round_trips_and_parses_without_extension_fields() {
     let version = |version, status| {
         json!({"version": version, "status": status, "storageNodes": 1, "gatewayNodes": 0, "nodes": [id()],
                "replicationFactor": 3})
@@ -82,7 +82,7 @@ fn the_history_of_layouts_keeps_its_shape_and_reads_without_our_fields() {
 }
 
 #[test]
-fn a_role_change_must_say_one_thing() {
+fn incomplete_or_contradictory_role_changes_are_rejected() {
     for (change, wrong) in [
         (json!({"id": id()}), "or `remove: true`"),
         (json!({"id": id(), "remove": false}), "or `remove: true`"),

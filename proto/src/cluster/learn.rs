@@ -49,8 +49,8 @@ impl Cluster {
         self.unverified.subscribe()
     }
 
-    /// Why even an authentic layout must not be followed.
-    fn objection(&self, layout: &ActiveLayout) -> Option<&'static str> {
+    /// The reason to reject a layout even though it is authentic, if any.
+    fn rejection_reason(&self, layout: &ActiveLayout) -> Option<&'static str> {
         let (trust, current) = (self.pool.trust(), self.layout());
         if layout
             .live()
@@ -69,11 +69,11 @@ impl Cluster {
 
     /// Stores and uses a layout that the caller has verified. Returns false if it was refused.
     pub(crate) async fn adopt(&self, layout: ActiveLayout) -> bool {
-        if let Some(objection) = self.objection(&layout) {
+        if let Some(rejection_reason) = self.rejection_reason(&layout) {
             if self.refused.swap(layout.epoch, Ordering::Relaxed) != layout.epoch {
                 tracing::error!(
                     epoch = layout.epoch,
-                    "refusing a layout that {objection}; no data is dropped here. See `hayloft status`"
+                    "refusing a layout that {rejection_reason}; no data is dropped here. See `hayloft status`"
                 );
             }
             return false;

@@ -33,7 +33,7 @@ impl Agreement {
         layout.is_empty() || self.cluster().pool().trust().is_signed_layout(&layout, Decision::Committed)
     }
 
-    /// The current layout, unless it was adopted before this gateway knew that signatures are required. Any member could have made that one.
+    /// The current layout, unless it was adopted before this gateway knew that signatures are required, in which case it may be forged.
     fn verified_layout(&self) -> Option<Arc<ActiveLayout>> {
         Some(self.cluster().layout()).filter(|layout| {
             !layout.is_empty() && layout.epoch == self.cluster().pool().trust().saved_epoch()
@@ -52,7 +52,7 @@ impl Agreement {
         };
         let replies = futures::future::join_all(voters.iter().copied().map(read)).await;
         let mut registers: Registers = replies.into_iter().flatten().collect();
-        // The node of a recovered machine has no layout to vote for, and would keep a single survivor from being a majority.
+        // Exclude recovered nodes that have no layout yet. Counting them would keep a single surviving node from being a majority.
         let is_new = |register: &LayoutRegister| {
             verified.is_none() && register.committed().is_empty() && register.accepted().is_none()
         };
@@ -61,17 +61,17 @@ impl Agreement {
         let first = first_to_sign(&voters, &registers, &before).filter(|_| trust.saved_epoch() == 0);
         let held = held_by_majority(&roster, &voters, &registers, &before).into_iter().chain(first);
         let found = held.max_by_key(|layout| layout.epoch).or_else(|| self.forced_here(&registers));
-        let is_news =
+        let is_update =
             |layout: &ActiveLayout| layout.epoch > before.epoch || *layout == *before && !self.is_signed();
         if let Some(layout) =
-            found.filter(|layout| is_news(layout) && !self.membership.awaits_earlier_layout(layout))
+            found.filter(|layout| is_update(layout) && !self.membership.awaits_earlier_layout(layout))
             && cluster.layout().epoch == before.epoch
         {
             self.sign_and_announce(layout.clone()).await;
         }
     }
 
-    /// Whoever can run `force-new-cluster` on a gateway's machine administers that gateway.
+    /// A layout forced on this machine. It is trusted because a user who can run `force-new-cluster` here also administers this gateway.
     fn forced_here<'a>(&self, registers: &'a Registers) -> Option<&'a ActiveLayout> {
         let cluster = self.cluster();
         let node = node_of_own_machine(cluster.pool()).or_else(|| cluster.colocated_node())?;
@@ -98,8 +98,8 @@ fn voters(roster: &Roster, layout: Option<&ActiveLayout>) -> Vec<NodeId> {
     members.filter(|node| nodes.as_ref().is_none_or(|nodes| nodes.contains(node))).collect()
 }
 
-/// While most nodes have never had a signed layout: the newest that this gateway or two nodes have. A majority might never form, because
-/// the nodes that were behind at the switch can no longer learn an unsigned layout.
+/// Chooses the first layout to sign while most nodes have an unsigned one: the newest held by this gateway or by two nodes. A majority
+/// might never form, because nodes that were behind when signatures became required can no longer learn an unsigned layout.
 fn first_to_sign<'a>(
     electorate: &[NodeId],
     registers: &'a Registers,

@@ -188,8 +188,8 @@ mod tests {
     fn the_digest_depends_on_the_entries_and_not_on_their_history() {
         let forgotten = Entry::Forgotten(NodeId([1; 32]), 1);
         let direct = journal([progress(1, 2), progress(2, 1), forgotten.clone()]);
-        let roundabout = journal([forgotten, progress(2, 1), progress(1, 1), progress(1, 2)]);
-        assert_eq!(direct.digest(), roundabout.digest());
+        let with_history = journal([forgotten, progress(2, 1), progress(1, 1), progress(1, 2)]);
+        assert_eq!(direct.digest(), with_history.digest());
         assert_ne!(direct.digest(), journal([progress(1, 2), progress(2, 1)]).digest());
     }
 

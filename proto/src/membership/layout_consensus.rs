@@ -35,7 +35,7 @@ const CONTENTION: BackOff =
 const MAX_REBASES: usize = 10;
 /// How long the announcement of a decision waits for replies. Slower nodes receive it later.
 const ANNOUNCE_TIMEOUT: Duration = Duration::from_secs(2);
-/// See [`Agreement::credible`].
+/// See [`Agreement::cap_ballot`].
 const MAX_ROUND_STEP: u64 = 1 << 20;
 
 /// Why a layout was not agreed on.
@@ -234,7 +234,7 @@ impl Agreement {
                 Ok(PrepareReply::Outbid { promised }) => proposer.on_prepare(
                     node,
                     ballot,
-                    PrepareReply::Outbid { promised: self.credible(promised) },
+                    PrepareReply::Outbid { promised: self.cap_ballot(promised) },
                 ),
                 Ok(reply) => proposer.on_prepare(node, ballot, reply),
                 Err(error) => {
@@ -265,9 +265,9 @@ impl Agreement {
                 Ok(AcceptReply::Outbid { promised }) => proposer.on_accept(
                     node,
                     ballot,
-                    AcceptReply::Outbid { promised: self.credible(promised) },
+                    AcceptReply::Outbid { promised: self.cap_ballot(promised) },
                 ),
-                // One node has no veto.
+                // Count a rejection as one failed acceptor, so that a single node cannot veto the proposal.
                 Ok(AcceptReply::Invalid { why }) => {
                     refusal = Some(Step::Invalid { node, why });
                     proposer.fail(node)
@@ -288,8 +288,8 @@ impl Agreement {
         layout.epoch >= proposer.epoch() && self.cluster().verify(layout)
     }
 
-    /// Limits a reported round to one step above the highest that this member has used. A false maximal ballot would block the epoch for good.
-    fn credible(&self, promised: Ballot) -> Ballot {
+    /// Caps a reported round at `MAX_ROUND_STEP` above this member's highest. A forged maximal ballot would block the epoch permanently.
+    fn cap_ballot(&self, promised: Ballot) -> Ballot {
         let (_, highest) = *self.membership.highest_round.lock();
         Ballot { round: promised.round.min(highest.saturating_add(MAX_ROUND_STEP)), ..promised }
     }

@@ -191,7 +191,7 @@ impl Membership {
     }
 
     fn merge_forgotten(&self, reported: &Forgotten) {
-        // Marks have no signature. Every node is in the roster then, and only its removal hides it.
+        // Forgotten marks are unsigned, so ignore them if signatures are required. Only removal from the roster then hides a node.
         if self.cluster.pool().trust().requires_signatures() {
             return;
         }

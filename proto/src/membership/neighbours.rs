@@ -9,8 +9,8 @@ use std::collections::BTreeSet;
 /// Nodes tried in place of one silent neighbour. The limit keeps an isolated node from dialling the whole cluster.
 const MAX_SUBSTITUTES: usize = 4;
 
-/// The neighbours of `own` among `others`, which are sorted and do not include it. A silent neighbour stays, so that its return is
-/// noticed, and the next node is added.
+/// The neighbours of `own` among `others`, which are sorted and do not include it. An unresponsive neighbour is kept, to detect its
+/// recovery, and the next node on the ring is added as a substitute.
 pub(super) fn neighbours(
     own: NodeId,
     others: &[NodeId],

@@ -43,7 +43,7 @@ impl Membership {
         });
     }
 
-    /// A token must be valid by both clocks: the registrar influences the cluster's, and the local one may be unset.
+    /// Checks token expiry against both clocks, because the registrar can influence the cluster's time and the local clock may be unset.
     pub(super) fn accept_new_members(&self) {
         let env = self.cluster.env();
         let now_ms = env.wall_millis().saturating_add_signed(self.clock_offset_ms().max(0));
@@ -65,7 +65,7 @@ impl Membership {
         }
         self.forgotten.lock().clear();
         self.journal.lock().retain_signed();
-        // The cursors have passed any entries that were refused because their node was not yet in the roster.
+        // Reset the gossip cursors, to refetch entries that were rejected because their node was not yet in the roster.
         self.overlay.lock().links.clear();
         let mut staged = self.staged.lock();
         trust.retain_signed(&mut staged, &StagedChanges::default());

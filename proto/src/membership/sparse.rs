@@ -121,7 +121,7 @@ impl Membership {
         }
     }
 
-    /// What to send to `peer`. Until a reply has shown whether it lacks anything, that is only this node's own entries.
+    /// The entries to send to `peer`. Until a reply shows whether it lacks any, only this node's own entries are sent.
     pub(super) fn changes_for(&self, peer: NodeId) -> (Entries, Sent) {
         self.publish();
         let pool = self.cluster.pool();
@@ -143,7 +143,7 @@ impl Membership {
         (entries, Sent { cursor, head: journal.head() })
     }
 
-    /// What to reply to a request, after its entries were merged.
+    /// The entries for the reply to a request. Called after the request's entries were merged.
     pub(super) fn changes_after(&self, requested: Cursor) -> (Entries, Cursor) {
         self.publish();
         let env = self.cluster.env();

@@ -234,7 +234,7 @@ impl<R> Attempt<R> {
             RpcError::StaleEpoch { layout } => {
                 let is_known = self.cluster.learn_encoded(layout).await;
                 self.is_obsolete = self.cluster.layout().epoch > self.layout.epoch;
-                // A node may still be storing the newer layout. Its word alone must not restart the attempt.
+                // The newer layout may still be being stored. A node's unverified claim alone must not restart the attempt.
                 self.has_unready_node |= is_known && !self.is_obsolete;
             }
             RpcError::Remote { code: RemoteCode::NotReady, .. } => {

@@ -200,8 +200,8 @@ fn take_best(
         let choices = untried.clone();
         let readers = layout.read_set(layout.partition_of(place)).unwrap_or_default();
         untried.sort_by_cached_key(|node| {
-            let is_doubtful = !readers.contains(node) || layout.read_layout().is_witness(*node);
-            std::cmp::Reverse((is_doubtful, cluster.preference(*node).down, cost(node, &choices)))
+            let may_lack_block = !readers.contains(node) || layout.read_layout().is_witness(*node);
+            std::cmp::Reverse((may_lack_block, cluster.preference(*node).down, cost(node, &choices)))
         });
     }
     untried.pop()

@@ -1,4 +1,4 @@
-//! Confirmation of admissions. A registrar is only a storage node or a bridge, so its word alone must not create a gateway.
+//! Confirmation of admissions. A registrar is only a storage node or a bridge, so its signature alone must not admit a gateway.
 
 use super::{Invitation, InvitationState, MemberRole, Roster, RosterMember, Statement};
 use hayloft_common::hash::Hash;
@@ -23,7 +23,7 @@ impl Roster {
         Statement::RequireSignatures { admissions: admissions.collect() }
     }
 
-    /// The statement that confirms the new admissions, if there are any. That of a gateway is confirmed only until its token expires.
+    /// The statement that confirms the new admissions, if any. A gateway's admission can be confirmed only before its token expires.
     pub fn confirmation(&self, now_ms: u64) -> Option<Statement> {
         let is_timely = |key: NodeId| {
             self.invitation(key).is_some_and(|invited| {

@@ -107,7 +107,7 @@ pub struct NewKey {
     pub excluded: BTreeSet<NodeId>,
 }
 
-/// Pauses what a removed gateway could have left behind, until the operator confirms it. Only the greatest one counts.
+/// Pauses the settings that a removed gateway could have changed, until the operator confirms them. Only the greatest review applies.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct Review {
     pub serial: u32,

@@ -1,6 +1,6 @@
 //! Decides which new entries a member adds to those that it holds.
 //!
-//! Entries have no order, so a plain union would let a late entry undo an earlier one, or use up the room for a removal. These rules
+//! Entries have no order, so a plain union would let a late entry undo an earlier one, or use up the space needed for a removal. These rules
 //! therefore favour the entries that are already held. They never drop an entry of the root key.
 
 use super::entry::{Entry, MachineKeys, Statement};
@@ -15,14 +15,14 @@ pub(super) const GATEWAY_QUOTA: usize = 1 << 20;
 const MIN_CHARGE: usize = 256;
 /// The bytes that all gateways together may add.
 const TOTAL_QUOTA: usize = 8 * GATEWAY_QUOTA;
-/// The roster's size limit: all that gateways may add, and room for the root key. It keeps the roster below the message size limit.
+/// The roster's size limit: the gateways' total quota plus a reserve for the root key. It keeps the roster below the message size limit.
 pub const MAX_ENTRIES: usize = TOTAL_QUOTA / MIN_CHARGE + 8192;
 /// The largest admission. Its signers could otherwise pad it.
 const MAX_ADMISSION: usize = 1024;
 
 pub(super) struct Merged {
     pub(super) state: Evaluation,
-    /// Some new entries were dropped for lack of room.
+    /// Some new entries were dropped because they exceed a quota.
     pub(super) is_over_quota: bool,
 }
 
@@ -36,14 +36,14 @@ pub(super) fn merge(root: NodeId, held: &Evaluation, mut entries: BTreeMap<Hash,
     if excess.is_empty() {
         return Merged { state, is_over_quota: false };
     }
-    // A new entry without authority was not charged, and must not gain it from the absence of the excess.
+    // Also drop new unauthorized entries: they were not charged to a quota, and could become valid once the excess entries are removed.
     entries.retain(|id, _| {
         held.entries.contains_key(id) || state.entries.contains_key(id) && !excess.contains(id)
     });
     Merged { state: Evaluation::of(root, &entries), is_over_quota: true }
 }
 
-/// Of the admissions to one invitation, a confirmed one wins, and among equals the one that is held.
+/// The admissions to drop. If an invitation has several, a confirmed one wins, and ties go to the one that is already held.
 fn rejected_admissions(root: NodeId, held: &Evaluation, all: &[Parsed<'_>]) -> Vec<Hash> {
     let mut confirmed = held.confirmed.clone();
     for parsed in all

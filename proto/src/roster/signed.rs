@@ -41,7 +41,7 @@ impl Claim {
         Self::Progress(Progress { signature: None, ..*progress })
     }
 
-    /// A node that claims a release without signatures could otherwise switch features off for the whole cluster.
+    /// Rejects peer info that is oversized or claims a release that predates signatures. The latter would disable features cluster-wide.
     fn is_plausible(&self) -> bool {
         let Self::Peer(info) = self else { return true };
         message::encode(info).len() <= MAX_PEER_INFO
@@ -136,7 +136,7 @@ impl Trust {
         Some(claim.sign(self.signing_roster()?.authority(), self.key()?).signature)
     }
 
-    /// Whether a claim about a node may be believed. A signature is verified even if none is required, because it may soon be.
+    /// Whether a claim about a node is accepted as that node's own. A signature is verified even if none is required yet.
     pub(crate) fn is_own_claim(&self, node: NodeId, claim: &Claim, signature: Option<Signature>) -> bool {
         if self.has_bug(PlantedBug::HearsayBelieved) {
             return true;

@@ -136,7 +136,7 @@ fn two_admissions_that_arrive_together_admit_nobody() {
 }
 
 #[test]
-fn a_removed_machine_signs_nothing_more_and_those_it_admitted_stay() {
+fn removal_voids_later_signatures_but_keeps_earlier_admissions() {
     let before = grown();
     let roster = before.signed(&before.removal(vec![id(11), id(12)]), &key(ROOT)).unwrap();
     assert_eq!([11, 12, 21].map(|n| role(&roster, n)), [None, None, Some(MemberRole::Storage)]);
@@ -206,10 +206,10 @@ proptest! {
             admit(40, 41, None, NODE),
             entry(&Statement::RetireSecret, &[ROOT]),
         ];
-        let hear = |indexes: &[usize]| {
+        let receive = |indexes: &[usize]| {
             indexes.iter().fold(base.clone(), |roster, at| roster.with_entries(vec![entries[*at].clone()]).unwrap())
         };
-        let (a, b) = (hear(&order[..split]), hear(&order[split..]));
+        let (a, b) = (receive(&order[..split]), receive(&order[split..]));
         let (ab, ba) = (a.merged(&b.encode()).unwrap(), b.merged(&a.encode()).unwrap());
         prop_assert_eq!(ab.digest(), ba.digest());
         prop_assert_eq!(ab.merged(&a.encode()).unwrap().digest(), ab.digest());

@@ -256,7 +256,7 @@ impl BodySender {
 
     /// Ends the body with an error for the reader.
     pub async fn fail(self, reason: impl Into<String>) {
-        // If the reader is gone, nobody needs the reason.
+        // Ignore the error: the reader may have been dropped.
         let _ = self.0.send(BodyEvent::Error(BodyError::Failed(reason.into()))).await;
     }
 }

@@ -33,13 +33,13 @@ pub(crate) const HANG: u16 = 2;
 pub(crate) const PRODUCE: u16 = 3;
 /// Reads the body and answers with its length and hash.
 pub(crate) const DIGEST: u16 = 4;
-/// Answers with a body that breaks off.
+/// Answers with a body that fails midway.
 pub(crate) const BREAK_OFF: u16 = 5;
 pub(crate) const PANIC: u16 = 6;
-/// Answers with a head larger than any peer takes.
+/// Answers with a head that exceeds the size limit.
 pub(crate) const HUGE_HEAD: u16 = 7;
 pub(crate) const REFUSE: u16 = 8;
-/// Answers with a body that goes on for ever.
+/// Answers with an endless body.
 pub(crate) const ENDLESS: u16 = 9;
 /// Answers without reading the body.
 pub(crate) const IGNORE_BODY: u16 = 10;
@@ -279,7 +279,7 @@ pub(crate) fn layout_on(before: Option<&ActiveLayout>, nodes: [(NodeId, u8); 3])
     before.unwrap_or(&ActiveLayout::empty(parameters, 4)).introduce(next).unwrap()
 }
 
-/// Tells ids without proof.
+/// A stand-in for TLS that exchanges node IDs without authentication.
 pub(crate) struct Plaintext(pub NodeId);
 
 impl Plaintext {

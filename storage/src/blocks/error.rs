@@ -10,10 +10,10 @@ use std::io;
 /// Why a block could not be put, read or deleted.
 #[derive(Debug, Clone, thiserror::Error)]
 pub enum BlockError {
-    /// The sender's fault: the data does not match the hash. Nothing was written.
+    /// Invalid request: the data does not match the hash. Nothing was written.
     #[error("block {hash} rejected: {reason}")]
     Refused { hash: Hash, reason: EnvelopeError },
-    /// The sender's fault.
+    /// Invalid request: the block exceeds the size limit.
     #[error("block of {len} bytes rejected: the limit is {max}")]
     TooLarge { len: usize, max: usize },
     /// Too many puts wait for this disk; try again later or elsewhere.

@@ -1,4 +1,4 @@
-//! The block store's part in recovery points: accounts for retained copies, and lends its directories to the metadata mirror.
+//! Block store support for recovery points: accounting of retained copies, and access to the data directories for the metadata mirror.
 
 use super::BlockStore;
 use super::error::BlockError;
@@ -21,7 +21,7 @@ impl BlockStore {
         self.0.disks.read().volumes.values().map(|volume| volume.usage.lock().retained_bytes()).sum()
     }
 
-    /// The free space that blocks leave on each disk.
+    /// The free space reserved on each disk, which new blocks may not use.
     pub(crate) fn disk_reserve(&self) -> u64 {
         self.0.config.disk_reserve
     }

@@ -54,7 +54,7 @@ impl IndexChanges {
     }
 
     pub(super) fn report(self, observer: &dyn IndexObserver) {
-        // In this order, a newly retained copy never counts as dead space.
+        // Report retained copies first, so that a newly retained copy never counts as dead space.
         for (old, new) in self.retained {
             observer.retained_changed(old, new);
         }

@@ -30,7 +30,7 @@ pub(super) struct ReadPlan(Location, Option<Box<Location>>);
 pub(super) enum Unavailable {
     /// [`BlockReader::search`] may still find it.
     NotSearched,
-    /// What the disks have of it, as the end of a sentence.
+    /// The reason, as the last clause of an error message.
     Lost(&'static str),
 }
 

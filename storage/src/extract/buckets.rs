@@ -54,7 +54,7 @@ pub(super) fn find(rows: &Rows) -> (Vec<Bucket>, Vec<Problem>) {
     let new = |(id, index_shards)| (id, Bucket { id, index_shards, ..Bucket::default() });
     let mut buckets: BTreeMap<BucketId, Bucket> = shards.into_iter().map(new).collect();
 
-    // Where an alias row exists, it decides.
+    // An alias row overrides the name's entry in a bucket row.
     claimed_names.extend(valid::<AliasRow>(rows).map(|row| (row.name, (row.target.stamp, row.target.value))));
     let by_age: BTreeSet<_> =
         claimed_names.into_iter().map(|(name, (stamp, id))| (stamp, name, id)).collect();

@@ -32,7 +32,7 @@ pub trait Sink {
     /// All bytes were delivered.
     fn finish(&mut self, file: Self::File) -> Result<(), Self::Error>;
 
-    /// The object is incomplete. Without a problem, it will be started again after a search of the disks.
+    /// Discards an incomplete object. If `problem` is `None`, the object is retried after a search of the disks.
     fn discard(&mut self, file: Self::File, problem: Option<Problem>) -> Result<(), Self::Error>;
 
     /// Reports a problem that concerns no started object.
@@ -49,7 +49,7 @@ pub trait Sink {
 
 /// An object in the batch.
 struct Job<F> {
-    /// `None` once the sink has it back.
+    /// `None` once the file has been returned to the sink.
     file: Option<F>,
     digest: [u8; 16],
     /// The blocks still to be read, plus one while more may be added.

@@ -58,7 +58,7 @@ impl Object {
             let version = row.and_then(Self::of).map(|found| found.version);
             version.filter(|version| version.id == self.version.id && version.detail.is_some()).ok_or(problem)
         };
-        // The current version of a versioned bucket has a second row, which damage may have spared.
+        // The current version in a versioned bucket has a second row, which may still be intact.
         match read(self.slot).or_else(|problem| self.version.id.slot().map_or(Err(problem), read)) {
             Ok(version) => Ok(Self { version, ..self }),
             Err(problem) => {

@@ -323,7 +323,7 @@ mod tests {
     }
 
     #[test]
-    fn a_session_ends_with_its_epoch_or_when_nobody_polls_it() {
+    fn a_session_ends_on_epoch_change_or_idle_timeout() {
         let hub = Hub::default();
         assert_eq!(hub.add(7, 5, b"p".to_vec(), item(1, "a", 3)), Err(HubError::Unknown));
         hub.begin(7, 5, NOW).unwrap();

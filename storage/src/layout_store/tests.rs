@@ -81,7 +81,7 @@ async fn states_follow_the_layout_and_outlive_a_restart() {
 }
 
 #[tokio::test]
-async fn a_node_that_lost_its_metadata_does_not_take_itself_for_complete() {
+async fn a_node_that_lost_its_metadata_is_not_complete() {
     let (store, first) = (open(&engine()), on(&empty(), ME));
     store.keep(&first).await.unwrap();
     assert_eq!((store.state(P), store.synced(), store.lost()), (PartitionState::Lost, 0, vec![P]));
@@ -93,7 +93,7 @@ async fn a_node_that_lost_its_metadata_does_not_take_itself_for_complete() {
 }
 
 #[tokio::test]
-async fn a_node_that_went_back_in_time_is_lost_and_takes_a_higher_incarnation() {
+async fn a_rollback_marks_partitions_lost_and_raises_the_incarnation() {
     let engine = engine();
     assert_eq!(next_incarnation(&*engine, 7).unwrap(), 0x1_0007);
     let (store, _) = started(&engine).await;
@@ -114,7 +114,7 @@ async fn a_layout_stored_without_partition_states_counts_as_complete() {
 }
 
 #[tokio::test]
-async fn a_node_notices_a_round_that_it_has_forgotten_and_then_skips_past_it() {
+async fn a_lost_collection_round_is_detected_and_skipped() {
     let engine = engine();
     let (store, _) = started(&engine).await;
     assert!(store.merge_rounds(&[(OTHER, 4)].into(), true).await.unwrap());

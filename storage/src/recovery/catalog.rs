@@ -28,7 +28,7 @@ pub(super) fn append_frame(out: &mut Vec<u8>, payload: &[u8]) {
     out.extend_from_slice(payload);
 }
 
-/// The payload of the frame at the start of `bytes`, if it is intact. Zeros are no frame.
+/// The payload of the frame at the start of `bytes`, if it is intact. Zeroed bytes are not a valid frame.
 pub(super) fn frame_payload(bytes: &[u8]) -> Option<&[u8]> {
     let (len, rest) = bytes.split_first_chunk()?;
     let (crc, rest) = rest.split_first_chunk()?;

@@ -18,7 +18,7 @@ use std::sync::Arc;
 
 /// How a disk's newest state is brought up to date.
 pub(super) enum Backlog {
-    /// These changes are all that it lacks.
+    /// Apply these changes, which are the only ones missing.
     Changes(Vec<Arc<Changes>>),
     /// Compare it with the database, and write the differences. This also verifies its runs.
     Compare,
@@ -61,7 +61,7 @@ pub(super) struct Update {
 
 pub(super) struct DiskCopy {
     pub(super) disk: Arc<dyn Disk>,
-    /// The free space that blocks leave on the disk.
+    /// The free space reserved on the disk, which new blocks may not use.
     reserve: u64,
     catalog: ArcSwap<Catalog>,
     /// Held while the catalog changes. The value is the run that a merge is writing, which no catalog lists yet.

@@ -20,7 +20,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// How long a change waits for others. A crash and restart can double it, which still keeps the mirror less than a minute behind.
+/// The delay for batching changes. A crash and restart can double it, which still keeps the mirror less than a minute behind.
 const WRITE_DELAY: Duration = Duration::from_secs(20);
 /// How long a caller waits for the disks. Slower ones finish in the background.
 const DISK_TIMEOUT: Duration = Duration::from_secs(4);
@@ -205,12 +205,12 @@ impl Mirror {
         self.write(&operation, Kind::Newest).await.map(drop)
     }
 
-    /// Has every disk's mirror read and compared with the database.
+    /// Requests a comparison of every disk's mirror with the database.
     pub fn request_verification(&self) {
         self.inner.lock().disks.values().for_each(|disk| disk.request(Backlog::Compare));
     }
 
-    /// Writes the mirror anew, so that overwritten rows remain only in existing points.
+    /// Rewrites the mirror from scratch, so that overwritten rows remain only in existing points.
     pub async fn rewrite(self: &Arc<Self>) -> Result<(), RecoveryError> {
         let operation = self.begin(DiskTask::is_busy).await;
         self.inner.lock().disks.values().for_each(|disk| disk.request(Backlog::Rewrite));
@@ -285,7 +285,7 @@ impl Mirror {
         !self.node.control.cluster.layout().is_empty()
     }
 
-    /// Nobody watches a removed node, so damage might not be noticed before its points expire.
+    /// Whether the node was removed. Its points then stop expiring, because it is no longer monitored and damage might go unnoticed.
     fn is_frozen(&self) -> bool {
         let (cluster, id) = (&self.node.control.cluster, self.node.id);
         !cluster.layout().has_role(id) || cluster.pool().trust().role_of(id).is_err()
@@ -413,7 +413,7 @@ impl Mirror {
         }
         if kind != Kind::Newest {
             self.node.blocks.store.set_retaining(true);
-            // A batch that is being written may have been built while nothing was retained.
+            // Wait for the batch in flight, which may have been built before retention was enabled.
             if let Some(plane) = self.node.rows.started_plane() {
                 plane.commit.barrier().await.map_err(|error| RecoveryError::NotWritten(error.to_string()))?;
             }
@@ -428,7 +428,7 @@ impl Mirror {
                 tokio::time::sleep(POLL_INTERVAL).await;
                 self.wait_for(&writing).await;
             }
-            // Otherwise a start without the disks would take the point for one that was never written.
+            // Record the point as written. Otherwise a start without the data disks would treat it as never written.
             self.save(operation).await?;
         }
         Ok(id)

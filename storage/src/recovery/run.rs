@@ -58,7 +58,7 @@ impl<'a> RunWriter<'a> {
 
     /// Keys must be added in ascending order.
     pub(super) fn add(&mut self, key: &[u8], value: Option<&[u8]>) -> Result<(), RecoveryError> {
-        // A damaged page then never takes small, vital tables with it.
+        // Start a new page for each keyspace, so that one corrupt page cannot also destroy small, critical tables.
         if key.first() != self.last_key.first() || self.page.len() >= PAGE_BYTES {
             self.end_page();
         }

@@ -52,7 +52,7 @@ impl Format for Schedule {
 }
 
 impl Schedule {
-    /// A new node takes its first point an interval after `installed_ms`, when it has something to keep.
+    /// A new node takes its first point one interval after `installed_ms`, because it has no data at first.
     pub(super) fn new(database: u64, installed_ms: Option<u64>) -> Self {
         Self { database, last_daily: installed_ms.map(|ms| (ms, 0)), ..Self::default() }
     }
@@ -87,7 +87,7 @@ impl Schedule {
         });
     }
 
-    /// Whether this database has passed through `state`.
+    /// Whether `state` is the current or an earlier state of this database.
     pub(super) fn continues(&self, state: &State) -> bool {
         state.database == self.database && state.sequence <= self.sequence
     }
@@ -117,7 +117,7 @@ impl Schedule {
         }
     }
 
-    /// At startup: a point whose write was interrupted may be on a disk that is offline, so it counts as an extra point until all are read.
+    /// At startup, keeps points whose write was interrupted as extra points until all disks are read, because an offline disk may have them.
     pub(super) fn keep_interrupted(&mut self) {
         for point in self.points.iter_mut().filter(|point| !point.is_written) {
             (point.is_written, point.is_daily) = (true, false);

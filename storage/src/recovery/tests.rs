@@ -110,7 +110,7 @@ impl Model {
 }
 
 #[test]
-fn every_state_equals_the_database_of_its_time_through_merges_releases_and_crashes() {
+fn every_state_matches_its_snapshot_across_merges_releases_and_crashes() {
     for seed in 0..8 {
         let mut model = Model::new(seed);
         for _ in 0..40 {

@@ -23,8 +23,8 @@ pub(super) fn refusal() -> RpcError {
 pub(super) struct Undecided(Vec<Arc<StagedRow>>);
 
 impl Undecided {
-    fn refuse_if(&self, matters: impl Fn(&ObjectRow) -> bool) -> Result<(), RpcError> {
-        if self.0.iter().any(|staged| matters(&staged.row)) { Err(refusal()) } else { Ok(()) }
+    fn refuse_if(&self, is_relevant: impl Fn(&ObjectRow) -> bool) -> Result<(), RpcError> {
+        if self.0.iter().any(|staged| is_relevant(&staged.row)) { Err(refusal()) } else { Ok(()) }
     }
 
     pub(super) fn check(&self) -> Result<(), RpcError> {

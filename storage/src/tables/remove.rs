@@ -121,8 +121,8 @@ impl Tables {
         Ok(more)
     }
 
-    /// The stored row's hash, if that row equals `row`. `None` also for a tombstone whose row another stored row would recreate as its
-    /// companion.
+    /// The stored row's hash, if that row equals `row`. Returns `None` for a tombstone if another stored row would recreate the deleted row
+    /// as its companion.
     pub fn hash_if_equal<R: React>(
         &self,
         overlay: &Overlay<'_>,

@@ -92,7 +92,7 @@ impl Background {
         }
     }
 
-    /// Has the recount worker rebuild the leaf index of a table in a partition.
+    /// Asks the recount worker to rebuild the leaf index of a table in a partition.
     pub(crate) fn rebuild_leaf_index(&self, partition: Partition, table: TableId) {
         if self.sync.queue_rebuild(partition, table) {
             self.workers.wake(RECOUNT);

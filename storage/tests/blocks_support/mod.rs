@@ -1,4 +1,4 @@
-//! What the tests of the block store share.
+//! Shared helpers for the block store tests.
 pub(crate) mod on_node;
 
 use bytes::Bytes;
@@ -45,7 +45,7 @@ pub(crate) fn without_reserve() -> BlockConfig {
     BlockConfig { disk_reserve: 0, ..BlockConfig::default() }
 }
 
-/// Small sizes, so that tests cross every boundary: 1 KiB and more is plain, segments hold some records.
+/// Small sizes, so that tests cross every boundary: blocks of 1 KiB or more get their own file, and a segment holds few records.
 pub(crate) fn small() -> BlockConfig {
     BlockConfig { pack_below: 1024, punch_from: 512, segment_size: 4096, ..without_reserve() }
 }
@@ -82,7 +82,7 @@ pub(crate) fn random_bytes(seed: u64, len: usize) -> Vec<u8> {
     bytes
 }
 
-/// A block of `len` bytes that `seed` chooses, incompressible, with its name and envelope.
+/// The hash and envelope of an incompressible block of `len` bytes, generated from `seed`.
 pub(crate) fn block(seed: u64, len: usize) -> (Hash, Bytes) {
     let plain = random_bytes(seed, len);
     (Hash::of(&plain), block::encode(&plain, None))

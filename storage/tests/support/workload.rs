@@ -131,7 +131,7 @@ impl TestCluster {
         (0..1 << BITS).map(|partition| count_missing(self.node(i), Partition(partition))).sum()
     }
 
-    /// Checks that every holder has the rows of all these writes.
+    /// Checks that every replica has the rows of all these writes.
     pub(crate) fn check_holders_have(&self, writes: Range<u32>) {
         for n in writes {
             let row = numbered_object(n);

@@ -58,7 +58,7 @@ pub struct K2v {
 }
 
 impl K2v {
-    /// For a gateway that lets up to `max_polls` polls wait.
+    /// Creates a client that allows up to `max_polls` concurrent polls.
     pub fn new(cluster: Arc<Cluster>, max_polls: usize) -> Arc<Self> {
         Arc::new(Self {
             dots: Dots::new(cluster.env().clone()),

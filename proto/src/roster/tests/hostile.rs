@@ -77,7 +77,7 @@ fn a_used_token_neither_adds_nor_evicts_a_machine() {
 }
 
 #[test]
-fn a_registrar_that_forgot_an_admission_returns_to_the_confirmed_one() {
+fn a_registrar_that_lost_an_admission_adopts_the_confirmed_one() {
     let open = switched(&grown()).signed(&invite(30, false, NODE), &key(GATEWAY)).unwrap();
     let first = seen_by(&open.with_entries(vec![admit(30, 31, None, NODE)]).unwrap(), GATEWAY, 0);
     let second = open.with_entries(vec![admit(30, 33, None, NODE)]).unwrap();
@@ -104,7 +104,7 @@ fn a_gateway_that_fills_its_quota_blocks_neither_others_nor_its_removal() {
     );
 }
 
-/// Every key but the root's: members, used and open tokens, and strangers.
+/// Every key except the root key: members, used and open tokens, and non-members.
 const KEYS: &[u8] = &[NODE, GATEWAY, 10, 11, 12, 20, 21, 30, 31, 32, 40, 41, 42];
 
 fn any_statement() -> impl Strategy<Value = Statement> {
@@ -142,7 +142,7 @@ proptest! {
     ) {
         let converting = rotated(&if is_signed { switched(&grown()) } else { grown() });
         let converting = seen_by(&joined(&converting), 12, 0).signed(&invite(40, true, NODE), &key(ROOT)).unwrap();
-        // The retirement rests on the longest chain: gateway 12 has confirmed its signer.
+        // The retirement depends on the longest chain of trust: its signer was confirmed by gateway 12.
         let start = converting.signed(&converting.retirement().unwrap(), &key(32)).unwrap();
         let mut roster = start.clone();
         for batch in batches {

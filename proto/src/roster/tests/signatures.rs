@@ -45,11 +45,11 @@ fn a_node_stages_only_its_own_offer_and_any_gateway_overrides_it() {
     let (mut assignment, stamp) = (StagedChanges::default(), Stamp { micros: 1, writer: 0 });
     assignment.stage_role(id(21), Some(role.clone()), stamp);
     assignment.stage_partition_bits(9, stamp);
-    let elsewhere = Role { zone: "other".into(), ..role.clone() };
+    let other_zone = Role { zone: "other".into(), ..role.clone() };
     for changes in [
         assignment.clone(),
         StagedChanges::offer(id(11), role.clone(), 0),
-        StagedChanges::offer(id(21), elsewhere, 0),
+        StagedChanges::offer(id(21), other_zone, 0),
     ] {
         assert_eq!(verified(21, changes), StagedChanges::default());
     }

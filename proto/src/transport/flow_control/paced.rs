@@ -38,7 +38,7 @@ pub(crate) struct Traffic {
 }
 
 impl Traffic {
-    /// A storage node sends blocks only to relay them, and asks for them only to repair.
+    /// Bulk replies to a storage node are repair traffic. Its bulk requests relay client blocks, so they have client priority.
     fn priority(self, direction: Direction) -> Priority {
         match self.kind {
             Kind::Small => Priority::Small,

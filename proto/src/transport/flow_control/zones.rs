@@ -1,4 +1,4 @@
-//! Which peers are in another zone. A peer whose zone is unknown counts as remote, so that it cannot escape a limit.
+//! Tracks which peers are in another zone. A peer whose zone is unknown counts as remote, so that rate limits still apply to it.
 
 use hayloft_common::id::NodeId;
 use std::collections::BTreeMap;

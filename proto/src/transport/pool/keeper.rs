@@ -127,7 +127,7 @@ impl Keeper {
                 self.reconnect_as(State::Down(RpcError::Refused(Refusal::Removed)))
             }
             _ = removed => Next::Stop,
-            // A removed bridge is not told, and would go on carrying the connection.
+            // A revoked bridge is not notified, and would keep forwarding the connection.
             () = bridge_revoked => {
                 connection.close();
                 self.reconnect_as(State::Connecting)

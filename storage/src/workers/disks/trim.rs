@@ -166,7 +166,7 @@ impl Pass {
         Ok(())
     }
 
-    /// Has the other nodes confirm the next candidates, and trims them.
+    /// Asks the other nodes to confirm the next candidates, and trims them.
     async fn trim_batch(
         &mut self,
         background: &Arc<Background>,

@@ -137,7 +137,7 @@ impl PartitionDrop {
         moved
     }
 
-    /// Removes all rows of a leftover partition, once.
+    /// Removes all rows of a leftover partition, unless it was already emptied.
     async fn empty(
         &self,
         background: &Arc<Background>,

@@ -35,10 +35,10 @@ pub struct Recount {
 impl Recount {
     /// Rebuilds one page of a stale leaf index, if there is one. A rebuild that fails is dropped; the next pull requests it again.
     async fn rebuild_step(&self, background: &Arc<Background>) -> Result<Next, WorkerError> {
-        let under_way = self.rebuild.lock().take();
+        let in_progress = self.rebuild.lock().take();
         let begin =
             || background.sync.next_rebuild().map(|(partition, table)| Rebuild::new(table, partition.0));
-        let Some(rebuild) = under_way.or_else(begin) else { return Ok(Next::After(IDLE_INTERVAL)) };
+        let Some(rebuild) = in_progress.or_else(begin) else { return Ok(Next::After(IDLE_INTERVAL)) };
         let (partition, table) = (Partition(rebuild.partition), rebuild.table);
         match rebuild_page(&background.node, rebuild).await {
             Ok(rebuild) if rebuild.is_done() => {
@@ -90,8 +90,8 @@ impl Worker<Background> for Recount {
             report.notes(Vec::new());
             *self.next.lock() = Some((0, 0));
         }
-        let under_way = *self.next.lock();
-        let Some((partition, mut wrong)) = under_way else { return self.rebuild_step(background).await };
+        let in_progress = *self.next.lock();
+        let Some((partition, mut wrong)) = in_progress else { return self.rebuild_step(background).await };
         match correct(background, Partition(partition)).await {
             Ok(found) => wrong += found,
             Err(error) => {

@@ -78,7 +78,7 @@ impl ObjectList {
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Scope {
     Everything,
-    /// Leaves out what the refills and the block scan after a recovery repair, because health would still report it afterwards.
+    /// Omits problems that the refill and block scan after a recovery will fix, because health would keep reporting them afterwards.
     LastingDamage,
 }
 

@@ -1,4 +1,4 @@
-//! What a node knows of its host's request to leave. `hosting` keeps it current, and reports to gateways include it.
+//! The state of the host's request to leave the cluster. `hosting` updates it, and reports to gateways include it.
 
 use crate::blocks::SpaceLimit;
 use hayloft_proto::message::membership::HostingSummary;
@@ -15,7 +15,7 @@ pub struct HostState {
 }
 
 impl HostState {
-    /// The part of a gateway's report. `epoch` is that of the node's layout.
+    /// Builds the hosting section of a report to a gateway. `epoch` is the node's layout epoch.
     pub fn report(&mut self, space: &SpaceLimit, epoch: u64) -> Option<HostingSummary> {
         self.is_reported = self.is_leaving;
         (self.is_leaving || space.limit().is_some()).then(|| HostingSummary {

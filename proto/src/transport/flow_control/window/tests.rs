@@ -27,7 +27,7 @@ struct Link {
 /// Measurements of one transfer.
 #[derive(Clone, Debug, Default)]
 struct Outcome {
-    most_held: usize,
+    max_in_flight: usize,
     /// From admission to arrival.
     slowest_block: Duration,
     took: Duration,
@@ -49,18 +49,18 @@ impl Link {
 
     async fn transfer(&self, mut blocks: usize) -> Outcome {
         let (mut transfer, began) = (Transfer::new(&self.window, MIN_BLOCKS), Instant::now());
-        let (mut flying, mut outcome) = (FuturesUnordered::new(), Outcome::default());
+        let (mut in_flight, mut outcome) = (FuturesUnordered::new(), Outcome::default());
         loop {
-            let arrived = if blocks > 0 && transfer.admits(flying.len(), BLOCK) {
+            let arrived = if blocks > 0 && transfer.admits(in_flight.len(), BLOCK) {
                 transfer.record_round_trip(Some(self.round_trip));
-                flying.push(self.carry(BLOCK));
+                in_flight.push(self.carry(BLOCK));
                 blocks -= 1;
-                outcome.most_held = outcome.most_held.max(flying.len());
-                flying.next().now_or_never().flatten()
-            } else if flying.is_empty() {
+                outcome.max_in_flight = outcome.max_in_flight.max(in_flight.len());
+                in_flight.next().now_or_never().flatten()
+            } else if in_flight.is_empty() {
                 return Outcome { took: began.elapsed(), ..outcome };
             } else {
-                flying.next().await
+                in_flight.next().await
             };
             outcome.slowest_block = outcome.slowest_block.max(arrived.unwrap_or_default());
         }
@@ -77,7 +77,7 @@ async fn a_fast_distant_link_fills_within_three_round_trips_and_at_once_the_next
     let link = Link::new(GIGABIT, ms(100));
     let first = link.transfer(64).await;
     assert!(first.took < link.ideal(64) + ms(200), "{first:?}");
-    assert_eq!(first.most_held, MAX_TRANSFER_BYTES / BLOCK);
+    assert_eq!(first.max_in_flight, MAX_TRANSFER_BYTES / BLOCK);
     // Transfers with little to send do not spoil the estimate.
     for _ in 0..20 {
         link.transfer(1).await;
@@ -104,7 +104,7 @@ async fn slow_links_and_lans_keep_the_minimum() {
     let bloated = (TEN_MEGABIT, Duration::from_secs(3));
     for (rate, round_trip) in [(TEN_MEGABIT, ms(100)), bloated, (10.0 * GIGABIT, ms(2)), (3e9, ms(0))] {
         let outcome = Link::new(rate, round_trip).transfer(200).await;
-        assert_eq!(outcome.most_held, MIN_BLOCKS, "{rate} {round_trip:?}");
+        assert_eq!(outcome.max_in_flight, MIN_BLOCKS, "{rate} {round_trip:?}");
     }
 }
 
@@ -114,7 +114,7 @@ async fn the_window_follows_a_link_that_changes() {
     link.transfer(64).await;
     link.rate = TEN_MEGABIT;
     link.transfer(64).await;
-    assert_eq!(link.transfer(64).await.most_held, MIN_BLOCKS);
+    assert_eq!(link.transfer(64).await.max_in_flight, MIN_BLOCKS);
     link.rate = GIGABIT;
     assert!(link.transfer(64).await.took < link.ideal(64) + ms(200));
 }
@@ -131,7 +131,7 @@ async fn an_old_estimate_is_forgotten() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_newcomer_gets_half_of_the_link() {
+async fn a_new_transfer_gets_half_of_the_link() {
     let link = Link::new(GIGABIT, ms(100));
     let newcomer = async {
         sleep(ms(2000)).await;
@@ -179,7 +179,7 @@ async fn small_blocks_are_limited_by_their_number() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn blocks_that_failed_or_came_from_nearby_are_no_samples() {
+async fn failed_and_nearby_blocks_do_not_affect_the_rate_estimate() {
     let window = Window::default();
     drop(window.admit(BLOCK, ms(100)).await);
     window.admit(BLOCK, ms(100)).await.delivered(BLOCK);
