@@ -1,5 +1,4 @@
-//! Conditional writes: one winner of a race, counters that count what was acknowledged, conditions on every kind of write,
-//! names of buckets.
+//! Conditional writes: races with one winner, compare-and-swap counters, conditions on every kind of write, and bucket names.
 use crate::domain_support::stopping::Stopping;
 use crate::domain_support::*;
 use crate::domain_versions::{deletion, keep, list};
@@ -213,12 +212,12 @@ async fn a_complete_depends_on_what_is_there_and_may_be_repeated() {
     };
     assert!(is_404(&complete(&one, etag("x")).await));
     let created = complete(&one, Precondition::Absent).await.unwrap();
-    // The answer may have been lost: what it made is not in its way.
+    // A retry after a lost response must not fail on the object that the first attempt created.
     assert_eq!(complete(&one, Precondition::Absent).await.unwrap(), created);
     assert!(is_412(&complete(&two, Precondition::Absent).await));
     assert!(is_412(&complete(&two, etag("x")).await));
     assert_eq!(get(gateway, &bucket, "k").await.unwrap(), first);
-    // It is open still.
+    // The upload is still open.
     complete(&two, etag(&created.etag)).await.unwrap();
     assert_eq!(get(gateway, &bucket, "k").await.unwrap(), second);
     store.collect();
@@ -229,7 +228,7 @@ async fn a_complete_depends_on_what_is_there_and_may_be_repeated() {
 
 #[tokio::test]
 async fn a_complete_whose_outcome_was_unknown_is_finished_by_its_repeat() {
-    // An outcome that can't be found out is looked for for seconds: all at once.
+    // The seeds run concurrently, because a gateway spends seconds trying to resolve an unknown outcome.
     futures::future::join_all((0..20).map(complete_twice)).await;
 }
 
@@ -245,7 +244,7 @@ async fn complete_twice(seed: u64) {
         assert!(matches!(error, DomainError::Unavailable { .. }), "{error}");
     }
     let again = gateways[1].objects.complete_upload_if(one, Some(Precondition::Absent)).await;
-    // Unavailable: the one replica that has it says that the upload is closed, and others have not heard of it.
+    // `Unavailable` is allowed: only one replica has recorded that the upload is closed.
     match again {
         Ok(_) => assert_eq!(get(gateway, &bucket, "k").await.unwrap(), data),
         Err(DomainError::Unavailable { .. }) => {}
@@ -328,7 +327,7 @@ async fn of_many_who_want_a_bucket_name_one_gets_it() {
         assert_eq!(by_owner, 3);
         let created = results[winner].as_ref().unwrap().id();
         assert_eq!(gateways[0].control.resolve(&name).await.unwrap().id(), created);
-        // The others' buckets are gone, and so are the rights on them.
+        // The losers' buckets are deleted, along with their permissions.
         assert_eq!(gateways[0].control.list_buckets().await.unwrap().len(), round + 1);
     }
     let rights = gateways[0].control.list_keys().await.unwrap();
@@ -382,7 +381,7 @@ async fn a_call_that_took_effect_succeeds_again() {
         assert!(is_412(&put(gateway, b"yours", call("b", Precondition::Absent)).await));
         assert!(is_412(&put(gateway, b"mine", Precondition::Absent.into()).await));
     }
-    // Others have built on it since.
+    // Another client has replaced the object since.
     put(two, b"next", call("c", etag(&mine.etag))).await.unwrap();
     assert_eq!(put(one, b"mine", call("a", Precondition::Absent)).await.unwrap().etag, mine.etag);
     assert_eq!(get(two, &bucket, "lock").await.unwrap(), b"next");

@@ -1,4 +1,4 @@
-//! Keys and buckets: rights, names, and what a cache may and may not say.
+//! Access keys and buckets: permissions, aliases, and how stale the cache may be.
 use crate::domain_support::stopping::Watch;
 use crate::domain_support::*;
 use crate::replicas::Replicas;
@@ -61,13 +61,13 @@ async fn rights_are_given_and_taken_and_a_refusal_is_never_from_the_cache() {
     let bucket = here.control.create_bucket_as(&owner, "shared").await.unwrap();
     let denied = authorize(&here, &guest, "shared", Right::Read).await;
     assert!(matches!(denied, Err(DomainError::AccessDenied { .. })));
-    // Given at another gateway: used here at once, though this one has the key in its cache.
+    // A grant at another gateway applies here immediately, although this gateway has cached the key.
     let read = Permissions { read: true, ..Permissions::default() };
     there.control.allow(bucket.id(), &guest, read).await.unwrap();
     authorize(&here, &guest, "shared", Right::Read).await.unwrap();
     let denied = authorize(&here, &guest, "shared", Right::Write).await;
     assert!(matches!(denied, Err(DomainError::AccessDenied { .. })));
-    // The slow clock takes the right again: the later change counts.
+    // The gateway with the slow clock revokes the permission. The later change still wins.
     there.control.deny(bucket.id(), &guest, read).await.unwrap();
     let denied = authorize(&there, &guest, "shared", Right::Read).await;
     assert!(matches!(denied, Err(DomainError::AccessDenied { .. })));
@@ -143,7 +143,7 @@ async fn names_can_be_added_moved_and_be_a_keys_own() {
     let taken = gateway.control.add_global_alias(one.id(), "two").await;
     assert!(matches!(taken, Err(DomainError::BucketAlreadyExists { .. })));
 
-    // The key's own name comes before the global one.
+    // The key's local alias takes precedence over the global one.
     gateway.control.add_local_alias(one.id(), &owner, "two").await.unwrap();
     assert_eq!(authorize(&gateway, &owner, "two", Right::Read).await.unwrap().id(), one.id());
     let row = gateway.control.key(&owner).await.unwrap();
@@ -171,7 +171,7 @@ async fn a_name_taken_with_the_same_key_elsewhere_is_known_to_be_ours() {
     let store = Arc::new(Replicas::new(3, 12));
     let (here, there) = (gateway(&store), gateway(&store));
     let mine = create_key(&here, true).await;
-    // Now this gateway has the key in its cache, without the right on what comes.
+    // This gateway now caches the key, without its permissions on the second bucket.
     here.control.create_bucket_as(&mine, "first").await.unwrap();
     there.control.create_bucket_as(&mine, "second").await.unwrap();
     let again = here.control.create_bucket_as(&mine, "second").await;

@@ -35,7 +35,7 @@ impl World {
         set_rules(&self.gateway, &self.bucket, rules).await.unwrap();
     }
 
-    /// What a gateway does that is so many days ahead.
+    /// Applies the rules on a gateway whose clock is `days` ahead.
     async fn after(&self, days: i64) {
         let later = gateway_with(&self.store, days * DAY_MS, config());
         LifecycleRules(Arc::new(|| 0)).step(&later, &Report::default()).await.unwrap();
@@ -55,7 +55,7 @@ impl World {
     }
 }
 
-/// What is put while an old object is removed stays, however wrong the clocks are.
+/// An object that is put while its predecessor expires survives, whatever the clock skew.
 #[tokio::test]
 async fn what_is_written_meanwhile_stays() {
     for seed in 0..200 {

@@ -1,4 +1,4 @@
-//! Listings equal a naive model of the keys, whatever replicas lost, however pages end.
+//! Listings match a naive model, regardless of writes that replicas missed and of page boundaries.
 use crate::domain_support::*;
 use hayloft_common::id::UploadId;
 use hayloft_gateway::data::{Bucket, Gateway, ListRequest, ListStart, ListUploads, Listed, UploadStart};
@@ -6,7 +6,7 @@ use proptest::prelude::*;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-/// What S3 says a listing is: keys behind the start, with the prefix, rolled up at the delimiter.
+/// A listing as S3 defines it: the keys after the start that have the prefix, rolled up at the delimiter.
 fn model(keys: &BTreeSet<String>, prefix: &str, delimiter: Option<&str>, after: &str) -> Vec<String> {
     let mut out: Vec<String> = Vec::new();
     for key in keys.iter().filter(|k| k.starts_with(prefix)) {
@@ -14,7 +14,7 @@ fn model(keys: &BTreeSet<String>, prefix: &str, delimiter: Option<&str>, after: 
             Some(end) => &key[..prefix.len() + end],
             None => key.as_str(),
         };
-        // A rolled-up prefix that contains the start is behind it already.
+        // A common prefix that contains the start key counts as already listed.
         if (after.is_empty() || (listed > after && !(delimiter.is_some() && after.starts_with(listed))))
             && out.last().is_none_or(|last| last != listed)
         {

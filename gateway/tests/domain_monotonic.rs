@@ -1,5 +1,4 @@
-//! Monotonic reads: whatever writes failed half way and whichever quorum answers, what one read has shown every later
-//! one shows too, through gets, heads and listings alike.
+//! Monotonic reads: a get, head or listing never returns older data than an earlier one, despite partial writes and differing quorums.
 
 use crate::domain_support::stopping::{Stopping, Watch};
 use crate::domain_support::*;
@@ -14,7 +13,7 @@ use std::time::Duration;
 
 const KEYS: [&str; 5] = ["a", "b/1", "c/1", "c/2", "d/1"];
 
-/// What reads and answers have shown of each key: writes are numbered, and the state never falls below `floor`.
+/// The observed state of each key. Writes are numbered, and no read may return one below `floor`.
 #[derive(Default)]
 struct History {
     /// Number of the write, and the ETag that it put (`None`: a delete).
@@ -35,7 +34,7 @@ impl History {
         *floor = to.max(*floor);
     }
 
-    /// A read showed `etag` (`None`: nothing). It stands for the first write that it may be.
+    /// Records that a read returned `etag` (`None`: no object), attributing it to the earliest write that fits.
     fn saw(&mut self, key: &'static str, etag: Option<&str>) {
         let floor = self.floor.get(key).copied().unwrap_or(0);
         let start = if etag.is_none() && floor == 0 { Some(0) } else { None };
@@ -47,7 +46,7 @@ impl History {
         self.raise(key, first);
     }
 
-    /// A listing showed `prefix`: some key behind it is there.
+    /// Records that a listing returned `prefix`, so some key under it exists.
     fn saw_prefix(&mut self, prefix: &str) {
         let keys: Vec<_> = KEYS.into_iter().filter(|key| key.starts_with(prefix)).collect();
         let next = |history: &Self, key: &str| {
@@ -90,7 +89,7 @@ fn op() -> impl Strategy<Value = Op> {
 enum Answer<T> {
     Found(T),
     Nothing,
-    /// Of no use: a torn write, or too many dead replicas.
+    /// The operation failed because of a torn write or too many dead replicas.
     Failed,
 }
 
@@ -225,13 +224,13 @@ proptest! {
     }
 }
 
-/// Reads of a put that reached one of three replicas, until one fails the order or a hundred have kept it.
+/// Reads a put that reached one of three replicas up to 100 times. Returns whether it vanished after a read had seen it.
 async fn goes_back(seed: u64, on: bool) -> bool {
     let (store, gateway, plain) = setup(seed, 1);
     let bucket = if on { monotonic(&plain) } else { plain };
     store.set_torn(255);
     while put(&gateway, &bucket, "k/1", b"torn").await.is_ok() {}
-    // Read repair must not heal it while it is looked at.
+    // Read repair must not spread the write during the test.
     store.set_torn(if on { 0 } else { 255 });
     let mut seen = false;
     for n in 0..100 {
@@ -264,7 +263,7 @@ async fn a_prefix_seen_gone_stays_gone() {
     for seed in 0..40 {
         let store = Arc::new(Replicas::new(3, seed));
         let (gateway, bucket) = (gateway(&store), monotonic(&bucket(1)));
-        // On two of three; deleted on one. The tombstone and the replica without anything agree that nothing is there.
+        // The object is on two of three replicas, and deleted on one of them. That one and the empty replica agree that it is absent.
         store.set_dead(1, true);
         put(&gateway, &bucket, "d/1", b"x").await.unwrap();
         store.set_dead(1, false);
@@ -291,7 +290,7 @@ async fn replies_that_agree_cost_nothing_more_where_they_are_proof() {
         gateway.objects.head(&bucket, "k", None).await.unwrap();
         list(&gateway, &bucket, true, 10).await.unwrap();
         assert_eq!(store.calls()["write_rows"] - before, 3 * extra, "{replicas} copies");
-        // While the layout changes nothing is proof.
+        // During a layout change, matching replies do not prove that a write quorum has the row.
         store.set_changing(true);
         let before = store.calls()["write_rows"];
         gateway.objects.head(&bucket, "k", None).await.unwrap();

@@ -1,4 +1,4 @@
-//! Multipart uploads: parts replaced, named wrongly, copied; completes repeated and raced.
+//! Multipart uploads: replaced and copied parts, invalid part lists, and repeated or racing completions.
 use crate::domain_support::*;
 use crate::replicas::Replicas;
 use hayloft_common::schema::{ChecksumKind, ObjectMetadata};
@@ -80,7 +80,7 @@ async fn an_upload_becomes_one_object_of_the_parts_named() {
     assert_eq!(head.metadata().header("x-amz-meta-a"), Some("b"));
     assert_eq!(store.referred(head.version.id).len(), whole.len().div_ceil(64 << 10) + 1);
 
-    // A repeat says what the first one said; the upload is gone for all else.
+    // A retry returns the same result. For all other operations the upload no longer exists.
     assert_eq!(complete(&gateway, &upload, parts.clone()).await.unwrap().etag, done.etag);
     let late = gateway.objects.put_part(upload.clone(), 1, BodyChecks::default(), body_of(b"x", 1)).await;
     assert!(matches!(late, Err(DomainError::NoSuchUpload { .. })));
@@ -157,7 +157,7 @@ async fn a_complete_takes_two_round_trips_where_the_parts_came_through() {
     let done = part(&gateway, &upload, 1, &noise(100, 1)).await;
     complete(&gateway, &upload, vec![named(1, &done)]).await.unwrap();
     assert_eq!(store.calls()["refer_blocks"], 1);
-    // Another gateway has to look first.
+    // Another gateway has to read the parts first.
     let other = gateway_with(&store, 0, large());
     let upload = begin(&gateway, &bucket, None).await;
     let done = part(&gateway, &upload, 1, &noise(100, 2)).await;

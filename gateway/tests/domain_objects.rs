@@ -1,4 +1,4 @@
-//! Objects: what was put is got, whatever the clocks, the lost copies and the way the body came.
+//! Objects: a get returns what was put, regardless of clock skew, lost copies and how the body was chunked.
 
 use crate::domain_support::*;
 use crate::replicas::Replicas;
@@ -213,12 +213,12 @@ async fn many_transfers_share_little_memory_and_give_it_all_back() {
         }
     });
     futures::future::join_all(transfers).await;
-    // A download that nobody reads on holds memory only as long as it is kept.
+    // A stalled download holds memory only until it is dropped.
     let object = gateway.objects.open(&bucket, "k0", None).await.unwrap();
     let mut stream = object.read(0..700_000);
     stream.next().await.unwrap().unwrap();
     drop(stream);
-    // What was aborted lets go at its next await.
+    // Aborted tasks release their memory at their next await.
     until("all memory is free again", async || gateway.free_memory() == before).await;
 }
 
@@ -233,7 +233,7 @@ async fn equal_blocks_of_an_object_are_sent_once() {
 #[tokio::test]
 async fn operations_take_the_round_trips_they_promise() {
     let (store, gateway, bucket) = setup(10, 1);
-    // Requests have read the bucket's settings to find out who may.
+    // A real request has already read the bucket's settings for authorization.
     gateway.control.settings(bucket.id()).await.unwrap();
     let before = store.calls().values().sum::<usize>();
     let calls = |store: &Replicas| store.calls().values().sum::<usize>() - before;
@@ -300,7 +300,7 @@ async fn a_copy_is_on_a_write_quorum_though_its_blocks_were_on_one_node_only() {
     put(&gateway, &bucket, "from", &data).await.unwrap();
     store.spoil_blocks(0, true);
     store.spoil_blocks(1, true);
-    // The one that has them hears of references late.
+    // The only replica with the blocks receives references late.
     store.set_stale(2, 255);
     let source = gateway.objects.head(&bucket, "from", None).await.unwrap();
     gateway.objects.copy(&source, copy_of(&bucket, "to")).await.unwrap();
@@ -346,7 +346,7 @@ async fn a_read_repairs_a_replica_that_lags() {
     let (store, gateway, bucket) = setup(15, 1);
     store.set_stale(0, 255);
     store.set_stale(1, 255);
-    // Of the two that are unreliable one at least has each write: the quorum needs it.
+    // The write quorum puts each write on at least one of the two stale replicas.
     for n in 0..8 {
         put(&gateway, &bucket, &format!("k{n}"), b"x").await.unwrap();
     }

@@ -1,4 +1,4 @@
-//! Quotas: what is refused at the limit and what never is, and what they cost.
+//! Quotas: which writes are refused at the limit, and the cost of enforcement.
 use crate::domain_support::*;
 use crate::replicas::Replicas;
 use bytes::Bytes;
@@ -49,7 +49,7 @@ impl World {
     }
 }
 
-/// What was used, allowed and asked for.
+/// The usage, limit and requested amount of a `QuotaExceeded` error.
 #[track_caller]
 fn refused<T: std::fmt::Debug>(result: Result<T, DomainError>) -> (u64, u64, u64) {
     match result {
@@ -66,10 +66,10 @@ async fn a_bucket_takes_just_what_its_quotas_allow() {
     assert_eq!(refused(put(g, &bucket, "b", &[1; 301]).await), (700, 1000, 301));
     put(g, &bucket, "b", &[1; 300]).await.unwrap();
     assert_eq!(refused(put(g, &bucket, "c", &[1]).await), (1000, 1000, 1));
-    // An empty object has no bytes, but it is one.
+    // An empty object uses no bytes, but counts as an object.
     put(g, &bucket, "c", b"").await.unwrap();
     assert_eq!(refused(put(g, &bucket, "d", b"").await), (3, 3, 1));
-    // What replaces something adds the difference.
+    // An overwrite is charged the difference in size.
     put(g, &bucket, "a", &[2; 700]).await.unwrap();
     assert_eq!(refused(put(g, &bucket, "a", &[2; 701]).await), (1000, 1000, 1));
     put(g, &bucket, "a", &[2; 600]).await.unwrap();
@@ -77,7 +77,7 @@ async fn a_bucket_takes_just_what_its_quotas_allow() {
     assert_eq!(refused(g.objects.copy(&head, copy_of(&bucket, "d")).await), (3, 3, 1));
     assert_eq!(refused(g.objects.copy(&head, copy_of(&bucket, "c")).await), (900, 1000, 300));
     assert_eq!(get(g, &bucket, "c").await.unwrap(), b"");
-    // Without room for anything, deletions go through and make room.
+    // Deletions succeed even when the bucket is over its quota.
     world.limited(Some(10), Some(1)).await;
     g.objects.delete(&bucket, "b").await.unwrap();
     g.objects.delete(&bucket, "c").await.unwrap();
@@ -105,7 +105,7 @@ async fn items_and_objects_share_a_quota() {
     put(g, &bucket, "a", &[1; 50]).await.unwrap();
     insert("s", &blind, 50).await.unwrap();
     assert_eq!(refused(insert("t", &blind, 1).await), (100, 100, 1));
-    // A value beside the first one grows the item, one in its place does not; an equal one is the same.
+    // A concurrent value grows the item. A value that replaces or equals the first one does not.
     assert_eq!(refused(insert("s", &blind, 1).await), (100, 100, 1));
     insert("s", &blind, 50).await.unwrap();
     insert("s", &token("s").await, 40).await.unwrap();
@@ -117,7 +117,7 @@ async fn items_and_objects_share_a_quota() {
         };
         g.items.insert_batch(&bucket, entries.iter().map(insert).collect())
     };
-    // Of a batch all counts together: one goes, one comes.
+    // A batch is charged its net change, so a deletion offsets an insertion.
     let (s, t) = (token("s").await, token("t").await);
     assert!(batch(&[("u", &blind, Some(1)), ("v", &blind, None)]).await.is_err());
     assert!(g.items.read(&bucket, "p", "u").await.is_err(), "nothing of a refused batch is written");
@@ -151,7 +151,7 @@ async fn several_gateways_find_out_that_a_bucket_is_full() {
             written += u32::from(put(gateway, &bucket, &format!("{n}-{i}"), b"x").await.is_ok());
         }
     }
-    // Each goes by its last count for an eighth of the room at most.
+    // Each gateway trusts its cached usage for at most an eighth of the remaining quota.
     assert!((100..=112).contains(&written), "{written} of 100");
 }
 

@@ -1,5 +1,5 @@
-//! A version is committed only while nobody can have given up its references: uploads that are slow, cut off or stopped
-//! renew them, start over with an id of their own, or fail; none leaves an object without its blocks.
+//! A version is committed only while its block references cannot have been garbage collected. A slow, disconnected or paused upload renews them,
+//! restarts under a new id, or fails. It never leaves an object without its blocks.
 
 use crate::domain_support::stopping::{Stopping, Watch};
 use crate::domain_support::*;
@@ -127,7 +127,7 @@ async fn an_upload_whose_references_cannot_be_renewed_for_long_fails() {
     world.stopping.no_references.store(true, Ordering::SeqCst);
     let result = world.slow_put(&noise(3000, 5), 20 * MINUTE, || ()).await;
     assert!(matches!(result, Err(DomainError::Unavailable { .. })), "{result:?}");
-    // A short failure is none.
+    // A short renewal outage does not fail the upload.
     let result = world.slow_put(&noise(3000, 5), 10 * MINUTE, || ()).await;
     assert!(result.is_ok(), "{result:?}");
 }
@@ -139,7 +139,7 @@ async fn a_version_given_up_in_the_middle_of_its_upload_is_not_committed() {
         let old = noise(2000, 4);
         put(&world.gateway, &world.bucket, "k", &old).await.unwrap();
         let (store, watch, data) = (world.store.clone(), world.watch.clone(), noise(3000, 6));
-        // The next thing that it does is to renew.
+        // The upload's next step is a renewal.
         let result = world.slow_put(&data, minutes * MINUTE, move || {
             store.give_up_uncommitted();
             watch.forward(6 * MINUTE, 6 * MINUTE);
@@ -175,7 +175,7 @@ async fn a_complete_that_got_no_answer_is_never_denied() {
             }
             tokio::task::yield_now().await;
         }
-        // What success was answered for is on a write quorum: any replica may go.
+        // An acknowledged write is on a write quorum, so any one replica may fail.
         for replica in 0..3 {
             store.set_dead(replica, true);
             assert!(get(&gateway, &bucket, "k").await.unwrap() == data, "seed {seed}");

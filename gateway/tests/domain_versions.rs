@@ -1,4 +1,4 @@
-//! Versions of objects over replicas that lag, against a plain list of what was written.
+//! Object versions on lagging replicas, checked against a simple model.
 
 use crate::domain_support::{body_of, bucket, gateway, get, noise, put, put_of, read, setup};
 use crate::replicas::Replicas;
@@ -44,7 +44,7 @@ pub(crate) fn deletion(key: &str, version: Option<VersionName>) -> Deletion {
     Deletion { key: key.to_owned(), version, ..Deletion::default() }
 }
 
-/// What a key should have: newest first, `None` for a delete marker.
+/// A key's expected versions, newest first. `None` is a delete marker.
 type Kept = Vec<(VersionName, Option<Vec<u8>>)>;
 
 struct Model {
@@ -52,7 +52,7 @@ struct Model {
     bucket: Arc<Bucket>,
     keys: BTreeMap<String, Kept>,
     status: Option<VersioningStatus>,
-    /// What the objects were at the moments of snapshots.
+    /// The time of each snapshot, and the objects at that time.
     snapshots: Vec<(u64, BTreeMap<String, Vec<u8>>)>,
 }
 
@@ -185,7 +185,7 @@ async fn what_is_kept_is_what_was_written() {
     }
 }
 
-/// Writes that fail half way may leave a version or not; what was acknowledged is there, and nothing is given up.
+/// A partial write may or may not leave a version. Acknowledged versions and their blocks always survive.
 #[tokio::test]
 async fn torn_writes_take_nothing_away() {
     for seed in 0..20 {
@@ -211,15 +211,15 @@ async fn torn_writes_take_nothing_away() {
     }
 }
 
-/// Through five gateways many put, delete, remove and change versions of a key at once, while messages come late. What is there in the
-/// end is what they were told, and its newest is the object.
+/// Five gateways concurrently put, delete and update versions of one key while messages are delayed. The final versions must match the responses, and
+/// the newest must be the current object.
 #[tokio::test]
 async fn what_many_do_at_once_fits_together() {
     let mut whole = 0;
     for seed in 0..400_u64 {
         let store = Arc::new(Replicas::new(3, 800 + seed));
         (0..3).for_each(|node| store.set_stale(node, 130));
-        // Those of one gateway would take turns.
+        // Writes through a single gateway would be serialized.
         let (gateways, bucket) = ([0; 5].map(|_| gateway(&store)), bucket(1));
         for gateway in &gateways {
             keep(gateway, &bucket, VersioningStatus::Enabled).await;
@@ -231,7 +231,7 @@ async fn what_many_do_at_once_fits_together() {
         if seed % 2 == 0 {
             names.extend(gateways[0].objects.remove(&bucket, deletion("k", None)).await.unwrap().marker);
         }
-        // What was made, or removed.
+        // Returns the version that was created or removed.
         let act = async |n: usize| {
             let (gateway, name) = (&gateways[n], names[(seed as usize / 7 + n % 2) % names.len()]);
             match (seed as usize / 3 + n * n) % 5 {
@@ -387,7 +387,7 @@ async fn a_snapshot_stays_what_it_was() {
         let mut model = Model { gateway, bucket, keys: BTreeMap::new(), status, snapshots: Vec::new() };
         let mut rng = seed;
         if seed % 3 == 0 {
-            // Written while no versions were kept.
+            // Written before versioning was enabled.
             for key in ["a", "c"] {
                 let data = noise(2500, seed);
                 put(&model.gateway, &model.bucket, key, &data).await.unwrap();

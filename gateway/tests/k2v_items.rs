@@ -1,4 +1,4 @@
-//! K2V over HTTP: what each call answers, at the edges of every limit, without and with the right signature.
+//! K2V over HTTP: the response to each call, boundary values of every limit, and valid and invalid signatures.
 
 use crate::s3_support::{Answer, Ask, Client, World, ask, json_of, k2v_world};
 use base64::Engine as _;
@@ -58,7 +58,7 @@ async fn an_item_is_answered_as_accept_says() {
     }
     refused(&c.send(accepting(at, "text/html")).await, 406, "NotAcceptable");
 
-    // A second value without a token stands beside the first; equal ones are one.
+    // A second value without a token is concurrent with the first. Equal values are merged.
     c.send(put(at, b"two", "")).await.expect(204);
     c.send(put(at, b"two", "")).await.expect(204);
     for accept in ["application/json", both] {
@@ -74,7 +74,7 @@ async fn an_item_is_answered_as_accept_says() {
     c.send(put(at, b"three", &seen)).await.expect(204);
     assert_eq!(c.send(accepting(at, raw)).await.expect(200).body, b"three");
 
-    // A deletion that has not seen the latest value stays beside it.
+    // A deletion whose token predates the latest value is concurrent with it.
     c.send(ask("DELETE", at).header(TOKEN, &seen)).await.expect(204);
     assert_eq!(json_of(&c.send(ask("GET", at)).await), json!([STANDARD.encode("three"), null]));
     refused(&c.send(accepting(at, raw)).await, 409, "Conflict");
@@ -117,7 +117,7 @@ async fn tokens_are_needed_for_deletions_and_checked() {
     }
     let poll = format!("{at}&causality_token={damaged}");
     refused(&c.send(ask("GET", &poll)).await, 400, "InvalidCausalityToken");
-    // The token of nothing deletes nothing: it is no token.
+    // A token with an empty causal context is refused like a missing one.
     refused(&c.send(ask("DELETE", at).header(TOKEN, "AAAAAAAAAAA")).await, 400, "InvalidRequest");
     assert_eq!(c.send(accepting(at, "*/*")).await.expect(200).body, b"v");
 }

@@ -1,4 +1,4 @@
-//! Polls over HTTP: what wakes them, what ends them, and that they stand in nobody's way.
+//! K2V polls over HTTP: wake-ups, termination, and isolation from other requests.
 
 use crate::k2v_items::{TOKEN, token, world};
 use crate::s3_support::{Answer, Client, ask, json_of, k2v_world};
@@ -30,7 +30,7 @@ async fn a_poll_of_an_item_waits_for_what_is_newer_than_its_token() {
     let woken = waiting.await.unwrap().expect(200);
     assert_eq!(woken.body, b"two");
     assert_eq!(woken.header(TOKEN), token(c, AT).await);
-    // A token of before is behind at once; a deletion is news.
+    // A poll with an outdated token returns immediately. A deletion also wakes a poll.
     assert_eq!(json_of(&c.send(poll(&first, "20")).await.expect(200)), json!(["dHdv"]));
     let waiting = in_background(c, poll(woken.header(TOKEN), "20"));
     c.send(ask("DELETE", AT).header(TOKEN, woken.header(TOKEN))).await.expect(204);
@@ -58,11 +58,11 @@ async fn a_poll_of_a_range_brings_all_and_then_what_changes() {
     assert_eq!(ct, token(c, AT).await);
     let next = news["seenMarker"].as_str().unwrap();
     c.send(poll(&json!({"seenMarker": next, "timeout": 0}))).await.expect(304);
-    // From the first marker it is still news, on a part of the range too; on POST as on SEARCH.
+    // The first marker still returns the change, also for a subrange, and with POST as with SEARCH.
     let again =
         ask("POST", "/bucket/p?poll_range").body(json!({"seenMarker": marker, "prefix": "s"}).to_string());
     assert_eq!(json_of(&c.send(again).await.expect(200))["items"].as_array().unwrap().len(), 1);
-    // A marker of a part does not serve the whole, nor another partition key.
+    // A subrange's marker is invalid for the whole range and for another partition key.
     let part = json_of(&c.send(poll(&json!({"prefix": "s"}))).await.expect(200));
     let wide = c.send(poll(&json!({"seenMarker": part["seenMarker"]}))).await;
     assert_eq!((wide.status, json_of(&wide)["code"].as_str()), (400, Some("InvalidMarker")));
@@ -120,7 +120,7 @@ async fn polls_of_a_range_that_have_seen_the_same_wait_together() {
     assert!(answers.iter().all(|answer| *answer == answers[0] && answer["items"][0]["v"] == json!(["dg=="])));
     world.stop.cancel();
     other.await.unwrap().expect(304);
-    // One look of those that wait together, one of the other range.
+    // One store call for the coalesced polls, and one for the other range.
     assert_eq!(world.store.items.calls("poll_range") - before, 2);
 }
 

@@ -1,5 +1,5 @@
-//! Operators and the layout: apply, queue, collide, follow, skip dead nodes, through the admin interface of real
-//! gateways and against the storage nodes' real registers.
+//! Layout changes (applying, queueing, conflicts, progress, skipping dead nodes) through the admin API of real gateways, against the storage nodes'
+//! real layout registers.
 use crate::layout_support::{Node, admin, apply, call, gateway, nodes, nodes_of_releases, ok, stage};
 use crate::waiting::until;
 use hayloft_proto::admin::Endpoint::{
@@ -184,7 +184,7 @@ async fn reverting_drops_what_is_staged_and_nothing_that_was_applied() {
     let layout = ok(&admin, RevertClusterLayout, json!({})).await;
     assert_eq!((&layout["version"], &layout["stagedRoleChanges"]), (&json!(2), &json!([])));
     assert_eq!(layout["stagedParameters"], Value::Null);
-    // Undone by applying the former roles: it queues behind.
+    // Applying the former roles queues a change that undoes this one.
     stage(&admin, &[&nodes[1]], &[&nodes[2]], json!({})).await;
     let (_, response) = apply(&admin, 3).await;
     assert_eq!(response["state"], "queued");

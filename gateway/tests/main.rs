@@ -1,5 +1,4 @@
-//! The gateway against storage nodes in memory: its operations, and S3 and K2V as clients speak them.
-//! One program for all of them: linked once, and a change is compiled once.
+//! Tests of the gateway's domain layer and its S3 and K2V APIs against in-memory storage nodes. They share one binary to save build time.
 
 #![allow(clippy::unwrap_used, reason = "a failed unwrap is a failed test")]
 

@@ -50,7 +50,7 @@ async fn temporary_credentials_do_what_their_policy_leaves() {
     }
     let all = session(&world, "Action=GetSessionToken&DurationSeconds=900").await;
     assert_eq!(all.send(ask("GET", "/lake/t2/a")).await.expect(200).text(), "t2/a");
-    // They belong together, and to the key.
+    // A temporary key is valid only with its own session token.
     all.client.send(ask("GET", "/lake")).await.expect_error(403, "InvalidAccessKeyId");
     let mixed = Session { client: all.client.clone(), token: narrow.token.clone() };
     mixed.send(ask("GET", "/lake/t1/a")).await.expect_error(400, "InvalidToken");
@@ -71,7 +71,7 @@ async fn a_trusted_proxy_says_by_which_name_it_was_called() {
     let local = || vec![Network::parse("127.0.0.0/8").unwrap()];
     for (is_trusted, status) in [(true, 200), (false, 403)] {
         let world = world_with(|config| config.proxies = if is_trusted { local() } else { Vec::new() }).await;
-        // Signed for the public name, sent on under another.
+        // Signed for the public host name, and forwarded with another.
         let put = world.client.head(&ask("PUT", "/photos").header("host", "s3.example.org")).text;
         let sent_on =
             put.replace("host: s3.example.org", "host: inside:3900\r\nx-forwarded-host: s3.example.org");

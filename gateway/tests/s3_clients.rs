@@ -1,5 +1,5 @@
-//! Requests as SDKs and command line clients send them, seen on the wire: what they add asks for nothing, so nothing is
-//! refused for it. (The clients themselves run in `loadtest/clients`.)
+//! Requests as captured from SDKs and command line clients. Their extra headers and parameters must not cause a refusal. (The real clients run in
+//! `loadtest/clients`.)
 
 use std::fmt::Write as _;
 
@@ -15,7 +15,7 @@ async fn a_signature_may_name_any_region() {
         c.send(ask("PUT", "/bucket/k").body(region)).await.expect(200);
         let url = c.presign("GET", "/bucket/k", "", 60, 0);
         assert_eq!(c.plain("GET", &url, "", b"").await.expect(200).text(), region);
-        // The region is part of what is signed all the same.
+        // The signature still covers the region.
         let other = url.replace(region, "elsewhere");
         c.plain("GET", &other, "", b"").await.expect_error(403, "SignatureDoesNotMatch");
     }
@@ -53,12 +53,12 @@ async fn a_checksum_in_a_presigned_url_is_signed_and_not_applied() {
     assert_eq!(c.send(ask("GET", "/bucket/photo")).await.expect(200).text(), "a real photo");
     let forged = url.replace("AAAAAA", "AAAAAB");
     c.plain("PUT", &forged, "", b"x").await.expect_error(403, "SignatureDoesNotMatch");
-    // One in a header is verified.
+    // A checksum in a header is verified.
     let put = ask("PUT", "/bucket/photo").header("x-amz-checksum-crc32", "AAAAAA==").body("x");
     c.send(put).await.expect_error(400, "BadDigest");
 }
 
-/// minio-go, and with it `mc cp --checksum`: an empty line behind the trailer, the algorithm named once more.
+/// minio-go, and thus `mc cp --checksum`, sends an empty line after the trailer and names the algorithm twice.
 #[tokio::test]
 async fn trailers_that_end_with_an_empty_line_are_taken() {
     let c = &with_bucket().await.client;
@@ -98,8 +98,7 @@ async fn trailers_that_end_with_an_empty_line_are_taken() {
     }
 }
 
-/// boto3 and the AWS CLI wait to be asked for a body of nothing. They take an answer that comes without the question for
-/// the one to their next request.
+/// boto3 and the AWS CLI expect `100 Continue` even for an empty body. Without it, they mistake the response for that of their next request.
 #[tokio::test]
 async fn who_waits_to_send_nothing_is_asked_for_it() {
     const CONTINUE: &str = "HTTP/1.1 100 Continue\r\n\r\n";
@@ -108,7 +107,7 @@ async fn who_waits_to_send_nothing_is_asked_for_it() {
         let put = ask("PUT", "/bucket/k").header("expect", "100-continue").header("content-length", "0");
         c.head(&put.headers(headers)).text.replace("connection: close\r\n", "")
     };
-    // All on one connection: an empty object, one refused for what is there, one refused for its headers.
+    // On one connection: an empty object, a put whose precondition fails, and a put that is refused for its headers.
     let mut stream = TcpStream::connect(&c.addr).await.unwrap();
     let ends = ["\r\n\r\n", "</Error>", "</Error>", "\r\n\r\n"];
     let only_new = [("if-none-match", "*")];
@@ -123,7 +122,7 @@ async fn who_waits_to_send_nothing_is_asked_for_it() {
         assert!(answer.starts_with(&format!("HTTP/1.1 {status}")), "{answer}");
         assert!(!answer.to_lowercase().contains("connection: close"), "the connection can go on: {answer}");
     }
-    // HTTP/1.0 knows no interim answers.
+    // HTTP/1.0 has no interim responses.
     let old = put(&[]).replace("HTTP/1.1", "HTTP/1.0");
     let answer = crate::s3_support::raw(&c.addr, old.as_bytes(), false).await;
     assert_eq!(answer.status, 200);

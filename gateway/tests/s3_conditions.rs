@@ -107,13 +107,13 @@ async fn a_client_that_waits_is_refused_before_it_sends_the_body() {
     put(&world, ("if-none-match", "*"), b"first").await.expect(200);
     let expect = ("expect", "100-continue");
     let mut stream = begin(&world, 1 << 30, &[expect, ("if-none-match", "*")]).await;
-    // No `100 Continue` comes first: the answer would not be read as 412. What the client sends next can't be told to be a
-    // request or this one's body, so nothing is to come on this connection.
+    // The 412 is not preceded by `100 Continue`. The connection must close, because the client's next bytes could be either this body or a new
+    // request.
     let refused = read_answer(&mut stream, false).await.expect_error(412, "PreconditionFailed");
     assert_eq!(refused.header("connection"), "close");
     let mut stream = begin(&world, 1 << 30, &[expect, ("if-match", "\"x\"")]).await;
     read_answer(&mut stream, false).await.expect_error(412, "PreconditionFailed");
-    // Who may write is asked for the body.
+    // A put whose precondition holds gets `100 Continue`.
     let allowed = ask("PUT", "/bucket/k").header("content-length", "3").header("if-match", "*");
     let mut stream = world.client.begin(allowed).await;
     stream.write_all(b"new").await.unwrap();
@@ -165,7 +165,7 @@ async fn a_client_that_sends_all_before_it_reads_gets_its_answer() {
         }
         read_answer(&mut stream, false).await.expect_error(412, "PreconditionFailed");
     }
-    // Of a very long body not all is waited for.
+    // The gateway does not drain a very long body.
     let mut stream = begin(&world, 1 << 30, &[("if-none-match", "*")]).await;
     stream.write_all(&noise(100_000, 1)).await.unwrap();
     read_answer(&mut stream, false).await.expect_error(412, "PreconditionFailed");

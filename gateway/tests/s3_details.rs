@@ -1,4 +1,4 @@
-//! Small things that clients look at, as S3 answers them.
+//! Details of S3 responses that clients depend on.
 
 use crate::s3_support::{World, ask, raw, with_bucket_named, world_with};
 use std::time::Duration;
@@ -42,7 +42,7 @@ async fn what_is_empty_or_open_is_taken() {
     );
     c.send(ask("PUT", "/box/empty")).await.expect(200);
     assert_eq!(c.send(ask("GET", "/box/empty").header("range", "bytes=-5")).await.expect(200).text(), "");
-    // A body whose length is told by its end.
+    // A chunked body without `Content-Length`.
     let put = ask("PUT", "/box/open").header("transfer-encoding", "chunked").payload("UNSIGNED-PAYLOAD");
     let wire = format!("{}3\r\nabc\r\n4\r\ndefg\r\n0\r\n\r\n", c.head(&put).text);
     raw(&world.addr, wire.as_bytes(), false).await.expect(200);
@@ -76,7 +76,7 @@ async fn a_repeated_call_is_not_a_rival() {
     delete("d").await.expect_error(404, "NoSuchKey");
 }
 
-/// One address fills its part of the connections, with idle ones and half heads; others are served at once.
+/// One address fills its connection quota with idle connections and partial headers. Other clients are still served immediately.
 #[tokio::test]
 async fn who_holds_connections_keeps_nobody_out() {
     let world = world_with(|config| (config.max_connections, config.max_per_address) = (20, 10)).await;

@@ -24,7 +24,7 @@ async fn world() -> World {
 
 struct Listener {
     lines: Lines<BufReader<TcpStream>>,
-    /// That of the last line.
+    /// The cursor of the last line.
     cursor: String,
 }
 

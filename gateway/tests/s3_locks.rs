@@ -123,7 +123,7 @@ async fn a_legal_hold_ends_by_the_owners_word_only() {
     c.send(delete_with_bypass(&id)).await.expect_error(403, "AccessDenied");
     other.send(hold("OFF")).await.expect_error(403, "AccessDenied");
 
-    // A copy has no lock but its own.
+    // A copy does not inherit its source's lock.
     c.send(ask("PUT", "/bucket/copy").header("x-amz-copy-source", "bucket/k")).await.expect(200);
     assert_eq!(c.send(ask("HEAD", "/bucket/copy")).await.header("x-amz-object-lock-legal-hold"), "");
     c.send(hold("OFF")).await.expect(200);

@@ -1,5 +1,4 @@
-//! What must be refused, how, and that nothing is stored then: signatures, malformed requests, everything
-//! that S3 knows and we don't.
+//! Requests that must be refused without storing anything: bad signatures, malformed requests, and unsupported S3 features.
 
 use crate::domain_support::noise;
 use crate::s3_support::{
@@ -145,7 +144,7 @@ async fn bodies_that_are_not_what_was_signed_or_announced_are_refused() {
     c.send(ask("PUT", "/bucket/k").payload("STREAMING-AWS4-ECDSA-P256-SHA256-PAYLOAD").body("x"))
         .await
         .expect_error(501, "NotImplemented");
-    // The client goes away in the middle.
+    // The client disconnects in the middle of the body.
     let cut = ask("PUT", "/bucket/k").header("content-length", "100").payload("UNSIGNED-PAYLOAD");
     let mut stream = c.send_head(&cut).await;
     stream.write_all(b"only this").await.unwrap();

@@ -1,4 +1,4 @@
-//! Who may do what: each operation of S3's table is tried by a stranger, a key without rights, and keys with one right each.
+//! Access control: each S3 operation is tried anonymously, with a key without permissions, and with keys that have one permission each.
 
 use crate::s3_support::{Ask, ask, with_bucket};
 use hayloft_common::schema::Permissions;
@@ -6,7 +6,7 @@ use hayloft_gateway::api::s3::operation::{Level, Operation};
 use hayloft_gateway::api::s3::operations;
 use hayloft_gateway::data::Right;
 
-/// The plainest request that means an operation.
+/// The simplest request that is routed to `operation`.
 fn plain(operation: &Operation) -> Ask {
     let query = operation.selected_by.first().map(|selector| format!("?{selector}")).unwrap_or_default();
     let object = if operation.level == Level::Object { "/k" } else { "" };
@@ -30,7 +30,7 @@ async fn each_operation_is_for_keys_with_its_right_alone() {
     let mut tried = 0;
     for operation in operations::all() {
         let Some(right) = operation.right() else { continue };
-        // Last, or nothing would be left.
+        // Tested last, because the other operations need the bucket.
         if operation.name == "DeleteBucket" {
             continue;
         }
@@ -42,7 +42,7 @@ async fn each_operation_is_for_keys_with_its_right_alone() {
             (&owner, Some(Right::Owner)),
         ];
         for (client, has) in keys {
-            // Who may not list a bucket is not told that something is missing.
+            // Without permission to list, a missing object is reported as access denied.
             world.client.send(ask("PUT", "/bucket/k").body("x")).await.expect(200);
             let answer = client.send(plain(operation)).await;
             let is_denied = answer.status == 403;

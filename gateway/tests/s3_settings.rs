@@ -1,4 +1,4 @@
-//! Settings of buckets over S3, and what is said of those that are not set.
+//! Bucket settings over S3, and the responses for unset ones.
 
 use crate::s3_support::{ask, with_bucket};
 use hayloft_common::schema::Permissions;

@@ -1,8 +1,8 @@
-//! Waiting for what a test wants to see, however slow the machine is.
+//! Polling for a condition, so that tests also pass on slow machines.
 
 use std::time::Duration;
 
-/// Waits until `condition` says yes; fails the test after half a minute.
+/// Waits until `condition` holds. Panics after 30 seconds.
 pub(crate) async fn until(what: &str, mut condition: impl AsyncFnMut() -> bool) {
     let wait = async {
         while !condition().await {

@@ -21,7 +21,7 @@ use std::time::Duration;
 const ROUNDS_PER_SET: u64 = 3;
 /// Rounds after which the cluster must recover even if nothing was destroyed.
 const RECOVER_EVERY: u64 = 4;
-/// Settings of the nodes: short, but with the delays that protect against messages that links hold back.
+/// Node settings with short delays, except for those that guard against delayed messages.
 const SETTINGS: &str = "[workers]
 anti_entropy_interval = \"15s\"
 drop_delay = \"1s\"
@@ -80,7 +80,7 @@ struct Tally {
     sets: Vec<Keys>,
 }
 
-/// Runs it, and says in the last line whether everything held.
+/// Runs the test. The last line of output is the verdict.
 pub async fn run(env: &Env, args: &ChaosArgs) -> Result<()> {
     let seed = args.testbed.pick_seed(env);
     println!("chaos for {} minutes, seed {seed}", args.minutes);

@@ -1,15 +1,14 @@
 //! What a workload did: every operation with its start, its end and what is known of its result.
 //!
-//! The history is the only memory of a test. It holds no content: a generation and a length name the bytes
-//! (see [`crate::client::Content`]). Times are those of one clock, the tester's ([`Duration`] since its start).
-//! Judging a history is the business of [`crate::check`].
+//! The history stores no content: a generation and a length identify the bytes (see [`crate::client::Content`]). All times come from the tester's
+//! clock, as a [`Duration`] since its start. [`crate::check`] checks histories.
 
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-/// A write is named by a number that no other write of the test has.
+/// The unique number of a write within a test.
 pub type Generation = u64;
 
 /// What a key holds.
@@ -33,7 +32,7 @@ pub enum Outcome {
 /// A put (also a completed multipart upload) or a delete.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Write {
-    /// What it makes of the key.
+    /// The key's state after this write.
     pub state: State,
     pub start: Duration,
     /// When it ended; `None`: it may still take effect at any time.
@@ -49,13 +48,13 @@ pub struct Read {
     pub end: Duration,
 }
 
-/// Everything that happened to one key since it was absent, or since its `base`.
+/// The operations on one key since it was absent, or since its history was last pruned.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct KeyHistory {
     /// Writes in the order of their start.
     pub writes: Vec<Write>,
     pub reads: Vec<Read>,
-    /// A write of the past has superseded absence: the key was not new when `writes` begins.
+    /// Whether a pruned write has superseded the key's initial absence.
     pub absence_superseded: bool,
 }
 
@@ -146,12 +145,12 @@ impl History {
         under.map(|(_, key)| last(key)).sum()
     }
 
-    /// Puts shortened histories in place (see [`crate::check::forget`]). Call only when no operation is pending.
+    /// Replaces the histories with pruned ones (see [`crate::check::forget`]). Call only when no operation is pending.
     pub fn replace(&self, keys: BTreeMap<String, KeyHistory>) {
         *self.keys.lock() = keys;
     }
 
-    /// Operations recorded and not forgotten: writes, reads.
+    /// The numbers of writes and reads that have not been pruned.
     pub fn counts(&self) -> (usize, usize) {
         let keys = self.keys.lock();
         keys.values().fold((0, 0), |sum, key| (sum.0 + key.writes.len(), sum.1 + key.reads.len()))

@@ -55,7 +55,7 @@ enum Command {
     Meta(sim::MetaArgs),
 }
 
-/// Runs a test that starts processes; SIGINT and SIGTERM break it off, which stops them.
+/// Runs a test that starts processes. SIGINT and SIGTERM abort the test, which stops them.
 async fn breakable(test: impl Future<Output = Result<()>>) -> Result<()> {
     let mut terminate = signal(SignalKind::terminate())?;
     // Biased: a signal comes first.

@@ -93,7 +93,7 @@ pub(crate) fn noise(len: usize, seed: u64) -> Vec<u8> {
     out
 }
 
-/// A body in pieces of so many bytes.
+/// A body in chunks of `piece` bytes.
 pub(crate) fn body_of(data: &[u8], piece: usize) -> Body {
     let pieces: Vec<_> = data.chunks(piece.max(1)).map(|c| Ok(Bytes::copy_from_slice(c))).collect();
     futures::stream::iter(pieces).boxed()
@@ -167,7 +167,7 @@ pub(crate) fn runtime() -> tokio::runtime::Runtime {
     tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap()
 }
 
-/// The bucket, if the key has the right: as an operation asks for it.
+/// Returns the bucket if the key has the permission, using the same check as a real operation.
 pub(crate) async fn authorize(
     gateway: &Gateway,
     key: &KeyId,

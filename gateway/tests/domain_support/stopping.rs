@@ -1,5 +1,4 @@
-//! A gateway that stops for a while in the middle of an operation: a clock that tests set forward, and a store that does
-//! so, or fails, at a chosen call.
+//! Simulates a gateway that pauses mid-operation: a clock that tests advance, and a store that advances it or fails at a chosen call.
 use crate::replicas::Replicas;
 use async_trait::async_trait;
 use bytes::Bytes;
@@ -19,7 +18,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-/// Follows tokio's time, which tests pause, and can be set forward by either kind of time.
+/// Follows tokio's paused time. Tests can advance its wall time or its monotonic time.
 pub(crate) struct Watch {
     start: tokio::time::Instant,
     monotonic_ms: AtomicU64,
@@ -54,14 +53,14 @@ impl Clock for Watch {
 
 type Hook = Box<dyn Fn(&Replicas) + Send>;
 
-/// A store with a hook behind chosen calls.
+/// A store that runs a hook after chosen calls.
 pub(crate) struct Stopping {
     pub(crate) inner: Arc<Replicas>,
-    /// At which call, how many times yet, and what.
+    /// The call's name, the remaining number of runs, and the hook.
     hook: Mutex<Option<(&'static str, usize, Hook)>>,
     /// References can't be written.
     pub(crate) no_references: AtomicBool,
-    /// During so many more reads of a row, another writer invalidates the ballot of the latest conditional write.
+    /// For this many more row reads, another writer invalidates the ballot of the latest conditional write.
     pub(crate) rivals: AtomicU64,
     latest_write: Mutex<Option<(HybridClock, ReadRow)>>,
 }
@@ -72,12 +71,12 @@ impl Stopping {
         Arc::new(Self { inner: inner.clone(), hook, no_references, rivals, latest_write })
     }
 
-    /// Does something once, when the next `call` has been answered.
+    /// Runs `hook` once, after the next `call` returns.
     pub(crate) fn after(&self, call: &'static str, hook: impl Fn(&Replicas) + Send + 'static) {
         self.after_each(call, 1, hook);
     }
 
-    /// The same for the next so many.
+    /// As `after`, for several consecutive calls.
     pub(crate) fn after_each(
         &self,
         call: &'static str,

@@ -114,7 +114,7 @@ impl Node {
         node
     }
 
-    /// Cuts it off: it answers nobody any more.
+    /// Disconnects the node, so that it stops responding.
     pub(crate) async fn kill(&self) {
         let server = self.server.lock().take();
         if let Some(server) = server {
@@ -213,7 +213,7 @@ pub(crate) fn admin(core: &Core) -> Admin {
     }
 }
 
-/// Calls an endpoint as an operator's program would: status and answer.
+/// Calls an admin endpoint, and returns the status and the response body.
 pub(crate) async fn call(admin: &Admin, endpoint: Endpoint, body: Value) -> (StatusCode, Value) {
     let body = if endpoint.method() == "GET" { Vec::new() } else { serde_json::to_vec(&body).unwrap() };
     let request = Request::builder()
@@ -228,7 +228,7 @@ pub(crate) async fn call(admin: &Admin, endpoint: Endpoint, body: Value) -> (Sta
     (status, serde_json::from_slice(&bytes).unwrap())
 }
 
-/// As [`call`], for what must succeed.
+/// As [`call`], but asserts success.
 pub(crate) async fn ok(admin: &Admin, endpoint: Endpoint, body: Value) -> Value {
     let (status, answer) = call(admin, endpoint, body).await;
     assert_eq!(status, StatusCode::OK, "{answer}");
@@ -251,7 +251,7 @@ pub(crate) async fn apply(admin: &Admin, version: u64) -> (StatusCode, Value) {
     call(admin, Endpoint::ApplyClusterLayout, json!({"version": version})).await
 }
 
-/// So many nodes that all know one another.
+/// Starts `count` nodes that all know each other.
 pub(crate) async fn nodes(count: usize) -> Vec<Arc<Node>> {
     nodes_of_releases(&vec!["test"; count]).await
 }

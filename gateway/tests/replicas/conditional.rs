@@ -1,5 +1,4 @@
-//! Conditional writes over the replicas' promises: each phase of the proposer is one message to all of them. Others have
-//! their turn before each step.
+//! Conditional writes on the in-memory replicas. Each proposer phase is one message to all of them, and other tasks run before each step.
 
 use super::State;
 use async_trait::async_trait;
@@ -16,7 +15,7 @@ use hayloft_proto::quorum::cas::{CompanionRows, StepOutcome};
 use parking_lot::Mutex;
 use std::sync::Arc;
 
-/// Tries after which others are too many.
+/// Attempts before a write fails with `Contended`.
 const MAX_ATTEMPTS: u32 = 300;
 
 pub(super) struct Operation {
@@ -87,7 +86,7 @@ impl Operation {
         }
     }
 
-    /// Lets others go first, more of them with each try.
+    /// Backs off by yielding a random number of times, more with each attempt.
     async fn pause(&mut self) -> Result<(), ConditionalError> {
         self.attempts += 1;
         if self.attempts > MAX_ATTEMPTS {
@@ -100,7 +99,7 @@ impl Operation {
         Ok(())
     }
 
-    /// First phase of a new try.
+    /// Runs the prepare phase of a new attempt.
     fn send_prepare(&mut self) -> Result<Next, ConditionalError> {
         let state = self.state.clone();
         let mut state = state.lock();
@@ -125,7 +124,7 @@ impl Operation {
         Ok(self.fail_silent_nodes(&state, next))
     }
 
-    /// What was written along with a row that may stand on few replicas goes to a quorum.
+    /// Writes the companion rows of a row that may be on only a minority of the replicas to a quorum.
     fn build_on(
         &mut self,
         state: &mut State,
@@ -144,7 +143,7 @@ impl Operation {
         Ok(())
     }
 
-    /// Second phase.
+    /// Runs the accept phase.
     fn accept(&mut self, rows: Vec<RowBytes>, events: Vec<RowBytes>) -> Result<Next, ConditionalError> {
         let state = self.state.clone();
         let mut state = state.lock();
@@ -167,7 +166,7 @@ impl Operation {
         Ok(self.fail_silent_nodes(&state, next))
     }
 
-    /// Those that did not answer will not.
+    /// Reports the replicas that have not replied as failed.
     fn fail_silent_nodes(&mut self, state: &State, mut next: Next) -> Next {
         for node in state.nodes() {
             if next == Next::Wait {

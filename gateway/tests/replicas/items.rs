@@ -51,7 +51,7 @@ impl Items {
         Self { engine, tables, commit, dead, calls, changed: watch::Sender::new(()) }
     }
 
-    /// Answers nothing any more, or again.
+    /// Kills or revives the replica.
     pub(crate) fn set_dead(&self, dead: bool) {
         self.dead.store(dead, Ordering::SeqCst);
     }
@@ -69,7 +69,7 @@ impl Items {
         Ok(())
     }
 
-    /// Items of a range until there are `limit` and one more, or many bytes; and the marker up to which they were read.
+    /// Reads up to `limit + 1` items of a range, within a size limit. Also returns the marker up to which they were read.
     fn scan(&self, request: ReadK2vRange, limit: usize) -> Result<(RangePage, Marker), K2vError> {
         let place = Hash::of(&K2vItemRow::partition_key_of(&request.bucket, &request.partition_key));
         if let Some(marker) = &request.marker {
@@ -101,7 +101,7 @@ impl Items {
         Ok((page, marker))
     }
 
-    /// Looks for news now and after each change, until `timeout` has passed.
+    /// Checks for a result now and after each change, until `timeout` has passed.
     async fn wait<T>(
         &self,
         timeout: Duration,

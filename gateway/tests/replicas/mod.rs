@@ -1,14 +1,12 @@
 //! The storage nodes for the gateway's tests: a [`Store`] over several replicas of the real tables, some dead, some late,
 //! some with bad copies of blocks.
 //!
-//! What a node does with a message is the storage crate's own code; what is made here is the way there, with its faults. A
-//! dead replica answers nothing; with more dead ones than a quorum can miss, operations fail with `Unavailable`. A stale
-//! replica gets each message late with a given probability (rows at some later message, blocks never), as long as a write
-//! quorum of others has it. A torn write reaches one replica, the others never, and fails. Reads ask a random read quorum.
-//! Nodes are as eager as they may be to let go of what was replaced (`workers`). Blocks without a live reference go when
-//! the test says that their grace period is over ([`Replicas::collect`]), references of versions that are not committed as
-//! well ([`Replicas::give_up_uncommitted`]). A layout change shows only in that replies that agree are no proof.
-//! Everything is drawn from a seed. Out of scope: time; the protocol of K2V's replicas, of which there is one (`items`).
+//! Messages are handled by the storage crate's real code; this module simulates their delivery and its faults. A dead replica never replies, and
+//! without a quorum operations fail with `Unavailable`. A stale replica gets each message late with a given probability (rows with a later message,
+//! blocks never), as long as a write quorum of others has it. A torn write reaches only one replica, and fails. Reads use a random read quorum. Nodes
+//! release replaced versions as early as allowed (`workers`). Tests trigger the collection of unreferenced blocks ([`Replicas::collect`]) and of the
+//! references of uncommitted versions ([`Replicas::give_up_uncommitted`]). The only effect of a layout change is that matching replies do not prove
+//! that a write quorum has a row. All randomness comes from a seed. Not modelled: time, and K2V replication (`items` has one replica).
 
 mod conditional;
 mod feed;
@@ -50,11 +48,11 @@ struct State {
     seed: u64,
     calls: BTreeMap<&'static str, usize>,
     listed_bytes: usize,
-    /// Most entries of a page, to make pages end at odd places.
+    /// The maximum entries in a page, to vary the page boundaries.
     page: usize,
     /// Chance in 256 that a write of rows is torn.
     torn: u8,
-    /// Replies that agree are no proof, as during a layout change.
+    /// Simulates a layout change, in which matching replies do not prove that a write quorum has the row.
     changing: bool,
     /// Gateways must encrypt blocks. Rows are not sealed here.
     encrypted: bool,
@@ -65,10 +63,10 @@ struct State {
     block_delay: Duration,
 }
 
-/// See the module's head.
+/// An in-memory cluster with injectable faults. See the module documentation.
 pub(crate) struct Replicas {
     state: Arc<Mutex<State>>,
-    /// K2V's.
+    /// The K2V store.
     pub(crate) items: Items,
     pub(crate) uplink: uplink::Uplink,
 }
@@ -87,7 +85,7 @@ impl EarlyRow for Known {
     }
 }
 
-/// What makes a node call rows outdated.
+/// The newest stamp for which a node rejected a row as outdated.
 fn newest(applied: &Applied) -> Option<Stamp> {
     let newer = applied.outcomes.iter().filter_map(|outcome| match outcome {
         RowOutcome::Outdated(newer) => Some(*newer),
@@ -127,7 +125,7 @@ impl State {
         self.replicas.len() + 1 - self.read_quorum()
     }
 
-    /// Live replicas in random order, or why there are fewer than `least`.
+    /// The live replicas in random order. Fails if there are fewer than `least`.
     fn alive(&mut self, call: &'static str, least: usize) -> Result<Vec<usize>, StoreError> {
         *self.calls.entry(call).or_default() += 1;
         let mut alive: Vec<usize> = (0..self.replicas.len()).filter(|i| !self.replicas[*i].dead).collect();
@@ -151,7 +149,7 @@ impl State {
         }
     }
 
-    /// Gives a message to all live replicas: at once, to a write quorum at least, or late. Who answered, and what.
+    /// Sends a message to all live replicas: immediately to at least a write quorum, possibly late to the rest. Returns the replies by replica.
     fn send<T>(
         &mut self,
         call: &'static str,
@@ -180,7 +178,7 @@ impl State {
         Ok(answers)
     }
 
-    /// Writes rows; who answered, and the newest stamp that called some outdated.
+    /// Writes rows, and returns the result of each replica that replied.
     fn write(&mut self, mode: WriteMode, rows: Vec<RowBytes>) -> Result<Vec<(usize, Applied)>, StoreError> {
         let answers = self.send("write_rows", move |replica| replica.write(mode, &rows))?;
         answers.into_iter().map(|(i, applied)| Ok((i, applied?))).collect()
@@ -208,7 +206,7 @@ impl State {
 }
 
 impl Replicas {
-    /// So many replicas, all well; quorums are majorities.
+    /// Creates healthy replicas with majority quorums.
     pub(crate) fn new(replicas: usize, seed: u64) -> Self {
         let replicas = (0..replicas).map(|_| Replica::new()).collect();
         let state = State { replicas, seed, page: 1000, ..State::default() };
@@ -274,7 +272,7 @@ impl Replicas {
         self.state.lock().replicas[replica].stale = chance;
     }
 
-    /// Most entries of a page.
+    /// Sets the maximum entries in a page.
     pub(crate) fn set_page(&self, entries: usize) {
         self.state.lock().page = entries.max(1);
     }

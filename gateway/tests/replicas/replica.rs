@@ -21,7 +21,7 @@ use hayloft_storage::tables::stored::Stored;
 use hayloft_storage::tables::{Applied, Overlay, Tables, TablesError, key};
 use std::collections::{BTreeMap, VecDeque};
 
-/// Partitions of the cluster, as bits.
+/// The base-2 logarithm of the number of partitions.
 pub(super) const BITS: u8 = 8;
 
 /// A message that is still on its way.
@@ -69,7 +69,7 @@ impl Replica {
         self.commit(|overlay| self.tables.apply(overlay, mode, rows, 0)).map_err(|e| refused(&e))
     }
 
-    /// Writes references. Nothing is written if one of them is deleted for good: that is a conflict.
+    /// Writes references. If one of them has a tombstone, this is a conflict and nothing is written.
     pub(super) fn refer(&self, references: &[RowBytes]) -> Result<Vec<Hash>, StoreError> {
         let applied = self.commit(|overlay| {
             let applied = self.tables.apply(overlay, WriteMode::Merge, references, 0);
@@ -169,12 +169,12 @@ impl Replica {
             .collect()
     }
 
-    /// Takes over a row as a copy.
+    /// Stores a row as if it were copied from another replica.
     pub(super) fn copy<R: Row>(&self, row: &R) {
         self.write(WriteMode::Merge, &[row_bytes(row)]).unwrap();
     }
 
-    /// Work that follows from rows and waits to be done.
+    /// The queued background work of one kind.
     pub(super) fn queued(&self, kind: Kind) -> Vec<(Bytes, Work)> {
         let entries = queue::read(&self.engine, &kind.range(), usize::MAX).unwrap();
         entries.into_iter().map(|(key, entry)| (key, entry.work)).collect()

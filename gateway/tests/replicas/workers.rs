@@ -1,5 +1,5 @@
-//! What the workers of storage nodes do with work that follows from rows, as eagerly as they may: once the row that
-//! replaced a version stands on a write quorum its references go for good, and so do the parts of a closed upload.
+//! The storage nodes' background work, done as early as allowed: a version's references are deleted once the row that replaced it is on a write
+//! quorum, and likewise the parts of a closed upload.
 
 use super::State;
 use super::replica::Replica;
@@ -15,7 +15,7 @@ use std::collections::BTreeMap;
 
 impl State {
     pub(super) fn work(&mut self) {
-        // Parts first: they are versions to drop.
+        // Parts come first, because dropping them queues versions to drop.
         for kind in [Kind::DropParts, Kind::DropVersion] {
             let queued: BTreeMap<_, _> = self.replicas.iter().flat_map(|r| r.queued(kind)).collect();
             for (key, work) in queued {
@@ -26,7 +26,7 @@ impl State {
         }
     }
 
-    /// False: it can't be done yet.
+    /// Does the work. Returns false if it cannot be done yet.
     fn is_done(&self, work: Work) -> bool {
         match work {
             Work::DropVersion { version, owner, blocks, manifest_chunks } => {
@@ -63,7 +63,7 @@ impl State {
         self.replicas.iter().for_each(|replica| replica.copy(row));
     }
 
-    /// The newest row, if it stands on a write quorum.
+    /// The newest row, if a write quorum has it.
     fn settled<R: Row>(&self, partition_key: &[u8], sort_key: &[u8]) -> Option<R> {
         let copies: Vec<R> = self.replicas.iter().filter_map(|r| r.row(partition_key, sort_key)).collect();
         let newest = copies.iter().cloned().reduce(|mut all, copy| {
@@ -73,7 +73,7 @@ impl State {
         (copies.iter().filter(|copy| **copy == newest).count() >= self.write_quorum()).then_some(newest)
     }
 
-    /// Whether the row of the owner has the version, for certain.
+    /// Whether the owner's row has the version. `None` until that row is on a write quorum.
     fn has(&self, owner: &BlockOwner, version: VersionId) -> Option<bool> {
         let (base, (_, sort_key)) = (owner.partition_key(), owner.row(version));
         let live = match owner {
@@ -100,7 +100,7 @@ impl State {
         })
     }
 
-    /// The blocks that stood in the manifest rows of a version, which are deleted.
+    /// Deletes a version's manifest rows, and returns the blocks that they listed.
     fn drop_manifests(&self, version: VersionId, chunks: u32) -> Vec<Hash> {
         let mut blocks = Vec::new();
         for chunk in 0..chunks {

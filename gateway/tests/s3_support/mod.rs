@@ -152,7 +152,7 @@ pub(crate) fn json_of(answer: &Answer) -> serde_json::Value {
     serde_json::from_slice(&answer.body).unwrap_or_else(|_| panic!("no JSON: {}", answer.text()))
 }
 
-/// An answer.
+/// An HTTP response.
 #[derive(Debug)]
 pub(crate) struct Answer {
     pub(crate) status: u16,
@@ -260,7 +260,7 @@ pub(crate) fn sha256(data: &[u8]) -> String {
     hex::encode(Sha256::digest(data))
 }
 
-/// `yyyymmddThhmmssZ`, now and `skew` seconds.
+/// The current time plus `skew` seconds, as `yyyymmddThhmmssZ`.
 pub(crate) fn amz_date(skew: i64) -> String {
     let now = jiff::Timestamp::from_microsecond(Env::real().wall_micros() as i64).unwrap();
     let then = now.checked_add(jiff::SignedDuration::from_secs(skew)).unwrap();

@@ -10,20 +10,20 @@ use crate::workload::together;
 use anyhow::{Context as _, Result};
 
 const SMALL: [u64; 2] = [1 << 10, 64 << 10];
-/// Bytes of a photo, as a person's folder is full of them.
+/// The size of a typical photo.
 const PHOTO: u64 = 300_000;
-/// Photos under way at a time: what copying programs do by themselves, and what they can be told to.
+/// Concurrent photo uploads: the default of copy tools, and a tuned value.
 const TRANSFERS: [usize; 2] = [4, 16];
 
-/// Cases that belong together: what one of them writes the next ones read and delete.
+/// Cases that share objects: later cases read and delete what the first one writes.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Group {
-    /// So many clients with objects of one size.
+    /// Concurrent clients with objects of one size.
     Small {
         size: u64,
         clients: usize,
     },
-    /// Throughput, with so many objects or for a time.
+    /// Throughput, for a fixed object count or duration.
     Stream {
         size: u64,
         clients: usize,
@@ -37,7 +37,7 @@ pub(crate) enum Group {
 }
 
 impl Group {
-    /// All there are, in their order.
+    /// All groups, in the order in which they run.
     pub(crate) fn all(scope: &Scope) -> Vec<Self> {
         let small = SMALL
             .into_iter()
@@ -190,7 +190,7 @@ async fn small(
             let key = each.key(index);
             async move { s3.delete(&key).await.map(|()| 0) }
         };
-        // All of them are there, so each delete deletes something; how many there are limits the time.
+        // Each object is deleted exactly once, so the object count ends this case.
         let until = Until::Ops(written);
         cases.push(meter.run(&name("delete"), clients, until, delete).await?.0);
     } else if !scope.keep {
@@ -224,7 +224,7 @@ async fn stream(
         };
         cases.push(meter.run(&down, clients, until, get.clone()).await?.0);
         if count.is_some() {
-            // Stores differ in what the page cache holds of an upload; of what was read once it holds all.
+            // Stores differ in how much of an upload stays in the page cache. A second read is fully cached in all of them.
             cases.push(meter.run(&format!("{down}/again"), clients, until, get).await?.0);
         }
     }

@@ -17,12 +17,12 @@ use std::sync::Arc;
 
 /// Bytes of a value.
 const VALUE: usize = 256;
-/// A batch: items, over so many partition keys.
+/// The items in a batch, and the partition keys over which they are spread.
 const BATCH: u64 = 1000;
 const BATCH_KEYS: u64 = 10;
 /// Items that reads choose from.
 const ITEMS: u64 = 1000;
-/// Sort keys for one partition key of the cases of single items.
+/// Sort keys per partition key in the single-item cases.
 const PER_PARTITION: u64 = 100;
 
 /// An item.
@@ -188,7 +188,7 @@ impl Cases<'_> {
 /// Items that are polled, with the tokens of their latest values; one for each client.
 type Polled = Arc<Mutex<Vec<(ItemKey, String)>>>;
 
-/// A poll and the write that wakes it up, sent together: until the poller has the value.
+/// Sends a poll and the write that wakes it concurrently. Returns when the poller has the value.
 async fn woken(k2v: K2v, items: Polled) -> Result<u64, Error> {
     let free = { items.lock().pop() };
     let (at, token) = free.ok_or_else(|| Error::Request("more polls than clients".into()))?;
@@ -210,7 +210,7 @@ async fn insert_batch(k2v: K2v, prefix: String, index: u64) -> Result<u64, Error
     Ok(BATCH * VALUE as u64)
 }
 
-/// The same, read in ten searches.
+/// Reads such a batch in ten searches.
 async fn read_batch(k2v: K2v, prefix: String, index: u64) -> Result<u64, Error> {
     let search = |part| json!({ "partitionKey": format!("{prefix}-b{index}-{part}") });
     let searches: Vec<Value> = (0..BATCH_KEYS).map(search).collect();

@@ -15,7 +15,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-/// Longest latency that is told apart: an hour, in microseconds.
+/// The histogram's upper bound: an hour, in microseconds.
 const LONGEST: u64 = 3_600_000_000;
 
 /// When a case ends.
@@ -75,7 +75,7 @@ impl Tally {
 
 /// Measures cases against one service.
 pub(crate) struct Meter {
-    /// Stands before each case that is printed, where several services are measured.
+    /// A prefix for each printed case, if several services are measured.
     label: String,
     pub(super) env: Env,
     pub(super) s3: S3,
@@ -142,7 +142,7 @@ impl Meter {
                 tally
             });
         }
-        // CPU is counted from the end of the warm-up; the sleeper shares the clock of the clients.
+        // CPU time is counted from the end of the warm-up, by the same clock as the clients use.
         let wait = measure_from.saturating_sub(self.env.now());
         let clients = together(&self.env, "bench-client", work);
         let (tallies, before) = futures::future::join(clients, async {

@@ -1,5 +1,5 @@
-//! Hayloft beside other stores: each is started on this machine with fresh folders and ports, all run the same cases in
-//! turns, and one table has the medians of the rounds with what each store promises at the moment it answers.
+//! Compares Hayloft with other stores. Each starts on this machine with new directories and ports, and they take turns running the same cases. The
+//! result is a table of medians over the rounds, with each store's durability guarantee.
 
 mod outcome;
 mod store;
@@ -134,7 +134,7 @@ async fn measure(env: &Env, args: &BesideArgs, stores: &[Store]) -> Result<Outco
     for round in 0..args.rounds {
         println!("round {} of {}", round + 1, args.rounds);
         for group in &groups {
-            // Another one begins in each round: whoever comes first finds a machine that has rested.
+            // Rotate the order, because the first store of a round benefits from an idle machine.
             for turn in round..round + stores.len() {
                 let store = turn % stores.len();
                 let measured = &mut outcome.stores[store];
@@ -144,12 +144,12 @@ async fn measure(env: &Env, args: &BesideArgs, stores: &[Store]) -> Result<Outco
                     None => k2v::run(meter, &k2v_clients[store], &args.scope, cases).await,
                 };
                 if let Err(error) = result {
-                    // The others are measured all the same.
+                    // The other stores are still measured.
                     println!("{error:#}");
                     let name = group.map_or_else(|| "K2V".to_owned(), |group| format!("{group:?}"));
                     measured.failures.push(format!("{name}: {error:#}"));
                 }
-                // What one store has left to the system is not written in the next one's turn.
+                // Flush this store's dirty pages, so that their writeback does not slow the next store.
                 env.run_blocking(rustix::fs::sync).await?;
             }
         }

@@ -1,4 +1,4 @@
-//! What a comparison found: medians of the rounds in one table, and what each store promises.
+//! The result of a comparison: a table of medians over the rounds, and each store's durability guarantee.
 
 use super::store::Promise;
 use crate::load::median;
@@ -27,9 +27,9 @@ pub(super) struct Measured {
     pub(super) name: String,
     pub(super) version: String,
     pub(super) promise: Promise,
-    /// Those of all rounds.
+    /// The cases of all rounds.
     pub(super) cases: Vec<Case>,
-    /// What broke off a group of cases.
+    /// The errors that aborted a group of cases.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub(super) failures: Vec<String>,
 }
@@ -88,7 +88,7 @@ impl Measured {
         }
     }
 
-    /// The figure of a case with the CPU time of all daemons for one operation.
+    /// A case's result, with the CPU time of all daemons per operation.
     fn cell(&self, name: &str) -> String {
         if !self.cases.iter().any(|case| case.name == name) {
             return "–".into();
@@ -153,7 +153,7 @@ impl Outcome {
         table
     }
 
-    /// What stands under the table, a line for each store.
+    /// The table's footnotes, one for each store.
     pub(super) fn notes(&self) -> Vec<String> {
         let mut notes = Vec::new();
         for Measured { name, version, promise, failures, .. } in &self.stores {

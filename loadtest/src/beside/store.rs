@@ -1,4 +1,4 @@
-//! A store of the comparison: how it is started, and what it promises at the moment it answers.
+//! A store in the comparison: how it is started, and its durability guarantee.
 
 use crate::bench::k2v;
 use crate::client::Settings;
@@ -13,7 +13,7 @@ use serde::{Deserialize, Serialize};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-/// What is known by a recipe.
+/// The supported stores.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Kind {
     Hayloft { no_encryption: bool },
@@ -22,7 +22,7 @@ enum Kind {
     Seaweedfs,
 }
 
-/// A store to be started, from the program of that path.
+/// A store to start, and the path of its program.
 #[derive(Clone, Debug)]
 pub(super) struct Recipe {
     pub(super) name: String,
@@ -30,12 +30,12 @@ pub(super) struct Recipe {
     program: PathBuf,
 }
 
-/// What is on disk when a write is answered.
+/// What is durable when a write is acknowledged.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Promise {
-    /// `yes`, `no`, or what of it.
+    /// `yes`, `no`, or the part that is synced.
     pub(super) synced: String,
-    /// With the configuration that it rests on.
+    /// A description, with the configuration that it depends on.
     pub(super) text: String,
 }
 
@@ -96,21 +96,21 @@ impl Recipe {
         Self { name: name.into(), kind: Kind::Hayloft { no_encryption }, program: beside("hayloft") }
     }
 
-    /// What the program says of its version.
+    /// The version that the program reports.
     async fn version(&self) -> Result<String> {
         let mut command = std::process::Command::new(&self.program);
         command.arg(if self.kind == Kind::Seaweedfs { "version" } else { "--version" });
         let text = output(command).await?;
-        // Behind the version stand commits and features.
+        // Cut off the commit and features that follow the version.
         Ok(text.split(['\n', '(', '[']).next().unwrap_or_default().trim().to_owned())
     }
 
-    /// Starts it in `dir`, with so many copies of everything, and waits until it takes objects.
+    /// Starts the store in `dir` with replication factor `copies`, and waits until it accepts objects.
     pub(super) async fn start(&self, env: &Env, dir: &Path, copies: usize) -> Result<Store> {
         let version = self.version().await?;
         let dir = dir.join(&self.name);
         std::fs::create_dir_all(&dir).with_context(|| format!("cannot make {}", dir.display()))?;
-        // A path that daemons understand wherever they stand.
+        // Absolute paths do not depend on a daemon's working directory.
         let (dir, program) = (dir.canonicalize()?, self.program.as_path());
         let (process, settings, pids) = match self.kind {
             Kind::Hayloft { no_encryption } => {
@@ -130,7 +130,7 @@ impl Recipe {
                 let garage = Garage { program, dir: &dir, nodes, replication: copies, synced };
                 Process::peer(garage.start(env).await?)
             }
-            // Fewer than four nodes hold no more than one may be missing of.
+            // MinIO gets four nodes, so that it tolerates the loss of more than one.
             Kind::Minio => {
                 Process::peer(start_minio(env, program, &dir, if copies == 1 { 1 } else { 4 }).await?)
             }
@@ -157,7 +157,7 @@ fn garage_nodes(count: usize) -> Result<Vec<GarageNode>> {
     (1..=count).map(node).collect()
 }
 
-/// What is to be stopped in the end.
+/// The processes to stop at the end.
 enum Process {
     Hayloft(Dev),
     Peer(Vec<Daemon>),
@@ -170,7 +170,7 @@ impl Process {
     }
 }
 
-/// A store that serves.
+/// A running store.
 pub(super) struct Store {
     pub(super) name: String,
     pub(super) version: String,

@@ -1,5 +1,5 @@
-//! Causality of K2V items: no acknowledged value is lost unless a write superseded it that had seen it, and nothing is made
-//! up. Deletions are writes that supersede; they show no value of their own.
+//! Checks the causality of K2V items: an acknowledged value disappears only if a write that had seen it superseded it, and every value that is read
+//! was written. A deletion supersedes values, but has none of its own.
 //!
 //! A write is one value, however often it was sent: what an acknowledged write has superseded never shows up again.
 
@@ -12,7 +12,7 @@ pub enum Ended {
     Acked(Duration),
     /// Nothing was sent, or it was refused.
     Refused,
-    /// It may be in effect, now or later. Also while it is under way.
+    /// It is in progress or got no response, so it may take effect at any time.
     Unknown,
 }
 
@@ -70,7 +70,7 @@ impl<'a> Writes<'a> {
     }
 }
 
-/// What is wrong with reads, given all writes.
+/// Returns the reads that violate causality, given all writes.
 pub fn causal(writes: &[CausalWrite], reads: &[CausalRead]) -> Vec<CausalFault> {
     let writes = Writes::new(writes);
     let mut faults = Vec::new();
@@ -140,7 +140,7 @@ mod tests {
         let writes = [first.clone(), blind.clone()];
         assert_eq!(causal(&writes, &[read(&[1, 2], 4, 5), read(&[1], 1, 2), read(&[], 0, 1)]), []);
         assert_eq!(causal(&writes, &[read(&[2], 4, 5)]).len(), 1);
-        // Also when what superseded it has no answer, or shows nothing itself.
+        // This also holds if the superseding write has an unknown outcome or is a deletion.
         let seer = CausalWrite { deletes: true, ..write(3, &[1], 6, Ended::Unknown) };
         let writes = [first.clone(), blind.clone(), seer.clone()];
         assert_eq!(causal(&writes, &[read(&[2], 5, 7), read(&[1, 2], 5, 7)]), []);

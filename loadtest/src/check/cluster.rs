@@ -1,5 +1,5 @@
-//! What the storage nodes of a cluster hold, taken from their engines and disks, for the checks of a cluster at rest:
-//! [`super::replicas`], [`super::copies`], [`super::leaks`]. Data only; nodes that are gone for good are not in it.
+//! A snapshot of the storage nodes' metadata and disks, for the checks of a quiescent cluster: [`super::replicas`], [`super::copies`] and
+//! [`super::leaks`]. Permanently lost nodes are left out.
 
 use hayloft_common::hash::Hash;
 use hayloft_common::id::{NodeId, VersionId};
@@ -28,8 +28,7 @@ pub struct NodeView {
     pub rows: BTreeMap<RowName, RowState>,
     /// Live references to blocks.
     pub references: BTreeSet<(Hash, VersionId)>,
-    /// Versions that are wanted: of live objects, and of the parts of open uploads; with their blocks if the row itself
-    /// lists them.
+    /// The versions of live objects and of the parts of open uploads, with their blocks if the row itself lists them.
     pub wanted: BTreeMap<VersionId, BTreeSet<Hash>>,
     /// The versions of live manifest rows, with the blocks they list.
     pub manifests: BTreeMap<VersionId, BTreeSet<Hash>>,
@@ -72,7 +71,7 @@ pub struct ClusterView {
 }
 
 impl ClusterView {
-    /// The nodes that are to hold a partition, as far as they are there.
+    /// The replicas of a partition, without those that are lost.
     pub(super) fn holders(&self, partition: Partition) -> Vec<&NodeView> {
         let set = self.layout.current.nodes_of(partition).unwrap_or_default();
         self.nodes.iter().filter(|node| set.contains(&node.id)).collect()
@@ -80,7 +79,7 @@ impl ClusterView {
 
     /// The nodes that are to hold a block.
     pub(super) fn holders_of(&self, block: &Hash) -> Vec<&NodeView> {
-        // Blocks lie where the rows of their references do: by the hash of their name.
+        // A block is in the same partition as its reference rows, whose partition key is the block's hash.
         self.holders(self.layout.partition_of_key(&block.0))
     }
 }
@@ -90,7 +89,7 @@ pub(super) fn partition_of(key: &[u8]) -> Partition {
     Partition(key.first_chunk::<2>().map_or(0, |number| u16::from_be_bytes(*number)))
 }
 
-/// A row's name for people.
+/// Formats a row's name for messages.
 pub(super) fn show((table, key): &RowName) -> String {
     let text: String = key.get(4..).unwrap_or_default().escape_ascii().to_string();
     format!("{} row {}", table.name(), text.chars().take(120).collect::<String>())

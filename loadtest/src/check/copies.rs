@@ -1,5 +1,5 @@
-//! No referenced block is deleted, and redundancy is whole: every block that a live version needs is referred to, and on
-//! every node of its set, readable. With erasure coding or a witness, each node holds exactly its target share.
+//! Checks redundancy: every block of a live version has a reference, and is readable on every node of its replica set. With erasure coding or a
+//! witness, each node holds exactly its target share.
 
 use super::cluster::{ClusterView, NodeView};
 use hayloft_common::hash::Hash;
@@ -8,7 +8,7 @@ use hayloft_common::layout::Share;
 use hayloft_common::schema::StorageClass;
 use std::collections::{BTreeMap, BTreeSet};
 
-/// What is wrong, a line each.
+/// Returns one line for each violation.
 pub fn copies(view: &ClusterView) -> Vec<String> {
     let mut needed: BTreeMap<Hash, BTreeSet<VersionId>> = BTreeMap::new();
     let mut need = |version: VersionId, blocks: &BTreeSet<Hash>| {

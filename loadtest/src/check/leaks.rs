@@ -1,12 +1,12 @@
-//! Nothing is left behind: no reference, manifest or block that no live version needs, no tombstone, no work undone.
+//! Checks for leaks: references, manifests and blocks that no live version needs, tombstones, and unfinished work.
 
 use super::cluster::{ClusterView, show};
 use hayloft_common::hash::Hash;
 use hayloft_common::id::VersionId;
 use std::collections::BTreeSet;
 
-/// What is left behind, a line each. Versions that were never committed are looked for only after an hour: until then
-/// (unless `uncommitted`) their references are no leak, nor is the work that will look at them.
+/// Returns one line for each leak. Uncommitted versions are collected only after an hour, so their references and the queued work for them count as
+/// leaks only if `uncommitted` is set.
 pub fn leaks(view: &ClusterView, uncommitted: bool) -> Vec<String> {
     let wanted: BTreeSet<VersionId> =
         view.nodes.iter().flat_map(|node| node.wanted.keys().copied()).collect();
@@ -37,7 +37,7 @@ pub fn leaks(view: &ClusterView, uncommitted: bool) -> Vec<String> {
             found.push(format!("{name}: a file of block {block} that the index does not know"));
         }
         for block in &node.unchecked {
-            // A block that only uncommitted versions refer to may be nowhere, and is looked for until they are dropped.
+            // A block of uncommitted versions may exist on no node. It stays queued until those versions are dropped.
             let mut versions = node.references.iter().filter(|(other, _)| other == block).peekable();
             let idle = versions.peek().is_some() && versions.all(|(_, version)| !wanted.contains(version));
             if uncommitted || !idle {

@@ -1,6 +1,6 @@
-//! Whether what happened to one key is linearizable: one order of all operations, each at a moment between its call and its
-//! answer, explains every answer. A search over all orders (Wing and Gong, "Testing and Verifying Concurrent Objects", 1993)
-//! that remembers where it has been (Lowe, "Testing for linearizability", 2017).
+//! Checks that a key's history is linearizable: one total order, with each operation between its call and its response, explains every response. It
+//! searches all orders (Wing and Gong, "Testing and Verifying Concurrent Objects", 1993) and memoizes visited states (Lowe, "Testing for
+//! linearizability", 2017).
 //!
 //! An operation without an answer may have happened at any time after its call, or never. Two operations that end and begin
 //! at the same moment count as concurrent: the tester's clock may be too coarse to tell.
@@ -12,7 +12,7 @@ use std::time::Duration;
 /// What a key holds: the number of a write, or nothing.
 pub type Value = Option<u64>;
 
-/// What an operation asks of what is there.
+/// An operation's precondition on the current value.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum When {
     Always,
@@ -24,7 +24,7 @@ pub enum When {
 }
 
 impl When {
-    /// Whether it holds of what is there.
+    /// Whether `value` satisfies the precondition.
     pub fn holds(self, value: Value) -> bool {
         match self {
             Self::Always => true,
@@ -36,7 +36,7 @@ impl When {
     }
 }
 
-/// What an operation whose condition failed was told of what is there.
+/// What a failed precondition revealed about the current value.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Saw {
     Nothing,
@@ -54,13 +54,13 @@ impl Saw {
     }
 }
 
-/// What the client was told.
+/// The outcome that the client observed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Ended {
     Done,
     /// The condition failed.
     Failed(Saw),
-    /// Nothing that says whether it was carried out.
+    /// The operation may or may not have taken effect.
     Unknown,
 }
 
@@ -75,11 +75,11 @@ pub struct Call {
 }
 
 impl Call {
-    /// What is there behind it, if it can take its place where this is there.
+    /// The value after applying this call to `value`. `None` if that contradicts its outcome.
     fn after(&self, value: Value) -> Option<Value> {
         match self.ended {
             Ended::Failed(saw) => (!self.when.holds(value) && saw.matches(value)).then_some(value),
-            // That an unknown one never happens, or fails, is covered by leaving it out.
+            // The search covers an unknown operation that had no effect by leaving it out.
             Ended::Done | Ended::Unknown => self.when.holds(value).then_some(self.new),
         }
     }
@@ -93,7 +93,7 @@ impl Call {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Verdict {
     Linearizable,
-    /// No order explains it; the longest that was found explains so many answers.
+    /// No valid order exists. The longest partial order explains `explained` responses.
     Broken {
         explained: usize,
     },
@@ -101,7 +101,7 @@ pub enum Verdict {
     Undecided,
 }
 
-/// Operations that have taken their place, by number.
+/// A bit set of the operations that are already linearized.
 #[derive(Clone, PartialEq, Eq, Hash)]
 struct Placed(Box<[u64]>);
 
@@ -115,20 +115,20 @@ impl Placed {
     }
 }
 
-/// A point of the search.
+/// A state of the search.
 #[derive(Clone, PartialEq, Eq, Hash)]
 struct Point {
     placed: Placed,
     value: Value,
-    /// The last one placed had no answer; before it, this was there. It makes sense only if the next one makes a difference of
-    /// it.
+    /// The value before the last placed operation, if its outcome is unknown. The search skips a next operation that would have the same result on
+    /// this value.
     unless: Option<Value>,
 }
 
-/// What stands for every value that nobody has asked for or seen: they make no difference to anybody.
+/// Replaces all values that no condition names and no read returned, because they are interchangeable.
 const NOBODY_SAW: u64 = u64::MAX;
 
-/// The operations by their starts, with one value in place of all that nobody saw.
+/// Sorts the operations by start time, and merges all unobserved values into one.
 fn prepared(calls: &[Call]) -> Vec<Call> {
     let mut seen: HashSet<u64> = HashSet::default();
     for call in calls {
@@ -154,8 +154,7 @@ struct Search<'a> {
 }
 
 impl Search<'_> {
-    /// Operations that may come next: those that nothing else had to come before. Of those without answers that are alike
-    /// the first is enough.
+    /// The operations that no unplaced operation must precede. Of identical ones with unknown outcomes, only the first is returned.
     fn candidates(&self, placed: &Placed) -> Vec<usize> {
         let mut next = Vec::new();
         let mut first_end = Duration::MAX;
@@ -179,8 +178,8 @@ impl Search<'_> {
         next
     }
 
-    /// Gives a place to all that changed nothing and can have it: it is never better to wait. Returns how many, and who may
-    /// come next; those to try first are at the end.
+    /// Greedily places all reads and failed writes that match the current value, since deferring them never helps. Returns their number and the next
+    /// candidates, the most promising last.
     fn settle(&self, point: &mut Point) -> (usize, Vec<usize>) {
         let mut answers = 0;
         loop {
@@ -245,7 +244,7 @@ impl Search<'_> {
     }
 }
 
-/// Judges the operations on one key, which held `initial`. `most`: points of the search before it gives up.
+/// Checks the operations on one key, which held `initial`. Gives up after `most` search states.
 pub fn linearizable(calls: &[Call], initial: Value, most: usize) -> Verdict {
     Search { calls: &prepared(calls), most }.run(initial)
 }
@@ -313,7 +312,7 @@ mod tests {
             vec![lost(When::Absent, 1, 0), put(2, 1, 2), read(Some(2), 3, 4)],
             vec![put(1, 0, 1), failed(When::Absent, Saw::Something, 2, 3), read(Some(1), 4, 5)],
             vec![create(1, 0, 4), failed(When::Is(7), Saw::Nothing, 1, 2), read(Some(1), 5, 6)],
-            // Only the one without an answer explains the failure, and the create behind it.
+            // Only the operation with an unknown outcome explains the failure and the create that follows.
             vec![
                 put(1, 0, 1),
                 call(When::Is(1), None, 2, 2, Ended::Unknown),
@@ -334,7 +333,7 @@ mod tests {
             vec![put(1, 0, 5), read(Some(1), 1, 2), read(None, 3, 4)],
             vec![put(1, 0, 1), cas(1, 2, 2, 5), cas(1, 3, 3, 6)],
             vec![create(1, 0, 9), create(2, 1, 8)],
-            // A create that overwrites: nobody deleted what was there.
+            // A create that overwrites an existing value.
             vec![put(2, 0, 1), lost(When::Absent, 1, 2), read(Some(1), 3, 4)],
             vec![lost(When::Absent, 1, 0), put(2, 1, 2), read(Some(2), 3, 4), read(Some(1), 5, 6)],
             // A delete that is done twice.
@@ -346,7 +345,7 @@ mod tests {
                 create(3, 7, 8),
                 read(None, 10, 11),
             ],
-            // Done, although it was said to have failed.
+            // A write took effect although it was reported as failed.
             vec![failed(When::Absent, Saw::Exactly(Some(2)), 0, 3), cas(99, 2, 1, 2)],
             vec![failed(When::Absent, Saw::Something, 0, 1)],
             vec![put(1, 0, 1), failed(When::Is(1), Saw::Something, 2, 3)],
@@ -365,7 +364,7 @@ mod tests {
         );
     }
 
-    /// All orders, tried one after the other.
+    /// The reference implementation, which tries every order.
     fn by_force(calls: &[Call], left: &mut Vec<usize>, value: Value) -> bool {
         if left.iter().all(|n| calls[*n].is_unknown()) {
             return true;

@@ -9,8 +9,8 @@ use std::time::Duration;
 /// A listed key and its size in bytes.
 pub type ListedSize = (String, u64);
 
-/// What is wrong with a listing, in byte order of keys, made between `start` and `end`, of all the keys in
-/// `keys`. A key that changes meanwhile may be there or not.
+/// Checks a listing, made between `start` and `end`, against the histories in `keys`. It must be in byte order. A key that changes during the listing
+/// may be present or absent.
 pub fn listing(
     keys: &BTreeMap<String, KeyHistory>,
     listed: &[ListedSize],

@@ -1,10 +1,9 @@
-//! Judging histories: pure functions from what happened to what is wrong with it.
+//! Consistency checkers: pure functions from a history to its violations.
 //!
-//! The rules are read-after-write for single keys (`register`), no going back between reads ([`monotonic`]),
-//! one order for everything where writes have conditions ([`linear`]), and listings ([`listing`]); causality of K2V
-//! items ([`causal`]); what is kept of versions ([`versions()`]); of a cluster at rest ([`ClusterView`]) that replicas are equal ([`replicas`]), that every
-//! block that is needed is where it should be ([`copies`]) and that nothing else is left ([`leaks`]); and at any moment that
-//! erasure-coded blocks survive the loss of a zone ([`shares()`]). A checker never guesses: whatever a correct store could have done is allowed.
+//! Histories are checked for read-after-write (`register`), monotonic reads ([`monotonic`]), linearizable conditional writes ([`linear`]), listings
+//! ([`listing`]), K2V causality ([`causal`]) and versioning ([`versions()`]). A quiescent cluster ([`ClusterView`]) must have equal replicas
+//! ([`replicas`]), every needed block in place ([`copies`]), and no garbage ([`leaks`]). At any moment, erasure-coded blocks must survive the loss of
+//! a zone ([`shares()`]). A checker accepts everything that a correct store could have done.
 
 mod causal;
 mod cluster;

@@ -1,15 +1,14 @@
-//! Reads that do not go back: whether reads and writes of a key have one common order in time.
+//! Checks monotonic reads: the reads and writes of a key must have one order that respects real time.
 //!
 //! For buckets with monotonic reads, and for a store at rest. Each present state is written once, so a history
 //! is linearizable iff its zones are compatible (Gibbons and Korach, "Testing shared memories", 1997): a write
 //! and the reads of it form a cluster; `f` is the first end in it and `s` the last start; a zone with `f < s`
 //! ("forward": the value was certainly there from `f` to `s`) must not overlap another forward zone nor contain
-//! a backward zone. Absence may be written many times, so deletes take no part: what this finds is wrong for
-//! sure, some wrongs around deletes it does not find.
+//! a backward zone. Absence may be written many times, so deletes are ignored. The check has no false positives, but misses some violations that
+//! involve deletes.
 //!
-//! One thing is allowed beyond that: until it is acknowledged, a write may take effect more than once. A gateway that is
-//! told of a newer row writes its own again above it, so others may see it, then the newer one, then it again. So a read
-//! of a write that is not acknowledged is a zone of its own.
+//! One exception: a write may take effect more than once before it is acknowledged. A gateway that finds a newer row repeats its write with a higher
+//! stamp, so readers may see it, then the newer row, then it again. Each read of an unacknowledged write is therefore its own zone.
 
 use super::violation::{Fault, Violation};
 use crate::history::{KeyHistory, Outcome, State};
@@ -36,7 +35,7 @@ impl Zone {
     }
 }
 
-/// The zones of a key; see the head.
+/// The zones of a key, as defined in the module documentation.
 fn zones(key: &KeyHistory) -> Vec<Zone> {
     let mut zones = Vec::new();
     let mut acknowledged: BTreeMap<State, Zone> = BTreeMap::new();

@@ -1,9 +1,7 @@
 //! Read-after-write for one key: a key is a register that starts absent.
 //!
-//! A read may give what a write made of the key if the write began before the read ended and no acknowledged
-//! write lies wholly between the two: begun after the first was over, ended before the read began. Writes whose
-//! result is unknown may have happened or not; while they are open they may happen at any later time. Deletes
-//! are writes of absence.
+//! A read may return a write's value if the write began before the read ended, and no acknowledged write lies entirely between the two. A write with
+//! an unknown outcome may or may not have happened; while it is open, it may take effect at any later time. A delete writes absence.
 
 use super::violation::{Fault, Violation};
 use crate::history::{KeyHistory, Outcome, Read, State, Write};
@@ -17,7 +15,7 @@ fn superseded(writes: &[Write], end: Option<Duration>, before: Duration) -> bool
     })
 }
 
-/// What a read between `start` and `end` may give, without repetition.
+/// The distinct states that a read between `start` and `end` may return.
 pub fn states_at(key: &KeyHistory, start: Duration, end: Duration) -> Vec<State> {
     let mut states = Vec::new();
     let acked_before =
@@ -53,8 +51,7 @@ pub fn reads(name: &str, key: &KeyHistory) -> Vec<Violation> {
         .collect()
 }
 
-/// The history that is left when nothing will be asked any more about times before `now`: without reads, and
-/// without writes that no read from `now` on may give.
+/// Prunes a history: drops all reads, and the writes that no read from `now` on may return.
 pub fn forget(key: &KeyHistory, now: Duration) -> KeyHistory {
     let acked = |write: &&Write| write.outcome == Outcome::Acked && write.end.is_some_and(|end| end < now);
     let still_counts =

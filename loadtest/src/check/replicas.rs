@@ -1,10 +1,9 @@
-//! Convergence: once all is healed and done, every node of a partition's set holds the same rows, nobody else holds any,
-//! and what is derived from rows equals a recount.
+//! Checks convergence: all replicas of a partition hold the same rows, no other node holds any, and derived entries match a recount.
 
 use super::cluster::{ClusterView, NodeView, RowName, partition_of, show};
 use std::collections::{BTreeMap, BTreeSet};
 
-/// What is wrong, a line each.
+/// Returns one line for each violation.
 pub fn replicas(view: &ClusterView) -> Vec<String> {
     let mut found: Vec<String> = Vec::new();
     for node in &view.nodes {

@@ -8,7 +8,7 @@ use hayloft_common::schema::TableId;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-/// So many nodes in zones of their own, with three copies of everything and nothing stored.
+/// An empty cluster with replication factor 3, and each node in its own zone.
 pub(super) fn cluster(nodes: u8) -> ClusterView {
     let parameters =
         Parameters { replication_factor: 3, zone_redundancy: ZoneRedundancy::Maximum, coding: false };

@@ -1,4 +1,4 @@
-//! Versions of one key: what is kept stays until somebody deletes it, what is deleted stays so, and the object is the newest of them.
+//! Checks the versions of one key: a version exists until it is deleted and never returns afterwards, and the newest is the current object.
 //!
 //! The ids of versions and delete markers are in the order in which these were written.
 
@@ -7,13 +7,13 @@ use hayloft_common::id::VersionId;
 use std::fmt;
 use std::time::Duration;
 
-/// How long a request may still take effect when nobody knows what became of it.
+/// How long a request with an unknown outcome may still take effect.
 const ACTS_FOR: Duration = Duration::from_mins(3);
 
 /// What a client did, or saw.
 #[derive(Clone, PartialEq, Eq)]
 pub enum Did {
-    /// Made a version or a delete marker; which one, if it was told.
+    /// Created a version or a delete marker. `version` is its id, if the response gave one.
     Made { version: Option<VersionId>, is_marker: bool },
     /// Deleted a version for good.
     Removed(VersionId),
@@ -23,7 +23,7 @@ pub enum Did {
     SawObject(Option<VersionId>),
     /// Read a version; whether it was there.
     SawVersion(VersionId, bool),
-    /// Listed everything that is kept.
+    /// Listed all versions.
     Listed(Vec<VersionId>),
 }
 
@@ -88,7 +88,7 @@ impl Judge<'_> {
         })
     }
 
-    /// Whether its client was told of it.
+    /// Whether the version's id was returned to the client that created it.
     fn is_told(&self, version: VersionId) -> bool {
         let is_it =
             |event: &Event| matches!(event.did, Did::Made { version: Some(made), .. } if made == version);
@@ -100,7 +100,7 @@ impl Judge<'_> {
         self.0.iter().any(|e| e.did == removed && e.outcome == Outcome::Acked && e.end < read.start)
     }
 
-    /// What must be there for whoever reads then; and whether it is a marker.
+    /// The versions that `read` must see, and whether each is a delete marker.
     fn there(&self, read: &Event) -> Vec<(VersionId, bool)> {
         let made = self.0.iter().filter(|e| e.outcome == Outcome::Acked && e.end < read.start);
         let made = made.filter_map(|event| match event.did {
@@ -110,7 +110,7 @@ impl Judge<'_> {
         made.filter(|(version, _)| !self.may_be_gone(*version, read)).collect()
     }
 
-    /// Whether a delete marker above `version` may be there.
+    /// Whether a delete marker newer than `version` may exist.
     fn may_be_deleted(&self, version: VersionId, read: &Event) -> bool {
         self.0.iter().filter(|event| event.may_act() && event.start <= read.end).any(|event| {
             match event.did {
@@ -148,7 +148,7 @@ impl Judge<'_> {
                 is_there.then(|| format!("version {version} is lost"))
             }
             Did::Listed(listed) => {
-                // Others may be on their way: written again under another id, or taken back.
+                // Unacknowledged versions may still be rewritten under another id, or withdrawn.
                 let told: Vec<&VersionId> = listed.iter().filter(|version| self.is_told(**version)).collect();
                 if let Some([one, other, ..]) = told.windows(2).find(|pair| pair[0] <= pair[1]) {
                     return Some(format!("versions {one} and {other} are listed in the wrong order"));
@@ -164,7 +164,7 @@ impl Judge<'_> {
     }
 }
 
-/// What is wrong with what clients of one key were told, a line each.
+/// Returns one line for each violation in the history of one key.
 pub fn versions(events: &[Event]) -> Vec<String> {
     let judge = Judge(events);
     let wrong = |event: &Event| {
@@ -191,7 +191,7 @@ mod tests {
         Did::Made { version: Some(id(n)), is_marker }
     }
 
-    /// Two versions, then these.
+    /// The number of violations in a history of two versions followed by `more`.
     fn wrong(more: &[(Did, Outcome)]) -> usize {
         let first = [(made(1, false), Outcome::Acked), (made(2, false), Outcome::Acked)];
         let all = first.iter().chain(more).enumerate();

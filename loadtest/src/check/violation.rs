@@ -1,4 +1,4 @@
-//! What a correct store cannot do.
+//! The consistency violations that the checkers report.
 
 use crate::history::{Read, State};
 use std::fmt;
@@ -13,7 +13,7 @@ pub struct Violation {
 /// The kinds of violation.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Fault {
-    /// A read gave what no write that could be in effect wrote: stale, lost, from the future, or made up.
+    /// A read returned a state that no write allows: stale, lost, from the future, or never written.
     Read { read: Read, allowed: Vec<State> },
     /// A later read gave an older write than an earlier read, though both agree with the writes.
     WentBack { newer: State, older: State },
@@ -21,7 +21,7 @@ pub enum Fault {
     NotListed { allowed: Vec<State> },
     /// A listing holds a key that must not be there, or with a size that it never had.
     Listed { size: u64, allowed: Vec<State> },
-    /// No order of the operations explains what their callers were told (see `check::linear`).
+    /// The history is not linearizable (see `check::linear`).
     Order { calls: usize, explained: usize },
     /// The bytes are not those of the generation that the object claims to be, or it claims none.
     Content(String),

@@ -1,8 +1,7 @@
 //! Deterministic object content: seeded pseudo-random bytes that can be made again from any offset.
 //!
-//! Whoever knows a key, a generation and a length can produce the exact bytes of that object, so content is
-//! verified without being stored, ranges included. The bytes do not compress and no two blocks are equal, so
-//! neither compression nor deduplication flatters a measurement. Not cryptographic, and not meant to be.
+//! A key, a generation and a length determine an object's bytes, so any range can be verified without storing it. The bytes are incompressible and no
+//! two blocks are equal, so compression and deduplication cannot skew a measurement. The generator is not cryptographic.
 
 use bytes::Bytes;
 use sha2::{Digest as _, Sha256};
@@ -47,7 +46,7 @@ impl Content {
         (z ^ (z >> 31)).to_le_bytes()
     }
 
-    /// Writes the bytes from `offset` into `out`; `offset + out.len()` is the caller's to keep within the length.
+    /// Writes the bytes from `offset` into `out`. The caller must keep `offset + out.len()` within the length.
     pub fn fill(&self, offset: u64, out: &mut [u8]) {
         let mut index = offset / 8;
         let skip = (offset % 8) as usize;
@@ -77,7 +76,7 @@ impl Content {
         Bytes::from(buffer)
     }
 
-    /// Where `data`, which claims to stand at `offset`, first differs from this content; `None` when it is right.
+    /// The position at which `data`, read at `offset`, first differs from this content. `None` if they match.
     pub fn first_difference(&self, offset: u64, data: &[u8]) -> Option<u64> {
         let mut expected = [0; 4096];
         let mut at = offset;

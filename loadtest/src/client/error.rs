@@ -33,7 +33,7 @@ pub enum Error {
 /// What a failed write may have done.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Effect {
-    /// Surely nothing.
+    /// It certainly had no effect.
     None,
     /// It may have happened, or may still happen.
     Unknown,
@@ -43,7 +43,7 @@ impl Error {
     /// What a write that failed this way may have done.
     pub fn effect(&self) -> Effect {
         match self {
-            // Refused with 4xx (412, 403, 404…): nothing was done. 408 is a time-out in the middle of things.
+            // A 4xx status means no effect, except for 408, which can interrupt a request in progress.
             Self::Service { status, .. } if (400..500).contains(status) && *status != 408 => Effect::None,
             Self::Connect { .. } | Self::Request(_) => Effect::None,
             _ => Effect::Unknown,

@@ -1,4 +1,4 @@
-//! A small client of K2V, as plain as that of S3: kept connections, no retries, signed by the same functions.
+//! A small K2V client. Like the S3 client, it reuses connections and never retries, and it shares that client's signing code.
 
 use super::sign::{Credentials, Signable, authorization, encode_path, encode_query, sha256_hex};
 use super::{Error, Settings, amz_date, pair};
@@ -84,7 +84,7 @@ impl K2v {
             .await
             .map_err(|error| failed(std::io::Error::other(error)))?;
         env.spawn("k2v-connection", async move {
-            // Its error reaches whoever waits for the answer.
+            // The pending request receives any connection error.
             let _ = connection.await;
         });
         Ok(sender)
@@ -146,7 +146,7 @@ impl K2v {
         Err(Error::Service { status: answer.status, code: text("code"), message: text("message") })
     }
 
-    /// Writes an item, in place of what `token` stands for.
+    /// Writes an item, superseding the values that `token` covers.
     pub async fn insert(
         &self,
         partition: &str,
@@ -167,7 +167,7 @@ impl K2v {
         }
     }
 
-    /// Waits until an item has changed since `token`; the new token.
+    /// Waits until an item has changed since `token`, and returns the new token.
     pub async fn poll(&self, partition: &str, sort: &str, token: &str) -> Result<String, Error> {
         let query = [pair("sort_key", sort), pair("causality_token", token), pair("timeout", POLL_SECS)];
         match self.send("GET", Some(partition), &query, None, Vec::new()).await? {
@@ -176,7 +176,7 @@ impl K2v {
         }
     }
 
-    /// The first `limit` items of a partition; how many there were.
+    /// Reads the first `limit` items of a partition, and returns their number.
     pub async fn range(&self, partition: &str, limit: u32) -> Result<usize, Error> {
         let search = serde_json::json!([{ "partitionKey": partition, "limit": limit }]);
         let answer =

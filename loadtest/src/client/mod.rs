@@ -1,9 +1,8 @@
 //! A small S3 client of our own: independent of gateway code, path style, no retries.
 //!
-//! It does exactly what it is told, once, and reports what happened with the certainty that is there to have
-//! ([`Error::effect`]): a checker needs to know which writes failed for sure. Bodies of any size are streamed
-//! from [`Content`] and compared with it, in bounded memory. Time, sockets and tasks come from [`Env`], so the
-//! client also runs inside a simulation.
+//! It sends each request once, and reports whether a failed one may have taken effect ([`Error::effect`]), which the checkers need to know. Bodies of
+//! any size are streamed from [`Content`] and compared with it in bounded memory. Time, sockets and tasks come from [`Env`], so the client also runs
+//! in a simulation.
 
 mod body;
 mod content;
@@ -37,7 +36,7 @@ use std::time::Duration;
 /// Largest answer that is read into memory.
 const MAX_ANSWER: usize = 16 << 20;
 
-/// Where and as whom to speak.
+/// The endpoints, credentials and bucket of a client.
 #[derive(Clone)]
 pub struct Settings {
     /// `http[s]://host[:port]`, at least one; requests take turns.
@@ -80,7 +79,7 @@ struct Call {
     method: http::Method,
     /// None: the bucket itself.
     key: Option<String>,
-    /// The service, above all buckets.
+    /// Whether it addresses the service instead of a bucket.
     service: bool,
     query: Vec<(String, String)>,
     headers: Vec<(String, String)>,
@@ -161,7 +160,7 @@ impl S3 {
         Self { only: Some(index % self.endpoints.len()), ..self.clone() }
     }
 
-    /// A number to choose an endpoint by; the next call gives the next one.
+    /// Returns the next round-robin index for choosing an endpoint.
     pub fn take_turn(&self) -> usize {
         self.next.fetch_add(1, Ordering::Relaxed)
     }
@@ -176,7 +175,7 @@ impl S3 {
         Self { timeout, ..self.clone() }
     }
 
-    /// The bucket spoken to.
+    /// The client's bucket.
     pub fn bucket(&self) -> &str {
         &self.bucket
     }
@@ -220,7 +219,7 @@ impl S3 {
             request = request.header(name, value);
         }
         if payload.is_empty() && (method == http::Method::PUT || method == http::Method::POST) {
-            // Said by hyper for bodies only; S3 insists on it for empty ones too.
+            // hyper omits this header for an empty body, but S3 requires it.
             request = request.header("content-length", 0);
         }
         request.body(SendBody::new(payload, call.sent)).map_err(|error| Error::Request(error.to_string()))

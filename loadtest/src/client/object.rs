@@ -27,10 +27,10 @@ pub struct Head {
     pub metadata: BTreeMap<String, String>,
 }
 
-/// What a conditional write replaces.
+/// The precondition of a write.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum If<'a> {
-    /// Nothing is there.
+    /// The object does not exist.
     Absent,
     /// An object with this ETag.
     Etag(&'a str),
@@ -64,7 +64,7 @@ impl Answer {
         })
     }
 
-    /// Reads the body, comparing it with what `expected` says of the head, from `offset` on.
+    /// Reads the body, and compares it from `offset` on with the content that `expected` derives from the head.
     async fn receive(
         mut self,
         offset: u64,
@@ -116,7 +116,7 @@ impl S3 {
         Ok(result.buckets.bucket.len())
     }
 
-    /// Stores an object if there is none of this name (`If-None-Match: *`); a service refuses with 412 where there is.
+    /// Creates an object with `If-None-Match: *`. Fails with 412 if it exists.
     pub async fn put_new(&self, key: &str, payload: Payload) -> Result<String, Error> {
         let headers = vec![pair("if-none-match", "*")];
         let call = Call { headers, payload: Some(payload), ..Call::object(Method::PUT, key) };
@@ -164,8 +164,7 @@ impl S3 {
         etag(&self.run(call).await?.0)
     }
 
-    /// Stores a short object if what is there is what `condition` names; returns its ETag. A condition that does not hold is
-    /// 412, or 404 where there is nothing.
+    /// Stores a small object if `condition` holds, and returns its ETag. Otherwise fails with 412, or with 404 if the object is missing.
     pub async fn put_if(&self, key: &str, bytes: Bytes, condition: If<'_>) -> Result<String, Error> {
         let header = match condition {
             If::Absent => pair("if-none-match", "*"),
@@ -238,7 +237,7 @@ impl S3 {
         .await
     }
 
-    /// Deletes an object; one that is not there is fine, as S3 has it.
+    /// Deletes an object. As in S3, this succeeds if it does not exist.
     pub async fn delete(&self, key: &str) -> Result<(), Error> {
         self.run(Call::object(Method::DELETE, key)).await.map(|_| ())
     }
@@ -294,7 +293,7 @@ impl S3 {
         }
     }
 
-    /// Copies an object of this bucket; metadata goes along.
+    /// Copies an object of this bucket, with its metadata.
     pub async fn copy(&self, from: &str, to: &str) -> Result<(), Error> {
         let source = super::sign::encode_path(&format!("/{}/{from}", self.bucket()));
         let call = Call { headers: vec![pair("x-amz-copy-source", source)], ..Call::object(Method::PUT, to) };
@@ -351,7 +350,7 @@ impl S3 {
         self.run(call).await.map(|_| ())
     }
 
-    /// Gives up an upload.
+    /// Aborts a multipart upload.
     pub async fn abort_upload(&self, key: &str, upload: &str) -> Result<(), Error> {
         let query = vec![pair("uploadId", upload)];
         let call = Call { query, ..Call::object(Method::DELETE, key) };

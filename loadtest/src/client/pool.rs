@@ -78,7 +78,7 @@ impl Endpoint {
             .await
             .map_err(|error| failed(io::Error::other(error)))?;
         self.env.spawn("s3-connection", async move {
-            // Its error reaches whoever waits for the answer.
+            // The pending request receives any connection error.
             let _ = connection.await;
         });
         Ok(sender)

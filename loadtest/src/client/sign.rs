@@ -8,9 +8,9 @@ use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 use sha2::{Digest as _, Sha256};
 use std::fmt::Write as _;
 
-/// What stands for the payload's hash when the body is not signed.
+/// The placeholder for the payload hash of an unsigned body.
 pub const UNSIGNED_PAYLOAD: &str = "UNSIGNED-PAYLOAD";
-/// SHA-256 of nothing, in hex.
+/// SHA-256 of the empty string, in hex.
 pub const EMPTY_SHA256: &str = "e3b0c44298fc1c149afbf4c8996fb92427ae41e4649b934ca495991b7852b855";
 
 const UNRESERVED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'.').remove(b'_').remove(b'~');
@@ -26,7 +26,7 @@ pub struct Credentials {
     pub service: &'static str,
 }
 
-/// A request as far as it is signed. Header names are lower case; `host` and `x-amz-date` are among them.
+/// The signed parts of a request. Header names are lower case, and include `host` and `x-amz-date`.
 pub struct Signable<'a> {
     pub method: &'a str,
     /// The path, already encoded by [`encode_path`].

@@ -1,13 +1,12 @@
 //! The network between the daemons of a cluster on one machine: every connection to a storage node passes here, so
 //! that links can be cut, delayed and throttled for each pair and direction, and their bytes counted.
 //!
-//! Works with `hayloft dev --fronts`: storage nodes give out a port of ours as their address. Who connects is told
-//! from /proc (see `owner`), so neither root nor kernel modules are needed.
+//! With `hayloft dev --fronts`, storage nodes advertise this proxy's ports as their addresses. The connecting daemon is identified through /proc (see
+//! `owner`), so neither root nor kernel modules are needed.
 //!
-//! Fault model. A cut direction is *silent*: bytes are held, nothing is reset, no end of connection passes; when it is
-//! healed they go on, as a network's retransmissions would. What differs from a real line: a connection attempt over a
-//! cut link is accepted and then silent, where a real one gets no answer to its SYN; loss shows only as delay. A
-//! process that dies closes its connections at once, as on a machine that goes on running.
+//! Fault model: a cut direction is *silent*. Bytes and connection closes are held without a reset, and delivered after healing, as TCP retransmission
+//! would do. Unlike on a real link, a connection attempt over a cut link is accepted and then stalls, and packet loss appears only as delay. A
+//! process that dies closes its connections immediately, as on a machine that keeps running.
 
 use super::owner::Owners;
 use anyhow::{Context as _, Result};
@@ -23,9 +22,9 @@ use std::time::Duration;
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _};
 use tokio::sync::mpsc;
 
-/// Most bytes of one piece.
+/// The maximum size of one forwarded chunk.
 const PIECE: usize = 64 << 10;
-/// Pieces under way in one direction of a connection: bounds memory, and what a long link can carry.
+/// Chunks in flight in one direction of a connection. This bounds memory, and the throughput of a high-latency link.
 const PIECES: usize = 256;
 
 /// An entry of `fronts.json`, as `hayloft dev` writes it.
@@ -43,9 +42,9 @@ pub struct Front {
 pub struct Rule {
     /// Nothing comes through.
     pub cut: bool,
-    /// One way.
+    /// The one-way delay.
     pub delay: Duration,
-    /// Of all connections together; none: as fast as it goes.
+    /// The rate limit for all connections together. `None` means unlimited.
     pub bytes_per_second: Option<u64>,
 }
 
@@ -119,7 +118,7 @@ impl Links {
         }
     }
 
-    /// All links are clear again.
+    /// Removes all cuts, delays and rate limits.
     pub fn heal(&self) {
         self.shared.rules.send_replace(BTreeMap::new());
     }
@@ -129,7 +128,7 @@ impl Links {
         self.shared.traffic.lock().iter().map(|(way, traffic)| (way.clone(), traffic.bytes)).collect()
     }
 
-    /// Bytes that storage nodes sent one another so far: what they keep in step with, and nothing of the gateways'.
+    /// The bytes that storage nodes have sent to each other so far, excluding gateway traffic.
     pub fn bytes_between_nodes(&self) -> u64 {
         self.bytes_where(|from, to| self.is_node(from) && self.is_node(to))
     }
@@ -153,7 +152,7 @@ impl Shared {
     async fn serve(self: Arc<Self>, listener: Box<dyn Listener>, front: Front) {
         let Some(port) = port_of(&front.front) else { return };
         loop {
-            // Too many open files, or a connection that is gone already: others may still come.
+            // Accept errors (too many open files, an aborted connection) are transient.
             let Ok(Accepted { stream, from: peer, .. }) = listener.accept().await else {
                 tokio::time::sleep(Duration::from_millis(20)).await;
                 continue;
@@ -161,7 +160,7 @@ impl Shared {
             let Some(from) = port_of(&peer) else { continue };
             let (shared, front) = (self.clone(), front.clone());
             self.env.spawn("link", async move {
-                // A caller that nobody owns any more is dead: its connection goes as `stream` does.
+                // If no process owns the connection, the caller has died, and dropping `stream` closes it.
                 let caller = shared.owners.find(&shared.env, &shared.dir, from, port).await;
                 if let Some(caller) = caller {
                     shared.join(stream, caller, front).await;
@@ -174,7 +173,7 @@ impl Shared {
     async fn join(self: Arc<Self>, stream: BoxStream, caller: String, front: Front) {
         let there = (caller.clone(), front.name.clone());
         let back = (front.name.clone(), caller);
-        // SYN and its answer take their way too.
+        // The TCP handshake also takes a round trip.
         let round_trip = self.rule(&there).delay + self.rule(&back).delay;
         self.clear(&there).await;
         self.clear(&back).await;
@@ -194,7 +193,7 @@ impl Shared {
     /// Waits while `way` is cut.
     async fn clear(&self, way: &Direction) {
         let mut rules = self.rules.subscribe();
-        // The sender is ours: it is never gone.
+        // This cannot fail, because `self` holds the sender.
         let _ = rules.wait_for(|rules| !rules.get(way).is_some_and(|rule| rule.cut)).await;
     }
 
@@ -228,7 +227,7 @@ impl Shared {
                 }
                 self.traffic.lock().entry(way.clone()).or_default().bytes += piece.len() as u64;
             }
-            // The end travels like bytes do.
+            // A cut also holds back the end of the stream.
             self.clear(&way).await;
             let _ = to.shutdown().await;
         };

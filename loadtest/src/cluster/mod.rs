@@ -1,7 +1,7 @@
 //! A running cluster as `hayloft dev --json FILE` describes it: where it is reached, whose processes it has.
 //!
-//! Read as `hayloft_deploy::cluster_file` writes it, without a guess. When this tool restarts a daemon it writes the new
-//! process id back into the file, so that the next tool finds the right process; everything else in there is kept.
+//! The format is that of `hayloft_deploy::cluster_file`. After restarting a daemon, this tool writes the new process id into the file for other
+//! tools, and leaves the rest unchanged.
 
 mod links;
 mod owner;
@@ -43,7 +43,7 @@ impl Role {
 #[derive(Clone, Debug)]
 pub struct Member {
     pub name: String,
-    /// 0: we ended it.
+    /// 0 if this tool has stopped the process.
     pub pid: u32,
     /// Its configuration file.
     pub config: PathBuf,
@@ -198,7 +198,7 @@ pub fn write_pids(path: &Path, cluster: &Cluster) -> Result<()> {
             fields.insert("pid".into(), member.pid.into());
         }
     }
-    // A reader never sees half a file; the file holds secrets, so the draft is as private as it is.
+    // Replace the file atomically. It holds secrets, so the temporary file must be private too.
     let draft = path.with_extension("tmp");
     std::fs::copy(path, &draft)?;
     std::fs::write(&draft, serde_json::to_vec_pretty(&value)?)?;

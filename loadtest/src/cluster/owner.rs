@@ -1,7 +1,6 @@
-//! Which daemon of a cluster made a connection, from /proc: the socket's number, then who holds it.
+//! Finds the daemon that opened a connection, by looking up the socket's inode and its owner in /proc.
 //!
-//! Daemons on loopback all come from 127.0.0.1, and dial from any port. Needs no rights beyond those over one's own
-//! processes. A process that is gone by the time of the question has no answer.
+//! The source address does not help, because all daemons connect from 127.0.0.1. No privileges are needed. A process that has exited is not found.
 
 use hayloft_common::env::Env;
 use std::collections::BTreeMap;
@@ -59,7 +58,7 @@ fn sockets(table: &str) -> BTreeMap<PathBuf, Ports> {
     let socket = |line: &str| {
         let fields: Vec<&str> = line.split_whitespace().collect();
         let ports = (port(fields.get(1)?)?, port(fields.get(2)?)?);
-        // A socket that only waits to be forgotten has number 0.
+        // A socket in `TIME_WAIT` has inode 0.
         let inode = fields.get(9)?.parse::<u64>().ok().filter(|number| *number != 0)?;
         Some((PathBuf::from(format!("socket:[{inode}]")), ports))
     };

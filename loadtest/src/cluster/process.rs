@@ -38,7 +38,7 @@ pub struct Processes {
     gateway_bin: PathBuf,
     storage_bin: PathBuf,
     children: Vec<Child>,
-    /// Whether the cluster ends with us.
+    /// Whether dropping this value kills the daemons that it started.
     owned: bool,
 }
 
@@ -80,7 +80,7 @@ impl Processes {
         })
     }
 
-    /// The cluster is ours: what we start in it ends with this value.
+    /// Makes dropping this value kill the daemons that it started.
     pub fn own(&mut self) {
         self.owned = true;
     }
@@ -129,14 +129,14 @@ impl Processes {
         self.pids_of(&[daemon])?.into_iter().try_for_each(|pid| signal(pid, kind))
     }
 
-    /// Whether we have not ended the daemon.
+    /// True unless this tool has stopped the daemon.
     pub fn is_up(&self, daemon: Daemon) -> bool {
         self.member(daemon).is_ok_and(|member| member.pid != 0)
     }
 
     fn pids_of(&self, daemons: &[Daemon]) -> Result<Vec<u32>> {
         let pids = daemons.iter().map(|daemon| Ok(self.member(*daemon)?.pid));
-        // 0: ended by us. Its id may belong to another process by now.
+        // 0 marks a daemon that this tool has stopped, since its id may have been reused.
         pids.filter(|pid| !matches!(pid, Ok(0))).collect()
     }
 
@@ -191,7 +191,7 @@ impl Processes {
         Ok(text)
     }
 
-    /// Runs a storage node's program on its configuration, with more arguments, to its end; gives what it prints.
+    /// Runs the storage binary with a node's configuration and `arguments`, and returns its output.
     pub fn run_storage(&self, daemon: Daemon, arguments: &[&str]) -> Result<String> {
         let config = &self.member(daemon)?.config;
         let mut command = Command::new(&self.storage_bin);
@@ -236,7 +236,7 @@ impl Processes {
 }
 
 impl Drop for Processes {
-    /// Of a cluster of ours nothing outlives a test that was broken off; [`Processes::stop`] is the gentle way.
+    /// Kills the children of an owned cluster, so that none outlives an aborted test. [`Processes::stop`] stops a daemon gracefully.
     fn drop(&mut self) {
         if !self.owned {
             return;

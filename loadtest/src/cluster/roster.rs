@@ -1,6 +1,6 @@
 //! Adds daemons to the roster of an encrypted cluster with its recovery key, as `hayloft dev` does when it starts.
 //!
-//! A daemon needs only its own roster file: the others accept it by the credential in its greeting.
+//! A daemon needs only its own roster file: the others accept it by the credential in its handshake.
 
 use super::Role;
 use anyhow::{Context as _, Result};

@@ -1,11 +1,11 @@
-//! What processes use, from /proc.
+//! The resource usage of processes, from /proc.
 
 use anyhow::{Context as _, Result};
 use serde::{Deserialize, Serialize};
 use std::os::unix::fs::MetadataExt as _;
 use std::path::Path;
 
-/// What a process, or several together, use.
+/// The CPU and memory usage of one or more processes.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct Usage {
     /// CPU time so far, user and system, in seconds (resolution 10 ms).
@@ -27,7 +27,7 @@ impl Usage {
     }
 }
 
-/// Reads the figures of a process (`"self"` for this one).
+/// Reads the usage of a process (`"self"` for this one).
 pub fn usage_of(pid: impl std::fmt::Display) -> Result<Usage> {
     let read = |name: &str| {
         let path = format!("/proc/{pid}/{name}");
@@ -53,7 +53,7 @@ fn parse(stat: &str, status: &str, ticks_per_second: u64) -> Option<Usage> {
     })
 }
 
-/// Makes the peak of a process start anew from what it uses now.
+/// Resets a process's peak memory to its current usage.
 pub fn reset_peak(pid: u32) -> Result<()> {
     std::fs::write(format!("/proc/{pid}/clear_refs"), "5")
         .with_context(|| format!("cannot reset the peak memory of process {pid}"))
@@ -66,7 +66,7 @@ pub fn machine_disk_free(path: &Path) -> Result<u64> {
     Ok(stat.f_bavail * stat.f_frsize)
 }
 
-/// Bytes that the files under `path` take on disk. What goes away meanwhile is not counted.
+/// The disk space of the files under `path`. Files that are deleted during the scan are skipped.
 pub fn disk_usage(path: &Path) -> u64 {
     sum(path, &|data| data.blocks() * 512)
 }
@@ -76,7 +76,7 @@ pub fn block_usage(data_dir: &Path) -> u64 {
     disk_usage(data_dir).saturating_sub(disk_usage(&data_dir.join("recovery")))
 }
 
-/// Lengths of the files under `path`: also what is reserved and not written yet.
+/// The apparent size of the files under `path`, including reserved space that is not written yet.
 pub fn file_lengths(path: &Path) -> u64 {
     sum(path, &std::fs::Metadata::len)
 }

@@ -1,6 +1,5 @@
-//! Gateways whose clocks are wrong overwrite and delete: a read after the acknowledgement, through any gateway, sees
-//! it; clients that sign with the true time are served, and objects are dated truly: only the order of a gateway's
-//! writes follows its own clock.
+//! Gateways with skewed clocks overwrite and delete objects. Every gateway must return acknowledged writes, accept requests signed with the true
+//! time, and report a correct `Last-Modified`. Only the order of a gateway's writes depends on its own clock.
 
 use super::args::CrashArgs;
 use crate::check;
@@ -24,7 +23,7 @@ pub(super) async fn run(setup: &mut Testbed, args: &CrashArgs) -> Result<String>
         let other = site.through(setup.s3.pinned(1));
         setup.healthy_through(&other.s3).await.with_context(|| format!("offset {offset} ms"))?;
         for (index, key) in keys.all().enumerate() {
-            // Inside the row and in blocks.
+            // Alternate between inline objects and objects with blocks.
             let len = if index % 2 == 0 { 1_000 } else { 200_000 };
             exchange(&right, &other, &key, len).await;
             exchange(&other, &right, &key, len).await;
@@ -45,7 +44,7 @@ pub(super) async fn run(setup: &mut Testbed, args: &CrashArgs) -> Result<String>
     Ok(format!("{} offsets, {writes} writes, {reads} reads, no violation", offsets.len()))
 }
 
-/// What an object written through `site` just now is dated; must be about now.
+/// Checks that an object just written through `site` has about the current time as its `Last-Modified`.
 async fn last_modified(setup: &Testbed, site: &Site, key: &str) -> Result<String> {
     site.write(key, 10, None).await;
     let dated = site.s3.head(key).await?.last_modified;

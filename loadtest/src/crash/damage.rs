@@ -13,9 +13,9 @@ use std::os::unix::fs::FileExt as _;
 use std::path::Path;
 use std::time::Duration;
 
-/// Time for repairs that reads have asked for.
+/// The time allowed for read repair.
 const REPAIR_TIME: Duration = Duration::from_secs(10);
-/// Most files that are damaged: the rest shows that undamaged ones are fine too.
+/// The maximum number of damaged files. The others cover reads of intact files.
 const MOST_FILES: usize = 100;
 
 pub(super) async fn run(setup: &mut Testbed, args: &CrashArgs) -> Result<String> {

@@ -35,7 +35,7 @@ pub(super) async fn run(setup: &mut Testbed, args: &CrashArgs) -> Result<String>
             let metadata = [("hayloft-generation", "0")];
             let result =
                 s3.put_counted(&key, Payload::whole(content), &metadata, Some(Arc::clone(&sent))).await;
-            // However it ended: the killer must not wait for more bytes.
+            // Whatever the outcome, the task that kills the gateway must stop waiting for more bytes.
             sent.fetch_max(size, Ordering::Relaxed);
             result
         }

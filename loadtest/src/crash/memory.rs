@@ -1,4 +1,4 @@
-//! Many large transfers at once through one gateway: its memory stays bounded; and little is used at rest.
+//! A gateway's memory stays bounded during many concurrent large transfers, and idle daemons use little.
 
 use super::args::CrashArgs;
 use crate::cluster::{Role, Usage, machine_disk_free, reset_peak, usage_of};
@@ -8,9 +8,9 @@ use anyhow::{Result, bail};
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-/// Most resident memory of a process that does nothing, in MiB.
+/// The maximum resident memory of an idle process, in MiB.
 const IDLE_LIMITS_MIB: [(Role, u64); 2] = [(Role::Gateway, 32), (Role::Storage, 64)];
-/// Rest before memory at rest is read.
+/// The wait before idle memory is measured.
 const IDLE_WAIT: Duration = Duration::from_secs(20);
 
 pub(super) async fn run(setup: &mut Testbed, args: &CrashArgs) -> Result<String> {
@@ -78,7 +78,7 @@ pub(super) async fn run(setup: &mut Testbed, args: &CrashArgs) -> Result<String>
     Ok(list.map(|(when, figures)| format!("{when} {}", text(&figures))).join("; "))
 }
 
-/// A figure, in KiB, of the process of each role that has most of it.
+/// For each role, the highest value of `figure` among its processes, in KiB.
 fn figures(setup: &Testbed, figure: impl Fn(Usage) -> u64) -> Result<BTreeMap<&'static str, u64>> {
     let mut most = BTreeMap::new();
     for (role, pid) in setup.processes.cluster.pids() {

@@ -22,7 +22,7 @@ use clap::ValueEnum as _;
 use hayloft_common::env::Env;
 use std::time::Duration;
 
-/// Runs the scenario and says in its last line whether everything held.
+/// Runs the scenario. The last line of output is the verdict.
 pub async fn run(env: &Env, args: &CrashArgs) -> Result<()> {
     let seed = args.testbed.pick_seed(env);
     let mut setup = start(env, args, seed).await?;

@@ -31,7 +31,7 @@ pub(super) async fn run(setup: &mut Testbed, args: &CrashArgs) -> Result<String>
         tokio::time::sleep(load).await;
         let killed = Fault::KillAll.inject(setup).await;
         killed.and(clients.stop().await)?;
-        // Gateways die first: no answer can tell of the death of storage nodes.
+        // Gateways are killed first, so no error response can be due to dead storage nodes.
         no_refusals(&site).with_context(|| format!("round {round}"))?;
         // Every process is dead: what was not acknowledged by now has happened, or never will.
         site.history.close_unknown(site.env.now());

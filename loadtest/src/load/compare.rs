@@ -152,7 +152,6 @@ fn calls_table(operations: &[Operation]) -> Table {
     table
 }
 
-/// The middle of some values.
 pub(crate) fn median(mut values: Vec<f64>) -> f64 {
     values.sort_by(f64::total_cmp);
     values.get(values.len() / 2).copied().unwrap_or(0.0)

@@ -15,19 +15,19 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-/// Requests at a time while objects are written before a load.
+/// Concurrent requests while the initial objects are written.
 const FILLERS: u64 = 32;
-/// Bytes that they may write at a time: lines may be thin, and requests must end in time.
+/// The maximum bytes in flight meanwhile, so that requests do not time out on slow links.
 const FILLED_AT_ONCE: u64 = 8 << 20;
-/// Requests under way at once in an open loop; beyond it they wait, which counts.
+/// The maximum concurrent requests in an open loop. Further ones queue, which counts towards their latency.
 const OPEN_LANES: usize = 512;
 
 /// When requests are sent.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub enum Pace {
-    /// So many clients, each with one request under way.
+    /// This many clients, each with one request in flight.
     Closed(usize),
-    /// So many requests a second.
+    /// This many requests per second.
     Open(f64),
 }
 
@@ -83,8 +83,8 @@ pub async fn fill(target: &Target, work: &Work) -> Result<()> {
     Ok(())
 }
 
-/// Runs `work` and returns every request that was due in the measured time, with the failures of those that failed for
-/// good. `target` speaks to all its endpoints: the first is used, the others for second attempts.
+/// Runs `work`. Returns a sample for every request that was due in the measured period, and the errors of those that finally failed. Requests go to
+/// the first endpoint of `target`, and retries to the others.
 pub async fn run(target: &Target, work: &Work, plan: Plan) -> Result<(Vec<Sample>, BTreeMap<String, u64>)> {
     if let Pace::Open(rate) = plan.pace {
         ensure!(rate > 0.0 && rate <= 1e6, "a rate of {rate} requests a second cannot be kept");
@@ -153,7 +153,7 @@ async fn client(shared: Arc<Shared>, lane: u64) -> (Vec<Sample>, BTreeMap<String
     }
 }
 
-/// Sends a request, and once more to the next endpoint if it fails in a passing way.
+/// Sends a request, and retries it once at the next endpoint after a transient error.
 async fn attempt(target: &Target, op: &Op) -> (Result<Done, Error>, bool) {
     match op.run(&target.preferring(0)).await {
         Err(error) if worth_a_retry(&error) => (op.run(&target.preferring(1)).await, true),

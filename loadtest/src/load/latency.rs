@@ -1,8 +1,7 @@
-//! Endpoint latency: one call after another of each kind, the chart that Garage publishes, and more.
+//! Endpoint latency: sequential calls of each operation. It extends the chart that Garage publishes.
 //!
-//! Stores take turns call by call, so that whatever disturbs the machine disturbs all of them alike. Before an operation
-//! is counted it is done a few times, so that connections stand and caches are warm. A latency is what a client sees,
-//! from the request to the last byte of the answer (to the first byte of the content, where the name says so).
+//! Stores alternate call by call, so that machine noise affects them equally. A few unmeasured calls first warm up connections and caches. Latency is
+//! measured at the client, from the request to the last byte of the response (or its first byte, where the name says so).
 
 use super::op::wake;
 use super::target::Target;
@@ -14,21 +13,21 @@ use hdrhistogram::Histogram;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-/// Uncounted calls before those that count.
+/// Unmeasured warm-up calls.
 const WARM: u64 = 3;
-/// A small object: inside the metadata of either store.
+/// An object size that both stores keep inline in their metadata.
 const SMALL: u64 = 1 << 10;
 /// An object in blocks.
 const BLOCKS: u64 = 64 << 10;
-/// Keys in a listing and in a deletion of many.
+/// Keys in a listing and in a batch deletion.
 const MANY: u64 = 100;
 /// Objects written at a time before an operation is measured.
 const AT_ONCE: usize = 16;
-/// Between preparing and measuring: what goes on behind an answer is over by then.
+/// The pause between preparing and measuring, for background work to finish.
 pub(super) const SETTLE: Duration = Duration::from_secs(1);
 /// Bytes of an item's value.
 const VALUE: usize = 256;
-/// Longest latency told apart, in microseconds.
+/// The histogram's upper bound, in microseconds.
 const LONGEST: u64 = 600_000_000;
 
 /// An operation of the chart.
@@ -57,8 +56,7 @@ impl Kind {
     }
 }
 
-/// What is measured: name, kind, calls (as a part of those asked for, in percent), budget in round trips by the design
-/// (transfer not included).
+/// The operations: name, kind, percentage of the requested calls, and the design's budget in round trips (without transfer time).
 const CHART: [(&str, Kind, u64, f64); 21] = [
     ("ListBuckets", Kind::ListBuckets, 100, 1.0),
     ("ListObjects", Kind::ListObjects, 100, 1.0),
@@ -82,24 +80,24 @@ const CHART: [(&str, Kind, u64, f64); 21] = [
     ("first byte, 1 MiB", Kind::FirstByte(1 << 20), 20, 1.0),
     ("first byte, 10 MiB", Kind::FirstByte(10 << 20), 10, 1.0),
 ];
-/// Large objects take their time on thin lines.
+/// Optional, because large objects take long on slow links.
 const LARGE: (&str, Kind, u64, f64) = ("first byte, 100 MiB", Kind::FirstByte(100 << 20), 5, 1.0);
 
-/// A store as this workload sees it.
+/// A store under test.
 pub struct Subject {
     pub name: String,
     pub target: Target,
 }
 
-/// What is measured of the chart.
+/// The options of a latency measurement.
 pub struct Chart<'a> {
     /// Calls of each plain operation.
     pub calls: u64,
-    /// Also what moves much.
+    /// Whether to include large objects.
     pub large: bool,
     /// Only operations whose name contains one of these; none: all.
     pub only: &'a [String],
-    /// Before each call, as between requests of a person: connections that pause find their speed anew.
+    /// The pause before each call, as in interactive use. Idle connections may have to repeat TCP slow start.
     pub pause: Duration,
 }
 
@@ -142,7 +140,7 @@ impl Turn<'_> {
         (self.prefix.replace('/', "-"), format!("{index:06}"))
     }
 
-    /// Makes what `count` calls need and is not itself measured.
+    /// Creates the data that `count` calls need, without measuring.
     pub(super) async fn prepare(&self, count: u64) -> Result<(), Error> {
         let puts: Vec<(String, u64)> = match self.kind {
             Kind::ListObjects => (0..MANY).map(|index| (self.key(index), 16)).collect(),
@@ -172,7 +170,7 @@ impl Turn<'_> {
     /// Does one call; returns how long it took.
     pub(super) async fn call(&self, index: u64) -> Result<Duration, Error> {
         let (s3, key, (partition, sort)) = (self.s3, self.key(index), self.item(index));
-        // What a call needs is made right before it and is not counted.
+        // Per-call setup is not measured.
         let mut upload = String::new();
         let mut parts = Vec::new();
         let many: Vec<String> =

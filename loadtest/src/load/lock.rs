@@ -1,8 +1,7 @@
 //! The lock object of a volume: created exclusively, renewed while its holder lives, taken over when it died.
 //!
-//! The object says who holds it and until when. Every change is a conditional write on the ETag that was read, so of
-//! several who would take it over one succeeds; a holder that comes back late finds another ETag. All clients share
-//! this machine's clock; a real store of volumes would have to allow for clocks that differ.
+//! The object names its holder and its expiry. Every change is conditional on the ETag that was read, so only one takeover succeeds, and a former
+//! holder's late renewal fails. All clients share this machine's clock; a real volume store would have to allow for clock skew.
 
 use super::target::Target;
 use crate::client::{Error, If};
@@ -12,7 +11,7 @@ use std::time::Duration;
 /// How long a lock is held without being renewed.
 const LEASE: Duration = Duration::from_secs(5);
 
-/// One who holds a volume or waits for it.
+/// A client that holds a volume's lock or waits for it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Lease {
     pub holder: String,
@@ -24,7 +23,7 @@ fn parse(bytes: &[u8]) -> Option<(&str, u64)> {
     Some((holder, until.parse().ok()?))
 }
 
-/// Creates, renews or takes over the lock, or leaves it to who has it; says which.
+/// Creates, renews or takes over the lock, unless another client holds it. Returns the name of the outcome.
 pub(super) async fn beat(target: &Target, key: &str, lease: &Lease) -> Result<&'static str, Error> {
     let now = target.env.wall_millis();
     let mine = || Bytes::from(format!("{} {}", lease.holder, now + LEASE.as_millis() as u64));
@@ -40,7 +39,7 @@ pub(super) async fn beat(target: &Target, key: &str, lease: &Lease) -> Result<&'
     let condition = condition.as_deref().map_or(If::Absent, If::Etag);
     match target.s3.put_if(key, mine(), condition).await {
         Ok(_) => Ok(what),
-        // Another was quicker.
+        // Another client won the race.
         Err(Error::Service { status: 412 | 409, .. }) => Ok("lock-held"),
         // This store has no conditional writes, so nothing is guarded; the load can be measured all the same.
         Err(Error::Service { status: 501, .. }) => Ok("lock-unsupported"),

@@ -2,8 +2,8 @@
 //!
 //! Closed loop: each client sends its next request when the last was answered. Open loop: requests are due at a fixed
 //! rate whether or not earlier ones were answered, and a latency counts from when the request was *due*, so that a
-//! store that stalls is charged with everything that had to wait (coordinated omission). A request that fails in a
-//! passing way is sent once more, to the next endpoint, as a client's library would.
+//! store that stalls is charged for every delayed request (avoiding coordinated omission). After a transient error, a request is retried once at the
+//! next endpoint, as an SDK would do.
 
 mod compare;
 mod engine;

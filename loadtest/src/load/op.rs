@@ -20,7 +20,7 @@ pub struct Done {
     pub what: Option<&'static str>,
 }
 
-/// What a client asks for.
+/// A request of a workload.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Op {
     Put {
@@ -41,22 +41,22 @@ pub enum Op {
     Delete {
         key: String,
     },
-    /// One page of at most 1000 keys, perhaps beginning behind a key.
+    /// One page of at most 1000 keys, optionally starting after a key.
     List {
         prefix: String,
         delimiter: bool,
     },
-    /// All pages; fails unless there are so many keys.
+    /// Lists all pages, and fails unless the number of keys is as expected.
     ListAll {
         prefix: String,
         keys: u64,
     },
-    /// A whole object is read and written anew, as a volume's chunk into which its latest sectors go.
+    /// Reads and rewrites a whole object, as when recently written sectors are merged into a volume's chunk.
     Fold {
         key: String,
         size: u64,
     },
-    /// What holds a volume, or waits to hold it, does about its lock.
+    /// Acquires or renews a volume's lock.
     Lock {
         key: String,
         lease: Lease,
@@ -75,7 +75,7 @@ pub enum Op {
     ItemList {
         partition: String,
     },
-    /// An item is polled and then changed. Counted from the first request on, so a pause is part of it.
+    /// Polls an item and then changes it. The latency includes the pause between the two.
     ItemPoll {
         partition: String,
         sort: String,
@@ -102,7 +102,7 @@ impl Op {
         }
     }
 
-    /// Sends it. An object that is not there is an answer as any other: others may have deleted it.
+    /// Sends the request. A missing object is not an error, because another client may have deleted it.
     pub async fn run(&self, target: &Target) -> Result<Done, Error> {
         let s3 = &target.s3;
         let absent_is_fine = |result: Result<u64, Error>| match result {
@@ -154,7 +154,7 @@ impl Op {
     }
 }
 
-/// Polls an item and changes it: how long after the change was sent the poller has heard of it.
+/// Polls an item and changes it. Returns the time from sending the change until the poll returns.
 pub(super) async fn wake(env: &Env, k2v: &K2v, partition: &str, sort: &str) -> Result<Duration, Error> {
     let token = k2v.read(partition, sort).await?.token;
     let token = token.ok_or_else(|| Error::Malformed("an item without a causality token".into()))?;
@@ -168,7 +168,7 @@ pub(super) async fn wake(env: &Env, k2v: &K2v, partition: &str, sort: &str) -> R
     Ok(end.saturating_sub(start))
 }
 
-/// Whether a client would send a request again that failed so: what was refused for good stays refused.
+/// Whether the error is transient, so that a client would retry.
 pub fn worth_a_retry(error: &Error) -> bool {
     match error {
         Error::Connect { .. } | Error::Transport { .. } | Error::TimedOut { .. } => true,

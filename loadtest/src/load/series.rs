@@ -1,4 +1,4 @@
-//! From single requests to seconds, percentiles and verdicts. Pure.
+//! Aggregates request samples into per-second series, percentiles and verdicts. Pure.
 
 use crate::report::{Bars, Mark, Run, Second};
 use anyhow::{Context as _, Result};
@@ -6,11 +6,11 @@ use hdrhistogram::Histogram;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-/// Longest latency told apart, in microseconds.
+/// The histogram's upper bound, in microseconds.
 const LONGEST: u64 = 3_600_000_000;
 /// Time after a fault, or its end, within which latency must be back to normal.
 const RECOVERY: f64 = 5.0;
-/// What still counts as normal: so many times the 99th percentile before the first fault.
+/// The highest latency that counts as normal, as a multiple of the 99th percentile before the first fault.
 const NORMAL: f64 = 1.5;
 
 /// One request.
@@ -25,7 +25,7 @@ pub struct Sample {
     pub bytes: u64,
     /// The first attempt failed.
     pub retried: bool,
-    /// So did the last.
+    /// The last attempt failed.
     pub failed: bool,
 }
 
@@ -92,8 +92,7 @@ pub fn summary(samples: &[Sample], measured: Duration) -> Result<Run> {
 }
 
 /// Judges a load with faults: no request may fail after one retry, and from five seconds after each event on, until the
-/// next, the 99th percentile must be at most 1.5 times what it was before the first. Returns lines for people, and
-/// whether all held.
+/// next, the 99th percentile must be at most 1.5 times what it was before the first. Returns report lines, and whether the run passed.
 pub fn judge(samples: &[Sample], marks: &[Mark], measured: Duration) -> Result<(Vec<String>, bool)> {
     let Some(first) = marks.first() else { return Ok((Vec::new(), true)) };
     let within = |from: f64, to: f64| {

@@ -1,9 +1,9 @@
-//! What a load is sent to.
+//! The store that a load runs against.
 
 use crate::client::{Error, K2v, S3};
 use hayloft_common::env::Env;
 
-/// What requests are sent to.
+/// The S3 and K2V clients of a store.
 #[derive(Clone)]
 pub struct Target {
     pub env: Env,
@@ -13,7 +13,7 @@ pub struct Target {
 }
 
 impl Target {
-    /// The same store, spoken to through its endpoint `index` (modulo their number) only.
+    /// The same store, using only its endpoint `index` (modulo their number).
     pub fn preferring(&self, index: usize) -> Self {
         let k2v = self.k2v.as_ref().map(|k2v| k2v.pinned(index));
         Self { env: self.env.clone(), s3: self.s3.preferring(index), k2v }

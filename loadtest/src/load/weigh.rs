@@ -1,4 +1,4 @@
-//! What an operation sends between sites, beside what has to travel.
+//! Measures the cross-site traffic of each operation, compared with the necessary minimum.
 
 use super::latency::{Kind, SETTLE, Subject, Turn};
 use anyhow::{Context as _, Result};
@@ -6,12 +6,12 @@ use hayloft_common::env::Env;
 use serde::{Deserialize, Serialize};
 use std::time::Duration;
 
-/// How long the lines are listened to while nobody asks for anything.
+/// How long idle traffic is measured as a baseline.
 const IDLE: Duration = Duration::from_secs(4);
-/// Copies in other sites than the gateway's, of three.
+/// The copies, out of three, that are outside the gateway's site.
 const REMOTE_COPIES: u64 = 2;
 
-/// What is weighed: name, kind, bytes of its payload that have to travel.
+/// The operations: name, kind, and the payload bytes that must cross sites.
 const WEIGHED: [(&str, Kind, u64); 11] = [
     ("PutObject 1 KiB", Kind::Put(1 << 10), REMOTE_COPIES << 10),
     ("PutObject 16 KiB", Kind::Put(16 << 10), REMOTE_COPIES * (16 << 10)),
@@ -26,25 +26,25 @@ const WEIGHED: [(&str, Kind, u64); 11] = [
     ("CopyObject 1 KiB", Kind::Copy, 0),
 ];
 
-/// What one operation of one store sends.
+/// The cross-site traffic of one operation on one store.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub struct Weight {
     pub store: String,
     pub operation: String,
-    /// Bytes between sites for each call, packets' heads and acknowledgements included.
+    /// Bytes between sites per call, including packet headers and acknowledgements.
     pub bytes: f64,
-    /// Bytes of objects that have to travel.
+    /// The payload bytes that must cross sites.
     pub needed: u64,
 }
 
 impl Weight {
-    /// Bytes sent for each that has to travel; `None` where none has to.
+    /// Bytes sent per necessary byte. `None` if none are necessary.
     pub fn ratio(&self) -> Option<f64> {
         (self.needed > 0).then(|| self.bytes / self.needed as f64)
     }
 }
 
-/// Weighs the operations of one store after another. `sent`: bytes that have passed between sites so far.
+/// Measures the operations of each store in turn. `sent` returns the bytes that have crossed sites so far.
 pub async fn weigh(
     env: &Env,
     subjects: &[Subject],
@@ -66,7 +66,7 @@ pub async fn weigh(
             for index in 0..calls {
                 turn.call(index).await.with_context(|| format!("{}: {name}", subject.name))?;
             }
-            // Copies that nobody waits for are on their way.
+            // Copies beyond the write quorum may still be in flight.
             tokio::time::sleep(SETTLE).await;
             let others = idle * env.now().saturating_sub(began).as_secs_f64();
             let bytes = ((sent() - before) as f64 - others).max(0.0) / calls as f64;

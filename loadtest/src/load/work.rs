@@ -13,10 +13,10 @@ const CHUNK: u64 = 4 << 20;
 const SECTOR: u64 = 4 << 10;
 /// Chunks of each volume.
 const CHUNKS: u32 = 4;
-/// Requests of a volume's client between two looks at its lock, and between two foldings of written sectors into a chunk.
+/// A volume client's requests between two lock renewals, and between two merges of written sectors into a chunk.
 const RENEW: u64 = 64;
 const FOLD: u64 = 1024;
-/// Looks at a volume's lock after which its holder dies, and the one that waits is the next holder.
+/// Lock renewals after which the holder dies and the standby takes over.
 const LIFE: u64 = 4;
 /// Items of a partition of `k2v`, and bytes of a value.
 const PARTITION: u32 = 100;
@@ -78,7 +78,7 @@ pub struct Client {
 }
 
 impl Client {
-    /// A client of its own, repeated by its seed.
+    /// A client whose requests are determined by `random` and `lane`.
     pub fn new(random: SmallRng, lane: u64) -> Self {
         Self { random, lane, step: 0 }
     }
@@ -125,7 +125,7 @@ impl Work {
         (self.partition(&format!("p{}", number / PARTITION)), format!("{number:08}"))
     }
 
-    /// A partition key of this workload; it stands in a path, so it has no slashes.
+    /// A partition key of this workload. It has no slashes, because it is part of a URL path.
     fn partition(&self, name: &str) -> String {
         format!("{}{name}", self.prefix.replace('/', "-"))
     }
@@ -268,7 +268,7 @@ impl Work {
         }
     }
 
-    /// Mostly one page somewhere; now and then everything.
+    /// Usually lists one random page, and occasionally all keys.
     fn listing(&self, random: &mut impl Rng, step: u64) -> Op {
         let prefix = format!("{}list/", self.prefix);
         if step % 20 == 19 {
@@ -282,14 +282,13 @@ impl Work {
         }
     }
 
-    /// A sector is read from its chunk, or written as an object beside it, which a later reader would find first; from time
-    /// to time such objects are folded into a new chunk under the old name. The first client of a volume is the machine
-    /// that holds it, the second the one that would take over: they live by turns.
+    /// Reads a sector from its chunk, or writes it as a separate overlay object. Overlays are periodically merged by rewriting the chunk. A volume's
+    /// first two clients alternate as the holder of its lock.
     fn volumes(&self, random: &mut impl Rng, lane: u64, step: u64) -> Op {
         let volumes = u64::from(self.scale.volumes.max(1));
         let (volume, machine) = ((lane % volumes) as u32, lane / volumes);
         let life = step / RENEW / LIFE;
-        // Who comes back has forgotten that the lock was its own.
+        // A restarted machine has a new holder name, so it does not recognize its old lock.
         if step.is_multiple_of(RENEW) && life % 2 == machine {
             let key = format!("{}vol-{volume:03}/lock", self.prefix);
             return Op::Lock { key, lease: Lease { holder: format!("machine-{machine}-{life}") } };

@@ -1,4 +1,4 @@
-//! Popularity after Zipf: the second most wanted key is wanted half as often as the first, and so on.
+//! The Zipf distribution: the second most popular key is requested half as often as the first, and so on.
 
 use rand::{Rng, RngExt as _};
 
@@ -25,7 +25,7 @@ impl Zipf {
         Self { sums }
     }
 
-    /// A number.
+    /// Draws a number.
     pub fn draw(&self, random: &mut impl Rng) -> u32 {
         let at: f64 = random.random();
         self.sums.partition_point(|sum| *sum <= at).min(self.sums.len() - 1) as u32

@@ -1,4 +1,4 @@
-//! The daemons of a store as processes: started, watched, ended.
+//! Starts, monitors and stops the daemon processes of a store.
 
 use crate::client::{Payload, S3, Settings};
 use crate::cluster::{is_running, kill_now, terminate};
@@ -18,7 +18,7 @@ pub(crate) struct Daemon {
     pub(crate) name: String,
     /// The number of its host, where there are several.
     pub(crate) host: usize,
-    /// What has to stand before a command that is to run on that host.
+    /// The command prefix that runs a program on that host.
     enter: Vec<String>,
     pub(crate) program: PathBuf,
     arguments: Vec<String>,
@@ -42,13 +42,13 @@ impl Daemon {
         }
     }
 
-    /// The same on another host, with what has to stand before a command there.
+    /// Places the daemon on another host, whose command prefix is `enter`.
     pub(crate) fn on(mut self, host: usize, enter: Vec<String>) -> Self {
         (self.host, self.enter) = (host, enter);
         self
     }
 
-    /// The same with environment variables.
+    /// Sets the daemon's environment variables.
     pub(crate) fn with(mut self, variables: Vec<(&'static str, String)>) -> Self {
         self.variables = variables;
         self
@@ -82,7 +82,7 @@ impl Daemon {
         Ok(())
     }
 
-    /// Tells it to end, and waits until it has.
+    /// Stops the daemon gracefully, and waits until it has exited.
     pub(crate) async fn end(&mut self) -> Result<()> {
         let Some(child) = &mut self.child else { return Ok(()) };
         terminate(child.id())?;
@@ -110,7 +110,7 @@ impl Daemon {
 impl Drop for Daemon {
     fn drop(&mut self) {
         if let Some(child) = &mut self.child {
-            // It may have ended; what is left goes with its namespace.
+            // It may have exited already. Leftover processes are killed when the namespace is removed.
             let _ = child.kill();
             let _ = child.wait();
         }
@@ -157,7 +157,7 @@ pub(crate) async fn wait(
     Err(error.context(format!("waited {START_LIMIT:?} for {what}")))
 }
 
-/// A command behind the words that lead to its host.
+/// A command that runs `program` with the host's command prefix `enter`.
 pub(crate) fn command(enter: &[String], program: &Path) -> Command {
     let mut command = match enter {
         [] => Command::new(program),
@@ -171,7 +171,7 @@ pub(crate) fn command(enter: &[String], program: &Path) -> Command {
     command
 }
 
-/// Waits until every endpoint of a store takes and gives back an object.
+/// Waits until every endpoint of a store can write and read an object.
 pub(crate) async fn usable(env: &Env, daemons: &mut [Daemon], settings: &Settings) -> Result<()> {
     let s3 = S3::new(env.clone(), settings)?.with_timeout(Duration::from_secs(10));
     wait(daemons, "the store to be usable", async || {

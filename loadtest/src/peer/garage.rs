@@ -1,5 +1,5 @@
-//! Garage, as its public documentation says (reference manual: configuration file format; quick start; recovering
-//! layout commands). What is not said here keeps its default. Each node also serves S3, as its users run it.
+//! Starts Garage, following its configuration reference, quick start and layout documentation. Other settings keep their defaults. Each node also
+//! serves S3, as in a typical deployment.
 
 use super::daemon::{Daemon, command, output, usable, wait, write_private};
 use super::{BUCKET, Running, access};
@@ -26,7 +26,7 @@ pub(crate) struct Garage<'a> {
 pub(crate) struct Node {
     pub(crate) name: String,
     pub(crate) zone: String,
-    /// The number of its host, and what has to stand before a command there.
+    /// The number of its host, and that host's command prefix.
     pub(crate) host: (usize, Vec<String>),
     pub(crate) rpc: String,
     pub(crate) s3: String,
@@ -64,7 +64,7 @@ impl Garage<'_> {
         text
     }
 
-    /// Its command line speaks to the node of its configuration: it runs on that node's host.
+    /// Runs Garage's CLI on a node's host, because it connects to the node in its configuration file.
     async fn run(&self, node: &Node, arguments: &[&str]) -> Result<String> {
         let mut command = command(&node.host.1, self.program);
         command.arg("-c").arg(self.file(node)).args(arguments);

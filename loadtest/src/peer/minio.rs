@@ -1,5 +1,5 @@
-//! MinIO, as its documentation says, with its defaults. One node with one disk, or four with one disk each: of what an
-//! object needs half may be missing, so that it takes twice its size.
+//! Starts MinIO with its documented defaults: one node or four, with one disk each. With four, half of an object's shards may be lost, so it takes
+//! twice its size.
 
 use super::daemon::{Daemon, usable};
 use super::{Running, access, free_addresses, make_bucket};
@@ -7,14 +7,14 @@ use anyhow::{Context as _, Result};
 use hayloft_common::env::Env;
 use std::path::Path;
 
-/// Starts so many nodes in `dir` and waits until a client can use them.
+/// Starts the nodes in `dir`, and waits until a client can use them.
 pub(crate) async fn start(env: &Env, program: &Path, dir: &Path, nodes: usize) -> Result<Running> {
     let addresses = free_addresses(nodes)?;
     let settings = access(env, addresses.clone(), "us-east-1");
     let homes: Vec<_> = (1..=nodes).map(|node| dir.join(format!("node{node}"))).collect();
     let disks = addresses.iter().zip(&homes).map(|(address, home)| {
         let disk = home.join("disk").to_string_lossy().into_owned();
-        // A single node keeps its objects without a word of a network.
+        // A single node takes a local path instead of a URL.
         if nodes == 1 { disk } else { format!("http://{address}{disk}") }
     });
     let disks: Vec<_> = disks.collect();
@@ -27,11 +27,11 @@ pub(crate) async fn start(env: &Env, program: &Path, dir: &Path, nodes: usize) -
         let variables = vec![
             ("MINIO_ROOT_USER", settings.access_key.clone()),
             ("MINIO_ROOT_PASSWORD", settings.secret_key.clone()),
-            // In a container it takes no address of 127.0.0.1 for its own unless it is told.
+            // In a container, MinIO needs this to recognize a loopback address as its own.
             ("_MINIO_SERVER_LOCAL", address.clone()),
             // Otherwise several nodes refuse a folder on the system's own disk.
             ("MINIO_ROOTDRIVE_THRESHOLD_SIZE", "1B".to_owned()),
-            // Neither console nor a look for new releases.
+            // Disable the console and the update check.
             ("MINIO_BROWSER", "off".to_owned()),
             ("MINIO_UPDATE", "off".to_owned()),
         ];

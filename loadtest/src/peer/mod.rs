@@ -18,10 +18,10 @@ use hayloft_common::env::Env;
 use std::net::{Ipv4Addr, TcpListener};
 use std::time::Duration;
 
-/// The bucket that is measured, and the name of its key for people.
+/// The name of the measured bucket, and of its access key.
 pub(crate) const BUCKET: &str = "loadtest";
 
-/// Daemons that serve, and how a client speaks to them.
+/// Running daemons, and the client settings for them.
 pub(crate) struct Running {
     pub(crate) daemons: Vec<Daemon>,
     pub(crate) settings: Settings,
@@ -41,7 +41,7 @@ pub(crate) fn access(env: &Env, addresses: impl IntoIterator<Item = String>, reg
     }
 }
 
-/// Ports of 127.0.0.1 that nobody uses.
+/// Unused ports on 127.0.0.1.
 pub(crate) fn free_ports(count: usize) -> Result<Vec<u16>> {
     // All are held until the last is found, so that none comes twice.
     let held: Vec<_> = (0..count).map(|_| TcpListener::bind((Ipv4Addr::LOCALHOST, 0))).collect();
@@ -49,12 +49,12 @@ pub(crate) fn free_ports(count: usize) -> Result<Vec<u16>> {
     held.into_iter().map(port).collect::<std::io::Result<_>>().context("no free port on 127.0.0.1")
 }
 
-/// The same as `host:port`.
+/// Unused loopback addresses, as `host:port`.
 pub(crate) fn free_addresses(count: usize) -> Result<Vec<String>> {
     Ok(free_ports(count)?.into_iter().map(|port| format!("127.0.0.1:{port}")).collect())
 }
 
-/// Makes the bucket through S3, as soon as the store takes it.
+/// Creates the bucket through S3, retrying until the store is ready.
 async fn make_bucket(env: &Env, daemons: &mut [Daemon], settings: &Settings) -> Result<()> {
     let s3 = S3::new(env.clone(), settings)?.with_timeout(Duration::from_secs(10));
     wait(daemons, "the bucket to be made", async || {

@@ -1,5 +1,5 @@
-//! SeaweedFS, as its documentation says, with its defaults. One process does everything; for more copies of the data
-//! there are more volume servers beside it. Metadata are there once.
+//! Starts SeaweedFS with its documented defaults. One process runs all services, and extra volume servers hold further copies of the data. Metadata
+//! is not replicated.
 
 use super::daemon::{Daemon, usable, write_private};
 use super::{BUCKET, Running, access, free_ports, make_bucket};
@@ -8,14 +8,14 @@ use hayloft_common::env::Env;
 use std::path::Path;
 use tokio::process::Command;
 
-/// Who may do everything, as `-s3.config` reads it.
+/// The `-s3.config` file, with one identity that has all permissions.
 fn identities(access_key: &str, secret_key: &str) -> String {
     let credentials = serde_json::json!({ "accessKey": access_key, "secretKey": secret_key });
     let identity = serde_json::json!({ "name": BUCKET, "credentials": [credentials], "actions": ["Admin"] });
     serde_json::json!({ "identities": [identity] }).to_string()
 }
 
-/// What the process with this number is to do: the first one everything, the others keep further copies.
+/// The arguments of process `number`. The first runs all services, and the others are volume servers.
 /// Each part has a port for HTTP and one for its peers: master, filer, S3, then the volume servers.
 fn arguments(number: usize, ports: &[u16]) -> String {
     let (master, filer, s3) = (&ports[..2], &ports[2..4], &ports[4..6]);
@@ -38,7 +38,7 @@ fn arguments(number: usize, ports: &[u16]) -> String {
     )
 }
 
-/// Further services that begin by themselves, at ports of their own, as far as this release has them.
+/// The flags that disable this release's extra services, which would listen on ports of their own.
 async fn without_others(program: &Path) -> Result<Vec<String>> {
     let help = Command::new(program).args(["help", "server"]).output().await;
     let help = help.with_context(|| format!("cannot start {}", program.display()))?;

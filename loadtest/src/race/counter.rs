@@ -1,7 +1,7 @@
-//! A number that clients count up by compare-and-swap.
+//! A counter that clients increment by compare-and-swap.
 //!
-//! The object says who counted how often, so that a client whose answer was lost finds out; what it has read it confirms by a
-//! write on top of it. Each state that is read must be consistent in itself.
+//! The object records each client's increments, so a client can resolve a lost response by reading it and confirming the read with a conditional
+//! write. Every state that is read must be internally consistent.
 
 use super::shared::{Outcome, RETRY_TIMEOUT, RaceArgs, Shared};
 use crate::client::If;
@@ -22,9 +22,9 @@ const LIVELOCK: Duration = Duration::from_secs(10);
 #[derive(Clone, Default, Serialize, Deserialize)]
 struct State {
     counter: u64,
-    /// How often each client counted.
+    /// The number of increments of each client.
     by: BTreeMap<u32, u64>,
-    /// No two writes are alike.
+    /// A nonce that makes each write's content unique.
     write: u64,
 }
 
@@ -45,11 +45,11 @@ impl State {
     }
 }
 
-/// What counting came to.
+/// The result of the counter test.
 pub(super) struct Counted {
     pub(super) acknowledged: u64,
     pub(super) counter: u64,
-    /// Increments whose first answer was lost, and that had been done.
+    /// Increments that took effect although their response was lost.
     pub(super) resolved: u64,
 }
 
@@ -83,7 +83,7 @@ impl Hot {
         (at(0), at(sorted.len() / 2), at(sorted.len().saturating_sub(1)))
     }
 
-    /// Whether it went on all the time.
+    /// Fails on a livelock.
     pub(super) fn judge(&self) -> Result<()> {
         ensure!(
             self.total() > 0 && self.longest_gap < LIVELOCK,
@@ -104,10 +104,10 @@ struct Client {
 }
 
 impl Client {
-    /// Counts up once, as its increment `sequence`. False: `stop` came first, and nothing was done.
+    /// Performs this client's increment number `sequence`. Returns false if `stop` was set before it took effect.
     async fn increment(&mut self, sequence: u64, stop: &AtomicBool) -> Result<bool> {
         let start = self.shared.env.now();
-        // Whether some try has no known outcome; after a failure it goes to another gateway.
+        // `doubt`: an attempt had an unknown outcome. `turn` selects another gateway after each failure.
         let (mut doubt, mut turn) = (false, 0);
         loop {
             if stop.load(Ordering::Relaxed) && !doubt {
@@ -149,7 +149,7 @@ impl Client {
     }
 }
 
-/// Clients count while the cluster is mistreated; the counter must say how often.
+/// Clients increment while faults are injected. The counter must equal the number of increments.
 pub(super) async fn run(shared: &Shared, prefix: &str, args: &RaceArgs) -> Result<Counted> {
     let key = format!("{prefix}counter");
     shared.clone().create(key.clone(), 0, State::default().bytes()?).await?;
@@ -192,7 +192,7 @@ impl Gaps {
     }
 }
 
-/// Many clients count as fast as they can.
+/// Many clients increment one counter as fast as they can.
 pub(super) async fn hot(shared: &Shared, prefix: &str, args: &RaceArgs) -> Result<Hot> {
     let key = format!("{prefix}hot");
     shared.clone().create(key.clone(), 0, State::default().bytes()?).await?;

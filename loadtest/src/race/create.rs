@@ -7,12 +7,12 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
 
-/// What the rounds came to.
+/// The result of all rounds.
 #[derive(Default)]
 pub(super) struct Created {
-    /// Round and client.
+    /// The winning client of each round.
     pub(super) winners: BTreeMap<u32, u32>,
-    /// Winners that were told so.
+    /// The number of winners that received a success response.
     pub(super) told: usize,
 }
 
@@ -31,7 +31,7 @@ async fn winner(shared: &Shared, key: &str, first: u32) -> Result<u32> {
     client.with_context(|| format!("{key} holds {text:?}, which nobody wrote"))
 }
 
-/// One round: the winner, and whether it was told.
+/// Runs one round. Returns the winner, and whether it received a success response.
 async fn round(shared: &Shared, key: &str, clients: u32) -> Result<(u32, bool)> {
     let race: Vec<_> = (0..clients)
         .map(|client| shared.clone().create(key.to_owned(), client, name_of(client).into()))
@@ -88,7 +88,7 @@ pub(super) async fn run(shared: &Shared, prefix: &str, args: &RaceArgs) -> Resul
     Ok(created)
 }
 
-/// At rest, through all gateways: who won once still has it.
+/// Checks through all gateways, after the faults, that each object still names its winner.
 pub(super) async fn verify(shared: &Shared, prefix: &str, created: &Created) -> Result<()> {
     for (round, expected) in &created.winners {
         for gateway in 0..u32::try_from(shared.s3.endpoints())? {

@@ -1,12 +1,10 @@
 //! Conditional writes on a cluster of real processes: many clients race for one object through all gateways.
 //!
-//! Three parts. *Create*: in each round every client creates the same object (`If-None-Match: *`) with its own name in it; one
-//! wins. *Counter*: clients count up a number by compare-and-swap (`If-Match`); at its end it is the number of
-//! acknowledged increments. Both go on while zones are cut off, gateways killed and storage nodes restarted. *Hot key*: with
-//! nothing wrong, how many increments of one object go through, and how evenly over the clients.
+//! There are three parts. *Create*: in each round, all clients create the same object (`If-None-Match: *`) with their own name in it, and one must
+//! win. *Counter*: clients increment a number by compare-and-swap (`If-Match`), which must end at the number of acknowledged increments. Both run
+//! while zones are cut off, gateways killed and storage nodes restarted. *Hot key*: the throughput and fairness of increments, without faults.
 //!
-//! An answer that is lost leaves an outcome unknown. It is resolved as users are told to (`deploy/docs/locks.md`): what was read
-//! counts once a conditional write on top of it was acknowledged.
+//! An unknown outcome is resolved as `deploy/docs/locks.md` advises: a read is trusted once a write conditional on it is acknowledged.
 
 mod counter;
 mod create;
@@ -26,7 +24,7 @@ use std::time::Duration;
 
 /// Time limit of one request.
 const REQUEST: Duration = Duration::from_secs(15);
-/// Runs it, and says in the last line whether everything held.
+/// Runs the test. The last line of output is the verdict.
 pub async fn run(env: &Env, args: &RaceArgs) -> Result<()> {
     let seed = args.testbed.pick_seed(env);
     println!("race, seed {seed}");

@@ -1,4 +1,4 @@
-//! What all clients of a race share: options, and how they take answers.
+//! What all clients of a race share: options, and the classification of responses.
 
 use crate::client::{Effect, Error, If, S3};
 use crate::testbed::TestbedArgs;
@@ -45,10 +45,10 @@ pub struct RaceArgs {
     pub(super) testbed: TestbedArgs,
 }
 
-/// What became of a conditional write.
+/// The outcome of a conditional write.
 pub(super) enum Outcome {
     Written,
-    /// What is there is something else: nothing was written.
+    /// The precondition failed, and nothing was written.
     Refused,
     /// Nothing was written; it may be tried again.
     Again,
@@ -70,12 +70,12 @@ pub(super) struct Shared {
     pub(super) s3: S3,
     /// Answers by kind.
     pub(super) answers: Arc<Mutex<BTreeMap<String, u64>>>,
-    /// What the first of each kind of failure said that left the outcome open.
+    /// The first error message of each kind of failure with an unknown outcome.
     pub(super) first: Arc<Mutex<BTreeMap<String, String>>>,
 }
 
 impl Shared {
-    /// The client `n`, at its `attempt`: with each it goes to another gateway.
+    /// The S3 client for attempt `attempt` of client `n`. Each attempt uses another gateway.
     pub(super) fn client(&self, n: u32, attempt: u32) -> S3 {
         self.s3.pinned((n + attempt) as usize)
     }

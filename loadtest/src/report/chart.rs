@@ -1,4 +1,4 @@
-//! Charts as inline SVG, for pages that need nothing from elsewhere. Pure.
+//! Charts as inline SVG, for self-contained pages. Pure.
 //!
 //! Colours come from CSS classes of the page: `s0`, `s1`, … for series, `grid`, `axis`, `mark`.
 
@@ -7,7 +7,7 @@ use std::fmt::Write as _;
 /// Colours of series that a page defines; more series share them.
 pub const COLOURS: usize = 4;
 
-/// Replaces what means something in HTML.
+/// Escapes HTML special characters.
 pub fn escape(text: &str) -> String {
     text.replace('&', "&amp;").replace('<', "&lt;").replace('>', "&gt;").replace('"', "&quot;")
 }
@@ -48,14 +48,14 @@ pub struct Bar {
     pub max: f64,
 }
 
-/// Bars of one thing, one below the other.
+/// Related bars, drawn one below the other.
 #[derive(Clone, Debug)]
 pub struct Group {
     pub name: String,
     pub bars: Vec<Bar>,
 }
 
-/// Horizontal bars in groups, cut off at `top`; `guides` are lines across with a name.
+/// Horizontal bars in groups, clipped at `top`. `guides` are labelled reference lines.
 pub fn bars(groups: &[Group], top: f64, unit: &str, guides: &[(f64, String)]) -> String {
     let (left, width, right) = (170.0, 560.0, 150.0);
     let (line, gap) = (15.0, 9.0);
@@ -137,7 +137,7 @@ pub struct Frame {
     pub y_unit: String,
     /// Highest value drawn; what is above is cut off. `None`: the highest point.
     pub top: Option<f64>,
-    /// Lines down the chart, with a name.
+    /// Labelled vertical lines.
     pub marks: Vec<(f64, String)>,
 }
 

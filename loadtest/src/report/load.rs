@@ -98,7 +98,7 @@ pub(crate) fn ms(value: f64) -> String {
 }
 
 impl Operation {
-    /// One line while the measurement goes on.
+    /// A progress line.
     pub fn line(&self) -> String {
         let stores = self.stores.iter().map(|(store, bars)| {
             let [min, mean, p99, max] = [bars.min_ms, bars.mean_ms, bars.p99_ms, bars.max_ms].map(ms);

@@ -1,8 +1,8 @@
-//! What a measurement was made on.
+//! The machine on which a measurement ran.
 
 use serde::{Deserialize, Serialize};
 
-/// Facts without which figures mean little.
+/// The machine details that are needed to interpret a result.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Machine {
     /// Cores that this process may use.

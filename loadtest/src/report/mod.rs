@@ -1,4 +1,4 @@
-//! Results of measurements: their JSON form, tables for people, and facts about the machine.
+//! Measurement results: their JSON format, text tables, and machine details.
 
 pub mod chart;
 pub(crate) mod load;

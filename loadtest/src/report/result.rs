@@ -76,7 +76,7 @@ pub(crate) const HEADS: [&str; 10] =
     ["case", "ops", "errors", "op/s", "MB/s", "p50", "p90", "p99", "max", "CPU µs/op (s/GB)"];
 
 impl Case {
-    /// One line for people.
+    /// The case's row in the results table.
     pub(crate) fn row(&self) -> Vec<String> {
         let time = |micros| duration_text(Duration::from_micros(micros));
         let cpu = self.usage.iter().map(|(role, usage)| {

@@ -20,7 +20,7 @@ impl Table {
         self.rows.push(cells);
     }
 
-    /// The same for a page in Markdown.
+    /// Renders the table as Markdown.
     pub fn markdown(&self) -> String {
         let mut lines: Vec<_> = self.rows.iter().map(|row| format!("| {} |", row.join(" | "))).collect();
         let numbers = self.rows.first().map_or(0, |heads| heads.len().saturating_sub(1));

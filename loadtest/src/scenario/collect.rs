@@ -1,5 +1,4 @@
-//! Objects are written and deleted: after collection the disks hold what an empty cluster's hold, and nothing is left
-//! over that no object needs.
+//! Writes and deletes objects. After garbage collection, disk usage must be back at that of an empty cluster, with no leaks.
 
 use super::context::Context;
 use crate::cluster::{disk_usage, file_lengths};
@@ -9,11 +8,11 @@ use anyhow::{Context as _, Result, bail, ensure};
 use std::time::Duration;
 
 const POLL_INTERVAL: Duration = Duration::from_secs(5);
-/// What may stay, in percent of the empty cluster's.
+/// The allowed excess, in percent of the empty cluster's usage.
 const TOLERANCE: u64 = 5;
 
-/// Bytes of metadata and of blocks on the disks of all nodes. Of metadata the lengths of files count: the engine
-/// reserves its journal in advance and fills it slowly, also in an empty cluster; what of it is written is told too.
+/// The bytes of metadata and of blocks on all nodes. Metadata counts by file length, because the engine reserves its journal in advance and fills it
+/// slowly, even in an empty cluster. Also prints how much of the metadata is written.
 fn usage(bed: &Testbed) -> Result<(u64, u64)> {
     let (mut sum, mut written) = ((0, 0), 0);
     for node in &bed.processes.cluster.storage {
@@ -33,7 +32,7 @@ pub(super) async fn run(cx: &mut Context<'_>, bed: &Testbed) -> Result<()> {
     let empty = usage(bed)?;
     cx.figures.mib("empty: metadata", empty.0);
     cx.figures.mib("empty: blocks", empty.1);
-    // Some within their row, most in blocks, some with several.
+    // Some objects are inline, most have one block, and some have several.
     let size = |index: u32| match index % 10 {
         0..4 => 1 << 10,
         4..9 => 20 << 10,
@@ -54,7 +53,7 @@ pub(super) async fn run(cx: &mut Context<'_>, bed: &Testbed) -> Result<()> {
     let before = usage(bed)?;
     cx.figures.mib("collected: metadata", before.0);
     cx.figures.mib("collected: blocks", before.1);
-    // The space of removed rows and small blocks comes back when files are rewritten, which waits until it pays.
+    // Only compaction frees the space of deleted rows and small blocks, and it normally waits for enough garbage.
     bed.operator.run(&["repair", "compact"]).await?;
     loop {
         let now = usage(bed)?;

@@ -1,4 +1,4 @@
-//! What scenarios share: options, figures, and clusters of their own.
+//! What scenarios share: options, measurements, and cluster setup.
 
 use crate::testbed::{Shape, Testbed, TestbedArgs};
 use anyhow::Result;

@@ -1,7 +1,7 @@
-//! Disasters and the documented way back from each: a dead node, a node without its metadata, a lost zone, a power cut.
+//! Disasters and their documented recovery: a dead node, lost metadata, a lost zone, and a power cut.
 //!
-//! Each begins with objects at rest and clients at work, and ends with everything read through every gateway. Reads
-//! must not fail where the promise says so: one node or one zone of three may go without anybody noticing.
+//! Each scenario starts with stored objects and a background load, and ends by reading everything through every gateway. The loss of one node, or of
+//! one zone in three, must not fail any read.
 
 use super::context::Context;
 use crate::cluster::{Daemon, block_usage};
@@ -17,7 +17,7 @@ use std::time::Duration;
 /// How long clients work before and after the event.
 const WORK: Duration = Duration::from_secs(4);
 
-/// Objects at rest, and keys that clients work on.
+/// Objects that do not change, and the keys of the background load.
 struct Data {
     site: Site,
     resting: Keys,
@@ -40,7 +40,7 @@ async fn load(cx: &Context<'_>, data: &Data) -> Load {
     load
 }
 
-/// The end of each: whole again, everything judged and read.
+/// Ends a scenario: waits for full recovery, checks the history, and reads everything.
 async fn whole(cx: &mut Context<'_>, bed: &Testbed, data: &Data, load: Load) -> Result<()> {
     tokio::time::sleep(WORK).await;
     load.stop().await?;
@@ -81,7 +81,7 @@ async fn destroy_and_replace(cx: &mut Context<'_>, bed: &mut Testbed, lost: &[Da
     whole(cx, bed, &data, clients).await
 }
 
-/// Replaces dead nodes in one change and waits until it is through.
+/// Replaces dead nodes in one layout change, and waits until it is complete.
 async fn replace(cx: &mut Context<'_>, bed: &Testbed, pairs: &[(String, String)], bytes: u64) -> Result<()> {
     let links = bed.links()?;
     let (start, sent) = (bed.env.now(), links.bytes_between_nodes());
@@ -101,7 +101,7 @@ pub(super) async fn power_cut(cx: &mut Context<'_>, bed: &mut Testbed) -> Result
     Fault::KillAll.inject(bed).await?;
     clients.stop().await?;
     data.site.history.close_unknown(data.site.env.now());
-    // Clients do notice this one.
+    // Requests are expected to fail during a power cut.
     data.site.failures.lock().clear();
     let took = heal_until_serving(bed).await?;
     cx.figures.seconds("serving again after", took);

@@ -1,4 +1,4 @@
-//! Disks that go: a directory deleted under a running node, and a dead disk taken out of the configuration.
+//! Disk loss: a data directory deleted under a running node, and a dead disk removed from the configuration.
 
 use super::context::Context;
 use crate::cluster::{Daemon, block_usage, machine_disk_free};
@@ -9,10 +9,10 @@ use std::io::Write as _;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-/// The node whose disk goes.
+/// The node that loses a disk.
 const VICTIM: Daemon = Daemon::storage(0);
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
-/// Bytes written to see what the disk can do.
+/// The bytes written to measure the disk's speed.
 const PROBE: u64 = 256 << 20;
 
 /// Deletes a data directory. With `taken_out`, the node is restarted without it; otherwise it keeps running.
@@ -82,7 +82,7 @@ fn take_out(config: &Path, kept: &Path) -> Result<()> {
     std::fs::write(config, lines.join("\n") + "\n").with_context(|| config.display().to_string())
 }
 
-/// What sequential writing reaches beside `dir`, synced, in MB/s.
+/// The speed of synced sequential writes next to `dir`, in MB/s.
 fn disk_speed(dir: &Path, env: &hayloft_common::env::Env) -> Result<f64> {
     let path = dir.with_extension("probe");
     let piece = vec![0x5a; 4 << 20];

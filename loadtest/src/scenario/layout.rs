@@ -1,6 +1,5 @@
-//! One change of the layout after another, each under a mixed load from three gateways while daemons are killed: no
-//! read fails or is stale, no object is lost. For each: how long it took, what storage nodes sent one another, and
-//! the least they had to.
+//! A series of layout changes, each under a mixed load from three gateways while daemons are killed. No read may fail or be stale, and no object may
+//! be lost. Reports each change's duration, and the traffic between storage nodes compared with the minimum.
 
 use super::context::Context;
 use crate::faults::{Preset, Schedule, assign};
@@ -10,7 +9,7 @@ use anyhow::{Context as _, Result, bail};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-/// Clients go on for this long after a change is through.
+/// How long clients keep running after a change is complete.
 const AFTER: Duration = Duration::from_secs(5);
 
 /// A change: what it is called, and the commands that stage it.
@@ -57,7 +56,7 @@ pub(super) async fn run(cx: &mut Context<'_>, bed: &mut Testbed) -> Result<()> {
     Ok(())
 }
 
-/// Makes one change under load and kills, and tells its figures.
+/// Applies one change under load while daemons are killed, and reports its measurements.
 async fn change(
     cx: &mut Context<'_>,
     bed: &mut Testbed,
@@ -125,7 +124,7 @@ fn no_failed_reads(site: &Site) -> Result<()> {
     if reads.is_empty() { Ok(()) } else { bail!("reads failed: {reads:?}") }
 }
 
-/// Says what else failed: writes through a gateway that was killed.
+/// Prints the remaining failures, which are writes through a killed gateway.
 fn refused_writes(site: &Site) {
     for (kind, failure) in site.failures.lock().iter() {
         println!("  {kind}: {failure:?}");

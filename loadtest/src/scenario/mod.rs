@@ -1,9 +1,8 @@
-//! Named scenarios on clusters of real processes: each starts a cluster of its own, does what operators and bad luck
-//! do to it, and proves that nothing was lost. They tell figures: how long it took, what was moved, what had to be.
+//! Named scenarios on real processes. Each starts its own cluster, applies failures and operator actions, and verifies that nothing was lost. They
+//! report durations, and the data moved compared with the minimum.
 //!
-//! Everything is done with the operator's documented commands (the program `hayloft`). What is proven with: every
-//! object read through every gateway and judged against the history, `hayloft verify`, and where it matters reads
-//! from one node with the disks of all others taken away.
+//! They use only documented `hayloft` commands. Verification reads every object through every gateway, checks it against the history, and runs
+//! `hayloft verify`. Where it matters, it also reads from one node while the disks of all others are removed.
 
 mod collect;
 mod context;

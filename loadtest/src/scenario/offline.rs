@@ -1,5 +1,4 @@
-//! A node is down while many objects are overwritten and deleted, then comes back: how long until it is in step, and
-//! how much was exchanged for it.
+//! A node is down while many objects are overwritten and deleted. Measures the time and traffic that it needs to catch up.
 
 use super::context::Context;
 use crate::cluster::{Daemon, Links};
@@ -9,14 +8,14 @@ use crate::workload::Keys;
 use anyhow::{Context as _, Result, ensure};
 use std::time::Duration;
 
-/// The node that is away.
+/// The node that goes offline.
 const AWAY: Daemon = Daemon::storage(2);
-/// Bytes of each object: they travel inside the metadata row.
+/// The object size, small enough to be stored inline.
 const SIZE: u64 = 1 << 10;
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
-/// Looks in a row with next to no traffic: the exchange is over.
+/// Consecutive quiet polls after which the node counts as caught up.
 const QUIET_POLLS: u32 = 10;
-/// Bytes in one look that are next to none: gossip and pings.
+/// A poll interval with fewer bytes is quiet: it had only gossip and pings.
 const QUIET_BYTES: u64 = 32 << 10;
 
 pub(super) async fn run(cx: &mut Context<'_>, bed: &mut Testbed) -> Result<()> {
@@ -54,7 +53,7 @@ pub(super) async fn run(cx: &mut Context<'_>, bed: &mut Testbed) -> Result<()> {
     Ok(())
 }
 
-/// Waits until a node exchanges next to nothing with the others; when the last of it was, after now.
+/// Waits until a node's traffic with the others is negligible. Returns how long it stayed busy.
 async fn until_quiet(bed: &Testbed, links: &Links, name: &str, limit: Duration) -> Result<Duration> {
     let start = bed.env.now();
     let (mut last, mut quiet, mut busy_until) = (links.bytes_of_node(name), 0, start);
