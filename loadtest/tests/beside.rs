@@ -1,4 +1,4 @@
-//! `beside` with Hayloft alone: small cases, and what it says where it cannot work.
+//! Tests `beside` with Hayloft alone: small cases, and its error messages.
 //!
 //! Needs the program `hayloft` in the same folder (`cargo build --bins` with the same profile first).
 

@@ -1,5 +1,4 @@
-//! The simulator, the emulated network, the comparison with other stores.
-//! One program for all of them: linked once, and a change is compiled once.
+//! Tests of the simulator, the network emulator and the comparison with other stores. They share one binary to save build time.
 
 #![allow(clippy::unwrap_used, reason = "a failed unwrap is a failed test")]
 

@@ -24,7 +24,7 @@ const TWO_SITES: &str = r#"
     roles = ["client"]
 "#;
 
-/// Waits for other emulated networks on this machine: there can be one only.
+/// Starts the emulator, waiting for any other on this machine to end, because only one can run at a time.
 async fn start(env: &Env, topology: &Topology) -> Emulator {
     for _ in 0..240 {
         match Emulator::start(env, topology, 1) {
@@ -53,7 +53,7 @@ async fn packets_take_their_time_are_counted_and_can_be_cut() {
     assert_eq!((near.lost, far.lost), (0, 0));
     assert!(near.min_ms >= 1.0 && far.min_ms >= 40.0, "{near:?} {far:?}");
     let counted = emulator.counters()[2 * 3 + 1];
-    // Five echo requests of 16 bytes behind an IP head.
+    // Five echo requests of 16 bytes, each with an IP header.
     assert_eq!((counted.packets, counted.bytes), (5, 5 * 36));
 
     // A process on a host sees that host's device and nothing of this machine.

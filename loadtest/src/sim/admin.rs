@@ -38,8 +38,8 @@ impl AdminFailure {
     }
 }
 
-/// A domain layer that goes by the cluster's time, as a daemon's does. That of a [`Front`] uses its host's clock, which is harsher on
-/// the order of writes, but says nothing about expiry.
+/// A domain layer that uses cluster time, as a real daemon does. A [`Front`] uses its host's clock instead, which stresses write ordering more but
+/// cannot test expiry.
 pub(super) fn gateway_on_cluster_time(world: &World, front: &Front) -> (Env, Arc<Gateway>) {
     let env = with_cluster_time(front.env.clone(), front.membership.clone());
     let domain = DomainConfig { planted: PlantedBugs::default(), ..world.knobs.domain.clone() };

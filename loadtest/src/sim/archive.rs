@@ -32,7 +32,7 @@ const TEMPORARY: &str = "temporary";
 const MAX_PAUSE_MS: u64 = 1_500;
 pub(super) const YEAR: Duration = Duration::from_hours(365 * 24);
 
-/// A bucket beside that of the workloads, and the gateway through which it is used.
+/// A bucket separate from the workloads', and the gateway through which it is used.
 #[derive(Clone)]
 pub(super) struct BucketClient {
     site: Site,
@@ -234,7 +234,7 @@ impl Archive {
         }
     }
 
-    /// Checks the bucket on a cluster at rest, and leaves it without lifecycle rules.
+    /// Checks the bucket on a quiescent cluster, and removes its lifecycle rules.
     pub(super) async fn check(&self) {
         let client = &self.client;
         let expired = async {

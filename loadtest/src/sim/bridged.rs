@@ -1,4 +1,4 @@
-//! Staged faults of a cluster whose three nodes are all behind NAT: how soon it serves requests again.
+//! Scripted faults in a cluster whose three nodes are all behind NAT, to check how soon it serves requests again.
 
 use super::clients::Site;
 use super::knobs::{Knobs, Nat};
@@ -31,7 +31,7 @@ fn gateway(site: &Site) -> HostId {
     site.world.knobs.storage.len()
 }
 
-/// Strikes in the middle of an upload. Then an upload must succeed in time, and be readable.
+/// Injects `fault` during an upload. A later upload must succeed in time, and be readable.
 async fn recovers_from(site: &Site, fault: impl FnOnce()) {
     assert!(site.put("t", 0, "before", 3 * BLOCK as u64, 0).await);
     let upload = put(site, 0, "during", 20 * BLOCK, None, Duration::from_millis(100));

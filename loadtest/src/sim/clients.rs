@@ -1,8 +1,7 @@
 //! The workload: clients that call gateways' domain API on a few shared keys, and record what they did.
 //!
-//! Every write has a generation of its own, which the object carries with the name of its content, so that a reader
-//! can check every byte (a copy has another generation than its source and the same content). A request runs as a
-//! task of its gateway: it dies with it, and then its outcome is unknown.
+//! Every write has a unique generation. The object's metadata holds it and identifies the content, so that a reader can check every byte (a copy has
+//! a new generation, but its source's content). A request runs as a task of its gateway, so a crash makes its outcome unknown.
 
 use super::content::{Named, body, read};
 pub(super) use super::failure::Failure;
@@ -27,7 +26,7 @@ use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// Keys below have a history of their own (`contend`), and are not looked for in listings.
+/// Keys under this prefix have a separate history (`contend`), and listing checks ignore them.
 pub(super) const CONTENDED: &str = "cas/";
 /// The bucket of the workloads.
 pub(super) const BUCKET: &str = "simulated";
@@ -105,7 +104,7 @@ impl Site {
         self.violations.lock().push(Violation { key: key.to_owned(), what: Fault::Content(what) });
     }
 
-    /// Runs a request, which moves that many bytes, as a task of its gateway; it is judged whether it was served in time.
+    /// Runs a request as a task of its gateway, and checks it against the liveness bound for its size.
     pub(super) async fn request<
         T: Send + 'static,
         F: Future<Output = Result<T, DomainError>> + Send + 'static,
@@ -182,7 +181,7 @@ impl Site {
         }
     }
 
-    /// A write: recorded before and after. Whatever fails may have happened, except what never was sent.
+    /// Runs a write, and records its start and end. A failed write has an unknown outcome, unless it was never sent.
     async fn write<T>(
         &self,
         who: &str,
@@ -333,7 +332,7 @@ impl Site {
         mut next_gateway: impl FnMut() -> usize,
     ) -> bool {
         let (key, len) = (target.key.as_str(), named.len);
-        // All tries are one write: whichever takes effect, the others find it done.
+        // All attempts count as one write, because at most one of them takes effect.
         let result = async {
             let (mut unknown, start) = (None, self.now());
             for _ in 0..3 {
@@ -350,7 +349,7 @@ impl Site {
                     ticket.tag(async move { front.gateway.objects.complete_upload(complete).await })
                 });
                 match self.journal.record(ticket, result).await {
-                    // It was not sent this time; what became of the earlier tries is as unknown as before.
+                    // This attempt was not sent, so the outcome of the earlier ones stays unknown.
                     Err(Failure::Down) => {}
                     Err(failure) => unknown = Some(failure),
                     Ok(_) => return Ok(()),
@@ -394,7 +393,7 @@ impl Site {
         created.ok()
     }
 
-    /// Every kind of write once through a gateway, on keys of their own. What failed.
+    /// Runs every kind of write once through a gateway, on separate keys. Returns the names of those that failed.
     pub(super) async fn every_write(&self, gateway: usize) -> Vec<&'static str> {
         let (block, inline) = (self.world.knobs.size_unit(), self.world.knobs.domain.inline_max as u64);
         let random = &mut rng(self.world.seed(), "every write");
@@ -429,7 +428,7 @@ impl Site {
         Some(NamedPart { number, etag: done.etag, checksum: None })
     }
 
-    /// Reads an object, or from `part` of it on, and checks every byte. The answer, if there was one.
+    /// Reads an object, or the range given by `part`, and checks every byte. Returns the observed state if the read was answered.
     pub(super) async fn get(
         &self,
         who: &str,

@@ -214,7 +214,7 @@ pub fn run(args: &SimArgs) -> anyhow::Result<()> {
     bail!("{} seeds failed: {failed:?}\nreplay the first with: {}", failed.len(), args.replay(first))
 }
 
-/// A line that shows how far the run is; nothing when there is nobody to watch or lines are printed anyway.
+/// The progress bar. It is hidden without a terminal, or if other output is printed.
 fn progress(seeds: u64, args: &SimArgs) -> ProgressBar {
     if args.verbose > 0 || args.each || seeds == 1 {
         return ProgressBar::hidden();
@@ -260,7 +260,7 @@ impl All<'_> {
         }
     }
 
-    /// Runs a seed, and says so for as long as it seems stuck.
+    /// Runs a seed, and prints warnings while it seems stuck.
     fn watch(&self, seed: u64, progress: &ProgressBar) -> Report {
         std::thread::scope(|scope| {
             let (_running, ended) = mpsc::channel::<()>();

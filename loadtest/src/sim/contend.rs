@@ -1,11 +1,9 @@
-//! The conditional workload: many clients write a few small objects at once, most of them if a condition holds. Locks are
-//! created and given back, lists are appended to by compare-and-swap, and some objects get everything, plain puts and
-//! deletes among it.
+//! The conditional workload: many clients concurrently write a few small objects, mostly with preconditions. They acquire and release locks, append
+//! to lists by compare-and-swap, and mix conditional with plain puts and deletes on some objects.
 //!
-//! An object's text is a list of the numbers of writes; the last is its own. What is known of its `ETag` comes from reads,
-//! which promise nothing, and from one's own writes: so clients often act on what is not there any more. Every write is
-//! recorded with what its client was told; all that happened to a key must have one order ([`linear`]). And a list that is
-//! only ever appended to must hold, in the end, every number whose writer was told yes, once, and none whose writer was told no.
+//! An object's content is a list of write numbers, ending with that of the write that stored it. Clients learn `ETag`s from their own writes and from
+//! plain reads, so they often act on stale state. Each key's history must be linearizable ([`linear`]). An append-only list must end up with every
+//! acknowledged number exactly once, and with no refused one.
 
 use super::clients::{BUCKET, CONTENDED, Failure, Site};
 use super::feed::Intent;
@@ -28,23 +26,23 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-/// Points of the search for an order, before it is given up.
+/// The maximum number of states in the linearizability search.
 const MOST: usize = 2_000_000;
 /// A list is not made longer than this.
 const MAX_LIST: usize = 2_000;
 
-/// What happens to a key.
+/// How a key is used.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Kind {
-    /// Created, and deleted by who holds it.
+    /// Created, and then deleted by its holder.
     Lock,
     /// Only appended to.
     List,
-    /// Everything.
+    /// Gets every kind of write.
     Mixed,
 }
 
-/// An object as somebody saw it.
+/// An object as a client last saw it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 struct Known {
     etag: String,
@@ -58,7 +56,7 @@ impl Known {
     }
 }
 
-/// Everything that clients were told; cheap to clone.
+/// The history of this workload. Cheap to clone.
 #[derive(Clone, Default)]
 pub(super) struct Contest {
     calls: Arc<Mutex<BTreeMap<String, Vec<Call>>>>,
@@ -70,7 +68,7 @@ struct Write {
     key: String,
     when: When,
     condition: Option<Precondition>,
-    /// What the object is to hold; none: it is to be deleted.
+    /// The new content. `None` deletes the object.
     list: Option<Vec<u64>>,
 }
 
@@ -83,7 +81,7 @@ impl Contest {
         self.calls.lock().entry(key.to_owned()).or_default().push(call);
     }
 
-    /// Reads every key through every gateway, when nothing is under way any more.
+    /// Reads every key through every gateway, after all requests have ended.
     pub(super) async fn read_all(&self, site: &Site) {
         let keys: Vec<String> = self.calls.lock().keys().cloned().collect();
         for gateway in 0..site.world.knobs.gateways.len() {
@@ -123,7 +121,7 @@ impl Contest {
         }
     }
 
-    /// What no order explains.
+    /// Returns the linearizability violations.
     pub(super) fn judge(&self, world: &World) -> Vec<Violation> {
         let mut violations = Vec::new();
         for (key, calls) in &*self.calls.lock() {
@@ -173,7 +171,7 @@ fn body(text: String, pieces: usize, pause: Duration) -> Body {
     }))
 }
 
-/// What is there, as far as a plain read tells.
+/// Reads the object with a plain read, which may be stale.
 async fn look(site: &Site, who: &str, gateway: usize, key: &str) -> Result<Option<Known>, Failure> {
     let name = key.to_owned();
     let read = site.call_on_bucket(gateway, move |gateway, bucket| async move {
@@ -203,7 +201,7 @@ async fn look(site: &Site, who: &str, gateway: usize, key: &str) -> Result<Optio
     Ok(Some(Known { etag, list }))
 }
 
-/// What a client is told of a write; none: it never was done, nor will be.
+/// The outcome of a write as its client sees it. `None` if it certainly has no effect and reveals no state.
 pub(super) fn ended<T>(result: &Result<T, Failure>) -> Option<Ended> {
     Some(match result {
         Ok(_) => Ended::Done,
@@ -214,7 +212,7 @@ pub(super) fn ended<T>(result: &Result<T, Failure>) -> Option<Ended> {
     })
 }
 
-/// Does it, and records it. The object as it is then, if it was written.
+/// Runs and records a write. Returns the new object if one was written.
 async fn write(
     site: &Site,
     contest: &Contest,
@@ -226,12 +224,12 @@ async fn write(
     let new = list.as_ref().and_then(|list| list.last().copied());
     let log = &site.world.log;
     let domain = &site.world.knobs.domain;
-    // Inline, at its edge, or some blocks.
+    // The object is inline, at the inline limit, or several blocks long.
     let long =
         if random.random_bool(0.1) { 3 * site.world.knobs.size_unit() as usize } else { domain.inline_max };
     let most = if random.random_bool(0.3) { long } else { 10 };
     let len = random.random_range(0..=most);
-    // Between the look at the condition and the write lies the upload.
+    // The upload happens between the precondition check and the write.
     let most = [0, 0, 20, 1_000, 3_000][random.random_range(0..5)];
     let pause = Duration::from_millis(random.random_range(0..=most));
     let (pieces, judge_first) = (random.random_range(1..=3), random.random_bool(0.3));
@@ -320,8 +318,8 @@ fn draw(contest: &Contest, random: &mut StdRng, key: &str, known: Option<&Known>
     }
 }
 
-/// Restarts all storage nodes one after the other, again and again, as an upgrade does: often the whole cluster while one
-/// write waits for its upload. Not where a part of the cluster has to stay healthy, nor in half of all other runs.
+/// Repeats rolling restarts of the storage nodes, often a whole one during a single upload. Skipped in runs that must keep a healthy quorum, and in
+/// half of the others.
 pub(super) async fn restarts(world: World, until: Duration) {
     let mut random = world.rng("restarts");
     if world.knobs.contenders == 0 || world.knobs.victims.is_some() || random.random_bool(0.5) {
@@ -359,7 +357,7 @@ pub(super) async fn run(site: Site, contest: Contest, client: usize, until: Dura
         let own = mine.remove(key).filter(|_| random.random_bool(0.5));
         let known = match own {
             Some(known) => Some(known),
-            // Without a look: whoever hopes that nothing is there.
+            // Skip the read, and assume that the object is absent.
             None if kind_of(key) != Kind::List && random.random_bool(0.3) => None,
             None => match look(&site, &who, gateway, key).await {
                 Ok(known) => known,

@@ -1,4 +1,4 @@
-//! Contents of objects, which tell of which write they are.
+//! Object contents that identify the write that stored them.
 
 use crate::client::Content;
 use crate::history::{Generation, State};
@@ -12,7 +12,7 @@ use std::time::Duration;
 /// Header that names an object's generation and content.
 pub(super) const NAME: &str = "x-amz-meta-name";
 
-/// Which bytes an object has: those of a generation of a key, maybe another's (after a copy).
+/// Identifies an object's bytes by key and generation. For a copy, they are those of its source.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Named {
     pub(super) generation: Generation,
@@ -92,7 +92,7 @@ pub(super) fn body(named: &Named, range: Range<u64>, cut: u64) -> Body {
     }))
 }
 
-/// Reads a range, which may reach beyond the end; what is wrong with the bytes, if anything.
+/// Reads a range, which may extend past the end. Returns a description of any wrong bytes.
 pub(super) async fn read(
     object: OpenObject,
     named: &Named,

@@ -11,7 +11,7 @@ const SAMPLE: u64 = 5_000;
 type Pair = (String, String);
 
 impl Options {
-    /// The run of a seed for which nothing else is asked. Each feature is drawn independently, here or in the knobs.
+    /// The default options of a seed. Each feature is drawn independently, here or in the knobs.
     pub fn drawn(seed: u64) -> Self {
         use {
             Redundancy::{Coding, Copies, Witness},

@@ -1,4 +1,4 @@
-//! Status tells the truth: if a gateway reports "healthy", or that a zone can fail, then losing any one zone fails no request.
+//! Checks the status: if a gateway reports "healthy", or that a zone can fail, then losing any one zone must fail no request.
 //!
 //! The check acts as an operator who follows the manual: it waits for that report and stops a zone at once. In every other run
 //! a node has just lost its metadata. It comes last in a run and uses its own randomness, so it does not change what a seed
@@ -33,7 +33,7 @@ struct Trial {
     tamper: fn(&mut Facts),
 }
 
-/// Runs one trial on a cluster at rest, and leaves a zone down.
+/// Runs one trial on a quiescent cluster, and leaves a zone down.
 pub(super) async fn check(site: &Site) {
     let world = &site.world;
     let Some(front) = world.front(0).filter(|_| world.faults().is_empty()) else { return };
@@ -47,7 +47,7 @@ pub(super) async fn check(site: &Site) {
     let zone_of = |host: HostId| layout.current.zone_of(world.id(host));
     let (zone, elsewhere): (Vec<HostId>, Vec<HostId>) =
         members.into_iter().partition(|host| zone_of(*host) == zone_of(victim));
-    // Undetected rot is a lost copy already, and no status can know of it.
+    // Undetected corruption is already a lost copy, which the status cannot report.
     let is_intact = !world.storage_hosts().any(|host| world.may_be_rotten(host));
     let loses_metadata = any(&elsewhere).filter(|_| is_intact && random.random_bool(0.5));
     let gateway = random.random_range(0..world.knobs.gateways.len());

@@ -1,4 +1,4 @@
-//! The disks of a cluster that nobody uses may sleep, and its sites exchange few messages.
+//! An idle cluster lets its disks spin down, and exchanges few messages between sites.
 
 use super::bridged::behind_nat;
 use super::clients::Site;
@@ -19,7 +19,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// What follows from use is done by then.
+/// The time after which all background work caused by requests has finished.
 const SETTLED: Duration = Duration::from_hours(2);
 const IDLE: Duration = Duration::from_hours(1);
 

@@ -1,4 +1,4 @@
-//! Looks directly into the storage nodes' engines and disks, for the checks of a cluster at rest. Changes nothing.
+//! Reads the storage nodes' engines and disks directly, for the checks of a quiescent cluster. Changes nothing.
 
 use super::forge::Invention;
 use super::net::HostId;
@@ -36,7 +36,7 @@ use std::time::Duration;
 /// For the trim worker to get to an entry that is due.
 const TRIM_PASS: Duration = Duration::from_secs(10);
 
-/// Everything all nodes hold. `Err`: the cluster is not at rest yet, or cannot be read.
+/// The contents of all nodes. Fails if the cluster is not quiescent yet, or cannot be read.
 pub(super) async fn cluster(world: &World, with_blocks: bool) -> anyhow::Result<ClusterView> {
     let (mut nodes, keys) = (Vec::new(), world.cluster_keys());
     let mut newest: Option<Arc<ActiveLayout>> = None;
@@ -291,7 +291,7 @@ async fn blocks(node: &Arc<Node>, index: &BTreeMap<Hash, Location>, strays: bool
 struct Reader<'a> {
     view: &'a dyn View,
     out: &'a mut NodeView,
-    /// The rows of these are left out.
+    /// The rows of these partitions are skipped.
     offered: &'a BTreeSet<Partition>,
     /// What the rows of each partition key add up to.
     counts: BTreeMap<Vec<u8>, Counts>,

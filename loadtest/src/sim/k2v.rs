@@ -1,8 +1,8 @@
 //! K2V in the simulator: clients that read, write with and without tokens, delete, batch and poll a few shared items, and
 //! followers that poll ranges with a marker through whatever happens. What they see is judged by [`crate::check::causal`].
 //!
-//! Every value is a number of its own, so that a reader knows whose write it is. Requests enter above the protocol of
-//! gateways (`proto::quorum::k2v`), as tasks of a gateway: they die with it.
+//! Every value is a unique number that identifies its write. Requests call `proto::quorum::k2v` directly, as tasks of a gateway, so they are aborted
+//! when it crashes.
 
 use super::clients::{BUCKET, Failure, call_gateway};
 use super::knobs::{pick, rng};
@@ -23,9 +23,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-/// At rest a poll must be woken within this.
+/// On a quiescent cluster, a poll must wake within this time.
 const WAKES_WITHIN: Duration = Duration::from_secs(5);
-/// At rest a follower must have everything within this.
+/// On a quiescent cluster, a follower must catch up within this time.
 const CATCHES_UP_WITHIN: Duration = Duration::from_mins(2);
 /// When [`Bug::WrittenTwice`] writes again.
 const HEDGE: Duration = Duration::from_millis(500);
@@ -41,7 +41,7 @@ struct Past {
     next: u64,
     writes: Vec<CausalWrite>,
     reads: Vec<CausalRead>,
-    /// What each follower was given, by key.
+    /// The values that each follower has received, by key.
     given: BTreeMap<String, BTreeMap<String, BTreeSet<u64>>>,
 }
 
@@ -60,7 +60,7 @@ fn name(partition_key: &str, sort_key: &str) -> String {
 
 fn shown(item: Option<&Item>) -> BTreeSet<u64> {
     let values = item.map(Item::values).unwrap_or_default();
-    // What is no number is reported as a value that nobody wrote.
+    // A value that is not a number is reported as never written.
     let number = |value: &Bytes| std::str::from_utf8(value).ok().and_then(|text| text.parse().ok());
     values.into_iter().flatten().map(|value| number(value).unwrap_or(u64::MAX)).collect()
 }
@@ -85,7 +85,7 @@ impl Items {
         Self { world, past: Arc::default(), counts, bucket: BucketId::default() }
     }
 
-    /// The same, for the bucket of the run, once it is there.
+    /// Resolves the run's bucket. `None` if that fails.
     pub(super) async fn resolved(mut self) -> Option<Self> {
         let front = self.world.front(0)?;
         self.bucket = front.gateway.control.resolve(BUCKET).await.ok()?.id();
@@ -132,7 +132,7 @@ impl Items {
         result
     }
 
-    /// Writes items, with what is known of them (or nothing).
+    /// Writes items, each with an optional causality token.
     async fn write(
         &self,
         who: &str,
@@ -249,8 +249,7 @@ impl Items {
         Ok(())
     }
 
-    /// Waits for something newer than what is known. Nothing newer is an answer, too: what is known was all there was when
-    /// the poll began.
+    /// Polls for values newer than those in `known`. A timeout is recorded as a read of the known values.
     async fn poll(
         &self,
         who: &str,
@@ -275,7 +274,7 @@ impl Items {
         Ok(item.is_some())
     }
 
-    /// One step of a follower; the next marker.
+    /// Runs one step of a follower, and returns the next marker.
     async fn follow(
         &self,
         who: &str,
@@ -312,7 +311,7 @@ impl Items {
         Ok(Some(news.marker.to_text()))
     }
 
-    /// What is wrong with everything seen so far.
+    /// Returns the violations in the history so far.
     pub(super) fn judge(&self) -> Vec<(String, String)> {
         let past = self.past.lock();
         causal(&past.writes, &past.reads)
@@ -371,7 +370,7 @@ pub(super) async fn client(items: Items, number: usize, until: Duration) {
     }
 }
 
-/// Lists the partition keys and counts: only that it works is judged, since counts lag behind.
+/// Reads the index of partition keys. Only success is checked, because its counts lag.
 async fn index(items: &Items, gateway: usize) -> Result<Vec<String>, Failure> {
     let bucket = items.bucket;
     let work = move |front: Front| -> BoxFuture<'static, _> {
@@ -389,7 +388,7 @@ async fn index(items: &Items, gateway: usize) -> Result<Vec<String>, Failure> {
     items.request("k2v index", gateway, Duration::ZERO, work).await
 }
 
-/// One follower of a partition key, from gateway to gateway, until `until`; then it has to catch up when all is at rest.
+/// Polls the range of one partition key through changing gateways. It must catch up once the cluster is quiescent.
 pub(super) struct Follower {
     items: Items,
     who: String,
@@ -432,7 +431,7 @@ impl Follower {
         }
     }
 
-    /// At rest: everything is given within bounded time, and then nothing more.
+    /// On a quiescent cluster, the follower must receive all values within a bounded time, and then no more.
     pub(super) async fn catch_up(&mut self) {
         let start = self.items.now();
         while self.step(0, Duration::from_secs(1)).await {
@@ -453,8 +452,7 @@ impl Follower {
     }
 }
 
-/// Nothing changes any more: every gateway reads every item, one write with a token leaves its value alone, and polls are
-/// woken.
+/// Checks a quiescent cluster: every gateway reads every item, a write with a token supersedes all other values, and polls wake.
 pub(super) async fn at_rest(items: &Items) {
     let world = &items.world;
     let fault = |gateway: usize, what: String| world.fault(format!("gateway {gateway}: K2V at rest: {what}"));

@@ -1,6 +1,5 @@
-//! Clients that keep versions: on a few keys many put, delete, delete single versions for good, hold them, and change what is stored
-//! with them, all at once. [`check::versions`] judges what they were told; at rest every version is read, and none may be there that nobody
-//! can have made.
+//! The versioning workload: many clients concurrently put and delete a few keys, and delete, hold and update single versions. [`check::versions`]
+//! checks the responses. At the end every version is read, and each must be explained by a client's write.
 
 use super::clients::{CONTENDED, Failure, Site};
 use super::content::{Named, body, read};
@@ -26,29 +25,29 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 const KEYS: usize = 3;
-/// Versions of a key that clients still turn to.
+/// How many of a key's latest versions clients operate on.
 const RECENT: usize = 12;
-/// A header of objects: numbers, to which each change adds one.
+/// A metadata header with a list of numbers. Each metadata update appends one.
 const MARKS: &str = "x-amz-meta-marks";
 
-/// What is known of a key.
+/// The history of a key.
 #[derive(Clone, Debug, Default)]
 struct Key {
     events: Vec<Event>,
-    /// What became of each content.
+    /// The outcome and version of each put.
     puts: BTreeMap<Generation, (Outcome, Option<VersionId>)>,
     /// Numbers added to versions.
     marks: Vec<(VersionId, u64, Outcome)>,
 }
 
-/// Everything that clients were told; cheap to clone.
+/// The history of this workload. Cheap to clone.
 #[derive(Clone, Default)]
 pub(super) struct Shelf {
     keys: Arc<Mutex<BTreeMap<String, Key>>>,
     numbers: Arc<AtomicU64>,
 }
 
-/// What became of a write, as its client was told.
+/// The outcome of a write as its client sees it.
 fn outcome<T>(result: &Result<T, Failure>) -> Outcome {
     use DomainError as E;
     match result {
@@ -81,7 +80,7 @@ fn marks_of(metadata: &ObjectMetadata) -> Vec<u64> {
     text.split(' ').filter_map(|number| number.parse().ok()).collect()
 }
 
-/// A client at a gateway, about to do something with a key.
+/// The client, gateway and key of an operation.
 #[derive(Clone, Copy)]
 struct Act<'a> {
     site: &'a Site,
@@ -94,7 +93,7 @@ struct Act<'a> {
 type Work<T> = BoxFuture<'static, Result<T, DomainError>>;
 
 impl Act<'_> {
-    /// Does it, and notes what came of it as `did` says.
+    /// Runs `work`, and records the event that `did` derives from its result.
     async fn call<T: Send + 'static>(
         &self,
         operation: &str,
@@ -224,7 +223,7 @@ impl Act<'_> {
         }
     }
 
-    /// Changes what is stored with a version.
+    /// Updates a version's metadata.
     async fn change(
         &self,
         operation: &str,
@@ -258,7 +257,7 @@ impl Act<'_> {
         let number = self.shelf.numbers.fetch_add(1, Ordering::Relaxed);
         let change = move |metadata: &mut ObjectMetadata| {
             let mut marks = marks_of(metadata);
-            // It may be made a second time, on what the first has left.
+            // A retry may apply the update to the result of its first attempt.
             if !marks.contains(&number) {
                 marks.push(number);
             }
@@ -269,8 +268,7 @@ impl Act<'_> {
         self.note(|key| key.marks.push((version, number, outcome)));
     }
 
-    /// Several turn to the key in the same moment, each through another gateway and most of them to the same version. Then all
-    /// gateways are asked at once what is left.
+    /// Runs several concurrent writes of the key through different gateways, mostly on the same version. Then lists through all gateways.
     async fn crowd(&self, version: VersionId, len: u64, random: &mut StdRng) {
         let gateways = self.site.world.knobs.gateways.len();
         let at = |n| Act { gateway: (self.gateway + n) % gateways, ..*self };
@@ -291,7 +289,7 @@ impl Act<'_> {
         join_all((0..gateways).map(async |n| drop(at(n).list(1000).await))).await;
     }
 
-    /// Reads the object, or one version, and every byte of it: whether there is one, and what is stored with it.
+    /// Reads and verifies the current object or one version. Returns its metadata if it exists.
     async fn look(&self, version: Option<VersionId>) -> Result<Option<ObjectMetadata>, Failure> {
         let open = move |gateway: Arc<Gateway>, bucket: Arc<Bucket>, key: String| -> Work<_> {
             Box::pin(async move {
@@ -338,7 +336,7 @@ impl Act<'_> {
         Ok(Some(metadata))
     }
 
-    /// Lists what is kept, in pages.
+    /// Lists the versions, in pages.
     async fn list(&self, max: usize) -> Result<Vec<(VersionId, bool)>, Failure> {
         let list =
             move |gateway: Arc<Gateway>, bucket: Arc<Bucket>, key: String| -> Work<Vec<(VersionId, bool)>> {
@@ -367,7 +365,7 @@ impl Act<'_> {
         .await
     }
 
-    /// Reads everything when nothing is under way any more. What is there has to come from somebody.
+    /// Reads all versions after all requests have ended. Each must be explained by a client's write.
     async fn at_rest(&self) {
         let fault = |what: &str, failure: Failure| {
             let (gateway, key) = (self.gateway, self.key);
@@ -392,7 +390,7 @@ impl Act<'_> {
         let is_lost_marker = |event: &&Event| {
             event.did == Did::Made { version: None, is_marker: true } && event.outcome == Outcome::Unknown
         };
-        // As with puts: a gateway that dies may leave behind what more than one of its tries made.
+        // As with puts, a gateway that crashes may leave the results of several attempts.
         let may_be = known.events.iter().any(|event| is_lost_marker(&event));
         let strange = listed.iter().filter(|(id, is_marker)| *is_marker && !made.contains(id)).count();
         if strange > 0 && !may_be {
@@ -444,7 +442,7 @@ fn keys() -> impl Iterator<Item = String> {
 }
 
 impl Shelf {
-    /// One of the last versions that clients were told of, delete markers among them.
+    /// Picks one of the latest versions or delete markers that were returned to clients.
     fn draw(&self, key: &str, random: &mut StdRng) -> Option<VersionId> {
         let keys = self.keys.lock();
         let made = keys.get(key)?.events.iter().rev().filter_map(|event| match event.did {
@@ -455,7 +453,7 @@ impl Shelf {
         any(random, &recent)
     }
 
-    /// Reads all when nothing is under way any more, and judges what clients were told so far.
+    /// Reads everything after all requests have ended, and checks the history so far.
     pub(super) async fn at_rest(&self, site: &Site) {
         for key in keys().filter(|_| site.world.knobs.keepers > 0) {
             for gateway in 0..site.world.knobs.gateways.len() {

@@ -1,8 +1,8 @@
-//! A healthy core must go on serving: in runs whose faults strike the nodes of one zone only, a quorum of every set is
-//! up, connected and quick, so requests through gateways that no fault strikes must succeed within a bound.
+//! Checks liveness. If faults affect only one zone, every replica set has a healthy quorum, so requests through unaffected gateways must succeed
+//! within a bound.
 //!
-//! The bound: a silent node costs one hedge delay and is then passed over, a lost connection one more try; each of the
-//! steps of a request may meet that once, and blocks go three at a time. Nothing may wait for the time-out of a call.
+//! The bound allows each step of a request one hedge delay for a silent node and one retry for a lost connection, with three blocks in flight at a
+//! time. No request may wait for an RPC timeout.
 //!
 //! A write that must learn the outcome of its earlier attempt waits for every replica (`common/docs/conditional-writes.md`). Tiny limits
 //! can queue the calls to a distant node for seconds without any fault, so the bound includes the longest such wait.
@@ -38,7 +38,7 @@ pub(super) fn bound(world: &World, gateway: usize, bytes: u64, start: Duration) 
         + slowest.unwrap_or_default()
 }
 
-/// Notes it if a request that was due was not served, or too late. `bytes` is what it moves.
+/// Records a violation if a request that had to be served failed or was too slow. `bytes` is its payload size.
 pub(super) fn judge(
     world: &World,
     gateway: usize,
@@ -52,7 +52,7 @@ pub(super) fn judge(
     }
     let bound = bound(world, gateway, bytes, world.log.now().saturating_sub(took));
     let failed = error.filter(|error| {
-        // Contention is up to the other clients, and too much at once up to this one's small limits.
+        // Contention and overload are caused by other clients and by the run's small limits, not by faults.
         let own = matches!(
             error,
             DomainError::Contention | DomainError::Overtaken | DomainError::Overloaded { .. }

@@ -1,4 +1,4 @@
-//! The event log of a run: virtual time, who, what. Two runs of one seed must give the same bytes.
+//! The event log of a run: virtual time, actor and message. Two runs of one seed must produce identical logs.
 
 use parking_lot::Mutex;
 use std::fmt::Write as _;
@@ -43,7 +43,7 @@ impl Log {
     }
 }
 
-/// Who speaks for faults, so that a history of one key can show them too.
+/// The actor name of fault events, by which they are included in each key's history.
 pub(super) const FAULT: &str = "!";
 
 /// The hash that two runs of one seed have in common.
@@ -51,7 +51,7 @@ pub(super) fn hash(text: &str) -> String {
     blake3::hash(text.as_bytes()).to_hex().to_string()
 }
 
-/// The lines about one key, and the faults, for people.
+/// Filters the log to the lines about one key and the faults.
 pub(super) fn about(text: &str, key: &str) -> String {
     let marked = format!("[{key}]");
     let concerns = |line: &&str| {

@@ -6,7 +6,7 @@ use anyhow::{Context as _, bail};
 use std::path::Path;
 use std::process::Command;
 
-/// The first lines that differ, for people; none if the logs are equal.
+/// Describes the first lines that differ. `None` if the logs are equal.
 pub(super) fn difference(one: &str, other: &str) -> Option<String> {
     if one == other {
         return None;

@@ -2,8 +2,8 @@
 //! disks, with faults drawn from a seed. The same seed gives the same run, byte for byte.
 //!
 //! It checks: an acknowledged write is seen by every later read until it is overwritten, also when everything has
-//! crashed; bytes are right; listings are the set of objects; conditional and plain writes of one object have one order
-//! that explains all answers; what is kept of versions stays until it is deleted; nodes start again after every crash; and once all is
+//! crashed; contents are correct; listings match the set of objects; conditional and plain writes of one object are
+//! linearizable; versions exist until they are deleted; nodes restart after every crash; and once all faults are
 //! healed the cluster answers. It also checks joining, removal and roles (`members`), false gossip and layouts (`lies`), secrecy, key changes and
 //! forgeries (`encryption`), the change feed with its consumers (`feed`), erasure coding and witnesses (`shares`), and recovery points (`points`).
 //! Requests enter at the gateways' domain layer: HTTP and signatures are not simulated.

@@ -1,11 +1,11 @@
 //! The operator: changes the layout while clients work and faults strike. Nodes are added, removed, replaced, moved to
 //! other zones and resized, the replication factor goes to five and back, two operators apply at once, and nodes that
-//! are gone for good are skipped. In runs of turmoil whole sets are replaced while gateways and a node hear of it late, so
-//! that requests of every epoch arrive in every other.
+//! are permanently lost are skipped. Turmoil runs replace whole replica sets while the messages of gateways and of a node are delayed, so that
+//! requests arrive in other epochs than their own.
 //!
-//! What is kept, so that the promises can be kept: as many nodes and zones as copies need; in runs with a healthy core
-//! every zone keeps a node, and labels of zones stay where the nodes stand. A node goes for good only when the layout
-//! no longer has it, or (one of them, and that counts as a lost copy) when it is dead and has to be skipped.
+//! The operator stays within the guarantees: enough nodes and zones remain for the replication factor, and in runs that check liveness, every zone
+//! keeps a node and zone labels match the simulated sites. A node is destroyed only after it has left the layout, except for one that dies and has to
+//! be skipped, which counts as a lost copy.
 
 use super::faults::draw::any;
 use super::faults::ledger::Ledger;
@@ -28,7 +28,7 @@ use std::time::Duration;
 
 /// For one command of an operator.
 const COMMAND_TIMEOUT: Duration = Duration::from_secs(40);
-/// How long a node is heard late in turmoil.
+/// How long a node's messages stay delayed in a turmoil run.
 const SYNCED_HOLD: Duration = Duration::from_secs(6);
 
 /// A change of the layout, by host.
@@ -57,12 +57,12 @@ impl Now {
         self.roles.values().map(|role| role.zone.clone()).collect()
     }
 
-    /// Nodes with a role that are not gone.
+    /// The number of nodes that have a role and are not lost.
     fn there(&self, world: &World) -> usize {
         self.roles.keys().filter(|host| !world.is_gone(**host)).count()
     }
 
-    /// Whether copies and zones still find their place without `host`.
+    /// Whether enough nodes and zones remain without `host`.
     fn can_spare(&self, world: &World, host: HostId) -> bool {
         let stays = |other: HostId| other != host && !world.is_gone(other);
         let rest = || self.roles.iter().filter(|(other, _)| stays(**other)).map(|(_, role)| &role.zone);
@@ -210,7 +210,7 @@ pub(super) async fn skip_dead(front: &Front, version: u64, accepts_loss: bool) -
         .await
 }
 
-/// Takes nodes that are merely stopped for dead: replaces or removes them, and tries to skip them.
+/// Treats stopped nodes as dead: replaces or removes them, and tries to skip them.
 pub(super) async fn give_up_on_stopped_nodes(world: &World) {
     let Some(at) = world.front(0).map(|front| (0, front)) else { return };
     let given_up = async {
@@ -272,7 +272,7 @@ pub(super) async fn run(world: World, ledger: Ledger, until: Duration) {
         match any_front(&world, random).filter(|_| random.random_bool(0.25)) {
             None => drop(tell(&world, apply(&world, &at, &[change]).await)),
             Some(other) => {
-                // Two operators at once: what both have staged comes together, or one of them loses.
+                // Two concurrent operators: either their staged changes are merged, or one of them gets a conflict.
                 let Some(rival) = draw(&world, random, &now) else { continue };
                 if !compatible(&now, &[&change, &rival]) {
                     continue;
@@ -288,9 +288,9 @@ pub(super) async fn run(world: World, ledger: Ledger, until: Duration) {
     }
 }
 
-/// Replaces all nodes that can be replaced, if nothing is under way. Before that, what another gateway sends takes seconds
-/// from now on: it stays behind, and its requests of the old layout arrive under the new one. Once all have their copies
-/// what one node sends is late too, so that the others wait for it: the longer both sets are in force, the more arrives.
+/// Replaces as many nodes as possible, if the layout is stable. It first delays another gateway's messages by seconds, so that requests for the old
+/// layout arrive under the new one. Once the data is copied, it also delays one node's messages, which prolongs the phase in which both replica sets
+/// are active.
 async fn turmoil(world: &World, random: &mut StdRng, at: &(usize, Front)) {
     let first = world.knobs.storage.len();
     links::heard_in_time(world, first + at.0);
@@ -320,7 +320,7 @@ async fn turmoil(world: &World, random: &mut StdRng, at: &(usize, Front)) {
     }
 }
 
-/// Waits for a while until a node knows that everybody has his copies of a version.
+/// Waits up to 10 seconds until some node knows that all nodes have synced layout `version`.
 async fn is_synced(world: &World, version: u64) -> bool {
     let there = |host| {
         world.node(host).is_some_and(|node| {
@@ -339,7 +339,7 @@ async fn is_synced(world: &World, version: u64) -> bool {
 
 /// Whether changes may come into force together or in any order.
 fn compatible(now: &Now, changes: &[&Change]) -> bool {
-    // Two that take a node away might take too much; one that adds can always stand beside.
+    // Two changes that each take a node away might leave too few. Adding a node is always safe.
     let takes = |change: &&&Change| {
         matches!(change, Change::Remove(_) | Change::Replace { .. } | Change::Copies(_))
             || matches!(change, Change::Assign(host, ..) if now.roles.contains_key(host))
@@ -372,8 +372,7 @@ fn lose(world: &World, ledger: &Ledger, random: &mut StdRng, now: &Now) -> bool 
     true
 }
 
-/// Brings the layout to rest once all faults have ended: nodes that are gone are removed and not waited for, until the
-/// layout is stable with nothing queued. False if that does not come about in time.
+/// Removes and skips lost nodes after the faults have ended, until the layout is stable with nothing queued. Returns false on timeout.
 pub(super) async fn finish(world: &World, within: Duration) -> bool {
     let random = &mut rng(world.seed(), "operator's end");
     let end = world.log.now() + within;
@@ -392,7 +391,7 @@ pub(super) async fn finish(world: &World, within: Duration) -> bool {
     }
 }
 
-/// Whether the layout is at rest and without nodes that are gone; if not, does what an operator can do about it.
+/// Whether the layout is stable and has no lost nodes. If not, takes the operator's next step towards that.
 async fn step_to_rest(world: &World, at: &(usize, Front), accepts_loss: bool) -> bool {
     let active = match current(&at.1).await {
         Ok(active) => active,
@@ -416,7 +415,7 @@ async fn step_to_rest(world: &World, at: &(usize, Front), accepts_loss: bool) ->
             Ok(skipped) => {
                 world.log.event(FAULT, format!("operator skips {} dead nodes", skipped.nodes.len()));
             }
-            // Mostly: nobody dead, or not yet without risk.
+            // Usually no node counts as dead yet, or skipping it would still risk data.
             Err(reason) => drop(tell(world, Err(reason))),
         }
     }

@@ -330,7 +330,7 @@ pub struct Options {
     /// How long clients work and faults come, in virtual time; drawn from the seed if not given.
     pub seconds: Option<u64>,
     pub bug: Option<Bug>,
-    /// What clients do; if not given: objects, or what shows the bug.
+    /// Defaults to the workload that exposes the bug, or else to objects.
     pub workload: Option<Workload>,
     /// Clients that use K2V, too.
     pub k2v: bool,
@@ -424,18 +424,18 @@ impl Options {
         self.workload.or(self.bug.map(Bug::workload)).unwrap_or(Workload::Objects)
     }
 
-    /// What was asked for, or what a dishonest node or the bug needs. `None` if the seed decides.
+    /// The explicit option, or the mode that a dishonest node or the bug needs. `None` if the seed decides.
     pub(super) fn encryption(&self) -> Option<Encryption> {
         let is_dishonest = self.dishonest.is_some_and(|dishonesty| dishonesty != Dishonesty::Off);
         self.encryption.or(is_dishonest.then_some(Encryption::On)).or(self.bug.map(|bug| bug.encryption().0))
     }
 
-    /// What was asked for, or what the bug needs. `None` if the seed decides.
+    /// The explicit option, or the value that the bug needs. `None` if the seed decides.
     pub(super) fn feed(&self) -> Option<bool> {
         self.feed.or(self.bug.map(|bug| bug.needs() == Needs::Feed))
     }
 
-    /// What was asked for, or what the bug needs. `None` if the seed decides.
+    /// The explicit option, or the value that the bug needs. `None` if the seed decides.
     pub(super) fn dishonesty(&self) -> Option<Dishonesty> {
         self.dishonest.or(self.bug.map(|bug| bug.encryption().1))
     }

@@ -1,5 +1,4 @@
-//! A simulated cluster on which nothing goes wrong by itself, for tests that time requests or stage one situation: three
-//! nodes in three zones that lie equally far apart, limits as they are by default.
+//! A simulated cluster without random faults, for timing tests and scripted scenarios: three nodes in equidistant zones, with default limits.
 
 use super::clients::{Failure, Site};
 use super::knobs::Knobs;
@@ -18,7 +17,7 @@ use hayloft_gateway::limits::DomainConfig;
 use std::time::Duration;
 use tokio::time::Instant;
 
-/// From zone to zone.
+/// The one-way latency between zones.
 pub(super) const ONE_WAY: Duration = Duration::from_millis(200);
 pub(super) const BLOCK: usize = 64 << 10;
 pub(super) const SECOND: Duration = Duration::from_secs(1);
@@ -102,7 +101,7 @@ async fn start(QuietCluster { bug, clocks, repeat_overtaken, change }: QuietClus
     knobs.monotonic = false;
     knobs.disks = 1;
     knobs.roles = 3;
-    // Nothing is copied but by those who ask.
+    // Keep anti-entropy from copying rows during a test.
     knobs.workers.anti_entropy_interval = Duration::from_hours(10);
     let planted = PlantedBugs::default().with_if(PlantedBug::NeverRepeat, !repeat_overtaken);
     knobs.domain =
@@ -114,7 +113,7 @@ async fn start(QuietCluster { bug, clocks, repeat_overtaken, change }: QuietClus
     let log = Log::new(Instant::now(), false);
     let world = World::new(&options, knobs, log);
     set_up(&world).await.unwrap();
-    // Until everybody knows everybody.
+    // Wait until all hosts have discovered each other.
     tokio::time::sleep(Duration::from_secs(30)).await;
     Site::new(world)
 }

@@ -1,19 +1,19 @@
-//! What came of a simulated run.
+//! The result of a simulated run.
 
 use super::log;
 use crate::check::Violation;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-/// Faults of a run that are shown.
+/// The maximum number of failures that are printed.
 pub(super) const FAULTS_SHOWN: usize = 20;
 
-/// What came of a run.
+/// The result of a run.
 #[derive(Clone, Debug)]
 pub struct Report {
     pub log: String,
     pub violations: Vec<Violation>,
-    /// What went wrong that concerns no single key.
+    /// Failures that concern no single key.
     pub faults: Vec<String>,
     /// Results by operation and kind.
     pub counts: BTreeMap<String, u64>,

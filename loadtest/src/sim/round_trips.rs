@@ -1,5 +1,5 @@
-//! Round trips, counted: on a simulated cluster whose zones lie equally far apart, without faults, what a request takes in
-//! units of the time from zone to zone and back (`common/docs/design.md`, "Round trips"). Whatever is done within a zone is small next to that.
+//! Counts the cross-zone round trips of each request on a simulated cluster with equidistant zones and no faults (`common/docs/design.md`, "Round
+//! trips"). Time spent within a zone is negligible.
 
 use super::bridged::behind_nat;
 use super::clients::{Failure, Site};
@@ -24,7 +24,7 @@ async fn put(
     (start.elapsed(), done)
 }
 
-/// In round trips, rounded; what is left over must be small.
+/// Rounds a duration to whole round trips, and asserts that the remainder is small.
 fn round_trips(took: Duration) -> u32 {
     let trips = took.as_secs_f64() / (2.0 * ONE_WAY.as_secs_f64());
     assert!((trips - trips.round()).abs() < 0.2, "{trips:.2} round trips are no whole number");
@@ -166,8 +166,7 @@ fn a_condition_adds_no_round_trip_to_a_put_of_blocks() {
     });
 }
 
-/// Each has looked before any of them writes, so that what they looked at has changed when it is their turn: another look and
-/// another write, and none of them more often than that.
+/// All writers read the row before any of them writes, so their reads are stale by their turn. Each may need one more read and write, but no more.
 #[test]
 fn writers_at_one_gateway_do_not_take_the_row_from_one_another() {
     on_a_cluster(|site| async move {

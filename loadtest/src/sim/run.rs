@@ -1,4 +1,4 @@
-//! A run: clients and faults, then peace, then everything is read.
+//! A run: clients work under faults, the cluster recovers, and everything is read back.
 
 use super::archive::{Archive, YEAR};
 use super::clients::{BUCKET, Site};
@@ -25,7 +25,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 use tokio::time::Instant;
 
-/// Between the last new fault and the end of all that were begun.
+/// The time from the last new fault until all faults have ended.
 pub(super) const FAULTS_END: Duration = Duration::from_secs(20);
 /// Time to reconnect after everything is healed: the longest back-off and the first calls.
 pub(super) const SETTLE: Duration = Duration::from_secs(15);
@@ -92,9 +92,9 @@ async fn with_copies(site: &Site, contest: &Contest, options: &Options) {
         set_up(&site.world).await?;
         encryption::set_up(site).await?;
         let archive = if options.archive {
-            // The cluster's time is steady once the gateway has heard every clock.
+            // Cluster time is stable once the gateway has sampled every clock.
             tokio::time::sleep(SETTLE).await;
-            // Longer than any clock is wrong: in these runs, a majority may be.
+            // The retention exceeds any clock skew, because a majority of the clocks may be wrong in these runs.
             Some(Archive::create(site, "archive", 50 * YEAR).await?)
         } else {
             None
@@ -175,7 +175,7 @@ pub(super) async fn make_bucket(world: &World, front: &Front, new: NewBucket) ->
         let versioning = Versioning { status: VersioningStatus::Enabled, mfa_delete: None };
         let document = setting::encode(&versioning).map_err(|e| DomainError::Internal(e.to_string()))?;
         front.gateway.control.set_setting(bucket.id(), Versioning::NUMBER, Some(document)).await?;
-        // The others are as buckets that had objects before.
+        // The other seeds model a bucket that had objects before versioning was enabled.
         if !world.seed().is_multiple_of(4) {
             front.gateway.objects.versioning_began(&bucket).await?;
         }
@@ -183,7 +183,7 @@ pub(super) async fn make_bucket(world: &World, front: &Front, new: NewBucket) ->
     Ok(())
 }
 
-/// Clients and faults, then peace, then everything is read; maybe more than once.
+/// Runs the rounds. In each, clients work under faults, the cluster recovers, and everything is read back.
 async fn rounds(
     site: &Site,
     contest: &Contest,
@@ -276,7 +276,7 @@ async fn rounds(
     }
 }
 
-/// A line each second, so that two runs that differ show where they began to.
+/// Logs the network's digest every second, to show where two runs diverge.
 pub(super) async fn digests(world: World) {
     loop {
         tokio::time::sleep(Duration::from_secs(1)).await;
@@ -285,7 +285,7 @@ pub(super) async fn digests(world: World) {
     }
 }
 
-/// Every gateway must take a write and give every key, within a bounded time.
+/// Every gateway must accept a write and read every key, within a bounded time.
 pub(super) async fn answers(site: &Site) {
     let world = &site.world;
     for gateway in 0..world.knobs.gateways.len() {
@@ -310,7 +310,7 @@ pub(super) async fn answers(site: &Site) {
     }
 }
 
-/// Nothing changes any more: each request must succeed at once, and reads and listings be right.
+/// Checks a quiescent cluster: each request must succeed at its first attempt, and reads and listings must be correct.
 pub(super) async fn at_rest(site: &Site) {
     let world = &site.world;
     world.log.event(FAULT, "at rest");

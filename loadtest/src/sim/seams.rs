@@ -2,8 +2,8 @@
 //!
 //! Time is tokio's paused clock, so a simulated hour costs nothing; a host's wall clock is that time shifted by
 //! an offset that may be years and may jump. Blocking work sleeps a modelled time, then runs inline and whole. A
-//! crash drops every task of the host, blocking work that has not run among them. A host that stands still (SIGSTOP)
-//! polls no task; time goes on, and so does what its kernel does: connections are accepted, bytes queue up.
+//! crash drops every task of the host, including blocking work that has not run. A paused host (SIGSTOP) polls no task, but time passes and its
+//! kernel still accepts connections and buffers bytes.
 
 use hayloft_common::env::{BlockingJob, Clock, Entropy, TaskFuture, TaskHandle, Tasks};
 use parking_lot::Mutex;
@@ -66,7 +66,7 @@ impl Entropy for SimEntropy {
     }
 }
 
-/// Holds up the tasks of a host that stands still.
+/// Blocks the tasks of a paused host.
 #[derive(Default)]
 struct Gate {
     shut: AtomicBool,
@@ -102,9 +102,9 @@ struct Inner {
     running: Vec<AbortHandle>,
     rng: StdRng,
     dead: bool,
-    /// Blocking work takes this many times its usual time,
+    /// The factor by which blocking work is slowed.
     slowness: u32,
-    /// or this share of it does, chosen at random.
+    /// The fraction of the blocking work that is slowed, chosen at random.
     share: f64,
 }
 
@@ -121,7 +121,7 @@ impl SimTasks {
         (inner.slowness, inner.share) = (times.max(1), share.clamp(0.0, 1.0));
     }
 
-    /// Lets no task run, or all go on.
+    /// Pauses or resumes all tasks.
     pub(super) fn pause(&self, paused: bool) {
         self.gate.shut.store(paused, Ordering::Relaxed);
         if !paused {
@@ -149,7 +149,7 @@ impl Tasks for SimTasks {
             return TaskHandle::new(|| {});
         }
         let handle = tokio::spawn(Gated { gate: self.gate.clone(), task }).abort_handle();
-        // Only when the list is full, and leaving room: a gateway of a large cluster has many tasks that never end.
+        // Prune only when the list is full, and leave spare capacity: a gateway of a large cluster has many tasks that never end.
         if inner.running.len() == inner.running.capacity() {
             inner.running.retain(|task| !task.is_finished());
             let room = inner.running.len();

@@ -1,7 +1,7 @@
 //! Peer security of the simulator: both sides state their id, in plain text.
 //!
 //! TLS stays outside, since its library draws its own randomness and a run would not repeat byte for byte. The
-//! greeting after it (`proto::hello`) runs inside. This type lives here only, so no daemon can be set to use it.
+//! handshake that follows TLS is simulated. This type exists only here, so no real daemon can be configured to use it.
 
 use async_trait::async_trait;
 use hayloft_common::env::{BoxStream, Env};

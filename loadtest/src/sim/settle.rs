@@ -1,6 +1,5 @@
-//! After all faults have ended: the cluster must come to rest by itself within a bounded time, and then hold exactly
-//! what the objects need, everywhere where it should be ([`crate::check::replicas`], [`crate::check::copies`],
-//! [`crate::check::leaks`]).
+//! After all faults have ended, the cluster must converge within a bounded time, and every replica must hold exactly the data that the objects need
+//! ([`crate::check::replicas`], [`crate::check::copies`], [`crate::check::leaks`]).
 
 use super::faults::ledger::Ledger;
 use super::inspect;
@@ -11,16 +10,16 @@ use super::world::World;
 use crate::check;
 use std::time::Duration;
 
-/// For the layout to come to rest.
+/// The time allowed for the layout to stabilize.
 const LAYOUT_WITHIN: Duration = Duration::from_mins(10);
-/// Before the second look; before each further one twice as long, up to the longest.
+/// The initial and the maximum interval between checks. It doubles after each check.
 const LOOK_AGAIN: (Duration, Duration) = (Duration::from_secs(10), Duration::from_mins(1));
 /// The same, for runs that do not wait for tombstones to be collected, and so converge within seconds.
 const LOOK_SOON: (Duration, Duration) = (Duration::from_secs(2), Duration::from_secs(6));
-/// Lines of what is wrong that are shown.
+/// The maximum number of violations that are printed.
 const SHOWN: usize = 12;
 
-/// Waits until the cluster is at rest; what is still wrong when the time is over is a fault of the run.
+/// Waits until the cluster has converged. Violations that remain at the deadline fail the run.
 pub(super) async fn settle(world: &World, ledger: &Ledger) {
     let start = world.log.now();
     let is_at_rest = operator::finish(world, LAYOUT_WITHIN).await;
@@ -63,7 +62,7 @@ pub(super) async fn converge(world: &World, ledger: &Ledger, start: Duration) {
     }
 }
 
-/// What is wrong now. Blocks are read only when all else is right.
+/// The current violations. Blocks are read only if all other checks pass.
 async fn wrong(world: &World) -> Vec<String> {
     for with_blocks in [false, true] {
         let view = match inspect::cluster(world, with_blocks).await {

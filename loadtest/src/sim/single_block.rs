@@ -211,7 +211,7 @@ fn an_undecided_row_withholds_only_what_depends_on_its_key() {
         assert_eq!((list(&site, "notes/", "").await, list(&site, "", "/").await), (Some(3), Some(3)));
         assert_eq!((read(&site, 0).await, list(&site, "album/", "").await), (None, None));
 
-        // Garbage collection must not cost the row, however long it waits.
+        // The row must survive garbage collection, however long it stays undecided.
         sleep(COLLECTION).await;
         assert!(is_undecided(&site));
         site.world.make_room(1);

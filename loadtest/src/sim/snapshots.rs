@@ -1,4 +1,4 @@
-//! A snapshot parts what was written before it from what is written after it, also where nothing takes any time.
+//! A snapshot separates earlier from later writes, even if no time passes between them.
 
 use super::knobs::Knobs;
 use super::quiet::{QuietCluster, keep_versions, put};

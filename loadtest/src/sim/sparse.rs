@@ -1,4 +1,4 @@
-//! Stages what random runs seldom meet in sparse gossip, because gateways pass news on too: failed nodes that cut the ring in two.
+//! Failed nodes cut the ring of sparse gossip in two. This is scripted, because in random runs gateways also spread updates.
 
 use super::knobs::{Knobs, ZONES};
 use super::net::HostId;
@@ -11,7 +11,7 @@ use std::time::Duration;
 const NODES: usize = 8;
 /// For a node to notice that a neighbour is silent.
 const NOTICED: Duration = Duration::from_secs(20);
-/// For news to go round the ring, at one round of gossip for each hop.
+/// The time for an update to travel around the ring, at one gossip round per hop.
 const SPREAD: Duration = Duration::from_secs(40);
 
 /// Stops the gateway and two opposite nodes of a ring, and stages a change at a third. Returns how many running nodes miss it.

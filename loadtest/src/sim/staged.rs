@@ -1,6 +1,5 @@
-//! Situations that random runs seldom meet. First rules of conditional writes, each where it is needed: with the rule broken
-//! one order of writes no longer explains what clients were told, with the rule it does. (All rules, one by one, on the
-//! protocol alone: `common/tests/cas_register.rs`.)
+//! Scripted scenarios for rules of conditional writes that random runs seldom exercise. Each history is consistent with its rule, and inconsistent
+//! without it. (`common/tests/cas_register.rs` tests every rule on the protocol alone.)
 
 use super::clients::{BUCKET, Failure, Site};
 use super::contend::ended;
@@ -19,7 +18,7 @@ fn no_bridges(knobs: &mut Knobs) {
     knobs.rpc.max_bridged = 0;
 }
 
-/// Puts an object of so many bytes, which are its value, and notes what the client was told.
+/// Puts an object whose length serves as its value, and records the outcome.
 async fn write(
     site: &Site,
     gateway: usize,
@@ -56,8 +55,8 @@ fn is_explained(calls: &[Call]) -> bool {
     verdict == Verdict::Linearizable
 }
 
-/// All nodes restart while a compare-and-swap waits for its upload. Then a plain write with an older stamp reaches two nodes
-/// before it, and it the third one before the plain write.
+/// All nodes restart while a compare-and-swap waits for its upload. A plain write with an older stamp then reaches two nodes before the swap, and the
+/// third node after it.
 async fn restarts_before_the_write(site: Site) -> Vec<Call> {
     let (first, etag) = write(&site, 1, (10, Duration::ZERO), None).await;
     let condition = (When::Is(10), Precondition::Etag(etag.unwrap()));
@@ -83,14 +82,14 @@ async fn restarts_before_the_write(site: Site) -> Vec<Call> {
 
 /// A write reaches one node only. A create finds it there; the next one does not, since that node is down.
 async fn a_row_on_one_node(site: Site) -> Vec<Call> {
-    // The gateway has to know the bucket when it can ask nobody.
+    // Cache the bucket at the gateway before it loses its quorum.
     put(&site, 0, "warm", 1, None, Duration::ZERO).await.unwrap();
     let network = &site.world.network;
     let both_ways = |node| [(GATEWAY, node), (node, GATEWAY)];
     let (one, two) = (both_ways(1), both_ways(2));
     network.cut(&[one, two].concat());
     let (lost, _) = write(&site, 0, (10, Duration::ZERO), None).await;
-    // What is on its way is lost, too.
+    // Also drop the messages in flight.
     network.reset(GATEWAY, 1);
     network.reset(GATEWAY, 2);
     network.heal(&one);
@@ -105,8 +104,8 @@ async fn a_row_on_one_node(site: Site) -> Vec<Call> {
     vec![lost, refused, second]
 }
 
-/// Two plain writes reach two nodes in different orders while the third is silent, so that nobody can tell whether the older
-/// one took effect. What the clients were told, the older one's first.
+/// Two plain writes reach two nodes in different orders while the third is silent, so it is undecidable whether the older one took effect. Returns
+/// their outcomes, the older write's first.
 async fn two_orders(site: Site) -> [Ended; 2] {
     for gateway in 0..2 {
         put(&site, gateway, "warm", 1, None, Duration::ZERO).await.unwrap();
@@ -123,8 +122,8 @@ async fn two_orders(site: Site) -> [Ended; 2] {
     [older.ended, newer.ended]
 }
 
-/// A delete reaches one node only. A change of the version below builds on it, and then that node is down. Whether there is an
-/// object, and whether a delete marker is on top.
+/// A delete reaches only one node. An update of the previous version builds on it, and then that node goes down. Returns whether the object exists,
+/// and whether the latest version is a delete marker.
 async fn a_marker_on_one_node(site: Site) -> (bool, bool) {
     keep_versions(&site).await;
     let version = put(&site, 0, KEY, 1, None, Duration::ZERO).await.unwrap().version;
@@ -164,7 +163,7 @@ fn a_plain_write_succeeds_though_its_first_try_may_have_been_seen() {
 
 #[test]
 fn promises_must_outlive_their_nodes() {
-    // The one who asks for the promise has a clock that is ahead.
+    // The gateway that sends the prepare has a clock that is ahead.
     let run = |bug| {
         QuietCluster::new()
             .bug(bug)

@@ -1,4 +1,4 @@
-//! Three homes with thin uplinks and default settings: what concurrent transfers cost, and that they survive a reconnect.
+//! Three homes with slow uplinks and default settings. Concurrent transfers must be efficient, and survive a reconnect.
 
 use super::clients::Site;
 use super::knobs::{Knobs, ThinLinks, ZONES};

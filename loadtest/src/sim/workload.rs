@@ -1,5 +1,5 @@
-//! What clients do: requests drawn by the seed's weights, on a few shared keys. How many is bounded: what a run costs is
-//! mostly its requests, and many short runs find more than few long ones.
+//! The object workload: requests on a few shared keys, drawn with the seed's weights. Their number is bounded, because requests dominate the cost of
+//! a run, and many short runs find more bugs than a few long ones.
 
 use super::clients::Site;
 use hayloft_common::limits::MIN_PART_SIZE;
@@ -9,11 +9,11 @@ use std::time::Duration;
 
 fn size(site: &Site, random: &mut StdRng) -> u64 {
     let (block, inline) = (site.world.knobs.size_unit(), site.world.knobs.domain.inline_max as u64);
-    // What goes in one message is either before or after a change of layout, and there is more of it.
+    // Turmoil runs prefer inline objects: each takes one message, so more writes fit around a layout change.
     let first = if site.world.knobs.turmoil && random.random_bool(0.7) { 5..6 } else { 0..20 };
     match random.random_range(first) {
         0 => 0,
-        // Versions of one length can be taken for one another.
+        // Equal lengths expose bugs that confuse two versions.
         1 | 5..9 => inline,
         2 => inline + 1,
         3 => block,
@@ -60,7 +60,7 @@ fn draw(site: &Site, random: &mut StdRng) -> Request {
 /// Requests of a client that may follow one another without regard to the budget.
 const BURST: f64 = 5.0;
 
-/// Until when a client rests, so that its requests last as long as the round.
+/// Throttles a client, so that its request budget lasts for the whole round.
 struct Pace {
     began: Duration,
     each: Duration,
@@ -74,7 +74,7 @@ impl Pace {
         Self { began, each: until.saturating_sub(began).div_f64(share.max(1.0)), done: 0.0 }
     }
 
-    /// Counts a request; the time before which there is no further one.
+    /// Counts a request, and returns the earliest time for the next one.
     fn next(&mut self) -> Duration {
         self.done += 1.0;
         self.began + self.each.mul_f64((self.done - BURST).max(0.0))

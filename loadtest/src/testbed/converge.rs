@@ -1,5 +1,4 @@
-//! When is a cluster at rest and whole again? The answer is the product's own (`hayloft verify`), asked until it is
-//! clean; what it says is checked elsewhere by reading everything.
+//! Waits for a cluster to converge, by running `hayloft verify` until it is clean. Other checks confirm that by reading all data.
 
 use super::{Operator, Testbed, retry};
 use anyhow::{Context as _, Result, bail, ensure};
@@ -15,11 +14,11 @@ const VERIFY_LIMIT: Duration = Duration::from_mins(20);
 /// What `hayloft verify` found, all nodes together.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Findings {
-    /// What is wrong, by kind.
+    /// The number of errors, by kind.
     pub wrong: BTreeMap<String, u64>,
-    /// What is known to go away by itself, by kind.
+    /// The number of findings that background work will resolve, by kind.
     pub pending: BTreeMap<String, u64>,
-    /// The first wrong things, in words.
+    /// Descriptions of the first errors.
     pub samples: Vec<String>,
 }
 
@@ -29,7 +28,7 @@ impl Findings {
         self.wrong.is_empty() && self.pending.is_empty()
     }
 
-    /// Adds every object called `wrong` or `pending`, wherever it stands.
+    /// Adds every JSON object named `wrong` or `pending`, at any depth.
     fn collect(&mut self, json: &Value) {
         match json {
             Value::Array(list) => list.iter().for_each(|value| self.collect(value)),
@@ -61,7 +60,7 @@ impl Findings {
     }
 }
 
-/// Asks `hayloft verify` once. The command itself fails if it finds something wrong; what it printed counts.
+/// Runs `hayloft verify` once. Its exit status is ignored, because any error that it finds makes it fail.
 pub async fn findings(operator: &Operator) -> Result<Findings> {
     let json = operator.printed_json(&["verify"], VERIFY_LIMIT).await?;
     let fields = |name: &str| json.get(name).and_then(Value::as_object);

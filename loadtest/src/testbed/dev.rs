@@ -23,7 +23,7 @@ pub struct Shape {
     pub replication: Option<usize>,
     /// Data directories of each storage node.
     pub disks: Option<usize>,
-    /// Lead all connections to storage nodes through [`Links`].
+    /// Routes all connections to storage nodes through [`Links`].
     pub links: bool,
     pub no_encryption: bool,
     /// Added to the configuration of storage nodes.
@@ -69,7 +69,7 @@ pub(crate) struct Dev {
 }
 
 impl Drop for Dev {
-    /// A cluster of ours does not outlive a failed start; it stops its daemons itself.
+    /// Stops `hayloft dev`, which stops its daemons, so that a failed start leaves no processes.
     fn drop(&mut self) {
         if self.reaped {
             return;

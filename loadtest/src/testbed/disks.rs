@@ -1,4 +1,4 @@
-//! The directories of storage nodes: where they are, and a proof of what one node holds by taking all others' away.
+//! Finds the storage nodes' directories, and verifies one node's blocks by removing the data directories of all others.
 
 use super::Testbed;
 use super::small_disk::SmallDisk;
@@ -79,7 +79,7 @@ impl Testbed {
     }
 }
 
-/// Where a data directory is put meanwhile.
+/// The path to which a data directory is temporarily moved.
 fn aside(dir: &Path) -> PathBuf {
     dir.with_extension("aside")
 }

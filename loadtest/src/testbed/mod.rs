@@ -1,5 +1,4 @@
-//! A cluster of real processes to be mistreated: found or started, with clients, the operator's commands, links that
-//! can be cut, and a judgement of everything that was stored.
+//! A cluster of real processes for fault tests, with clients, operator commands, links that can be cut, and verification of the stored data.
 
 mod args;
 mod coded;
@@ -37,7 +36,7 @@ use std::time::Duration;
 pub struct Testbed {
     pub env: Env,
     pub processes: Processes,
-    /// Speaks to all gateways in turn.
+    /// Uses all gateways round-robin.
     pub s3: S3,
     pub seed: u64,
     pub operator: Operator,
@@ -48,7 +47,7 @@ pub struct Testbed {
 }
 
 impl Testbed {
-    /// Takes the cluster of `file`, which someone else started.
+    /// Attaches to the running cluster that `file` describes.
     pub fn adopt(env: &Env, file: &Path, programs: &Programs, seed: u64, limit: Duration) -> Result<Self> {
         let processes = Processes::new(file, programs.gateway_bin.clone(), programs.storage_bin.clone())?;
         let s3 = S3::new(env.clone(), &processes.cluster.settings(Duration::from_mins(1)))?;
@@ -185,7 +184,7 @@ impl Testbed {
 
     /// Stops what we started; removes a temporary directory if all went well.
     pub async fn finish(mut self, passed: bool) -> Result<()> {
-        // A cluster that is not ours goes on.
+        // An adopted cluster keeps running.
         let Some(dev) = self.dev.take() else { return Ok(()) };
         if let Some(links) = &dev.links {
             links.heal();

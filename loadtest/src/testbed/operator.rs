@@ -1,4 +1,4 @@
-//! The operator's commands, as a person would give them: the program `hayloft`, run with `--cluster FILE`.
+//! Runs operator commands through the CLI, as `hayloft --cluster FILE`.
 
 use super::retry::retry;
 use crate::cluster::Cluster;
@@ -10,7 +10,7 @@ use std::process::Stdio;
 use std::time::Duration;
 use tokio::process::Command;
 
-/// How long one command may take that does not wait by its nature.
+/// The timeout of commands that do not wait for background work.
 const LIMIT: Duration = Duration::from_mins(2);
 /// How long a command is retried while gateways are down.
 pub const RETRY_TIMEOUT: Duration = Duration::from_mins(1);
@@ -28,7 +28,7 @@ pub struct Operator {
     turn: usize,
 }
 
-/// A change of the layout as `layout apply` tells it.
+/// A layout change as `layout apply` reports it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Applied {
     pub version: u64,
@@ -92,8 +92,7 @@ impl Operator {
             .with_context(|| format!("`hayloft {}` did not print JSON", arguments.join(" ")))
     }
 
-    /// Repeats a command until it succeeds, for as long as `limit`: a gateway may be down just now. The command must
-    /// bear being carried out twice.
+    /// Retries a command for up to `limit`, because a gateway may be down. The command must be idempotent.
     pub async fn insist(&self, arguments: &[&str], limit: Duration) -> Result<Value> {
         retry(&self.env, limit, PAUSE, async |turn| self.through(turn).json(arguments).await).await
     }
@@ -113,7 +112,7 @@ impl Operator {
         let apply = ["layout", "apply", "--version", &version.to_string()];
         let applied = match self.insist(&apply, timeout).await {
             Ok(applied) => applied,
-            // The answer to an earlier try was lost on the way.
+            // The response to an earlier attempt may have been lost.
             Err(error) => {
                 let layout = self.insist(&["layout", "show"], timeout).await?;
                 if number(&layout, "/version")? != version {
@@ -127,7 +126,7 @@ impl Operator {
     }
 
     /// Waits until no change of the layout is under way or queued, and version `least` or a later one is in force.
-    /// Fails with what it waits for after `limit`.
+    /// After `limit`, fails with what the change is still waiting for.
     pub async fn layout_settled(&self, least: u64, limit: Duration) -> Result<()> {
         let settled = retry(&self.env, limit, PAUSE, async |turn| {
             let history = self.through(turn).json(&["layout", "history"]).await?;

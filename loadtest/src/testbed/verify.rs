@@ -1,4 +1,4 @@
-//! Reading everything back through every gateway and judging it.
+//! Reads all data back through every gateway, and checks it against the history.
 
 use super::Testbed;
 use super::load::read_keys;
@@ -56,7 +56,7 @@ pub async fn check_listing(site: &Site, prefix: &str) -> Result<Vec<check::Viola
     Ok(check::listing(&site.history.writes_under(prefix), &listed, start, end))
 }
 
-/// Fails if a request failed otherwise than by its connection: for faults that break connections.
+/// Fails if any request had an error other than a connection error. Used with faults that break connections.
 pub fn no_refusals(site: &Site) -> Result<()> {
     let broken = |kind: &str| ["connect", "transport"].iter().any(|how| kind.ends_with(&format!(": {how}")));
     let refused: Vec<_> =

@@ -1,4 +1,4 @@
-//! How true the emulated network is: round trips against the topology, throughput against the machine.
+//! The accuracy of the emulated network: measured against configured round trips, and the throughput that this machine can emulate.
 
 use super::emulator::Emulator;
 use super::probe::{RoundTrip, blast, round_trips};
@@ -27,7 +27,7 @@ pub struct Path {
 }
 
 impl Path {
-    /// By how much the middle round trip is off.
+    /// The error of the median round trip.
     pub fn error_ms(&self) -> f64 {
         (self.measured.median_ms - self.expected_ms).abs()
     }
@@ -121,7 +121,7 @@ pub(super) async fn run(env: &Env, emulator: &Emulator, seconds: f64) -> Result<
         topology.way(topology.client(), host).jitter.as_secs_f64() * 1000.0
     };
     for path in &paths {
-        // The middle of a hundred draws lies within a fifth of the jitter.
+        // Allow for the sampling error of the median, which grows with the jitter.
         let allowed = TOLERANCE_MS + jitter(path) / 5.0 * 2.0;
         let error_ms = path.error_ms();
         ensure!(error_ms <= allowed, "the round trip to {} is off by {error_ms:.2} ms", path.to);

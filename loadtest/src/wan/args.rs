@@ -111,7 +111,7 @@ pub struct WanArgs {
 }
 
 impl WanArgs {
-    /// What is asked for of the latency chart.
+    /// The options of the latency chart.
     pub(super) fn chart(&self) -> Chart<'_> {
         let pause = Duration::from_millis(self.pause);
         Chart { calls: self.calls, large: !self.small, only: &self.only, pause }

@@ -66,7 +66,7 @@ pub async fn run(env: &Env, args: &WanArgs) -> Result<()> {
     }
 }
 
-/// The stores of a session, as the client in their midst uses them.
+/// The stores of a session, as seen from the client's host.
 fn subjects(env: &Env, session: &Session) -> Result<Vec<Subject>> {
     let subject = |store: &Store| {
         Ok(Subject { name: store.name.clone(), target: store.target(env, 1, Duration::from_mins(2))? })
@@ -130,7 +130,7 @@ async fn loaded(
     Ok(())
 }
 
-/// Runs a person's command on a host, with the events of the script.
+/// Runs the user's command on a host, with the events of the script.
 async fn execute(
     env: &Env,
     emulator: &Emulator,

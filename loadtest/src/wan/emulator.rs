@@ -1,7 +1,7 @@
-//! The emulator at work: one thread that moves packets between TUN devices through the model.
+//! The emulator: one thread that moves packets between TUN devices through the network model.
 //!
-//! The thread waits for packets and due times together, with the kernel's fine timers, and runs with precedence over
-//! other processes: what it is late is measured and can be asked for. Bytes are not looked at behind the packet's head.
+//! The thread waits for packets and deadlines with high-resolution timers, at real-time priority. It measures how late it delivers packets, and
+//! parses only their headers.
 
 use super::model::{Arrival, Counter, Network};
 use super::netns::Namespaces;
@@ -21,7 +21,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 use tun_rs::SyncDevice;
 
-/// Longest sleep: within it, a stop or a change is seen.
+/// The longest sleep, which bounds how late a stop or a change is noticed.
 const STEP: Duration = Duration::from_millis(20);
 /// Packets read from a device before the others have their turn.
 const TURN: usize = 32;
@@ -36,7 +36,7 @@ struct Shared {
     refused: AtomicU64,
 }
 
-/// How well the emulator kept its times.
+/// The emulator's timing error.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct Lateness {
     pub packets: u64,
@@ -48,7 +48,7 @@ pub struct Lateness {
     pub refused: u64,
 }
 
-/// An emulated network of namespaces, at work until it is dropped.
+/// An emulated network of namespaces, which runs until it is dropped.
 pub struct Emulator {
     topology: Topology,
     shared: Arc<Shared>,
@@ -82,12 +82,12 @@ impl Emulator {
         &self.topology
     }
 
-    /// What has to stand before a command that is to run on `host`.
+    /// The command prefix that runs a program on `host`.
     pub fn enter(&self, host: usize) -> Vec<String> {
         self.spaces.enter(host)
     }
 
-    /// Changes the network; what concerns processes is not done here.
+    /// Applies an action to the network. Actions on processes are ignored.
     pub fn apply(&self, action: &Action) {
         let mut network = self.shared.network.lock();
         match action {
@@ -114,7 +114,7 @@ impl Emulator {
         }
     }
 
-    /// What passed from one host to another so far; `from * hosts + to`.
+    /// The traffic between each pair of hosts so far, indexed by `from * hosts + to`.
     pub fn counters(&self) -> Vec<Counter> {
         let network = self.shared.network.lock();
         let count = network.hosts();
@@ -153,7 +153,7 @@ impl Emulator {
 impl Drop for Emulator {
     fn drop(&mut self) {
         self.shared.stop.store(true, Ordering::Release);
-        // The thread sees it within a step; devices go before their namespaces.
+        // The thread stops within one `STEP`. Its devices must be closed before their namespaces are removed.
         for _ in 0..50 {
             if self.shared.ended.load(Ordering::Acquire) {
                 return;
@@ -165,7 +165,7 @@ impl Drop for Emulator {
 
 /// Moves packets until it is told to stop.
 fn carry(shared: &Shared, env: &Env, topology: &Topology, devices: &[SyncDevice]) -> Result<()> {
-    // Without it the emulator is only less exact, which the lateness shows.
+    // Without real-time priority the emulator is only less accurate, which the reported lateness shows.
     if let Err(error) = precedence::foremost() {
         eprintln!("warning: the emulator runs without precedence over other processes: {error:#}");
     }

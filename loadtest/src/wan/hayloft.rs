@@ -42,7 +42,7 @@ pub(super) struct Setup<'a> {
     pub(super) spare: Option<usize>,
 }
 
-/// A text in TOML.
+/// Quotes a path as a TOML string.
 fn quote(path: &Path) -> String {
     toml::Value::String(path.to_string_lossy().into_owned()).to_string()
 }
@@ -64,7 +64,7 @@ fn roster_file(home: &Path, role: Role) -> PathBuf {
     home.join(format!("{}.roster", role.name()))
 }
 
-/// The lines by which the daemon in `home` is a member.
+/// The configuration lines with the cluster credentials of the daemon in `home`.
 fn credentials(home: &Path, role: Role, is_encrypted: bool) -> String {
     let roster = format!("roster_file = {}", quote(&roster_file(home, role)));
     match role {
@@ -108,7 +108,7 @@ fn storage_text(topology: &Topology, host: usize, dir: &Path, is_encrypted: bool
     text
 }
 
-/// Configuration of the gateway on `host`, which so many clients will use at once.
+/// The configuration of the gateway on `host`, sized for the number of concurrent clients.
 fn gateway_text(topology: &Topology, host: usize, dir: &Path, clients: usize, is_encrypted: bool) -> String {
     let home = dir.join(&topology.hosts[host].name);
     let peers = topology.with_role(HostRole::Storage).into_iter();
@@ -123,7 +123,7 @@ fn gateway_text(topology: &Topology, host: usize, dir: &Path, clients: usize, is
     let _ = writeln!(text, "\n[admin]\napi_bind_addr = \"{}\"", at(host, GATEWAY_ADMIN_PORT));
     let _ = writeln!(text, "admin_token_file = {}", quote(&dir.join("admin_token")));
     if clients >= USUAL_REQUESTS {
-        // Beyond the limit a client is told to slow down: whoever runs so many raises it.
+        // Raise the limit as an operator would, because requests beyond it get `SlowDown`.
         let _ = writeln!(text, "\n[limits]\nmax_concurrent_requests = {}", 2 * clients);
         let _ = writeln!(text, "max_connections = {}", 4 * clients);
     }

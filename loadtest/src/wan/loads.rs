@@ -18,7 +18,7 @@ const TIMEOUT: Duration = Duration::from_secs(20);
 /// Time for the network to settle between two stores.
 const SETTLE: Duration = Duration::from_secs(5);
 
-/// Runs the load of `kind` on each store and adds the outcome to the report. Returns whether what events demand held.
+/// Runs the load of `kind` on each store, and adds the outcome to the report. Returns whether Hayloft passed the checks for the events.
 pub(super) async fn run(
     env: &Env,
     args: &WanArgs,
@@ -54,7 +54,7 @@ pub(super) async fn run(
             for line in &verdicts {
                 println!("{name}: {line}");
             }
-            // Peers are compared, not judged.
+            // Only Hayloft can fail the run.
             passed &= held || name != "hayloft";
             run.store.clone_from(&name);
             let label = format!("{kind:?}").to_lowercase();
@@ -68,13 +68,13 @@ pub(super) async fn run(
     Ok(passed)
 }
 
-/// What takes longer, in seconds, is marked again when it is over.
+/// An event that takes longer than this gets a second mark at its end.
 const LONG_EVENT_SECS: f64 = 1.0;
 
-/// What a load gave: requests, failures by kind, events.
+/// The result of a load: samples, failures by kind, and events.
 type Outcome = (Vec<Sample>, BTreeMap<String, u64>, Vec<Mark>);
 
-/// The load, and the events beside it.
+/// Runs the load and the events concurrently.
 async fn play(
     session: &mut Session,
     store: usize,
@@ -107,7 +107,7 @@ async fn play(
     Ok((samples, errors, marks))
 }
 
-/// Does it; what takes time is over when this returns.
+/// Performs an action, and waits until it is complete.
 async fn act(
     env: &Env,
     session: &mut Session,
@@ -122,7 +122,7 @@ async fn act(
         (Action::Kill(hosts), _) => hosts.iter().try_for_each(|host| store.kill_host(*host)),
         (Action::Start(hosts), _) => hosts.iter().try_for_each(|host| store.start_host(*host)),
         (Action::Upgrade(hosts), _) => {
-            // Other programs of Hayloft are none of a peer.
+            // `--upgrade-to` names Hayloft's programs, so it does not apply to other stores.
             let from = upgrade_to.filter(|_| operator.is_some());
             for host in hosts {
                 store.upgrade_host(env, *host, from).await?;

@@ -1,10 +1,9 @@
-//! The emulated network as a pure machine: packets go in with the time, and come out when they are due.
+//! The emulated network as a pure state machine: packets enter with a timestamp, and leave when they are due.
 //!
-//! A packet from one host to another waits for the sender's uplink, travels for the way's delay and jitter, waits for
-//! the receiver's downlink, and is delivered. Up- and downlinks carry traffic between zones only: hosts of one zone
-//! share a LAN. Fault model: a way may lose packets at random, be slow, or be cut (what is under way is lost too).
-//! Guarantees: packets of one flow come out in the order they went in, unless the way reorders; the same seed and the
-//! same calls give the same result. Not modelled: duplicates, damaged bytes, routes that are shared by several zones.
+//! A packet waits for the sender's uplink, travels for the path's delay and jitter, waits for the receiver's downlink, and is delivered. Uplinks and
+//! downlinks carry only traffic between zones, because the hosts of one zone share a LAN. A path may lose packets at random, be slow, or be cut,
+//! which also drops the packets in flight. The packets of one flow stay in order unless the path reorders them. The same seed and calls give the same
+//! result. Not modelled: duplicates, corruption, and routes that several zones share.
 
 use super::pipe::Pipe;
 use hayloft_common::map::HashMap;
@@ -15,16 +14,16 @@ use std::cmp::Ordering;
 use std::collections::BinaryHeap;
 use std::time::Duration;
 
-/// Flows remembered before those that can no longer be overtaken are forgotten.
+/// The number of tracked flows above which those without packets in flight are pruned.
 const FLOWS: usize = 4096;
 /// Time in which slow jitter goes from one value to the next.
 const WAVE: Duration = Duration::from_millis(50);
 
-/// How packets travel from one host to another, one way.
+/// The properties of the one-way path from one host to another.
 #[derive(Clone, Copy, Debug, Default, PartialEq)]
 pub struct Way {
     pub delay: Duration,
-    /// The delay varies by as much up and down.
+    /// The maximum deviation from the delay, in either direction.
     pub jitter: Duration,
     /// Part of the packets that is lost, 0 to 1.
     pub loss: f64,
@@ -42,20 +41,20 @@ pub struct Node {
     pub down: Pipe,
 }
 
-/// A packet's head.
+/// The properties of a packet that the model needs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Parcel {
     pub from: usize,
     pub to: usize,
     /// Equal for packets that must not overtake each other.
     pub flow: u64,
-    /// Bytes on the wire, all segments and their heads together.
+    /// Bytes on the wire, including the headers of all segments.
     pub bytes: u64,
     /// Packets on the wire that travel as one here (segmentation offload).
     pub segments: u64,
 }
 
-/// What passed one way, and what did not.
+/// The delivered and dropped traffic in one direction.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Counter {
     /// Delivered.
@@ -63,9 +62,9 @@ pub struct Counter {
     pub packets: u64,
     /// Lost at random.
     pub lost: u64,
-    /// Found the queue of an up- or downlink full.
+    /// Dropped because an uplink or downlink queue was full.
     pub overflowed: u64,
-    /// Ran into a cut.
+    /// Dropped because the path was cut.
     pub cut: u64,
 }
 
@@ -118,7 +117,7 @@ impl<P> PartialEq for Event<P> {
 }
 impl<P> Eq for Event<P> {}
 
-/// Jitter that changes slowly: a line from value to value, each drawn evenly from -1 to 1.
+/// Slowly changing jitter: linear interpolation between values drawn uniformly from -1 to 1.
 #[derive(Clone, Copy, Debug, Default)]
 struct Wave {
     since: Duration,
@@ -139,17 +138,17 @@ impl Wave {
     }
 }
 
-/// The network. Times must not go back between calls by more than the caller minds: they are taken as they come.
+/// The network. It does not check that the times passed to it are monotonic.
 pub struct Network<P> {
     nodes: Vec<Node>,
-    /// `from * nodes + to`.
+    /// Indexed by `from * nodes + to`.
     ways: Vec<Way>,
     waves: Vec<Wave>,
     cut: Vec<bool>,
     counters: Vec<Counter>,
     events: BinaryHeap<Event<P>>,
     order: u64,
-    /// When the last packet of a flow leaves its way.
+    /// When the last packet of each flow reaches the end of its path.
     flows: HashMap<(usize, usize, u64), Duration>,
     random: SmallRng,
 }
@@ -180,7 +179,7 @@ impl<P> Network<P> {
         self.nodes.len()
     }
 
-    /// Packets handed in from now on travel like this.
+    /// Sets the path's properties for packets that are sent from now on.
     pub fn set_way(&mut self, from: usize, to: usize, way: Way) {
         let pair = self.pair(from, to);
         self.ways[pair] = way;
@@ -192,12 +191,12 @@ impl<P> Network<P> {
         self.cut[pair] = cut;
     }
 
-    /// What passed from one host to another so far.
+    /// The traffic from one host to another so far.
     pub fn counter(&self, from: usize, to: usize) -> Counter {
         self.counters[self.pair(from, to)]
     }
 
-    /// A packet is sent at `now`. Hosts that do not exist must not be named.
+    /// Sends a packet at `now`. Both of its hosts must exist.
     pub fn send(&mut self, now: Duration, parcel: Parcel, payload: P) {
         let Parcel { from, to, bytes, segments, .. } = parcel;
         let pair = self.pair(from, to);
@@ -216,7 +215,7 @@ impl<P> Network<P> {
         };
         let way = self.ways[pair];
         if way.loss > 0.0 {
-            // One lost segment loses all that travel with it: keep them apart where loss matters.
+            // Losing one segment drops the whole offloaded packet, so lossy paths should not use segmentation offload.
             let survives = (1.0 - way.loss).powi(segments.min(1 << 20) as i32);
             if self.random.random::<f64>() >= survives {
                 self.counters[pair].lost += segments;
@@ -253,7 +252,7 @@ impl<P> Network<P> {
         self.events.push(Event { at, order: self.order, last, parcel, payload });
     }
 
-    /// When something happens next, if anything is under way.
+    /// The time of the next event, if any packet is in flight.
     pub fn next(&self) -> Option<Duration> {
         self.events.peek().map(|event| event.at)
     }

@@ -1,9 +1,8 @@
 //! Hosts as network namespaces, each with one TUN device whose other end is ours. Needs root, `/dev/net/tun` and `ip`.
 //!
-//! The device is made here and then moved into the namespace: its descriptor goes on working, so nothing of this
-//! program has to enter one. The client's host is this machine itself, with a device of its own, so that the load can
-//! be made in this process. Everything has names that begin with `hlw`; what an earlier run left behind (also one that
-//! was killed) is removed at the start, processes included. One run at a time: a lock sees to that.
+//! Each device is created here and then moved into its namespace. Its descriptor keeps working, so this program never enters a namespace. The
+//! client's host is this machine, with its own device, so that this process can generate the load. All names begin with `hlw`. Leftovers of an
+//! earlier run, including processes, are removed at the start. A lock prevents concurrent runs.
 
 use super::topology::Topology;
 use anyhow::{Context as _, Result, bail, ensure};
@@ -37,18 +36,18 @@ fn ip(arguments: &[&str]) -> Result<String> {
     Ok(String::from_utf8_lossy(&output.stdout).into_owned())
 }
 
-/// The namespaces of a topology. They go with this value, and so do all processes in them.
+/// The namespaces of a topology. Dropping this value removes them and kills their processes.
 pub(super) struct Namespaces {
     /// By host; none for the client.
     names: Vec<Option<String>>,
     /// Congestion controls allowed before.
     _allowed: Allowed,
-    /// Held for as long as the namespaces stand.
+    /// Held while the namespaces exist.
     _lock: File,
 }
 
 impl Namespaces {
-    /// Removes what was left behind, and makes namespaces and devices; the latter in the order of the hosts.
+    /// Removes leftovers, and creates the namespaces and devices. The devices are returned in host order.
     pub(super) fn build(topology: &Topology) -> Result<(Self, Vec<SyncDevice>)> {
         if let Some(why) = missing() {
             bail!("packets cannot be emulated: {why}");
@@ -100,7 +99,7 @@ impl Namespaces {
         Ok(device)
     }
 
-    /// What has to stand before a command that is to run on `host`.
+    /// The command prefix that runs a program on `host`.
     pub(super) fn enter(&self, host: usize) -> Vec<String> {
         let enter = |space: &String| ["ip", "netns", "exec", space].map(str::to_owned).to_vec();
         self.names[host].as_ref().map(enter).unwrap_or_default()
@@ -115,7 +114,7 @@ impl Drop for Namespaces {
     }
 }
 
-/// The kernel's list of congestion controls that a namespace may choose; as it was when this value goes.
+/// The kernel's list of congestion controls that a namespace may choose. It is restored on drop.
 struct Allowed {
     /// None: nothing was changed.
     before: Option<String>,

@@ -1,4 +1,4 @@
-//! What an operator does to a Hayloft cluster: through `hayloft`, as a person would.
+//! Operator actions on a Hayloft cluster, through the `hayloft` CLI.
 
 use crate::peer::{POLL_INTERVAL, START_LIMIT, output};
 use crate::testbed::delete_dir;
@@ -45,7 +45,7 @@ impl Operator {
         Ok(())
     }
 
-    /// Waits until that holds.
+    /// Waits until the gateway sees every storage node.
     pub(super) async fn until_all_up(&self) -> Result<()> {
         let up = async {
             while self.all_up().await.is_err() {
@@ -63,7 +63,7 @@ impl Operator {
         Ok(())
     }
 
-    /// Stages their removal.
+    /// Stages the removal of the nodes on these hosts.
     pub(super) async fn remove(&self, hosts: &[usize]) -> Result<()> {
         for Node { id, .. } in self.on(hosts) {
             self.run(&["layout", "remove", id]).await?;
@@ -71,14 +71,14 @@ impl Operator {
         Ok(())
     }
 
-    /// Applies what is staged; data moves while this goes on.
+    /// Applies the staged changes. Data moves in the background.
     pub(super) async fn apply(&self) -> Result<()> {
         let layout = self.json(&["layout", "show"]).await?;
         let version = layout.get("version").and_then(Value::as_u64).context("a layout without a version")?;
         self.run(&["layout", "apply", "--version", &(version + 1).to_string()]).await.map(drop)
     }
 
-    /// Deletes the data of these nodes under them.
+    /// Deletes the data of these nodes while they run.
     pub(super) fn lose_disks(&self, hosts: &[usize]) -> Result<()> {
         self.on(hosts).try_for_each(|node| delete_dir(&node.data))
     }

@@ -1,4 +1,4 @@
-//! A run as one HTML page that needs nothing from elsewhere. Pure.
+//! Renders a run as one self-contained HTML page. Pure.
 
 use super::result::{Link, Transfer, WanReport};
 use crate::report::chart::{Bar, COLOURS, Frame, Group, Line, bars, escape, lines, short};
@@ -26,7 +26,7 @@ svg{width:100%;height:auto;display:block;font:11px system-ui,sans-serif;fill:var
 .s0{fill:var(--c0)}.s1{fill:var(--c1)}.s2{fill:var(--c2)}.s3{fill:var(--c3)}.l0{stroke:var(--c0)}.l1{stroke:var(--c1)}.l2{stroke:var(--c2)}.l3{stroke:var(--c3)}
 .k0{background:var(--c0)}.k1{background:var(--c1)}.k2{background:var(--c2)}.k3{background:var(--c3)}
 ";
-/// The latency chart ends at so many round trips; longer bars are cut off.
+/// The upper end of the latency chart, in round trips. Longer bars are clipped.
 const TOP: f64 = 5.0;
 
 /// The page.

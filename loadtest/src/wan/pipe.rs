@@ -1,17 +1,16 @@
-//! A line of limited rate with a bounded queue before it: a host's uplink or downlink. Pure.
+//! A rate-limited link with a bounded queue: a host's uplink or downlink. Pure.
 //!
-//! Bytes leave one after another at the line's rate; what would have to wait longer than the queue allows is dropped,
-//! as a router drops at the tail. A line without a rate lets everything pass at once.
+//! Bytes leave in order at the link's rate. A packet that would wait too long is dropped (tail drop). An unlimited link adds no delay.
 
 use std::time::Duration;
 
-/// One direction of a host's access line.
+/// One direction of a host's access link.
 #[derive(Clone, Copy, Debug)]
 pub struct Pipe {
     bytes_per_second: Option<u64>,
     /// Longest wait before something is dropped.
     queue: Duration,
-    /// Until when the line is busy.
+    /// Until when the link is busy.
     busy_until: Duration,
 }
 
@@ -20,7 +19,7 @@ pub struct Pipe {
 pub struct Full;
 
 impl Pipe {
-    /// A line of this rate (`None`: unlimited) whose queue holds what it carries in `queue`.
+    /// A link with this rate (`None`: unlimited) and a maximum queueing delay of `queue`.
     pub fn new(bytes_per_second: Option<u64>, queue: Duration) -> Self {
         Self {
             bytes_per_second: bytes_per_second.filter(|rate| *rate > 0),
@@ -29,7 +28,7 @@ impl Pipe {
         }
     }
 
-    /// When the last of `bytes`, handed in at `now`, has left.
+    /// Queues `bytes` at `now`, and returns when the last of them is sent.
     pub fn pass(&mut self, now: Duration, bytes: u64) -> Result<Duration, Full> {
         let Some(rate) = self.bytes_per_second else { return Ok(now) };
         let start = self.busy_until.max(now);

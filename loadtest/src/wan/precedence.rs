@@ -1,7 +1,6 @@
-//! Real-time scheduling through `chrt` (util-linux), where the machine has it and we may.
+//! Real-time scheduling through `chrt` (util-linux), where it is installed and permitted.
 //!
-//! On a machine that others use as well, precedence by niceness does not reach across sessions (autogroups), so a
-//! compiler next door would show up as network delay.
+//! Nice values have no effect across sessions (autogroups), so on a shared machine another user's build would appear as network delay.
 
 use anyhow::{Context as _, Result, ensure};
 use rustix::process::Pid;
@@ -14,13 +13,13 @@ fn chrt(arguments: &[&str]) -> Result<()> {
     Ok(())
 }
 
-/// Puts the calling thread before everything else.
+/// Gives the calling thread real-time priority over the rest of the run.
 pub(super) fn foremost() -> Result<()> {
     let thread = Pid::as_raw(Some(rustix::thread::gettid())).to_string();
     chrt(&["--fifo", "--pid", "20", &thread])
 }
 
-/// Puts this process, and what it starts from now on, before all ordinary processes.
+/// Gives this process and its future children real-time priority.
 pub(super) fn before_others() -> Result<()> {
     chrt(&["--all-tasks", "--rr", "--pid", "5", &std::process::id().to_string()])
 }

@@ -50,7 +50,7 @@ fn request(id: u16, sequence: u16) -> [u8; 16] {
     bytes
 }
 
-/// Whether `packet` (with its IP head) answers that request.
+/// Whether `packet`, which includes its IP header, is the reply to that echo request.
 fn answers(packet: &[u8], id: u16, sequence: u16) -> bool {
     let head = packet.first().map_or(0, |first| usize::from(first & 15) * 4);
     let Some(echo) = packet.get(head..head + 8) else { return false };
@@ -105,7 +105,7 @@ fn summary(mut times: Vec<Duration>, lost: usize) -> RoundTrip {
     }
 }
 
-/// Takes connections on `address`, reads each to its end and answers with the bytes that came. Never returns.
+/// Accepts connections on `address`, reads each to its end, and replies with the byte count. Never returns.
 pub(super) async fn sink(env: &Env, address: &str) -> Result<()> {
     let listener = env.net.listen(address).await.with_context(|| format!("cannot listen on {address}"))?;
     loop {

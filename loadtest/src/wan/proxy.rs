@@ -1,8 +1,8 @@
 //! Where packets cannot be emulated: the latency chart over TCP streams that are delayed between processes.
 //!
 //! Needs neither root nor TUN devices. `hayloft dev` runs the cluster on loopback, and `cluster::Links` holds every byte
-//! between daemons for the delay of their zones. Less true than packets, and reports say so: no slow start, no loss, no
-//! jitter, no limit on rates, and connecting costs nothing. Peers cannot be led through it.
+//! between daemons for the delay of their zones. Reports note that this is less accurate than packet emulation: it has no slow start, loss, jitter,
+//! rate limits or connection cost. It does not support other stores.
 
 use super::args::{WanArgs, write};
 use super::result::WanReport;
@@ -39,7 +39,7 @@ pub(super) async fn chart(env: &Env, args: &WanArgs, topology: &Topology) -> Res
     let programs = Programs::in_dir(args.bin.as_deref());
     let bed = Testbed::start(env, &programs, args.dir.as_deref(), &shape, args.seed, RECOVERY).await?;
     let links = bed.links()?;
-    // A host of each zone stands for all of them.
+    // One host represents each zone.
     let host_in = |zone: usize| topology.hosts.iter().position(|host| host.zone == zones[zone]).unwrap_or(0);
     // `hayloft dev` assigns zones round-robin.
     let names = (0..storage).map(|number| (format!("storage{}", number + 1), number % zones.len()));

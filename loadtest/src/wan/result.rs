@@ -1,4 +1,4 @@
-//! What a run on the emulated network found: the JSON form, and its tables for the terminal.
+//! The result of a run on the emulated network: its JSON format, and tables for the terminal.
 
 use super::accuracy::Path;
 use super::emulator::Lateness;
@@ -9,7 +9,7 @@ use crate::report::{Machine, Operation, Run, Table};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 
-/// The form that this program writes.
+/// The format version that this program writes.
 pub(super) const FORMAT: u32 = 1;
 
 /// A whole run.
@@ -19,7 +19,7 @@ pub struct WanReport {
     /// When it began, RFC 3339.
     pub date: String,
     pub machine: Machine,
-    /// One-minute load average of the machine at the beginning and at the end: others disturb.
+    /// The machine's one-minute load average at the start and the end, which shows interference from other processes.
     pub load_average: [f64; 2],
     pub topology: String,
     pub about: String,

@@ -1,6 +1,6 @@
 //! Events that happen to the network and its hosts while a load runs. Pure.
 //!
-//! An event is a line: when, what, to whom. `NAME` is a host or a zone.
+//! An event is one line: time, action and target. `NAME` is a host or a zone.
 //!
 //! ```text
 //! 10s cut dc2            no packet in or out of dc2
@@ -20,14 +20,14 @@ use super::topology::Topology;
 use anyhow::{Context as _, Result, bail, ensure};
 use std::time::Duration;
 
-/// What happens.
+/// The action of an event.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Action {
     /// Nothing passes in these directions (from, to).
     Cut(Vec<(usize, usize)>),
-    /// These directions are as the topology has them.
+    /// Restores these directions to the topology's settings.
     Heal(Vec<(usize, usize)>),
-    /// These directions take so much longer.
+    /// Adds a delay to these directions.
     Slow(Vec<(usize, usize)>, Duration),
     /// The daemons on these hosts are killed.
     Kill(Vec<usize>),

@@ -1,4 +1,4 @@
-//! One run: the network stands, the stores run on it, and what they use is counted.
+//! One run: starts the stores on the emulated network, and measures their resource usage.
 
 use super::accuracy;
 use super::args::WanArgs;
@@ -16,7 +16,7 @@ use hayloft_common::env::Env;
 use std::collections::BTreeMap;
 use std::path::PathBuf;
 
-/// Echoes for the round trips of a report.
+/// The number of pings with which a report's round trips are measured.
 const ECHOES: usize = 50;
 
 /// A network with stores on it.
@@ -109,7 +109,7 @@ impl Session {
         Ok(session)
     }
 
-    /// Counts from here on.
+    /// Starts measuring traffic and resource usage.
     fn begin(&mut self) {
         self.counted = self.emulator.counters();
         self.emulator.lateness();
@@ -124,7 +124,7 @@ impl Session {
         self.stores.iter().flat_map(each).collect()
     }
 
-    /// Takes the counts into the report.
+    /// Adds the measured traffic and resource usage to the report.
     fn end(&mut self) {
         self.report.lateness = self.emulator.lateness();
         self.report.load_average[1] = load_average();
@@ -144,7 +144,7 @@ impl Session {
             ProcessUse {
                 store,
                 name,
-                // A daemon that was started anew begins at nothing.
+                // A restarted daemon's CPU time starts at zero.
                 cpu_seconds: if usage.cpu_seconds < earlier {
                     usage.cpu_seconds
                 } else {

@@ -18,20 +18,20 @@ pub(super) struct Store {
     pub(super) daemons: Vec<Daemon>,
     /// Endpoints: the one in the client's zone first.
     pub(super) settings: Settings,
-    /// The same for K2V; none where a store has none.
+    /// The K2V endpoints in the same order. Empty if the store has none.
     pub(super) k2v: Vec<String>,
-    /// Who can change its layout; for Hayloft.
+    /// Changes the layout. Only Hayloft has one.
     pub(super) operator: Option<Operator>,
 }
 
 impl Store {
-    /// Clients that use so many of the endpoints in turn.
+    /// Clients that use the first `endpoints` endpoints round-robin.
     pub(super) fn target(&self, env: &Env, endpoints: usize, timeout: Duration) -> Result<Target> {
         let mut settings = Settings { timeout, ..self.settings.clone() };
         settings.endpoints.truncate(endpoints.max(1));
         let s3 = S3::new(env.clone(), &settings)?;
         let urls: Vec<String> = self.k2v.iter().take(endpoints.max(1)).cloned().collect();
-        // A poll takes as long as nothing changes.
+        // Allow for polls, which block until something changes.
         let timeout = timeout + Duration::from_secs(30);
         let k2v = if urls.is_empty() {
             None

@@ -1,6 +1,6 @@
 //! Topology files: which hosts there are, in which zones, and how packets travel between them. Pure.
 //!
-//! Round trips are given, as people know them; each way takes half. A `[[between]]` names two zones and replaces the
+//! Latencies are given as round trips, and each direction takes half. A `[[between]]` names two zones and replaces the
 //! default between zones; a `[[way]]` replaces one direction only, so that links may be asymmetric.
 
 use super::model::{Node, Way};
@@ -11,11 +11,11 @@ use std::net::Ipv4Addr;
 use std::path::Path;
 use std::time::Duration;
 
-/// Most hosts of a topology.
+/// The maximum number of hosts in a topology.
 const MAX_HOSTS: usize = 64;
 /// The network of the emulated hosts: 10.213.0.0/16.
 const NETWORK: [u8; 2] = [10, 213];
-/// Bytes of a packet on lines that nothing else is said of.
+/// The default MTU.
 const MTU: u16 = 1500;
 
 /// Ready-made topologies: name, text.
@@ -35,7 +35,7 @@ const READY: [(&str, &str); 7] = [
 pub enum HostRole {
     Storage,
     Gateway,
-    /// The load is made here. One host; it is this machine itself, so that the program's own client is inside.
+    /// Generates the load. Exactly one host has this role: this machine itself, so that the client can run in this process.
     Client,
 }
 
@@ -44,7 +44,7 @@ pub enum HostRole {
 #[serde(deny_unknown_fields)]
 pub struct Topology {
     pub name: String,
-    /// One line for people.
+    /// A one-line description.
     pub about: String,
     /// Largest packet in bytes; TCP's segments follow it.
     #[serde(default = "default_mtu")]
@@ -55,7 +55,7 @@ pub struct Topology {
     /// Other settings of the hosts' network (files below /proc/sys/net) and their values; not for the client's host.
     #[serde(default)]
     pub sysctl: std::collections::BTreeMap<String, String>,
-    /// Copies of each datum.
+    /// The replication factor.
     #[serde(default = "default_replication")]
     pub replication: usize,
     #[serde(rename = "host")]
@@ -75,7 +75,7 @@ fn default_mtu() -> u16 {
 }
 
 fn default_congestion() -> String {
-    // What Linux has when nobody chose another.
+    // The Linux default.
     "cubic".into()
 }
 
@@ -96,10 +96,10 @@ pub struct Host {
     pub zone: String,
     #[serde(default)]
     pub roles: Vec<HostRole>,
-    /// 10⁶ bits a second to other zones; unset: no limit.
+    /// The uplink rate to other zones in Mbit/s. Unlimited if unset.
     #[serde(default)]
     pub up_mbit: Option<f64>,
-    /// The same from other zones.
+    /// The downlink rate, likewise.
     #[serde(default)]
     pub down_mbit: Option<f64>,
     /// Longest wait in the queue of either before packets are dropped.
@@ -119,7 +119,7 @@ impl Host {
 #[serde(deny_unknown_fields)]
 struct RoundTrip {
     rtt_ms: f64,
-    /// The round trip varies by as much up and down, half of it each way.
+    /// The maximum deviation of the round trip. Each direction contributes half.
     #[serde(default)]
     jitter_ms: f64,
     /// Part of the packets lost, each way, 0 to 1.
@@ -280,7 +280,7 @@ impl Topology {
         (0..self.hosts.len()).filter(|index| self.hosts[*index].is(role)).collect()
     }
 
-    /// The host on which the load is made.
+    /// The host that generates the load.
     pub fn client(&self) -> usize {
         self.hosts.iter().position(|host| host.is(HostRole::Client)).unwrap_or(0)
     }
@@ -343,9 +343,8 @@ impl Topology {
         self.hosts.iter().map(node).collect()
     }
 
-    /// How many segments a host may hand over as one packet. One where packets are lost (a loss takes one segment,
-    /// not a train of them); elsewhere what its slowest line carries in a millisecond, so that queues and sharing stay
-    /// as fine as on a real line.
+    /// How many segments a host may offload as one packet. It is one on lossy paths, so that a loss drops a single segment. Otherwise it is what the
+    /// host's slowest link carries in a millisecond, which keeps queueing and sharing realistic.
     pub fn train(&self, host: usize) -> u32 {
         let lossy = (0..self.hosts.len()).any(|to| self.way(host, to).loss > 0.0);
         let reorders = (0..self.hosts.len()).any(|to| self.way(host, to).reorder);

@@ -247,7 +247,7 @@ pub(super) async fn run(env: &Env, session: &mut Session, plan: &Plan, payload: 
         let client = Client { s3: store.target(env, 1, TIMEOUT)?.s3, requests: Mutex::default() };
         let results = &mut report.transfers;
         let mut meter = Meter { env, emulator, client, store: store.name.clone(), payload, results };
-        // Peers are compared, not judged.
+        // Only Hayloft can fail the run.
         passed &= Box::pin(meter.all(store, plan)).await? || store.operator.is_none();
     }
     Ok(passed)

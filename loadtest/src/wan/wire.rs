@@ -1,18 +1,18 @@
-//! Reading the head of a packet as a TUN device with segmentation offload hands it over. Pure.
+//! Parses the headers of packets from a TUN device with segmentation offload. Pure.
 //!
-//! In front of each IP packet stand ten bytes (`struct virtio_net_hdr`, Linux `include/uapi/linux/virtio_net.h`): a
-//! packet may be a train of TCP segments that the kernel has not cut yet, and its checksum may still be open. Both are
-//! passed on as they are: the receiving kernel takes the train whole, as a network card with offloads would give it.
+//! Each IP packet is preceded by ten bytes (`struct virtio_net_hdr`, Linux `include/uapi/linux/virtio_net.h`). A packet may hold several TCP segments
+//! that the kernel has not split yet, and its checksum may not be computed. It is forwarded unchanged, and the receiving kernel accepts it as it
+//! would from a network card with offloads.
 
 use super::model::Parcel;
 use std::hash::{Hash as _, Hasher as _};
 
-/// Bytes before the packet.
+/// The size of `virtio_net_hdr`.
 pub(super) const OFFLOAD_HEAD: usize = 10;
-/// Largest packet with its head.
+/// The largest packet, including that header.
 pub(super) const MAX_PACKET: usize = OFFLOAD_HEAD + 65_536;
 
-/// The head of what was read from a device, or `None` if it is not an IPv4 packet to a host that `host_at` knows.
+/// Parses a packet read from a device. `None` unless it is an IPv4 packet to a host that `host_at` knows.
 pub(super) fn parcel(
     from: usize,
     bytes: &[u8],

@@ -8,10 +8,10 @@ use crate::client::{Content, Payload};
 use rand::rngs::SmallRng;
 use rand::{Rng, RngExt as _, SeedableRng as _};
 
-/// Smallest part but the last that S3 allows.
+/// S3's minimum size for every part except the last.
 const PART: u64 = 5 << 20;
 
-/// How much of what: weights, not percentages.
+/// The relative weights of the operations.
 #[derive(Clone, Copy, Debug)]
 pub struct Mix {
     pub put: u32,
@@ -22,7 +22,7 @@ pub struct Mix {
     pub head: u32,
     pub list: u32,
     pub copy: u32,
-    /// Whole listings that are judged: dear, as they read all keys and the whole history.
+    /// Full listings that are checked. They are expensive, because they read all keys and the whole history.
     pub checked_list: u32,
     /// Largest object of a put, in bytes.
     pub max_size: u64,
@@ -121,7 +121,7 @@ async fn abandon(site: &Site, key: &str, size: u64, abort: bool) {
 }
 
 async fn list(site: &Site, keys: &Keys) {
-    // Judged when the keys are at rest; here it only adds load and must not fail.
+    // Listings are checked once writes have stopped. This one only adds load, and must not fail.
     let mut retries = Retries::of(site, "list");
     let result = loop {
         let result = retries.client().list_page(keys.prefix(), Some("/"), None, 100).await;

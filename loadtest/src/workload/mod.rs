@@ -2,8 +2,8 @@
 //!
 //! A workload is a function of a [`Site`] (client, history, seams, stop signal) and a seed; it knows nothing of
 //! processes, faults or emulated networks, so the same one runs against real clusters and inside a simulation.
-//! Objects carry their generation as user metadata: a reader checks the bytes against what the object claims to
-//! be, and the checker checks whether it may be that.
+//! Objects carry their generation as user metadata. A reader checks the bytes against that generation, and the checker verifies that the history
+//! allows it.
 
 mod keys;
 mod mixed;

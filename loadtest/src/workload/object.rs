@@ -10,7 +10,7 @@ const RETRY_PAUSE: Duration = Duration::from_millis(50);
 
 /// Name of the user metadata that carries the generation.
 const GENERATION: &str = "hayloft-generation";
-/// Name of the user metadata that says whose bytes a copy has: `GENERATION KEY-IN-HEX`.
+/// The user metadata that identifies the source of a copy's bytes: `GENERATION KEY-IN-HEX`.
 const ORIGIN: &str = "hayloft-origin";
 
 /// What a read found.
@@ -49,8 +49,7 @@ fn parse_origin(text: &str) -> Option<(Generation, String)> {
     Some((generation.parse().ok()?, String::from_utf8(hex::decode(key).ok()?).ok()?))
 }
 
-/// Reads an object, checks its bytes, and records what it was. A read whose connection broke is tried again as often
-/// as the site allows, through the gateway whose turn it is.
+/// Reads an object, checks its bytes, and records its state. After a connection error, it retries at the next gateway up to the site's limit.
 pub async fn observe(site: &Site, key: &str) -> Observed {
     let mut retries = Retries::of(site, "get");
     let (start, mut state, result) = loop {
@@ -84,7 +83,7 @@ pub async fn observe(site: &Site, key: &str) -> Observed {
     Observed::State(state)
 }
 
-/// Whether a read is tried again.
+/// The retry state of a read.
 pub(super) struct Retries<'a> {
     site: &'a Site,
     operation: &'static str,

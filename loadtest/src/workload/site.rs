@@ -14,7 +14,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 #[derive(Clone, Default)]
 pub struct Failure {
     pub count: u64,
-    /// What the first one said.
+    /// The first error message.
     pub first: String,
 }
 
@@ -100,8 +100,7 @@ impl Site {
     }
 }
 
-/// Runs futures as tasks of their own, side by side, and returns their results in order. `None` stands for a task
-/// that did not end (it panicked, or its node was crashed).
+/// Runs futures as concurrent tasks, and returns their results in order. `None` marks a task that panicked or whose node crashed.
 pub async fn together<T: Send + 'static, F: Future<Output = T> + Send + 'static>(
     env: &Env,
     name: &'static str,
@@ -112,7 +111,7 @@ pub async fn together<T: Send + 'static, F: Future<Output = T> + Send + 'static>
         .map(|future| {
             let (send, receive) = tokio::sync::oneshot::channel();
             env.spawn(name, async move {
-                // The receiver is gone only if nobody waits any more.
+                // This fails only if the caller was cancelled.
                 let _ = send.send(future.await);
             });
             receive

@@ -16,7 +16,7 @@ use std::collections::{BTreeMap, BTreeSet};
 /// Versions and their blocks.
 pub(super) type Wanted = BTreeMap<VersionId, BTreeSet<Hash>>;
 
-/// The versions of a cluster at rest.
+/// The live versions of a quiescent cluster.
 pub(super) async fn wanted(world: &World) -> anyhow::Result<Wanted> {
     let nodes = inspect::cluster(world, false).await?.nodes;
     let mut wanted: Wanted = nodes.iter().flat_map(|node| node.wanted.clone()).collect();

@@ -38,7 +38,7 @@ use std::time::Duration;
 use tokio::time::sleep;
 use writer::Writer;
 
-/// For the cluster to act on an accident, beyond the delays after which nodes drop partitions and blocks.
+/// The time for the cluster to react to an accident, beyond the delays after which nodes drop partitions and blocks.
 const REACTION: Duration = Duration::from_secs(20);
 /// For a restarted host to reconnect.
 const RECONNECT: Duration = Duration::from_secs(20);
@@ -48,7 +48,7 @@ const YEARS_AHEAD: i64 = 3 * YEAR.as_micros() as i64;
 const DELETED: &str = "deleted";
 const REPLACED: &str = "replaced";
 
-/// Draws accidents for a cluster at rest, and checks them.
+/// Draws accidents for a quiescent cluster, and checks them.
 pub(super) async fn check(site: &Site, store: Option<Arc<OtherStore>>) {
     let world = &site.world;
     if world.faults().is_empty()
@@ -64,7 +64,7 @@ async fn run(site: &Site, store: Option<Arc<OtherStore>>, accidents: &[Accident]
     // Only a minority of the clocks may be wrong.
     world.hosts().for_each(|host| restart_with_clock(world, host, 0));
     sleep(2 * RECONNECT).await;
-    // No status and no command can know of undetected rot.
+    // Neither the status nor a command can account for undetected corruption.
     if world.storage_hosts().any(|host| world.may_be_rotten(host)) {
         Command::Repair(RepairType::Scrub(ScrubCommand::Start)).run(site, 0).await?;
         sleep(REACTION).await;
@@ -174,7 +174,7 @@ impl Scene<'_> {
         self.check_health(writer).await
     }
 
-    /// The physical part of an accident. Returns what it has left.
+    /// Applies the physical damage of an accident. Returns the data that survives it.
     fn damage(&self, accident: Accident) -> anyhow::Result<Inventory> {
         let world = &self.site.world;
         match accident {

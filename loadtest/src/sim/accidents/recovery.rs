@@ -1,4 +1,4 @@
-//! An operator in an emergency, who takes every stopped node for destroyed and runs whatever the status advises.
+//! An operator in an emergency, who assumes that every stopped node is destroyed and runs whatever the status advises.
 //!
 //! A loss is confirmed only after a command has named it. [`Confirmed`] records that, and nothing else excuses lost data.
 
@@ -23,16 +23,16 @@ use std::time::Duration;
 
 /// How often the operator reads the status in one go. Following its advice leads to new advice.
 const ADVICE_ROUNDS: usize = 2;
-/// Of the lost blocks, so many are purged at a time.
+/// The maximum number of lost blocks that are purged at a time.
 const MAX_PURGED: usize = 8;
 const LAYOUT_WAIT: Duration = Duration::from_secs(10);
 
 /// The losses that commands have named, and the operator has confirmed.
 #[derive(Default, PartialEq, Eq)]
 pub(super) struct Confirmed {
-    /// What only these nodes have.
+    /// The data that only these nodes have.
     pub(super) nodes: BTreeSet<HostId>,
-    /// What only these nodes have of these partitions.
+    /// The data of these partitions that only these nodes have.
     pub(super) partitions: BTreeSet<(HostId, Partition)>,
     /// The versions that have one of these blocks.
     pub(super) blocks: BTreeSet<Hash>,

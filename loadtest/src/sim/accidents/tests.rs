@@ -67,7 +67,7 @@ fn nodes_in_layout_of(world: &World, host: HostId) -> usize {
 
 #[test]
 fn a_forced_layout_at_one_host_leaves_the_healthy_nodes_and_their_gateway_alone() {
-    // The gateway is nearest to node 0, and hears it first after a restart.
+    // The gateway is nearest to node 0, whose reply arrives first after a restart.
     for forced in [0, 2] {
         with_objects(None, |site| async move {
             let world = &site.world;
@@ -167,7 +167,7 @@ fn one_clock_that_is_ahead_confirms_no_future_time_while_another_node_is_down() 
     assert!(confirms_the_future(Some(Bug::HeardClocksDecide)));
 }
 
-/// What the checks of drawn accidents report about these, on a cluster that `change` describes.
+/// Runs the given accidents on a cluster configured by `change`, and returns the violation that the checks report.
 fn violation(bug: Option<Bug>, change: impl FnOnce(&mut Knobs), accidents: &[Accident]) -> Option<String> {
     let change = |knobs: &mut Knobs| {
         (knobs.victims, knobs.versions, knobs.keys, knobs.partition_bits) = (None, false, 12, 3);

@@ -18,7 +18,7 @@ use rand::rngs::StdRng;
 use rand::{RngExt as _, SeedableRng as _};
 use std::time::Duration;
 
-/// For each step after the faults: the layout comes to rest, the old keys are retired, and the blocks are encrypted.
+/// The timeout of each step after the faults: the layout stabilizes, the old keys are retired, and the blocks are encrypted.
 const DONE_WITHIN: Duration = Duration::from_mins(10);
 const POLL: Duration = Duration::from_secs(2);
 /// The longest pause before a second key change, and before each crash during the resealing.

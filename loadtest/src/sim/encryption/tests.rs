@@ -1,4 +1,4 @@
-//! Staged tests on a cluster without faults: the control for the scan of E1, and each kind of forgery.
+//! Scripted tests on a cluster without faults: the control for the scan of E1, and each kind of forgery.
 
 use super::marked::{self, Phase};
 use super::{dishonest, secrecy, set_up};

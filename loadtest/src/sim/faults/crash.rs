@@ -59,7 +59,7 @@ pub(super) fn in_the_middle(world: &World, random: &mut StdRng) {
     crash_soon(world, random, host);
 }
 
-/// Lets syncs of the data or the metadata fail; the host does not live long then.
+/// Makes data or metadata syncs fail, and crashes the host soon afterwards.
 pub(super) fn failed_sync(world: &World, random: &mut StdRng) {
     let Some(host) = any_storage(world, random).filter(|host| world.is_up(*host)) else { return };
     if random.random_bool(0.5) {

@@ -1,4 +1,4 @@
-//! Faults of stored data: rotten bits, disks lost and full, metadata full, lost and torn, roster files that fail.
+//! Storage faults: bit rot, lost and full disks, full, lost and torn metadata, and failing roster files.
 
 use super::super::log::FAULT;
 use super::super::world::{World, WriteFault};
@@ -10,7 +10,7 @@ use rand::rngs::StdRng;
 use rand::{Rng as _, RngExt as _};
 use std::time::Duration;
 
-/// Flips a few bits in files of blocks, and sometimes one in the metadata mirror. (A disk whose marker rots is as lost.)
+/// Flips a few bits in block files, and sometimes one in the metadata mirror. (A corrupt marker file would amount to a lost disk.)
 pub(super) fn rot(world: &World, ledger: &Ledger, random: &mut StdRng) {
     let Some(host) = any_storage(world, random).filter(|host| ledger.may_lose(*host)) else { return };
     let disk = random.random_range(0..world.knobs.disks);
@@ -55,8 +55,7 @@ pub(super) fn disk_lost(world: &World, ledger: &Ledger, random: &mut StdRng) {
     });
 }
 
-/// A disk's cable comes off, and is plugged in again later: nothing is lost. Whether the node takes it back at once or
-/// when it is started again is its business.
+/// Disconnects a disk temporarily, without data loss. The node may resume using it immediately or after a restart.
 pub(super) fn disk_away(world: &World, random: &mut StdRng) {
     let Some(host) = any_storage(world, random) else { return };
     let (disk, hold) = (random.random_range(0..world.knobs.disks), hold(random));
@@ -70,12 +69,12 @@ pub(super) fn disk_away(world: &World, random: &mut StdRng) {
     });
 }
 
-/// A disk has little or no room for a while.
+/// A disk has little or no free space for a while.
 pub(super) fn disk_full(world: &World, random: &mut StdRng) {
     let Some(host) = any_storage(world, random) else { return };
     let disk = random.random_range(0..world.knobs.disks);
     let (left, hold) = (random.random_range(0..64 << 10), hold(random));
-    // Sometimes the node sees it coming: less is left than its reserve.
+    // Sometimes the node can detect it in advance, because free space is below its reserve.
     let seen = random.random_bool(0.5);
     let reserve = world.knobs.blocks.disk_reserve;
     world
@@ -86,7 +85,7 @@ pub(super) fn disk_full(world: &World, random: &mut StdRng) {
     later(world, hold, move |world| world.make_room(host));
 }
 
-/// The metadata's file system is full: seen in time, so that writes are refused, or all at once.
+/// Fills the metadata file system. Either the node detects it in time and refuses writes, or its writes fail without warning.
 pub(super) fn metadata_full(world: &World, random: &mut StdRng) {
     let Some(host) = any_storage(world, random).filter(|host| world.is_up(*host)) else { return };
     let (seen, hold) = (random.random_bool(0.6), hold(random));
@@ -114,7 +113,7 @@ pub(super) fn metadata_lost(world: &World, ledger: &Ledger, random: &mut StdRng)
     later(world, hold, move |world| world.start(host));
 }
 
-/// Who reads a node's metadata often gets the latest write without its details, for a while.
+/// For a while, every other snapshot of a node's metadata has the latest write without its details.
 pub(super) fn torn_snapshots(world: &World, random: &mut StdRng) {
     let Some(host) = any_storage(world, random) else { return };
     let hold = hold(random);

@@ -1,4 +1,4 @@
-//! What faults are drawn from, and how they end.
+//! Helpers that pick a fault's victim and duration, and schedule its end.
 
 use super::super::knobs::pick;
 use super::super::net::HostId;

@@ -1,5 +1,5 @@
-//! Which nodes have lost data that were durable: the promise holds while fewer than a write quorum of the copies
-//! are destroyed, so with three copies one node may lose anything, and no other until the first is whole again.
+//! Tracks which nodes have lost durable data. Durability is guaranteed while fewer than a write quorum of the copies are destroyed, so with three
+//! copies only one node may lose data until it is repaired.
 //!
 //! A lost copy counts until the cluster has shown that every copy is back ([`Ledger::whole`]).
 
@@ -13,7 +13,7 @@ use std::sync::Arc;
 pub(in super::super) struct Ledger(Arc<Mutex<State>>);
 
 struct State {
-    /// Nodes that may be short of data at the same time: copies minus write quorum.
+    /// How many nodes may be missing data at the same time: copies minus write quorum.
     most: usize,
     lost: BTreeSet<HostId>,
 }
@@ -45,7 +45,7 @@ impl Ledger {
         self.0.lock().lost.contains(&host)
     }
 
-    /// All copies were seen to be whole.
+    /// Records that all copies were verified as restored.
     pub(in super::super) fn whole(&self) {
         self.0.lock().lost.clear();
     }

@@ -68,7 +68,7 @@ pub(super) fn cut_pair(world: &World, random: &mut StdRng) {
     }
 }
 
-/// What is sent on a link from now on arrives seconds later: requests are hedged, retried, and then they all arrive.
+/// Delays a link by seconds, so that requests are hedged and retried, and then all of them arrive.
 pub(super) fn delay(world: &World, random: &mut StdRng) {
     let Some((a, b)) = pair(world, random) else { return };
     let hold = hold(random);
@@ -80,8 +80,7 @@ pub(super) fn delay(world: &World, random: &mut StdRng) {
     later(world, hold, move |world| world.network.set_extra(a, b, Duration::ZERO));
 }
 
-/// What a gateway sends takes seconds: the layout may have moved on when it arrives. Nodes differ, so that some get it
-/// much later than others.
+/// Delays a gateway's messages by seconds, differently for each node. The layout may have changed when they arrive.
 pub(super) fn delay_gateway(world: &World, random: &mut StdRng) {
     let Some(gateway) = any(random, &world.victims(false, true)) else { return };
     let most = [500, 3_000, 8_000][random.random_range(0..3)];
@@ -89,7 +88,7 @@ pub(super) fn delay_gateway(world: &World, random: &mut StdRng) {
     heard_late(world, random, gateway, most, hold);
 }
 
-/// What a host sends to storage nodes arrives `most / 4` to `most` milliseconds late.
+/// Delays a host's messages to storage nodes by `most / 4` to `most` milliseconds.
 pub(in super::super) fn heard_late(
     world: &World,
     random: &mut StdRng,
@@ -106,12 +105,12 @@ pub(in super::super) fn heard_late(
     later(world, hold, move |world| heard_in_time(world, host));
 }
 
-/// What a host sends arrives as usual again.
+/// Removes the delay from a host's messages.
 pub(in super::super) fn heard_in_time(world: &World, host: HostId) {
     world.storage_hosts().for_each(|node| world.network.set_extra(host, node, Duration::ZERO));
 }
 
-/// Ends every connection between two hosts; what was on its way is lost.
+/// Resets every connection between two hosts. Bytes in flight are lost.
 pub(super) fn reset(world: &World, random: &mut StdRng) {
     let Some((a, b)) = pair(world, random) else { return };
     world.log.event(FAULT, format!("connections between {} and {} are reset", world.name(a), world.name(b)));

@@ -1,16 +1,16 @@
-//! What goes wrong, and when: drawn from the seed.
+//! Fault injection. The seed determines the faults and their timing.
 //!
 //! Fault model, one file for each kind of thing that breaks:
 //! - [`links`]: links cut one way or both (a host, a zone, a pair), connections reset, packets held up for seconds;
-//! - [`crash`]: hosts that crash with or without a word and come back with what their disks had synced, disks that stop
+//! - [`crash`]: hosts that crash with or without resetting their connections and restart with only synced data, disks that stop
 //!   in the middle of an operation before such a crash, failed syncs, power cuts of the whole cluster;
-//! - [`slow`]: slow machines and disks, machines that stand still and go on, wall clocks that jump by up to ten years;
-//! - [`data`]: disks lost, away for a while, full and rotten, metadata full and lost, a state of the
-//!   metadata that is half of one write and half of another, and a roster file whose writes are slow or fail;
+//! - [`slow`]: slow machines and disks, machines that pause and resume, wall clocks that jump by up to ten years;
+//! - [`data`]: lost, disconnected, full and corrupt disks, full and lost metadata, torn metadata snapshots, and a roster file whose writes are slow
+//!   or fail;
 //! - [`routes`]: NAT mappings that vanish, and bridges that crash or are slow while they carry connections.
 //!
-//! Which kinds a run has, and how often each strikes, is part of the seed ([`mix`]). What destroys data durably asks
-//! the [`ledger`] first: never more copies than the promise allows.
+//! The seed selects a run's kinds of fault and their frequencies ([`mix`]). A fault that destroys data first consults the [`ledger`], so that it
+//! stays within the durability guarantee.
 
 pub(super) mod crash;
 mod data;
@@ -29,7 +29,7 @@ use rand::RngExt as _;
 use rand::rngs::StdRng;
 use std::time::Duration;
 
-/// Faults go on until `until`; each repairs itself after a while.
+/// Injects faults until `until`. Each is healed after a while.
 pub(super) async fn inject(world: World, ledger: Ledger, until: Duration) {
     let mut random = world.rng("faults");
     let Some(every) = world.knobs.fault_every else { return };
@@ -75,7 +75,7 @@ fn one(world: &World, ledger: &Ledger, random: &mut StdRng, kind: Kind) {
     }
 }
 
-/// Ends all faults: links heal, disks are fast and have room, whoever stands still or is down goes on.
+/// Ends all faults: heals links, restores disk speed and free space, and resumes or restarts hosts.
 pub(super) fn heal(world: &World) {
     world.log.event(FAULT, "everything is healed");
     world.network.heal_all();

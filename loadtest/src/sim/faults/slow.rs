@@ -1,4 +1,4 @@
-//! Faults of time: slow machines and disks, machines that stand still, clocks that jump.
+//! Timing faults: slow machines and disks, paused machines, and clock jumps.
 
 use super::super::knobs::clock_offset;
 use super::super::log::FAULT;
@@ -23,14 +23,14 @@ pub(super) fn host(world: &World, random: &mut StdRng) {
     }
 }
 
-/// One of the disks is slow, the metadata's or one with blocks: that share of the work.
+/// Models one slow data or metadata disk by slowing that disk's share of the blocking work.
 pub(super) fn disk(world: &World, random: &mut StdRng) {
     if let Some(host) = any_storage(world, random) {
         slow(world, random, host, 1.0 / (world.knobs.disks + 1) as f64);
     }
 }
 
-/// The machine stands still (SIGSTOP, a suspended guest, a laptop's lid), then goes on with all that is queued.
+/// Pauses a machine (SIGSTOP, a suspended VM or laptop). It later resumes with everything that has queued up.
 pub(super) fn pause(world: &World, random: &mut StdRng) {
     let Some(host) = any(random, &world.victims(true, true)).filter(|host| world.is_up(*host)) else {
         return;

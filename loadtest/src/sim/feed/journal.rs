@@ -12,7 +12,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// What a client asks for.
+/// The kind of write that a client requests.
 #[derive(Clone, Copy, Debug)]
 pub(in crate::sim) enum Intent {
     /// A put, copy or completion of an object with this size.
@@ -100,7 +100,7 @@ impl Ticket {
         self,
         work: impl Future<Output = T> + Send + 'static,
     ) -> BoxFuture<'static, T> {
-        // Webhooks hear of a change of metadata only if it has the name of an operation on tags or ACLs.
+        // Webhooks receive a metadata change only if it is named as an operation on tags or ACLs.
         let operation = if self.kind == ChangeKind::Metadata { "PutObjectTagging" } else { "" };
         let cause =
             Cause { operation: operation.into(), request_id: self.request.to_string(), ..Cause::default() };
@@ -190,7 +190,7 @@ impl Journal {
         self.writes.lock().iter().map(|write| write.key.clone()).collect()
     }
 
-    /// Looks at all writes so far, in the order in which they began.
+    /// Calls the closure with all writes so far, in the order in which they began.
     pub(super) fn read<T>(&self, look: impl FnOnce(&[Write]) -> T) -> T {
         look(&self.writes.lock())
     }

@@ -135,7 +135,7 @@ impl Consumers {
         }))
     }
 
-    /// Waits until every consumer has all that it is owed. Returns what is still missing at the deadline.
+    /// Waits until every consumer has all its expected events. Returns what is still missing at the deadline.
     async fn catch_up(&self, objects: &BTreeMap<String, Current>) -> Vec<Violation> {
         let (deadline, mut pause) = (self.shared.now() + CATCH_UP_WITHIN, Duration::from_secs(1));
         loop {

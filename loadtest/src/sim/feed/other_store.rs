@@ -44,7 +44,7 @@ struct Entry {
     overtaken: Option<Current>,
 }
 
-/// One start of one gateway.
+/// A gateway's connection, which lasts until the gateway restarts.
 #[derive(Clone)]
 struct Connection {
     store: Arc<OtherStore>,
@@ -97,7 +97,7 @@ impl OtherStore {
 }
 
 impl Connection {
-    /// The way of a request to the store, or of its response back.
+    /// Simulates the transit of a request or a response, with its delay and faults.
     async fn travel(&self) -> Result<(), DomainError> {
         let (delay, is_lost) = {
             let State { random, failure_rate, .. } = &mut *self.store.state.lock();

@@ -48,7 +48,7 @@ impl Reader {
         if self.is_subscriber { state.stored.is_some() } else { state.saved.is_some() }
     }
 
-    /// The writes of its shard that it is still owed.
+    /// The writes of its shard that it has yet to receive.
     pub(super) fn missing(&self) -> Vec<Violation> {
         let state = self.state.lock();
         let mut received = state.received.clone();

@@ -29,7 +29,7 @@ pub(super) struct Receiver {
     random: Mutex<StdRng>,
     /// The share of the requests that fail while faults strike.
     failure_rate: f64,
-    /// What it has answered with 200.
+    /// The events that it has acknowledged with 200.
     pub(super) received: Mutex<Received>,
 }
 
@@ -47,7 +47,7 @@ impl Receiver {
         Arc::new(Self { shared, random: Mutex::new(random), failure_rate, received: Mutex::default() })
     }
 
-    /// On the tester's host, which follows all others.
+    /// An address on the tester's host, which has the highest host number.
     fn address(&self) -> String {
         format!("host{}:80", self.shared.site.world.hosts().end)
     }

@@ -1,4 +1,4 @@
-//! Looks at the events that the storage nodes hold, whether or not any reader gets them.
+//! Inspects the events that the storage nodes hold, whether or not any reader gets them.
 
 use super::shared::Shared;
 use crate::sim::inspect::rows_of;

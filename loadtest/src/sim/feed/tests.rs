@@ -1,4 +1,4 @@
-//! Staged situations that random runs seldom meet. Each ends well without its planted bug, and badly with it.
+//! Scripted scenarios that random runs seldom reach. Each passes without its planted bug, and fails with it.
 
 use super::{Consumers, stored};
 use crate::sim::clients::{BUCKET, Site};

@@ -46,7 +46,7 @@ impl FeedKnobs {
         !self.has_targets()
     }
 
-    /// Whether a consumer may be told of a gap. A subscriber's events are kept only once its cursor is stored.
+    /// Whether a consumer may get a gap. A subscriber's events are kept only once its cursor is stored.
     pub(in crate::sim) fn may_lose_events(self, is_subscriber: bool) -> bool {
         match self.trimming {
             Trimming::Never => false,

@@ -1,4 +1,4 @@
-//! What a seed decides before anything runs: how many hosts, where, how far apart, and settings drawn small or odd.
+//! The parameters that a seed determines before a run: hosts, zones, latencies, and deliberately small or unusual settings.
 
 mod consumers;
 mod encryption;
@@ -58,13 +58,13 @@ pub(super) struct Knobs {
     pub(super) storage: Vec<HostKnobs>,
     /// Partitions, as a power of two: few, since work per partition is most of what an idle cluster does.
     pub(super) partition_bits: u8,
-    /// The first so many storage nodes have a role from the beginning.
+    /// The number of storage nodes, counted from the first, that have a role at the start.
     pub(super) roles: usize,
     /// How many storage nodes a daemon has in its configuration, at most. It learns of the others by gossip.
     pub(super) configured_peers: usize,
-    /// Mean time between two changes of the layout; none: it stays.
+    /// The mean time between layout changes. `None` disables them.
     pub(super) layout_every: Option<Duration>,
-    /// Layouts change in such a way that whole sets of nodes are replaced, slowly, while gateways hear of it late.
+    /// Whether layout changes slowly replace whole replica sets, while gateways learn of them late.
     pub(super) turmoil: bool,
     pub(super) gateways: Vec<HostKnobs>,
     /// One-way latency and jitter between two zones; the same zone is 0.
@@ -81,7 +81,7 @@ pub(super) struct Knobs {
     /// Mean time between two faults; none: no faults at all.
     pub(super) fault_every: Option<Duration>,
     pub(super) mix: Mix,
-    /// If given, faults strike these hosts only, and everybody else must go on being served.
+    /// If set, faults affect only these hosts, and all others must keep serving.
     pub(super) victims: Option<Vec<HostId>>,
     /// Whether the bucket has monotonic reads.
     pub(super) monotonic: bool,
@@ -97,11 +97,11 @@ pub(super) struct Knobs {
     pub(super) workers: Settings,
     /// Whether the end of the run waits until uploads that never committed are cleared away too.
     pub(super) long: bool,
-    /// Clients that write conditionally; none but in that workload.
+    /// The number of clients of the conditional workload. Zero in other workloads.
     pub(super) contenders: usize,
-    /// Clients that keep versions; none but in that workload.
+    /// The number of clients of the versioning workload. Zero in other workloads.
     pub(super) keepers: usize,
-    /// Phases of faults, each with a time to come to rest behind it.
+    /// The number of fault phases. The cluster converges after each.
     pub(super) rounds: u32,
     pub(super) rpc: Limits,
     pub(super) members: MemberKnobs,
@@ -120,7 +120,7 @@ pub(super) struct Knobs {
 #[derive(Clone, Debug)]
 pub(super) struct Requests {
     pub(super) put: u32,
-    /// Of all puts: how many have the same content as others, so that blocks are shared.
+    /// The fraction of puts that reuse a content, so that blocks are shared.
     pub(super) alike: f64,
     pub(super) delete: u32,
     pub(super) copy: u32,
@@ -175,15 +175,15 @@ impl Knobs {
         self.workers.scrub_interval <= Duration::from_mins(1)
     }
 
-    /// Once healed and with its layout at rest, the cluster has everything done within this: each wait of the
-    /// background work comes a few times in a row, with errors and back-off in between.
+    /// The time within which a healed cluster with a stable layout finishes its background work. It allows for several occurrences of each delay,
+    /// with errors and backoff in between.
     pub(super) fn settles_within(&self) -> Duration {
         let workers = &self.workers;
         let chain = workers.drop_delay
             + 4 * workers.takeover_delay
             + 2 * workers.block_grace
             + if self.keeps_tombstones() { Duration::ZERO } else { workers.tombstone_delay }
-            // Who comes second or third leaves those before it time for both of their questions.
+            // The second and third replica give the earlier ones time for both confirmations of a tombstone.
             + 3 * workers.tombstone_settle
             + 2 * workers.anti_entropy_interval
             + if self.scrubs_in_time() { 2 * workers.scrub_interval } else { Duration::ZERO };
@@ -260,7 +260,7 @@ impl Knobs {
         let turmoil = layout_every.is_some()
             && options.nodes.is_none()
             && rng(options.seed, "turmoil").random_bool(0.4);
-        // One for each other: nothing stays where it is.
+        // One spare for each node, so that all data moves.
         let (nodes, spares) = if turmoil { (ZONES, ZONES) } else { (nodes, spares) };
         let storage: Vec<HostKnobs> = (0..nodes + spares).map(|index| host(random, index % ZONES)).collect();
         let gateways = random.random_range(2..=3);
@@ -381,7 +381,7 @@ fn draw_commit(random: &mut StdRng) -> commit::Config {
     }
 }
 
-/// Waits as short as they may be: those that guard against late messages cannot be drawn shorter than messages live.
+/// Draws minimal worker delays. Those that guard against late messages cannot be shorter than the message lifetime.
 fn draw_workers(random: &mut StdRng) -> Settings {
     let seconds = |random: &mut StdRng, of: &[u64]| Duration::from_secs(pick(random, of));
     Settings {
@@ -436,7 +436,7 @@ fn blocks(random: &mut StdRng) -> BlockConfig {
         disk_reserve: 1 << 20,
         reads_per_disk: pick(random, &[1, usual.reads_per_disk]),
         writes_per_disk: pick(random, &[1, usual.writes_per_disk]),
-        // The smallest that takes the largest block accepted.
+        // The smallest queue that fits the largest accepted block.
         write_queue: pick(random, &[usual.max_stored, usual.write_queue]),
         ..usual
     }
@@ -451,7 +451,7 @@ fn rpc(random: &mut StdRng) -> Limits {
         max_streams: pick(random, &[16, usual.max_streams]),
         max_queued_bytes: pick(random, &[1 << 20, usual.max_queued_bytes]),
         max_calls_per_peer: pick(random, &[64, usual.max_calls_per_peer]),
-        // These lines have no window that would have to open.
+        // Simulated links have no congestion window to warm up.
         padding: 0,
         ..usual
     }

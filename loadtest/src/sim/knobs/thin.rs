@@ -1,4 +1,4 @@
-//! What a seed decides about bandwidth: a few runs have the uplinks of homes, and blocks of the default size.
+//! What a seed decides about bandwidth: a few runs have slow residential uplinks ("thin links"), and blocks of the default size.
 
 use super::{Knobs, ThinLinks, ZONES, pick, rng};
 use crate::sim::options::Options;

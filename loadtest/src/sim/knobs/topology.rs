@@ -11,7 +11,7 @@ pub(in crate::sim) struct Nat {
     pub(in crate::sim) inbound: Inbound,
 }
 
-/// Zones that are connected as homes are. Rates are in bytes per second.
+/// Zones with low-bandwidth residential links. Rates are in bytes per second.
 #[derive(Clone, Debug)]
 pub(in crate::sim) struct ThinLinks {
     /// For each zone.

@@ -1,4 +1,4 @@
-//! Checks every layout that a member adopts against the proposals that the nodes have received. It looks at no signature.
+//! Checks every layout that a member adopts against the proposals that the nodes have received. It ignores signatures.
 
 use crate::sim::net::HostId;
 use hayloft_common::hash::Hash;

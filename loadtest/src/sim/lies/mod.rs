@@ -29,8 +29,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Weak};
 
 pub(super) const YEAR_MS: u64 = 365 * 86_400_000;
-/// How far ahead the node reports its clock: beyond any honest one, but within the life of a token. A member that has heard no other clock
-/// yet uses this one as an estimate.
+/// How far ahead the node reports its clock: beyond any honest one, but within a token's lifetime. A member that has no other clock sample yet uses
+/// this one as an estimate.
 pub(super) const NODE_AHEAD_MS: u64 = 11 * YEAR_MS;
 pub(super) const BRIDGE_AHEAD_MS: u64 = 100 * YEAR_MS;
 

@@ -41,7 +41,7 @@ pub(super) enum Step {
     Signed,
     /// The registrar writes the invitation.
     SavingInvitation(Moment),
-    /// The question about the token, or its answer, is on the way.
+    /// The request to inspect the token, or its response, is in flight.
     Inspecting,
     Inspected,
     /// The application, or its answer, is on the way.
@@ -81,7 +81,7 @@ impl Crash {
     }
 }
 
-/// One invitation's course; cheap to clone.
+/// The progress of one invitation. Cheap to clone.
 #[derive(Clone)]
 pub(super) struct Join {
     site: Site,
@@ -92,7 +92,7 @@ struct State {
     crashes: Vec<Crash>,
     random: StdRng,
     gateway: Option<HostId>,
-    /// The machines that were told that they are members.
+    /// The machines that have received an admission.
     admitted: Vec<HostId>,
 }
 

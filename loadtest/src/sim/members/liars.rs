@@ -20,7 +20,7 @@ use std::time::Duration;
 /// Between two requests of a liar, and between two checks.
 const INTERVAL: Duration = Duration::from_millis(500);
 
-/// The liars send requests until `until`. Some of their replies stay false until the layout is at rest.
+/// The liars send requests until `until`. Some of their replies stay false until the layout is stable.
 pub(in crate::sim) fn start_lies(site: &Site, lying: Lying, until: Duration) {
     let world = &site.world;
     if world.knobs.members.liars.is_empty() {
@@ -139,7 +139,7 @@ fn false_beliefs(world: &World, host: HostId, member: &Membership) -> impl Itera
     beliefs.into_iter().filter_map(|(is_held, belief)| is_held.then_some(belief))
 }
 
-/// On a cluster at rest: no false mark has made a gateway forget a running node.
+/// Checks on a quiescent cluster that no false mark has made a gateway forget a running node.
 pub(in crate::sim) fn check_nodes_are_listed(world: &World) {
     if world.knobs.members.liars.is_empty() {
         return;

@@ -1,4 +1,4 @@
-//! Staged situations in a cluster that requires signatures, with a node and a bridge that lie in every reply.
+//! Scripted scenarios in a cluster that requires signatures, with a node and a bridge that lie in every reply.
 
 use super::convert::require_signatures;
 use super::liars::{check_nodes_are_listed, start_lies};
@@ -20,7 +20,7 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::sleep;
 
-/// Both liars are in the zone of the first gateway, which therefore hears them first.
+/// Both liars are in the zone of the first gateway, so their replies reach it first.
 const LYING_NODE: HostId = 0;
 const HONEST_NODE: HostId = 1;
 const SPARE: HostId = 3;
@@ -211,7 +211,7 @@ fn a_cluster_switches_to_signatures_while_half_of_its_nodes_are_behind() {
         }
         add_nodes(world, &[(SPARE, 2)]).await;
         require_signatures(world, &mut world.rng("test")).await;
-        // They know of the switch before they hear of the unsigned layout.
+        // They learn of the switch before they receive the unsigned layout.
         let saved = world.roster_disk(HONEST_NODE).load().unwrap().unwrap();
         assert!(saved.roster.requires_signatures());
         for node in behind {

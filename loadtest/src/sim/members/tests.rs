@@ -1,4 +1,4 @@
-//! Staged joins and removals on a cluster without other faults.
+//! Scripted joins and removals on a cluster without other faults.
 
 use super::checks::{check_roles, contacts, rosters_agree};
 use super::join::{self, Crash, Join, PARTIES, Party, STEPS};

@@ -24,7 +24,7 @@ const DIAL_RETRY: Duration = Duration::from_secs(1);
 const SEND_BUFFER: usize = 256 << 10;
 
 impl SimNetwork {
-    /// The view of one host, in its present life.
+    /// The network as one host sees it until its next crash.
     pub(in crate::sim) fn host(&self, host: HostId) -> SimNet {
         let life = self.0.lock().life(host);
         SimNet { network: self.clone(), host, life }
@@ -109,7 +109,7 @@ impl AsyncWrite for SimStream {
             if Instant::now() >= at && !pipe.unmapped && !state.is_cut((this.remote, this.local)) {
                 return Poll::Ready(Err(reset()));
             }
-            // Sent into the void; the news of that is still under way.
+            // The reader is gone, but its reset has not arrived yet, so the bytes are discarded.
             return Poll::Ready(Ok(data.len()));
         }
         if data.is_empty() {
@@ -159,7 +159,7 @@ impl SimStream {
     fn end(&self) {
         let at = Instant::now() + self.network.0.lock().delay((self.local, self.remote));
         let mut pipe = self.outgoing.lock();
-        // Behind unsent bytes, the uplink sends the end.
+        // If there are unsent bytes, the uplink sends the end of the stream after them.
         if !std::mem::replace(&mut pipe.ended, true) && pipe.unsent.is_empty() {
             pipe.push(at, Item::End);
             if let Some(reader) = pipe.reader.take() {
@@ -172,7 +172,7 @@ impl SimStream {
 impl Drop for SimStream {
     fn drop(&mut self) {
         if self.network.0.lock().life(self.local) != self.life {
-            // A crashed host sends no last words.
+            // A crashed host does not close its streams.
             return;
         }
         self.end();

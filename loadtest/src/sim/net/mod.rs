@@ -1,12 +1,11 @@
 //! The simulated network: byte streams between named hosts, behind `common::env::Net`.
 //!
-//! A host's addresses are `host<number>:<port>`. Fault model. Injected: latency with jitter per direction of a pair
-//! of hosts (never reordered inside a stream, as TCP), packets that take seconds longer, writes taken only in part, cut
-//! links in one or both directions (bytes, and news of a stream's end, wait as TCP retransmits, and flow again when the
-//! link heals; dials go on for some seconds), connections that are reset, crashed hosts (streams reset, or fall silent as after a power cut until the host is back
-//! and answers strangers with a reset). Hosts behind NAT drop or refuse dials from outside, and a mapping can vanish, after which its
-//! connection carries nothing and neither end is told. A zone may have a thin uplink, which all its connections to other zones share.
-//! Must be survived: all of it. Out of scope: corrupted bytes (TLS refuses them), congestion control (the WAN emulator's job).
+//! A host's addresses are `host<number>:<port>`. The cluster must survive all of these faults: latency with jitter per direction (without reordering
+//! inside a stream), delays of seconds, partial writes, connection resets, cuts and crashes. A cut, in one or both directions, holds bytes and stream
+//! closes until it heals, as TCP retransmission does; dials retry for some seconds. A crashed host's streams are reset, either immediately or, as
+//! after a power cut, when it returns. Hosts behind NAT drop or refuse dials from outside, and a mapping can vanish, which silently stalls its
+//! connection. A zone may have a low-bandwidth uplink, which all its connections to other zones share. Not modelled: corrupted bytes (TLS rejects
+//! them) and congestion control (see the WAN emulator).
 
 mod host;
 mod pipe;
@@ -23,7 +22,7 @@ use std::time::Duration;
 use tokio::sync::{Notify, mpsc};
 use tokio::time::Instant;
 
-/// Latency of links that none was set for: base and jitter.
+/// The default base latency and jitter of a link.
 const DEFAULT_LATENCY: (Duration, Duration) = (Duration::from_micros(200), Duration::from_micros(300));
 
 /// A host by number.
@@ -54,16 +53,16 @@ struct Uplink {
 struct State {
     start: Instant,
     listeners: BTreeMap<String, (HostId, mpsc::UnboundedSender<(BoxStream, String)>)>,
-    /// Directed links that carry nothing, and how many faults want that.
+    /// The directed links that are cut, with the number of active cuts of each.
     cut: BTreeMap<Link, usize>,
     /// Directed links on which no connection can be opened.
     closed: BTreeMap<Link, Inbound>,
     latency: BTreeMap<Link, (Duration, Duration)>,
-    /// Links on which everything takes longer, for now.
+    /// Temporary extra delays, by link.
     extra: BTreeMap<Link, Duration>,
     /// Hosts that answer nothing at all.
     silent: BTreeSet<HostId>,
-    /// How often each host has crashed: streams of an earlier life are dead.
+    /// How often each host has crashed. Streams from before a crash are dead.
     lives: BTreeMap<HostId, u64>,
     /// Wakers of streams stalled by a cut.
     stalled: Vec<Waker>,
@@ -73,7 +72,7 @@ struct State {
     uplink_of: BTreeMap<HostId, usize>,
     rng: u64,
     next_port: u16,
-    /// Everything ever written, to compare two runs.
+    /// A hash of all writes, to compare two runs.
     digest: u64,
     writes: u64,
     bytes: u64,
@@ -127,7 +126,7 @@ impl State {
         self.cut.contains_key(&link)
     }
 
-    /// Ends the pipes of `host`, or only those to `peer`. The other side hears of it after the latency of the link.
+    /// Resets the pipes of `host`, or only those to `peer`. The reset arrives after the link's latency.
     fn sever(&mut self, host: HostId, peer: Option<HostId>, woken: &mut Vec<Waker>) {
         let pipes = std::mem::take(&mut self.pipes);
         for (link, pipe) in pipes {
@@ -254,8 +253,7 @@ impl SimNetwork {
         self.heal(&links);
     }
 
-    /// Ends a host's life: its listeners and streams are gone. The others are told, or hear nothing until it is
-    /// revived.
+    /// Crashes a host, dropping its listeners and streams. Its peers get resets now if `told` is set, and otherwise when it is revived.
     pub(super) fn crash(&self, host: HostId, told: bool) {
         let mut woken = Vec::new();
         {
@@ -313,7 +311,7 @@ impl SimNetwork {
     fn pipe(&self, link: Link) -> Arc<Mutex<Pipe>> {
         let pipe = Arc::new(Mutex::new(Pipe::default()));
         let mut state = self.0.lock();
-        // Now and then: at every dial, this would be quadratic in the number of connections.
+        // Prune only occasionally. Doing it at every dial would be quadratic in the number of connections.
         if state.pipes.len().is_multiple_of(1024) {
             state.pipes.retain(|(_, pipe)| pipe.strong_count() > 0);
         }

@@ -14,14 +14,14 @@ pub(super) enum Item {
 /// One direction of a stream.
 #[derive(Default)]
 pub(super) struct Pipe {
-    /// What is under way; `End` and `Reset` stay in front for good.
+    /// The items in flight. `End` and `Reset` are never removed from the front.
     pub(super) queue: VecDeque<(Instant, Item)>,
     pub(super) bytes: usize,
     /// The socket buffer: what was written and waits for a thin uplink.
     pub(super) unsent: BytesMut,
-    /// The writer said that no more comes.
+    /// Whether the writer has closed the stream.
     pub(super) ended: bool,
-    /// Nobody reads any more; the writer knows from then on.
+    /// When the writer learns that the reader has been dropped.
     pub(super) reader_gone: Option<Instant>,
     /// Its NAT mapping is gone: nothing arrives any more, not even a reset.
     pub(super) unmapped: bool,

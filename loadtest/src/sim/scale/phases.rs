@@ -22,7 +22,7 @@ const COOL_DOWN: Duration = Duration::from_secs(10);
 const OUTAGE: Duration = Duration::from_secs(20);
 /// For the nodes of the zone to be connected again.
 const RETURN: Duration = Duration::from_secs(10);
-/// Attempts to apply the replacement, one a second. They fail until the gateway has heard of all new nodes.
+/// Attempts to apply the replacement, one per second. They fail until the gateway has discovered all new nodes.
 const APPLY_ATTEMPTS: usize = 60;
 const LAYOUT_WITHIN: Duration = Duration::from_mins(5);
 

@@ -119,7 +119,7 @@ async fn await_refill(world: &World) {
     }
 }
 
-/// Only a scrub finds rot in blocks that nobody reads.
+/// Only a scrub finds corruption in blocks that are never read.
 async fn start_scrub(monitor: &Monitor) {
     let world = monitor.world();
     for host in world.storage_hosts().filter(|host| monitor.ledger.has_lost(*host)) {

@@ -26,7 +26,7 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 use tokio::sync::broadcast;
 
-/// How often the nodes' layouts and starts are looked at.
+/// How often the nodes are polled for layout changes and restarts.
 const POLL_INTERVAL: Duration = Duration::from_millis(25);
 /// Events that a listener may fall behind.
 const BACKLOG: usize = 64;
@@ -61,7 +61,7 @@ struct State {
 #[derive(Clone)]
 pub(in crate::sim) struct Monitor {
     pub(super) site: Site,
-    /// The nodes in it are excused.
+    /// The nodes that have lost data, and are therefore exempt from the check.
     pub(super) ledger: Ledger,
     state: Arc<Mutex<State>>,
     keys: Arc<OnceLock<Option<Keys>>>,

@@ -18,7 +18,7 @@ use std::time::Duration;
 
 /// For a node that was switched on to become known to the gateways.
 const JOINS_WITHIN: Duration = Duration::from_secs(2);
-/// For the layout to come to rest once the faults are healed.
+/// The time allowed for the layout to stabilize once the faults are healed.
 const STABLE_WITHIN: Duration = Duration::from_mins(10);
 
 /// After this long, the operator looks for the reason why a replacement has not ended.

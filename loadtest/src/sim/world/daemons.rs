@@ -232,7 +232,7 @@ impl World {
         let store = Arc::new(ClusterStore::new(cluster, &domain));
         let gateway = Gateway::new(env.clone(), store, domain);
         worker::start(&gateway, LayoutDriver::new(membership.clone(), self.knobs.domain.planted));
-        // It is told of no client requests, so that it competes with them at full speed.
+        // Client requests are not reported to the resealer, so it is never throttled.
         let resealer =
             Resealer::start(&gateway, membership.clone(), Arc::new(|| 0), self.knobs.domain.planted);
         let front = Front {
@@ -258,8 +258,7 @@ impl World {
         self.state.lock().gateway_hooks.push(Arc::new(hook));
     }
 
-    /// Stops a host as a power cut does (of the machine, if the others are not told; else they get resets). What its
-    /// disks had not synced survives as `seed` decides.
+    /// Crashes a host. Its peers get resets if `told` is set, and otherwise silence, as in a power cut. `seed` decides which unsynced data survives.
     pub(in crate::sim) fn crash(&self, host: HostId, told: bool, seed: u64) {
         if !self.is_up(host) {
             return;

@@ -27,7 +27,7 @@ impl Storage {
     }
 }
 
-/// An empty disk; every other one is slow to sync, as hard disks are, unless the room made there would take all memory.
+/// An empty disk. Every other one uses preallocation, as a hard disk does, unless its segments would take too much memory.
 fn new_disk(number: usize, host: HostId, knobs: &Knobs) -> disk::MemoryDisk {
     let disk = disk::MemoryDisk::new(format!("disk{number}"));
     disk.set_preallocation((number + host).is_multiple_of(2) && knobs.blocks.segment_size <= 1 << 20);
@@ -76,7 +76,7 @@ impl World {
         }
     }
 
-    /// What is below a storage node's metadata engine.
+    /// The simulated disk of a storage node's metadata engine.
     pub(in crate::sim) fn metadata(&self, host: HostId) -> meta::memory::MemoryDisk {
         self.state.lock().storage[host].metadata.clone()
     }
@@ -90,7 +90,7 @@ impl World {
         storage.disks_made += 1;
     }
 
-    /// Leaves no room for metadata: so that the node sees it coming, or not.
+    /// Fills the metadata disk. With `seen`, the node can detect the low free space; otherwise its writes fail without warning.
     pub(in crate::sim) fn fill_metadata(&self, host: HostId, seen: bool) {
         let state = self.state.lock();
         if seen {
@@ -100,7 +100,7 @@ impl World {
         }
     }
 
-    /// All disks of a host have room.
+    /// Restores the free space on all disks of a host.
     pub(in crate::sim) fn make_room(&self, host: HostId) {
         let state = self.state.lock();
         let Some(storage) = state.storage.get(host) else { return };
@@ -108,18 +108,18 @@ impl World {
         storage.metadata.set_full(false);
     }
 
-    /// Something of a node has failed that only a restart mends.
+    /// Records that a node needs a restart to recover from a fault.
     pub(in crate::sim) fn note_restart(&self, host: HostId) {
         self.state.lock().storage[host].restart = true;
     }
 
-    /// Bits of a node's disks have rotted.
+    /// Records that a node's disks have been corrupted.
     pub(in crate::sim) fn note_rot(&self, host: HostId) {
         let storage = &mut self.state.lock().storage[host];
         (storage.rotten, storage.losses.has_lost_blocks) = (true, true);
     }
 
-    /// Whether a node may have bad copies that nothing has found yet: only a scrub looks at what nobody reads.
+    /// Whether a node may have undetected corrupt copies. Only a scrub checks blocks that are never read.
     pub(in crate::sim) fn may_be_rotten(&self, host: HostId) -> bool {
         self.state.lock().storage[host].rotten && !self.knobs.scrubs_in_time()
     }
@@ -137,7 +137,7 @@ impl World {
         storage.restart || running.as_ref().is_some_and(broken)
     }
 
-    /// A host's disks fail no further syncs, and its metadata is read as it is.
+    /// Stops injecting failed syncs and torn metadata snapshots on a host.
     pub(in crate::sim) fn mend_disks(&self, host: HostId) {
         let state = self.state.lock();
         state.hosts[host].roster.set_fault(None);

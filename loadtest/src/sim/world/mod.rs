@@ -70,7 +70,7 @@ pub(super) enum Promise {
     Removed(HostId),
 }
 
-/// What all hosts have.
+/// The state that every kind of host has.
 struct Host {
     name: String,
     zone: usize,
@@ -100,12 +100,12 @@ pub(super) struct Losses {
 /// A storage node's disks, and what runs on them.
 struct Storage {
     metadata: meta::memory::MemoryDisk,
-    /// Only says how much room there is for metadata.
+    /// Only reports the free space for metadata.
     metadata_room: disk::MemoryDisk,
     disks: Vec<disk::MemoryDisk>,
-    /// Disks so far: each has a path of its own.
+    /// The number of disks created so far, which gives each a unique path.
     disks_made: usize,
-    /// Something failed that only a restart mends.
+    /// Whether it needs a restart to recover from a fault.
     restart: bool,
     /// Bits have rotted on its disks.
     rotten: bool,
@@ -143,7 +143,7 @@ struct State {
     rejections: Vec<(NodeId, Rejections)>,
     /// Tasks of [`World::spawn_chore`] that have not ended.
     chores: usize,
-    /// What must never happen and did, outside of any key's history.
+    /// Invariant violations that belong to no key's history.
     faults: Vec<String>,
 }
 
@@ -153,7 +153,7 @@ pub(super) struct World {
     pub(super) log: Log,
     pub(super) network: SimNetwork,
     pub(super) knobs: Arc<Knobs>,
-    /// Seams of the tester, who never crashes.
+    /// The environment of the test driver, which never crashes.
     pub(super) tester: Env,
     /// It has an effect only in runs with a dishonest node.
     pub(super) forger: Forger,
@@ -253,7 +253,7 @@ impl World {
         self.seed
     }
 
-    /// Randomness for one purpose, another in each round.
+    /// A random generator that is specific to `purpose` and the current round.
     pub(super) fn rng(&self, purpose: &str) -> StdRng {
         match self.state.lock().round {
             0 => rng(self.seed, purpose),
@@ -305,7 +305,7 @@ impl World {
         self.state.lock().hosts[host].standing = standing;
     }
 
-    /// Whether the cluster has to do without a host, whatever faults are healed.
+    /// Whether a host stays unavailable even after all faults are healed.
     pub(super) fn is_gone(&self, host: HostId) -> bool {
         matches!(self.standing(host), Standing::Removed | Standing::Gone | Standing::Spare)
     }
@@ -367,13 +367,13 @@ impl World {
         running.lock().as_ref().map(|running| running.background.clone())
     }
 
-    /// Notes that something went wrong that concerns no single key.
+    /// Records a violation that concerns no single key.
     pub(super) fn fault(&self, what: String) {
         self.log.event(FAULT, &what);
         self.state.lock().faults.push(what);
     }
 
-    /// What was noted.
+    /// The recorded violations.
     pub(super) fn faults(&self) -> Vec<String> {
         [self.state.lock().faults.clone(), self.time_bounds.violations(), self.lies.violations()].concat()
     }
@@ -395,7 +395,7 @@ impl World {
         self.state.lock().hosts[host].tasks.set_slowness(times, share);
     }
 
-    /// Lets a host stand still, or go on.
+    /// Pauses or resumes a host.
     pub(super) fn pause(&self, host: HostId, paused: bool) {
         let tasks = self.state.lock().hosts[host].tasks.clone();
         tasks.pause(paused);
@@ -427,7 +427,7 @@ impl World {
         }
     }
 
-    /// Gives every storage node that is to have one a role and puts the layout in force, through the first gateway.
+    /// Assigns the initial roles and applies the first layout, through the first gateway.
     pub(super) async fn apply_layout(&self) -> anyhow::Result<()> {
         let front = self.front(0).context("the first gateway is down")?;
         let roles: Vec<_> =

@@ -21,7 +21,7 @@ pub(in crate::sim) enum WriteFault {
     FailsAfter,
 }
 
-/// When an observer is told of a write.
+/// The point in a write at which an observer is called.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(in crate::sim) enum Moment {
     BeforeWrite,

@@ -1,4 +1,4 @@
-//! What the emulated network promises.
+//! Tests of the network model's guarantees.
 
 use super::*;
 use proptest::prelude::*;
@@ -40,7 +40,7 @@ fn lines_limit_traffic_between_zones_and_spare_the_lan() {
     network.send(MS(0), parcel(0, 1, 0, 1000), 1);
     network.send(MS(0), parcel(0, 1, 1, 1000), 2);
     network.send(MS(0), parcel(0, 2, 0, 1000), 3);
-    // Up 1 ms, way 10 ms, down 1 ms; the second waits for the first at the sender only.
+    // Uplink 1 ms, path 10 ms, downlink 1 ms. The second packet queues only at the sender.
     assert_eq!(drain(&mut network), [(MS(10), 3), (MS(12), 1), (MS(13), 2)]);
 }
 

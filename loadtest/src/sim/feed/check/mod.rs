@@ -1,4 +1,4 @@
-//! The checks of the change feed, as pure functions of what clients were told and what consumers received.
+//! The checks of the change feed, as pure functions of the clients' responses and the consumers' events.
 
 #[cfg(test)]
 mod tests;
@@ -30,7 +30,7 @@ pub(in crate::sim) struct Write {
     pub(super) outcome: Outcome,
 }
 
-/// Dates whose events a consumer was told it has lost.
+/// A range of dates whose events were reported to a consumer as lost.
 #[derive(Clone, Debug)]
 pub(super) struct ReportedGap {
     pub(super) dates: RangeInclusive<u64>,
@@ -40,7 +40,7 @@ pub(super) struct ReportedGap {
 /// What one consumer has received.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Received {
-    /// When it had subscribed. Only writes that begin later are owed to it.
+    /// When it had subscribed. It must receive only the writes that begin later.
     pub(super) since: Duration,
     /// The positions of the writes of which it has an event.
     pub(super) writes: BTreeSet<usize>,
@@ -94,7 +94,7 @@ pub(super) fn write_of_event(writes: &[Write], event: &Event) -> Option<usize> {
     write_of(writes, &event.cause.request_id, event.change.version.as_deref())
 }
 
-/// Groups of acknowledged writes, of which one each has certainly changed something.
+/// Groups of acknowledged writes. At least one write of each group has certainly changed something.
 ///
 /// Deleting a version succeeds even if it is gone already, so its deletions form one group. They form none if one with an unknown
 /// outcome may have come first. Every other acknowledged write is a group of its own.
