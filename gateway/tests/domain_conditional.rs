@@ -47,7 +47,7 @@ fn gateways(seed: u64) -> (Arc<Replicas>, Vec<Arc<Gateway>>) {
 }
 
 #[tokio::test]
-async fn conditions_are_judged_as_s3_has_them() {
+async fn conditions_are_evaluated_as_in_s3() {
     for size in [10, 5000] {
         let (_, gateways) = gateways(1);
         let (one, two, bucket) = (&gateways[0], &gateways[1], bucket(2));
@@ -75,7 +75,7 @@ async fn conditions_are_judged_as_s3_has_them() {
 }
 
 #[tokio::test]
-async fn of_many_who_create_one_object_one_wins() {
+async fn one_of_many_concurrent_creates_wins() {
     let (_, gateways) = gateways(2);
     let bucket = bucket(4);
     for round in 0..20u64 {
@@ -173,7 +173,7 @@ async fn conditional_writes_take_the_round_trips_they_promise() {
 }
 
 #[tokio::test]
-async fn copies_depend_on_what_is_in_their_place() {
+async fn copies_check_conditions_on_their_destination() {
     let (_, gateways) = gateways(6);
     let (gateway, bucket) = (&gateways[0], bucket(2));
     for size in [50, 4000] {
@@ -200,7 +200,7 @@ async fn upload(gateway: &Arc<Gateway>, bucket: &Arc<Bucket>, data: &[u8]) -> Co
 }
 
 #[tokio::test]
-async fn a_complete_depends_on_what_is_there_and_may_be_repeated() {
+async fn a_conditional_complete_can_be_retried() {
     let (store, gateways) = gateways(7);
     let (gateway, bucket) = (&gateways[0], bucket(1));
     let (first, second) = (noise(5000, 1), noise(7000, 2));
@@ -253,7 +253,7 @@ async fn complete_twice(seed: u64) {
 }
 
 #[tokio::test]
-async fn many_are_deleted_each_on_its_own_condition() {
+async fn a_batch_delete_checks_each_condition() {
     let (_, gateways) = gateways(8);
     let (gateway, bucket) = (&gateways[0], bucket(4));
     let mut etags = Vec::new();
@@ -287,7 +287,7 @@ async fn many_are_deleted_each_on_its_own_condition() {
 }
 
 #[tokio::test]
-async fn a_purge_takes_only_the_version_it_was_told() {
+async fn a_purge_deletes_only_the_named_version() {
     let (_, gateways) = gateways(9);
     let (gateway, bucket) = (&gateways[0], bucket(1));
     put(gateway, &bucket, "k", b"one").await.unwrap();
@@ -301,7 +301,7 @@ async fn a_purge_takes_only_the_version_it_was_told() {
 }
 
 #[tokio::test]
-async fn of_many_who_want_a_bucket_name_one_gets_it() {
+async fn one_of_many_concurrent_bucket_creations_wins() {
     let (_, gateways) = gateways(10);
     let keys = [create_key(&gateways[0], true).await, create_key(&gateways[1], true).await];
     for round in 0..8 {
@@ -336,7 +336,7 @@ async fn of_many_who_want_a_bucket_name_one_gets_it() {
 }
 
 #[tokio::test]
-async fn a_name_goes_from_bucket_to_bucket_without_being_anybodys_twice() {
+async fn a_moving_alias_never_belongs_to_two_buckets() {
     let (_, gateways) = gateways(11);
     let gateway = &gateways[0];
     let a = create_bucket(gateway, "bucket-0", None).await.id();

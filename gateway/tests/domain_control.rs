@@ -37,7 +37,7 @@ async fn a_bucket_is_made_once_used_and_deleted_when_empty() {
 }
 
 #[tokio::test]
-async fn a_deleted_bucket_takes_its_open_uploads_along() {
+async fn deleting_a_bucket_aborts_its_open_uploads() {
     let gateway = gateway(&Arc::new(Replicas::new(3, 4)));
     let mine = create_key(&gateway, true).await;
     let bucket = gateway.control.create_bucket_as(&mine, "photos").await.unwrap();
@@ -54,7 +54,7 @@ async fn a_deleted_bucket_takes_its_open_uploads_along() {
 }
 
 #[tokio::test]
-async fn rights_are_given_and_taken_and_a_refusal_is_never_from_the_cache() {
+async fn permissions_are_granted_and_revoked_and_denials_bypass_the_cache() {
     let store = Arc::new(Replicas::new(3, 2));
     let (here, there) = (gateway(&store), gateway_with(&store, -YEARS_10_MS, config()));
     let (owner, guest) = (create_key(&here, true).await, create_key(&here, false).await);
@@ -76,7 +76,7 @@ async fn rights_are_given_and_taken_and_a_refusal_is_never_from_the_cache() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_right_taken_elsewhere_stops_working_soon() {
+async fn a_revocation_at_another_gateway_applies_soon() {
     let store = Arc::new(Replicas::new(3, 3));
     let env = Watch::new().env();
     let [here, there] = [(); 2].map(|()| Gateway::new(env.clone(), store.clone(), config()));
@@ -105,7 +105,7 @@ async fn cached_rights_need_no_round_trip() {
 }
 
 #[tokio::test]
-async fn keys_live_expire_and_die_for_good() {
+async fn keys_expire_and_their_deletion_is_permanent() {
     let store = Arc::new(Replicas::new(3, 5));
     let gateway = gateway(&store);
     let id = create_key(&gateway, false).await;
@@ -126,7 +126,7 @@ async fn keys_live_expire_and_die_for_good() {
 }
 
 #[tokio::test]
-async fn names_can_be_added_moved_and_be_a_keys_own() {
+async fn aliases_can_be_added_moved_and_local_to_a_key() {
     let store = Arc::new(Replicas::new(3, 6));
     store.set_stale(0, 128);
     let gateway = gateway(&store);
@@ -167,7 +167,7 @@ async fn counters_sum_the_shards() {
 }
 
 #[tokio::test]
-async fn a_name_taken_with_the_same_key_elsewhere_is_known_to_be_ours() {
+async fn a_bucket_created_at_another_gateway_is_reported_as_already_owned() {
     let store = Arc::new(Replicas::new(3, 12));
     let (here, there) = (gateway(&store), gateway(&store));
     let mine = create_key(&here, true).await;

@@ -222,7 +222,7 @@ async fn trimming_reports_a_gap_only_to_readers_that_lost_events() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_feed_that_nobody_reads_is_closed_and_a_returning_reader_is_told() {
+async fn an_unread_feed_is_closed_and_a_returning_reader_gets_a_gap() {
     let (store, bucket) = (Arc::new(Replicas::new(3, 5)), bucket(1));
     let (gateway, _, mut reader) = opened(&store).await;
     put(&gateway, &bucket, "unread", b"x").await.unwrap();

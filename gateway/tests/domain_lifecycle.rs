@@ -57,7 +57,7 @@ impl World {
 
 /// An object that is put while its predecessor expires survives, whatever the clock skew.
 #[tokio::test]
-async fn what_is_written_meanwhile_stays() {
+async fn an_object_written_during_expiration_survives() {
     for seed in 0..200 {
         let store = Arc::new(Replicas::new(3, 300 + seed));
         (0..3).for_each(|node| store.set_stale(node, 100));
@@ -85,7 +85,7 @@ async fn what_is_written_meanwhile_stays() {
 }
 
 #[tokio::test]
-async fn objects_go_when_their_time_has_come() {
+async fn objects_expire_when_they_are_due() {
     let rule = r#"{"Filter": {"Prefix": "log/"}, "Status": "Enabled", "Expiration": {"Days": 2}}"#;
     let world = World::new(rule).await;
     for key in ["log/a", "log/b", "other"] {
@@ -132,7 +132,7 @@ async fn tags_and_uploads() {
 }
 
 #[tokio::test]
-async fn old_versions_go_and_locked_ones_stay() {
+async fn noncurrent_versions_expire_unless_locked() {
     let world = World::new(
         r#"{"Filter": {}, "Status": "Enabled", "Expiration": {"ExpiredObjectDeleteMarker": true},
             "NoncurrentVersionExpiration": {"NoncurrentDays": 1, "NewerNoncurrentVersions": 1}}"#,

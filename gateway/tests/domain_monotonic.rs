@@ -249,7 +249,7 @@ async fn goes_back(seed: u64, on: bool) -> bool {
 }
 
 #[tokio::test]
-async fn without_the_setting_they_may() {
+async fn reads_can_go_back_without_monotonic_reads() {
     let mut plain = false;
     for seed in 0..20 {
         assert!(!goes_back(seed, true).await);
@@ -280,7 +280,7 @@ async fn a_prefix_seen_gone_stays_gone() {
 }
 
 #[tokio::test]
-async fn replies_that_agree_cost_nothing_more_where_they_are_proof() {
+async fn matching_replies_need_no_write_back_in_a_stable_layout() {
     for (replicas, extra) in [(1, 0), (2, 1), (3, 0), (4, 1), (5, 0)] {
         let store = Arc::new(Replicas::new(replicas, 1));
         let (gateway, bucket) = (gateway(&store), monotonic(&bucket(1)));
@@ -299,7 +299,7 @@ async fn replies_that_agree_cost_nothing_more_where_they_are_proof() {
 }
 
 #[tokio::test]
-async fn a_read_that_cannot_be_made_to_last_fails() {
+async fn a_read_fails_if_its_write_back_fails() {
     for seed in 0..20 {
         let store = Arc::new(Replicas::new(3, seed));
         let (gateway, bucket) = (gateway(&store), monotonic(&bucket(1)));
@@ -320,7 +320,7 @@ async fn a_read_that_cannot_be_made_to_last_fails() {
 }
 
 #[tokio::test]
-async fn parts_uploads_and_sources_of_copies_stay_too() {
+async fn reads_of_parts_uploads_and_copy_sources_are_monotonic() {
     for seed in 0..60 {
         let store = Arc::new(Replicas::new(3, seed));
         let (gateway, bucket) = (gateway(&store), monotonic(&bucket(1)));
@@ -353,7 +353,7 @@ async fn parts_uploads_and_sources_of_copies_stay_too() {
 }
 
 #[tokio::test]
-async fn the_setting_is_the_buckets_and_the_last_one_counts() {
+async fn the_setting_is_per_bucket_and_the_last_change_wins() {
     let store = Arc::new(Replicas::new(3, 1));
     let behind = gateway_with(&store, -YEARS_10_MS, config());
     let gateway = gateway(&store);
@@ -376,7 +376,7 @@ async fn lagging(seed: u64) -> Arc<Replicas> {
 }
 
 #[tokio::test(start_paused = true)]
-async fn what_a_read_saw_too_long_ago_is_not_written_back() {
+async fn an_expired_read_is_not_written_back() {
     let (none, long) = (Duration::ZERO, Duration::from_secs(31));
     for (monotonic_jump, wall_jump, late) in [(none, none, false), (long, none, true), (none, long, true)] {
         let (store, watch) = (lagging(1).await, Watch::new());

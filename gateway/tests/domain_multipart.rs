@@ -130,7 +130,7 @@ async fn wrong_lists_of_parts_are_refused_and_leave_the_upload_open() {
 }
 
 #[tokio::test]
-async fn completing_goes_above_newer_clocks_with_references_of_its_own() {
+async fn a_complete_supersedes_newer_stamps_and_has_its_own_references() {
     let (store, gateway, bucket) = setup_large(3);
     let ahead = gateway_with(&store, YEARS_10_MS, large());
     let behind = gateway_with(&store, -YEARS_10_MS, large());
@@ -151,7 +151,7 @@ async fn completing_goes_above_newer_clocks_with_references_of_its_own() {
 }
 
 #[tokio::test]
-async fn a_complete_takes_two_round_trips_where_the_parts_came_through() {
+async fn a_complete_takes_two_round_trips_at_the_gateway_that_got_the_parts() {
     let (store, gateway, bucket) = setup_large(4);
     let upload = begin(&gateway, &bucket, None).await;
     let done = part(&gateway, &upload, 1, &noise(100, 1)).await;

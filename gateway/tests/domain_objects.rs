@@ -252,7 +252,7 @@ async fn operations_take_the_round_trips_they_promise() {
 }
 
 #[tokio::test]
-async fn deleting_many_names_what_failed() {
+async fn a_batch_delete_reports_its_failures() {
     let (_, gateway, bucket) = setup(11, 8);
     put(&gateway, &bucket, "a", b"x").await.unwrap();
     let keys = vec!["a".to_owned(), String::new(), "a".to_owned(), "never".to_owned()];
@@ -309,7 +309,7 @@ async fn a_copy_is_on_a_write_quorum_though_its_blocks_were_on_one_node_only() {
 }
 
 #[tokio::test]
-async fn a_reader_far_behind_a_slow_client_holds_its_place() {
+async fn slow_downloads_finish_with_little_memory() {
     let store = Arc::new(Replicas::new(3, 13));
     // Memory for eight blocks in all: downloads make do with one block each.
     let config = DomainConfig { block_size: 8192, block_ram_buffer_max: 8 * 8192, ..config() };
@@ -363,7 +363,7 @@ async fn a_read_repairs_a_replica_that_lags() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn uploads_that_stand_still_make_room_when_others_want_it() {
+async fn stalled_uploads_release_memory_that_other_requests_need() {
     let store = Arc::new(Replicas::new(3, 1));
     let config = DomainConfig { block_size: 100_000, ..config() };
     let (gateway, bucket) = (gateway_with(&store, 0, config), bucket(1));

@@ -127,7 +127,7 @@ async fn items_and_objects_share_a_quota() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_quota_that_is_far_away_costs_nothing() {
+async fn a_quota_costs_nothing_far_below_its_limit() {
     let (world, bucket) = World::new(1, None, None).await;
     for n in 0..10 {
         put(&world.gateway, &bucket, &n.to_string(), &[1; 100]).await.unwrap();
@@ -156,7 +156,7 @@ async fn several_gateways_find_out_that_a_bucket_is_full() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn room_is_kept_for_writes_under_way() {
+async fn quota_is_reserved_for_writes_in_progress() {
     let (world, bucket) = World::new(1, Some(1000), None).await;
     let (fail, failed) = tokio::sync::oneshot::channel::<()>();
     let failing = futures::stream::once(async move {
@@ -176,7 +176,7 @@ async fn room_is_kept_for_writes_under_way() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn uploads_in_parts_are_refused_before_they_are_in_vain() {
+async fn multipart_uploads_over_the_quota_are_refused_early() {
     let part = 5 * MIB;
     let (world, bucket) = World::new(1, Some(2 * part + 10), Some(1)).await;
     let g = &world.gateway;

@@ -85,7 +85,7 @@ async fn a_version_whose_blocks_are_gone_is_not_committed() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_part_whose_references_are_old_gets_a_new_id_and_so_does_what_it_is_completed_to() {
+async fn parts_and_completed_objects_with_old_references_get_new_ids() {
     let world = world(2);
     let target = begin_upload(&world.gateway, upload_of(&world.bucket, "k")).await;
     let stop = |call| {
@@ -133,7 +133,7 @@ async fn an_upload_whose_references_cannot_be_renewed_for_long_fails() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_version_given_up_in_the_middle_of_its_upload_is_not_committed() {
+async fn a_version_collected_during_its_upload_is_not_committed() {
     for minutes in [1u32, 7, 40] {
         let world = world(5);
         let old = noise(2000, 4);

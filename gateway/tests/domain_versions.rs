@@ -165,7 +165,7 @@ impl Model {
 }
 
 #[tokio::test]
-async fn what_is_kept_is_what_was_written() {
+async fn stored_versions_match_the_model() {
     for seed in 1..25_u64 {
         let (store, gateway, bucket) = setup(seed, [4, 1, 16, 1][seed as usize % 4]);
         store.set_stale(seed as usize % 3, 120);
@@ -187,7 +187,7 @@ async fn what_is_kept_is_what_was_written() {
 
 /// A partial write may or may not leave a version. Acknowledged versions and their blocks always survive.
 #[tokio::test]
-async fn torn_writes_take_nothing_away() {
+async fn torn_writes_lose_no_acknowledged_version() {
     for seed in 0..20 {
         let (store, gateway, bucket) = setup(50 + seed, 1);
         put(&gateway, &bucket, "k", &noise(3000, seed)).await.unwrap();
@@ -214,7 +214,7 @@ async fn torn_writes_take_nothing_away() {
 /// Five gateways concurrently put, delete and update versions of one key while messages are delayed. The final versions must match the responses, and
 /// the newest must be the current object.
 #[tokio::test]
-async fn what_many_do_at_once_fits_together() {
+async fn concurrent_version_operations_are_consistent() {
     let mut whole = 0;
     for seed in 0..400_u64 {
         let store = Arc::new(Replicas::new(3, 800 + seed));
@@ -315,7 +315,7 @@ async fn nodes_keep_a_version_null_that_no_gateway_expects() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn who_writes_a_key_twice_does_not_wait_for_his_own_turn() {
+async fn a_request_that_writes_a_key_twice_does_not_wait_for_itself() {
     let (_, gateway, bucket) = setup(7, 1);
     keep(&gateway, &bucket, VersioningStatus::Enabled).await;
     let mut governed = put_of(&bucket, "k", Some(1));
@@ -329,7 +329,7 @@ async fn who_writes_a_key_twice_does_not_wait_for_his_own_turn() {
 }
 
 #[tokio::test]
-async fn objects_become_what_they_were() {
+async fn a_restore_returns_objects_to_their_earlier_state() {
     let (_, gateway, bucket) = setup(9, 16);
     let restore = |at_ms, exact, dry_run| Restore { at_ms, exact, dry_run, ..Restore::default() };
     let refused = gateway.objects.restore(&bucket, &restore(0, false, false)).await;
@@ -379,7 +379,7 @@ async fn a_restore_counts_only_the_removals_that_it_made() {
 }
 
 #[tokio::test]
-async fn a_snapshot_stays_what_it_was() {
+async fn a_snapshot_is_immutable() {
     for seed in 1..7_u64 {
         let (store, gateway, bucket) = setup(70 + seed, [16, 1, 4, 1][seed as usize % 4]);
         store.set_stale(seed as usize % 3, 120);

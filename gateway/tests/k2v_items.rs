@@ -39,7 +39,7 @@ async fn post(client: &Client, target: &str, body: &Value) -> Answer {
 }
 
 #[tokio::test]
-async fn an_item_is_answered_as_accept_says() {
+async fn the_accept_header_selects_the_response_format() {
     let c = &world().await.client;
     let (both, raw) = ("application/json, application/octet-stream", "application/octet-stream");
     let at = "/bucket/p?sort_key=s";
@@ -348,7 +348,7 @@ async fn the_index_counts_and_pages() {
 }
 
 #[tokio::test]
-async fn a_large_answer_ends_early_and_says_where_to_go_on() {
+async fn a_large_response_is_truncated_with_a_continuation_key() {
     let c = &world().await.client;
     for i in 0..12 {
         c.send(put(&format!("/bucket/p?sort_key={i:02}"), &vec![i; 1 << 20], "")).await.expect(204);

@@ -41,7 +41,7 @@ async fn a_poll_of_an_item_waits_for_what_is_newer_than_its_token() {
 }
 
 #[tokio::test]
-async fn a_poll_of_a_range_brings_all_and_then_what_changes() {
+async fn a_range_poll_returns_all_items_and_then_changes() {
     let world = world().await;
     let c = &world.client;
     let poll = |body: &Value| ask("SEARCH", "/bucket/p?poll_range").body(body.to_string());
@@ -79,7 +79,7 @@ async fn a_poll_of_a_range_brings_all_and_then_what_changes() {
 }
 
 #[tokio::test]
-async fn polls_take_no_place_among_requests_and_are_limited_on_their_own() {
+async fn polls_have_a_separate_limit_from_requests() {
     let limits = K2vApiConfig { max_polls: 20, ..K2vApiConfig::default() };
     let world = k2v_world(limits, |server| server.max_requests = 1).await;
     let c = &world.client;
@@ -101,7 +101,7 @@ async fn polls_take_no_place_among_requests_and_are_limited_on_their_own() {
 }
 
 #[tokio::test]
-async fn polls_of_a_range_that_have_seen_the_same_wait_together() {
+async fn range_polls_with_the_same_marker_are_coalesced() {
     let world = world().await;
     let c = &world.client;
     let poll = |body: &Value| ask("SEARCH", "/bucket/p?poll_range").body(body.to_string());
@@ -137,7 +137,7 @@ async fn more_requests_at_once_than_allowed_are_refused_in_json() {
 }
 
 #[tokio::test]
-async fn a_poll_ends_when_its_client_goes_or_the_gateway_stops() {
+async fn a_poll_ends_when_its_client_disconnects_or_the_gateway_stops() {
     let limits = K2vApiConfig { max_polls: 1, ..K2vApiConfig::default() };
     let world = k2v_world(limits, |_| {}).await;
     let c = &world.client;

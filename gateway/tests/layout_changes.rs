@@ -72,7 +72,7 @@ async fn the_first_layout_is_in_force_at_once_later_ones_move_and_queue() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn of_two_who_apply_at_once_one_wins_and_the_other_gets_a_conflict() {
+async fn one_of_two_concurrent_applies_wins_and_the_other_gets_a_conflict() {
     let nodes = nodes(4).await;
     let admins = [admin(&gateway(&nodes).await), admin(&gateway(&nodes).await)];
     stage(&admins[0], &[&nodes[0], &nodes[1]], &[], RF2()).await;

@@ -32,7 +32,7 @@ async fn session(world: &World, form: &str) -> Session {
 }
 
 #[tokio::test]
-async fn temporary_credentials_do_what_their_policy_leaves() {
+async fn temporary_credentials_are_limited_by_their_policy() {
     let world = with_bucket_named("lake").await;
     let c = &world.client;
     for key in ["t1/a", "t2/a"] {
@@ -67,7 +67,7 @@ async fn temporary_credentials_do_what_their_policy_leaves() {
 }
 
 #[tokio::test]
-async fn a_trusted_proxy_says_by_which_name_it_was_called() {
+async fn a_trusted_proxy_forwards_the_original_host() {
     let local = || vec![Network::parse("127.0.0.0/8").unwrap()];
     for (is_trusted, status) in [(true, 200), (false, 403)] {
         let world = world_with(|config| config.proxies = if is_trusted { local() } else { Vec::new() }).await;

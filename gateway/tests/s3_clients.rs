@@ -100,7 +100,7 @@ async fn trailers_that_end_with_an_empty_line_are_taken() {
 
 /// boto3 and the AWS CLI expect `100 Continue` even for an empty body. Without it, they mistake the response for that of their next request.
 #[tokio::test]
-async fn who_waits_to_send_nothing_is_asked_for_it() {
+async fn an_empty_body_still_gets_100_continue() {
     const CONTINUE: &str = "HTTP/1.1 100 Continue\r\n\r\n";
     let c = &with_bucket().await.client;
     let put = |headers: &[(&str, &str)]| {

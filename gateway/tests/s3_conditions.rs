@@ -68,7 +68,7 @@ async fn copies_deletes_and_completes_take_conditions() {
 }
 
 #[tokio::test]
-async fn deletes_of_many_tell_each_condition_that_fails() {
+async fn a_batch_delete_reports_each_failed_condition() {
     let c = &with_bucket().await.client;
     let mut etags = Vec::new();
     for key in ["a", "b", "c"] {

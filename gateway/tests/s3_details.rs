@@ -13,7 +13,7 @@ async fn with_object() -> World {
 }
 
 #[tokio::test]
-async fn errors_say_in_headers_what_http_wants() {
+async fn errors_have_the_headers_that_http_requires() {
     let world = with_object().await;
     let c = &world.client;
     let patch = c.send(ask("PATCH", "/box/k")).await.expect_error(405, "MethodNotAllowed");
@@ -32,7 +32,7 @@ async fn errors_say_in_headers_what_http_wants() {
 }
 
 #[tokio::test]
-async fn what_is_empty_or_open_is_taken() {
+async fn empty_and_open_ended_inputs_are_accepted() {
     let world = with_object().await;
     let c = &world.client;
     let list = c.send(ask("GET", "/box?list-type=2&continuation-token=")).await.expect(200).text();
@@ -55,7 +55,7 @@ async fn what_is_empty_or_open_is_taken() {
 
 /// An SDK repeats a call whose answer was lost, with the same id.
 #[tokio::test]
-async fn a_repeated_call_is_not_a_rival() {
+async fn a_retried_call_does_not_conflict_with_itself() {
     let world = with_object().await;
     let put = |call: &str| {
         let lock = ask("PUT", "/box/lock").header("if-none-match", "*").body("mine");
@@ -78,7 +78,7 @@ async fn a_repeated_call_is_not_a_rival() {
 
 /// One address fills its connection quota with idle connections and partial headers. Other clients are still served immediately.
 #[tokio::test]
-async fn who_holds_connections_keeps_nobody_out() {
+async fn idle_connections_of_one_client_do_not_block_others() {
     let world = world_with(|config| (config.max_connections, config.max_per_address) = (20, 10)).await;
     let mut held = Vec::new();
     for n in 0..60 {

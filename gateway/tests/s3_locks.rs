@@ -36,7 +36,7 @@ async fn writer(world: &World) -> Client {
 }
 
 #[tokio::test]
-async fn a_bucket_has_a_lock_from_the_start_or_gets_one_with_its_versions() {
+async fn object_lock_is_enabled_at_creation_or_on_a_versioned_bucket() {
     let world = with_lock().await;
     let c = &world.client;
     let lock = c.send(ask("GET", "/bucket?object-lock")).await.expect(200);
@@ -109,7 +109,7 @@ async fn what_is_retained_stays_until_its_time() {
 }
 
 #[tokio::test]
-async fn a_legal_hold_ends_by_the_owners_word_only() {
+async fn only_the_owner_can_release_a_legal_hold() {
     let world = with_lock().await;
     let (c, other) = (&world.client, writer(&world).await);
     let id = put(&world, &[]).await;

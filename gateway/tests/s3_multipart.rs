@@ -104,7 +104,7 @@ async fn an_aborted_upload_is_gone() {
 }
 
 #[tokio::test]
-async fn checksums_of_parts_make_the_objects() {
+async fn the_object_checksum_is_derived_from_its_parts() {
     let c = &with_bucket_named("mpu").await.client;
     let id = create(c, "/mpu/k", &[("x-amz-checksum-algorithm", "CRC32")]).await;
     let target = format!("/mpu/k?partNumber=1&uploadId={id}");

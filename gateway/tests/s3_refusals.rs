@@ -14,7 +14,7 @@ async fn assert_empty(client: &Client) {
 }
 
 #[tokio::test]
-async fn who_is_not_authenticated_gets_nothing() {
+async fn unauthenticated_requests_are_refused() {
     let c = &with_bucket().await.client;
     c.plain("GET", "/bucket/k", "", b"").await.expect_error(403, "AccessDenied");
     c.plain("PUT", "/bucket/k", "", b"x").await.expect_error(403, "AccessDenied");
@@ -60,7 +60,7 @@ async fn a_key_without_rights_is_denied() {
 }
 
 #[tokio::test]
-async fn nobody_may_do_anything_and_is_not_told_what_exists() {
+async fn anonymous_requests_are_denied_without_revealing_what_exists() {
     let c = &with_bucket().await.client;
     c.send(ask("PUT", "/bucket/k").body("x")).await.expect(200);
     let mut answers = Vec::new();
@@ -96,7 +96,7 @@ async fn presigned_urls_work_until_they_expire() {
 }
 
 #[tokio::test]
-async fn what_cannot_be_honoured_is_refused_before_anything_is_stored() {
+async fn unsupported_requests_are_refused_before_anything_is_stored() {
     let c = &with_bucket().await.client;
     for (name, value) in [
         ("if-unmodified-since", "Sat, 01 Jan 2000 00:00:00 GMT"),

@@ -18,7 +18,7 @@ fn plain(operation: &Operation) -> Ask {
 }
 
 #[tokio::test]
-async fn each_operation_is_for_keys_with_its_right_alone() {
+async fn each_operation_requires_its_permission() {
     let world = with_bucket().await;
     let none = Permissions::default();
     let (stranger, reader, writer, owner) = (

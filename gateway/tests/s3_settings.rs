@@ -31,7 +31,7 @@ async fn tags_are_kept_until_they_are_deleted() {
 }
 
 #[tokio::test]
-async fn what_a_setting_cannot_say_is_refused_by_name() {
+async fn invalid_settings_are_refused_with_a_specific_error() {
     let c = &with_bucket().await.client;
     let paid_by = |payer: &str| {
         format!("<RequestPaymentConfiguration><Payer>{payer}</Payer></RequestPaymentConfiguration>")
@@ -60,7 +60,7 @@ async fn what_a_setting_cannot_say_is_refused_by_name() {
 }
 
 #[tokio::test]
-async fn who_may_not_is_told_nothing_of_settings() {
+async fn unauthorized_callers_cannot_read_settings() {
     let world = with_bucket().await;
     let reader = world.with_rights(Permissions { read: true, ..Permissions::default() }).await;
     reader.send(ask("GET", "/bucket?tagging")).await.expect_error(404, "NoSuchTagSet");
@@ -74,7 +74,7 @@ async fn who_may_not_is_told_nothing_of_settings() {
 }
 
 #[tokio::test]
-async fn what_is_not_set_is_said_in_s3s_words() {
+async fn unset_settings_get_the_same_responses_as_in_s3() {
     let c = &with_bucket().await.client;
     for (query, code) in [
         ("cors", "NoSuchCORSConfiguration"),

@@ -33,7 +33,7 @@ fn a_store_is_started_measured_and_stopped() {
 }
 
 #[test]
-fn what_cannot_be_started_is_refused_with_a_way_out() {
+fn invalid_options_are_refused_with_advice() {
     let own = env!("CARGO_BIN_EXE_hayloft-loadtest");
     let (twice, wrong) = (format!("--peer=garage={own}"), format!("--peer=ceph={own}"));
     for (arguments, says) in [

@@ -96,7 +96,7 @@ fn versions_stay_until_they_are_deleted() {
 }
 
 #[test]
-fn items_keep_what_nobody_has_seen_and_pollers_miss_nothing() {
+fn items_keep_concurrent_values_and_pollers_miss_nothing() {
     items(FIRST);
 }
 

@@ -38,7 +38,7 @@ async fn start(env: &Env, topology: &Topology) -> Emulator {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn packets_take_their_time_are_counted_and_can_be_cut() {
+async fn packets_are_delayed_counted_and_can_be_cut() {
     if let Some(why) = missing() {
         println!("SKIPPED, the emulated network is not tested: {why}");
         return;

@@ -201,7 +201,7 @@ mod tests {
     }
 
     #[test]
-    fn medians_stand_beside_one_another_with_what_is_promised() {
+    fn the_table_shows_medians_and_durability_guarantees() {
         let cases = [5.0, 5408.0, 9999.0].map(|rate| case("put/1KiB/c64", rate, 0));
         let first = Measured {
             name: "one".into(),

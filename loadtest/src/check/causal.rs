@@ -134,7 +134,7 @@ mod tests {
     }
 
     #[test]
-    fn a_value_may_go_only_when_a_write_that_saw_it_began() {
+    fn a_value_may_vanish_only_after_a_superseding_write_began() {
         let first = write(1, &[], 0, Ended::Acked(at(1)));
         let blind = write(2, &[], 2, Ended::Acked(at(3)));
         let writes = [first.clone(), blind.clone()];
@@ -164,7 +164,7 @@ mod tests {
     }
 
     #[test]
-    fn a_follower_is_owed_what_was_acknowledged_and_stayed() {
+    fn a_follower_must_receive_acknowledged_values_unless_superseded() {
         let writes = [
             write(1, &[], 0, Ended::Acked(at(1))),
             write(2, &[1], 2, Ended::Acked(at(3))),

@@ -399,14 +399,14 @@ mod tests {
 
     proptest! {
         #[test]
-        fn the_search_finds_what_trying_all_orders_finds(calls in prop::collection::vec(any_call(), 0..7)) {
+        fn the_search_agrees_with_brute_force(calls in prop::collection::vec(any_call(), 0..7)) {
             let good = by_force(&calls, &mut (0..calls.len()).collect(), None);
             let verdict = linearizable(&calls, None, MOST);
             prop_assert_eq!(verdict == Verdict::Linearizable, good, "{:?}", verdict);
         }
 
         #[test]
-        fn whatever_a_register_answers_passes(
+        fn every_history_of_a_real_register_passes(
             plans in prop::collection::vec((any_call(), 0..9u64, 0..9u64, any::<bool>()), 0..100)
         ) {
             let mut value = None;

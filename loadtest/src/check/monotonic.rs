@@ -1,6 +1,6 @@
 //! Checks monotonic reads: the reads and writes of a key must have one order that respects real time.
 //!
-//! For buckets with monotonic reads, and for a store at rest. Each present state is written once, so a history
+//! For buckets with monotonic reads, and for a quiescent store. Each present state is written once, so a history
 //! is linearizable iff its zones are compatible (Gibbons and Korach, "Testing shared memories", 1997): a write
 //! and the reads of it form a cluster; `f` is the first end in it and `s` the last start; a zone with `f < s`
 //! ("forward": the value was certainly there from `f` to `s`) must not overlap another forward zone nor contain

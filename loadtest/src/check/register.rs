@@ -152,7 +152,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn forgetting_changes_no_later_judgement(
+        fn pruning_changes_no_later_verdict(
             writes in prop::collection::vec((0u64..8, 0u64..20, 0u64..8, 0u8..4), 0..8),
             at in 28u64..40,
         ) {

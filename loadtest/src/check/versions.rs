@@ -201,7 +201,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_kept_stays_and_what_is_deleted_goes() {
+    fn versions_exist_exactly_until_they_are_deleted() {
         use Outcome::{Acked, Refused, Unknown};
         let seen = |found| (Did::SawVersion(id(1), found), Acked);
         assert_eq!(wrong(&[seen(true)]), 0);

@@ -96,7 +96,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn figures_are_read_whatever_the_name_of_the_process() {
+    fn usage_is_parsed_whatever_the_process_name() {
         let stat = "42 (a ) b) S 1 2 3 4 5 6 7 8 9 10 150 50 0 0 20 0 1 0 1 1 1";
         let usage = parse(stat, "Name:\tx\nVmHWM:\t  900 kB\nVmRSS:\t  800 kB\n", 100).unwrap();
         assert_eq!(usage, Usage { cpu_seconds: 2.0, rss_kib: 800, peak_kib: 900 });

@@ -52,7 +52,7 @@ mod tests {
     use super::parse;
 
     #[test]
-    fn a_lock_tells_its_holder_and_its_end() {
+    fn a_lock_names_its_holder_and_expiry() {
         assert_eq!(parse(b"host-1 1700000000000"), Some(("host-1", 1_700_000_000_000)));
         assert_eq!(parse(b"damaged"), None);
     }

@@ -182,7 +182,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_passing_trouble_is_worth_a_retry() {
+    fn only_transient_errors_are_retried() {
         let service = |status| Error::Service { status, code: String::new(), message: String::new() };
         assert!(worth_a_retry(&service(503)) && worth_a_retry(&service(429)));
         assert!(!worth_a_retry(&service(403)) && !worth_a_retry(&service(404)));

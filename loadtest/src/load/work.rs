@@ -337,7 +337,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_read_is_there_from_the_beginning() {
+    fn workloads_read_only_preloaded_data() {
         for kind in Kind::value_variants() {
             let work = Work::new(*kind, SCALE, "p/");
             let (objects, needed): (BTreeMap<_, _>, _) =
@@ -376,7 +376,7 @@ mod tests {
     }
 
     #[test]
-    fn one_machine_at_a_time_lives_to_hold_a_volume() {
+    fn one_machine_at_a_time_renews_a_volume_lock() {
         let locks = |lane| -> Vec<(usize, String)> {
             let ops = draw(Kind::Volumes, lane, (4 * LIFE * RENEW) as usize).into_iter().enumerate();
             ops.filter_map(|(step, op)| match op {

@@ -26,8 +26,8 @@ fn arguments(number: usize, ports: &[u16]) -> String {
             volume[0], volume[1], master[0], master[1]
         );
     }
-    // The last digit of a replication counts further copies in the same rack. Volumes of 30 GB, the default, would leave no room for
-    // a bucket's first one on the disks of test machines.
+    // The last digit of the replication setting counts extra copies in the same rack. The default volume size of 30 GB is too large for the disks of
+    // test machines.
     let further = (ports.len() - 6) / 2 - 1;
     format!(
         "server -ip=127.0.0.1 -volume.max=0 -volume.port={} -volume.port.grpc={} \
@@ -47,7 +47,7 @@ async fn without_others(program: &Path) -> Result<Vec<String>> {
     Ok(others.into_iter().filter(|flag| known.contains(flag)).map(|flag| format!("{flag}=0")).collect())
 }
 
-/// Starts a cluster in `dir` that keeps so many copies, and waits until a client can use it.
+/// Starts a cluster in `dir` with replication factor `copies`, and waits until a client can use it.
 pub(crate) async fn start(env: &Env, program: &Path, dir: &Path, copies: usize) -> Result<Running> {
     let ports = free_ports(6 + 2 * copies)?;
     let settings = access(env, [format!("127.0.0.1:{}", ports[4])], "us-east-1");

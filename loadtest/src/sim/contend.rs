@@ -376,7 +376,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_told_is_taken_for_what_it_says() {
+    fn results_map_to_the_right_outcomes() {
         let domain = |error| ended::<()>(&Err(Failure::Domain(error)));
         assert_eq!(ended(&Ok(())), Some(Ended::Done));
         assert_eq!(

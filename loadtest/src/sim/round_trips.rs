@@ -168,7 +168,7 @@ fn a_condition_adds_no_round_trip_to_a_put_of_blocks() {
 
 /// All writers read the row before any of them writes, so their reads are stale by their turn. Each may need one more read and write, but no more.
 #[test]
-fn writers_at_one_gateway_do_not_take_the_row_from_one_another() {
+fn writers_at_one_gateway_do_not_preempt_each_other() {
     on_a_cluster(|site| async move {
         put(&site, "hot", 100, None, Duration::ZERO).await.1.unwrap();
         let (writers, sent) = (4usize, Duration::from_secs(3));

@@ -5,7 +5,7 @@ use super::quiet::{QuietCluster, keep_versions, put};
 use std::time::Duration;
 
 #[test]
-fn a_write_right_behind_a_snapshot_is_not_in_it() {
+fn a_write_right_after_a_snapshot_is_not_in_it() {
     let near = |knobs: &mut Knobs| knobs.latency.iter_mut().for_each(|row| row.fill(Default::default()));
     QuietCluster::with(near).run(|site| async move {
         keep_versions(&site).await;

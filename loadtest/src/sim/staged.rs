@@ -146,7 +146,7 @@ async fn a_marker_on_one_node(site: Site) -> (bool, bool) {
 }
 
 #[test]
-fn who_builds_on_a_delete_takes_its_marker_along() {
+fn a_write_that_builds_on_a_delete_replicates_its_marker() {
     let run = |bug| QuietCluster::with(no_bridges).bug(bug).run(a_marker_on_one_node);
     assert_eq!(run(None), (false, true));
     assert_eq!(run(Some(Bug::ChangesUnseen)), (false, false));
@@ -162,7 +162,7 @@ fn a_plain_write_succeeds_though_its_first_try_may_have_been_seen() {
 }
 
 #[test]
-fn promises_must_outlive_their_nodes() {
+fn promises_must_survive_node_restarts() {
     // The gateway that sends the prepare has a clock that is ahead.
     let run = |bug| {
         QuietCluster::new()
@@ -178,7 +178,7 @@ fn promises_must_outlive_their_nodes() {
 }
 
 #[test]
-fn what_a_condition_failed_on_must_stay() {
+fn a_row_that_failed_a_condition_must_be_written_back() {
     let run = |bug| {
         QuietCluster::with(no_bridges)
             .bug(bug)

@@ -79,7 +79,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_small_disk_keeps_what_was_there_fills_up_and_goes() {
+    fn a_small_disk_keeps_existing_files_fills_up_and_unmounts() {
         let home = tempfile::tempdir().unwrap();
         let dir = home.path().join("data");
         std::fs::create_dir(&dir).unwrap();

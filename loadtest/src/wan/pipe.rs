@@ -66,7 +66,7 @@ mod tests {
     }
 
     #[test]
-    fn a_line_without_a_rate_never_waits() {
+    fn an_unlimited_link_adds_no_delay() {
         let mut pipe = Pipe::new(None, Duration::ZERO);
         assert_eq!(pipe.pass(MS(3), u64::MAX), Ok(MS(3)));
     }

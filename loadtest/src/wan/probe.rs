@@ -149,7 +149,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_answer_is_told_from_others() {
+    fn an_echo_reply_is_matched_to_its_request() {
         let mut packet = vec![0x45; 20];
         let mut echo = request(7, 9);
         assert_eq!(checksum(&echo), 0, "a right checksum makes the sum vanish");

@@ -394,7 +394,7 @@ mod tests {
     "#;
 
     #[test]
-    fn ways_follow_the_most_special_rule() {
+    fn paths_follow_the_most_specific_rule() {
         let topology = Topology::parse(SMALL).unwrap();
         let ms = |from, to| topology.way(from, to).delay.as_micros();
         assert_eq!((ms(0, 1), ms(0, 2), ms(2, 0)), (250, 15_000, 15_000));
@@ -427,7 +427,7 @@ mod tests {
     }
 
     #[test]
-    fn what_cannot_be_built_is_refused() {
+    fn invalid_topologies_are_refused() {
         for (from, to, why) in [
             ("name = \"a2\"", "name = \"a1\"", "two hosts"),
             ("name = \"a2\"", "name = \"a-very-long-name\"", "1 to 8"),

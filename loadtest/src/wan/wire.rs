@@ -75,7 +75,7 @@ mod tests {
     }
 
     #[test]
-    fn a_train_counts_as_the_segments_it_is_made_of() {
+    fn an_offloaded_packet_counts_as_its_segments() {
         let one = read(&packet(80, 100, 0)).unwrap();
         assert_eq!((one.from, one.to, one.bytes, one.segments), (0, 1, 140, 1));
         let train = read(&packet(80, 3000, 1448)).unwrap();
@@ -84,14 +84,14 @@ mod tests {
     }
 
     #[test]
-    fn a_flow_is_told_by_addresses_and_ports() {
+    fn a_flow_is_identified_by_addresses_and_ports() {
         let flow = |port| read(&packet(port, 1, 0)).unwrap().flow;
         assert_eq!(flow(80), flow(80));
         assert_ne!(flow(80), flow(81));
     }
 
     #[test]
-    fn what_is_not_for_a_host_of_ours_is_left_out() {
+    fn packets_for_unknown_hosts_are_ignored() {
         let mut other = packet(80, 1, 0);
         other[OFFLOAD_HEAD + 19] = 9;
         assert_eq!(read(&other), None);

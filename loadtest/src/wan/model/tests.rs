@@ -35,7 +35,7 @@ fn a_packet_arrives_after_the_delay_and_not_before() {
 }
 
 #[test]
-fn lines_limit_traffic_between_zones_and_spare_the_lan() {
+fn links_limit_traffic_between_zones_but_not_on_the_lan() {
     let mut network = network(Some(1_000_000), Way { delay: MS(10), ..Way::default() });
     network.send(MS(0), parcel(0, 1, 0, 1000), 1);
     network.send(MS(0), parcel(0, 1, 1, 1000), 2);
@@ -55,7 +55,7 @@ fn downlinks_serve_in_the_order_of_arrival() {
 }
 
 #[test]
-fn a_cut_takes_what_is_under_way_and_what_follows_until_it_heals() {
+fn a_cut_drops_in_flight_and_new_packets_until_it_heals() {
     let mut network = network(None, Way { delay: MS(50), ..Way::default() });
     network.send(MS(0), parcel(0, 1, 0, 1), 1);
     network.set_cut(0, 1, true);
@@ -80,7 +80,7 @@ fn a_full_queue_drops() {
 }
 
 #[test]
-fn loss_takes_its_part_and_a_slower_way_holds_from_then_on() {
+fn the_loss_rate_and_a_changed_delay_are_applied() {
     let mut network = network(None, Way { loss: 0.1, ..Way::default() });
     for payload in 0..10_000 {
         network.send(MS(0), parcel(0, 1, 0, 1), payload);
