@@ -158,7 +158,7 @@ fn each_rule_is_needed() {
     ] {
         let seed = find(broken, layouts, plans, first);
         println!("{broken:?}: {seed:?}");
-        assert!(seed.is_some(), "{broken:?} is not found");
+        assert!(seed.is_some(), "the injected bug {broken:?} was not detected");
     }
 }
 

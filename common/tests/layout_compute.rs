@@ -269,7 +269,7 @@ fn each_node_shares_partitions_with_many_peers() {
             .into_iter()
             .flat_map(|partition| layout.nodes_of(partition).unwrap())
             .collect();
-        assert_eq!(partners.len(), 9, "itself and all nodes of the other zones");
+        assert_eq!(partners.len(), 9, "a node shares partitions with all nodes of the other zones");
     }
 }
 

@@ -485,7 +485,7 @@ fn no_read_misses_a_write_or_finds_a_collected_row_through_any_changes() {
         && collected > 500
         && refilled > 100
         && queued > 300;
-    assert!(enough, "too little happens: {counts:?}");
+    assert!(enough, "insufficient coverage: {counts:?}");
 }
 
 #[test]
@@ -498,6 +498,6 @@ fn each_rule_is_needed() {
         Broken::LostServed,
         Broken::NoEpochCheck,
     ] {
-        assert!(walk(broken, 0..2000, 1500).is_err(), "nobody notices {broken:?}");
+        assert!(walk(broken, 0..2000, 1500).is_err(), "undetected bug: {broken:?}");
     }
 }

@@ -266,7 +266,7 @@ fn two_operators_never_commit_two_layouts_for_one_epoch() {
         first_only: false,
     };
     let (epochs, lost) = explore(&scenario, 400, 400);
-    assert!(epochs > 1000 && lost > 100, "{epochs} epochs, {lost} lost races: too little happens");
+    assert!(epochs > 1000 && lost > 100, "{epochs} epochs, {lost} lost races: low coverage");
 }
 
 #[test]
@@ -274,7 +274,7 @@ fn consensus_holds_while_the_set_of_nodes_changes() {
     let memberships = vec![vec![0, 1, 2], vec![2, 3, 4], vec![1, 4], vec![3]];
     let scenario = Scenario { memberships, start: started(&[0, 1, 2]), nodes: 5, first_only: false };
     let (epochs, lost) = explore(&scenario, 400, 500);
-    assert!(epochs > 1000 && lost > 100, "{epochs} epochs, {lost} lost races: too little happens");
+    assert!(epochs > 1000 && lost > 100, "{epochs} epochs, {lost} lost races: low coverage");
 }
 
 #[test]
@@ -282,7 +282,7 @@ fn first_layouts_that_share_a_node_are_never_both_committed() {
     let memberships = vec![vec![0, 1, 2], vec![2, 3], vec![1, 2, 4]];
     let scenario = Scenario { memberships, start: no_layout(), nodes: 5, first_only: false };
     let (epochs, lost) = explore(&scenario, 400, 500);
-    assert!(epochs > 400 && lost > 100, "{epochs} epochs, {lost} lost races: too little happens");
+    assert!(epochs > 400 && lost > 100, "{epochs} epochs, {lost} lost races: low coverage");
 }
 
 #[test]
@@ -291,7 +291,7 @@ fn consensus_holds_when_a_first_layout_overlaps_two_disjoint_ones() {
     let memberships = vec![vec![0, 1], vec![1, 2], vec![2, 3]];
     let scenario = Scenario { memberships, start: no_layout(), nodes: 4, first_only: true };
     let (epochs, lost) = explore(&scenario, 800, 300);
-    assert!(epochs > 400 && lost > 100, "{epochs} epochs, {lost} lost races: too little happens");
+    assert!(epochs > 400 && lost > 100, "{epochs} epochs, {lost} lost races: low coverage");
 }
 
 #[test]

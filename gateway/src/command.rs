@@ -29,7 +29,7 @@ pub struct Arguments {
     /// Validate the configuration, its certificate and keys, then exit: 0 if it is valid. Starts and changes nothing.
     #[arg(long)]
     check: bool,
-    /// Keep the ports of clients closed until standard input ends.
+    /// Keep the client ports closed until standard input ends.
     #[arg(long, hide = true)]
     hold: bool,
     /// For tests: pretend that the wall clock is off by this many milliseconds.

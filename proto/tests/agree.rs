@@ -134,7 +134,7 @@ async fn consensus_skips_an_unresponsive_node_and_updates_an_outdated_one() {
     let second = agree(&nodes[0], &first, next(&first, 2000)).await.unwrap();
     assert!(
         env.now().saturating_sub(before) < Duration::from_secs(5),
-        "a call to the silent node was waited for"
+        "the call waited for the unresponsive node"
     );
     *nodes[2].silent.lock().unwrap() = false;
     // The quorum now needs `nodes[2]`, which missed the previous epoch.
@@ -190,7 +190,7 @@ async fn gossip_omits_entries_when_digests_match() {
     let again = nodes[0].membership.answer(&request(response.known.clone()));
     assert!(again.peers.is_empty() && again.progress.is_empty() && again.known == response.known);
     nodes[0].membership.set_progress(1, 0, 0);
-    assert_eq!(nodes[0].membership.answer(&request(response.known)).progress.len(), 3, "there is news");
+    assert_eq!(nodes[0].membership.answer(&request(response.known)).progress.len(), 3, "new progress");
 }
 
 #[tokio::test(start_paused = true)]
@@ -207,7 +207,7 @@ async fn a_rolled_back_node_detects_it_and_rejoins_with_a_higher_incarnation() {
     again.membership.renew(2);
     assert_eq!(again.membership.newer_incarnation(), None);
     let response = again.membership.answer(&exchange);
-    assert_eq!(again.membership.newer_incarnation(), None, "what is below is no news");
+    assert_eq!(again.membership.newer_incarnation(), None, "an older incarnation is ignored");
     let back = Exchange { peers: response.peers, progress: response.progress, ..exchange };
     nodes[1].membership.answer(&back);
     let now = nodes[1].membership.progress()[&again.id];

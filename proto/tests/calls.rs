@@ -346,7 +346,7 @@ async fn an_unresponsive_peer_is_detected_and_disconnected() {
         }
     };
     let (answer, during) = tokio::join!(hanging, observe);
-    assert!(during.connected && during.silent_since.is_some(), "silence shows before the line is given up");
+    assert!(during.connected && during.silent_since.is_some(), "silence is reported before the disconnect");
     assert!(matches!(answer, Err(RpcError::Unreachable { sent: true, .. })), "{:?}", answer.err());
     assert!(!a.pool.peer_stats(b.id).connected);
 }

@@ -269,7 +269,7 @@ async fn an_epoch_change_restarts_the_attempt() {
     assert_eq!(
         operation.write(rows(first), Vec::new()).await.unwrap(),
         StepOutcome::Row,
-        "it has to be judged again"
+        "it must be evaluated again"
     );
     // A node whose reply was not awaited may have stored the first attempt.
     assert!(operation.stamp() > first && operation.was_tried());

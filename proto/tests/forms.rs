@@ -107,7 +107,7 @@ fn message_and_reply_encodings_are_stable() {
     let sources = std::fs::read_dir(concat!(env!("CARGO_MANIFEST_DIR"), "/src/message")).unwrap();
     let declared = sources.map(|file| std::fs::read_to_string(file.unwrap().path()).unwrap());
     let declared: usize = declared.map(|text| text.matches("\nmessage!(").count()).sum();
-    assert_eq!(declared, checked, "a message is missing here");
+    assert_eq!(declared, checked, "this test does not cover every message type");
     let problems = golden.finish();
     assert!(problems.is_empty(), "{problems}");
 }

@@ -99,7 +99,7 @@ async fn both_sides_time_out_on_an_unresponsive_peer() {
         stream.write_all(bytes).await.unwrap();
         let mut received = Vec::new();
         let closed = stream.read_to_end(&mut received);
-        tokio::time::timeout(Duration::from_secs(20), closed).await.expect("hung up on").unwrap();
+        tokio::time::timeout(Duration::from_secs(20), closed).await.expect("peer closes").unwrap();
     }
 }
 

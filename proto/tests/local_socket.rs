@@ -88,6 +88,6 @@ async fn a_proxy_on_the_local_socket_sees_no_plaintext_and_the_call_falls_back_t
     let plaintext = b"nobody else may read this";
     assert_eq!(a.call(&b, ECHO, plaintext, Body::empty()).await.unwrap().0, &plaintext[..]);
     let seen = seen.lock().unwrap();
-    assert!(!seen.is_empty(), "it was never asked");
+    assert!(!seen.is_empty(), "no traffic was recorded");
     assert!(!seen.windows(plaintext.len()).any(|window| window == plaintext));
 }

@@ -214,7 +214,7 @@ async fn read(cluster: &Arc<Cluster>) -> Result<usize, QuorumError> {
 
 /// Awaits `work` with a timeout far below the call deadline. The paused clock advances when all tasks are idle.
 async fn with_timeout<T>(work: impl Future<Output = T>) -> T {
-    tokio::time::timeout(Duration::from_secs(8), work).await.expect("it waited for a silent node")
+    tokio::time::timeout(Duration::from_secs(8), work).await.expect("it waited for a hung node")
 }
 
 #[tokio::test(start_paused = true)]
@@ -316,7 +316,7 @@ async fn a_write_waits_seconds_for_a_node_that_is_not_ready_while_another_is_dow
     nodes[0].set(Behavior::Behind(usize::MAX));
     let mut write = std::pin::pin!(write(&cluster));
     assert!(tokio::time::timeout(NOT_READY, &mut write).await.is_err(), "the write is still waiting");
-    assert!(nodes[0].epochs.lock().unwrap().len() > 1, "the node has refused it");
+    assert!(nodes[0].epochs.lock().unwrap().len() > 1, "the rejected write was retried");
     nodes[0].set(Behavior::Healthy);
     assert_eq!(write.await.unwrap(), 2);
     assert!(nodes[2].epochs.lock().unwrap().is_empty());
@@ -348,7 +348,7 @@ async fn all_calls_of_an_attempt_carry_the_same_epoch() {
     nodes[0].set(Behavior::Overtaken(cluster.clone(), Box::new(layouts().1)));
     assert_eq!(with_timeout(read(&cluster)).await.unwrap(), 2);
     let first: Vec<u64> = nodes.iter().filter_map(|n| n.epochs.lock().unwrap().first().copied()).collect();
-    assert_eq!(first, [1, 1, 1], "a call after the change went out under the new epoch, by the old sets");
+    assert_eq!(first, [1, 1, 1], "a call after the change used the new epoch with the old replica sets");
     assert_eq!(cluster.layout().epoch, 2);
 }
 
@@ -367,7 +367,7 @@ async fn reads_skip_a_node_that_answers_pings_but_not_calls() {
     tokio::time::sleep(Duration::from_millis(50)).await;
     let before = asked(hung);
     read(&cluster).await.unwrap();
-    assert_eq!(asked(hung), before, "a pong made up for a call without an answer");
+    assert_eq!(asked(hung), before, "a pong must not clear an unanswered call");
 }
 
 /// Puts a block. Returns, for each node, the copies that it received and whether it was asked to relay each.
@@ -403,12 +403,12 @@ async fn relaying_uploads_only_the_copies_that_a_quorum_needs() {
     let relay = |when| Relay::new(cluster.clone(), when, Arc::new(Stragglers::new(1 << 20)));
     let always = relay(BlockRelay::Always);
     let mut received = put_block(&always, &nodes).await;
-    let relayer = received.iter().position(|blocks| blocks == &[true]).expect("a node passes it on");
+    let relayer = received.iter().position(|blocks| blocks == &[true]).expect("one node relays it");
     received.sort();
     assert_eq!(received, [vec![], vec![false], vec![true]]);
     let mut small = put_block(&relay(BlockRelay::Auto), &nodes).await;
     small.dedup();
-    assert_eq!(small, [[false]], "one small block does not fill a line");
+    assert_eq!(small, [[false]], "a single small block is not relayed");
     // All nodes get the block, even if the relaying node declines, is too old or hangs.
     let all = |behavior: &Behavior| nodes.iter().for_each(|node| node.set(behavior.clone()));
     for behavior in [Behavior::Full, Behavior::OldRelease, Behavior::Silent] {

@@ -131,7 +131,7 @@ fn a_crash_keeps_what_was_synced_and_tears_the_rest() {
         file.write_at(&[7; 10_000], 6).unwrap();
         write(&disk, "new", b"");
         disk.crash(seed);
-        assert!(file.len().is_err(), "handles die with the machine");
+        assert!(file.len().is_err(), "a crash invalidates open handles");
         let bytes = read(&disk, "kept");
         assert_eq!(&bytes[..6], b"synced");
         assert!(bytes[6..].iter().all(|byte| [0, 7].contains(byte)));

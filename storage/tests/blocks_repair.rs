@@ -152,7 +152,7 @@ async fn released_blocks_leave_nothing_on_disk() {
     }
     until("unreferenced blocks are released", async || locations(node, &hashes[10..]).await.is_empty()).await;
     compaction::start(&running[0].background).await.unwrap();
-    until("space is given back", async || own[0].used() < used / 6).await;
+    until("space is reclaimed", async || own[0].used() < used / 6).await;
     for hash in kept {
         assert!(has(node, hash).await);
     }

@@ -286,7 +286,7 @@ async fn a_put_is_not_deduplicated_against_an_unreadable_copy() {
     assert!(store.get(&hash, &location).await.is_err());
     disk.fail_reads(false);
     assert!(store.take_unreadable(&hash));
-    assert!(!store.take_unreadable(&hash), "it is written anew, once");
+    assert!(!store.take_unreadable(&hash), "the block is rewritten only once");
 }
 
 #[tokio::test]

@@ -174,7 +174,7 @@ async fn crash_at(step: u64, seed: u64) -> bool {
     let stats = node.blocks.store.stats().await.unwrap();
     assert_eq!(stats.iter().map(|disk| disk.blocks).sum::<u64>(), entries, "{stats:?}");
     let dead: u64 = stats.iter().map(|disk| disk.dead_bytes).sum();
-    assert!(dead < 4096, "dead bytes are given back: {dead}");
+    assert!(dead < 4096, "dead bytes are reclaimed: {dead}");
     let files = disks.iter().flat_map(MemoryDisk::files).filter(|path| path.starts_with("blocks/")).count();
     let large = live.iter().filter(|seed| len_of(**seed) > 1024).count();
     assert!((large..=large + 12).contains(&files), "{files} files for {large} large blocks");
@@ -187,7 +187,7 @@ async fn no_crash_at_any_step_loses_a_block_that_is_referred_to() {
     while crash_at(step, step * 7 + 3).await {
         step += if step < 150 { 31 } else { step / 3 };
     }
-    assert!(step > 200, "the upheaval takes {step} steps");
+    assert!(step > 200, "the workload takes {step} steps");
 }
 
 /// A crash between writing a block and committing its index entry leaves such bytes behind.

@@ -205,7 +205,7 @@ async fn promises_survive_a_power_cut_and_are_released_on_cancellation() {
     let result = cas::put(&node, place, low, number(7, low), Vec::new()).await.unwrap();
     assert!(matches!(result, Put::Outdated { newest, .. } if newest == promised), "{result:?}");
     drop(cancelled);
-    until("the promises are given back", || promises(&cluster) == [0, 0, 0]).await;
+    until("the promises are released", || promises(&cluster) == [0, 0, 0]).await;
     assert!(matches!(cas::put(&node, place, low, number(7, low), Vec::new()).await.unwrap(), Put::Done(_)));
 }
 
@@ -218,7 +218,7 @@ async fn a_failed_condition_on_a_settled_row_writes_nothing() {
         let tables = node.rows.plane().unwrap().tables;
         tables.row::<ObjectRow>(&*node.rows.engine, &row_key().partition_key, &row_key().sort_key).unwrap()
     };
-    until("all have it", || cluster.up().all(|node| row(node).is_some())).await;
+    until("all nodes have the row", || cluster.up().all(|node| row(node).is_some())).await;
     let before: Vec<_> = cluster.up().map(row).collect();
     for _ in 0..3 {
         assert_eq!(create(&node, 2).await.end, End::Failed);
@@ -238,7 +238,7 @@ async fn promises_are_collected_and_abandoned_ones_settled() {
     silent.prepare().await.unwrap();
     let promised = silent.stamp();
     std::mem::forget(silent);
-    until("they are forgotten", || promises(&cluster) == [0, 0, 0]).await;
+    until("the promises expire", || promises(&cluster) == [0, 0, 0]).await;
     assert_eq!(read(&node).await, Some(1));
     let place = Hash::of(&deleted(KEY, 0).partition_key());
     let below = Stamp { micros: promised.micros, writer: 0 };
@@ -252,7 +252,7 @@ async fn a_node_adopts_the_promises_of_another_replica() {
     let node = cluster.client().clone();
     let mut open = operation(&node, Wanted::Anything);
     open.prepare().await.unwrap();
-    until("the promises are there", || promises(&cluster) == [1, 1, 1]).await;
+    until("the promises are recorded", || promises(&cluster) == [1, 1, 1]).await;
     let members: Vec<_> = cluster.up().cloned().collect();
     let partition = node.layout().partition_of_key(&row_key().partition_key);
     // As when a partition is dropped and filled again.

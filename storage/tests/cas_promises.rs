@@ -110,7 +110,7 @@ async fn an_acknowledged_promise_survives_a_power_cut() {
     assert_eq!(node.row(), Some(9));
     let result = node.prepare(20, Wanted::Anything).await;
     assert_eq!(result.reply, Prepared::Promised { settled: true });
-    assert_ne!(result.lineage, Lineage::default(), "what became of it is known");
+    assert_ne!(result.lineage, Lineage::default(), "the lineage records the write's outcome");
 }
 
 #[tokio::test]

@@ -64,7 +64,7 @@ async fn an_outdated_put_returns_the_newer_stamp_even_within_one_batch() {
     );
     assert_eq!(new.unwrap().rows, [RowOutcome::Written]);
     assert_eq!(old.unwrap().rows[1], RowOutcome::Outdated(Stamp { micros: 9, writer: 1 }));
-    assert_eq!(stored(&*engine, "b"), None, "none of an outdated request is written");
+    assert_eq!(stored(&*engine, "b"), None, "an outdated request writes nothing");
 }
 
 #[tokio::test]

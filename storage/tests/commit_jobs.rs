@@ -92,7 +92,7 @@ async fn a_job_from_an_old_epoch_writes_nothing() {
     let late = queue.commit.submit(put_block(2, 1).at_epoch(7)).await;
     assert!(matches!(late, Err(CommitError::StaleEpoch)), "{late:?}");
     assert!(!queue.has_index(block(2)) && queue.reference(block(2), 1).is_none());
-    assert!(queue.commit.submit(put_block(2, 1)).await.is_ok(), "a job of no epoch");
+    assert!(queue.commit.submit(put_block(2, 1)).await.is_ok(), "a job without an epoch is accepted");
 }
 
 #[tokio::test]
@@ -143,7 +143,7 @@ async fn a_block_with_a_deleted_reference_is_refused() {
     rows.truncate(1);
     let taken = queue.commit.submit(Job::references(rows)).await.unwrap();
     assert_eq!((taken.refused, taken.missing), (vec![], vec![block(2)]));
-    assert_eq!(queue.queued(Kind::CheckBlock).len(), 1, "it is to be fetched");
+    assert_eq!(queue.queued(Kind::CheckBlock).len(), 1, "the missing block is queued");
 }
 
 #[tokio::test]
@@ -186,7 +186,7 @@ async fn only_an_unchanged_tombstone_is_collected_and_it_raises_the_floor() {
     assert_eq!(collected.unwrap().done, [false, true]);
     let collect = Job::collect(vec![(TableId::Object, key(&row), hash(&newer))]);
     assert_eq!(queue.commit.submit(collect.clone()).await.unwrap().done, [true]);
-    assert_eq!(queue.commit.submit(collect).await.unwrap().done, [true], "gone is gone");
+    assert_eq!(queue.commit.submit(collect).await.unwrap().done, [true], "collection is idempotent");
     assert!(queue.queued(Kind::Collect).is_empty());
     let put = |micros| {
         let rows = vec![row_bytes(&deleted("c", micros))];

@@ -130,8 +130,8 @@ async fn a_retained_version_is_not_collected_during_a_change() {
     let write = WriteRows::new(WriteMode::Merge, gone);
     let one = cluster.node(2);
     cluster.client().call(one.id, &write, Body::empty(), Duration::from_secs(5)).await.unwrap();
-    assert!(!keys(one, Space::Queue).is_empty(), "it has nothing to let go of");
-    until("the node has let go of it, or not", || keys(one, Space::Queue).is_empty()).await;
+    assert!(!keys(one, Space::Queue).is_empty(), "no cleanup was queued");
+    until("the cleanup queue is empty", || keys(one, Space::Queue).is_empty()).await;
 
     let stamp = change.stamp();
     let found =

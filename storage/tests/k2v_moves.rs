@@ -30,7 +30,7 @@ async fn follow(k2v: &K2v, partition_key: &str, done: &AtomicBool, written: &Ato
                 seen.extend(changes.items.into_iter().map(|(key, _)| key));
                 marker = Some(changes.marker);
             }
-            None => assert!(!over, "{} of them seen", seen.len()),
+            None => assert!(!over, "only {} items seen", seen.len()),
         }
     }
 }

@@ -70,7 +70,7 @@ fn items_and_their_change_log_survive_a_restart() {
         let done = queue.submit(Job::insert_k2v(BUCKET, vec![write])).await.unwrap();
         let new = item_of(done.inserted[0].as_ref().unwrap()).unwrap();
         let (before, after) = (old.dots().next().unwrap(), new.dots().next().unwrap());
-        assert_ne!(before.0, after.0, "another run is another writer");
+        assert_ne!(before.0, after.0, "a restart creates a new writer ID");
         assert_eq!(new.values(), [Some(&Bytes::from_static(b"2"))]);
         assert!(range(&engine, &queue, "p").position > again.position);
     });

@@ -119,5 +119,5 @@ async fn layout_sync_finishes_despite_a_crash_and_a_lost_block() {
     nodes.restart(3).await;
     nodes.until_stable(2).await;
     nodes.check_holders_have(0..150);
-    assert_eq!(nodes.missing(3), 1, "the lost one alone");
+    assert_eq!(nodes.missing(3), 1, "only the lost block is missing");
 }

@@ -153,7 +153,7 @@ fn many_rows_take_several_requests() {
     let (one, other) = (with(&rows), with(&rows));
     apply(&*other, &more);
     let stats = pull(&*one, &*other);
-    assert_eq!(stats.rows, more.len(), "only what differs");
+    assert_eq!(stats.rows, more.len(), "only differing rows");
     assert!(stats.pages >= 2, "{stats:?}");
     assert_eq!(dump(&*one), dump(&*other));
 }

@@ -130,7 +130,7 @@ fn forget(engine: &MemoryEngine, partition: u16, limit: usize) {
         .map(|(_, key, _)| key[4..36].to_vec())
         .collect();
     for round in 0.. {
-        assert!(round < 1000, "it never ends");
+        assert!(round < 1000, "the removal does not terminate");
         if !transact(engine, |overlay| tables().forget(overlay, partition, limit, 5).unwrap()) {
             break;
         }
@@ -148,7 +148,7 @@ fn forget(engine: &MemoryEngine, partition: u16, limit: usize) {
             _ => None,
         })
         .collect();
-    assert!(before.is_subset(&checks), "blocks of a partition that left are looked at");
+    assert!(before.is_subset(&checks), "blocks of a dropped partition are queued for a check");
 }
 
 proptest! {
@@ -234,11 +234,11 @@ fn a_part_is_queued_for_deletion_unless_its_upload_is_open_locally() {
     let entry = queue::read(&engine, &Kind::DropParts.range(), 10).unwrap();
     engine.commit(queue::done(entry.into_iter().map(|(key, _)| key)), true).unwrap();
     apply(&engine, &[row_bytes(&part(1, 1, 6, false))]);
-    assert_eq!(drops(&engine), 0, "a deleted part needs nothing");
+    assert_eq!(drops(&engine), 0, "a deleted part queues no cleanup");
     apply(&engine, &[row_bytes(&part(1, 2, 6, true))]);
     assert_eq!(drops(&engine), 1, "a late part");
     apply(&engine, &[row_bytes(&part(2, 1, 6, true))]);
     assert_eq!(drops(&engine), 2, "a part of an upload that is not known here");
     apply(&engine, &[row_bytes(&upload(3, true))]);
-    assert_eq!(drops(&engine), 3, "an upload that is first heard of when it is closed");
+    assert_eq!(drops(&engine), 3, "an upload that is already closed when first seen");
 }

@@ -179,7 +179,7 @@ fn a_node_waits_for_a_missing_disk_with_unreplayed_records() {
         tokio::time::sleep(Duration::from_secs(3)).await;
         assert!(!is_member(&node) && node.control.synced() == 0);
         disk.plug_in();
-        until("the node takes part again", async || is_member(&node)).await;
+        until("the node rejoins", async || is_member(&node)).await;
         for n in 0..10 {
             assert!(stored(&node, n).await.is_some(), "object {n} was acknowledged");
         }
@@ -226,7 +226,8 @@ fn a_disk_that_returns_after_a_layout_change_makes_the_metadata_untrusted() {
             assert!(node.control.cluster.learn(layout.introduce(next).unwrap()).await);
             if !restarted {
                 disk.plug_in();
-                until("rows are to be fetched", async || !node.control.layout_store.lost().is_empty()).await;
+                until("partitions are marked lost", async || !node.control.layout_store.lost().is_empty())
+                    .await;
                 assert!(!is_member(&node));
             }
         });

@@ -243,7 +243,10 @@ fn item_evicts_old_writers_but_never_values() {
     let most = K2V_WRITERS as u64;
     let item = rewritten(0..3 * most);
     assert_eq!(item.writers().len(), K2V_WRITERS);
-    assert!(item.writers().values().all(|state| state.latest() > 2 * most), "the latest are remembered");
+    assert!(
+        item.writers().values().all(|state| state.latest() > 2 * most),
+        "the most recent writers are retained"
+    );
     // Merging a replica that lags by less than the writer limit changes nothing, in either order.
     let late = rewritten(0..2 * most + 1);
     for (a, b) in [(&item, &late), (&late, &item)] {

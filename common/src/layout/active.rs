@@ -26,16 +26,16 @@ pub const MAX_QUEUED: usize = 8;
 /// Largest encoded state with its queue, in bytes: it must fit in one request header.
 const MAX_ENCODED: usize = 3 << 20;
 
-/// How far the change to the current layout has come.
+/// The phase of the transition to the current layout.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, schemars::JsonSchema)]
 #[serde(rename_all = "camelCase")]
 #[schemars(rename = "LayoutPhase")]
 pub enum Phase {
-    /// Only the current layout counts.
+    /// Only the current layout is in use.
     Stable,
-    /// Writes go to old and current, reads to old.
+    /// Writes go to both the old and the current layout; reads use the old one.
     Introduced,
-    /// Every new copy is complete: writes go to old and current, reads to current.
+    /// Every new copy is complete. Writes go to both layouts; reads use the current one.
     Synced,
 }
 

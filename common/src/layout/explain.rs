@@ -22,7 +22,7 @@ pub struct Explanation {
     pub lines: Vec<String>,
 }
 
-/// The numbers of a layout, as the admin interface shows them. Sizes and capacities in bytes.
+/// Statistics of a layout. Sizes and capacities are in bytes.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, schemars::JsonSchema)]
 #[serde(rename_all = "camelCase")]
 #[schemars(rename = "LayoutStatistics")]
@@ -30,15 +30,15 @@ pub struct Statistics {
     /// Omitted by ApplyClusterLayout with `extended=false`.
     #[schemars(with = "Option<usize>")]
     pub replication_factor: usize,
-    /// Different zones that every partition touches.
+    /// The minimum number of distinct zones that hold each partition.
     pub effective_zone_redundancy: usize,
     pub partition_size: u64,
     pub previous_partition_size: Option<u64>,
-    /// What all nodes offer, without a witness's spool.
+    /// The raw capacity of all nodes, excluding a witness's spool.
     pub total_capacity: u64,
-    /// What of it the assignment uses when full, all copies counted.
+    /// The raw capacity that the partition assignment can use, counting all copies.
     pub usable_capacity: u64,
-    /// What fits into the cluster, each byte counted once.
+    /// The amount of data that the cluster can store, before replication.
     pub effective_capacity: u64,
     /// Whether partitions are so small that nodes fill unevenly.
     pub low_partition_size: bool,
@@ -47,10 +47,10 @@ pub struct Statistics {
     /// Copies that nodes must fetch; none for the first layout, when there is nothing to fetch.
     pub total_moved_partitions: Option<usize>,
     pub zones: Vec<ZoneStatistics>,
-    /// With erasure coding: what fits if all data is coded. Coded data survives one loss, not two.
+    /// With erasure coding: the effective capacity if all data is coded. Coded data survives one loss, not two.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub coded_capacity: Option<u64>,
-    /// With erasure coding: the upper bound of that for any assignment.
+    /// With erasure coding: the upper bound of `codedCapacity` for any partition assignment.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub coded_capacity_bound: Option<u64>,
     /// If this layout or the previous one has erasure coding: the shares of coded data that nodes must fetch.
@@ -58,21 +58,21 @@ pub struct Statistics {
     pub changed_shares: Option<usize>,
 }
 
-/// The numbers of one zone.
+/// Layout statistics of one zone.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, schemars::JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct ZoneStatistics {
     pub name: String,
     pub total_capacity: u64,
     pub usable_capacity: u64,
-    /// Partitions with at least one copy here.
+    /// Partitions with at least one copy in this zone.
     pub unique_partitions: usize,
-    /// Copies here.
+    /// The number of partition copies in this zone.
     pub total_replicated_partitions: usize,
     pub nodes: Vec<NodeStatistics>,
 }
 
-/// The numbers of one node.
+/// Layout statistics of one node.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, schemars::JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct NodeStatistics {

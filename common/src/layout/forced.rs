@@ -25,7 +25,10 @@ mod tests {
     fn forced_epochs_are_far_from_agreed_ones_and_from_each_other() {
         let [one, other] = [0, 1].map(|random| forced_epoch(7, random));
         assert!(is_forced_since(7, one) && is_forced_since(300, one) && is_forced_since(one + 30, other));
-        assert!(!is_forced_since(7, 300) && !is_forced_since(one, 7), "agreed, or older");
-        assert!(!is_forced_since(0, one), "a new member has nothing to lose");
+        assert!(
+            !is_forced_since(7, 300) && !is_forced_since(one, 7),
+            "agreed and older epochs do not count as forced"
+        );
+        assert!(!is_forced_since(0, one), "a new member accepts a forced epoch");
     }
 }

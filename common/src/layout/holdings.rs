@@ -299,7 +299,7 @@ mod tests {
         assert_eq!(holdings.state(P), None);
         let (mut holdings, _) = after(&all, &[1, 5]);
         holdings.refilled(P);
-        assert_eq!(holdings.state(P), Leftover, "it was not lost");
+        assert_eq!(holdings.state(P), Leftover, "a refill only affects lost partitions");
         assert!(holdings.set_synced(node(1), &all[5], 3).is_err());
         holdings.dropped(node(1), &all[5], P);
         assert_eq!(holdings.state(P), Member);
@@ -358,7 +358,7 @@ mod tests {
         holdings.learn(node(1), &all[1], &all[4], true);
         assert_eq!(holdings.state(P), Lost);
         holdings.dropped(node(1), &all[4], P);
-        assert_eq!(holdings.state(P), Lost, "dropping is not enough");
+        assert_eq!(holdings.state(P), Lost, "dropping a partition does not clear its lost state");
         assert!(holdings.set_synced(node(1), &all[4], 2).is_err());
         let mut taken = holdings.clone();
         taken.learn(node(1), &all[4], &all[7], true);

@@ -28,13 +28,13 @@ impl Role {
     }
 }
 
-/// In how many zones the copies of a partition must lie.
+/// The number of zones across which the copies of a partition must be spread.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, schemars::JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub enum ZoneRedundancy {
-    /// In as many as there are, up to the replication factor.
+    /// As many zones as possible, up to the replication factor.
     Maximum,
-    /// In at least this many (1 up to the replication factor).
+    /// At least this many zones (1 up to the replication factor).
     AtLeast(usize),
 }
 

@@ -20,15 +20,15 @@ const GUESS: &str = "guess";
 const DEFAULT_SETTING: &str = "Hayloft's default";
 const BACKBLAZE: &str = "rounded up from 1.55 % in Backblaze Drive Stats for Q3 2025";
 
-/// What a plan assumes. Every field has a default. Fractions are from 0 to 1.
+/// The assumptions of a plan. Every field has a default. Fractions are from 0 to 1.
 #[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase", default)]
 pub struct PlanAssumptions {
-    /// Failures of a disk in a year.
+    /// The annual failure rate of a disk.
     pub disk_failure_rate: f64,
-    /// Bad sectors in the stored data of a disk in a year.
+    /// The annual rate of bad sectors in a disk's stored data.
     pub bad_sector_rate: f64,
-    /// Destructions of a site in a year.
+    /// The annual rate at which a site is destroyed.
     pub site_loss_rate: f64,
     /// The fraction of the time that a site is offline.
     pub site_downtime: f64,
@@ -39,7 +39,7 @@ pub struct PlanAssumptions {
     pub scrub_interval_secs: u64,
     /// The fraction of the usable space that is used.
     pub fill: f64,
-    /// The uplink of sites that have none of their own.
+    /// The uplink bandwidth of sites that do not specify one.
     pub uplink_bits_per_sec: u64,
     /// The fraction of each uplink that is free for repair.
     pub repair_share: f64,

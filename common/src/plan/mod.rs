@@ -41,22 +41,22 @@ pub struct Plan {
     pub excluded: Vec<ExcludedScheme>,
     /// The schemes of the newest layout, if the sites are the cluster's.
     pub current: Vec<Scheme>,
-    /// What the figures leave out.
+    /// Limitations of the estimates.
     pub caveats: Vec<String>,
     #[serde(default)]
     pub off_site: OffSite,
 }
 
-/// What a scheme gives on the sites of a plan.
+/// Estimates for one storage scheme on the sites of a plan.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct SchemeEstimate {
     pub scheme: Scheme,
     pub name: String,
     pub usable_bytes: u64,
-    /// How many sites, whichever they are, can be destroyed at once without data loss.
+    /// How many arbitrary sites can be destroyed at once without data loss.
     pub survives_sites: usize,
-    /// The same for disks.
+    /// How many arbitrary disks can fail at once without data loss.
     pub survives_disks: usize,
     /// The probability that failed disks and destroyed sites lose data within a year.
     pub yearly_loss: f64,
@@ -71,7 +71,7 @@ pub struct SchemeEstimate {
     /// The longest time to refill a whole site. Absent if nothing can be restored.
     pub site_repair_secs: Option<f64>,
     pub rates: TransferRates,
-    /// What to know before choosing this scheme.
+    /// A caveat to consider before choosing this scheme.
     pub note: Option<String>,
 }
 
@@ -79,9 +79,9 @@ pub struct SchemeEstimate {
 #[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct TransferRates {
-    /// Bytes restored on the disk that takes longest to refill. Restoring a fragment fetches twice as much.
+    /// The repair rate of the disk that takes longest to refill. Restoring a fragment fetches twice as much.
     pub repair_bytes_per_sec: Option<f64>,
-    /// What the other sites' uplinks allow for a download at the slowest site. Absent if every site has all data.
+    /// The download rate that the other sites' uplinks allow at the slowest site. Absent if every site has all data.
     pub download_bytes_per_sec: Option<f64>,
 }
 

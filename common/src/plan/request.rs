@@ -35,7 +35,7 @@ pub struct PlanSite {
     /// For each storage node, the sizes of its disks. Ignored for a witness.
     #[serde(default)]
     pub nodes: Vec<Vec<u64>>,
-    /// If absent, the one of the assumptions.
+    /// Defaults to the uplink bandwidth in the assumptions.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub uplink_bits_per_sec: Option<u64>,
     /// The site has only a witness, which stores no data permanently.

@@ -90,7 +90,7 @@ fn conditions_and_variables_use_the_request_context() {
     }
     assert_eq!(decide(&policy, None, "s3:PutObject", Some("home/anna/a")), Verdict::Allowed);
     assert_eq!(decide(&policy, None, "s3:PutObject", Some("home/bert/a")), Verdict::NoMatch);
-    assert!(!policy.is_public(), "its addresses were chosen");
+    assert!(!policy.is_public(), "a policy limited to specific addresses is not public");
 }
 
 #[test]
@@ -190,7 +190,7 @@ fn session_policy_restricts_the_caller() {
     }
     let without_principal =
         br#"{"Version": "2012-10-17", "Statement": [{"Effect": "Allow", "Action": "*", "Resource": "*"}]}"#;
-    assert!(Policy::parse(without_principal, "lake").is_err(), "a bucket's policy has to say whom it means");
+    assert!(Policy::parse(without_principal, "lake").is_err(), "a bucket policy requires a principal");
 }
 
 /// The context of a request that lists the prefix `t1/`.

@@ -37,7 +37,7 @@ impl BlockRefRow {
     }
 }
 
-/// The row that decides whether a version lives.
+/// The metadata row that determines whether a version is live.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, schemars::JsonSchema)]
 pub enum BlockOwner {
     Object { bucket: BucketId, shard: u16, key: String },

@@ -10,7 +10,7 @@ use serde_json::Value;
 /// The most events per request.
 const PAGE_SIZE: usize = 1000;
 
-/// Which events are shown, the newest last.
+/// Options of `hayloft events`, which lists the newest event last.
 #[derive(Args, Debug)]
 pub struct EventOptions {
     /// Maximum number of events to show

@@ -206,7 +206,7 @@ fn default_token(url: &str, file: &Path) -> Result<Secret, String> {
     read_secret_file(file, false).map(Secret::new).map_err(|error| error.to_string())
 }
 
-/// The commands that speak to a cluster.
+/// Commands that use a cluster's admin API.
 #[derive(Subcommand, Debug)]
 pub enum Command {
     /// Show the nodes of the cluster, their disks and roles, and the cluster's health

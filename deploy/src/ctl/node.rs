@@ -22,7 +22,7 @@ pub enum NodeCommand {
     },
 }
 
-/// One node for another.
+/// Options of `hayloft node replace`.
 #[derive(Args, Debug)]
 pub struct Replace {
     /// The node to be replaced, up or down: its machine name, host name, id, or id prefix

@@ -26,7 +26,7 @@ mod verify;
 
 pub(super) use verify::verify;
 
-/// Which nodes a command is about.
+/// Selects the nodes that a command applies to.
 #[derive(Args, Debug, Default, Clone)]
 pub struct OnNodes {
     /// Only this storage node: its machine name, host name, id, or id prefix (8 digits or more for a change) [default: all nodes]

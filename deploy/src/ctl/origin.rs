@@ -75,7 +75,7 @@ pub struct Store {
     /// Its region; a redirect to another is followed
     #[arg(long, default_value = "us-east-1")]
     region: String,
-    /// Access key id there
+    /// Access key id in the other store
     #[arg(long, value_name = "ID")]
     key: String,
     /// File that holds the key's secret; must not be readable by others [env: HAYLOFT_OTHER_SECRET]
@@ -132,14 +132,14 @@ impl Store {
     }
 }
 
-/// Make a bucket of another store equal to one here.
+/// Options of `hayloft bucket export`.
 #[derive(Args, Debug)]
 pub struct ExportOptions {
-    /// Name or id of the bucket here
+    /// Name or id of the local bucket
     bucket: String,
     #[command(flatten)]
     store: Store,
-    /// Also delete there what is not here; while the bucket has an origin, only what was deleted here
+    /// Also delete remote objects that do not exist locally; while the bucket has an origin, only those that were deleted locally
     #[arg(long)]
     delete: bool,
     /// Keep exporting changes until this command is stopped

@@ -45,7 +45,7 @@ pub struct Options {
     /// Yearly rate at which a site is destroyed [default: 1%]
     #[arg(long, value_name = "PERCENT", value_parser = fraction)]
     site_loss: Option<f64>,
-    /// Part of the time that a site is offline [default: 1%]
+    /// Fraction of the time that a site is offline [default: 1%]
     #[arg(long, value_name = "PERCENT", value_parser = fraction)]
     site_downtime: Option<f64>,
     /// Time until a failed disk is replaced; a bare number means days [default: 7d]
@@ -57,10 +57,10 @@ pub struct Options {
     /// The nodes' `scrub_interval`; a bare number means days [default: 30d]
     #[arg(long, value_name = "DURATION", value_parser = seconds)]
     scrub_interval: Option<u64>,
-    /// Part of the usable space that is used [default: 80%]
+    /// Fraction of the usable space that is used [default: 80%]
     #[arg(long, value_name = "PERCENT", value_parser = fraction)]
     fill: Option<f64>,
-    /// Part of each uplink that is free for repair [default: 50%]
+    /// Fraction of each uplink that is free for repair [default: 50%]
     #[arg(long, value_name = "PERCENT", value_parser = fraction)]
     repair_share: Option<f64>,
     /// The nodes' `resync_bandwidth`, in bytes per second [default: no limit]

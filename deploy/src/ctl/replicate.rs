@@ -23,7 +23,7 @@ pub struct ReplicateOptions {
     /// Only keys with this prefix
     #[arg(long)]
     prefix: Option<String>,
-    /// Also delete there what is deleted here
+    /// Also replicate deletions
     #[arg(long)]
     deletes: bool,
     /// Skip the test of the destination with a probe object, and the check that no other bucket uses it

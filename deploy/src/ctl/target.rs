@@ -39,7 +39,7 @@ pub enum TargetCommand {
         #[command(flatten)]
         options: Box<Options>,
     },
-    /// Change a target; what is not given stays unchanged, but a new host needs the token or secret again
+    /// Change a target; omitted options stay unchanged, but a new host needs the token or secret again
     Update {
         /// Name of the target
         name: String,

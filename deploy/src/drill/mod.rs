@@ -36,7 +36,7 @@ pub enum Kind {
     Zone,
 }
 
-/// What to do, and how.
+/// Options of `hayloft drill`.
 #[derive(Args, Debug)]
 pub struct Options {
     /// What to take offline

@@ -12,7 +12,7 @@ use std::path::{Path, PathBuf};
 /// The gateways' default region.
 const REGION: &str = "hayloft";
 
-/// Where the items are. Each setting is taken from the option, then from the file that `--cluster` names, then from
+/// K2V connection settings. Each setting is taken from the option, then from the file that `--cluster` names, then from
 /// the environment.
 #[derive(Args, Debug, Default)]
 pub struct Target {
@@ -39,7 +39,7 @@ pub struct K2vOptions {
     pub command: K2vCommand,
 }
 
-/// What can be done with items.
+/// Commands for K2V items.
 #[derive(Subcommand, Debug)]
 pub enum K2vCommand {
     /// Print an item's raw value, or all its values if there are concurrent ones
@@ -61,7 +61,7 @@ pub enum K2vCommand {
         /// File that holds the value
         #[arg(long, value_name = "FILE")]
         file: Option<PathBuf>,
-        /// Causality token of a read: supersedes what that read showed
+        /// Causality token of a read: supersedes the values that it returned
         #[arg(long, value_name = "TOKEN", allow_hyphen_values = true, conflicts_with = "replace")]
         token: Option<String>,
         /// Read the item first, and supersede all its values
@@ -74,7 +74,7 @@ pub enum K2vCommand {
         partition_key: String,
         /// Sort key
         sort_key: String,
-        /// Causality token of a read: deletes what that read showed [default: all current values]
+        /// Causality token of a read: deletes the values that it returned [default: all current values]
         #[arg(long, value_name = "TOKEN", allow_hyphen_values = true)]
         token: Option<String>,
     },
@@ -120,7 +120,7 @@ pub enum K2vCommand {
     Batch(BatchCommand),
 }
 
-/// Part of the keys.
+/// A key range.
 #[derive(Args, Debug, Default)]
 pub struct Range {
     /// Only keys with this prefix
@@ -134,7 +134,7 @@ pub struct Range {
     pub(super) end: Option<String>,
 }
 
-/// Batches.
+/// Batch operations.
 #[derive(Subcommand, Debug)]
 pub enum BatchCommand {
     /// Write items: [{"pk", "sk", "ct": token or null, "v": base64 or null}, …]

@@ -62,7 +62,7 @@ pub enum LockCommand {
     },
 }
 
-/// Where a lock is.
+/// The location of a lock.
 #[derive(Args, Debug)]
 pub struct Target {
     /// The lock object, as BUCKET/KEY

@@ -13,7 +13,7 @@ const MAX_INPUT: u64 = 4096;
 pub enum KeyCommand {
     /// Print the recovery key that is in the server's directory
     Export,
-    /// Delete it there. Give your copy on standard input, to show that you have it
+    /// Delete the recovery key from the server's directory. Pass your copy on standard input, to prove that you have it
     Remove,
 }
 

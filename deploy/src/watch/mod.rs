@@ -32,7 +32,7 @@ const IDLE_TIMEOUT: Duration = Duration::from_secs(17);
 const RECONNECT: BackOff = BackOff { first: Duration::from_millis(250), longest: Duration::from_secs(10) };
 const MAX_ERROR_BYTES: usize = 64 << 10;
 
-/// What to watch.
+/// Options of `hayloft watch`.
 #[derive(Args, Debug)]
 pub struct Options {
     /// The bucket, and optionally the prefix of the keys to watch

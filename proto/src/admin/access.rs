@@ -5,7 +5,7 @@ use hayloft_common::id::BucketId;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-/// How exposed a bucket is, and how well it guards against deletion.
+/// A bucket's public access and deletion protection.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase", default)]
 #[expect(clippy::struct_excessive_bools, reason = "independent properties")]
@@ -48,7 +48,7 @@ pub struct BucketAccess {
     #[serde(flatten)]
     pub properties: BucketProperties,
     pub anonymous: EffectiveAccess,
-    /// Any access key that `keys` does not list.
+    /// The access of any key that `keys` does not list.
     pub other_keys: EffectiveAccess,
     pub keys: Vec<AccessOfKey>,
 }

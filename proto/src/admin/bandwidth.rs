@@ -11,13 +11,13 @@ use serde::{Deserialize, Serialize};
 pub struct ZoneBandwidth {
     /// `null` for the machines that have no zone, such as bridges.
     pub zone: Option<String>,
-    /// The sum over its machines that are up; `null` if none is, or if one does not report. It has a limit if each of them has.
+    /// The sum over the zone's running machines; `null` if none is up, or one does not report. It has a limit only if every machine has one.
     pub upload: Option<TransferRate>,
-    /// As `upload`.
+    /// Incoming traffic, reported in the same way as `upload`.
     pub download: Option<TransferRate>,
-    /// The catch-up time of its slowest storage node, and the missing blocks of all; `null` if one is down, or if it has none.
+    /// The slowest storage node's catch-up time, and the total of missing blocks; `null` if a node is down, or the zone has no nodes.
     pub catch_up: Option<CatchUp>,
-    /// Its storage nodes, and its running gateways whose traffic no node counts.
+    /// The zone's storage nodes, and running gateways whose traffic is not included in a node's.
     pub machines: Vec<MachineBandwidth>,
 }
 
@@ -34,7 +34,7 @@ pub struct MachineBandwidth {
     pub is_up: bool,
     /// `null` if it is down, or runs release 0.3 or older.
     pub upload: Option<TransferRate>,
-    /// As `upload`.
+    /// Incoming traffic, reported in the same way as `upload`.
     pub download: Option<TransferRate>,
     /// `null` if it is down, or has no role in the layout.
     pub catch_up: Option<CatchUp>,
@@ -58,13 +58,13 @@ impl From<LimitedRate> for TransferRate {
     }
 }
 
-/// What storage nodes still have to fetch from others.
+/// The resync backlog: blocks that storage nodes still have to fetch.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct CatchUp {
     /// The blocks that are known to be missing.
     pub blocks: u64,
-    /// The time to fetch them at the present rate; `null` if none has arrived in the last minute.
+    /// The time to fetch the missing blocks at the current rate; `null` if none has arrived in the last minute.
     pub secs: Option<u64>,
     /// Partitions are still being synchronized, so more blocks may turn out to be missing.
     pub is_syncing: bool,

@@ -48,14 +48,14 @@ impl From<KeyState> for EncryptionState {
     }
 }
 
-/// The state of encryption, as the gateway that answers knows it.
+/// The encryption status, as seen by the responding gateway.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct EncryptionStatus {
     pub state: EncryptionState,
     /// The key generation under which data is written; 0 is plaintext.
     pub generation: u16,
-    /// The oldest generation that is accepted. It is below `generation` until all metadata is encrypted under that.
+    /// The oldest accepted key generation. It is below `generation` until all metadata is re-encrypted.
     pub oldest_generation: u16,
     /// False while this gateway waits for the keys of an encrypted cluster, and serves no data.
     pub has_keys: bool,
@@ -106,9 +106,9 @@ pub struct EncryptionInfo {
     pub rejections: Vec<RejectedRows>,
     /// The rows and object versions that the last round could not encrypt, because they are forged or damaged.
     pub skipped: u64,
-    /// The first few of them, each with the reason.
+    /// The first few skipped entries, each with the reason.
     pub skipped_examples: Vec<String>,
-    /// What needs attention, each with what to do. GetClusterHealth has them too.
+    /// Warnings, each with a recommended action. GetClusterHealth also reports them.
     pub warnings: Vec<String>,
     /// What must be done before the cluster can be encrypted, in order.
     pub prerequisites: Vec<NextStep>,
@@ -120,14 +120,14 @@ pub struct EncryptionInfo {
 pub struct RejectedRows {
     pub node: NodeId,
     pub name: String,
-    /// A row counts each time that it is sent.
+    /// The number of rejections, including repeated rejections of the same row.
     pub count: u64,
     /// Why the last row was rejected.
     pub cause: RejectionCause,
     /// Names the last row, and says why it was rejected.
     pub last_row: String,
     pub last_secs_ago: u64,
-    /// The last one was less than an hour ago.
+    /// The last rejection was less than an hour ago.
     pub is_recent: bool,
 }
 

@@ -33,17 +33,17 @@ pub struct FeedSubscriber {
     pub kind: SubscriberKind,
     /// The target's name.
     pub target: String,
-    /// Events that it has not processed yet, including those that its filters will pass over.
+    /// Events that it has not processed yet, including those that its filters will skip.
     pub backlog: u64,
     /// Counting stopped at `backlog`: there are more.
     pub backlog_capped: bool,
-    /// The age of the oldest of them.
+    /// The age of the oldest unprocessed event.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub oldest_secs: Option<u64>,
     /// For how long deliveries have been failing. Absent while they succeed.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub failing_secs: Option<u64>,
-    /// Why they fail.
+    /// The most recent delivery error.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub last_error: Option<String>,
     /// The oldest notification, if it is failing: the one that SkipFeedEvents drops. Only in the response for a single bucket.
@@ -54,7 +54,7 @@ pub struct FeedSubscriber {
     /// Notifications that were dropped because the webhook kept rejecting them while it accepted others.
     #[serde(default)]
     pub rejected_events: u64,
-    /// How long ago the last of them was dropped.
+    /// How long ago the last rejected notification was dropped.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub rejected_secs: Option<u64>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -88,7 +88,7 @@ pub struct ReplicationProgress {
     pub compared_at: Option<String>,
     /// Objects that could not be sent, or whose copy is newer and was kept. They are retried.
     pub failed_objects: u64,
-    /// The keys of some of them, each with the reason. Left out of GetClusterHealth.
+    /// The keys of some failed objects, each with the reason. Left out of GetClusterHealth.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub failures: Vec<String>,
     /// Times that an SSE-C object was skipped since the last full comparison began. This is not a failure.
@@ -104,7 +104,7 @@ pub struct ReplicationProgress {
     /// Objects and versions that lifecycle rules will expire once they are replicated.
     #[serde(default)]
     pub deferred_expirations: u64,
-    /// What the store does not keep, such as tags.
+    /// Attributes that the remote store does not preserve, such as tags.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub warnings: Vec<String>,
 }

@@ -33,13 +33,13 @@ pub struct ClusterHealth {
     pub partitions: usize,
     pub partitions_quorum: usize,
     pub partitions_all_ok: usize,
-    /// *Extension*: what is wrong, each in a sentence, the worst first.
+    /// *Extension*: current problems, one sentence each, the most severe first.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub problems: Vec<String>,
-    /// *Extension*: what to do about each of them.
+    /// *Extension*: the recommended action for each problem.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub advice: Vec<String>,
-    /// *Extension*: the section of the manual for each of them, such as `troubleshooting.md#a-disk-is-full`.
+    /// *Extension*: the section of the manual for each problem, such as `troubleshooting.md#a-disk-is-full`.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub manual: Vec<String>,
     /// *Extension*: what the status means for clients, in a sentence or two.
@@ -94,7 +94,7 @@ pub struct ClusterShares {
     pub trim_waits_for: Vec<String>,
     /// Partitions whose blocks would not survive the loss of another node.
     pub partitions_without_spare: usize,
-    /// Those of them whose complete, connected nodes cannot rebuild every block.
+    /// Partitions without a spare in which the fully synced, connected nodes cannot rebuild every block.
     pub partitions_unreadable: usize,
 }
 
@@ -111,7 +111,7 @@ pub struct WitnessStatus {
     pub spool_state: SpoolState,
     /// The names of the nodes that have yet to receive the spooled blocks.
     pub held_for: Vec<String>,
-    /// At the average rate since the spool began to grow; absent unless it is filling.
+    /// The estimated time until the spool is full, at its average growth rate; absent unless it is filling.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub full_in_secs: Option<u64>,
 }
@@ -130,33 +130,33 @@ pub enum SpoolState {
     Unknown,
 }
 
-/// How many copies there are, and how many failures they cover.
+/// How many copies there are, and how many failures they tolerate.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct Redundancy {
-    /// Copies that the layout asks for. While that number is being changed, the old one until the new copies are made.
+    /// The layout's replication factor. During a change, the previous value until the new copies are complete.
     pub replication_factor: usize,
     /// Complete, serving copies of the partition that has the fewest. A witness, or a node with fragments, counts as one.
     pub copies: usize,
     pub zones: usize,
     /// Zones with a node that is up.
     pub zones_up: usize,
-    /// How many more zones, whichever they are, can fail while every read and write still succeeds.
+    /// How many more arbitrary zones can fail while every read and write still succeeds.
     pub zone_failures_tolerated: usize,
 }
 
-/// Space for data under the layout, in bytes as clients count them: each byte once, whatever the number of copies.
+/// The layout's capacity in logical bytes, before replication.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct Capacity {
-    /// What can be added in the standard class before the first node fills its disks or reaches its capacity in the layout.
+    /// Bytes that can be added in the standard class before the first node fills its disks or reaches its capacity in the layout.
     pub free_bytes: u64,
     pub total_bytes: u64,
     /// The name of the node that fills first.
     pub limited_by: String,
     /// Some node did not answer: its last report was used, or its capacity in the layout.
     pub estimated: bool,
-    /// Present with erasure coding: the same disks if only coded data is added.
+    /// Present with erasure coding: the capacity of the same disks if only coded data is added.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub coded: Option<CodedCapacity>,
 }
@@ -169,18 +169,18 @@ pub struct CodedCapacity {
     pub total_bytes: u64,
 }
 
-/// What the buckets hold, counted once.
+/// The total contents of all buckets, before replication.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct StoredData {
     pub buckets: usize,
     pub objects: u64,
     pub bytes: u64,
-    /// In multipart uploads that are not complete.
+    /// Bytes in incomplete multipart uploads.
     pub upload_bytes: u64,
 }
 
-/// Whether a storage node counts as a copy, and why not.
+/// The state of a storage node, which determines whether it counts as a serving copy.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub enum NodeState {

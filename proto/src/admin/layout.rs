@@ -34,7 +34,7 @@ pub struct ClusterLayout {
     /// *Extension*: machine names, or else host names, of the nodes with a role or a staged change.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub hostnames: BTreeMap<NodeId, String>,
-    /// *Extension*: what looks like a mistake in this layout with its staged changes.
+    /// *Extension*: likely mistakes in this layout with its staged changes.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub warnings: Vec<String>,
 }
@@ -192,7 +192,7 @@ pub enum LayoutPreview {
 /// Request of ApplyClusterLayout.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct ApplyClusterLayout {
-    /// The newest version plus one: proof that the caller saw what is replaced. Otherwise 409.
+    /// Must be the newest version plus one, to guard against concurrent changes. Otherwise the call fails with 409.
     pub version: u64,
 }
 
@@ -330,7 +330,7 @@ pub struct LayoutNodeProgress {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct SkipDeadNodes {
-    /// The version that is being moved to: proof that the caller saw which change is meant. Otherwise 409.
+    /// Must be the target version of the current layout change. Otherwise the call fails with 409.
     pub version: u64,
     /// Continue even if acknowledged writes may be lost.
     #[serde(default)]
@@ -341,9 +341,9 @@ pub struct SkipDeadNodes {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct SkippedDeadNodes {
-    /// Nodes that are no longer waited for though they may not know of the version.
+    /// Skipped nodes that may not have received the layout version.
     pub ack_updated: Vec<NodeId>,
-    /// Nodes that are no longer waited for though they may lack data of the version.
+    /// Skipped nodes that may lack data that the layout version assigns to them.
     pub sync_updated: Vec<NodeId>,
     /// *Extension*: partitions in which skipping these nodes may lose or miss acknowledged writes.
     #[serde(default)]

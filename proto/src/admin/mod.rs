@@ -187,7 +187,7 @@ pub struct ClusterStatus {
     /// *Extension*: the open connections that are not dialled directly.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub routes: Vec<BridgedRoute>,
-    /// *Extension*: what is due after machines have joined or were removed.
+    /// *Extension*: the operator's next steps after machines have joined or were removed.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub next_steps: Vec<NextStep>,
     /// *Extension*: the traffic between zones, its limits, and how long each zone needs to catch up.
@@ -224,7 +224,7 @@ pub struct Node {
     /// Blocks that it still has to fetch.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub resync_queue_len: Option<u64>,
-    /// *Extension*: the estimated time to fetch them.
+    /// *Extension*: the estimated time to fetch the queued blocks.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub resync_secs_left: Option<u64>,
     /// *Extension*: bytes of blocks on its disks, with those that recovery points retain; absent if it is down or runs a release before 0.3.
@@ -260,7 +260,7 @@ pub struct Disk {
     pub path: String,
     pub available: u64,
     pub total: u64,
-    /// What is wrong with it, if anything.
+    /// The disk's problem, if any.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub trouble: Option<String>,
 }
@@ -324,7 +324,7 @@ pub struct KeyInfo {
 }
 
 impl std::fmt::Debug for KeyInfo {
-    /// Without the secret.
+    /// Omits the secret.
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.debug_struct("KeyInfo")
             .field("access_key_id", &self.access_key_id)
@@ -333,7 +333,7 @@ impl std::fmt::Debug for KeyInfo {
     }
 }
 
-/// What a key may do beyond its buckets.
+/// A key's cluster-wide permissions.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase", default)]
 pub struct KeyPermissions {
@@ -388,7 +388,7 @@ pub struct ImportKey {
 }
 
 impl std::fmt::Debug for ImportKey {
-    /// Without the secret.
+    /// Omits the secret.
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.debug_struct("ImportKey").field("access_key_id", &self.access_key_id).finish_non_exhaustive()
     }
@@ -404,15 +404,15 @@ pub struct BucketListItem {
     pub created: String,
     pub global_aliases: Vec<String>,
     pub local_aliases: Vec<LocalAlias>,
-    /// *Extension*: how much it holds and may hold, if asked for (`?sizes=true`).
+    /// *Extension*: the bucket's usage and quotas, if requested (`?sizes=true`).
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub size: Option<BucketSize>,
-    /// *Extension*: if asked for (`?access=true`).
+    /// *Extension*: included if requested (`?access=true`).
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub access: Option<BucketProperties>,
 }
 
-/// What a bucket holds.
+/// A bucket's usage and quotas.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct BucketSize {
     pub objects: u64,
@@ -458,16 +458,16 @@ pub struct BucketInfo {
     /// *Extension*: the class of new objects whose request names none.
     #[serde(default)]
     pub storage_class: StorageClass,
-    /// *Extension*: if the conversion of existing objects was requested.
+    /// *Extension*: present if the conversion of existing objects was requested.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub class_conversion: Option<ClassConversion>,
     /// *Extension*: whether the cluster has erasure coding. Without it, new objects are standard and conversions wait.
     #[serde(default)]
     pub has_coding: bool,
-    /// *Extension*: settings that are set, by the names of their query parameters in S3, with the elements of S3's XML as fields.
+    /// *Extension*: the configured settings, keyed by their S3 query parameter. Fields are named after S3's XML elements.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub settings: BTreeMap<String, serde_json::Value>,
-    /// *Extension*: if asked for (`?access=true`).
+    /// *Extension*: included if requested (`?access=true`).
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub access: Option<BucketAccess>,
     /// *Extension*: K2V items and the bytes of their values; `null` if too few nodes answer.
@@ -476,7 +476,7 @@ pub struct BucketInfo {
     /// *Extension*.
     #[serde(default)]
     pub item_bytes: Option<u64>,
-    /// *Ours.* The bucket is being migrated from another store: see GetBucketOrigin.
+    /// *Extension*: the bucket is being migrated from another store: see GetBucketOrigin.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub has_origin: bool,
     pub objects: u64,
@@ -497,7 +497,7 @@ pub struct BucketKey {
     pub bucket_local_aliases: Vec<String>,
 }
 
-/// The most that a bucket may hold, objects and K2V items together; `null` is no limit.
+/// A bucket's quotas, which count objects and K2V items together; `null` is no limit.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase", default, deny_unknown_fields)]
 pub struct Quotas {

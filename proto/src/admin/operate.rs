@@ -64,12 +64,12 @@ pub struct ListWorkersRequest {
 pub struct WorkerList {
     pub success: BTreeMap<NodeId, Vec<Worker>>,
     pub error: BTreeMap<NodeId, String>,
-    /// *Extension.* The workers of the gateway that answers, if all nodes were asked.
+    /// *Extension*: the workers of the gateway that answers, if all nodes were asked.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub gateway: Vec<Worker>,
 }
 
-/// Request of GetWorkerInfo: the number that ListWorkers gave.
+/// Request of GetWorkerInfo: a worker ID from ListWorkers.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct GetWorkerInfo {
     pub id: u64,
@@ -218,7 +218,7 @@ pub struct PurgedBlocks {
 pub struct MetadataTrustPreview {
     /// Partitions that the node does not serve, because its metadata may be incomplete.
     pub partitions_waiting: usize,
-    /// An upper bound on how many of those cannot be restored from the other nodes.
+    /// An upper bound on how many of the waiting partitions cannot be restored from the other nodes.
     pub partitions_at_risk: usize,
     pub message: Vec<String>,
 }
@@ -251,7 +251,7 @@ pub struct NodeRecoveryPoints {
 pub struct RecoveryPointInfo {
     /// 16 hexadecimal digits.
     pub id: String,
-    /// By the node's clock.
+    /// When the point was taken, by the node's clock.
     pub taken: String,
     /// False for an extra point.
     pub is_daily: bool,
@@ -265,7 +265,7 @@ pub struct RecoveryPointInfo {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct ReleaseRecoveryPoints {
-    /// The order for one node, in base 64, as `hayloft recovery-points release` signs it with the recovery key.
+    /// The release order for one node, in base 64, signed with the recovery key by `hayloft recovery-points release`.
     pub order: String,
 }
 

@@ -29,7 +29,7 @@ pub struct OtherStore {
 }
 
 impl fmt::Debug for OtherStore {
-    /// Without the secret.
+    /// Omits the secret.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("OtherStore")
             .field("endpoint", &self.endpoint)
@@ -54,12 +54,12 @@ pub struct SetBucketOrigin {
 #[serde(rename_all = "camelCase")]
 pub struct BucketOrigin {
     pub origin: OtherStore,
-    /// Everything was fetched.
+    /// All objects have been copied from the origin.
     pub filled: bool,
-    /// Fetched so far.
+    /// The number of objects copied so far.
     pub objects: u64,
     pub bytes: u64,
-    /// Gateways that take part in the fill.
+    /// Gateways that take part in the background copy.
     pub gateways: usize,
     /// What could not be fetched, and why.
     pub failures: Vec<String>,
@@ -71,7 +71,7 @@ pub struct BucketOrigin {
     pub verified_at: Option<String>,
 }
 
-/// Request of RemoveBucketOrigin. The call runs a verification first, of the listings alone if a full one passed in the last hour.
+/// Request of RemoveBucketOrigin. It verifies the bucket first, comparing only listings if a full verification passed in the last hour.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct RemoveBucketOrigin {
@@ -93,7 +93,7 @@ pub struct VerifyBucketOrigin {
     pub after: Option<String>,
 }
 
-/// How the two sides differ.
+/// The differences between a bucket and its origin.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase", default)]
 pub struct Comparison {
@@ -230,13 +230,13 @@ pub struct ExportedObjects {
     pub bytes: u64,
     pub deleted: u64,
     pub same: u64,
-    /// The first object that this page sent. The same one in every round means that the other store does not keep or list it.
+    /// The first object that this page sent. If it repeats in every round, the remote store does not keep or list it.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub first_sent: Option<SentObject>,
     /// For the next `changesAfter`. Missing if the cluster cannot have a feed yet, or if the feed has a gap: list again then.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub feed_position: Option<String>,
-    /// What the other store does not get.
+    /// Warnings about data or attributes that are not exported.
     pub warnings: Vec<String>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub next: Option<String>,

@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 /// Response of GetClusterTopology (*extension*).
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub struct ClusterTopology {
-    /// The gateways that were heard from in the last hour.
+    /// The gateways that were seen in the last hour.
     pub gateways: Vec<GatewayStatus>,
     /// One for each pair of zones in the layout.
     pub links: Vec<ZoneLink>,
@@ -32,7 +32,7 @@ pub struct GatewayStatus {
     pub zone: Option<String>,
     /// `null` before 0.3.
     pub version: Option<String>,
-    /// False after 20 seconds of silence.
+    /// False after 20 seconds without a report.
     pub is_up: bool,
     /// It is the gateway that answers.
     pub is_self: bool,
@@ -47,11 +47,11 @@ pub struct GatewayStatus {
 pub struct ZoneLink {
     /// In alphabetical order.
     pub zones: [String; 2],
-    /// Whether any of them is open; `null` if no node reports on them.
+    /// Whether any connection is open; `null` if no node reports on them.
     pub is_up: Option<bool>,
-    /// The shortest smoothed round-trip time among them; `null` if none was measured.
+    /// The shortest smoothed round-trip time among the connections; `null` if none was measured.
     pub rtt_ms: Option<f64>,
-    /// The bridges that carry them; empty if any open connection needs no third node.
+    /// The bridges that relay the connections; empty if any open connection needs no third node.
     #[serde(default)]
     pub via: Vec<NodeId>,
 }
@@ -67,13 +67,13 @@ pub struct ClusterTraffic {
     pub points: Vec<TrafficPoint>,
 }
 
-/// Whose requests are counted.
+/// Which gateways' requests are counted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "lowercase")]
 pub enum TrafficScope {
-    /// Those of all gateways of release 0.3 or later.
+    /// All gateways of release 0.3 or later.
     Cluster,
-    /// Only those of the gateway that answers, because no storage node of release 0.3 or later did.
+    /// Only the responding gateway, because no storage node of release 0.3 or later responded.
     Gateway,
 }
 
@@ -92,6 +92,6 @@ pub struct TrafficPoint {
     pub sent_bytes: u64,
     /// The median time to the response headers, estimated from a histogram and without K2V polls; `null` without requests.
     pub latency_p50_ms: Option<f64>,
-    /// The 99th percentile of the same.
+    /// The 99th percentile of the time to the response headers.
     pub latency_p99_ms: Option<f64>,
 }

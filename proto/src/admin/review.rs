@@ -23,7 +23,7 @@ pub struct ReviewInfo {
 pub struct ReviewItem {
     /// `target`, `origin`, `lifecycle`, `access`, `key`, `token` or `machine`, then a slash and a name or ID.
     pub id: String,
-    /// What it does, for people.
+    /// A human-readable description of the item.
     pub description: String,
     /// How to check, replace or delete an item of this kind.
     pub advice: String,
@@ -34,7 +34,7 @@ pub struct ReviewItem {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
 pub struct ConfirmReview {
-    /// The IDs of the items that resume.
+    /// The IDs of the items to confirm and resume.
     pub items: Vec<String>,
     /// Confirm all items.
     pub all: bool,

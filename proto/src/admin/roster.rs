@@ -28,7 +28,7 @@ pub struct RosterInfo {
     pub gateway_id: NodeId,
     /// In order of name. A removed machine is listed for as long as it has a role in the layout.
     pub machines: Vec<Machine>,
-    /// Those that are neither used nor cancelled, in order of name.
+    /// Invitations that are neither used nor cancelled, in order of name.
     pub invitations: Vec<OpenInvitation>,
     /// The node that a new invitation would name; `null` if no connected node has an address.
     pub registrar: Option<RegistrarInfo>,
@@ -172,7 +172,7 @@ pub struct CreatedInvitation {
 }
 
 impl std::fmt::Debug for CreatedInvitation {
-    /// Without the token.
+    /// Omits the token.
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.debug_struct("CreatedInvitation").field("name", &self.name).finish_non_exhaustive()
     }
@@ -184,7 +184,7 @@ impl std::fmt::Debug for CreatedInvitation {
 pub struct RemoveMachine {
     /// The name of a machine or an unused invitation, or at least 8 digits of one of its keys.
     pub name: String,
-    /// Remove it despite `risks`. Otherwise they are refused with 409 `RemovalUnsafe`.
+    /// Remove the machine despite `risks`. Otherwise a risky removal fails with 409 `RemovalUnsafe`.
     #[serde(default)]
     pub force: bool,
     /// Describe the removal and its risks, without changing anything.
@@ -205,9 +205,9 @@ pub struct RemovedMachine {
     pub is_invitation: bool,
     /// The keys that this call revokes; none if the removal is repeated.
     pub keys: Vec<NodeId>,
-    /// One of them is a gateway's or invites a gateway, or the gateway that answers is not in the roster.
+    /// A revoked key belongs to a gateway or a gateway invitation, or the responding gateway is not in the roster.
     pub needs_recovery_key: bool,
-    /// What cutting the machine off now would break, each with what to do instead.
+    /// The risks of removing the machine now, each with a safer alternative.
     pub risks: Vec<String>,
     /// A possible loss that an earlier command has confirmed, so that it needs no `force`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -230,10 +230,10 @@ pub struct RemovedMachine {
     pub next_steps: Vec<NextStep>,
 }
 
-/// Something for the operator to do.
+/// A follow-up action for the operator.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct NextStep {
-    /// What and why, in a sentence or two.
+    /// The action and its reason, in a sentence or two.
     pub text: String,
     /// Command lines, in order; there may be none.
     pub commands: Vec<String>,

@@ -5,7 +5,7 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use std::fmt;
 
-/// What is at a target's address.
+/// The type of a target.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "lowercase")]
 pub enum TargetKind {
@@ -48,7 +48,7 @@ pub struct TargetInfo {
     pub kind: TargetKind,
     /// Scheme, host and port. A path or query is shown as `/...`, because the secret of a chat webhook is in its path.
     pub address: String,
-    /// What a bucket's notification or replication configuration calls this target.
+    /// The ARN that identifies this target in a bucket's notification or replication configuration.
     pub arn: String,
     /// Webhooks only.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -73,7 +73,7 @@ pub struct TargetInfo {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub storage_class: Option<String>,
     pub has_ca_certificates: bool,
-    /// Every bucket may use it, whatever `buckets` says.
+    /// Every bucket may use the target, regardless of `buckets`.
     pub all_buckets: bool,
     /// The buckets that may use it.
     pub buckets: Vec<TargetBucket>,
@@ -134,7 +134,7 @@ pub struct TargetSettings {
 }
 
 impl fmt::Debug for TargetSettings {
-    /// Without the secrets and the webhook's URL, which may hold one.
+    /// Omits the secrets and the webhook's URL, which may hold one.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("TargetSettings").field("endpoint", &self.endpoint).finish_non_exhaustive()
     }
@@ -158,12 +158,12 @@ pub struct TestTarget {
     pub deletes: bool,
 }
 
-/// Response of TestTarget. A target that fails the test is no error of the call.
+/// Response of TestTarget. The call succeeds even if the target fails the test.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct TargetTest {
     pub success: bool,
-    /// What was tried and what happened, for people.
+    /// A human-readable description of the test and its result.
     pub message: String,
     /// What an S3 store does not keep, and what could not be tested or removed.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]

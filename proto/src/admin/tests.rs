@@ -161,7 +161,7 @@ fn buckets_keep_their_shape() {
     let update: UpdateBucket = serde_json::from_value(json!({"quotas": {"maxSize": 5}})).unwrap();
     assert_eq!(update.quotas, Some(Quotas { max_size: Some(5), max_objects: None }));
     let typo = serde_json::from_value::<UpdateBucket>(json!({"quotas": {"maxsize": 5}}));
-    assert!(typo.is_err(), "it would take the limit away");
+    assert!(typo.is_err(), "a misspelled field must not remove the quota");
     round_trip::<BucketAlias>(&json!({"bucketId": "cd".repeat(16), "globalAlias": "b"}));
     round_trip::<BucketAlias>(&json!({"bucketId": "cd".repeat(16), "accessKeyId": "GK1", "localAlias": "b"}));
     round_trip::<BucketKeyPermissions>(&json!({

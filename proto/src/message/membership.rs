@@ -232,15 +232,15 @@ pub struct NodeReport {
     pub hosting: Option<HostingSummary>,
 }
 
-/// What the host of a node's machine has decided.
+/// The space limit and leave request set by the host of a node's machine.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, schemars::JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct HostingSummary {
     /// The space that the host offers for the whole machine; `null` without a limit.
     pub limit_bytes: Option<u64>,
-    /// What counts against that limit: blocks, metadata and its copies.
+    /// Bytes that count against the limit: blocks, metadata and its copies.
     pub used_bytes: u64,
-    /// This node's part of the rest; `null` without a limit.
+    /// This node's share of the space left under the limit; `null` without a limit.
     pub free_bytes: Option<u64>,
     /// The host has run `hayloft leave`.
     pub is_leaving: bool,

@@ -81,7 +81,7 @@ pub struct RecoverySummary {
     pub next_in_secs: Option<u64>,
     /// Blocks that only recovery points need. They count as used space until those points expire.
     pub retained_bytes: u64,
-    /// The part of them that was deleted, overwritten or moved away in the current or the previous daily interval.
+    /// The part of `retainedBytes` that was deleted, overwritten or moved away in the current or the previous daily interval.
     pub recently_retained_bytes: u64,
     /// The size of the mirror and the points' metadata, summed over the data disks.
     pub mirror_bytes: u64,

@@ -150,7 +150,7 @@ fn removal_voids_later_signatures_but_keeps_earlier_admissions() {
     assert_eq!(
         roster.merged(&before.encode()).unwrap().digest(),
         roster.digest(),
-        "an old roster undoes nothing"
+        "merging an old roster reverts nothing"
     );
 }
 

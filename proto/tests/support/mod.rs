@@ -98,7 +98,7 @@ impl Handler for TestHandler {
                 });
                 Ok((Bytes::new(), body))
             }
-            PANIC => panic!("a handler that panics, as this test wants"),
+            PANIC => panic!("intentional handler panic for this test"),
             HUGE_HEAD => Ok((vec![0; 17 << 20].into(), Body::empty())),
             TRACE => Ok((format!("{:?}", call.trace).into(), Body::empty())),
             IGNORE_BODY => Ok((Bytes::from_static(b"no thanks"), Body::empty())),

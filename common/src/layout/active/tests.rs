@@ -67,7 +67,7 @@ fn phases_cannot_be_skipped_or_repeated() {
     assert!(introduced.replace(after_next.clone()).is_err() && introduced.introduce(after_next).is_err());
     assert!(introduced.synced().unwrap().synced().is_err());
     assert!(stable.introduce(stable.current.clone()).is_err(), "the version must rise");
-    assert!(stable.replace(next).is_err(), "only the first layout is in force at once");
+    assert!(stable.replace(next).is_err(), "only the first layout takes effect immediately");
     assert!(introduced.check_follows(&introduced).is_err());
 }
 
@@ -92,7 +92,7 @@ fn layouts_applied_during_a_change_are_queued_in_order() {
     let second = layout(&stable.current, &[2, 3]);
     let third = layout(&second, &[3, 4]);
     let fourth = layout(&third, &[1, 4]);
-    assert!(stable.queue(second.clone()).is_err(), "nothing is under way");
+    assert!(stable.queue(second.clone()).is_err(), "queueing requires a change in progress");
     let mut active = stable.apply(second.clone()).unwrap();
     assert!(active.queue(fourth.clone()).is_err(), "a version is missing");
     active = active.apply(third.clone()).unwrap().apply(fourth.clone()).unwrap();
@@ -110,7 +110,7 @@ fn layouts_applied_during_a_change_are_queued_in_order() {
     assert_eq!(seen[..5], versions);
     assert_eq!(active.current, fourth);
     assert!(active.next_phase().is_err() && active.is_empty() == stable.is_empty());
-    assert!(!active.includes(&stable), "three versions on, the first is not known any more");
+    assert!(!active.includes(&stable), "the first version is forgotten after three more");
 }
 
 #[test]
@@ -122,7 +122,7 @@ fn queued_layout_precedes_one_applied_later() {
     let finished = waiting.next_phase().unwrap().next_phase().unwrap();
     assert_eq!(finished.phase, Phase::Stable);
     assert!(finished.is_changing() && finished.introduce(layout(&third, &[1, 2])).is_err());
-    assert!(finished.introduce(third.clone()).is_err(), "it is not taken out of the queue");
+    assert!(finished.introduce(third.clone()).is_err(), "a queued layout cannot be introduced directly");
     assert_eq!(finished.apply(layout(&third, &[1, 2])).unwrap().queued.len(), 2);
     assert_eq!(finished.next_phase().unwrap().current, third);
 }
@@ -141,7 +141,7 @@ fn the_queue_is_bounded() {
 fn skipped_nodes_belong_to_one_change() {
     let stable = first();
     let (one, two) = (BTreeSet::from([node(1)]), BTreeSet::from([node(2)]));
-    assert!(stable.skip(&one).is_err(), "nothing is waited for");
+    assert!(stable.skip(&one).is_err(), "skipping requires a change in progress");
     let introduced = stable.apply(layout(&stable.current, &[2, 3])).unwrap();
     let skipped = introduced.skip(&one).unwrap();
     assert!(skipped.skip(&one).is_err(), "nothing changes");

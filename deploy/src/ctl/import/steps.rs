@@ -19,7 +19,7 @@ use std::fmt::Write as _;
 /// Options that all import sources share.
 #[derive(Args, Debug, Clone)]
 pub struct ImportOptions {
-    /// Also fill the buckets from the old store, whose S3 address this is
+    /// Also copy the objects from the old store at this S3 endpoint
     #[arg(long, value_name = "URL")]
     pub(super) fill_from: Option<String>,
     /// Region of the old store

@@ -114,10 +114,10 @@ async fn lock_is_exclusive_and_the_fencing_token_increases() {
         assert_eq!(held.state.fence, 2 * round + 1);
         assert_eq!(two.acquire(&request(Some(20))).await.unwrap(), None);
         assert!(one.release(held.token()).await.unwrap());
-        assert!(one.release(held.token()).await.unwrap(), "a repeat is no failure");
+        assert!(one.release(held.token()).await.unwrap(), "release is idempotent");
         let next = two.acquire(&request(Some(0))).await.unwrap().unwrap();
         assert_eq!(next.state.fence, 2 * round + 2);
-        assert!(!one.release(held.token()).await.unwrap(), "it is not ours any more");
+        assert!(!one.release(held.token()).await.unwrap(), "the lock has a new holder");
         assert!(two.release(next.token()).await.unwrap());
     }
 }
@@ -133,7 +133,7 @@ async fn expired_lock_is_taken_over_and_renewal_reports_the_loss() {
     assert!((Duration::from_secs(33)..Duration::from_secs(36)).contains(&waited), "{waited:?}");
     assert!(held.until() < next.sent && next.state.fence == 2);
     assert_eq!(one.renew(&mut held).await.unwrap(), Renewed::Lost);
-    assert!(object.0.lock().reads < 30, "that is polling");
+    assert!(object.0.lock().reads < 30, "too many reads");
 }
 
 #[tokio::test(start_paused = true)]
@@ -148,7 +148,7 @@ async fn long_polling_acquires_a_released_lock_immediately() {
     };
     tokio::join!(client(), client(), client());
     assert!(env.now() < Duration::from_millis(60_100), "{:?}", env.now());
-    assert!(object.0.lock().reads < 20, "that is polling");
+    assert!(object.0.lock().reads < 20, "too many reads");
 }
 
 #[tokio::test(start_paused = true)]

@@ -161,7 +161,7 @@ fn an_outage_is_reported_without_a_quorum_and_any_gateway_can_report_its_end() {
     gateway.run(record, 100, &["Disk /a is full."]);
     gateway.has_quorum = false;
     let sent = gateway.run(record, 600, &[OUTAGE]);
-    assert_eq!(sent, [Alert { began: vec![problem(OUTAGE)], ..Alert::default() }], "the disk is only hidden");
+    assert_eq!(sent, [Alert { began: vec![problem(OUTAGE)], ..Alert::default() }], "disk alert stays open");
     (gateway.has_quorum, gateway.scope) = (true, AlertScope::Own);
     assert_eq!(gateway.run(record, 10, &[]), []);
     let sent = Gateway::start("b").run(record, 100, &["Disk /a is full."]);

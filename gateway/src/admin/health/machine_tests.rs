@@ -126,7 +126,7 @@ fn a_removal_is_safe_only_if_quorums_and_routes_remain() {
     assert_eq!(risk(&with_bridge(&[0, 3]), 3), "");
     let mut one_down = open_cluster(3, 3);
     stop(&mut one_down, 1);
-    assert_eq!(risk(&one_down, 1), "", "the node that is down can go");
+    assert_eq!(risk(&one_down, 1), "", "a down node is safe to remove");
     let mut changing = open_cluster(4, 3);
     changing.layout = Arc::new(apply(&changing.layout, [(0, 0), (1, 1), (2, 2)].into_iter()));
     let mut bridge_down = with_bridge(&[3]);

@@ -202,7 +202,11 @@ fn a_nearly_full_spool_is_a_warning_and_a_full_one_a_problem() {
     );
 
     let health = assess(&with_witness(10 * GB));
-    assert_eq!(verdict(&health), (HealthStatus::Degraded, 3, 0), "no zone can fail until the spool has room");
+    assert_eq!(
+        verdict(&health),
+        (HealthStatus::Degraded, 3, 0),
+        "no zone can fail until the spool has space"
+    );
     let mut facts = with_witness(10 * GB);
     stop(&mut facts, WITNESS);
     assert_eq!(assess(&facts).witness.unwrap().spool_state, SpoolState::Unknown);
@@ -221,8 +225,8 @@ fn the_time_until_a_spool_is_full_follows_its_growth_since_it_last_shrank() {
     assert_eq!(estimate(&[(0, 0), (900, 0), (1000, 1), (1100, 2)], true), Some(800));
     assert_eq!(estimate(&[(0, 5), (100, 1), (200, 2)], true), Some(800));
     assert_eq!(estimate(&[(0, 1), (100, 2)], false), None, "both zones are up");
-    assert_eq!(estimate(&[(0, 1), (10, 2)], true), None, "too short to tell");
-    assert_eq!(estimate(&[(0, 2), (100, 2)], true), None, "it does not grow");
+    assert_eq!(estimate(&[(0, 1), (10, 2)], true), None, "too few seconds of history");
+    assert_eq!(estimate(&[(0, 2), (100, 2)], true), None, "the spool is not growing");
 }
 
 #[test]

@@ -242,12 +242,12 @@ fn the_fullest_node_limits_the_free_space() {
     assert_eq!((capacity.free_bytes, capacity.limited_by.as_str()), (GB, "n2 (02020202)"));
     stop(&mut facts, 2);
     let capacity = assess(&facts).capacity.unwrap();
-    assert_eq!((capacity.free_bytes, capacity.estimated), (GB, true), "its last report counts");
+    assert_eq!((capacity.free_bytes, capacity.estimated), (GB, true), "uses the node's last report");
 
     let mut facts = cluster(&[0, 0, 1, 1, 2, 2], 3);
     assert_eq!(assess(&facts).capacity.unwrap().free_bytes, 200 * GB);
     report(&mut facts, 0).used_bytes = Some(70 * GB);
-    assert_eq!(assess(&facts).capacity.unwrap().free_bytes, 60 * GB, "its capacity in the layout counts");
+    assert_eq!(assess(&facts).capacity.unwrap().free_bytes, 60 * GB, "uses the capacity in the layout");
 }
 
 #[test]

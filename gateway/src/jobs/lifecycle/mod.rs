@@ -422,7 +422,7 @@ mod tests {
         assert!(!is_due_after(false, (7, "a"), 3_600_999), "the round is running");
         assert!(is_due_after(false, (7, "a"), 3_601_000), "the lease has expired");
         assert!(!is_due_after(true, (7, "a"), 3_601_000), "the round is done");
-        assert!(is_due_after(true, (8, "a"), 1000), "it is another day");
+        assert!(is_due_after(true, (8, "a"), 1000), "a new day has begun");
         assert!(is_due_after(false, (7, "b"), 1000), "the rules have changed");
     }
 }

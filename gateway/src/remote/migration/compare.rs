@@ -205,6 +205,6 @@ mod tests {
             !differences(&short, &long, 0).is_empty()
                 && !differences(ObjectMetadata::EMPTY, &short, 0).is_empty()
         );
-        assert!(differences(ObjectMetadata::EMPTY, &short, u64::MAX).is_empty(), "it has expired");
+        assert!(differences(ObjectMetadata::EMPTY, &short, u64::MAX).is_empty(), "the lock has expired");
     }
 }

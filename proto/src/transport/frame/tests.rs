@@ -27,7 +27,7 @@ fn decode_exactly(mut bytes: &[u8], cut: usize) -> Result<Vec<Frame>, FrameError
     while !bytes.is_empty() {
         let mut buffer = decoder.exact_buffer();
         let count = buffer.remaining_mut().min(cut).min(bytes.len());
-        assert!(count > 0, "there is always room for more");
+        assert!(count > 0, "the decoder always offers buffer space");
         buffer.put_slice(&bytes[..count]);
         bytes.advance(count);
         while let Some(frame) = decoder.next_frame()? {

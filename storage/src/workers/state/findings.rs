@@ -243,7 +243,7 @@ mod tests {
         };
         verification.begin(Vec::new(), true, Scope::Everything);
         verification.set_required(true);
-        assert!(!is_fulfilled_after(1), "it began before the requirement");
+        assert!(!is_fulfilled_after(1), "the round began before it was required");
         verification.begin(Vec::new(), false, Scope::Everything);
         assert!(!is_fulfilled_after(2), "the node was not synced");
         verification.begin(Vec::new(), true, Scope::Everything);

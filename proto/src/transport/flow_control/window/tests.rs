@@ -191,7 +191,7 @@ async fn failed_and_nearby_blocks_do_not_affect_the_rate_estimate() {
 fn read_ahead_grows_with_a_fast_reader_and_ends_with_a_slow_one() {
     let (mut transfer, mut ahead) = (Transfer::new(&Arc::default(), MIN_BLOCKS), ReadAhead::default());
     ahead.consumed(&transfer, BLOCK, ms(0));
-    assert_eq!(ahead.bytes(), 0, "the nodes are near");
+    assert_eq!(ahead.bytes(), 0, "no read-ahead for nearby nodes");
     transfer.record_round_trip(Some(ms(100)));
     for blocks in 1..=30 {
         ahead.consumed(&transfer, BLOCK, ms(1));
