@@ -21,7 +21,7 @@ fn plain(operation: &Operation) -> Ask {
 async fn each_operation_requires_its_permission() {
     let world = with_bucket().await;
     let none = Permissions::default();
-    let (stranger, reader, writer, owner) = (
+    let (no_rights, reader, writer, owner) = (
         world.with_rights(none).await,
         world.with_rights(Permissions { read: true, ..none }).await,
         world.with_rights(Permissions { write: true, ..none }).await,
@@ -36,7 +36,7 @@ async fn each_operation_requires_its_permission() {
         }
         tried += 1;
         let keys = [
-            (&stranger, None),
+            (&no_rights, None),
             (&reader, Some(Right::Read)),
             (&writer, Some(Right::Write)),
             (&owner, Some(Right::Owner)),

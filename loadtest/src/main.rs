@@ -56,7 +56,7 @@ enum Command {
 }
 
 /// Runs a test that starts processes. SIGINT and SIGTERM abort the test, which stops them.
-async fn breakable(test: impl Future<Output = Result<()>>) -> Result<()> {
+async fn interruptible(test: impl Future<Output = Result<()>>) -> Result<()> {
     let mut terminate = signal(SignalKind::terminate())?;
     // Biased: a signal comes first.
     tokio::select! {
@@ -75,15 +75,15 @@ fn run(command: Command) -> Result<()> {
         Command::Bench(args) => real()?.block_on(bench::run(&env, &args)),
         Command::Writes(args) => real()?.block_on(bench::writes::run(&env, &args)),
         Command::Compare(args) => real()?.block_on(bench::run_compare(&env, &args)),
-        Command::Beside(args) => real()?.block_on(breakable(beside::run(&env, &args))),
-        Command::Crash(args) => real()?.block_on(breakable(crash::run(&env, &args))),
-        Command::Chaos(args) => real()?.block_on(breakable(chaos::run(&env, &args))),
-        Command::Race(args) => real()?.block_on(breakable(race::run(&env, &args))),
-        Command::Feed(args) => real()?.block_on(breakable(feed::run(&env, &args))),
-        Command::FeedBench(args) => real()?.block_on(breakable(feed::run_bench(&env, &args))),
-        Command::CodingBench(args) => real()?.block_on(breakable(coding::run(&env, &args))),
-        Command::Scenario(args) => real()?.block_on(breakable(scenario::run(&env, &args))),
-        Command::Wan(args) => real()?.block_on(breakable(wan::run(&env, &args))),
+        Command::Beside(args) => real()?.block_on(interruptible(beside::run(&env, &args))),
+        Command::Crash(args) => real()?.block_on(interruptible(crash::run(&env, &args))),
+        Command::Chaos(args) => real()?.block_on(interruptible(chaos::run(&env, &args))),
+        Command::Race(args) => real()?.block_on(interruptible(race::run(&env, &args))),
+        Command::Feed(args) => real()?.block_on(interruptible(feed::run(&env, &args))),
+        Command::FeedBench(args) => real()?.block_on(interruptible(feed::run_bench(&env, &args))),
+        Command::CodingBench(args) => real()?.block_on(interruptible(coding::run(&env, &args))),
+        Command::Scenario(args) => real()?.block_on(interruptible(scenario::run(&env, &args))),
+        Command::Wan(args) => real()?.block_on(interruptible(wan::run(&env, &args))),
         Command::WanPage(args) => wan::run_page(&args),
         Command::WanSink(args) => real()?.block_on(wan::run_sink(&env, &args)),
         Command::Sim(args) => sim::run(&args),

@@ -24,7 +24,7 @@ struct Polling {
 }
 
 impl Polling {
-    fn look(&mut self, floor: Stamp) -> Option<Stamp> {
+    fn check_once(&mut self, floor: Stamp) -> Option<Stamp> {
         let state = self.state.lock();
         let mut alive = state.replicas.iter().zip(&mut self.seen).filter(|(replica, _)| !replica.dead);
         alive.find_map(|(replica, seen)| {
@@ -38,7 +38,7 @@ impl Polling {
 impl Watch for Polling {
     async fn wait(&mut self, floor: Stamp) -> Wake {
         for _ in 0..3000 {
-            if let Some(now) = self.look(floor) {
+            if let Some(now) = self.check_once(floor) {
                 return Wake::Changed(now);
             }
             tokio::time::sleep(Duration::from_millis(10)).await;

@@ -105,11 +105,11 @@ impl Items {
     async fn wait<T>(
         &self,
         timeout: Duration,
-        mut look: impl FnMut() -> Result<Option<T>, K2vError>,
+        mut check_once: impl FnMut() -> Result<Option<T>, K2vError>,
     ) -> Result<Option<T>, K2vError> {
         let (end, mut changes) = (Instant::now() + timeout, self.changed.subscribe());
         loop {
-            if let Some(news) = look()? {
+            if let Some(news) = check_once()? {
                 return Ok(Some(news));
             }
             if tokio::time::timeout_at(end, changes.changed()).await.is_err() {
@@ -195,12 +195,12 @@ impl K2vStore for Items {
         _monotonic: bool,
     ) -> Result<Option<Item>, K2vError> {
         let keys = [sort_key.to_owned()];
-        let look = || {
+        let check_once = || {
             self.called("poll_item")?;
             let found = self.items(bucket, partition_key, &keys).into_iter().flatten();
             Ok(found.into_iter().find(|item| item.is_newer_than(&seen)))
         };
-        self.wait(timeout, look).await
+        self.wait(timeout, check_once).await
     }
 
     async fn poll_range(
@@ -215,11 +215,11 @@ impl K2vStore for Items {
         let (partition_key, is_first) = (partition_key.to_owned(), marker.is_none());
         let want = if is_first { Want::All } else { Want::Unseen };
         let request = ReadK2vRange { bucket, partition_key, range, limit: 1000, want, marker };
-        let look = || {
+        let check_once = || {
             self.called("poll_range")?;
             let (RangePage { items, .. }, marker) = self.scan(request.clone(), usize::MAX)?;
             Ok((is_first || !items.is_empty()).then_some(RangeChanges { marker, items }))
         };
-        self.wait(timeout, look).await
+        self.wait(timeout, check_once).await
     }
 }

@@ -16,7 +16,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 /// The histogram's upper bound: an hour, in microseconds.
-const LONGEST: u64 = 3_600_000_000;
+const MAX_LATENCY_US: u64 = 3_600_000_000;
 
 /// When a case ends.
 #[derive(Clone, Copy, Debug)]
@@ -49,7 +49,7 @@ struct Tally {
 
 impl Tally {
     fn new() -> Result<Self> {
-        let latency = Histogram::new_with_bounds(1, LONGEST, 3).context("histogram bounds")?;
+        let latency = Histogram::new_with_bounds(1, MAX_LATENCY_US, 3).context("histogram bounds")?;
         Ok(Self { latency, bytes: 0, errors: BTreeMap::new() })
     }
 

@@ -126,7 +126,7 @@ struct Point {
 }
 
 /// Replaces all values that no condition names and no read returned, because they are interchangeable.
-const NOBODY_SAW: u64 = u64::MAX;
+const UNOBSERVED: u64 = u64::MAX;
 
 /// Sorts the operations by start time, and merges all unobserved values into one.
 fn prepared(calls: &[Call]) -> Vec<Call> {
@@ -141,7 +141,7 @@ fn prepared(calls: &[Call]) -> Vec<Call> {
     }
     let mut calls = calls.to_vec();
     for call in &mut calls {
-        call.new = call.new.map(|value| if seen.contains(&value) { value } else { NOBODY_SAW });
+        call.new = call.new.map(|value| if seen.contains(&value) { value } else { UNOBSERVED });
     }
     calls.sort_by_key(|call| (call.start, call.end));
     calls
@@ -223,8 +223,8 @@ impl Search<'_> {
             };
             let call = &self.calls[n];
             let Some(after) = call.after(point.value) else { continue };
-            let is_vain = point.unless.is_some_and(|before| call.after(before) == Some(after));
-            if is_vain || (call.is_unknown() && after == point.value) {
+            let is_redundant = point.unless.is_some_and(|before| call.after(before) == Some(after));
+            if is_redundant || (call.is_unknown() && after == point.value) {
                 continue;
             }
             let unless = call.is_unknown().then_some(point.value);
@@ -266,7 +266,7 @@ mod tests {
     use super::*;
     use proptest::prelude::*;
 
-    const MOST: usize = 100_000;
+    const MAX_STATES: usize = 100_000;
 
     fn call(when: When, new: Value, start: u64, end: u64, ended: Ended) -> Call {
         Call { when, new, start: Duration::from_millis(start), end: Duration::from_millis(end), ended }
@@ -322,7 +322,7 @@ mod tests {
             // Ends and begins at the same moment.
             vec![put(1, 0, 2), read(None, 2, 3)],
         ] {
-            assert_eq!(linearizable(&good, None, MOST), Verdict::Linearizable, "{good:?}");
+            assert_eq!(linearizable(&good, None, MAX_STATES), Verdict::Linearizable, "{good:?}");
         }
     }
 
@@ -354,10 +354,10 @@ mod tests {
             // A lost update.
             vec![put(1, 0, 1), cas(1, 2, 2, 3), put(3, 4, 5), cas(2, 4, 6, 7)],
         ] {
-            assert!(matches!(linearizable(&bad, None, MOST), Verdict::Broken { .. }), "{bad:?}");
+            assert!(matches!(linearizable(&bad, None, MAX_STATES), Verdict::Broken { .. }), "{bad:?}");
         }
         assert_eq!(linearizable(&[put(1, 0, 1), read(None, 2, 3)], None, 0), Verdict::Undecided);
-        let violation = order("k", &[put(1, 0, 1), read(None, 2, 3)], MOST).unwrap().unwrap();
+        let violation = order("k", &[put(1, 0, 1), read(None, 2, 3)], MAX_STATES).unwrap().unwrap();
         assert_eq!(
             violation.to_string(),
             "k: no order explains the answers to 2 operations; at most 1 of them"
@@ -365,14 +365,14 @@ mod tests {
     }
 
     /// The reference implementation, which tries every order.
-    fn by_force(calls: &[Call], left: &mut Vec<usize>, value: Value) -> bool {
+    fn brute_force(calls: &[Call], left: &mut Vec<usize>, value: Value) -> bool {
         if left.iter().all(|n| calls[*n].is_unknown()) {
             return true;
         }
         for at in 0..left.len() {
             let n = left.remove(at);
             let first = left.iter().all(|m| calls[*m].is_unknown() || calls[*m].end >= calls[n].start);
-            let good = first && calls[n].after(value).is_some_and(|value| by_force(calls, left, value));
+            let good = first && calls[n].after(value).is_some_and(|value| brute_force(calls, left, value));
             left.insert(at, n);
             if good {
                 return true;
@@ -400,8 +400,8 @@ mod tests {
     proptest! {
         #[test]
         fn the_search_agrees_with_brute_force(calls in prop::collection::vec(any_call(), 0..7)) {
-            let good = by_force(&calls, &mut (0..calls.len()).collect(), None);
-            let verdict = linearizable(&calls, None, MOST);
+            let good = brute_force(&calls, &mut (0..calls.len()).collect(), None);
+            let verdict = linearizable(&calls, None, MAX_STATES);
             prop_assert_eq!(verdict == Verdict::Linearizable, good, "{:?}", verdict);
         }
 
@@ -421,7 +421,7 @@ mod tests {
                 let at = 20 + 3 * n;
                 calls.push(call(plan.when, new, at - before, at + behind, ended));
             }
-            prop_assert_eq!(linearizable(&calls, None, MOST), Verdict::Linearizable);
+            prop_assert_eq!(linearizable(&calls, None, MAX_STATES), Verdict::Linearizable);
         }
     }
 }

@@ -89,7 +89,7 @@ impl Judge<'_> {
     }
 
     /// Whether the version's id was returned to the client that created it.
-    fn is_told(&self, version: VersionId) -> bool {
+    fn is_acked(&self, version: VersionId) -> bool {
         let is_it =
             |event: &Event| matches!(event.did, Did::Made { version: Some(made), .. } if made == version);
         self.0.iter().any(is_it)
@@ -149,8 +149,9 @@ impl Judge<'_> {
             }
             Did::Listed(listed) => {
                 // Unacknowledged versions may still be rewritten under another id, or withdrawn.
-                let told: Vec<&VersionId> = listed.iter().filter(|version| self.is_told(**version)).collect();
-                if let Some([one, other, ..]) = told.windows(2).find(|pair| pair[0] <= pair[1]) {
+                let acked: Vec<&VersionId> =
+                    listed.iter().filter(|version| self.is_acked(**version)).collect();
+                if let Some([one, other, ..]) = acked.windows(2).find(|pair| pair[0] <= pair[1]) {
                     return Some(format!("versions {one} and {other} are listed in the wrong order"));
                 }
                 if let Some(back) = listed.iter().find(|version| self.is_gone(**version, event)) {

@@ -16,7 +16,7 @@ use std::time::Duration;
 /// The time allowed for read repair.
 const REPAIR_TIME: Duration = Duration::from_secs(10);
 /// The maximum number of damaged files. The others cover reads of intact files.
-const MOST_FILES: usize = 100;
+const MAX_FILES: usize = 100;
 
 pub(super) async fn run(setup: &mut Testbed, args: &CrashArgs) -> Result<String> {
     let (site, prefix) = setup.site("damage");
@@ -46,7 +46,7 @@ pub(super) async fn run(setup: &mut Testbed, args: &CrashArgs) -> Result<String>
     }
     let mut random = SmallRng::seed_from_u64(setup.seed);
     let mut counts = [0; 3];
-    while !files.is_empty() && counts.iter().sum::<usize>() < MOST_FILES {
+    while !files.is_empty() && counts.iter().sum::<usize>() < MAX_FILES {
         let path = files.swap_remove(random.random_range(0..files.len()));
         let kind = random.random_range(0..3);
         if harm(&path, kind, &mut random).with_context(|| path.display().to_string())? {

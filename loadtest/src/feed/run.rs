@@ -96,8 +96,8 @@ async fn write_and_check(bed: &mut Testbed, replica: &Replica, args: &FeedArgs) 
     ensure!(!kills.is_empty(), "the writes ended before a daemon was killed: raise --seconds");
     bed.healthy().await?;
 
-    let patience = Duration::from_secs(args.catch_up_seconds.into());
-    let deadline = env.now() + patience;
+    let catch_up_time = Duration::from_secs(args.catch_up_seconds.into());
+    let deadline = env.now() + catch_up_time;
     loop {
         receiver.take()?.into_iter().for_each(|delivery| ledger.record_event(delivery));
         if is_done(&env, deadline, ledger.check_complete()).await? {
@@ -109,7 +109,7 @@ async fn write_and_check(bed: &mut Testbed, replica: &Replica, args: &FeedArgs) 
         ledger.events, ledger.duplicates
     ));
 
-    let (objects, deadline) = (ledger.objects(), env.now() + patience);
+    let (objects, deadline) = (ledger.objects(), env.now() + catch_up_time);
     while !is_done(&env, deadline, replica.check_listing(&objects).await).await? {}
     progress(format!("the replica lists the expected {} objects", objects.len()));
     verify_deep(bed, BUCKET, objects.len()).await?;

@@ -28,7 +28,7 @@ pub(super) const SETTLE: Duration = Duration::from_secs(1);
 /// Bytes of an item's value.
 const VALUE: usize = 256;
 /// The histogram's upper bound, in microseconds.
-const LONGEST: u64 = 600_000_000;
+const MAX_LATENCY_US: u64 = 600_000_000;
 
 /// An operation of the chart.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -272,7 +272,7 @@ struct Tally {
 
 impl Tally {
     fn new() -> Result<Self> {
-        let histogram = Histogram::new_with_bounds(1, LONGEST, 3).context("histogram bounds")?;
+        let histogram = Histogram::new_with_bounds(1, MAX_LATENCY_US, 3).context("histogram bounds")?;
         Ok(Self { histogram, sum: Duration::ZERO, errors: BTreeMap::new() })
     }
 

@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 /// The histogram's upper bound, in microseconds.
-const LONGEST: u64 = 3_600_000_000;
+const MAX_LATENCY_US: u64 = 3_600_000_000;
 /// Time after a fault, or its end, within which latency must be back to normal.
 const RECOVERY: f64 = 5.0;
 /// The highest latency that counts as normal, as a multiple of the 99th percentile before the first fault.
@@ -30,7 +30,7 @@ pub struct Sample {
 }
 
 fn histogram<'a>(samples: impl IntoIterator<Item = &'a Sample>) -> Result<Histogram<u64>> {
-    let mut histogram = Histogram::new_with_bounds(1, LONGEST, 3).context("histogram bounds")?;
+    let mut histogram = Histogram::new_with_bounds(1, MAX_LATENCY_US, 3).context("histogram bounds")?;
     for sample in samples {
         histogram.saturating_record((sample.took.as_micros() as u64).max(1));
     }

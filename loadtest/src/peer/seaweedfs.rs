@@ -39,7 +39,7 @@ fn arguments(number: usize, ports: &[u16]) -> String {
 }
 
 /// The flags that disable this release's extra services, which would listen on ports of their own.
-async fn without_others(program: &Path) -> Result<Vec<String>> {
+async fn disable_extra_services(program: &Path) -> Result<Vec<String>> {
     let help = Command::new(program).args(["help", "server"]).output().await;
     let help = help.with_context(|| format!("cannot start {}", program.display()))?;
     let known = String::from_utf8_lossy(&[help.stdout, help.stderr].concat()).into_owned();
@@ -61,7 +61,7 @@ pub(crate) async fn start(env: &Env, program: &Path, dir: &Path, copies: usize) 
         arguments.push(format!("-dir={}", home.display()));
         if number == 0 {
             arguments.push(format!("-s3.config={}", keys.display()));
-            arguments.extend(without_others(program).await?);
+            arguments.extend(disable_extra_services(program).await?);
         }
         daemons.push(Daemon::new("seaweedfs", program, arguments, home.join("log")));
     }

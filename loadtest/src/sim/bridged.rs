@@ -54,10 +54,11 @@ async fn recovers_from(site: &Site, fault: impl FnOnce()) {
 
 #[test]
 fn another_bridge_takes_over_from_one_that_dies() {
-    for (inbound, told) in [(Inbound::Dropped, false), (Inbound::Dropped, true), (Inbound::Refused, false)] {
+    for (inbound, resets) in [(Inbound::Dropped, false), (Inbound::Dropped, true), (Inbound::Refused, false)]
+    {
         behind_nat(inbound, &[0, 1], |site| async move {
             let bridge = site.world.bridges_of(gateway(&site))[0];
-            recovers_from(&site, || site.world.crash(bridge, told, 0)).await;
+            recovers_from(&site, || site.world.crash(bridge, resets, 0)).await;
             assert!(!site.world.bridges_of(gateway(&site)).contains(&bridge));
         });
     }

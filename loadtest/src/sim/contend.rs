@@ -27,7 +27,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 /// The maximum number of states in the linearizability search.
-const MOST: usize = 2_000_000;
+const MAX_STATES: usize = 2_000_000;
 /// A list is not made longer than this.
 const MAX_LIST: usize = 2_000;
 
@@ -87,7 +87,7 @@ impl Contest {
         for gateway in 0..site.world.knobs.gateways.len() {
             for key in &keys {
                 let start = site.world.log.now();
-                let found = match look(site, "t", gateway, key).await {
+                let found = match read_current(site, "t", gateway, key).await {
                     Ok(found) => found,
                     Err(failure) => {
                         let what = format!("gateway {gateway} cannot read [{key}] at rest: {failure}");
@@ -125,7 +125,7 @@ impl Contest {
     pub(super) fn judge(&self, world: &World) -> Vec<Violation> {
         let mut violations = Vec::new();
         for (key, calls) in &*self.calls.lock() {
-            match linear::order(key, calls, MOST) {
+            match linear::order(key, calls, MAX_STATES) {
                 Ok(None) => {}
                 Ok(Some(violation)) => {
                     world.log.event("t", format!("[{key}] VIOLATION: {violation}"));
@@ -172,7 +172,7 @@ fn body(text: String, pieces: usize, pause: Duration) -> Body {
 }
 
 /// Reads the object with a plain read, which may be stale.
-async fn look(site: &Site, who: &str, gateway: usize, key: &str) -> Result<Option<Known>, Failure> {
+async fn read_current(site: &Site, who: &str, gateway: usize, key: &str) -> Result<Option<Known>, Failure> {
     let name = key.to_owned();
     let read = site.call_on_bucket(gateway, move |gateway, bucket| async move {
         let object = gateway.objects.open(&bucket, &name, None).await?;
@@ -359,7 +359,7 @@ pub(super) async fn run(site: Site, contest: Contest, client: usize, until: Dura
             Some(known) => Some(known),
             // Skip the read, and assume that the object is absent.
             None if kind_of(key) != Kind::List && random.random_bool(0.3) => None,
-            None => match look(&site, &who, gateway, key).await {
+            None => match read_current(&site, &who, gateway, key).await {
                 Ok(known) => known,
                 Err(_) => continue,
             },

@@ -63,7 +63,7 @@ pub(super) async fn cluster(world: &World, with_blocks: bool) -> anyhow::Result<
         }
         newest = Some(layout);
         nodes.push(
-            look_at(world, host, &node, keys.as_ref(), &incomplete, with_blocks)
+            inspect_node(world, host, &node, keys.as_ref(), &incomplete, with_blocks)
                 .await
                 .with_context(|| world.name(host))?,
         );
@@ -133,7 +133,7 @@ pub(super) fn open_row<R: Sealable>(
     Ok(row)
 }
 
-async fn look_at(
+async fn inspect_node(
     world: &World,
     host: HostId,
     node: &Arc<Node>,

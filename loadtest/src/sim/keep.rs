@@ -42,7 +42,7 @@ struct Key {
 
 /// The history of this workload. Cheap to clone.
 #[derive(Clone, Default)]
-pub(super) struct Shelf {
+pub(super) struct VersionLog {
     keys: Arc<Mutex<BTreeMap<String, Key>>>,
     numbers: Arc<AtomicU64>,
 }
@@ -82,9 +82,9 @@ fn marks_of(metadata: &ObjectMetadata) -> Vec<u64> {
 
 /// The client, gateway and key of an operation.
 #[derive(Clone, Copy)]
-struct Act<'a> {
+struct Actor<'a> {
     site: &'a Site,
-    shelf: &'a Shelf,
+    records: &'a VersionLog,
     who: &'a str,
     gateway: usize,
     key: &'a str,
@@ -92,7 +92,7 @@ struct Act<'a> {
 
 type Work<T> = BoxFuture<'static, Result<T, DomainError>>;
 
-impl Act<'_> {
+impl Actor<'_> {
     /// Runs `work`, and records the event that `did` derives from its result.
     async fn call<T: Send + 'static>(
         &self,
@@ -118,12 +118,12 @@ impl Act<'_> {
         );
         if let Some(did) = did {
             let event = Event { did, start, end: log.now(), outcome };
-            self.shelf.keys.lock().entry(self.key.to_owned()).or_default().events.push(event);
+            self.records.keys.lock().entry(self.key.to_owned()).or_default().events.push(event);
         }
         result
     }
 
-    /// As [`Act::call`], for a write that the journal records.
+    /// As [`Actor::call`], for a write that the journal records.
     async fn write<T: Response + Send + 'static>(
         &self,
         (operation, intent): (&str, Intent),
@@ -136,7 +136,7 @@ impl Act<'_> {
     }
 
     fn note(&self, note: impl FnOnce(&mut Key)) {
-        note(self.shelf.keys.lock().entry(self.key.to_owned()).or_default());
+        note(self.records.keys.lock().entry(self.key.to_owned()).or_default());
     }
 
     async fn put(&self, len: u64, condition: Option<Precondition>) {
@@ -254,7 +254,7 @@ impl Act<'_> {
     }
 
     async fn mark(&self, version: VersionId) {
-        let number = self.shelf.numbers.fetch_add(1, Ordering::Relaxed);
+        let number = self.records.numbers.fetch_add(1, Ordering::Relaxed);
         let change = move |metadata: &mut ObjectMetadata| {
             let mut marks = marks_of(metadata);
             // A retry may apply the update to the result of its first attempt.
@@ -269,12 +269,12 @@ impl Act<'_> {
     }
 
     /// Runs several concurrent writes of the key through different gateways, mostly on the same version. Then lists through all gateways.
-    async fn crowd(&self, version: VersionId, len: u64, random: &mut StdRng) {
+    async fn race(&self, version: VersionId, len: u64, random: &mut StdRng) {
         let gateways = self.site.world.knobs.gateways.len();
-        let at = |n| Act { gateway: (self.gateway + n) % gateways, ..*self };
+        let at = |n| Actor { gateway: (self.gateway + n) % gateways, ..*self };
         let acts = (0..random.random_range(2..=5)).map(|n| {
             let other =
-                if random.random_bool(0.8) { Some(version) } else { self.shelf.draw(self.key, random) };
+                if random.random_bool(0.8) { Some(version) } else { self.records.draw(self.key, random) };
             let (act, version, dice) = (at(n), other.unwrap_or(version), random.random_range(0..10));
             async move {
                 match dice {
@@ -290,7 +290,7 @@ impl Act<'_> {
     }
 
     /// Reads and verifies the current object or one version. Returns its metadata if it exists.
-    async fn look(&self, version: Option<VersionId>) -> Result<Option<ObjectMetadata>, Failure> {
+    async fn read_version(&self, version: Option<VersionId>) -> Result<Option<ObjectMetadata>, Failure> {
         let open = move |gateway: Arc<Gateway>, bucket: Arc<Bucket>, key: String| -> Work<_> {
             Box::pin(async move {
                 let opened = match version.map(VersionName::Kept) {
@@ -371,14 +371,14 @@ impl Act<'_> {
             let (gateway, key) = (self.gateway, self.key);
             self.site.world.fault(format!("gateway {gateway}: {what} of [{key}] fails at rest: {failure}"));
         };
-        if let Err(failure) = self.look(None).await {
+        if let Err(failure) = self.read_version(None).await {
             fault("a read", failure);
         }
         let listed = match self.list(1000).await {
             Ok(listed) => listed,
             Err(failure) => return fault("a listing", failure),
         };
-        let known = self.shelf.keys.lock().get(self.key).cloned().unwrap_or_default();
+        let known = self.records.keys.lock().get(self.key).cloned().unwrap_or_default();
         let made: BTreeSet<VersionId> = known
             .events
             .iter()
@@ -397,7 +397,7 @@ impl Act<'_> {
             self.site.violated(self.key, format!("{strange} delete markers that nobody was told of"));
         }
         for (version, is_marker) in listed {
-            let metadata = match self.look(Some(version)).await {
+            let metadata = match self.read_version(Some(version)).await {
                 Ok(metadata) => metadata.unwrap_or_default(),
                 Err(failure) => {
                     fault(&format!("version {version}"), failure);
@@ -441,7 +441,7 @@ fn keys() -> impl Iterator<Item = String> {
     (0..KEYS).map(|n| format!("{CONTENDED}kept{n}"))
 }
 
-impl Shelf {
+impl VersionLog {
     /// Picks one of the latest versions or delete markers that were returned to clients.
     fn draw(&self, key: &str, random: &mut StdRng) -> Option<VersionId> {
         let keys = self.keys.lock();
@@ -457,7 +457,7 @@ impl Shelf {
     pub(super) async fn at_rest(&self, site: &Site) {
         for key in keys().filter(|_| site.world.knobs.keepers > 0) {
             for gateway in 0..site.world.knobs.gateways.len() {
-                Act { site, shelf: self, who: "t", gateway, key: &key }.at_rest().await;
+                Actor { site, records: self, who: "t", gateway, key: &key }.at_rest().await;
             }
             let events = self.keys.lock().get(&key).map(|key| key.events.clone()).unwrap_or_default();
             for wrong in versions(&events) {
@@ -468,7 +468,7 @@ impl Shelf {
 }
 
 /// One client: works until `until`.
-pub(super) async fn run(site: Site, shelf: Shelf, client: usize, until: Duration) {
+pub(super) async fn run(site: Site, records: VersionLog, client: usize, until: Duration) {
     let who = format!("k{client}");
     let now = site.world.log.now().as_secs();
     let random = &mut rng(site.world.seed(), &format!("keeper {client} {now}"));
@@ -480,8 +480,8 @@ pub(super) async fn run(site: Site, shelf: Shelf, client: usize, until: Duration
         let key = &keys[random.random_range(0..keys.len())];
         let gateway =
             if random.random_bool(0.7) { client % gateways } else { random.random_range(0..gateways) };
-        let act = Act { site: &site, shelf: &shelf, who: &who, gateway, key };
-        let version = shelf.draw(key, random);
+        let act = Actor { site: &site, records: &records, who: &who, gateway, key };
+        let version = records.draw(key, random);
         match (random.random_range(0..100), version) {
             (0..35, _) | (_, None) => {
                 let len = if random.random_bool(0.5) { inline } else { random.next_u64() % (3 * block) };
@@ -491,17 +491,17 @@ pub(super) async fn run(site: Site, shelf: Shelf, client: usize, until: Duration
             (35..42, _) => act.delete().await,
             (42..56, Some(version)) => act.remove(version).await,
             (56..60, Some(_)) => {
-                act.remove_batch((0..4).filter_map(|_| shelf.draw(key, random)).collect()).await;
+                act.remove_batch((0..4).filter_map(|_| records.draw(key, random)).collect()).await;
             }
             (60..66, Some(version)) => act.hold(version, true).await,
             (66..70, Some(version)) => act.hold(version, false).await,
             (70..73, Some(version)) => act.mark(version).await,
             (73..78, Some(version)) => {
                 let len = if random.random_bool(0.5) { inline } else { 2 * block };
-                act.crowd(version, len, random).await;
+                act.race(version, len, random).await;
             }
-            (78..88, _) => drop(act.look(None).await),
-            (88..94, version) => drop(act.look(version).await),
+            (78..88, _) => drop(act.read_version(None).await),
+            (88..94, version) => drop(act.read_version(version).await),
             _ => drop(act.list(random.random_range(1..=10)).await),
         }
     }

@@ -15,7 +15,7 @@ use super::log::FAULT;
 use super::members;
 use super::net::HostId;
 use super::options::Redundancy;
-use super::world::{Front, Standing, World, role};
+use super::world::{Front, HostStatus, World, role};
 use hayloft_common::layout::{ActiveLayout, Layout, Parameters, Phase, Role, StagedChanges, ZoneRedundancy};
 use hayloft_common::stamp::Stamp;
 use hayloft_gateway::admin::health::Monitor;
@@ -41,12 +41,12 @@ enum Change {
 }
 
 /// Roles by host, as the newest layout has them.
-struct Now {
+struct Assignment {
     roles: BTreeMap<HostId, Role>,
     copies: usize,
 }
 
-impl Now {
+impl Assignment {
     fn of(world: &World, layout: &Layout) -> Self {
         let role = |host| layout.roles.get(&world.id(host)).map(|role| (host, role.clone()));
         let copies = layout.parameters.replication_factor;
@@ -87,7 +87,7 @@ fn stage(world: &World, staged: &mut StagedChanges, stamp: Stamp, change: &Chang
 }
 
 /// Replaces as many nodes as there are free ones, each by one of its zone: sets move as a whole.
-fn shuffle(world: &World, now: &Now) -> Vec<Change> {
+fn shuffle(world: &World, now: &Assignment) -> Vec<Change> {
     let mut held: BTreeMap<HostId, &Role> = now.roles.iter().map(|(host, role)| (*host, role)).collect();
     let mut changes = Vec::new();
     for new in free(world, now) {
@@ -102,18 +102,20 @@ fn shuffle(world: &World, now: &Now) -> Vec<Change> {
 }
 
 /// Nodes that run, have no role and may get one.
-fn free(world: &World, now: &Now) -> Vec<HostId> {
+fn free(world: &World, now: &Assignment) -> Vec<HostId> {
     world
         .storage_hosts()
         .filter(|host| {
-            !now.roles.contains_key(host) && world.standing(*host) == Standing::Member && world.is_up(*host)
+            !now.roles.contains_key(host)
+                && world.host_status(*host) == HostStatus::Member
+                && world.is_up(*host)
         })
         .filter(|host| !world.knobs.members.without_data.contains(host))
         .collect()
 }
 
 /// A change that is possible now.
-fn draw(world: &World, random: &mut StdRng, now: &Now) -> Option<Change> {
+fn draw(world: &World, random: &mut StdRng, now: &Assignment) -> Option<Change> {
     let free = free(world, now);
     let held: Vec<HostId> = now.roles.keys().copied().collect();
     let spared: Vec<HostId> = held.iter().copied().filter(|host| now.can_spare(world, *host)).collect();
@@ -214,7 +216,7 @@ pub(super) async fn skip_dead(front: &Front, version: u64, accepts_loss: bool) -
 pub(super) async fn give_up_on_stopped_nodes(world: &World) {
     let Some(at) = world.front(0).map(|front| (0, front)) else { return };
     let given_up = async {
-        let now = Now::of(world, current(&at.1).await?.newest());
+        let now = Assignment::of(world, current(&at.1).await?.newest());
         let mut free = free(world, &now);
         let replace = |(old, role): (&HostId, &Role)| match free.pop() {
             Some(new) => Change::Replace { old: *old, new, zone: super::world::zone_of(&role.zone) },
@@ -226,10 +228,10 @@ pub(super) async fn give_up_on_stopped_nodes(world: &World) {
         tokio::time::sleep(SYNCED_HOLD).await;
         skip_dead(&at.1, at.1.membership.cluster().layout().current.version, false).await.map(drop)
     };
-    tell(world, given_up.await);
+    log_result(world, given_up.await);
 }
 
-pub(super) fn tell(world: &World, result: Result<(), String>) -> bool {
+pub(super) fn log_result(world: &World, result: Result<(), String>) -> bool {
     if let Err(reason) = &result {
         world.log.event(FAULT, format!("operator: {reason}"));
     }
@@ -252,9 +254,9 @@ pub(super) async fn run(world: World, ledger: Ledger, until: Duration) {
             continue;
         }
         let now = match current(&at.1).await {
-            Ok(active) => Now::of(&world, active.newest()),
+            Ok(active) => Assignment::of(&world, active.newest()),
             Err(reason) => {
-                tell(&world, Err(reason));
+                log_result(&world, Err(reason));
                 continue;
             }
         };
@@ -264,13 +266,13 @@ pub(super) async fn run(world: World, ledger: Ledger, until: Duration) {
         if random.random_bool(0.2) {
             let changes = shuffle(&world, &now);
             if !changes.is_empty() {
-                tell(&world, apply(&world, &at, &changes).await);
+                log_result(&world, apply(&world, &at, &changes).await);
                 continue;
             }
         }
         let Some(change) = draw(&world, random, &now) else { continue };
         match any_front(&world, random).filter(|_| random.random_bool(0.25)) {
-            None => drop(tell(&world, apply(&world, &at, &[change]).await)),
+            None => drop(log_result(&world, apply(&world, &at, &[change]).await)),
             Some(other) => {
                 // Two concurrent operators: either their staged changes are merged, or one of them gets a conflict.
                 let Some(rival) = draw(&world, random, &now) else { continue };
@@ -281,8 +283,8 @@ pub(super) async fn run(world: World, ledger: Ledger, until: Duration) {
                 let both =
                     futures::future::join(apply(&world, &at, &changes), apply(&world, &other, &rivals));
                 let (one, two) = Box::pin(both).await;
-                tell(&world, one);
-                tell(&world, two);
+                log_result(&world, one);
+                log_result(&world, two);
             }
         }
     }
@@ -293,30 +295,30 @@ pub(super) async fn run(world: World, ledger: Ledger, until: Duration) {
 /// are active.
 async fn turmoil(world: &World, random: &mut StdRng, at: &(usize, Front)) {
     let first = world.knobs.storage.len();
-    links::heard_in_time(world, first + at.0);
+    links::clear_send_delay(world, first + at.0);
     let active = match current(&at.1).await {
         Ok(active) if active.phase == Phase::Stable && active.queued.is_empty() => active,
         Ok(_) => return,
         Err(reason) => {
-            tell(world, Err(reason));
+            log_result(world, Err(reason));
             return;
         }
     };
-    let changes = shuffle(world, &Now::of(world, active.newest()));
+    let changes = shuffle(world, &Assignment::of(world, active.newest()));
     let mut others = world.victims(false, true);
     others.retain(|host| *host != first + at.0);
     if let Some(behind) = any(random, &others) {
         let hold = Duration::from_millis(random.random_range(8_000..12_000));
-        links::heard_late(world, random, behind, 4_000, hold);
+        links::delay_sends(world, random, behind, 4_000, hold);
     }
     tokio::time::sleep(Duration::from_millis(random.random_range(0..1_000))).await;
-    if changes.is_empty() || !tell(world, apply(world, at, &changes).await) {
+    if changes.is_empty() || !log_result(world, apply(world, at, &changes).await) {
         return;
     }
     if is_synced(world, active.newest().version + 1).await
         && let Some(slow) = any(random, &world.victims(true, false))
     {
-        links::heard_late(world, random, slow, 4_000, SYNCED_HOLD);
+        links::delay_sends(world, random, slow, 4_000, SYNCED_HOLD);
     }
 }
 
@@ -338,7 +340,7 @@ async fn is_synced(world: &World, version: u64) -> bool {
 }
 
 /// Whether changes may come into force together or in any order.
-fn compatible(now: &Now, changes: &[&Change]) -> bool {
+fn compatible(now: &Assignment, changes: &[&Change]) -> bool {
     // Two changes that each take a node away might leave too few. Adding a node is always safe.
     let takes = |change: &&&Change| {
         matches!(change, Change::Remove(_) | Change::Replace { .. } | Change::Copies(_))
@@ -349,7 +351,7 @@ fn compatible(now: &Now, changes: &[&Change]) -> bool {
 
 /// A node is gone for good, with all its disks: it dies, or is removed from the roster while it runs. The operator will
 /// remove it from the layout.
-fn lose(world: &World, ledger: &Ledger, random: &mut StdRng, now: &Now) -> bool {
+fn lose(world: &World, ledger: &Ledger, random: &mut StdRng, now: &Assignment) -> bool {
     let candidates: Vec<HostId> = now
         .roles
         .keys()
@@ -357,7 +359,7 @@ fn lose(world: &World, ledger: &Ledger, random: &mut StdRng, now: &Now) -> bool 
         .filter(|host| {
             world.knobs.may_fail(*host)
                 && now.can_spare(world, *host)
-                && world.standing(*host) == Standing::Member
+                && world.host_status(*host) == HostStatus::Member
         })
         .filter(|host| !world.knobs.must_stay(*host))
         .collect();
@@ -368,7 +370,7 @@ fn lose(world: &World, ledger: &Ledger, random: &mut StdRng, now: &Now) -> bool 
     }
     world.log.event(FAULT, format!("{} is gone for good", world.name(host)));
     world.crash(host, false, 0);
-    world.set_standing(host, Standing::Gone);
+    world.set_host_status(host, HostStatus::Gone);
     true
 }
 
@@ -380,7 +382,7 @@ pub(super) async fn finish(world: &World, within: Duration) -> bool {
         // With shares, the lost block of a write that failed looks like lost data, and holds a replacement up.
         let accepts_loss = world.knobs.redundancy != Redundancy::Copies && world.log.now() + within / 2 > end;
         if let Some(at) = any_front(world, random)
-            && step_to_rest(world, &at, accepts_loss).await
+            && step_to_stable(world, &at, accepts_loss).await
         {
             return true;
         }
@@ -392,19 +394,19 @@ pub(super) async fn finish(world: &World, within: Duration) -> bool {
 }
 
 /// Whether the layout is stable and has no lost nodes. If not, takes the operator's next step towards that.
-async fn step_to_rest(world: &World, at: &(usize, Front), accepts_loss: bool) -> bool {
+async fn step_to_stable(world: &World, at: &(usize, Front), accepts_loss: bool) -> bool {
     let active = match current(&at.1).await {
         Ok(active) => active,
-        Err(reason) => return tell(world, Err(reason)),
+        Err(reason) => return log_result(world, Err(reason)),
     };
-    let now = Now::of(world, active.newest());
+    let now = Assignment::of(world, active.newest());
     let gone: Vec<HostId> = now.roles.keys().copied().filter(|host| world.is_gone(*host)).collect();
     if !gone.is_empty() {
         let mut changes: Vec<Change> = gone.into_iter().map(Change::Remove).collect();
         if now.there(world) < now.copies {
             changes.push(Change::Copies(3));
         }
-        tell(world, apply(world, at, &changes).await);
+        log_result(world, apply(world, at, &changes).await);
         return false;
     }
     if active.phase == Phase::Stable {
@@ -416,7 +418,7 @@ async fn step_to_rest(world: &World, at: &(usize, Front), accepts_loss: bool) ->
                 world.log.event(FAULT, format!("operator skips {} dead nodes", skipped.nodes.len()));
             }
             // Usually no node counts as dead yet, or skipping it would still risk data.
-            Err(reason) => drop(tell(world, Err(reason))),
+            Err(reason) => drop(log_result(world, Err(reason))),
         }
     }
     false

@@ -10,7 +10,7 @@ use super::lies::Lying;
 use super::log::{FAULT, Log};
 use super::options::{Dishonesty, Needs, Options, Redundancy};
 use super::report::Report;
-use super::world::{Front, Standing, World};
+use super::world::{Front, HostStatus, World};
 use super::{
     accidents, commands, contend, encryption, faults, health, k2v, keep, members, operator, points,
     row_monitor, settle, shares, transfers, workload,
@@ -137,7 +137,8 @@ pub(super) async fn set_up(world: &World) -> anyhow::Result<()> {
     }
     world.apply_layout().await?;
     let mut tries = 0;
-    let is_member = |gateway: &usize| world.standing(world.knobs.storage.len() + gateway) == Standing::Member;
+    let is_member =
+        |gateway: &usize| world.host_status(world.knobs.storage.len() + gateway) == HostStatus::Member;
     for gateway in (0..world.knobs.gateways.len()).filter(is_member) {
         loop {
             let front = world.front(gateway).ok_or_else(|| anyhow::anyhow!("a gateway is down"))?;
@@ -192,7 +193,7 @@ async fn rounds(
     mut archive: Option<Archive>,
 ) {
     let (world, k2v) = (&site.world, options.k2v || options.bug_needs(Needs::K2v));
-    let shelf = keep::Shelf::default();
+    let records = keep::VersionLog::default();
     let items = k2v::Items::new(world.clone(), site.counts.clone());
     let items = if k2v { items.resolved().await } else { None };
     if k2v && items.is_none() {
@@ -225,7 +226,7 @@ async fn rounds(
         let contenders = (0..world.knobs.contenders)
             .map(|client| contend::run(site.clone(), contest.clone(), client, until));
         let keepers =
-            (0..world.knobs.keepers).map(|client| keep::run(site.clone(), shelf.clone(), client, until));
+            (0..world.knobs.keepers).map(|client| keep::run(site.clone(), records.clone(), client, until));
         let on_items = (0..world.knobs.clients).filter_map(|n| Some(k2v::client(items.clone()?, n, until)));
         let (.., followed) = tokio::join!(biased;
             crate::workload::together(&world.tester, "client", clients),
@@ -255,7 +256,7 @@ async fn rounds(
             feed.check(rest).await;
         }
         contest.read_all(site).await;
-        shelf.at_rest(site).await;
+        records.at_rest(site).await;
         if let Some(archive) = &archive {
             archive.check().await;
         }

@@ -152,8 +152,8 @@ impl Tasks for SimTasks {
         // Prune only when the list is full, and leave spare capacity: a gateway of a large cluster has many tasks that never end.
         if inner.running.len() == inner.running.capacity() {
             inner.running.retain(|task| !task.is_finished());
-            let room = inner.running.len();
-            inner.running.reserve(room);
+            let spare = inner.running.len();
+            inner.running.reserve(spare);
         }
         inner.running.push(handle.clone());
         TaskHandle::new(move || handle.abort())

@@ -17,7 +17,7 @@ pub(super) struct PlainSecure {
 
 impl PlainSecure {
     /// Sends our id and a nonce, reads theirs; the binding is made of both in the dialler's order.
-    async fn greet(&self, mut stream: BoxStream, dialled: bool) -> Result<Secured, SecureError> {
+    async fn handshake(&self, mut stream: BoxStream, dialled: bool) -> Result<Secured, SecureError> {
         let nonce: [u8; 16] = self.env.random_bytes();
         let ours = [&self.id.0[..], &nonce].concat();
         stream.write_all(&ours).await?;
@@ -39,7 +39,7 @@ impl Secure for PlainSecure {
         _way: SocketKind,
         expect: Option<NodeId>,
     ) -> Result<Secured, SecureError> {
-        let secured = self.greet(stream, true).await?;
+        let secured = self.handshake(stream, true).await?;
         match expect {
             Some(expected) if expected != secured.peer => {
                 Err(SecureError::WrongPeer { expected, found: secured.peer })
@@ -49,7 +49,7 @@ impl Secure for PlainSecure {
     }
 
     async fn server(&self, stream: BoxStream, _way: SocketKind) -> Result<Secured, SecureError> {
-        self.greet(stream, false).await
+        self.handshake(stream, false).await
     }
 
     fn local_id(&self) -> NodeId {

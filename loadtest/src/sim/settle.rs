@@ -13,9 +13,9 @@ use std::time::Duration;
 /// The time allowed for the layout to stabilize.
 const LAYOUT_WITHIN: Duration = Duration::from_mins(10);
 /// The initial and the maximum interval between checks. It doubles after each check.
-const LOOK_AGAIN: (Duration, Duration) = (Duration::from_secs(10), Duration::from_mins(1));
+const POLL_BACKOFF: (Duration, Duration) = (Duration::from_secs(10), Duration::from_mins(1));
 /// The same, for runs that do not wait for tombstones to be collected, and so converge within seconds.
-const LOOK_SOON: (Duration, Duration) = (Duration::from_secs(2), Duration::from_secs(6));
+const FAST_POLL_BACKOFF: (Duration, Duration) = (Duration::from_secs(2), Duration::from_secs(6));
 /// The maximum number of violations that are printed.
 const SHOWN: usize = 12;
 
@@ -36,7 +36,7 @@ pub(super) async fn converge(world: &World, ledger: &Ledger, start: Duration) {
     let at_rest = world.log.now();
     world.log.event(FAULT, format!("the layout is at rest after {:.0?}", at_rest.saturating_sub(start)));
     let end = at_rest + world.knobs.settles_within();
-    let (mut pause, longest) = if world.knobs.keeps_tombstones() { LOOK_SOON } else { LOOK_AGAIN };
+    let (mut pause, longest) = if world.knobs.keeps_tombstones() { FAST_POLL_BACKOFF } else { POLL_BACKOFF };
     let wrong = loop {
         let wrong = wrong(world).await;
         if wrong.is_empty() {

@@ -189,7 +189,7 @@ async fn interrupt_upload(site: &Site, missed: &[HostId]) -> Option<usize> {
             world.crash(0, true, 0);
             return Some(len);
         }
-        world.make_room(1);
+        world.restore_space(1);
         start(site, &world.hosts().skip(1).collect::<Vec<_>>()).await;
     }
     None
@@ -214,7 +214,7 @@ fn an_undecided_row_withholds_only_what_depends_on_its_key() {
         // The row must survive garbage collection, however long it stays undecided.
         sleep(COLLECTION).await;
         assert!(is_undecided(&site));
-        site.world.make_room(1);
+        site.world.restore_space(1);
         sleep(120 * SECOND).await;
         assert_eq!(read(&site, 0).await, Some(acknowledged));
     });
@@ -302,7 +302,7 @@ fn a_failed_upload_does_not_take_effect_behind_a_change_feed() {
 fn a_row_that_lands_in_a_deleted_bucket_is_collected() {
     QuietCluster::new().run(|site| async move {
         interrupt_upload(&site, &[1, 2]).await.unwrap();
-        site.world.make_room(1);
+        site.world.restore_space(1);
         start(&site, &[1, 2, GATEWAY]).await;
         delete(&site, "warm").await;
         let deleted = site

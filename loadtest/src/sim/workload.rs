@@ -61,13 +61,13 @@ fn draw(site: &Site, random: &mut StdRng) -> Request {
 const BURST: f64 = 5.0;
 
 /// Throttles a client, so that its request budget lasts for the whole round.
-struct Pace {
+struct Throttle {
     began: Duration,
     each: Duration,
     done: f64,
 }
 
-impl Pace {
+impl Throttle {
     fn new(site: &Site, until: Duration) -> Self {
         let (began, knobs) = (site.world.log.now(), &site.world.knobs);
         let share = f64::from(knobs.budget) / knobs.clients as f64;
@@ -89,7 +89,7 @@ pub(super) async fn run(site: Site, client: usize, until: Duration) {
     let knobs = site.world.knobs.clone();
     let gateways = knobs.gateways.len();
     let think = knobs.think.as_micros() as u64;
-    let mut pace = Pace::new(&site, until);
+    let mut pace = Throttle::new(&site, until);
     while site.world.log.now() < until {
         tokio::time::sleep(Duration::from_micros(random.random_range(0..=think))).await;
         tokio::time::sleep(pace.next().saturating_sub(site.world.log.now())).await;

@@ -93,7 +93,7 @@ impl Operator {
     }
 
     /// Retries a command for up to `limit`, because a gateway may be down. The command must be idempotent.
-    pub async fn insist(&self, arguments: &[&str], limit: Duration) -> Result<Value> {
+    pub async fn run_retrying(&self, arguments: &[&str], limit: Duration) -> Result<Value> {
         retry(&self.env, limit, PAUSE, async |turn| self.through(turn).json(arguments).await).await
     }
 
@@ -105,16 +105,16 @@ impl Operator {
     /// Stages a change (command lines such as `layout remove NODE`) and applies it.
     pub async fn change_layout(&self, staging: &[String], timeout: Duration) -> Result<Applied> {
         for command in staging {
-            self.insist(&command.split(' ').collect::<Vec<_>>(), timeout).await?;
+            self.run_retrying(&command.split(' ').collect::<Vec<_>>(), timeout).await?;
         }
-        let layout = self.insist(&["layout", "show"], timeout).await?;
+        let layout = self.run_retrying(&["layout", "show"], timeout).await?;
         let version = number(&layout, "/version")? + 1;
         let apply = ["layout", "apply", "--version", &version.to_string()];
-        let applied = match self.insist(&apply, timeout).await {
+        let applied = match self.run_retrying(&apply, timeout).await {
             Ok(applied) => applied,
             // The response to an earlier attempt may have been lost.
             Err(error) => {
-                let layout = self.insist(&["layout", "show"], timeout).await?;
+                let layout = self.run_retrying(&["layout", "show"], timeout).await?;
                 if number(&layout, "/version")? != version {
                     return Err(error);
                 }

@@ -44,7 +44,7 @@ pub async fn run(env: &Env, args: &WanArgs) -> Result<()> {
         return proxy::chart(env, args, &topology).await;
     }
     if args.realtime {
-        precedence::before_others()?;
+        precedence::prioritize_process()?;
     }
     let emulator = Emulator::start(env, &topology, args.seed)?;
     if let Some(host) = &args.exec {

@@ -166,7 +166,7 @@ impl Drop for Emulator {
 /// Moves packets until it is told to stop.
 fn carry(shared: &Shared, env: &Env, topology: &Topology, devices: &[SyncDevice]) -> Result<()> {
     // Without real-time priority the emulator is only less accurate, which the reported lateness shows.
-    if let Err(error) = precedence::foremost() {
+    if let Err(error) = precedence::prioritize_thread() {
         eprintln!("warning: the emulator runs without precedence over other processes: {error:#}");
     }
     let _ = rustix::thread::set_current_timer_slack(NonZeroU64::new(1));

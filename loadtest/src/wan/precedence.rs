@@ -14,12 +14,12 @@ fn chrt(arguments: &[&str]) -> Result<()> {
 }
 
 /// Gives the calling thread real-time priority over the rest of the run.
-pub(super) fn foremost() -> Result<()> {
+pub(super) fn prioritize_thread() -> Result<()> {
     let thread = Pid::as_raw(Some(rustix::thread::gettid())).to_string();
     chrt(&["--fifo", "--pid", "20", &thread])
 }
 
 /// Gives this process and its future children real-time priority.
-pub(super) fn before_others() -> Result<()> {
+pub(super) fn prioritize_process() -> Result<()> {
     chrt(&["--all-tasks", "--rr", "--pid", "5", &std::process::id().to_string()])
 }

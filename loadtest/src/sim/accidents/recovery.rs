@@ -10,7 +10,7 @@ use crate::sim::log::FAULT;
 use crate::sim::net::HostId;
 use crate::sim::operator;
 use crate::sim::options::Bug;
-use crate::sim::world::{PARAMETERS, Standing, World};
+use crate::sim::world::{HostStatus, PARAMETERS, World};
 use hayloft_common::hash::Hash;
 use hayloft_common::id::VersionId;
 use hayloft_common::layout::{ActiveLayout, Partition};
@@ -208,7 +208,7 @@ impl<'a> Operator<'a> {
             other => other?,
         }
         self.site.tally("operator: RemoveMachine done");
-        world.set_standing(host, Standing::Removed);
+        world.set_host_status(host, HostStatus::Removed);
         Ok(())
     }
 }

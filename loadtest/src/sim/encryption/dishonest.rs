@@ -8,7 +8,7 @@ use crate::sim::clients::{Failure, Site};
 use crate::sim::forge::{Invention, plain_object};
 use crate::sim::log::FAULT;
 use crate::sim::options::Dishonesty;
-use crate::sim::world::{Front, Standing, World};
+use crate::sim::world::{Front, HostStatus, World};
 use hayloft_common::crdt::Lww;
 use hayloft_common::crypt::Rejection;
 use hayloft_common::hash::Hash;
@@ -216,7 +216,7 @@ pub(super) async fn check_inventions(site: &Site, gateway: usize, phase: Phase) 
 pub(super) async fn check_named(site: &Site) {
     let world = &site.world;
     let (host, inventions) = (world.knobs.encryption.forger, world.forger.inventions());
-    let Some(invention) = inventions.first().filter(|_| world.standing(host) == Standing::Member) else {
+    let Some(invention) = inventions.first().filter(|_| world.host_status(host) == HostStatus::Member) else {
         return;
     };
     let node = world.id(host);

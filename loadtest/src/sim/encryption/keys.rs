@@ -8,7 +8,7 @@ use crate::sim::faults::crash::crash;
 use crate::sim::faults::draw::any;
 use crate::sim::log::FAULT;
 use crate::sim::net::HostId;
-use crate::sim::world::{Front, Moment, Standing, World};
+use crate::sim::world::{Front, HostStatus, Moment, World};
 use crate::sim::{faults, inspect, operator};
 use hayloft_common::crypt::{Generation, KeyState};
 use hayloft_gateway::data::{DomainError, ListUploads, Listed, UploadEntry, UploadRef};
@@ -55,7 +55,7 @@ pub(super) async fn change(site: Site) {
 async fn publish(site: &Site, random: &mut StdRng) -> Generation {
     let world = &site.world;
     loop {
-        if let Some(host) = any(random, &world.hosts_that_are(Standing::Member))
+        if let Some(host) = any(random, &world.hosts_that_are(HostStatus::Member))
             && let Some(generation) = start_generation(world, host).await
         {
             // A node may be lost for good, but a gateway is not.
@@ -116,7 +116,7 @@ fn crash_at_retirement(world: &World, random: &mut StdRng, generation: Generatio
 /// The key state of each member, or `None` if it is not running.
 fn states(world: &World) -> Vec<Option<KeyState>> {
     let state_of = |host: HostId| world.membership(host).map(|running| running.cluster().key_state());
-    world.hosts_that_are(Standing::Member).into_iter().map(state_of).collect()
+    world.hosts_that_are(HostStatus::Member).into_iter().map(state_of).collect()
 }
 
 /// The only generation in use, once all members have retired the others.

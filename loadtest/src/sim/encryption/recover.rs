@@ -5,7 +5,7 @@
 use crate::sim::clients::Site;
 use crate::sim::log::FAULT;
 use crate::sim::net::HostId;
-use crate::sim::world::{Standing, World};
+use crate::sim::world::{HostStatus, World};
 use hayloft_proto::roster::file::{Addresses, SavedRoster};
 use hayloft_proto::roster::{Grant, Roster, SigningKey, Statement};
 use rand::RngExt as _;
@@ -36,7 +36,7 @@ pub(super) async fn replace_gateways(site: &Site) {
 pub(in crate::sim) fn replace_gateway(world: &World, host: HostId) -> anyhow::Result<()> {
     world.set_key(host, SigningKey::from_seed(&world.rng(&format!("recovered key {host}")).random()));
     let mut roster = Roster::new(world.authority());
-    for node in world.storage_hosts().filter(|node| world.standing(*node) == Standing::Member) {
+    for node in world.storage_hosts().filter(|node| world.host_status(*node) == HostStatus::Member) {
         if let Some(theirs) = world.membership(node).and_then(|node| node.cluster().pool().trust().roster()) {
             roster = roster.merged(&theirs.encode())?;
         }

@@ -11,10 +11,10 @@ use std::time::Duration;
 
 /// Crashes a host and starts it again later.
 pub(in super::super) fn crash(world: &World, random: &mut StdRng, host: HostId) {
-    let (told, seed, hold) = (random.random_bool(0.5), random.next_u64(), hold(random));
-    let how = if told { "crashes" } else { "falls silent" };
+    let (resets, seed, hold) = (random.random_bool(0.5), random.next_u64(), hold(random));
+    let how = if resets { "crashes" } else { "falls silent" };
     world.log.event(FAULT, format!("{} {how} for {hold:?}", world.name(host)));
-    world.crash(host, told, seed);
+    world.crash(host, resets, seed);
     later(world, hold, move |world| world.start(host));
 }
 
@@ -39,11 +39,11 @@ pub(super) fn power_cut(world: &World, random: &mut StdRng) {
 
 /// Crashes a host soon, and starts it again later.
 fn crash_soon(world: &World, random: &mut StdRng, host: HostId) {
-    let (told, seed) = (random.random_bool(0.5), random.next_u64());
+    let (resets, seed) = (random.random_bool(0.5), random.next_u64());
     let (delay, hold) = (Duration::from_millis(random.random_range(1..500)), hold(random));
     later(world, delay, move |world| {
         world.log.event(FAULT, format!("{} crashes for {hold:?}", world.name(host)));
-        world.crash(host, told, seed);
+        world.crash(host, resets, seed);
         later(world, hold, move |world| world.start(host));
     });
 }

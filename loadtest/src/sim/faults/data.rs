@@ -82,7 +82,7 @@ pub(super) fn disk_full(world: &World, random: &mut StdRng) {
         .event(FAULT, format!("disk {disk} of {} is full (seen: {seen}) for {hold:?}", world.name(host)));
     let full = world.disk(host, disk);
     full.set_capacity(full.used() + left + if seen { reserve / 2 } else { 0 });
-    later(world, hold, move |world| world.make_room(host));
+    later(world, hold, move |world| world.restore_space(host));
 }
 
 /// Fills the metadata file system. Either the node detects it in time and refuses writes, or its writes fail without warning.
@@ -93,7 +93,7 @@ pub(super) fn metadata_full(world: &World, random: &mut StdRng) {
     world.fill_metadata(host, seen);
     let seed = random.next_u64();
     later(world, hold, move |world| {
-        world.make_room(host);
+        world.restore_space(host);
         if !seen {
             // Its engine takes no more writes until it is opened again.
             world.log.event(FAULT, format!("{} has room again and is restarted", world.name(host)));

@@ -29,11 +29,11 @@ impl Ledger {
         if state.lost.contains(&host) {
             return true;
         }
-        let room = state.lost.len() < state.most;
-        if room {
+        let is_allowed = state.lost.len() < state.most;
+        if is_allowed {
             state.lost.insert(host);
         }
-        room
+        is_allowed
     }
 
     /// Notes the loss of a whole zone. No replica set may have more than one member in it.

@@ -85,11 +85,11 @@ pub(super) fn delay_gateway(world: &World, random: &mut StdRng) {
     let Some(gateway) = any(random, &world.victims(false, true)) else { return };
     let most = [500, 3_000, 8_000][random.random_range(0..3)];
     let hold = hold(random);
-    heard_late(world, random, gateway, most, hold);
+    delay_sends(world, random, gateway, most, hold);
 }
 
 /// Delays a host's messages to storage nodes by `most / 4` to `most` milliseconds.
-pub(in super::super) fn heard_late(
+pub(in super::super) fn delay_sends(
     world: &World,
     random: &mut StdRng,
     host: HostId,
@@ -102,11 +102,11 @@ pub(in super::super) fn heard_late(
         let late = if random.random_bool(0.7) { extra } else { Duration::from_millis(most) };
         world.network.set_extra(host, node, late);
     }
-    later(world, hold, move |world| heard_in_time(world, host));
+    later(world, hold, move |world| clear_send_delay(world, host));
 }
 
 /// Removes the delay from a host's messages.
-pub(in super::super) fn heard_in_time(world: &World, host: HostId) {
+pub(in super::super) fn clear_send_delay(world: &World, host: HostId) {
     world.storage_hosts().for_each(|node| world.network.set_extra(host, node, Duration::ZERO));
 }
 

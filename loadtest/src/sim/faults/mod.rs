@@ -82,8 +82,8 @@ pub(super) fn heal(world: &World) {
     for host in world.hosts() {
         world.set_slowness(host, 1, 1.0);
         world.pause(host, false);
-        world.make_room(host);
-        world.mend_disks(host);
+        world.restore_space(host);
+        world.heal_disks(host);
         world.start(host);
     }
     for host in world.storage_hosts() {

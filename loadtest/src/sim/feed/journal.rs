@@ -191,7 +191,7 @@ impl Journal {
     }
 
     /// Calls the closure with all writes so far, in the order in which they began.
-    pub(super) fn read<T>(&self, look: impl FnOnce(&[Write]) -> T) -> T {
-        look(&self.writes.lock())
+    pub(super) fn read<T>(&self, inspect: impl FnOnce(&[Write]) -> T) -> T {
+        inspect(&self.writes.lock())
     }
 }

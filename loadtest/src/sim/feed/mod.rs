@@ -106,10 +106,10 @@ impl Consumers {
         Ok(())
     }
 
-    /// Runs all checks, on a cluster that has converged. The final writes of the round began at `rest`.
-    pub(super) async fn check(&self, rest: Duration) {
+    /// Runs all checks, on a cluster that has converged. The final writes of the round began at `final_start`.
+    pub(super) async fn check(&self, final_start: Duration) {
         let site = &self.shared.site;
-        match self.violations(rest).await {
+        match self.violations(final_start).await {
             Ok(found) => {
                 for violation in found.iter().flat_map(|of_one_kind| of_one_kind.iter().take(SHOWN)) {
                     self.shared.violated(violation.clone());
@@ -119,11 +119,11 @@ impl Consumers {
         }
     }
 
-    async fn violations(&self, rest: Duration) -> anyhow::Result<Vec<Vec<Violation>>> {
+    async fn violations(&self, final_start: Duration) -> anyhow::Result<Vec<Vec<Violation>>> {
         self.subscribed().await?;
         let objects = self.objects().await?;
         let behind = self.catch_up(&objects).await;
-        let unnoticed = Waiter::check(&self.waiters, rest).await;
+        let unnoticed = Waiter::check(&self.waiters, final_start).await;
         trimming::check(&self.shared).await?;
         let events = self.shared.events();
         Ok(self.shared.site.journal.read(|writes| {

@@ -29,7 +29,7 @@ struct State {
     /// `None` until it has chosen one of the keys that clients write.
     key: Option<String>,
     /// When its reads of the object ended.
-    looks: Vec<Duration>,
+    read_times: Vec<Duration>,
     /// Writes that began before this have been checked, or are older than the waiter.
     checked: Duration,
 }
@@ -73,7 +73,7 @@ impl Waiter {
         let mut watch = objects.watch(bucket, key);
         loop {
             if let Ok(_) | Err(DomainError::NoSuchKey { .. }) = objects.head(bucket, key, None).await {
-                self.state.lock().looks.push(self.shared.now());
+                self.state.lock().read_times.push(self.shared.now());
                 self.shared.log("w", format!("[{key}] a waiter has read it"));
                 watch.changed().await;
                 self.shared.site.tally("feed: waiter woke");
@@ -83,22 +83,22 @@ impl Waiter {
         }
     }
 
-    /// The writes of this round that a waiter has noticed too late, or not at all. Its final writes began at `rest`.
-    pub(super) async fn check(waiters: &[Arc<Self>], rest: Duration) -> Vec<Violation> {
+    /// The writes of this round that a waiter has noticed too late, or not at all. Its final writes began at `final_start`.
+    pub(super) async fn check(waiters: &[Arc<Self>], final_start: Duration) -> Vec<Violation> {
         tokio::time::sleep(AT_REST).await;
-        waiters.iter().flat_map(|waiter| waiter.unnoticed(rest)).collect()
+        waiters.iter().flat_map(|waiter| waiter.unnoticed(final_start)).collect()
     }
 
-    fn unnoticed(&self, rest: Duration) -> Vec<Violation> {
+    fn unnoticed(&self, final_start: Duration) -> Vec<Violation> {
         let (site, state) = (&self.shared.site, &mut *self.state.lock());
         let checked = std::mem::replace(&mut state.checked, self.shared.now());
         let has_quorum = liveness::is_due(&site.world, self.gateway);
         let deadline = |write: &Write| match write.start {
             start if start < checked => None,
-            start if start < rest && has_quorum => Some(write.end + WITH_QUORUM),
-            _ => Some(write.end.max(rest) + AT_REST),
+            start if start < final_start && has_quorum => Some(write.end + WITH_QUORUM),
+            _ => Some(write.end.max(final_start) + AT_REST),
         };
         let Some(key) = &state.key else { return Vec::new() };
-        site.journal.read(|writes| check::unnoticed(writes, key, &state.looks, deadline))
+        site.journal.read(|writes| check::unnoticed(writes, key, &state.read_times, deadline))
     }
 }

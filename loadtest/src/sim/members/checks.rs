@@ -6,7 +6,7 @@ use crate::sim::knobs::Signatures;
 use crate::sim::log::FAULT;
 use crate::sim::net::HostId;
 use crate::sim::options::Members;
-use crate::sim::world::{Standing, World};
+use crate::sim::world::{HostStatus, World};
 use hayloft_common::hash::Hash;
 use hayloft_common::layout::StagedChanges;
 use hayloft_common::schema::TableId;
@@ -35,21 +35,21 @@ pub(in crate::sim) async fn at_rest(site: &Site) {
         }
         tokio::time::sleep(Duration::from_secs(2)).await;
     }
-    for removed in world.hosts_that_are(Standing::Removed) {
+    for removed in world.hosts_that_are(HostStatus::Removed) {
         for contact in contacts(world, removed).await {
             world.fault(format!("{} was removed, but {contact}", world.name(removed)));
         }
         site.tally("removal: cut off");
         world.log.event(FAULT, format!("{} is switched off", world.name(removed)));
         world.crash(removed, false, 0);
-        world.set_standing(removed, Standing::Gone);
+        world.set_host_status(removed, HostStatus::Gone);
     }
 }
 
 /// Every member has the same roster, in memory and in its file, and that roster has the right machines.
 pub(super) fn rosters_agree(world: &World) -> Result<(), String> {
     let mut common = None;
-    for host in world.hosts_that_are(Standing::Member) {
+    for host in world.hosts_that_are(HostStatus::Member) {
         let name = world.name(host);
         let roster = world.membership(host).and_then(|running| running.cluster().pool().trust().roster());
         let roster = roster.ok_or_else(|| format!("{name} does not run with a roster"))?;
@@ -75,13 +75,13 @@ pub(super) fn rosters_agree(world: &World) -> Result<(), String> {
         return Err(format!("{} is not confirmed", pending.name));
     }
     for host in world.hosts() {
-        let (id, standing) = (world.id(host), world.standing(host));
+        let (id, standing) = (world.id(host), world.host_status(host));
         let is_right = match standing {
-            Standing::Member | Standing::Spare => roster.member(id).is_some(),
-            Standing::Removed => roster.is_removed(id),
-            Standing::Applicant => roster.member(id).is_none(),
+            HostStatus::Member | HostStatus::Spare => roster.member(id).is_some(),
+            HostStatus::Removed => roster.is_removed(id),
+            HostStatus::Applicant => roster.member(id).is_none(),
             // A machine that was refused has no roster of its own, unlike a member that died.
-            Standing::Gone => {
+            HostStatus::Gone => {
                 let was_refused = world.knobs.members.joins_later(host)
                     && matches!(world.roster_disk(host).load(), Ok(None));
                 !was_refused || roster.member(id).is_none()
@@ -96,7 +96,7 @@ pub(super) fn rosters_agree(world: &World) -> Result<(), String> {
 
 /// Describes every way in which a removed machine still takes part in the cluster.
 pub(super) async fn contacts(world: &World, removed: HostId) -> Vec<String> {
-    let members = world.hosts_that_are(Standing::Member);
+    let members = world.hosts_that_are(HostStatus::Member);
     let mut found = successful_calls(world, removed, &members).await;
     for member in members {
         for (from, to) in [(removed, member), (member, removed)] {
@@ -128,7 +128,7 @@ pub(in crate::sim) async fn check_roles(site: &Site) {
     let layout = front.membership.cluster().layout();
     let has_role = |host: HostId| layout.has_role(world.id(host));
     let nodes: Vec<HostId> =
-        world.storage_hosts().filter(|host| world.standing(*host) == Standing::Member).collect();
+        world.storage_hosts().filter(|host| world.host_status(*host) == HostStatus::Member).collect();
     for from in nodes.iter().copied() {
         let Some(to) = nodes.iter().copied().find(|to| *to != from && has_role(*to)) else { continue };
         let pair = (from, to);

@@ -11,7 +11,7 @@ use crate::sim::knobs::{JoinPlan, Rival};
 use crate::sim::log::FAULT;
 use crate::sim::net::HostId;
 use crate::sim::secure::PlainSecure;
-use crate::sim::world::{Moment, Promise, Standing, World, address};
+use crate::sim::world::{HostStatus, Moment, Promise, World, address};
 use hayloft_common::crypt::KeyState;
 use hayloft_common::env::Env;
 use hayloft_proto::roster::{Invitation, InvitationState, Roster, Statement, Token};
@@ -123,7 +123,7 @@ pub(super) async fn join(
             Ok(()) => site.tally("join: admitted"),
             Err(error) => {
                 world.crash(host, true, 0);
-                world.set_standing(host, Standing::Gone);
+                world.set_host_status(host, HostStatus::Gone);
                 if matches!(error, JoinError::Refused(JoinRefusal::Used)) {
                     site.tally("join: token was used");
                 } else {
@@ -165,7 +165,7 @@ impl Join {
     /// Crashes a host for a while, if faults may strike it.
     fn crash(&self, host: HostId) -> bool {
         let world = &self.site.world;
-        let may_crash = world.knobs.may_fail(host) || world.standing(host) == Standing::Applicant;
+        let may_crash = world.knobs.may_fail(host) || world.host_status(host) == HostStatus::Applicant;
         if may_crash {
             let mut random = StdRng::from_rng(&mut self.state.lock().random);
             crash(world, &mut random, host);
@@ -241,7 +241,7 @@ impl Join {
         let world = &self.site.world;
         let joined = self.apply(token, host).await?;
         world.roster_disk(host).install(&joined.saved);
-        world.set_standing(host, Standing::Member);
+        world.set_host_status(host, HostStatus::Member);
         self.reach(Step::Installed, host);
         if world.is_up(host) {
             // The command ends, and the daemon starts.

@@ -7,7 +7,7 @@ use crate::sim::lies::{
     BRIDGE_AHEAD_MS, FALSE_ADDRESS, FALSE_NUMBER, Lying, MAX_BALLOT, NODE_AHEAD_MS, YEAR_MS,
 };
 use crate::sim::net::HostId;
-use crate::sim::world::{Standing, World};
+use crate::sim::world::{HostStatus, World};
 use hayloft_common::capability::Capability;
 use hayloft_proto::membership::Membership;
 use hayloft_proto::message::Message;
@@ -145,7 +145,7 @@ pub(in crate::sim) fn check_nodes_are_listed(world: &World) {
         return;
     }
     let (nodes, gateways): (Vec<HostId>, Vec<HostId>) = world
-        .hosts_that_are(Standing::Member)
+        .hosts_that_are(HostStatus::Member)
         .into_iter()
         .partition(|host| world.storage_hosts().contains(host));
     for (gateway, peers) in

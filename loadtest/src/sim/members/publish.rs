@@ -4,7 +4,7 @@ use crate::sim::faults::draw::any;
 use crate::sim::knobs::Signatures;
 use crate::sim::log::FAULT;
 use crate::sim::net::HostId;
-use crate::sim::world::{Standing, World};
+use crate::sim::world::{HostStatus, World};
 use hayloft_proto::roster::trust::{Trust, TrustError};
 use hayloft_proto::roster::{Roster, Statement};
 use rand::RngExt as _;
@@ -34,7 +34,7 @@ pub(super) async fn choose_gateway(
     knows: impl Fn(&Roster) -> bool,
 ) -> HostId {
     loop {
-        let mut gateways = world.hosts_that_are(Standing::Member);
+        let mut gateways = world.hosts_that_are(HostStatus::Member);
         gateways.retain(|host| {
             let running = world.membership(*host).filter(|_| !world.storage_hosts().contains(host));
             running.is_some_and(|gateway| {

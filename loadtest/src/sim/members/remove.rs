@@ -9,7 +9,7 @@ use crate::sim::faults::draw::any;
 use crate::sim::faults::slow::pause_host;
 use crate::sim::log::FAULT;
 use crate::sim::net::HostId;
-use crate::sim::world::{Promise, Standing, World};
+use crate::sim::world::{HostStatus, Promise, World};
 use hayloft_proto::error::RpcError;
 use hayloft_proto::message::Message;
 use hayloft_proto::message::membership::SyncRoster;
@@ -24,7 +24,7 @@ const WATCH_INTERVAL: Duration = Duration::from_millis(500);
 
 /// Removes a machine in the background. Another member may sleep through it, and some restart afterwards.
 pub(in crate::sim) fn start_removal(world: &World, host: HostId) {
-    world.set_standing(host, Standing::Removed);
+    world.set_host_status(host, HostStatus::Removed);
     let world = world.clone();
     world.clone().spawn_chore("removal", async move {
         let random = &mut world.rng(&format!("removal of host {host}"));
@@ -44,7 +44,7 @@ pub(in crate::sim) fn start_removal(world: &World, host: HostId) {
 
 /// Repeats the removal until a gateway and a node have saved it, and returns all that have. They are watched from then on.
 pub(super) async fn remove(world: &World, random: &mut StdRng, host: HostId) -> Vec<HostId> {
-    world.set_standing(host, Standing::Removed);
+    world.set_host_status(host, HostStatus::Removed);
     world.tester.spawn("watch a removed machine", watch(world.clone(), host));
     let id = world.id(host);
     let signer =
@@ -67,8 +67,8 @@ pub(super) async fn remove(world: &World, random: &mut StdRng, host: HostId) -> 
 }
 
 async fn watch(world: World, removed: HostId) {
-    while world.standing(removed) == Standing::Removed {
-        let mut informed = world.hosts_that_are(Standing::Member);
+    while world.host_status(removed) == HostStatus::Removed {
+        let mut informed = world.hosts_that_are(HostStatus::Member);
         informed.retain(|host| world.promises(*host).contains(&Promise::Removed(removed)));
         if let Some(call) = successful_calls(&world, removed, &informed).await.first() {
             return world

@@ -12,7 +12,7 @@ use crate::sim::net::HostId;
 use crate::sim::options::{Bug, Members};
 use crate::sim::quiet::{MINUTE, ONE_WAY, QuietCluster, SECOND};
 use crate::sim::regressions::{add_nodes, wait_for_second_layout, wait_until};
-use crate::sim::world::{Standing, World};
+use crate::sim::world::{HostStatus, World};
 use hayloft_common::layout::ActiveLayout;
 use hayloft_proto::roster::signed::Decision;
 use std::collections::BTreeSet;
@@ -51,7 +51,7 @@ async fn wait_for_signatures(world: &World) {
         trust.requires_signatures() && trust.is_signed_layout(&layout_of(world, host), Decision::Committed)
     };
     wait_until("all members have a signed layout", MINUTE, || {
-        world.hosts_that_are(Standing::Member).into_iter().all(is_signed)
+        world.hosts_that_are(HostStatus::Member).into_iter().all(is_signed)
     })
     .await;
 }
@@ -133,7 +133,7 @@ enum Successor {
 async fn remove_only_signer(site: &Site, successor: Successor) {
     let world = &site.world;
     world.crash(FIRST_GATEWAY, true, 0);
-    world.set_standing(FIRST_GATEWAY, Standing::Gone);
+    world.set_host_status(FIRST_GATEWAY, HostStatus::Gone);
     let signer = layout_of(world, HONEST_NODE).signature.0.as_ref().unwrap().signer;
     assert_eq!(signer, world.id(FIRST_GATEWAY));
     if !matches!(successor, Successor::Running) {

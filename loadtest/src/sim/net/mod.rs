@@ -253,14 +253,14 @@ impl SimNetwork {
         self.heal(&links);
     }
 
-    /// Crashes a host, dropping its listeners and streams. Its peers get resets now if `told` is set, and otherwise when it is revived.
-    pub(super) fn crash(&self, host: HostId, told: bool) {
+    /// Crashes a host, dropping its listeners and streams. Its peers get resets now if `resets` is set, and otherwise when it is revived.
+    pub(super) fn crash(&self, host: HostId, resets: bool) {
         let mut woken = Vec::new();
         {
             let mut state = self.0.lock();
             state.listeners.retain(|_, (owner, _)| *owner != host);
             *state.lives.entry(host).or_default() += 1;
-            if told {
+            if resets {
                 state.sever(host, None, &mut woken);
             } else {
                 state.silent.insert(host);

@@ -15,7 +15,7 @@ use super::clients::Site;
 use super::knobs::Knobs;
 use super::net::HostId;
 use super::quiet::{MINUTE, QuietCluster, SECOND};
-use super::world::{Standing, World, role};
+use super::world::{HostStatus, World, role};
 use hayloft_common::layout::{Phase, StagedChanges};
 use std::time::Duration;
 use tokio::time::{Instant, sleep};
@@ -65,7 +65,7 @@ pub(super) async fn wait_for_second_layout(world: &World) {
         layout.current.version == 2 && layout.phase == Phase::Stable
     };
     wait_until("the layout is stable", 5 * MINUTE, || {
-        world.hosts_that_are(Standing::Member).into_iter().all(is_stable)
+        world.hosts_that_are(HostStatus::Member).into_iter().all(is_stable)
     })
     .await;
 }

@@ -45,7 +45,7 @@ fn a_node_that_cannot_start_on_a_full_metadata_disk_is_restarted() {
         world.fill_metadata(0, false);
         world.start(0);
         wait_until("the start fails", MINUTE, || world.log.text().contains("s0 did not start")).await;
-        world.make_room(0);
+        world.restore_space(0);
         wait_until("the node serves", MINUTE, || is_serving(world, 0)).await;
     });
 }

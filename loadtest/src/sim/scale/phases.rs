@@ -6,7 +6,7 @@ use crate::sim::clients::Site;
 use crate::sim::faults::ledger::Ledger;
 use crate::sim::log::FAULT;
 use crate::sim::run::{answers, at_rest, set_up};
-use crate::sim::world::{Standing, World, role};
+use crate::sim::world::{HostStatus, World, role};
 use crate::sim::{health, operator, settle, workload};
 use anyhow::{Context as _, Result, bail, ensure};
 use hayloft_common::layout::StagedChanges;
@@ -30,7 +30,7 @@ const LAYOUT_WITHIN: Duration = Duration::from_mins(5);
 pub(super) async fn run(site: &Site, idle: Duration) -> Result<IdleCost> {
     let world = &site.world;
     for spare in world.knobs.roles..world.knobs.storage.len() {
-        world.set_standing(spare, Standing::Spare);
+        world.set_host_status(spare, HostStatus::Spare);
     }
     set_up(world).await.context("the cold start failed")?;
     finish_phase(world, "cold start")?;
@@ -124,7 +124,7 @@ async fn replace_nodes(world: &World) -> Result<()> {
     let spares = world.knobs.roles..world.knobs.storage.len();
     let mut changes = Vec::new();
     for spare in spares.clone() {
-        world.set_standing(spare, Standing::Member);
+        world.set_host_status(spare, HostStatus::Member);
         world.start(spare);
         changes.push((world.id(spare - spares.len()), None));
         changes.push((world.id(spare), Some(role(world.zone(spare), 1 << 40))));

@@ -9,7 +9,7 @@ use crate::sim::faults::draw::any;
 use crate::sim::knobs::{Loss, ShareKnobs, Trigger};
 use crate::sim::log::FAULT;
 use crate::sim::net::HostId;
-use crate::sim::world::{Standing, World};
+use crate::sim::world::{HostStatus, World};
 use hayloft_common::hash::Hash;
 use hayloft_storage::blocks::format::HEADER;
 use hayloft_storage::meta::format::UNTRUSTED_KEY;
@@ -33,7 +33,7 @@ pub(super) async fn destroy_zone(monitor: &Monitor, knobs: &ShareKnobs) {
     let world = monitor.world();
     let random = &mut world.rng("destruction");
     // A change has three epochs.
-    let (is_told, phases) = (random.random_bool(0.7), random.random_range(1..=3));
+    let (resets, phases) = (random.random_bool(0.7), random.random_range(1..=3));
     let is_over = AtomicBool::new(false);
     let destroy = async {
         let moment = match await_trigger(monitor, knobs.trigger, phases).await {
@@ -49,8 +49,8 @@ pub(super) async fn destroy_zone(monitor: &Monitor, knobs: &ShareKnobs) {
         monitor.site.tally(&format!("shares: zones destroyed {moment}"));
         monitor.ledger.lose_zone(&doomed);
         for host in doomed {
-            world.crash(host, is_told, 0);
-            world.set_standing(host, Standing::Gone);
+            world.crash(host, resets, 0);
+            world.set_host_status(host, HostStatus::Gone);
         }
         monitor.check_all();
     };

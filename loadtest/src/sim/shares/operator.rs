@@ -5,8 +5,8 @@ use crate::sim::faults::draw::{any, later};
 use crate::sim::knobs::{CAPACITIES, ShareKnobs, WITNESS_ZONE};
 use crate::sim::log::FAULT;
 use crate::sim::net::HostId;
-use crate::sim::operator::{any_front, command, current, skip_dead, tell};
-use crate::sim::world::{Front, Standing, World, role};
+use crate::sim::operator::{any_front, command, current, log_result, skip_dead};
+use crate::sim::world::{Front, HostStatus, World, role};
 use hayloft_common::fragment::FRAGMENTS;
 use hayloft_common::layout::{ActiveLayout, Layout, Parameters, Role, Share, StagedChanges};
 use hayloft_gateway::admin::layout_changes::ApplyError;
@@ -92,8 +92,8 @@ impl Wanted {
     async fn assign(&mut self, world: &World, new: HostId, old: Option<HostId>) {
         let taken = old.and_then(|old| self.roles.remove(&old));
         self.roles.insert(new, taken.unwrap_or_else(|| role(world.zone(new), CAPACITIES[1])));
-        if world.standing(new) == Standing::Spare {
-            world.set_standing(new, Standing::Member);
+        if world.host_status(new) == HostStatus::Spare {
+            world.set_host_status(new, HostStatus::Member);
             world.start(new);
             tokio::time::sleep(JOINS_WITHIN).await;
         }
@@ -164,7 +164,7 @@ async fn try_change(world: &World, knobs: &ShareKnobs, random: &mut StdRng) -> R
 
 /// Applies a random change. Returns false if faults prevented it.
 pub(super) async fn change(world: &World, knobs: &ShareKnobs, random: &mut StdRng) -> bool {
-    tell(world, try_change(world, knobs, random).await)
+    log_result(world, try_change(world, knobs, random).await)
 }
 
 /// Makes the seed's changes, spread over about the time `within`. After some, a holder is down until the others no longer wait for it.
@@ -189,7 +189,7 @@ pub(super) async fn run(world: &World, knobs: &ShareKnobs, within: Duration) {
 pub(super) async fn skip(world: &World, random: &mut StdRng, host: HostId) {
     let Some((_, front)) = any_front(world, random) else { return };
     let nodes = BTreeSet::from([world.id(host)]);
-    if tell(world, agree(&front, move |now| Ok(now.skip(&nodes)?)).await) {
+    if log_result(world, agree(&front, move |now| Ok(now.skip(&nodes)?)).await) {
         world.log.event(FAULT, format!("the operator skips {}", world.name(host)));
     }
 }
@@ -202,7 +202,7 @@ pub(super) async fn finish(monitor: &Monitor, knobs: &ShareKnobs) -> Result<(), 
         // A replacement cannot know that nobody needs these blocks, so it waits until their references expire or the dead node is skipped.
         let may_skip = world.log.now() > start + REPLACEMENT_TIMEOUT
             && !monitor.lost_blocks_of_failed_writes().is_empty();
-        match step_to_rest(monitor, knobs, may_skip).await {
+        match step_to_stable(monitor, knobs, may_skip).await {
             Err(_) if world.log.now() < start + STABLE_WITHIN => {
                 tokio::time::sleep(Duration::from_secs(1)).await;
             }
@@ -211,7 +211,7 @@ pub(super) async fn finish(monitor: &Monitor, knobs: &ShareKnobs) -> Result<(), 
     }
 }
 
-async fn step_to_rest(monitor: &Monitor, knobs: &ShareKnobs, may_skip: bool) -> Result<(), String> {
+async fn step_to_stable(monitor: &Monitor, knobs: &ShareKnobs, may_skip: bool) -> Result<(), String> {
     let world = monitor.world();
     let front = world.front(0).ok_or("the first gateway is down")?;
     let active = current(&front).await?;

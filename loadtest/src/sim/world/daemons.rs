@@ -1,7 +1,7 @@
 //! Starts and crashes the simulated hosts and their daemons.
 
 use super::commits::observed;
-use super::{Front, PARAMETERS, Standing, World, address};
+use super::{Front, HostStatus, PARAMETERS, World, address};
 use crate::sim::intercept::Interceptor as _;
 use crate::sim::knobs::rng;
 use crate::sim::log::FAULT;
@@ -77,14 +77,14 @@ impl World {
 
     /// Starts a host that is down.
     pub(in crate::sim) fn start(&self, host: HostId) {
-        if self.is_up(host) || matches!(self.standing(host), Standing::Gone | Standing::Spare) {
+        if self.is_up(host) || matches!(self.host_status(host), HostStatus::Gone | HostStatus::Spare) {
             return;
         }
         self.network.revive(host);
         let env = self.new_env(host);
         self.log.event(FAULT, format!("{} starts", self.name(host)));
-        let started = match self.standing(host) {
-            Standing::Applicant => Ok(()),
+        let started = match self.host_status(host) {
+            HostStatus::Applicant => Ok(()),
             _ if self.storage_hosts().contains(&host) => self.start_storage(host, env),
             _ => self.start_gateway(host, env),
         };
@@ -120,14 +120,14 @@ impl World {
         let flips_bits = self.knobs.shares.as_ref().is_some_and(|shares| shares.flips_bits);
         let planted =
             self.bug.map(Bug::planted).unwrap_or_default().with_if(PlantedBug::FlipFragmentBits, flips_bits);
-        let room = self.state.lock().storage[host].metadata_room.clone();
+        let space = self.state.lock().storage[host].metadata_space.clone();
         Ok(Parts {
             secure: self.secure(host, &env),
             trust: self.load_trust(host, &env)?,
             env,
             engine,
             disks: disks.iter().map(|disk| DiskConfig::disk(Arc::new(disk.clone()))).collect(),
-            metadata_disk: Some(Arc::new(room)),
+            metadata_disk: Some(Arc::new(space)),
             blocks: BlockConfig { data_fsync: fsync, ..self.knobs.blocks.clone() },
             commit: commit::Config { fsync, ..self.knobs.commit.clone() },
             rpc: self.knobs.rpc.clone(),
@@ -258,12 +258,12 @@ impl World {
         self.state.lock().gateway_hooks.push(Arc::new(hook));
     }
 
-    /// Crashes a host. Its peers get resets if `told` is set, and otherwise silence, as in a power cut. `seed` decides which unsynced data survives.
-    pub(in crate::sim) fn crash(&self, host: HostId, told: bool, seed: u64) {
+    /// Crashes a host. Its peers get resets if `resets` is set, and otherwise silence, as in a power cut. `seed` decides which unsynced data survives.
+    pub(in crate::sim) fn crash(&self, host: HostId, resets: bool, seed: u64) {
         if !self.is_up(host) {
             return;
         }
-        self.network.crash(host, told);
+        self.network.crash(host, resets);
         let (running, front) = {
             let mut state = self.state.lock();
             state.hosts[host].env = None;

@@ -15,7 +15,7 @@ impl Storage {
     pub(super) fn new(host: HostId, knobs: &Knobs) -> Self {
         Self {
             metadata: meta::memory::MemoryDisk::new(),
-            metadata_room: disk::MemoryDisk::new("metadata"),
+            metadata_space: disk::MemoryDisk::new("metadata"),
             disks: (0..knobs.disks).map(|n| new_disk(n, host, knobs)).collect(),
             disks_made: knobs.disks,
             restart: false,
@@ -94,17 +94,17 @@ impl World {
     pub(in crate::sim) fn fill_metadata(&self, host: HostId, seen: bool) {
         let state = self.state.lock();
         if seen {
-            state.storage[host].metadata_room.set_capacity(1 << 20);
+            state.storage[host].metadata_space.set_capacity(1 << 20);
         } else {
             state.storage[host].metadata.set_full(true);
         }
     }
 
     /// Restores the free space on all disks of a host.
-    pub(in crate::sim) fn make_room(&self, host: HostId) {
+    pub(in crate::sim) fn restore_space(&self, host: HostId) {
         let state = self.state.lock();
         let Some(storage) = state.storage.get(host) else { return };
-        storage.disks.iter().chain([&storage.metadata_room]).for_each(|disk| disk.set_capacity(1 << 40));
+        storage.disks.iter().chain([&storage.metadata_space]).for_each(|disk| disk.set_capacity(1 << 40));
         storage.metadata.set_full(false);
     }
 
@@ -138,7 +138,7 @@ impl World {
     }
 
     /// Stops injecting failed syncs and torn metadata snapshots on a host.
-    pub(in crate::sim) fn mend_disks(&self, host: HostId) {
+    pub(in crate::sim) fn heal_disks(&self, host: HostId) {
         let state = self.state.lock();
         state.hosts[host].roster.set_fault(None);
         let Some(storage) = state.storage.get(host) else { return };

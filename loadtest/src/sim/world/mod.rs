@@ -51,7 +51,7 @@ pub(super) const PARAMETERS: Parameters =
 
 /// A host's relation to the cluster.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Standing {
+pub(super) enum HostStatus {
     /// It has not joined yet, and runs no daemon.
     Applicant,
     Member,
@@ -84,7 +84,7 @@ struct Host {
     starts: u64,
     /// `None` while it is down.
     env: Option<Env>,
-    standing: Standing,
+    status: HostStatus,
 }
 
 /// What faults have destroyed on a node's data disks. No other node can repair that for its recovery points.
@@ -101,7 +101,7 @@ pub(super) struct Losses {
 struct Storage {
     metadata: meta::memory::MemoryDisk,
     /// Only reports the free space for metadata.
-    metadata_room: disk::MemoryDisk,
+    metadata_space: disk::MemoryDisk,
     disks: Vec<disk::MemoryDisk>,
     /// The number of disks created so far, which gives each a unique path.
     disks_made: usize,
@@ -197,10 +197,10 @@ impl World {
                 tasks: SimTasks::new(0),
                 starts: 0,
                 env: None,
-                standing: if knobs.members.joins_later(index) {
-                    Standing::Applicant
+                status: if knobs.members.joins_later(index) {
+                    HostStatus::Applicant
                 } else {
-                    Standing::Member
+                    HostStatus::Member
                 },
             })
             .collect();
@@ -244,7 +244,7 @@ impl World {
         };
         world.found_cluster();
         for spare in world.storage_hosts().filter(|host| world.knobs.is_spare(*host)) {
-            world.set_standing(spare, Standing::Spare);
+            world.set_host_status(spare, HostStatus::Spare);
         }
         world
     }
@@ -297,22 +297,22 @@ impl World {
         self.state.lock().hosts[host].env.is_some()
     }
 
-    pub(super) fn standing(&self, host: HostId) -> Standing {
-        self.state.lock().hosts[host].standing
+    pub(super) fn host_status(&self, host: HostId) -> HostStatus {
+        self.state.lock().hosts[host].status
     }
 
-    pub(super) fn set_standing(&self, host: HostId, standing: Standing) {
-        self.state.lock().hosts[host].standing = standing;
+    pub(super) fn set_host_status(&self, host: HostId, status: HostStatus) {
+        self.state.lock().hosts[host].status = status;
     }
 
     /// Whether a host stays unavailable even after all faults are healed.
     pub(super) fn is_gone(&self, host: HostId) -> bool {
-        matches!(self.standing(host), Standing::Removed | Standing::Gone | Standing::Spare)
+        matches!(self.host_status(host), HostStatus::Removed | HostStatus::Gone | HostStatus::Spare)
     }
 
-    /// The hosts that have this standing.
-    pub(super) fn hosts_that_are(&self, standing: Standing) -> Vec<HostId> {
-        self.hosts().filter(|host| self.standing(*host) == standing).collect()
+    /// The hosts that have this status.
+    pub(super) fn hosts_that_are(&self, status: HostStatus) -> Vec<HostId> {
+        self.hosts().filter(|host| self.host_status(*host) == status).collect()
     }
 
     /// The gossip, pool and trust of a host's daemon, if it runs.
@@ -408,7 +408,7 @@ impl World {
         let wanted = |host: &HostId| if *host < first { storage } else { gateways };
         let may_fail = |host: &HostId| {
             self.knobs.may_fail(*host)
-                && !matches!(self.standing(*host), Standing::Applicant | Standing::Spare)
+                && !matches!(self.host_status(*host), HostStatus::Applicant | HostStatus::Spare)
         };
         self.hosts().filter(wanted).filter(may_fail).collect()
     }

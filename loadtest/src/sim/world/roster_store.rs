@@ -79,7 +79,7 @@ impl RosterDisk {
         Arc::new(Store { disk: self.clone(), env })
     }
 
-    async fn tell(&self, roster: &Roster, moment: Moment) {
+    async fn notify(&self, roster: &Roster, moment: Moment) {
         let observers = self.0.lock().observers.clone();
         for observer in observers {
             observer(roster, moment);
@@ -95,14 +95,14 @@ impl RosterDisk {
         if fault == Some(WriteFault::FailsBefore) {
             return false;
         }
-        self.tell(&saved.roster, Moment::BeforeWrite).await;
+        self.notify(&saved.roster, Moment::BeforeWrite).await;
         {
             let mut state = self.0.lock();
             if state.written < number {
                 (state.written, state.content) = (number, Some(saved.encode()));
             }
         }
-        self.tell(&saved.roster, Moment::AfterWrite).await;
+        self.notify(&saved.roster, Moment::AfterWrite).await;
         fault != Some(WriteFault::FailsAfter)
     }
 }

@@ -1,6 +1,6 @@
 //! The credentials of the simulated hosts: their keys, the secret, the recovery key and the first roster.
 
-use super::{Promise, RosterDisk, Standing, World};
+use super::{HostStatus, Promise, RosterDisk, World};
 use crate::sim::knobs::{Signatures, rng};
 use crate::sim::net::HostId;
 use crate::sim::options::{Bug, Encryption};
@@ -75,7 +75,7 @@ impl World {
             return;
         }
         let (founders, authority, root) =
-            (self.hosts_that_are(Standing::Member), self.authority(), self.root_key());
+            (self.hosts_that_are(HostStatus::Member), self.authority(), self.root_key());
         let add = |host: &HostId| {
             Entry::new(authority, &Statement::Add(self.grant(*host), self.machine_keys(*host)), &root)
         };

@@ -266,12 +266,12 @@ pub(super) fn wrong_last_event(
     (!of_key().any(explains)).then(|| violation(key, what()))
 }
 
-/// Changes of `key` that a waiter has not noticed in time. `looks` are the times at which its reads ended, in order. `deadline` gives
+/// Changes of `key` that a waiter has not noticed in time. `read_times` are the times at which its reads ended, in order. `deadline` gives
 /// the time by which it must have noticed a write, if there is one.
 pub(super) fn unnoticed(
     writes: &[Write],
     key: &str,
-    looks: &[Duration],
+    read_times: &[Duration],
     deadline: impl Fn(&Write) -> Option<Duration>,
 ) -> Vec<Violation> {
     let judge = |group: Vec<usize>| {
@@ -279,7 +279,7 @@ pub(super) fn unnoticed(
         let (first, last) =
             (group().min_by_key(|write| write.start)?, group().max_by_key(|write| write.end)?);
         let deadline = deadline(last).filter(|_| first.key == key)?;
-        let look = looks.get(looks.partition_point(|look| *look < first.start));
+        let look = read_times.get(read_times.partition_point(|look| *look < first.start));
         let what = || format!("a waiter had not noticed {first} at {deadline:.3?}");
         look.is_none_or(|look| *look > deadline).then(|| violation(key, what()))
     };

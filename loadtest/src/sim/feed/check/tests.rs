@@ -144,8 +144,8 @@ fn a_key_ends_as_its_highest_sequencer_says_unless_an_unanswered_write_came_late
 #[test]
 fn a_waiter_must_read_between_the_start_of_a_write_and_its_deadline() {
     let writes = puts(&[(10, 12, Acked), (30, 31, Unknown)]);
-    let found = |key, looks: [u64; 2]| {
-        unnoticed(&writes, key, &looks.map(seconds), |write| Some(write.end + seconds(5))).len()
+    let found = |key, read_times: [u64; 2]| {
+        unnoticed(&writes, key, &read_times.map(seconds), |write| Some(write.end + seconds(5))).len()
     };
     assert_eq!([found(KEY, [1, 11]), found(KEY, [1, 17]), found("other", [1, 2])], [0, 0, 0]);
     assert_eq!([found(KEY, [1, 9]), found(KEY, [9, 18])], [1, 1]);
