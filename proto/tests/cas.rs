@@ -272,7 +272,7 @@ async fn an_epoch_change_restarts_the_attempt() {
         "it must be evaluated again"
     );
     // A node whose reply was not awaited may have stored the first attempt.
-    assert!(operation.stamp() > first && operation.was_tried());
+    assert!(operation.stamp() > first && operation.has_sent_attempt());
     assert!(world.holders(&alias("name", first, 1)).is_empty());
     let second = operation.stamp();
     assert_eq!(
@@ -331,7 +331,7 @@ async fn each_row_of_a_refused_batch_is_tracked_separately() {
             Some(tried.of_one_row(n)),
         )
     };
-    assert!(resume(0).was_tried() && !resume(1).was_tried());
+    assert!(resume(0).has_sent_attempt() && !resume(1).has_sent_attempt());
     let mut first = resume(0);
     assert_eq!(first.prepare().await.unwrap(), StepOutcome::Finished(End::Written(stamp)), "it took effect");
     for node in &world.nodes {

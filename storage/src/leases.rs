@@ -39,8 +39,9 @@ impl Leases {
                     }
                 }
                 let lease = leases.entry(key).or_default();
-                state.is_yours = lease.holder.is_none_or(|other| other == holder) || age(lease) >= LEASE_TTL;
-                if state.is_yours {
+                state.is_acquired =
+                    lease.holder.is_none_or(|other| other == holder) || age(lease) >= LEASE_TTL;
+                if state.is_acquired {
                     let status = if status.is_empty() { lease.status.take() } else { Some(status) };
                     *lease = Lease { holder: Some(holder), renewed_at: now, status };
                 }
@@ -74,7 +75,8 @@ mod tests {
                 .unwrap()
         };
         let take = |holder, status: &str, seconds| {
-            apply(holder, LeaseAction::Take { status: status.as_bytes().to_vec().into() }, seconds).is_yours
+            apply(holder, LeaseAction::Take { status: status.as_bytes().to_vec().into() }, seconds)
+                .is_acquired
         };
         assert!(take(1, "first", 0) && take(1, "", 5) && !take(2, "refused", 14));
         assert_eq!(apply(3, LeaseAction::Inspect, 14).status.unwrap(), b"first");

@@ -17,7 +17,7 @@ use std::time::Duration;
 
 const LONG: Duration = Duration::from_mins(1);
 
-#[expect(clippy::unnecessary_wraps, reason = "what a write takes")]
+#[expect(clippy::unnecessary_wraps, reason = "the type of a value to write")]
 fn value(text: &str) -> Option<Bytes> {
     Some(Bytes::copy_from_slice(text.as_bytes()))
 }
@@ -33,7 +33,7 @@ fn texts(item: &Item) -> Vec<Option<String>> {
     texts
 }
 
-#[expect(clippy::unnecessary_wraps, reason = "what an item shows")]
+#[expect(clippy::unnecessary_wraps, reason = "the type of a value that was read")]
 fn text(text: &str) -> Option<String> {
     Some(text.to_owned())
 }

@@ -295,7 +295,7 @@ impl<V: Stamped> Proposer<V> {
 
     /// Whether some replica may hold the row of an earlier attempt. If so, a new attempt must not share anything with that row that
     /// replicas clean up when a row is replaced, such as its version id.
-    pub fn was_tried(&self) -> bool {
+    pub fn has_sent_attempt(&self) -> bool {
         !self.tried.is_empty()
     }
 
@@ -458,7 +458,7 @@ impl<V: Stamped> Proposer<V> {
             Condition::Fails if self.row.is_some() && has_token => self.retry_now(true),
             Condition::Fails if self.row.is_some() => self.accepting(Accept::Same),
             // The row that the earlier attempt saw has since been deleted, and its tombstone garbage collected.
-            Condition::Fails if self.was_tried() => self.finish(End::Unknown),
+            Condition::Fails if self.has_sent_attempt() => self.finish(End::Unknown),
             // There is no row and no earlier attempt, so nothing needs to be written back.
             Condition::Fails => self.finish(End::Failed),
         }

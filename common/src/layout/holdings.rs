@@ -66,7 +66,7 @@ pub struct Holdings {
     /// The newest layout version that this node has fully synced, or 0.
     synced: u64,
     /// This node's state was rolled back and it has not caught up, so it cannot tell which partitions it held in between.
-    forgetful: bool,
+    was_rolled_back: bool,
 }
 
 impl Format for Holdings {
@@ -118,7 +118,7 @@ impl Holdings {
         for partition in partitions(after) {
             let held = after.holds(me, partition);
             let may_lack_writes =
-                self.forgetful || (first && !has_full_history && reads_rely_on(after, me, partition));
+                self.was_rolled_back || (first && !has_full_history && reads_rely_on(after, me, partition));
             let state = match (self.state(partition), held) {
                 (None, false) => None,
                 (None, true) if may_lack_writes => Lost,
@@ -137,7 +137,7 @@ impl Holdings {
 
     /// Handles a rollback: peers know a later state of this node than it has, so any partition may lack acknowledged writes.
     pub fn handle_rollback(&mut self, me: NodeId, active: &ActiveLayout) {
-        self.forgetful = true;
+        self.was_rolled_back = true;
         self.synced = 0;
         for partition in (0..self.states.len()).map(|p| Partition(p as u16)) {
             if active.holds(me, partition) {
@@ -175,7 +175,7 @@ impl Holdings {
             return Err(NotSynced::Incomplete { partitions: incomplete });
         }
         self.synced = version;
-        self.forgetful = false;
+        self.was_rolled_back = false;
         Ok(())
     }
 

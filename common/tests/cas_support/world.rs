@@ -263,7 +263,7 @@ impl World {
         let micros = (op.plan.clock + u64::from(op.attempts)).max(op.proposer.above().micros + 1);
         // Each attempt of each operation gets a unique even writer number.
         let stamp = Stamp { micros, writer: 2 * (16 * i as u64 + u64::from(op.attempts)) };
-        if op.plan.when == If::Always && !op.proposer.was_tried() {
+        if op.plan.when == If::Always && !op.proposer.has_sent_attempt() {
             let tracker = Tracker::new(&sets.sets, majority);
             op.run = Run::Plain { tried: UnackedWrite::new(stamp, sets), stamp, tracker, above: stamp };
             let row = Row { stamp, value: op.plan.new };

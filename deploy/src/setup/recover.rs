@@ -113,7 +113,7 @@ async fn enrol(
         new_key::check(&key, roster.authority())?;
     }
     if let Some(returning) = Returning::find(&plan, &key, installer)? {
-        return bring_back(options, installer, &mut plan, &key, returning, peers).await;
+        return restore_nodes(options, installer, &mut plan, &key, returning, peers).await;
     }
     let own = known.as_ref().map_or(key.authority(), Roster::authority);
     let authority = Authority { cluster: options.cluster_id.unwrap_or(own.cluster), ..own };
@@ -144,7 +144,7 @@ async fn enrol(
 }
 
 /// Sets up the nodes of the data disks, and a gateway that replaces the machine's lost one.
-async fn bring_back(
+async fn restore_nodes(
     options: &RecoverOptions,
     installer: &mut Installer<'_>,
     plan: &mut Plan,

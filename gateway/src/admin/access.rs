@@ -145,7 +145,7 @@ fn read_properties(row: &BucketRow, settings: &Settings) -> Result<BucketPropert
         public_object_acls: effective::object_acls_can_publish(&bucket),
         labels: labels.iter().filter(|(applies, _)| *applies).map(|(_, word)| (*word).to_owned()).collect(),
         website: settings.row.document(Website::NUMBER).is_some(),
-        migrating: matches!(settings.get(), Ok(Some(Origin { is_left: false, .. }))),
+        migrating: matches!(settings.get(), Ok(Some(Origin { is_detached: false, .. }))),
         error: None,
     })
 }

@@ -1,6 +1,6 @@
 //! Prevents privilege escalation: an admin token cannot grant or reveal access beyond its own.
 
-use super::state::Holder;
+use super::state::AdminCaller;
 use crate::data::TokenChange;
 use hayloft_common::schema::AdminTokenRow;
 use hayloft_common::schema::setting::Target;
@@ -25,7 +25,7 @@ fn expires_after(a: Option<u64>, b: Option<u64>) -> bool {
     a.unwrap_or(u64::MAX) > b.unwrap_or(u64::MAX)
 }
 
-impl Holder {
+impl AdminCaller {
     fn expires_ms(&self) -> Option<u64> {
         match self {
             Self::Master | Self::Person(_) => None,

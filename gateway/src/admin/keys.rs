@@ -2,7 +2,7 @@
 
 use super::delegation::KEY_SECRETS;
 use super::search::find_one;
-use super::state::Holder;
+use super::state::AdminCaller;
 use super::tokens::expiration;
 use super::{Admin, AdminError, AdminResult, Call};
 use crate::data::{KeyChange, NewKey};
@@ -57,7 +57,11 @@ impl Admin {
         found.map(|key| key.id.clone()).ok_or_else(none)
     }
 
-    pub(super) async fn create_key(&self, holder: &Holder, settings: KeySettings) -> AdminResult<KeyInfo> {
+    pub(super) async fn create_key(
+        &self,
+        holder: &AdminCaller,
+        settings: KeySettings,
+    ) -> AdminResult<KeyInfo> {
         let new = NewKey {
             name: settings.name.clone().unwrap_or_default(),
             expires_ms: expiration(settings.expiration.as_deref(), settings.never_expires)?.flatten(),
@@ -87,7 +91,7 @@ impl Admin {
 
     pub(super) async fn update_key(
         &self,
-        holder: &Holder,
+        holder: &AdminCaller,
         id: &str,
         settings: KeySettings,
     ) -> AdminResult<KeyInfo> {
@@ -168,7 +172,7 @@ impl Admin {
     }
 }
 
-fn authorize_create_bucket(holder: &Holder) -> AdminResult<()> {
+fn authorize_create_bucket(holder: &AdminCaller) -> AdminResult<()> {
     Ok(holder.require(Endpoint::CreateBucket.name(), "allow a key to create buckets")?)
 }
 

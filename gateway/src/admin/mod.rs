@@ -57,7 +57,7 @@ use hayloft_proto::membership::layout_consensus::AgreeError;
 use http::{HeaderValue, Method, Request, Response, StatusCode, header};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
-pub(crate) use state::Holder;
+pub(crate) use state::AdminCaller;
 use std::sync::{Arc, LazyLock};
 
 /// Longest request body, in bytes.
@@ -224,7 +224,7 @@ impl From<ApplyError> for AdminError {
 struct Call {
     query: Query,
     body: Bytes,
-    holder: Holder,
+    holder: AdminCaller,
 }
 
 impl Call {
@@ -297,7 +297,7 @@ impl Admin {
     /// Handles a request of a caller that is already authenticated, ignoring its `Authorization` header.
     pub(crate) async fn handle_as(
         &self,
-        holder: Holder,
+        holder: AdminCaller,
         path: &str,
         request: Request<RequestBody>,
     ) -> Response<ResponseBody> {
@@ -306,7 +306,7 @@ impl Admin {
 
     async fn call(
         &self,
-        holder: Holder,
+        holder: AdminCaller,
         path: &str,
         request: Request<RequestBody>,
     ) -> AdminResult<Response<ResponseBody>> {

@@ -12,7 +12,7 @@ pub struct Domains {
 
 /// An authenticated caller of the admin API.
 #[derive(Clone)]
-pub(crate) enum Holder {
+pub(crate) enum AdminCaller {
     /// Authenticated with the admin token from the configuration.
     Master,
     Token(Arc<AdminTokenRow>),
@@ -20,7 +20,7 @@ pub(crate) enum Holder {
     Person(String),
 }
 
-impl Holder {
+impl AdminCaller {
     pub(crate) fn covers(&self, endpoint: &str) -> bool {
         match self {
             Self::Master | Self::Person(_) => true,

@@ -2,7 +2,7 @@
 
 use super::delegation::{KEY_SECRETS, METRICS};
 use super::search::find_one;
-use super::state::Holder;
+use super::state::AdminCaller;
 use super::{Admin, AdminError, AdminResult, Call};
 use crate::data::TokenChange;
 use crate::data::control::confirmations::Item;
@@ -46,17 +46,17 @@ fn change(settings: AdminTokenSettings) -> AdminResult<TokenChange> {
 
 impl Admin {
     /// Authenticates a bearer token.
-    pub(crate) async fn holder(&self, bearer_token: Option<&str>) -> AdminResult<Holder> {
+    pub(crate) async fn holder(&self, bearer_token: Option<&str>) -> AdminResult<AdminCaller> {
         let wrong = || AdminError::forbidden("the admin token is missing or wrong");
         let bearer_token = bearer_token.ok_or_else(wrong)?;
         if self.access.load().admin_token.as_ref().is_some_and(|token| token.matches(bearer_token)) {
-            return Ok(Holder::Master);
+            return Ok(AdminCaller::Master);
         }
         let row = self.gateway.control.find_admin_token(bearer_token).await?.ok_or_else(wrong)?;
         if self.gateway.control.is_paused_for_clients(|| Item::Token(row.id.clone())).await? {
             return Err(AdminError::unconfirmed_token());
         }
-        Ok(Holder::Token(row))
+        Ok(AdminCaller::Token(row))
     }
 
     fn token_to_api(&self, row: &AdminTokenRow) -> AdminToken {
@@ -80,11 +80,11 @@ impl Admin {
         }
     }
 
-    pub(super) fn holder_to_api(&self, holder: &Holder) -> AdminToken {
+    pub(super) fn holder_to_api(&self, holder: &AdminCaller) -> AdminToken {
         match holder {
-            Holder::Master => Self::configured("admin_token", "*"),
-            Holder::Token(row) => self.token_to_api(row),
-            Holder::Person(name) => AdminToken { name: name.clone(), ..Self::configured("", "*") },
+            AdminCaller::Master => Self::configured("admin_token", "*"),
+            AdminCaller::Token(row) => self.token_to_api(row),
+            AdminCaller::Person(name) => AdminToken { name: name.clone(), ..Self::configured("", "*") },
         }
     }
 
@@ -116,7 +116,7 @@ impl Admin {
 
     pub(super) async fn create_token(
         &self,
-        holder: &Holder,
+        holder: &AdminCaller,
         settings: AdminTokenSettings,
     ) -> AdminResult<AdminToken> {
         let new = holder.authorize_new_token(change(settings)?)?;
@@ -126,7 +126,7 @@ impl Admin {
 
     pub(super) async fn update_token(
         &self,
-        holder: &Holder,
+        holder: &AdminCaller,
         id: &str,
         settings: AdminTokenSettings,
     ) -> AdminResult<AdminToken> {

@@ -115,7 +115,7 @@ impl NodeLease<'_> {
 
     async fn take_with(self, status: Vec<u8>) -> DomainResult<bool> {
         let action = LeaseAction::Take { status: status.into() };
-        Ok(self.gateway.feed.use_lease(self.shard, self.name, action).await?.is_yours)
+        Ok(self.gateway.feed.use_lease(self.shard, self.name, action).await?.is_acquired)
     }
 
     pub(crate) async fn release(self) {

@@ -56,7 +56,7 @@ impl Operation {
     }
 
     fn failed(&self, error: StoreError) -> ConditionalError {
-        ConditionalError { error, maybe_written: self.proposer.was_tried() }
+        ConditionalError { error, maybe_written: self.proposer.has_sent_attempt() }
     }
 
     async fn drive(&mut self, mut next: Next) -> Result<StepOutcome, ConditionalError> {
@@ -75,8 +75,12 @@ impl Operation {
                 }
                 Next::Accept(what) => {
                     let (row, ballot) = (self.proposer.row().unwrap(), self.proposer.ballot());
-                    let rows =
-                        self.companion_writes.for_rewrite(row, what, ballot, self.proposer.was_tried());
+                    let rows = self.companion_writes.for_rewrite(
+                        row,
+                        what,
+                        ballot,
+                        self.proposer.has_sent_attempt(),
+                    );
                     self.accept(rows, Vec::new())?
                 }
                 Next::Wait | Next::NoQuorum => {
@@ -200,8 +204,8 @@ impl Conditional for Operation {
         self.proposer.row_stamp()
     }
 
-    fn was_tried(&self) -> bool {
-        self.proposer.was_tried()
+    fn has_sent_attempt(&self) -> bool {
+        self.proposer.has_sent_attempt()
     }
 
     fn withdraw(&mut self, rows: Vec<ObjectRow>) {

@@ -82,7 +82,7 @@ impl FeedStore for Replicas {
     }
 
     async fn use_lease(&self, _: UseLease) -> Result<LeaseState, StoreError> {
-        Ok(LeaseState { is_yours: true, status: None })
+        Ok(LeaseState { is_acquired: true, status: None })
     }
 
     fn watch(&self, shard: Shard, watched: Watched) -> Box<dyn Watch> {

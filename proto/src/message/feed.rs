@@ -122,7 +122,7 @@ pub struct UseLease {
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LeaseState {
-    pub is_yours: bool,
+    pub is_acquired: bool,
     /// For [`LeaseAction::Inspect`]: the last status of any holder.
     pub status: Option<ByteBuf>,
 }

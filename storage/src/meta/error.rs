@@ -6,8 +6,10 @@ use std::path::PathBuf;
 /// A failure of the metadata engine. Cheap to clone, because one failed sync is reported to many writers.
 #[derive(Clone, Debug, thiserror::Error, PartialEq, Eq)]
 pub enum MetaError {
-    #[error("metadata: {doing} failed: {reason}; check the disk and its free space, then restart the node")]
-    Io { doing: &'static str, reason: String },
+    #[error(
+        "metadata: {operation} failed: {reason}; check the disk and its free space, then restart the node"
+    )]
+    Io { operation: &'static str, reason: String },
     #[error(
         "metadata: writes are disabled because an earlier write or sync failed; check the disk, then restart the node"
     )]

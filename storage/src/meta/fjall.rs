@@ -221,17 +221,17 @@ impl FjallEngine {
     /// A failed write leaves the journal in an unknown state, so further writes are refused. After a failed journal sync, the page cache serves data
     /// that never reached the disk, even to the next process. (A full disk fails before that point, and the data of a failed flush is still in the
     /// journal.)
-    fn poison(&self, doing: &'static str, error: fjall::Error) -> MetaError {
+    fn poison(&self, operation: &'static str, error: fjall::Error) -> MetaError {
         let clean_failures =
             [ErrorKind::StorageFull, ErrorKind::QuotaExceeded, ErrorKind::ReadOnlyFilesystem];
         let is_in_doubt = matches!(&error, fjall::Error::Io(e) if !clean_failures.contains(&e.kind()));
         if !self.poisoned.swap(true, Ordering::AcqRel)
             && is_in_doubt
-            && let Err(error) = std::fs::write(&self.failure_flag, doing)
+            && let Err(error) = std::fs::write(&self.failure_flag, operation)
         {
             tracing::error!(%error, path = %self.failure_flag.display(), "cannot record that a write failed");
         }
-        engine_error(doing, error)
+        engine_error(operation, error)
     }
 
     /// The size of the journals on disk. An unreadable file is reported as 0 and logged.
@@ -422,8 +422,8 @@ impl View for FjallView {
     }
 }
 
-fn io_error(doing: &'static str) -> impl Fn(std::io::Error) -> MetaError {
-    move |error| MetaError::Io { doing, reason: error.to_string() }
+fn io_error(operation: &'static str) -> impl Fn(std::io::Error) -> MetaError {
+    move |error| MetaError::Io { operation, reason: error.to_string() }
 }
 
 /// Locks the directory against other processes, including earlier releases, which lock a file in it as fjall does.

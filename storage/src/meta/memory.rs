@@ -157,7 +157,7 @@ impl State {
     fn sync(&mut self) -> Result<(), MetaError> {
         if self.fault_fires(Fault::Sync) {
             self.poisoned = true;
-            return Err(MetaError::Io { doing: "a sync", reason: "injected".to_owned() });
+            return Err(MetaError::Io { operation: "a sync", reason: "injected".to_owned() });
         }
         for batch in std::mem::take(&mut self.unsynced) {
             apply(&mut self.stable, batch);
@@ -204,7 +204,7 @@ impl MemoryEngine {
     fn read(&self, space: Space) -> Result<Arc<Map>, MetaError> {
         self.with(|state| {
             if state.fault_fires(Fault::Read) {
-                return Err(MetaError::Io { doing: "a read", reason: "injected".to_owned() });
+                return Err(MetaError::Io { operation: "a read", reason: "injected".to_owned() });
             }
             Ok(state.live[space.index()].clone())
         })
@@ -238,7 +238,7 @@ impl Engine for MemoryEngine {
             if state.full || state.fault_fires(Fault::Write) {
                 state.poisoned = true;
                 let reason = if state.full { "no space left" } else { "injected" };
-                return Err(MetaError::Io { doing: "a write", reason: reason.to_owned() });
+                return Err(MetaError::Io { operation: "a write", reason: reason.to_owned() });
             }
             state.commits += 1;
             // The batch may survive a crash even if its sync fails. Readers see it only if the sync succeeds.

@@ -38,7 +38,7 @@ pub struct Origin {
     pub is_filled: bool,
     /// The origin was removed, and its delete markers and records are being cleaned up.
     #[serde(default)]
-    pub is_left: bool,
+    pub is_detached: bool,
 }
 
 /// Size limit of the session token and of the CA bundle, because every gateway reads this setting once a second while the bucket is in use.

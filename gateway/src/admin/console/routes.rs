@@ -4,7 +4,7 @@ use super::forward::{KEY_IN_QUERY, forward, s3_target, without_prefix};
 use super::response::{HttpError, HttpResponse, HttpResult, json_response};
 use super::user::{User, caller, is_own};
 use super::{CSRF_HEADER, Console, pages};
-use crate::admin::Holder;
+use crate::admin::AdminCaller;
 use crate::http::body::RequestBody;
 use crate::http::observe::{Endpoint, Traffic};
 use crate::http::query::Query;
@@ -51,7 +51,7 @@ impl Console {
             let query = Query::parse(request.uri().query().unwrap_or_default()).unwrap_or_default();
             let holder = match user {
                 User::Operator(holder) => holder,
-                User::Key(key) if is_own(&key, name, &query) => Holder::Master,
+                User::Key(key) if is_own(&key, name, &query) => AdminCaller::Master,
                 User::Key(_) => {
                     return Err(HttpError::new(
                         StatusCode::FORBIDDEN,
@@ -96,10 +96,10 @@ impl Console {
         });
         let Some(user) = user else { return session };
         let (name, key, scope) = match user {
-            User::Operator(holder @ (Holder::Master | Holder::Person(_))) => {
+            User::Operator(holder @ (AdminCaller::Master | AdminCaller::Person(_))) => {
                 (holder.name(), None, json!(["*"]))
             }
-            User::Operator(holder @ Holder::Token(row)) => (holder.name(), None, json!(row.scope.value)),
+            User::Operator(holder @ AdminCaller::Token(row)) => (holder.name(), None, json!(row.scope.value)),
             User::Key(key) => (key.name.value.clone(), Some(key.id.0.clone()), json!([])),
         };
         session["scope"] = scope;

@@ -5,7 +5,7 @@ use super::response::{HttpError, HttpResult, json_response};
 use super::session::{self, Subject};
 use super::sign_on::{self, SignOn};
 use super::{Console, read};
-use crate::admin::Holder;
+use crate::admin::AdminCaller;
 use crate::api::auth::sigv4::{equal, sha256_hex};
 use crate::data::DomainError;
 use crate::http::body::RequestBody;
@@ -42,7 +42,9 @@ impl Console {
         let (failure_message, subject) = match read(request.into_body()).await? {
             SignIn::Token { token } => {
                 let subject = match self.admin.holder(Some(token.trim())).await {
-                    Ok(Holder::Token(row)) => Some((Subject::Token(row.id.clone()), row.secret.to_string())),
+                    Ok(AdminCaller::Token(row)) => {
+                        Some((Subject::Token(row.id.clone()), row.secret.to_string()))
+                    }
                     Ok(_) => Some((Subject::Master, token.trim().to_owned())),
                     Err(error) if error.is_outage() => {
                         return Err(HttpError::new(StatusCode::SERVICE_UNAVAILABLE, error.to_string()));

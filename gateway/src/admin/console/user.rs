@@ -3,7 +3,7 @@
 use super::Console;
 use super::response::HttpError;
 use super::session::{self, Claims, Subject};
-use crate::admin::Holder;
+use crate::admin::AdminCaller;
 use crate::api::auth::{Caller, Payload, Proof, SignatureVersion};
 use crate::data::DomainError;
 use crate::data::control::confirmations::Item;
@@ -18,7 +18,7 @@ use std::time::Duration;
 const SIGN_OUT_TIMEOUT: Duration = Duration::from_secs(2);
 
 pub(super) enum User {
-    Operator(Holder),
+    Operator(AdminCaller),
     Key(Arc<KeyRow>),
 }
 
@@ -30,7 +30,7 @@ impl Console {
         };
         let (user, proof) = match &unverified.claims.subject {
             Subject::Master => match &self.admin.access.load().admin_token {
-                Some(token) => (User::Operator(Holder::Master), token.expose().to_owned()),
+                Some(token) => (User::Operator(AdminCaller::Master), token.expose().to_owned()),
                 None => return Ok(None),
             },
             Subject::Token(id)
@@ -41,7 +41,7 @@ impl Console {
             Subject::Token(id) => match self.gateway.control.admin_token(id).await? {
                 Some(row) if !row.is_expired(self.env.wall_millis()) => {
                     let proof = row.secret.to_string();
-                    (User::Operator(Holder::Token(row)), proof)
+                    (User::Operator(AdminCaller::Token(row)), proof)
                 }
                 _ => return Ok(None),
             },
@@ -54,7 +54,7 @@ impl Console {
                 Err(error) => return Err(error.into()),
             },
             Subject::Person(name) => match &self.sign_on {
-                Some(sign_on) => (User::Operator(Holder::Person(name.clone())), sign_on.proof()),
+                Some(sign_on) => (User::Operator(AdminCaller::Person(name.clone())), sign_on.proof()),
                 None => return Ok(None),
             },
         };

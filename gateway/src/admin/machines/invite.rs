@@ -2,7 +2,7 @@
 
 use super::{FULL_SCOPE, gateway_machines};
 use crate::admin::health::{AddressScope, choose_registrar, encryption_state, is_plain_name};
-use crate::admin::state::Holder;
+use crate::admin::state::AdminCaller;
 use crate::admin::{Admin, AdminError, AdminResult};
 use crate::http::date;
 use hayloft_common::config::size::format_duration;
@@ -156,7 +156,7 @@ fn warnings(
 impl Admin {
     pub(in crate::admin) async fn create_invitation(
         &self,
-        holder: &Holder,
+        holder: &AdminCaller,
         request: CreateInvitation,
     ) -> AdminResult<CreatedInvitation> {
         holder.require(FULL_SCOPE, "invite a machine, which can store and delete data")?;

@@ -8,7 +8,7 @@ mod signatures;
 
 use super::announce;
 use super::health::Facts;
-use super::state::Holder;
+use super::state::AdminCaller;
 use super::{Admin, AdminError, AdminResult};
 use crate::data::DomainError;
 use crate::http::date;
@@ -162,7 +162,7 @@ impl Admin {
 
     pub(super) async fn import_roster(
         &self,
-        holder: &Holder,
+        holder: &AdminCaller,
         request: ImportRoster,
     ) -> AdminResult<RosterDelivery> {
         holder.require(FULL_SCOPE, "import a roster")?;

@@ -4,7 +4,7 @@ use super::{FULL_SCOPE, decode_base64};
 use crate::admin::health::{
     Facts, can_reach_quorum, encryption_state, next_steps, removal_ends_majority, removal_risks,
 };
-use crate::admin::state::Holder;
+use crate::admin::state::AdminCaller;
 use crate::admin::{Admin, AdminError, AdminResult};
 use hayloft_common::id::NodeId;
 use hayloft_proto::admin::{Machine, RemoveMachine, RemovedMachine, RosterDelivery};
@@ -29,7 +29,7 @@ fn is_or_invites_gateway(roster: &Roster, key: NodeId) -> bool {
 impl Admin {
     pub(in crate::admin) async fn remove_machine(
         &self,
-        holder: &Holder,
+        holder: &AdminCaller,
         request: RemoveMachine,
     ) -> AdminResult<RemovedMachine> {
         // Refresh first: the removal invalidates any of the machine's roster entries that this gateway has not seen.

@@ -3,7 +3,7 @@
 use super::FULL_SCOPE;
 use super::inventory::Found;
 use crate::admin::health::can_reach_quorum;
-use crate::admin::state::Holder;
+use crate::admin::state::AdminCaller;
 use crate::admin::{Admin, AdminError, AdminResult};
 use crate::data::control::confirmations::Item;
 use hayloft_common::capability::{Capability, list_members};
@@ -37,10 +37,10 @@ impl AdminError {
 impl Admin {
     pub(in crate::admin) async fn check_token_review(
         &self,
-        holder: &Holder,
+        holder: &AdminCaller,
         endpoint: Endpoint,
     ) -> AdminResult<()> {
-        if let Holder::Token(row) = holder
+        if let AdminCaller::Token(row) = holder
             && NEED_CONFIRMED_TOKEN.contains(&endpoint)
             && self.gateway.control.awaits_review(Item::Token(row.id.clone())).await?
         {
@@ -57,7 +57,7 @@ impl Admin {
         Ok(Some((review, all)))
     }
 
-    pub(in crate::admin) async fn review_info(&self, holder: &Holder) -> AdminResult<ReviewInfo> {
+    pub(in crate::admin) async fn review_info(&self, holder: &AdminCaller) -> AdminResult<ReviewInfo> {
         holder.require(FULL_SCOPE, "list all keys, tokens and settings for a review")?;
         let Some((review, all)) = self.unconfirmed().await? else { return Ok(ReviewInfo::default()) };
         let old = self.membership.cluster().require(Capability::Signatures).err().map(|refusal| {
@@ -76,7 +76,7 @@ impl Admin {
 
     pub(in crate::admin) async fn confirm_review(
         &self,
-        holder: &Holder,
+        holder: &AdminCaller,
         request: ConfirmReview,
     ) -> AdminResult<ReviewInfo> {
         holder.require(FULL_SCOPE, "confirm what a removed gateway could have left behind")?;
@@ -101,7 +101,7 @@ impl Admin {
     }
 
     /// The review to include in a removal's response; errors are only logged. If `may_end` is set, an empty review is closed.
-    pub(super) async fn review_for_removal(&self, holder: &Holder, may_end: bool) -> Option<ReviewInfo> {
+    pub(super) async fn review_for_removal(&self, holder: &AdminCaller, may_end: bool) -> Option<ReviewInfo> {
         let info = match self.review_info(holder).await {
             Ok(info) if may_end && info.is_open && info.items.is_empty() => {
                 self.confirm_review(holder, ConfirmReview::default()).await

@@ -37,7 +37,8 @@ impl Settings {
 
     /// The bucket's origin, unless it has been removed. The setting of a removed origin remains until its cleanup is done.
     pub fn active_origin(&self) -> DomainResult<Option<&Origin>> {
-        let origin = self.origin.get_or_init(|| Ok(self.get::<Origin>()?.filter(|origin| !origin.is_left)));
+        let origin =
+            self.origin.get_or_init(|| Ok(self.get::<Origin>()?.filter(|origin| !origin.is_detached)));
         origin.as_ref().map(Option::as_ref).map_err(Clone::clone)
     }
 

@@ -323,7 +323,8 @@ impl Objects {
                             return Ok(());
                         };
                         // The conditional write replaces the id itself if it knows of an earlier attempt.
-                        self.make_committable(prepared, is_spent && !write.was_tried(), new_id).await?;
+                        self.make_committable(prepared, is_spent && !write.has_sent_attempt(), new_id)
+                            .await?;
                         self.commit_if(prepared, write, Vec::new(), new_id, extra_rows).await
                     };
                     return Box::pin(resume).await;
@@ -452,7 +453,7 @@ where
     async fn before_attempt(&mut self, write: &ConditionalWrite) -> DomainResult<()> {
         // Without versioning, a node that saw an attempt replaced has begun to delete its block references, so the id is unusable. A
         // versioned id has a row of its own and stays valid; replacing it could delete an attempt that took effect after all.
-        let is_spent = write.was_tried() && !self.prepared.version.id.is_versioned();
+        let is_spent = write.has_sent_attempt() && !self.prepared.version.id.is_versioned();
         self.objects.make_committable(self.prepared, is_spent, self.new_id).await
     }
 
@@ -471,7 +472,7 @@ where
         let mut companions = (self.extra_rows)(stamp);
         companions.extend(displaced.map(|row| row_bytes(&ObjectRow { stamp, ..row })));
         // If no node can hold an earlier attempt, there is nothing of it to clean up.
-        if !write.was_tried() {
+        if !write.has_sent_attempt() {
             self.attempts.clear();
         }
         self.attempts.push((stamp, version.id));

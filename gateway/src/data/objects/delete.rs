@@ -74,7 +74,7 @@ impl Plan for AddMarker<'_> {
             (VersioningMode::Enabled, _) => VersionId::kept(stamp),
             _ => VersionId::kept_null(stamp),
         };
-        if !write.was_tried() {
+        if !write.has_sent_attempt() {
             self.attempts.clear();
         }
         self.attempts.push((stamp, id));

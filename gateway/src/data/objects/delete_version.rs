@@ -65,7 +65,7 @@ impl Plan for RemoveVersion<'_> {
         let stored = match objects.read_version_row(bucket, &deletion.key, name, write.row()).await {
             Ok(stored) => stored,
             // An abort would restore the row that an earlier attempt read, whose blocks may have been released since.
-            Err(error) if write.was_tried() => return Err(DomainError::outcome_unknown(error)),
+            Err(error) if write.has_sent_attempt() => return Err(DomainError::outcome_unknown(error)),
             Err(error) => return Ok(Step::Abort(NotRemoved::Refused(error))),
         };
         write.restore_on_abort(stored.iter().filter(|row| !row.is_current()).cloned().collect());

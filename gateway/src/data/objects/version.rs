@@ -79,7 +79,7 @@ impl<F: Fn(&mut ObjectMetadata) -> DomainResult<()> + Send + Sync> Plan for Upda
             Some(name) => objects.read_version_row(bucket, key, name, write.row()).await,
             None => Ok(None),
         };
-        if let (Err(error), true) = (&stored, write.was_tried()) {
+        if let (Err(error), true) = (&stored, write.has_sent_attempt()) {
             // An abort would restore the row that an earlier attempt read, whose blocks may have been released since.
             return Err(DomainError::outcome_unknown(error));
         }

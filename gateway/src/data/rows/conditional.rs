@@ -174,8 +174,8 @@ impl ConditionalWrite {
     }
 
     /// Whether some node may hold the rows of an earlier attempt.
-    pub(crate) fn was_tried(&self) -> bool {
-        self.operation.was_tried()
+    pub(crate) fn has_sent_attempt(&self) -> bool {
+        self.operation.has_sent_attempt()
     }
 
     /// Sets the rows that are written if the write aborts after an attempt was sent. That attempt may have changed rows of versions on
@@ -306,7 +306,7 @@ impl ConditionalWrite {
 
     /// The error for a write that has used up its attempts on conflicts with other writers.
     pub(crate) fn contention(&self) -> DomainError {
-        let maybe_written = self.operation.was_tried();
+        let maybe_written = self.operation.has_sent_attempt();
         self.failed(ConditionalError { error: StoreError::Contended, maybe_written })
     }
 
@@ -333,7 +333,8 @@ impl ConditionalWrite {
             // The known state may be the effect of an earlier attempt of the same request.
             return Ok(());
         }
-        let known = self.turn.confirmed(self.turn_guard.as_ref()).filter(|_| !self.operation.was_tried());
+        let known =
+            self.turn.confirmed(self.turn_guard.as_ref()).filter(|_| !self.operation.has_sent_attempt());
         let verdict = known.map_or(Ok(()), |known| condition.check_etag(known.etag.as_deref(), &self.key));
         if verdict.is_err() {
             self.turn_guard = None;

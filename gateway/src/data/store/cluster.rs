@@ -201,8 +201,8 @@ impl Conditional for ConditionalCalls {
         self.0.row_stamp()
     }
 
-    fn was_tried(&self) -> bool {
-        self.0.was_tried()
+    fn has_sent_attempt(&self) -> bool {
+        self.0.has_sent_attempt()
     }
 
     fn withdraw(&mut self, rows: Vec<ObjectRow>) {

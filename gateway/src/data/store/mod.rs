@@ -86,7 +86,7 @@ pub trait Conditional: Send + Sync {
     fn row_stamp(&self) -> Stamp;
 
     /// Whether some node may hold the row of an earlier attempt. If so, the next attempt cannot reuse an unversioned version id.
-    fn was_tried(&self) -> bool;
+    fn has_sent_attempt(&self) -> bool;
 
     /// See [`hayloft_proto::quorum::cas::Operation::withdraw`].
     fn withdraw(&mut self, rows: Vec<ObjectRow>);

@@ -48,7 +48,7 @@ impl Conditional for Refusing {
         Stamp::default()
     }
 
-    fn was_tried(&self) -> bool {
+    fn has_sent_attempt(&self) -> bool {
         false
     }
 

@@ -137,7 +137,7 @@ pub async fn remove(gateway: &Gateway, bucket: &Bucket, force: bool) -> Result<B
         }
     }
     let last = status(gateway, bucket.id()).await?;
-    publish(gateway, bucket.id(), &Origin { is_left: true, ..origin }).await?;
+    publish(gateway, bucket.id(), &Origin { is_detached: true, ..origin }).await?;
     Ok(last)
 }
 
@@ -148,7 +148,7 @@ pub(crate) async fn clean_up(gateway: &Gateway, bucket: &Bucket) -> Result<(), D
     // The records are needed again if an origin was set meanwhile.
     let is_removed = async || {
         let origin = gateway.control.setting::<Origin>(bucket).await?;
-        Ok::<_, DomainError>(origin.is_some_and(|origin| origin.is_left))
+        Ok::<_, DomainError>(origin.is_some_and(|origin| origin.is_detached))
     };
     let mut start = Some(VersionStart::Beginning);
     while let Some(from) = start.take() {

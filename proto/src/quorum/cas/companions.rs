@@ -69,9 +69,15 @@ impl CompanionRows {
         rows
     }
 
-    /// The rows to send in an accept that rewrites `found` unchanged at `ballot`. `was_tried` says that some node may hold the row of an
+    /// The rows to send in an accept that rewrites `found` unchanged at `ballot`. `has_sent_attempt` says that some node may hold the row of an
     /// earlier attempt.
-    pub fn for_rewrite(&self, found: &CasRow, what: Accept, ballot: Stamp, was_tried: bool) -> Vec<RowBytes> {
+    pub fn for_rewrite(
+        &self,
+        found: &CasRow,
+        what: Accept,
+        ballot: Stamp,
+        has_sent_attempt: bool,
+    ) -> Vec<RowBytes> {
         let row = found.clone().restamped(ballot);
         let mut rows = vec![RowBytes { table: row.table(), bytes: row.encode() }];
         rows.extend(self.found.iter().cloned());
@@ -90,7 +96,7 @@ impl CompanionRows {
             // fills that gap and cannot undo any later change.
             rows.extend(companions.iter().filter(|row| !is_current && row.table == TableId::Object).cloned());
         }
-        if what == Accept::Same && was_tried {
+        if what == Accept::Same && has_sent_attempt {
             rows.extend(self.withdrawn.iter().map(withdrawn));
         }
         rows

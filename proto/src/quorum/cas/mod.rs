@@ -205,8 +205,8 @@ impl Operation {
 
     /// Whether some node may hold the row of an earlier attempt. That node may have started to garbage collect the attempt's version, so
     /// the next attempt needs a new version id.
-    pub fn was_tried(&self) -> bool {
-        self.proposer.was_tried()
+    pub fn has_sent_attempt(&self) -> bool {
+        self.proposer.has_sent_attempt()
     }
 
     /// The receipt of the accept that ended the operation, if one did. Its ballot is [`Operation::stamp`].
@@ -286,7 +286,7 @@ impl Operation {
     }
 
     fn failed(&self, why: impl Into<CasCause>) -> CasError {
-        CasError { why: why.into(), maybe_written: self.proposer.was_tried() }
+        CasError { why: why.into(), maybe_written: self.proposer.has_sent_attempt() }
     }
 
     /// Follows the proposer's instructions until the operation ends or the caller must evaluate the condition.
@@ -312,9 +312,10 @@ impl Operation {
                     return Ok(StepOutcome::Finished(End::Failed));
                 }
                 Next::Accept(what) => {
-                    let (stamp, was_tried) = (self.stamp(), self.was_tried());
-                    let rows =
-                        self.row().map(|row| self.companion_rows.for_rewrite(row, what, stamp, was_tried));
+                    let (stamp, has_sent_attempt) = (self.stamp(), self.has_sent_attempt());
+                    let rows = self
+                        .row()
+                        .map(|row| self.companion_rows.for_rewrite(row, what, stamp, has_sent_attempt));
                     let rows =
                         rows.ok_or_else(|| self.failed(CasCause::Row("no row was supplied".into())))?;
                     self.accept(rows, Vec::new()).await?

@@ -45,7 +45,9 @@ pub(super) enum RepairError {
 impl RepairError {
     pub(super) fn in_directory(self, dir: &Path) -> MetaError {
         match self {
-            Self::Io(error) => MetaError::Io { doing: "checking the journals", reason: error.to_string() },
+            Self::Io(error) => {
+                MetaError::Io { operation: "checking the journals", reason: error.to_string() }
+            }
             Self::UnknownFormat(found) => MetaError::UnknownEngineFormat { path: dir.to_owned(), found },
         }
     }

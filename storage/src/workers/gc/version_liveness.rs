@@ -406,7 +406,7 @@ mod tests {
     use hayloft_common::schema::{ObjectData, ObjectDetail, ObjectMetadata, ObjectState, VersionExtension};
     use hayloft_common::stamp::Stamp;
 
-    #[expect(clippy::unnecessary_wraps, reason = "as a node answers")]
+    #[expect(clippy::unnecessary_wraps, reason = "the type of a row in a reply")]
     fn row(micros: u64, version: Option<u8>) -> Option<Vec<u8>> {
         let detail = ObjectDetail {
             metadata: ObjectMetadata::default(),
