@@ -317,7 +317,7 @@ async fn one_of_many_concurrent_bucket_creations_wins() {
             match result {
                 Ok(_) => assert_eq!(n, winner),
                 Err(DomainError::BucketAlreadyOwnedByYou { .. }) => {
-                    assert_eq!(n % 2, winner % 2, "told the wrong one");
+                    assert_eq!(n % 2, winner % 2, "BucketAlreadyOwnedByYou was returned to a non-owner");
                     by_owner += 1;
                 }
                 Err(DomainError::BucketAlreadyExists { .. }) => assert_ne!(n % 2, winner % 2),
@@ -430,7 +430,7 @@ async fn replacing_an_object_from_before_versioning_needs_none_of_its_blocks() {
             put(&gateway, &bucket, key, &noise(size, 1)).await.unwrap();
         }
         keep(&gateway, &bucket, VersioningStatus::Enabled).await;
-        (0..3).for_each(|replica| store.spoil_blocks(replica, true));
+        (0..3).for_each(|replica| store.damage_blocks(replica, true));
         let transfers = || ["get_block", "put_block"].map(|call| store.count(call));
         let before = transfers();
         gateway.objects.delete(&bucket, "deleted").await.unwrap();

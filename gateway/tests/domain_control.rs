@@ -88,7 +88,7 @@ async fn a_revocation_at_another_gateway_applies_soon() {
     while authorize(&here, &owner, "shared", Right::Read).await.is_ok() {
         tokio::time::sleep(std::time::Duration::from_secs(1)).await;
         seconds += 1;
-        assert!(seconds <= 6, "the right still works");
+        assert!(seconds <= 6, "the revoked permission still grants access");
     }
 }
 

@@ -212,7 +212,7 @@ async fn a_conversion_that_reached_one_replica_loses_nothing() {
 async fn a_version_with_a_lost_block_is_left_as_it_is() {
     let case = Converting::new(Position::Unversioned, 3000, 3).await;
     let before = case.version().await;
-    (0..3).for_each(|node| case.store.spoil_blocks(node, true));
+    (0..3).for_each(|node| case.store.damage_blocks(node, true));
     assert!(matches!(case.convert().await, Err(DomainError::Damaged { .. })));
     assert_eq!(case.version().await, before);
 }

@@ -429,10 +429,10 @@ async fn corrupt_copies_are_skipped_and_never_returned() {
     for (is_encrypted, key) in ENCRYPTING {
         let (world, data) = (World::new(is_encrypted, BLOCK), noise(30_000, 1));
         world.put("k", &data, key).await;
-        world.store.spoil_blocks(0, false);
-        world.store.spoil_blocks(1, true);
+        world.store.damage_blocks(0, false);
+        world.store.damage_blocks(1, true);
         assert!(world.has("k", &data, key).await);
-        world.store.spoil_blocks(2, false);
+        world.store.damage_blocks(2, false);
         for range in [0..30_000, 5000..5010] {
             assert!(matches!(world.range("k", range, key).await, Err(DomainError::Damaged { .. })));
         }

@@ -225,7 +225,7 @@ proptest! {
 }
 
 /// Reads a put that reached one of three replicas up to 100 times. Returns whether it vanished after a read had seen it.
-async fn goes_back(seed: u64, on: bool) -> bool {
+async fn read_regresses(seed: u64, on: bool) -> bool {
     let (store, gateway, plain) = setup(seed, 1);
     let bucket = if on { monotonic(&plain) } else { plain };
     store.set_torn(255);
@@ -252,10 +252,10 @@ async fn goes_back(seed: u64, on: bool) -> bool {
 async fn reads_can_go_back_without_monotonic_reads() {
     let mut plain = false;
     for seed in 0..20 {
-        assert!(!goes_back(seed, true).await);
-        plain |= goes_back(seed, false).await;
+        assert!(!read_regresses(seed, true).await);
+        plain |= read_regresses(seed, false).await;
     }
-    assert!(plain, "the test looks for what does not happen");
+    assert!(plain, "the case under test never occurred");
 }
 
 #[tokio::test]

@@ -142,7 +142,7 @@ async fn a_complete_supersedes_newer_stamps_and_has_its_own_references() {
     let data2 = noise(300_001, 2);
     let done2 = part(&behind, &upload, 1, &data2).await;
     let error = complete(&behind, &upload, vec![named(1, &done)]).await.unwrap_err();
-    assert!(matches!(error, DomainError::InvalidPart { number: 1 }), "the later part counts");
+    assert!(matches!(error, DomainError::InvalidPart { number: 1 }), "the last upload of a part must win");
     complete(&behind, &upload, vec![named(1, &done2)]).await.unwrap();
     store.collect();
     assert!(get(&gateway, &bucket, "big").await.unwrap() == data2);

@@ -190,10 +190,10 @@ async fn bad_and_lost_copies_are_passed_over_until_none_is_left() {
     let (store, gateway, bucket) = setup(7, 1);
     let data = noise(4321, 1);
     put(&gateway, &bucket, "k", &data).await.unwrap();
-    store.spoil_blocks(0, false);
-    store.spoil_blocks(1, true);
+    store.damage_blocks(0, false);
+    store.damage_blocks(1, true);
     assert_eq!(get(&gateway, &bucket, "k").await.unwrap(), data);
-    store.spoil_blocks(2, false);
+    store.damage_blocks(2, false);
     assert!(matches!(get(&gateway, &bucket, "k").await, Err(DomainError::Damaged { .. })));
 }
 
@@ -286,7 +286,7 @@ async fn a_copy_is_an_object_of_its_own() {
         let blocks = size.div_ceil(1000) * usize::from(size > 100);
         assert_eq!(store.referred(head.version.id).len(), blocks);
     }
-    (0..3).for_each(|replica| store.spoil_blocks(replica, true));
+    (0..3).for_each(|replica| store.damage_blocks(replica, true));
     let source = gateway.objects.head(&bucket, "to", None).await.unwrap();
     let copy = copy_of(&bucket, "to2");
     assert!(matches!(gateway.objects.copy(&source, copy).await, Err(DomainError::Damaged { .. })));
@@ -298,8 +298,8 @@ async fn a_copy_is_on_a_write_quorum_though_its_blocks_were_on_one_node_only() {
     let (store, gateway, bucket) = setup(14, 1);
     let data = noise(5000, 3);
     put(&gateway, &bucket, "from", &data).await.unwrap();
-    store.spoil_blocks(0, true);
-    store.spoil_blocks(1, true);
+    store.damage_blocks(0, true);
+    store.damage_blocks(1, true);
     // The only replica with the blocks receives references late.
     store.set_stale(2, 255);
     let source = gateway.objects.head(&bucket, "from", None).await.unwrap();

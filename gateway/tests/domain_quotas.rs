@@ -167,7 +167,7 @@ async fn quota_is_reserved_for_writes_in_progress() {
     let second = async {
         tokio::time::sleep(Duration::from_millis(50)).await;
         let late = refused(put(&world.gateway, &bucket, "b", &[1; 600]).await);
-        assert_eq!(late, (600, 1000, 600), "as long as the first may need it");
+        assert_eq!(late, (600, 1000, 600), "the first upload's quota must stay reserved");
         fail.send(()).unwrap();
         put(&world.gateway, &bucket, "b", &[1; 600]).await.unwrap();
     };

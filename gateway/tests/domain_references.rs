@@ -182,5 +182,5 @@ async fn a_complete_that_got_no_answer_is_never_denied() {
             store.set_dead(replica, false);
         }
     }
-    assert!(unknown > 0, "the test looks for what does not happen");
+    assert!(unknown > 0, "the case under test never occurred");
 }

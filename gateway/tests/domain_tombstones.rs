@@ -80,18 +80,18 @@ impl World {
     }
 
     /// The most reads of each shard that any kind of listing takes to find the live key.
-    async fn most_rounds(&self) -> usize {
-        let mut most = 0;
+    async fn max_rounds(&self) -> usize {
+        let mut max_reads = 0;
         for bucket in [self.bucket.clone(), monotonic(&self.bucket)] {
             for (delimiter, name, max) in [(None, LIVE, 1), (None, LIVE, 1000), (Some("/"), "log/", 1)] {
                 let (names, reads) = self.list(&bucket, delimiter, max).await;
                 assert_eq!(names, [name]);
                 let (versions, version_reads) = self.versions(&bucket, delimiter, max).await;
                 assert_eq!(versions.len(), 1);
-                most = most.max(reads).max(version_reads);
+                max_reads = max_reads.max(reads).max(version_reads);
             }
         }
-        most.div_ceil(usize::from(self.bucket.row.index_shards))
+        max_reads.div_ceil(usize::from(self.bucket.row.index_shards))
     }
 }
 
@@ -99,10 +99,10 @@ impl World {
 async fn deleted_keys_cost_few_round_trips_also_beside_an_old_node() {
     for (shards, with_new_nodes, with_an_old_node) in [(1, 3, 13), (16, 2, 11)] {
         let world = World::trimmed_log(shards).await;
-        let rounds = world.most_rounds().await;
+        let rounds = world.max_rounds().await;
         assert!(rounds <= with_new_nodes, "{shards} shards: {rounds}");
         world.store.set_old(0, true);
-        let rounds = world.most_rounds().await;
+        let rounds = world.max_rounds().await;
         assert!(rounds <= with_an_old_node, "{shards} shards, an old node: {rounds}");
     }
 }

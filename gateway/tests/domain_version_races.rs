@@ -280,7 +280,7 @@ async fn a_retried_put_whose_blocks_were_collected_reports_an_unknown_outcome() 
     race.partial_attempt(&mut large, [0, 1]).await;
     race.finish(race.put(unchanged()), &[1, 2]).await.unwrap();
     for replica in ALL {
-        race.store.spoil_blocks(replica, true);
+        race.store.damage_blocks(replica, true);
     }
     let result = race.finish(large, &ALL).await;
     assert!(matches!(result, Err(DomainError::Overtaken)), "{result:?}");

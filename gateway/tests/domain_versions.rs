@@ -45,12 +45,12 @@ pub(crate) fn deletion(key: &str, version: Option<VersionName>) -> Deletion {
 }
 
 /// A key's expected versions, newest first. `None` is a delete marker.
-type Kept = Vec<(VersionName, Option<Vec<u8>>)>;
+type ExpectedVersions = Vec<(VersionName, Option<Vec<u8>>)>;
 
 struct Model {
     gateway: Arc<Gateway>,
     bucket: Arc<Bucket>,
-    keys: BTreeMap<String, Kept>,
+    keys: BTreeMap<String, ExpectedVersions>,
     status: Option<VersioningStatus>,
     /// The time of each snapshot, and the objects at that time.
     snapshots: Vec<(u64, BTreeMap<String, Vec<u8>>)>,
@@ -101,7 +101,8 @@ impl Model {
 
     async fn snapshot(&mut self) {
         let taken = self.gateway.control.take_snapshot(self.bucket.id(), None, None).await.unwrap();
-        let object = |(key, kept): (&String, &Kept)| Some((key.clone(), kept.first()?.1.clone()?));
+        let object =
+            |(key, kept): (&String, &ExpectedVersions)| Some((key.clone(), kept.first()?.1.clone()?));
         self.snapshots.push((taken.at_ms(), self.keys.iter().filter_map(object).collect()));
     }
 
@@ -277,7 +278,7 @@ async fn concurrent_version_operations_are_consistent() {
             assert_eq!(found, object.map(|entry| entry.version.id), "seed {seed}");
         }
     }
-    assert!(whole > 300, "only {whole} times all were told how it ended");
+    assert!(whole > 300, "only {whole} runs had a known outcome for every request");
 }
 
 #[tokio::test]
@@ -352,7 +353,7 @@ async fn a_restore_returns_objects_to_their_earlier_state() {
     put(&gateway, &bucket, "later", b"x").await.unwrap();
     let done = gateway.objects.restore(&bucket, &restore(then, false, true)).await.unwrap();
     assert_eq!((done.objects, done.removed, done.next), (20, 0, None));
-    assert!(get(&gateway, &bucket, &keys[0]).await.is_err(), "it was only counted");
+    assert!(get(&gateway, &bucket, &keys[0]).await.is_err(), "a dry run must not restore objects");
     for wanted in [(20, 1), (0, 0)] {
         let done = gateway.objects.restore(&bucket, &restore(then, true, false)).await.unwrap();
         assert_eq!((done.objects, done.removed), wanted);

@@ -1,6 +1,6 @@
 //! K2V over HTTP: the response to each call, boundary values of every limit, and valid and invalid signatures.
 
-use crate::s3_support::{Answer, Ask, Client, World, ask, json_of, k2v_world};
+use crate::s3_support::{Answer, Client, TestRequest, World, ask, json_of, k2v_world};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use hayloft_common::config::K2vApiConfig;
@@ -13,12 +13,12 @@ pub(crate) async fn world() -> World {
     k2v_world(K2vApiConfig::default(), |_| {}).await
 }
 
-fn put(target: &str, value: &[u8], token: &str) -> Ask {
+fn put(target: &str, value: &[u8], token: &str) -> TestRequest {
     let put = ask("PUT", target).body(value);
     if token.is_empty() { put } else { put.header(TOKEN, token) }
 }
 
-fn accepting(target: &str, accept: &str) -> Ask {
+fn accepting(target: &str, accept: &str) -> TestRequest {
     ask("GET", target).header("accept", accept)
 }
 
@@ -67,7 +67,7 @@ async fn the_accept_header_selects_the_response_format() {
     }
     let conflict = c.send(accepting(at, raw)).await;
     refused(&conflict, 409, "Conflict");
-    assert!(!conflict.header(TOKEN).is_empty(), "the token is there all the same");
+    assert!(!conflict.header(TOKEN).is_empty(), "a conflict response must include the token");
 
     // A value with the token supersedes both.
     let seen = token(c, at).await;

@@ -9,7 +9,7 @@ use tokio::task::JoinHandle;
 
 const AT: &str = "/bucket/p?sort_key=s";
 
-fn in_background(client: &Client, ask: crate::s3_support::Ask) -> JoinHandle<Answer> {
+fn in_background(client: &Client, ask: crate::s3_support::TestRequest) -> JoinHandle<Answer> {
     let client = client.clone();
     #[expect(clippy::disallowed_methods, reason = "the test's own task")]
     tokio::spawn(async move { client.send(ask).await })

@@ -34,17 +34,17 @@ impl Model {
         let mut model =
             Self { world: World::new(seed, is_versioned).await, is_versioned, keys: BTreeMap::new() };
         let world = &model.world;
-        let offset = [0, DAY_MS, -DAY_MS][world.dice(3)];
+        let offset = [0, DAY_MS, -DAY_MS][world.random_below(3)];
         let mut date = world.env.wall_millis().saturating_add_signed(offset - DAY_MS / 2);
         for key in &KEYS[..8] {
             let mut versions = Vec::new();
-            for _ in 0..=(if has_versions_there { world.dice(5) } else { 0 }) {
+            for _ in 0..=(if has_versions_there { world.random_below(5) } else { 0 }) {
                 date += 10_000;
                 let mut stored = Stored::of(model.content(), date);
                 stored.metadata.insert("x-amz-meta-date".into(), date.to_string());
                 (stored.tag, stored.is_public) =
-                    ((world.dice(2) == 0).then(|| date.to_string()), world.dice(3) == 0);
-                let is_marker = has_versions_there && world.dice(4) == 0;
+                    ((world.random_below(2) == 0).then(|| date.to_string()), world.random_below(3) == 0);
+                let is_marker = has_versions_there && world.random_below(4) == 0;
                 versions.insert(
                     0,
                     if is_marker { Stored { modified_ms: date, ..Stored::default() } } else { stored },
@@ -52,11 +52,11 @@ impl Model {
             }
             model.keys.insert((*key).to_owned(), versions);
         }
-        let lists_in_reverse = world.dice(2) == 0;
+        let lists_in_reverse = world.random_below(2) == 0;
         for store in [&world.old, &world.other] {
             let state = &mut *store.state.lock();
             (state.lists_in_reverse, state.clock_offset_ms) = (lists_in_reverse, offset);
-            state.download_time = Duration::from_millis([10, 3000, 8000][world.dice(3)]);
+            state.download_time = Duration::from_millis([10, 3000, 8000][world.random_below(3)]);
         }
         world.old.state.lock().is_versioned = has_versions_there;
         world.old.state.lock().keys.clone_from(&model.keys);
@@ -65,11 +65,11 @@ impl Model {
     }
 
     fn content(&self) -> Vec<u8> {
-        noise([20, 900, 4000][self.world.dice(3)], self.world.env.random_u64())
+        noise([20, 900, 4000][self.world.random_below(3)], self.world.env.random_u64())
     }
 
     fn gateway(&self) -> &Gateway {
-        &self.world.gateways[self.world.dice(2)]
+        &self.world.gateways[self.world.random_below(2)]
     }
 
     fn object(&self, key: &str) -> Option<&Vec<u8>> {
@@ -87,27 +87,27 @@ impl Model {
     }
 
     async fn step(&mut self) {
-        let key = KEYS[self.world.dice(KEYS.len())];
-        match self.world.dice(14) {
+        let key = KEYS[self.world.random_below(KEYS.len())];
+        match self.world.random_below(14) {
             0..3 => self.get(key).await,
             3 => self.put(key, false).await,
             4 => self.put(key, true).await,
             5 => self.delete(key).await,
             6..9 => self.delete_version(key).await,
             9 => self.list().await,
-            10 => self.world.restart(self.world.dice(2)),
+            10 => self.world.restart(self.world.random_below(2)),
             // Going back to the origin while it is still being copied changes nothing that clients see.
             11 => {
                 let result = self.world.export(if self.is_versioned { "other" } else { "old" }).await;
                 assert!(unless_retry(result.clone()).is_none_or(|done| done.is_ok()), "{result:?}");
             }
-            _ => sleep(Duration::from_millis(self.world.dice(6000) as u64)).await,
+            _ => sleep(Duration::from_millis(self.world.random_below(6000) as u64)).await,
         }
         sleep(Duration::from_millis(2)).await;
     }
 
     async fn get(&self, key: &str) {
-        let range = if self.world.dice(2) == 0 { 0..u64::MAX } else { 3..17 };
+        let range = if self.world.random_below(2) == 0 { 0..u64::MAX } else { 3..17 };
         let get = async {
             let object =
                 self.gateway().overlay.open(&self.world.bucket, key, None, Some(range.clone())).await?;
@@ -151,7 +151,7 @@ impl Model {
 
     async fn delete_version(&mut self, key: &str) {
         let versions = self.world.versions(key).await;
-        let chosen = versions.get(self.world.dice(versions.len().max(1)));
+        let chosen = versions.get(self.world.random_below(versions.len().max(1)));
         let name = match chosen {
             Some(entry) => entry.name,
             None if self.is_versioned => return,
@@ -170,7 +170,7 @@ impl Model {
     async fn list(&self) {
         let (mut start, mut listed) = (ListStart::Beginning, Vec::new());
         loop {
-            let list = ListRequest { start, max: 1 + self.world.dice(5), ..ListRequest::default() };
+            let list = ListRequest { start, max: 1 + self.world.random_below(5), ..ListRequest::default() };
             let Some(page) = unless_retry(self.gateway().overlay.list(&self.world.bucket, list).await) else {
                 return;
             };
@@ -252,7 +252,7 @@ impl Model {
         ];
         for (number, change) in changes.into_iter().enumerate().rev() {
             change(self.world.old.state.lock().keys.get_mut(key).unwrap());
-            self.world.old.state.lock().is_hostile = self.world.dice(3) == 0;
+            self.world.old.state.lock().is_hostile = self.world.random_below(3) == 0;
             assert!(
                 !self.passes(if number == 0 { Depth::Contents } else { Depth::Attributes }).await,
                 "change {number} of {key} was not noticed"
@@ -270,7 +270,7 @@ impl Model {
         else {
             return;
         };
-        let lost = self.world.versions(key).await.remove(self.world.dice(versions.len()));
+        let lost = self.world.versions(key).await.remove(self.world.random_below(versions.len()));
         let deletion = Deletion { key: key.clone(), version: Some(lost.name), ..Deletion::default() };
         self.gateway().objects.remove(&self.world.bucket, deletion).await.unwrap();
         assert!(!self.passes(Depth::Attributes).await, "the loss of {lost:?} was not noticed");
@@ -293,12 +293,12 @@ async fn run(seed: u64) {
         store.state.lock().is_hostile = true;
     }
     (0..2).for_each(|index| model.world.restart(index));
-    for _ in 0..5 + model.world.dice(40) {
+    for _ in 0..5 + model.world.random_below(40) {
         model.step().await;
     }
     model.world.old.state.lock().is_hostile = false;
     model.world.until_filled().await;
-    for _ in 0..model.world.dice(6) {
+    for _ in 0..model.world.random_below(6) {
         model.step().await;
     }
     model.check_stored().await;

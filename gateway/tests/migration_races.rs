@@ -79,7 +79,7 @@ async fn gateways_that_overlap_import_each_version_once() {
     sleep(Duration::from_secs(1)).await;
     world.restart(1);
     world.until_filled().await;
-    assert!(world.old.state.lock().downloads > 12, "they did overlap");
+    assert!(world.old.state.lock().downloads > 12, "the downloads must have overlapped");
     for n in 0..12 {
         assert_eq!(world.versions(&n.to_string()).await.len(), 2, "{n}");
     }

@@ -1,6 +1,8 @@
 //! Callers with temporary credentials, with signatures of version 2, and behind proxies.
 
-use crate::s3_support::{Answer, Ask, Client, World, ask, encode_path, with_bucket_named, world_with};
+use crate::s3_support::{
+    Answer, Client, TestRequest, World, ask, encode_path, with_bucket_named, world_with,
+};
 use hayloft_common::network::Network;
 
 /// Asks for credentials with a form, as SDKs do.
@@ -16,7 +18,7 @@ struct Session {
 }
 
 impl Session {
-    async fn send(&self, ask: Ask) -> Answer {
+    async fn send(&self, ask: TestRequest) -> Answer {
         self.client.send(ask.header("x-amz-security-token", &self.token)).await
     }
 }

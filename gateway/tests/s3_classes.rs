@@ -1,7 +1,7 @@
 //! Storage classes over S3: where a request can name one, and where responses report it.
 
 use crate::domain_support::noise;
-use crate::s3_support::{Answer, Ask, World, ask, with_bucket};
+use crate::s3_support::{Answer, TestRequest, World, ask, with_bucket};
 
 const CLASS: &str = "x-amz-storage-class";
 const CODED: &str = "STANDARD_IA";
@@ -12,7 +12,7 @@ async fn with_coding() -> World {
     world
 }
 
-async fn ok(world: &World, ask: Ask) -> Answer {
+async fn ok(world: &World, ask: TestRequest) -> Answer {
     world.client.send(ask).await.expect(200)
 }
 
@@ -78,7 +78,7 @@ async fn a_form_names_the_class_and_a_policy_can_require_it() {
     assert_eq!(class_of(&world).await, CODED);
 }
 
-fn lifecycle(actions: &str) -> Ask {
+fn lifecycle(actions: &str) -> TestRequest {
     let rule = format!("<Rule><ID>r</ID><Filter></Filter><Status>Enabled</Status>{actions}</Rule>");
     ask("PUT", "/bucket?lifecycle").body(format!("<LifecycleConfiguration>{rule}</LifecycleConfiguration>"))
 }

@@ -120,7 +120,10 @@ async fn an_empty_body_still_gets_100_continue() {
         }
         let answer = String::from_utf8(seen.split_off(CONTINUE.len())).unwrap();
         assert!(answer.starts_with(&format!("HTTP/1.1 {status}")), "{answer}");
-        assert!(!answer.to_lowercase().contains("connection: close"), "the connection can go on: {answer}");
+        assert!(
+            !answer.to_lowercase().contains("connection: close"),
+            "the connection must stay usable: {answer}"
+        );
     }
     // HTTP/1.0 has no interim responses.
     let old = put(&[]).replace("HTTP/1.1", "HTTP/1.0");

@@ -8,7 +8,7 @@ use tokio::net::TcpStream;
 async fn with_object() -> World {
     let world = with_bucket_named("box").await;
     let put = world.client.send(ask("PUT", "/box/k").body("123456789")).await.expect(200);
-    assert_eq!(put.header("x-amz-checksum-crc64nvme"), "rosUhgp5mIg=", "S3 computes one unasked");
+    assert_eq!(put.header("x-amz-checksum-crc64nvme"), "rosUhgp5mIg=", "S3 computes a checksum by default");
     world
 }
 
@@ -89,8 +89,8 @@ async fn idle_connections_of_one_client_do_not_block_others() {
         held.push(stream);
     }
     let list = tokio::time::timeout(Duration::from_secs(5), world.client.send(ask("GET", "/")));
-    list.await.expect("served beside them").expect(200);
+    list.await.expect("must be served despite the idle connections").expect(200);
     let mut byte = [0];
     let first = tokio::time::timeout(Duration::from_secs(10), held[1].read(&mut byte)).await;
-    assert!(matches!(first, Ok(Ok(0) | Err(_))), "the longest idle made room");
+    assert!(matches!(first, Ok(Ok(0) | Err(_))), "the longest-idle connection must be closed");
 }

@@ -1,6 +1,6 @@
 //! Object lock over S3.
 
-use crate::s3_support::{Ask, Client, World, ask, world};
+use crate::s3_support::{Client, TestRequest, World, ask, world};
 use crate::waiting;
 use hayloft_common::date::write_iso;
 use hayloft_common::env::Env;
@@ -14,7 +14,7 @@ fn retention(mode: &str, date: &str) -> String {
     format!("<Retention><Mode>{mode}</Mode><RetainUntilDate>{date}</RetainUntilDate></Retention>")
 }
 
-fn delete_with_bypass(id: &str) -> Ask {
+fn delete_with_bypass(id: &str) -> TestRequest {
     ask("DELETE", &format!("/bucket/k?versionId={id}")).header("x-amz-bypass-governance-retention", "true")
 }
 
@@ -72,7 +72,7 @@ async fn object_lock_is_enabled_at_creation_or_on_a_versioned_bucket() {
 }
 
 #[tokio::test]
-async fn what_is_retained_stays_until_its_time() {
+async fn retention_blocks_deletion_until_it_expires() {
     let world = with_lock().await;
     let c = &world.client;
     let until = soon(600);
@@ -105,7 +105,7 @@ async fn what_is_retained_stays_until_its_time() {
     let id = put(&world, &[(mode, "COMPLIANCE"), (date, &end)]).await;
     c.send(delete_with_bypass(&id)).await.expect_error(403, "AccessDenied");
     waiting::until("the lock has ended", async || c.send(delete_with_bypass(&id)).await.status == 204).await;
-    assert!(soon(0) >= end, "it ended before its time");
+    assert!(soon(0) >= end, "the retention expired early");
 }
 
 #[tokio::test]

@@ -2,7 +2,7 @@
 
 use crate::domain_support::noise;
 use crate::s3_support::{
-    Ask, Client, amz_date, ask, hmac, raw, read_answer, sha256, with_bucket, world_with,
+    Client, TestRequest, amz_date, ask, hmac, raw, read_answer, sha256, with_bucket, world_with,
 };
 use std::time::Duration;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
@@ -32,7 +32,7 @@ async fn unauthenticated_requests_are_refused() {
     assert!(answer.element("CanonicalRequest").starts_with("PUT&#xA;/bucket/k&#xA;"), "{}", answer.text());
     assert!(answer.element("StringToSign").starts_with("AWS4-HMAC-SHA256"));
     for skew in [-16 * 60, 16 * 60] {
-        let late = Ask { skew, ..ask("GET", "/bucket/k") };
+        let late = TestRequest { skew, ..ask("GET", "/bucket/k") };
         c.send(late).await.expect_error(403, "RequestTimeTooSkewed");
     }
     assert_empty(c).await;

@@ -1,13 +1,13 @@
 //! Access control: each S3 operation is tried anonymously, with a key without permissions, and with keys that have one permission each.
 
-use crate::s3_support::{Ask, ask, with_bucket};
+use crate::s3_support::{TestRequest, ask, with_bucket};
 use hayloft_common::schema::Permissions;
 use hayloft_gateway::api::s3::operation::{Level, Operation};
 use hayloft_gateway::api::s3::operations;
 use hayloft_gateway::data::Right;
 
 /// The simplest request that is routed to `operation`.
-fn plain(operation: &Operation) -> Ask {
+fn plain(operation: &Operation) -> TestRequest {
     let query = operation.selected_by.first().map(|selector| format!("?{selector}")).unwrap_or_default();
     let object = if operation.level == Level::Object { "/k" } else { "" };
     let request = ask(operation.method, &format!("/bucket{object}{query}"));

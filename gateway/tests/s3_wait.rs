@@ -1,6 +1,6 @@
 //! `x-hayloft-wait`: reads that wait until an object changes.
 
-use crate::s3_support::{Ask, MAX_POLLS, World, ask, world_with};
+use crate::s3_support::{MAX_POLLS, TestRequest, World, ask, world_with};
 use hayloft_common::schema::{KeyId, Permissions};
 
 /// A gateway with the object `bucket/k`, and that object's ETag. It runs fewer requests at once than it admits polls.
@@ -11,7 +11,7 @@ async fn world() -> (World, String) {
     (world, put.header("etag").to_owned())
 }
 
-fn wait(method: &str, target: &str, seconds: &str) -> Ask {
+fn wait(method: &str, target: &str, seconds: &str) -> TestRequest {
     ask(method, target).header("x-hayloft-wait", seconds)
 }
 
@@ -19,7 +19,7 @@ fn wait(method: &str, target: &str, seconds: &str) -> Ask {
 async fn a_read_returns_when_the_object_is_created_replaced_or_deleted() {
     let (world, etag) = world().await;
     let c = &world.client;
-    let after = async |change: Ask| {
+    let after = async |change: TestRequest| {
         world.polls(1).await;
         assert!(c.send(change).await.status < 300);
     };

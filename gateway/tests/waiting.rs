@@ -9,5 +9,8 @@ pub(crate) async fn until(what: &str, mut condition: impl AsyncFnMut() -> bool) 
             tokio::time::sleep(Duration::from_millis(5)).await;
         }
     };
-    assert!(tokio::time::timeout(Duration::from_secs(30), wait).await.is_ok(), "in vain: {what}");
+    assert!(
+        tokio::time::timeout(Duration::from_secs(30), wait).await.is_ok(),
+        "timed out waiting until {what}"
+    );
 }

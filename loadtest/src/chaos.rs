@@ -36,7 +36,7 @@ down_after = \"15s\"
 /// Options of `chaos`.
 #[derive(Debug, Args)]
 pub struct ChaosArgs {
-    /// How long faults are injected, such as 30 or 0.5; making everything whole again at the end comes on top.
+    /// Minutes of fault injection, such as 30 or 0.5, excluding the final recovery.
     #[arg(long, default_value_t = 10.0, value_parser = parse_minutes)]
     minutes: f64,
     /// Seconds of load and faults in a round.
@@ -44,7 +44,7 @@ pub struct ChaosArgs {
     round_seconds: u64,
     #[command(flatten)]
     testbed: TestbedArgs,
-    /// Clients at a time.
+    /// Concurrent clients.
     #[arg(long, default_value_t = 12)]
     clients: u64,
     /// Keys that the clients share.
@@ -53,13 +53,13 @@ pub struct ChaosArgs {
     /// Only these faults, by name (as the report lists them); by default all.
     #[arg(long, value_delimiter = ',')]
     only: Vec<String>,
-    /// Not these faults.
+    /// Faults to exclude.
     #[arg(long, value_delimiter = ',')]
     without: Vec<String>,
-    /// Minutes that the cluster may take to be whole again.
+    /// Minutes that the cluster may take to recover fully.
     #[arg(long, default_value_t = 30)]
     limit_minutes: u64,
-    /// Also demand that reads never go back (for buckets with monotonic reads).
+    /// Also check that reads are monotonic (for buckets with monotonic reads).
     #[arg(long)]
     monotonic: bool,
 }

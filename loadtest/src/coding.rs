@@ -162,9 +162,9 @@ fn comparison(standard: &[Case], coded: &[Case]) -> Table {
         let ratio = |value: fn(&Case) -> f64| {
             let ratios: Vec<f64> =
                 pairs.iter().map(|(standard, coded)| value(coded) / value(standard)).collect();
-            let least = ratios.iter().copied().fold(f64::INFINITY, f64::min);
-            let most = ratios.iter().copied().fold(0.0, f64::max);
-            format!("×{:.2} ({least:.2} to {most:.2})", median(ratios))
+            let lowest = ratios.iter().copied().fold(f64::INFINITY, f64::min);
+            let highest = ratios.iter().copied().fold(0.0, f64::max);
+            format!("×{:.2} ({lowest:.2} to {highest:.2})", median(ratios))
         };
         table.row(vec![
             name.to_owned(),

@@ -27,10 +27,10 @@ enum Command {
     Beside(Box<beside::BesideArgs>),
     /// Crash a development cluster under load and verify what it holds afterwards.
     Crash(Box<crash::CrashArgs>),
-    /// Mistreat a cluster of real processes at random for a while, and verify what it holds.
+    /// Inject random faults into a cluster of real processes, and verify its data.
     Chaos(Box<chaos::ChaosArgs>),
-    /// Let many clients race for one object by conditional writes, while the cluster is mistreated: one winner each time,
-    /// counters that count, and how fair a hot key is.
+    /// Race conditional writes to one object while injecting faults: check for a single winner and no lost increments,
+    /// and measure fairness on a hot key.
     Race(Box<race::RaceArgs>),
     /// Write while daemons are killed and a webhook receiver is down, then check that no event is missing and that the replica is equal.
     Feed(Box<feed::FeedArgs>),
@@ -38,13 +38,13 @@ enum Command {
     FeedBench(Box<feed::FeedBenchArgs>),
     /// Measure the erasure-coded storage class: request rates, disk space, and download and repair on home links.
     CodingBench(Box<coding::CodingBenchArgs>),
-    /// Named disasters and changes on clusters of real processes, with figures.
+    /// Run and measure named failures and layout changes on clusters of real processes.
     Scenario(Box<scenario::ScenarioArgs>),
     /// Run workloads and faults on an emulated wide-area network of real processes (needs root).
     Wan(Box<wan::WanArgs>),
     /// Make a web page of a result of `wan --json`.
     WanPage(wan::WanPageArgs),
-    /// Take what `wan` sends to measure throughput.
+    /// Receive the traffic that `wan` sends to measure throughput.
     #[command(hide = true)]
     WanSink(wan::WanSinkArgs),
     /// Simulate whole clusters with faults drawn from seeds, and check that nothing is lost.

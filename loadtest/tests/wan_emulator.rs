@@ -65,7 +65,7 @@ async fn packets_are_delayed_counted_and_can_be_cut() {
     let events = parse_events(&topology, &["0s cut b".to_owned(), "1s heal b".to_owned()]).unwrap();
     emulator.apply(&events[0].action);
     assert_eq!(round_trips(&env, Topology::address(1), 1, Duration::ZERO).await.unwrap().lost, 1);
-    assert_eq!(ping(0).await.lost, 0, "the LAN is not concerned");
+    assert_eq!(ping(0).await.lost, 0, "the cut must not affect the LAN");
     emulator.apply(&events[1].action);
     assert_eq!(ping(1).await.lost, 0);
     assert_eq!(emulator.lateness().refused, 0);

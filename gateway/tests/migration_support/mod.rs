@@ -77,7 +77,7 @@ impl World {
         Self { env, replicas, bucket, gateways, fills: [None, None], old, other }
     }
 
-    pub(crate) fn dice(&self, sides: usize) -> usize {
+    pub(crate) fn random_below(&self, sides: usize) -> usize {
         (self.env.random_u64() % sides as u64) as usize
     }
 

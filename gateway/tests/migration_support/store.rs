@@ -153,7 +153,7 @@ impl Store {
             .collect()
     }
 
-    fn dice(&self, sides: u64) -> u64 {
+    fn random_below(&self, sides: u64) -> u64 {
         self.env.random_u64() % sides
     }
 
@@ -192,7 +192,7 @@ impl Store {
             return Ok(error(400, "XMinioInvalidResourceName"));
         }
         let key = if has_path_keys { key.trim_start_matches('/') } else { key };
-        let fault = if is_hostile { self.dice(40) } else { u64::MAX };
+        let fault = if is_hostile { self.random_below(40) } else { u64::MAX };
         match fault {
             0 | 1 => return Ok(error(503, "SlowDown")),
             2 => return Ok(reply(404, "404 page not found")),
@@ -202,7 +202,12 @@ impl Store {
         let answer =
             if key.is_empty() { self.bucket(&query) } else { self.object(&parts, key, &query, body) };
         let is_slow = is_download && !parts.headers.contains_key("range");
-        tokio::time::sleep(if is_slow { download_time } else { Duration::from_millis(self.dice(30)) }).await;
+        tokio::time::sleep(if is_slow {
+            download_time
+        } else {
+            Duration::from_millis(self.random_below(30))
+        })
+        .await;
         // The request has had its effect.
         if fault == 4 { Err(io::ErrorKind::ConnectionReset.into()) } else { Ok(answer) }
     }
@@ -260,10 +265,10 @@ impl Store {
             }
         }
         let max: usize = query.get("max-keys").unwrap().parse().unwrap();
-        let count = if state.is_hostile { max.min(1 + self.dice(6) as usize) } else { max };
+        let count = if state.is_hostile { max.min(1 + self.random_below(6) as usize) } else { max };
         // A token must not repeat, so an empty page comes only first.
         let is_first = !query.has("key-marker") && !query.has("continuation-token");
-        let count = if state.is_hostile && is_first && self.dice(3) == 0 { 0 } else { count };
+        let count = if state.is_hostile && is_first && self.random_below(3) == 0 { 0 } else { count };
         let mut text = format!("<IsTruncated>{}</IsTruncated>", entries.len() > count);
         entries.truncate(count);
         let (key, id) = entries.last().map_or((after.unwrap_or("-"), 0), |(key, id, _)| (key.as_str(), *id));

@@ -72,10 +72,10 @@ pub(crate) struct Replicas {
 }
 
 /// A read that was answered at once.
-struct Known(Result<Replies<StoredRow>, StoreError>);
+struct ImmediateRead(Result<Replies<StoredRow>, StoreError>);
 
 #[async_trait]
-impl EarlyRow for Known {
+impl EarlyRow for ImmediateRead {
     async fn first(&mut self) -> Result<StoredRow, StoreError> {
         self.0.as_ref().map(|replies| replies.all[0].clone()).map_err(Clone::clone)
     }
@@ -278,7 +278,7 @@ impl Replicas {
     }
 
     /// Flips a bit in, or removes, one replica's copies of all blocks.
-    pub(crate) fn spoil_blocks(&self, replica: usize, remove: bool) {
+    pub(crate) fn damage_blocks(&self, replica: usize, remove: bool) {
         let blocks = &mut self.state.lock().replicas[replica].blocks;
         if remove {
             blocks.clear();
@@ -446,7 +446,7 @@ impl Store for Replicas {
     }
 
     fn read_row_early(&self, request: ReadRow) -> Box<dyn EarlyRow> {
-        Box::new(Known(self.state.lock().read("read_row", |replica, _| replica.read_row(&request))))
+        Box::new(ImmediateRead(self.state.lock().read("read_row", |replica, _| replica.read_row(&request))))
     }
 
     async fn read_range(&self, request: ReadRange) -> Result<Replies<ReadRangeReply>, StoreError> {

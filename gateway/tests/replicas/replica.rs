@@ -25,7 +25,7 @@ use std::collections::{BTreeMap, VecDeque};
 pub(super) const BITS: u8 = 8;
 
 /// A message that is still on its way.
-type Late = Box<dyn FnOnce(&Replica) + Send>;
+type DelayedMessage = Box<dyn FnOnce(&Replica) + Send>;
 
 pub(super) struct Replica {
     engine: MemoryEngine,
@@ -34,7 +34,7 @@ pub(super) struct Replica {
     pub(super) dead: bool,
     /// Chance in 256 to get a message late.
     pub(super) stale: u8,
-    pub(super) late: VecDeque<Late>,
+    pub(super) late: VecDeque<DelayedMessage>,
     /// Sends every tombstone, as release 0.3 does.
     pub(super) is_old: bool,
 }

@@ -203,7 +203,7 @@ impl Answer {
 
 /// A request being built.
 #[derive(Clone, Default)]
-pub(crate) struct Ask {
+pub(crate) struct TestRequest {
     pub(crate) method: String,
     /// Path and query as sent.
     pub(crate) target: String,
@@ -215,11 +215,11 @@ pub(crate) struct Ask {
     pub(crate) skew: i64,
 }
 
-pub(crate) fn ask(method: &str, target: &str) -> Ask {
-    Ask { method: method.into(), target: target.into(), ..Ask::default() }
+pub(crate) fn ask(method: &str, target: &str) -> TestRequest {
+    TestRequest { method: method.into(), target: target.into(), ..TestRequest::default() }
 }
 
-impl Ask {
+impl TestRequest {
     pub(crate) fn header(mut self, name: &str, value: &str) -> Self {
         self.headers.push((name.into(), value.into()));
         self
@@ -284,7 +284,7 @@ impl Client {
     }
 
     /// The head of a signed request, with its blank line.
-    pub(crate) fn head(&self, ask: &Ask) -> Head {
+    pub(crate) fn head(&self, ask: &TestRequest) -> Head {
         let date = amz_date(ask.skew);
         let payload = if ask.payload.is_empty() { sha256(&ask.body) } else { ask.payload.clone() };
         let host = ask.headers.iter().find(|h| h.0 == "host").map_or(self.addr.as_str(), |h| &h.1);
@@ -330,7 +330,7 @@ impl Client {
     }
 
     /// Signs and sends.
-    pub(crate) async fn send(&self, ask: Ask) -> Answer {
+    pub(crate) async fn send(&self, ask: TestRequest) -> Answer {
         let head = self.head(&ask);
         let mut wire = head.text.into_bytes();
         wire.extend_from_slice(&ask.body);
@@ -338,14 +338,14 @@ impl Client {
     }
 
     /// Connects and sends only the signed head of a request.
-    pub(crate) async fn send_head(&self, ask: &Ask) -> TcpStream {
+    pub(crate) async fn send_head(&self, ask: &TestRequest) -> TcpStream {
         let mut stream = TcpStream::connect(&self.addr).await.unwrap();
         stream.write_all(self.head(ask).text.as_bytes()).await.unwrap();
         stream
     }
 
     /// Sends the head of a request; returns when the gateway has begun with it and asks for the body.
-    pub(crate) async fn begin(&self, ask: Ask) -> TcpStream {
+    pub(crate) async fn begin(&self, ask: TestRequest) -> TcpStream {
         let mut stream =
             self.send_head(&ask.header("expect", "100-continue").payload("UNSIGNED-PAYLOAD")).await;
         let mut interim = [0; 25];

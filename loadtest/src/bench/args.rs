@@ -11,7 +11,7 @@ use std::time::Duration;
 /// Options of `bench`.
 #[derive(Debug, Args)]
 pub struct BenchArgs {
-    /// S3 endpoint, such as http://127.0.0.1:3900; may be given several times, requests take turns.
+    /// S3 endpoint, such as http://127.0.0.1:3900; repeat it to spread requests round-robin.
     #[arg(long, required_unless_present = "cluster")]
     pub(super) endpoint: Vec<String>,
     /// K2V endpoint, such as http://127.0.0.1:3904; may be given several times. With none, K2V is not measured
@@ -26,7 +26,7 @@ pub struct BenchArgs {
     /// Region to sign for.
     #[arg(long, env = "AWS_REGION", default_value = "us-east-1")]
     pub(super) region: String,
-    /// Bucket; created if it is not there.
+    /// Bucket; created if it does not exist.
     #[arg(long, required_unless_present = "cluster")]
     pub(super) bucket: Option<String>,
     /// Cluster file of `hayloft dev --json`: gives endpoints, keys, bucket and process ids.

@@ -28,10 +28,10 @@ use std::path::{Path, PathBuf};
 /// Options of `compare`.
 #[derive(Debug, Args)]
 pub struct CompareArgs {
-    /// Result to compare with.
+    /// Baseline result.
     #[arg(required_unless_present = "a", conflicts_with = "a")]
     first: Option<PathBuf>,
-    /// Result to be judged: ratios are this one's figures divided by the first's.
+    /// Result to compare: ratios are its values divided by the baseline's.
     #[arg(required_unless_present = "a")]
     second: Option<PathBuf>,
     #[command(flatten)]

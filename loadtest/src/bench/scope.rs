@@ -9,19 +9,19 @@ pub struct Scope {
     /// Run only cases whose name contains one of these texts (such as put/1KiB, list, 64MiB, k2v).
     #[arg(long, value_delimiter = ',')]
     pub(crate) only: Vec<String>,
-    /// Seconds measured of each case of small objects and of 1 MiB.
+    /// Seconds to measure each case with objects of up to 1 MiB.
     #[arg(long, default_value_t = 5.0)]
     pub(crate) seconds: f64,
-    /// Seconds of warm-up before each of these.
+    /// Seconds of warm-up before each timed case.
     #[arg(long, default_value_t = 1.0)]
     pub(crate) warm_up: f64,
-    /// Clients at a time, for small objects.
+    /// Concurrent clients for small objects.
     #[arg(long, value_delimiter = ',', default_values_t = [1, 16, 64])]
     pub(crate) concurrency: Vec<usize>,
-    /// 64 MiB objects, up and down.
+    /// Number of 64 MiB objects to upload and download.
     #[arg(long, default_value_t = 16)]
     pub(crate) medium_count: u64,
-    /// 1 GiB objects, up and down.
+    /// Number of 1 GiB objects to upload and download.
     #[arg(long, default_value_t = 2)]
     pub(crate) large_count: u64,
     /// Photos of 300 KB that are copied.
@@ -33,7 +33,7 @@ pub struct Scope {
     /// Compare every byte read with what was written (costs client CPU).
     #[arg(long)]
     pub(crate) verify: bool,
-    /// Leave the objects there.
+    /// Keep the objects after the run.
     #[arg(long)]
     pub(crate) keep: bool,
 }

@@ -25,7 +25,7 @@ const SECTOR: u64 = 512;
 /// Options of `writes`.
 #[derive(Debug, Args)]
 pub struct WritesArgs {
-    /// Cluster file of `hayloft dev --json`. Every replica counts, so use `--storage 1` for the figures of one node.
+    /// Cluster file of `hayloft dev --json`. Every replica counts, so use `--storage 1` to measure one node.
     #[arg(long)]
     cluster: PathBuf,
     /// Count at this block device (such as sdb1), which only the cluster may use. The default counts the pages that the storage

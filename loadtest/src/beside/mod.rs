@@ -25,19 +25,19 @@ pub struct BesideArgs {
     /// Hayloft as hayloft-NAME; may be repeated.
     #[arg(long = "peer", value_name = "NAME=PATH", value_parser = Recipe::parse)]
     peers: Vec<Recipe>,
-    /// Leave out the Hayloft beside this program.
+    /// Skip the Hayloft build in this program's directory.
     #[arg(long, requires = "peers")]
     without_hayloft: bool,
-    /// Also run the Hayloft beside this program with --no-encryption, as the store `unencrypted`.
+    /// Also run that Hayloft build with --no-encryption, as the store `unencrypted`.
     #[arg(long)]
     unencrypted: bool,
-    /// Copies of everything: 1, on one node, or 3, on three (MinIO: four nodes, half of which may be missing).
+    /// Replication factor: 1 on one node, or 3 on three (MinIO: four nodes, half of which may be missing).
     #[arg(long, default_value_t = 3, value_parser = copies)]
     copies: usize,
-    /// Rounds; in each every store has its turn with each group of cases.
+    /// Number of rounds; each runs every group of cases on every store.
     #[arg(long, default_value_t = 3)]
     rounds: usize,
-    /// Folder on the disk that is to be measured; the data in it go when all went well.
+    /// Directory on the disk to measure. The data is deleted afterwards, unless the run failed.
     #[arg(long, default_value_os_t = std::env::temp_dir())]
     dir: PathBuf,
     #[command(flatten)]

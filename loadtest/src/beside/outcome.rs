@@ -83,7 +83,7 @@ impl Measured {
             pairs.map(|(own, other)| own / other).filter(|ratio| ratio.is_finite()).collect();
         ratios.sort_by(f64::total_cmp);
         match (ratios.first().copied(), ratios.last().copied()) {
-            (Some(least), Some(most)) => format!("×{:.2} ({least:.2} to {most:.2})", median(ratios)),
+            (Some(lowest), Some(highest)) => format!("×{:.2} ({lowest:.2} to {highest:.2})", median(ratios)),
             _ => "–".into(),
         }
     }

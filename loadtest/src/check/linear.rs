@@ -150,7 +150,7 @@ fn prepared(calls: &[Call]) -> Vec<Call> {
 struct Search<'a> {
     /// Ascending by start.
     calls: &'a [Call],
-    most: usize,
+    max_states: usize,
 }
 
 impl Search<'_> {
@@ -233,7 +233,7 @@ impl Search<'_> {
             point.placed.add(n);
             let (more, next) = self.settle(&mut point);
             answers += more;
-            if seen.len() >= self.most {
+            if seen.len() >= self.max_states {
                 return Verdict::Undecided;
             }
             if seen.insert(point.clone()) {
@@ -244,14 +244,14 @@ impl Search<'_> {
     }
 }
 
-/// Checks the operations on one key, which held `initial`. Gives up after `most` search states.
-pub fn linearizable(calls: &[Call], initial: Value, most: usize) -> Verdict {
-    Search { calls: &prepared(calls), most }.run(initial)
+/// Checks the operations on one key, which held `initial`. Gives up after `max_states` search states.
+pub fn linearizable(calls: &[Call], initial: Value, max_states: usize) -> Verdict {
+    Search { calls: &prepared(calls), max_states }.run(initial)
 }
 
 /// As [`linearizable`] for a key that held nothing at first. `Err`: it could not be decided.
-pub fn order(key: &str, calls: &[Call], most: usize) -> Result<Option<Violation>, String> {
-    match linearizable(calls, None, most) {
+pub fn order(key: &str, calls: &[Call], max_states: usize) -> Result<Option<Violation>, String> {
+    match linearizable(calls, None, max_states) {
         Verdict::Linearizable => Ok(None),
         Verdict::Undecided => Err(format!("[{key}]: too many orders of {} operations", calls.len())),
         Verdict::Broken { explained } => {

@@ -29,5 +29,5 @@ pub use monotonic::monotonic;
 pub use register::{allowed, forget, reads, states_at};
 pub use replicas::replicas;
 pub use shares::{Holder, shares};
-pub use versions::{Did, Event, versions};
+pub use versions::{Event, VersionOp, versions};
 pub use violation::{Fault, Violation};

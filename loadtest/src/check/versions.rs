@@ -12,7 +12,7 @@ const ACTS_FOR: Duration = Duration::from_mins(3);
 
 /// What a client did, or saw.
 #[derive(Clone, PartialEq, Eq)]
-pub enum Did {
+pub enum VersionOp {
     /// Created a version or a delete marker. `version` is its id, if the response gave one.
     Made { version: Option<VersionId>, is_marker: bool },
     /// Deleted a version for good.
@@ -27,7 +27,7 @@ pub enum Did {
     Listed(Vec<VersionId>),
 }
 
-impl fmt::Debug for Did {
+impl fmt::Debug for VersionOp {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let name =
             |version: &Option<VersionId>| version.map_or("nothing known".to_owned(), |v| v.to_string());
@@ -49,7 +49,7 @@ impl fmt::Debug for Did {
 /// Something that happened to a key. Reads have the outcome `Acked`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Event {
-    pub did: Did,
+    pub op: VersionOp,
     pub start: Duration,
     pub end: Duration,
     pub outcome: Outcome,
@@ -66,14 +66,14 @@ impl Event {
     }
 }
 
-struct Judge<'a>(&'a [Event]);
+struct Checker<'a>(&'a [Event]);
 
-impl Judge<'_> {
+impl Checker<'_> {
     /// Whether a legal hold kept the version while `removal` could act.
     fn is_held(&self, version: VersionId, removal: &Event) -> bool {
-        let holds = self.0.iter().filter(|event| event.did == Did::Held(version, true));
+        let holds = self.0.iter().filter(|event| event.op == VersionOp::Held(version, true));
         holds.filter(|hold| hold.outcome == Outcome::Acked && hold.end <= removal.start).any(|hold| {
-            let ends = |event: &&Event| event.did == Did::Held(version, false) && event.may_act();
+            let ends = |event: &&Event| event.op == VersionOp::Held(version, false) && event.may_act();
             !self.0.iter().filter(ends).any(|end| end.until() >= hold.start && end.start <= removal.until())
         })
     }
@@ -83,28 +83,27 @@ impl Judge<'_> {
     fn may_be_gone(&self, version: VersionId, read: &Event) -> bool {
         self.0.iter().any(|event| {
             let is_visible = event.start <= read.end && (event.may_act() || read.start < event.end);
-            let removes = event.did == Did::Removed(version) && is_visible;
+            let removes = event.op == VersionOp::Removed(version) && is_visible;
             removes && !self.is_held(version, event)
         })
     }
 
     /// Whether the version's id was returned to the client that created it.
     fn is_acked(&self, version: VersionId) -> bool {
-        let is_it =
-            |event: &Event| matches!(event.did, Did::Made { version: Some(made), .. } if made == version);
+        let is_it = |event: &Event| matches!(event.op, VersionOp::Made { version: Some(made), .. } if made == version);
         self.0.iter().any(is_it)
     }
 
     fn is_gone(&self, version: VersionId, read: &Event) -> bool {
-        let removed = Did::Removed(version);
-        self.0.iter().any(|e| e.did == removed && e.outcome == Outcome::Acked && e.end < read.start)
+        let removed = VersionOp::Removed(version);
+        self.0.iter().any(|e| e.op == removed && e.outcome == Outcome::Acked && e.end < read.start)
     }
 
     /// The versions that `read` must see, and whether each is a delete marker.
-    fn there(&self, read: &Event) -> Vec<(VersionId, bool)> {
+    fn required(&self, read: &Event) -> Vec<(VersionId, bool)> {
         let made = self.0.iter().filter(|e| e.outcome == Outcome::Acked && e.end < read.start);
-        let made = made.filter_map(|event| match event.did {
-            Did::Made { version: Some(version), is_marker } => Some((version, is_marker)),
+        let made = made.filter_map(|event| match event.op {
+            VersionOp::Made { version: Some(version), is_marker } => Some((version, is_marker)),
             _ => None,
         });
         made.filter(|(version, _)| !self.may_be_gone(*version, read)).collect()
@@ -112,42 +111,42 @@ impl Judge<'_> {
 
     /// Whether a delete marker newer than `version` may exist.
     fn may_be_deleted(&self, version: VersionId, read: &Event) -> bool {
-        self.0.iter().filter(|event| event.may_act() && event.start <= read.end).any(|event| {
-            match event.did {
-                Did::Made { version: None, is_marker } => is_marker,
-                Did::Made { version: Some(marker), is_marker: true } => {
-                    marker > version && !self.is_gone(marker, read)
-                }
-                _ => false,
+        self.0.iter().filter(|event| event.may_act() && event.start <= read.end).any(|event| match event.op {
+            VersionOp::Made { version: None, is_marker } => is_marker,
+            VersionOp::Made { version: Some(marker), is_marker: true } => {
+                marker > version && !self.is_gone(marker, read)
             }
+            _ => false,
         })
     }
 
     fn wrong(&self, event: &Event) -> Option<String> {
-        match &event.did {
-            Did::Removed(version) if event.outcome == Outcome::Acked && self.is_held(*version, event) => {
+        match &event.op {
+            VersionOp::Removed(version)
+                if event.outcome == Outcome::Acked && self.is_held(*version, event) =>
+            {
                 Some(format!("version {version} was deleted under a legal hold"))
             }
-            Did::SawObject(Some(seen)) if self.is_gone(*seen, event) => {
+            VersionOp::SawObject(Some(seen)) if self.is_gone(*seen, event) => {
                 Some(format!("the object is version {seen}, which was deleted"))
             }
-            Did::SawObject(Some(seen)) => {
-                let newer = self.there(event).into_iter().find(|(version, _)| version > seen)?;
+            VersionOp::SawObject(Some(seen)) => {
+                let newer = self.required(event).into_iter().find(|(version, _)| version > seen)?;
                 Some(format!("the object is version {seen}, though {} is newer", newer.0))
             }
-            Did::SawObject(None) => {
-                let objects = self.there(event).into_iter().filter(|(_, is_marker)| !is_marker);
+            VersionOp::SawObject(None) => {
+                let objects = self.required(event).into_iter().filter(|(_, is_marker)| !is_marker);
                 let lost = objects.map(|(version, _)| version).find(|v| !self.may_be_deleted(*v, event))?;
                 Some(format!("there is no object, though version {lost} is there and no marker above it"))
             }
-            Did::SawVersion(version, true) => {
+            VersionOp::SawVersion(version, true) => {
                 self.is_gone(*version, event).then(|| format!("version {version} is back"))
             }
-            Did::SawVersion(version, false) => {
-                let is_there = self.there(event).iter().any(|(there, _)| there == version);
+            VersionOp::SawVersion(version, false) => {
+                let is_there = self.required(event).iter().any(|(id, _)| id == version);
                 is_there.then(|| format!("version {version} is lost"))
             }
-            Did::Listed(listed) => {
+            VersionOp::Listed(listed) => {
                 // Unacknowledged versions may still be rewritten under another id, or withdrawn.
                 let acked: Vec<&VersionId> =
                     listed.iter().filter(|version| self.is_acked(**version)).collect();
@@ -157,17 +156,17 @@ impl Judge<'_> {
                 if let Some(back) = listed.iter().find(|version| self.is_gone(**version, event)) {
                     return Some(format!("version {back} was deleted, and is listed"));
                 }
-                let lost = self.there(event).into_iter().find(|(version, _)| !listed.contains(version))?;
+                let lost = self.required(event).into_iter().find(|(version, _)| !listed.contains(version))?;
                 Some(format!("version {} is not listed", lost.0))
             }
-            Did::Made { .. } | Did::Removed(_) | Did::Held(..) => None,
+            VersionOp::Made { .. } | VersionOp::Removed(_) | VersionOp::Held(..) => None,
         }
     }
 }
 
 /// Returns one line for each violation in the history of one key.
 pub fn versions(events: &[Event]) -> Vec<String> {
-    let judge = Judge(events);
+    let judge = Checker(events);
     let wrong = |event: &Event| {
         let (start, end) = (event.start.as_secs_f64(), event.end.as_secs_f64());
         judge.wrong(event).map(|wrong| format!("from {start:.3} to {end:.3}: {wrong}"))
@@ -184,35 +183,35 @@ mod tests {
         VersionId::kept(Stamp { micros: n, writer: 0 })
     }
 
-    fn at(start: u64, did: Did, outcome: Outcome) -> Event {
-        Event { did, start: Duration::from_secs(start), end: Duration::from_secs(start + 1), outcome }
+    fn at(start: u64, op: VersionOp, outcome: Outcome) -> Event {
+        Event { op, start: Duration::from_secs(start), end: Duration::from_secs(start + 1), outcome }
     }
 
-    fn made(n: u64, is_marker: bool) -> Did {
-        Did::Made { version: Some(id(n)), is_marker }
+    fn made(n: u64, is_marker: bool) -> VersionOp {
+        VersionOp::Made { version: Some(id(n)), is_marker }
     }
 
     /// The number of violations in a history of two versions followed by `more`.
-    fn wrong(more: &[(Did, Outcome)]) -> usize {
+    fn wrong(more: &[(VersionOp, Outcome)]) -> usize {
         let first = [(made(1, false), Outcome::Acked), (made(2, false), Outcome::Acked)];
         let all = first.iter().chain(more).enumerate();
         let events: Vec<Event> =
-            all.map(|(n, (did, outcome))| at(10 * n as u64, did.clone(), *outcome)).collect();
+            all.map(|(n, (op, outcome))| at(10 * n as u64, op.clone(), *outcome)).collect();
         versions(&events).len()
     }
 
     #[test]
     fn versions_exist_exactly_until_they_are_deleted() {
         use Outcome::{Acked, Refused, Unknown};
-        let seen = |found| (Did::SawVersion(id(1), found), Acked);
+        let seen = |found| (VersionOp::SawVersion(id(1), found), Acked);
         assert_eq!(wrong(&[seen(true)]), 0);
         assert_eq!(wrong(&[seen(false)]), 1);
-        for (outcome, there, gone) in [(Acked, 1, 0), (Unknown, 0, 0), (Refused, 0, 1)] {
-            let removed = (Did::Removed(id(1)), outcome);
-            assert_eq!(wrong(&[removed.clone(), seen(true)]), there, "{outcome:?}");
+        for (outcome, present, gone) in [(Acked, 1, 0), (Unknown, 0, 0), (Refused, 0, 1)] {
+            let removed = (VersionOp::Removed(id(1)), outcome);
+            assert_eq!(wrong(&[removed.clone(), seen(true)]), present, "{outcome:?}");
             assert_eq!(wrong(&[removed, seen(false)]), gone, "{outcome:?}");
         }
-        let listed = |ids: &[u64]| (Did::Listed(ids.iter().map(|n| id(*n)).collect()), Acked);
+        let listed = |ids: &[u64]| (VersionOp::Listed(ids.iter().map(|n| id(*n)).collect()), Acked);
         assert_eq!(wrong(&[listed(&[2, 1])]), 0);
         assert_eq!([wrong(&[listed(&[1, 2])]), wrong(&[listed(&[2])]), wrong(&[listed(&[2, 2, 1])])], [1; 3]);
     }
@@ -220,14 +219,14 @@ mod tests {
     #[test]
     fn the_object_is_the_newest_that_is_left() {
         use Outcome::{Acked, Unknown};
-        let object = |n: Option<u64>| (Did::SawObject(n.map(id)), Acked);
+        let object = |n: Option<u64>| (VersionOp::SawObject(n.map(id)), Acked);
         assert_eq!([wrong(&[object(Some(2))]), wrong(&[object(Some(1))]), wrong(&[object(None)])], [0, 1, 1]);
-        let removed = (Did::Removed(id(2)), Acked);
+        let removed = (VersionOp::Removed(id(2)), Acked);
         assert_eq!(wrong(&[removed.clone(), object(Some(1))]), 0);
         assert_eq!(wrong(&[removed, object(Some(2))]), 1);
         assert_eq!(wrong(&[(made(3, true), Acked), object(None)]), 0);
         assert_eq!(wrong(&[(made(3, true), Acked), object(Some(2))]), 1);
-        let marker = Did::Made { version: None, is_marker: true };
+        let marker = VersionOp::Made { version: None, is_marker: true };
         assert_eq!(wrong(&[(marker, Unknown), object(None)]), 0);
     }
 
@@ -237,9 +236,9 @@ mod tests {
         {
             let events = [
                 at(0, made(1, false), Outcome::Acked),
-                at(5, Did::Held(id(1), is_held), Outcome::Acked),
-                at(20, Did::Removed(id(1)), Outcome::Refused),
-                at(read_at, Did::Listed(Vec::new()), Outcome::Acked),
+                at(5, VersionOp::Held(id(1), is_held), Outcome::Acked),
+                at(20, VersionOp::Removed(id(1)), Outcome::Refused),
+                at(read_at, VersionOp::Listed(Vec::new()), Outcome::Acked),
             ];
             assert_eq!(versions(&events).len(), violations, "{is_held}, {read_at}");
         }
@@ -248,11 +247,11 @@ mod tests {
     #[test]
     fn a_legal_hold_keeps_a_version() {
         use Outcome::{Acked, Unknown};
-        let hold = |on| (Did::Held(id(1), on), Acked);
-        let removed = |outcome| (Did::Removed(id(1)), outcome);
+        let hold = |on| (VersionOp::Held(id(1), on), Acked);
+        let removed = |outcome| (VersionOp::Removed(id(1)), outcome);
         assert_eq!(wrong(&[hold(true), removed(Acked)]), 1);
         assert_eq!(wrong(&[hold(true), hold(false), removed(Acked)]), 0);
-        let lost = (Did::SawVersion(id(1), false), Acked);
+        let lost = (VersionOp::SawVersion(id(1), false), Acked);
         assert_eq!(wrong(&[hold(true), removed(Unknown), lost]), 1);
     }
 }

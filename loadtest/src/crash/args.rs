@@ -33,13 +33,13 @@ pub struct CrashArgs {
     pub(super) cluster: Option<PathBuf>,
     #[command(flatten)]
     pub(super) testbed: TestbedArgs,
-    /// What to do.
+    /// The scenario to run.
     #[arg(long, value_enum, default_value = "rounds")]
     pub(super) scenario: Scenario,
     /// Rounds of the scenario `rounds`.
     #[arg(long, default_value_t = 50)]
     pub(super) rounds: u32,
-    /// Clients at a time.
+    /// Concurrent clients.
     #[arg(long, default_value_t = 16)]
     pub(super) clients: u64,
     /// Keys that the clients share.
@@ -51,16 +51,16 @@ pub struct CrashArgs {
     /// Seconds under load before and after each kill of `kill-one`.
     #[arg(long, default_value_t = 10)]
     pub(super) load_seconds: u64,
-    /// Transfers at a time in `memory`.
+    /// Concurrent transfers in `memory`.
     #[arg(long, default_value_t = 16)]
     pub(super) transfers: u64,
     /// Size in MiB of each transfer in `memory` and of the upload in `kill-gateway-mid-upload`.
     #[arg(long, default_value_t = 1024)]
     pub(super) transfer_mib: u64,
-    /// Most memory of the gateway in `memory`, in MiB (VmHWM).
+    /// Limit on the gateway's peak memory in `memory`, in MiB (VmHWM).
     #[arg(long, default_value_t = 256)]
     pub(super) memory_limit_mib: u64,
-    /// Also demand that reads never go back (for buckets with monotonic reads).
+    /// Also check that reads are monotonic (for buckets with monotonic reads).
     #[arg(long)]
     pub(super) monotonic: bool,
 }

@@ -59,20 +59,20 @@ async fn last_modified(setup: &Testbed, site: &Site, key: &str) -> Result<String
 
 /// `a` and `b` take turns writing and deleting; both read after each.
 async fn exchange(a: &Site, b: &Site, key: &str, len: u64) {
-    let look = async || {
+    let read_both = async || {
         observe(a, key).await;
         observe(b, key).await;
     };
     a.write(key, len, None).await;
-    look().await;
+    read_both().await;
     b.write(key, len + 1, None).await;
-    look().await;
+    read_both().await;
     a.delete(key).await;
-    look().await;
+    read_both().await;
     b.write(key, len + 2, None).await;
-    look().await;
+    read_both().await;
     b.delete(key).await;
-    look().await;
+    read_both().await;
     a.write(key, len + 3, None).await;
-    look().await;
+    read_both().await;
 }

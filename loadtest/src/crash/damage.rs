@@ -49,7 +49,7 @@ pub(super) async fn run(setup: &mut Testbed, args: &CrashArgs) -> Result<String>
     while !files.is_empty() && counts.iter().sum::<usize>() < MAX_FILES {
         let path = files.swap_remove(random.random_range(0..files.len()));
         let kind = random.random_range(0..3);
-        if harm(&path, kind, &mut random).with_context(|| path.display().to_string())? {
+        if damage_file(&path, kind, &mut random).with_context(|| path.display().to_string())? {
             counts[kind] += 1;
         }
     }
@@ -73,7 +73,7 @@ pub(super) async fn run(setup: &mut Testbed, args: &CrashArgs) -> Result<String>
 }
 
 /// Damages a file; false if there is nothing in it to damage, or it has just gone.
-fn harm(path: &Path, kind: usize, random: &mut SmallRng) -> std::io::Result<bool> {
+fn damage_file(path: &Path, kind: usize, random: &mut SmallRng) -> std::io::Result<bool> {
     let Ok(file) = std::fs::OpenOptions::new().read(true).write(true).open(path) else { return Ok(false) };
     let len = file.metadata()?.len();
     if len == 0 {
@@ -104,9 +104,9 @@ mod tests {
         let mut random = SmallRng::seed_from_u64(1);
         for kind in 0..3 {
             std::fs::write(&path, [7; 100]).unwrap();
-            assert!(harm(&path, kind, &mut random).unwrap());
+            assert!(damage_file(&path, kind, &mut random).unwrap());
             assert_ne!(std::fs::read(&path).ok(), Some(vec![7; 100]), "{kind}");
         }
-        assert!(!harm(&path, 0, &mut random).unwrap(), "the file is gone");
+        assert!(!damage_file(&path, 0, &mut random).unwrap(), "the file is gone");
     }
 }

@@ -80,12 +80,12 @@ pub(super) async fn run(setup: &mut Testbed, args: &CrashArgs) -> Result<String>
 
 /// For each role, the highest value of `figure` among its processes, in KiB.
 fn figures(setup: &Testbed, figure: impl Fn(Usage) -> u64) -> Result<BTreeMap<&'static str, u64>> {
-    let mut most = BTreeMap::new();
+    let mut peak_by_role = BTreeMap::new();
     for (role, pid) in setup.processes.cluster.pids() {
-        let of_role = most.entry(Role::name(role)).or_insert(0);
+        let of_role = peak_by_role.entry(Role::name(role)).or_insert(0);
         *of_role = figure(usage_of(pid)?).max(*of_role);
     }
-    Ok(most)
+    Ok(peak_by_role)
 }
 
 fn text(peaks: &BTreeMap<&'static str, u64>) -> String {

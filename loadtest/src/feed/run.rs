@@ -27,7 +27,7 @@ pub struct FeedArgs {
     /// Seconds over which the writes are spread
     #[arg(long, default_value_t = 200, value_parser = clap::value_parser!(u32).range(1..))]
     seconds: u32,
-    /// Seconds for which the receiver is down, from a tenth into the writes
+    /// Seconds for which the receiver is down, starting 10% into the writes
     #[arg(long, default_value_t = 150)]
     outage_seconds: u32,
     /// Seconds that the webhook, and then the replica, may take to catch up

@@ -19,7 +19,7 @@ pub struct SideBySide {
     /// S3 endpoint A, such as http://127.0.0.1:3900, to be compared with B in one run.
     #[arg(long, requires_all = ["b", "a_key"])]
     pub a: Option<String>,
-    /// S3 endpoint B: ratios are its figures divided by A's.
+    /// S3 endpoint B: ratios are its results divided by A's.
     #[arg(long, requires_all = ["a", "b_key"])]
     b: Option<String>,
     /// Key of A, as ID:SECRET.
@@ -34,7 +34,7 @@ pub struct SideBySide {
     /// Region of B.
     #[arg(long, default_value = "us-east-1")]
     b_region: String,
-    /// Bucket on both; must be there.
+    /// Bucket, which must exist on both endpoints.
     #[arg(long, default_value = "bench")]
     bucket: String,
     /// Calls of each operation.
@@ -43,7 +43,7 @@ pub struct SideBySide {
     /// Only operations whose name contains one of these texts.
     #[arg(long, value_delimiter = ',')]
     only: Vec<String>,
-    /// Rounds of the mixed load; in each both endpoints have their turn.
+    /// Rounds of the mixed load; each runs on both endpoints in turn.
     #[arg(long, default_value_t = 3)]
     rounds: usize,
     /// Seconds of each turn.
@@ -189,6 +189,6 @@ mod tests {
         assert!(table.contains("×0.50"), "{table}");
         let run = |store: &str, ops_per_second| Run { store: store.into(), ops_per_second, ..Run::default() };
         let runs = [run("A", 1.0), run("A", 100.0), run("A", 10.0), run("B", 20.0)];
-        assert!(rounds_table(&runs).to_string().contains("×2.00"), "the middle of A is 10");
+        assert!(rounds_table(&runs).to_string().contains("×2.00"), "the median of A is 10");
     }
 }

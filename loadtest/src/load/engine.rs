@@ -1,6 +1,6 @@
 //! Running a workload against one store.
 
-use super::op::{Done, Op, worth_a_retry};
+use super::op::{Done, Op, is_retryable};
 use super::series::Sample;
 use super::target::Target;
 use super::work::{Client, Work};
@@ -70,7 +70,7 @@ pub async fn fill(target: &Target, work: &Work) -> Result<()> {
         async move {
             while let Some(put) = needed.get(next.fetch_add(1, Ordering::Relaxed) as usize) {
                 match put.run(&target).await {
-                    Err(error) if worth_a_retry(&error) => put.run(&target).await?,
+                    Err(error) if is_retryable(&error) => put.run(&target).await?,
                     result => result?,
                 };
             }
@@ -156,7 +156,7 @@ async fn client(shared: Arc<Shared>, lane: u64) -> (Vec<Sample>, BTreeMap<String
 /// Sends a request, and retries it once at the next endpoint after a transient error.
 async fn attempt(target: &Target, op: &Op) -> (Result<Done, Error>, bool) {
     match op.run(&target.preferring(0)).await {
-        Err(error) if worth_a_retry(&error) => (op.run(&target.preferring(1)).await, true),
+        Err(error) if is_retryable(&error) => (op.run(&target.preferring(1)).await, true),
         result => (result, false),
     }
 }

@@ -20,7 +20,7 @@ pub(crate) use compare::median;
 pub use compare::{SideBySide, run as compare};
 pub use engine::{Pace, Plan, fill, run};
 pub use latency::{Chart, Subject, measure};
-pub use op::{Done, Op, worth_a_retry};
+pub use op::{Done, Op, is_retryable};
 pub use series::{Sample, judge, seconds_of, summary};
 pub use target::Target;
 pub use weigh::{Weight, weigh};

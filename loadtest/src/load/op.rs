@@ -169,7 +169,7 @@ pub(super) async fn wake(env: &Env, k2v: &K2v, partition: &str, sort: &str) -> R
 }
 
 /// Whether the error is transient, so that a client would retry.
-pub fn worth_a_retry(error: &Error) -> bool {
+pub fn is_retryable(error: &Error) -> bool {
     match error {
         Error::Connect { .. } | Error::Transport { .. } | Error::TimedOut { .. } => true,
         Error::Service { status, .. } => *status >= 500 || *status == 429 || *status == 408,
@@ -184,8 +184,8 @@ mod tests {
     #[test]
     fn only_transient_errors_are_retried() {
         let service = |status| Error::Service { status, code: String::new(), message: String::new() };
-        assert!(worth_a_retry(&service(503)) && worth_a_retry(&service(429)));
-        assert!(!worth_a_retry(&service(403)) && !worth_a_retry(&service(404)));
-        assert!(!worth_a_retry(&Error::WrongContent(String::new())));
+        assert!(is_retryable(&service(503)) && is_retryable(&service(429)));
+        assert!(!is_retryable(&service(403)) && !is_retryable(&service(404)));
+        assert!(!is_retryable(&Error::WrongContent(String::new())));
     }
 }

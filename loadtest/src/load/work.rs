@@ -32,7 +32,7 @@ const INDEX_ENTRY: usize = 200;
 pub enum Kind {
     /// Reads, writes and deletes of popular and unpopular objects, 1 KiB to 1 MiB.
     Mixed,
-    /// As a backup program: packs of 4 MiB, an index, a snapshot, checks, now and then a restore.
+    /// A backup program: packs of 4 MiB, an index, a snapshot, checks and occasional restores.
     Backup,
     /// Reads only: pages, scripts and pictures, some of them very popular.
     Website,
@@ -45,7 +45,7 @@ pub enum Kind {
     Volumes,
     /// Items of K2V: read, written, listed, polled.
     K2v,
-    /// Mailboxes: messages are objects, their index and marks are items of K2V, and clients wait for new mail.
+    /// Mailboxes: messages are objects, their index and flags are K2V items, and clients wait for new mail.
     Mail,
 }
 

@@ -46,7 +46,7 @@ impl State {
 }
 
 /// The result of the counter test.
-pub(super) struct Counted {
+pub(super) struct CounterResult {
     pub(super) acknowledged: u64,
     pub(super) counter: u64,
     /// Increments that took effect although their response was lost.
@@ -54,7 +54,7 @@ pub(super) struct Counted {
 }
 
 /// What was measured on the hot key.
-pub(super) struct Hot {
+pub(super) struct HotKeyResult {
     /// Increments of each client.
     pub(super) each: Vec<u64>,
     tries: u64,
@@ -62,7 +62,7 @@ pub(super) struct Hot {
     pub(super) longest_gap: Duration,
 }
 
-impl Hot {
+impl HotKeyResult {
     fn total(&self) -> u64 {
         self.each.iter().sum()
     }
@@ -71,7 +71,7 @@ impl Hot {
         self.total() as f64 / self.took.as_secs_f64()
     }
 
-    pub(super) fn tries_each(&self) -> f64 {
+    pub(super) fn mean_attempts(&self) -> f64 {
         self.tries as f64 / self.total().max(1) as f64
     }
 
@@ -150,7 +150,7 @@ impl Client {
 }
 
 /// Clients increment while faults are injected. The counter must equal the number of increments.
-pub(super) async fn run(shared: &Shared, prefix: &str, args: &RaceArgs) -> Result<Counted> {
+pub(super) async fn run(shared: &Shared, prefix: &str, args: &RaceArgs) -> Result<CounterResult> {
     let key = format!("{prefix}counter");
     shared.clone().create(key.clone(), 0, State::default().bytes()?).await?;
     let increments = args.increments;
@@ -175,7 +175,7 @@ pub(super) async fn run(shared: &Shared, prefix: &str, args: &RaceArgs) -> Resul
         "{acknowledged} increments were acknowledged, the counter says {}",
         state.counter
     );
-    Ok(Counted { acknowledged, counter: state.counter, resolved })
+    Ok(CounterResult { acknowledged, counter: state.counter, resolved })
 }
 
 /// When the last increment went through, and the longest time without one.
@@ -193,7 +193,7 @@ impl Gaps {
 }
 
 /// Many clients increment one counter as fast as they can.
-pub(super) async fn hot(shared: &Shared, prefix: &str, args: &RaceArgs) -> Result<Hot> {
+pub(super) async fn hot(shared: &Shared, prefix: &str, args: &RaceArgs) -> Result<HotKeyResult> {
     let key = format!("{prefix}hot");
     shared.clone().create(key.clone(), 0, State::default().bytes()?).await?;
     let start = shared.env.now();
@@ -220,7 +220,7 @@ pub(super) async fn hot(shared: &Shared, prefix: &str, args: &RaceArgs) -> Resul
     };
     let work = together(&shared.env, "hot client", work.collect::<Vec<_>>());
     let (clients, took) = tokio::join!(work, timer);
-    let mut hot = Hot { each: Vec::new(), tries: 0, took, longest_gap: gaps.lock().longest };
+    let mut hot = HotKeyResult { each: Vec::new(), tries: 0, took, longest_gap: gaps.lock().longest };
     for client in clients {
         let (done, tries) = client.context("a client panicked")??;
         hot.each.push(done);
@@ -257,14 +257,14 @@ mod tests {
             gaps.note(Duration::from_secs(second));
         }
         assert_eq!(gaps.longest, Duration::from_secs(3));
-        let hot = |each: &[u64], longest_gap| Hot {
+        let hot = |each: &[u64], longest_gap| HotKeyResult {
             each: each.to_vec(),
             tries: 12,
             took: Duration::from_secs(2),
             longest_gap,
         };
         let fine = hot(&[3, 1, 2], gaps.longest);
-        assert_eq!((fine.spread(), fine.per_second(), fine.tries_each()), ((1, 2, 3), 3.0, 2.0));
+        assert_eq!((fine.spread(), fine.per_second(), fine.mean_attempts()), ((1, 2, 3), 3.0, 2.0));
         assert!(fine.judge().is_ok());
         assert!(hot(&[1], LIVELOCK).judge().is_err() && hot(&[0, 0], Duration::ZERO).judge().is_err());
     }

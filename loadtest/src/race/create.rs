@@ -13,7 +13,7 @@ pub(super) struct Created {
     /// The winning client of each round.
     pub(super) winners: BTreeMap<u32, u32>,
     /// The number of winners that received a success response.
-    pub(super) told: usize,
+    pub(super) acked: usize,
 }
 
 fn key_of(prefix: &str, round: u32) -> String {
@@ -36,16 +36,16 @@ async fn round(shared: &Shared, key: &str, clients: u32) -> Result<(u32, bool)> 
     let race: Vec<_> = (0..clients)
         .map(|client| shared.clone().create(key.to_owned(), client, name_of(client).into()))
         .collect();
-    let told = together(&shared.env, "racer", race).await;
-    let told: Vec<Answer> = told
+    let answers = together(&shared.env, "racer", race).await;
+    let answers: Vec<Answer> = answers
         .into_iter()
-        .map(|told| told.context("a client panicked").and_then(|told| told))
+        .map(|answer| answer.context("a client panicked").and_then(|answer| answer))
         .collect::<Result<_>>()?;
     let winner = winner(shared, key, clients).await?;
-    let won: Vec<usize> = (0..told.len()).filter(|n| told[*n].won).collect();
+    let won: Vec<usize> = (0..answers.len()).filter(|n| answers[*n].won).collect();
     match won[..] {
         [] => {
-            let unknown = told.get(winner as usize).is_some_and(|told| told.unknown);
+            let unknown = answers.get(winner as usize).is_some_and(|answer| answer.unknown);
             ensure!(unknown, "{key}: client {winner} won, but was told for sure that it had not");
             Ok((winner, false))
         }
@@ -70,8 +70,8 @@ pub(super) async fn run(shared: &Shared, prefix: &str, args: &RaceArgs) -> Resul
                 if number >= rounds {
                     return Ok::<_, anyhow::Error>(mine);
                 }
-                let (winner, told) = round(&shared, &key_of(&prefix, number), clients).await?;
-                mine.push((number, winner, told));
+                let (winner, acked) = round(&shared, &key_of(&prefix, number), clients).await?;
+                mine.push((number, winner, acked));
                 if number % 50 == 49 {
                     println!("round {} of {rounds}", number + 1);
                 }
@@ -80,9 +80,9 @@ pub(super) async fn run(shared: &Shared, prefix: &str, args: &RaceArgs) -> Resul
     });
     let mut created = Created::default();
     for lane in together(&shared.env, "rounds", lanes.collect::<Vec<_>>()).await {
-        for (round, winner, told) in lane.context("a lane panicked")?? {
+        for (round, winner, acked) in lane.context("a lane panicked")?? {
             created.winners.insert(round, winner);
-            created.told += usize::from(told);
+            created.acked += usize::from(acked);
         }
     }
     Ok(created)

@@ -82,18 +82,18 @@ fn list<N: std::fmt::Display, C: std::fmt::Display>(counts: &BTreeMap<N, C>) -> 
     counts.iter().map(|(name, count)| format!("{name}: {count}")).collect::<Vec<_>>().join(", ")
 }
 
-fn report(created: &create::Created, counted: &counter::Counted, hot: &counter::Hot) {
+fn report(created: &create::Created, counted: &counter::CounterResult, hot: &counter::HotKeyResult) {
     let mut table = Table::new(["what", "figure"].map(str::to_owned));
     let mut row = |what: &str, figure: String| table.row(vec![what.to_owned(), figure]);
     row("rounds with exactly one winner", created.winners.len().to_string());
-    row("  whose winner was told", created.told.to_string());
-    row("  whose winner's answer was lost", (created.winners.len() - created.told).to_string());
+    row("  whose winner was told", created.acked.to_string());
+    row("  whose winner's answer was lost", (created.winners.len() - created.acked).to_string());
     row("increments acknowledged", counted.acknowledged.to_string());
     row("  the counter says", counted.counter.to_string());
     row("  found out after a lost answer", counted.resolved.to_string());
     row("hot key: clients", hot.each.len().to_string());
     row("  increments/s", format!("{:.1}", hot.per_second()));
-    row("  tries for each", format!("{:.2}", hot.tries_each()));
+    row("  tries for each", format!("{:.2}", hot.mean_attempts()));
     let (min, median, max) = hot.spread();
     row("  increments of a client: min, median, max", format!("{min}, {median}, {max}"));
     row("  longest time without one", duration_text(hot.longest_gap));

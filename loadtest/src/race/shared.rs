@@ -20,16 +20,16 @@ pub struct RaceArgs {
     /// Rounds in which all clients create one object
     #[arg(long, default_value_t = 1000)]
     pub(super) rounds: u32,
-    /// Clients that create it
+    /// Clients that race to create the object
     #[arg(long, default_value_t = 50)]
     pub(super) clients: u32,
-    /// Rounds at a time, each on an object of its own
+    /// Concurrent rounds, each on its own object
     #[arg(long, default_value_t = 4)]
     pub(super) lanes: u32,
-    /// Clients that count
+    /// Clients that increment a shared counter
     #[arg(long, default_value_t = 20)]
     pub(super) counters: u32,
-    /// Increments of each of them
+    /// Increments per client
     #[arg(long, default_value_t = 25)]
     pub(super) increments: u64,
     /// Clients on the hot key
@@ -38,7 +38,7 @@ pub struct RaceArgs {
     /// Seconds on the hot key
     #[arg(long, default_value_t = 20)]
     pub(super) hot_seconds: u64,
-    /// Do nothing to the cluster
+    /// Inject no faults
     #[arg(long)]
     pub(super) no_faults: bool,
     #[command(flatten)]
@@ -133,8 +133,8 @@ impl Shared {
     }
 
     /// A random pause.
-    pub(super) async fn pause(&self, most: Duration) {
-        let most = u64::try_from(most.as_micros()).unwrap_or(u64::MAX).max(1);
-        tokio::time::sleep(Duration::from_micros(self.env.random_u64() % most)).await;
+    pub(super) async fn pause(&self, max_pause: Duration) {
+        let max_pause = u64::try_from(max_pause.as_micros()).unwrap_or(u64::MAX).max(1);
+        tokio::time::sleep(Duration::from_micros(self.env.random_u64() % max_pause)).await;
     }
 }

@@ -16,13 +16,13 @@ pub enum Name {
     LostDisk,
     /// A node is down while objects are overwritten and deleted, then comes back.
     Offline,
-    /// Objects are written and deleted: the space comes back.
+    /// Objects are written and deleted: their space must be reclaimed.
     Collect,
-    /// A node is lost for good; a spare replaces it.
+    /// A node is lost permanently; a spare replaces it.
     DeadNode,
-    /// A node loses its metadata and keeps its disks of data.
+    /// A node loses its metadata and keeps its data disks.
     LostMetadata,
-    /// Every node of a zone is lost for good.
+    /// Every node of a zone is lost permanently.
     LostZone,
     /// All nodes lose power at once.
     PowerCut,
@@ -39,7 +39,7 @@ pub enum Name {
 /// Options of `scenario`.
 #[derive(Debug, Args)]
 pub struct ScenarioArgs {
-    /// What happens.
+    /// The scenarios to run.
     #[arg(value_enum, required = true)]
     pub(super) names: Vec<Name>,
     #[command(flatten)]
@@ -53,16 +53,16 @@ pub struct ScenarioArgs {
     /// Storage nodes of `many-nodes` and `idle-cost` (30 by default).
     #[arg(long, value_parser = clap::value_parser!(u8).range(3..))]
     pub(super) nodes: Option<u8>,
-    /// Small sizes for everything that is not given: a smoke test.
+    /// Use small default sizes, for a smoke test.
     #[arg(long)]
     pub(super) small: bool,
     /// Clients of the background load.
     #[arg(long, default_value_t = 12)]
     pub(super) clients: u64,
-    /// Minutes that a cluster may take to be whole again after each event.
+    /// Minutes that a cluster may take to recover fully after each event.
     #[arg(long, default_value_t = 30)]
     pub(super) limit_minutes: u64,
-    /// Write the figures of all scenarios to this file as JSON.
+    /// Write the measurements of all scenarios to this file as JSON.
     #[arg(long)]
     pub(super) json: Option<PathBuf>,
 }

@@ -43,7 +43,7 @@ pub(super) async fn run(cx: &mut Context<'_>, bed: &mut Testbed, taken_out: bool
     }
     Fault::LoseDisk(VICTIM).inject(bed).await?;
     if taken_out {
-        take_out(&bed.processes.member(VICTIM)?.config.clone(), &dirs[0])?;
+        keep_only_dir(&bed.processes.member(VICTIM)?.config.clone(), &dirs[0])?;
         heal(bed).await?;
     }
     let refilled = retry(cx.env, cx.args.limit(), POLL_INTERVAL, async |_| {
@@ -72,7 +72,7 @@ pub(super) async fn run(cx: &mut Context<'_>, bed: &mut Testbed, taken_out: bool
 }
 
 /// Leaves only the directory `kept` in a node's configuration.
-fn take_out(config: &Path, kept: &Path) -> Result<()> {
+fn keep_only_dir(config: &Path, kept: &Path) -> Result<()> {
     let text = std::fs::read_to_string(config)?;
     let kept = toml::Value::String(kept.display().to_string());
     let lines: Vec<String> = text
@@ -106,7 +106,7 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let config = dir.path().join("config.toml");
         std::fs::write(&config, "a = 1\ndata_dir = [{ path = \"/x\", capacity = 1 }]\n[t]\nb = 2\n").unwrap();
-        take_out(&config, Path::new("/x")).unwrap();
+        keep_only_dir(&config, Path::new("/x")).unwrap();
         assert_eq!(std::fs::read_to_string(&config).unwrap(), "a = 1\ndata_dir = \"/x\"\n[t]\nb = 2\n");
         assert_eq!(data_dirs(&config).unwrap(), [PathBuf::from("/x")]);
     }

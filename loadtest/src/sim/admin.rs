@@ -1,7 +1,7 @@
 //! The real admin API of a simulated gateway, called without a socket.
 
 use super::log::FAULT;
-use super::world::{Front, World};
+use super::world::{RunningGateway, World};
 use bytes::Bytes;
 use hayloft_common::config::Secret;
 use hayloft_common::env::Env;
@@ -38,16 +38,16 @@ impl AdminFailure {
     }
 }
 
-/// A domain layer that uses cluster time, as a real daemon does. A [`Front`] uses its host's clock instead, which stresses write ordering more but
+/// A domain layer that uses cluster time, as a real daemon does. A [`RunningGateway`] uses its host's clock instead, which stresses write ordering more but
 /// cannot test expiry.
-pub(super) fn gateway_on_cluster_time(world: &World, front: &Front) -> (Env, Arc<Gateway>) {
+pub(super) fn gateway_on_cluster_time(world: &World, front: &RunningGateway) -> (Env, Arc<Gateway>) {
     let env = with_cluster_time(front.env.clone(), front.membership.clone());
     let domain = DomainConfig { planted: PlantedBugs::default(), ..world.knobs.domain.clone() };
     let store = Arc::new(ClusterStore::new(front.membership.cluster().clone(), &domain));
     (env.clone(), Gateway::new(env, store, domain))
 }
 
-fn server(world: &World, front: Front) -> anyhow::Result<Admin> {
+fn server(world: &World, front: RunningGateway) -> anyhow::Result<Admin> {
     let (env, gateway) = gateway_on_cluster_time(world, &front);
     let membership = front.membership;
     Ok(Admin {

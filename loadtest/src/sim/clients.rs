@@ -8,7 +8,7 @@ pub(super) use super::failure::Failure;
 use super::feed::{Intent, Journal};
 use super::knobs::rng;
 use super::liveness;
-use super::world::{Front, World};
+use super::world::{RunningGateway, World};
 use crate::check::{self, Fault, Violation};
 use crate::history::{History, Outcome, State};
 use hayloft_common::limits::MIN_PART_SIZE;
@@ -38,7 +38,7 @@ pub(super) async fn call_gateway<T: Send + 'static, F: Future<Output = T> + Send
     world: &World,
     gateway: usize,
     extra_time: Duration,
-    work: impl FnOnce(Front) -> F,
+    work: impl FnOnce(RunningGateway) -> F,
 ) -> Result<T, Failure> {
     let Some(front) = world.front(gateway) else {
         tokio::time::sleep(Duration::from_millis(20)).await;
@@ -112,7 +112,7 @@ impl Site {
         &self,
         (operation, bytes): (&str, u64),
         gateway: usize,
-        work: impl FnOnce(Front) -> F,
+        work: impl FnOnce(RunningGateway) -> F,
     ) -> Result<T, Failure> {
         let start = self.now();
         let result = self.call(gateway, work).await;
@@ -132,7 +132,7 @@ impl Site {
     >(
         &self,
         gateway: usize,
-        work: impl FnOnce(Front) -> F,
+        work: impl FnOnce(RunningGateway) -> F,
     ) -> Result<T, Failure> {
         call_gateway(&self.world, gateway, self.world.knobs.queueing_time(), work)
             .await?
@@ -148,7 +148,7 @@ impl Site {
         gateway: usize,
         work: impl FnOnce(Arc<Gateway>, Arc<Bucket>) -> F + Send + 'static,
     ) -> Result<T, Failure> {
-        let request = |front: Front| async move {
+        let request = |front: RunningGateway| async move {
             let bucket = front.gateway.control.resolve(BUCKET).await?;
             work(front.gateway.clone(), bucket).await
         };
@@ -538,7 +538,7 @@ fn show(state: State) -> String {
 }
 
 async fn list(
-    front: Front,
+    front: RunningGateway,
     page: usize,
     delimiter: Option<String>,
 ) -> Result<Vec<check::ListedSize>, DomainError> {

@@ -37,7 +37,7 @@ pub struct SimArgs {
     /// Storage nodes (3 to 6); drawn from the seed if not given.
     #[arg(long, value_parser = clap::value_parser!(u8).range(3..=6))]
     nodes: Option<u8>,
-    /// Virtual time during which clients work and faults come; drawn from the seed if not given.
+    /// Virtual time during which clients run and faults are injected; drawn from the seed if not given.
     #[arg(long)]
     seconds: Option<u64>,
     /// Seeds to run at the same time; by default as many as there are cores.
@@ -52,7 +52,7 @@ pub struct SimArgs {
     /// Print the event log and nothing else.
     #[arg(long, hide = true)]
     print_log: bool,
-    /// Run a broken variant, to see that it is found.
+    /// Plant a bug, to verify that the checks detect it.
     #[arg(long, hide = true)]
     bug: Option<Bug>,
     /// What clients do; drawn from the seed if not given.
@@ -64,7 +64,7 @@ pub struct SimArgs {
     /// How the first layout stores blocks; drawn from the seed if not given.
     #[arg(long)]
     redundancy: Option<Redundancy>,
-    /// End with accidents of operators and machines; drawn from the seed if not given.
+    /// End with operator mistakes and machine failures; drawn from the seed if not given.
     #[arg(long, value_name = "BOOL", num_args = 0..=1, default_missing_value = "true")]
     accidents: Option<bool>,
     /// Use retention, snapshots and lifecycle rules, and delete buckets; drawn from the seed if not given.
@@ -85,7 +85,7 @@ pub struct SimArgs {
     /// Give the bucket a change feed, with consumers; drawn from the seed if not given.
     #[arg(long, value_name = "BOOL", num_args = 0..=1, default_missing_value = "true")]
     feed: Option<bool>,
-    /// How the hosts know each other as members; drawn from the seed if not given.
+    /// How hosts authenticate each other as members; drawn from the seed if not given.
     #[arg(long)]
     members: Option<Members>,
     /// Whether some zones are behind NAT; drawn from the seed if not given.
@@ -103,10 +103,10 @@ pub struct SimArgs {
     /// End an encrypted run by replacing all gateways with the recovery key; otherwise the seed decides.
     #[arg(long)]
     recovery: bool,
-    /// Go on behind a failing seed.
+    /// Continue after a seed fails.
     #[arg(long)]
     keep_going: bool,
-    /// Show events as they come; twice: the nodes' own log lines too.
+    /// Print events as they occur; if given twice, also the nodes' log lines.
     #[arg(short, long, action = clap::ArgAction::Count)]
     verbose: u8,
 }
@@ -177,8 +177,13 @@ pub fn run(args: &SimArgs) -> anyhow::Result<()> {
     }
     let clock = Env::real();
     let start = clock.now();
-    let all =
-        All { args, to, next: AtomicU64::new(from), stop: AtomicBool::new(false), done: Mutex::default() };
+    let all = SharedState {
+        args,
+        to,
+        next: AtomicU64::new(from),
+        stop: AtomicBool::new(false),
+        done: Mutex::default(),
+    };
     let cores = std::thread::available_parallelism().map_or(1, usize::from);
     let jobs = args.jobs.unwrap_or(cores).clamp(1, (to - from) as usize);
     let progress = progress(to - from, args);
@@ -227,17 +232,17 @@ fn progress(seeds: u64, args: &SimArgs) -> ProgressBar {
 }
 
 /// What the threads share.
-struct All<'a> {
+struct SharedState<'a> {
     args: &'a SimArgs,
     to: u64,
     next: AtomicU64,
     stop: AtomicBool,
-    done: Mutex<Done>,
+    done: Mutex<Totals>,
 }
 
 /// What is done so far.
 #[derive(Default)]
-struct Done {
+struct Totals {
     seeds: u64,
     requests: u64,
     good: u64,
@@ -246,7 +251,7 @@ struct Done {
     counts: BTreeMap<String, u64>,
 }
 
-impl All<'_> {
+impl SharedState<'_> {
     /// Runs seeds until there are no more.
     fn work(&self, clock: &Env, progress: &ProgressBar) {
         while !self.stop.load(Ordering::Relaxed) {

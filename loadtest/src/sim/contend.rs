@@ -44,13 +44,13 @@ enum Kind {
 
 /// An object as a client last saw it.
 #[derive(Clone, Debug, PartialEq, Eq)]
-struct Known {
+struct SeenObject {
     etag: String,
     /// The numbers in it.
     list: Vec<u64>,
 }
 
-impl Known {
+impl SeenObject {
     fn value(&self) -> Value {
         self.list.last().copied()
     }
@@ -95,17 +95,17 @@ impl Contest {
                         continue;
                     }
                 };
-                let saw = Saw::Exactly(found.as_ref().and_then(Known::value));
+                let saw = Saw::Exactly(found.as_ref().and_then(SeenObject::value));
                 let (end, ended) = (site.world.log.now(), Ended::Failed(saw));
                 self.note(key, Call { when: When::Never, new: None, start, end, ended });
                 if let Some(found) = found.filter(|_| kind_of(key) == Kind::List) {
-                    self.judge_list(site, key, &found.list);
+                    self.check_list(site, key, &found.list);
                 }
             }
         }
     }
 
-    fn judge_list(&self, site: &Site, key: &str, list: &[u64]) {
+    fn check_list(&self, site: &Site, key: &str, list: &[u64]) {
         let calls = self.calls.lock().get(key).cloned().unwrap_or_default();
         let times = |n: u64| list.iter().filter(|m| **m == n).count();
         for (n, ended) in calls.iter().filter_map(|call| call.new.map(|n| (n, call.ended))) {
@@ -172,7 +172,12 @@ fn body(text: String, pieces: usize, pause: Duration) -> Body {
 }
 
 /// Reads the object with a plain read, which may be stale.
-async fn read_current(site: &Site, who: &str, gateway: usize, key: &str) -> Result<Option<Known>, Failure> {
+async fn read_current(
+    site: &Site,
+    who: &str,
+    gateway: usize,
+    key: &str,
+) -> Result<Option<SeenObject>, Failure> {
     let name = key.to_owned();
     let read = site.call_on_bucket(gateway, move |gateway, bucket| async move {
         let object = gateway.objects.open(&bucket, &name, None).await?;
@@ -198,7 +203,7 @@ async fn read_current(site: &Site, who: &str, gateway: usize, key: &str) -> Resu
         return Err(Failure::Lost);
     };
     site.world.log.event(who, format!("look [{key}] gave {}", list.last().copied().unwrap_or_default()));
-    Ok(Some(Known { etag, list }))
+    Ok(Some(SeenObject { etag, list }))
 }
 
 /// The outcome of a write as its client sees it. `None` if it certainly has no effect and reveals no state.
@@ -219,7 +224,7 @@ async fn write(
     (who, gateway): (&str, usize),
     random: &mut StdRng,
     write: Write,
-) -> Option<Known> {
+) -> Option<SeenObject> {
     let Write { key, when, condition, list } = write;
     let new = list.as_ref().and_then(|list| list.last().copied());
     let log = &site.world.log;
@@ -227,11 +232,11 @@ async fn write(
     // The object is inline, at the inline limit, or several blocks long.
     let long =
         if random.random_bool(0.1) { 3 * site.world.knobs.size_unit() as usize } else { domain.inline_max };
-    let most = if random.random_bool(0.3) { long } else { 10 };
-    let len = random.random_range(0..=most);
+    let upper_bound = if random.random_bool(0.3) { long } else { 10 };
+    let len = random.random_range(0..=upper_bound);
     // The upload happens between the precondition check and the write.
-    let most = [0, 0, 20, 1_000, 3_000][random.random_range(0..5)];
-    let pause = Duration::from_millis(random.random_range(0..=most));
+    let upper_bound = [0, 0, 20, 1_000, 3_000][random.random_range(0..5)];
+    let pause = Duration::from_millis(random.random_range(0..=upper_bound));
     let (pieces, judge_first) = (random.random_range(1..=3), random.random_bool(0.3));
     let text = list.as_ref().map(|list| text(list, len));
     log.event(who, format!("write [{key}] {new:?} if {when:?} ..."));
@@ -268,31 +273,34 @@ async fn write(
     };
     site.count(operation, &result);
     let ended = ended(&result);
-    let told = match &result {
+    let result_text = match &result {
         Ok(_) => "done".to_owned(),
         Err(failure) => format!("{ended:?}: {failure}"),
     };
-    log.event(who, format!("write [{key}] {new:?} if {when:?} since {:.3} {told}", start.as_secs_f64()));
+    log.event(
+        who,
+        format!("write [{key}] {new:?} if {when:?} since {:.3} {result_text}", start.as_secs_f64()),
+    );
     if let Some(ended) = ended {
         contest.note(&key, Call { when, new, start, end, ended });
     }
     let (Ok(Either::Left(done)), Some(list)) = (result, list) else { return None };
-    Some(Known { etag: done.etag, list })
+    Some(SeenObject { etag: done.etag, list })
 }
 
 /// What to do next with a key, given what is known of it.
-fn draw(contest: &Contest, random: &mut StdRng, key: &str, known: Option<&Known>) -> Write {
+fn draw(contest: &Contest, random: &mut StdRng, key: &str, known: Option<&SeenObject>) -> Write {
     let number = contest.number();
     let key = key.to_owned();
     let fresh = Some(vec![number]);
     let create =
         |list| Write { key: key.clone(), when: When::Absent, condition: Some(Precondition::Absent), list };
-    let swap = |known: &Known, list| {
+    let swap = |known: &SeenObject, list| {
         let when = known.value().map_or(When::Present, When::Is);
         Write { key: key.clone(), when, condition: Some(Precondition::Etag(known.etag.clone())), list }
     };
     let plain = |list| Write { key: key.clone(), when: When::Always, condition: None, list };
-    let append = |known: &Known| {
+    let append = |known: &SeenObject| {
         let mut list = known.list.clone();
         if kind_of(&key) != Kind::List || list.len() >= MAX_LIST {
             list.clear();
@@ -325,7 +333,7 @@ pub(super) async fn restarts(world: World, until: Duration) {
     if world.knobs.contenders == 0 || world.knobs.victims.is_some() || random.random_bool(0.5) {
         return;
     }
-    let mut pause = |most: u64| Duration::from_millis(random.random_range(50..most));
+    let mut pause = |upper_bound: u64| Duration::from_millis(random.random_range(50..upper_bound));
     while world.log.now() < until {
         for host in world.storage_hosts() {
             tokio::time::sleep(pause(500)).await;
@@ -348,7 +356,7 @@ pub(super) async fn run(site: Site, contest: Contest, client: usize, until: Dura
     let random = &mut random;
     let (keys, gateways) = (keys(), site.world.knobs.gateways.len());
     let think = site.world.knobs.think.as_micros() as u64 / 2;
-    let mut mine: BTreeMap<String, Known> = BTreeMap::new();
+    let mut mine: BTreeMap<String, SeenObject> = BTreeMap::new();
     while site.world.log.now() < until {
         tokio::time::sleep(Duration::from_micros(random.random_range(0..=think))).await;
         let key = &keys[random.random_range(0..keys.len())];

@@ -8,7 +8,7 @@ use super::clients::{BUCKET, Failure, call_gateway};
 use super::knobs::{pick, rng};
 use super::liveness;
 use super::options::Bug;
-use super::world::{Front, World};
+use super::world::{RunningGateway, World};
 use crate::check::{CausalRead, CausalWrite, Ended, causal, missed};
 use bytes::Bytes;
 use futures::future::BoxFuture;
@@ -33,11 +33,11 @@ const PARTITION_KEYS: [&str; 3] = ["", "p", "q"];
 const SORT_KEYS: [&str; 4] = ["", "a", "b", "ba"];
 
 /// What a client knows of an item: a token, and the values that it has seen.
-type Known = BTreeMap<(String, String), Token>;
+type SeenTokens = BTreeMap<(String, String), Token>;
 type Token = (Context, BTreeSet<u64>);
 
 #[derive(Default)]
-struct Past {
+struct ItemHistory {
     next: u64,
     writes: Vec<CausalWrite>,
     reads: Vec<CausalRead>,
@@ -49,7 +49,7 @@ struct Past {
 #[derive(Clone)]
 pub(super) struct Items {
     world: World,
-    past: Arc<Mutex<Past>>,
+    past: Arc<Mutex<ItemHistory>>,
     counts: Arc<Mutex<BTreeMap<String, u64>>>,
     bucket: BucketId,
 }
@@ -106,7 +106,7 @@ impl Items {
         operation: &str,
         gateway: usize,
         waits: Duration,
-        work: impl FnOnce(Front) -> BoxFuture<'static, Result<T, K2vError>>,
+        work: impl FnOnce(RunningGateway) -> BoxFuture<'static, Result<T, K2vError>>,
     ) -> Result<T, Failure> {
         let start = self.now();
         let result = match call_gateway(&self.world, gateway, waits, work).await {
@@ -195,11 +195,11 @@ impl Items {
         gateway: usize,
         partition_key: &str,
         sort_key: &str,
-        known: &mut Known,
+        known: &mut SeenTokens,
     ) -> Result<Option<Item>, Failure> {
         let (start, bucket, monotonic) = (self.now(), self.bucket, self.monotonic());
         let (p, s) = (partition_key.to_owned(), [sort_key.to_owned()]);
-        let work = move |front: Front| -> BoxFuture<'static, _> {
+        let work = move |front: RunningGateway| -> BoxFuture<'static, _> {
             Box::pin(async move { front.k2v.read(bucket, &p, &s, monotonic).await })
         };
         let item = self.request("k2v read", gateway, Duration::ZERO, work).await?.pop().flatten();
@@ -217,11 +217,11 @@ impl Items {
         gateway: usize,
         partition_key: &str,
         limit: usize,
-        known: &mut Known,
+        known: &mut SeenTokens,
     ) -> Result<(), Failure> {
         let (start, bucket, monotonic) = (self.now(), self.bucket, self.monotonic());
         let p = partition_key.to_owned();
-        let work = move |front: Front| -> BoxFuture<'static, _> {
+        let work = move |front: RunningGateway| -> BoxFuture<'static, _> {
             Box::pin(async move {
                 let (mut items, mut range) = (Vec::new(), KeyRange::all());
                 loop {
@@ -256,13 +256,13 @@ impl Items {
         gateway: usize,
         (partition_key, sort_key): (&str, &str),
         timeout: Duration,
-        known: &mut Known,
+        known: &mut SeenTokens,
     ) -> Result<bool, Failure> {
         let (start, bucket, monotonic) = (self.now(), self.bucket, self.monotonic());
         let (p, s) = (partition_key.to_owned(), sort_key.to_owned());
         let of_key = (p.clone(), s.clone());
         let (seen, values) = known.get(&of_key).cloned().unwrap_or_default();
-        let work = move |front: Front| -> BoxFuture<'static, _> {
+        let work = move |front: RunningGateway| -> BoxFuture<'static, _> {
             Box::pin(async move { front.k2v.poll_item(bucket, &p, &s, seen, timeout, monotonic).await })
         };
         let item = self.request("k2v poll", gateway, timeout, work).await?;
@@ -287,7 +287,7 @@ impl Items {
         let log = self.world.log.clone();
         let about = who.to_owned();
         let old = marker.clone();
-        let work = move |front: Front| -> BoxFuture<'static, _> {
+        let work = move |front: RunningGateway| -> BoxFuture<'static, _> {
             Box::pin(async move {
                 let marker = marker.map(|text| Marker::from_text(&text)).transpose()?;
                 let all = KeyRange::all();
@@ -318,7 +318,7 @@ impl Items {
     }
 }
 
-fn note(known: &mut Known, partition_key: &str, sort_key: &str, item: Option<&Item>) {
+fn note(known: &mut SeenTokens, partition_key: &str, sort_key: &str, item: Option<&Item>) {
     let key = (partition_key.to_owned(), sort_key.to_owned());
     if let Some(item) = item {
         known.insert(key, (item.context(), shown(Some(item))));
@@ -329,7 +329,7 @@ fn note(known: &mut Known, partition_key: &str, sort_key: &str, item: Option<&It
 pub(super) async fn client(items: Items, number: usize, until: Duration) {
     let who = format!("k{number}");
     let mut random = items.world.rng(&who);
-    let (mut known, gateways) = (Known::new(), items.world.knobs.gateways.len());
+    let (mut known, gateways) = (SeenTokens::new(), items.world.knobs.gateways.len());
     let think = items.world.knobs.think.as_micros() as u64;
     while items.now() < until {
         tokio::time::sleep(Duration::from_micros(random.random_range(0..=think))).await;
@@ -373,7 +373,7 @@ pub(super) async fn client(items: Items, number: usize, until: Duration) {
 /// Reads the index of partition keys. Only success is checked, because its counts lag.
 async fn index(items: &Items, gateway: usize) -> Result<Vec<String>, Failure> {
     let bucket = items.bucket;
-    let work = move |front: Front| -> BoxFuture<'static, _> {
+    let work = move |front: RunningGateway| -> BoxFuture<'static, _> {
         Box::pin(async move {
             let page = front.k2v.index(bucket, &IndexQuery { range: KeyRange::all(), limit: 2 }).await?;
             let mut keys = page.entries;
@@ -453,11 +453,11 @@ impl Follower {
 }
 
 /// Checks a quiescent cluster: every gateway reads every item, a write with a token supersedes all other values, and polls wake.
-pub(super) async fn at_rest(items: &Items) {
+pub(super) async fn check_quiescent(items: &Items) {
     let world = &items.world;
     let fault = |gateway: usize, what: String| world.fault(format!("gateway {gateway}: K2V at rest: {what}"));
     for gateway in 0..world.knobs.gateways.len() {
-        let mut known = Known::new();
+        let mut known = SeenTokens::new();
         if let Err(failure) = index(items, gateway).await {
             fault(gateway, format!("the index fails: {failure}"));
         }

@@ -6,7 +6,7 @@ use super::content::{Named, body, read};
 use super::faults::draw::any;
 use super::feed::{Intent, Response};
 use super::knobs::rng;
-use crate::check::{Did, Event, versions};
+use crate::check::{Event, VersionOp, versions};
 use crate::history::{Generation, Outcome};
 use futures::future::{BoxFuture, join_all};
 use hayloft_common::id::VersionId;
@@ -93,31 +93,31 @@ struct Actor<'a> {
 type Work<T> = BoxFuture<'static, Result<T, DomainError>>;
 
 impl Actor<'_> {
-    /// Runs `work`, and records the event that `did` derives from its result.
+    /// Runs `work`, and records the event that `op` derives from its result.
     async fn call<T: Send + 'static>(
         &self,
         operation: &str,
         work: impl FnOnce(Arc<Gateway>, Arc<Bucket>, String) -> Work<T> + Send + 'static,
-        did: impl FnOnce(&Result<T, Failure>) -> Option<Did>,
+        op: impl FnOnce(&Result<T, Failure>) -> Option<VersionOp>,
     ) -> Result<T, Failure> {
         let (log, start, key) = (&self.site.world.log, self.site.world.log.now(), self.key.to_owned());
         let result =
             self.site.call_on_bucket(self.gateway, move |gateway, bucket| work(gateway, bucket, key));
         let result = result.await;
         self.site.count(operation, &result);
-        let (outcome, did) = (outcome(&result), did(&result));
-        let told = result.as_ref().err().map(ToString::to_string).unwrap_or_default();
+        let (outcome, op) = (outcome(&result), op(&result));
+        let error_text = result.as_ref().err().map(ToString::to_string).unwrap_or_default();
         log.event(
             self.who,
             format!(
-                "{operation} [{}] since {:.3}: {outcome:?} {} {told}",
+                "{operation} [{}] since {:.3}: {outcome:?} {} {error_text}",
                 self.key,
                 start.as_secs_f64(),
-                did.as_ref().map(|did| format!("{did:?}")).unwrap_or_default()
+                op.as_ref().map(|op| format!("{op:?}")).unwrap_or_default()
             ),
         );
-        if let Some(did) = did {
-            let event = Event { did, start, end: log.now(), outcome };
+        if let Some(op) = op {
+            let event = Event { op, start, end: log.now(), outcome };
             self.records.keys.lock().entry(self.key.to_owned()).or_default().events.push(event);
         }
         result
@@ -128,11 +128,11 @@ impl Actor<'_> {
         &self,
         (operation, intent): (&str, Intent),
         work: impl FnOnce(Arc<Gateway>, Arc<Bucket>, String) -> Work<T> + Send + 'static,
-        did: impl FnOnce(&Result<T, Failure>) -> Option<Did>,
+        op: impl FnOnce(&Result<T, Failure>) -> Option<VersionOp>,
     ) -> Result<T, Failure> {
         let ticket = self.site.journal.begin(self.key, intent);
         let tagged = move |gateway, bucket, key| ticket.tag(work(gateway, bucket, key));
-        self.site.journal.record(ticket, self.call(operation, tagged, did)).await
+        self.site.journal.record(ticket, self.call(operation, tagged, op)).await
     }
 
     fn note(&self, note: impl FnOnce(&mut Key)) {
@@ -151,8 +151,8 @@ impl Actor<'_> {
             })
         };
         let version = |result: &Result<PutDone, _>| result.as_ref().ok().and_then(|done| id_of(done.version));
-        let did = |result: &_| Some(Did::Made { version: version(result), is_marker: false });
-        let done = self.write(("keep", Intent::Create(ChangeKind::Put, len)), put, did).await;
+        let op = |result: &_| Some(VersionOp::Made { version: version(result), is_marker: false });
+        let done = self.write(("keep", Intent::Create(ChangeKind::Put, len)), put, op).await;
         self.note(|key| {
             key.puts.insert(generation, (outcome(&done), version(&done)));
         });
@@ -170,8 +170,8 @@ impl Actor<'_> {
         };
         let version =
             |result: &Result<Deleted, _>| result.as_ref().ok().and_then(|deleted| id_of(deleted.marker?));
-        let did = |result: &_| Some(Did::Made { version: version(result), is_marker: true });
-        drop(self.write(("mark deleted", Intent::Delete), delete, did).await);
+        let op = |result: &_| Some(VersionOp::Made { version: version(result), is_marker: true });
+        drop(self.write(("mark deleted", Intent::Delete), delete, op).await);
     }
 
     async fn remove(&self, version: VersionId) {
@@ -186,7 +186,7 @@ impl Actor<'_> {
             })
         };
         let intent = Intent::RemoveVersion(VersionName::Kept(version));
-        drop(self.write(("remove version", intent), remove, |_| Some(Did::Removed(version))).await);
+        drop(self.write(("remove version", intent), remove, |_| Some(VersionOp::Removed(version))).await);
     }
 
     /// Deletes several versions by one request, as DeleteObjects does. Each has its own outcome.
@@ -218,7 +218,7 @@ impl Actor<'_> {
             let outcome = outcome(&result);
             log.event(self.who, format!("in that batch, {version}: {outcome:?}"));
             self.note(|key| {
-                key.events.push(Event { did: Did::Removed(version), start, end: log.now(), outcome });
+                key.events.push(Event { op: VersionOp::Removed(version), start, end: log.now(), outcome });
             });
         }
     }
@@ -229,7 +229,7 @@ impl Actor<'_> {
         operation: &str,
         version: VersionId,
         change: impl Fn(&mut ObjectMetadata) + Send + Sync + 'static,
-        did: Option<Did>,
+        op: Option<VersionOp>,
     ) -> Outcome {
         let work = move |gateway: Arc<Gateway>, bucket: Arc<Bucket>, key: String| -> Work<()> {
             Box::pin(async move {
@@ -242,15 +242,20 @@ impl Actor<'_> {
             })
         };
         let intent = Intent::ChangeMetadata(VersionName::Kept(version));
-        outcome(&self.write((operation, intent), work, |_| did).await)
+        outcome(&self.write((operation, intent), work, |_| op).await)
     }
 
     async fn hold(&self, version: VersionId, on: bool) {
         let change = move |metadata: &mut ObjectMetadata| {
             metadata.set_lock(Lock { legal_hold: Some(on), ..metadata.lock() });
         };
-        self.change(if on { "hold" } else { "end hold" }, version, change, Some(Did::Held(version, on)))
-            .await;
+        self.change(
+            if on { "hold" } else { "end hold" },
+            version,
+            change,
+            Some(VersionOp::Held(version, on)),
+        )
+        .await;
     }
 
     async fn mark(&self, version: VersionId) {
@@ -309,10 +314,12 @@ impl Actor<'_> {
             self.call(if version.is_some() { "look at version" } else { "look at object" }, open, |result| {
                 match (version, result) {
                     (None, Ok(object)) => {
-                        Some(Did::SawObject(object.as_ref().map(|object| object.head.version.id)))
+                        Some(VersionOp::SawObject(object.as_ref().map(|object| object.head.version.id)))
                     }
-                    (Some(version), Ok(object)) => Some(Did::SawVersion(version, object.is_some())),
-                    (Some(version), Err(error)) if is_marker(error) => Some(Did::SawVersion(version, true)),
+                    (Some(version), Ok(object)) => Some(VersionOp::SawVersion(version, object.is_some())),
+                    (Some(version), Err(error)) if is_marker(error) => {
+                        Some(VersionOp::SawVersion(version, true))
+                    }
                     _ => None,
                 }
             });
@@ -360,13 +367,13 @@ impl Actor<'_> {
                 })
             };
         self.call("list versions", list, |result| {
-            result.as_ref().ok().map(|all| Did::Listed(all.iter().map(|(id, _)| *id).collect()))
+            result.as_ref().ok().map(|all| VersionOp::Listed(all.iter().map(|(id, _)| *id).collect()))
         })
         .await
     }
 
     /// Reads all versions after all requests have ended. Each must be explained by a client's write.
-    async fn at_rest(&self) {
+    async fn check_quiescent(&self) {
         let fault = |what: &str, failure: Failure| {
             let (gateway, key) = (self.gateway, self.key);
             self.site.world.fault(format!("gateway {gateway}: {what} of [{key}] fails at rest: {failure}"));
@@ -382,13 +389,14 @@ impl Actor<'_> {
         let made: BTreeSet<VersionId> = known
             .events
             .iter()
-            .filter_map(|event| match event.did {
-                Did::Made { version, .. } => version,
+            .filter_map(|event| match event.op {
+                VersionOp::Made { version, .. } => version,
                 _ => None,
             })
             .collect();
         let is_lost_marker = |event: &&Event| {
-            event.did == Did::Made { version: None, is_marker: true } && event.outcome == Outcome::Unknown
+            event.op == VersionOp::Made { version: None, is_marker: true }
+                && event.outcome == Outcome::Unknown
         };
         // As with puts, a gateway that crashes may leave the results of several attempts.
         let may_be = known.events.iter().any(|event| is_lost_marker(&event));
@@ -405,16 +413,16 @@ impl Actor<'_> {
                 }
             };
             if !is_marker {
-                self.judge_version(&known, version, &metadata);
+                self.check_version(&known, version, &metadata);
             }
         }
     }
 
-    fn judge_version(&self, known: &Key, version: VersionId, metadata: &ObjectMetadata) {
+    fn check_version(&self, known: &Key, version: VersionId, metadata: &ObjectMetadata) {
         let generation = Named::generation_of(metadata);
         match generation.and_then(|generation| known.puts.get(&generation)) {
             Some((Outcome::Unknown, _)) => {}
-            Some((Outcome::Acked, told)) if *told == Some(version) => {}
+            Some((Outcome::Acked, returned)) if *returned == Some(version) => {}
             put => {
                 let what = format!("version {version} holds #{generation:?}, whose put was told {put:?}");
                 self.site.violated(self.key, what);
@@ -445,8 +453,8 @@ impl VersionLog {
     /// Picks one of the latest versions or delete markers that were returned to clients.
     fn draw(&self, key: &str, random: &mut StdRng) -> Option<VersionId> {
         let keys = self.keys.lock();
-        let made = keys.get(key)?.events.iter().rev().filter_map(|event| match event.did {
-            Did::Made { version, .. } => version,
+        let made = keys.get(key)?.events.iter().rev().filter_map(|event| match event.op {
+            VersionOp::Made { version, .. } => version,
             _ => None,
         });
         let recent: Vec<VersionId> = made.take(RECENT).collect();
@@ -454,10 +462,10 @@ impl VersionLog {
     }
 
     /// Reads everything after all requests have ended, and checks the history so far.
-    pub(super) async fn at_rest(&self, site: &Site) {
+    pub(super) async fn check_quiescent(&self, site: &Site) {
         for key in keys().filter(|_| site.world.knobs.keepers > 0) {
             for gateway in 0..site.world.knobs.gateways.len() {
-                Actor { site, records: self, who: "t", gateway, key: &key }.at_rest().await;
+                Actor { site, records: self, who: "t", gateway, key: &key }.check_quiescent().await;
             }
             let events = self.keys.lock().get(&key).map(|key| key.events.clone()).unwrap_or_default();
             for wrong in versions(&events) {

@@ -15,7 +15,7 @@ use super::log::FAULT;
 use super::members;
 use super::net::HostId;
 use super::options::Redundancy;
-use super::world::{Front, HostStatus, World, role};
+use super::world::{HostStatus, RunningGateway, World, role};
 use hayloft_common::layout::{ActiveLayout, Layout, Parameters, Phase, Role, StagedChanges, ZoneRedundancy};
 use hayloft_common::stamp::Stamp;
 use hayloft_gateway::admin::health::Monitor;
@@ -148,16 +148,16 @@ fn draw(world: &World, random: &mut StdRng, now: &Assignment) -> Option<Change> 
 }
 
 /// A gateway that is up.
-pub(super) fn any_front(world: &World, random: &mut StdRng) -> Option<(usize, Front)> {
-    let fronts: Vec<(usize, Front)> = (0..world.knobs.gateways.len())
+pub(super) fn any_running_gateway(world: &World, random: &mut StdRng) -> Option<(usize, RunningGateway)> {
+    let running_gateways: Vec<(usize, RunningGateway)> = (0..world.knobs.gateways.len())
         .filter_map(|gateway| world.front(gateway).map(|front| (gateway, front)))
         .collect();
-    any(random, &fronts)
+    any(random, &running_gateways)
 }
 
 /// Runs an operator's command at a gateway, as a task of it.
 pub(super) async fn command<T: Send + 'static>(
-    front: &Front,
+    front: &RunningGateway,
     work: impl Future<Output = Result<T, ApplyError>> + Send + 'static,
 ) -> Result<T, String> {
     let (done, result) = tokio::sync::oneshot::channel();
@@ -171,13 +171,17 @@ pub(super) async fn command<T: Send + 'static>(
     }
 }
 
-pub(super) async fn current(front: &Front) -> Result<Arc<ActiveLayout>, String> {
+pub(super) async fn current(front: &RunningGateway) -> Result<Arc<ActiveLayout>, String> {
     let manager = front.layout.clone();
     command(front, async move { manager.current().await.map(|(active, _)| active) }).await
 }
 
 /// Stages and applies.
-async fn apply(world: &World, (gateway, front): &(usize, Front), changes: &[Change]) -> Result<(), String> {
+async fn apply(
+    world: &World,
+    (gateway, front): &(usize, RunningGateway),
+    changes: &[Change],
+) -> Result<(), String> {
     let (manager, this, staged) = (front.layout.clone(), world.clone(), changes.to_vec());
     let version = command(front, async move {
         let edit = |all: &mut StagedChanges, stamp| {
@@ -205,7 +209,11 @@ async fn apply(world: &World, (gateway, front): &(usize, Front), changes: &[Chan
 }
 
 /// `hayloft layout skip-dead-nodes`, directly on the layout manager. `Command::SkipDeadNodes` goes through the admin API.
-pub(super) async fn skip_dead(front: &Front, version: u64, accepts_loss: bool) -> Result<Skipped, String> {
+pub(super) async fn skip_dead(
+    front: &RunningGateway,
+    version: u64,
+    accepts_loss: bool,
+) -> Result<Skipped, String> {
     let (manager, monitor) =
         (front.layout.clone(), Monitor::new(front.membership.clone(), front.gateway.clone(), None, None));
     command(front, async move { manager.skip_dead(version, accepts_loss, monitor.losses().await).await })
@@ -248,7 +256,7 @@ pub(super) async fn run(world: World, ledger: Ledger, until: Duration) {
         if world.log.now() >= until {
             return;
         }
-        let Some(at) = any_front(&world, random) else { continue };
+        let Some(at) = any_running_gateway(&world, random) else { continue };
         if world.knobs.turmoil && random.random_bool(0.8) {
             turmoil(&world, random, &at).await;
             continue;
@@ -271,7 +279,7 @@ pub(super) async fn run(world: World, ledger: Ledger, until: Duration) {
             }
         }
         let Some(change) = draw(&world, random, &now) else { continue };
-        match any_front(&world, random).filter(|_| random.random_bool(0.25)) {
+        match any_running_gateway(&world, random).filter(|_| random.random_bool(0.25)) {
             None => drop(log_result(&world, apply(&world, &at, &[change]).await)),
             Some(other) => {
                 // Two concurrent operators: either their staged changes are merged, or one of them gets a conflict.
@@ -293,7 +301,7 @@ pub(super) async fn run(world: World, ledger: Ledger, until: Duration) {
 /// Replaces as many nodes as possible, if the layout is stable. It first delays another gateway's messages by seconds, so that requests for the old
 /// layout arrive under the new one. Once the data is copied, it also delays one node's messages, which prolongs the phase in which both replica sets
 /// are active.
-async fn turmoil(world: &World, random: &mut StdRng, at: &(usize, Front)) {
+async fn turmoil(world: &World, random: &mut StdRng, at: &(usize, RunningGateway)) {
     let first = world.knobs.storage.len();
     links::clear_send_delay(world, first + at.0);
     let active = match current(&at.1).await {
@@ -381,7 +389,7 @@ pub(super) async fn finish(world: &World, within: Duration) -> bool {
     loop {
         // With shares, the lost block of a write that failed looks like lost data, and holds a replacement up.
         let accepts_loss = world.knobs.redundancy != Redundancy::Copies && world.log.now() + within / 2 > end;
-        if let Some(at) = any_front(world, random)
+        if let Some(at) = any_running_gateway(world, random)
             && step_to_stable(world, &at, accepts_loss).await
         {
             return true;
@@ -394,7 +402,7 @@ pub(super) async fn finish(world: &World, within: Duration) -> bool {
 }
 
 /// Whether the layout is stable and has no lost nodes. If not, takes the operator's next step towards that.
-async fn step_to_stable(world: &World, at: &(usize, Front), accepts_loss: bool) -> bool {
+async fn step_to_stable(world: &World, at: &(usize, RunningGateway), accepts_loss: bool) -> bool {
     let active = match current(&at.1).await {
         Ok(active) => active,
         Err(reason) => return log_result(world, Err(reason)),

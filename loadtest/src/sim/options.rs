@@ -8,27 +8,27 @@ use std::fmt::Write as _;
 pub enum Bug {
     /// Storage nodes acknowledge before anything is synced.
     NoFsync,
-    /// Gateways take one answer for a quorum.
+    /// Gateways treat a single reply as a quorum.
     Dangerous,
-    /// Storage nodes release blocks at once, without asking whether they are referred to.
+    /// Storage nodes release blocks immediately, without checking for references.
     EarlyBlockDeletion,
-    /// Storage nodes take requests of any layout epoch.
+    /// Storage nodes accept requests of any layout epoch.
     DroppedEpochCheck,
-    /// Storage nodes take second phases of conditional writes whatever they hold or have promised.
+    /// Storage nodes accept the second phase of a conditional write regardless of their stored row and promises.
     AcceptWithoutCheck,
-    /// What storage nodes have promised to conditional writes is lost when they stop.
+    /// Storage nodes lose their promises for conditional writes when they stop.
     PromiseNotDurable,
-    /// Gateways answer that a condition fails on a row that few nodes may hold.
+    /// Gateways report a failed condition without writing the row back to a quorum.
     NoWriteBack,
-    /// Nobody looks at locks when a version is deleted.
+    /// Object locks are not checked when a version is deleted.
     UnheldLocks,
-    /// Gateways leave behind what writes that had to be repeated, or failed in the end, had stored.
+    /// Gateways do not clean up the attempts of retried or failed writes.
     TriesStay,
-    /// Storage nodes don't tell which versions changed along with an object.
+    /// Storage nodes don't report which versions changed along with an object.
     ChangesUnseen,
     /// Storage nodes don't check that a row and its detail belong together.
     TornReads,
-    /// A K2V write that a slow node holds up is made a second time.
+    /// A K2V write that is delayed by a slow node is applied twice.
     WrittenTwice,
     /// A registrar confirms a second machine for a used invitation.
     InvitationTwice,
@@ -58,7 +58,7 @@ pub enum Bug {
     CursorBeforeDelivery,
     /// Storage nodes drop trimmed events before a quorum knows of the gap.
     DropBeforeGone,
-    /// Gateways send no event for a write that an earlier attempt has made.
+    /// Gateways send no event for a write that an earlier attempt has applied.
     EarlierTryNoEvent,
     /// Gateways do not withdraw the events of attempts that failed.
     NotWithdrawn,
@@ -90,7 +90,7 @@ pub enum Bug {
     FollowsForcedLayout,
     /// Tombstones are collected without a new collection round.
     NoCollectionRounds,
-    /// The clocks that a member has heard confirm a time, however few they are.
+    /// A member confirms a time from the clocks reported to it, however few they are.
     HeardClocksDecide,
     /// Skipping a node and dropping a former partition consider only rows.
     OnlyRowsCount,
@@ -125,9 +125,9 @@ pub enum Bug {
 pub enum Workload {
     /// Objects of all sizes are put, copied, deleted, listed and read.
     Objects,
-    /// A few small objects are written conditionally by many at once, with plain writes in between.
+    /// Many clients write a few small objects conditionally, mixed with unconditional writes.
     Conditional,
-    /// Versions of a few objects are put, deleted, held and changed by many at once.
+    /// Many clients concurrently put, delete, lock and modify versions of a few objects.
     Versions,
 }
 
@@ -145,9 +145,9 @@ pub enum Redundancy {
 /// How the hosts know each other as members.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
 pub enum Members {
-    /// All have the cluster secret.
+    /// All hosts share the cluster secret.
     Secret,
-    /// All are in the roster from the start.
+    /// All hosts are in the roster from the start.
     Roster,
     /// With a roster; more machines join while clients work, and some are removed again.
     Joining,

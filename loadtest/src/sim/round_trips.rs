@@ -178,8 +178,8 @@ fn writers_at_one_gateway_do_not_preempt_each_other() {
                 done.unwrap();
                 took.saturating_sub(sent)
             });
-        let most = 3 * 2 * ONE_WAY * writers as u32;
-        assert!(took.max().unwrap() < most + ONE_WAY, "more than {most:?}");
+        let upper_bound = 3 * 2 * ONE_WAY * writers as u32;
+        assert!(took.max().unwrap() < upper_bound + ONE_WAY, "more than {upper_bound:?}");
     });
 }
 

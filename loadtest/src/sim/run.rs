@@ -10,7 +10,7 @@ use super::lies::Lying;
 use super::log::{FAULT, Log};
 use super::options::{Dishonesty, Needs, Options, Redundancy};
 use super::report::Report;
-use super::world::{Front, HostStatus, World};
+use super::world::{HostStatus, RunningGateway, World};
 use super::{
     accidents, commands, contend, encryption, faults, health, k2v, keep, members, operator, points,
     row_monitor, settle, shares, transfers, workload,
@@ -108,7 +108,7 @@ async fn with_copies(site: &Site, contest: &Contest, options: &Options) {
         Err(error) => site.world.fault(format!("set-up failed: {error:#}")),
     }
     site.counts.lock().extend(site.world.lies.finish());
-    OptionFuture::from(points.as_ref().map(points::Monitor::at_rest)).await;
+    OptionFuture::from(points.as_ref().map(points::Monitor::check_quiescent)).await;
     members::check_roles(site).await;
     encryption::judge(site, crypt::ledger::finish());
     if options.accidents {
@@ -159,7 +159,11 @@ pub(super) async fn set_up(world: &World) -> anyhow::Result<()> {
     Ok(())
 }
 
-pub(super) async fn make_bucket(world: &World, front: &Front, new: NewBucket) -> Result<(), DomainError> {
+pub(super) async fn make_bucket(
+    world: &World,
+    front: &RunningGateway,
+    new: NewBucket,
+) -> Result<(), DomainError> {
     if front.gateway.control.resolve(BUCKET).await.is_err() {
         front.gateway.control.create_bucket(new).await?;
     }
@@ -245,23 +249,23 @@ async fn rounds(
             return;
         }
         tokio::time::sleep(SETTLE).await;
-        members::at_rest(site).await;
+        members::check_quiescent(site).await;
         answers(site).await;
         settle::settle(world, &ledger).await;
         members::check_nodes_are_listed(world);
         encryption::before_reads(site, round == world.knobs.rounds).await;
         let rest = world.log.now();
-        at_rest(site).await;
+        check_quiescent(site).await;
         if let Some(feed) = &feed {
             feed.check(rest).await;
         }
         contest.read_all(site).await;
-        records.at_rest(site).await;
+        records.check_quiescent(site).await;
         if let Some(archive) = &archive {
             archive.check().await;
         }
         if let Some(items) = &items {
-            k2v::at_rest(items).await;
+            k2v::check_quiescent(items).await;
             for follower in &mut followers {
                 follower.catch_up().await;
             }
@@ -312,7 +316,7 @@ pub(super) async fn answers(site: &Site) {
 }
 
 /// Checks a quiescent cluster: each request must succeed at its first attempt, and reads and listings must be correct.
-pub(super) async fn at_rest(site: &Site) {
+pub(super) async fn check_quiescent(site: &Site) {
     let world = &site.world;
     world.log.event(FAULT, "at rest");
     for gateway in 0..world.knobs.gateways.len() {

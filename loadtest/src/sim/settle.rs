@@ -33,9 +33,9 @@ pub(super) async fn settle(world: &World, ledger: &Ledger) {
 
 /// As [`settle`], once the layout is stable. The faults ended at `start`.
 pub(super) async fn converge(world: &World, ledger: &Ledger, start: Duration) {
-    let at_rest = world.log.now();
-    world.log.event(FAULT, format!("the layout is at rest after {:.0?}", at_rest.saturating_sub(start)));
-    let end = at_rest + world.knobs.settles_within();
+    let stable_since = world.log.now();
+    world.log.event(FAULT, format!("the layout is at rest after {:.0?}", stable_since.saturating_sub(start)));
+    let end = stable_since + world.knobs.settles_within();
     let (mut pause, longest) = if world.knobs.keeps_tombstones() { FAST_POLL_BACKOFF } else { POLL_BACKOFF };
     let wrong = loop {
         let wrong = wrong(world).await;

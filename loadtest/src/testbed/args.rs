@@ -14,7 +14,7 @@ pub struct Programs {
     /// The `hayloft-gateway` binary; by default the one beside this program, else the one in PATH.
     #[arg(long)]
     pub(super) gateway_bin: Option<PathBuf>,
-    /// The `hayloft-storage` binary; likewise.
+    /// The `hayloft-storage` binary; by default the one beside this program, else the one in PATH.
     #[arg(long)]
     pub(super) storage_bin: Option<PathBuf>,
 }
@@ -43,7 +43,7 @@ pub struct TestbedArgs {
     /// Directory for the cluster; by default a temporary one, which is removed if the run passes.
     #[arg(long)]
     pub dir: Option<PathBuf>,
-    /// Seed of all random choices; by default a random one, which is printed. It does not repeat how processes interleave.
+    /// Seed of all random choices; by default a random one, which is printed. It does not reproduce process scheduling.
     #[arg(long)]
     seed: Option<u64>,
 }

@@ -1,7 +1,7 @@
 //! The accuracy of the emulated network: measured against configured round trips, and the throughput that this machine can emulate.
 
 use super::emulator::Emulator;
-use super::probe::{RoundTrip, blast, round_trips};
+use super::probe::{RoundTrip, measure_throughput, round_trips};
 use super::topology::Topology;
 use crate::peer::command;
 use crate::report::Table;
@@ -96,7 +96,7 @@ pub async fn throughput(
         tokio::time::sleep(Duration::from_millis(50)).await;
         waited += Duration::from_millis(50);
     }
-    blast(env, &target, streams, time).await
+    measure_throughput(env, &target, streams, time).await
 }
 
 /// Measures everything, prints it, and fails if a round trip is off by more than a millisecond.

@@ -15,50 +15,50 @@ pub struct WanArgs {
     /// Ready-made topology (one-site, homes-fibre, homes-cable, homes-dsl, 3dc, europe, continents) or a topology file.
     #[arg(long, default_value = "3dc")]
     pub(super) topology: String,
-    /// What to run on it.
+    /// The workload to run.
     #[arg(long, value_enum, default_value = "latency")]
     pub(super) workload: Workload,
-    /// Run a command on this host instead of a workload; the network stands for as long as it runs.
+    /// Run a command on this host instead of a workload; the network stays up until it exits.
     #[arg(long, value_name = "HOST", requires = "command")]
     pub(super) exec: Option<String>,
     /// The command, after `--`.
     #[arg(last = true)]
     pub(super) command: Vec<String>,
-    /// Something that happens while the load runs, such as "10s cut dc2" or "70s heal dc2"; may be repeated.
+    /// An event to inject during the load, such as "10s cut dc2" or "70s heal dc2"; may be repeated.
     #[arg(long = "event", value_name = "EVENT")]
     pub(super) events: Vec<String>,
-    /// Directory of the programs that the event `upgrade` starts [default: the same again].
+    /// Directory of the programs that the event `upgrade` starts [default: the current programs].
     #[arg(long, value_name = "DIR")]
     pub(super) upgrade_to: Option<PathBuf>,
-    /// A setting of the network on all hosts but the client's, such as net.ipv4.tcp_slow_start_after_idle=0.
+    /// A network sysctl for all hosts but the client's, such as net.ipv4.tcp_slow_start_after_idle=0.
     #[arg(long, value_name = "NAME=VALUE")]
     pub(super) sysctl: Vec<String>,
-    /// Seconds that a load, or each measurement of throughput, is measured.
+    /// Duration in seconds of each load or throughput measurement.
     #[arg(long, default_value_t = 20.0)]
     pub(super) seconds: f64,
-    /// Seconds of a load that are not measured, before the others.
+    /// Seconds of warm-up before a load is measured.
     #[arg(long, default_value_t = 5.0)]
     pub(super) warm_up: f64,
-    /// Clients of a load, each with one request under way.
+    /// Concurrent clients, each with one request in flight.
     #[arg(long, default_value_t = 16)]
     pub(super) clients: usize,
-    /// Send so many requests a second instead, whether or not earlier ones were answered; latency counts from when a
+    /// Send this many requests per second instead (open loop); latency counts from when a
     /// request was due.
     #[arg(long)]
     pub(super) rate: Option<f64>,
     /// Runs of a load.
     #[arg(long, default_value_t = 1)]
     pub(super) repeats: usize,
-    /// Objects of the loads mixed and website, items of the load k2v.
+    /// Number of objects in `mixed` and `website`, or of items in `k2v`.
     #[arg(long, default_value_t = 1000)]
     pub(super) objects: u32,
-    /// Keys of the load listing.
+    /// Number of keys in `listing`.
     #[arg(long, default_value_t = 100_000)]
     pub(super) keys: u32,
-    /// Disks of the load volumes; with 64 clients each they are as busy as virtual machines.
+    /// Number of disks in `volumes`; 64 clients per disk approximate a virtual machine.
     #[arg(long, default_value_t = 4)]
     pub(super) volumes: u32,
-    /// MiB that the workload transfers uploads, restores and refills.
+    /// MiB that `transfers` uploads, restores and refills.
     #[arg(long, default_value_t = 96, value_parser = clap::value_parser!(u64).range(1..=80_000))]
     pub(super) mib: u64,
     /// Give every host this upstream rate in Mbit/s, instead of the topology's.
@@ -67,7 +67,7 @@ pub struct WanArgs {
     /// Seed of jitter, loss and workloads.
     #[arg(long, default_value_t = 1)]
     pub(super) seed: u64,
-    /// Directory for data and logs, which must hold none yet; a temporary one that goes if all is well.
+    /// Directory for data and logs, which must hold none yet; by default a temporary one, which is removed if the run passes.
     #[arg(long)]
     pub(super) dir: Option<PathBuf>,
     /// Directory of the programs hayloft, hayloft-storage and hayloft-gateway [default: beside this one].
@@ -82,11 +82,11 @@ pub struct WanArgs {
     /// Leave Hayloft out: peers only.
     #[arg(long, requires = "peers")]
     pub(super) without_hayloft: bool,
-    /// Calls of each operation of the latency chart, and of those that are weighed.
+    /// Calls per operation in `latency` and `bytes`.
     #[arg(long, default_value_t = 100)]
     pub(super) calls: u64,
-    /// Milliseconds before each call of the latency chart. After a pause a connection may have to find its speed anew; so
-    /// it has between the calls of a person, and where several stores take turns.
+    /// Milliseconds to pause before each call of the latency chart. An idle connection may re-enter TCP slow start,
+    /// as in interactive use or when several stores take turns.
     #[arg(long, default_value_t = 0)]
     pub(super) pause: u64,
     /// Leave out the objects of 100 MiB.
@@ -95,11 +95,11 @@ pub struct WanArgs {
     /// Run only operations whose name contains one of these texts.
     #[arg(long, value_delimiter = ',')]
     pub(super) only: Vec<String>,
-    /// Give all processes of the run real-time precedence: for machines that others use at the same time.
+    /// Give all processes of the run real-time priority, for shared machines.
     #[arg(long)]
     pub(super) realtime: bool,
-    /// Delay TCP streams between processes instead of packets: needs no root, but is less true. Taken by itself, with
-    /// a word, where packets cannot be emulated. For the latency chart of Hayloft only.
+    /// Delay TCP streams between processes instead of packets: needs no root, but is less accurate. Used automatically, with
+    /// a notice, where packets cannot be emulated. For the latency chart of Hayloft only.
     #[arg(long)]
     pub(super) proxy: bool,
     /// Write the result here, as JSON.
@@ -130,9 +130,9 @@ pub(super) fn name_and_path(text: &str) -> Result<(String, PathBuf), String> {
 pub(super) enum Workload {
     /// Measure the network itself: round trips, throughput.
     Accuracy,
-    /// One call after another of each S3 operation: the chart of endpoint latencies.
+    /// Call each S3 operation sequentially, for the chart of endpoint latencies.
     Latency,
-    /// What operations send between sites, against what has to travel.
+    /// Bytes that operations send between sites, compared with the minimum required.
     Bytes,
     /// Concurrent multipart uploads, a restore without a local copy, and the refill of a returning node.
     Transfers,

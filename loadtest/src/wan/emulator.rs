@@ -8,7 +8,7 @@ use super::netns::Namespaces;
 use super::precedence;
 use super::script::Action;
 use super::topology::Topology;
-use super::wire::{MAX_PACKET, parcel};
+use super::wire::{MAX_PACKET, packet_info};
 use anyhow::{Context as _, Result};
 use hayloft_common::env::Env;
 use hdrhistogram::Histogram;
@@ -202,7 +202,8 @@ fn carry(shared: &Shared, env: &Env, topology: &Topology, devices: &[SyncDevice]
             for _ in 0..TURN {
                 // Ends when the device has nothing more; a device that is down gives errors until it is up.
                 let Ok(length) = rustix::io::read(device, &mut buffer[..]) else { break };
-                if let Some(head) = parcel(from, &buffer[..length], |address| topology.host_at(address)) {
+                if let Some(head) = packet_info(from, &buffer[..length], |address| topology.host_at(address))
+                {
                     read.push((env.now(), head, buffer[..length].to_vec()));
                 }
             }

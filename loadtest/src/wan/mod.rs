@@ -32,7 +32,7 @@ pub use args::WanArgs;
 pub(crate) use coding::measure as measure_coding;
 pub use command::{WanPageArgs, WanSinkArgs, run, run_page, run_sink};
 pub use emulator::{Emulator, Lateness};
-pub use model::{Arrival, Counter, Network, Node, Parcel, Way};
+pub use model::{Arrival, Counter, Network, Node, PacketInfo, Way};
 pub use netns::missing;
 pub use page::page;
 pub use pipe::{Full, Pipe};

@@ -43,7 +43,7 @@ pub struct Node {
 
 /// The properties of a packet that the model needs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Parcel {
+pub struct PacketInfo {
     pub from: usize,
     pub to: usize,
     /// Equal for packets that must not overtake each other.
@@ -95,7 +95,7 @@ struct Event<P> {
     order: u64,
     /// Past the downlink.
     last: bool,
-    parcel: Parcel,
+    packet_info: PacketInfo,
     payload: P,
 }
 
@@ -197,8 +197,8 @@ impl<P> Network<P> {
     }
 
     /// Sends a packet at `now`. Both of its hosts must exist.
-    pub fn send(&mut self, now: Duration, parcel: Parcel, payload: P) {
-        let Parcel { from, to, bytes, segments, .. } = parcel;
+    pub fn send(&mut self, now: Duration, packet_info: PacketInfo, payload: P) {
+        let PacketInfo { from, to, bytes, segments, .. } = packet_info;
         let pair = self.pair(from, to);
         if self.cut[pair] {
             self.counters[pair].cut += segments;
@@ -224,14 +224,14 @@ impl<P> Network<P> {
         }
         let mut at = leaves + self.travel(way, pair, leaves);
         if !way.reorder {
-            let key = (from, to, parcel.flow);
+            let key = (from, to, packet_info.flow);
             at = self.flows.get(&key).map_or(at, |last| at.max(*last));
             if self.flows.len() >= FLOWS {
                 self.flows.retain(|_, last| *last > now);
             }
             self.flows.insert(key, at);
         }
-        self.push(at, false, parcel, payload);
+        self.push(at, false, packet_info, payload);
     }
 
     fn travel(&mut self, way: Way, pair: usize, now: Duration) -> Duration {
@@ -247,9 +247,9 @@ impl<P> Network<P> {
         if swing < 0.0 { way.delay.saturating_sub(jitter) } else { way.delay + jitter }
     }
 
-    fn push(&mut self, at: Duration, last: bool, parcel: Parcel, payload: P) {
+    fn push(&mut self, at: Duration, last: bool, packet_info: PacketInfo, payload: P) {
         self.order += 1;
-        self.events.push(Event { at, order: self.order, last, parcel, payload });
+        self.events.push(Event { at, order: self.order, last, packet_info, payload });
     }
 
     /// The time of the next event, if any packet is in flight.
@@ -263,8 +263,8 @@ impl<P> Network<P> {
             if self.events.peek()?.at > now {
                 return None;
             }
-            let Event { at, last, parcel, payload, .. } = self.events.pop()?;
-            let Parcel { from, to, bytes, segments, .. } = parcel;
+            let Event { at, last, packet_info, payload, .. } = self.events.pop()?;
+            let PacketInfo { from, to, bytes, segments, .. } = packet_info;
             let pair = self.pair(from, to);
             if self.cut[pair] {
                 self.counters[pair].cut += segments;
@@ -273,7 +273,7 @@ impl<P> Network<P> {
             if !last && self.nodes[from].zone != self.nodes[to].zone {
                 match self.nodes[to].down.pass(at, bytes) {
                     Ok(through) if through > at => {
-                        self.push(through, true, parcel, payload);
+                        self.push(through, true, packet_info, payload);
                         continue;
                     }
                     Ok(_) => {}

@@ -268,7 +268,7 @@ fn links(html: &mut String, links: &[Link]) {
     }
     let hosts: BTreeSet<&str> =
         links.iter().flat_map(|link| [link.from.as_str(), link.to.as_str()]).collect();
-    let most = links.iter().map(|link| link.counter.bytes).max().unwrap_or(0).max(1);
+    let largest = links.iter().map(|link| link.counter.bytes).max().unwrap_or(0).max(1);
     *html += "<h2>Bytes on each link</h2><p class=dim>MB on the wire, from the host on the left to the one above, heads \
               included; packets that were dropped in brackets. All stores together.</p><table><tr><th>";
     for host in &hosts {
@@ -281,7 +281,7 @@ fn links(html: &mut String, links: &[Link]) {
                 *html += "<td>";
                 continue;
             };
-            let part = (link.counter.bytes as f64 / most as f64).sqrt() * 45.0;
+            let part = (link.counter.bytes as f64 / largest as f64).sqrt() * 45.0;
             let counter = link.counter;
             let dropped = counter.lost + counter.overflowed + counter.cut;
             let dropped = if dropped > 0 { format!(" ({dropped})") } else { String::new() };
@@ -300,7 +300,7 @@ fn processes(html: &mut String, report: &WanReport, stores: &[String]) {
         return;
     }
     *html += "<h2>CPU and memory of each process</h2><table><tr><th>process<th>CPU seconds<th>memory MiB<th>peak MiB<th>";
-    let most = report.processes.iter().map(|one| one.cpu_seconds).fold(0.01, f64::max);
+    let largest = report.processes.iter().map(|one| one.cpu_seconds).fold(0.01, f64::max);
     for process in &report.processes {
         let series = stores.iter().position(|store| *store == process.store).unwrap_or(0) % COLOURS;
         let _ = write!(
@@ -311,7 +311,7 @@ fn processes(html: &mut String, report: &WanReport, stores: &[String]) {
             process.cpu_seconds,
             short(process.rss_mib),
             short(process.peak_mib),
-            process.cpu_seconds / most * 160.0
+            process.cpu_seconds / largest * 160.0
         );
     }
     *html += "</table>";

@@ -52,7 +52,7 @@ mod tests {
         let mut pipe = Pipe::new(Some(1_000_000), MS(1000));
         assert_eq!(pipe.pass(MS(0), 1000), Ok(MS(1)));
         assert_eq!(pipe.pass(MS(0), 1000), Ok(MS(2)));
-        assert_eq!(pipe.pass(MS(10), 1000), Ok(MS(11)), "an idle line saves nothing up");
+        assert_eq!(pipe.pass(MS(10), 1000), Ok(MS(11)), "an idle link must not accumulate burst credit");
     }
 
     #[test]

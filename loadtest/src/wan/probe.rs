@@ -123,7 +123,12 @@ pub(super) async fn sink(env: &Env, address: &str) -> Result<()> {
 }
 
 /// Sends to a [`sink`] over `streams` connections for `time`; returns bytes a second that arrived.
-pub(super) async fn blast(env: &Env, target: &str, streams: usize, time: Duration) -> Result<f64> {
+pub(super) async fn measure_throughput(
+    env: &Env,
+    target: &str,
+    streams: usize,
+    time: Duration,
+) -> Result<f64> {
     let start = env.now();
     let one = |_| async {
         let mut stream = env.net.dial(target).await.with_context(|| format!("cannot reach {target}"))?;
@@ -152,8 +157,11 @@ mod tests {
     fn an_echo_reply_is_matched_to_its_request() {
         let mut packet = vec![0x45; 20];
         let mut echo = request(7, 9);
-        assert_eq!(checksum(&echo), 0, "a right checksum makes the sum vanish");
-        assert!(!answers(&[&packet[..], &echo[..]].concat(), 7, 9), "a request is no answer");
+        assert_eq!(checksum(&echo), 0, "a packet with a valid checksum sums to zero");
+        assert!(
+            !answers(&[&packet[..], &echo[..]].concat(), 7, 9),
+            "an echo request must not count as a reply"
+        );
         echo[0] = 0;
         packet.extend(echo);
         assert!(answers(&packet, 7, 9));

@@ -400,7 +400,11 @@ mod tests {
         assert_eq!((ms(0, 1), ms(0, 2), ms(2, 0)), (250, 15_000, 15_000));
         assert_eq!((ms(0, 3), ms(3, 0), ms(2, 3)), (70_000, 50_000, 50_000));
         assert_eq!(topology.way(3, 0).jitter, Duration::from_millis(10));
-        assert_eq!((topology.train(0), topology.train(2)), (1, 64), "loss keeps segments apart");
+        assert_eq!(
+            (topology.train(0), topology.train(2)),
+            (1, 64),
+            "segments must not be batched on a lossy path"
+        );
     }
 
     #[test]

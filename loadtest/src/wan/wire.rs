@@ -4,7 +4,7 @@
 //! that the kernel has not split yet, and its checksum may not be computed. It is forwarded unchanged, and the receiving kernel accepts it as it
 //! would from a network card with offloads.
 
-use super::model::Parcel;
+use super::model::PacketInfo;
 use std::hash::{Hash as _, Hasher as _};
 
 /// The size of `virtio_net_hdr`.
@@ -13,11 +13,11 @@ pub(super) const OFFLOAD_HEAD: usize = 10;
 pub(super) const MAX_PACKET: usize = OFFLOAD_HEAD + 65_536;
 
 /// Parses a packet read from a device. `None` unless it is an IPv4 packet to a host that `host_at` knows.
-pub(super) fn parcel(
+pub(super) fn packet_info(
     from: usize,
     bytes: &[u8],
     host_at: impl Fn([u8; 4]) -> Option<usize>,
-) -> Option<Parcel> {
+) -> Option<PacketInfo> {
     let packet = bytes.get(OFFLOAD_HEAD..)?;
     let array = |at: usize| packet.get(at..at + 4)?.try_into().ok();
     if packet.first()? >> 4 != 4 {
@@ -46,7 +46,7 @@ pub(super) fn parcel(
         _ => length.saturating_sub(head).div_ceil(segment).max(1),
     };
     let wire = length + (segments - 1) * head;
-    Some(Parcel { from, to: host_at(target)?, flow: hasher.finish(), bytes: wire, segments })
+    Some(PacketInfo { from, to: host_at(target)?, flow: hasher.finish(), bytes: wire, segments })
 }
 
 #[cfg(test)]
@@ -70,8 +70,8 @@ mod tests {
         bytes
     }
 
-    fn read(bytes: &[u8]) -> Option<Parcel> {
-        parcel(0, bytes, |address| (address == [10, 213, 0, 2]).then_some(1))
+    fn read(bytes: &[u8]) -> Option<PacketInfo> {
+        packet_info(0, bytes, |address| (address == [10, 213, 0, 2]).then_some(1))
     }
 
     #[test]

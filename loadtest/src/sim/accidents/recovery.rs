@@ -96,14 +96,14 @@ impl<'a> Operator<'a> {
             for line in steps.iter().flat_map(|step| &step.commands).map(String::as_str).chain(advised) {
                 self.world().log.event(FAULT, format!("the operator follows the advice `{line}`"));
                 // A refusal is logged, and the operator goes on.
-                let _ = Box::pin(self.type_in(line)).await;
+                let _ = Box::pin(self.run_cli_command(line)).await;
             }
         }
         Ok(())
     }
 
     /// Makes the calls that the command line makes for `line`.
-    async fn type_in(&mut self, line: &str) -> Result<(), AdminFailure> {
+    async fn run_cli_command(&mut self, line: &str) -> Result<(), AdminFailure> {
         let (world, admin) = (self.world(), self.admin());
         let configure = |parameters: Value| {
             admin.post(Endpoint::UpdateClusterLayout, json!({ "parameters": parameters }))

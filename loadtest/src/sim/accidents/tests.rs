@@ -126,7 +126,7 @@ fn resurrected_by_a_rollback(bug: Option<Bug>, peers_restart: bool) -> usize {
             world.start(*host);
         }
         sleep(10 * MINUTE).await;
-        assert!(keeps_all_partitions(world, 1), "it serves again");
+        assert!(keeps_all_partitions(world, 1), "the node must serve all partitions again");
         world.crash(2, true, 0);
         readable(&site).await
     })

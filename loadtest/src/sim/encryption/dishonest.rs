@@ -8,7 +8,7 @@ use crate::sim::clients::{Failure, Site};
 use crate::sim::forge::{Invention, plain_object};
 use crate::sim::log::FAULT;
 use crate::sim::options::Dishonesty;
-use crate::sim::world::{Front, HostStatus, World};
+use crate::sim::world::{HostStatus, RunningGateway, World};
 use hayloft_common::crdt::Lww;
 use hayloft_common::crypt::Rejection;
 use hayloft_common::hash::Hash;
@@ -44,7 +44,7 @@ pub(super) async fn set_up(site: &Site) -> anyhow::Result<()> {
     Ok(())
 }
 
-async fn make_targets(front: Front) -> Result<(BucketId, Arc<Bucket>), DomainError> {
+async fn make_targets(front: RunningGateway) -> Result<(BucketId, Arc<Bucket>), DomainError> {
     ensure_key(&front, &KeyId(POWERLESS_KEY.into()), "a-genuine-secret").await?;
     let marked = front.gateway.control.resolve(marked::BUCKET).await?;
     Ok((marked.id(), ensure_bucket(&front, TARGET).await?))
@@ -153,7 +153,7 @@ fn exists<T>(result: Result<T, DomainError>) -> Result<bool, DomainError> {
     }
 }
 
-async fn takes_effect(front: Front, probe: Probe) -> Result<bool, DomainError> {
+async fn takes_effect(front: RunningGateway, probe: Probe) -> Result<bool, DomainError> {
     let (control, objects) = (&front.gateway.control, &front.gateway.objects);
     let is_forged = |key: &KeyRow| key.secret == INVENTED || key.create_bucket.value;
     match probe {

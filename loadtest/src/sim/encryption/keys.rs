@@ -8,7 +8,7 @@ use crate::sim::faults::crash::crash;
 use crate::sim::faults::draw::any;
 use crate::sim::log::FAULT;
 use crate::sim::net::HostId;
-use crate::sim::world::{Front, HostStatus, Moment, World};
+use crate::sim::world::{HostStatus, Moment, RunningGateway, World};
 use crate::sim::{faults, inspect, operator};
 use hayloft_common::crypt::{Generation, KeyState};
 use hayloft_gateway::data::{DomainError, ListUploads, Listed, UploadEntry, UploadRef};
@@ -156,12 +156,12 @@ async fn retirement(world: &World) -> anyhow::Result<Generation> {
     }
 }
 
-fn fronts(world: &World) -> impl Iterator<Item = Front> {
+fn running_gateways(world: &World) -> impl Iterator<Item = RunningGateway> {
     (0..world.knobs.gateways.len()).filter_map(|gateway| world.front(gateway))
 }
 
 fn progress(world: &World) -> Vec<Progress> {
-    fronts(world).map(|front| front.resealer.progress()).collect()
+    running_gateways(world).map(|front| front.resealer.progress()).collect()
 }
 
 /// Open uploads with plain parts hold up a conversion, so this aborts them when it is asked to, as an operator would.
@@ -178,7 +178,7 @@ async fn blocks_encrypted(site: &Site) -> anyhow::Result<()> {
         if waits.any(|wait| matches!(wait, Wait::Uploads { .. })) {
             site.count("abort of open uploads", &site.call(0, abort_uploads).await);
             has_aborted = true;
-            for front in fronts(world) {
+            for front in running_gateways(world) {
                 front.resealer.check_now();
             }
         }
@@ -188,7 +188,7 @@ async fn blocks_encrypted(site: &Site) -> anyhow::Result<()> {
     if has_aborted { marked::persist(site, marked::store_uploads).await } else { Ok(()) }
 }
 
-async fn abort_uploads(front: Front) -> Result<(), DomainError> {
+async fn abort_uploads(front: RunningGateway) -> Result<(), DomainError> {
     let objects = &front.gateway.objects;
     for name in [BUCKET, marked::BUCKET] {
         let bucket = front.gateway.control.resolve(name).await?;

@@ -7,7 +7,7 @@ use crate::sim::clients::{Failure, Site};
 use crate::sim::k2v::as_domain;
 use crate::sim::knobs::rng;
 use crate::sim::scan::Needle;
-use crate::sim::world::Front;
+use crate::sim::world::RunningGateway;
 use bytes::Bytes;
 use futures::{StreamExt as _, TryStreamExt as _};
 use hayloft_common::hash::Hash;
@@ -140,7 +140,7 @@ pub(super) async fn persist<
     F: Future<Output = Result<T, DomainError>> + Send + 'static,
 >(
     site: &Site,
-    step: fn(Front) -> F,
+    step: fn(RunningGateway) -> F,
 ) -> anyhow::Result<T> {
     let mut tries = 1;
     loop {
@@ -155,7 +155,7 @@ pub(super) async fn persist<
 }
 
 /// The bucket with this name, which is created if necessary.
-pub(super) async fn ensure_bucket(front: &Front, name: &str) -> Result<Arc<Bucket>, DomainError> {
+pub(super) async fn ensure_bucket(front: &RunningGateway, name: &str) -> Result<Arc<Bucket>, DomainError> {
     let control = &front.gateway.control;
     if control.resolve(name).await.is_err() {
         control.create_bucket(NewBucket { global_alias: Some(name.into()), ..NewBucket::default() }).await?;
@@ -164,7 +164,7 @@ pub(super) async fn ensure_bucket(front: &Front, name: &str) -> Result<Arc<Bucke
 }
 
 /// Imports an access key unless it exists.
-pub(super) async fn ensure_key(front: &Front, id: &KeyId, secret: &str) -> Result<(), DomainError> {
+pub(super) async fn ensure_key(front: &RunningGateway, id: &KeyId, secret: &str) -> Result<(), DomainError> {
     match front.gateway.control.import_key(id.clone(), secret.into(), NewKey::default()).await {
         Ok(_) | Err(DomainError::KeyExists { .. }) => Ok(()),
         Err(error) => Err(error),
@@ -181,7 +181,7 @@ pub(super) async fn store(site: &Site) -> anyhow::Result<()> {
     persist(site, swap).await
 }
 
-async fn store_records(front: Front) -> Result<(), DomainError> {
+async fn store_records(front: RunningGateway) -> Result<(), DomainError> {
     let (control, id) = (&front.gateway.control, KeyId(KEY_ID.into()));
     let bucket = ensure_bucket(&front, BUCKET).await?;
     ensure_key(&front, &id, SECRET_MARK).await?;
@@ -195,7 +195,7 @@ async fn store_records(front: Front) -> Result<(), DomainError> {
 }
 
 /// Events carry the `ETag` of their object, so those of the marked data must stay secret too.
-async fn open_feed(front: Front) -> Result<(), DomainError> {
+async fn open_feed(front: RunningGateway) -> Result<(), DomainError> {
     let bucket = front.gateway.control.resolve(BUCKET).await?;
     for shard in Shard::all(&bucket.row) {
         front.gateway.feed.open(shard).await?;
@@ -213,7 +213,7 @@ fn put_request(bucket: &Arc<Bucket>, key: &str) -> PutObject {
     }
 }
 
-async fn store_objects(front: Front) -> Result<(), DomainError> {
+async fn store_objects(front: RunningGateway) -> Result<(), DomainError> {
     let (objects, bucket) = (&front.gateway.objects, front.gateway.control.resolve(BUCKET).await?);
     for (key, content) in PUT {
         objects.put(put_request(&bucket, key), content.body()).await?;
@@ -226,7 +226,7 @@ async fn store_objects(front: Front) -> Result<(), DomainError> {
 }
 
 /// Completes one upload, and leaves another open.
-pub(super) async fn store_uploads(front: Front) -> Result<(), DomainError> {
+pub(super) async fn store_uploads(front: RunningGateway) -> Result<(), DomainError> {
     let (objects, bucket) = (&front.gateway.objects, front.gateway.control.resolve(BUCKET).await?);
     for key in ["multipart", OPEN_UPLOAD] {
         let create = CreateUpload {
@@ -248,7 +248,7 @@ pub(super) async fn store_uploads(front: Front) -> Result<(), DomainError> {
 }
 
 /// Replaces an object by the same content, on condition of its `ETag`.
-async fn swap(front: Front) -> Result<(), DomainError> {
+async fn swap(front: RunningGateway) -> Result<(), DomainError> {
     let bucket = front.gateway.control.resolve(BUCKET).await?;
     let condition = Some(Precondition::Etag(hex::encode(Content::Small.md5())));
     let put = put_request(&bucket, "small");
@@ -284,7 +284,7 @@ pub(super) async fn check(site: &Site, gateway: usize, phase: Phase) {
 }
 
 /// Describes what differs from what was stored.
-async fn read_all(front: Front) -> Result<Vec<String>, DomainError> {
+async fn read_all(front: RunningGateway) -> Result<Vec<String>, DomainError> {
     let (control, objects) = (&front.gateway.control, &front.gateway.objects);
     let (bucket, mut wrong) = (control.resolve(BUCKET).await?, Vec::new());
     let mut expect = |what: &str, is_right: bool| wrong.extend((!is_right).then(|| what.to_owned()));

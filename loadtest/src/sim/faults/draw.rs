@@ -9,8 +9,8 @@ use std::time::Duration;
 
 /// How long a fault lasts.
 pub(super) fn hold(random: &mut StdRng) -> Duration {
-    let most = [300, 3_000, 15_000][random.random_range(0..3)];
-    Duration::from_millis(random.random_range(50..most))
+    let max_ms = [300, 3_000, 15_000][random.random_range(0..3)];
+    Duration::from_millis(random.random_range(50..max_ms))
 }
 
 /// A random element. Draws nothing if there is none.

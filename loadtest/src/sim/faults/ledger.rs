@@ -14,13 +14,13 @@ pub(in super::super) struct Ledger(Arc<Mutex<State>>);
 
 struct State {
     /// How many nodes may be missing data at the same time: copies minus write quorum.
-    most: usize,
+    max_lost: usize,
     lost: BTreeSet<HostId>,
 }
 
 impl Ledger {
-    pub(in super::super) fn new(most: usize) -> Self {
-        Self(Arc::new(Mutex::new(State { most, lost: BTreeSet::new() })))
+    pub(in super::super) fn new(max_lost: usize) -> Self {
+        Self(Arc::new(Mutex::new(State { max_lost, lost: BTreeSet::new() })))
     }
 
     /// Whether this node may lose data now; if so, that is noted.
@@ -29,7 +29,7 @@ impl Ledger {
         if state.lost.contains(&host) {
             return true;
         }
-        let is_allowed = state.lost.len() < state.most;
+        let is_allowed = state.lost.len() < state.max_lost;
         if is_allowed {
             state.lost.insert(host);
         }

@@ -83,23 +83,25 @@ pub(super) fn delay(world: &World, random: &mut StdRng) {
 /// Delays a gateway's messages by seconds, differently for each node. The layout may have changed when they arrive.
 pub(super) fn delay_gateway(world: &World, random: &mut StdRng) {
     let Some(gateway) = any(random, &world.victims(false, true)) else { return };
-    let most = [500, 3_000, 8_000][random.random_range(0..3)];
+    let max_ms = [500, 3_000, 8_000][random.random_range(0..3)];
     let hold = hold(random);
-    delay_sends(world, random, gateway, most, hold);
+    delay_sends(world, random, gateway, max_ms, hold);
 }
 
-/// Delays a host's messages to storage nodes by `most / 4` to `most` milliseconds.
+/// Delays a host's messages to storage nodes by `most / 4` to `max_ms` milliseconds.
 pub(in super::super) fn delay_sends(
     world: &World,
     random: &mut StdRng,
     host: HostId,
-    most: u64,
+    max_ms: u64,
     hold: Duration,
 ) {
-    let extra = Duration::from_millis(random.random_range(most / 4..most));
-    world.log.event(FAULT, format!("{} is heard {extra:?} to {most} ms late for {hold:?}", world.name(host)));
+    let extra = Duration::from_millis(random.random_range(max_ms / 4..max_ms));
+    world
+        .log
+        .event(FAULT, format!("{} is heard {extra:?} to {max_ms} ms late for {hold:?}", world.name(host)));
     for node in world.storage_hosts().filter(|node| *node != host) {
-        let late = if random.random_bool(0.7) { extra } else { Duration::from_millis(most) };
+        let late = if random.random_bool(0.7) { extra } else { Duration::from_millis(max_ms) };
         world.network.set_extra(host, node, late);
     }
     later(world, hold, move |world| clear_send_delay(world, host));

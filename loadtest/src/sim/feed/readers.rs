@@ -3,7 +3,7 @@
 use super::check::{self, Received, ReportedGap};
 use super::shared::{RETRY_PAUSE, Shared};
 use crate::check::Violation;
-use crate::sim::world::Front;
+use crate::sim::world::RunningGateway;
 use hayloft_common::schema::feed::Cursor;
 use hayloft_gateway::data::{Batch, DomainError, Feed, Shard};
 use parking_lot::Mutex;
@@ -82,7 +82,7 @@ impl Reader {
     }
 
     /// Reads until it is aborted.
-    async fn read(&self, front: &Front, random: &mut StdRng) -> Result<(), DomainError> {
+    async fn read(&self, front: &RunningGateway, random: &mut StdRng) -> Result<(), DomainError> {
         let feed = &front.gateway.feed;
         let mut cursor = self.resume(feed).await?;
         self.shared.log(&self.name, format!("resumes at {cursor}"));
@@ -155,7 +155,7 @@ impl Reader {
 
     fn receive(&self, before: Cursor, batch: &Batch) {
         let (shared, mut state) = (&self.shared, self.state.lock());
-        if let Some(what) = check::disorder(before, &batch.events, batch.cursor) {
+        if let Some(what) = check::order_violation(before, &batch.events, batch.cursor) {
             shared.site.world.fault(format!("{} got a wrong batch: {what}", self.name));
         }
         if let Some(gap) = &batch.gap {

@@ -4,7 +4,7 @@ use super::check::{self, Dates, Received};
 use crate::check::Violation;
 use crate::sim::clients::Site;
 use crate::sim::knobs::FeedKnobs;
-use crate::sim::world::Front;
+use crate::sim::world::RunningGateway;
 use hayloft_common::env::TaskHandle;
 use hayloft_common::schema::feed::Event;
 use hayloft_common::stamp::Stamp;
@@ -99,7 +99,7 @@ impl Shared {
     pub(super) async fn on_gateway<F: Future<Output = ()> + Send + 'static>(
         &self,
         gateway: usize,
-        work: impl FnOnce(Front) -> F,
+        work: impl FnOnce(RunningGateway) -> F,
     ) {
         let Some(front) = self.site.world.front(gateway) else { return };
         let ((running, ended), env) = (oneshot::channel::<()>(), front.env.clone());

@@ -8,7 +8,7 @@ use crate::check::Violation;
 use crate::history::Outcome;
 use crate::sim::knobs::{FeedKnobs, Trimming};
 use crate::sim::options::Bug;
-use crate::sim::world::Front;
+use crate::sim::world::RunningGateway;
 use hayloft_common::id::BucketId;
 use hayloft_common::schema::setting::{
     self, Destination, EventSet, Notification, RemoteStore, Replication, Setting, Target, Webhook,
@@ -44,7 +44,7 @@ pub(super) fn subscribers(knobs: FeedKnobs) -> impl Iterator<Item = String> {
 
 /// Defines a target, and makes the bucket use it.
 async fn configure<S: Setting>(
-    front: &Front,
+    front: &RunningGateway,
     bucket: BucketId,
     (name, destination): (&str, Destination),
     rules: S,
@@ -58,7 +58,7 @@ async fn configure<S: Setting>(
 
 /// Replicates a bucket with its deletions. All targets lead to the same simulated bucket.
 pub(in crate::sim) async fn replicate(
-    front: &Front,
+    front: &RunningGateway,
     bucket: BucketId,
     target: &str,
 ) -> Result<(), DomainError> {
@@ -118,7 +118,7 @@ impl Targets {
         *self.since.lock() = Some(shared.now());
     }
 
-    async fn configure_all(self: Arc<Self>, front: Front) -> Result<(), DomainError> {
+    async fn configure_all(self: Arc<Self>, front: RunningGateway) -> Result<(), DomainError> {
         let (bucket, knobs) = (self.shared.bucket.id(), self.shared.knobs);
         if knobs.has_webhook {
             let webhook = Destination::Webhook(Webhook { url: self.receiver.url(), ..Webhook::default() });

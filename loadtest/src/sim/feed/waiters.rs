@@ -4,7 +4,7 @@ use super::check::{self, Write};
 use super::shared::{RETRY_PAUSE, Shared};
 use crate::check::Violation;
 use crate::sim::liveness;
-use crate::sim::world::Front;
+use crate::sim::world::RunningGateway;
 use hayloft_gateway::data::DomainError;
 use parking_lot::Mutex;
 use rand::RngExt as _;
@@ -68,7 +68,7 @@ impl Waiter {
         }
     }
 
-    async fn wait(&self, front: &Front, key: &str) {
+    async fn wait(&self, front: &RunningGateway, key: &str) {
         let (objects, bucket) = (&front.gateway.objects, &self.shared.bucket);
         let mut watch = objects.watch(bucket, key);
         loop {

@@ -26,7 +26,7 @@ use hayloft_proto::transport::server::{Handler, Incoming};
 use parking_lot::Mutex;
 use rand::RngExt as _;
 use rand::rngs::StdRng;
-use rows::{Asked, TECHNIQUES};
+use rows::{RequestKind, TECHNIQUES};
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
@@ -123,7 +123,7 @@ impl State {
     }
 
     /// Remembers one of the rows of a reply to `M`, and usually forges it.
-    fn forge<M: Message>(&mut self, table: TableId, asked: Asked, mut rows: Rows<'_>) {
+    fn forge<M: Message>(&mut self, table: TableId, asked: RequestKind, mut rows: Rows<'_>) {
         if rows.is_empty() {
             return;
         }
@@ -150,7 +150,7 @@ impl State {
         let mut copies = page.events.clone();
         self.forge::<ReadEvents>(
             TableId::Feed,
-            Asked::Range,
+            RequestKind::Range,
             copies.iter_mut().map(|event| &mut *event.row).collect(),
         );
         let forged = copies.into_iter().zip(&page.events).find(|(copy, genuine)| copy != *genuine);
@@ -165,22 +165,22 @@ impl State {
             ReadRow::METHOD => {
                 let mut reply: ReadRowReply = message::decode(ReadRow::NAME, &honest)?;
                 let rows = reply.row.iter_mut().map(|row| &mut **row).collect();
-                self.forge::<ReadRow>(request::<ReadRow>(head)?.table, Asked::Row, rows);
+                self.forge::<ReadRow>(request::<ReadRow>(head)?.table, RequestKind::Row, rows);
                 message::encode(&reply)
             }
             PrepareRow::METHOD => {
                 let mut reply: PrepareRowReply = message::decode(PrepareRow::NAME, &honest)?;
                 let companions = reply.companion_rows.iter_mut().map(|row| &mut row.bytes).collect();
-                self.forge::<PrepareRow>(TableId::Object, Asked::Range, companions);
+                self.forge::<PrepareRow>(TableId::Object, RequestKind::Range, companions);
                 let rows = reply.row.iter_mut().map(|row| &mut **row).collect();
-                self.forge::<PrepareRow>(request::<PrepareRow>(head)?.row.table, Asked::Row, rows);
+                self.forge::<PrepareRow>(request::<PrepareRow>(head)?.row.table, RequestKind::Row, rows);
                 message::encode(&reply)
             }
             ReadRange::METHOD => {
                 let read = request::<ReadRange>(head)?;
                 let mut reply: ReadRangeReply = message::decode(ReadRange::NAME, &honest)?;
                 let rows = reply.rows.iter_mut().map(|row| &mut **row).collect();
-                self.forge::<ReadRange>(read.table, Asked::Range, rows);
+                self.forge::<ReadRange>(read.table, RequestKind::Range, rows);
                 for row in self.invented_in(read.table, &read.partition_key) {
                     reply.rows.push(row.into());
                 }
@@ -192,7 +192,7 @@ impl State {
                 let rows = reply.entries.iter_mut().map(|entry| match entry {
                     ListEntry::Row(row) | ListEntry::Prefix { witness: row, .. } => row,
                 });
-                self.forge::<ListKeys>(list.table, Asked::Range, rows.collect());
+                self.forge::<ListKeys>(list.table, RequestKind::Range, rows.collect());
                 let invented = self.invented_in(list.table, &list.partition_key);
                 reply.entries.extend(invented.into_iter().map(ListEntry::Row));
                 message::encode(&reply)
@@ -200,7 +200,7 @@ impl State {
             ReadK2vItems::METHOD => {
                 let mut reply: ReadK2vItemsReply = message::decode(ReadK2vItems::NAME, &honest)?;
                 let rows = reply.rows.iter_mut().flatten().map(|row| &mut **row).collect();
-                self.forge::<ReadK2vItems>(TableId::K2vItem, Asked::Row, rows);
+                self.forge::<ReadK2vItems>(TableId::K2vItem, RequestKind::Row, rows);
                 message::encode(&reply)
             }
             ReadK2vRange::METHOD => {
@@ -210,7 +210,7 @@ impl State {
                     K2vEntryRow::Hash(_) => None,
                 });
                 // Each entry names its sort key, so its row is checked like that of a point read.
-                self.forge::<ReadK2vRange>(TableId::K2vItem, Asked::Row, rows.collect());
+                self.forge::<ReadK2vRange>(TableId::K2vItem, RequestKind::Row, rows.collect());
                 message::encode(&reply)
             }
             ReadEvents::METHOD => {

@@ -47,7 +47,7 @@ pub(super) const TECHNIQUES: [Technique; 7] = [
 
 /// What a request asked for.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(super) enum Asked {
+pub(super) enum RequestKind {
     Row,
     /// Several rows of a partition key. Replacing one of them by another would only withhold it.
     Range,
@@ -57,7 +57,7 @@ pub(super) enum Asked {
 #[derive(Clone, Copy)]
 pub(super) struct Attempt {
     pub(super) technique: Technique,
-    pub(super) asked: Asked,
+    pub(super) asked: RequestKind,
     /// Selects the field, the bit and the donor.
     pub(super) choice: usize,
 }
@@ -104,7 +104,7 @@ impl Attempt {
 
     /// A sealed row that belongs elsewhere.
     fn donor<R: Forgeable>(self, row: &R, donors: &[Vec<u8>]) -> Option<R> {
-        let needs_other_partition = self.technique == Technique::Misplace && self.asked == Asked::Range;
+        let needs_other_partition = self.technique == Technique::Misplace && self.asked == RequestKind::Range;
         let is_foreign = |donor: &R| {
             donor.partition_key() != row.partition_key()
                 || (!needs_other_partition && donor.name() != row.name())

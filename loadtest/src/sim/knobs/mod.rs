@@ -150,13 +150,13 @@ pub(super) fn pick<T: Clone>(random: &mut StdRng, of: &[T]) -> T {
 
 /// A clock's error: mostly none, else up to minutes, hours or ten years, either way.
 pub(super) fn clock_offset(random: &mut StdRng) -> i64 {
-    let most = match random.random_range(0..10) {
+    let upper_bound = match random.random_range(0..10) {
         0..4 => return 0,
         4..6 => 60_000_000,
         6..8 => 5 * HOUR,
         _ => 10 * YEAR,
     };
-    random.random_range(-most..=most)
+    random.random_range(-upper_bound..=upper_bound)
 }
 
 impl Knobs {

@@ -23,7 +23,7 @@ use std::time::Duration;
 const SAVED_WITHIN: Duration = Duration::from_secs(90);
 
 /// Checks the rosters and the removed machines, and then switches those off.
-pub(in crate::sim) async fn at_rest(site: &Site) {
+pub(in crate::sim) async fn check_quiescent(site: &Site) {
     let world = &site.world;
     if world.knobs.members.kind == Members::Secret {
         return;

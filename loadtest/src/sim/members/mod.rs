@@ -14,7 +14,7 @@ mod signed_tests;
 #[cfg(test)]
 mod tests;
 
-pub(super) use checks::{at_rest, check_roles};
+pub(super) use checks::{check_quiescent, check_roles};
 pub(super) use liars::{check_nodes_are_listed, start_lies};
 pub(super) use remove::start_removal;
 
@@ -40,11 +40,11 @@ pub(super) fn start(site: &Site) {
         world.spawn_chore("require signatures", convert::switch_over(site.clone()));
     }
     for plan in &world.knobs.members.joins {
-        world.spawn_chore("join", come_and_go(site.clone(), *plan));
+        world.spawn_chore("join", join_and_leave(site.clone(), *plan));
     }
 }
 
-async fn come_and_go(site: Site, plan: JoinPlan) {
+async fn join_and_leave(site: Site, plan: JoinPlan) {
     let world = &site.world;
     let random = &mut world.rng(&format!("join of host {}", plan.applicant));
     pause(world, random).await;

@@ -104,7 +104,7 @@ impl Monitor {
     }
 
     /// Waits until the mirrors are up to date, the earlier points have expired, and their blocks are freed.
-    pub(super) async fn at_rest(&self) {
+    pub(super) async fn check_quiescent(&self) {
         let world = &self.site.world;
         let workers = &world.knobs.workers;
         let end = world.log.now() + world.knobs.settles_within() + workers.recovery_point_retention + MAX_LAG;
@@ -112,7 +112,7 @@ impl Monitor {
         while let Some(&host) = hosts.last()
             && world.faults().is_empty()
         {
-            match check_at_rest(world, host) {
+            match check_quiescent_node(world, host) {
                 Ok(()) => drop(hosts.pop()),
                 Err(_) if world.log.now() < end => sleep(5 * POLL_INTERVAL).await,
                 failed => drop(self.report(failed.context(world.name(host)))),
@@ -136,7 +136,7 @@ impl Monitor {
     }
 }
 
-fn check_at_rest(world: &World, host: HostId) -> anyhow::Result<()> {
+fn check_quiescent_node(world: &World, host: HostId) -> anyhow::Result<()> {
     let Some(background) = world.background(host) else { return Ok(()) };
     let (status, engine) = (background.recovery.status(), &*background.node.rows.engine);
     ensure!(status.errors.is_empty(), "its mirror cannot be written: {:?}", status.errors);

@@ -1,6 +1,6 @@
 //! A scripted scenario for each rule of recovery points. It passes, and fails with the rule's planted bug.
 
-use super::{MAX_LAG, Monitor, POLL_INTERVAL, check_at_rest, extraction};
+use super::{MAX_LAG, Monitor, POLL_INTERVAL, check_quiescent_node, extraction};
 use crate::history::State;
 use crate::sim::admin::AdminClient;
 use crate::sim::knobs::Knobs;
@@ -92,7 +92,7 @@ fn the_mirror_gets_the_changes_from_just_before_a_crash() {
         assert!(monitor.site.put("t", 0, "late", 100, 0).await);
         restart(world, 0, || {});
         monitor.watch(MAX_LAG).await?;
-        check_at_rest(world, 0)
+        check_quiescent_node(world, 0)
     });
 }
 
@@ -101,7 +101,7 @@ fn deleted_blocks_stay_until_their_point_expires() {
     is_found(Bug::PointBlocksFreed, "has lost block", async |monitor, world| {
         monitor.delete().await?;
         monitor.watch(RETENTION + MAX_LAG).await?;
-        check_at_rest(world, 0)
+        check_quiescent_node(world, 0)
     });
 }
 
@@ -181,7 +181,7 @@ fn later_points_do_not_retain_the_whole_copy_of_a_trimmed_block() {
         assert!(monitor.retained_bytes() > 0);
         monitor.check_extractable()?;
         monitor.watch(RETENTION + MAX_LAG).await?;
-        check_at_rest(world, 0)
+        check_quiescent_node(world, 0)
     };
     run(None, coded, test).unwrap();
 }

@@ -5,7 +5,7 @@ use crate::cluster::usage_of;
 use crate::sim::clients::Site;
 use crate::sim::faults::ledger::Ledger;
 use crate::sim::log::FAULT;
-use crate::sim::run::{answers, at_rest, set_up};
+use crate::sim::run::{answers, check_quiescent, set_up};
 use crate::sim::world::{HostStatus, World, role};
 use crate::sim::{health, operator, settle, workload};
 use anyhow::{Context as _, Result, bail, ensure};
@@ -57,7 +57,7 @@ pub(super) async fn run(site: &Site, idle: Duration) -> Result<IdleCost> {
     settle::settle(world, &Ledger::new(1)).await;
     finish_phase(world, "convergence")?;
 
-    at_rest(site).await;
+    check_quiescent(site).await;
     health::check(site).await;
     finish_phase(world, "reads and status")?;
     Ok(cost)

@@ -5,8 +5,8 @@ use crate::sim::faults::draw::{any, later};
 use crate::sim::knobs::{CAPACITIES, ShareKnobs, WITNESS_ZONE};
 use crate::sim::log::FAULT;
 use crate::sim::net::HostId;
-use crate::sim::operator::{any_front, command, current, log_result, skip_dead};
-use crate::sim::world::{Front, HostStatus, World, role};
+use crate::sim::operator::{any_running_gateway, command, current, log_result, skip_dead};
+use crate::sim::world::{HostStatus, RunningGateway, World, role};
 use hayloft_common::fragment::FRAGMENTS;
 use hayloft_common::layout::{ActiveLayout, Layout, Parameters, Role, Share, StagedChanges};
 use hayloft_gateway::admin::layout_changes::ApplyError;
@@ -26,7 +26,7 @@ const REPLACEMENT_TIMEOUT: Duration = Duration::from_secs(45);
 
 /// All roles and parameters of a layout. Staging all of them overrides what a failed command has left staged.
 #[derive(Clone, Debug)]
-struct Wanted {
+struct DesiredLayout {
     roles: BTreeMap<HostId, Role>,
     parameters: Parameters,
 }
@@ -43,7 +43,7 @@ enum Change {
     RotateFragments,
 }
 
-impl Wanted {
+impl DesiredLayout {
     fn of(world: &World, layout: &Layout) -> Self {
         let role = |host| layout.roles.get(&world.id(host)).map(|role| (host, role.clone()));
         Self { roles: world.storage_hosts().filter_map(role).collect(), parameters: layout.parameters }
@@ -99,7 +99,7 @@ impl Wanted {
         }
     }
 
-    async fn apply(self, world: &World, front: &Front) -> Result<(), String> {
+    async fn apply(self, world: &World, front: &RunningGateway) -> Result<(), String> {
         let roles: Vec<_> =
             world.storage_hosts().map(|host| (world.id(host), self.roles.get(&host).cloned())).collect();
         let (manager, parameters) = (front.layout.clone(), self.parameters);
@@ -121,7 +121,7 @@ impl Wanted {
 
 /// Brings an epoch into force that no command would propose.
 async fn agree(
-    front: &Front,
+    front: &RunningGateway,
     next: impl Fn(&ActiveLayout) -> Result<ActiveLayout, ApplyError> + Send + Sync + 'static,
 ) -> Result<(), String> {
     let agreement = Agreement::new(front.membership.clone());
@@ -139,8 +139,8 @@ fn rotated(layout: &Layout, applied_by: u64) -> Layout {
 }
 
 async fn try_change(world: &World, knobs: &ShareKnobs, random: &mut StdRng) -> Result<(), String> {
-    let (_, front) = any_front(world, random).ok_or("no gateway is up")?;
-    let mut wanted = Wanted::of(world, current(&front).await?.newest());
+    let (_, front) = any_running_gateway(world, random).ok_or("no gateway is up")?;
+    let mut wanted = DesiredLayout::of(world, current(&front).await?.newest());
     let possible = wanted.possible(world, knobs);
     let change =
         *possible.get(random.random_range(0..possible.len().max(1))).ok_or("no change is possible")?;
@@ -187,7 +187,7 @@ pub(super) async fn run(world: &World, knobs: &ShareKnobs, within: Duration) {
 
 /// Ends the current change without `host`. The command would also skip nodes that other faults hold down, which is a second loss.
 pub(super) async fn skip(world: &World, random: &mut StdRng, host: HostId) {
-    let Some((_, front)) = any_front(world, random) else { return };
+    let Some((_, front)) = any_running_gateway(world, random) else { return };
     let nodes = BTreeSet::from([world.id(host)]);
     if log_result(world, agree(&front, move |now| Ok(now.skip(&nodes)?)).await) {
         world.log.event(FAULT, format!("the operator skips {}", world.name(host)));
@@ -215,7 +215,7 @@ async fn step_to_stable(monitor: &Monitor, knobs: &ShareKnobs, may_skip: bool) -
     let world = monitor.world();
     let front = world.front(0).ok_or("the first gateway is down")?;
     let active = current(&front).await?;
-    let mut wanted = Wanted::of(world, active.newest());
+    let mut wanted = DesiredLayout::of(world, active.newest());
     let gone: Vec<HostId> = wanted.roles.keys().copied().filter(|host| world.is_gone(*host)).collect();
     if !gone.is_empty() {
         wanted.assign(world, knobs.replacement, gone.first().copied()).await;

@@ -1,7 +1,7 @@
 //! Starts and crashes the simulated hosts and their daemons.
 
 use super::commits::observed;
-use super::{Front, HostStatus, PARAMETERS, World, address};
+use super::{HostStatus, PARAMETERS, RunningGateway, World, address};
 use crate::sim::intercept::Interceptor as _;
 use crate::sim::knobs::rng;
 use crate::sim::log::FAULT;
@@ -235,7 +235,7 @@ impl World {
         // Client requests are not reported to the resealer, so it is never throttled.
         let resealer =
             Resealer::start(&gateway, membership.clone(), Arc::new(|| 0), self.knobs.domain.planted);
-        let front = Front {
+        let front = RunningGateway {
             gateway,
             resealer,
             k2v,
@@ -252,7 +252,7 @@ impl World {
     }
 
     /// Calls `hook` for every gateway that is up, and whenever one starts.
-    pub(in crate::sim) fn on_gateway_start(&self, hook: impl Fn(&Front) + Send + Sync + 'static) {
+    pub(in crate::sim) fn on_gateway_start(&self, hook: impl Fn(&RunningGateway) + Send + Sync + 'static) {
         let running = self.state.lock().gateways.clone();
         running.iter().flatten().for_each(&hook);
         self.state.lock().gateway_hooks.push(Arc::new(hook));

@@ -117,7 +117,7 @@ struct Storage {
 
 /// A gateway that is up.
 #[derive(Clone)]
-pub(super) struct Front {
+pub(super) struct RunningGateway {
     pub(super) env: Env,
     pub(super) gateway: Arc<Gateway>,
     pub(super) k2v: Arc<K2v>,
@@ -126,13 +126,13 @@ pub(super) struct Front {
     pub(super) resealer: Arc<Resealer>,
 }
 
-type GatewayHook = Arc<dyn Fn(&Front) + Send + Sync>;
+type GatewayHook = Arc<dyn Fn(&RunningGateway) + Send + Sync>;
 
 #[derive(Default)]
 struct State {
     hosts: Vec<Host>,
     storage: Vec<Storage>,
-    gateways: Vec<Option<Front>>,
+    gateways: Vec<Option<RunningGateway>>,
     /// See [`World::on_gateway_start`].
     gateway_hooks: Vec<GatewayHook>,
     commit_hooks: Vec<commits::CommitHook>,
@@ -346,7 +346,7 @@ impl World {
     }
 
     /// The gateway by its number among gateways, if it is up.
-    pub(super) fn front(&self, gateway: usize) -> Option<Front> {
+    pub(super) fn front(&self, gateway: usize) -> Option<RunningGateway> {
         self.state.lock().gateways[gateway].clone()
     }
 

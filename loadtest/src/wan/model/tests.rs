@@ -10,8 +10,8 @@ fn node(zone: usize, bytes_per_second: Option<u64>) -> Node {
     Node { zone, up: pipe, down: pipe }
 }
 
-fn parcel(from: usize, to: usize, flow: u64, bytes: u64) -> Parcel {
-    Parcel { from, to, flow, bytes, segments: 1 }
+fn packet_info(from: usize, to: usize, flow: u64, bytes: u64) -> PacketInfo {
+    PacketInfo { from, to, flow, bytes, segments: 1 }
 }
 
 fn drain(network: &mut Network<u64>) -> Vec<(Duration, u64)> {
@@ -26,7 +26,7 @@ fn network(rate: Option<u64>, way: Way) -> Network<u64> {
 #[test]
 fn a_packet_arrives_after_the_delay_and_not_before() {
     let mut network = network(None, Way { delay: MS(50), ..Way::default() });
-    network.send(MS(10), parcel(0, 1, 0, 100), 7);
+    network.send(MS(10), packet_info(0, 1, 0, 100), 7);
     assert_eq!(network.next(), Some(MS(60)));
     assert_eq!(network.arrived(MS(59)), None);
     assert_eq!(network.arrived(MS(60)), Some(Arrival { to: 1, due: MS(60), payload: 7 }));
@@ -37,9 +37,9 @@ fn a_packet_arrives_after_the_delay_and_not_before() {
 #[test]
 fn links_limit_traffic_between_zones_but_not_on_the_lan() {
     let mut network = network(Some(1_000_000), Way { delay: MS(10), ..Way::default() });
-    network.send(MS(0), parcel(0, 1, 0, 1000), 1);
-    network.send(MS(0), parcel(0, 1, 1, 1000), 2);
-    network.send(MS(0), parcel(0, 2, 0, 1000), 3);
+    network.send(MS(0), packet_info(0, 1, 0, 1000), 1);
+    network.send(MS(0), packet_info(0, 1, 1, 1000), 2);
+    network.send(MS(0), packet_info(0, 2, 0, 1000), 3);
     // Uplink 1 ms, path 10 ms, downlink 1 ms. The second packet queues only at the sender.
     assert_eq!(drain(&mut network), [(MS(10), 3), (MS(12), 1), (MS(13), 2)]);
 }
@@ -49,21 +49,21 @@ fn downlinks_serve_in_the_order_of_arrival() {
     let way = |from, _| Way { delay: MS(if from == 0 { 50 } else { 1 }), ..Way::default() };
     let nodes = vec![node(0, None), node(1, Some(1_000_000)), node(2, None)];
     let mut network = Network::new(nodes, way, 1);
-    network.send(MS(0), parcel(0, 1, 0, 1000), 1);
-    network.send(MS(1), parcel(2, 1, 0, 1000), 2);
+    network.send(MS(0), packet_info(0, 1, 0, 1000), 1);
+    network.send(MS(1), packet_info(2, 1, 0, 1000), 2);
     assert_eq!(drain(&mut network), [(MS(3), 2), (MS(51), 1)]);
 }
 
 #[test]
 fn a_cut_drops_in_flight_and_new_packets_until_it_heals() {
     let mut network = network(None, Way { delay: MS(50), ..Way::default() });
-    network.send(MS(0), parcel(0, 1, 0, 1), 1);
+    network.send(MS(0), packet_info(0, 1, 0, 1), 1);
     network.set_cut(0, 1, true);
-    network.send(MS(0), parcel(0, 1, 0, 1), 2);
-    network.send(MS(0), parcel(1, 0, 0, 1), 3);
+    network.send(MS(0), packet_info(0, 1, 0, 1), 2);
+    network.send(MS(0), packet_info(1, 0, 0, 1), 3);
     assert_eq!(network.arrived(MS(60)).map(|arrival| arrival.payload), Some(3));
     network.set_cut(0, 1, false);
-    network.send(MS(60), parcel(0, 1, 0, 1), 4);
+    network.send(MS(60), packet_info(0, 1, 0, 1), 4);
     assert_eq!(drain(&mut network), [(MS(110), 4)]);
     assert_eq!(network.counter(0, 1).cut, 2);
 }
@@ -72,7 +72,7 @@ fn a_cut_drops_in_flight_and_new_packets_until_it_heals() {
 fn a_full_queue_drops() {
     let mut network = network(Some(1_000_000), Way::default());
     for payload in 0..200 {
-        network.send(MS(0), parcel(0, 1, 0, 1000), payload);
+        network.send(MS(0), packet_info(0, 1, 0, 1000), payload);
     }
     // 100 ms of queue at 1000 bytes a millisecond, and the packet that found it not yet full.
     assert_eq!(drain(&mut network).len(), 101);
@@ -83,13 +83,13 @@ fn a_full_queue_drops() {
 fn the_loss_rate_and_a_changed_delay_are_applied() {
     let mut network = network(None, Way { loss: 0.1, ..Way::default() });
     for payload in 0..10_000 {
-        network.send(MS(0), parcel(0, 1, 0, 1), payload);
+        network.send(MS(0), packet_info(0, 1, 0, 1), payload);
     }
     let lost = network.counter(0, 1).lost;
     assert!((800..1200).contains(&lost), "{lost}");
     assert_eq!(drain(&mut network).len() as u64, 10_000 - lost);
     network.set_way(0, 1, Way { delay: MS(300), ..Way::default() });
-    network.send(MS(0), parcel(0, 1, 9, 1), 1);
+    network.send(MS(0), packet_info(0, 1, 9, 1), 1);
     assert_eq!(network.next(), Some(MS(300)));
 }
 
@@ -97,7 +97,7 @@ fn the_loss_rate_and_a_changed_delay_are_applied() {
 fn flows_that_are_over_are_forgotten() {
     let mut network = network(None, Way { delay: MS(1), ..Way::default() });
     for flow in 0..3 * FLOWS as u64 {
-        network.send(Duration::from_millis(flow), parcel(0, 1, flow, 1), flow);
+        network.send(Duration::from_millis(flow), packet_info(0, 1, flow, 1), flow);
     }
     assert!(network.flows.len() <= FLOWS);
 }
@@ -109,16 +109,16 @@ fn packets_sent_together_travel_together_and_delays_use_the_whole_range() {
     let mut delays = Vec::new();
     for round in 1..2000u64 {
         for flow in 0..5 {
-            network.send(MS(round * 200), parcel(0, 1, flow, 1), 0);
+            network.send(MS(round * 200), packet_info(0, 1, flow, 1), 0);
         }
         let some: Vec<_> = drain(&mut network).into_iter().map(|(at, _)| at).collect();
         assert!(some.iter().all(|at| *at == some[0]), "{some:?}");
         delays.push(some[0].saturating_sub(MS(round * 200)).as_secs_f64() * 1000.0);
     }
     let mean = delays.iter().sum::<f64>() / delays.len() as f64;
-    let (least, most) = delays.iter().fold((99.0f64, 0.0f64), |(a, b), ms| (a.min(*ms), b.max(*ms)));
+    let (lowest, highest) = delays.iter().fold((99.0f64, 0.0f64), |(a, b), ms| (a.min(*ms), b.max(*ms)));
     assert!((49.5..50.5).contains(&mean), "{mean}");
-    assert!((40.0..41.0).contains(&least) && (59.0..=60.0).contains(&most), "{least} {most}");
+    assert!((40.0..41.0).contains(&lowest) && (59.0..=60.0).contains(&highest), "{lowest} {highest}");
 }
 
 #[test]
@@ -126,7 +126,7 @@ fn jitter_may_reorder_where_it_is_asked_for() {
     let way = Way { delay: MS(50), jitter: MS(10), reorder: true, ..Way::default() };
     let mut network = Network::new(vec![node(0, None), node(1, None)], |_, _| way, 3);
     for payload in 0..20 {
-        network.send(MS(payload), parcel(0, 1, 0, 1), payload);
+        network.send(MS(payload), packet_info(0, 1, 0, 1), payload);
     }
     let order: Vec<_> = drain(&mut network).into_iter().map(|(_, payload)| payload).collect();
     assert!(!order.is_sorted(), "{order:?}");
@@ -145,7 +145,7 @@ proptest! {
         for (index, (gap, flow, bytes)) in sends.iter().enumerate() {
             now += Duration::from_micros(*gap);
             sent.push((now, *flow));
-            network.send(now, parcel(0, 1, *flow, *bytes), index as u64);
+            network.send(now, packet_info(0, 1, *flow, *bytes), index as u64);
         }
         let mut newest = [None; 3];
         let mut before = Duration::ZERO;
@@ -174,7 +174,7 @@ proptest! {
         for (gap, from, to, bytes, cut) in &sends {
             now += Duration::from_micros(*gap);
             network.set_cut(*from, *to, *cut);
-            network.send(now, parcel(*from, *to, 0, *bytes), 0);
+            network.send(now, packet_info(*from, *to, 0, *bytes), 0);
             while network.arrived(now).is_some() {
                 delivered += 1;
             }

@@ -144,7 +144,7 @@ pub(super) fn missing(
 }
 
 /// What is wrong with a batch that continues at `before`. Dates of different generations are not compared.
-pub(super) fn disorder(before: Cursor, events: &[Event], after: Cursor) -> Option<String> {
+pub(super) fn order_violation(before: Cursor, events: &[Event], after: Cursor) -> Option<String> {
     let floor = if before.generation == after.generation { before.date } else { 0 };
     if after < before {
         Some(format!("the cursor went back from {before} to {after}"))
@@ -279,9 +279,9 @@ pub(super) fn unnoticed(
         let (first, last) =
             (group().min_by_key(|write| write.start)?, group().max_by_key(|write| write.end)?);
         let deadline = deadline(last).filter(|_| first.key == key)?;
-        let look = read_times.get(read_times.partition_point(|look| *look < first.start));
+        let read_at = read_times.get(read_times.partition_point(|read_at| *read_at < first.start));
         let what = || format!("a waiter had not noticed {first} at {deadline:.3?}");
-        look.is_none_or(|look| *look > deadline).then(|| violation(key, what()))
+        read_at.is_none_or(|read_at| *read_at > deadline).then(|| violation(key, what()))
     };
     certain_changes(writes).into_iter().filter_map(judge).collect()
 }

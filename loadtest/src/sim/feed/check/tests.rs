@@ -82,11 +82,11 @@ fn the_events_of_a_batch_are_told_apart_by_their_versions() {
 #[test]
 fn a_batch_is_sorted_and_lies_between_its_cursors() {
     let at = |date| Cursor { generation: 1, date };
-    assert_eq!(disorder(at(1), &[event(0, 2), event(1, 2), event(2, 5)], at(5)), None);
-    assert!(disorder(at(5), &[], at(4)).is_some());
-    assert!(disorder(at(1), &[event(0, 3), event(1, 2)], at(5)).is_some());
-    assert!(disorder(at(2), &[event(0, 2)], at(5)).is_some());
-    assert!(disorder(at(2), &[event(0, 6)], at(5)).is_some());
+    assert_eq!(order_violation(at(1), &[event(0, 2), event(1, 2), event(2, 5)], at(5)), None);
+    assert!(order_violation(at(5), &[], at(4)).is_some());
+    assert!(order_violation(at(1), &[event(0, 3), event(1, 2)], at(5)).is_some());
+    assert!(order_violation(at(2), &[event(0, 2)], at(5)).is_some());
+    assert!(order_violation(at(2), &[event(0, 6)], at(5)).is_some());
 }
 
 #[test]
