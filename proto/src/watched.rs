@@ -46,9 +46,9 @@ impl<T: Clone> Watched<T> {
         loop {
             // Created before the check, so that a later change is not missed.
             let changed = self.changed.notified();
-            let now = self.get();
-            if predicate(&now) {
-                return now;
+            let current = self.get();
+            if predicate(&current) {
+                return current;
             }
             changed.await;
         }

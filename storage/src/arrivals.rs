@@ -88,7 +88,9 @@ impl Arrivals {
     /// Waits for the block to be stored at `epoch`. False if that takes too long.
     pub(crate) async fn wait_for_block(&self, digest: Hash, epoch: u64, now: Duration) -> bool {
         let state = self.entry(digest, now);
-        let stored = state.wait_for(|state| matches!(state, State::Stored { epoch: at, .. } if *at == epoch));
+        let stored = state.wait_for(
+            |state| matches!(state, State::Stored { epoch: stored_epoch, .. } if *stored_epoch == epoch),
+        );
         tokio::time::timeout(BLOCK_TIMEOUT, stored).await.is_ok()
     }
 
@@ -110,7 +112,7 @@ impl Arrivals {
         let written = state.wait_for(|state| *state != State::Staging);
         let state = tokio::time::timeout(RECORD_TIMEOUT, written).await.ok()?;
         match state {
-            State::Stored { epoch: at, record } if at == epoch => record,
+            State::Stored { epoch: stored_epoch, record } if stored_epoch == epoch => record,
             _ => None,
         }
     }
@@ -130,11 +132,11 @@ impl Drop for Arrival {
 
 fn replace(state: &Watched<State>, from: State, to: State) {
     state.modify(|state| {
-        let changes = *state == from;
-        if changes {
+        let is_match = *state == from;
+        if is_match {
             *state = to;
         }
-        changes
+        is_match
     });
 }
 

@@ -240,11 +240,11 @@ async fn force_new_cluster(config: &StorageConfig, env: &Env, yes: bool) -> anyh
 fn accept_disk(config: &StorageConfig, path: &Path) -> anyhow::Result<()> {
     let display_path = path.display();
     match daemon::accept_disk(config, path)? {
-        Accepted::Forgotten(was) => println!(
-            "{display_path} is no longer known as disk {was}. If it is empty, the next start initializes it as a new disk."
+        Accepted::Forgotten(previous) => println!(
+            "{display_path} is no longer known as disk {previous}. If it is empty, the next start initializes it as a new disk."
         ),
-        Accepted::Adopted(was) => println!(
-            "{display_path} belonged to node {was} and now belongs to this node. The next start indexes its blocks."
+        Accepted::Adopted(previous) => println!(
+            "{display_path} belonged to node {previous} and now belongs to this node. The next start indexes its blocks."
         ),
     }
     Ok(())

@@ -153,19 +153,22 @@ pub async fn start_wrapped(
     let engine: Arc<dyn Engine> = recording.clone();
 
     let layout_store = Arc::new(LayoutStore::open(env.clone(), engine.clone(), id, empty_layout(3))?);
-    let (layout, staged) = layout_store.kept().await;
+    let (layout, staged) = layout_store.stored_layout().await;
 
     let mut recovery = write_ahead::recover(&*engine, &blocks, &layout)?;
 
     let incarnation = next_incarnation(&*engine, env.clock.wall_micros() as u16)?;
-    let mut pending = std::mem::take(&mut recovery.late);
+    let mut pending = std::mem::take(&mut recovery.missing_disk_checkpoints);
     if let Some(reason) = snapshot::restored(&*engine)? {
-        let is_date = reason.bytes().all(|b| b.is_ascii_digit());
-        if is_date {
+        let is_timestamp = reason.bytes().all(|b| b.is_ascii_digit());
+        if is_timestamp {
             recovery.discard();
         }
-        let reason =
-            if is_date { format!("a snapshot taken at Unix time {reason} ms was restored") } else { reason };
+        let reason = if is_timestamp {
+            format!("a snapshot taken at Unix time {reason} ms was restored")
+        } else {
+            reason
+        };
         tracing::warn!(
             reason,
             "the metadata may be missing writes that this node acknowledged, so its partitions are resynchronized from other nodes; if \
@@ -193,7 +196,7 @@ pub async fn start_wrapped(
     });
     let address = parts.rpc_public_addr.clone().unwrap_or_else(|| listener.local_addr());
     let is_unannounced = *addr == StorageConfig::UNANNOUNCED_ADDR && parts.rpc_public_addr.is_none();
-    let me = PeerInfo {
+    let own_info = PeerInfo {
         id,
         addresses: announced_addresses(address, is_unannounced, &trust),
         hostname: parts.hostname,
@@ -201,7 +204,7 @@ pub async fn start_wrapped(
         incarnation,
         signature: None,
     };
-    let membership = Membership::new(cluster.clone(), Some(me), parts.bootstrap, staged);
+    let membership = Membership::new(cluster.clone(), Some(own_info), parts.bootstrap, staged);
     let control = Arc::new(Control {
         id,
         cluster,
@@ -444,7 +447,7 @@ pub fn accept_disk(config: &StorageConfig, path: &std::path::Path) -> anyhow::Re
     })
 }
 
-/// Tells what a stopped node would lose without the others. If `is_confirmed`, it also lets the node continue alone (see
+/// Reports what a stopped node would lose without the others. If `is_confirmed`, it also lets the node continue alone (see
 /// [`LayoutStore::force_single_node_layout`]), and returns the version of the new layout.
 pub async fn force_new_cluster(
     config: &StorageConfig,

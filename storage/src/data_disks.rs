@@ -25,7 +25,7 @@ const UNINDEXED_KEY: &[u8] = b"unindexed disks";
 /// Index entries per commit.
 const BATCH: usize = 4096;
 /// Blocks between two reports of progress.
-const PROGRESS: u64 = 20_000;
+const PROGRESS_INTERVAL: u64 = 20_000;
 /// After metadata loss: the longest wait for references from other nodes before unreferenced blocks are released. The wait ends earlier once the node
 /// has fully synced.
 const UNREFERENCED_GRACE: Duration = Duration::from_hours(6);
@@ -296,9 +296,10 @@ pub fn rebuild(
     let mut rebuilt = Rebuilt { dropped: drop_scanned(&**engine, store)?, ..Rebuilt::default() };
     index_all(&**engine, store.scan(ScanDepth::Headers), &retained, &mut rebuilt, progress)?;
     // References lost with the metadata are restored from other nodes. Blocks that are still unreferenced afterwards are released.
-    let lost = engine.is_empty(Space::Table(hayloft_common::schema::TableId::BlockRef))?;
-    let from = env.wall_millis() + if lost { UNREFERENCED_GRACE.as_millis() as u64 } else { 0 };
-    rounds::request_at_start(&**engine, BLOCK_SCAN, from)?;
+    let has_lost_references = engine.is_empty(Space::Table(hayloft_common::schema::TableId::BlockRef))?;
+    let not_before_ms =
+        env.wall_millis() + if has_lost_references { UNREFERENCED_GRACE.as_millis() as u64 } else { 0 };
+    rounds::request_at_start(&**engine, BLOCK_SCAN, not_before_ms)?;
     mark_indexed(&**engine, store)?;
     store.recount(&EngineIndex(engine.clone()));
     rebuilt.missed_disks = unindexed(&**engine)?.into_iter().filter(|disk| store.is_absent(*disk)).count();
@@ -373,9 +374,9 @@ fn index_all(
             }
         }
         if found.len() >= BATCH {
-            let before = rebuilt.blocks / PROGRESS;
+            let before = rebuilt.blocks / PROGRESS_INTERVAL;
             index_blocks(engine, &mut found, retained, rebuilt)?;
-            if rebuilt.blocks / PROGRESS > before {
+            if rebuilt.blocks / PROGRESS_INTERVAL > before {
                 progress(rebuilt);
             }
         }

@@ -46,7 +46,7 @@ struct Persisted {
     staged: StagedChanges,
     rounds: Rounds,
     /// This node's round as recorded by a peer, if it is later than the stored one. It indicates that this node was rolled back.
-    forgotten_round: Option<u64>,
+    rolled_back_round: Option<u64>,
 }
 
 /// Why a node's sync progress could not be recorded.
@@ -83,7 +83,7 @@ pub enum ForceError {
 pub struct LayoutStore {
     env: Env,
     engine: Arc<dyn Engine>,
-    me: NodeId,
+    own_id: NodeId,
     persisted: Mutex<Persisted>,
     /// A copy of the stored partition states, for lock-free lookups.
     holdings: ArcSwap<Holdings>,
@@ -92,30 +92,30 @@ pub struct LayoutStore {
 }
 
 impl LayoutStore {
-    /// Loads the stored state of node `me`, or uses `empty` if it never had a layout. Blocks its thread.
+    /// Loads the stored state of node `own_id`, or uses `empty` if it never had a layout. Blocks its thread.
     pub fn open(
         env: Env,
         engine: Arc<dyn Engine>,
-        me: NodeId,
+        own_id: NodeId,
         empty: ActiveLayout,
     ) -> Result<Self, MetaError> {
         let register = load(&*engine, REGISTER_KEY)?.unwrap_or_else(|| LayoutRegister::new(empty));
-        let holdings =
-            load(&*engine, HOLDINGS_KEY)?.unwrap_or_else(|| Holdings::from_legacy(me, register.committed()));
+        let holdings = load(&*engine, HOLDINGS_KEY)?
+            .unwrap_or_else(|| Holdings::from_legacy(own_id, register.committed()));
         let staged = load(&*engine, STAGED_KEY)?.unwrap_or_default();
         let rounds = load(&*engine, ROUNDS_KEY)?.unwrap_or_default();
         Ok(Self {
             env,
             engine,
-            me,
+            own_id,
             holdings: ArcSwap::from_pointee(holdings.clone()),
             storing_epoch: AtomicU64::new(0),
-            persisted: Mutex::new(Persisted { register, holdings, staged, rounds, forgotten_round: None }),
+            persisted: Mutex::new(Persisted { register, holdings, staged, rounds, rolled_back_round: None }),
         })
     }
 
     /// The stored committed layout and staged changes.
-    pub async fn kept(&self) -> (ActiveLayout, StagedChanges) {
+    pub async fn stored_layout(&self) -> (ActiveLayout, StagedChanges) {
         let persisted = self.persisted.lock().await;
         (persisted.register.committed().clone(), persisted.staged.clone())
     }
@@ -151,7 +151,7 @@ impl LayoutStore {
 
     /// Records that a leftover partition's rows are durably deleted. If it was reassigned to this node meanwhile, the node becomes a member.
     pub async fn dropped(&self, partition: Partition) -> Result<(), MetaError> {
-        self.update_holdings(|holdings, active| holdings.dropped(self.me, active, partition)).await
+        self.update_holdings(|holdings, active| holdings.dropped(self.own_id, active, partition)).await
     }
 
     /// Records that a lost partition was durably dropped and pulled again, so that this node serves it again.
@@ -161,7 +161,9 @@ impl LayoutStore {
 
     /// Records that this node is fully synced for `version`. Fails while any partition is incomplete.
     pub async fn set_synced(&self, version: u64) -> Result<(), SyncedError> {
-        Ok(self.update_holdings(|holdings, active| holdings.set_synced(self.me, active, version)).await??)
+        Ok(self
+            .update_holdings(|holdings, active| holdings.set_synced(self.own_id, active, version))
+            .await??)
     }
 
     /// Handles a rollback, in which peers know a later state of this node than its own. Atomically marks all its partitions as untrusted and sets its
@@ -169,10 +171,10 @@ impl LayoutStore {
     pub async fn handle_rollback(&self, incarnation: u64) -> Result<(), MetaError> {
         let mut persisted = self.persisted.lock().await;
         let mut holdings = persisted.holdings.clone();
-        holdings.handle_rollback(self.me, persisted.register.committed());
+        holdings.handle_rollback(self.own_id, persisted.register.committed());
         let mut rounds = persisted.rounds.clone();
-        let own = rounds.0.entry(self.me).or_default();
-        *own = persisted.forgotten_round.unwrap_or(0).max(*own).saturating_add(SKIPPED_ROUNDS);
+        let own = rounds.0.entry(self.own_id).or_default();
+        *own = persisted.rolled_back_round.unwrap_or(0).max(*own).saturating_add(SKIPPED_ROUNDS);
         let mut batch = Batch::new();
         batch.put(Space::Node, ROUNDS_KEY, codec::encode(&rounds));
         batch.put(Space::Node, HOLDINGS_KEY, codec::encode(&holdings));
@@ -180,7 +182,7 @@ impl LayoutStore {
         // Publish before the write is durable, so that untrusted data stops being served immediately.
         self.holdings.store(Arc::new(holdings.clone()));
         self.write(batch).await?;
-        (persisted.holdings, persisted.rounds, persisted.forgotten_round) = (holdings, rounds, None);
+        (persisted.holdings, persisted.rounds, persisted.rolled_back_round) = (holdings, rounds, None);
         Ok(())
     }
 
@@ -198,14 +200,15 @@ impl LayoutStore {
         advance: bool,
     ) -> Result<bool, MetaError> {
         let mut persisted = self.persisted.lock().await;
-        let own = persisted.rounds.0.get(&self.me).copied().unwrap_or(0);
-        persisted.forgotten_round =
-            persisted.forgotten_round.max(peer_rounds.get(&self.me).copied().filter(|round| *round > own));
-        if persisted.forgotten_round.is_some() {
+        let own = persisted.rounds.0.get(&self.own_id).copied().unwrap_or(0);
+        persisted.rolled_back_round = persisted
+            .rolled_back_round
+            .max(peer_rounds.get(&self.own_id).copied().filter(|round| *round > own));
+        if persisted.rolled_back_round.is_some() {
             return Ok(false);
         }
         let mut rounds = persisted.rounds.clone();
-        let next = (self.me, own.saturating_add(advance.into()));
+        let next = (self.own_id, own.saturating_add(advance.into()));
         for (node, round) in peer_rounds.iter().map(|(node, round)| (*node, *round)).chain([next]) {
             if round > rounds.0.get(&node).copied().unwrap_or(0) {
                 rounds.0.insert(node, round);
@@ -257,7 +260,7 @@ impl LayoutStore {
     }
 
     /// Whether a layout newer than `epoch` may already be durable. A layout is stored before it takes effect.
-    pub(crate) fn has_passed(&self, epoch: u64) -> bool {
+    pub(crate) fn has_newer_epoch(&self, epoch: u64) -> bool {
         self.storing_epoch.load(Ordering::SeqCst) > epoch
     }
 
@@ -268,7 +271,7 @@ impl LayoutStore {
         // A node votes on the first layout that includes it, so it always has a promise unless it lost its state.
         let has_promised = persisted.register.promised() != Ballot::ZERO;
         match register.learn(layout) {
-            Ok(true) => holdings.learn(self.me, persisted.register.committed(), layout, has_promised),
+            Ok(true) => holdings.learn(self.own_id, persisted.register.committed(), layout, has_promised),
             Ok(false) if register.replace_signature(layout) => {}
             Ok(false) => return Ok(Ok(())),
             Err(error) => return Ok(Err(error)),
@@ -294,18 +297,18 @@ impl LayoutStore {
 
     /// What [`Self::force_single_node_layout`] would lose.
     pub async fn forced_loss(&self) -> ForcedLoss {
-        let (layout, _) = self.kept().await;
+        let (layout, _) = self.stored_layout().await;
         let holdings = self.holdings();
         let complete = holdings.partitions_in(PartitionState::Member);
-        let remains = |node, partition| match node {
-            _ if node != self.me => SurvivingData::Abandoned,
+        let surviving_data = |node, partition| match node {
+            _ if node != self.own_id => SurvivingData::Abandoned,
             _ if complete.contains(&partition) => SurvivingData::Everything,
             _ => SurvivingData::Nothing,
         };
-        let others = layout.current.roles.iter().filter(|(id, _)| **id != self.me);
+        let others = layout.current.roles.iter().filter(|(id, _)| **id != self.own_id);
         ForcedLoss {
             others: others.map(|(id, role)| (*id, role.zone.clone())).collect(),
-            loss: Loss::of(layout.read_layout(), remains),
+            loss: Loss::of(layout.read_layout(), surviving_data),
             erased: self.lost(),
         }
     }
@@ -314,11 +317,11 @@ impl LayoutStore {
     /// version. Partitions that it did not hold start empty.
     pub async fn force_single_node_layout(&self, planted: PlantedBugs) -> Result<u64, ForceError> {
         let invalid = |e: &dyn std::fmt::Display| ForceError::Layout(e.to_string());
-        let (before, _) = self.kept().await;
-        let role = before.current.roles.get(&self.me).cloned().ok_or(ForceError::NoRole)?;
+        let (before, _) = self.stored_layout().await;
+        let role = before.current.roles.get(&self.own_id).cloned().ok_or(ForceError::NoRole)?;
         let parameters =
             Parameters { replication_factor: 1, zone_redundancy: ZoneRedundancy::Maximum, coding: false };
-        let roles = [(self.me, Role { witness: false, ..role })].into();
+        let roles = [(self.own_id, Role { witness: false, ..role })].into();
         let next = compute(Some(&before.current), &roles, &parameters, before.current.bits);
         let next = next.map_err(|e| invalid(&e))?.0;
         // The epoch must exceed any that the other nodes may have reached without this one.
@@ -330,9 +333,9 @@ impl LayoutStore {
             skipped: [].into(),
             ..before
         };
-        let moving = base.introduce(next).map_err(|e| invalid(&e))?;
-        let synced = moving.synced().map_err(|e| invalid(&e))?;
-        let alone = synced.finish().map_err(|e| invalid(&e))?;
+        let in_transition = base.introduce(next).map_err(|e| invalid(&e))?;
+        let synced = in_transition.synced().map_err(|e| invalid(&e))?;
+        let single_node = synced.finish().map_err(|e| invalid(&e))?;
         if !planted.has(PlantedBug::NoScanAfterForce) {
             // The scan finds the blocks that only the others had, so that health reports them.
             rounds::request_at_start(&*self.engine, rounds::BLOCK_SCAN, 0)?;
@@ -341,14 +344,14 @@ impl LayoutStore {
                 rounds::request_at_start(&*self.engine, rounds::VERIFY, 0)?;
             }
         }
-        for step in [&base, &moving, &synced, &alone] {
+        for step in [&base, &in_transition, &synced, &single_node] {
             self.learn(step).await?.map_err(|e| invalid(&e))?;
         }
         for partition in self.lost() {
             self.refilled(partition).await?;
         }
-        self.set_synced(alone.current.version).await.map_err(|e| invalid(&e))?;
-        Ok(alone.current.version)
+        self.set_synced(single_node.current.version).await.map_err(|e| invalid(&e))?;
+        Ok(single_node.current.version)
     }
 
     /// Merges staged changes, durably, and returns all of them.

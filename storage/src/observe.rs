@@ -20,7 +20,7 @@ use std::convert::Infallible;
 use std::sync::Arc;
 use tokio::sync::{Semaphore, watch};
 
-/// The state behind the port.
+/// The state shared by the HTTP handlers.
 pub struct Observer {
     background: Arc<Background>,
     machine: Arc<Machine>,
@@ -97,7 +97,7 @@ impl Observer {
         }
         match request.uri().path() {
             "/health" => self.health().await,
-            "/metrics" | "/status" if !self.may_read_metrics(request) => {
+            "/metrics" | "/status" if !self.is_metrics_authorized(request) => {
                 text(StatusCode::FORBIDDEN, "a metrics token is required\n".into())
             }
             "/metrics" => self.scrape().await,
@@ -166,8 +166,8 @@ impl Observer {
             self.commits.batches.set(commits.batches);
             self.commits.failed.set(commits.failed);
         }
-        self.count_work().await;
-        self.count_recovery();
+        self.update_worker_gauges().await;
+        self.update_recovery_gauges();
         match self.metrics.render() {
             Ok(metrics) => text(StatusCode::OK, metrics),
             Err(error) => text(StatusCode::INTERNAL_SERVER_ERROR, format!("{error}\n")),
@@ -175,7 +175,7 @@ impl Observer {
     }
 
     /// Updates the gauges of background work.
-    async fn count_work(&self) {
+    async fn update_worker_gauges(&self) {
         let shares = self.background.share_stats();
         self.blocks.shares.fragments.set(gauge(shares.fragments));
         self.blocks.shares.fragment_bytes.set(gauge(shares.fragment_bytes));
@@ -195,7 +195,7 @@ impl Observer {
         }
     }
 
-    fn count_recovery(&self) {
+    fn update_recovery_gauges(&self) {
         let (node, gauges) = (&self.background.node, &self.blocks.recovery);
         let status = self.background.recovery.readable_status();
         let summary = status.summary(node.env.wall_millis());
@@ -215,12 +215,12 @@ impl Observer {
         gauges.mirror_failing_disks.set(gauge(status.errors.len() as u64));
     }
 
-    fn may_read_metrics(&self, request: &Request<Incoming>) -> bool {
+    fn is_metrics_authorized(&self, request: &Request<Incoming>) -> bool {
         let config = self.config.borrow();
         let Some(token) = config.admin.metrics_token() else { return !config.admin.metrics_require_token };
-        let given = request.headers().get(AUTHORIZATION).and_then(|value| value.to_str().ok());
-        let given = given.and_then(|value| value.strip_prefix("Bearer ")).unwrap_or_default();
-        token.matches(given)
+        let presented = request.headers().get(AUTHORIZATION).and_then(|value| value.to_str().ok());
+        let presented = presented.and_then(|value| value.strip_prefix("Bearer ")).unwrap_or_default();
+        token.matches(presented)
     }
 }
 

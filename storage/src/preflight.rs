@@ -155,7 +155,7 @@ mod tests {
 
     #[test]
     fn an_address_is_refused_only_if_a_peer_cannot_dial_it() {
-        let (fine, warning, refused) = (None, Some(true), Some(false));
+        let (accepted, warning, refused) = (None, Some(true), Some(false));
         for (bind, public, peer, expected) in [
             ("[::]:3901", None, Some("lyon.example.org:3901"), refused),
             ("0.0.0.0:3901", None, Some("192.0.2.1:3901"), refused),
@@ -166,11 +166,11 @@ mod tests {
             ("[::]:3901", None, None, warning),
             ("[::]:3901", None, Some("127.0.0.1:3911"), warning),
             ("[::]:3901", None, Some("storage2:3901"), warning),
-            ("[::]:3901", Some("127.0.0.1:3901"), None, fine),
-            ("127.0.0.1:3901", None, Some("localhost:3911"), fine),
-            ("192.0.2.2:3901", None, Some("192.0.2.1:3901"), fine),
-            ("127.0.0.1:3901", Some("paris.example.org:3901"), Some("lyon.example.org:3901"), fine),
-            ("[::]:3901", Some("storage1:3901"), Some("storage2:3901"), fine),
+            ("[::]:3901", Some("127.0.0.1:3901"), None, accepted),
+            ("127.0.0.1:3901", None, Some("localhost:3911"), accepted),
+            ("192.0.2.2:3901", None, Some("192.0.2.1:3901"), accepted),
+            ("127.0.0.1:3901", Some("paris.example.org:3901"), Some("lyon.example.org:3901"), accepted),
+            ("[::]:3901", Some("storage1:3901"), Some("storage2:3901"), accepted),
         ] {
             let mut config = StorageConfig::new(Path::new("/m"), Path::new("/d"), RpcSecret::new([1; 32]));
             config.rpc_bind_addr = bind.into();

@@ -30,13 +30,13 @@ use tokio::sync::watch;
 
 /// Runs the machine's storage nodes until `stop` completes, and applies reloadable settings as they change.
 pub(crate) async fn run(
-    newest: watch::Receiver<Arc<StorageConfig>>,
+    latest_config: watch::Receiver<Arc<StorageConfig>>,
     bandwidth_file: PathBuf,
     hosting_file: PathBuf,
     env: Env,
     stop: impl Future<Output = ()>,
 ) -> anyhow::Result<()> {
-    let configs = newest.borrow().nodes();
+    let configs = latest_config.borrow().nodes();
     advise_on_tcp(&*env.net);
     let machine = Machine::start(&env, hosting_file)?;
     let mut nodes = Vec::new();
@@ -56,7 +56,7 @@ pub(crate) async fn run(
             let listener = env.net.listen(addr).await;
             let listener =
                 listener.with_context(|| format!("cannot listen on {addr} (admin.api_bind_addr)"))?;
-            let observer = Observer::new(running.background.clone(), machine.clone(), newest.clone())?;
+            let observer = Observer::new(running.background.clone(), machine.clone(), latest_config.clone())?;
             env.spawn("admin port", observe::serve(Arc::new(observer), listener));
         }
         // A trusted node verifies itself against the others, so all must have started.
@@ -144,7 +144,7 @@ async fn start_node(config: &StorageConfig, machine: &Machine, env: &Env) -> any
     Ok(running)
 }
 
-/// Brings back the key of a node with a shared secret that has lost its metadata directory. With a roster, `hayloft recover` does that.
+/// Restores the node key after the loss of the metadata directory, in a shared-secret cluster. With a roster, `hayloft recover` does that.
 fn restore_key(config: &StorageConfig) -> anyhow::Result<()> {
     let (dir, file) = (&config.metadata_dir, config.metadata_dir.join(IDENTITY_FILE));
     if !file.exists()

@@ -65,9 +65,9 @@ impl Round {
         (self.done, self.all) = (0, 0);
     }
 
-    /// Whether a round was asked for and may begin.
+    /// Whether a round was requested and may begin.
     pub fn is_due(&self, now_ms: u64) -> bool {
-        // A date far in the future was set by a clock that was wrong.
+        // A timestamp far in the future was set by a clock that was wrong.
         self.wanted.is_some_and(|from| from <= now_ms || from > now_ms + 24 * 3_600_000)
     }
 

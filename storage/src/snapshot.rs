@@ -78,7 +78,7 @@ impl Snapshots {
         let _guard = self.in_progress.try_lock().map_err(|_| SnapshotError::Busy)?;
         let (this, engine, now) = (self.clone(), engine.clone(), env.wall_millis());
         let taken = env.run_blocking(move || {
-            let last = this.complete()?.last().map_or(0, |(date, _)| *date);
+            let last = this.complete()?.last().map_or(0, |(taken_ms, _)| *taken_ms);
             let taken = this.write(&*engine, &now.max(last + 1).to_string());
             if taken.is_err() {
                 // A partial copy only wastes space.
@@ -97,11 +97,11 @@ impl Snapshots {
         let view = engine.snapshot();
         let copy = FjallEngine::open_unclaimed(&fjall::Config::new(unfinished.join("db")))?;
         let entries = copy_all(&*view, &copy)?;
-        let mut mark = Batch::new();
-        mark.put(Space::Node, UNTRUSTED_KEY, name.to_owned());
+        let mut untrusted_batch = Batch::new();
+        untrusted_batch.put(Space::Node, UNTRUSTED_KEY, name.to_owned());
         // Blocks move after the snapshot, so a node that starts on it must rebuild its index.
-        mark.delete(Space::Node, INDEX_KEY);
-        copy.commit(mark, true)?;
+        untrusted_batch.delete(Space::Node, INDEX_KEY);
+        copy.commit(untrusted_batch, true)?;
         drop(copy);
         for (original, name) in [(&self.key, "node_key.pem"), (&self.roster, "roster")] {
             let copy = unfinished.join(name);
@@ -132,12 +132,12 @@ impl Snapshots {
         Err(SnapshotError::NoSpace { path: self.dir.clone(), needed, available })
     }
 
-    /// Complete snapshots, oldest first, with their dates in milliseconds.
+    /// Complete snapshots, oldest first, with their timestamps in milliseconds.
     pub(crate) fn complete(&self) -> Result<Vec<(u64, PathBuf)>, SnapshotError> {
         let mut found = Vec::new();
         for path in self.list()? {
-            let date = path.file_name().and_then(|name| name.to_str()).and_then(|name| name.parse().ok());
-            found.extend(date.map(|date: u64| (date, path)));
+            let taken_ms = path.file_name().and_then(|name| name.to_str()).and_then(|name| name.parse().ok());
+            found.extend(taken_ms.map(|taken_ms: u64| (taken_ms, path)));
         }
         found.sort();
         self.count.store(found.len().min(MAX_SNAPSHOTS), Ordering::Relaxed);
@@ -180,7 +180,7 @@ impl Snapshots {
 /// Why `engine` may lack acknowledged writes, if it may. For a restored snapshot, this is its time in milliseconds. For other reasons, see
 /// [`crate::meta::format::mark_untrusted`].
 pub fn restored(engine: &dyn Engine) -> Result<Option<String>, MetaError> {
-    Ok(engine.get(Space::Node, UNTRUSTED_KEY)?.map(|why| String::from_utf8_lossy(&why).into_owned()))
+    Ok(engine.get(Space::Node, UNTRUSTED_KEY)?.map(|reason| String::from_utf8_lossy(&reason).into_owned()))
 }
 
 /// Clears the untrusted flag and the K2V log record. Call this once the restore has been durably handled.
@@ -193,10 +193,7 @@ fn io(what: &'static str, path: &Path) -> impl FnOnce(std::io::Error) -> Snapsho
     move |source| SnapshotError::Io { what, path, source }
 }
 
-#[expect(
-    clippy::disallowed_methods,
-    reason = "snapshots are copies beside the engine's files, not data of the node"
-)]
+#[expect(clippy::disallowed_methods, reason = "snapshot files are outside the disk abstraction")]
 fn sync(path: &Path) -> std::io::Result<()> {
     std::fs::File::open(path)?.sync_all()
 }
@@ -257,8 +254,8 @@ mod tests {
         let ahead = Env::real_with_clock_offset(86_400_000);
         let taken = [ahead, Env::real(), Env::real()]
             .map(|env| block_on(snapshots.take(&env, &engine)).unwrap().path);
-        let left = snapshots.complete().unwrap().into_iter().map(|(_, path)| path.display().to_string());
-        assert_eq!(left.collect::<Vec<_>>(), taken[1..]);
+        let remaining = snapshots.complete().unwrap().into_iter().map(|(_, path)| path.display().to_string());
+        assert_eq!(remaining.collect::<Vec<_>>(), taken[1..]);
     }
 
     #[test]
@@ -289,9 +286,9 @@ mod tests {
             std::thread::sleep(Duration::from_millis(2));
         }
         put("four");
-        let left: Vec<String> =
+        let remaining: Vec<String> =
             snapshots.complete().unwrap().into_iter().map(|(_, path)| path.display().to_string()).collect();
-        assert_eq!(left, [taken[1].path.clone(), taken[2].path.clone()]);
+        assert_eq!(remaining, [taken[1].path.clone(), taken[2].path.clone()]);
         assert_eq!(snapshots.list().unwrap().len(), 2, "nothing unfinished is left");
         let last = Path::new(&taken[2].path);
         assert_eq!(std::fs::read_to_string(last.join("node_key.pem")).unwrap(), "the key");

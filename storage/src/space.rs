@@ -23,20 +23,20 @@ const RESERVE: (u64, u64) = (4 << 20, 512 << 20);
 pub struct MetadataSpace {
     disk: Option<Arc<dyn Disk>>,
     /// Available and total bytes.
-    seen: Mutex<Option<(u64, u64)>>,
+    last_measured: Mutex<Option<(u64, u64)>>,
 }
 
 impl MetadataSpace {
     /// Monitors the file system of `disk`. If `disk` is `None`, writes are never refused.
     pub fn new(disk: Option<Arc<dyn Disk>>) -> Self {
-        Self { disk, seen: Mutex::default() }
+        Self { disk, last_measured: Mutex::default() }
     }
 
     /// Queries the free space again.
     pub async fn refresh(&self, env: &Env) {
         let Some(disk) = self.disk.clone() else { return };
         match env.run_blocking(move || disk.space()).await {
-            Ok(Ok(space)) => *self.seen.lock() = Some((space.available, space.total)),
+            Ok(Ok(space)) => *self.last_measured.lock() = Some((space.available, space.total)),
             Ok(Err(error)) => tracing::warn!(%error, "cannot read the free space of metadata_dir"),
             Err(_) => {}
         }
@@ -44,7 +44,7 @@ impl MetadataSpace {
 
     /// Available and total bytes, if known.
     pub fn now(&self) -> Option<(u64, u64)> {
-        *self.seen.lock()
+        *self.last_measured.lock()
     }
 
     /// Whether this many bytes can be written without free space falling below the reserve.
@@ -134,10 +134,10 @@ mod tests {
     fn writes_are_refused_only_below_the_reserve() {
         let space = MetadataSpace::new(None);
         assert!(space.check().is_ok());
-        *space.seen.lock() = Some((1 << 20, 48 << 20));
+        *space.last_measured.lock() = Some((1 << 20, 48 << 20));
         let error = space.check().unwrap_err();
         assert!(matches!(error, RpcError::Remote { code: RemoteCode::NoSpace, .. }));
-        *space.seen.lock() = Some((5 << 20, 48 << 20));
+        *space.last_measured.lock() = Some((5 << 20, 48 << 20));
         assert!(space.check().is_ok());
     }
 }

@@ -70,14 +70,14 @@ pub struct Checkpoints {
 /// The puts that started since the checkpoints last advanced. Each holds a sender, so the channel closes when all have finished.
 struct Round {
     number: u64,
-    held: mpsc::Sender<()>,
-    ended: mpsc::Receiver<()>,
+    in_flight: mpsc::Sender<()>,
+    all_finished: mpsc::Receiver<()>,
 }
 
 impl Default for Round {
     fn default() -> Self {
-        let (held, ended) = mpsc::channel(1);
-        Self { number: 0, held, ended }
+        let (in_flight, all_finished) = mpsc::channel(1);
+        Self { number: 0, in_flight, all_finished }
     }
 }
 
@@ -89,22 +89,22 @@ pub struct RedoGuard<'a> {
     /// The disk whose checkpoint this put is creating, if any.
     opening: Option<DiskId>,
     round: u64,
-    _held: mpsc::Sender<()>,
+    _in_flight: mpsc::Sender<()>,
 }
 
 impl Checkpoints {
     /// Registers a put. This must be called before the block is written.
     pub fn begin(&self) -> RedoGuard<'_> {
-        let (round, held) = {
+        let (round, in_flight) = {
             let round = self.round.lock();
-            (round.number, round.held.clone())
+            (round.number, round.in_flight.clone())
         };
         let disks = self.disks.lock();
         let is_open = |(disk, state): (&DiskId, &CheckpointState)| {
             matches!(state, CheckpointState::Open { .. }).then_some(*disk)
         };
         let open = disks.iter().filter_map(is_open).collect();
-        RedoGuard { checkpoints: self, open, opening: None, round, _held: held }
+        RedoGuard { checkpoints: self, open, opening: None, round, _in_flight: in_flight }
     }
 
     /// Selects the checkpoints to advance and those to remove. With `remove_all`, none is advanced and all open ones are removed. The caller
@@ -141,20 +141,20 @@ impl Checkpoints {
 
     /// Waits for all puts that have started so far. Returns false if some are still running after `timeout`.
     pub(crate) async fn wait_for_puts(&self, env: &Env, timeout: Duration) -> bool {
-        let Round { held, mut ended, .. } = {
+        let Round { in_flight, mut all_finished, .. } = {
             let mut round = self.round.lock();
             let next = Round { number: round.number + 1, ..Round::default() };
             std::mem::replace(&mut *round, next)
         };
-        drop(held);
-        if tokio::time::timeout(timeout, ended.recv()).await.is_ok() {
+        drop(in_flight);
+        if tokio::time::timeout(timeout, all_finished.recv()).await.is_ok() {
             return true;
         }
         // Carry the unfinished puts over into the next round, so that the next checkpoint waits for them too.
-        let held = self.round.lock().held.clone();
+        let in_flight = self.round.lock().in_flight.clone();
         env.spawn("slow puts", async move {
-            ended.recv().await;
-            drop(held);
+            all_finished.recv().await;
+            drop(in_flight);
         });
         false
     }
@@ -230,7 +230,7 @@ pub struct Recovery {
     /// The disks whose records were read successfully.
     pub(crate) read: Vec<DiskId>,
     /// The checkpoints of missing disks, if the cluster has other storage nodes. See `workers/disks/missing_disk.rs`.
-    pub(crate) late: Vec<Location>,
+    pub(crate) missing_disk_checkpoints: Vec<Location>,
 }
 
 /// Reads the records that the engine may have lost when the node last stopped. Blocks the calling thread.
@@ -273,7 +273,7 @@ pub fn recover(
                     tracing::error!(
                         "{text}; this node serves no partitions until the disk is back or other nodes can resynchronize it"
                     );
-                    recovery.late.push(checkpoint);
+                    recovery.missing_disk_checkpoints.push(checkpoint);
                 } else if has_peers {
                     mark_untrusted(engine, &text)?;
                     delete_checkpoints(engine, [disk])?;

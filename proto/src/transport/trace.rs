@@ -11,8 +11,8 @@ pub fn current() -> Option<TraceContext> {
 }
 
 /// Makes `span` a part of the caller's trace.
-pub fn follow(span: &Span, context: &TraceContext) {
-    span::set_parent(span, &text(context));
+pub fn set_parent(span: &Span, context: &TraceContext) {
+    span::set_parent(span, &to_traceparent(context));
 }
 
 fn parse(text: &str) -> Option<TraceContext> {
@@ -27,7 +27,7 @@ fn parse(text: &str) -> Option<TraceContext> {
     Some(context)
 }
 
-fn text(context: &TraceContext) -> String {
+fn to_traceparent(context: &TraceContext) -> String {
     format!("00-{}-{}-{:02x}", hex::encode(context.trace_id), hex::encode(context.span_id), context.flags)
 }
 
@@ -40,7 +40,7 @@ mod tests {
         let example = "00-4bf92f3577b34da6a3ce929d0e0e4736-00f067aa0ba902b7-01";
         let context = parse(example).unwrap();
         assert_eq!(context.flags, 1);
-        assert_eq!(text(&context), example);
+        assert_eq!(to_traceparent(&context), example);
         for bad in [
             "",
             "00",

@@ -8,7 +8,7 @@
 //! ```
 //!
 //! `ReadOnly` and `Failed` last until the daemon restarts. After a failed sync the disk cannot be trusted, because data that the kernel
-//! still serves from its cache may never have been written. The exception is a disk that was only missing ([`Monitor::is_gone`]), which
+//! still serves from its cache may never have been written. The exception is a disk that was only missing ([`Monitor::is_missing`]), which
 //! can be reopened with a new monitor. No state is fatal to the daemon: the blocks of a failed disk are reported as unreadable and
 //! fetched again from other nodes.
 
@@ -110,7 +110,7 @@ pub enum Event<'a> {
     WriteFailed(&'a io::Error),
     SyncFailed(&'a io::Error),
     /// The directory, or part of it, is missing.
-    Gone(String),
+    Missing(String),
     /// The disk cannot be used at all.
     Unusable(String),
     /// The disk has stopped responding.
@@ -125,37 +125,37 @@ pub struct Monitor {
     read_errors: u32,
     /// Consecutive write failures that cannot be attributed to the disk.
     unexplained_errors: u32,
-    hangs: bool,
-    gone: bool,
+    is_hung: bool,
+    is_missing: bool,
 }
 
 impl Monitor {
     pub fn new(read_only: bool) -> Self {
         let health =
             if read_only { Health::ReadOnly { reason: ReadOnlyReason::Configured } } else { Health::Healthy };
-        Self { health, read_errors: 0, unexplained_errors: 0, hangs: false, gone: false }
+        Self { health, read_errors: 0, unexplained_errors: 0, is_hung: false, is_missing: false }
     }
 
     pub fn health(&self) -> Health {
         match &self.health {
             Health::Failed { .. } => self.health.clone(),
-            _ if self.hangs => Health::Hanging,
+            _ if self.is_hung => Health::Hanging,
             other => other.clone(),
         }
     }
 
     /// Whether the disk failed because its directory is missing. It can be reopened once the directory is back.
-    pub fn is_gone(&self) -> bool {
-        self.gone
+    pub fn is_missing(&self) -> bool {
+        self.is_missing
     }
 
     /// Applies an event. Returns the new state if it is a different variant.
     pub fn apply(&mut self, event: Event<'_>) -> Option<Health> {
         let before = self.health().word();
         match event {
-            Event::Hung => self.hangs = true,
-            Event::Responsive => self.hangs = false,
-            Event::Gone(_) => self.gone |= !matches!(self.health, Health::Failed { .. }),
+            Event::Hung => self.is_hung = true,
+            Event::Responsive => self.is_hung = false,
+            Event::Missing(_) => self.is_missing |= !matches!(self.health, Health::Failed { .. }),
             _ => {}
         }
         match (self.next(event), &self.health) {
@@ -201,7 +201,7 @@ impl Monitor {
             Event::SyncFailed(error) => {
                 Some(Health::ReadOnly { reason: ReadOnlyReason::SyncFailed(error.to_string()) })
             }
-            Event::Gone(reason) | Event::Unusable(reason) => Some(Health::Failed { reason }),
+            Event::Missing(reason) | Event::Unusable(reason) => Some(Health::Failed { reason }),
             Event::Hung | Event::Responsive => None,
         }
     }
@@ -239,14 +239,14 @@ mod tests {
     #[test]
     fn only_repeated_unexplained_write_errors_make_a_disk_read_only() {
         let too_many_files = io::Error::from_raw_os_error(rustix::io::Errno::MFILE.raw_os_error());
-        let broken = io::Error::from_raw_os_error(rustix::io::Errno::IO.raw_os_error());
+        let io_error = io::Error::from_raw_os_error(rustix::io::Errno::IO.raw_os_error());
         let mut monitor = Monitor::new(false);
         for _ in 1..MAX_UNEXPLAINED_WRITE_ERRORS {
             assert_eq!(monitor.apply(Event::WriteFailed(&too_many_files)), None);
         }
         monitor.apply(Event::WriteSucceeded);
         assert_eq!(monitor.apply(Event::WriteFailed(&too_many_files)), None);
-        assert_eq!(monitor.apply(Event::WriteFailed(&broken)).unwrap().word(), "read-only");
+        assert_eq!(monitor.apply(Event::WriteFailed(&io_error)).unwrap().word(), "read-only");
         let mut monitor = Monitor::new(false);
         let last = (0..MAX_UNEXPLAINED_WRITE_ERRORS)
             .filter_map(|_| monitor.apply(Event::WriteFailed(&too_many_files)))
@@ -261,13 +261,13 @@ mod tests {
         assert_eq!(monitor.apply(Event::Hung), None);
         assert!(!monitor.health().accepts_reads());
         assert_eq!(monitor.apply(Event::Responsive).unwrap().word(), "read-only");
-        assert_eq!(monitor.apply(Event::Gone("x".into())).unwrap().word(), "failed");
-        assert!(monitor.is_gone());
+        assert_eq!(monitor.apply(Event::Missing("x".into())).unwrap().word(), "failed");
+        assert!(monitor.is_missing());
         assert_eq!(monitor.apply(Event::Hung), None);
         let mut failing = Monitor::new(false);
         failing.apply(Event::Unusable("y".into()));
-        failing.apply(Event::Gone("x".into()));
-        assert!(!failing.is_gone(), "a faulty disk must not be reopened");
+        failing.apply(Event::Missing("x".into()));
+        assert!(!failing.is_missing(), "a faulty disk must not be reopened");
     }
 
     #[test]

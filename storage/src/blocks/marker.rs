@@ -16,7 +16,7 @@ use std::io;
 /// Name of the marker file.
 pub const MARKER: &str = "hayloft-disk";
 const MARKER_TMP: &str = "hayloft-disk.tmp";
-const WHAT: &str = "Hayloft data directory; do not edit or remove";
+const DESCRIPTION: &str = "Hayloft data directory; do not edit or remove";
 /// The maximum size of a marker, in bytes.
 const MAX_MARKER: usize = 4096;
 
@@ -60,7 +60,8 @@ impl From<io::Error> for MarkerFault {
 impl Marker {
     fn new(identity: &Identity, disk: DiskId) -> Self {
         let (Identity { cluster, node }, disk) = (*identity, disk.to_string());
-        let mut marker = Self { what: WHAT.into(), format: u16::from(FORMAT), cluster, node, disk, crc: 0 };
+        let mut marker =
+            Self { what: DESCRIPTION.into(), format: u16::from(FORMAT), cluster, node, disk, crc: 0 };
         marker.crc = marker.checksum();
         marker
     }
@@ -93,7 +94,7 @@ pub(super) fn read(disk: &dyn Disk, identity: &Identity) -> Result<Option<DiskId
 }
 
 impl MarkerFault {
-    fn for_operator(self, disk: &dyn Disk) -> OpenError {
+    fn into_open_error(self, disk: &dyn Disk) -> OpenError {
         match self {
             Self::Refused(error) => error,
             Self::Failed(reason) | Self::Damaged(reason) => OpenError::NoMarker { disk: disk.name(), reason },
@@ -107,7 +108,7 @@ pub fn owner(disk: &dyn Disk) -> Result<Option<(Identity, DiskId)>, OpenError> {
         let identity = Identity { cluster: marker.cluster, node: marker.node };
         marker.check(&disk.name(), &identity).map(|id| (identity, id))
     };
-    load(disk).and_then(|marker| marker.map(checked).transpose()).map_err(|error| error.for_operator(disk))
+    load(disk).and_then(|marker| marker.map(checked).transpose()).map_err(|error| error.into_open_error(disk))
 }
 
 /// Whether a node could use the directory. Writes nothing.
@@ -118,7 +119,7 @@ pub fn inspect(disk: &dyn Disk, identity: &Identity) -> Result<(), OpenError> {
         None if disk.exists("")? => require_empty(disk),
         None => Ok(()),
     };
-    inspect().map_err(|error| error.for_operator(disk))
+    inspect().map_err(|error| error.into_open_error(disk))
 }
 
 /// Moves a directory that this node marked under another cluster secret to the cluster of `identity`, unless it holds blocks.
@@ -130,7 +131,7 @@ pub fn move_to_cluster(disk: &dyn Disk, identity: &Identity) -> Result<(), OpenE
         }
         _ => Ok(()),
     };
-    rewrite().map_err(|error| error.for_operator(disk))
+    rewrite().map_err(|error| error.into_open_error(disk))
 }
 
 fn is_movable(disk: &dyn Disk, marker: &Marker, identity: &Identity) -> io::Result<bool> {
@@ -155,7 +156,7 @@ fn holds_blocks(disk: &dyn Disk) -> io::Result<bool> {
 /// Reassigns a directory from a permanently lost node of this cluster to this node. Returns the previous owner, if it was another node. The
 /// directory must not be in use.
 pub fn adopt(disk: &dyn Disk, identity: &Identity) -> Result<Option<NodeId>, OpenError> {
-    let failed = |error: MarkerFault| error.for_operator(disk);
+    let failed = |error: MarkerFault| error.into_open_error(disk);
     let Some(marker) = load(disk).map_err(failed)? else { return Ok(None) };
     let previous_owner = Identity { cluster: identity.cluster, node: marker.node };
     let id = marker.check(&disk.name(), &previous_owner).map_err(failed)?;

@@ -71,7 +71,7 @@ use volume::{DiskProbe, Ticket, Volume, identify};
 
 /// A configured disk that is not in use.
 #[derive(Clone)]
-struct Absent {
+struct AbsentDisk {
     disk: Arc<dyn Disk>,
     capacity: Option<u64>,
     read_only: bool,
@@ -85,7 +85,7 @@ type Volumes = BTreeMap<DiskId, Arc<Volume>>;
 /// The current set of disks. Only `watch.rs` changes it.
 struct Disks {
     volumes: Volumes,
-    absent: Vec<Absent>,
+    absent: Vec<AbsentDisk>,
 }
 
 struct Inner {
@@ -138,7 +138,7 @@ impl BlockStore {
             match identify(&*disk, &identity, may_create, known_as)? {
                 DiskProbe::Failed(reason) => {
                     tracing::error!(disk = path, reason, "data disk is offline");
-                    absent.push(Absent { disk, capacity, read_only, id: known_as, path, reason });
+                    absent.push(AbsentDisk { disk, capacity, read_only, id: known_as, path, reason });
                 }
                 DiskProbe::Marked(id) => {
                     if let Some(first) = volumes.get(&id) {

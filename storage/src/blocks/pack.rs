@@ -368,7 +368,7 @@ impl RecordWriter<'_> {
             self.file.write_at(pages, self.file_offset)?;
             self.file_offset += pages.len() as u64;
             // Start writeback now, so that the disk works while the next record is copied.
-            self.file.write_out(writeback_start..self.file_offset);
+            self.file.start_writeback(writeback_start..self.file_offset);
             payload = last;
         }
         self.buffer.extend_from_slice(payload);

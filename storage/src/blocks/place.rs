@@ -30,8 +30,8 @@ fn score(hash: &Hash, candidate: Candidate) -> f64 {
     // Use the last bytes of the hash. The first bytes select the partition, so they are not uniformly distributed on one node.
     let mut tail = [0; 8];
     tail.copy_from_slice(&hash.0[24..]);
-    let drawn = mix(u64::from_le_bytes(tail) ^ mix(u64::from(candidate.disk.0)));
-    let uniform = ((drawn >> 11) as f64 + 0.5) / (1_u64 << 53) as f64;
+    let random = mix(u64::from_le_bytes(tail) ^ mix(u64::from(candidate.disk.0)));
+    let uniform = ((random >> 11) as f64 + 0.5) / (1_u64 << 53) as f64;
     candidate.weight as f64 / -uniform.ln()
 }
 
@@ -64,8 +64,8 @@ mod tests {
         let winners = winners(&disks);
         for candidate in &disks {
             let share = winners.iter().filter(|w| **w == candidate.disk).count() as f64 / f64::from(BLOCKS);
-            let due = candidate.weight as f64 / 8.0;
-            assert!((share - due).abs() < 0.02, "share is {share}, expected {due}");
+            let expected = candidate.weight as f64 / 8.0;
+            assert!((share - expected).abs() < 0.02, "share is {share}, expected {expected}");
         }
     }
 

@@ -79,56 +79,56 @@ pub(super) fn clear_tmp(disk: &dyn Disk) -> io::Result<()> {
 /// Group commit for directory syncs. Callers that arrive during a sync of their directory wait for the next one, which covers them all.
 #[derive(Default)]
 struct DirSync {
-    rounds: Mutex<BTreeMap<String, Round>>,
+    by_directory: Mutex<BTreeMap<String, SyncTickets>>,
     finished: Condvar,
 }
 
 /// The sync tickets of one directory. Removed when no caller is waiting.
 #[derive(Default)]
-struct Round {
+struct SyncTickets {
     waiting: u64,
     last_ticket: u64,
-    done: u64,
+    last_synced: u64,
     syncing: bool,
     failed: Option<(io::ErrorKind, String)>,
 }
 
 impl DirSync {
     fn sync(&self, disk: &dyn Disk, dir: &str) -> io::Result<()> {
-        let mut rounds = self.rounds.lock();
-        let round = rounds.entry(dir.to_owned()).or_default();
-        round.waiting += 1;
-        round.last_ticket += 1;
-        let ticket = round.last_ticket;
+        let mut by_directory = self.by_directory.lock();
+        let tickets = by_directory.entry(dir.to_owned()).or_default();
+        tickets.waiting += 1;
+        tickets.last_ticket += 1;
+        let ticket = tickets.last_ticket;
         let result = loop {
-            let round = rounds.entry(dir.to_owned()).or_default();
-            if let Some((kind, text)) = &round.failed {
+            let tickets = by_directory.entry(dir.to_owned()).or_default();
+            if let Some((kind, text)) = &tickets.failed {
                 break Err(io::Error::new(*kind, text.clone()));
             }
-            if round.done >= ticket {
+            if tickets.last_synced >= ticket {
                 break Ok(());
             }
-            if round.syncing {
-                self.finished.wait(&mut rounds);
+            if tickets.syncing {
+                self.finished.wait(&mut by_directory);
                 continue;
             }
-            round.syncing = true;
-            let last_covered = round.last_ticket;
-            drop(rounds);
+            tickets.syncing = true;
+            let last_covered = tickets.last_ticket;
+            drop(by_directory);
             let result = disk.sync_dir(dir);
-            rounds = self.rounds.lock();
-            let round = rounds.entry(dir.to_owned()).or_default();
-            round.syncing = false;
+            by_directory = self.by_directory.lock();
+            let tickets = by_directory.entry(dir.to_owned()).or_default();
+            tickets.syncing = false;
             match result {
-                Ok(()) => round.done = last_covered,
-                Err(error) => round.failed = Some((error.kind(), error.to_string())),
+                Ok(()) => tickets.last_synced = last_covered,
+                Err(error) => tickets.failed = Some((error.kind(), error.to_string())),
             }
             self.finished.notify_all();
         };
-        if let Some(round) = rounds.get_mut(dir) {
-            round.waiting -= 1;
-            if round.waiting == 0 {
-                rounds.remove(dir);
+        if let Some(tickets) = by_directory.get_mut(dir) {
+            tickets.waiting -= 1;
+            if tickets.waiting == 0 {
+                by_directory.remove(dir);
             }
         }
         result

@@ -227,14 +227,14 @@ impl Scan {
             Work::Directory(volume, dir) => (volume.id, dir.clone()),
             Work::Plain(volume, dir, name) => (volume.id, format!("{dir}/{name}")),
         };
-        let done = match work {
+        let result = match work {
             Work::Volume(volume) => self.volume(&volume),
             Work::Range(volume, segment, range) => self.open_segment(volume, segment, range),
             Work::Segment(volume, scan) => self.segment(volume, scan),
             Work::Directory(volume, dir) => self.directory(&volume, &dir),
             Work::Plain(volume, dir, name) => self.plain(&volume, &dir, &name),
         };
-        if let Err(error) = done {
+        if let Err(error) = result {
             let reason = error.to_string();
             self.ready.push_back(ScanItem::Damaged { disk, path, offset: 0, bytes: 0, reason });
             self.failed = Some(error);
@@ -381,7 +381,7 @@ fn block_dirs() -> impl Iterator<Item = String> {
 /// The disk ID in the first intact header of a segment, or of a large block's file.
 fn first_disk_id(file: Arc<dyn DiskFile>, segment: Option<u32>) -> io::Result<Option<DiskId>> {
     /// The offset of the disk ID in a record header.
-    const DISK_AT: usize = 56;
+    const DISK_ID_OFFSET: usize = 56;
     let mut window = Window { len: file.len()?, file, start: 0, bytes: Vec::new(), skips_errors: true };
     if let Ok(header) = SegmentHeader::decode(window.get(0, HEADER)?) {
         return Ok(Some(header.disk));
@@ -390,8 +390,10 @@ fn first_disk_id(file: Arc<dyn DiskFile>, segment: Option<u32>) -> io::Result<Op
         let place = segment
             .map_or(DiskAddress::Plain, |segment| DiskAddress::Packed { segment, offset: offset as u32 });
         let header = window.get(offset, HEADER)?;
-        let claimed =
-            header.get(DISK_AT..).and_then(<[u8]>::first_chunk).map(|id| DiskId(u32::from_le_bytes(*id)));
+        let claimed = header
+            .get(DISK_ID_OFFSET..)
+            .and_then(<[u8]>::first_chunk)
+            .map(|id| DiskId(u32::from_le_bytes(*id)));
         if claimed.is_some_and(|id| RecordHeader::decode(header, id, place).is_ok()) {
             return Ok(claimed);
         }
@@ -476,7 +478,7 @@ struct Window {
 }
 
 /// The size of one read, in bytes.
-const STEP: usize = 512 << 10;
+const READ_BYTES: usize = 512 << 10;
 
 impl Window {
     /// Fills the buffer in small reads, with zeros for those that fail. Returns its length.
@@ -494,7 +496,7 @@ impl Window {
         let end = offset + len as u64;
         let buffered = self.start..self.start + self.bytes.len() as u64;
         if !(buffered.contains(&offset) && end <= buffered.end) {
-            self.bytes.resize(len.max(STEP), 0);
+            self.bytes.resize(len.max(READ_BYTES), 0);
             let read = match self.file.read_at(&mut self.bytes, offset) {
                 Err(_) if self.skips_errors => self.read_sectors(offset),
                 read => read?,

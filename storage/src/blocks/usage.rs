@@ -64,7 +64,7 @@ pub(super) struct Usage {
     segments: BTreeMap<u32, Segment>,
 }
 
-fn positive(count: i64) -> u64 {
+fn clamp_to_zero(count: i64) -> u64 {
     u64::try_from(count).unwrap_or(0)
 }
 
@@ -104,7 +104,7 @@ impl Usage {
     }
 
     pub(super) fn retained_bytes(&self) -> u64 {
-        positive(self.retained.bytes)
+        clamp_to_zero(self.retained.bytes)
     }
 
     fn change(&mut self, location: &Location, blocks: i64) {
@@ -126,7 +126,7 @@ impl Usage {
     }
 
     pub(super) fn blocks(&self) -> u64 {
-        positive(
+        clamp_to_zero(
             self.plain.blocks - self.retained.blocks
                 + self.segments.values().map(|s| s.live.blocks).sum::<i64>(),
         )
@@ -134,12 +134,12 @@ impl Usage {
 
     /// The number of fragments in the index, and their bytes.
     pub(super) fn fragments(&self) -> (u64, u64) {
-        (positive(self.fragments.blocks), positive(self.fragments.bytes))
+        (clamp_to_zero(self.fragments.blocks), clamp_to_zero(self.fragments.bytes))
     }
 
     /// Bytes of blocks in the index.
     pub(super) fn live_bytes(&self) -> u64 {
-        positive(
+        clamp_to_zero(
             self.plain.bytes - self.retained.bytes
                 + self.segments.values().map(|s| s.live.bytes).sum::<i64>(),
         )
@@ -147,14 +147,14 @@ impl Usage {
 
     /// Bytes the blocks take on the disk, dead ones included.
     pub(super) fn file_bytes(&self) -> u64 {
-        positive(self.plain.bytes) + self.segments.values().map(|s| s.file_bytes).sum::<u64>()
+        clamp_to_zero(self.plain.bytes) + self.segments.values().map(|s| s.file_bytes).sum::<u64>()
     }
 
     pub(super) fn segments(&self) -> BTreeMap<u32, SegmentUsage> {
         let usage = |segment: &Segment| SegmentUsage {
             file_bytes: segment.file_bytes,
-            live_bytes: positive(segment.live.bytes),
-            live_blocks: positive(segment.live.blocks),
+            live_bytes: clamp_to_zero(segment.live.bytes),
+            live_blocks: clamp_to_zero(segment.live.blocks),
         };
         self.segments.iter().map(|(number, segment)| (*number, usage(segment))).collect()
     }

@@ -155,7 +155,7 @@ impl Volume {
             Err(error) => {
                 let reason = format!("its directories cannot be listed: {error}");
                 let missing = error.kind() == io::ErrorKind::NotFound;
-                let event = if missing { Event::Gone(reason) } else { Event::Unusable(reason) };
+                let event = if missing { Event::Missing(reason) } else { Event::Unusable(reason) };
                 record_event(name, monitor, event);
                 Vec::new()
             }
@@ -167,8 +167,8 @@ impl Volume {
     }
 
     /// Whether the disk failed because its directory is not there.
-    pub(super) fn is_gone(&self) -> bool {
-        self.monitor.lock().is_gone()
+    pub(super) fn is_missing(&self) -> bool {
+        self.monitor.lock().is_missing()
     }
 
     /// Checks that the directory is still present and complete, and refreshes its free space.
@@ -178,7 +178,7 @@ impl Volume {
         }
         match self.find_fault() {
             Ok(None) => {}
-            Ok(Some(reason)) => return self.event(Event::Gone(reason)),
+            Ok(Some(reason)) => return self.event(Event::Missing(reason)),
             Err(error) => return self.event(Event::ReadFailed(&error)),
         }
         self.refresh();
@@ -253,7 +253,7 @@ impl Volume {
             WriteError::Write(error) => {
                 match error.kind() {
                     io::ErrorKind::NotFound => {
-                        self.event(Event::Gone(format!("a directory is missing: {error}")));
+                        self.event(Event::Missing(format!("a directory is missing: {error}")));
                     }
                     _ => self.event(Event::WriteFailed(error)),
                 }

@@ -10,7 +10,7 @@ use super::index::{BlockIndex, DiskId, Location};
 use super::marker;
 use super::upkeep::has_blocks;
 use super::volume::Volume;
-use super::{Absent, BlockStore, Inner, RedoRecords, StoredRedo, new_disk_id};
+use super::{AbsentDisk, BlockStore, Inner, RedoRecords, StoredRedo, new_disk_id};
 use crate::limits::MAX_MISSED_CHECKS;
 use futures::future::join_all;
 use std::collections::BTreeSet;
@@ -79,10 +79,10 @@ impl BlockStore {
         self.0.reopened.load(Ordering::Relaxed)
     }
 
-    /// Whether any disk is missing, so that [`BlockStore::revive`] should be called.
+    /// Whether any disk is missing, so that [`BlockStore::reopen_missing_disks`] should be called.
     pub fn has_missing_disk(&self) -> bool {
         let disks = self.0.disks.read();
-        !disks.absent.is_empty() || disks.volumes.values().any(|volume| volume.is_gone())
+        !disks.absent.is_empty() || disks.volumes.values().any(|volume| volume.is_missing())
     }
 
     /// Whether the disk is configured but was missing at startup.
@@ -90,30 +90,30 @@ impl BlockStore {
         self.0.disks.read().absent.iter().any(|absent| absent.id == Some(disk))
     }
 
-    /// The disks that were missing at startup and have reappeared, for [`BlockStore::revive`]. Blocks its thread.
+    /// The disks that were missing at startup and have reappeared, for [`BlockStore::reopen_missing_disks`]. Blocks its thread.
     pub fn returned(&self) -> Vec<ReturnedDisk> {
         let absent = self.0.disks.read().absent.clone();
-        absent.iter().filter_map(|absent| self.0.mounted(absent)).map(ReturnedDisk).collect()
+        absent.iter().filter_map(|absent| self.0.open_if_mounted(absent)).map(ReturnedDisk).collect()
     }
 
     /// Brings missing disks back online: those that are mounted again, and, as new empty disks, directories that were deleted from a file
     /// system that is still mounted. Those in `unindexed` stay offline. Returns whether anything changed. Blocks its thread.
-    pub fn revive(
+    pub fn reopen_missing_disks(
         &self,
         returned: Vec<ReturnedDisk>,
         index: &dyn BlockIndex,
         unindexed: &BTreeSet<DiskId>,
     ) -> bool {
-        let gone: Vec<Arc<Volume>> =
-            self.0.disks.read().volumes.values().filter(|v| v.is_gone()).cloned().collect();
+        let missing: Vec<Arc<Volume>> =
+            self.0.disks.read().volumes.values().filter(|v| v.is_missing()).cloned().collect();
         let mut changed = false;
-        for old in gone {
+        for old in missing {
             // Skip the first two calls, so that a deletion of the directory that is in progress can finish.
             if old.reopen_attempts.fetch_add(1, Ordering::Relaxed) < 2 {
                 continue;
             }
             if let Some(new) = self.0.reopen(&old) {
-                count(&new, index, unindexed, new.id == old.id);
+                count_usage(&new, index, unindexed, new.id == old.id);
                 if new.id == old.id {
                     self.0.reopened.fetch_add(1, Ordering::Relaxed);
                 }
@@ -124,7 +124,7 @@ impl BlockStore {
             }
         }
         for ReturnedDisk(new) in returned {
-            count(&new, index, unindexed, self.is_absent(new.id));
+            count_usage(&new, index, unindexed, self.is_absent(new.id));
             let mut disks = self.0.disks.write();
             disks.absent.retain(|other| other.path != new.name);
             disks.volumes.insert(new.id, new);
@@ -136,7 +136,7 @@ impl BlockStore {
 
 /// Computes a disk's usage from the index before the disk is used. The disk stays offline if the last rebuild missed it, or if it is unexpected and
 /// has blocks but no index entries, because its blocks would be garbage-collected. The next start indexes it.
-fn count(volume: &Volume, index: &dyn BlockIndex, unindexed: &BTreeSet<DiskId>, is_expected: bool) {
+fn count_usage(volume: &Volume, index: &dyn BlockIndex, unindexed: &BTreeSet<DiskId>, is_expected: bool) {
     let mut is_indexed = is_expected;
     index.for_each(&mut |_, location| {
         if location.disk == volume.id {
@@ -156,7 +156,7 @@ fn count(volume: &Volume, index: &dyn BlockIndex, unindexed: &BTreeSet<DiskId>, 
 }
 
 fn same_file_system(old: &Volume) -> bool {
-    old.file_system.is_some() && old.disk.file_system().is_ok_and(|now| now == old.file_system)
+    old.file_system.is_some() && old.disk.file_system().is_ok_and(|current| current == old.file_system)
 }
 
 impl Inner {
@@ -193,7 +193,7 @@ impl Inner {
     }
 
     /// Opens a disk that was missing at startup, once its marker appears.
-    fn mounted(&self, absent: &Absent) -> Option<Arc<Volume>> {
+    fn open_if_mounted(&self, absent: &AbsentDisk) -> Option<Arc<Volume>> {
         let id = marker::read(&*absent.disk, &self.identity).ok()??;
         if absent.id.is_some_and(|known| known != id) || self.disks.read().volumes.contains_key(&id) {
             return None;

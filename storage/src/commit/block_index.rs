@@ -95,7 +95,8 @@ pub(super) fn relocate(
     from: &[u8],
     to: Option<Bytes>,
 ) -> Result<bool, TablesError> {
-    let is_unchanged = overlay.get(Space::BlockIndex, block.as_bytes())?.is_some_and(|at| at == from);
+    let is_unchanged =
+        overlay.get(Space::BlockIndex, block.as_bytes())?.is_some_and(|current| current == from);
     if is_unchanged {
         match to {
             Some(to) => overlay.put(Space::BlockIndex, block.as_bytes().to_vec(), to),

@@ -47,7 +47,7 @@ pub(super) enum Step {
     /// Remove the index entry of a block that no live reference names.
     Release {
         block: Hash,
-        regardless: bool,
+        ignore_references: bool,
     },
     /// Remove tombstones, if they are unchanged.
     Collect(Vec<(TableId, Bytes, u128)>),
@@ -170,12 +170,12 @@ impl Job {
     /// Removes the index entry of `block` if it has no live reference, and returns the entry in [`Outcome::released`]. The block's data may
     /// be deleted once the job has completed.
     pub fn release(block: Hash) -> Self {
-        Self::step(Step::Release { block, regardless: false })
+        Self::step(Step::Release { block, ignore_references: false })
     }
 
     /// As [`Job::release`], but ignores references. This can lose data, and is used only by a planted bug and by tests.
     pub fn release_regardless(block: Hash) -> Self {
-        Self::step(Step::Release { block, regardless: true })
+        Self::step(Step::Release { block, ignore_references: true })
     }
 
     /// Removes tombstones (table, stored key, row hash) if they are unchanged. [`Outcome::done`] says for each whether it is gone.

@@ -3,7 +3,7 @@
 use super::job::{CommitError, Job, Outcome};
 use super::stats::StatsSnapshot;
 use super::watchers::Watchers;
-use super::writer::{EpochSource, Waiting, Writer};
+use super::writer::{EpochSource, QueuedJob, Writer};
 use crate::blocks::IndexObserver;
 use crate::k2v::K2v;
 use crate::limits::DEFAULT_LEAF_INDEX_ROWS;
@@ -47,7 +47,7 @@ impl Default for Config {
 /// A handle for submitting writes. Cheap to clone. The writer task stops when all clones are dropped and the queue is empty.
 #[derive(Clone)]
 pub struct CommitQueue {
-    jobs: mpsc::Sender<Waiting>,
+    jobs: mpsc::Sender<QueuedJob>,
     bytes: Arc<Semaphore>,
     max_bytes: usize,
     stats: Arc<Mutex<StatsSnapshot>>,
@@ -112,7 +112,7 @@ impl CommitQueue {
         let bytes = job.bytes().clamp(1, self.max_bytes) as u32;
         let permit = self.bytes.clone().acquire_many_owned(bytes).await.map_err(|_| CommitError::Stopped)?;
         let (result_sender, outcome) = oneshot::channel();
-        let waiting = Waiting { job, result_sender, permit };
+        let waiting = QueuedJob { job, result_sender, permit };
         self.jobs.send(waiting).await.map_err(|_| CommitError::Stopped)?;
         outcome.await.map_err(|_| CommitError::Stopped)?
     }
@@ -128,7 +128,7 @@ impl CommitQueue {
 }
 
 /// The writer task. Each batch is written by a copy of `template` with its own `now_ms` and `fsync`.
-async fn write_batches(env: Env, template: Writer, config: Config, mut waiting: mpsc::Receiver<Waiting>) {
+async fn write_batches(env: Env, template: Writer, config: Config, mut waiting: mpsc::Receiver<QueuedJob>) {
     while let Some(first) = waiting.recv().await {
         let mut bytes = first.job.bytes();
         let mut group = vec![first];

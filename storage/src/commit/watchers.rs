@@ -75,7 +75,7 @@ mod tests {
         let key = |sort_key: &[u8]| Tables::new(8).key(b"shard", sort_key).as_bytes().to_vec();
         let (objects, feed) = (Space::Table(TableId::Object), Space::Table(TableId::Feed));
         let watchers = Arc::new(Watchers::default());
-        let held =
+        let registrations =
             [(objects, key(b"a")), (objects, key(b"a")), (feed, key(b""))].map(|key| watchers.watch(key));
         for (space, sort_key, woken) in
             [(objects, b"a", 1), (objects, b"b", 0), (feed, b"e", 1), (Space::Detail, b"a", 0)]
@@ -84,7 +84,7 @@ mod tests {
             batch.put(space, key(sort_key), "value");
             assert_eq!(watchers.affected(&batch).len(), woken, "{space:?}");
         }
-        drop(held);
+        drop(registrations);
         assert!(watchers.0.lock().is_empty());
     }
 }

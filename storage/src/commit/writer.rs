@@ -19,7 +19,7 @@ use std::sync::Arc;
 use tokio::sync::{OwnedSemaphorePermit, oneshot};
 
 /// A queued job and the channel for its result.
-pub(super) struct Waiting {
+pub(super) struct QueuedJob {
     pub(super) job: Job,
     pub(super) result_sender: oneshot::Sender<Result<Outcome, CommitError>>,
     /// The job's share of the queue's memory budget.
@@ -44,7 +44,7 @@ pub(super) struct Writer {
 }
 
 impl Writer {
-    pub(super) fn write(&self, group: Vec<Waiting>) {
+    pub(super) fn write(&self, group: Vec<QueuedJob>) {
         if group.is_empty() {
             return;
         }
@@ -52,7 +52,7 @@ impl Writer {
         let mut overlay = Overlay::new(&*snapshot);
         let mut results = Vec::with_capacity(group.len());
         let mut callers = Vec::with_capacity(group.len());
-        for Waiting { job, result_sender, permit } in group {
+        for QueuedJob { job, result_sender, permit } in group {
             results.push(self.apply(&mut overlay, job));
             callers.push((result_sender, permit));
         }
@@ -114,12 +114,12 @@ impl Writer {
             return Ok(outcome);
         }
         overlay.extend(job.entries);
-        let done = self.missing(overlay, applied.referred).and_then(|missing| {
+        let result = self.queue_missing_blocks(overlay, applied.referenced).and_then(|missing| {
             outcome.missing = missing;
             self.tables.store_events(overlay, &job.events, self.now_ms)?;
             job.step.map_or(Ok(()), |step| self.step(overlay, step, &mut outcome))
         });
-        done.inspect_err(|_| overlay.discard())?;
+        result.inspect_err(|_| overlay.discard())?;
         overlay.keep();
         Ok(outcome)
     }
@@ -137,10 +137,14 @@ impl Writer {
 
     /// Returns the referenced blocks that have no index entry, and queues them to be fetched. Also queues blocks that are stored as a fragment but
     /// now have the standard storage class.
-    fn missing(&self, overlay: &mut Overlay<'_>, referred: Vec<Hash>) -> Result<Vec<Hash>, TablesError> {
+    fn queue_missing_blocks(
+        &self,
+        overlay: &mut Overlay<'_>,
+        referenced: Vec<Hash>,
+    ) -> Result<Vec<Hash>, TablesError> {
         let mut missing = Vec::new();
-        for block in referred {
-            let is_wanted = match overlay.get(Space::BlockIndex, block.as_bytes())? {
+        for block in referenced {
+            let needs_fetch = match overlay.get(Space::BlockIndex, block.as_bytes())? {
                 None => {
                     missing.push(block);
                     true
@@ -150,7 +154,7 @@ impl Writer {
                         && self.tables.references(overlay, &block)?.class.is_standard()
                 }
             };
-            if is_wanted {
+            if needs_fetch {
                 let partition = self.tables.partition(block.as_bytes());
                 queue::add(overlay, partition, Work::CheckBlock { block }, self.now_ms);
             }
@@ -160,8 +164,8 @@ impl Writer {
 
     fn step(&self, overlay: &mut Overlay<'_>, step: Step, outcome: &mut Outcome) -> Result<(), TablesError> {
         match step {
-            Step::Release { block, regardless } => {
-                if regardless || !self.tables.is_referenced(overlay, &block)? {
+            Step::Release { block, ignore_references } => {
+                if ignore_references || !self.tables.is_referenced(overlay, &block)? {
                     outcome.released = overlay.get(Space::BlockIndex, block.as_bytes())?;
                     overlay.delete(Space::BlockIndex, block.as_bytes().to_vec());
                 }
@@ -244,7 +248,7 @@ impl Writer {
 
 /// Whether a work queue entry is unchanged since it was read.
 fn is_queued(overlay: &Overlay<'_>, key: &[u8], entry: &Entry) -> Result<bool, TablesError> {
-    Ok(overlay.get(Space::Queue, key)?.is_some_and(|now| now == codec::encode(entry)))
+    Ok(overlay.get(Space::Queue, key)?.is_some_and(|current| current == codec::encode(entry)))
 }
 
 /// Keyspaces that only `tables` may write.

@@ -178,8 +178,8 @@ impl MemoryDisk {
     }
 
     /// Sets whether the disk reports that it benefits from preallocation.
-    pub fn set_preallocation(&self, wants: bool) {
-        self.state.lock().preallocates = wants;
+    pub fn set_preallocation(&self, is_enabled: bool) {
+        self.state.lock().preallocates = is_enabled;
     }
 
     /// How many syncs of files and directories were asked for.
@@ -233,11 +233,11 @@ impl MemoryDisk {
     }
 
     /// Flips one bit in a file chosen by `seed`. Returns its path, or `None` if all files are empty.
-    pub fn rot(&self, seed: u64) -> Option<String> {
+    pub fn corrupt_random_file(&self, seed: u64) -> Option<String> {
         self.corrupt_among(seed, &|_| true)
     }
 
-    /// As [`MemoryDisk::rot`], among the files whose path `is_eligible` allows.
+    /// As [`MemoryDisk::corrupt_random_file`], among the files whose path `is_eligible` allows.
     pub fn corrupt_among(&self, seed: u64, is_eligible: &dyn Fn(&str) -> bool) -> Option<String> {
         let mut rng = SplitMix(seed);
         let files: Vec<(String, usize)> = {
@@ -372,17 +372,17 @@ impl Disk for MemoryDisk {
             return Err(fault(ErrorKind::Other, "sync failed"));
         }
         let State { current, durable, .. } = &mut *state;
-        let gone: Vec<String> = children(durable, dir)
+        let removed: Vec<String> = children(durable, dir)
             .filter(|(path, _)| !current.contains_key(*path))
             .map(|(path, _)| path.clone())
             .collect();
-        for path in &gone {
+        for path in &removed {
             durable.remove(path);
         }
         for (path, node) in children(current, dir) {
             durable.insert(path.clone(), *node);
         }
-        if !gone.is_empty() {
+        if !removed.is_empty() {
             state.collect();
         }
         Ok(())
@@ -442,11 +442,11 @@ impl DiskFile for MemoryFile {
             if state.capacity < UNBOUNDED { state.capacity.saturating_sub(state.used()) } else { UNBOUNDED };
         let inode = self.inode(&mut state)?;
         let offset = offset as usize;
-        let grows = (offset + bytes.len()).saturating_sub(inode.current.len()) as u64;
-        let fits = bytes.len().saturating_sub(grows.saturating_sub(free_space) as usize);
-        Inode::write(&mut inode.current, offset, &bytes[..fits]);
-        inode.pending.push(Change::Write { offset, bytes: bytes[..fits].to_vec() });
-        if fits < bytes.len() { Err(fault(ErrorKind::StorageFull, "no space left")) } else { Ok(()) }
+        let growth = (offset + bytes.len()).saturating_sub(inode.current.len()) as u64;
+        let writable_len = bytes.len().saturating_sub(growth.saturating_sub(free_space) as usize);
+        Inode::write(&mut inode.current, offset, &bytes[..writable_len]);
+        inode.pending.push(Change::Write { offset, bytes: bytes[..writable_len].to_vec() });
+        if writable_len < bytes.len() { Err(fault(ErrorKind::StorageFull, "no space left")) } else { Ok(()) }
     }
 
     fn read_at(&self, buf: &mut [u8], offset: u64) -> io::Result<usize> {

@@ -125,7 +125,7 @@ pub trait DiskFile: Send + Sync + 'static {
     /// nothing written since the last success may be trusted, and no later success changes that.
     fn sync(&self) -> io::Result<()>;
     /// A hint to start writeback of this range. If that fails, so does the next [`DiskFile::sync`].
-    fn write_out(&self, _range: Range<u64>) {}
+    fn start_writeback(&self, _range: Range<u64>) {}
     /// A hint to drop this range from the page cache.
     fn evict(&self, _range: Range<u64>) {}
     /// Deallocates the range, which then reads as zeros. Not synced. Not every file system supports it.

@@ -120,20 +120,20 @@ mod tests {
     #[test]
     fn only_physical_hard_disks_are_suitable_however_they_are_stacked() {
         let root = sysfs();
-        let of = |device: &str| decide(EXT4, &root.path().join(device));
+        let decide_for = |device: &str| decide(EXT4, &root.path().join(device));
         for device in ["sda", "sda/sda1", "md0", "md0/md01", "dm-0"] {
-            assert_eq!(of(device), Ok(()), "{device}");
+            assert_eq!(decide_for(device), Ok(()), "{device}");
         }
         for (device, disk) in
             [("sdc/sdc1", "sdc"), ("nvme0n1", "nvme0n1"), ("mmcblk0", "mmcblk0"), ("md1", "sdc")]
         {
-            assert_eq!(of(device), Err(Unsuitable::Flash(disk.into())));
+            assert_eq!(decide_for(device), Err(Unsuitable::Flash(disk.into())));
         }
         for device in ["vda", "sdd", "sde"] {
-            assert_eq!(of(device), Err(Unsuitable::Virtual(device.into())));
+            assert_eq!(decide_for(device), Err(Unsuitable::Virtual(device.into())));
         }
         for device in ["missing", "dm-1"] {
-            assert!(matches!(of(device), Err(Unsuitable::Unknown(_))), "{device}");
+            assert!(matches!(decide_for(device), Err(Unsuitable::Unknown(_))), "{device}");
         }
     }
 

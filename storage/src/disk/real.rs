@@ -28,7 +28,7 @@ const MAX_POOLED_SIZE: usize = 2 << 20;
 /// An average sync latency above this indicates a hard disk.
 const SLOW_SYNC_US: u32 = 4000;
 /// Syncs of more bytes are not timed, because they measure throughput rather than latency.
-const SHORT_SYNC: usize = 1200 << 10;
+const MAX_TIMED_SYNC_BYTES: usize = 1200 << 10;
 
 /// A data directory on a file system.
 pub struct RealDisk {
@@ -60,18 +60,18 @@ impl SyncTime {
         self.0.load(Ordering::Relaxed) >= SLOW_SYNC_US
     }
 
-    #[expect(clippy::disallowed_methods, reason = "how quick a device is, only the real clock tells")]
+    #[expect(clippy::disallowed_methods, reason = "device latency must be measured with the real clock")]
     fn measure<T>(&self, sync: impl FnOnce() -> T) -> T {
         let began = Instant::now();
-        let done = sync();
-        let took = u32::try_from(began.elapsed().as_micros()).unwrap_or(u32::MAX);
+        let result = sync();
+        let elapsed_us = u32::try_from(began.elapsed().as_micros()).unwrap_or(u32::MAX);
         // Concurrent updates may lose a sample, which is harmless.
         let average = match self.0.load(Ordering::Relaxed) {
-            0 => took,
-            average => average - average / 8 + took / 8,
+            0 => elapsed_us,
+            average => average - average / 8 + elapsed_us / 8,
         };
         self.0.store(average, Ordering::Relaxed);
-        done
+        result
     }
 }
 
@@ -150,8 +150,8 @@ impl RealDisk {
 #[cfg(target_os = "linux")]
 fn is_unsupported(error: &io::Error) -> bool {
     use rustix::io::Errno;
-    let refusals = [Errno::INVAL, Errno::OPNOTSUPP];
-    refusals.iter().any(|refusal| error.raw_os_error() == Some(refusal.raw_os_error()))
+    let unsupported = [Errno::INVAL, Errno::OPNOTSUPP];
+    unsupported.iter().any(|errno| error.raw_os_error() == Some(errno.raw_os_error()))
 }
 
 #[expect(clippy::disallowed_methods, reason = "the one place that opens data directories")]
@@ -324,11 +324,15 @@ impl DiskFile for RealFile {
         }
         // fdatasync: it also makes the length durable, which is all that is needed to read back.
         let sync = || self.file.sync_data();
-        if self.unsynced.swap(0, Ordering::Relaxed) <= SHORT_SYNC { self.syncs.measure(sync) } else { sync() }
+        if self.unsynced.swap(0, Ordering::Relaxed) <= MAX_TIMED_SYNC_BYTES {
+            self.syncs.measure(sync)
+        } else {
+            sync()
+        }
     }
 
     #[cfg(target_os = "linux")]
-    fn write_out(&self, range: Range<u64>) {
+    fn start_writeback(&self, range: Range<u64>) {
         use std::os::fd::AsRawFd as _;
         // On a hard disk, wait for each record to reach the drive's cache, so that records arrive in order and reads don't queue behind a batch.
         let wait = if self.syncs.are_slow() { libc::SYNC_FILE_RANGE_WAIT_AFTER } else { 0 };

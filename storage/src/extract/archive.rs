@@ -77,7 +77,7 @@ impl Archive {
         }
     }
 
-    /// Copies the selected objects, apart from delete markers. The sink is told of each object and K2V item that it does not get.
+    /// Copies the selected objects, apart from delete markers. Each object and K2V item that cannot be copied is reported to the sink.
     pub fn copy<S: Sink>(&self, selected: &[(Bucket, Selection)], sink: &mut S) -> Result<(), S::Error> {
         let mut copier = Copier::new(&self.rows, BlockReader::new(&self.blocks), sink);
         let mut retry: Option<BTreeSet<[u8; 16]>> = None;

@@ -69,18 +69,18 @@ impl<'a> BlockReader<'a> {
             live.and_then(|value| Location::decode(&value).ok()).into_iter().chain(retained.flatten())
         });
         let found = self.found.get(&hash.top64()).into_iter().flatten().copied();
-        found.chain(indexed).filter(|at| self.sources.disks.iter().any(|(id, _)| *id == at.disk))
+        found.chain(indexed).filter(|location| self.sources.disks.iter().any(|(id, _)| *id == location.disk))
     }
 
     /// Looks a block up. Calls in hash order read the indexes sequentially.
     pub(super) fn plan(&self, hash: Hash) -> Option<ReadPlan> {
         let mut fragment: Option<Location> = None;
-        self.locations(hash).find_map(|at| {
-            if at.fragment.is_none() {
-                return Some(ReadPlan(at, None));
+        self.locations(hash).find_map(|location| {
+            if location.fragment.is_none() {
+                return Some(ReadPlan(location, None));
             }
-            let first = *fragment.get_or_insert(at);
-            (first.fragment != at.fragment).then(|| ReadPlan(first, Some(Box::new(at))))
+            let first = *fragment.get_or_insert(location);
+            (first.fragment != location.fragment).then(|| ReadPlan(first, Some(Box::new(location))))
         })
     }
 
@@ -88,7 +88,7 @@ impl<'a> BlockReader<'a> {
     pub(super) fn read(&mut self, entry: &BlockEntry, plan: Option<ReadPlan>) -> Result<Bytes, Unavailable> {
         let is_located = plan.is_some();
         if let Some(ReadPlan(first, second)) = plan {
-            let planned = std::iter::once(first).chain(second.map(|at| *at));
+            let planned = std::iter::once(first).chain(second.map(|location| *location));
             let plain = self.read_any(entry, planned).or_else(|| {
                 let all: BTreeSet<Location> = self.locations(entry.hash).collect();
                 self.read_any(entry, all.into_iter())
@@ -97,13 +97,15 @@ impl<'a> BlockReader<'a> {
                 return Ok(plain);
             }
         }
-        let short = entry.hash.top64();
-        if !self.searched.contains(&short) {
-            self.wanted.insert(short);
+        let hash_prefix = entry.hash.top64();
+        if !self.searched.contains(&hash_prefix) {
+            self.wanted.insert(hash_prefix);
             return Err(Unavailable::NotSearched);
         }
-        let has_fragment =
-            self.found.get(&short).is_some_and(|all| all.iter().any(|at| at.fragment.is_some()));
+        let has_fragment = self
+            .found
+            .get(&hash_prefix)
+            .is_some_and(|all| all.iter().any(|location| location.fragment.is_some()));
         Err(Unavailable::Lost(match (has_fragment, is_located) {
             (true, _) => {
                 "is erasure-coded, and these disks have only one intact fragment. Add the disks of another zone"
@@ -115,10 +117,10 @@ impl<'a> BlockReader<'a> {
 
     fn read_any(&mut self, entry: &BlockEntry, locations: impl Iterator<Item = Location>) -> Option<Bytes> {
         let (sources, mut fragments) = (self.sources, Vec::new());
-        for at in locations {
+        for location in locations {
             // An image of a disk has the same ID as the original.
-            for (number, _) in sources.disks.iter().enumerate().filter(|(_, (id, _))| *id == at.disk) {
-                let Some(stored) = self.payload(number, &entry.hash, &at) else { continue };
+            for (number, _) in sources.disks.iter().enumerate().filter(|(_, (id, _))| *id == location.disk) {
+                let Some(stored) = self.payload(number, &entry.hash, &location) else { continue };
                 let envelope = if fragment::index_of(&stored).is_some() {
                     let rebuilt = fragments
                         .iter()
@@ -136,9 +138,9 @@ impl<'a> BlockReader<'a> {
         None
     }
 
-    fn payload(&mut self, number: usize, hash: &Hash, at: &Location) -> Option<Bytes> {
+    fn payload(&mut self, number: usize, hash: &Hash, location: &Location) -> Option<Bytes> {
         let disk = &self.sources.disks.get(number)?.1;
-        let (file, offset, len) = match at.place {
+        let (file, offset, len) = match location.place {
             DiskAddress::Plain => {
                 let file = disk.open(&plain_path(hash).1, Access::Read).ok()?;
                 let len = (file.len().ok()? as usize).checked_sub(HEADER)?;
@@ -149,7 +151,7 @@ impl<'a> BlockReader<'a> {
                     self.segments
                         .insert(number, (segment, disk.open(&segment_path(segment), Access::Read).ok()?));
                 }
-                (self.segments.get(&number)?.1.clone(), u64::from(offset), at.len as usize)
+                (self.segments.get(&number)?.1.clone(), u64::from(offset), location.len as usize)
             }
         };
         file.read_range(offset + HEADER as u64, len.min(MAX_STORED_BLOCK)).ok().map(Bytes::from)
@@ -162,12 +164,12 @@ impl<'a> BlockReader<'a> {
             let ScanItem::Block { hash, location } = item else { continue };
             scanned += u64::from(location.len);
             progress(scanned);
-            let short = hash.top64();
-            if self.wanted.contains(&short) {
-                self.found.entry(short).or_insert_with(|| Vec::with_capacity(1)).push(location);
+            let hash_prefix = hash.top64();
+            if self.wanted.contains(&hash_prefix) {
+                self.found.entry(hash_prefix).or_insert_with(|| Vec::with_capacity(1)).push(location);
                 // The scan verifies only packed records.
                 if location.fragment.is_none() && location.place != DiskAddress::Plain {
-                    self.searched.extend(self.wanted.take(&short));
+                    self.searched.extend(self.wanted.take(&hash_prefix));
                 }
             }
             if self.wanted.is_empty() {

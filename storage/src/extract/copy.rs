@@ -38,7 +38,7 @@ pub trait Sink {
     /// Reports a problem that concerns no started object.
     fn report(&mut self, problem: Problem) -> Result<(), Self::Error>;
 
-    /// Completes any work that [`Sink::finish`] has put off. Called before a search, and at the end.
+    /// Completes any work that [`Sink::finish`] has deferred. Called before a search, and at the end.
     fn flush(&mut self) -> Result<(), Self::Error> {
         Ok(())
     }

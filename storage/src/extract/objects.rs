@@ -116,13 +116,13 @@ pub(super) fn list<'a>(
         .peekable();
     let keys = std::iter::from_fn(move || {
         let key = merged.peek()?.0.clone();
-        let (mut of_key, mut problem) = (Vec::new(), None);
+        let (mut key_rows, mut problem) = (Vec::new(), None);
         while let Some((_, next)) = merged.next_if(|(next, _)| *next == key) {
-            of_key.extend(next.row);
+            key_rows.extend(next.row);
             problem = problem.or(next.problem);
         }
         let problem = problem.map(|problem| Err(Problem { key: Some(key), ..problem.in_bucket(id) }));
-        Some(problem.into_iter().chain(select(of_key, versions).into_iter().map(Ok)))
+        Some(problem.into_iter().chain(select(key_rows, versions).into_iter().map(Ok)))
     });
     keys.flatten()
 }

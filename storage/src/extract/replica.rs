@@ -76,8 +76,9 @@ impl Replica {
             return Some(damage.to_string());
         }
         let failed_scans = self.failed_scans.lock();
-        let failed =
-            failed_scans.iter().find(|(of, scanned, _)| *of == space && range.contains(&scanned.from));
+        let failed = failed_scans
+            .iter()
+            .find(|(failed_space, scanned, _)| *failed_space == space && range.contains(&scanned.from));
         failed.map(|(_, _, error)| error.to_string())
     }
 }

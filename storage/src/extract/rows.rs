@@ -100,11 +100,11 @@ impl Rows {
     /// Copies below this generation are rejected, because a removed gateway could have sealed them.
     fn min_generation<R: Sealable>(&self, partition_key: &[u8], copies: &[RowCopy<'_, R>]) -> Generation {
         let partition = self.tables.partition(partition_key);
-        let of_replica = |replica: &Replica| {
+        let replica_minimum = |replica: &Replica| {
             let own = copies.iter().find(|(holder, _)| std::ptr::eq(*holder, replica));
             replica.min_generation(partition, own.and_then(|(_, copy)| copy.as_ref().ok()?.generation()))
         };
-        self.replicas.iter().map(of_replica).max().unwrap_or(PLAINTEXT)
+        self.replicas.iter().map(replica_minimum).max().unwrap_or(PLAINTEXT)
     }
 
     fn merge<R: Sealable>(&self, key: &[u8], copies: Vec<RowCopy<'_, R>>) -> Merged<R> {

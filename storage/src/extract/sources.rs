@@ -155,9 +155,9 @@ impl Sources {
             rosters.extend(roster);
             partition_bits = Some(state.partition_bits);
         }
-        let nothing =
+        let no_state_error =
             if *when == When::Newest { ExtractError::NoMetadata } else { ExtractError::NoSuchPoint };
-        let tables = Tables::new(partition_bits.ok_or(nothing)?);
+        let tables = Tables::new(partition_bits.ok_or(no_state_error)?);
 
         let state = rosters.iter().map(Roster::key_state).max().unwrap_or_default();
         let keys = match key {

@@ -63,17 +63,17 @@ impl K2v {
         Self { env, dots, log: Mutex::default(), committed: AtomicU64::new(0), hub: Hub::default() }
     }
 
-    /// Issues a dot whose time exceeds both `above(writer)` and that of every earlier dot.
-    pub(crate) fn next_dot(&self, above: &dyn Fn(WriterId) -> u64) -> Option<(WriterId, u64)> {
+    /// Issues a dot whose time exceeds both `lower_bound(writer)` and that of every earlier dot.
+    pub(crate) fn next_dot(&self, lower_bound: &dyn Fn(WriterId) -> u64) -> Option<(WriterId, u64)> {
         // A clock that is years ahead is harmless: it only produces large times.
         let wall = self.env.wall_millis().min(MAX_TIME / 2);
         let mut dots = self.dots.lock();
-        if above(dots.writer) > dots.last {
+        if lower_bound(dots.writer) > dots.last {
             // Only this process issues dots for this writer, so the token is forged.
             dots.writer = WriterId(self.env.random_u64());
         }
         let time = wall.max(dots.last + 1);
-        if time > MAX_TIME || above(dots.writer) >= time {
+        if time > MAX_TIME || lower_bound(dots.writer) >= time {
             return None;
         }
         dots.last = time;
@@ -117,10 +117,10 @@ impl K2v {
         Ok(work(log))
     }
 
-    /// Starts a log whose next position exceeds both `above` and the wall clock time, which guards against an undetected rollback of the record. The
+    /// Starts a log whose next position exceeds both `lower_bound` and the wall clock time, which guards against an undetected rollback of the record. The
     /// record is durable before any position is assigned.
-    fn begin(&self, engine: &dyn Engine, id: LogId, above: u64) -> Result<Log, MetaError> {
-        let last = above.max(self.env.wall_micros().min(MAX_TIME / 2));
+    fn begin(&self, engine: &dyn Engine, id: LogId, lower_bound: u64) -> Result<Log, MetaError> {
+        let last = lower_bound.max(self.env.wall_micros().min(MAX_TIME / 2));
         let record = Record { id, ceiling: last.saturating_add(POSITIONS_PER_RUN) };
         engine.commit(Batch::of_put(Space::Node, LOG_KEY, codec::encode(&record)), true)?;
         Ok(Log { id, last })
@@ -131,11 +131,11 @@ impl K2v {
         &self,
         engine: &dyn Engine,
         overlay: &mut Overlay<'_>,
-    ) -> Result<Numbered, MetaError> {
+    ) -> Result<SequencedChanges, MetaError> {
         if !overlay.has_items() {
-            return Ok(Numbered::default());
+            return Ok(SequencedChanges::default());
         }
-        let (changed, up_to) = self.with_log(engine, |log| {
+        let (changed, last_position) = self.with_log(engine, |log| {
             let next = &mut || {
                 log.last += 1;
                 log.last
@@ -143,24 +143,24 @@ impl K2v {
             k2v::number(overlay, next).map(|changed| (changed, log.last))
         })??;
         overlay.keep();
-        Ok(Numbered { changed, up_to })
+        Ok(SequencedChanges { changed, last_position })
     }
 
     /// Advances the committed position and fires watches. Call it once the batch with these changes is committed.
-    pub(crate) fn committed(&self, numbered: &Numbered) {
+    pub(crate) fn committed(&self, numbered: &SequencedChanges) {
         if numbered.changed.is_empty() {
             return;
         }
-        self.committed.fetch_max(numbered.up_to, Ordering::AcqRel);
+        self.committed.fetch_max(numbered.last_position, Ordering::AcqRel);
         self.hub.notify(&numbered.changed);
     }
 }
 
 /// The changes of one batch, and the last log position assigned to them.
 #[derive(Debug, Default)]
-pub(crate) struct Numbered {
+pub(crate) struct SequencedChanges {
     changed: Vec<Changed>,
-    up_to: u64,
+    last_position: u64,
 }
 
 #[cfg(test)]
@@ -176,15 +176,15 @@ mod tests {
     #[test]
     fn dots_increase_and_a_forged_token_rotates_the_writer_id() {
         let k2v = K2v::new(Env::real_with_clock_offset(-3_000_000_000_000));
-        let nothing = |_: WriterId| 0;
-        let (w, first) = k2v.next_dot(&nothing).unwrap();
+        let no_bound = |_: WriterId| 0;
+        let (w, first) = k2v.next_dot(&no_bound).unwrap();
         assert_eq!(k2v.next_dot(&|_| first).unwrap(), (w, first + 1));
-        let forged = move |of: WriterId| if of == w { MAX_TIME } else { 0 };
+        let forged = move |writer: WriterId| if writer == w { MAX_TIME } else { 0 };
         let (other, time) = k2v.next_dot(&forged).unwrap();
         assert!(other != w && time > first + 1);
         assert_eq!(k2v.next_dot(&|_| MAX_TIME), None);
         k2v.new_writer();
-        let (third, later) = k2v.next_dot(&nothing).unwrap();
+        let (third, later) = k2v.next_dot(&no_bound).unwrap();
         assert!(third != other && third != w && later > time);
     }
 

@@ -7,22 +7,22 @@ use hayloft_proto::cluster::LayoutStore as _;
 
 const PARAMETERS: Parameters =
     Parameters { replication_factor: 1, zone_redundancy: ZoneRedundancy::AtLeast(1), coding: false };
-const ME: NodeId = NodeId([1; 32]);
+const OWN_ID: NodeId = NodeId([1; 32]);
 const OTHER: NodeId = NodeId([2; 32]);
-const P: Partition = Partition(0);
+const PARTITION: Partition = Partition(0);
 
 fn empty() -> ActiveLayout {
     ActiveLayout::empty(PARAMETERS, 0)
 }
 
-fn on(before: &ActiveLayout, holder: NodeId) -> ActiveLayout {
+fn layout_on(before: &ActiveLayout, holder: NodeId) -> ActiveLayout {
     let role = Role { zone: "z".into(), capacity: 1 << 30, tags: vec![], witness: false };
     let next: Layout = compute(Some(before.newest()), &[(holder, role)].into(), &PARAMETERS, 0).unwrap().0;
     before.apply(next).unwrap()
 }
 
 fn open(engine: &Arc<dyn Engine>) -> LayoutStore {
-    LayoutStore::open(Env::real(), engine.clone(), ME, empty()).unwrap()
+    LayoutStore::open(Env::real(), engine.clone(), OWN_ID, empty()).unwrap()
 }
 
 fn engine() -> Arc<dyn Engine> {
@@ -30,8 +30,8 @@ fn engine() -> Arc<dyn Engine> {
 }
 
 /// A store whose node took part in agreeing on the first layout.
-async fn started(engine: &Arc<dyn Engine>) -> (LayoutStore, ActiveLayout) {
-    let (store, first) = (open(engine), on(&empty(), ME));
+async fn store_with_layout(engine: &Arc<dyn Engine>) -> (LayoutStore, ActiveLayout) {
+    let (store, first) = (open(engine), layout_on(&empty(), OWN_ID));
     store.accept(Ballot::ZERO.next(1), &first).await.unwrap();
     store.keep(&first).await.unwrap();
     (store, first)
@@ -40,21 +40,21 @@ async fn started(engine: &Arc<dyn Engine>) -> (LayoutStore, ActiveLayout) {
 #[tokio::test]
 async fn a_forced_cluster_overrides_a_layout_change_in_progress() {
     let engine = engine();
-    let (store, first) = started(&engine).await;
+    let (store, first) = store_with_layout(&engine).await;
     let role = |zone: &str| Role { zone: zone.into(), capacity: 1 << 30, tags: vec![], witness: false };
-    let roles = [(ME, role("a")), (OTHER, role("b"))].into();
+    let roles = [(OWN_ID, role("a")), (OTHER, role("b"))].into();
     let both = compute(Some(first.newest()), &roles, &PARAMETERS, 0).unwrap().0;
-    let moving = first.apply(both).unwrap();
-    store.keep(&moving).await.unwrap();
+    let in_transition = first.apply(both).unwrap();
+    store.keep(&in_transition).await.unwrap();
     let version = store.force_single_node_layout(PlantedBugs::default()).await.unwrap();
-    let (layout, _) = open(&engine).kept().await;
+    let (layout, _) = open(&engine).stored_layout().await;
     assert_eq!((layout.current.version, layout.phase), (version, Phase::Stable));
-    assert_eq!(layout.storage_nodes(), [ME]);
-    assert!(layout.epoch > moving.epoch + 100 && store.state(P) == PartitionState::Member);
+    assert_eq!(layout.storage_nodes(), [OWN_ID]);
+    assert!(layout.epoch > in_transition.epoch + 100 && store.state(PARTITION) == PartitionState::Member);
     assert_eq!(open(&engine).synced(), version);
-    let outsider = LayoutStore::open(Env::real(), engine.clone(), NodeId([9; 32]), empty()).unwrap();
+    let non_member = LayoutStore::open(Env::real(), engine.clone(), NodeId([9; 32]), empty()).unwrap();
     assert!(matches!(
-        outsider.force_single_node_layout(PlantedBugs::default()).await,
+        non_member.force_single_node_layout(PlantedBugs::default()).await,
         Err(ForceError::NoRole)
     ));
 }
@@ -62,68 +62,74 @@ async fn a_forced_cluster_overrides_a_layout_change_in_progress() {
 #[tokio::test]
 async fn states_follow_the_layout_and_outlive_a_restart() {
     let engine = engine();
-    let (store, first) = started(&engine).await;
-    assert_eq!((store.state(P), store.synced()), (PartitionState::Member, 1));
-    let moving = on(&first, OTHER);
-    let moved = moving.next_phase().unwrap().next_phase().unwrap();
-    store.keep(&moving).await.unwrap();
-    assert_eq!(store.state(P), PartitionState::Member);
+    let (store, first) = store_with_layout(&engine).await;
+    assert_eq!((store.state(PARTITION), store.synced()), (PartitionState::Member, 1));
+    let in_transition = layout_on(&first, OTHER);
+    let moved = in_transition.next_phase().unwrap().next_phase().unwrap();
+    store.keep(&in_transition).await.unwrap();
+    assert_eq!(store.state(PARTITION), PartitionState::Member);
     store.keep(&moved).await.unwrap();
     let store = open(&engine);
-    assert_eq!((store.kept().await.0, store.leftovers()), (moved.clone(), vec![P]));
-    store.keep(&on(&moved, ME)).await.unwrap();
-    assert_eq!(store.state(P), PartitionState::Leftover);
+    assert_eq!((store.stored_layout().await.0, store.leftovers()), (moved.clone(), vec![PARTITION]));
+    store.keep(&layout_on(&moved, OWN_ID)).await.unwrap();
+    assert_eq!(store.state(PARTITION), PartitionState::Leftover);
     assert!(matches!(store.set_synced(3).await, Err(SyncedError::NotSynced(_))));
-    store.dropped(P).await.unwrap();
+    store.dropped(PARTITION).await.unwrap();
     store.set_synced(3).await.unwrap();
     let store = open(&engine);
-    assert_eq!((store.state(P), store.synced()), (PartitionState::Member, 3));
+    assert_eq!((store.state(PARTITION), store.synced()), (PartitionState::Member, 3));
 }
 
 #[tokio::test]
 async fn a_node_that_lost_its_metadata_is_not_complete() {
-    let (store, first) = (open(&engine()), on(&empty(), ME));
+    let (store, first) = (open(&engine()), layout_on(&empty(), OWN_ID));
     store.keep(&first).await.unwrap();
-    assert_eq!((store.state(P), store.synced(), store.lost()), (PartitionState::Lost, 0, vec![P]));
-    store.dropped(P).await.unwrap();
-    assert_eq!(store.state(P), PartitionState::Lost);
-    store.refilled(P).await.unwrap();
+    assert_eq!(
+        (store.state(PARTITION), store.synced(), store.lost()),
+        (PartitionState::Lost, 0, vec![PARTITION])
+    );
+    store.dropped(PARTITION).await.unwrap();
+    assert_eq!(store.state(PARTITION), PartitionState::Lost);
+    store.refilled(PARTITION).await.unwrap();
     store.set_synced(1).await.unwrap();
-    assert_eq!(store.state(P), PartitionState::Member);
+    assert_eq!(store.state(PARTITION), PartitionState::Member);
 }
 
 #[tokio::test]
 async fn a_rollback_marks_partitions_lost_and_raises_the_incarnation() {
     let engine = engine();
     assert_eq!(next_incarnation(&*engine, 7).unwrap(), 0x1_0007);
-    let (store, _) = started(&engine).await;
+    let (store, _) = store_with_layout(&engine).await;
     store.handle_rollback(0x8_0009).await.unwrap();
     let store = open(&engine);
-    assert_eq!((store.state(P), store.synced()), (PartitionState::Lost, 0));
+    assert_eq!((store.state(PARTITION), store.synced()), (PartitionState::Lost, 0));
     assert_eq!(next_incarnation(&*engine, 0).unwrap(), 0x9_0000);
 }
 
 #[tokio::test]
 async fn a_layout_stored_without_partition_states_counts_as_complete() {
     let engine = engine();
-    let first = on(&empty(), ME);
+    let first = layout_on(&empty(), OWN_ID);
     let batch = Batch::of_put(Space::Node, REGISTER_KEY, codec::encode(&LayoutRegister::new(first)));
     engine.commit(batch, true).unwrap();
     let store = open(&engine);
-    assert_eq!((store.state(P), store.synced()), (PartitionState::Member, 1));
+    assert_eq!((store.state(PARTITION), store.synced()), (PartitionState::Member, 1));
 }
 
 #[tokio::test]
 async fn a_lost_collection_round_is_detected_and_skipped() {
     let engine = engine();
-    let (store, _) = started(&engine).await;
+    let (store, _) = store_with_layout(&engine).await;
     assert!(store.merge_rounds(&[(OTHER, 4)].into(), true).await.unwrap());
     let store = open(&engine);
-    let known = store.rounds([ME, OTHER]).await;
-    assert_eq!(known, [(ME, 1), (OTHER, 4)].into());
+    let known = store.rounds([OWN_ID, OTHER]).await;
+    assert_eq!(known, [(OWN_ID, 1), (OTHER, 4)].into());
     assert!(store.merge_rounds(&known, false).await.unwrap());
-    assert!(!store.merge_rounds(&[(ME, 2)].into(), false).await.unwrap());
-    assert!(!store.merge_rounds(&BTreeMap::new(), true).await.unwrap(), "advancing does not hide it");
+    assert!(!store.merge_rounds(&[(OWN_ID, 2)].into(), false).await.unwrap());
+    assert!(
+        !store.merge_rounds(&BTreeMap::new(), true).await.unwrap(),
+        "advancing must not hide the rollback"
+    );
     store.handle_rollback(2).await.unwrap();
-    assert!(open(&engine).merge_rounds(&[(ME, 90)].into(), false).await.unwrap());
+    assert!(open(&engine).merge_rounds(&[(OWN_ID, 90)].into(), false).await.unwrap());
 }

@@ -113,7 +113,7 @@ pub struct FjallEngine {
     spaces: Arc<Vec<Keyspace>>,
     files: HeldFiles,
     /// Each keyspace's blob sizes at its last compaction.
-    examined: Vec<Mutex<Blobs>>,
+    blobs_at_compaction: Vec<Mutex<Blobs>>,
     /// Keyspaces that were not there when the directory was opened.
     created: Vec<Space>,
     /// The corruption found when the directory was opened, if any.
@@ -196,12 +196,13 @@ impl FjallEngine {
             };
             spaces.push(db.keyspace(space.name(), options).map_err(failed)?);
         }
-        let examined = spaces.iter().map(|space| Mutex::new(Blobs { dead: 0, ..Blobs::of(space) })).collect();
+        let blobs_at_compaction =
+            spaces.iter().map(|space| Mutex::new(Blobs { dead: 0, ..Blobs::of(space) })).collect();
         Ok(Self {
             db,
             spaces: Arc::new(spaces),
             files: HeldFiles::default(),
-            examined,
+            blobs_at_compaction,
             created,
             damage,
             journal_bytes: config.journal_bytes.max(MIN_JOURNAL),
@@ -311,7 +312,7 @@ impl Engine for FjallEngine {
 
     fn compact(&self, space: Space) -> Result<(), MetaError> {
         upkeep::compact(&self.db, self.space(space), &self.files, || {
-            *self.examined[space.index()].lock() = Blobs::of(self.space(space));
+            *self.blobs_at_compaction[space.index()].lock() = Blobs::of(self.space(space));
             self.release_files()
         })
     }
@@ -347,7 +348,8 @@ impl Engine for FjallEngine {
                 bytes: self.space(space).disk_space(),
                 removals: self.space(space).tree.tombstone_count(),
                 dead_bytes: self.space(space).fragmented_blob_bytes(),
-                unexamined_bytes: Blobs::of(self.space(space)).since(*self.examined[space.index()].lock()),
+                unexamined_bytes: Blobs::of(self.space(space))
+                    .since(*self.blobs_at_compaction[space.index()].lock()),
             })
             .collect();
         Stats { spaces, journal_bytes: self.journal_bytes(), memtable_bytes: self.db.write_buffer_size() }
@@ -470,9 +472,9 @@ mod tests {
     use hayloft_common::id::ClusterId;
     use std::time::Duration;
 
-    const OURS: Identity = Identity { cluster: ClusterId([1; 16]), node: NodeId([2; 32]) };
+    const IDENTITY: Identity = Identity { cluster: ClusterId([1; 16]), node: NodeId([2; 32]) };
 
-    fn small(path: &Path) -> Config {
+    fn small_config(path: &Path) -> Config {
         // The smallest memtables, to force frequent flushes.
         Config { cache_bytes: 1 << 20, memtable_bytes: 1, workers: 1, ..Config::new(path) }
     }
@@ -481,8 +483,9 @@ mod tests {
     fn fjall_passes_the_conformance_suite() {
         conformance::run(|| {
             let dir = tempfile::tempdir().unwrap();
-            let reopen =
-                move || Box::new(FjallEngine::open_unclaimed(&small(dir.path())).unwrap()) as Box<dyn Engine>;
+            let reopen = move || {
+                Box::new(FjallEngine::open_unclaimed(&small_config(dir.path())).unwrap()) as Box<dyn Engine>
+            };
             Box::new(reopen)
         });
     }
@@ -491,11 +494,11 @@ mod tests {
     #[test]
     fn missing_newer_keyspace_is_created_on_open() {
         let dir = tempfile::tempdir().unwrap();
-        let engine = FjallEngine::open(&small(dir.path()), &OURS).unwrap();
+        let engine = FjallEngine::open(&small_config(dir.path()), &IDENTITY).unwrap();
         engine.commit(Batch::of_put(Space::Queue, "key", "value"), true).unwrap();
         engine.db.delete_keyspace(engine.space(Space::Promise).clone()).unwrap();
         drop(engine);
-        let engine = FjallEngine::open(&small(dir.path()), &OURS).unwrap();
+        let engine = FjallEngine::open(&small_config(dir.path()), &IDENTITY).unwrap();
         assert_eq!(engine.get(Space::Queue, b"key").unwrap().as_deref(), Some(&b"value"[..]));
         engine.commit(Batch::of_put(Space::Promise, "key", "value"), true).unwrap();
         assert!(engine.get(Space::Promise, b"key").unwrap().is_some());
@@ -504,8 +507,8 @@ mod tests {
     #[test]
     fn possibly_incomplete_directory_is_marked_untrusted_once() {
         let dir = tempfile::tempdir().unwrap();
-        let config = small(&dir.path().join("db"));
-        let open = || FjallEngine::open(&config, &OURS).unwrap();
+        let config = small_config(&dir.path().join("db"));
+        let open = || FjallEngine::open(&config, &IDENTITY).unwrap();
         let untrusted_reason = |engine: &FjallEngine| engine.get(Space::Node, format::UNTRUSTED_KEY).unwrap();
         let engine = open();
         let tables = engine.space(Space::Detail).path().to_owned();
@@ -525,21 +528,27 @@ mod tests {
     #[test]
     fn a_second_opening_and_another_node_are_refused() {
         let dir = tempfile::tempdir().unwrap();
-        let engine = FjallEngine::open(&small(dir.path()), &OURS).unwrap();
-        assert!(matches!(FjallEngine::open(&small(dir.path()), &OURS), Err(MetaError::Locked { .. })));
+        let engine = FjallEngine::open(&small_config(dir.path()), &IDENTITY).unwrap();
+        assert!(matches!(
+            FjallEngine::open(&small_config(dir.path()), &IDENTITY),
+            Err(MetaError::Locked { .. })
+        ));
         drop(engine);
-        let other = Identity { node: NodeId([3; 32]), ..OURS };
-        assert!(matches!(FjallEngine::open(&small(dir.path()), &other), Err(MetaError::OtherNode { .. })));
-        FjallEngine::open(&small(dir.path()), &OURS).unwrap();
+        let other = Identity { node: NodeId([3; 32]), ..IDENTITY };
+        assert!(matches!(
+            FjallEngine::open(&small_config(dir.path()), &other),
+            Err(MetaError::OtherNode { .. })
+        ));
+        FjallEngine::open(&small_config(dir.path()), &IDENTITY).unwrap();
     }
 
     #[test]
     fn a_directory_of_another_engine_version_is_refused() {
         let dir = tempfile::tempdir().unwrap();
-        drop(FjallEngine::open_unclaimed(&small(dir.path())).unwrap());
+        drop(FjallEngine::open_unclaimed(&small_config(dir.path())).unwrap());
         std::fs::write(dir.path().join("version"), b"FJL\x09").unwrap();
         assert!(matches!(
-            FjallEngine::open_unclaimed(&small(dir.path())),
+            FjallEngine::open_unclaimed(&small_config(dir.path())),
             Err(MetaError::UnknownEngineFormat { .. })
         ));
     }
@@ -549,8 +558,8 @@ mod tests {
     fn replicas_do_not_flush_memtables_at_the_same_time() {
         let open = |node: NodeId| {
             let dir = tempfile::tempdir().unwrap();
-            let config = Config { memtable_bytes: 4 << 20, ..small(dir.path()) }.for_node(&node);
-            (FjallEngine::open(&config, &Identity { node, ..OURS }).unwrap(), config, dir)
+            let config = Config { memtable_bytes: 4 << 20, ..small_config(dir.path()) }.for_node(&node);
+            (FjallEngine::open(&config, &Identity { node, ..IDENTITY }).unwrap(), config, dir)
         };
         let replicas = [open(NodeId([0; 32])), open(NodeId([255; 32]))];
         let space = Space::ALL.into_iter().find(|space| space.is_busy()).unwrap();

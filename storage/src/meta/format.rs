@@ -138,7 +138,7 @@ mod tests {
     use crate::meta::View as _;
     use crate::meta::memory::MemoryDisk;
 
-    const OURS: Identity = Identity { cluster: ClusterId([1; 16]), node: NodeId([2; 32]) };
+    const IDENTITY: Identity = Identity { cluster: ClusterId([1; 16]), node: NodeId([2; 32]) };
 
     fn put(engine: &dyn Engine, space: Space, key: &'static [u8]) {
         engine.commit(Batch::of_put(space, key, "value"), true).unwrap();
@@ -146,17 +146,17 @@ mod tests {
 
     #[test]
     fn only_an_unused_node_moves_to_another_cluster() {
-        let moved = Identity { cluster: ClusterId([9; 16]), ..OURS };
+        let moved = Identity { cluster: ClusterId([9; 16]), ..IDENTITY };
         for space in Space::ALL {
             let engine = MemoryDisk::new().open().unwrap();
-            claim(&engine, &OURS).unwrap();
+            claim(&engine, &IDENTITY).unwrap();
             put(&engine, Space::Node, STAGED_KEY);
             assert!(claim(&engine, &Identity { node: NodeId([9; 32]), ..moved }).is_err());
             claim(&engine, &moved).unwrap();
             assert_eq!(engine.get(Space::Node, STAGED_KEY).unwrap(), None);
             put(&engine, space, LAYOUT_KEY);
-            let refusal = MetaError::OtherCluster { found: moved.cluster, expected: OURS.cluster };
-            assert_eq!(claim(&engine, &OURS), Err(refusal), "{space:?}");
+            let refusal = MetaError::OtherCluster { found: moved.cluster, expected: IDENTITY.cluster };
+            assert_eq!(claim(&engine, &IDENTITY), Err(refusal), "{space:?}");
         }
     }
 
@@ -168,29 +168,29 @@ mod tests {
     #[test]
     fn a_directory_of_another_node_cluster_or_format_is_refused() {
         let engine = MemoryDisk::new().open().unwrap();
-        claim(&engine, &OURS).unwrap();
-        claim(&engine, &OURS).unwrap();
+        claim(&engine, &IDENTITY).unwrap();
+        claim(&engine, &IDENTITY).unwrap();
         let other = NodeId([9; 32]);
         assert_eq!(
-            claim(&engine, &Identity { node: other, ..OURS }),
-            Err(MetaError::OtherNode { found: OURS.node, expected: other })
+            claim(&engine, &Identity { node: other, ..IDENTITY }),
+            Err(MetaError::OtherNode { found: IDENTITY.node, expected: other })
         );
         put(&engine, Space::Node, LAYOUT_KEY);
         let cluster = ClusterId([9; 16]);
         assert_eq!(
-            claim(&engine, &Identity { cluster, ..OURS }),
-            Err(MetaError::OtherCluster { found: OURS.cluster, expected: cluster })
+            claim(&engine, &Identity { cluster, ..IDENTITY }),
+            Err(MetaError::OtherCluster { found: IDENTITY.cluster, expected: cluster })
         );
-        let future = Record { format: 7, cluster: OURS.cluster, node: OURS.node };
+        let future = Record { format: 7, cluster: IDENTITY.cluster, node: IDENTITY.node };
         engine.commit(Batch::of_put(Space::Node, RECORD_KEY, codec::encode(&future)), true).unwrap();
-        assert_eq!(claim(&engine, &OURS), Err(MetaError::UnknownFormat { found: 7, known: FORMAT }));
+        assert_eq!(claim(&engine, &IDENTITY), Err(MetaError::UnknownFormat { found: 7, known: FORMAT }));
     }
 
     #[test]
     fn data_without_a_record_is_not_adopted() {
         let engine = MemoryDisk::new().open().unwrap();
         engine.commit(Batch::of_put(Space::Queue, "x", "y"), true).unwrap();
-        assert!(matches!(claim(&engine, &OURS), Err(MetaError::Corrupt { .. })));
+        assert!(matches!(claim(&engine, &IDENTITY), Err(MetaError::Corrupt { .. })));
         assert_eq!(engine.get(Space::Node, RECORD_KEY).unwrap(), None);
     }
 }

@@ -91,9 +91,9 @@ impl MemoryDisk {
     /// Simulates power loss (see the module's fault model). `seed` decides how many unsynced batches survive.
     pub fn crash(&self, seed: u64) {
         let mut state = self.0.lock();
-        let kept = (seed % (state.unsynced.len() as u64 + 1)) as usize;
+        let surviving = (seed % (state.unsynced.len() as u64 + 1)) as usize;
         let unsynced = std::mem::take(&mut state.unsynced);
-        for batch in unsynced.into_iter().take(kept) {
+        for batch in unsynced.into_iter().take(surviving) {
             apply(&mut state.stable, batch);
         }
         let stable = state.stable.clone();
@@ -142,9 +142,9 @@ impl MemoryDisk {
 impl State {
     fn fault_fires(&mut self, kind: Fault) -> bool {
         match &mut self.fault {
-            Some((fault, left)) if *fault == kind => {
-                if *left > 0 {
-                    *left -= 1;
+            Some((fault, remaining)) if *fault == kind => {
+                if *remaining > 0 {
+                    *remaining -= 1;
                     return false;
                 }
                 self.fault = None;
@@ -376,7 +376,7 @@ mod tests {
 
     #[test]
     fn a_crash_keeps_durable_batches_and_a_prefix_of_the_others() {
-        for (seed, left) in [(0, "ab"), (1, "abc"), (2, "abcd"), (3, "ab")] {
+        for (seed, remaining) in [(0, "ab"), (1, "abc"), (2, "abcd"), (3, "ab")] {
             let disk = MemoryDisk::new();
             let engine = disk.open().unwrap();
             engine.commit(put("a"), false).unwrap();
@@ -387,13 +387,13 @@ mod tests {
             disk.crash(seed);
             assert_eq!(engine.get(Space::Node, b"a"), Err(MetaError::Closed));
             assert_eq!(engine.commit(put("e"), true), Err(MetaError::Closed));
-            assert_eq!(keys(&disk.open().unwrap()), left);
+            assert_eq!(keys(&disk.open().unwrap()), remaining);
         }
     }
 
     #[test]
     fn a_failed_sync_poisons_until_reopened_and_leaves_the_batch_undecided() {
-        for (seed, left) in [(0, "a"), (1, "ab")] {
+        for (seed, remaining) in [(0, "a"), (1, "ab")] {
             let disk = MemoryDisk::new();
             let engine = disk.open().unwrap();
             engine.commit(put("a"), true).unwrap();
@@ -405,7 +405,7 @@ mod tests {
             assert_eq!(keys(&engine), "a");
             disk.crash(seed);
             let engine = disk.open().unwrap();
-            assert_eq!(keys(&engine), left);
+            assert_eq!(keys(&engine), remaining);
             engine.commit(put("d"), true).unwrap();
         }
     }

@@ -25,7 +25,7 @@ pub struct Blocks {
     /// Bytes that are being written to a witness's spool.
     pub(super) spooling: AtomicU64,
     /// Blocks whose whole copy was discarded as corrupt before it was trimmed. Other nodes may count on that copy, so it is restored whole.
-    pub(crate) lost_whole: Mutex<BTreeSet<Hash>>,
+    pub(crate) lost_whole_copies: Mutex<BTreeSet<Hash>>,
 }
 
 /// Striped block locks: shared for puts, exclusive for deletions.
@@ -59,7 +59,7 @@ impl Blocks {
             checkpoints: Checkpoints::default(),
             arrivals: Arrivals::default(),
             spooling: AtomicU64::new(0),
-            lost_whole: Mutex::default(),
+            lost_whole_copies: Mutex::default(),
         }
     }
 
@@ -77,8 +77,8 @@ impl Blocks {
     }
 
     /// See [`copy_at`].
-    pub(crate) async fn copy_at(&self, block: Hash, at: Location) -> Result<Option<Location>, RpcError> {
-        self.rows.read_inline(move |rows| Ok(copy_at(&*rows.engine.snapshot(), &block, &at)?)).await
+    pub(crate) async fn copy_at(&self, block: Hash, address: Location) -> Result<Option<Location>, RpcError> {
+        self.rows.read_inline(move |rows| Ok(copy_at(&*rows.engine.snapshot(), &block, &address)?)).await
     }
 
     /// The locally readable share of a block with this index entry.
@@ -105,21 +105,25 @@ pub(crate) fn indexed_location(view: &dyn View, block: &Hash) -> Result<Option<L
     Ok(view.get(Space::BlockIndex, block.as_bytes())?.and_then(|entry| Location::decode(&entry).ok()))
 }
 
-/// The retained copy of a block at the address of `at`.
+/// The retained copy of a block at `address`.
 pub(crate) fn retained_at(
     view: &dyn View,
     block: &Hash,
-    at: &Location,
+    address: &Location,
 ) -> Result<Option<RetainedCopy>, MetaError> {
-    let key = RetainedCopy::key(block, at);
+    let key = RetainedCopy::key(block, address);
     Ok(view.get(Space::Retained, &key)?.and_then(|value| RetainedCopy::decode(&key, &value)))
 }
 
-/// The indexed or retained copy of a block at the address of `at`. Bytes may be freed only if there is none. `view` must be a snapshot,
+/// The indexed or retained copy of a block at `address`. Bytes may be freed only if there is none. `view` must be a snapshot,
 /// because a copy moves from the index to the retained ones.
-pub(crate) fn copy_at(view: &dyn View, block: &Hash, at: &Location) -> Result<Option<Location>, MetaError> {
+pub(crate) fn copy_at(
+    view: &dyn View,
+    block: &Hash,
+    address: &Location,
+) -> Result<Option<Location>, MetaError> {
     match indexed_location(view, block)? {
-        Some(indexed) if indexed.same_address(at) => Ok(Some(indexed)),
-        _ => Ok(retained_at(view, block, at)?.map(|copy| copy.location)),
+        Some(indexed) if indexed.same_address(address) => Ok(Some(indexed)),
+        _ => Ok(retained_at(view, block, address)?.map(|copy| copy.location)),
     }
 }

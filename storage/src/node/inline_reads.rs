@@ -13,7 +13,7 @@ const SHORT_READ: Duration = Duration::from_micros(200);
 /// A long read is charged this multiple of its duration.
 const LONG_READ_FACTOR: u32 = 10;
 /// The burst allowance: how far the charged time may run ahead of the clock.
-const MAX_AHEAD: Duration = Duration::from_secs(1);
+const BURST_ALLOWANCE: Duration = Duration::from_secs(1);
 
 /// The time up to which the budget is spent, in microseconds on the node's monotonic clock.
 #[derive(Default)]
@@ -23,17 +23,17 @@ impl InlineReads {
     /// Runs `work` inline, or returns it if the budget is spent and it must run on a blocking thread.
     pub(super) fn run<T, W: FnOnce() -> T>(&self, clock: impl Fn() -> Duration, work: W) -> Result<T, W> {
         let start = clock();
-        if self.0.load(Ordering::Relaxed) > micros(start + MAX_AHEAD) {
+        if self.0.load(Ordering::Relaxed) > micros(start + BURST_ALLOWANCE) {
             return Err(work);
         }
-        let done = work();
+        let result = work();
         let end = clock();
-        let took = end.saturating_sub(start);
-        if took > SHORT_READ {
+        let elapsed = end.saturating_sub(start);
+        if elapsed > SHORT_READ {
             self.0.fetch_max(micros(end), Ordering::Relaxed);
-            self.0.fetch_add(micros(took * LONG_READ_FACTOR), Ordering::Relaxed);
+            self.0.fetch_add(micros(elapsed * LONG_READ_FACTOR), Ordering::Relaxed);
         }
-        Ok(done)
+        Ok(result)
     }
 }
 
@@ -49,19 +49,23 @@ mod tests {
     #[test]
     fn long_reads_are_limited_to_a_tenth_of_the_time() {
         let (reads, time) = (InlineReads::default(), Cell::new(Duration::ZERO));
-        let run = |takes: Duration| reads.run(|| time.get(), || time.set(time.get() + takes)).is_ok();
+        let run = |duration: Duration| reads.run(|| time.get(), || time.set(time.get() + duration)).is_ok();
         assert!((0..10_000).all(|_| run(SHORT_READ)));
         let long = Duration::from_millis(10);
         // A burst of one second's budget is allowed. The budget then refills over time.
-        let at_once = (0..100).filter(|_| run(long)).count();
-        assert!((10..=13).contains(&at_once), "{at_once}");
+        let burst_reads = (0..100).filter(|_| run(long)).count();
+        assert!((10..=13).contains(&burst_reads), "{burst_reads}");
         assert!(!run(SHORT_READ));
         let start = time.get();
-        let later = (0..10_000).filter(|_| {
+        let sustained_reads = (0..10_000).filter(|_| {
             time.set(time.get() + Duration::from_millis(1));
             run(long)
         });
-        let (later, passed) = (later.count() as f64, time.get().saturating_sub(start).as_secs_f64());
-        assert!((9.0..11.0).contains(&(later / passed)), "{later} in {passed} s");
+        let (sustained_reads, elapsed_secs) =
+            (sustained_reads.count() as f64, time.get().saturating_sub(start).as_secs_f64());
+        assert!(
+            (9.0..11.0).contains(&(sustained_reads / elapsed_secs)),
+            "{sustained_reads} in {elapsed_secs} s"
+        );
     }
 }

@@ -42,7 +42,7 @@ pub struct Node {
 }
 
 /// How long the node counts as in use after a request. Background work is throttled meanwhile.
-const IN_USE: Duration = Duration::from_secs(2);
+const IN_USE_WINDOW: Duration = Duration::from_secs(2);
 
 /// How long after the start background work waits for staged rows to be decided.
 const RECOVERY_GRACE: Duration = Duration::from_secs(10);
@@ -58,7 +58,7 @@ impl LastUse {
 
     pub(crate) fn is_recent(&self, now: Duration) -> bool {
         let last_use = Duration::from_millis(self.0.load(Ordering::Relaxed));
-        !last_use.is_zero() && now.saturating_sub(last_use) < IN_USE
+        !last_use.is_zero() && now.saturating_sub(last_use) < IN_USE_WINDOW
     }
 }
 

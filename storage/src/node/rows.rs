@@ -83,12 +83,12 @@ impl Rows {
                 Err(RpcError::StaleEpoch { layout: codec::encode(&*self.control.cluster.layout()).into() })
             }
             // Sync explicitly: the job may have committed after a layout change, in which case replay would reject its redo record.
-            Ok(done) if skips_sync && self.control.layout_store.has_passed(epoch) => {
+            Ok(result) if skips_sync && self.control.layout_store.has_newer_epoch(epoch) => {
                 let engine = self.engine.clone();
                 self.env.run_blocking(move || engine.sync()).await.map_err(|_| CommitError::Stopped)??;
-                Ok(done)
+                Ok(result)
             }
-            done => Ok(done?),
+            result => Ok(result?),
         }
     }
 
@@ -98,8 +98,8 @@ impl Rows {
         work: impl FnOnce(&Self) -> Result<T, RpcError> + Send + 'static,
     ) -> Result<T, RpcError> {
         let this = self.clone();
-        let done = self.env.run_blocking(move || work(&this)).await;
-        done.map_err(|_| RpcError::remote(RemoteCode::ShuttingDown, "the node is stopping"))?
+        let result = self.env.run_blocking(move || work(&this)).await;
+        result.map_err(|_| RpcError::remote(RemoteCode::ShuttingDown, "the node is stopping"))?
     }
 
     /// Reads the tables from a snapshot, on a blocking thread.
@@ -121,7 +121,7 @@ impl Rows {
         }
         let this = self.clone();
         match self.inline_reads.run(|| self.env.now(), move || work(&this)) {
-            Ok(done) => done,
+            Ok(result) => result,
             Err(work) => self.blocking(move |_| work()).await,
         }
     }
@@ -130,8 +130,8 @@ impl Rows {
     pub(crate) async fn are_queued(self: &Arc<Self>, keys: Vec<ByteBuf>) -> Result<Vec<bool>, RpcError> {
         self.blocking(move |rows| {
             let view = rows.engine.snapshot();
-            let has = |key: &ByteBuf| Ok(view.get(Space::Queue, key)?.is_some());
-            keys.iter().map(has).collect()
+            let is_queued = |key: &ByteBuf| Ok(view.get(Space::Queue, key)?.is_some());
+            keys.iter().map(is_queued).collect()
         })
         .await
     }

@@ -27,7 +27,7 @@ pub struct Holding {
 
 impl Holding {
     /// Whether something must be fetched.
-    pub fn is_lacking(&self) -> bool {
+    pub fn needs_fetch(&self) -> bool {
         !self.held.covers(self.wanted)
     }
 
@@ -64,12 +64,17 @@ impl Node {
         // Assume the standard storage class if a reference is corrupt.
         let target = if standard != coded && is_coded().unwrap_or(false) { coded } else { standard };
         let location = indexed_location(view, block)?;
-        let had = match location {
-            _ if self.blocks.lost_whole.lock().contains(block) => Share::Whole,
+        let previous_share = match location {
+            _ if self.blocks.lost_whole_copies.lock().contains(block) => Share::Whole,
             Some(location) => location.share(),
             None => Share::Nothing,
         };
-        Ok(Holding { location, held: self.blocks.held(location), target, wanted: target.join(had) })
+        Ok(Holding {
+            location,
+            held: self.blocks.held(location),
+            target,
+            wanted: target.join(previous_share),
+        })
     }
 
     /// What this node should hold of a block: nothing if it has no live reference. Blocks its thread.

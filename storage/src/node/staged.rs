@@ -36,9 +36,9 @@ impl StagedRows {
         self.rows.read().contains_key(&partition)
     }
 
-    /// The rows that `wanted` accepts, in the order of their entries.
-    pub(crate) fn matching(&self, wanted: impl Fn(&StagedRow) -> bool) -> Vec<Arc<StagedRow>> {
-        self.rows.read().values().flat_map(BTreeMap::values).filter(|row| wanted(row)).cloned().collect()
+    /// The rows that `predicate` accepts, in the order of their entries.
+    pub(crate) fn matching(&self, predicate: impl Fn(&StagedRow) -> bool) -> Vec<Arc<StagedRow>> {
+        self.rows.read().values().flat_map(BTreeMap::values).filter(|row| predicate(row)).cloned().collect()
     }
 
     pub(crate) fn insert(&self, row: StagedRow) {
@@ -48,9 +48,9 @@ impl StagedRows {
     /// Removes a decided row. The deletion of its entry must already be durable.
     pub(crate) fn remove(&self, row: &StagedRow) {
         let mut rows = self.rows.write();
-        let Some(of_partition) = rows.get_mut(&row.partition) else { return };
-        of_partition.remove(&row.entry);
-        if of_partition.is_empty() {
+        let Some(partition_rows) = rows.get_mut(&row.partition) else { return };
+        partition_rows.remove(&row.entry);
+        if partition_rows.is_empty() {
             rows.remove(&row.partition);
             self.decided.notify_one();
         }

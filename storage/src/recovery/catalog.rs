@@ -150,10 +150,10 @@ impl Catalog {
         let ends_point =
             |run: &RunInfo| self.states.iter().any(|state| state.is_point && state.runs.last() == Some(run));
         for (number, period) in self.newest()?.runs.split_inclusive(ends_point).enumerate() {
-            for (at, run) in period[..period.len() - 1].iter().enumerate() {
-                let later = &period[at + 1..];
+            for (index, run) in period[..period.len() - 1].iter().enumerate() {
+                let later = &period[index + 1..];
                 let entries: u64 = later.iter().map(|run| run.entries).sum();
-                let is_oldest = number == 0 && at == 0;
+                let is_oldest = number == 0 && index == 0;
                 let is_due = if is_oldest {
                     // A deletion counts twice, because this merge also drops the entry that it deletes.
                     entries + later.iter().map(|run| run.deletions).sum::<u64>() >= run.entries
@@ -161,8 +161,8 @@ impl Catalog {
                     entries >= MERGE_RATIO * run.entries
                         || number > 0 && period.last().is_some_and(ends_point)
                 };
-                if is_due && period[at..].iter().map(|run| run.bytes).sum::<u64>() <= max_bytes {
-                    return Some((period[at..].to_vec(), is_oldest));
+                if is_due && period[index..].iter().map(|run| run.bytes).sum::<u64>() <= max_bytes {
+                    return Some((period[index..].to_vec(), is_oldest));
                 }
             }
         }
@@ -172,8 +172,8 @@ impl Catalog {
     /// Replaces `inputs` with the result of their merge in every state that has them all.
     pub(super) fn replace_runs(&mut self, inputs: &[RunInfo], merged: Option<RunInfo>) {
         for state in &mut self.states {
-            if let Some(at) = state.runs.windows(inputs.len()).position(|runs| runs == inputs) {
-                state.runs.splice(at..at + inputs.len(), merged);
+            if let Some(index) = state.runs.windows(inputs.len()).position(|runs| runs == inputs) {
+                state.runs.splice(index..index + inputs.len(), merged);
             }
         }
     }

@@ -133,7 +133,7 @@ impl Mirror {
             inner: Mutex::new(inner),
             operation: Arc::default(),
         });
-        mirror.follow_disks(&mut mirror.inner.lock());
+        mirror.refresh_disks(&mut mirror.inner.lock());
         Ok(mirror)
     }
 
@@ -145,7 +145,7 @@ impl Mirror {
     /// Does whatever is due. Call it every few seconds; it does no I/O on an idle node.
     pub async fn step(self: &Arc<Self>) -> Result<(), RecoveryError> {
         let operation = self.begin(DiskTask::is_loading).await;
-        if let Some(kind) = self.due() {
+        if let Some(kind) = self.due_state() {
             self.write(&operation, kind).await?;
         }
         Ok(())
@@ -256,7 +256,7 @@ impl Mirror {
         self.inner.lock().schedule.points.iter().map(|point| point.id).collect()
     }
 
-    /// Every point that may need a copy which was released before this call. `None` while a point is being written or looked for.
+    /// Every point that may need a copy which was released before this call. `None` while a point is being written or a catalog is unread.
     pub async fn points(&self) -> Option<Points> {
         let _operation = self.begin(DiskTask::is_loading).await;
         let inner = self.inner.lock();
@@ -308,12 +308,12 @@ impl Mirror {
         if !self.is_frozen() {
             inner.schedule.add_running_time(elapsed_ms);
         }
-        self.follow_disks(&mut inner);
-        self.follow_catalogs(&mut inner);
+        self.refresh_disks(&mut inner);
+        self.reconcile_catalogs(&mut inner);
     }
 
     /// Starts a task for each new disk, and imports the points that were found on it.
-    fn follow_disks(&self, inner: &mut Inner) {
+    fn refresh_disks(&self, inner: &mut Inner) {
         let store = &self.node.blocks.store;
         let disks = store.disks();
         inner.disks.retain(|id, _| disks.iter().any(|disk| disk.disk == *id));
@@ -336,16 +336,16 @@ impl Mirror {
     }
 
     /// Records what the disks have stored, and forgets the points that none of them has.
-    fn follow_catalogs(&self, inner: &mut Inner) {
+    fn reconcile_catalogs(&self, inner: &mut Inner) {
         // This comes first, so that the catalogs include the result of every finished write.
-        let is_settled = !inner.disks.values().any(|disk| disk.is_busy());
+        let are_disks_idle = !inner.disks.values().any(|disk| disk.is_busy());
         let catalogs: Vec<_> = inner.catalogs().collect();
         let store = &self.node.blocks.store;
         let has_all_catalogs = catalogs.len() == store.disks().len() && !store.has_missing_disk();
         for point in inner.schedule.points.clone() {
             if catalogs.iter().any(|catalog| catalog.state(point.id).is_some()) {
                 inner.schedule.mark_written(point.id, self.node.env.wall_millis());
-            } else if is_settled && (has_all_catalogs || !point.is_written) {
+            } else if are_disks_idle && (has_all_catalogs || !point.is_written) {
                 inner.schedule.points.retain(|other| other.id != point.id);
             }
         }
@@ -355,7 +355,7 @@ impl Mirror {
     }
 
     /// Expires points, and returns the state to write now.
-    fn due(&self) -> Option<Kind> {
+    fn due_state(&self) -> Option<Kind> {
         if !self.has_layout() {
             return None;
         }
@@ -379,8 +379,8 @@ impl Mirror {
             inner.retry_daily_at = env.now() + self.write_delay();
             return Some(Kind::DailyPoint);
         }
-        let has_waited = inner.changed_at.is_some_and(|since| since + self.write_delay() <= env.now());
-        (has_expired || has_waited || self.engine.is_filled()).then_some(Kind::Newest)
+        let is_delay_over = inner.changed_at.is_some_and(|since| since + self.write_delay() <= env.now());
+        (has_expired || is_delay_over || self.engine.is_filled()).then_some(Kind::Newest)
     }
 
     fn write_delay(&self) -> Duration {
@@ -489,11 +489,11 @@ impl Mirror {
         work: impl FnOnce(&Self) -> Result<T, MetaError> + Send + 'static,
     ) -> Result<T, RecoveryError> {
         let (mirror, operation) = (self.clone(), operation.clone());
-        let done = self.node.env.run_blocking(move || {
+        let result = self.node.env.run_blocking(move || {
             let _operation = operation;
             work(&mirror)
         });
-        Ok(done.await.map_err(|_| MetaError::Closed)??)
+        Ok(result.await.map_err(|_| MetaError::Closed)??)
     }
 
     fn check_written(&self, id: u64) -> Result<(), RecoveryError> {

@@ -12,7 +12,7 @@ use std::sync::Arc;
 /// A point's sequence number, and its state on each disk that has it.
 pub(super) type PointCopies = (u64, Vec<(Arc<dyn Disk>, State)>);
 
-/// All recovery points of a node. Their files are opened on first use, so that sleeping disks are not woken in vain.
+/// All recovery points of a node. Their files are opened on first use, so that sleeping disks are not woken unnecessarily.
 pub struct Points {
     /// Newest first.
     copies: Vec<PointCopies>,
@@ -27,8 +27,8 @@ impl Points {
     }
 
     /// The sequence number of the newest point that needs a copy. A point that cannot be read needs every copy. Blocks its thread.
-    pub fn needing(&mut self, copy: &RetainedCopy) -> Option<u64> {
-        for (at, (sequence, copies)) in self.copies.iter().enumerate() {
+    pub fn newest_requiring(&mut self, copy: &RetainedCopy) -> Option<u64> {
+        for (index, (sequence, copies)) in self.copies.iter().enumerate() {
             match copy.point {
                 Some(known) if known == *sequence => return copy.point,
                 // Later points rely on another copy of the block, such as the fragment that replaced this one.
@@ -37,10 +37,11 @@ impl Points {
             }
             let view = self
                 .views
-                .entry(at)
+                .entry(index)
                 .or_insert_with(|| StateView::open_with(&mut self.runs, copies, OnDamage::Fail));
             match indexed_location(view, &copy.block) {
-                Ok(held) if !held.is_some_and(|held| copy.location.share().covers(held.share())) => {}
+                Ok(indexed)
+                    if !indexed.is_some_and(|indexed| copy.location.share().covers(indexed.share())) => {}
                 _ => return Some(*sequence),
             }
         }

@@ -38,7 +38,7 @@ pub fn prepare(
     for same_state in copies.chunk_by(|(_, a), (_, b)| a.id == b.id) {
         match restore(engine, same_state, same_state[0].1.taken_ms, planted) {
             Err(error @ MetaError::Mirror { .. }) => tracing::error!(%error, "cannot restore this state"),
-            done => return done,
+            result => return result,
         }
         clear(engine)?;
     }

@@ -93,7 +93,7 @@ impl<'a> RunWriter<'a> {
         };
         file.write_at(&self.unwritten, self.info.bytes).map_err(&failed)?;
         // One long sync at the end would delay the syncs of clients' blocks.
-        file.write_out(self.info.bytes..self.info.bytes + len);
+        file.start_writeback(self.info.bytes..self.info.bytes + len);
         self.info.bytes += len;
         self.unwritten.clear();
         Ok(file)

@@ -107,13 +107,13 @@ impl Schedule {
 
     /// Records that a disk has the point `id`. A daily point lets the earlier ones begin to age.
     pub(super) fn mark_written(&mut self, id: u64, now_ms: u64) {
-        let Some(at) = self.points.iter().position(|point| point.id == id && !point.is_written) else {
+        let Some(index) = self.points.iter().position(|point| point.id == id && !point.is_written) else {
             return;
         };
-        self.points[at].is_written = true;
-        if self.points[at].is_daily {
-            self.last_daily = Some((self.points[at].taken_ms, 0));
-            self.begin_aging(at, now_ms);
+        self.points[index].is_written = true;
+        if self.points[index].is_daily {
+            self.last_daily = Some((self.points[index].taken_ms, 0));
+            self.begin_aging(index, now_ms);
         }
     }
 
@@ -148,10 +148,10 @@ impl Schedule {
     /// The points that have aged enough by both clocks. The wall clock counts in either direction, so that a point which began to age under a
     /// clock that was years ahead still expires.
     pub(super) fn expired(&self, now_ms: u64, min_wall_ms: u64, min_running_ms: u64) -> Vec<u64> {
-        let is_over = |(wall_ms, running_ms): (u64, u64)| {
+        let has_expired = |(wall_ms, running_ms): (u64, u64)| {
             now_ms.abs_diff(wall_ms) >= min_wall_ms && running_ms >= min_running_ms
         };
-        self.points.iter().filter(|point| point.age.is_some_and(is_over)).map(|point| point.id).collect()
+        self.points.iter().filter(|point| point.age.is_some_and(has_expired)).map(|point| point.id).collect()
     }
 
     pub(super) fn release(&mut self, ids: &[u64]) {

@@ -54,24 +54,26 @@ impl Model {
         Self { random: seed, engine, disk, copy, states: BTreeMap::new(), points: BTreeSet::new() }
     }
 
-    fn below(&mut self, limit: u64) -> u64 {
+    fn random_below(&mut self, limit: u64) -> u64 {
         self.random = u64::from_le_bytes(*Hash::of(&self.random.to_le_bytes()).0.first_chunk().unwrap());
         self.random % limit
     }
 
     fn change(&mut self, count: u64) {
         for _ in 0..count {
-            let (space, key) = (SPACES[self.below(3) as usize], self.below(KEYS).to_string());
-            let batch = match self.below(4) {
+            let (space, key) = (SPACES[self.random_below(3) as usize], self.random_below(KEYS).to_string());
+            let batch = match self.random_below(4) {
                 0 => Batch::of_delete(space, key),
-                size => Batch::of_put(space, key, vec![self.below(256) as u8; (size as usize - 1) * 400]),
+                size => {
+                    Batch::of_put(space, key, vec![self.random_below(256) as u8; (size as usize - 1) * 400])
+                }
             };
             self.engine.commit(batch, false).unwrap();
         }
     }
 
     fn write(&mut self, mut backlog: Backlog, is_point: bool) -> Result<(), RecoveryError> {
-        let id = self.below(u64::MAX);
+        let id = self.random_below(u64::MAX);
         let (view, changes) = self.engine.take_changes(Batch::new())?;
         backlog.append(Backlog::Changes(vec![Arc::new(changes)]));
         self.states.insert(id, contents(&*view)?);
@@ -87,7 +89,7 @@ impl Model {
         self.copy.update(&update, &backlog)?;
         self.points.extend(is_point.then_some(id));
         loop {
-            let run = self.below(u64::MAX);
+            let run = self.random_below(u64::MAX);
             if !self.copy.merge(run)? {
                 return Ok(());
             }
@@ -114,16 +116,16 @@ fn every_state_matches_its_snapshot_across_merges_releases_and_crashes() {
     for seed in 0..8 {
         let mut model = Model::new(seed);
         for _ in 0..40 {
-            let (count, is_point) = (1 << model.below(8), model.below(4) == 0);
+            let (count, is_point) = (1 << model.random_below(8), model.random_below(4) == 0);
             model.change(count);
             if model.points.len() > 3 {
                 model.points.pop_first();
             }
-            if model.below(2) == 0 {
-                let operations = model.below(50);
+            if model.random_below(2) == 0 {
+                let operations = model.random_below(50);
                 model.disk.crash_after(operations);
             }
-            let backlog = if model.below(20) == 0 { Backlog::Rewrite } else { Backlog::NONE };
+            let backlog = if model.random_below(20) == 0 { Backlog::Rewrite } else { Backlog::NONE };
             let written = model.write(backlog, is_point);
             model.disk.crash(model.random);
             model.copy = DiskCopy::open(model.disk.clone(), 0).unwrap();
@@ -208,7 +210,7 @@ fn corruption_is_read_from_another_disk_or_reported_exactly_and_then_repaired() 
     let (state, expected) = (model.newest(), contents(&*model.engine).unwrap());
     for seed in 0..30 {
         let damaged = Arc::new(model.disk.copy());
-        damaged.rot(seed).unwrap();
+        damaged.corrupt_random_file(seed).unwrap();
         assert_eq!(Catalog::load(&*damaged).unwrap().unwrap(), *model.copy.catalog());
         assert!(contents(&view_of(&[&damaged, &model.disk], &state, OnDamage::Fail)).unwrap() == expected);
         let view = view_of(&[&damaged], &state, OnDamage::Skip);

@@ -6,7 +6,7 @@
 //! answered only after bytes, index entry and reference are durable. What a crash leaves in between is at worst
 //! bytes without an entry, which a scan of the disks finds.
 
-use super::{Answer, Request, Service, check_at_most, reply};
+use super::{HandlerResult, Request, Service, check_at_most, reply};
 use crate::arrivals::{Arrival, Record};
 use crate::blocks::{BlockError, Location, Purpose};
 use crate::commit::{FeedOfWrite, Job};
@@ -54,14 +54,14 @@ const MAX_QUERY_BLOCKS: usize = 4096;
 type PutLock<'a> = Either<RwLockReadGuard<'a, ()>, RwLockWriteGuard<'a, ()>>;
 
 impl Service {
-    pub(super) async fn put_block(&self, request: Request<PutBlock>) -> Answer {
+    pub(super) async fn put_block(&self, request: Request<PutBlock>) -> HandlerResult {
         let Request { epoch, message: mut put, body, peer, .. } = request;
         let (envelope, arrival) = self.receive_block(peer, &mut put, body).await?;
         self.store_block(epoch, put, None, envelope, arrival).await?;
         reply(&())
     }
 
-    pub(super) async fn put_whole(&self, request: Request<PutWhole>) -> Answer {
+    pub(super) async fn put_single_block_object(&self, request: Request<PutWhole>) -> HandlerResult {
         let Request { epoch, message: PutWhole { put, write }, body, peer, .. } = request;
         self.check_put(&put)?;
         let began = self.node.env.now();
@@ -80,10 +80,10 @@ impl Service {
 
     /// As [`Service::put_block`], and also relays the block to the nodes in `others` if its memory and link allow. The reply does not wait
     /// for the relays.
-    pub(super) async fn pass_block(&self, request: Request<PassBlock>) -> Answer {
-        let Request { epoch, message: PassBlock { mut put, others }, body, left, peer } = request;
+    pub(super) async fn put_and_relay_block(&self, request: Request<PassBlock>) -> HandlerResult {
+        let Request { epoch, message: PassBlock { mut put, others }, body, time_left, peer } = request;
         let (envelope, arrival) = self.receive_block(peer, &mut put, body).await?;
-        let until = self.node.env.now() + left;
+        let deadline = self.node.env.now() + time_left;
         let pool = self.node.control.cluster.pool();
         let is_backlog_short = others.iter().all(|node| pool.upload_backlog(*node, 0) < MAX_RELAY_BACKLOG);
         let permit = self
@@ -97,9 +97,9 @@ impl Service {
             // Only gateways may send a client's rows.
             let put = PutBlock { write: None, ..put.clone() };
             let (cluster, envelope) = (self.node.control.cluster.clone(), envelope.clone());
-            self.node.env.spawn("block passed on", async move {
+            self.node.env.spawn("relay block", async move {
                 let _permit = permit;
-                let send = |node| relay_to(&cluster, epoch, node, &put, &envelope, until);
+                let send = |node| relay_to(&cluster, epoch, node, &put, &envelope, deadline);
                 futures::future::join_all(others.into_iter().map(send)).await;
             });
         }
@@ -178,13 +178,13 @@ impl Service {
             _ => {
                 let partition = self.node.control.cluster.layout().partition_of(&place_of_block(&block));
                 spooled = self.node.claim_spool(partition, envelope.len() as u64)?;
-                let stray = put.insert(self.background.block_work.watch_put(&self.node.env, block));
+                let put_guard = put.insert(self.background.block_work.guard_put(&self.node.env, block));
                 let purpose = if reader == Some(self.node.id) { Purpose::Read } else { Purpose::Keep };
                 let redo = RedoRecord { epoch, write, staged };
                 let encoded = if writes_redo { codec::encode(&redo).into() } else { Bytes::new() };
                 let written = self.node.blocks.store.put_with_redo(purpose, block, envelope, encoded).await;
                 let location = written?;
-                stray.set_location(location);
+                put_guard.set_location(location);
                 replaced = before.filter(|_| replaces_fragment);
                 let is_staged = writes_redo && redo.staged.is_some() && guard.covers(&location);
                 record = is_staged.then(|| Record { round: guard.round(), block, location });
@@ -192,24 +192,24 @@ impl Service {
                 if writes_redo { guard.job(&location, job) } else { job }
             }
         };
-        let mut done = self.node.rows.submit_at(epoch, job.with_feed(feed)).await?;
+        let mut outcome = self.node.rows.submit_at(epoch, job.with_feed(feed)).await?;
         // Release the claim only now, because the spool's usage does not include the block before its commit.
         drop(spooled);
-        refuse_deleted(&done.refused)?;
-        if done.is_written() {
+        refuse_deleted(&outcome.refused)?;
+        if outcome.is_written() {
             guard.committed();
             if let Some(arrival) = arrival {
                 arrival.stored(epoch, record);
             }
-            if let Some(stray) = put {
-                stray.committed();
+            if let Some(put_guard) = put {
+                put_guard.committed();
             }
             if let Some(location) = replaced {
                 block_copies::free(&self.node, &block, &location).await;
             }
         }
-        done.rows.truncate(rows);
-        Ok(WriteRowsReply { outcomes: done.rows, feed: done.feed })
+        outcome.rows.truncate(rows);
+        Ok(WriteRowsReply { outcomes: outcome.rows, feed: outcome.feed })
     }
 
     /// The index entry of a new whole copy, plus a queued trim if this node's share may be smaller.
@@ -237,7 +237,7 @@ impl Service {
         Ok((Either::Right(exclusive), self.node.blocks.locate(block).await?))
     }
 
-    pub(super) async fn refer_blocks(&self, request: Request<ReferBlocks>) -> Answer {
+    pub(super) async fn refer_blocks(&self, request: Request<ReferBlocks>) -> HandlerResult {
         let Request { epoch, message: request, .. } = request;
         check_at_most(request.references.len(), MAX_REFERENCES, "references")?;
         self.node.rows.metadata_space.check()?;
@@ -247,11 +247,11 @@ impl Service {
             self.node.control.check_placement(&place_of_block(&reference.block))?;
             references.push(reference);
         }
-        let done = self.node.rows.submit_at(epoch, Job::references(request.references)).await?;
-        refuse_deleted(&done.refused)?;
+        let outcome = self.node.rows.submit_at(epoch, Job::references(request.references)).await?;
+        refuse_deleted(&outcome.refused)?;
         // The references are now live, so none of these blocks can be released.
         let layout = self.node.control.cluster.layout();
-        let (mut response, mut wanted) = (ReferBlocksReply::default(), Vec::new());
+        let (mut response, mut to_fetch) = (ReferBlocksReply::default(), Vec::new());
         for BlockRefRow { block, class, .. } in references {
             let held = self.node.blocks.held(self.node.blocks.locate(block).await?);
             match held {
@@ -261,28 +261,28 @@ impl Service {
             }
             let partition = layout.partition_of(&place_of_block(&block));
             if !held.covers(layout.target_share(self.node.id, partition, class)) {
-                wanted.push(block);
+                to_fetch.push(block);
             }
         }
         // A node that holds a reference must also hold its share of the block.
-        self.background.check_blocks(&wanted).await?;
+        self.background.check_blocks(&to_fetch).await?;
         reply(&response)
     }
 
-    pub(super) async fn get_block(&self, Request { message, .. }: Request<GetBlock>) -> Answer {
+    pub(super) async fn get_block(&self, Request { message, .. }: Request<GetBlock>) -> HandlerResult {
         Ok((message::encode(&()), Body::from(self.stored(message.block).await?)))
     }
 
-    pub(super) async fn get_slice(&self, Request { message, .. }: Request<GetSlice>) -> Answer {
+    pub(super) async fn get_slice(&self, Request { message, .. }: Request<GetSlice>) -> HandlerResult {
         let GetSlice { block, from, to } = message;
         let envelope = self.stored(block).await?;
         let slice = self.node.rows.blocking(move |_| {
             let range = from as usize..to as usize;
             let corrupt = |error: FragmentError| RpcError::remote(RemoteCode::Corrupt, error.to_string());
             if fragment::index_of(&envelope).is_some() {
-                let lacks =
+                let out_of_range =
                     || RpcError::remote(RemoteCode::Unsupported, "this node's fragment lacks those bytes");
-                return fragment::slice_of(&envelope, &range).map_err(corrupt)?.ok_or_else(lacks);
+                return fragment::slice_of(&envelope, &range).map_err(corrupt)?.ok_or_else(out_of_range);
             }
             let plain = block::plain(&envelope, MAX_BLOCK_SIZE).map_err(|error| corrupt(error.into()))?;
             slice::cut(&plain, &range)
@@ -291,7 +291,7 @@ impl Service {
         Ok((message::encode(&()), Body::from(Bytes::from(slice.await?))))
     }
 
-    pub(super) async fn find_block(&self, request: Request<FindBlock>) -> Answer {
+    pub(super) async fn find_block(&self, request: Request<FindBlock>) -> HandlerResult {
         let block = request.message.block;
         let location = self.node.blocks.locate(block).await?.filter(|at| at.fragment.is_none());
         let location = location.ok_or_else(|| not_stored(block))?;
@@ -311,9 +311,9 @@ impl Service {
         let mut read = self.node.blocks.store.get(&block, &location).await;
         if read.as_ref().is_err_and(BlockError::is_lost_copy) {
             // The block may have been moved between the index lookup and the read.
-            let now = self.node.blocks.locate(block).await?.ok_or_else(|| not_stored(block))?;
-            if now != location {
-                location = now;
+            let current = self.node.blocks.locate(block).await?.ok_or_else(|| not_stored(block))?;
+            if current != location {
+                location = current;
                 read = self.node.blocks.store.get(&block, &location).await;
             }
         }
@@ -327,7 +327,7 @@ impl Service {
     }
 
     /// Reports this node's readable share of each block.
-    pub(super) async fn have_blocks(&self, Request { message, .. }: Request<HaveBlocks>) -> Answer {
+    pub(super) async fn have_blocks(&self, Request { message, .. }: Request<HaveBlocks>) -> HandlerResult {
         check_at_most(message.blocks.len(), MAX_QUERY_BLOCKS, "blocks")?;
         let shares = self.node.blocking(move |node| {
             let view = node.rows.engine.snapshot();
@@ -337,7 +337,7 @@ impl Service {
         reply(&HaveBlocksReply::of(&shares.await?))
     }
 
-    pub(super) async fn read_incomplete(&self, _: Request<ReadIncomplete>) -> Answer {
+    pub(super) async fn read_incomplete(&self, _: Request<ReadIncomplete>) -> HandlerResult {
         let found = self
             .node
             .blocking(|node| Ok(backlog::incomplete_partitions(node, &*node.rows.engine.snapshot())?));
@@ -350,33 +350,33 @@ impl Service {
         reply(&incomplete)
     }
 
-    pub(super) async fn read_ahead(&self, request: Request<ReadAhead>) -> Answer {
+    pub(super) async fn read_ahead(&self, request: Request<ReadAhead>) -> HandlerResult {
         reply(&read_ahead::answer(&self.node, request.message.from).await?)
     }
 
     /// Queues a check of a block whose copy a gateway found missing or corrupt.
-    pub(super) async fn report_block(&self, Request { message, .. }: Request<ReportBlock>) -> Answer {
+    pub(super) async fn report_block(&self, Request { message, .. }: Request<ReportBlock>) -> HandlerResult {
         self.node.control.check_placement(&place_of_block(&message.block))?;
         self.background.check_blocks(&[message.block]).await?;
         reply(&())
     }
 }
 
-/// Relays a block to a node, and retries transient errors. No attempt starts after `until`.
+/// Relays a block to a node, and retries transient errors. No attempt starts after `deadline`.
 async fn relay_to(
     cluster: &Arc<Cluster>,
     epoch: u64,
     node: NodeId,
     put: &PutBlock,
     envelope: &Bytes,
-    until: Duration,
+    deadline: Duration,
 ) {
     for attempt in 1.. {
         let body = Body::from(envelope.clone());
         let Err(error) = cluster.call_at(epoch, node, put, body, CALL_DEADLINE).await else { return };
-        let left = until.saturating_sub(cluster.env().now());
+        let remaining = deadline.saturating_sub(cluster.env().now());
         let pause = RELAY_BACKOFF.wait(attempt);
-        if !error.is_transient() || left <= pause {
+        if !error.is_transient() || remaining <= pause {
             tracing::debug!(block = %put.block, node = %node.short(), %error, "cannot relay a block");
             return;
         }

@@ -1,17 +1,17 @@
 //! The messages of this node's bridge.
 
-use super::{Answer, Request, Service, reply};
+use super::{HandlerResult, Request, Service, reply};
 use hayloft_proto::message::bridge::{AwaitCallers, OpenBridge};
 
 impl Service {
-    pub(super) async fn await_callers(&self, request: Request<AwaitCallers>) -> Answer {
+    pub(super) async fn await_callers(&self, request: Request<AwaitCallers>) -> HandlerResult {
         let pool = self.node.control.cluster.pool();
         // This poll makes the peer reachable by callback, so reconnect at once if it is considered down.
         pool.probe(request.peer);
         reply(&pool.bridge().await_callers(request.peer).await)
     }
 
-    pub(super) async fn open_bridge(&self, request: Request<OpenBridge>) -> Answer {
+    pub(super) async fn open_bridge(&self, request: Request<OpenBridge>) -> HandlerResult {
         reply(&self.node.control.cluster.pool().bridge().open(request.peer, &request.message)?)
     }
 }

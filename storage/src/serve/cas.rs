@@ -1,7 +1,7 @@
 //! Handlers for conditional writes. Prepare and accept go through the commit queue, at the epoch at which they were admitted. Nodes that
 //! are copying a partition also read its promises here.
 
-use super::{Answer, Request, Service, check_at_most, reply};
+use super::{HandlerResult, Request, Service, check_at_most, reply};
 use crate::commit::Job;
 use crate::tables::promise;
 use hayloft_common::planted::PlantedBug;
@@ -13,23 +13,23 @@ use hayloft_proto::message::table::{WriteMode, WriteRows};
 const MAX_BALLOTS: usize = 1000;
 
 impl Service {
-    pub(super) async fn prepare_row(&self, request: Request<PrepareRow>) -> Answer {
+    pub(super) async fn prepare_row(&self, request: Request<PrepareRow>) -> HandlerResult {
         let Request { epoch, message, .. } = request;
         self.check_decided(&message.row).await?;
         if !message.ballot.is_valid() {
             return Err(RpcError::bad_request("the ballot is too far in the future"));
         }
         self.node.rows.metadata_space.check()?;
-        let done = self.node.rows.submit_at(epoch, Job::prepare(message)).await?;
+        let outcome = self.node.rows.submit_at(epoch, Job::prepare(message)).await?;
         let mut prepared =
-            done.prepared.ok_or_else(|| RpcError::internal("the prepare request produced no result"))?;
+            outcome.prepared.ok_or_else(|| RpcError::internal("the prepare request produced no result"))?;
         if self.node.control.planted.has(PlantedBug::IgnoreChanges) {
             prepared.companion_rows.clear();
         }
         reply(&prepared)
     }
 
-    pub(super) async fn accept_row(&self, request: Request<AcceptRow>) -> Answer {
+    pub(super) async fn accept_row(&self, request: Request<AcceptRow>) -> HandlerResult {
         let Request { epoch, message, peer, .. } = request;
         let feed = self.check_write(peer, &message.rows, &message.events)?;
         self.check_keys(&message.rows, |_, _| true).await?;
@@ -40,13 +40,16 @@ impl Service {
             return reply(&AcceptRowReply::Accepted);
         }
         let job = Job::accept(message).with_feed(feed).requested_at(self.request_ms());
-        let done = self.node.rows.submit_at(epoch, job).await?;
+        let outcome = self.node.rows.submit_at(epoch, job).await?;
         let accepted =
-            done.accepted.ok_or_else(|| RpcError::internal("the accept request produced no result"))?;
-        reply(&AcceptRowReply::new(accepted, done.feed))
+            outcome.accepted.ok_or_else(|| RpcError::internal("the accept request produced no result"))?;
+        reply(&AcceptRowReply::new(accepted, outcome.feed))
     }
 
-    pub(super) async fn release_promises(&self, Request { message, .. }: Request<ReleasePromises>) -> Answer {
+    pub(super) async fn release_promises(
+        &self,
+        Request { message, .. }: Request<ReleasePromises>,
+    ) -> HandlerResult {
         check_at_most(message.ballots.len(), MAX_BALLOTS, "ballots")?;
         let job = Job::release_promises(message);
         self.node.rows.plane()?.commit.submit(job).await?;
@@ -55,7 +58,10 @@ impl Service {
 
     /// Returns a page of promises. The commit barrier ensures that it reflects all promises made under earlier epochs, as `serve::sync`
     /// does for rows.
-    pub(super) async fn read_promises(&self, Request { message, .. }: Request<ReadPromises>) -> Answer {
+    pub(super) async fn read_promises(
+        &self,
+        Request { message, .. }: Request<ReadPromises>,
+    ) -> HandlerResult {
         if !self.node.control.is_member(message.partition) {
             let text = format!("this node has no copy of partition {}", message.partition.0);
             return Err(RpcError::remote(RemoteCode::NotReady, text));

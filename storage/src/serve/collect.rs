@@ -1,7 +1,7 @@
 //! Handlers for the garbage collection workers of other nodes: reading which versions rows hold and when references were renewed,
 //! confirming tombstones, and removing those that all replicas hold.
 
-use super::{Answer, Request, Service, reply, undecided};
+use super::{HandlerResult, Request, Service, reply, undecided};
 use crate::commit::Job;
 use crate::meta::Space;
 use crate::tables::queue::{Entry, Kind, Work};
@@ -45,7 +45,7 @@ fn tombstone_placement(table: TableId, bytes: &[u8]) -> Result<Hash, RpcError> {
 impl Service {
     /// Merges tombstones, and reports for each whether it is now exactly the stored row. Every node that takes part in the partition must
     /// confirm this twice before a tombstone is removed.
-    pub(super) async fn hold_tombstones(&self, request: Request<HoldTombstones>) -> Answer {
+    pub(super) async fn hold_tombstones(&self, request: Request<HoldTombstones>) -> HandlerResult {
         let Request { epoch, message: HoldTombstones { table, partition, rows }, .. } = request;
         check_count(rows.len(), MAX_TOMBSTONES, "tombstones")?;
         let layout = self.node.control.cluster.layout();
@@ -72,7 +72,7 @@ impl Service {
     }
 
     /// Removes tombstones, if they are unchanged.
-    pub(super) async fn collect_tombstones(&self, request: Request<CollectTombstones>) -> Answer {
+    pub(super) async fn collect_tombstones(&self, request: Request<CollectTombstones>) -> HandlerResult {
         let Request { epoch, message: CollectTombstones { table, partition, rows }, .. } = request;
         check_count(rows.len(), MAX_TOMBSTONES, "tombstones")?;
         if !self.node.control.is_member(partition) {
@@ -82,8 +82,8 @@ impl Service {
         if is_permanent(table, self.node.control.cluster.key_state()) {
             return Err(RpcError::bad_request("the tombstones of this table are never collected"));
         }
-        let of_partition = |key: &ByteBuf| key.starts_with(&partition.0.to_be_bytes());
-        if !rows.iter().all(|(key, _)| of_partition(key)) {
+        let is_in_partition = |key: &ByteBuf| key.starts_with(&partition.0.to_be_bytes());
+        if !rows.iter().all(|(key, _)| is_in_partition(key)) {
             return Err(RpcError::bad_request("a tombstone belongs to another partition"));
         }
         let hash = |bytes: [u8; 16]| u128::from_le_bytes(bytes);
@@ -92,14 +92,14 @@ impl Service {
         reply(&())
     }
 
-    pub(super) async fn exchange_rounds(&self, request: Request<ExchangeRounds>) -> Answer {
+    pub(super) async fn exchange_rounds(&self, request: Request<ExchangeRounds>) -> HandlerResult {
         let ExchangeRounds { rounds, advance } = request.message;
         rollback::merge(&self.node, &rounds, advance).await?;
         reply(&self.node.control.layout_store.rounds(rounds.into_keys()).await)
     }
 
     /// Removes work that another replica has done from the queue, unless it was queued again recently.
-    pub(super) async fn work_done(&self, Request { message, .. }: Request<WorkDone>) -> Answer {
+    pub(super) async fn work_done(&self, Request { message, .. }: Request<WorkDone>) -> HandlerResult {
         check_count(message.keys.len(), MAX_WORK_DONE, "keys")?;
         let (now_ms, uncommitted_age) =
             (self.node.env.wall_millis(), self.background.settings.uncommitted_age);
@@ -132,10 +132,10 @@ impl Service {
         reply(&())
     }
 
-    pub(super) async fn read_heads(&self, Request { message, .. }: Request<ReadHeads>) -> Answer {
+    pub(super) async fn read_heads(&self, Request { message, .. }: Request<ReadHeads>) -> HandlerResult {
         check_count(message.sort_keys.len(), MAX_READ_HEADS, "rows")?;
-        let wanted = |row: &ObjectRow| message.sort_keys.contains(&ByteBuf::from(row.sort_key()));
-        self.undecided(message.table, &message.partition_key, wanted).await?.check()?;
+        let is_requested = |row: &ObjectRow| message.sort_keys.contains(&ByteBuf::from(row.sort_key()));
+        self.undecided(message.table, &message.partition_key, is_requested).await?.check()?;
         let rows = self.node.rows.read_tables(move |tables, view| {
             let ReadHeads { table, partition_key, sort_keys } = message;
             let mut read = ReadRow { table, partition_key, sort_key: Vec::new() };
@@ -150,27 +150,33 @@ impl Service {
         reply(&ReadHeadsReply { rows: rows.await? })
     }
 
-    pub(super) async fn read_renewals(&self, Request { message, .. }: Request<ReadRenewals>) -> Answer {
+    pub(super) async fn read_renewals(
+        &self,
+        Request { message, .. }: Request<ReadRenewals>,
+    ) -> HandlerResult {
         check_count(message.references.len(), MAX_REFERENCES, "references")?;
         for (block, _) in &message.references {
             self.node.control.check_placement(&place_of_block(block))?;
         }
-        let dates = self.node.rows.read_tables(move |tables, view| {
-            let mut dates = Vec::with_capacity(message.references.len());
+        let timestamps = self.node.rows.read_tables(move |tables, view| {
+            let mut timestamps = Vec::with_capacity(message.references.len());
             for (block, version) in message.references {
                 let key = Work::CheckRef { block, version }.key(tables.partition(block.as_bytes()));
                 let value = view.get(Space::Queue, &key)?;
                 let entry = value.and_then(|value| codec::decode::<Entry>(&value).ok());
-                dates.push(entry.map(|entry| entry.queued_ms));
+                timestamps.push(entry.map(|entry| entry.queued_ms));
             }
-            Ok(dates)
+            Ok(timestamps)
         });
-        let dates = dates.await?;
-        let age = |date: u64| self.background.clock_watch.age(&self.node.env, date).as_millis() as u64;
-        reply(&ReadRenewalsReply { ages_ms: dates.into_iter().map(|date| date.map(age)).collect() })
+        let timestamps = timestamps.await?;
+        let age =
+            |queued_ms: u64| self.background.clock_monitor.age(&self.node.env, queued_ms).as_millis() as u64;
+        reply(&ReadRenewalsReply {
+            ages_ms: timestamps.into_iter().map(|queued_ms| queued_ms.map(age)).collect(),
+        })
     }
 
-    pub(super) async fn are_queued(&self, Request { message, .. }: Request<AreQueued>) -> Answer {
+    pub(super) async fn are_queued(&self, Request { message, .. }: Request<AreQueued>) -> HandlerResult {
         check_count(message.keys.len(), MAX_ARE_QUEUED, "keys")?;
         reply(&AreQueuedReply { queued: self.node.rows.are_queued(message.keys).await? })
     }

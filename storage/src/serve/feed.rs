@@ -1,6 +1,6 @@
 //! Handlers for change feeds: fencing and reading, counting, waiting for a change, and leases (`common/docs/change-feed.md`).
 
-use super::{Answer, Request, Service, reply};
+use super::{HandlerResult, Request, Service, reply};
 use crate::commit::Job;
 use crate::node::Rows;
 use hayloft_common::codec;
@@ -20,7 +20,7 @@ impl Service {
 
     /// The read submits a commit job as a barrier, even if it advances no watermark (the job then writes nothing to disk). This ensures that every
     /// event stored below the fence is durable and in the snapshot.
-    pub(super) async fn read_events(&self, request: Request<ReadEvents>) -> Answer {
+    pub(super) async fn read_events(&self, request: Request<ReadEvents>) -> HandlerResult {
         let Request { epoch, message: read, .. } = request;
         self.check_shard(read.shard)?;
         self.check_events_decided(read.shard)?;
@@ -40,7 +40,10 @@ impl Service {
         reply(&page)
     }
 
-    pub(super) async fn count_events(&self, Request { message: query, .. }: Request<CountEvents>) -> Answer {
+    pub(super) async fn count_events(
+        &self,
+        Request { message: query, .. }: Request<CountEvents>,
+    ) -> HandlerResult {
         self.check_shard(query.shard)?;
         self.check_events_decided(query.shard)?;
         let tables = self.node.rows.plane()?.tables;
@@ -48,7 +51,7 @@ impl Service {
         reply(&self.node.rows.blocking(count).await?)
     }
 
-    pub(super) async fn await_change(&self, request: Request<AwaitChange>) -> Answer {
+    pub(super) async fn await_change(&self, request: Request<AwaitChange>) -> HandlerResult {
         let AwaitChange { shard, watched, seen } = request.message;
         if matches!(&watched, Watched::Object { key } if key.len() > MAX_OBJECT_KEY) {
             return Err(RpcError::bad_request("the watched key is too long"));
@@ -74,7 +77,7 @@ impl Service {
     }
 
     #[expect(clippy::unused_async, reason = "the signature of all handlers")]
-    pub(super) async fn use_lease(&self, Request { message, .. }: Request<UseLease>) -> Answer {
+    pub(super) async fn use_lease(&self, Request { message, .. }: Request<UseLease>) -> HandlerResult {
         let is_large =
             matches!(&message.action, LeaseAction::Take { status } if status.len() > MAX_LEASE_STATUS);
         if is_large || message.name.len() > MAX_SUBSCRIBER {

@@ -1,10 +1,10 @@
 //! The handler by which a gateway on this machine shares the node's rate limits.
 
-use super::{Answer, Request, Service, reply};
+use super::{HandlerResult, Request, Service, reply};
 use hayloft_proto::message::flow::{Pause, ReportUsage};
 
 impl Service {
-    pub(super) async fn report_usage(&self, Request { message, .. }: Request<ReportUsage>) -> Answer {
+    pub(super) async fn report_usage(&self, Request { message, .. }: Request<ReportUsage>) -> HandlerResult {
         let pauses = self.node.control.cluster.pool().flow().add_usage([message.upload, message.download]);
         let [upload_micros, download_micros] = pauses.map(|pause| pause.as_micros() as u64);
         reply(&Pause { upload_micros, download_micros })

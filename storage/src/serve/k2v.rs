@@ -2,7 +2,7 @@
 //! (`hayloft_proto::quorum::k2v`).
 
 use super::collect::check_count;
-use super::{Answer, Request, Service, check_at_most, reply};
+use super::{HandlerResult, Request, Service, check_at_most, reply};
 use crate::blocks::BlockError;
 use crate::commit::Job;
 use crate::k2v::hub::{HubError, PollOutcome};
@@ -51,12 +51,12 @@ fn hub_error(error: HubError) -> RpcError {
 impl Service {
     /// Writes items for gateways of release 0.1, which rely on a node to assign dots. The rows are durable locally before they are replicated, and on
     /// write quorums before the reply.
-    pub(super) async fn insert_k2v(&self, request: Request<InsertK2v>) -> Answer {
+    pub(super) async fn insert_k2v(&self, request: Request<InsertK2v>) -> HandlerResult {
         let inserted = tokio::time::timeout(CALL_DEADLINE, self.insert_and_replicate(request)).await;
         inserted.unwrap_or(Err(RpcError::Timeout))
     }
 
-    async fn insert_and_replicate(&self, request: Request<InsertK2v>) -> Answer {
+    async fn insert_and_replicate(&self, request: Request<InsertK2v>) -> HandlerResult {
         let Request { epoch, message: InsertK2v { bucket, items }, .. } = request;
         check_count(items.len(), MAX_K2V_INSERTS, "items")?;
         let mut placements = Vec::with_capacity(items.len());
@@ -81,12 +81,12 @@ impl Service {
         if added > 0 && !self.node.blocks.store.space_limit().claim_rows(added) {
             return Err(BlockError::NoSpace.into());
         }
-        let done = self.node.rows.submit_at(epoch, Job::insert_k2v(bucket, items)).await?;
+        let outcome = self.node.rows.submit_at(epoch, Job::insert_k2v(bucket, items)).await?;
         let (mut rows, mut refused) = (Vec::with_capacity(placements.len()), Vec::new());
-        for ((index, place), inserted) in (0..).zip(placements).zip(done.inserted) {
+        for ((index, place), inserted) in (0..).zip(placements).zip(outcome.inserted) {
             match inserted {
                 Ok(bytes) => rows.push(SpreadRow { place, row: RowBytes { table: TableId::K2vItem, bytes } }),
-                Err(why) => refused.push((index, why)),
+                Err(reason) => refused.push((index, reason)),
             }
         }
         let held = Some((self.node.id, epoch));
@@ -100,31 +100,40 @@ impl Service {
         reply(&InsertK2vReply { refused })
     }
 
-    pub(super) async fn read_k2v_items(&self, Request { message, .. }: Request<ReadK2vItems>) -> Answer {
+    pub(super) async fn read_k2v_items(
+        &self,
+        Request { message, .. }: Request<ReadK2vItems>,
+    ) -> HandlerResult {
         check_at_most(message.sort_keys.len(), MAX_K2V_INSERTS, "items")?;
         self.node.control.check_placement(&placement_of(&message.bucket, &message.partition_key))?;
         let tables = self.node.rows.plane()?.tables;
-        let is_brief = message.sort_keys.len() <= MAX_INLINE_ITEMS;
+        let is_small = message.sort_keys.len() <= MAX_INLINE_ITEMS;
         let read = move |rows: &Rows| Ok(tables.read_k2v_items(&*rows.engine.snapshot(), &message)?);
         let rows = &self.node.rows;
-        reply(&if is_brief { rows.read_inline(read).await? } else { rows.blocking(read).await? })
+        reply(&if is_small { rows.read_inline(read).await? } else { rows.blocking(read).await? })
     }
 
-    pub(super) async fn read_k2v_range(&self, Request { message, .. }: Request<ReadK2vRange>) -> Answer {
+    pub(super) async fn read_k2v_range(
+        &self,
+        Request { message, .. }: Request<ReadK2vRange>,
+    ) -> HandlerResult {
         self.node.control.check_placement(&placement_of(&message.bucket, &message.partition_key))?;
         let plane = self.node.rows.plane()?;
         let (tables, k2v) = (plane.tables, plane.commit.k2v().clone());
         let read = move |rows: &Rows| {
             // Read the log position before taking the snapshot, so that the snapshot contains everything up to that position.
-            let at = k2v.at(&*rows.engine)?;
-            tables.read_k2v_range(&*rows.engine.snapshot(), &message, at).map_err(RpcError::from)
+            let log_position = k2v.at(&*rows.engine)?;
+            tables.read_k2v_range(&*rows.engine.snapshot(), &message, log_position).map_err(RpcError::from)
         };
         reply(&self.node.rows.blocking(read).await?)
     }
 
-    pub(super) async fn read_k2v_index(&self, Request { message, .. }: Request<ReadK2vIndex>) -> Answer {
+    pub(super) async fn read_k2v_index(
+        &self,
+        Request { message, .. }: Request<ReadK2vIndex>,
+    ) -> HandlerResult {
         self.node.rows.plane()?;
-        let (held, refused) = self.my_partitions();
+        let (held, refused) = self.local_partitions();
         let holds = move |partition: Partition| held.contains(&partition);
         let page =
             self.node.rows.read_tables(move |tables, view| tables.read_k2v_index(view, &message, &holds));
@@ -132,9 +141,12 @@ impl Service {
         reply(&ReadK2vIndexReply { entries, next, refused })
     }
 
-    pub(super) async fn read_k2v_totals(&self, Request { message, .. }: Request<ReadK2vTotals>) -> Answer {
+    pub(super) async fn read_k2v_totals(
+        &self,
+        Request { message, .. }: Request<ReadK2vTotals>,
+    ) -> HandlerResult {
         self.node.rows.plane()?;
-        let (held, refused) = self.my_partitions();
+        let (held, refused) = self.local_partitions();
         let read = self.node.rows.read_tables(move |tables, view| {
             let total =
                 |partition| Ok((partition, tables.read_k2v_totals(view, &message.bucket, partition)?));
@@ -146,7 +158,7 @@ impl Service {
     }
 
     /// The partitions that this node serves, and those that the layout assigns to it but that it does not serve.
-    fn my_partitions(&self) -> (BTreeSet<Partition>, Vec<Partition>) {
+    fn local_partitions(&self) -> (BTreeSet<Partition>, Vec<Partition>) {
         let layout = self.node.control.cluster.layout();
         let all = (0..1u32 << layout.current.bits).map(|n| Partition(n as u16));
         let (held, refused): (Vec<_>, Vec<_>) =
@@ -155,7 +167,7 @@ impl Service {
     }
 
     /// Adds and removes watches, and fires the new ones whose items have already changed.
-    pub(super) async fn watch_k2v(&self, request: Request<WatchK2v>) -> Answer {
+    pub(super) async fn watch_k2v(&self, request: Request<WatchK2v>) -> HandlerResult {
         let Request { epoch, message: WatchK2v { session, begins, add, remove }, .. } = request;
         check_at_most(add.len().max(remove.len()), MAX_K2V_WATCHES, "watches")?;
         let plane = self.node.rows.plane()?;
@@ -177,11 +189,11 @@ impl Service {
         }
         let hub = k2v.clone();
         let find_changed = move |rows: &Rows| {
-            let at = k2v.at(&*rows.engine)?;
+            let log_position = k2v.at(&*rows.engine)?;
             let view = rows.engine.snapshot();
             let mut changed = Vec::new();
             for watch in watches {
-                if tables.has_unseen_change(&*view, &watch, at.log)? {
+                if tables.has_unseen_change(&*view, &watch, log_position.log)? {
                     changed.push(watch.id);
                 }
             }
@@ -196,7 +208,7 @@ impl Service {
     }
 
     /// Waits until a watch fires, `POLL_TIME` elapses or the layout epoch changes.
-    pub(super) async fn poll_k2v(&self, request: Request<PollK2v>) -> Answer {
+    pub(super) async fn poll_k2v(&self, request: Request<PollK2v>) -> HandlerResult {
         let Request { epoch, message: PollK2v { session }, .. } = request;
         let k2v = self.node.rows.plane()?.commit.k2v().clone();
         let _polling = k2v.hub.polling(session, self.node.env.clock.clone());

@@ -1,6 +1,6 @@
 //! Gossip, layouts and the node's own state.
 
-use super::{Answer, Request, Service, reply};
+use super::{HandlerResult, Request, Service, reply};
 use crate::blocks::DiskStats;
 use crate::meta::{Direction, KeyRange, Space, Step};
 use crate::node::Rows;
@@ -19,7 +19,7 @@ use hayloft_proto::message::membership::{
 use std::collections::BTreeSet;
 
 impl Service {
-    pub(super) async fn exchange(&self, Request { message, peer, .. }: Request<Exchange>) -> Answer {
+    pub(super) async fn exchange(&self, Request { message, peer, .. }: Request<Exchange>) -> HandlerResult {
         let membership = &self.node.control.membership;
         let response = membership.answer(&message);
         membership.record_inbound(peer);
@@ -27,7 +27,10 @@ impl Service {
         reply(&response)
     }
 
-    pub(super) async fn stage_changes(&self, Request { message, .. }: Request<StageChanges>) -> Answer {
+    pub(super) async fn stage_changes(
+        &self,
+        Request { message, .. }: Request<StageChanges>,
+    ) -> HandlerResult {
         reply(&self.stage_durably(message.staged).await?)
     }
 
@@ -39,24 +42,27 @@ impl Service {
         Ok(control.membership.merge_staged(&changes))
     }
 
-    pub(super) async fn read_layout(&self, _: Request<ReadLayout>) -> Answer {
+    pub(super) async fn read_layout(&self, _: Request<ReadLayout>) -> HandlerResult {
         reply(&self.node.control.layout_store.register().await)
     }
 
     pub(super) async fn prepare_layout(
         &self,
         Request { message, peer, .. }: Request<PrepareLayout>,
-    ) -> Answer {
+    ) -> HandlerResult {
         self.authorize_proposal(peer)?;
         reply(&self.node.control.layout_store.prepare(message.epoch, message.ballot).await?)
     }
 
-    pub(super) async fn accept_layout(&self, Request { message, peer, .. }: Request<AcceptLayout>) -> Answer {
+    pub(super) async fn accept_layout(
+        &self,
+        Request { message, peer, .. }: Request<AcceptLayout>,
+    ) -> HandlerResult {
         self.authorize_proposal(peer)?;
         reply(&self.node.control.layout_store.accept(message.ballot, &message.layout).await?)
     }
 
-    pub(super) async fn learn_layout(&self, Request { message, .. }: Request<LearnLayout>) -> Answer {
+    pub(super) async fn learn_layout(&self, Request { message, .. }: Request<LearnLayout>) -> HandlerResult {
         if self.node.control.cluster.learn(message.layout).await {
             return reply(&());
         }
@@ -64,7 +70,7 @@ impl Service {
     }
 
     /// Lists the partitions with stored rows. This covers all data, because control data and block references are also rows.
-    pub(super) async fn inventory(&self, _: Request<ReadInventory>) -> Answer {
+    pub(super) async fn inventory(&self, _: Request<ReadInventory>) -> HandlerResult {
         let found = self.node.rows.blocking(|rows| {
             let view = rows.engine.snapshot();
             let mut partitions = BTreeSet::new();
@@ -85,11 +91,11 @@ impl Service {
         reply(&Inventory { partitions: found.await? })
     }
 
-    pub(super) async fn status(&self, _: Request<ReadStatus>) -> Answer {
+    pub(super) async fn status(&self, _: Request<ReadStatus>) -> HandlerResult {
         reply(&self.node_status(self.disk_stats().await?).await?)
     }
 
-    pub(super) async fn report(&self, _: Request<ReadReport>) -> Answer {
+    pub(super) async fn report(&self, _: Request<ReadReport>) -> HandlerResult {
         let disks = self.disk_stats().await?;
         let working = disks.iter().filter(|disk| disk.health.accepts_reads());
         let used_bytes =
@@ -135,11 +141,11 @@ impl Service {
         })
     }
 
-    pub(super) async fn bandwidth(&self, _: Request<ReadBandwidth>) -> Answer {
+    pub(super) async fn bandwidth(&self, _: Request<ReadBandwidth>) -> HandlerResult {
         reply(&self.background.bandwidth.report())
     }
 
-    pub(super) async fn announce_gateway(&self, request: Request<AnnounceGateway>) -> Answer {
+    pub(super) async fn announce_gateway(&self, request: Request<AnnounceGateway>) -> HandlerResult {
         if let Some(zone) = request.message.info.zone.clone() {
             self.node.control.cluster.pool().flow().set_gateway_zone(request.peer, zone);
         }
@@ -147,7 +153,7 @@ impl Service {
         reply(&())
     }
 
-    pub(super) async fn list_gateways(&self, request: Request<ListGateways>) -> Answer {
+    pub(super) async fn list_gateways(&self, request: Request<ListGateways>) -> HandlerResult {
         reply(&self.background.gateways.list(request.message.with_traffic, self.node.env.now()))
     }
 

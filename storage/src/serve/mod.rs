@@ -69,19 +69,19 @@ struct Request<M> {
     message: M,
     body: Body,
     /// The time remaining until the call's deadline.
-    left: Duration,
+    time_left: Duration,
 }
 
 /// The encoded reply and its body.
-type Answer = Result<(Bytes, Body), RpcError>;
+type HandlerResult = Result<(Bytes, Body), RpcError>;
 
 /// Declares the handler of each message.
-macro_rules! answers {
+macro_rules! handlers {
     ($($module:ident { $($message:ident => $function:ident,)* })*) => {
         impl Service {
-            async fn dispatch(&self, call: Incoming) -> Answer {
+            async fn dispatch(&self, call: Incoming) -> HandlerResult {
                 // Each handler's future is boxed separately. Otherwise every call would move a future as large as the largest one.
-                let response: futures::future::BoxFuture<'_, Answer> = match call.method {
+                let response: futures::future::BoxFuture<'_, HandlerResult> = match call.method {
                     $($(message::$module::$message::METHOD => Box::pin(self.$function(self.admit(call)?)),)*)*
                     other => {
                         return Err(RpcError::remote(RemoteCode::Unsupported, format!("unknown message type {other}")));
@@ -101,7 +101,7 @@ macro_rules! answers {
     };
 }
 
-answers! {
+handlers! {
     table {
         WriteRows => write_rows,
         ReadRow => read_row,
@@ -137,8 +137,8 @@ answers! {
     }
     block {
         PutBlock => put_block,
-        PutWhole => put_whole,
-        PassBlock => pass_block,
+        PutWhole => put_single_block_object,
+        PassBlock => put_and_relay_block,
         AwaitBlock => await_block,
         WriteAfterBlock => write_after_block,
         ReferBlocks => refer_blocks,
@@ -242,7 +242,7 @@ impl Service {
                 self.node.last_data_request.record(now);
             }
         }
-        Ok(Request { epoch, peer: call.peer, message, body: call.body, left: call.deadline })
+        Ok(Request { epoch, peer: call.peer, message, body: call.body, time_left: call.deadline })
     }
 }
 
@@ -252,19 +252,19 @@ fn check_at_most(count: usize, max: usize, what: &str) -> Result<(), RpcError> {
 }
 
 /// Answers with an encoded reply and no body.
-#[expect(clippy::unnecessary_wraps, reason = "the last expression of every function that answers")]
-fn reply<T: serde::Serialize>(value: &T) -> Answer {
+#[expect(clippy::unnecessary_wraps, reason = "matches the return type of the handlers")]
+fn reply<T: serde::Serialize>(value: &T) -> HandlerResult {
     Ok((message::encode(value), Body::empty()))
 }
 
 #[async_trait]
 impl Handler for Service {
-    async fn handle(&self, call: Incoming) -> Answer {
+    async fn handle(&self, call: Incoming) -> HandlerResult {
         let span = tracing::debug_span!("serve", message = name_of(call.method), peer = %call.peer.short());
         if let Some(context) = &call.trace {
-            trace::follow(&span, context);
+            trace::set_parent(&span, context);
         }
-        self.rollback_gate.pass(call.peer, call.method).await;
+        self.rollback_gate.wait_for_check(call.peer, call.method).await;
         self.dispatch(call).instrument(span).await.map_err(|error| self.with_full_disk_remedy(error))
     }
 

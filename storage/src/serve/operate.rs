@@ -1,6 +1,6 @@
 //! Handlers for operator requests: workers and their variables, repairs, block errors, metadata snapshots and verification findings.
 
-use super::{Answer, Request, Service, check_at_most, reply};
+use super::{HandlerResult, Request, Service, check_at_most, reply};
 use crate::blocks::Location;
 use crate::node::indexed_location;
 use crate::workers::WorkerError;
@@ -20,31 +20,31 @@ use std::collections::BTreeMap;
 const MAX_REFERENCES: u32 = 1000;
 /// The maximum number of blocks in one request.
 const MAX_BLOCKS: usize = 10_000;
-const TRANQUILITY: &str = "-tranquility";
+const TRANQUILITY_SUFFIX: &str = "-tranquility";
 
 impl Service {
-    pub(super) async fn list_workers(&self, _: Request<ListWorkers>) -> Answer {
+    pub(super) async fn list_workers(&self, _: Request<ListWorkers>) -> HandlerResult {
         reply(&WorkerInfo::list(&self.background.workers, self.node.env.now()))
     }
 
-    pub(super) async fn variables(&self, _: Request<ReadVariables>) -> Answer {
+    pub(super) async fn variables(&self, _: Request<ReadVariables>) -> HandlerResult {
         reply(&self.all_variables().await?)
     }
 
-    pub(super) async fn set_variable(&self, Request { message, .. }: Request<SetVariable>) -> Answer {
+    pub(super) async fn set_variable(&self, Request { message, .. }: Request<SetVariable>) -> HandlerResult {
         let SetVariable { name, value } = message;
         let number = value.trim().parse::<u32>().map_err(|_| {
             RpcError::bad_request(format!("{value:?} is not a number: {name} must be a non-negative integer"))
         });
-        let worker = name.strip_suffix(TRANQUILITY).map(|name| name.replace('-', " "));
+        let worker = name.strip_suffix(TRANQUILITY_SUFFIX).map(|name| name.replace('-', " "));
         if let Some(slot) = worker.and_then(|name| self.background.workers.get(&name)) {
             slot.set_tranquility(number?);
         } else {
             let known = self.all_variables().await?.values;
-            let what = if known.contains_key(&name) { "is read-only" } else { "does not exist" };
+            let reason = if known.contains_key(&name) { "is read-only" } else { "does not exist" };
             let settable: Vec<String> =
-                known.into_keys().filter(|name| name.ends_with(TRANQUILITY)).collect();
-            let text = format!("the variable {name} {what}; writable variables: {}", settable.join(", "));
+                known.into_keys().filter(|name| name.ends_with(TRANQUILITY_SUFFIX)).collect();
+            let text = format!("the variable {name} {reason}; writable variables: {}", settable.join(", "));
             return Err(RpcError::bad_request(text));
         }
         reply(&self.all_variables().await?)
@@ -53,25 +53,28 @@ impl Service {
     async fn all_variables(&self) -> Result<Variables, RpcError> {
         let mut values: BTreeMap<String, String> = BTreeMap::new();
         for slot in self.background.workers.list() {
-            let name = format!("{}{TRANQUILITY}", slot.name.replace(' ', "-"));
+            let name = format!("{}{TRANQUILITY_SUFFIX}", slot.name.replace(' ', "-"));
             values.insert(name, slot.tranquility().to_string());
         }
         values.extend(scrub::variables(&self.background).await.map_err(worker_error)?);
         Ok(Variables { values })
     }
 
-    pub(super) async fn launch_repair(&self, Request { message, .. }: Request<LaunchRepair>) -> Answer {
+    pub(super) async fn launch_repair(
+        &self,
+        Request { message, .. }: Request<LaunchRepair>,
+    ) -> HandlerResult {
         on_demand::start(&self.background, message.repair).await.map_err(worker_error)?;
         reply(&())
     }
 
-    pub(super) async fn list_block_errors(&self, _: Request<ListBlockErrors>) -> Answer {
+    pub(super) async fn list_block_errors(&self, _: Request<ListBlockErrors>) -> HandlerResult {
         let mut errors = resync::errors(&self.background).await.map_err(worker_error)?;
         errors.truncate(MAX_BLOCKS);
         reply(&BlockErrors { errors })
     }
 
-    pub(super) async fn block_info(&self, Request { message, .. }: Request<ReadBlockInfo>) -> Answer {
+    pub(super) async fn block_info(&self, Request { message, .. }: Request<ReadBlockInfo>) -> HandlerResult {
         let block = message.block;
         let read = self.node.rows.read_tables(move |tables, view| {
             let location = indexed_location(view, &block)?;
@@ -106,7 +109,7 @@ impl Service {
         })
     }
 
-    pub(super) async fn retry_blocks(&self, Request { message, .. }: Request<RetryBlocks>) -> Answer {
+    pub(super) async fn retry_blocks(&self, Request { message, .. }: Request<RetryBlocks>) -> HandlerResult {
         check_at_most(message.blocks.len(), MAX_BLOCKS, "blocks")?;
         let blocks = if message.all {
             let errors = resync::errors(&self.background).await.map_err(worker_error)?;
@@ -118,7 +121,7 @@ impl Service {
         reply(&(blocks.len() as u64))
     }
 
-    pub(super) async fn take_snapshot(&self, _: Request<TakeSnapshot>) -> Answer {
+    pub(super) async fn take_snapshot(&self, _: Request<TakeSnapshot>) -> HandlerResult {
         // The snapshot does not depend on the data disks, and the status reports a failing mirror.
         if let Err(error) = self.background.recovery.flush().await {
             tracing::warn!(%error, "cannot update the metadata mirror");
@@ -131,7 +134,7 @@ impl Service {
         reply(&taken)
     }
 
-    pub(super) async fn findings(&self, _: Request<ReadFindings>) -> Answer {
+    pub(super) async fn findings(&self, _: Request<ReadFindings>) -> HandlerResult {
         reply(&self.background.verification.findings())
     }
 }

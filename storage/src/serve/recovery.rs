@@ -1,6 +1,6 @@
 //! Handlers for recovery points. A gateway may add protection, but only an order signed by the recovery key removes any.
 
-use super::{Answer, Request, Service, reply};
+use super::{HandlerResult, Request, Service, reply};
 use crate::blocks::BlockError;
 use crate::recovery::RecoveryError;
 use hayloft_proto::error::{RemoteCode, RpcError};
@@ -9,19 +9,19 @@ use hayloft_proto::message::recovery::{
 };
 use hayloft_proto::release_order;
 
-const HAS_SECRET: &str = "a node that is configured with rpc_secret accepts no such order: stop it, and run `hayloft storage release-points` on its machine";
+const SHARED_SECRET_ERROR: &str = "a node that is configured with rpc_secret accepts no such order: stop it, and run `hayloft storage release-points` on its machine";
 
 impl Service {
-    pub(super) async fn read_recovery(&self, _: Request<ReadRecovery>) -> Answer {
+    pub(super) async fn read_recovery(&self, _: Request<ReadRecovery>) -> HandlerResult {
         reply(&self.background.recovery.status())
     }
 
-    pub(super) async fn enable_points(&self, _: Request<EnablePoints>) -> Answer {
+    pub(super) async fn enable_points(&self, _: Request<EnablePoints>) -> HandlerResult {
         self.background.recovery.enable().await.map_err(recovery_error)?;
         reply(&())
     }
 
-    pub(super) async fn take_point(&self, _: Request<TakePoint>) -> Answer {
+    pub(super) async fn take_point(&self, _: Request<TakePoint>) -> HandlerResult {
         let recovery = &self.background.recovery;
         let id = recovery.take_point().await.map_err(recovery_error)?;
         let point = recovery.status().points.into_iter().find(|point| point.id == id);
@@ -31,13 +31,13 @@ impl Service {
     pub(super) async fn release_points(
         &self,
         Request { message, peer, .. }: Request<ReleasePoints>,
-    ) -> Answer {
+    ) -> HandlerResult {
         let recovery = &self.background.recovery;
         let trust = self.node.control.cluster.pool().trust();
         // Anyone who has the secret can give a node its first roster, and so choose the recovery key.
         let roster = trust.roster().filter(|_| trust.secret().is_none());
         let authority =
-            roster.ok_or_else(|| RpcError::remote(RemoteCode::Forbidden, HAS_SECRET))?.authority();
+            roster.ok_or_else(|| RpcError::remote(RemoteCode::Forbidden, SHARED_SECRET_ERROR))?.authority();
         let ids = release_order::verify(&message, authority, self.node.id, &recovery.status().points)
             .map_err(|error| self.forbid(peer, error.to_string()))?;
         if !ids.is_empty() {

@@ -3,7 +3,7 @@
 //! A gateway retires keys when no node reports a row, so a reply must cover every write that this node has admitted, and must say which
 //! partitions it leaves out.
 
-use super::{Answer, Request, Service, reply, undecided};
+use super::{HandlerResult, Request, Service, reply, undecided};
 use crate::commit::Job;
 use crate::meta::{Batch, Space};
 use crate::tables::{scan, staged};
@@ -12,7 +12,7 @@ use hayloft_proto::message::reseal::{ScanRows, ScanRowsReply};
 use std::collections::BTreeSet;
 
 impl Service {
-    pub(super) async fn scan_rows(&self, Request { message, .. }: Request<ScanRows>) -> Answer {
+    pub(super) async fn scan_rows(&self, Request { message, .. }: Request<ScanRows>) -> HandlerResult {
         let control = &self.node.control;
         self.check_generation(message.generation)?;
         // An undecided row may need the keys that the caller wants to retire.

@@ -30,17 +30,17 @@ const READS: [u16; 7] = [
 pub(super) struct RollbackGate {
     /// The gateways whose reads are waiting for a rollback check.
     waiting: watch::Sender<Vec<NodeId>>,
-    has_compared: AtomicBool,
+    has_checked: AtomicBool,
 }
 
 impl RollbackGate {
     pub(super) fn new() -> Arc<Self> {
-        Arc::new(Self { waiting: watch::Sender::new(Vec::new()), has_compared: AtomicBool::new(false) })
+        Arc::new(Self { waiting: watch::Sender::new(Vec::new()), has_checked: AtomicBool::new(false) })
     }
 
     pub(super) fn gateway_connected(self: &Arc<Self>, node: &Arc<Node>, gateway: NodeId) {
         // In a large cluster, gateways connect on demand. A comparison each time would add a round trip to many requests.
-        if node.control.membership.is_sparse() && self.has_compared.load(Ordering::Relaxed) {
+        if node.control.membership.is_sparse() && self.has_checked.load(Ordering::Relaxed) {
             return;
         }
         let is_new = self.waiting.send_if_modified(|waiting| {
@@ -51,16 +51,16 @@ impl RollbackGate {
         if !is_new {
             return;
         }
-        let (gate, compared) = (self.clone(), node.clone());
+        let (gate, checked_node) = (self.clone(), node.clone());
         node.env.spawn("rollback check", async move {
-            if rollback::check_all_partitions(&compared).await {
-                gate.has_compared.store(true, Ordering::Relaxed);
+            if rollback::check_all_partitions(&checked_node).await {
+                gate.has_checked.store(true, Ordering::Relaxed);
             }
             gate.waiting.send_modify(|waiting| waiting.retain(|other| *other != gateway));
         });
     }
 
-    pub(super) async fn pass(&self, peer: NodeId, method: u16) {
+    pub(super) async fn wait_for_check(&self, peer: NodeId, method: u16) {
         if READS.contains(&method) && self.waiting.borrow().contains(&peer) {
             // Waiting cannot fail, because `self` owns the sender.
             let _ = self.waiting.subscribe().wait_for(|waiting| !waiting.contains(&peer)).await;

@@ -1,6 +1,6 @@
 //! Roster enforcement: authorizes messages by the sender's role, and admits new machines.
 
-use super::{Answer, Request, Service, reply};
+use super::{HandlerResult, Request, Service, reply};
 use async_trait::async_trait;
 use hayloft_common::id::NodeId;
 use hayloft_common::layout::{Role, StagedChanges};
@@ -40,7 +40,7 @@ impl Service {
         }
     }
 
-    /// The refusal is transient, because a node may propose before it has heard that signatures are required.
+    /// The refusal is transient, because a node may propose before it has learned that signatures are required.
     pub(super) fn authorize_proposal(&self, peer: NodeId) -> Result<(), RpcError> {
         let trust = self.node.control.cluster.pool().trust();
         if trust.requires_signatures() && trust.role_of(peer) != Ok(Some(MemberRole::Gateway)) {
@@ -55,14 +55,14 @@ impl Service {
         RpcError::remote(RemoteCode::Forbidden, reason)
     }
 
-    pub(super) async fn merge_roster(&self, request: Request<MergeRoster>) -> Answer {
+    pub(super) async fn merge_roster(&self, request: Request<MergeRoster>) -> HandlerResult {
         let trust = self.node.control.cluster.pool().trust();
         let missing = trust.exchange_entries(&request.message)?;
         trust.save().await?;
         reply(&missing)
     }
 
-    pub(super) async fn sync_roster(&self, request: Request<SyncRoster>) -> Answer {
+    pub(super) async fn sync_roster(&self, request: Request<SyncRoster>) -> HandlerResult {
         reply(&self.node.control.membership.answer_roster(&request.message).await?)
     }
 }

@@ -1,6 +1,6 @@
 //! The handler by which a node confirms its share of blocks to another that wants to trim (`common/docs/shares.md`).
 
-use super::{Answer, Request, Service, check_at_most, reply};
+use super::{HandlerResult, Request, Service, check_at_most, reply};
 use crate::tables::Overlay;
 use futures::stream::{self, StreamExt as _};
 use hayloft_common::hash::Hash;
@@ -17,7 +17,7 @@ const CONCURRENT_READS: usize = 2;
 
 impl Service {
     /// Confirms this node's share of each block. Reads references before data, because a live reference prevents release between the two reads.
-    pub(super) async fn show_shares(&self, Request { message, .. }: Request<ShowShares>) -> Answer {
+    pub(super) async fn show_shares(&self, Request { message, .. }: Request<ShowShares>) -> HandlerResult {
         check_at_most(message.blocks.len(), MAX_SHOW_SHARES, "blocks")?;
         let plane = self.node.rows.plane()?;
         let tables = plane.tables;

@@ -1,6 +1,6 @@
 //! Handlers that overlap the write of an object's rows with the put of its only block (`common/docs/single-block.md`).
 
-use super::{Answer, Request, Service, reply};
+use super::{HandlerResult, Request, Service, reply};
 use crate::arrivals::Arrival;
 use crate::node::Rows;
 use crate::tables::Overlay;
@@ -36,7 +36,7 @@ impl Service {
     ) -> Result<Option<Arrival>, RpcError> {
         let Some(write) = put.write.take() else { return Ok(None) };
         self.authorize(peer, Senders::Gateways, "a client's write")?;
-        let is_staging = self.may_stage(peer, &put.block, &write);
+        let is_staging = self.can_stage(peer, &put.block, &write);
         let arrival = self.node.blocks.arrivals.begin(write.digest(), is_staging, self.node.env.now());
         put.write = is_staging.then_some(write);
         Ok(Some(arrival))
@@ -45,7 +45,7 @@ impl Service {
     /// Whether the rows may be staged in the block's redo record. Crash recovery withholds a staged row until it has contacted a write quorum of the
     /// block's nodes. To preserve availability, row reads must therefore need at least as large a quorum of the same nodes. All these nodes must be
     /// up: with one down, a full disk on another would block recovery.
-    fn may_stage(&self, peer: NodeId, block: &Hash, write: &WriteRows) -> bool {
+    fn can_stage(&self, peer: NodeId, block: &Hash, write: &WriteRows) -> bool {
         let cluster = &self.node.control.cluster;
         let layout = cluster.layout();
         let nodes_of = |placement: Hash| {
@@ -93,16 +93,19 @@ impl Service {
         (blocks.locate(record.block).await.ok()? == Some(record.location)).then_some((guard, lock))
     }
 
-    pub(super) async fn await_block(&self, Request { epoch, message, .. }: Request<AwaitBlock>) -> Answer {
+    pub(super) async fn await_block(
+        &self,
+        Request { epoch, message, .. }: Request<AwaitBlock>,
+    ) -> HandlerResult {
         if self.node.blocks.arrivals.wait_for_block(message.write, epoch, self.node.env.now()).await {
             return reply(&());
         }
         Err(RpcError::remote(RemoteCode::NotFound, "the block has not arrived on this node"))
     }
 
-    pub(super) async fn write_after_block(&self, request: Request<WriteAfterBlock>) -> Answer {
-        let Request { epoch, peer, message, left, .. } = request;
+    pub(super) async fn write_after_block(&self, request: Request<WriteAfterBlock>) -> HandlerResult {
+        let Request { epoch, peer, message, time_left, .. } = request;
         cas::await_quorum(&self.node.control.cluster, epoch, &message).await?;
-        self.write_rows(Request { epoch, peer, message: message.write, body: Body::empty(), left }).await
+        self.write_rows(Request { epoch, peer, message: message.write, body: Body::empty(), time_left }).await
     }
 }

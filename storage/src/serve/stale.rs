@@ -1,21 +1,30 @@
 //! Reads that accept stale rows. They differ from ordinary reads only in ignoring undecided staged rows.
 
-use super::{Answer, Request, Service, reply};
+use super::{HandlerResult, Request, Service, reply};
 use hayloft_common::schema::place_of;
 use hayloft_proto::message::stale::{ListStaleKeys, ReadStaleRange, ReadStaleRow};
 
 impl Service {
-    pub(super) async fn read_stale_row(&self, Request { message, .. }: Request<ReadStaleRow>) -> Answer {
+    pub(super) async fn read_stale_row(
+        &self,
+        Request { message, .. }: Request<ReadStaleRow>,
+    ) -> HandlerResult {
         self.node.control.check_placement(&place_of(&message.0.partition_key))?;
         reply(&self.stored_row(message.0).await?)
     }
 
-    pub(super) async fn read_stale_range(&self, Request { message, .. }: Request<ReadStaleRange>) -> Answer {
+    pub(super) async fn read_stale_range(
+        &self,
+        Request { message, .. }: Request<ReadStaleRange>,
+    ) -> HandlerResult {
         self.node.control.check_placement(&place_of(&message.0.partition_key))?;
         reply(&self.stored_range(message.0).await?)
     }
 
-    pub(super) async fn list_stale_keys(&self, Request { message, .. }: Request<ListStaleKeys>) -> Answer {
+    pub(super) async fn list_stale_keys(
+        &self,
+        Request { message, .. }: Request<ListStaleKeys>,
+    ) -> HandlerResult {
         self.node.control.check_placement(&place_of(&message.0.partition_key))?;
         reply(&self.stored_keys(message.0).await?)
     }

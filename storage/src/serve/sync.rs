@@ -7,7 +7,7 @@
 //! A node of an earlier release cannot decode a reply that names a table it does not know. Such a table is therefore not compared until all
 //! nodes know it.
 
-use super::{Answer, Request, Service, check_at_most, reply, undecided};
+use super::{HandlerResult, Request, Service, check_at_most, reply, undecided};
 use crate::node::Rows;
 use crate::tables::compare;
 use hayloft_common::layout::Partition;
@@ -17,7 +17,7 @@ use hayloft_proto::message::sync::{
 };
 
 impl Service {
-    pub(super) async fn read_totals(&self, Request { message, .. }: Request<ReadTotals>) -> Answer {
+    pub(super) async fn read_totals(&self, Request { message, .. }: Request<ReadTotals>) -> HandlerResult {
         check_at_most(message.partitions.len(), MAX_TOTALS, "partitions")?;
         if self.node.is_in_recovery_grace() {
             return Err(undecided::refusal());
@@ -39,7 +39,7 @@ impl Service {
         reply(&Totals { totals: totals.await?, refused })
     }
 
-    pub(super) async fn read_leaves(&self, Request { message, .. }: Request<ReadLeaves>) -> Answer {
+    pub(super) async fn read_leaves(&self, Request { message, .. }: Request<ReadLeaves>) -> HandlerResult {
         self.check_copy_of(message.partition)?;
         self.barrier().await?;
         let ReadLeaves { table, partition } = message;
@@ -48,7 +48,7 @@ impl Service {
         reply(&LeavesReply { leaves })
     }
 
-    pub(super) async fn sync_rows(&self, Request { message, .. }: Request<SyncRows>) -> Answer {
+    pub(super) async fn sync_rows(&self, Request { message, .. }: Request<SyncRows>) -> HandlerResult {
         check_at_most(message.have.len(), MAX_HAVE, "hashes")?;
         self.check_copy_of(message.partition)?;
         self.barrier().await?;
@@ -62,7 +62,10 @@ impl Service {
         reply(&response.reply)
     }
 
-    pub(super) async fn sum_references(&self, Request { message, .. }: Request<SumReferences>) -> Answer {
+    pub(super) async fn sum_references(
+        &self,
+        Request { message, .. }: Request<SumReferences>,
+    ) -> HandlerResult {
         self.check_copy_of(message.partition)?;
         self.barrier().await?;
         reply(&self.node.rows.read_tables(move |tables, view| tables.sum_references(view, message)).await?)

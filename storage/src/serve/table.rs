@@ -1,7 +1,7 @@
 //! Rows: writes go to the commit queue, reads to a snapshot of the engine.
 
 use super::repair_row::is_damaged;
-use super::{Answer, Request, Service, reply};
+use super::{HandlerResult, Request, Service, reply};
 use crate::commit::{FeedOfWrite, Job};
 use crate::node::Rows;
 use crate::space::admit_rows;
@@ -23,7 +23,7 @@ use hayloft_proto::message::table::{
 use serde_bytes::ByteBuf;
 
 impl Service {
-    pub(super) async fn write_rows(&self, request: Request<WriteRows>) -> Answer {
+    pub(super) async fn write_rows(&self, request: Request<WriteRows>) -> HandlerResult {
         let Request { epoch, message, peer, .. } = request;
         if message.mode == WriteMode::Put || !message.events.is_empty() {
             self.authorize(peer, Senders::Gateways, "a client's write")?;
@@ -36,8 +36,8 @@ impl Service {
         self.check_space(&message.rows).await?;
         let job = Job::rows(message).with_feed(feed).requested_at(self.request_ms());
         let job = if staged.is_some() { job.without_sync() } else { job };
-        let done = self.node.rows.submit_at(epoch, job).await?;
-        reply(&WriteRowsReply { outcomes: done.rows, feed: done.feed })
+        let outcome = self.node.rows.submit_at(epoch, job).await?;
+        reply(&WriteRowsReply { outcomes: outcome.rows, feed: outcome.feed })
     }
 
     /// Refuses rows that the metadata disk or the host's limit has no space for.
@@ -55,9 +55,12 @@ impl Service {
         let row =
             codec::decode::<ObjectRow>(&first.bytes).map_err(|e| RpcError::bad_request(e.to_string()))?;
         let Some(id) = row.live().map(|version| version.id) else { return Ok(true) };
-        let own = row.kept().unwrap_or(row);
-        let key =
-            ReadRow { table: TableId::Object, partition_key: own.partition_key(), sort_key: own.sort_key() };
+        let version_row = row.kept().unwrap_or(row);
+        let key = ReadRow {
+            table: TableId::Object,
+            partition_key: version_row.partition_key(),
+            sort_key: version_row.sort_key(),
+        };
         let stored =
             self.stored_row(key).await?.row.and_then(|bytes| codec::decode::<ObjectRow>(&bytes).ok());
         Ok(stored.is_some_and(|stored| stored.live().is_some_and(|version| version.id == id)))
@@ -114,7 +117,7 @@ impl Service {
         Err(RpcError::StaleKeys { reason })
     }
 
-    pub(super) async fn read_row(&self, Request { message, .. }: Request<ReadRow>) -> Answer {
+    pub(super) async fn read_row(&self, Request { message, .. }: Request<ReadRow>) -> HandlerResult {
         self.check_decided(&message).await?;
         reply(&self.stored_row(message).await?)
     }
@@ -135,9 +138,9 @@ impl Service {
         Ok(ReadRowReply { row: row?.map(ByteBuf::from) })
     }
 
-    pub(super) async fn read_range(&self, Request { message, .. }: Request<ReadRange>) -> Answer {
-        let wanted = |row: &ObjectRow| row.sort_key() >= message.from;
-        let undecided = self.undecided(message.table, &message.partition_key, wanted).await?;
+    pub(super) async fn read_range(&self, Request { message, .. }: Request<ReadRange>) -> HandlerResult {
+        let is_requested = |row: &ObjectRow| row.sort_key() >= message.from;
+        let undecided = self.undecided(message.table, &message.partition_key, is_requested).await?;
         let to = message.to.clone();
         let page = self.stored_range(message).await?;
         undecided.check_range(page.next.as_ref().or(to.as_ref()))?;
@@ -148,9 +151,10 @@ impl Service {
         self.node.rows.read_tables(move |tables, view| tables.read_range(view, &request)).await
     }
 
-    pub(super) async fn list_keys(&self, Request { message, .. }: Request<ListKeys>) -> Answer {
-        let wanted = |row: &ObjectRow| row.key.starts_with(&message.prefix) && row.sort_key() >= message.from;
-        let undecided = self.undecided(message.table, &message.partition_key, wanted).await?;
+    pub(super) async fn list_keys(&self, Request { message, .. }: Request<ListKeys>) -> HandlerResult {
+        let is_requested =
+            |row: &ObjectRow| row.key.starts_with(&message.prefix) && row.sort_key() >= message.from;
+        let undecided = self.undecided(message.table, &message.partition_key, is_requested).await?;
         let page = self.stored_keys(message).await?;
         undecided.check_list(&page)?;
         reply(&page)
@@ -160,7 +164,10 @@ impl Service {
         self.node.rows.read_tables(move |tables, view| tables.list_keys(view, &request)).await
     }
 
-    pub(super) async fn read_counters(&self, Request { message, .. }: Request<ReadCounters>) -> Answer {
+    pub(super) async fn read_counters(
+        &self,
+        Request { message, .. }: Request<ReadCounters>,
+    ) -> HandlerResult {
         self.node.control.check_placement(&Hash::of(&message.partition_key))?;
         reply(&self.node.rows.read_tables(move |tables, view| tables.read_counters(view, &message)).await?)
     }

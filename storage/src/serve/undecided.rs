@@ -53,16 +53,18 @@ fn is_below(row: &ObjectRow, end: Option<&ByteBuf>) -> bool {
 }
 
 impl Service {
-    /// Checks that this node serves a partition key. Returns its undecided rows that match the `wanted` filter and are not superseded.
+    /// Checks that this node serves a partition key. Returns its undecided rows that match the `is_requested` filter and are not superseded.
     pub(super) async fn undecided(
         &self,
         table: TableId,
         partition_key: &[u8],
-        wanted: impl Fn(&ObjectRow) -> bool + Send,
+        is_requested: impl Fn(&ObjectRow) -> bool + Send,
     ) -> Result<Undecided, RpcError> {
         self.node.control.check_placement(&place_of(partition_key))?;
         let mut found = self.node.control.staged.matching(|staged| {
-            table == TableId::Object && wanted(&staged.row) && staged.row.partition_key() == partition_key
+            table == TableId::Object
+                && is_requested(&staged.row)
+                && staged.row.partition_key() == partition_key
         });
         if found.is_empty() {
             return Ok(Undecided(found));
@@ -103,8 +105,8 @@ impl Service {
             if row.table == TableId::Object
                 && let Ok(new) = codec::decode::<ObjectRow>(&row.bytes)
             {
-                let wanted = |staged: &ObjectRow| staged.key == new.key && conflicts(&new, staged);
-                self.undecided(row.table, &new.partition_key(), wanted).await?.check()?;
+                let is_requested = |staged: &ObjectRow| staged.key == new.key && conflicts(&new, staged);
+                self.undecided(row.table, &new.partition_key(), is_requested).await?.check()?;
             }
         }
         Ok(())

@@ -20,7 +20,7 @@ pub struct Applied {
     /// Whether the overlay now holds the request's writes. False if a row was outdated: then none is written.
     pub kept: bool,
     /// The blocks of incoming live references that are still live after the merge.
-    pub referred: Vec<Hash>,
+    pub referenced: Vec<Hash>,
     /// The blocks of incoming live references for which a tombstone is stored.
     pub refused: Vec<Hash>,
 }
@@ -65,29 +65,29 @@ impl Tables {
         now_ms: u64,
     ) -> Result<Applied, TablesError> {
         let mut outcomes = Vec::with_capacity(rows.len());
-        let (mut referred, mut refused) = (Vec::new(), Vec::new());
+        let (mut referenced, mut refused) = (Vec::new(), Vec::new());
         if mode == WriteMode::Put
             && let Some(null) = self.admit_marker(overlay, rows)?
         {
             let outcomes = vec![RowOutcome::Outdated(null); rows.len()];
-            return Ok(Applied { outcomes, kept: false, referred, refused });
+            return Ok(Applied { outcomes, kept: false, referenced, refused });
         }
         for row in rows {
-            let done =
+            let result =
                 with_row!(row.table, R => self.apply_row::<R>(overlay, mode.into(), &row.bytes, now_ms));
-            let RowResult { outcome, live, partition_key } = done.inspect_err(|_| overlay.discard())?;
+            let RowResult { outcome, live, partition_key } = result.inspect_err(|_| overlay.discard())?;
             outcomes.push(outcome);
             if row.table == TableId::BlockRef
                 && let (Some(live), Ok(block)) = (live, <[u8; 32]>::try_from(partition_key))
             {
-                if live { &mut referred } else { &mut refused }.push(Hash(block));
+                if live { &mut referenced } else { &mut refused }.push(Hash(block));
             }
         }
         let kept = outcomes.iter().all(|o| *o == RowOutcome::Written);
         if !kept {
             overlay.discard();
         }
-        Ok(Applied { outcomes, kept, referred, refused })
+        Ok(Applied { outcomes, kept, referenced, refused })
     }
 
     pub(super) fn apply_row<R: React>(
@@ -121,9 +121,9 @@ impl Tables {
         let arrived_live = new.is_live();
         let arrival = new.work_on_arrival();
         if let (WriteKind::Put, Some(stamp)) = (kind, new.stamp())
-            && let Err(above) = promise::admits(overlay, R::TABLE, key.as_bytes(), stamp)?
+            && let Err(promised) = promise::admits(overlay, R::TABLE, key.as_bytes(), stamp)?
         {
-            return Ok(RowResult { outcome: RowOutcome::Outdated(above), live: None, partition_key });
+            return Ok(RowResult { outcome: RowOutcome::Outdated(promised), live: None, partition_key });
         }
         let merged = match &old {
             None => {
@@ -136,10 +136,15 @@ impl Tables {
                 new
             }
             Some(Old { row: old, is_damaged, .. }) => {
-                if let (WriteKind::Put, Some(ours), Some(theirs)) = (kind, old.stamp(), new.stamp())
-                    && (ours > theirs || old.companion_source().is_none() && new.displaces(old))
+                if let (WriteKind::Put, Some(stored_stamp), Some(new_stamp)) =
+                    (kind, old.stamp(), new.stamp())
+                    && (stored_stamp > new_stamp || old.companion_source().is_none() && new.displaces(old))
                 {
-                    return Ok(RowResult { outcome: RowOutcome::Outdated(ours), live: None, partition_key });
+                    return Ok(RowResult {
+                        outcome: RowOutcome::Outdated(stored_stamp),
+                        live: None,
+                        partition_key,
+                    });
                 }
                 let mut merged = old.clone();
                 if *is_damaged && new.stamp() >= old.stamp() {
@@ -150,7 +155,9 @@ impl Tables {
                 if merged == *old {
                     // The row is already known, or it lost the tie-break between two contents with equal stamps, which no correct writer produces.
                     let outcome = match (kind, old.stamp()) {
-                        (WriteKind::Put, Some(ours)) if new != *old => RowOutcome::Outdated(ours),
+                        (WriteKind::Put, Some(stored_stamp)) if new != *old => {
+                            RowOutcome::Outdated(stored_stamp)
+                        }
                         _ => RowOutcome::Written,
                     };
                     if let Some(work) = arrival.filter(|_| old.is_live()) {
@@ -195,10 +202,10 @@ impl Tables {
     pub(super) fn floor(
         self,
         overlay: &Overlay<'_>,
-        of: TableId,
+        table: TableId,
         partition_key: &[u8],
     ) -> Result<Option<Stamp>, TablesError> {
-        let key = self.key(partition_key, &FloorRow::sort_key_of(of));
+        let key = self.key(partition_key, &FloorRow::sort_key_of(table));
         Ok(stored::load::<FloorRow>(overlay, key.as_bytes())?.map(|(floor, _)| floor.stamp))
     }
 

@@ -54,11 +54,11 @@ pub fn leaves(
     Ok(leaves.into_iter().map(|(leaf, fingerprint)| (leaf, sum(fingerprint))).collect())
 }
 
-/// The leaves in which another replica, whose leaves are `theirs`, may hold rows that this node lacks.
-pub fn wanted(ours: &[(u16, RowSum)], theirs: &[(u16, RowSum)]) -> Vec<u16> {
-    let ours: BTreeMap<u16, RowSum> = ours.iter().copied().collect();
-    let differs = |(leaf, sum): &&(u16, RowSum)| sum.rows > 0 && ours.get(leaf) != Some(sum);
-    theirs.iter().filter(differs).map(|(leaf, _)| *leaf).collect()
+/// The leaves in which another replica, whose leaves are `remote`, may hold rows that this node lacks.
+pub fn wanted(local: &[(u16, RowSum)], remote: &[(u16, RowSum)]) -> Vec<u16> {
+    let local: BTreeMap<u16, RowSum> = local.iter().copied().collect();
+    let differs = |(leaf, sum): &&(u16, RowSum)| sum.rows > 0 && local.get(leaf) != Some(sum);
+    remote.iter().filter(differs).map(|(leaf, _)| *leaf).collect()
 }
 
 /// The requested leaves, as a bit set.
@@ -109,7 +109,7 @@ struct LocalRows {
 
 impl LocalRows {
     /// Takes as many of these key-ordered entries as fit in one request.
-    fn of(entries: &[Entry]) -> Self {
+    fn from_entries(entries: &[Entry]) -> Self {
         Self {
             have: entries.iter().take(MAX_HAVE).map(|entry| short_hash(entry.hash)).collect(),
             to: entries.get(MAX_HAVE).map(|entry| entry.key.to_vec()),
@@ -154,7 +154,7 @@ pub struct Walk {
     from: Option<Vec<u8>>,
     to: Option<Vec<u8>>,
     /// The groups of leaves that follow `leaves`, as a stack: the last one is next.
-    later: Vec<Vec<u16>>,
+    pending_groups: Vec<Vec<u16>>,
     /// The leaf index to use, or `None` to scan the local rows.
     index: Option<LeafIndex>,
     is_index_stale: bool,
@@ -163,39 +163,48 @@ pub struct Walk {
 impl Walk {
     /// A walk over the given leaves that scans the partition.
     pub fn new(table: TableId, partition: Partition, leaves: Vec<u16>) -> Self {
-        let later = Vec::new();
-        Self { table, partition, leaves, from: None, to: None, later, index: None, is_index_stale: false }
+        let pending_groups = Vec::new();
+        Self {
+            table,
+            partition,
+            leaves,
+            from: None,
+            to: None,
+            pending_groups,
+            index: None,
+            is_index_stale: false,
+        }
     }
 
-    /// A walk over the leaves in which `theirs` may hold rows that `ours` lacks, using the index if they are large enough to be in it. `None` if
+    /// A walk over the leaves in which `remote` may hold rows that `local` lacks, using the index if they are large enough to be in it. `None` if
     /// there are no such leaves.
     pub fn plan(
         index: LeafIndex,
         table: TableId,
         partition: Partition,
-        ours: &[(u16, RowSum)],
-        theirs: &[(u16, RowSum)],
+        local: &[(u16, RowSum)],
+        remote: &[(u16, RowSum)],
     ) -> Option<Self> {
-        let leaves = wanted(ours, theirs);
+        let leaves = wanted(local, remote);
         if leaves.is_empty() {
             return None;
         }
-        let (ours, theirs) = (rows_by_leaf(ours), rows_by_leaf(theirs));
-        let rows = |of: &BTreeMap<u16, u64>, leaf: u16| of.get(&leaf).copied().unwrap_or(0);
-        if leaves.len() > MAX_LEAVES || leaves.iter().any(|leaf| !index.covers(rows(&theirs, *leaf))) {
+        let (local, remote) = (rows_by_leaf(local), rows_by_leaf(remote));
+        let rows = |counts: &BTreeMap<u16, u64>, leaf: u16| counts.get(&leaf).copied().unwrap_or(0);
+        if leaves.len() > MAX_LEAVES || leaves.iter().any(|leaf| !index.covers(rows(&remote, *leaf))) {
             return Some(Self::new(table, partition, leaves));
         }
-        let (mut later, mut group, mut group_rows) = (Vec::new(), Vec::new(), 0u64);
+        let (mut pending_groups, mut group, mut group_rows) = (Vec::new(), Vec::new(), 0u64);
         for leaf in leaves {
-            let leaf_rows = rows(&ours, leaf).max(rows(&theirs, leaf));
+            let leaf_rows = rows(&local, leaf).max(rows(&remote, leaf));
             if !group.is_empty() && group_rows.saturating_add(leaf_rows) > MAX_HAVE as u64 {
-                later.push(std::mem::take(&mut group));
+                pending_groups.push(std::mem::take(&mut group));
                 group_rows = 0;
             }
             group.push(leaf);
             group_rows = group_rows.saturating_add(leaf_rows);
         }
-        Some(Self { later, index: Some(index), ..Self::new(table, partition, group) })
+        Some(Self { pending_groups, index: Some(index), ..Self::new(table, partition, group) })
     }
 
     /// Whether this node's index failed its check, and needs a rebuild.
@@ -206,8 +215,8 @@ impl Walk {
     /// Joins the remaining groups, because a scan for each group would read the partition many times.
     fn switch_to_scan(&mut self) {
         self.index = None;
-        if !self.later.is_empty() {
-            self.leaves.extend(self.later.drain(..).flatten());
+        if !self.pending_groups.is_empty() {
+            self.leaves.extend(self.pending_groups.drain(..).flatten());
             (self.from, self.to) = (None, None);
         }
     }
@@ -216,7 +225,7 @@ impl Walk {
         if let Some(index) = self.index {
             let keys = keys_between(self.partition, self.from.as_deref(), None);
             match index.lookup(view, self.table, self.partition.0, &self.leaves, &keys)? {
-                Lookup::Found(entries) => return Ok(LocalRows::of(&entries)),
+                Lookup::Found(entries) => return Ok(LocalRows::from_entries(&entries)),
                 Lookup::Stale => self.is_index_stale = true,
                 Lookup::NotIndexed => {}
             }
@@ -243,12 +252,12 @@ impl Walk {
     pub fn advance(&mut self, reply: &SyncRowsReply) -> Option<bool> {
         // Only a source that scans its rows ends a page before it is full.
         let bytes: usize = reply.rows.iter().map(|row| row.len()).sum();
-        if reply.next.is_some() && bytes < PAGE_BYTES && !self.later.is_empty() {
+        if reply.next.is_some() && bytes < PAGE_BYTES && !self.pending_groups.is_empty() {
             self.switch_to_scan();
             return Some(true);
         }
         let Some(next) = reply.next.clone().map(ByteBuf::into_vec).or(self.to.take()) else {
-            let Some(group) = self.later.pop() else { return Some(false) };
+            let Some(group) = self.pending_groups.pop() else { return Some(false) };
             (self.leaves, self.from) = (group, None);
             return Some(true);
         };
@@ -322,7 +331,7 @@ fn add_row(
     key: &[u8],
     reply: &mut SyncRowsReply,
 ) -> Result<usize, TablesError> {
-    match whole_row(view, table, key) {
+    match row_with_detail(view, table, key) {
         Ok(row) => {
             let bytes = row.as_ref().map_or(0, Vec::len);
             reply.rows.extend(row.map(ByteBuf::from));
@@ -383,7 +392,7 @@ pub fn page(view: &dyn View, request: &SyncRows) -> Result<SyncRowsReply, Tables
 }
 
 /// The encoded row stored at `key`, with its detail.
-fn whole_row(view: &dyn View, table: TableId, key: &[u8]) -> Result<Option<Vec<u8>>, TablesError> {
+fn row_with_detail(view: &dyn View, table: TableId, key: &[u8]) -> Result<Option<Vec<u8>>, TablesError> {
     with_row!(table, R => {
         Ok(stored::load::<R>(view, key)?.map(|(row, _)| codec::encode(&row)))
     })

@@ -59,8 +59,9 @@ impl Tables {
         let (key, local_row) = self.local_row(overlay, &request.row)?;
         let key = promise_key(request.row.table, key.as_bytes());
         let mut acceptor = load(overlay, &key)?;
-        let fails = !request.wanted.is_met(local_row.row.as_ref());
-        let reply = acceptor.prepare(request.ballot, local_row.row_stamp, local_row.direct, fails);
+        let precondition_fails = !request.wanted.is_met(local_row.row.as_ref());
+        let reply =
+            acceptor.prepare(request.ballot, local_row.row_stamp, local_row.direct, precondition_fails);
         let floor = match local_row.row_stamp {
             RowStamp::Absent { floor } => floor,
             RowStamp::Row(_) => Stamp::ZERO,
@@ -173,9 +174,9 @@ impl Tables {
 
     /// Adopts the promises and lineages of another replica.
     pub fn adopt(&self, overlay: &mut Overlay<'_>, entries: &[(Bytes, Bytes)]) -> Result<(), TablesError> {
-        for (key, theirs) in entries {
+        for (key, remote) in entries {
             let mut acceptor = load(overlay, key)?;
-            if acceptor.adopt(&read(theirs)?) {
+            if acceptor.adopt(&read(remote)?) {
                 save(overlay, key.to_vec(), &acceptor);
             }
         }

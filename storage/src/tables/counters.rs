@@ -65,14 +65,14 @@ pub(crate) fn corrections(
     for base in stored.keys() {
         counted.entry(base.clone()).or_default();
     }
-    let mut wrong = Vec::new();
+    let mut mismatches = Vec::new();
     for (base, counted) in counted {
         let actual = stored.get(&base).copied().unwrap_or_else(|| Some(Counts::default()));
         if actual != Some(counted) {
-            wrong.push(CountersCorrection { base, delta: counted - actual.unwrap_or(counted), counted });
+            mismatches.push(CountersCorrection { base, delta: counted - actual.unwrap_or(counted), counted });
         }
     }
-    Ok(wrong)
+    Ok(mismatches)
 }
 
 /// Applies a correction. It is a delta, so it stays valid if rows have changed since the recount.

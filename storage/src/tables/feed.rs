@@ -19,7 +19,7 @@ const FEED: Space = Space::Table(TableId::Feed);
 /// The most events that one request counts: about 50 ms.
 const MAX_COUNT: u64 = 100_000;
 
-fn date_of(key: &[u8]) -> u64 {
+fn timestamp_of(key: &[u8]) -> u64 {
     key::split(key).and_then(|(_, sort_key)| FeedRow::date_in(sort_key)).unwrap_or_default()
 }
 
@@ -55,28 +55,33 @@ impl Tables {
         partition_key: &[u8],
         sort_key: &[u8],
     ) -> Result<bool, TablesError> {
-        let Some(date) = FeedRow::date_in(sort_key) else { return Ok(false) };
-        Ok(date <= self.marks_in(overlay, partition_key)?.dropped)
+        let Some(timestamp) = FeedRow::date_in(sort_key) else { return Ok(false) };
+        Ok(timestamp <= self.marks_in(overlay, partition_key)?.dropped)
     }
 
     /// The key range of the events with timestamps in `(after, until]`.
-    fn dates(self, partition_key: &[u8], after: u64, until: u64) -> KeyRange {
-        let [from, to] = [after, until.max(after)].map(|date| FeedRow::date_key(date.saturating_add(1)));
+    fn time_range(self, partition_key: &[u8], after: u64, until: u64) -> KeyRange {
+        let [from, to] =
+            [after, until.max(after)].map(|timestamp| FeedRow::date_key(timestamp.saturating_add(1)));
         self.rows_between(partition_key, &from, Some(&to))
     }
 
-    fn first_date(view: &dyn View, range: &KeyRange, direction: Direction) -> Result<Option<u64>, MetaError> {
-        let mut date = None;
+    fn first_timestamp(
+        view: &dyn View,
+        range: &KeyRange,
+        direction: Direction,
+    ) -> Result<Option<u64>, MetaError> {
+        let mut timestamp = None;
         view.scan(FEED, range, direction, &mut |key, _| {
-            date = Some(date_of(key));
+            timestamp = Some(timestamp_of(key));
             Step::Stop
         })?;
-        Ok(date)
+        Ok(timestamp)
     }
 
-    fn newest_date(self, view: &dyn View, partition_key: &[u8], marks: Marks) -> Result<u64, MetaError> {
-        let range = self.dates(partition_key, marks.dropped, u64::MAX);
-        Ok(Self::first_date(view, &range, Direction::Reverse)?.unwrap_or_default())
+    fn newest_timestamp(self, view: &dyn View, partition_key: &[u8], marks: Marks) -> Result<u64, MetaError> {
+        let range = self.time_range(partition_key, marks.dropped, u64::MAX);
+        Ok(Self::first_timestamp(view, &range, Direction::Reverse)?.unwrap_or_default())
     }
 
     /// Reads a page. The caller has committed `read.raise` before it took `view`.
@@ -85,15 +90,15 @@ impl Tables {
         let marks = self.marks_in(view, &partition_key)?;
         let (mut events, mut end) = (Vec::new(), read.raise.fence);
         let (mut bytes, mut last, mut failed) = (0, 0, None);
-        let range = self.dates(&partition_key, read.after, end);
+        let range = self.time_range(&partition_key, read.after, end);
         view.scan(FEED, &range, Direction::Forward, &mut |key, value| {
-            let (date, is_full) =
-                (date_of(key), events.len() >= read.limit.max(1) as usize || bytes >= PAGE_BYTES);
-            if is_full && date > last {
+            let (timestamp, is_full) =
+                (timestamp_of(key), events.len() >= read.limit.max(1) as usize || bytes >= PAGE_BYTES);
+            if is_full && timestamp > last {
                 end = last;
                 return Step::Stop;
             }
-            last = date;
+            last = timestamp;
             match Stored::parse(TableId::Feed, key, value) {
                 Ok(Stored { short, direct, .. }) => {
                     bytes += short.len();
@@ -106,24 +111,29 @@ impl Tables {
                 }
             }
         })?;
-        let newest = self.newest_date(view, &partition_key, marks)?;
+        let newest = self.newest_timestamp(view, &partition_key, marks)?;
         failed.map_or(Ok(EventPage { events, end, newest, marks }), Err)
     }
 
     pub fn count_events(&self, view: &dyn View, query: &CountEvents) -> Result<EventCount, TablesError> {
         let partition_key = query.shard.partition_key();
         let marks = self.marks_in(view, &partition_key)?;
-        let range = self.dates(&partition_key, query.after.max(marks.trimmed), query.until);
+        let range = self.time_range(&partition_key, query.after.max(marks.trimmed), query.until);
         let (mut count, mut next) = (0, None);
         view.scan(FEED, &range, Direction::Reverse, &mut |key, _| {
             if count >= query.limit.min(MAX_COUNT) {
-                next = Some(date_of(key));
+                next = Some(timestamp_of(key));
                 return Step::Stop;
             }
             count += 1;
             Step::Next
         })?;
-        Ok(EventCount { count, next, oldest: Self::first_date(view, &range, Direction::Forward)?, marks })
+        Ok(EventCount {
+            count,
+            next,
+            oldest: Self::first_timestamp(view, &range, Direction::Forward)?,
+            marks,
+        })
     }
 
     /// The keyspace and key whose changes a watcher waits for. For events, the key is the one that all rows of the shard begin with.
@@ -143,7 +153,7 @@ impl Tables {
     ) -> Result<Stamp, TablesError> {
         if *watched == Watched::Events {
             let partition_key = shard.partition_key();
-            let micros = self.newest_date(view, &partition_key, self.marks_in(view, &partition_key)?)?;
+            let micros = self.newest_timestamp(view, &partition_key, self.marks_in(view, &partition_key)?)?;
             return Ok(Stamp { micros, writer: 0 });
         }
         let (space, key) = self.watched_key(shard, watched);
@@ -160,7 +170,7 @@ impl Tables {
         from: Option<&Bytes>,
         limit: usize,
     ) -> Result<Vec<Bytes>, TablesError> {
-        let mut range = self.dates(partition_key, 0, until);
+        let mut range = self.time_range(partition_key, 0, until);
         range.from = from.map_or(range.from, |from| from.to_vec());
         let mut keys = Vec::new();
         view.scan(FEED, &range, Direction::Forward, &mut |key, _| {

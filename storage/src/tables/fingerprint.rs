@@ -22,7 +22,7 @@ use std::collections::BTreeMap;
 pub const LEAF_BITS: u32 = 10;
 /// Leaves per table and partition.
 pub const LEAVES: usize = 1 << LEAF_BITS;
-const VALUE: usize = 24;
+const VALUE_LEN: usize = 24;
 
 /// The hash sum and count of a set of rows, including tombstones.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -37,9 +37,9 @@ impl Fingerprint {
     }
 
     fn decode(value: &Bytes) -> Result<Self, TablesError> {
-        let bytes: &[u8; VALUE] = value.as_ref().try_into().map_err(|_| TablesError::DamagedEntry {
+        let bytes: &[u8; VALUE_LEN] = value.as_ref().try_into().map_err(|_| TablesError::DamagedEntry {
             what: "a fingerprint",
-            reason: format!("{} bytes instead of {VALUE}", value.len()),
+            reason: format!("{} bytes instead of {VALUE_LEN}", value.len()),
         })?;
         let mut sum = [0; 16];
         let mut rows = [0; 8];
@@ -144,7 +144,7 @@ pub(crate) fn corrections(
     })?;
     let counted = Leaves::recompute(view, table, partition)?.0;
     let all: std::collections::BTreeSet<u16> = stored.keys().chain(counted.keys()).copied().collect();
-    let mut wrong = Vec::new();
+    let mut mismatches = Vec::new();
     for leaf in all {
         let actual = stored.get(&leaf).copied().unwrap_or_else(|| Some(Fingerprint::default()));
         let counted = counted.get(&leaf).copied().unwrap_or_default();
@@ -154,10 +154,10 @@ pub(crate) fn corrections(
                 sum: counted.sum.wrapping_sub(actual.sum),
                 rows: counted.rows.wrapping_sub(actual.rows),
             };
-            wrong.push(LeafCorrection { leaf, delta, counted });
+            mismatches.push(LeafCorrection { leaf, delta, counted });
         }
     }
-    Ok(wrong)
+    Ok(mismatches)
 }
 
 /// Applies a correction. It is a delta, so it stays valid if rows have changed since the recount.

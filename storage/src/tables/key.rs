@@ -6,7 +6,7 @@
 use hayloft_common::hash::Hash;
 use hayloft_common::schema::TableId;
 
-const HEAD: usize = 4;
+const HEADER_LEN: usize = 4;
 
 /// The partition of a partition key: the top bits of its hash.
 pub fn partition(partition_key: &[u8], bits: u8) -> u16 {
@@ -19,19 +19,19 @@ pub fn partition(partition_key: &[u8], bits: u8) -> u16 {
 pub struct RowKey {
     bytes: Vec<u8>,
     /// Where the sort key begins.
-    sort_at: usize,
+    sort_key_offset: usize,
 }
 
 impl RowKey {
     pub(crate) fn new(partition: u16, partition_key: &[u8], sort_key: &[u8]) -> Self {
-        let sort_at = HEAD + partition_key.len();
-        let mut bytes = Vec::with_capacity(sort_at + sort_key.len());
+        let sort_key_offset = HEADER_LEN + partition_key.len();
+        let mut bytes = Vec::with_capacity(sort_key_offset + sort_key.len());
         bytes.extend_from_slice(&partition.to_be_bytes());
         // Every partition key is far shorter than 65,536 bytes; see `common::schema`.
         bytes.extend_from_slice(&(partition_key.len() as u16).to_be_bytes());
         bytes.extend_from_slice(partition_key);
         bytes.extend_from_slice(sort_key);
-        Self { bytes, sort_at }
+        Self { bytes, sort_key_offset }
     }
 
     /// The whole key.
@@ -41,7 +41,7 @@ impl RowKey {
 
     /// The key prefix shared by all rows of the partition key.
     pub fn base(&self) -> &[u8] {
-        &self.bytes[..self.sort_at]
+        &self.bytes[..self.sort_key_offset]
     }
 
     pub fn partition(&self) -> u16 {
@@ -68,7 +68,7 @@ pub(crate) fn detail_key(table: TableId, row_key: &[u8]) -> Vec<u8> {
 /// Splits a stored key into partition key and sort key. `None` if it was not made by [`RowKey`].
 pub fn split(key: &[u8]) -> Option<(&[u8], &[u8])> {
     let len = u16::from_be_bytes([*key.get(2)?, *key.get(3)?]) as usize;
-    key.get(HEAD..)?.split_at_checked(len)
+    key.get(HEADER_LEN..)?.split_at_checked(len)
 }
 
 #[cfg(test)]

@@ -22,7 +22,7 @@ const SPACE: Space = Space::Fingerprint;
 /// The first byte of every entry's key. A fingerprint's key begins with a table number, which is lower.
 const TAG: u8 = 0xff;
 /// The bytes of an entry's key that precede the row's key.
-const HEAD: usize = 6;
+const HEADER_LEN: usize = 6;
 /// The most leaves in one lookup. For more than half of a table, a scan is cheaper.
 pub(super) const MAX_LEAVES: usize = LEAVES / 2;
 /// The most rows in one lookup, which holds their keys in memory.
@@ -166,7 +166,8 @@ impl LeafIndex {
             let mut sums: BTreeMap<u16, Fingerprint> = BTreeMap::new();
             let range = KeyRange::prefix(&table_prefix(table, partition));
             view.for_each(SPACE, &range, &mut |key, value| {
-                let leaf = key.first_chunk::<HEAD>().map_or(u16::MAX, |b| u16::from_be_bytes([b[4], b[5]]));
+                let leaf =
+                    key.first_chunk::<HEADER_LEN>().map_or(u16::MAX, |b| u16::from_be_bytes([b[4], b[5]]));
                 let sum = sums.entry(leaf).or_default();
                 *sum = sum.add(Fingerprint { sum: parse(key, value).hash, rows: 1 });
             })?;
@@ -200,7 +201,7 @@ impl LeafIndex {
         table: TableId,
         entry: &[u8],
     ) -> Result<Option<Bytes>, TablesError> {
-        let key = entry.get(HEAD..).unwrap_or_default();
+        let key = entry.get(HEADER_LEN..).unwrap_or_default();
         let Some(partition) = key.first_chunk::<2>().map(|bytes| u16::from_be_bytes(*bytes)) else {
             return Ok(None);
         };
@@ -221,37 +222,37 @@ pub struct Rebuild {
     pub table: TableId,
     pub partition: u16,
     /// The remaining ranges, as a stack: the last one is next.
-    rest: Vec<(Space, KeyRange)>,
+    remaining: Vec<(Space, KeyRange)>,
 }
 
 impl Rebuild {
     pub fn new(table: TableId, partition: u16) -> Self {
         let rows = (Space::Table(table), KeyRange::prefix(&partition.to_be_bytes()));
         let entries = (SPACE, KeyRange::prefix(&table_prefix(table, partition)));
-        Self { table, partition, rest: vec![rows, entries] }
+        Self { table, partition, remaining: vec![rows, entries] }
     }
 
     pub fn is_done(&self) -> bool {
-        self.rest.is_empty()
+        self.remaining.is_empty()
     }
 
     /// Checks the next page, and returns the keys to pass to [`LeafIndex::repair`].
     pub fn next_page(&mut self, index: LeafIndex, view: &dyn View) -> Result<Vec<Bytes>, TablesError> {
-        let Some((space, range)) = self.rest.pop() else { return Ok(Vec::new()) };
+        let Some((space, range)) = self.remaining.pop() else { return Ok(Vec::new()) };
         let mut keys = Vec::new();
         let next = view.scan_page(space, &range, REBUILD_PAGE, &mut |key, _| keys.push(key.clone()))?;
         if let Some(from) = next {
-            self.rest.push((space, KeyRange { from, to: range.to }));
+            self.remaining.push((space, KeyRange { from, to: range.to }));
         }
-        let mut wrong = Vec::new();
+        let mut mismatches = Vec::new();
         for key in keys {
             let entry =
                 if space == SPACE { key } else { Bytes::from(entry_key(self.table, self.partition, &key)) };
             if view.get(SPACE, &entry)? != index.correct_value(view, self.table, &entry)? {
-                wrong.push(entry);
+                mismatches.push(entry);
             }
         }
-        Ok(wrong)
+        Ok(mismatches)
     }
 }
 
@@ -266,7 +267,7 @@ fn table_prefix(table: TableId, partition: u16) -> [u8; 4] {
     [TAG, high, low, u8::from(table)]
 }
 
-fn leaf_prefix(table: TableId, partition: u16, leaf: u16) -> [u8; HEAD] {
+fn leaf_prefix(table: TableId, partition: u16, leaf: u16) -> [u8; HEADER_LEN] {
     let ([tag, high, low, table], [leaf_high, leaf_low]) =
         (table_prefix(table, partition), leaf.to_be_bytes());
     [tag, high, low, table, leaf_high, leaf_low]
@@ -287,7 +288,7 @@ fn key_mask(key: &[u8]) -> u128 {
 
 /// A malformed entry gets an arbitrary hash, so its leaf fails the check like any other wrong one.
 fn parse(key: &Bytes, value: &Bytes) -> Entry {
-    let key = key.slice(HEAD.min(key.len())..);
+    let key = key.slice(HEADER_LEN.min(key.len())..);
     let masked = value.first_chunk::<16>().map_or(0, |bytes| u128::from_le_bytes(*bytes));
     Entry { hash: masked ^ key_mask(&key), key }
 }

@@ -27,10 +27,10 @@ impl Tables {
     /// The page that `request` describes, for tables whose sort keys begin with an escaped object key.
     pub fn list_keys(&self, view: &dyn View, request: &ListKeys) -> Result<ListKeysReply, TablesError> {
         let base = self.key(&request.partition_key, &[]).base().to_vec();
-        let within = [&base[..], &sort_key::prefix(request.prefix.as_bytes())].concat();
+        let key_prefix = [&base[..], &sort_key::prefix(request.prefix.as_bytes())].concat();
         let range = KeyRange {
-            from: [&base[..], &request.from].concat().max(within.clone()),
-            to: range::after_prefix(&within),
+            from: [&base[..], &request.from].concat().max(key_prefix.clone()),
+            to: range::after_prefix(&key_prefix),
         };
         let mut lister = Lister {
             table: request.table,
@@ -77,7 +77,7 @@ impl Lister<'_> {
         self.entries.len() >= self.limit
             || self.visits_left == 0
             || self.bytes >= PAGE_BYTES
-            || self.omitter.as_ref().is_some_and(Omitter::is_spent)
+            || self.omitter.as_ref().is_some_and(Omitter::is_exhausted)
     }
 
     fn visit(&mut self, key: &Bytes, value: &Bytes) -> Result<Step, TablesError> {

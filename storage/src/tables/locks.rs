@@ -60,7 +60,7 @@ mod tests {
     };
     use hayloft_common::stamp::Stamp;
 
-    fn at(micros: u64) -> Stamp {
+    fn stamp_at(micros: u64) -> Stamp {
         Stamp { micros, writer: 1 }
     }
 
@@ -97,13 +97,13 @@ mod tests {
     #[test]
     fn no_write_removes_a_locked_version() {
         use RetentionMode::{Compliance, Governance};
-        let id = VersionId::kept(at(7));
+        let id = VersionId::kept(stamp_at(7));
         let slot = id.slot().unwrap();
         let held = Lock { legal_hold: Some(true), retention: None };
         let is_allowed = |old: Lock, new: Option<Lock>, now_ms| {
             check(&row(slot, id, Some(old)), &row(slot, id, new), now_ms, &|_| Ok(None)).is_ok()
         };
-        for (old, new, now_ms, wanted) in [
+        for (old, new, now_ms, expected) in [
             (Lock::default(), None, 0, true),
             (retained(Compliance, 10), None, 9, false),
             (retained(Compliance, 10), None, 10, true),
@@ -115,21 +115,21 @@ mod tests {
             (retained(Compliance, 10), Some(retained(Compliance, 9)), 1, false),
             (retained(Compliance, 10), Some(retained(Compliance, 11)), 1, true),
         ] {
-            assert_eq!(is_allowed(old, new, now_ms), wanted, "{old:?} {new:?} {now_ms}");
+            assert_eq!(is_allowed(old, new, now_ms), expected, "{old:?} {new:?} {now_ms}");
         }
     }
 
     #[test]
     fn locked_null_version_may_move_to_its_own_row() {
-        let (null, other) = (VersionId([7; 16]), VersionId::kept(at(9)));
+        let (null, other) = (VersionId([7; 16]), VersionId::kept(stamp_at(9)));
         let lock = retained(RetentionMode::Compliance, 10);
         let old = row(Slot::Null, null, Some(lock));
         let new = row(Slot::Null, other, Some(Lock::default()));
-        let moved = |lock: Option<Lock>| {
-            let kept = row(Slot::KEPT_NULL, VersionId::kept_null(at(8)), lock);
-            check(&old, &new, 1, &|_| Ok(Some(kept.clone()))).is_ok()
+        let can_move = |lock: Option<Lock>| {
+            let version_row = row(Slot::KEPT_NULL, VersionId::kept_null(stamp_at(8)), lock);
+            check(&old, &new, 1, &|_| Ok(Some(version_row.clone()))).is_ok()
         };
-        assert!(moved(Some(lock)) && !moved(Some(Lock::default())) && !moved(None));
+        assert!(can_move(Some(lock)) && !can_move(Some(Lock::default())) && !can_move(None));
         // A copy of a version that has its own row.
         let copy = row(Slot::Null, other, Some(lock));
         assert!(check(&copy, &row(Slot::Null, null, None), 1, &|_| Ok(None)).is_ok());

@@ -27,7 +27,7 @@ impl Omitter {
     }
 
     /// Whether the budget is exhausted, so that the page must end.
-    pub(super) fn is_spent(&self) -> bool {
+    pub(super) fn is_exhausted(&self) -> bool {
         self.budget == 0
     }
 

@@ -143,17 +143,17 @@ impl React for ObjectRow {
 
     fn work(old: Option<&Self>, new: &Self) -> Vec<Work> {
         let old = old.filter(|old| !old.has_version_row());
-        let gone =
+        let superseded =
             old.and_then(Self::live).filter(|v| new.live().is_none_or(|n| n.blocks_id() != v.blocks_id()));
-        let Some(gone) = gone else { return Vec::new() };
-        let Some(detail) = &gone.detail else { return Vec::new() };
+        let Some(superseded) = superseded else { return Vec::new() };
+        let Some(detail) = &superseded.detail else { return Vec::new() };
         let (blocks, manifest_chunks) = match &detail.data {
             ObjectData::Inline(_) | ObjectData::InlineBlock { .. } => return Vec::new(),
             ObjectData::Blocks(blocks) => (distinct(blocks.iter().map(|b| b.hash)), 0),
             ObjectData::Manifest { chunk_offsets, .. } => (Vec::new(), chunk_offsets.len() as u32),
         };
-        let owner = BlockOwner::of_version(new, gone);
-        vec![Work::DropVersion { version: gone.blocks_id(), owner, blocks, manifest_chunks }]
+        let owner = BlockOwner::of_version(new, superseded);
+        vec![Work::DropVersion { version: superseded.blocks_id(), owner, blocks, manifest_chunks }]
     }
 }
 
@@ -164,15 +164,20 @@ impl React for PartRow {
     }
 
     fn work(old: Option<&Self>, new: &Self) -> Vec<Work> {
-        let gone = old.and_then(Self::live).filter(|v| new.live().is_none_or(|n| n.id != v.id));
-        let Some(gone) = gone else { return Vec::new() };
-        if gone.blocks.is_empty() && gone.manifest_chunks == 0 {
+        let superseded = old.and_then(Self::live).filter(|v| new.live().is_none_or(|n| n.id != v.id));
+        let Some(superseded) = superseded else { return Vec::new() };
+        if superseded.blocks.is_empty() && superseded.manifest_chunks == 0 {
             return Vec::new();
         }
         let Self { bucket, shard, upload, number, .. } = *new;
         let owner = BlockOwner::Part { bucket, shard, key: new.key.clone(), upload, number };
-        let blocks = distinct(gone.blocks.iter().map(|b| b.hash));
-        vec![Work::DropVersion { version: gone.id, owner, blocks, manifest_chunks: gone.manifest_chunks }]
+        let blocks = distinct(superseded.blocks.iter().map(|b| b.hash));
+        vec![Work::DropVersion {
+            version: superseded.id,
+            owner,
+            blocks,
+            manifest_chunks: superseded.manifest_chunks,
+        }]
     }
 
     /// Queues a cleanup for a part that arrives after its upload was closed, or before the upload's row reaches this node.

@@ -141,18 +141,20 @@ impl Page {
     fn is_full(&self) -> bool {
         self.rows.len() >= self.limit
             || self.bytes >= PAGE_BYTES
-            || self.omitter.as_ref().is_some_and(Omitter::is_spent)
+            || self.omitter.as_ref().is_some_and(Omitter::is_exhausted)
     }
 
     /// The sort key is what follows the first `base_len` bytes of `key`.
     fn take(&mut self, key: &Bytes, base_len: usize, stored: Stored) {
         // Never omit the first row: it may be the tombstone of an object whose live versions come on a later page.
         if let Some(omitter) = self.omitter.as_mut().filter(|_| !stored.live && !self.rows.is_empty()) {
-            let at = key.slice(base_len..);
-            if self.table == TableId::Object && sort_key::split(&at).is_some_and(|(_, slot)| slot == OBJECT) {
-                self.deleted = Some((at.slice(..at.len() - OBJECT.len()), stored.short));
+            let row_sort_key = key.slice(base_len..);
+            if self.table == TableId::Object
+                && sort_key::split(&row_sort_key).is_some_and(|(_, slot)| slot == OBJECT)
+            {
+                self.deleted = Some((row_sort_key.slice(..row_sort_key.len() - OBJECT.len()), stored.short));
             }
-            omitter.omit(at, stored.hash);
+            omitter.omit(row_sort_key, stored.hash);
             return;
         }
         // Include the object's omitted tombstone, because its stamp decides which versions have taken effect.

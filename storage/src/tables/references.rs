@@ -41,7 +41,7 @@ impl Tables {
     pub fn references(&self, overlay: &Overlay<'_>, block: &Hash) -> Result<References, TablesError> {
         let base = self.key(block.as_bytes(), &[]).base().to_vec();
         let (mut versions, mut class, mut damaged) = (Vec::new(), StorageClass::Coded, None);
-        let is_cut_short =
+        let is_truncated =
             overlay.any_with_prefix(Space::Table(TableId::BlockRef), &base, &mut |key, value| {
                 let row = Stored::parse(TableId::BlockRef, key, value).and_then(|stored| {
                     stored.live.then(|| stored.decode_short::<BlockRefRow>(key)).transpose()
@@ -59,7 +59,7 @@ impl Tables {
         if let Some(error) = damaged {
             return Err(error);
         }
-        if is_cut_short {
+        if is_truncated {
             return Ok(References { is_live: true, class: StorageClass::Standard, digest: None });
         }
         versions.sort_unstable();

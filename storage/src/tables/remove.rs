@@ -104,7 +104,7 @@ impl Tables {
                 .scan_page(space, &range, remaining, &mut |key, _| to_delete.push((space, key.clone())))?;
         }
         // The view omits writes by earlier jobs in this batch. The next call removes those entries.
-        let more = !to_delete.is_empty();
+        let has_more = !to_delete.is_empty();
         for (space, key) in to_delete {
             if space == Space::Table(TableId::BlockRef)
                 && let Some(block) = key::referenced_block(&key)
@@ -118,7 +118,7 @@ impl Tables {
             }
             overlay.delete(space, key);
         }
-        Ok(more)
+        Ok(has_more)
     }
 
     /// The stored row's hash, if that row equals `row`. Returns `None` for a tombstone if another stored row would recreate the deleted row

@@ -11,8 +11,8 @@ use hayloft_common::cas::supports_cas;
 use hayloft_common::codec;
 use hayloft_common::schema::{Row, TableId};
 
-const HASH: usize = 16;
-const HEAD: usize = HASH + 1;
+const HASH_LEN: usize = 16;
+const HEADER_LEN: usize = HASH_LEN + 1;
 const HAS_DETAIL: u8 = 1;
 const LIVE: u8 = 2;
 /// The row was written here, not copied from another replica. Recorded only for events, buckets, and rows that are written conditionally. Earlier
@@ -48,8 +48,8 @@ fn row_hash(table: TableId, key: &[u8], short: &[u8], detail: Option<&[u8]>) -> 
         hasher.update(part);
     }
     hasher.update(detail.unwrap_or_default());
-    let mut out = [0; HASH];
-    out.copy_from_slice(&hasher.finalize().as_bytes()[..HASH]);
+    let mut out = [0; HASH_LEN];
+    out.copy_from_slice(&hasher.finalize().as_bytes()[..HASH_LEN]);
     u128::from_le_bytes(out)
 }
 
@@ -67,7 +67,7 @@ pub(crate) fn split_row<R: Row>(mut row: R, key: &RowKey, direct: bool) -> Parts
 impl Stored {
     /// Reads the head of a stored value.
     pub fn parse(table: TableId, key: &[u8], value: &Bytes) -> Result<Self, TablesError> {
-        let (Some(hash), Some(&flags)) = (value.first_chunk::<HASH>(), value.get(HASH)) else {
+        let (Some(hash), Some(&flags)) = (value.first_chunk::<HASH_LEN>(), value.get(HASH_LEN)) else {
             return Err(TablesError::damaged(table, key, "it is shorter than its header"));
         };
         Ok(Self {
@@ -75,7 +75,7 @@ impl Stored {
             has_detail: flags & HAS_DETAIL != 0,
             live: flags & LIVE != 0,
             direct: flags & DIRECT != 0,
-            short: value.slice(HEAD..),
+            short: value.slice(HEADER_LEN..),
         })
     }
 

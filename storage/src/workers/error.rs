@@ -23,7 +23,7 @@ pub enum WorkerError {
     #[error("cannot make a fragment, so the whole block is kept: {0}")]
     Fragment(#[from] FragmentError),
     #[error("no other replica has an intact copy of the block")]
-    NoCopyElsewhere,
+    NoIntactReplica,
     #[error("{0}")]
     Other(String),
 }

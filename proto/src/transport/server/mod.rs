@@ -105,28 +105,28 @@ impl Drop for Registration {
 async fn connection(shared: Arc<Shared>, accepted: Accepted, socket_kind: SocketKind) {
     let Accepted { stream, from, socket } = accepted;
     let number = shared.accepted.fetch_add(1, Ordering::Relaxed);
-    let failed = |reason: &dyn std::fmt::Display| {
+    let log_failure = |reason: &dyn std::fmt::Display| {
         if let Some(others) = shared.handshakes.failed(shared.env.now()) {
             tracing::warn!(from, error = %reason, others, "an incoming peer connection failed (logged at most once a minute)");
         }
     };
     let Some(handshake_permit) = shared.handshakes.begin(&from) else {
-        return failed(&"too many concurrent handshakes");
+        return log_failure(&"too many concurrent handshakes");
     };
     let stream = match tokio::time::timeout(shared.limits.hello_timeout, preamble::read(stream)).await {
         Ok(Ok((Purpose::Calls, stream))) => stream,
         Ok(Ok((Purpose::Bridge(ticket), stream))) => {
             let accepted = Accepted { stream, from: from.clone(), socket };
             if !shared.handler.bridge().is_some_and(|bridge| bridge.accept(ticket, accepted, socket_kind)) {
-                failed(&"its bridge ticket is unknown or has expired");
+                log_failure(&"its bridge ticket is unknown or has expired");
             }
             return;
         }
         Ok(Ok((Purpose::Join, stream))) => {
-            return answer_applicant(&shared, stream, &from).await.unwrap_or_else(|reason| failed(&reason));
+            return serve_join(&shared, stream, &from).await.unwrap_or_else(|reason| log_failure(&reason));
         }
-        Ok(Err(error)) => return failed(&format_args!("it ended before the handshake: {error}")),
-        Err(_) => return failed(&"it sent no handshake in time"),
+        Ok(Err(error)) => return log_failure(&format_args!("it ended before the handshake: {error}")),
+        Err(_) => return log_failure(&"it sent no handshake in time"),
     };
     let mut permit = None;
     let mut admit = || {
@@ -145,7 +145,7 @@ async fn connection(shared: Arc<Shared>, accepted: Accepted, socket_kind: Socket
         Err(error @ HandshakeError::Secure(SecureError::NotExpected)) => {
             return tracing::debug!(from, %error, "a handshake failed");
         }
-        Err(error) => return failed(&error),
+        Err(error) => return log_failure(&error),
     };
     if established.negotiated.kind == Kind::Bulk {
         socket.tune_for_bulk();
@@ -169,26 +169,26 @@ async fn connection(shared: Arc<Shared>, accepted: Accepted, socket_kind: Socket
     let (peer_role, protocol) = (established.negotiated.role, established.negotiated.protocol);
     shared.handler.connected(&Connection { number, peer, peer_role, protocol, from: &from });
     let call_limits = shared.call_limits(peer);
-    let why = connection::run(&shared, established, call_limits, commands, inbox).await;
-    if why.is_violation() {
-        tracing::warn!(%peer, from, error = %why, "closed a connection: protocol violation by the peer");
+    let close_reason = connection::run(&shared, established, call_limits, commands, inbox).await;
+    if close_reason.is_violation() {
+        tracing::warn!(%peer, from, error = %close_reason, "closed a connection: protocol violation by the peer");
     } else {
-        tracing::debug!(%peer, from, reason = %why, "peer disconnected");
+        tracing::debug!(%peer, from, reason = %close_reason, "peer disconnected");
     }
     drop(permit);
 }
 
 /// Serves a join connection. On failure, returns a message to log.
-async fn answer_applicant(shared: &Shared, stream: BoxStream, from: &str) -> Result<(), String> {
+async fn serve_join(shared: &Shared, stream: BoxStream, from: &str) -> Result<(), String> {
     let registrar = shared.handler.registrar().ok_or("this node admits no machines")?;
-    let answer = async {
+    let exchange = async {
         let secured =
             shared.secure.server(stream, SocketKind::Network).await.map_err(|error| error.to_string())?;
-        let answered = join::answer(&shared.env, &shared.member.trust, registrar, secured, from).await;
-        answered.map_err(|error| error.to_string())?.map_err(|refusal| refusal.to_string())
+        let outcome = join::answer(&shared.env, &shared.member.trust, registrar, secured, from).await;
+        outcome.map_err(|error| error.to_string())?.map_err(|refusal| refusal.to_string())
     };
     let result =
-        tokio::time::timeout(JOIN_TIMEOUT, answer).await.unwrap_or_else(|_| Err("it timed out".into()));
+        tokio::time::timeout(JOIN_TIMEOUT, exchange).await.unwrap_or_else(|_| Err("it timed out".into()));
     result.map_err(|reason| format!("a request to join failed: {reason}"))
 }
 

@@ -33,11 +33,11 @@ pub(crate) struct CallLimits {
 
 impl CallLimits {
     pub(crate) fn try_acquire(&self) -> Result<CallPermit, RpcError> {
-        let refuse = |whose: &str, limiter: &ConcurrencyLimit| RpcError::Overloaded {
-            what: format!("{} calls {whose} are already running", limiter.limit),
+        let overloaded = |scope: &str, limiter: &ConcurrencyLimit| RpcError::Overloaded {
+            what: format!("{} calls {scope} are already running", limiter.limit),
         };
-        let peer = self.peer.try_acquire().ok_or_else(|| refuse("from this peer", &self.peer))?;
-        let all = self.all.try_acquire().ok_or_else(|| refuse("in total", &self.all))?;
+        let peer = self.peer.try_acquire().ok_or_else(|| overloaded("from this peer", &self.peer))?;
+        let all = self.all.try_acquire().ok_or_else(|| overloaded("in total", &self.all))?;
         Ok(CallPermit { _all: all, _peer: peer })
     }
 }

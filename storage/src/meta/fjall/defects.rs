@@ -157,14 +157,14 @@ fn reads_wait_while_the_table_list_is_written() {
     let db = Database::builder(dir.path()).worker_threads_unchecked(0).open().unwrap();
     let rows = keyspace(&db, "rows");
     rows.insert("key", "value").unwrap();
-    // Creating the next list blocks until somebody opens this pipe, like a disk that hangs.
+    // Creating the next list blocks until a reader opens this pipe, like a disk that hangs.
     let pipe = rows.path().join(format!("v{}", rows.tree.current_version().id() + 1));
     rustix::fs::mkfifoat(rustix::fs::CWD, &pipe, rustix::fs::Mode::RWXU).unwrap();
-    let (reads, is_over) = (AtomicU64::new(0), AtomicBool::new(false));
+    let (reads, should_stop) = (AtomicU64::new(0), AtomicBool::new(false));
     let (stalled, _open_pipe) = std::thread::scope(|scope| {
         scope.spawn(|| rows.tree.flush_active_memtable(0).unwrap_err());
         scope.spawn(|| {
-            while !is_over.load(Ordering::Relaxed) {
+            while !should_stop.load(Ordering::Relaxed) {
                 rows.get("key").unwrap();
                 reads.fetch_add(1, Ordering::Relaxed);
                 std::thread::sleep(Duration::from_millis(1));
@@ -175,7 +175,7 @@ fn reads_wait_while_the_table_list_is_written() {
             std::thread::sleep(Duration::from_millis(500));
             reads.load(Ordering::Relaxed) == before
         });
-        is_over.store(true, Ordering::Relaxed);
+        should_stop.store(true, Ordering::Relaxed);
         // Opening both ends never blocks.
         (stalled, fs::File::options().read(true).write(true).open(&pipe).unwrap())
     });

@@ -54,10 +54,10 @@ impl HeldFiles {
             return Ok(());
         }
         let snapshots = &db.supervisor.snapshot_tracker;
-        let now = snapshots.get();
+        let current_seqno = snapshots.get();
         for _ in 0..READER_WAITS.0 {
             release_versions()?;
-            if snapshots.get_seqno_safe_to_gc() >= now {
+            if snapshots.get_seqno_safe_to_gc() >= current_seqno {
                 for path in replaced {
                     let handle = self.0.lock().remove(&path);
                     drop_and_truncate(&path, handle);

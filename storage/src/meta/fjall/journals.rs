@@ -89,7 +89,7 @@ pub(super) fn repair(dir: &Path) -> Result<Option<String>, RepairError> {
         file.seek(SeekFrom::Start(intact_len))?;
         let mut rest = Vec::new();
         file.read_to_end(&mut rest)?;
-        let rest = written(&rest);
+        let rest = trim_trailing_zeros(&rest);
         if is_unknown_record(rest) {
             return Err(RepairError::UnknownFormat(format!(
                 "{number}.jnl has a record of an unknown kind at byte {intact_len}"
@@ -160,10 +160,10 @@ fn try_record(from: &mut impl Read) -> io::Result<Option<u64>> {
     let items = u32::from_le_bytes(take(from)?);
     let _number: [u8; 8] = take(from)?;
     let mut length = RECORD_HEAD as u64;
-    let mut sum = Xxh3::new();
+    let mut checksum = Xxh3::new();
     for _ in 0..items {
         let tag: [u8; 1] = take(from)?;
-        sum.update(&tag);
+        checksum.update(&tag);
         length += 1 + match tag {
             // Kind, compression, keyspace; lengths of the key, the value and the value as it is stored.
             [ITEM] => {
@@ -171,25 +171,25 @@ fn try_record(from: &mut impl Read) -> io::Result<Option<u64>> {
                 if head[0] > MAX_VALUE_TYPE || head[1] > MAX_COMPRESSION {
                     return Ok(None);
                 }
-                sum.update(&head);
+                checksum.update(&head);
                 let key = u16::from_le_bytes([head[10], head[11]]);
                 let value = u32::from_le_bytes([head[16], head[17], head[18], head[19]]);
                 let bytes = u64::from(key) + u64::from(value);
-                if io::copy(&mut Read::take(&mut *from, bytes), &mut sum)? < bytes {
+                if io::copy(&mut Read::take(&mut *from, bytes), &mut checksum)? < bytes {
                     return Ok(None);
                 }
                 head.len() as u64 + bytes
             }
             [CLEAR] => {
                 let keyspace: [u8; 8] = take(from)?;
-                sum.update(&keyspace);
+                checksum.update(&keyspace);
                 keyspace.len() as u64
             }
             _ => return Ok(None),
         };
     }
     let (tag, expected, trailer): ([u8; 1], [u8; 8], [u8; 4]) = (take(from)?, take(from)?, take(from)?);
-    let is_intact = tag == [END] && trailer == TRAILER && sum.digest() == u64::from_le_bytes(expected);
+    let is_intact = tag == [END] && trailer == TRAILER && checksum.digest() == u64::from_le_bytes(expected);
     Ok(is_intact.then_some(length + 1 + 8 + 4))
 }
 
@@ -205,7 +205,7 @@ fn is_zero(from: &mut impl Read) -> io::Result<bool> {
 }
 
 /// Strips the trailing zeros that preallocation leaves in a journal.
-fn written(mut bytes: &[u8]) -> &[u8] {
+fn trim_trailing_zeros(mut bytes: &[u8]) -> &[u8] {
     while let Some(rest) = bytes.strip_suffix(&ZEROS) {
         bytes = rest;
     }
@@ -228,13 +228,13 @@ fn records_after_damage(rest: &[u8]) -> io::Result<Vec<&[u8]>> {
 
 /// Whether `bytes` begin with a record that cannot be parsed although its checksum is right. Damage does not produce that.
 fn is_unknown_record(bytes: &[u8]) -> bool {
-    let (mut sum, mut summed) = (Xxh3::new(), RECORD_HEAD);
+    let (mut checksum, mut hashed_len) = (Xxh3::new(), RECORD_HEAD);
     bytes.first() == Some(&START)
         && memchr::memmem::find_iter(bytes, TRAILER).any(|trailer| {
-            let Some(end) = trailer.checked_sub(1 + 8).filter(|end| *end > summed) else { return false };
-            sum.update(&bytes[summed..end]);
-            summed = end;
-            bytes[end] == END && bytes[end + 1..trailer] == sum.digest().to_le_bytes()
+            let Some(end) = trailer.checked_sub(1 + 8).filter(|end| *end > hashed_len) else { return false };
+            checksum.update(&bytes[hashed_len..end]);
+            hashed_len = end;
+            bytes[end] == END && bytes[end + 1..trailer] == checksum.digest().to_le_bytes()
         })
 }
 
@@ -277,7 +277,7 @@ mod tests {
         }
         drop(engine);
         let journal = list(dir).unwrap().pop().unwrap().1;
-        let written = written(&std::fs::read(&journal).unwrap()).len();
+        let written = trim_trailing_zeros(&std::fs::read(&journal).unwrap()).len();
         (journal, written)
     }
 
@@ -286,7 +286,7 @@ mod tests {
     }
 
     /// Applies `change` to the journal. Returns the surviving values, and whether corruption was reported.
-    fn after(change: impl Fn(&mut Vec<u8>, usize)) -> (Vec<u8>, bool) {
+    fn repair_after(change: impl Fn(&mut Vec<u8>, usize)) -> (Vec<u8>, bool) {
         let dir = tempfile::tempdir().unwrap();
         let (journal, written) = database(dir.path());
         let mut bytes = std::fs::read(&journal).unwrap();
@@ -295,21 +295,27 @@ mod tests {
         let damage = repair(dir.path()).unwrap();
         assert_eq!(repair(dir.path()).unwrap(), None, "a second repair must find no corruption");
         let engine = open(dir.path());
-        let left = (0..10).filter(|n| engine.get(Space::Queue, &[*n]).unwrap().is_some()).collect();
-        (left, damage.is_some())
+        let surviving = (0..10).filter(|n| engine.get(Space::Queue, &[*n]).unwrap().is_some()).collect();
+        (surviving, damage.is_some())
     }
 
     #[test]
     fn power_cut_loses_the_last_record_without_reporting_corruption() {
-        assert_eq!(after(|_, _| {}), ((0..10).collect(), false));
-        let but_last: Vec<u8> = (0..9).collect();
-        assert_eq!(after(|bytes, written| bytes.truncate(written - 700)), (but_last.clone(), false));
-        assert_eq!(after(|bytes, written| bytes[written - 700..].fill(0)), (but_last.clone(), false));
+        assert_eq!(repair_after(|_, _| {}), ((0..10).collect(), false));
+        let all_but_last: Vec<u8> = (0..9).collect();
+        assert_eq!(
+            repair_after(|bytes, written| bytes.truncate(written - 700)),
+            (all_but_last.clone(), false)
+        );
+        assert_eq!(
+            repair_after(|bytes, written| bytes[written - 700..].fill(0)),
+            (all_but_last.clone(), false)
+        );
         let hole = |bytes: &mut Vec<u8>, written: usize| {
             let sector = (written - 1200).next_multiple_of(512);
             bytes[sector..sector + 512].fill(0);
         };
-        assert_eq!(after(hole), (but_last, false));
+        assert_eq!(repair_after(hole), (all_but_last, false));
     }
 
     #[test]
@@ -324,15 +330,15 @@ mod tests {
             }
         };
         for offset in [500, 0, 13, 30] {
-            let (left, is_damaged) = after(middle(offset));
-            assert_eq!((left.len(), is_damaged), (9, true), "{offset}");
+            let (surviving, is_damaged) = repair_after(middle(offset));
+            assert_eq!((surviving.len(), is_damaged), (9, true), "{offset}");
         }
-        let (left, is_damaged) = after(|bytes, written| bytes[written - 700] ^= 1);
-        assert_eq!((left.len(), is_damaged), (9, true));
+        let (surviving, is_damaged) = repair_after(|bytes, written| bytes[written - 700] ^= 1);
+        assert_eq!((surviving.len(), is_damaged), (9, true));
     }
 
     /// Opening must fail and leave every journal as it was.
-    fn refusal(dir: &Path) -> MetaError {
+    fn open_error(dir: &Path) -> MetaError {
         let read = |(number, path): (u64, PathBuf)| (number, std::fs::read(path).unwrap());
         let journals = || list(dir).unwrap().into_iter().map(read).collect::<Vec<_>>();
         let before = journals();
@@ -345,10 +351,10 @@ mod tests {
     fn a_journal_of_another_version_is_left_untouched() {
         let dir = tempfile::tempdir().unwrap();
         std::fs::write(dir.path().join("0.jnl"), "rows in a format of the future").unwrap();
-        assert!(refusal(dir.path()).to_string().contains("no `version` file"));
+        assert!(open_error(dir.path()).to_string().contains("no `version` file"));
         for version in [&b"FJL\x04"[..], b"FJL\x02", b"FJL\x03\x01", b"other", b""] {
             std::fs::write(dir.path().join("version"), version).unwrap();
-            assert!(matches!(refusal(dir.path()), MetaError::UnknownEngineFormat { .. }), "{version:?}");
+            assert!(matches!(open_error(dir.path()), MetaError::UnknownEngineFormat { .. }), "{version:?}");
         }
     }
 
@@ -358,12 +364,12 @@ mod tests {
             |value_type: u8, compression: u8| [&[ITEM, value_type, compression][..], &[0; 18]].concat();
         for items in [b"\x09holds FJL\x03 by chance".to_vec(), item(9, 0), item(0, 9)] {
             let dir = tempfile::tempdir().unwrap();
-            let sum = xxhash_rust::xxh3::xxh3_64(&items).to_le_bytes();
-            let record = [&[START, 1, 0, 0, 0][..], &[0; 8], &items, &[END], &sum, TRAILER].concat();
+            let checksum = xxhash_rust::xxh3::xxh3_64(&items).to_le_bytes();
+            let record = [&[START, 1, 0, 0, 0][..], &[0; 8], &items, &[END], &checksum, TRAILER].concat();
             std::fs::write(dir.path().join("version"), VERSION).unwrap();
             std::fs::write(dir.path().join("0.jnl"), "damaged").unwrap();
             std::fs::write(dir.path().join("1.jnl"), record).unwrap();
-            assert!(matches!(refusal(dir.path()), MetaError::UnknownEngineFormat { .. }), "{items:?}");
+            assert!(matches!(open_error(dir.path()), MetaError::UnknownEngineFormat { .. }), "{items:?}");
         }
     }
 

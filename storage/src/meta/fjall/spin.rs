@@ -71,33 +71,33 @@ mod tests {
 
     /// The CPU time of the fjall threads among `threads`, in hundredths of a second.
     fn ticks(threads: &BTreeSet<PathBuf>) -> u64 {
-        let of = |thread: &PathBuf| {
+        let read_thread = |thread: &PathBuf| {
             let stat = std::fs::read_to_string(thread.join("stat")).ok()?;
             let fields = stat.split_once("(fjall:worker) ")?.1.split(' ');
             Some(fields.skip(11).take(2).map(|ticks| ticks.parse::<u64>().unwrap()).sum::<u64>())
         };
-        threads.iter().filter_map(of).sum()
+        threads.iter().filter_map(read_thread).sum()
     }
 
     /// How often these threads have slept.
     fn wakeups(threads: &BTreeSet<PathBuf>) -> u64 {
-        let of = |thread: &PathBuf| {
+        let read_thread = |thread: &PathBuf| {
             let status =
                 std::fs::read_to_string(thread.join("status")).ok().filter(|s| s.contains("fjall:worker"))?;
             let count = status.lines().find_map(|line| line.strip_prefix("voluntary_ctxt_switches:"))?;
             count.trim().parse::<u64>().ok()
         };
-        threads.iter().filter_map(of).sum()
+        threads.iter().filter_map(read_thread).sum()
     }
 
     #[test]
     fn no_thread_spins_while_a_keyspace_is_compacted_and_written_to() {
         prevent();
-        let (dir, others) = (tempfile::tempdir().unwrap(), threads());
+        let (dir, existing_threads) = (tempfile::tempdir().unwrap(), threads());
         let builder = Database::builder(dir.path()).worker_threads(3);
         let db =
             builder.with_compaction_filter_factories(Arc::new(|_| Some(Arc::new(Stall)))).open().unwrap();
-        let ours = &threads() - &others;
+        let engine_threads = &threads() - &existing_threads;
         let keyspace = db.keyspace("rows", KeyspaceCreateOptions::default).unwrap();
         let flush = || {
             keyspace.insert("key", "value").unwrap();
@@ -111,14 +111,14 @@ mod tests {
             flush();
             // The count may include the threads of engines opened by concurrent tests, so retry until those tests end.
             let is_idle = (0..100).any(|_| {
-                let before = ticks(&ours);
+                let before = ticks(&engine_threads);
                 std::thread::sleep(Duration::from_millis(500));
-                ticks(&ours) < before + 5
+                ticks(&engine_threads) < before + 5
             });
             let polls = (0..100).any(|_| {
-                let before = wakeups(&ours);
+                let before = wakeups(&engine_threads);
                 std::thread::sleep(Duration::from_millis(200));
-                wakeups(&ours) > before + 5
+                wakeups(&engine_threads) > before + 5
             });
             RENDEZVOUS.wait();
             assert!(is_idle);

@@ -115,7 +115,7 @@ mod tests {
             from in 0..400_u16, to in prop::option::of(0..400_u16),
         ) {
             let (mut map, mut model) = (Map::default(), BTreeMap::new());
-            let mut kept = (map.clone(), model.clone());
+            let mut snapshot = (map.clone(), model.clone());
             for (n, (key, put, value)) in steps.into_iter().enumerate() {
                 if put {
                     map.insert(bytes(key), bytes(value));
@@ -126,10 +126,10 @@ mod tests {
                 }
                 prop_assert_eq!(map.get(&bytes(key)), model.get(&bytes(key)));
                 if n % 97 == 0 {
-                    kept = (map.clone(), model.clone());
+                    snapshot = (map.clone(), model.clone());
                 }
             }
-            for (map, model) in [(&map, &model), (&kept.0, &kept.1)] {
+            for (map, model) in [(&map, &model), (&snapshot.0, &snapshot.1)] {
                 prop_assert_eq!(map.len(), model.len());
                 prop_assert!(map.iter().map(|(k, v)| (k, v)).eq(model.iter()));
                 let (from, to) = (bytes(from), to.map(bytes));
@@ -137,9 +137,9 @@ mod tests {
                 let expected: Vec<_> = model.keys().filter(inside).collect();
                 let forward: Vec<_> = map.range(&from, to.as_deref()).map(|(k, _)| k).collect();
                 prop_assert_eq!(&forward, &expected);
-                let mut back: Vec<_> = map.range(&from, to.as_deref()).rev().map(|(k, _)| k).collect();
-                back.reverse();
-                prop_assert_eq!(&back, &expected);
+                let mut reversed: Vec<_> = map.range(&from, to.as_deref()).rev().map(|(k, _)| k).collect();
+                reversed.reverse();
+                prop_assert_eq!(&reversed, &expected);
             }
         }
     }

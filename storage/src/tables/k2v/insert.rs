@@ -25,12 +25,12 @@ impl Tables {
         next_dot: &mut NextDot<'_>,
         now_ms: u64,
     ) -> Result<Vec<Inserted>, TablesError> {
-        let mut done = Vec::with_capacity(writes.len());
+        let mut results = Vec::with_capacity(writes.len());
         for write in writes {
             let inserted = self.insert_one(overlay, bucket, write, next_dot, now_ms);
-            done.push(inserted.inspect_err(|_| overlay.discard())?);
+            results.push(inserted.inspect_err(|_| overlay.discard())?);
         }
-        Ok(done)
+        Ok(results)
     }
 
     fn insert_one(
@@ -51,8 +51,8 @@ impl Tables {
         if let Some((old, _)) = &old {
             row.item = old.item.clone();
         }
-        let above = |writer| row.item.latest(writer).max(seen.get(writer));
-        let Some((writer, time)) = next_dot(&above) else { return Ok(Err(K2vRefusal::Token)) };
+        let lower_bound = |writer| row.item.latest(writer).max(seen.get(writer));
+        let Some((writer, time)) = next_dot(&lower_bound) else { return Ok(Err(K2vRefusal::Token)) };
         if !row.item.insert(writer, time, &seen, value) {
             return Ok(Err(K2vRefusal::Token));
         }

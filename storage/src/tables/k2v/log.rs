@@ -67,16 +67,16 @@ pub(crate) fn collected(overlay: &mut Overlay<'_>, key: &[u8]) -> Result<(), Tab
     };
     overlay.delete(Space::K2v, entry(LOG, &[base, &old]));
     overlay.delete(Space::K2v, position_key);
-    let forgotten = entry(COLLECTED, &[base]);
-    let before = overlay.get(Space::K2v, &forgotten)?;
+    let collected_key = entry(COLLECTED, &[base]);
+    let before = overlay.get(Space::K2v, &collected_key)?;
     if before.is_none_or(|before| before < old) {
-        overlay.put(Space::K2v, forgotten, old);
+        overlay.put(Space::K2v, collected_key, old);
     }
     Ok(())
 }
 
 /// Visits the sort keys of a partition key that changed after `since`, in log order, until `visit` stops the scan.
-pub(super) fn after(
+pub(super) fn changes_after(
     view: &dyn View,
     base: &[u8],
     since: u64,
@@ -90,11 +90,11 @@ pub(super) fn after(
 }
 
 /// The position of an item's last change here; 0 if it has none.
-pub(super) fn of(view: &dyn View, key: &[u8]) -> Result<u64, TablesError> {
+pub(super) fn position_of(view: &dyn View, key: &[u8]) -> Result<u64, TablesError> {
     view.get(Space::K2v, &entry(POSITION, &[key]))?.map_or(Ok(0), |value| position(&value))
 }
 
 /// The highest position of a tombstone that was collected; 0 if none was.
-pub(super) fn forgotten(view: &dyn View, base: &[u8]) -> Result<u64, TablesError> {
+pub(super) fn last_collected(view: &dyn View, base: &[u8]) -> Result<u64, TablesError> {
     view.get(Space::K2v, &entry(COLLECTED, &[base]))?.map_or(Ok(0), |value| position(&value))
 }

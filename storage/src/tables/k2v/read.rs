@@ -64,15 +64,15 @@ impl Tables {
         Ok(ReadK2vItemsReply { rows })
     }
 
-    /// A page of a range. `view` holds all changes up to `at`.
+    /// A page of a range. `view` holds all changes up to `log_position`.
     pub fn read_k2v_range(
         &self,
         view: &dyn View,
         request: &ReadK2vRange,
-        at: LogPosition,
+        log_position: LogPosition,
     ) -> Result<ReadK2vRangeReply, TablesError> {
         let base = self.k2v_base(&request.bucket, &request.partition_key);
-        let since = request.marker.as_ref().and_then(|marker| marker.logs.get(&at.log)).copied();
+        let since = request.marker.as_ref().and_then(|marker| marker.logs.get(&log_position.log)).copied();
         let mut page = RangePage {
             view,
             request,
@@ -90,20 +90,20 @@ impl Tables {
             _ => None,
         };
         match changed {
-            Some(changed) => page.of(changed)?,
+            Some(changed) => page.fill_from_keys(changed)?,
             None => page.scan()?,
         }
         let RangePage { entries, next, .. } = page;
-        let forgotten = log::forgotten(view, &base)?;
+        let last_collected = log::last_collected(view, &base)?;
         let caught_up = request.marker.as_ref().map(|marker| caught_up(view, &base, marker)).transpose()?;
         Ok(ReadK2vRangeReply {
             entries,
             next: next.map(ByteBuf::from),
-            log: at.log,
-            position: at.position,
+            log: log_position.log,
+            position: log_position.position,
             known: since.is_some(),
             caught_up: caught_up.unwrap_or_default(),
-            expired: since.is_some_and(|since| since < forgotten),
+            expired: since.is_some_and(|since| since < last_collected),
         })
     }
 
@@ -115,9 +115,9 @@ impl Tables {
         holds: &dyn Fn(Partition) -> bool,
     ) -> Result<IndexPage, TablesError> {
         let prefix = entry(INDEX, &[request.bucket.as_bytes()]);
-        let with = |key: &[u8]| [&prefix[..], key].concat();
-        let to = request.range.to.as_ref().map(|to| with(to)).or_else(|| range::after_prefix(&prefix));
-        let keys = KeyRange { from: with(&request.range.from), to };
+        let prefixed = |key: &[u8]| [&prefix[..], key].concat();
+        let to = request.range.to.as_ref().map(|to| prefixed(to)).or_else(|| range::after_prefix(&prefix));
+        let keys = KeyRange { from: prefixed(&request.range.from), to };
         let limit = request.limit.max(1) as usize;
         let (mut entries, mut next, mut visited) = (Vec::new(), None, 0);
         try_scan(view, Space::K2v, &keys, direction(&request.range), |key, _| {
@@ -201,7 +201,7 @@ fn changes(
     range: &Keys,
 ) -> Result<Option<BTreeSet<Vec<u8>>>, TablesError> {
     let (mut found, mut visited) = (BTreeSet::new(), 0);
-    log::after(view, base, since, &mut |change| {
+    log::changes_after(view, base, since, &mut |change| {
         visited += 1;
         if range.contains(change) {
             found.insert(change.to_vec());
@@ -219,7 +219,7 @@ fn caught_up(view: &dyn View, base: &[u8], marker: &Marker) -> Result<Vec<u32>, 
         let covers = match stored_at(view, &key)? {
             Some(stored) => stored.decode_short::<K2vItemRow>(&key)?.item.context().covers(&seen.context),
             // A tombstone is collected only after every replica has it.
-            None => log::forgotten(view, base)? > 0,
+            None => log::last_collected(view, base)? > 0,
         };
         if covers {
             out.push(index);
@@ -251,22 +251,22 @@ impl RangePage<'_> {
 
     fn scan(&mut self) -> Result<(), TablesError> {
         let range = self.request.range.clone();
-        let with = |key: &[u8]| [self.base, key].concat();
-        let to = range.to.as_ref().map(|to| with(to)).or_else(|| range::after_prefix(self.base));
-        let keys = KeyRange { from: with(&range.from), to };
+        let prefixed = |key: &[u8]| [self.base, key].concat();
+        let to = range.to.as_ref().map(|to| prefixed(to)).or_else(|| range::after_prefix(self.base));
+        let keys = KeyRange { from: prefixed(&range.from), to };
         try_scan(self.view, Space::Table(TABLE), &keys, direction(&range), |key, value| {
             let sort_key = &key[self.base.len()..];
             if self.is_full() {
                 self.next = Some(sort_key.to_vec());
                 return Ok(Step::Stop);
             }
-            self.take(key, sort_key, &Stored::parse(TABLE, key, value)?)?;
+            self.add_row(key, sort_key, &Stored::parse(TABLE, key, value)?)?;
             Ok(Step::Next)
         })
     }
 
     /// Fills the page with the rows of these sort keys.
-    fn of(&mut self, changed: BTreeSet<Vec<u8>>) -> Result<(), TablesError> {
+    fn fill_from_keys(&mut self, changed: BTreeSet<Vec<u8>>) -> Result<(), TablesError> {
         let mut changed: Vec<Vec<u8>> = changed.into_iter().collect();
         if self.request.range.reverse {
             changed.reverse();
@@ -278,13 +278,13 @@ impl RangePage<'_> {
             }
             let key = [self.base, &sort_key].concat();
             if let Some(stored) = stored_at(self.view, &key)? {
-                self.take(&key, &sort_key, &stored)?;
+                self.add_row(&key, &sort_key, &stored)?;
             }
         }
         Ok(())
     }
 
-    fn take(&mut self, key: &[u8], sort_key: &[u8], stored: &Stored) -> Result<(), TablesError> {
+    fn add_row(&mut self, key: &[u8], sort_key: &[u8], stored: &Stored) -> Result<(), TablesError> {
         self.visits_left -= 1;
         let seen = self.is_seen(key, sort_key, stored)?;
         let wanted = match self.request.want {
@@ -308,6 +308,6 @@ impl RangePage<'_> {
 
     fn is_seen(&self, key: &[u8], sort_key: &[u8], stored: &Stored) -> Result<bool, TablesError> {
         let (Some(since), Some(marker)) = (self.since, &self.request.marker) else { return Ok(false) };
-        Ok(log::of(self.view, key)? <= since || is_covered(stored, key, marker.seen_of(sort_key))?)
+        Ok(log::position_of(self.view, key)? <= since || is_covered(stored, key, marker.seen_of(sort_key))?)
     }
 }

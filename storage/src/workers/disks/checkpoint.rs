@@ -25,7 +25,7 @@ const PARALLEL: usize = 64;
 pub fn watch(node: &Arc<Node>) {
     let node = node.clone();
     let env = node.env.clone();
-    env.spawn("notes", async move {
+    env.spawn("redo checkpoints", async move {
         loop {
             tokio::time::sleep(INTERVAL).await;
             if let Err(error) = advance(&node, false).await {
@@ -78,8 +78,8 @@ pub(crate) async fn replay_all(node: &Arc<Node>, records: Vec<StoredRedo>) -> Re
         tracing::info!(records = records.len(), "replaying write-ahead records");
     }
     let mut replays = stream::iter(records).map(|stored| replay_one(node, stored)).buffer_unordered(PARALLEL);
-    while let Some(done) = replays.next().await {
-        done?;
+    while let Some(result) = replays.next().await {
+        result?;
     }
     staged_rows::recover(node).await
 }
@@ -93,8 +93,8 @@ async fn replay_one(node: &Node, StoredRedo { block, location, redo }: StoredRed
         }
     };
     let _guard = node.blocks.locks.of(&block).write().await;
-    let known = node.blocks.locate(block).await?.is_some_and(|at| node.blocks.store.is_readable(&at));
-    let mut entries = if known { Batch::new() } else { index_entry(block, &location) };
+    let is_indexed = node.blocks.locate(block).await?.is_some_and(|at| node.blocks.store.is_readable(&at));
+    let mut entries = if is_indexed { Batch::new() } else { index_entry(block, &location) };
     if let Some(staged) = staged {
         let key = node.rows.read_tables(move |tables, view| tables.staged_key(view, &staged));
         if let Some(key) = key.await? {

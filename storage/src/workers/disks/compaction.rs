@@ -14,7 +14,7 @@ use crate::blocks::{DiskId, DiskUse, Location, SegmentUsage};
 use crate::node::{Node, copy_at};
 use crate::rounds::Round;
 use crate::workers::support::block_copies::{Moved, entries_in_segment, relocate, wait_for_puts};
-use crate::workers::support::pull::reading;
+use crate::workers::support::pull::read_blocking;
 use crate::workers::support::scan_batch::ScanBatch;
 use crate::workers::{Background, Next, Report, Worker, WorkerError};
 use futures::stream::{self, StreamExt as _};
@@ -91,8 +91,8 @@ impl Worker<Background> for Compaction {
             return Ok(Next::After(IDLE_INTERVAL));
         }
         let in_progress = self.in_progress.lock().take();
-        if let Some(chosen) = in_progress {
-            return self.advance(background, chosen, report).await;
+        if let Some(progress) = in_progress {
+            return self.advance(background, progress, report).await;
         }
         let now_ms = node.env.wall_millis();
         let mut round = background.block_work.round(node, NAME).await?;
@@ -100,14 +100,14 @@ impl Worker<Background> for Compaction {
             round = background.block_work.begin_round(node, NAME, now_ms, |_| {}).await?;
         }
         let is_requested = round.began_ms.is_some();
-        let Some(chosen) = self.choose(background, is_requested).await else {
+        let Some(progress) = self.choose(background, is_requested).await else {
             if is_requested {
                 let finish = |round: &mut Round| round.finish(now_ms);
                 background.block_work.advance_round(node, NAME, round.number, finish).await?;
             }
             return Ok(Next::After(IDLE_INTERVAL));
         };
-        self.advance(background, chosen, report).await
+        self.advance(background, progress, report).await
     }
 }
 
@@ -115,15 +115,15 @@ impl Compaction {
     async fn advance(
         &self,
         background: &Arc<Background>,
-        chosen: SegmentProgress,
+        progress: SegmentProgress,
         report: &Report,
     ) -> Result<Next, WorkerError> {
-        let segment = (chosen.disk, chosen.segment);
-        let rest = compact_batch(background, chosen, report).await.inspect_err(|_| {
+        let segment = (progress.disk, progress.segment);
+        let remaining = compact_batch(background, progress, report).await.inspect_err(|_| {
             // Skip this segment, so that it does not block the others.
             self.skipped.lock().insert(segment, background.node.env.now() + SKIP_TIME);
         })?;
-        *self.in_progress.lock() = rest;
+        *self.in_progress.lock() = remaining;
         Ok(Next::Again)
     }
 
@@ -189,17 +189,17 @@ impl Compaction {
 /// Copies the next batch of a segment, and removes the segment after the last. Returns the remaining work.
 async fn compact_batch(
     background: &Arc<Background>,
-    chosen: SegmentProgress,
+    progress: SegmentProgress,
     report: &Report,
 ) -> Result<Option<SegmentProgress>, WorkerError> {
     let node = &background.node;
-    let SegmentProgress { disk, segment, offset, mut blocks, damaged } = chosen;
+    let SegmentProgress { disk, segment, offset, mut blocks, damaged } = progress;
     if offset == 0 {
         close_segment(node, disk, segment).await?;
     }
     let bytes = if node.is_in_use() { BATCH_BYTES_IN_USE } else { BATCH_BYTES };
     let records = node.blocks.store.scan_segment(disk, segment, offset)?;
-    let batch = reading(node, move |node| Ok(ScanBatch::read(node, records, bytes)?)).await?;
+    let batch = read_blocking(node, move |node| Ok(ScanBatch::read(node, records, bytes)?)).await?;
     let damaged = damaged || batch.damaged;
     blocks.extend(&batch.live);
     report.count(0, copy(background, batch.live).await?);
@@ -211,20 +211,20 @@ async fn compact_batch(
         close_segment(node, disk, segment).await?;
     }
     let is_counted_live =
-        node.blocks.store.segments(disk).get(&segment).is_some_and(|left| left.live_blocks > 0);
+        node.blocks.store.segments(disk).get(&segment).is_some_and(|usage| usage.live_blocks > 0);
     if damaged || is_counted_live {
         // The scan misses indexed blocks whose headers are unreadable, or zeroed so that they look like a hole.
-        let rest = entries_in_segment(node, disk, segment).await?;
-        blocks.extend(&rest);
-        report.count(0, copy(background, rest).await?);
+        let remaining = entries_in_segment(node, disk, segment).await?;
+        blocks.extend(&remaining);
+        report.count(0, copy(background, remaining).await?);
     }
-    if is_any_left(node, blocks).await? {
+    if is_any_live(node, blocks).await? {
         return Err(WorkerError::Other(format!(
             "segment {segment} of disk {disk} still contains live blocks"
         )));
     }
     // The new index entries must be durable before the file is deleted, and so must the rows in its redo records.
-    reading(node, |node| Ok(node.rows.engine.sync()?)).await?;
+    read_blocking(node, |node| Ok(node.rows.engine.sync()?)).await?;
     node.blocks.store.remove_segment(disk, segment).await?;
     report.count(1, 0);
     tracing::debug!(%disk, segment, "compacted a segment");
@@ -252,8 +252,8 @@ async fn copy(background: &Arc<Background>, live: Vec<(Hash, Location)>) -> Resu
 }
 
 /// Whether any of the copies is still indexed or retained.
-async fn is_any_left(node: &Arc<Node>, copies: Vec<(Hash, Location)>) -> Result<bool, WorkerError> {
-    reading(node, move |node| {
+async fn is_any_live(node: &Arc<Node>, copies: Vec<(Hash, Location)>) -> Result<bool, WorkerError> {
+    read_blocking(node, move |node| {
         let view = node.rows.engine.snapshot();
         for (block, location) in copies {
             if copy_at(&*view, &block, &location)?.is_some() {

@@ -21,7 +21,7 @@ pub fn watch(background: &Arc<Background>) {
                 tracing::warn!(%error, "cannot check the data disks");
             }
             if node.blocks.store.has_missing_disk() {
-                revive(&background).await;
+                reopen_missing_disks(&background).await;
             }
             node.blocks.store.preallocate();
             tokio::time::sleep(INTERVAL).await;
@@ -30,7 +30,7 @@ pub fn watch(background: &Arc<Background>) {
 }
 
 /// Reopens missing disks that are back.
-async fn revive(background: &Background) {
+async fn reopen_missing_disks(background: &Background) {
     let (node, engine) = (&background.node, &background.node.rows.engine);
     let blocks = node.blocks.store.clone();
     let Ok(returned) = node.env.run_blocking(move || blocks.returned()).await else { return };
@@ -41,7 +41,7 @@ async fn revive(background: &Background) {
     let (blocks, metadata) = (node.blocks.store.clone(), engine.clone());
     let revived = node.env.run_blocking(move || {
         data_disks::unindexed(&*metadata)
-            .map(|unindexed| blocks.revive(returned, &EngineIndex(metadata), &unindexed))
+            .map(|unindexed| blocks.reopen_missing_disks(returned, &EngineIndex(metadata), &unindexed))
     });
     match revived.await {
         Ok(Ok(true)) => {}

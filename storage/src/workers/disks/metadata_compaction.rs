@@ -8,7 +8,7 @@
 use crate::meta::{JOURNAL_PADDING, SpaceStats};
 use crate::workers::background::PARTITION_DROP;
 use crate::workers::gc::tombstones;
-use crate::workers::support::pull::reading;
+use crate::workers::support::pull::read_blocking;
 use crate::workers::{Background, Next, Report, Worker, WorkerError};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -17,10 +17,10 @@ use std::time::Duration;
 pub const NAME: &str = "metadata compaction";
 
 /// A compaction needs this many removals, and at least 1/`ENTRIES_DIVISOR` of all entries.
-const REMOVALS: u64 = 10_000;
+const MIN_REMOVALS: u64 = 10_000;
 const ENTRIES_DIVISOR: u64 = 4;
 /// Alternatively, a compaction needs this many possibly overwritten bytes, and at least 1/`BYTES_DIVISOR` of the keyspace's size.
-const DEAD_BYTES: u64 = 64 << 20;
+const MIN_DEAD_BYTES: u64 = 64 << 20;
 const BYTES_DIVISOR: u64 = 10;
 const POLL_INTERVAL: Duration = Duration::from_secs(15);
 
@@ -40,10 +40,10 @@ impl Worker<Background> for MetadataCompaction {
 
     async fn step(&self, background: &Arc<Background>, report: &Report) -> Result<Next, WorkerError> {
         let node = &background.node;
-        reading(node, move |node| Ok(node.rows.engine.tidy()?)).await?;
-        let waiting =
+        read_blocking(node, move |node| Ok(node.rows.engine.tidy()?)).await?;
+        let queue_len =
             |name| background.workers.get(name).and_then(|slot| slot.report.status().queue).unwrap_or(0);
-        let is_removing = waiting(tombstones::NAME) + waiting(PARTITION_DROP) > 0;
+        let is_removing = queue_len(tombstones::NAME) + queue_len(PARTITION_DROP) > 0;
         let is_requested = background.compaction_requested.swap(false, Ordering::Relaxed);
         if is_requested && node.control.cluster.key_state().is_encrypted() {
             if !node.rows.metadata_space.has_free_space(2 * JOURNAL_PADDING) {
@@ -51,7 +51,7 @@ impl Worker<Background> for MetadataCompaction {
                     "metadata_dir has too little free space to replace its journal; free some space".into(),
                 ));
             }
-            reading(node, move |node| Ok(node.rows.engine.replace_journal()?)).await?;
+            read_blocking(node, move |node| Ok(node.rows.engine.replace_journal()?)).await?;
         }
         if is_requested {
             background.recovery.rewrite().await.map_err(WorkerError::other)?;
@@ -72,7 +72,7 @@ impl Worker<Background> for MetadataCompaction {
                 );
                 return Err(WorkerError::Other(error));
             }
-            reading(node, move |node| Ok(node.rows.engine.compact(stats.space)?)).await?;
+            read_blocking(node, move |node| Ok(node.rows.engine.compact(stats.space)?)).await?;
             report.count(1, stats.bytes);
         }
         Ok(Next::After(POLL_INTERVAL))
@@ -81,7 +81,8 @@ impl Worker<Background> for MetadataCompaction {
 
 /// Whether a keyspace is to be compacted. `is_removing`: more rows are about to be removed.
 pub fn should_compact(stats: &SpaceStats, is_removing: bool) -> bool {
-    let removals = stats.removals >= REMOVALS && stats.removals * ENTRIES_DIVISOR >= stats.entries;
-    let dead = stats.unexamined_bytes >= DEAD_BYTES && stats.unexamined_bytes * BYTES_DIVISOR >= stats.bytes;
+    let removals = stats.removals >= MIN_REMOVALS && stats.removals * ENTRIES_DIVISOR >= stats.entries;
+    let dead =
+        stats.unexamined_bytes >= MIN_DEAD_BYTES && stats.unexamined_bytes * BYTES_DIVISOR >= stats.bytes;
     (removals && !is_removing) || dead
 }

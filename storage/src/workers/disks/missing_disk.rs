@@ -36,12 +36,12 @@ pub(crate) async fn mark_all_lost(node: &Arc<Node>, incarnation: u64) -> Result<
 /// Stops waiting for missing disks, because their records were replayed, the metadata is distrusted, or an operator accepted it.
 pub(crate) async fn stop_waiting(node: &Arc<Node>) -> Result<(), WorkerError> {
     let Some(pending) = node.control.pending_replay.load_full() else { return Ok(()) };
-    forget(node, pending.iter().map(|checkpoint| checkpoint.disk).collect()).await?;
+    delete_checkpoints(node, pending.iter().map(|checkpoint| checkpoint.disk).collect()).await?;
     node.control.pending_replay.store(None);
     Ok(())
 }
 
-async fn forget(node: &Arc<Node>, disks: Vec<DiskId>) -> Result<(), WorkerError> {
+async fn delete_checkpoints(node: &Arc<Node>, disks: Vec<DiskId>) -> Result<(), WorkerError> {
     Ok(node.rows.blocking(move |rows| Ok(write_ahead::delete_checkpoints(&*rows.engine, disks)?)).await?)
 }
 
@@ -53,8 +53,8 @@ pub(crate) async fn catch_up(background: &Background, returned: &[ReturnedDisk])
         let Some(checkpoint) = pending.iter().find(|checkpoint| checkpoint.disk == disk.id()).copied() else {
             continue;
         };
-        let from = disk.clone();
-        let found = node.env.run_blocking(move || from.redo_records_from(&checkpoint)).await;
+        let returned_disk = disk.clone();
+        let found = node.env.run_blocking(move || returned_disk.redo_records_from(&checkpoint)).await;
         let found = match found.map_err(|_| CommitError::Stopped)? {
             Ok(found) => found,
             Err(error) => {
@@ -78,7 +78,7 @@ pub(crate) async fn catch_up(background: &Background, returned: &[ReturnedDisk])
             );
             background.workers.wake(LAYOUT_SYNC);
         } else {
-            forget(node, vec![checkpoint.disk]).await?;
+            delete_checkpoints(node, vec![checkpoint.disk]).await?;
             node.control.pending_replay.store(Some(Arc::new(others)));
         }
     }
@@ -110,6 +110,7 @@ async fn abandon(node: &Arc<Node>, reason: &str) -> Result<(), WorkerError> {
         reason,
         "this node may be missing writes that it acknowledged; resynchronizing its partitions from other nodes"
     );
-    let known = node.control.membership.progress().get(&node.id).map_or(0, |progress| progress.incarnation);
-    mark_all_lost(node, known.saturating_add(1)).await
+    let current_incarnation =
+        node.control.membership.progress().get(&node.id).map_or(0, |progress| progress.incarnation);
+    mark_all_lost(node, current_incarnation.saturating_add(1)).await
 }

@@ -10,7 +10,7 @@ use crate::meta::{Direction, KeyRange, Space, Step};
 use crate::node::Node;
 use crate::rounds::Round;
 use crate::workers::support::block_copies::{Moved, relocate};
-use crate::workers::support::pull::reading;
+use crate::workers::support::pull::read_blocking;
 use crate::workers::{Background, Next, Report, Worker, WorkerError};
 use futures::stream::{self, StreamExt as _};
 use hayloft_common::hash::Hash;
@@ -22,7 +22,7 @@ pub const NAME: &str = "rebalance";
 const IDLE_INTERVAL: Duration = Duration::from_secs(10);
 /// The most index entries examined, and blocks moved, in one step.
 const PAGE: u64 = 8192;
-const MOVES: usize = 256;
+const MAX_MOVES: usize = 256;
 const PARALLEL: usize = 16;
 /// The delay after a round in which some blocks could not be moved.
 const RETRY_INTERVAL: Duration = Duration::from_hours(1);
@@ -49,17 +49,17 @@ impl Worker<Background> for Rebalance {
         if node.rows.plane().is_err() {
             return Ok(Next::After(IDLE_INTERVAL));
         }
-        let (now, shares) = (node.env.wall_millis(), shares(node));
+        let (now, disk_weights) = (node.env.wall_millis(), disk_weights(node));
         let mut round = background.block_work.round(node, NAME).await?;
         // A running round uses the current disks. If they changed since it began, another round follows.
         if round.began_ms.is_none() {
-            if round.disks == shares && !round.is_due(now) {
+            if round.disks == disk_weights && !round.is_due(now) {
                 return Ok(Next::After(IDLE_INTERVAL));
             }
-            let all = entries(node);
-            let init = |round: &mut Round| (round.all, round.disks, round.faults) = (all, shares, 0);
+            let total = entries(node);
+            let init = |round: &mut Round| (round.all, round.disks, round.faults) = (total, disk_weights, 0);
             round = background.block_work.begin_round(node, NAME, now, init).await?;
-            report.begin(node.env.now(), all);
+            report.begin(node.env.now(), total);
         }
         let page = read_page(node, round.cursor.clone()).await?;
         let mut failed = 0;
@@ -69,7 +69,7 @@ impl Worker<Background> for Rebalance {
         while let Some(moved) = moves.next().await {
             match moved {
                 Ok(Moved::Bytes(bytes)) => report.count(1, bytes),
-                Ok(Moved::NotThere | Moved::Lost) => {}
+                Ok(Moved::Outdated | Moved::Lost) => {}
                 Err(error) => {
                     failed += 1;
                     report.error(node.env.now(), &error);
@@ -102,7 +102,7 @@ fn entries(node: &Node) -> u64 {
 }
 
 /// Each disk's placement weight in percent; 0 if it takes no blocks. Rounded, because the size of some file systems fluctuates.
-fn shares(node: &Node) -> BTreeMap<DiskId, u64> {
+fn disk_weights(node: &Node) -> BTreeMap<DiskId, u64> {
     let disks = node.blocks.store.disks();
     let weight = |disk: &crate::blocks::DiskUse| if disk.writable { disk.weight } else { 0 };
     let total: u128 = disks.iter().map(|disk| u128::from(weight(disk))).sum();
@@ -118,24 +118,24 @@ struct Page {
 
 /// Reads index entries from `from`, and selects the blocks that are not on their preferred disk.
 async fn read_page(node: &Arc<Node>, from: Vec<u8>) -> Result<Page, WorkerError> {
-    reading(node, move |node| {
+    read_blocking(node, move |node| {
         let mut page = Page { moves: Vec::new(), next: None, examined: 0 };
         let view = node.rows.engine.snapshot();
         // The keys of both keyspaces begin with the hash, so one cursor serves both.
         for space in COPY_SPACES {
             let range = KeyRange { from: from.clone(), to: page.next.clone() };
-            let (max_examined, max_moves) = (page.examined + PAGE, page.moves.len() + MOVES);
+            let (max_examined, max_moves) = (page.examined + PAGE, page.moves.len() + MAX_MOVES);
             view.scan(space, &range, Direction::Forward, &mut |key, value| {
                 if page.examined >= max_examined || page.moves.len() >= max_moves {
                     page.next = Some(key.to_vec());
                     return Step::Stop;
                 }
                 page.examined += 1;
-                if let Some((block, at)) = decode_copy(space, key, value)
-                    && node.blocks.store.is_readable(&at)
-                    && let Some(to) = node.blocks.store.preferred(&block).filter(|to| *to != at.disk)
+                if let Some((block, location)) = decode_copy(space, key, value)
+                    && node.blocks.store.is_readable(&location)
+                    && let Some(to) = node.blocks.store.preferred(&block).filter(|to| *to != location.disk)
                 {
-                    page.moves.push((block, at, to));
+                    page.moves.push((block, location, to));
                 }
                 Step::Next
             })?;

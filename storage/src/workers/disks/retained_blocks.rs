@@ -6,7 +6,7 @@
 use crate::blocks::RetainedCopy;
 use crate::meta::{KeyRange, Space};
 use crate::workers::support::block_copies;
-use crate::workers::support::pull::reading;
+use crate::workers::support::pull::read_blocking;
 use crate::workers::{Background, Next, Report, Worker, WorkerError};
 use futures::{StreamExt as _, TryStreamExt as _, stream};
 use hayloft_common::planted::PlantedBug;
@@ -59,7 +59,7 @@ impl Worker<Background> for RetainedBlocks {
         }
         let mut pass = self.pass.lock().take().unwrap_or(Pass { inputs, ..Pass::default() });
         let range = KeyRange { from: pass.from.clone(), to: None };
-        let read = reading(node, move |node| {
+        let read = read_blocking(node, move |node| {
             let mut copies = Vec::new();
             let next = node.rows.engine.scan_page(Space::Retained, &range, PAGE, &mut |key, value| {
                 copies.extend(RetainedCopy::decode(key, value));
@@ -92,9 +92,9 @@ async fn decide(
     // The points are listed after the copies were read, so any later point was taken without them.
     let ids = background.recovery.point_ids();
     let Some(mut points) = background.recovery.points().await else { return Ok(false) };
-    let decide_all = reading(node, move |node| {
+    let decide_all = read_blocking(node, move |node| {
         let decide_one = |copy: RetainedCopy| {
-            let point = points.needing(&copy);
+            let point = points.newest_requiring(&copy);
             (copy, point.filter(|_| !node.control.planted.has(PlantedBug::PointBlocksFreed)))
         };
         Ok(copies.into_iter().map(decide_one).collect::<Vec<_>>())

@@ -40,7 +40,8 @@ impl Worker<Background> for ScheduledSnapshot {
 
     async fn step(&self, background: &Arc<Background>, report: &Report) -> Result<Next, WorkerError> {
         let node = &background.node;
-        let last = self.snapshots.complete().map_err(WorkerError::other)?.last().map(|(date, _)| *date);
+        let last =
+            self.snapshots.complete().map_err(WorkerError::other)?.last().map(|(taken_ms, _)| *taken_ms);
         if !self.is_due(node.env.now(), node.env.wall_millis(), last) {
             return Ok(Next::After(POLL_INTERVAL));
         }
@@ -58,13 +59,13 @@ mod tests {
 
     #[test]
     fn future_timestamp_causes_at_most_one_extra_snapshot() {
-        let timed = ScheduledSnapshot::new(
+        let worker = ScheduledSnapshot::new(
             Snapshots::new("snapshots".into(), "key".into(), "roster".into()),
             Duration::from_hours(1),
         );
-        assert!(timed.is_due(Duration::ZERO, 5, Some(9)));
-        *timed.taken.lock() = Some(Duration::ZERO);
-        assert!(!timed.is_due(Duration::from_mins(59), 5, Some(9)));
-        assert!(timed.is_due(Duration::from_hours(1), 5, Some(9)));
+        assert!(worker.is_due(Duration::ZERO, 5, Some(9)));
+        *worker.taken.lock() = Some(Duration::ZERO);
+        assert!(!worker.is_due(Duration::from_mins(59), 5, Some(9)));
+        assert!(worker.is_due(Duration::from_hours(1), 5, Some(9)));
     }
 }

@@ -85,22 +85,22 @@ pub(super) async fn recover(node: &Arc<Node>) -> Result<(), RpcError> {
         let mut failures = 0;
         while let Err(error) = decide_all(&node, assumption(&node, failures)).await {
             failures += 1;
-            let left = node.control.staged.matching(|_| true);
+            let undecided = node.control.staged.matching(|_| true);
             if failures % WARN_EVERY == 3 {
-                warn(&left, &error);
+                warn(&undecided, &error);
             }
-            tokio::time::sleep(RETRY.wait(failures) + RETRY_PER_ROW * left.len() as u32).await;
+            tokio::time::sleep(RETRY.wait(failures) + RETRY_PER_ROW * undecided.len() as u32).await;
         }
         tracing::info!("the uploads are complete; this node serves their keys again");
     });
     Ok(())
 }
 
-fn warn(left: &[Arc<StagedRow>], error: &RpcError) {
+fn warn(undecided: &[Arc<StagedRow>], error: &RpcError) {
     let name = |staged: &Arc<StagedRow>| format!("{}/{}", staged.row.bucket, staged.row.key);
-    let keys: Vec<String> = left.iter().take(WARN_KEYS).map(name).collect();
+    let keys: Vec<String> = undecided.iter().take(WARN_KEYS).map(name).collect();
     tracing::warn!(
-        count = left.len(), ?keys, %error,
+        count = undecided.len(), ?keys, %error,
         "this node withholds the keys of interrupted uploads until it has copied their blocks to a write quorum; start the other nodes, \
          free space on them, or overwrite or delete these keys. If the other nodes are lost, run `hayloft meta trust`"
     );
@@ -295,14 +295,16 @@ async fn replicate(node: &Node, reference: RowBytes, assume: Assume) -> Result<b
     let errors = if let QuorumError::NoQuorum { errors, .. } = &error { &errors[..] } else { &[] };
     let is_full = |error: &RpcError| matches!(error, RpcError::Remote { code: RemoteCode::NoSpace, .. });
     let is_released = errors.iter().any(|(_, error)| error.is_conflict());
-    if is_released || (errors.iter().any(|(_, error)| is_full(error)) && is_only_here(node, block).await) {
+    if is_released
+        || (errors.iter().any(|(_, error)| is_full(error)) && is_stored_only_locally(node, block).await)
+    {
         return Ok(false);
     }
     Err(not_ready(&error))
 }
 
 /// Whether there are other replicas, and all answer that they lack the block.
-async fn is_only_here(node: &Node, block: Hash) -> bool {
+async fn is_stored_only_locally(node: &Node, block: Hash) -> bool {
     let cluster = &node.control.cluster;
     let (layout, others) = (cluster.layout(), other_replicas(node, &place_of_block(&block)));
     let request = HaveBlocks { blocks: vec![block] };

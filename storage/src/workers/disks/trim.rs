@@ -98,15 +98,15 @@ impl Worker<Background> for Trim {
             pass.read_next(background, &layout).await?;
         }
         pass.trim_batch(background, &layout, report).await?;
-        let is_over = pass.next.is_none() && pass.ready.is_empty();
-        pass.publish(background, is_over);
-        if !is_over {
+        let is_finished = pass.next.is_none() && pass.ready.is_empty();
+        pass.publish(background, is_finished);
+        if !is_finished {
             return Ok(Next::Again);
         }
-        let left = std::mem::take(pass).blocks;
-        report.queue(left);
+        let remaining = std::mem::take(pass).blocks;
+        report.queue(remaining);
         let pause = background.settings.block_grace.clamp(PAUSE_BOUNDS.0, PAUSE_BOUNDS.1);
-        Ok(Next::After(pause + PAUSE_PER_ENTRY * u32::try_from(left).unwrap_or(u32::MAX)))
+        Ok(Next::After(pause + PAUSE_PER_ENTRY * u32::try_from(remaining).unwrap_or(u32::MAX)))
     }
 }
 
@@ -146,8 +146,8 @@ impl Pass {
         layout: &Arc<ActiveLayout>,
     ) -> Result<(), WorkerError> {
         let node = &background.node;
-        let (from, grace, at) = (self.next.clone(), background.settings.block_grace, layout.clone());
-        let page = pull::reading(node, move |node| read_page(node, &at, from, grace)).await?;
+        let (from, grace, page_layout) = (self.next.clone(), background.settings.block_grace, layout.clone());
+        let page = pull::read_blocking(node, move |node| read_page(node, &page_layout, from, grace)).await?;
         pull::dequeue(node, page.finished).await?;
         background.trim_blocks(&page.damaged).await?;
         self.next = page.next;
@@ -158,7 +158,8 @@ impl Pass {
             let needed: Vec<_> =
                 queried.iter().map(|candidate| layout.minimum_share(peer, candidate.partition)).collect();
             async move {
-                let held = pull::ask(node, Source { peer, epoch: layout.epoch }, &message).await?.shares();
+                let held =
+                    pull::call_peer(node, Source { peer, epoch: layout.epoch }, &message).await?.shares();
                 Ok(held.into_iter().zip(needed).map(|(held, needed)| held.covers(needed)).collect())
             }
         };
@@ -185,7 +186,7 @@ impl Pass {
         let query_peer = |peer: NodeId, queried: Vec<&Candidate>| {
             let blocks = queried.iter().map(|candidate| (candidate.block, candidate.references)).collect();
             async move {
-                Ok(pull::ask(node, Source { peer, epoch: layout.epoch }, &ShowShares { blocks })
+                Ok(pull::call_peer(node, Source { peer, epoch: layout.epoch }, &ShowShares { blocks })
                     .await?
                     .confirmed)
             }
@@ -226,15 +227,17 @@ impl Pass {
         query_peer: impl Fn(NodeId, Vec<&Candidate>) -> F,
     ) -> Vec<Candidate> {
         let mut queried: BTreeMap<NodeId, Vec<usize>> = BTreeMap::new();
-        for (at, candidate) in candidates.iter().enumerate() {
+        for (index, candidate) in candidates.iter().enumerate() {
             let set = layout.current.nodes_of(candidate.partition).unwrap_or_default();
             for peer in set.into_iter().filter(|peer| *peer != node.id) {
-                queried.entry(peer).or_default().push(at);
+                queried.entry(peer).or_default().push(index);
             }
         }
         let calls: Vec<F> = queried
             .iter()
-            .map(|(peer, indexes)| query_peer(*peer, indexes.iter().map(|at| &candidates[*at]).collect()))
+            .map(|(peer, indexes)| {
+                query_peer(*peer, indexes.iter().map(|index| &candidates[*index]).collect())
+            })
             .collect();
         let mut refusals = vec![0; candidates.len()];
         for ((peer, indexes), responses) in queried.into_iter().zip(join_all(calls).await) {
@@ -242,9 +245,9 @@ impl Pass {
                 tracing::debug!(peer = %peer.short(), %error, "a node cannot confirm its shares");
                 Vec::new()
             });
-            for (position, at) in indexes.into_iter().enumerate() {
+            for (position, index) in indexes.into_iter().enumerate() {
                 if responses.get(position) != Some(&true) {
-                    refusals[at] += 1;
+                    refusals[index] += 1;
                     self.waits_for.insert(peer);
                 }
             }
@@ -255,12 +258,12 @@ impl Pass {
     }
 
     /// Updates the node's trim statistics. Before the last page is read, the counts are partial and replace only smaller ones.
-    fn publish(&self, background: &Background, is_over: bool) {
+    fn publish(&self, background: &Background, is_finished: bool) {
         let mut stats = background.block_work.trims.lock();
         if self.next.is_none() || self.blocks > stats.trim_blocks {
             *stats = ShareStats { trim_blocks: self.blocks, trim_bytes: self.bytes, ..stats.clone() };
         }
-        if is_over {
+        if is_finished {
             stats.trim_waits_for = self.waits_for.iter().copied().collect();
         }
     }

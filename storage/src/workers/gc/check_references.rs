@@ -69,7 +69,7 @@ impl Worker<Background> for CheckRefs {
         // Read the queue even while the clock is untrusted, so that future timestamps are corrected without waiting for `uncommitted_age`.
         let mut reader = self.0.lock().await;
         let eligible = reader.next(node, report, schedule, STEP, |_| true).await?;
-        if background.clock_watch.time_since_jump(&node.env) >= age {
+        if background.clock_monitor.time_since_jump(&node.env) >= age {
             check(background, report, eligible.entries).await?;
         }
         Ok(if eligible.is_last { Next::After(schedule.poll_interval()) } else { Next::Again })
@@ -93,7 +93,7 @@ async fn check(
     if entries.is_empty() {
         return Ok(());
     }
-    let (live, mut finished) = stored(node, entries).await?;
+    let (live, mut finished) = load_references(node, entries).await?;
     let subjects: Vec<Subject> =
         live.iter().map(|reference| reference.subject.clone()).collect::<BTreeSet<_>>().into_iter().collect();
     let (commits, failed) = committed(node, &subjects).await?;
@@ -109,13 +109,13 @@ async fn check(
             Some(Commit::Unsettled | Commit::Unknown) | None => {}
         }
     }
-    let renewed = renewed(background, report, &mut abandoned).await?;
+    let renewed = take_renewed(background, report, &mut abandoned).await?;
     if !renewed.is_empty() {
         let now_ms = node.env.wall_millis();
-        let date =
+        let with_renewal_time =
             |(reference, age): (Reference, u64)| (reference.key, reference.entry, now_ms.saturating_sub(age));
-        let later = renewed.into_iter().map(date).collect();
-        node.rows.plane()?.commit.submit(Job::redate(later)).await?;
+        let rescheduled = renewed.into_iter().map(with_renewal_time).collect();
+        node.rows.plane()?.commit.submit(Job::redate(rescheduled)).await?;
     }
     finished.extend(drop_abandoned(node, report, abandoned).await?);
     report.count(finished.len() as u64, 0);
@@ -129,17 +129,17 @@ async fn fence(
     report: &Report,
     commits: &mut BTreeMap<Subject, Commit>,
 ) -> Result<(), WorkerError> {
-    let doubtful = commits
+    let unconfirmed = commits
         .iter()
         .filter(|(subject, commit)| **commit == Commit::Abandoned && retained_key(subject).is_some());
-    let doubtful: Vec<Subject> = doubtful.map(|(subject, _)| subject.clone()).collect();
-    if doubtful.is_empty() {
+    let unconfirmed: Vec<Subject> = unconfirmed.map(|(subject, _)| subject.clone()).collect();
+    if unconfirmed.is_empty() {
         return Ok(());
     }
-    let (states, failed) = liveness_of_all(node, &doubtful).await?;
+    let (states, failed) = liveness_of_all(node, &unconfirmed).await?;
     record_error(node, report, failed);
-    for (subject, liveness) in doubtful.into_iter().zip(states) {
-        if liveness != Liveness::Gone {
+    for (subject, liveness) in unconfirmed.into_iter().zip(states) {
+        if liveness != Liveness::Dead {
             commits.insert(subject, Commit::Unsettled);
         }
     }
@@ -147,14 +147,14 @@ async fn fence(
 }
 
 /// Splits queue entries into references that are live on this node, and entries whose reference is deleted or missing.
-async fn stored(
+async fn load_references(
     node: &Arc<Node>,
     entries: Vec<(Bytes, Entry)>,
 ) -> Result<(Vec<Reference>, Vec<(Bytes, Entry)>), WorkerError> {
     let tables = node.rows.plane()?.tables;
-    pull::reading(node, move |node| {
+    pull::read_blocking(node, move |node| {
         let view = node.rows.engine.snapshot();
-        let (mut live, mut gone) = (Vec::new(), Vec::new());
+        let (mut live, mut obsolete) = (Vec::new(), Vec::new());
         for (key, entry) in entries {
             let Work::CheckRef { block, version } = &entry.work else { continue };
             let row = tables.row::<BlockRefRow>(&*view, block.as_bytes(), version.as_bytes())?;
@@ -163,17 +163,17 @@ async fn stored(
                     let subject = Subject { version: row.version, owner: row.owner };
                     live.push(Reference { key, block: row.block, subject, entry });
                 }
-                None => gone.push((key, entry)),
+                None => obsolete.push((key, entry)),
             }
         }
-        Ok((live, gone))
+        Ok((live, obsolete))
     })
     .await
 }
 
 /// Removes from `abandoned` the references of versions that another node saw renewed recently, and returns them with the age of the renewal in
 /// milliseconds. Those without a read quorum are also removed, and checked again later.
-async fn renewed(
+async fn take_renewed(
     background: &Arc<Background>,
     report: &Report,
     abandoned: &mut Vec<Reference>,

@@ -22,7 +22,7 @@ const PAGE_ROWS: u32 = 500;
 /// Returns false if objects remain. That happens if the tombstone came from a peer rather than a gateway, because one faulty node could have spread
 /// it.
 pub(super) async fn sweep(node: &Arc<Node>, epoch: u64, key: Vec<u8>) -> Result<bool, WorkerError> {
-    let stored = pull::reading(node, move |node| {
+    let stored = pull::read_blocking(node, move |node| {
         let Some(value) = node.rows.engine.get(Space::Table(TableId::Bucket), &key)? else { return Ok(None) };
         let stored = Stored::parse(TableId::Bucket, &key, &value)?;
         Ok(Some((stored.decode_short::<BucketRow>(&key)?, stored.direct)))

@@ -40,8 +40,8 @@ impl Worker<Background> for DropEvents {
         if node.control.cluster.layout().is_empty() {
             return Ok(Next::After(pause));
         }
-        let at_once = Schedule { delay: Duration::ZERO, per_rank_delay: Duration::ZERO };
-        let eligible = self.0.lock().await.next(node, report, at_once, ONE_FEED, |_| true).await?;
+        let no_delay = Schedule { delay: Duration::ZERO, per_rank_delay: Duration::ZERO };
+        let eligible = self.0.lock().await.next(node, report, no_delay, ONE_FEED, |_| true).await?;
         for (key, entry) in eligible.entries {
             if let Work::DropEvents { partition_key, until } = &entry.work {
                 drop_until(node, report, partition_key, *until).await?;
@@ -66,7 +66,7 @@ async fn drop_until(
             let view = node.rows.engine.snapshot();
             tables.events_until(&*view, &partition_key, until, from.as_ref(), JOB_EVENTS)
         };
-        let keys = pull::reading(node, read).await?;
+        let keys = pull::read_blocking(node, read).await?;
         let count = keys.len();
         from = keys.last().cloned();
         plane.commit.submit(Job::drop_events(keys)).await?;

@@ -45,7 +45,7 @@ pub struct DropVersions(Mutex<State>);
 struct State {
     versions: QueueReader,
     uploads: QueueReader,
-    uploads_seen: bool,
+    uploads_scanned: bool,
     /// Whether anything failed in the current pass.
     failed: bool,
 }
@@ -55,7 +55,7 @@ impl Default for DropVersions {
         Self(Mutex::new(State {
             versions: QueueReader::new(Kind::DropVersion),
             uploads: QueueReader::new(Kind::DropParts),
-            uploads_seen: false,
+            uploads_scanned: false,
             failed: false,
         }))
     }
@@ -82,17 +82,17 @@ impl Worker<Background> for DropVersions {
         state.versions.manifest_delay = background.settings.block_grace;
         let errors = report.status().errors;
         // Uploads first, because deleting their parts queues versions to drop.
-        if !state.uploads_seen {
+        if !state.uploads_scanned {
             let eligible =
                 state.uploads.next(node, &Report::default(), schedule, STEP_UPLOADS, |_| true).await?;
-            state.uploads_seen = eligible.is_last;
+            state.uploads_scanned = eligible.is_last;
             drop_uploads(node, report, eligible.entries).await?;
         }
         let eligible = state.versions.next(node, report, schedule, STEP, |_| true).await?;
         drop_versions(node, report, eligible.entries).await?;
         state.failed |= report.status().errors > errors;
-        if eligible.is_last && state.uploads_seen {
-            state.uploads_seen = false;
+        if eligible.is_last && state.uploads_scanned {
+            state.uploads_scanned = false;
             // Back off, because without a quorum an immediate retry would fail too.
             let failed = std::mem::take(&mut state.failed);
             let wait = if failed {
@@ -134,22 +134,22 @@ async fn drop_versions(
     let subjects: Vec<Subject> = queued.iter().map(|queued| queued.subject.clone()).collect();
     let (states, failed) = liveness_of_all(node, &subjects).await?;
     record_error(node, report, failed);
-    let (mut gone, mut wanted) = (Vec::new(), Vec::new());
+    let (mut dead, mut live) = (Vec::new(), Vec::new());
     for (queued, liveness) in queued.into_iter().zip(states) {
         match liveness {
-            Liveness::Gone => gone.push(queued),
+            Liveness::Dead => dead.push(queued),
             // The version is still live. It is queued again when it is replaced.
-            Liveness::Wanted => wanted.push((queued.key, queued.entry)),
+            Liveness::Live => live.push((queued.key, queued.entry)),
             Liveness::Unknown => {}
         }
     }
-    pull::dequeue(node, wanted).await?;
+    pull::dequeue(node, live).await?;
     let dropped: Vec<(Subject, Vec<Hash>)> =
-        gone.iter().map(|queued| (queued.subject.clone(), queued.blocks.clone())).collect();
+        dead.iter().map(|queued| (queued.subject.clone(), queued.blocks.clone())).collect();
     let (done, failed) = drop_references(node, &dropped).await?;
     record_error(node, report, failed);
-    let mut finished = Vec::with_capacity(gone.len());
-    for (queued, mut done) in gone.into_iter().zip(done) {
+    let mut finished = Vec::with_capacity(dead.len());
+    for (queued, mut done) in dead.into_iter().zip(done) {
         if done && queued.manifest {
             let dropped = drop_manifests(node, &queued.subject).await;
             done = dropped.is_ok();

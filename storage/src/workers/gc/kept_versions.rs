@@ -28,15 +28,15 @@ pub(super) async fn liveness_of_all(
     node: &Arc<Node>,
     subjects: &[Subject],
 ) -> Result<(Vec<Liveness>, Option<WorkerError>), WorkerError> {
-    let plain: Vec<Subject> = subjects.iter().filter(|s| retained_key(s).is_none()).cloned().collect();
-    let (plain, mut failed) = superseded(node, &plain).await?;
-    let mut plain = plain.into_iter();
+    let unversioned: Vec<Subject> = subjects.iter().filter(|s| retained_key(s).is_none()).cloned().collect();
+    let (unversioned, mut failed) = superseded(node, &unversioned).await?;
+    let mut unversioned = unversioned.into_iter();
     let mut states = vec![Liveness::Unknown; subjects.len()];
     let mut objects: BTreeMap<(Vec<u8>, String), Vec<usize>> = BTreeMap::new();
     for (index, subject) in subjects.iter().enumerate() {
         match retained_key(subject) {
             Some(key) => objects.entry((subject.owner.partition_key(), key.into())).or_default().push(index),
-            None => states[index] = plain.next().unwrap_or(Liveness::Unknown),
+            None => states[index] = unversioned.next().unwrap_or(Liveness::Unknown),
         }
     }
     // The versions of one object are checked sequentially, because concurrent writes of its row would only preempt each other.
@@ -74,9 +74,9 @@ async fn liveness(node: &Arc<Node>, subject: &Subject, key: &str) -> Result<Live
     let head = ReadRow { table: TableId::Object, partition_key, sort_key: ObjectRow::current_key(key) };
     let clock = HybridClock::new(node.env.clone());
     let mut operation = Operation::new(&node.control.cluster, &clock, head.clone(), Wanted::Anything, None);
-    let mut found = operation.prepare().await.map_err(WorkerError::other)?;
+    let mut outcome = operation.prepare().await.map_err(WorkerError::other)?;
     for _ in 0..MAX_ATTEMPTS {
-        if found != StepOutcome::Row {
+        if outcome != StepOutcome::Row {
             break;
         }
         let version_row = read_and_write_back(node, TableId::Object, &head.partition_key, &sort_key).await?;
@@ -88,8 +88,8 @@ async fn liveness(node: &Arc<Node>, subject: &Subject, key: &str) -> Result<Live
         };
         let derived_row = current.as_ref().and_then(ObjectRow::kept).filter(|row| row.sort_key() == sort_key);
         let id = |row: &ObjectRow| row.live().map(ObjectVersion::blocks_id);
-        let is_wanted = derived_row.as_ref().or(version_row.as_ref()).and_then(id) == Some(subject.version);
-        let liveness = if is_wanted { Liveness::Wanted } else { Liveness::Gone };
+        let is_live = derived_row.as_ref().or(version_row.as_ref()).and_then(id) == Some(subject.version);
+        let liveness = if is_live { Liveness::Live } else { Liveness::Dead };
         let Some(version_row) = version_row else {
             // The row's tombstone was collected, so every replica had it.
             operation.fail().await.map_err(WorkerError::other)?;
@@ -98,10 +98,10 @@ async fn liveness(node: &Arc<Node>, subject: &Subject, key: &str) -> Result<Live
         let is_settled = match (&derived_row, &current) {
             (Some(row), _) => row.stamp == version_row.stamp,
             // The write that deleted the version is the object's newest.
-            (None, Some(row)) => is_wanted || row.stamp == version_row.stamp,
-            (None, None) => is_wanted,
+            (None, Some(row)) => is_live || row.stamp == version_row.stamp,
+            (None, None) => is_live,
         };
-        found = if is_settled {
+        outcome = if is_settled {
             operation.fail().await.map_err(WorkerError::other)?
         } else {
             let stamp = operation.stamp();
@@ -118,7 +118,7 @@ async fn liveness(node: &Arc<Node>, subject: &Subject, key: &str) -> Result<Live
             let rows = std::iter::once(&row).chain(&companion).map(bytes).collect();
             operation.write(rows, Vec::new()).await.map_err(WorkerError::other)?
         };
-        if let StepOutcome::Finished(_) = found {
+        if let StepOutcome::Finished(_) = outcome {
             return Ok(liveness);
         }
     }

@@ -36,13 +36,13 @@ const PAGE: usize = 500;
 const MAX_SEEN: usize = 1 << 20;
 
 /// Copies a peer's promises for some partitions. Returns the partitions of which the peer has no complete copy.
-pub async fn pull_some(
+pub async fn pull_partitions(
     node: &Arc<Node>,
     source: Source,
     partitions: &[Partition],
 ) -> Result<BTreeSet<Partition>, WorkerError> {
-    let one = |partition: Partition| async move { (partition, pull(node, source, partition).await) };
-    let pulls: Vec<_> = partitions.iter().copied().map(one).collect();
+    let pull_one = |partition: Partition| async move { (partition, pull(node, source, partition).await) };
+    let pulls: Vec<_> = partitions.iter().copied().map(pull_one).collect();
     // Sorted, so that the result does not depend on the order of completion.
     let mut done: Vec<_> = futures::stream::iter(pulls).buffer_unordered(PARALLEL).collect().await;
     done.sort_unstable_by_key(|(partition, _)| *partition);
@@ -67,7 +67,7 @@ pub async fn pull(node: &Arc<Node>, source: Source, partition: Partition) -> Res
     let (mut from, mut count) = (Vec::new(), 0);
     loop {
         let request = ReadPromises { partition, from };
-        let reply = match pull::ask(node, source, &request).await {
+        let reply = match pull::call_peer(node, source, &request).await {
             // An older release has no promises.
             Err(WorkerError::Rpc(RpcError::Remote { code: RemoteCode::Unsupported, .. })) => {
                 return Ok(count);
@@ -77,8 +77,8 @@ pub async fn pull(node: &Arc<Node>, source: Source, partition: Partition) -> Res
         let next = reply.next.map(serde_bytes::ByteBuf::into_vec);
         let entries: Vec<(Bytes, Bytes)> =
             reply.entries.into_iter().map(|(k, v)| (k.into_vec().into(), v.into_vec().into())).collect();
-        let forward = next.as_ref().is_none_or(|next| *next > request.from);
-        if !forward || entries.iter().any(|(key, _)| !key.starts_with(&prefix)) {
+        let advances = next.as_ref().is_none_or(|next| *next > request.from);
+        if !advances || entries.iter().any(|(key, _)| !key.starts_with(&prefix)) {
             return Err(RpcError::bad_request("a peer returned promises of another partition").into());
         }
         count += entries.len() as u64;
@@ -104,7 +104,7 @@ struct Pass {
     from: Option<Bytes>,
     /// Hashes of the entries of this pass, and of the one before.
     seen: HashSet<u64>,
-    before: HashSet<u64>,
+    previously_seen: HashSet<u64>,
 }
 
 impl Promises {
@@ -115,20 +115,20 @@ impl Promises {
     /// Returns the entries unchanged since the previous pass, and whether this pass is over.
     fn find_unchanged(&self, page: Vec<(Bytes, Bytes)>, next: Option<Bytes>) -> (Vec<(Bytes, Bytes)>, bool) {
         let mut pass = self.pass.lock();
-        let mut old = Vec::new();
+        let mut unchanged = Vec::new();
         for (key, value) in page {
             let hash = Hash::of(&[&key[..], &value[..]].concat());
             let hash = u64::from_le_bytes(hash.0.first_chunk().copied().unwrap_or_default());
-            if pass.before.contains(&hash) {
-                old.push((key, value));
+            if pass.previously_seen.contains(&hash) {
+                unchanged.push((key, value));
             }
             if pass.seen.len() < MAX_SEEN {
                 pass.seen.insert(hash);
             }
         }
-        let is_over = next.is_none();
+        let is_finished = next.is_none();
         pass.from = next;
-        (old, is_over)
+        (unchanged, is_finished)
     }
 }
 
@@ -145,39 +145,41 @@ impl Worker<Background> for Promises {
 
     async fn step(&self, background: &Arc<Background>, report: &Report) -> Result<Next, WorkerError> {
         let node = &background.node;
-        let keep = background.settings.promise_keep;
+        let retention = background.settings.promise_keep;
         if node.control.cluster.layout().is_empty() {
-            return Ok(Next::After(keep));
+            return Ok(Next::After(retention));
         }
         let now = node.env.now();
         let range = {
             let mut pass = self.pass.lock();
             if pass.from.is_none() {
-                let left = pass.began.map_or(Duration::ZERO, |began| (began + keep).saturating_sub(now));
-                if !left.is_zero() {
-                    return Ok(Next::After(left));
+                let remaining =
+                    pass.began.map_or(Duration::ZERO, |began| (began + retention).saturating_sub(now));
+                if !remaining.is_zero() {
+                    return Ok(Next::After(remaining));
                 }
                 pass.began = Some(now);
-                pass.before = std::mem::take(&mut pass.seen);
+                pass.previously_seen = std::mem::take(&mut pass.seen);
             }
             KeyRange { from: pass.from.as_ref().map(|from| from.to_vec()).unwrap_or_default(), to: None }
         };
         let page =
             node.rows.blocking(move |rows| Ok(promise::entries(&*rows.engine.snapshot(), &range, PAGE)?));
         let (entries, next) = page.await?;
-        let (mut old, is_over) = self.find_unchanged(entries, next);
+        let (mut unchanged, is_finished) = self.find_unchanged(entries, next);
         // Removing a promise can raise a floor, which would refuse an acknowledged row that is still staged or on a missing disk.
-        old.retain(|(key, _)| {
+        unchanged.retain(|(key, _)| {
             key.first_chunk()
                 .is_some_and(|bytes| node.control.is_member(Partition(u16::from_be_bytes(*bytes))))
         });
-        if !old.is_empty() {
-            let done = node.rows.plane()?.commit.submit(Job::forget_promises(old.clone())).await?.done;
+        if !unchanged.is_empty() {
+            let done = node.rows.plane()?.commit.submit(Job::forget_promises(unchanged.clone())).await?.done;
             report.count(done.iter().filter(|done| **done).count() as u64, 0);
-            let kept = old.into_iter().zip(done).filter(|(_, done)| !done).map(|(entry, _)| entry).collect();
-            self.settle(node, report, kept).await?;
+            let not_removed =
+                unchanged.into_iter().zip(done).filter(|(_, done)| !done).map(|(entry, _)| entry).collect();
+            self.settle(node, report, not_removed).await?;
         }
-        Ok(if is_over { Next::After(keep) } else { Next::Again })
+        Ok(if is_finished { Next::After(retention) } else { Next::Again })
     }
 }
 
@@ -187,11 +189,11 @@ impl Promises {
         &self,
         node: &Arc<Node>,
         report: &Report,
-        kept: Vec<(Bytes, Bytes)>,
+        not_removed: Vec<(Bytes, Bytes)>,
     ) -> Result<(), WorkerError> {
         let rows = node.rows.read_tables(move |tables, view| {
             let row = |(key, value): &(Bytes, Bytes)| conditional::unsettled(tables, view, key, value);
-            kept.iter().map(row).collect::<Result<Vec<_>, _>>()
+            not_removed.iter().map(row).collect::<Result<Vec<_>, _>>()
         });
         for row in rows.await?.into_iter().flatten() {
             let partition = node.control.cluster.layout().partition_of_key(&row.partition_key);

@@ -42,8 +42,8 @@ pub(super) struct Schedule {
 
 impl Schedule {
     /// The delay on this node for work of `partition`; `None` if it is not a replica.
-    fn of(self, layout: &ActiveLayout, me: NodeId, partition: Partition) -> Option<Duration> {
-        Some(self.delay + self.per_rank_delay * rank(layout, me, partition)?)
+    fn delay_for(self, layout: &ActiveLayout, own_id: NodeId, partition: Partition) -> Option<Duration> {
+        Some(self.delay + self.per_rank_delay * rank(layout, own_id, partition)?)
     }
 
     /// The poll interval of the queue.
@@ -59,7 +59,7 @@ struct QueuePage {
     /// Entries that are not due yet.
     waiting: u64,
     /// Entries with a timestamp in the future.
-    ahead: Vec<(Bytes, Entry)>,
+    future_dated: Vec<(Bytes, Entry)>,
     /// Keys of entries that cannot be decoded.
     damaged: Vec<Bytes>,
     /// Where the next page begins; `None` at the end.
@@ -82,58 +82,58 @@ fn read_page(
     manifest_delay: Duration,
     limits: BatchLimits,
 ) -> Result<QueuePage, TablesError> {
-    let mut seen = QueuePage::default();
+    let mut page = QueuePage::default();
     let mut range = kind.range();
     range.from = from.unwrap_or(range.from);
     let (mut visited, mut bytes) = (0, 0);
-    let mut known: Option<(u16, Option<Duration>)> = None;
+    let mut cached_delay: Option<(u16, Option<Duration>)> = None;
     view.scan(Space::Queue, &range, Direction::Forward, &mut |key, value| {
-        let full = seen.eligible.len() >= limits.entries.max(1) || bytes >= limits.bytes;
+        let full = page.eligible.len() >= limits.entries.max(1) || bytes >= limits.bytes;
         if full || visited >= MAX_VISITED {
-            seen.next = Some(key.to_vec());
+            page.next = Some(key.to_vec());
             return Step::Stop;
         }
         visited += 1;
         let Some(partition) = queue::partition_of(key) else {
-            seen.damaged.push(key.clone());
+            page.damaged.push(key.clone());
             return Step::Next;
         };
-        let after = match known {
-            Some((same, after)) if same == partition => after,
+        let delay = match cached_delay {
+            Some((cached_partition, delay)) if cached_partition == partition => delay,
             _ => {
-                let after = due_after(Partition(partition));
-                known = Some((partition, after));
-                after
+                let delay = due_after(Partition(partition));
+                cached_delay = Some((partition, delay));
+                delay
             }
         };
-        let Some(after) = after else {
+        let Some(delay) = delay else {
             return kind.in_partition(partition).to.map_or(Step::Stop, Step::Seek);
         };
         let entry = match codec::decode::<Entry>(value) {
             Ok(entry) => entry,
             // Written by a newer release, so it stays queued for that release.
             Err(CodecError::UnknownFormat { .. }) => {
-                seen.waiting += 1;
+                page.waiting += 1;
                 return Step::Next;
             }
             Err(_) => {
-                seen.damaged.push(key.clone());
+                page.damaged.push(key.clone());
                 return Step::Next;
             }
         };
         let has_manifest = matches!(entry.work, Work::DropVersion { manifest_chunks: 1.., .. });
-        let after = if has_manifest { after + manifest_delay } else { after };
+        let delay = if has_manifest { delay + manifest_delay } else { delay };
         if entry.queued_ms > now_ms.saturating_add(MAX_TIME_AHEAD.as_millis() as u64) {
-            seen.ahead.push((key.clone(), entry));
-        } else if u128::from(now_ms.saturating_sub(entry.queued_ms)) >= after.as_millis() {
+            page.future_dated.push((key.clone(), entry));
+        } else if u128::from(now_ms.saturating_sub(entry.queued_ms)) >= delay.as_millis() {
             bytes += value.len();
-            seen.eligible.push((key.clone(), entry));
+            page.eligible.push((key.clone(), entry));
         } else {
-            seen.waiting += 1;
+            page.waiting += 1;
         }
         Step::Next
     })?;
-    Ok(seen)
+    Ok(page)
 }
 
 /// Due entries, and whether the pass is over.
@@ -170,41 +170,42 @@ impl QueueReader {
     ) -> Result<DueEntries, WorkerError> {
         let (kind, from, manifest_delay) = (self.kind, self.next.take(), self.manifest_delay);
         let now_ms = node.env.wall_millis();
-        let seen = pull::reading(node, move |node| {
+        let page = pull::read_blocking(node, move |node| {
             let layout = node.control.cluster.layout();
-            let after = |partition| {
-                let mine = node.control.is_member(partition) && choose(partition);
-                mine.then(|| schedule.of(&layout, node.id, partition)).flatten()
+            let delay = |partition| {
+                let is_eligible = node.control.is_member(partition) && choose(partition);
+                is_eligible.then(|| schedule.delay_for(&layout, node.id, partition)).flatten()
             };
-            read_page(&*node.rows.engine.snapshot(), kind, from, now_ms, &after, manifest_delay, limits)
+            read_page(&*node.rows.engine.snapshot(), kind, from, now_ms, &delay, manifest_delay, limits)
         })
         .await?;
-        self.seen += seen.waiting + seen.eligible.len() as u64;
-        if seen.next.is_none() {
+        self.seen += page.waiting + page.eligible.len() as u64;
+        if page.next.is_none() {
             report.queue(self.seen);
             self.seen = 0;
         }
-        self.next = seen.next;
-        repair_entries(node, seen.ahead, seen.damaged, now_ms).await?;
-        Ok(DueEntries { entries: seen.eligible, is_last: self.next.is_none() })
+        self.next = page.next;
+        repair_entries(node, page.future_dated, page.damaged, now_ms).await?;
+        Ok(DueEntries { entries: page.eligible, is_last: self.next.is_none() })
     }
 }
 
 /// Resets future timestamps to now, and deletes entries that cannot be decoded.
 async fn repair_entries(
     node: &Arc<Node>,
-    ahead: Vec<(Bytes, Entry)>,
+    future_dated: Vec<(Bytes, Entry)>,
     damaged: Vec<Bytes>,
     now_ms: u64,
 ) -> Result<(), WorkerError> {
-    if ahead.is_empty() && damaged.is_empty() {
+    if future_dated.is_empty() && damaged.is_empty() {
         return Ok(());
     }
     for key in &damaged {
         tracing::error!(key = hex::encode(key), "dropping a queue entry that cannot be decoded");
     }
     let mut batch = queue::done(damaged);
-    let work = ahead.into_iter().filter_map(|(key, entry)| Some((queue::partition_of(&key)?, entry.work)));
+    let work =
+        future_dated.into_iter().filter_map(|(key, entry)| Some((queue::partition_of(&key)?, entry.work)));
     batch.extend(queue::entries(work, now_ms));
     node.rows.plane()?.commit.submit(Job::entries(batch)).await?;
     Ok(())
@@ -233,34 +234,39 @@ mod tests {
     #[test]
     fn a_pass_reads_only_due_entries_of_local_partitions() {
         let engine = MemoryDisk::new().open().unwrap();
-        let far = 1_000_000_000;
-        let batch = queued(&[(1, 1, 100), (1, 2, 900), (1, 3, far), (2, 4, 100), (3, 5, 100), (3, 6, 500)]);
+        let far_future = 1_000_000_000;
+        let batch =
+            queued(&[(1, 1, 100), (1, 2, 900), (1, 3, far_future), (2, 4, 100), (3, 5, 100), (3, 6, 500)]);
         engine.commit(batch, true).unwrap();
         let mut broken = Batch::new();
         broken.put(Space::Queue, check(9).key(3), vec![Entry::VERSION, 0]);
         broken.put(Space::Queue, check(10).key(3), vec![Entry::VERSION + 1, 0]);
         engine.commit(broken, true).unwrap();
         // Partition 2 is not ours; partition 3 is due later.
-        let after = |partition: Partition| match partition.0 {
+        let delay = |partition: Partition| match partition.0 {
             1 => Some(Duration::from_millis(200)),
             3 => Some(Duration::from_millis(600)),
             _ => None,
         };
-        let (mut from, mut blocks, mut waiting, mut ahead, mut damaged) = (None, vec![], 0, 0, 0);
+        let (mut from, mut blocks, mut waiting, mut future_dated, mut damaged) = (None, vec![], 0, 0, 0);
         for _ in 0..100 {
             let limits = BatchLimits { entries: 1, bytes: 1000 };
-            let seen =
-                read_page(&engine, Kind::CheckBlock, from, 1000, &after, Duration::ZERO, limits).unwrap();
-            blocks.extend(seen.eligible.into_iter().map(|(_, entry)| entry.work));
-            waiting += seen.waiting;
-            ahead += seen.ahead.len();
-            damaged += seen.damaged.len();
-            from = seen.next;
+            let page =
+                read_page(&engine, Kind::CheckBlock, from, 1000, &delay, Duration::ZERO, limits).unwrap();
+            blocks.extend(page.eligible.into_iter().map(|(_, entry)| entry.work));
+            waiting += page.waiting;
+            future_dated += page.future_dated.len();
+            damaged += page.damaged.len();
+            from = page.next;
             if from.is_none() {
                 break;
             }
         }
         assert_eq!(blocks, [check(1), check(5)]);
-        assert_eq!((waiting, ahead, damaged, from), (3, 1, 1, None), "a newer release's entry is kept");
+        assert_eq!(
+            (waiting, future_dated, damaged, from),
+            (3, 1, 1, None),
+            "a newer release's entry is kept"
+        );
     }
 }

@@ -34,9 +34,9 @@ pub(super) async fn call_all<M: Message>(
     nodes: &[NodeId],
     message: &M,
 ) -> Result<Vec<M::Reply>, RpcError> {
-    let calls = nodes.iter().map(|to| async move {
-        let done = node.control.cluster.call_at(epoch, *to, message, Body::empty(), CALL_DEADLINE).await;
-        done.map(|(reply, _)| reply)
+    let calls = nodes.iter().map(|peer| async move {
+        let result = node.control.cluster.call_at(epoch, *peer, message, Body::empty(), CALL_DEADLINE).await;
+        result.map(|(reply, _)| reply)
     });
     let mut replies = Vec::with_capacity(nodes.len());
     let mut failed = None;

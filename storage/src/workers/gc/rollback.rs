@@ -78,11 +78,11 @@ pub(crate) async fn check_all_partitions(node: &Node) -> bool {
     let peers: BTreeSet<NodeId> = unchecked.iter().flatten().copied().filter(|id| *id != node.id).collect();
     let mut responses: FuturesUnordered<_> = peers.into_iter().map(query_peer).collect();
     let (pool, began) = (control.cluster.pool(), node.env.now());
-    let may_answer = |peer: &NodeId| {
+    let may_be_reachable = |peer: &NodeId| {
         *peer != node.id && (pool.dial_error(*peer).is_none() || pool.peer_stats(*peer).connected)
     };
     while !unchecked.is_empty() {
-        let is_connecting = unchecked.iter().flatten().any(may_answer);
+        let is_connecting = unchecked.iter().flatten().any(may_be_reachable);
         let limit = if is_connecting { CONNECTING_TIMEOUT } else { UNREACHABLE_TIMEOUT };
         let waited = node.env.now().saturating_sub(began);
         if waited >= limit {

@@ -67,7 +67,7 @@ struct State {
     /// Batches that all replicas have confirmed once, oldest first.
     waiting: VecDeque<Batch>,
     /// The queue keys of what is in `waiting`.
-    known: BTreeSet<Bytes>,
+    waiting_keys: BTreeSet<Bytes>,
     /// Partitions in backoff: until when, and their consecutive failures.
     backoff: BTreeMap<Partition, (Duration, u32)>,
     /// The unreachable nodes that blocked a partition.
@@ -86,7 +86,7 @@ impl State {
 
     fn forget(&mut self, batch: &Batch) {
         for tombstone in &batch.tombstones {
-            self.known.remove(&tombstone.queued.0);
+            self.waiting_keys.remove(&tombstone.queued.0);
         }
     }
 }
@@ -133,7 +133,7 @@ impl Worker<Background> for Tombstones {
         }
         self.confirm_again(node, report).await?;
         let mut reader = self.reader.lock().await;
-        let is_last = if self.state.lock().known.len() < MAX_WAITING {
+        let is_last = if self.state.lock().waiting_keys.len() < MAX_WAITING {
             let backoff = self.backoff(node.env.now());
             let eligible = reader.next(node, report, schedule, STEP, move |p| !backoff.contains(&p)).await?;
             self.confirm_first(background, report, eligible.entries).await?;
@@ -184,17 +184,17 @@ impl Tombstones {
         let node = &background.node;
         let new: Vec<_> = {
             let state = self.state.lock();
-            entries.into_iter().filter(|(key, _)| !state.known.contains(key)).collect()
+            entries.into_iter().filter(|(key, _)| !state.waiting_keys.contains(key)).collect()
         };
         if new.is_empty() {
             return Ok(());
         }
-        let (found, obsolete) = look_up(background, new).await?;
+        let (found, obsolete) = load_tombstones(background, new).await?;
         pull::dequeue(node, obsolete).await?;
         let confirmations = batches(found).into_iter().map(|(table, partition, tombstones)| async move {
             let epoch = node.control.cluster.layout().epoch;
             let batch = Batch { table, partition, epoch, due: Duration::ZERO, tombstones };
-            self.held_by_all(node, report, batch).await
+            self.confirm_on_all_replicas(node, report, batch).await
         });
         let confirmations: Vec<_> =
             stream::iter(confirmations.collect::<Vec<_>>()).buffer_unordered(PARALLEL).collect().await;
@@ -202,7 +202,7 @@ impl Tombstones {
         let mut state = self.state.lock();
         for batch in confirmations.into_iter().flatten() {
             let keys: Vec<Bytes> = batch.tombstones.iter().map(|t| t.queued.0.clone()).collect();
-            state.known.extend(keys);
+            state.waiting_keys.extend(keys);
             state.waiting.push_back(Batch { due, ..batch });
         }
         Ok(())
@@ -224,7 +224,8 @@ impl Tombstones {
         // After an epoch change, the nodes that confirmed may no longer be the replicas.
         let layout = node.control.cluster.layout();
         let current = due.into_iter().filter(|batch| batch.epoch == layout.epoch);
-        let confirmations: Vec<_> = current.map(|batch| self.held_by_all(node, report, batch)).collect();
+        let confirmations: Vec<_> =
+            current.map(|batch| self.confirm_on_all_replicas(node, report, batch)).collect();
         let held: Vec<Batch> = futures::future::join_all(confirmations).await.into_iter().flatten().collect();
         let replicas = held.iter().flat_map(|batch| members(&layout, batch.partition)).collect();
         if let Err(error) = rollback::advance(node, &replicas).await {
@@ -242,7 +243,12 @@ impl Tombstones {
     }
 
     /// Asks all replicas, at the batch's epoch, to store and confirm these tombstones. Returns those that all hold, if any.
-    async fn held_by_all(&self, node: &Arc<Node>, report: &Report, batch: Batch) -> Option<Batch> {
+    async fn confirm_on_all_replicas(
+        &self,
+        node: &Arc<Node>,
+        report: &Report,
+        batch: Batch,
+    ) -> Option<Batch> {
         let now = node.env.now();
         let layout = node.control.cluster.layout();
         let nodes = members(&layout, batch.partition);
@@ -274,10 +280,10 @@ impl Tombstones {
             }
         };
         let held = |index: usize| replies.iter().all(|reply| reply.held.get(index) == Some(&true));
-        let all = batch.tombstones.len();
+        let total = batch.tombstones.len();
         let tombstones: Vec<Tombstone> =
             batch.tombstones.into_iter().enumerate().filter(|(i, _)| held(*i)).map(|(_, t)| t).collect();
-        if tombstones.len() == all {
+        if tombstones.len() == total {
             state.backoff.remove(&partition);
         } else {
             // A replica has a newer row, which anti-entropy will bring here.
@@ -336,14 +342,14 @@ async fn sweep_buckets(
 }
 
 /// The locally stored tombstones by table and partition, and the queue entries that have none to collect.
-async fn look_up(
+async fn load_tombstones(
     background: &Arc<Background>,
     entries: Vec<(Bytes, Entry)>,
 ) -> Result<(BTreeMap<(TableId, Partition), Vec<Tombstone>>, Vec<(Bytes, Entry)>), WorkerError> {
     let node = &background.node;
     let now_us = node.env.wall_micros();
     let k2v_delay = background.settings.k2v_tombstone_delay.as_millis();
-    pull::reading(node, move |node| {
+    pull::read_blocking(node, move |node| {
         let view = node.rows.engine.snapshot();
         let (mut found, mut obsolete) = (BTreeMap::<_, Vec<Tombstone>>::new(), Vec::new());
         for queued in entries {
@@ -395,7 +401,7 @@ fn batches(
 
 /// The stored rows of a batch that are unchanged and fit in one request.
 async fn rows_of(node: &Arc<Node>, batch: Batch) -> Result<(Batch, Vec<ByteBuf>), WorkerError> {
-    pull::reading(node, move |node| {
+    pull::read_blocking(node, move |node| {
         let view = node.rows.engine.snapshot();
         let (mut unchanged, mut rows, mut bytes) = (Vec::new(), Vec::new(), 0);
         for tombstone in batch.tombstones {

@@ -45,9 +45,9 @@ pub(super) struct Subject {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Liveness {
     /// It is the current version.
-    Wanted,
+    Live,
     /// It can never become current again.
-    Gone,
+    Dead,
     /// Too few nodes answered.
     Unknown,
 }
@@ -225,9 +225,9 @@ async fn all_heads(node: &Arc<Node>, addresses: BTreeSet<RowAddress>) -> (Heads,
 }
 
 /// Adds this node's own rows to those of others.
-async fn with_own(node: &Arc<Node>, mut heads: Heads) -> Result<Heads, WorkerError> {
+async fn with_local_rows(node: &Arc<Node>, mut heads: Heads) -> Result<Heads, WorkerError> {
     let tables = node.rows.plane()?.tables;
-    pull::reading(node, move |node| {
+    pull::read_blocking(node, move |node| {
         let (view, layout) = (node.rows.engine.snapshot(), node.control.cluster.layout());
         for (address, rows) in &mut heads {
             if node.control.is_member(layout.partition_of(&address.hash())) {
@@ -246,15 +246,15 @@ pub(super) async fn superseded(
 ) -> Result<(Vec<Liveness>, Option<WorkerError>), WorkerError> {
     let addresses: BTreeSet<RowAddress> = subjects.iter().map(RowAddress::of).collect();
     let (heads, mut failed) = quorum_heads(node, addresses).await;
-    let heads = with_own(node, heads).await?;
+    let heads = with_local_rows(node, heads).await?;
     let mut states = vec![Liveness::Unknown; subjects.len()];
     let mut unsettled: BTreeMap<(RowAddress, bool), Vec<usize>> = BTreeMap::new();
     for (index, subject) in subjects.iter().enumerate() {
         let address = RowAddress::of(subject);
         let Some(rows) = heads.get(&address) else { continue };
         match summarize(address.table, rows) {
-            Ok(summary) if summary.version == Some(subject.version) => states[index] = Liveness::Wanted,
-            Ok(summary) if !summary.differ && !supports_cas(address.table) => states[index] = Liveness::Gone,
+            Ok(summary) if summary.version == Some(subject.version) => states[index] = Liveness::Live,
+            Ok(summary) if !summary.differ && !supports_cas(address.table) => states[index] = Liveness::Dead,
             Ok(summary) => unsettled.entry((address, summary.differ)).or_default().push(index),
             Err(error) => failed = Some(WorkerError::other(error)),
         }
@@ -268,8 +268,8 @@ pub(super) async fn superseded(
         match version {
             Ok(version) => {
                 for index in indexes {
-                    let wanted = version == Some(subjects[index].version);
-                    states[index] = if wanted { Liveness::Wanted } else { Liveness::Gone };
+                    let is_live = version == Some(subjects[index].version);
+                    states[index] = if is_live { Liveness::Live } else { Liveness::Dead };
                 }
             }
             Err(error) => failed = Some(error),
@@ -318,7 +318,7 @@ pub(super) async fn read_and_write_back(
     let mut rows: Vec<Option<Vec<u8>>> =
         replies.into_iter().map(|(_, reply)| reply.row.map(ByteBuf::into_vec)).collect();
     let tables = node.rows.plane()?.tables;
-    let own = pull::reading(node, move |node| {
+    let own = pull::read_blocking(node, move |node| {
         let is_member = node.control.is_member(node.control.cluster.layout().partition_of(&placement));
         let row = tables.read_row(&*node.rows.engine.snapshot(), &request)?;
         Ok(is_member.then_some(row))
@@ -354,7 +354,7 @@ pub(super) async fn committed(
     let addresses: BTreeSet<RowAddress> = subjects.iter().map(RowAddress::of).collect();
     let (heads, mut failed) = quorum_heads(node, addresses).await;
     let mut commits = vec![Commit::Unknown; subjects.len()];
-    let mut doubtful = Vec::new();
+    let mut unconfirmed = Vec::new();
     for (index, subject) in subjects.iter().enumerate() {
         let address = RowAddress::of(subject);
         let Some(rows) = heads.get(&address) else { continue };
@@ -363,15 +363,15 @@ pub(super) async fn committed(
                 commits[index] = Commit::Committed;
             }
             Ok(summary) if summary.held.contains(&subject.version) => commits[index] = Commit::Unsettled,
-            Ok(_) => doubtful.push(index),
+            Ok(_) => unconfirmed.push(index),
             Err(error) => failed = Some(WorkerError::other(error)),
         }
     }
     let addresses: BTreeSet<RowAddress> =
-        doubtful.iter().map(|index| RowAddress::of(&subjects[*index])).collect();
+        unconfirmed.iter().map(|index| RowAddress::of(&subjects[*index])).collect();
     let (heads, error) = all_heads(node, addresses).await;
     failed = error.or(failed);
-    for index in doubtful {
+    for index in unconfirmed {
         let address = RowAddress::of(&subjects[index]);
         let Some(rows) = heads.get(&address) else { continue };
         match summarize(address.table, rows) {
@@ -451,8 +451,8 @@ mod tests {
         let addresses: Vec<RowAddress> = (0..501).map(|key| RowAddress::of(&owner(0, key))).collect();
         let requests = head_requests(addresses.iter().cloned().chain([RowAddress::of(&owner(1, 0))]));
         assert_eq!(requests.iter().map(|request| request.sort_keys.len()).collect::<Vec<_>>(), [500, 1, 1]);
-        let theirs = vec![Some(ByteBuf::from(vec![7]))];
-        let heads = by_row(&requests[1], vec![theirs, vec![]]);
+        let peer_reply = vec![Some(ByteBuf::from(vec![7]))];
+        let heads = by_row(&requests[1], vec![peer_reply, vec![]]);
         assert_eq!(heads.get(&addresses[500]), Some(&vec![Some(vec![7]), None]));
     }
 }

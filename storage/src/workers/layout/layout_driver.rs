@@ -47,7 +47,7 @@ pub struct LayoutDriver {
 /// How often a newer incarnation has displaced this process, and until when it yields to that incarnation.
 #[derive(Default)]
 struct Displaced {
-    times: usize,
+    occurrences: usize,
     until: Option<Duration>,
 }
 
@@ -57,7 +57,7 @@ pub fn start(background: &Arc<Background>) {
     start_worker(background, LayoutDriver::default());
     let background = background.clone();
     let env = background.node.env.clone();
-    env.spawn("layout news", async move {
+    env.spawn("layout driver wakeup", async move {
         let control = &background.node.control;
         let mut epochs = control.cluster.epochs();
         let mut progress_changes = control.membership.progress_changes();
@@ -119,17 +119,17 @@ impl LayoutDriver {
             return None;
         }
         let (mut displaced, now) = (self.displaced.lock(), node.env.now());
-        let Displaced { times, until } = &mut *displaced;
+        let Displaced { occurrences, until } = &mut *displaced;
         let end = *until.get_or_insert_with(|| {
-            if *times > 0 {
+            if *occurrences > 0 {
                 tracing::error!("another process is running with this node's key, so this one stops serving; stop one of them");
             }
-            now + CLONE_WAITS[(*times).min(CLONE_WAITS.len() - 1)]
+            now + CLONE_WAITS[(*occurrences).min(CLONE_WAITS.len() - 1)]
         });
         if now < end {
             return Some(end.saturating_sub(now));
         }
-        *displaced = Displaced { times: *times + 1, until: None };
+        *displaced = Displaced { occurrences: *occurrences + 1, until: None };
         None
     }
 
@@ -173,9 +173,9 @@ fn watch_nodes(node: &Node, layout: &ActiveLayout) -> Duration {
     }
     let mut reachable = 0;
     // Nearest in ID order first: they are gossip neighbours, and already connected.
-    for before in layout.storage_nodes().into_iter().rev().filter(|id| *id < node.id) {
-        pool.hold(before);
-        reachable += usize::from(pool.peer_stats(before).connected);
+    for predecessor in layout.storage_nodes().into_iter().rev().filter(|id| *id < node.id) {
+        pool.hold(predecessor);
+        reachable += usize::from(pool.peer_stats(predecessor).connected);
         if reachable == DRIVERS {
             return STANDBY_INTERVAL;
         }

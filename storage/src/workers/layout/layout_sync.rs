@@ -50,20 +50,20 @@ struct Task {
     needed: usize,
 }
 
-/// The partitions that `me` must complete for the current version.
+/// The partitions that `own_id` must complete for the current version.
 ///
 /// A node in the source set counts towards the quorum, because it holds what it acknowledged. A node that missed the change and was never
 /// complete always needs another source.
-fn plan(layout: &ActiveLayout, holdings: &Holdings, me: NodeId) -> Vec<Task> {
+fn plan(layout: &ActiveLayout, holdings: &Holdings, own_id: NodeId) -> Vec<Task> {
     let missed_change = layout.old.as_ref().is_none_or(|old| holdings.synced() < old.version);
     let task = |partition: Partition| {
         let (set, quorum) = layout.sources(partition).unwrap_or_default();
-        let sources: Vec<NodeId> = set.iter().copied().filter(|node| *node != me).collect();
+        let sources: Vec<NodeId> = set.iter().copied().filter(|node| *node != own_id).collect();
         let own = usize::from(sources.len() < set.len());
         let needed = quorum.saturating_sub(own).max(usize::from(missed_change)).min(sources.len());
         Task { partition, sources, needed }
     };
-    holdings.to_sync(me, layout).into_iter().map(task).collect()
+    holdings.to_sync(own_id, layout).into_iter().map(task).collect()
 }
 
 #[derive(Default)]
@@ -78,7 +78,7 @@ struct State {
     /// Blocks of partitions whose rows are complete.
     blocks: BTreeMap<Partition, Blocks>,
     /// When to retry a node, or a node for one partition.
-    pauses: BTreeMap<(NodeId, Option<Partition>), Duration>,
+    retry_at: BTreeMap<(NodeId, Option<Partition>), Duration>,
 }
 
 /// The progress of a partition's blocks.
@@ -91,7 +91,7 @@ struct Blocks {
     missing: u64,
     lost: u64,
     /// The blocks that the previous pass found missing.
-    left: u64,
+    previously_missing: u64,
     recheck_at: Duration,
     done: bool,
 }
@@ -104,12 +104,12 @@ impl State {
     }
 
     fn can_retry(&self, node: NodeId, partition: Partition, now: Duration) -> bool {
-        let pause = |key| self.pauses.get(&key).is_some_and(|until| *until > now);
+        let pause = |key| self.retry_at.get(&key).is_some_and(|until| *until > now);
         !pause((node, None)) && !pause((node, Some(partition)))
     }
 
     fn pause(&mut self, node: NodeId, partition: Option<Partition>, now: Duration) {
-        self.pauses.insert((node, partition), now + RETRY);
+        self.retry_at.insert((node, partition), now + RETRY);
     }
 }
 
@@ -143,11 +143,12 @@ impl Worker<Background> for LayoutSync {
         if state.pulled.is_empty() {
             report.begin(node.env.now(), tasks.len() as u64);
         }
-        let busy_with_rows = pull_some(background, &layout, &tasks, &mut state, report).await;
+        let busy_with_rows = pull_next_batch(background, &layout, &tasks, &mut state, report).await;
         let busy_with_blocks = find_blocks(background, &layout, &tasks, &mut state).await?;
 
         let rows_left = waiting.len() + tasks.iter().filter(|task| !state.is_pulled(task)).count();
-        let blocks_left: u64 = state.blocks.values().map(|blocks| blocks.left.max(blocks.missing)).sum();
+        let blocks_left: u64 =
+            state.blocks.values().map(|blocks| blocks.previously_missing.max(blocks.missing)).sum();
         let is_done = |task: &&Task| state.blocks.get(&task.partition).is_some_and(|blocks| blocks.done);
         let done = tasks.iter().filter(is_done).count();
         report.progress(done as u64, (tasks.len() + waiting.len()) as u64);
@@ -181,7 +182,7 @@ fn report_lost(state: &State, report: &Report) {
 }
 
 /// Pulls some partitions from the next of their sources. True if there was something to do.
-async fn pull_some(
+async fn pull_next_batch(
     background: &Arc<Background>,
     layout: &ActiveLayout,
     tasks: &[Task],
@@ -259,7 +260,8 @@ async fn check_page(
     }
     let from = blocks.from.take();
     let page =
-        pull::reading(node, move |node| missing_blocks::missing(node, partition, from.as_deref())).await?;
+        pull::read_blocking(node, move |node| missing_blocks::missing(node, partition, from.as_deref()))
+            .await?;
     let mut missing = page.missing;
     if now.saturating_sub(since) >= LOST_AFTER {
         let lost = missing_blocks::lost(node, layout, partition, &missing).await;
@@ -273,10 +275,11 @@ async fn check_page(
     blocks.missing += missing.len() as u64;
     blocks.from = page.next;
     if blocks.from.is_none() {
-        blocks.left = std::mem::take(&mut blocks.missing);
-        blocks.done = blocks.left == 0;
+        blocks.previously_missing = std::mem::take(&mut blocks.missing);
+        blocks.done = blocks.previously_missing == 0;
         let (min_delay, max_delay) = RECHECK_DELAY_BOUNDS;
-        let wait = Duration::from_millis(blocks.left.saturating_mul(10)).clamp(min_delay, max_delay);
+        let wait =
+            Duration::from_millis(blocks.previously_missing.saturating_mul(10)).clamp(min_delay, max_delay);
         blocks.recheck_at = node.env.now() + wait;
         if blocks.done && blocks.lost > 0 {
             let lost = blocks.lost;
@@ -295,14 +298,14 @@ mod tests {
 
     const PARAMETERS: Parameters =
         Parameters { replication_factor: 3, zone_redundancy: ZoneRedundancy::AtLeast(1), coding: false };
-    const ME: NodeId = NodeId([9; 32]);
+    const OWN_ID: NodeId = NodeId([9; 32]);
 
     fn node(i: u8) -> NodeId {
         NodeId([i; 32])
     }
 
     /// A layout of one partition on these nodes.
-    fn on(before: &ActiveLayout, holders: &[u8]) -> ActiveLayout {
+    fn layout_on(before: &ActiveLayout, holders: &[u8]) -> ActiveLayout {
         let parameters = Parameters { replication_factor: holders.len(), ..PARAMETERS };
         let role = |i: &u8| {
             (node(*i), Role { zone: format!("z{i}"), capacity: 1 << 30, tags: vec![], witness: false })
@@ -313,18 +316,18 @@ mod tests {
     }
 
     fn first(holders: &[u8]) -> ActiveLayout {
-        on(&ActiveLayout::empty(PARAMETERS, 0), holders)
+        layout_on(&ActiveLayout::empty(PARAMETERS, 0), holders)
     }
 
     /// This node's tasks after it has learned these layouts in order.
-    fn tasks(learnt: &[&ActiveLayout]) -> Vec<Task> {
+    fn tasks(layouts: &[&ActiveLayout]) -> Vec<Task> {
         let mut holdings = Holdings::default();
-        let mut before = ActiveLayout::empty(learnt[0].current.parameters, 0);
-        for layout in learnt {
-            holdings.learn(ME, &before, layout, true);
+        let mut before = ActiveLayout::empty(layouts[0].current.parameters, 0);
+        for layout in layouts {
+            holdings.learn(OWN_ID, &before, layout, true);
             before = (*layout).clone();
         }
-        plan(&before, &holdings, ME)
+        plan(&before, &holdings, OWN_ID)
     }
 
     fn task(sources: &[u8], needed: usize) -> Vec<Task> {
@@ -334,33 +337,37 @@ mod tests {
     #[test]
     fn plan_needs_a_read_quorum_of_the_old_set_including_this_node() {
         let old = first(&[1, 2, 3]);
-        assert_eq!(tasks(&[&old, &on(&old, &[2, 3, 9])]), task(&[1, 2, 3], 2));
-        let with_me = first(&[1, 2, 9]);
-        assert_eq!(tasks(&[&with_me, &on(&with_me, &[2, 3, 9])]), task(&[1, 2], 1));
-        assert_eq!(tasks(&[&with_me, &on(&with_me, &[1, 2, 9])]), [], "nothing moves");
-        assert_eq!(tasks(&[&with_me]), [], "the first layout needs no sync");
-        assert_eq!(tasks(&[&old, &on(&old, &[1, 2, 4])]), [], "not assigned to this node");
+        assert_eq!(tasks(&[&old, &layout_on(&old, &[2, 3, 9])]), task(&[1, 2, 3], 2));
+        let with_this_node = first(&[1, 2, 9]);
+        assert_eq!(tasks(&[&with_this_node, &layout_on(&with_this_node, &[2, 3, 9])]), task(&[1, 2], 1));
+        assert_eq!(tasks(&[&with_this_node, &layout_on(&with_this_node, &[1, 2, 9])]), [], "nothing moves");
+        assert_eq!(tasks(&[&with_this_node]), [], "the first layout needs no sync");
+        assert_eq!(tasks(&[&old, &layout_on(&old, &[1, 2, 4])]), [], "not assigned to this node");
     }
 
     #[test]
     fn quorum_size_comes_from_the_old_replica_set() {
         let one = first(&[1]);
-        assert_eq!(tasks(&[&one, &on(&one, &[1, 2, 9])]), task(&[1], 1));
+        assert_eq!(tasks(&[&one, &layout_on(&one, &[1, 2, 9])]), task(&[1], 1));
         let five = first(&[1, 2, 3, 4, 5]);
-        assert_eq!(tasks(&[&five, &on(&five, &[1, 2, 9])]), task(&[1, 2, 3, 4, 5], 3));
+        assert_eq!(tasks(&[&five, &layout_on(&five, &[1, 2, 9])]), task(&[1, 2, 3, 4, 5], 3));
         let two = first(&[1, 9]);
-        assert_eq!(tasks(&[&two, &on(&two, &[1, 2, 9])]), task(&[1], 0), "it has every acknowledged write");
+        assert_eq!(
+            tasks(&[&two, &layout_on(&two, &[1, 2, 9])]),
+            task(&[1], 0),
+            "it has every acknowledged write"
+        );
     }
 
     #[test]
     fn a_node_that_missed_the_change_pulls_from_the_new_replicas() {
         let old = first(&[1, 2, 3]);
-        let introduced = on(&old, &[2, 3, 9]);
+        let introduced = layout_on(&old, &[2, 3, 9]);
         let stable = introduced.next_phase().unwrap().next_phase().unwrap();
         assert_eq!(tasks(&[&introduced, &stable]), task(&[2, 3], 1));
         // With two copies the read quorum is one, but a late node's own copy does not count.
         let two = first(&[1, 2]);
-        let stable = on(&two, &[2, 9]).next_phase().unwrap().next_phase().unwrap();
+        let stable = layout_on(&two, &[2, 9]).next_phase().unwrap().next_phase().unwrap();
         assert_eq!(tasks(&[&stable]), task(&[2], 1));
     }
 

@@ -35,9 +35,9 @@ const POLL_INTERVAL: Duration = Duration::from_secs(2);
 /// How long the replicas' answers about missing blocks are used.
 const CONFIRMATION_LIFETIME: Duration = Duration::from_secs(5);
 /// Entries removed per job, so that client writes are committed in between.
-const ENTRIES: usize = 500;
+const ENTRIES_PER_JOB: usize = 500;
 /// Partitions dropped in one step.
-const PARTITIONS: usize = 4;
+const PARTITIONS_PER_STEP: usize = 4;
 
 #[derive(Default)]
 pub struct PartitionDrop {
@@ -77,7 +77,7 @@ impl Worker<Background> for PartitionDrop {
         leftovers.retain(|partition| may_drop(&layout, &acks, node.id, *partition));
         let mut done = 0;
         for partition in
-            self.not_needed(background, &layout, leftovers, report).await.into_iter().take(PARTITIONS)
+            self.droppable(background, &layout, leftovers, report).await.into_iter().take(PARTITIONS_PER_STEP)
         {
             // Empty the partition even if it was emptied before, because a partial refill may have added rows since.
             self.emptied.lock().remove(&partition);
@@ -86,7 +86,7 @@ impl Worker<Background> for PartitionDrop {
             self.emptied.lock().remove(&partition);
             done += 1;
         }
-        let batch = if done < PARTITIONS { self.next_batch(lost) } else { Vec::new() };
+        let batch = if done < PARTITIONS_PER_STEP { self.next_batch(lost) } else { Vec::new() };
         for partition in self.refill(background, &layout, &batch, report).await? {
             node.control.layout_store.refilled(partition).await?;
             self.emptied.lock().remove(&partition);
@@ -101,7 +101,7 @@ impl Worker<Background> for PartitionDrop {
 
 impl PartitionDrop {
     /// The leftovers to drop now: those reassigned to this node or, if there are none, those whose current replicas have all their blocks.
-    async fn not_needed(
+    async fn droppable(
         &self,
         background: &Background,
         layout: &ActiveLayout,
@@ -117,19 +117,19 @@ impl PartitionDrop {
         if !reassigned.is_empty() || moved.is_empty() {
             return reassigned;
         }
-        let is_current = |known: &Confirmed| {
-            known.epoch == layout.epoch && node.env.now().saturating_sub(known.at) < CONFIRMATION_LIFETIME
+        let is_current = |cached: &Confirmed| {
+            cached.epoch == layout.epoch && node.env.now().saturating_sub(cached.at) < CONFIRMATION_LIFETIME
         };
-        let known = self.confirmed.lock().take().filter(is_current);
-        let confirmed = if let Some(known) = known {
-            known
+        let cached = self.confirmed.lock().take().filter(is_current);
+        let confirmed = if let Some(cached) = cached {
+            cached
         } else {
             let partitions = former_members::complete_elsewhere(node, layout, &moved).await;
-            let kept = moved.len() - partitions.len();
+            let retained = moved.len() - partitions.len();
             let note = format!(
-                "keeping {kept} former partitions, because a present replica lacks blocks or is down"
+                "keeping {retained} former partitions, because a present replica lacks blocks or is down"
             );
-            report.notes((kept > 0).then_some(note).into_iter().collect());
+            report.notes((retained > 0).then_some(note).into_iter().collect());
             Confirmed { epoch: layout.epoch, at: node.env.now(), partitions }
         };
         moved.retain(|partition| confirmed.partitions.contains(partition));
@@ -153,8 +153,8 @@ impl PartitionDrop {
         // After the barrier, every write admitted while this node held the partition is committed or refused.
         commit.barrier().await?;
         loop {
-            let done = commit.submit(Job::forget(partition.0, ENTRIES)).await?;
-            report.count(ENTRIES as u64, 0);
+            let done = commit.submit(Job::forget(partition.0, ENTRIES_PER_JOB)).await?;
+            report.count(ENTRIES_PER_JOB as u64, 0);
             if !done.more {
                 break;
             }
@@ -188,7 +188,7 @@ impl PartitionDrop {
             return Ok(Vec::new());
         }
         let (mut complete, replicated): (Vec<Partition>, Vec<Partition>) =
-            batch.iter().partition(|partition| pull::others(node, layout, **partition).0.is_empty());
+            batch.iter().partition(|partition| pull::other_sources(node, layout, **partition).0.is_empty());
         for partition in &complete {
             tracing::warn!(
                 partition = partition.0,

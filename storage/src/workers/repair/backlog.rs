@@ -32,19 +32,19 @@ pub fn to_fetch(
     let layout = node.control.cluster.layout();
     let has_shares = |block: &Hash| layout.has_shares(layout.partition_of(&place_of_block(block)));
     let stuck = RefCell::new(BTreeSet::new());
-    let left = work.fetched.left(view, now, |block| {
+    let remaining = work.fetched.estimate_remaining(view, now, |block| {
         if !has_shares(block) && !is_indexed(view, block)? {
             return Ok(true);
         }
-        let lack = missing_reason(node, &layout, view, block)?;
-        if lack == Some(MissingReason::Unreadable) {
+        let reason = missing_reason(node, &layout, view, block)?;
+        if reason == Some(MissingReason::Unreadable) {
             stuck.borrow_mut().insert(*block);
         }
-        Ok(lack.is_some())
+        Ok(reason.is_some())
     })?;
     let mut stuck = stuck.into_inner();
     if stuck.is_empty() && layout.live().all(|layout| layout.shares.is_empty()) {
-        return Ok(left);
+        return Ok(remaining);
     }
     for (block, failure) in work.resync_errors().into_iter().take(MAX_EXAMINED) {
         if failure.lost {
@@ -57,10 +57,10 @@ pub fn to_fetch(
         }
     }
     if stuck.is_empty() {
-        return Ok(left);
+        return Ok(remaining);
     }
     let stuck = stuck.len() as u64;
-    let (blocks, secs) = left.map_or((0, None), |left| (left.blocks, left.secs));
+    let (blocks, secs) = remaining.map_or((0, None), |remaining| (remaining.blocks, remaining.secs));
     Ok(Some(ToFetch { blocks: blocks.max(stuck), secs, stuck: Some(stuck) }))
 }
 
@@ -97,7 +97,7 @@ fn missing_reason(
 ) -> Result<Option<MissingReason>, TablesError> {
     let holding = node.holding(layout, view, block)?;
     // A damaged reference may be a live one.
-    let is_needed = holding.is_lacking()
+    let is_needed = holding.needs_fetch()
         && Tables::new(layout.current.bits).is_referenced(&Overlay::new(view), block).unwrap_or(true);
     let is_unreadable = holding.location.is_some() && holding.held == Share::Nothing;
     Ok(is_needed.then_some(if is_unreadable { MissingReason::Unreadable } else { MissingReason::Unfetched }))

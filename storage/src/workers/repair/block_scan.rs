@@ -15,7 +15,7 @@ use crate::rounds::{self, BLOCK_SCAN, Round};
 use crate::tables::stored::Stored;
 use crate::tables::{Overlay, TablesError, key};
 use crate::workers::support::block_copies::{queue_for_resync, remove_unindexed};
-use crate::workers::support::pull::reading;
+use crate::workers::support::pull::read_blocking;
 use crate::workers::{Background, Next, Report, Worker, WorkerError};
 use hayloft_common::hash::Hash;
 use hayloft_common::schema::{TableId, place_of_block};
@@ -78,26 +78,26 @@ impl Worker<Background> for BlockScan {
         let disks_changed = self.disks_changed(node, &round);
         if round.began_ms.is_none() || disks_changed {
             // A disk that is lost during a round restarts the round.
-            let (now, disks) = (node.env.wall_millis(), present(node));
+            let (now, disks) = (node.env.wall_millis(), present_disks(node));
             let first = round.number == 0 && round.wanted.is_none();
             // A scan is deferred only while this node does not know which blocks are needed.
-            let due = round.is_due(now) || (round.wanted.is_some() && knows_references(node));
+            let due = round.is_due(now) || (round.wanted.is_some() && is_layout_synced(node));
             if !disks_changed && !first && !due {
                 if disks.keys().any(|disk| !round.disks.contains_key(disk)) {
                     background.block_work.change_round(node, NAME, |round| round.disks.extend(disks)).await?;
                 }
                 return Ok(Next::After(IDLE_INTERVAL));
             }
-            let all = estimate(node);
+            let total = estimate(node);
             let init = |round: &mut Round| {
                 round.cursor = vec![REFERENCES];
-                (round.all, round.faults) = (all, 0);
+                (round.all, round.faults) = (total, 0);
                 round.disks = round.disks.keys().map(|disk| (*disk, LOST)).collect();
                 round.disks.extend(disks);
             };
             round = background.block_work.begin_round(node, NAME, now, init).await?;
             *self.reopened.lock() = node.blocks.store.reopened();
-            report.begin(node.env.now(), all);
+            report.begin(node.env.now(), total);
             tracing::info!("block scan started: comparing the index with references and disks");
         }
         self.advance(background, &round, report).await
@@ -105,12 +105,12 @@ impl Worker<Background> for BlockScan {
 }
 
 /// Whether this node has synced the current layout version.
-fn knows_references(node: &Node) -> bool {
+fn is_layout_synced(node: &Node) -> bool {
     node.control.synced() >= node.control.cluster.layout().current.version
 }
 
 /// The disks that can be read.
-fn present(node: &Node) -> BTreeMap<DiskId, u64> {
+fn present_disks(node: &Node) -> BTreeMap<DiskId, u64> {
     node.blocks.store.readable_disks().into_iter().map(|disk| (disk, PRESENT)).collect()
 }
 
@@ -123,8 +123,8 @@ fn estimate(node: &Node) -> u64 {
 impl BlockScan {
     /// Whether a disk was lost or reopened, so that blocks found by the last or current round may be missing.
     fn disks_changed(&self, node: &Node, round: &Round) -> bool {
-        let now = present(node);
-        let lost = round.disks.iter().any(|(disk, state)| *state == PRESENT && !now.contains_key(disk));
+        let current = present_disks(node);
+        let lost = round.disks.iter().any(|(disk, state)| *state == PRESENT && !current.contains_key(disk));
         lost || node.blocks.store.reopened() != *self.reopened.lock()
     }
 
@@ -135,15 +135,16 @@ impl BlockScan {
         report: &Report,
     ) -> Result<Next, WorkerError> {
         let node = &background.node;
-        let (pass, at) = round.cursor.split_first().map_or((REFERENCES, &[][..]), |(pass, at)| (*pass, at));
+        let (pass, position) =
+            round.cursor.split_first().map_or((REFERENCES, &[][..]), |(pass, position)| (*pass, position));
         let (cursor, examined, found) = match pass {
-            REFERENCES => self.references(background, at.to_vec()).await?,
-            INDEX => self.index(background, at.to_vec()).await?,
-            _ => self.files(node, at, report).await?,
+            REFERENCES => self.references(background, position.to_vec()).await?,
+            INDEX => self.index(background, position.to_vec()).await?,
+            _ => self.files(node, position, report).await?,
         };
         let now = node.env.wall_millis();
         let ended = cursor.is_none();
-        let disks = present(node);
+        let disks = present_disks(node);
         let record_step = |round: &mut Round| {
             round.done += examined;
             round.faults += found;
@@ -176,7 +177,7 @@ impl BlockScan {
         from: Vec<u8>,
     ) -> Result<StepResult, WorkerError> {
         let node = &background.node;
-        let (page, missing, excess) = reading(node, move |node| read_references(node, from)).await?;
+        let (page, missing, excess) = read_blocking(node, move |node| read_references(node, from)).await?;
         background.trim_blocks(&excess).await?;
         let found = queue_for_resync(background, missing).await?;
         Ok((Some(page.next(REFERENCES, INDEX)), page.examined, found))
@@ -186,14 +187,14 @@ impl BlockScan {
     async fn index(&self, background: &Arc<Background>, from: Vec<u8>) -> Result<StepResult, WorkerError> {
         let node = &background.node;
         let tables = node.rows.plane()?.tables;
-        let read = reading(node, move |node| {
+        let read = read_blocking(node, move |node| {
             let view = node.rows.engine.snapshot();
             let overlay = Overlay::new(&*view);
             let (mut page, mut blocks) = (Page::default(), Vec::new());
             let range = KeyRange { from, to: None };
             view.scan(Space::BlockIndex, &range, Direction::Forward, &mut |key, value| {
                 if blocks.len() >= PAGE {
-                    page.more = Some(key.to_vec());
+                    page.next_key = Some(key.to_vec());
                     return Step::Stop;
                 }
                 page.examined += 1;
@@ -216,8 +217,13 @@ impl BlockScan {
     }
 
     /// Removes block files without an index entry, a few directories of each disk at a time.
-    async fn files(&self, node: &Arc<Node>, at: &[u8], report: &Report) -> Result<StepResult, WorkerError> {
-        let first = at.first().copied().unwrap_or_default();
+    async fn files(
+        &self,
+        node: &Arc<Node>,
+        position: &[u8],
+        report: &Report,
+    ) -> Result<StepResult, WorkerError> {
+        let first = position.first().copied().unwrap_or_default();
         let (mut last, mut listed, mut found) = (first, 0, 0);
         for directory in first..=first.saturating_add(DIRECTORIES - 1) {
             last = directory;
@@ -249,15 +255,15 @@ type StepResult = (Option<Vec<u8>>, u64, u64);
 #[derive(Default)]
 struct Page {
     /// Where the pass continues.
-    more: Option<Vec<u8>>,
+    next_key: Option<Vec<u8>>,
     examined: u64,
 }
 
 impl Page {
-    fn next(&self, pass: u8, after: u8) -> Vec<u8> {
-        match &self.more {
+    fn next(&self, pass: u8, next_pass: u8) -> Vec<u8> {
+        match &self.next_key {
             Some(key) => [&[pass], key.as_slice()].concat(),
-            None => vec![after],
+            None => vec![next_pass],
         }
     }
 }
@@ -268,7 +274,7 @@ fn read_references(node: &Node, from: Vec<u8>) -> Result<(Page, Vec<Hash>, Vec<H
     let layout = node.control.cluster.layout();
     let (mut page, mut blocks) = (Page::default(), Vec::new());
     let range = KeyRange { from, to: None };
-    page.more = view.scan_page(Space::Table(TableId::BlockRef), &range, PAGE, &mut |key, value| {
+    page.next_key = view.scan_page(Space::Table(TableId::BlockRef), &range, PAGE, &mut |key, value| {
         page.examined += 1;
         // A damaged reference may be live.
         let live = Stored::parse(TableId::BlockRef, key, value).map_or(true, |stored| stored.live);
@@ -286,8 +292,8 @@ fn read_references(node: &Node, from: Vec<u8>) -> Result<(Page, Vec<Hash>, Vec<H
         }
         let holding = node.holding(&layout, &*view, &block)?;
         // If the disk cannot be checked now, assume that the block is there. Disk failures are handled elsewhere.
-        let is_gone = |location| !node.blocks.store.is_present(&block, &location).unwrap_or(true);
-        if holding.is_lacking() || holding.location.is_some_and(is_gone) {
+        let is_missing = |location| !node.blocks.store.is_present(&block, &location).unwrap_or(true);
+        if holding.needs_fetch() || holding.location.is_some_and(is_missing) {
             missing.push(block);
         } else if holding.is_excess() {
             excess.push(block);
@@ -298,7 +304,7 @@ fn read_references(node: &Node, from: Vec<u8>) -> Result<(Page, Vec<Hash>, Vec<H
 
 /// The number of files in one directory of a disk, and the blocks among them without an index entry.
 async fn unindexed(node: &Arc<Node>, disk: DiskId, first: u8) -> Result<(usize, Vec<Hash>), WorkerError> {
-    reading(node, move |node| {
+    read_blocking(node, move |node| {
         let Ok(files) = node.blocks.store.scan_files(disk, first, ScanDepth::Names) else {
             return Ok((0, Vec::new()));
         };

@@ -40,8 +40,11 @@ pub(crate) async fn complete_elsewhere(
     let responses: BTreeMap<_, _> =
         join_all(peers.into_iter().map(query_peer)).await.into_iter().flatten().collect();
     let is_complete = |partition: &Partition| {
-        let has_all =
-            |replica: &NodeId| responses.get(replica).is_some_and(|lacking| !lacking.contains(partition));
+        let has_all = |replica: &NodeId| {
+            responses
+                .get(replica)
+                .is_some_and(|incomplete_partitions| !incomplete_partitions.contains(partition))
+        };
         replicas(partition).iter().all(has_all)
     };
     partitions.iter().copied().filter(is_complete).collect()

@@ -34,7 +34,7 @@ pub fn missing(node: &Node, partition: Partition, from: Option<&[u8]>) -> Result
     if let Some(from) = from {
         range.from = from.to_vec();
     }
-    let mut wanted: BTreeSet<Hash> = BTreeSet::new();
+    let mut referenced: BTreeSet<Hash> = BTreeSet::new();
     let (mut visited, mut next) = (0, None);
     try_scan(&*view, Space::Table(TableId::BlockRef), &range, Direction::Forward, |key, value| {
         if visited >= MAX_VISITED {
@@ -43,12 +43,12 @@ pub fn missing(node: &Node, partition: Partition, from: Option<&[u8]>) -> Result
         }
         visited += 1;
         if Stored::parse(TableId::BlockRef, key, value)?.live {
-            wanted.extend(key::referenced_block(key));
+            referenced.extend(key::referenced_block(key));
         }
         Ok(Step::Next)
     })?;
     let (layout, mut missing) = (node.control.cluster.layout(), Vec::new());
-    for block in wanted {
+    for block in referenced {
         let holding = node.holding(&layout, &*view, &block)?;
         if !holding.held.covers(holding.target) {
             missing.push(block);
@@ -73,13 +73,13 @@ pub async fn lost(
         lost.insert(*block, node.blocks.held(own));
     }
     let sets = layout.write_sets(partition).unwrap_or_default();
-    let may_have = |id: &NodeId| *id != node.id && !layout.skipped.contains(id);
-    let holders: BTreeSet<NodeId> = sets.into_iter().flatten().filter(may_have).collect();
+    let is_candidate = |id: &NodeId| *id != node.id && !layout.skipped.contains(id);
+    let holders: BTreeSet<NodeId> = sets.into_iter().flatten().filter(is_candidate).collect();
     for peer in holders {
         let source = Source { peer, epoch: layout.epoch };
         let candidates: Vec<Hash> = lost.keys().copied().collect();
         for chunk in candidates.chunks(MAX_QUERY_BLOCKS) {
-            let response = pull::ask(node, source, &HaveBlocks { blocks: chunk.to_vec() }).await;
+            let response = pull::call_peer(node, source, &HaveBlocks { blocks: chunk.to_vec() }).await;
             let Ok(response) = response else {
                 if layout.newest().roles.contains_key(&peer) {
                     return BTreeSet::new();
@@ -102,7 +102,7 @@ pub async fn lost(
 
 async fn acknowledged_losses(node: &Arc<Node>, layout: &ActiveLayout, blocks: Vec<Hash>) -> BTreeSet<Hash> {
     let tables = Tables::new(layout.current.bits);
-    let read = pull::reading(node, move |node| {
+    let read = pull::read_blocking(node, move |node| {
         let view = node.rows.engine.snapshot();
         let overlay = Overlay::new(&*view);
         let is_block_loss_acknowledged =

@@ -60,8 +60,8 @@ pub(crate) async fn pull_batch(
     let pulls = pulls.into_iter().map(|(source, partition, tables)| async move {
         (source.peer, partition, pull::pull_tables(background, source, partition, &tables).await)
     });
-    let done: Vec<_> = futures::stream::iter(pulls).buffer_unordered(PARALLEL).collect().await;
-    for (peer, partition, pulled) in done {
+    let results: Vec<_> = futures::stream::iter(pulls).buffer_unordered(PARALLEL).collect().await;
+    for (peer, partition, pulled) in results {
         match pulled {
             Ok(pulled) => {
                 report.count(pulled.rows, pulled.bytes);
@@ -81,7 +81,7 @@ async fn pull_promises_and_compare(
     source: Source,
     partitions: &[Partition],
 ) -> Result<Compared, WorkerError> {
-    let refused = promises::pull_some(node, source, partitions).await?;
+    let refused = promises::pull_partitions(node, source, partitions).await?;
     let mut compared = pull::compare(node, source, partitions).await?;
     compared.refused.extend(refused);
     Ok(compared)

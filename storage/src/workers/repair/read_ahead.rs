@@ -11,7 +11,7 @@ use crate::node::Node;
 use crate::tables::Overlay;
 use crate::tables::queue::{Entry, Work};
 use crate::workers::WorkerError;
-use crate::workers::support::pull::reading;
+use crate::workers::support::pull::read_blocking;
 use crate::workers::support::scan_batch::ScanBatch;
 use hayloft_common::codec;
 use hayloft_common::hash::Hash;
@@ -37,7 +37,7 @@ const THROTTLE: DutyCycle = DutyCycle::new(1, 1).at_most(Duration::from_secs(1))
 /// The bytes that a hard disk reads sequentially in the time that it needs to seek to one block and read it.
 const SEEK_COST_BYTES: u64 = 3 << 20;
 /// The bytes that may be read from a disk without finding a missing block.
-const CREDIT: u64 = MIN_MISSING as u64 * SEEK_COST_BYTES;
+const BYTE_BUDGET: u64 = MIN_MISSING as u64 * SEEK_COST_BYTES;
 /// A source that takes longer for a batch is abandoned.
 const BATCH_TIMEOUT: Duration = Duration::from_secs(5);
 
@@ -79,7 +79,7 @@ pub(super) struct Source {
     /// `None` when finished.
     next: Option<DiskPosition>,
     /// Bytes that may still be read from the current disk without finding a missing block.
-    credit: u64,
+    byte_budget: u64,
 }
 
 fn preferred_source(node: &Node, block: &Hash) -> Option<NodeId> {
@@ -97,11 +97,11 @@ impl Source {
             fetches().filter_map(|task| preferred_source(node, &task.block)).collect();
         nodes
             .into_iter()
-            .map(|node| Self { node, next: Some(DiskPosition::before(0)), credit: CREDIT })
+            .map(|node| Self { node, next: Some(DiskPosition::before(0)), byte_budget: BYTE_BUDGET })
             .collect()
     }
 
-    pub(super) fn is_over(&self) -> bool {
+    pub(super) fn is_finished(&self) -> bool {
         self.next.is_none()
     }
 
@@ -119,30 +119,30 @@ impl Source {
             node.control.cluster.call(self.node, &ReadAhead { from }, Body::empty(), BATCH_TIMEOUT).await?;
         let ReadAheadReply { mut blocks, bytes, next } = reply;
         blocks.retain(|block| preferred_source(node, block) == Some(self.node));
-        let tasks = lacking(node, blocks).await?;
-        self.next = next.and_then(|next| self.account(from, next, bytes, tasks.len()));
+        let tasks = fetch_tasks(node, blocks).await?;
+        self.next = next.and_then(|next| self.update_budget(from, next, bytes, tasks.len()));
         Ok(tasks)
     }
 
-    /// Updates the credit after a batch of `bytes` with `lacking` missing blocks, and returns where to continue.
-    fn account(
+    /// Updates the budget after a batch of `bytes` that contained `missing` blocks to fetch, and returns where to continue.
+    fn update_budget(
         &mut self,
         from: DiskPosition,
         next: DiskPosition,
         bytes: u64,
-        lacking: usize,
+        missing: usize,
     ) -> Option<DiskPosition> {
-        let credit = if next.disk == from.disk { self.credit } else { CREDIT };
-        let left = (credit + lacking as u64 * SEEK_COST_BYTES).checked_sub(bytes);
-        self.credit = left.unwrap_or(CREDIT).min(4 * CREDIT);
-        if left.is_some() { Some(next) } else { next.disk.checked_add(1).map(DiskPosition::before) }
+        let byte_budget = if next.disk == from.disk { self.byte_budget } else { BYTE_BUDGET };
+        let remaining = (byte_budget + missing as u64 * SEEK_COST_BYTES).checked_sub(bytes);
+        self.byte_budget = remaining.unwrap_or(BYTE_BUDGET).min(4 * BYTE_BUDGET);
+        if remaining.is_some() { Some(next) } else { next.disk.checked_add(1).map(DiskPosition::before) }
     }
 }
 
 /// Those of the blocks that this node should hold and doesn't, whether they are queued yet or not.
-async fn lacking(node: &Arc<Node>, blocks: Vec<Hash>) -> Result<Vec<Task>, WorkerError> {
+async fn fetch_tasks(node: &Arc<Node>, blocks: Vec<Hash>) -> Result<Vec<Task>, WorkerError> {
     let tables = node.rows.plane()?.tables;
-    reading(node, move |node| {
+    read_blocking(node, move |node| {
         let view = node.rows.engine.snapshot();
         let (overlay, mut tasks) = (Overlay::new(&*view), Vec::new());
         for block in blocks {
@@ -167,9 +167,10 @@ mod tests {
     #[test]
     fn read_ahead_continues_only_while_it_saves_time() {
         let at = DiskPosition { disk: 7, segment: 1, offset: 0 };
-        let batches = |lacking| {
-            let mut source = Source { node: NodeId::default(), next: None, credit: CREDIT };
-            (0..1000).find(|_| source.account(at, at, BATCH_BYTES, lacking) == Some(DiskPosition::before(8)))
+        let batches = |missing| {
+            let mut source = Source { node: NodeId::default(), next: None, byte_budget: BYTE_BUDGET };
+            (0..1000)
+                .find(|_| source.update_budget(at, at, BATCH_BYTES, missing) == Some(DiskPosition::before(8)))
         };
         assert_eq!([batches(0), batches(8), batches(16)], [Some(24), Some(96), None]);
     }

@@ -6,7 +6,7 @@ use crate::node::Node;
 use crate::tables::leaf_index::Rebuild;
 use crate::tables::recount;
 use crate::workers::background::RECOUNT;
-use crate::workers::support::pull::reading;
+use crate::workers::support::pull::read_blocking;
 use crate::workers::{Background, Next, Report, Worker, WorkerError};
 use hayloft_common::layout::Partition;
 use parking_lot::Mutex;
@@ -58,14 +58,14 @@ impl Recount {
 /// Rebuilds one page of a leaf index. No partition lock is needed: entries are derived from the rows stored at commit time, so a dropped partition
 /// gets no entries.
 async fn rebuild_page(node: &Arc<Node>, mut rebuild: Rebuild) -> Result<Rebuild, WorkerError> {
-    let (wrong, rebuild) = reading(node, move |node| {
-        let wrong = rebuild.next_page(node.rows.leaf_index(), &*node.rows.engine.snapshot())?;
-        Ok((wrong, rebuild))
+    let (mismatches, rebuild) = read_blocking(node, move |node| {
+        let mismatches = rebuild.next_page(node.rows.leaf_index(), &*node.rows.engine.snapshot())?;
+        Ok((mismatches, rebuild))
     })
     .await?;
-    if !wrong.is_empty() {
+    if !mismatches.is_empty() {
         node.rows.metadata_space.check()?;
-        node.rows.plane()?.commit.submit(Job::reindex(rebuild.table, wrong)).await?;
+        node.rows.plane()?.commit.submit(Job::reindex(rebuild.table, mismatches)).await?;
     }
     Ok(rebuild)
 }
@@ -84,29 +84,31 @@ impl Worker<Background> for Recount {
     async fn step(&self, background: &Arc<Background>, report: &Report) -> Result<Next, WorkerError> {
         let node = &background.node;
         let layout = node.control.cluster.layout();
-        let all = layout.current.partitions();
+        let total = layout.current.partitions();
         if background.sync.take_recount_request() && !layout.is_empty() {
-            report.begin(node.env.now(), all as u64);
+            report.begin(node.env.now(), total as u64);
             report.notes(Vec::new());
             *self.next.lock() = Some((0, 0));
         }
         let in_progress = *self.next.lock();
-        let Some((partition, mut wrong)) = in_progress else { return self.rebuild_step(background).await };
+        let Some((partition, mut mismatches)) = in_progress else {
+            return self.rebuild_step(background).await;
+        };
         match correct(background, Partition(partition)).await {
-            Ok(found) => wrong += found,
+            Ok(found) => mismatches += found,
             Err(error) => {
                 tracing::error!(partition, %error, "cannot recount a partition; continuing with the next");
                 report.error(node.env.now(), &error);
             }
         }
         let done = usize::from(partition) + 1;
-        report.progress(done as u64, all as u64);
+        report.progress(done as u64, total as u64);
         report.count(1, 0);
-        let next = partition.checked_add(1).filter(|_| done < all);
-        *self.next.lock() = next.map(|next| (next, wrong));
+        let next = partition.checked_add(1).filter(|_| done < total);
+        *self.next.lock() = next.map(|next| (next, mismatches));
         if next.is_none() {
-            tracing::info!(wrong, "recount of fingerprints and counters finished");
-            report.notes(vec![format!("corrected {wrong} fingerprints and counters")]);
+            tracing::info!(mismatches, "recount of fingerprints and counters finished");
+            report.notes(vec![format!("corrected {mismatches} fingerprints and counters")]);
         }
         Ok(Next::Again)
     }
@@ -120,20 +122,20 @@ async fn correct(background: &Arc<Background>, partition: Partition) -> Result<u
     if !node.control.is_member(partition) {
         return Ok(0);
     }
-    let (correction, stale) = reading(node, move |node| {
+    let (correction, stale) = read_blocking(node, move |node| {
         let view = node.rows.engine.snapshot();
         let correction = recount::recount(&*view, partition.0)?;
         let stale = node.rows.leaf_index().stale_tables(&*view, partition.0)?;
         Ok((correction, stale))
     })
     .await?;
-    let wrong = correction.len();
-    if wrong > 0 {
-        tracing::warn!(partition = partition.0, wrong, "correcting wrong fingerprints or counters");
+    let mismatches = correction.len();
+    if mismatches > 0 {
+        tracing::warn!(partition = partition.0, mismatches, "correcting wrong fingerprints or counters");
         node.rows.plane()?.commit.submit(Job::correct(correction)).await?;
     }
     for table in stale {
         background.rebuild_leaf_index(partition, table);
     }
-    Ok(wrong)
+    Ok(mismatches)
 }

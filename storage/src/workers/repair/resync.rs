@@ -26,7 +26,7 @@ use crate::tables::queue::{self, Entry};
 use crate::tables::stored::Stored;
 use crate::workers::background::BLOCK_RESYNC;
 use crate::workers::support::block_copies::{self, discard_copy, free_stray, release, store};
-use crate::workers::support::pull::reading;
+use crate::workers::support::pull::read_blocking;
 use crate::workers::{Background, Next, Report, Worker, WorkerError};
 use bytes::Bytes;
 use futures::stream::{self, BoxStream, StreamExt as _};
@@ -56,7 +56,7 @@ pub const NAME: &str = BLOCK_RESYNC;
 const IDLE_INTERVAL: Duration = Duration::from_secs(5);
 const MIN_PAUSE: Duration = Duration::from_millis(200);
 /// Blocks released concurrently, so that one sync covers many.
-const RELEASES: usize = 256;
+const PARALLEL_RELEASES: usize = 256;
 /// The most entries remembered as waiting for their grace period.
 const MAX_WAITING: usize = 300_000;
 /// Fetches are weighted in units of this many bytes. A block of unknown size counts as an average one.
@@ -76,7 +76,7 @@ struct State {
     /// Where the pass continues; `None` at the start.
     from: Option<Vec<u8>>,
     /// The shortest remaining delay among the entries skipped in this pass, measured when each entry was read.
-    soonest: Option<Duration>,
+    min_delay: Option<Duration>,
     seen: u64,
     /// Unreferenced blocks and when they were queued. They are not checked again until their grace period ends.
     waiting: BTreeMap<Hash, u64>,
@@ -90,7 +90,7 @@ struct State {
     /// For each lost block of the current page, the former replicas that have it.
     offers: BTreeMap<Hash, Vec<NodeId>>,
     /// When the lost blocks are next checked for a purge.
-    next_review: Duration,
+    next_purge_check: Duration,
 }
 
 impl Worker<Background> for Resync {
@@ -131,18 +131,18 @@ impl Resync {
     async fn read_page(&self, background: &Arc<Background>) -> Result<Page, WorkerError> {
         let node = &background.node;
         let (now, now_ms) = (node.env.now(), node.env.wall_millis());
-        let (from, waiting, is_review_due) = {
+        let (from, waiting, is_purge_check_due) = {
             let mut state = self.0.lock();
-            let is_review_due = now >= state.next_review;
-            if is_review_due {
-                state.next_review = now + IDLE_INTERVAL;
+            let is_purge_check_due = now >= state.next_purge_check;
+            if is_purge_check_due {
+                state.next_purge_check = now + IDLE_INTERVAL;
             }
-            (state.from.clone(), std::mem::take(&mut state.waiting), is_review_due)
+            (state.from.clone(), std::mem::take(&mut state.waiting), is_purge_check_due)
         };
         let tables = node.rows.plane()?.tables;
         let this = background.clone();
-        let read = reading(node, move |_| {
-            if is_review_due {
+        let read = read_blocking(node, move |_| {
+            if is_purge_check_due {
                 forget_purged(&this, tables)?;
             }
             let page = read_page(&this, tables, from, &waiting, now, now_ms);
@@ -170,22 +170,22 @@ impl Resync {
             super::block_scan::start(background).await?;
             node.rows.plane()?.commit.submit(Job::entries(queue::done(page.damaged.iter().cloned()))).await?;
         }
-        Ok(background.check_blocks(&page.misdated).await?)
+        Ok(background.check_blocks(&page.future_dated).await?)
     }
 
     /// Records the progress of the pass. Returns when to continue, and whether the pass has ended.
     fn record_progress(&self, page: &Page, report: &Report) -> (Next, bool) {
         let mut state = self.0.lock();
         state.seen += page.seen;
-        state.soonest = [state.soonest, page.soonest].into_iter().flatten().min();
+        state.min_delay = [state.min_delay, page.min_delay].into_iter().flatten().min();
         state.from.clone_from(&page.next);
         if page.next.is_some() {
             return (Next::Again, false);
         }
         report.queue(state.seen);
         state.seen = 0;
-        let soonest = state.soonest.take().unwrap_or(IDLE_INTERVAL).clamp(MIN_PAUSE, IDLE_INTERVAL);
-        (if page.tasks.is_empty() { Next::After(soonest) } else { Next::Again }, true)
+        let min_delay = state.min_delay.take().unwrap_or(IDLE_INTERVAL).clamp(MIN_PAUSE, IDLE_INTERVAL);
+        (if page.tasks.is_empty() { Next::After(min_delay) } else { Next::Again }, true)
     }
 
     /// Whether read-ahead is active. It starts if the page has many blocks to fetch; blocks that it misses are fetched in queue order.
@@ -213,7 +213,7 @@ impl Resync {
                 let tasks =
                     futures::future::join_all(sources.iter_mut().map(|source| source.read_next(node))).await;
                 send_permit.send(tasks.into_iter().flatten().collect());
-                sources.retain(|source| !source.is_over());
+                sources.retain(|source| !source.is_finished());
             }
             sources
         };
@@ -250,11 +250,11 @@ impl Resync {
                 let Ranked { tasks: ranked, lost } = rank(node, fetches, at_risk_only).await;
                 offered.extend(ranked);
                 for task in lost {
-                    record_outcome(background, report, task, Err(WorkerError::NoCopyElsewhere));
+                    record_outcome(background, report, task, Err(WorkerError::NoIntactReplica));
                 }
                 self.fetch_all(background, stream::iter(offered).boxed(), report).await
             },
-            self.do_others(background, others, report)
+            self.check_and_release(background, others, report)
         );
         let finished: Vec<(Bytes, Entry)> = fetched.into_iter().chain(other).collect();
         finish(node, &finished).await
@@ -271,7 +271,7 @@ impl Resync {
         split
     }
 
-    async fn do_others(
+    async fn check_and_release(
         &self,
         background: &Arc<Background>,
         tasks: Vec<Task>,
@@ -281,8 +281,8 @@ impl Resync {
         let done = stream::iter(tasks).map(async |task| {
             let done = match task.action {
                 Action::Check(location) => self.check(background, task.block, location, report).await,
-                Action::Release { regardless } => {
-                    let done = release(node, task.block, regardless).await;
+                Action::Release { ignore_references } => {
+                    let done = release(node, task.block, ignore_references).await;
                     report.count(u64::from(matches!(done, Ok(true))), 0);
                     done
                 }
@@ -290,7 +290,7 @@ impl Resync {
             };
             record_outcome(background, report, task, done)
         });
-        done.buffer_unordered(RELEASES).filter_map(std::future::ready).collect().await
+        done.buffer_unordered(PARALLEL_RELEASES).filter_map(std::future::ready).collect().await
     }
 
     /// Whether the local copy is intact. A corrupt copy is discarded and the block is queued for fetching. After an I/O error on a working disk, a
@@ -355,33 +355,33 @@ impl Resync {
     async fn fetch(
         &self,
         background: &Arc<Background>,
-        wanted: Hash,
+        hash: Hash,
         unreadable: Option<Location>,
         permits: Option<(Slot<'_>, SemaphorePermit<'_>)>,
         report: &Report,
     ) -> Result<bool, WorkerError> {
         let node = &background.node;
-        let open = |envelope: Bytes| block::open(&envelope, &wanted, MAX_BLOCK_SIZE).map(|_| envelope);
-        let own = own_fragment(node, wanted).await?;
+        let open = |envelope: Bytes| block::open(&envelope, &hash, MAX_BLOCK_SIZE).map(|_| envelope);
+        let own = own_fragment(node, hash).await?;
         let cluster = &node.control.cluster;
         let expected = permits.as_ref().map_or(DEFAULT_BLOCK_SIZE, |(slot, _)| slot.bytes());
-        let former_replicas = self.0.lock().offers.get(&wanted).cloned().unwrap_or_default();
+        let former_replicas = self.0.lock().offers.get(&hash).cloned().unwrap_or_default();
         let length = Length { expected, max: MAX_STORED_BLOCK };
-        let found = fetch::block_with_fallback(cluster, (wanted, &former_replicas), length, own, open).await;
-        let found = found.map_err(|error| fetch_error(node, wanted, &error))?;
+        let found = fetch::block_with_fallback(cluster, (hash, &former_replicas), length, own, open).await;
+        let found = found.map_err(|error| fetch_error(node, hash, &error))?;
         let len = found.value.len() as u64;
         self.use_bandwidth(background, len);
         let (slot, memory) = permits.unzip();
         if let Some(slot) = slot {
-            let round_trip = distance::round_trip(cluster, &wanted, Download).unwrap_or_default();
+            let round_trip = distance::round_trip(cluster, &hash, Download).unwrap_or_default();
             slot.delivered(cluster.pool().flow().window(Download).allowance(round_trip));
         }
         if !found.bad.is_empty() {
-            report_bad_copies(node, wanted, found.bad);
+            report_bad_copies(node, hash, found.bad);
         }
-        let envelope = compress_rebuilt(node, wanted, found.value).await?;
-        let stored = store(background, wanted, envelope, unreadable, memory).await?;
-        trim_if_excess(background, wanted).await?;
+        let envelope = compress_rebuilt(node, hash, found.value).await?;
+        let stored = store(background, hash, envelope, unreadable, memory).await?;
+        trim_if_excess(background, hash).await?;
         report.count(u64::from(stored > 0), stored);
         background.block_work.fetched.record(node.env.now());
         Ok(true)
@@ -461,7 +461,8 @@ async fn trim_if_excess(background: &Arc<Background>, block: Hash) -> Result<(),
         return Ok(());
     }
     let layout = node.control.cluster.layout();
-    let holding = reading(node, move |node| node.holding(&layout, &*node.rows.engine.snapshot(), &block));
+    let holding =
+        read_blocking(node, move |node| node.holding(&layout, &*node.rows.engine.snapshot(), &block));
     if holding.await?.is_excess() {
         background.trim_blocks(&[block]).await?;
     }
@@ -485,18 +486,18 @@ fn record_outcome(
 ) -> Option<(Bytes, Entry)> {
     let node = &background.node;
     let is_block_loss_acknowledged =
-        task.is_loss_acknowledged && matches!(done, Err(WorkerError::NoCopyElsewhere));
+        task.is_loss_acknowledged && matches!(done, Err(WorkerError::NoIntactReplica));
     let done = if is_block_loss_acknowledged { Ok(true) } else { done };
     match done {
         Ok(done) => {
             background.block_work.clear(&task.block);
             if done {
-                node.blocks.lost_whole.lock().remove(&task.block);
+                node.blocks.lost_whole_copies.lock().remove(&task.block);
             }
             done.then_some((task.key, task.entry))
         }
         Err(error) => {
-            let lost = matches!(&error, WorkerError::NoCopyElsewhere);
+            let lost = matches!(&error, WorkerError::NoIntactReplica);
             report.error(node.env.now(), &error);
             background.block_work.fail(task.block, &error, lost, node.env.now(), node.env.random_u64());
             None
@@ -504,11 +505,11 @@ fn record_outcome(
     }
 }
 
-fn fetch_error(node: &Arc<Node>, wanted: Hash, error: &QuorumError) -> WorkerError {
+fn fetch_error(node: &Arc<Node>, hash: Hash, error: &QuorumError) -> WorkerError {
     if let QuorumError::NoQuorum { errors, .. } = error {
         let has_none = |node: &NodeId| errors.iter().any(|(from, e)| from == node && e.is_bad_copy());
-        if holders(node, &wanted).iter().all(has_none) {
-            return WorkerError::NoCopyElsewhere;
+        if holders(node, &hash).iter().all(has_none) {
+            return WorkerError::NoIntactReplica;
         }
     }
     WorkerError::other(error)
@@ -531,7 +532,7 @@ pub async fn errors(background: &Arc<Background>) -> Result<Vec<BlockErrorInfo>,
     let node = &background.node;
     let (resync_errors, now) = (background.block_work.resync_errors(), node.env.now());
     let tables = node.rows.plane()?.tables;
-    reading(node, move |node| {
+    read_blocking(node, move |node| {
         let view = node.rows.engine.snapshot();
         let info = |(block, failure): (Hash, crate::workers::state::block_state::ResyncError)| {
             let mut references = 0;

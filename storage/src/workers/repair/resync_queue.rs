@@ -20,7 +20,7 @@ pub(crate) const ADOPTING_KEY: &[u8] = b"adopting";
 /// Blocks processed in one step, which is the limit of one `HaveBlocks` request.
 const BATCH: usize = 4096;
 /// Entries read in one step, due or not.
-const SCAN: usize = 32_768;
+const MAX_SCANNED: usize = 32_768;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Action {
@@ -29,7 +29,7 @@ pub(super) enum Action {
     /// Read the local copy to verify it.
     Check(Location),
     Release {
-        regardless: bool,
+        ignore_references: bool,
     },
     /// Nothing to do.
     Finished,
@@ -51,18 +51,18 @@ pub(super) struct Page {
     /// Where the next page begins.
     pub(super) next: Option<Vec<u8>>,
     pub(super) seen: u64,
-    pub(super) soonest: Option<Duration>,
+    pub(super) min_delay: Option<Duration>,
     /// Unreferenced blocks that are still in their grace period, and when they were queued.
     pub(super) waiting: Vec<(Hash, u64)>,
     /// Blocks queued with a future timestamp, because the clock was wrong.
-    pub(super) misdated: Vec<Hash>,
+    pub(super) future_dated: Vec<Hash>,
     /// Entries that cannot be decoded.
     pub(super) damaged: Vec<Bytes>,
 }
 
 impl Page {
     pub(super) fn wait(&mut self, pause: Duration) {
-        self.soonest = Some(self.soonest.map_or(pause, |before| before.min(pause)));
+        self.min_delay = Some(self.min_delay.map_or(pause, |before| before.min(pause)));
     }
 }
 
@@ -82,7 +82,7 @@ pub(super) fn read_page(
         KeyRange { from: from.unwrap_or_else(|| Kind::CheckBlock.range().from), ..Kind::CheckBlock.range() };
     let grace_ms = background.settings.block_grace.as_millis() as u64;
     view.scan(Space::Queue, &range, Direction::Forward, &mut |key, value| {
-        if entries.len() >= BATCH || page.seen >= SCAN as u64 {
+        if entries.len() >= BATCH || page.seen >= MAX_SCANNED as u64 {
             page.next = Some(key.to_vec());
             return Step::Stop;
         }
@@ -104,11 +104,12 @@ pub(super) fn read_page(
         if let Some(pause) = pause.filter(|pause| !pause.is_zero()) {
             page.wait(pause);
         } else if entry.queued_ms > now_ms + grace_ms {
-            page.misdated.push(block);
-        } else if let Some(left) = (entry.queued_ms + grace_ms).checked_sub(now_ms).filter(|left| *left > 0)
+            page.future_dated.push(block);
+        } else if let Some(remaining_ms) =
+            (entry.queued_ms + grace_ms).checked_sub(now_ms).filter(|remaining_ms| *remaining_ms > 0)
             && waiting.get(&block) == Some(&entry.queued_ms)
         {
-            page.wait(Duration::from_millis(left));
+            page.wait(Duration::from_millis(remaining_ms));
         } else {
             entries.push((key.clone(), entry, block));
         }
@@ -153,11 +154,11 @@ pub(super) fn evaluate(
     if node.control.planted.has(PlantedBug::ReleaseEarly)
         && has_deleted_reference(tables, overlay.view(), block)?
     {
-        return Ok(Some(Action::Release { regardless: true }));
+        return Ok(Some(Action::Release { ignore_references: true }));
     }
     let layout = node.control.cluster.layout();
     let partition = layout.partition_of(&place_of_block(block));
-    let held = layout.holds(node.id, partition);
+    let is_replica = layout.holds(node.id, partition);
     if !tables.is_referenced(overlay, block)? {
         if overlay.view().get(Space::Node, ADOPTING_KEY)?.is_some() {
             // The block scan that ends the adoption queues the block again.
@@ -167,15 +168,15 @@ pub(super) fn evaluate(
         let is_unsynced = layout.has_shares(partition)
             && node.control.synced() < layout.current.version
             && (layout.old.is_none() || layout.is_changed(partition));
-        let has_all_references = !held || (node.control.is_member(partition) && !is_unsynced);
-        return Ok((past_grace && has_all_references).then_some(Action::Release { regardless: false }));
+        let has_all_references = !is_replica || (node.control.is_member(partition) && !is_unsynced);
+        return Ok((past_grace && has_all_references).then_some(Action::Release { ignore_references: false }));
     }
-    if !held {
+    if !is_replica {
         return Ok(Some(Action::Finished));
     }
     let holding = node.holding(&layout, overlay.view(), block)?;
     Ok(Some(match holding.location {
-        location if holding.is_lacking() => Action::Fetch(location),
+        location if holding.needs_fetch() => Action::Fetch(location),
         Some(location) => Action::Check(location),
         None => Action::Finished,
     }))

@@ -40,11 +40,11 @@ impl Slot<'_> {
     /// The block has arrived. Frees its slot, and resizes the window towards `allowance` bytes beyond its minimum.
     pub(super) fn delivered(self, allowance: usize) {
         let Self { window, permit } = self;
-        let (mut units, wanted) = (window.units.lock(), window.min_units + allowance / UNIT_BYTES);
-        if wanted > *units {
-            window.permits.add_permits(wanted - *units);
-            *units = wanted;
-        } else if *units - wanted >= permit.num_permits() {
+        let (mut units, target_units) = (window.units.lock(), window.min_units + allowance / UNIT_BYTES);
+        if target_units > *units {
+            window.permits.add_permits(target_units - *units);
+            *units = target_units;
+        } else if *units - target_units >= permit.num_permits() {
             *units -= permit.num_permits();
             permit.forget();
         }

@@ -14,7 +14,7 @@ use crate::node::{Node, copy_at};
 use crate::rounds::Round;
 use crate::tables::TablesError;
 use crate::workers::support::block_copies::{entries_in_segment, remove_unindexed, verify};
-use crate::workers::support::pull::reading;
+use crate::workers::support::pull::read_blocking;
 use crate::workers::support::scan_batch::ScanBatch;
 use crate::workers::{Background, Next, Report, Worker, WorkerError};
 use hayloft_common::codec::{self, Format};
@@ -43,11 +43,11 @@ struct State {
     /// Disks that timed out, and until when they are skipped (monotonic clock).
     skipped: BTreeMap<DiskId, Duration>,
     /// For each disk, the live blocks found so far in the segment being read, and its usage at the start.
-    counting: BTreeMap<DiskId, Counting>,
+    live_counts: BTreeMap<DiskId, LiveCount>,
 }
 
 #[derive(Clone, Copy, Default)]
-struct Counting {
+struct LiveCount {
     segment: u32,
     blocks: u64,
     before: SegmentUsage,
@@ -124,15 +124,15 @@ pub async fn variables(background: &Arc<Background>) -> Result<BTreeMap<String, 
     } else {
         Round::default()
     };
-    let date = |ms: Option<u64>| ms.map_or_else(|| "never".to_owned(), |ms| (ms / 1000).to_string());
+    let format_time = |ms: Option<u64>| ms.map_or_else(|| "never".to_owned(), |ms| (ms / 1000).to_string());
     let interval = background.settings.scrub_interval.as_millis() as u64;
     let next = round.last.map(|(began, _)| began + interval);
     Ok(BTreeMap::from([
         ("scrub-paused".to_owned(), round.paused.to_string()),
-        ("scrub-began".to_owned(), date(round.began_ms)),
-        ("scrub-last-began".to_owned(), date(round.last.map(|(began, _)| began))),
-        ("scrub-last-ended".to_owned(), date(round.last.map(|(_, ended)| ended))),
-        ("scrub-next".to_owned(), date(round.began_ms.or(round.wanted).or(next))),
+        ("scrub-began".to_owned(), format_time(round.began_ms)),
+        ("scrub-last-began".to_owned(), format_time(round.last.map(|(began, _)| began))),
+        ("scrub-last-ended".to_owned(), format_time(round.last.map(|(_, ended)| ended))),
+        ("scrub-next".to_owned(), format_time(round.began_ms.or(round.wanted).or(next))),
         ("scrub-bad-copies".to_owned(), round.faults.to_string()),
     ]))
 }
@@ -177,7 +177,7 @@ impl Worker<Background> for Scrub {
         }
         report.progress(round.done, round.all);
         report.notes(vec![format!("corrupt copies found: {}", round.faults)]);
-        if let Some(pause) = ahead(&round, now, interval) {
+        if let Some(pause) = pacing_delay(&round, now, interval) {
             return Ok(Next::After(pause.min(IDLE_INTERVAL)));
         }
         self.advance(background, &round, report).await?;
@@ -186,12 +186,12 @@ impl Worker<Background> for Scrub {
 }
 
 /// Paces a periodic scrub to finish within 90 % of its interval. Returns how long to pause if the round is ahead of schedule.
-fn ahead(round: &Round, now_ms: u64, interval_ms: u64) -> Option<Duration> {
+fn pacing_delay(round: &Round, now_ms: u64, interval_ms: u64) -> Option<Duration> {
     let began = round.began_ms.filter(|began| !round.asked && *began <= now_ms)?;
     // A tenth of the interval is left as slack.
     let due = u128::from(interval_ms) * 9 / 10 * u128::from(round.done) / u128::from(round.all.max(1));
-    let spent = u128::from(now_ms - began);
-    let pause = due.checked_sub(spent).filter(|pause| *pause > 0)?;
+    let elapsed = u128::from(now_ms - began);
+    let pause = due.checked_sub(elapsed).filter(|pause| *pause > 0)?;
     Some(Duration::from_millis(pause.min(u128::from(DAY_MS)) as u64))
 }
 
@@ -238,7 +238,7 @@ impl Scrub {
             positions.filter(|(_, position)| !position.done).min_by_key(|(_, position)| position.bytes)
         };
         let Some((disk, position)) = next else { return self.finish(background, round).await };
-        let read = reading(node, move |node| read_next(node, disk, position));
+        let read = read_blocking(node, move |node| read_next(node, disk, position));
         let Ok(read) = tokio::time::timeout(STEP_TIMEOUT, read).await else {
             self.0.lock().skipped.insert(disk, node.env.now() + SKIP_TIME);
             return Err(WorkerError::Other(format!("disk {disk} timed out on a read and was skipped")));
@@ -246,8 +246,8 @@ impl Scrub {
         let mut found = read?;
         let live = self.count_live(node, disk, position, &found);
         // A zeroed record looks like a hole, so only the count of live blocks reveals it.
-        let lacks = live.filter(|live| live.blocks < live.before.live_blocks);
-        found.damaged.extend(lacks.map(|live| live.segment));
+        let undercounted = live.filter(|live| live.blocks < live.before.live_blocks);
+        found.damaged.extend(undercounted.map(|live| live.segment));
         let faults = self.handle_findings(background, disk, &found).await?;
         report.count(found.blocks, found.bytes);
         cursor.disks.insert(disk, Position { bytes: position.bytes + found.bytes, ..found.position });
@@ -304,20 +304,21 @@ impl Scrub {
     }
 
     /// The live count of a segment, once it was read completely and its usage did not change meanwhile.
-    fn count_live(&self, node: &Node, disk: DiskId, from: Position, found: &StepResult) -> Option<Counting> {
+    fn count_live(&self, node: &Node, disk: DiskId, from: Position, found: &StepResult) -> Option<LiveCount> {
         let mut state = self.0.lock();
         if found.position.files && from.files {
             return None;
         }
         let segment = found.segment_done.unwrap_or(found.position.segment);
-        let now = node.blocks.store.segments(disk).get(&segment).copied().unwrap_or_default();
-        let counting = state.counting.entry(disk).or_default();
+        let usage = node.blocks.store.segments(disk).get(&segment).copied().unwrap_or_default();
+        let live_counts = state.live_counts.entry(disk).or_default();
         if from.segment != segment || from.offset == 0 {
-            *counting = Counting { segment, before: now, ..Counting::default() };
+            *live_counts = LiveCount { segment, before: usage, ..LiveCount::default() };
         }
-        counting.blocks += found.live;
-        let whole = counting.segment == segment && found.segment_done.is_some() && counting.before == now;
-        (whole && !found.damaged.contains(&segment)).then_some(*counting)
+        live_counts.blocks += found.live;
+        let is_complete =
+            live_counts.segment == segment && found.segment_done.is_some() && live_counts.before == usage;
+        (is_complete && !found.damaged.contains(&segment)).then_some(*live_counts)
     }
 }
 
@@ -405,7 +406,7 @@ mod tests {
     #[test]
     fn round_is_paced_to_finish_within_its_interval() {
         let pause = |done, all, now| {
-            ahead(&Round { began_ms: Some(1_000), done, all, ..Round::default() }, now, 1_000)
+            pacing_delay(&Round { began_ms: Some(1_000), done, all, ..Round::default() }, now, 1_000)
         };
         assert_eq!(pause(50, 100, 1_000), Some(Duration::from_millis(450)));
         assert_eq!(pause(50, 100, 1_450), None);
@@ -413,7 +414,11 @@ mod tests {
         assert_eq!(pause(0, 0, 1_000), None);
         assert_eq!(pause(100, 100, 0), None, "the clock was set back");
         assert_eq!(
-            ahead(&Round { asked: true, began_ms: Some(0), done: 1, all: 1, ..Round::default() }, 0, 9),
+            pacing_delay(
+                &Round { asked: true, began_ms: Some(0), done: 1, all: 1, ..Round::default() },
+                0,
+                9
+            ),
             None
         );
     }

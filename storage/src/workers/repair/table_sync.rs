@@ -77,14 +77,14 @@ struct Round {
 }
 
 impl Round {
-    fn is_over(&self) -> bool {
+    fn is_finished(&self) -> bool {
         self.partitions.is_empty() && self.differing.is_empty()
     }
 }
 
 impl Peers {
-    /// Updates the peers' connection state and the epoch. With `all`, every peer becomes due. `nodes` are sorted.
-    fn refresh_peers(&mut self, now: Duration, epoch: u64, nodes: &[(NodeId, bool)], all: bool) {
+    /// Updates the peers' connection state and the epoch. With `are_all_due`, every peer becomes due. `nodes` are sorted.
+    fn refresh_peers(&mut self, now: Duration, epoch: u64, nodes: &[(NodeId, bool)], are_all_due: bool) {
         let is_new_epoch = std::mem::replace(&mut self.epoch, epoch) != epoch;
         self.peers.retain(|id, _| nodes.binary_search_by_key(id, |(node, _)| *node).is_ok());
         for (node, connected) in nodes {
@@ -95,9 +95,9 @@ impl Peers {
             if is_new_epoch || !connected {
                 peer.round = None;
             }
-            peer.is_requested = peer.round.is_some() && (peer.is_requested || all);
-            peer.is_awaited = *connected && (peer.is_awaited || all);
-            if is_new_epoch || reconnected || all {
+            peer.is_requested = peer.round.is_some() && (peer.is_requested || are_all_due);
+            peer.is_awaited = *connected && (peer.is_awaited || are_all_due);
+            if is_new_epoch || reconnected || are_all_due {
                 peer.due = now;
                 peer.failures = 0;
             }
@@ -119,10 +119,10 @@ impl Peers {
     }
 
     /// Saves an unfinished round for the next step, or records the round's result and schedules the next comparison.
-    fn put_back(&mut self, id: NodeId, now: Duration, round: Result<Round, ()>, interval: Duration) {
+    fn record_result(&mut self, id: NodeId, now: Duration, round: Result<Round, ()>, interval: Duration) {
         let Some(peer) = self.peers.get_mut(&id) else { return };
         match round {
-            Ok(round) if !round.is_over() => peer.round = Some(round),
+            Ok(round) if !round.is_finished() => peer.round = Some(round),
             Ok(round) if !round.failed => {
                 (peer.failures, peer.is_compared, peer.is_awaited) = (0, true, peer.is_requested);
                 peer.due = if peer.is_requested { now } else { now + interval };
@@ -183,7 +183,7 @@ impl Worker<Background> for TableSync {
         if chosen.is_empty() {
             return Ok(Next::After(POLL_INTERVAL));
         }
-        let slices = chosen.into_iter().map(|(peer, round)| {
+        let steps = chosen.into_iter().map(|(peer, round)| {
             let layout = &layout;
             async move {
                 if round.is_none()
@@ -194,15 +194,15 @@ impl Worker<Background> for TableSync {
                     return (peer, Err(()));
                 }
                 let round = round.unwrap_or_else(|| begin(node, layout, peer));
-                (peer, slice(background, peer, round, report).await)
+                (peer, advance_round(background, peer, round, report).await)
             }
         });
-        let done = futures::future::join_all(slices).await;
+        let done = futures::future::join_all(steps).await;
         let now = node.env.now();
         let mut peers = self.0.lock();
         for (peer, round) in done {
             let interval = jittered(&node.env, background.settings.anti_entropy_interval);
-            peers.put_back(peer, now, round, interval);
+            peers.record_result(peer, now, round, interval);
         }
         let (done, all) = peers.progress();
         report.progress(done as u64, all as u64);
@@ -232,7 +232,7 @@ fn begin(node: &Node, layout: &ActiveLayout, peer: NodeId) -> Round {
 }
 
 /// Does part of a round. A failed comparison or a transient error ends it; other errors only mark it as failed.
-async fn slice(
+async fn advance_round(
     background: &Arc<Background>,
     peer: NodeId,
     mut round: Round,
@@ -314,7 +314,7 @@ mod tests {
         let up = [(node(1), true)];
         peers.refresh_peers(secs(1), 1, &up, false);
         assert_eq!(chosen(&mut peers, secs(1)), [node(1)]);
-        peers.put_back(node(1), secs(2), Ok(round(0)), INTERVAL);
+        peers.record_result(node(1), secs(2), Ok(round(0)), INTERVAL);
         peers.refresh_peers(secs(3), 1, &up, false);
         assert!(chosen(&mut peers, secs(3)).is_empty());
         assert_eq!(chosen(&mut peers, secs(602)), [node(1)]);
@@ -324,17 +324,17 @@ mod tests {
         peers.refresh_peers(secs(5), 1, &up, false);
         assert_eq!(chosen(&mut peers, secs(5)), [node(1)], "the peer reconnected");
         assert!(peers.is_catching_up());
-        peers.put_back(node(1), secs(6), Ok(round(0)), INTERVAL);
+        peers.record_result(node(1), secs(6), Ok(round(0)), INTERVAL);
         assert!(!peers.is_catching_up());
         peers.refresh_peers(secs(7), 2, &up, false);
         assert_eq!(chosen(&mut peers, secs(7)), [node(1)], "a new epoch");
-        peers.put_back(node(1), secs(8), Ok(round(0)), INTERVAL);
+        peers.record_result(node(1), secs(8), Ok(round(0)), INTERVAL);
         peers.refresh_peers(secs(9), 2, &up, true);
         assert_eq!(chosen(&mut peers, secs(9)), [node(1)], "requested");
-        peers.put_back(node(1), secs(10), Ok(round(1)), INTERVAL);
+        peers.record_result(node(1), secs(10), Ok(round(1)), INTERVAL);
         peers.refresh_peers(secs(11), 2, &up, true);
         assert_eq!(chosen(&mut peers, secs(11)), [node(1)]);
-        peers.put_back(node(1), secs(12), Ok(round(0)), INTERVAL);
+        peers.record_result(node(1), secs(12), Ok(round(0)), INTERVAL);
         assert_eq!(chosen(&mut peers, secs(12)), [node(1)], "requested during a round");
     }
 
@@ -344,18 +344,18 @@ mod tests {
         let up = [(node(1), true), (node(2), true), (node(3), true)];
         peers.refresh_peers(secs(1), 1, &up, false);
         assert_eq!(chosen(&mut peers, secs(1)), [node(1), node(2)]);
-        peers.put_back(node(1), secs(2), Err(()), INTERVAL);
-        peers.put_back(node(2), secs(2), Ok(round(9)), INTERVAL);
+        peers.record_result(node(1), secs(2), Err(()), INTERVAL);
+        peers.record_result(node(2), secs(2), Ok(round(9)), INTERVAL);
         let next = peers.choose(secs(2));
         assert_eq!(
             next.iter().map(|(id, r)| (*id, r.is_some())).collect::<Vec<_>>(),
             [(node(2), true), (node(3), false)]
         );
-        peers.put_back(node(2), secs(3), Ok(round(0)), INTERVAL);
-        peers.put_back(node(3), secs(3), Ok(round(0)), INTERVAL);
+        peers.record_result(node(2), secs(3), Ok(round(0)), INTERVAL);
+        peers.record_result(node(3), secs(3), Ok(round(0)), INTERVAL);
         assert!(chosen(&mut peers, secs(3)).is_empty());
         assert_eq!(chosen(&mut peers, secs(4)), [node(1)]);
-        peers.put_back(node(1), secs(5), Err(()), INTERVAL);
+        peers.record_result(node(1), secs(5), Err(()), INTERVAL);
         assert!(chosen(&mut peers, secs(8)).is_empty());
         assert_eq!(chosen(&mut peers, secs(9)), [node(1)]);
     }

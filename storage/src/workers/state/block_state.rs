@@ -182,7 +182,7 @@ pub struct StrayBytes {
 }
 
 impl BlockWork {
-    fn stray(&self, stray: StrayBytes) {
+    fn record_stray(&self, stray: StrayBytes) {
         let mut strays = self.strays.lock();
         if strays.len() < MAX_STRAYS {
             strays.push(stray);
@@ -192,14 +192,14 @@ impl BlockWork {
     /// Takes the strays recorded up to `until`.
     pub fn take_strays(&self, until: Duration) -> Vec<StrayBytes> {
         let mut strays = self.strays.lock();
-        let (old, young) = strays.drain(..).partition(|stray| stray.since <= until);
-        *strays = young;
+        let (old, recent) = strays.drain(..).partition(|stray| stray.since <= until);
+        *strays = recent;
         old
     }
 }
 
 /// Guards a put until its index entry is committed. If it is dropped earlier, after a failure or a cancellation, the bytes are cleaned up later.
-pub struct Stray<'a> {
+pub struct PutGuard<'a> {
     work: &'a BlockWork,
     env: &'a Env,
     bytes: Option<StrayBytes>,
@@ -207,12 +207,12 @@ pub struct Stray<'a> {
 
 impl BlockWork {
     /// Returns a guard that schedules cleanup unless the put commits. Call this before writing the block.
-    pub fn watch_put<'a>(&'a self, env: &'a Env, block: Hash) -> Stray<'a> {
-        Stray { work: self, env, bytes: Some(StrayBytes { block, location: None, since: env.now() }) }
+    pub fn guard_put<'a>(&'a self, env: &'a Env, block: Hash) -> PutGuard<'a> {
+        PutGuard { work: self, env, bytes: Some(StrayBytes { block, location: None, since: env.now() }) }
     }
 }
 
-impl Stray<'_> {
+impl PutGuard<'_> {
     pub fn set_location(&mut self, location: Location) {
         if let Some(bytes) = &mut self.bytes {
             bytes.location = Some(location);
@@ -224,10 +224,10 @@ impl Stray<'_> {
     }
 }
 
-impl Drop for Stray<'_> {
+impl Drop for PutGuard<'_> {
     fn drop(&mut self) {
         if let Some(bytes) = self.bytes.take() {
-            self.work.stray(StrayBytes { since: self.env.now(), ..bytes });
+            self.work.record_stray(StrayBytes { since: self.env.now(), ..bytes });
         }
     }
 }

@@ -28,20 +28,20 @@ impl ClockMonitor {
     }
 
     /// The age of a wall-clock timestamp, as far as it can be trusted.
-    pub fn age(&self, env: &Env, date_ms: u64) -> Duration {
+    pub fn age(&self, env: &Env, timestamp_ms: u64) -> Duration {
         let steady = self.time_since_jump(env);
-        Duration::from_millis(env.wall_millis().saturating_sub(date_ms)).min(steady)
+        Duration::from_millis(env.wall_millis().saturating_sub(timestamp_ms)).min(steady)
     }
 
     fn sample(&self, now: Duration, wall_ms: u64) -> Duration {
-        let mut seen = self.0.lock();
-        let before = seen.unwrap_or(Reading { now, wall_ms, steady_since: now });
-        let passed = now.saturating_sub(before.now);
-        let by_wall = i128::from(wall_ms) - i128::from(before.wall_ms);
-        let drift_ms = (by_wall - passed.as_millis() as i128).unsigned_abs();
-        let steady = drift_ms <= (TOLERANCE + passed / 100).as_millis();
+        let mut last_reading = self.0.lock();
+        let before = last_reading.unwrap_or(Reading { now, wall_ms, steady_since: now });
+        let elapsed = now.saturating_sub(before.now);
+        let wall_elapsed_ms = i128::from(wall_ms) - i128::from(before.wall_ms);
+        let drift_ms = (wall_elapsed_ms - elapsed.as_millis() as i128).unsigned_abs();
+        let steady = drift_ms <= (TOLERANCE + elapsed / 100).as_millis();
         let steady_since = if steady { before.steady_since } else { now };
-        *seen = Some(Reading { now, wall_ms, steady_since });
+        *last_reading = Some(Reading { now, wall_ms, steady_since });
         now.saturating_sub(steady_since)
     }
 }
@@ -52,14 +52,15 @@ mod tests {
 
     #[test]
     fn clock_jumps_reset_the_timer_but_drift_does_not() {
-        let watch = ClockMonitor::default();
-        let at = |seconds: u64, wall_ms: u64| watch.sample(Duration::from_secs(seconds), wall_ms).as_secs();
-        assert_eq!(at(100, 5_000_000), 0);
-        assert_eq!(at(160, 5_060_300), 60, "small drift");
-        assert_eq!(at(220, 5_120_000), 120);
-        assert_eq!(at(280, 9_999_999_999), 0, "forward jump");
-        assert_eq!(at(340, 10_000_059_999), 60);
-        assert_eq!(at(400, 5_000_000), 0, "backward jump");
-        assert_eq!(at(4000, 5_000_000 + 3_600_000), 3600);
+        let monitor = ClockMonitor::default();
+        let sample_at =
+            |seconds: u64, wall_ms: u64| monitor.sample(Duration::from_secs(seconds), wall_ms).as_secs();
+        assert_eq!(sample_at(100, 5_000_000), 0);
+        assert_eq!(sample_at(160, 5_060_300), 60, "small drift");
+        assert_eq!(sample_at(220, 5_120_000), 120);
+        assert_eq!(sample_at(280, 9_999_999_999), 0, "forward jump");
+        assert_eq!(sample_at(340, 10_000_059_999), 60);
+        assert_eq!(sample_at(400, 5_000_000), 0, "backward jump");
+        assert_eq!(sample_at(4000, 5_000_000 + 3_600_000), 3600);
     }
 }

@@ -45,13 +45,13 @@ impl Fetched {
     fn time_for(&self, blocks: u64, now: Duration) -> Option<Duration> {
         let slots = *self.0.lock();
         let recent = || slots.iter().filter(|slot| slot.count > 0 && slot_of(slot.first) + 1 >= slot_of(now));
-        let passed = now.saturating_sub(recent().map(|slot| slot.first).min()?).as_secs_f64();
+        let elapsed_secs = now.saturating_sub(recent().map(|slot| slot.first).min()?).as_secs_f64();
         let since_first = recent().map(|slot| slot.count).sum::<u64>() - 1;
-        (since_first > 0).then(|| Duration::from_secs_f64(passed * blocks as f64 / since_first as f64))
+        (since_first > 0).then(|| Duration::from_secs_f64(elapsed_secs * blocks as f64 / since_first as f64))
     }
 
     /// Estimates how many of the queued blocks are missing; `None` if none is.
-    pub(crate) fn left(
+    pub(crate) fn estimate_remaining(
         &self,
         view: &dyn View,
         now: Duration,
@@ -90,20 +90,25 @@ mod tests {
     fn missing_blocks_are_counted_and_timed_at_the_recent_rate() {
         let engine = MemoryDisk::new().open().unwrap();
         let (fetched, now) = (Fetched::default(), Duration::from_secs(95));
-        let left = || fetched.left(&engine, now, |block| Ok(!is_indexed(&engine, block)?)).unwrap();
-        assert_eq!(left(), None);
+        let estimate_remaining =
+            || fetched.estimate_remaining(&engine, now, |block| Ok(!is_indexed(&engine, block)?)).unwrap();
+        assert_eq!(estimate_remaining(), None);
         let blocks = (0..20u8).map(|n| Hash([n; 32]));
         let mut batch = queue::entries(blocks.clone().map(|block| (7, Work::CheckBlock { block })), 1);
-        for here in blocks.take(5) {
-            batch.put(Space::BlockIndex, here.as_bytes().to_vec(), vec![1]);
+        for stored in blocks.take(5) {
+            batch.put(Space::BlockIndex, stored.as_bytes().to_vec(), vec![1]);
         }
         engine.commit(batch, true).unwrap();
-        assert_eq!(left(), Some(ToFetch { blocks: 15, secs: None, stuck: None }));
-        assert_eq!(fetched.left(&engine, now, |_| Ok(false)).unwrap(), None, "queued, but not needed");
+        assert_eq!(estimate_remaining(), Some(ToFetch { blocks: 15, secs: None, stuck: None }));
+        assert_eq!(
+            fetched.estimate_remaining(&engine, now, |_| Ok(false)).unwrap(),
+            None,
+            "queued, but not needed"
+        );
         // One block every five seconds. Old fetches and the pause after them do not count.
         for second in [2, 3, 4, 75, 80, 85, 90, 95] {
             fetched.record(Duration::from_secs(second));
         }
-        assert_eq!(left(), Some(ToFetch { blocks: 15, secs: Some(75), stuck: None }));
+        assert_eq!(estimate_remaining(), Some(ToFetch { blocks: 15, secs: Some(75), stuck: None }));
     }
 }

@@ -11,7 +11,7 @@ use crate::meta::{Batch, KeyRange, Space};
 use crate::node::{Node, index_entry, retained_at};
 use crate::tables::queue::Work;
 use crate::workers::state::block_state::StrayBytes;
-use crate::workers::support::pull::reading;
+use crate::workers::support::pull::read_blocking;
 use crate::workers::{Background, WorkerError};
 use bytes::Bytes;
 use hayloft_common::hash::Hash;
@@ -25,7 +25,7 @@ use tokio::sync::{RwLockWriteGuard, SemaphorePermit};
 
 /// How long to wait for puts that hold the same lock. New puts are blocked during the wait.
 const LOCK_TIMEOUT: Duration = Duration::from_secs(5);
-/// The timeout for a disk to store a block. The write may still complete later: see [`Stray`].
+/// The timeout for a disk to store a block. The write may still complete later: see [`PutGuard`].
 const PUT_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// The maximum number of corrupt whole copies that are remembered. Beyond it, only the node's share of a block is restored.
@@ -69,25 +69,25 @@ pub(crate) async fn store(
 ) -> Result<u64, WorkerError> {
     let node = &background.node;
     let _guard = lock(node, &block).await?;
-    let (old, wanted) = wanted(node, block).await?;
-    if node.blocks.held(old.filter(|old| Some(*old) != unreadable)).covers(wanted) {
+    let (old, required) = required_share(node, block).await?;
+    if node.blocks.held(old.filter(|old| Some(*old) != unreadable)).covers(required) {
         return Ok(0);
     }
-    let fragment = match wanted {
+    let fragment = match required {
         Share::Fragment(index) => block_fragments::make(node, block, &envelope, index).await?,
         Share::Nothing | Share::Whole => None,
     };
-    let mut stray = background.block_work.watch_put(&node.env, block);
+    let mut put_guard = background.block_work.guard_put(&node.env, block);
     let stored = fragment.clone().unwrap_or_else(|| envelope.clone());
     let whole = fragment.map(|_| envelope);
     let new = with_timeout(node.blocks.store.put_verified(Purpose::Keep, block, stored)).await?;
-    stray.set_location(new);
+    put_guard.set_location(new);
     if let Some(whole) = whole {
         block_fragments::verify(node, block, &new, whole).await?;
     }
     drop(memory);
     node.rows.plane()?.commit.submit(Job::entries(index_entry(block, &new))).await?;
-    stray.committed();
+    put_guard.committed();
     if let Some(old) = old.filter(|old| !old.same_address(&new)) {
         free(node, &block, &old).await;
     }
@@ -95,7 +95,7 @@ pub(crate) async fn store(
 }
 
 /// A block's index entry, and the share that a repair must store.
-async fn wanted(node: &Arc<Node>, block: Hash) -> Result<(Option<Location>, Share), WorkerError> {
+async fn required_share(node: &Arc<Node>, block: Hash) -> Result<(Option<Location>, Share), WorkerError> {
     let layout = node.control.cluster.layout();
     let partition = layout.partition_of(&place_of_block(&block));
     if !layout.has_shares(partition) {
@@ -103,7 +103,7 @@ async fn wanted(node: &Arc<Node>, block: Hash) -> Result<(Option<Location>, Shar
     }
     let new_share = layout.current.share(node.id, partition, StorageClass::Coded);
     let holding =
-        reading(node, move |node| node.holding(&layout, &*node.rows.engine.snapshot(), &block)).await?;
+        read_blocking(node, move |node| node.holding(&layout, &*node.rows.engine.snapshot(), &block)).await?;
     if node.control.planted.has(PlantedBug::FetchReplacesFragment) && !holding.held.covers(new_share) {
         return Ok((holding.location, new_share));
     }
@@ -132,13 +132,13 @@ pub(crate) async fn trim(
     if node.blocks.locate(block).await?.as_ref() != Some(from) {
         return Ok(Trimmed::Outdated);
     }
-    let (mut new, mut stray) = (None, None);
+    let (mut new, mut put_guard) = (None, None);
     if let Share::Fragment(index) = target {
         let whole = node.blocks.store.get(&block, from).await?;
         let Some(fragment) = block_fragments::make(node, block, &whole, index).await? else {
             return Ok(Trimmed::Freed(0));
         };
-        let stray = stray.insert(background.block_work.watch_put(&node.env, block));
+        let put_guard = put_guard.insert(background.block_work.guard_put(&node.env, block));
         let put = node.blocks.store.put_verified(Purpose::Keep, block, fragment.clone());
         let location = match with_timeout(put).await {
             // Trimming is how a full disk gets space back, so it may use the reserve.
@@ -147,7 +147,7 @@ pub(crate) async fn trim(
             }
             written => written?,
         };
-        stray.set_location(location);
+        put_guard.set_location(location);
         block_fragments::verify(node, block, &location, whole).await?;
         new = Some(location);
     }
@@ -160,8 +160,8 @@ pub(crate) async fn trim(
     if node.rows.plane()?.commit.submit(job.at_epoch(epoch)).await?.done.first() != Some(&true) {
         return Ok(Trimmed::Outdated);
     }
-    if let Some(stray) = stray {
-        stray.committed();
+    if let Some(put_guard) = put_guard {
+        put_guard.committed();
     }
     free(node, &block, from).await;
     Ok(Trimmed::Freed(u64::from(from.len.saturating_sub(new.map_or(0, |new| new.len)))))
@@ -209,7 +209,7 @@ pub(crate) enum Moved {
     /// The bytes moved.
     Bytes(u64),
     /// The index entry has changed meanwhile, so there is nothing to do.
-    NotThere,
+    Outdated,
     /// The copy is corrupt: its entry was removed, and the block is queued for fetching.
     Lost,
 }
@@ -224,7 +224,7 @@ pub(crate) async fn relocate(
     let node = &background.node;
     let _guard = lock(node, &block).await?;
     if node.blocks.copy_at(block, *from).await?.as_ref() != Some(from) {
-        return Ok(Moved::NotThere);
+        return Ok(Moved::Outdated);
     }
     let envelope = match node.blocks.store.get(&block, from).await {
         Err(error) if error.is_lost_copy() => {
@@ -238,20 +238,20 @@ pub(crate) async fn relocate(
         read => read?,
     };
     let len = envelope.len() as u64;
-    let mut stray = background.block_work.watch_put(&node.env, block);
+    let mut put_guard = background.block_work.guard_put(&node.env, block);
     let purpose = if to == from.disk { Purpose::Upkeep } else { Purpose::Keep };
     let new = with_timeout(node.blocks.store.put_to(to, purpose, block, envelope)).await?;
     if new.same_address(from) {
-        stray.committed();
-        return Ok(Moved::NotThere);
+        put_guard.committed();
+        return Ok(Moved::Outdated);
     }
-    stray.set_location(new);
+    put_guard.set_location(new);
     let job = Job::relocate(block, from.encode().into(), Some(new.encode().into()));
     let done = node.rows.plane()?.commit.submit(job).await?;
     if done.done.first() != Some(&true) {
-        return Ok(Moved::NotThere);
+        return Ok(Moved::Outdated);
     }
-    stray.committed();
+    put_guard.committed();
     // A packed block that stays on its disk need not be freed: compaction is about to delete its whole segment.
     if to != from.disk || from.place == DiskAddress::Plain {
         free(node, &block, from).await;
@@ -265,7 +265,7 @@ pub(crate) async fn discard_copy(
     background: &Arc<Background>,
     block: Hash,
     location: &Location,
-    why: &BlockError,
+    cause: &BlockError,
 ) -> Result<bool, WorkerError> {
     let node = &background.node;
     let _guard = lock(node, &block).await?;
@@ -282,7 +282,7 @@ pub(crate) async fn discard_copy(
     if !node.blocks.store.is_readable(location) {
         return Ok(false);
     }
-    discard_locked(background, block, location, why).await?;
+    discard_locked(background, block, location, cause).await?;
     Ok(true)
 }
 
@@ -313,7 +313,7 @@ pub(crate) async fn entries_in_segment(
     for space in COPY_SPACES {
         let mut from = Some(Vec::new());
         while let Some(start) = from {
-            let read = reading(node, move |node| {
+            let read = read_blocking(node, move |node| {
                 let mut page = Vec::new();
                 let range = KeyRange { from: start, to: None };
                 let engine = &node.rows.engine;
@@ -343,15 +343,15 @@ async fn discard_locked(
     background: &Arc<Background>,
     block: Hash,
     location: &Location,
-    why: &BlockError,
+    cause: &BlockError,
 ) -> Result<(), WorkerError> {
     let node = &background.node;
     let (commit, remove) = (&node.rows.plane()?.commit, Job::relocate(block, location.encode().into(), None));
     if node.blocks.locate(block).await?.as_ref() == Some(location) {
-        tracing::warn!(%block, error = %why, "this node's copy of a block is lost; fetching it from another node");
+        tracing::warn!(%block, error = %cause, "this node's copy of a block is lost; fetching it from another node");
         let layout = node.control.cluster.layout();
         if location.fragment.is_none() && layout.has_shares(layout.partition_of(&place_of_block(&block))) {
-            let mut lost = node.blocks.lost_whole.lock();
+            let mut lost = node.blocks.lost_whole_copies.lock();
             if lost.len() < MAX_LOST_WHOLE {
                 lost.insert(block);
             }
@@ -359,7 +359,7 @@ async fn discard_locked(
         background.check_blocks(&[block]).await?;
         commit.submit(remove.clone()).await?;
     } else {
-        tracing::error!(%block, error = %why, "a block that this node kept for its recovery points is lost");
+        tracing::error!(%block, error = %cause, "a block that this node kept for its recovery points is lost");
     }
     // Removing the index entry may have retained the copy, which is of no use to a point.
     if node.blocks.copy_at(block, *location).await?.is_some() {
@@ -370,11 +370,15 @@ async fn discard_locked(
 }
 
 /// Removes the index entry and the bytes of an unreferenced block. Returns false if it is referenced again.
-pub(crate) async fn release(node: &Arc<Node>, block: Hash, regardless: bool) -> Result<bool, WorkerError> {
+pub(crate) async fn release(
+    node: &Arc<Node>,
+    block: Hash,
+    ignore_references: bool,
+) -> Result<bool, WorkerError> {
     let _guard = lock(node, &block).await?;
-    let had = node.blocks.has_entry(block).await?;
-    let job = if regardless { Job::release_regardless(block) } else { Job::release(block) };
-    let Some(entry) = node.rows.plane()?.commit.submit(job).await?.released else { return Ok(!had) };
+    let had_entry = node.blocks.has_entry(block).await?;
+    let job = if ignore_references { Job::release_regardless(block) } else { Job::release(block) };
+    let Some(entry) = node.rows.plane()?.commit.submit(job).await?.released else { return Ok(!had_entry) };
     match Location::decode(&entry) {
         Ok(location) => free(node, &block, &location).await,
         Err(error) => tracing::error!(%block, %error, "cannot decode the location of a released block"),
@@ -417,18 +421,18 @@ async fn remove_file(node: &Node, block: Hash, disk: DiskId) -> Result<bool, Wor
 pub(crate) async fn queue_for_resync(background: &Background, blocks: Vec<Hash>) -> Result<u64, WorkerError> {
     let node = &background.node;
     let tables = node.rows.plane()?.tables;
-    let wanted = reading(node, move |node| {
+    let unqueued = read_blocking(node, move |node| {
         let view = node.rows.engine.snapshot();
-        let mut wanted = Vec::new();
+        let mut unqueued = Vec::new();
         for block in blocks {
             let key = Work::CheckBlock { block }.key(tables.partition(block.as_bytes()));
             if view.get(Space::Queue, &key)?.is_none() {
-                wanted.push(block);
+                unqueued.push(block);
             }
         }
-        Ok(wanted)
+        Ok(unqueued)
     })
     .await?;
-    background.check_blocks(&wanted).await?;
-    Ok(wanted.len() as u64)
+    background.check_blocks(&unqueued).await?;
+    Ok(unqueued.len() as u64)
 }

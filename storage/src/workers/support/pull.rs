@@ -69,22 +69,22 @@ pub async fn compare(
 ) -> Result<Compared, WorkerError> {
     let mut compared = Compared::default();
     for chunk in partitions.chunks(MAX_TOTALS) {
-        let theirs = ask(node, source, &ReadTotals { partitions: chunk.to_vec() }).await?;
-        compared.refused.extend(theirs.refused);
+        let remote = call_peer(node, source, &ReadTotals { partitions: chunk.to_vec() }).await?;
+        compared.refused.extend(remote.refused);
         let queried = chunk.to_vec();
-        let ours: BTreeMap<(TableId, Partition), RowSum> = reading(node, move |node| {
+        let local: BTreeMap<(TableId, Partition), RowSum> = read_blocking(node, move |node| {
             let view = node.rows.engine.snapshot();
-            let mut ours = BTreeMap::new();
+            let mut local = BTreeMap::new();
             for partition in queried {
                 for (table, sum) in compare::totals(&*view, partition)? {
-                    ours.insert((table, partition), sum);
+                    local.insert((table, partition), sum);
                 }
             }
-            Ok(ours)
+            Ok(local)
         })
         .await?;
-        for (table, partition, sum) in theirs.totals {
-            if chunk.contains(&partition) && ours.get(&(table, partition)) != Some(&sum) {
+        for (table, partition, sum) in remote.totals {
+            if chunk.contains(&partition) && local.get(&(table, partition)) != Some(&sum) {
                 compared.differing.entry(partition).or_default().push(table);
             }
         }
@@ -93,7 +93,11 @@ pub async fn compare(
 }
 
 /// The other nodes that store a partition's acknowledged writes, and how many of them must be read to see every write.
-pub(crate) fn others(node: &Node, layout: &ActiveLayout, partition: Partition) -> (Vec<NodeId>, usize) {
+pub(crate) fn other_sources(
+    node: &Node,
+    layout: &ActiveLayout,
+    partition: Partition,
+) -> (Vec<NodeId>, usize) {
     let (mut others, quorum) = layout.sources(partition).unwrap_or_default();
     others.retain(|peer| *peer != node.id);
     let needed = quorum.min(others.len());
@@ -101,7 +105,7 @@ pub(crate) fn others(node: &Node, layout: &ActiveLayout, partition: Partition) -
 }
 
 /// The peers from which a partition can be pulled now, nearest first, and how many of them make a quorum.
-pub(crate) struct Ready {
+pub(crate) struct ReadySources {
     pub(crate) peers: Vec<NodeId>,
     pub(crate) needed: usize,
 }
@@ -112,18 +116,18 @@ pub(crate) async fn ready_sources(
     node: &Arc<Node>,
     layout: &ActiveLayout,
     partitions: &[Partition],
-) -> Result<BTreeMap<Partition, Ready>, WorkerError> {
+) -> Result<BTreeMap<Partition, ReadySources>, WorkerError> {
     let cluster = &node.control.cluster;
     let mut ready = BTreeMap::new();
     let mut by_peer: BTreeMap<NodeId, Vec<Partition>> = BTreeMap::new();
     for partition in partitions {
-        let (mut peers, needed) = others(node, layout, *partition);
+        let (mut peers, needed) = other_sources(node, layout, *partition);
         peers.retain(|peer| cluster.pool().peer_stats(*peer).connected);
         cluster.order(&mut peers);
         for peer in &peers {
             by_peer.entry(*peer).or_default().push(*partition);
         }
-        ready.insert(*partition, Ready { peers, needed });
+        ready.insert(*partition, ReadySources { peers, needed });
     }
     let requests = by_peer.into_iter().map(|(peer, queried)| async move {
         let unavailable = match compare(node, Source { peer, epoch: layout.epoch }, &queried).await {
@@ -170,16 +174,16 @@ async fn pull_table(
     partition: Partition,
 ) -> Result<Pulled, WorkerError> {
     let node = &background.node;
-    let theirs = ask(node, source, &ReadLeaves { table, partition }).await?.leaves;
-    let walk = reading(node, move |node| {
-        let ours = compare::leaves(&*node.rows.engine.snapshot(), table, partition)?;
-        Ok(Walk::plan(node.rows.leaf_index(), table, partition, &ours, &theirs))
+    let remote = call_peer(node, source, &ReadLeaves { table, partition }).await?.leaves;
+    let walk = read_blocking(node, move |node| {
+        let local = compare::leaves(&*node.rows.engine.snapshot(), table, partition)?;
+        Ok(Walk::plan(node.rows.leaf_index(), table, partition, &local, &remote))
     })
     .await?;
     let mut pulled = Pulled::default();
     let Some(mut walk) = walk else { return Ok(pulled) };
     loop {
-        let (request, walked) = reading(node, move |node| {
+        let (request, walked) = read_blocking(node, move |node| {
             let request = walk.next_request(&*node.rows.engine.snapshot())?;
             Ok((request, walk))
         })
@@ -189,7 +193,7 @@ async fn pull_table(
             background.rebuild_leaf_index(partition, table);
         }
         let requested_at = node.env.now();
-        let reply = ask(node, source, &request).await?;
+        let reply = call_peer(node, source, &request).await?;
         let has_more = walk.advance(&reply);
         pulled += merge(background, source.epoch, table, reply.rows, requested_at).await?;
         match has_more {
@@ -244,7 +248,7 @@ async fn merge(
 }
 
 /// Calls a peer at the source's epoch.
-pub(crate) async fn ask<M: Message>(
+pub(crate) async fn call_peer<M: Message>(
     node: &Arc<Node>,
     source: Source,
     request: &M,
@@ -258,7 +262,7 @@ pub(crate) async fn ask<M: Message>(
 }
 
 /// Runs a call to the engine on a blocking thread.
-pub(crate) async fn reading<T: Send + 'static>(
+pub(crate) async fn read_blocking<T: Send + 'static>(
     node: &Arc<Node>,
     work: impl FnOnce(&Node) -> Result<T, TablesError> + Send + 'static,
 ) -> Result<T, WorkerError> {
