@@ -7,12 +7,12 @@ use anyhow::{Context as _, Result};
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-/// For the gossip that follows the first layout to end.
+/// The time allowed for the gossip that follows the first layout to end.
 const COOL_DOWN: Duration = Duration::from_secs(10);
 /// The state of an established connection in `/proc/net/tcp`.
 const ESTABLISHED: &str = "01";
 
-/// Adds the means over the storage nodes to the figures, and prints them as a row of the benchmarks page.
+/// Adds the means over the storage nodes to the results, and prints them as a row of the benchmarks page.
 pub(super) async fn run(cx: &mut Context<'_>, bed: &Testbed) -> Result<()> {
     let links = bed.links()?;
     let nodes: &[Member] = &bed.processes.cluster.storage;
@@ -30,22 +30,22 @@ pub(super) async fn run(cx: &mut Context<'_>, bed: &Testbed) -> Result<()> {
     let (seconds, after) = (cx.env.now().saturating_sub(start).as_secs_f64(), sample()?);
 
     let count = nodes.len() as f64;
-    let (mut sent, mut most_sent, mut cpu, mut connections, mut memory) = (0.0, 0.0_f64, 0.0, 0.0, 0.0);
+    let (mut sent, mut max_sent, mut cpu, mut connections, mut memory) = (0.0, 0.0_f64, 0.0, 0.0, 0.0);
     for (node, (old, new)) in nodes.iter().zip(before.iter().zip(&after)) {
         let rate = (new.0 - old.0) as f64 / seconds;
         sent += rate / count;
-        most_sent = most_sent.max(rate);
+        max_sent = max_sent.max(rate);
         cpu += (new.1 - old.1) * 1000.0 / seconds / count;
         connections += connections_of(node.pid)? as f64 / count;
         memory += usage_of(node.pid)?.rss_kib as f64 / 1024.0 / count;
     }
     cx.figures.add("sent per node", sent, "B/s");
-    cx.figures.add("sent by the busiest node", most_sent, "B/s");
+    cx.figures.add("sent by the busiest node", max_sent, "B/s");
     cx.figures.add("connections per node", connections, "");
     cx.figures.add("CPU per node", cpu, "ms/s");
     cx.figures.add("memory per node", memory, "MiB");
     println!(
-        "| {count} | Processes | {sent:.0} | {most_sent:.0} | | {connections:.0} | {cpu:.2} | {memory:.1} |"
+        "| {count} | Processes | {sent:.0} | {max_sent:.0} | | {connections:.0} | {cpu:.2} | {memory:.1} |"
     );
     Ok(())
 }

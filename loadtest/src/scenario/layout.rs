@@ -10,7 +10,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 /// How long clients keep running after a change is complete.
-const AFTER: Duration = Duration::from_secs(5);
+const LOAD_AFTER_CHANGE: Duration = Duration::from_secs(5);
 
 /// A change: what it is called, and the commands that stage it.
 struct Step {
@@ -35,7 +35,7 @@ pub(super) async fn run(cx: &mut Context<'_>, bed: &mut Testbed) -> Result<()> {
     let (mut site, prefix) = bed.site("layout");
     // Gateways are killed: clients go to the next one.
     site.read_retries = 4;
-    let (resting, bytes, _) = fill_mib(&site, &format!("{prefix}resting/"), cx.args.mib(256)).await?;
+    let (preloaded, bytes, _) = fill_mib(&site, &format!("{prefix}resting/"), cx.args.mib(256)).await?;
     cx.figures.mib("data at rest", bytes);
     let keys = Keys::new(&format!("{prefix}busy/"), 300);
     let daemons = bed.processes.storage();
@@ -46,13 +46,13 @@ pub(super) async fn run(cx: &mut Context<'_>, bed: &mut Testbed) -> Result<()> {
             .await
             .with_context(|| step.name.to_owned())?;
         judge(&site, false).with_context(|| step.name.to_owned())?;
-        no_failed_reads(&site).with_context(|| step.name.to_owned())?;
+        check_no_failed_reads(&site).with_context(|| step.name.to_owned())?;
     }
-    let whole = bed.converged(false, cx.args.limit()).await?;
-    cx.figures.seconds("whole after the last change", whole);
+    let convergence_time = bed.converged(false, cx.args.limit()).await?;
+    cx.figures.seconds("whole after the last change", convergence_time);
     verify(bed, &site, &keys, false).await?;
-    verify(bed, &site, &resting, false).await?;
-    refused_writes(&site);
+    verify(bed, &site, &preloaded, false).await?;
+    print_failed_writes(&site);
     Ok(())
 }
 
@@ -64,7 +64,7 @@ async fn change(
     keys: &Keys,
     step: &Step,
     index: u64,
-    resting: u64,
+    preloaded: u64,
 ) -> Result<()> {
     println!("  {}", step.name);
     let links = bed.links()?;
@@ -74,7 +74,7 @@ async fn change(
     let load = Load::start(site, keys, mix, cx.args.clients, seed);
     let operator = bed.operator.clone();
     let (env, limit) = (bed.env.clone(), cx.args.limit());
-    let over = AtomicBool::new(false);
+    let is_finished = AtomicBool::new(false);
     let changing = async {
         let start = env.now();
         let result = async {
@@ -84,12 +84,12 @@ async fn change(
         };
         let result = result.await;
         let sent = links.bytes_between_nodes() - sent_before;
-        tokio::time::sleep(AFTER).await;
-        over.store(true, Ordering::Relaxed);
+        tokio::time::sleep(LOAD_AFTER_CHANGE).await;
+        is_finished.store(true, Ordering::Relaxed);
         result.map(|(applied, took)| (applied, took, sent))
     };
     let mut schedule = Schedule::new(bed, Preset::layout_scenario(), seed).await?;
-    let killing = schedule.run(|| over.load(Ordering::Relaxed));
+    let killing = schedule.run(|| is_finished.load(Ordering::Relaxed));
     let (changed, killed) = futures::future::join(changing, killing).await;
     load.stop().await?;
     let (applied, took, sent) = changed?;
@@ -102,11 +102,11 @@ async fn change(
     let roles = layout.get("roles").and_then(serde_json::Value::as_array).into_iter().flatten();
     let copies: u64 = roles.filter_map(|role| role.get("storedPartitions")?.as_u64()).sum();
     let partitions = copies / number(&layout, "/parameters/replicationFactor")?.max(1);
-    let busy: u64 = site.history.live_bytes(keys.prefix());
+    let active_bytes: u64 = site.history.live_bytes(keys.prefix());
     // Each copy that a node had to fetch is a partition's share of the data.
-    let least = (resting + busy) * applied.moved_partitions / partitions.max(1);
+    let min_moved = (preloaded + active_bytes) * applied.moved_partitions / partitions.max(1);
     cx.figures.seconds(format!("{name}: time"), took);
-    cx.figures.mib(format!("{name}: had to move"), least);
+    cx.figures.mib(format!("{name}: had to move"), min_moved);
     cx.figures.mib(format!("{name}: moved"), sent);
     let requests = site.done.load(Ordering::Relaxed) - done_before;
     cx.figures.add(format!("{name}: requests"), requests as f64, "");
@@ -115,7 +115,7 @@ async fn change(
 }
 
 /// Reads and listings must all have been answered, by some gateway.
-fn no_failed_reads(site: &Site) -> Result<()> {
+fn check_no_failed_reads(site: &Site) -> Result<()> {
     let failures = site.failures.lock().clone();
     let reads: Vec<_> = failures
         .iter()
@@ -125,7 +125,7 @@ fn no_failed_reads(site: &Site) -> Result<()> {
 }
 
 /// Prints the remaining failures, which are writes through a killed gateway.
-fn refused_writes(site: &Site) {
+fn print_failed_writes(site: &Site) {
     for (kind, failure) in site.failures.lock().iter() {
         println!("  {kind}: {failure:?}");
     }

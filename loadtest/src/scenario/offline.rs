@@ -9,7 +9,7 @@ use anyhow::{Context as _, Result, ensure};
 use std::time::Duration;
 
 /// The node that goes offline.
-const AWAY: Daemon = Daemon::storage(2);
+const OFFLINE_NODE: Daemon = Daemon::storage(2);
 /// The object size, small enough to be stored inline.
 const SIZE: u64 = 1 << 10;
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
@@ -24,11 +24,11 @@ pub(super) async fn run(cx: &mut Context<'_>, bed: &mut Testbed) -> Result<()> {
     let (_, took) = fill(&site, &keys, |_| SIZE).await.context("filling")?;
     cx.figures.add("objects", f64::from(keys.count()), "");
     cx.figures.add("written at", f64::from(keys.count()) / took.as_secs_f64(), "objects/s");
-    bed.converged(false, cx.args.limit()).await.context("before the node went")?;
+    bed.converged(false, cx.args.limit()).await.context("before the node was stopped")?;
 
-    let name = bed.name(AWAY)?;
-    Fault::Kill(AWAY).inject(bed).await?;
-    println!("  {name} is away");
+    let name = bed.name(OFFLINE_NODE)?;
+    Fault::Kill(OFFLINE_NODE).inject(bed).await?;
+    println!("  {name} is offline");
     // Every object is touched: even ones are overwritten (with another length), odd ones deleted.
     write_keys(&site, &keys, |index| (index % 2 == 0).then_some(SIZE + 1)).await?;
     delete_keys(&site, &keys, |index| index % 2 == 1).await?;
@@ -48,7 +48,7 @@ pub(super) async fn run(cx: &mut Context<'_>, bed: &mut Testbed) -> Result<()> {
     cx.figures.seconds("found in step by verify after", verified);
     cx.figures.mib("names and content of the difference", difference);
     cx.figures.mib("exchanged with other nodes", exchanged);
-    ensure!(exchanged > difference, "less was exchanged than the node lacked: it cannot be in step");
+    ensure!(exchanged > difference, "less was exchanged than the node lacked: it cannot have caught up");
     verify(bed, &site, &keys, false).await?;
     Ok(())
 }

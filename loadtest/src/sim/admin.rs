@@ -40,18 +40,18 @@ impl AdminFailure {
 
 /// A domain layer that uses cluster time, as a real daemon does. A [`RunningGateway`] uses its host's clock instead, which stresses write ordering more but
 /// cannot test expiry.
-pub(super) fn gateway_on_cluster_time(world: &World, front: &RunningGateway) -> (Env, Arc<Gateway>) {
-    let env = with_cluster_time(front.env.clone(), front.membership.clone());
+pub(super) fn gateway_on_cluster_time(world: &World, daemon: &RunningGateway) -> (Env, Arc<Gateway>) {
+    let env = with_cluster_time(daemon.env.clone(), daemon.membership.clone());
     let domain = DomainConfig { planted: PlantedBugs::default(), ..world.knobs.domain.clone() };
-    let store = Arc::new(ClusterStore::new(front.membership.cluster().clone(), &domain));
+    let store = Arc::new(ClusterStore::new(daemon.membership.cluster().clone(), &domain));
     (env.clone(), Gateway::new(env, store, domain))
 }
 
-fn server(world: &World, front: RunningGateway) -> anyhow::Result<Admin> {
-    let (env, gateway) = gateway_on_cluster_time(world, &front);
-    let membership = front.membership;
+fn server(world: &World, daemon: RunningGateway) -> anyhow::Result<Admin> {
+    let (env, gateway) = gateway_on_cluster_time(world, &daemon);
+    let membership = daemon.membership;
     Ok(Admin {
-        layout: LayoutManager::new(front.env, membership.clone()),
+        layout: LayoutManager::new(daemon.env, membership.clone()),
         metrics: Arc::new(Metrics::new(env!("CARGO_PKG_VERSION"))?),
         region: String::new(),
         access: Arc::new(Access { admin_token: Some(Secret::new(TOKEN)), ..Access::default() }).into(),
@@ -130,7 +130,7 @@ impl AdminClient<'_> {
         body: Value,
     ) -> Result<T, AdminFailure> {
         let world = self.world;
-        let admin = server(world, world.front(self.gateway).ok_or(AdminFailure::NoAnswer)?);
+        let admin = server(world, world.running_gateway(self.gateway).ok_or(AdminFailure::NoAnswer)?);
         let answer = world.run_on(world.gateway_hosts().start + self.gateway, |_| async move {
             exchange(admin?, (endpoint, &query), &body).await
         });

@@ -1,4 +1,4 @@
-//! A bucket with versions that must never disappear, and a client that does everything it may to delete them.
+//! A bucket with versions that must never disappear, and a client that tries every permitted way to delete them.
 //!
 //! One version is from before versioning, one belongs to a snapshot, and the others are under `COMPLIANCE` retention. The client
 //! overwrites and deletes them, applies lifecycle rules, restores the snapshot, and tries to delete the bucket. It also creates and
@@ -6,7 +6,7 @@
 
 use super::admin::gateway_on_cluster_time;
 use super::clients::{Failure, Site};
-use super::content::{Named, body, read};
+use super::content::{ContentSpec, body, read};
 use super::options::Redundancy;
 use hayloft_common::env::Env;
 use hayloft_common::schema::setting::{Lifecycle, Setting as _, Versioning};
@@ -42,10 +42,10 @@ pub(super) struct BucketClient {
 
 impl BucketClient {
     pub(super) async fn create(site: &Site, gateway: usize, name: String) -> Result<Self, Failure> {
-        let created = site.call(gateway, move |front| async move {
+        let created = site.call(gateway, move |daemon| async move {
             let new = NewBucket { global_alias: Some(name.clone()), ..NewBucket::default() };
-            front.gateway.control.create_bucket(new).await?;
-            front.gateway.control.resolve(&name).await
+            daemon.gateway.control.create_bucket(new).await?;
+            daemon.gateway.control.resolve(&name).await
         });
         Ok(Self { site: site.clone(), gateway, bucket: created.await? })
     }
@@ -56,8 +56,8 @@ impl BucketClient {
         work: impl FnOnce(Env, Arc<Gateway>, Arc<Bucket>) -> F,
     ) -> Result<T, Failure> {
         let world = &self.site.world;
-        let result = self.site.call(self.gateway, |front| {
-            let (env, gateway) = gateway_on_cluster_time(world, &front);
+        let result = self.site.call(self.gateway, |daemon| {
+            let (env, gateway) = gateway_on_cluster_time(world, &daemon);
             Box::pin(work(env, gateway, self.bucket.clone()))
         });
         let result = result.await;
@@ -69,7 +69,7 @@ impl BucketClient {
 
     pub(super) async fn put(&self, key: &str, retention: Option<Duration>) -> Result<Version, Failure> {
         let (generation, knobs) = (self.site.history.generation(), &self.site.world.knobs);
-        let content = Named::fresh(key, generation, (1 + generation % 2) * knobs.size_unit());
+        let content = ContentSpec::fresh(key, generation, (1 + generation % 2) * knobs.size_unit());
         let class = (knobs.redundancy == Redundancy::Coding).then_some(StorageClass::Coded);
         let (mut metadata, body) = (content.metadata(), body(&content, 0..content.len, 0));
         let name = key.to_owned();
@@ -122,13 +122,15 @@ impl BucketClient {
 
     async fn expect(&self, expected: &Version) {
         let Version { key, content, put: PutDone { version: name, .. } } = expected.clone();
-        let wrong = self.call(("get", &expected.key), |_, gateway, bucket| async move {
+        let mismatch = self.call(("get", &expected.key), |_, gateway, bucket| async move {
             let object = gateway.objects.open_version(&bucket, &key, name, None).await?;
             read(object, &content, 0..u64::MAX).await
         });
-        if let Some(what) = wrong.await.unwrap_or_else(|failure| Some(failure.to_string())) {
-            self.site
-                .violated(&expected.key, format!("the protected version {name:?} is not intact: {what}"));
+        if let Some(what) = mismatch.await.unwrap_or_else(|failure| Some(failure.to_string())) {
+            self.site.record_violation(
+                &expected.key,
+                format!("the protected version {name:?} is not intact: {what}"),
+            );
         }
     }
 }
@@ -136,7 +138,7 @@ impl BucketClient {
 #[derive(Clone)]
 pub(super) struct Version {
     key: String,
-    content: Named,
+    content: ContentSpec,
     put: PutDone,
 }
 
@@ -203,7 +205,7 @@ impl Archive {
         let random = &mut world.rng("archive");
         while world.log.now() < until {
             self.client.gateway = random.random_range(0..world.knobs.gateways.len());
-            // Failures are logged. What counts is what remains afterwards.
+            // Failures are logged. Only the final state is checked.
             let _ = Box::pin(self.request(random)).await;
             tokio::time::sleep(Duration::from_millis(random.random_range(0..MAX_PAUSE_MS))).await;
         }
@@ -248,7 +250,9 @@ impl Archive {
         };
         match expired.await {
             Err(Failure::Domain(DomainError::NoSuchKey { .. })) => {}
-            other => client.site.violated(TEMPORARY, format!("lifecycle rules did not expire it: {other:?}")),
+            other => client
+                .site
+                .record_violation(TEMPORARY, format!("lifecycle rules did not expire it: {other:?}")),
         }
         for version in self.locked.iter().chain([&self.unversioned]) {
             client.expect(version).await;

@@ -90,7 +90,7 @@ fn a_node_and_its_clone_do_not_displace_each_other_at_a_bridge_in_a_busy_loop() 
     behind_nat(Inbound::Dropped, &[1], |site| async move {
         let world = &site.world;
         // Without latency, a busy loop would stop simulated time instead of failing the test.
-        world.network.set_extra(BRIDGE, 1, Duration::from_millis(5));
+        world.network.set_extra_delay(BRIDGE, 1, Duration::from_millis(5));
         let writes = || world.network.sent_by(BRIDGE).0;
         let before = writes();
         world.run_clone(1, TIME).await.unwrap();

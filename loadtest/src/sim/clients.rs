@@ -3,7 +3,7 @@
 //! Every write has a unique generation. The object's metadata holds it and identifies the content, so that a reader can check every byte (a copy has
 //! a new generation, but its source's content). A request runs as a task of its gateway, so a crash makes its outcome unknown.
 
-use super::content::{Named, body, read};
+use super::content::{ContentSpec, body, read};
 pub(super) use super::failure::Failure;
 use super::feed::{Intent, Journal};
 use super::knobs::rng;
@@ -40,14 +40,14 @@ pub(super) async fn call_gateway<T: Send + 'static, F: Future<Output = T> + Send
     extra_time: Duration,
     work: impl FnOnce(RunningGateway) -> F,
 ) -> Result<T, Failure> {
-    let Some(front) = world.front(gateway) else {
+    let Some(daemon) = world.running_gateway(gateway) else {
         tokio::time::sleep(Duration::from_millis(20)).await;
         return Err(Failure::Down);
     };
     let (done, result) = tokio::sync::oneshot::channel();
-    let work = Box::pin(work(front.clone()));
-    let task = front.env.spawn("request", async move {
-        // A client that gave up needs no answer.
+    let work = Box::pin(work(daemon.clone()));
+    let task = daemon.env.spawn("request", async move {
+        // A client that timed out has dropped the receiver.
         let _ = done.send(work.await);
     });
     match tokio::time::timeout(REQUEST_TIMEOUT + extra_time, result).await {
@@ -99,7 +99,7 @@ impl Site {
         keys
     }
 
-    pub(super) fn violated(&self, key: &str, what: String) {
+    pub(super) fn record_violation(&self, key: &str, what: String) {
         self.world.log.event("t", format!("[{key}] VIOLATION: {what}"));
         self.violations.lock().push(Violation { key: key.to_owned(), what: Fault::Content(what) });
     }
@@ -121,7 +121,14 @@ impl Site {
             Err(Failure::Down) => return result,
             _ => None,
         };
-        liveness::judge(&self.world, gateway, operation, bytes, self.now().saturating_sub(start), error);
+        liveness::check_request(
+            &self.world,
+            gateway,
+            operation,
+            bytes,
+            self.now().saturating_sub(start),
+            error,
+        );
         result
     }
 
@@ -148,9 +155,9 @@ impl Site {
         gateway: usize,
         work: impl FnOnce(Arc<Gateway>, Arc<Bucket>) -> F + Send + 'static,
     ) -> Result<T, Failure> {
-        let request = |front: RunningGateway| async move {
-            let bucket = front.gateway.control.resolve(BUCKET).await?;
-            work(front.gateway.clone(), bucket).await
+        let request = |daemon: RunningGateway| async move {
+            let bucket = daemon.gateway.control.resolve(BUCKET).await?;
+            work(daemon.gateway.clone(), bucket).await
         };
         self.call(gateway, request).await
     }
@@ -174,7 +181,7 @@ impl Site {
         if let Err(Failure::Domain(error @ (DomainError::NoSuchBucket { .. } | DomainError::Internal(_)))) =
             result
         {
-            self.world.fault(format!("{operation} answered {error}"));
+            self.world.fault(format!("{operation} returned {error}"));
         }
         if matches!(result, Err(Failure::Domain(DomainError::SpoolFull { .. }))) {
             self.tally("shares: spool refusals");
@@ -184,14 +191,14 @@ impl Site {
     /// Runs a write, and records its start and end. A failed write has an unknown outcome, unless it was never sent.
     async fn write<T>(
         &self,
-        who: &str,
+        actor: &str,
         key: &str,
         state: State,
         operation: &str,
         result: impl Future<Output = Result<T, Failure>>,
     ) -> bool {
         let log = &self.world.log;
-        log.event(who, format!("{operation} [{key}] {} ...", show(state)));
+        log.event(actor, format!("{operation} [{key}] {} ...", describe_state(state)));
         let pending = self.history.begin(key, state, self.now());
         let result = result.await;
         self.count(operation, &result);
@@ -202,71 +209,76 @@ impl Site {
         };
         self.history.end(pending, outcome, self.now());
         match &result {
-            Ok(_) => log.event(who, format!("{operation} [{key}] {} acknowledged", show(state))),
+            Ok(_) => log.event(actor, format!("{operation} [{key}] {} acknowledged", describe_state(state))),
             Err(failure) => {
-                log.event(who, format!("{operation} [{key}] {} {outcome:?}: {failure}", show(state)));
+                log.event(
+                    actor,
+                    format!("{operation} [{key}] {} {outcome:?}: {failure}", describe_state(state)),
+                );
             }
         }
         result.is_ok()
     }
 
-    pub(super) async fn put(&self, who: &str, gateway: usize, key: &str, len: u64, cut: u64) -> bool {
-        let named = Named::fresh(key, self.history.generation(), len);
-        self.put_named(who, gateway, key, named, cut).await
+    pub(super) async fn put(&self, actor: &str, gateway: usize, key: &str, len: u64, chunking: u64) -> bool {
+        let content = ContentSpec::fresh(key, self.history.generation(), len);
+        self.put_content(actor, gateway, key, content, chunking).await
     }
 
     /// Puts a content that other keys have too.
-    pub(super) async fn put_alike(&self, who: &str, gateway: usize, key: &str, choice: u64) -> bool {
-        let named = Named::alike(self.history.generation(), choice, self.world.knobs.size_unit());
-        self.put_named(who, gateway, key, named, 0).await
+    pub(super) async fn put_duplicate(&self, actor: &str, gateway: usize, key: &str, choice: u64) -> bool {
+        let content = ContentSpec::duplicate(self.history.generation(), choice, self.world.knobs.size_unit());
+        self.put_content(actor, gateway, key, content, 0).await
     }
 
-    pub(super) async fn put_named(
+    pub(super) async fn put_content(
         &self,
-        who: &str,
+        actor: &str,
         gateway: usize,
         key: &str,
-        named: Named,
-        cut: u64,
+        content: ContentSpec,
+        chunking: u64,
     ) -> bool {
-        let (len, class) = (named.len, self.class);
-        let (state, name) = (named.state(), key.to_owned());
+        let (len, class) = (content.len, self.class);
+        let (state, name) = (content.state(), key.to_owned());
         let ticket = self.journal.begin(key, Intent::Create(ChangeKind::Put, len));
-        let result = self.request(("put", len), gateway, move |front| {
+        let result = self.request(("put", len), gateway, move |daemon| {
             ticket.tag(async move {
-                let bucket = front.gateway.control.resolve(BUCKET).await?;
-                let checks =
-                    BodyChecks { length: (!cut.is_multiple_of(2)).then_some(len), ..BodyChecks::default() };
-                let put = PutObject { bucket, key: name, metadata: named.metadata(), checks, class };
-                let body = body(&named, 0..named.len, cut);
-                front.gateway.objects.put(put, body).await
+                let bucket = daemon.gateway.control.resolve(BUCKET).await?;
+                let checks = BodyChecks {
+                    length: (!chunking.is_multiple_of(2)).then_some(len),
+                    ..BodyChecks::default()
+                };
+                let put = PutObject { bucket, key: name, metadata: content.metadata(), checks, class };
+                let body = body(&content, 0..content.len, chunking);
+                daemon.gateway.objects.put(put, body).await
             })
         });
-        self.write(who, key, state, "put", self.journal.record(ticket, result)).await
+        self.write(actor, key, state, "put", self.journal.record(ticket, result)).await
     }
 
-    pub(super) async fn delete(&self, who: &str, gateway: usize, key: &str, many: bool) -> bool {
+    pub(super) async fn delete(&self, actor: &str, gateway: usize, key: &str, use_batch: bool) -> bool {
         let name = key.to_owned();
         let ticket = self.journal.begin(key, Intent::Delete);
-        let result = self.request(("delete", 0), gateway, move |front| {
+        let result = self.request(("delete", 0), gateway, move |daemon| {
             ticket.tag(async move {
-                let bucket = front.gateway.control.resolve(BUCKET).await?;
-                if many {
-                    let outcomes = front.gateway.objects.delete_many(&bucket, vec![name]).await;
+                let bucket = daemon.gateway.control.resolve(BUCKET).await?;
+                if use_batch {
+                    let outcomes = daemon.gateway.objects.delete_many(&bucket, vec![name]).await;
                     return outcomes.into_iter().try_fold(Deleted::default(), |_, outcome| outcome.result);
                 }
-                front.gateway.objects.remove(&bucket, Deletion { key: name, ..Deletion::default() }).await
+                daemon.gateway.objects.remove(&bucket, Deletion { key: name, ..Deletion::default() }).await
             })
         });
-        self.write(who, key, State::Absent, "delete", self.journal.record(ticket, result)).await
+        self.write(actor, key, State::Absent, "delete", self.journal.record(ticket, result)).await
     }
 
     /// True also if there is nothing to copy.
-    pub(super) async fn copy(&self, who: &str, gateway: usize, from: &str, to: &str) -> bool {
+    pub(super) async fn copy(&self, actor: &str, gateway: usize, from: &str, to: &str) -> bool {
         let source = from.to_owned();
-        let opened = self.request(("head", 0), gateway, move |front| async move {
-            let bucket = front.gateway.control.resolve(BUCKET).await?;
-            front.gateway.objects.head(&bucket, &source, None).await
+        let opened = self.request(("head", 0), gateway, move |daemon| async move {
+            let bucket = daemon.gateway.control.resolve(BUCKET).await?;
+            daemon.gateway.objects.head(&bucket, &source, None).await
         });
         let opened = opened.await;
         self.count("copy's source", &opened);
@@ -274,64 +286,64 @@ impl Site {
             Ok(head) => head,
             Err(failure) => return matches!(failure, Failure::Domain(DomainError::NoSuchKey { .. })),
         };
-        let Some(source) = Named::of(&head) else {
-            self.violated(from, "an object without its name".into());
+        let Some(source) = ContentSpec::of(&head) else {
+            self.record_violation(from, "an object has no content header".into());
             return false;
         };
-        let named = Named { generation: self.history.generation(), ..source };
-        let (state, name, metadata, class) = (named.state(), to.to_owned(), named.metadata(), self.class);
-        let ticket = self.journal.begin(to, Intent::Create(ChangeKind::Copy, named.len));
-        let result = self.request(("copy", named.len), gateway, move |front| {
+        let content = ContentSpec { generation: self.history.generation(), ..source };
+        let (state, name, metadata, class) = (content.state(), to.to_owned(), content.metadata(), self.class);
+        let ticket = self.journal.begin(to, Intent::Create(ChangeKind::Copy, content.len));
+        let result = self.request(("copy", content.len), gateway, move |daemon| {
             ticket.tag(async move {
-                let bucket = front.gateway.control.resolve(BUCKET).await?;
+                let bucket = daemon.gateway.control.resolve(BUCKET).await?;
                 let (metadata, encryption) = (Some(metadata), RequestedEncryption::default());
                 let copy = CopyObject { bucket, key: name, metadata, checksum: None, encryption, class };
-                front.gateway.objects.copy(&head, copy).await
+                daemon.gateway.objects.copy(&head, copy).await
             })
         });
-        self.write(who, to, state, "copy", self.journal.record(ticket, result)).await
+        self.write(actor, to, state, "copy", self.journal.record(ticket, result)).await
     }
 
     /// A multipart upload; its parts go through several gateways. A complete without an answer is tried again.
-    pub(super) async fn multipart(&self, who: &str, random: &mut StdRng, key: &str, len: u64) -> bool {
+    pub(super) async fn multipart(&self, actor: &str, random: &mut StdRng, key: &str, len: u64) -> bool {
         let gateways = self.world.knobs.gateways.len();
-        let named = Named::fresh(key, self.history.generation(), len);
+        let content = ContentSpec::fresh(key, self.history.generation(), len);
         let first = random.random_range(0..gateways);
-        let Some(target) = self.create_upload(first, key, named.metadata()).await else { return false };
+        let Some(target) = self.create_upload(first, key, content.metadata()).await else { return false };
         let mut parts = Vec::new();
         let mut offset = 0;
         while offset < len || parts.is_empty() {
             let end = (offset + MIN_PART_SIZE).min(len);
             let number = parts.len() as u32 + 1;
-            let again = random.random_bool(0.2);
-            if again {
+            let replaces_part = random.random_bool(0.2);
+            if replaces_part {
                 // A first version of the part that the second replaces.
-                let junk = Named::fresh("junk", named.generation, end - offset);
+                let junk = ContentSpec::fresh("junk", content.generation, end - offset);
                 let part = self.part(random.random_range(0..gateways), &target, number, &junk, 0..junk.len);
                 if part.await.is_none() {
                     return false;
                 }
             }
             let gateway = random.random_range(0..gateways);
-            let Some(part) = self.part(gateway, &target, number, &named, offset..end).await else {
+            let Some(part) = self.part(gateway, &target, number, &content, offset..end).await else {
                 return false;
             };
             parts.push(part);
             offset = end;
         }
-        self.complete(who, &target, &named, parts, || random.random_range(0..gateways)).await
+        self.complete(actor, &target, &content, parts, || random.random_range(0..gateways)).await
     }
 
-    /// Completes an upload of `named`. Each attempt goes through the gateway that `next_gateway` returns.
+    /// Completes an upload of `content`. Each attempt goes through the gateway that `next_gateway` returns.
     pub(super) async fn complete(
         &self,
-        who: &str,
+        actor: &str,
         target: &UploadRef,
-        named: &Named,
+        content: &ContentSpec,
         parts: Vec<NamedPart>,
         mut next_gateway: impl FnMut() -> usize,
     ) -> bool {
-        let (key, len) = (target.key.as_str(), named.len);
+        let (key, len) = (target.key.as_str(), content.len);
         // All attempts count as one write, because at most one of them takes effect.
         let result = async {
             let (mut unknown, start) = (None, self.now());
@@ -345,8 +357,8 @@ impl Site {
                 let gateway = next_gateway();
                 let ticket =
                     self.journal.begin_repeat(key, Intent::Create(ChangeKind::CompleteUpload, len), start);
-                let result = self.request(("complete", len), gateway, move |front| {
-                    ticket.tag(async move { front.gateway.objects.complete_upload(complete).await })
+                let result = self.request(("complete", len), gateway, move |daemon| {
+                    ticket.tag(async move { daemon.gateway.objects.complete_upload(complete).await })
                 });
                 match self.journal.record(ticket, result).await {
                     // This attempt was not sent, so the outcome of the earlier ones stays unknown.
@@ -357,18 +369,25 @@ impl Site {
             }
             Err(unknown.unwrap_or(Failure::Down))
         };
-        self.write(who, key, named.state(), "complete", result).await
+        self.write(actor, key, content.state(), "complete", result).await
     }
 
     /// An upload with a part that is never completed: aborted, or left alone.
-    pub(super) async fn abandon(&self, who: &str, random: &mut StdRng, gateway: usize, key: &str, len: u64) {
-        let named = Named::fresh("abandoned", self.history.generation(), len);
-        let Some(target) = self.create_upload(gateway, key, named.metadata()).await else { return };
-        self.part(gateway, &target, 1, &named, 0..len).await;
-        self.world.log.event(who, format!("upload [{key}] #{} is abandoned", named.generation));
+    pub(super) async fn abandon(
+        &self,
+        actor: &str,
+        random: &mut StdRng,
+        gateway: usize,
+        key: &str,
+        len: u64,
+    ) {
+        let content = ContentSpec::fresh("abandoned", self.history.generation(), len);
+        let Some(target) = self.create_upload(gateway, key, content.metadata()).await else { return };
+        self.part(gateway, &target, 1, &content, 0..len).await;
+        self.world.log.event(actor, format!("upload [{key}] #{} is abandoned", content.generation));
         if random.random_bool(0.5) {
-            let aborted = self.request(("abort", 0), gateway, move |front| async move {
-                front.gateway.objects.abort_upload(&target).await
+            let aborted = self.request(("abort", 0), gateway, move |daemon| async move {
+                daemon.gateway.objects.abort_upload(&target).await
             });
             self.count("abort", &aborted.await);
         }
@@ -381,11 +400,11 @@ impl Site {
         metadata: ObjectMetadata,
     ) -> Option<UploadRef> {
         let (name, class) = (key.to_owned(), self.class);
-        let created = self.request(("create upload", 0), gateway, move |front| async move {
-            let bucket = front.gateway.control.resolve(BUCKET).await?;
+        let created = self.request(("create upload", 0), gateway, move |daemon| async move {
+            let bucket = daemon.gateway.control.resolve(BUCKET).await?;
             let target =
                 CreateUpload { bucket: bucket.clone(), key: name.clone(), metadata, checksum: None, class };
-            let upload = front.gateway.objects.create_upload(target).await?;
+            let upload = daemon.gateway.objects.create_upload(target).await?;
             Ok(UploadRef { bucket, key: name, upload })
         });
         let created = created.await;
@@ -394,11 +413,11 @@ impl Site {
     }
 
     /// Runs every kind of write once through a gateway, on separate keys. Returns the names of those that failed.
-    pub(super) async fn every_write(&self, gateway: usize) -> Vec<&'static str> {
+    pub(super) async fn probe_all_writes(&self, gateway: usize) -> Vec<&'static str> {
         let (block, inline) = (self.world.knobs.size_unit(), self.world.knobs.domain.inline_max as u64);
         let random = &mut rng(self.world.seed(), "every write");
         let mut failed = Vec::new();
-        let mut check = |name, good: bool| failed.extend((!good).then_some(name));
+        let mut check = |name, succeeded: bool| failed.extend((!succeeded).then_some(name));
         check("put of a small object", self.put("t", gateway, "probe/small", inline, 0).await);
         check("put of blocks", self.put("t", gateway, "probe/blocks", 9 * block + 1, 0).await);
         check("multipart upload", self.multipart("t", random, "probe/parts", 3 * block).await);
@@ -412,13 +431,13 @@ impl Site {
         gateway: usize,
         target: &UploadRef,
         number: u32,
-        named: &Named,
+        content: &ContentSpec,
         range: Range<u64>,
     ) -> Option<NamedPart> {
-        let (target, named) = (target.clone(), named.clone());
-        let result = self.request(("put part", range.end - range.start), gateway, move |front| async move {
-            let body = body(&named, range, 3);
-            front.gateway.objects.put_part(target, number, BodyChecks::default(), body).await
+        let (target, content) = (target.clone(), content.clone());
+        let result = self.request(("put part", range.end - range.start), gateway, move |daemon| async move {
+            let body = body(&content, range, 3);
+            daemon.gateway.objects.put_part(target, number, BodyChecks::default(), body).await
         });
         let result = result.await;
         self.count("put part", &result);
@@ -431,73 +450,76 @@ impl Site {
     /// Reads an object, or the range given by `part`, and checks every byte. Returns the observed state if the read was answered.
     pub(super) async fn get(
         &self,
-        who: &str,
+        actor: &str,
         gateway: usize,
         key: &str,
         part: Option<f64>,
     ) -> Result<State, Failure> {
         let start = self.now();
         let name = key.to_owned();
-        let opened = self.request(("get", 0), gateway, move |front| async move {
-            let bucket = front.gateway.control.resolve(BUCKET).await?;
+        let opened = self.request(("get", 0), gateway, move |daemon| async move {
+            let bucket = daemon.gateway.control.resolve(BUCKET).await?;
             let first = part.map_or(Some(0..u64::MAX), |_| None);
-            front.gateway.objects.open_at(&bucket, &name, None, first).await
+            daemon.gateway.objects.open_at(&bucket, &name, None, first).await
         });
         let (opened, end) = (opened.await, self.now());
         self.count("get", &opened);
         let object = match opened {
             Ok(object) => object,
             Err(Failure::Domain(DomainError::NoSuchKey { .. })) => {
-                self.seen(who, key, State::Absent, start, end);
+                self.record_read(actor, key, State::Absent, start, end);
                 return Ok(State::Absent);
             }
             Err(failure) => {
-                self.world.log.event(who, format!("get [{key}] failed: {failure}"));
+                self.world.log.event(actor, format!("get [{key}] failed: {failure}"));
                 return Err(failure);
             }
         };
-        let Some(named) = Named::of(&object.head) else {
-            self.violated(key, "an object without its name".into());
+        let Some(content) = ContentSpec::of(&object.head) else {
+            self.record_violation(key, "an object has no content header".into());
             return Err(Failure::Lost);
         };
-        self.seen(who, key, named.state(), start, end);
-        let from = part.map_or(0, |part| (named.len as f64 * part) as u64);
-        let read = self.request(("get's body", named.len), gateway, {
-            let named = named.clone();
-            move |_| async move { read(object, &named, from..u64::MAX).await }
+        self.record_read(actor, key, content.state(), start, end);
+        let from = part.map_or(0, |part| (content.len as f64 * part) as u64);
+        let read = self.request(("get's body", content.len), gateway, {
+            let content = content.clone();
+            move |_| async move { read(object, &content, from..u64::MAX).await }
         });
         let read = read.await;
         self.count("get's body", &read);
         match read {
-            Ok(None) => Ok(named.state()),
+            Ok(None) => Ok(content.state()),
             Ok(Some(what)) => {
-                self.violated(key, format!("{what}; the object claims to be {named:?}"));
+                self.record_violation(key, format!("{what}; the object claims to be {content:?}"));
                 Err(Failure::Lost)
             }
             Err(failure) => {
-                self.world.log.event(who, format!("get [{key}] body failed: {failure}"));
+                self.world.log.event(actor, format!("get [{key}] body failed: {failure}"));
                 Err(failure)
             }
         }
     }
 
-    fn seen(&self, who: &str, key: &str, state: State, start: Duration, end: Duration) {
-        self.world
-            .log
-            .event(who, format!("get [{key}] since {:.3} gave {}", start.as_secs_f64(), show(state)));
+    fn record_read(&self, actor: &str, key: &str, state: State, start: Duration, end: Duration) {
+        self.world.log.event(
+            actor,
+            format!("get [{key}] since {:.3} returned {}", start.as_secs_f64(), describe_state(state)),
+        );
         self.history.read(key, state, start, end);
     }
 
-    /// Lists all keys in pages of `page`, and judges the result.
-    pub(super) async fn list(&self, who: &str, gateway: usize, page: usize) -> Result<(), Failure> {
+    /// Lists all keys in pages of `page`, and checks the result.
+    pub(super) async fn list(&self, actor: &str, gateway: usize, page: usize) -> Result<(), Failure> {
         let start = self.now();
-        let result = self.request(("list", 0), gateway, move |front| list(front, page, None)).await;
+        let result = self.request(("list", 0), gateway, move |daemon| list(daemon, page, None)).await;
         self.count("list", &result);
         let listed = result.inspect_err(|failure| {
-            self.world.log.event(who, format!("list failed: {failure}"));
+            self.world.log.event(actor, format!("list failed: {failure}"));
         })?;
         let names: Vec<&str> = listed.iter().map(|(name, _)| name.as_str()).collect();
-        self.world.log.event(who, format!("list since {:.3} gave {}", start.as_secs_f64(), names.join(" ")));
+        self.world
+            .log
+            .event(actor, format!("list since {:.3} returned {}", start.as_secs_f64(), names.join(" ")));
         let found = check::listing(&self.history.snapshot(), &listed, start, self.now());
         for violation in &found {
             self.world.log.event("t", format!("[{}] VIOLATION: {violation}", violation.key));
@@ -507,30 +529,36 @@ impl Site {
     }
 
     /// Lists with the delimiter `/`: a prefix is there if and only if a key below it is.
-    pub(super) async fn list_rolled_up(&self, who: &str, gateway: usize) -> Result<(), Failure> {
+    pub(super) async fn list_with_delimiter(&self, actor: &str, gateway: usize) -> Result<(), Failure> {
         let start = self.now();
-        let result =
-            self.request(("list rolled up", 0), gateway, |front| list(front, 2, Some("/".into()))).await;
-        self.count("list rolled up", &result);
+        let result = self
+            .request(("list with delimiter", 0), gateway, |daemon| list(daemon, 2, Some("/".into())))
+            .await;
+        self.count("list with delimiter", &result);
         let listed = result.inspect_err(|failure| {
-            self.world.log.event(who, format!("list rolled up failed: {failure}"));
+            self.world.log.event(actor, format!("list with delimiter failed: {failure}"));
         })?;
-        let has = listed.iter().any(|(name, _)| name == "a/");
-        self.world.log.event(who, format!("list rolled up since {:.3}: a/ {has}", start.as_secs_f64()));
+        let is_listed = listed.iter().any(|(name, _)| name == "a/");
+        self.world
+            .log
+            .event(actor, format!("list with delimiter since {:.3}: a/ {is_listed}", start.as_secs_f64()));
         let end = self.now();
         let histories = self.history.snapshot();
         let below = histories.iter().filter(|(key, _)| key.starts_with("a/"));
         let states: Vec<Vec<State>> = below.map(|(_, key)| check::states_at(key, start, end)).collect();
-        let may_be = states.iter().flatten().any(|state| *state != State::Absent);
-        let must_be = states.iter().any(|states| !states.contains(&State::Absent));
-        if (has && !may_be) || (!has && must_be) {
-            self.violated("a/", format!("rolled up: {has}, may be there: {may_be}, must be: {must_be}"));
+        let may_exist = states.iter().flatten().any(|state| *state != State::Absent);
+        let must_exist = states.iter().any(|states| !states.contains(&State::Absent));
+        if (is_listed && !may_exist) || (!is_listed && must_exist) {
+            self.record_violation(
+                "a/",
+                format!("prefix listed: {is_listed}, may exist: {may_exist}, must exist: {must_exist}"),
+            );
         }
         Ok(())
     }
 }
 
-fn show(state: State) -> String {
+fn describe_state(state: State) -> String {
     match state {
         State::Absent => "absent".into(),
         State::Present { generation, len } => format!("#{generation} of {len} bytes"),
@@ -538,17 +566,17 @@ fn show(state: State) -> String {
 }
 
 async fn list(
-    front: RunningGateway,
+    daemon: RunningGateway,
     page: usize,
     delimiter: Option<String>,
 ) -> Result<Vec<check::ListedSize>, DomainError> {
-    let bucket: Arc<Bucket> = front.gateway.control.resolve(BUCKET).await?;
+    let bucket: Arc<Bucket> = daemon.gateway.control.resolve(BUCKET).await?;
     let mut start = ListStart::Beginning;
     let mut listed = Vec::new();
     loop {
         let request =
             ListRequest { start, max: page, delimiter: delimiter.clone(), ..ListRequest::default() };
-        let answer = front.gateway.objects.list(&bucket, request).await?;
+        let answer = daemon.gateway.objects.list(&bucket, request).await?;
         listed.extend(answer.entries.into_iter().map(|entry| match entry {
             Listed::Entry(entry) => (entry.key, entry.version.size),
             Listed::Prefix(prefix) => (prefix, 0),

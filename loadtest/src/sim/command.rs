@@ -15,7 +15,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::mpsc::{self, RecvTimeoutError};
 use std::time::Duration;
 
-/// A seed that takes this long in real time is named, because a busy loop stops simulated time.
+/// A seed that takes this long in real time is reported, because a busy loop stops simulated time.
 const SLOW_SEED: Duration = Duration::from_mins(5);
 
 /// The prefixes of the counts that are not the workloads' requests. They show whether the runs have exercised a feature at all.
@@ -177,7 +177,7 @@ pub fn run(args: &SimArgs) -> anyhow::Result<()> {
     }
     let clock = Env::real();
     let start = clock.now();
-    let all = SharedState {
+    let shared = SharedState {
         args,
         to,
         next: AtomicU64::new(from),
@@ -189,18 +189,18 @@ pub fn run(args: &SimArgs) -> anyhow::Result<()> {
     let progress = progress(to - from, args);
     std::thread::scope(|scope| {
         for _ in 0..jobs {
-            scope.spawn(|| all.work(&clock, &progress));
+            scope.spawn(|| shared.work(&clock, &progress));
         }
     });
     progress.finish_and_clear();
-    let done = all.done.into_inner();
+    let done = shared.done.into_inner();
     if to - from > 1 {
         let real = clock.now().saturating_sub(start).as_secs_f64();
         println!(
             "{} seeds, {} requests ({} done), {:.1} virtual hours in {real:.1} s on {jobs} threads: {:.1} seeds/s",
             done.seeds,
             done.requests,
-            done.good,
+            done.succeeded,
             done.took.as_secs_f64() / 3600.0,
             done.seeds as f64 / real
         );
@@ -245,7 +245,7 @@ struct SharedState<'a> {
 struct Totals {
     seeds: u64,
     requests: u64,
-    good: u64,
+    succeeded: u64,
     took: Duration,
     failed: BTreeSet<u64>,
     counts: BTreeMap<String, u64>,
@@ -260,13 +260,13 @@ impl SharedState<'_> {
                 return;
             }
             let began = clock.now();
-            let report = self.watch(seed, progress);
-            self.note(seed, &report, clock.now().saturating_sub(began), progress);
+            let report = self.run_with_watchdog(seed, progress);
+            self.record_result(seed, &report, clock.now().saturating_sub(began), progress);
         }
     }
 
     /// Runs a seed, and prints warnings while it seems stuck.
-    fn watch(&self, seed: u64, progress: &ProgressBar) -> Report {
+    fn run_with_watchdog(&self, seed: u64, progress: &ProgressBar) -> Report {
         std::thread::scope(|scope| {
             let (_running, ended) = mpsc::channel::<()>();
             scope.spawn(move || {
@@ -283,13 +283,14 @@ impl SharedState<'_> {
         })
     }
 
-    fn note(&self, seed: u64, report: &Report, real: Duration, progress: &ProgressBar) {
+    fn record_result(&self, seed: u64, report: &Report, real: Duration, progress: &ProgressBar) {
         let mut done = self.done.lock();
         let total: u64 = report.counts.iter().filter(|(name, _)| !is_event(name)).map(|(_, n)| n).sum();
-        let good: u64 = report.counts.iter().filter(|(name, _)| name.ends_with(": ok")).map(|(_, n)| n).sum();
+        let succeeded: u64 =
+            report.counts.iter().filter(|(name, _)| name.ends_with(": ok")).map(|(_, n)| n).sum();
         done.seeds += 1;
         done.requests += total;
-        done.good += good;
+        done.succeeded += succeeded;
         done.took += report.took;
         for (name, count) in &report.counts {
             *done.counts.entry(name.clone()).or_default() += count;
@@ -297,7 +298,7 @@ impl SharedState<'_> {
         let verdict = if report.passed() { "ok" } else { "FAILED" };
         let took = report.took.as_secs();
         let line = format!(
-            "seed {seed}: {verdict}, {total} requests, {good} done, {took} s in {real:.0?}, log {}",
+            "seed {seed}: {verdict}, {total} requests, {succeeded} done, {took} s in {real:.0?}, log {}",
             &report.hash()[..16]
         );
         if self.args.each || self.args.seed.is_some() || !report.passed() {
@@ -320,15 +321,15 @@ impl SharedState<'_> {
 
 /// Runs seeds twice, in this process and in two others, and compares the logs.
 pub fn run_meta(args: &MetaArgs) -> anyhow::Result<()> {
-    let program = std::env::current_exe().context("this program does not find itself")?;
+    let program = std::env::current_exe().context("cannot find the path of this executable")?;
     for seed in args.seeds.0..args.seeds.1 {
         let options = Options { seconds: args.seconds, ..Options::drawn(seed) };
-        let here = meta::in_one_process(&options)?;
-        let there = meta::in_two_processes(&program, &options)?;
-        if here != there {
-            bail!("seed {seed}: this process and two others differ: {here} and {there}");
+        let local_hash = meta::in_one_process(&options)?;
+        let child_hash = meta::in_two_processes(&program, &options)?;
+        if local_hash != child_hash {
+            bail!("seed {seed}: this process and two others differ: {local_hash} and {child_hash}");
         }
-        println!("seed {seed}: four runs, one log {here}");
+        println!("seed {seed}: four runs, one log {local_hash}");
     }
     Ok(())
 }

@@ -52,8 +52,12 @@ impl Command {
             Self::RetryBlocks => (Endpoint::RetryBlockResync, json!({ "all": true })),
             Self::Purge(block) => (Endpoint::PurgeBlocks, json!([block])),
             Self::SkipDeadNodes { accepts_loss } => {
-                let layout =
-                    world.front(gateway).ok_or(AdminFailure::NoAnswer)?.membership.cluster().layout();
+                let layout = world
+                    .running_gateway(gateway)
+                    .ok_or(AdminFailure::NoAnswer)?
+                    .membership
+                    .cluster()
+                    .layout();
                 let body = json!({ "version": layout.current.version, "allowMissingData": accepts_loss });
                 (Endpoint::ClusterLayoutSkipDeadNodes, body)
             }

@@ -58,7 +58,7 @@ impl SeenObject {
 
 /// The history of this workload. Cheap to clone.
 #[derive(Clone, Default)]
-pub(super) struct Contest {
+pub(super) struct CasHistory {
     calls: Arc<Mutex<BTreeMap<String, Vec<Call>>>>,
     numbers: Arc<AtomicU64>,
 }
@@ -72,12 +72,12 @@ struct Write {
     list: Option<Vec<u64>>,
 }
 
-impl Contest {
+impl CasHistory {
     fn number(&self) -> u64 {
         self.numbers.fetch_add(1, Ordering::Relaxed)
     }
 
-    fn note(&self, key: &str, call: Call) {
+    fn record(&self, key: &str, call: Call) {
         self.calls.lock().entry(key.to_owned()).or_default().push(call);
     }
 
@@ -90,14 +90,16 @@ impl Contest {
                 let found = match read_current(site, "t", gateway, key).await {
                     Ok(found) => found,
                     Err(failure) => {
-                        let what = format!("gateway {gateway} cannot read [{key}] at rest: {failure}");
+                        let what = format!(
+                            "gateway {gateway} cannot read [{key}] on a quiescent cluster: {failure}"
+                        );
                         site.world.fault(what);
                         continue;
                     }
                 };
-                let saw = Saw::Exactly(found.as_ref().and_then(SeenObject::value));
-                let (end, ended) = (site.world.log.now(), Ended::Failed(saw));
-                self.note(key, Call { when: When::Never, new: None, start, end, ended });
+                let observed = Saw::Exactly(found.as_ref().and_then(SeenObject::value));
+                let (end, ended) = (site.world.log.now(), Ended::Failed(observed));
+                self.record(key, Call { when: When::Never, new: None, start, end, ended });
                 if let Some(found) = found.filter(|_| kind_of(key) == Kind::List) {
                     self.check_list(site, key, &found.list);
                 }
@@ -107,22 +109,22 @@ impl Contest {
 
     fn check_list(&self, site: &Site, key: &str, list: &[u64]) {
         let calls = self.calls.lock().get(key).cloned().unwrap_or_default();
-        let times = |n: u64| list.iter().filter(|m| **m == n).count();
+        let occurrences = |n: u64| list.iter().filter(|m| **m == n).count();
         for (n, ended) in calls.iter().filter_map(|call| call.new.map(|n| (n, call.ended))) {
-            let right = match ended {
-                Ended::Done => times(n) == 1,
-                Ended::Failed(_) => times(n) == 0,
-                Ended::Unknown => times(n) <= 1,
+            let is_correct = match ended {
+                Ended::Done => occurrences(n) == 1,
+                Ended::Failed(_) => occurrences(n) == 0,
+                Ended::Unknown => occurrences(n) <= 1,
             };
-            if !right {
-                let what = format!("{n} stands in the list {} times, though {ended:?}", times(n));
-                site.violated(key, what);
+            if !is_correct {
+                let what = format!("{n} stands in the list {} times, though {ended:?}", occurrences(n));
+                site.record_violation(key, what);
             }
         }
     }
 
     /// Returns the linearizability violations.
-    pub(super) fn judge(&self, world: &World) -> Vec<Violation> {
+    pub(super) fn violations(&self, world: &World) -> Vec<Violation> {
         let mut violations = Vec::new();
         for (key, calls) in &*self.calls.lock() {
             match linear::order(key, calls, MAX_STATES) {
@@ -174,7 +176,7 @@ fn body(text: String, pieces: usize, pause: Duration) -> Body {
 /// Reads the object with a plain read, which may be stale.
 async fn read_current(
     site: &Site,
-    who: &str,
+    actor: &str,
     gateway: usize,
     key: &str,
 ) -> Result<Option<SeenObject>, Failure> {
@@ -190,7 +192,7 @@ async fn read_current(
         Ok((etag, bytes))
     });
     let read = read.await;
-    site.count("look", &read);
+    site.count("read", &read);
     let (etag, bytes) = match read {
         Ok(read) => read,
         Err(Failure::Domain(DomainError::NoSuchKey { .. })) => return Ok(None),
@@ -199,10 +201,12 @@ async fn read_current(
     let text = String::from_utf8_lossy(&bytes);
     let list: Option<Vec<u64>> = text.split_whitespace().map(|number| number.parse().ok()).collect();
     let Some(list) = list.filter(|list| !list.is_empty()) else {
-        site.violated(key, "an object that nobody wrote".into());
+        site.record_violation(key, "the content matches no write".into());
         return Err(Failure::Lost);
     };
-    site.world.log.event(who, format!("look [{key}] gave {}", list.last().copied().unwrap_or_default()));
+    site.world
+        .log
+        .event(actor, format!("read [{key}] returned {}", list.last().copied().unwrap_or_default()));
     Ok(Some(SeenObject { etag, list }))
 }
 
@@ -220,8 +224,8 @@ pub(super) fn ended<T>(result: &Result<T, Failure>) -> Option<Ended> {
 /// Runs and records a write. Returns the new object if one was written.
 async fn write(
     site: &Site,
-    contest: &Contest,
-    (who, gateway): (&str, usize),
+    cas_history: &CasHistory,
+    (actor, gateway): (&str, usize),
     random: &mut StdRng,
     write: Write,
 ) -> Option<SeenObject> {
@@ -230,28 +234,28 @@ async fn write(
     let log = &site.world.log;
     let domain = &site.world.knobs.domain;
     // The object is inline, at the inline limit, or several blocks long.
-    let long =
+    let max_len =
         if random.random_bool(0.1) { 3 * site.world.knobs.size_unit() as usize } else { domain.inline_max };
-    let upper_bound = if random.random_bool(0.3) { long } else { 10 };
+    let upper_bound = if random.random_bool(0.3) { max_len } else { 10 };
     let len = random.random_range(0..=upper_bound);
     // The upload happens between the precondition check and the write.
     let upper_bound = [0, 0, 20, 1_000, 3_000][random.random_range(0..5)];
     let pause = Duration::from_millis(random.random_range(0..=upper_bound));
-    let (pieces, judge_first) = (random.random_range(1..=3), random.random_bool(0.3));
+    let (pieces, check_first) = (random.random_range(1..=3), random.random_bool(0.3));
     let text = list.as_ref().map(|list| text(list, len));
-    log.event(who, format!("write [{key}] {new:?} if {when:?} ..."));
+    log.event(actor, format!("write [{key}] {new:?} if {when:?} ..."));
     let start = log.now();
     let name = key.clone();
     let intent =
         text.as_ref().map_or(Intent::Delete, |text| Intent::Create(ChangeKind::Put, text.len() as u64));
     let ticket = site.journal.begin(&key, intent);
-    let result = site.call(gateway, move |front| {
+    let result = site.call(gateway, move |daemon| {
         ticket.tag(async move {
-            let bucket = front.gateway.control.resolve(BUCKET).await?;
+            let bucket = daemon.gateway.control.resolve(BUCKET).await?;
             let Some(text) = text else {
                 let deletion =
                     Deletion { key: name, condition: condition.map(Into::into), ..Deletion::default() };
-                return front.gateway.objects.remove(&bucket, deletion).await.map(Either::Right);
+                return daemon.gateway.objects.remove(&bucket, deletion).await.map(Either::Right);
             };
             let put = PutObject {
                 bucket,
@@ -261,7 +265,7 @@ async fn write(
                 class: None,
             };
             let body = body(text, pieces, pause);
-            front.gateway.objects.put_if(put, condition, judge_first, body).await.map(Either::Left)
+            daemon.gateway.objects.put_if(put, condition, check_first, body).await.map(Either::Left)
         })
     });
     let (result, end) = (site.journal.record(ticket, result).await, log.now());
@@ -278,19 +282,19 @@ async fn write(
         Err(failure) => format!("{ended:?}: {failure}"),
     };
     log.event(
-        who,
+        actor,
         format!("write [{key}] {new:?} if {when:?} since {:.3} {result_text}", start.as_secs_f64()),
     );
     if let Some(ended) = ended {
-        contest.note(&key, Call { when, new, start, end, ended });
+        cas_history.record(&key, Call { when, new, start, end, ended });
     }
     let (Ok(Either::Left(done)), Some(list)) = (result, list) else { return None };
     Some(SeenObject { etag: done.etag, list })
 }
 
 /// What to do next with a key, given what is known of it.
-fn draw(contest: &Contest, random: &mut StdRng, key: &str, known: Option<&SeenObject>) -> Write {
-    let number = contest.number();
+fn draw(cas_history: &CasHistory, random: &mut StdRng, key: &str, known: Option<&SeenObject>) -> Write {
+    let number = cas_history.number();
     let key = key.to_owned();
     let fresh = Some(vec![number]);
     let create =
@@ -330,7 +334,7 @@ fn draw(contest: &Contest, random: &mut StdRng, key: &str, known: Option<&SeenOb
 /// half of the others.
 pub(super) async fn restarts(world: World, until: Duration) {
     let mut random = world.rng("restarts");
-    if world.knobs.contenders == 0 || world.knobs.victims.is_some() || random.random_bool(0.5) {
+    if world.knobs.cas_clients == 0 || world.knobs.victims.is_some() || random.random_bool(0.5) {
         return;
     }
     let mut pause = |upper_bound: u64| Duration::from_millis(random.random_range(50..upper_bound));
@@ -349,32 +353,32 @@ pub(super) async fn restarts(world: World, until: Duration) {
 }
 
 /// One client: writes until `until`.
-pub(super) async fn run(site: Site, contest: Contest, client: usize, until: Duration) {
-    let who = format!("x{client}");
+pub(super) async fn run(site: Site, cas_history: CasHistory, client: usize, until: Duration) {
+    let actor = format!("x{client}");
     let mut random =
         rng(site.world.seed(), &format!("contender {client} {}", site.world.log.now().as_secs()));
     let random = &mut random;
     let (keys, gateways) = (keys(), site.world.knobs.gateways.len());
-    let think = site.world.knobs.think.as_micros() as u64 / 2;
-    let mut mine: BTreeMap<String, SeenObject> = BTreeMap::new();
+    let think_time = site.world.knobs.think_time.as_micros() as u64 / 2;
+    let mut own_writes: BTreeMap<String, SeenObject> = BTreeMap::new();
     while site.world.log.now() < until {
-        tokio::time::sleep(Duration::from_micros(random.random_range(0..=think))).await;
+        tokio::time::sleep(Duration::from_micros(random.random_range(0..=think_time))).await;
         let key = &keys[random.random_range(0..keys.len())];
         let gateway =
             if random.random_bool(0.7) { client % gateways } else { random.random_range(0..gateways) };
-        let own = mine.remove(key).filter(|_| random.random_bool(0.5));
+        let own = own_writes.remove(key).filter(|_| random.random_bool(0.5));
         let known = match own {
             Some(known) => Some(known),
             // Skip the read, and assume that the object is absent.
             None if kind_of(key) != Kind::List && random.random_bool(0.3) => None,
-            None => match read_current(&site, &who, gateway, key).await {
+            None => match read_current(&site, &actor, gateway, key).await {
                 Ok(known) => known,
                 Err(_) => continue,
             },
         };
-        let next = draw(&contest, random, key, known.as_ref());
-        if let Some(known) = write(&site, &contest, (&who, gateway), random, next).await {
-            mine.insert(key.clone(), known);
+        let next = draw(&cas_history, random, key, known.as_ref());
+        if let Some(known) = write(&site, &cas_history, (&actor, gateway), random, next).await {
+            own_writes.insert(key.clone(), known);
         }
     }
 }

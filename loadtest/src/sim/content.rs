@@ -10,23 +10,23 @@ use std::ops::Range;
 use std::time::Duration;
 
 /// Header that names an object's generation and content.
-pub(super) const NAME: &str = "x-amz-meta-name";
+pub(super) const CONTENT_HEADER: &str = "x-amz-meta-name";
 
 /// Identifies an object's bytes by key and generation. For a copy, they are those of its source.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) struct Named {
+pub(super) struct ContentSpec {
     pub(super) generation: Generation,
     pub(super) origin: (String, Generation),
     pub(super) len: u64,
 }
 
-impl Named {
+impl ContentSpec {
     pub(super) fn fresh(key: &str, generation: Generation, len: u64) -> Self {
         Self { generation, origin: (key.to_owned(), generation), len }
     }
 
     /// One of a few contents that other objects have too, so that they share blocks.
-    pub(super) fn alike(generation: Generation, choice: u64, block_size: u64) -> Self {
+    pub(super) fn duplicate(generation: Generation, choice: u64, block_size: u64) -> Self {
         let len = [block_size, 2 * block_size, 3 * block_size + 100][choice as usize % 3];
         Self { generation, origin: ("alike".into(), choice % 3), len }
     }
@@ -37,14 +37,14 @@ impl Named {
 
     pub(super) fn metadata(&self) -> ObjectMetadata {
         ObjectMetadata::from_headers(vec![(
-            NAME.into(),
+            CONTENT_HEADER.into(),
             format!("{} {} {}", self.generation, self.origin.1, self.origin.0),
         )])
     }
 
     /// The generation that the metadata names.
     pub(super) fn generation_of(metadata: &ObjectMetadata) -> Option<Generation> {
-        metadata.header(NAME)?.split(' ').next()?.parse().ok()
+        metadata.header(CONTENT_HEADER)?.split(' ').next()?.parse().ok()
     }
 
     pub(super) fn of(head: &ObjectHead) -> Option<Self> {
@@ -52,7 +52,7 @@ impl Named {
     }
 
     pub(super) fn from_metadata(metadata: &ObjectMetadata, len: u64) -> Option<Self> {
-        let text = metadata.header(NAME)?;
+        let text = metadata.header(CONTENT_HEADER)?;
         let mut words = text.splitn(3, ' ');
         let generation = words.next()?.parse().ok()?;
         let origin = words.next()?.parse().ok()?;
@@ -77,15 +77,15 @@ impl Named {
 }
 
 /// The bytes in pieces, as a slow client sends them.
-pub(super) fn body(named: &Named, range: Range<u64>, cut: u64) -> Body {
-    let piece = (range.end - range.start) / (cut % 4 + 1) + 1;
-    let named = named.clone();
+pub(super) fn body(content: &ContentSpec, range: Range<u64>, chunking: u64) -> Body {
+    let piece = (range.end - range.start) / (chunking % 4 + 1) + 1;
+    let content = content.clone();
     let steps = range.clone().step_by(piece as usize);
     Box::pin(futures::stream::iter(steps).then(move |at| {
-        let bytes = named.bytes(at..(at + piece).min(range.end));
+        let bytes = content.bytes(at..(at + piece).min(range.end));
         async move {
-            if cut > 100 {
-                tokio::time::sleep(Duration::from_millis(cut)).await;
+            if chunking > 100 {
+                tokio::time::sleep(Duration::from_millis(chunking)).await;
             }
             Ok(bytes)
         }
@@ -95,10 +95,10 @@ pub(super) fn body(named: &Named, range: Range<u64>, cut: u64) -> Body {
 /// Reads a range, which may extend past the end. Returns a description of any wrong bytes.
 pub(super) async fn read(
     object: OpenObject,
-    named: &Named,
+    content: &ContentSpec,
     range: Range<u64>,
 ) -> Result<Option<String>, DomainError> {
-    let (mut at, last) = (range.start, range.end.min(named.len));
+    let (mut at, last) = (range.start, range.end.min(content.len));
     let mut stream = object.read(range);
     while let Some(bytes) = stream.next().await {
         let bytes = bytes?;
@@ -106,7 +106,7 @@ pub(super) async fn read(
         if end > last {
             return Ok(Some(format!("more than {last} bytes")));
         }
-        if named.bytes(at..end) != bytes {
+        if content.bytes(at..end) != bytes {
             return Ok(Some(format!("wrong bytes between {at} and {end}")));
         }
         at = end;

@@ -78,13 +78,13 @@ fn possible() -> BTreeSet<Pair> {
 
 /// Says how many pairs of features met in these runs, and names those that did not, or else those that did if they are fewer.
 pub(super) fn describe(runs: impl Iterator<Item = Options>) -> String {
-    let (met, possible): (BTreeSet<Pair>, _) =
+    let (seen, possible): (BTreeSet<Pair>, _) =
         (runs.flat_map(|options| pairs(&options)).collect(), possible());
-    let (covered, missing) = (&possible & &met, &possible - &met);
-    let (title, named) =
+    let (covered, missing) = (&possible & &seen, &possible - &seen);
+    let (title, listed) =
         if missing.len() <= covered.len() { ("not covered", &missing) } else { ("covered", &covered) };
-    let named: Vec<String> = named.iter().map(|(one, other)| format!("{one} + {other}")).collect();
-    let list = if named.is_empty() { String::new() } else { format!("; {title}: {}", named.join(", ")) };
+    let listed: Vec<String> = listed.iter().map(|(one, other)| format!("{one} + {other}")).collect();
+    let list = if listed.is_empty() { String::new() } else { format!("; {title}: {}", listed.join(", ")) };
     format!("{} of {} pairs of features were covered{list}", covered.len(), possible.len())
 }
 

@@ -15,11 +15,11 @@ use hayloft_proto::admin::{ClusterHealth, HealthStatus};
 use rand::RngExt as _;
 use std::time::Duration;
 
-/// Between two requests for the status.
-const POLL: Duration = Duration::from_secs(2);
+/// The interval between two requests for the status.
+const POLL_INTERVAL: Duration = Duration::from_secs(2);
 /// How long a run waits for a good report. A refill may take longer; such a run only shows that the status stayed bad.
-const WAIT: Duration = Duration::from_secs(30);
-/// For connections through a bridge that was stopped to be made again through another.
+const STATUS_TIMEOUT: Duration = Duration::from_secs(30);
+/// The time allowed for connections through a bridge that was stopped to be made again through another.
 const REROUTE: Duration = Duration::from_secs(10);
 
 /// What happens before the status is asked for, and which zone is lost then.
@@ -36,28 +36,29 @@ struct Trial {
 /// Runs one trial on a quiescent cluster, and leaves a zone down.
 pub(super) async fn check(site: &Site) {
     let world = &site.world;
-    let Some(front) = world.front(0).filter(|_| world.faults().is_empty()) else { return };
-    let layout = front.membership.cluster().layout();
+    let Some(daemon) = world.running_gateway(0).filter(|_| world.faults().is_empty()) else { return };
+    let layout = daemon.membership.cluster().layout();
     let members: Vec<HostId> =
         world.storage_hosts().filter(|host| layout.has_role(world.id(*host))).collect();
     let mut random = world.rng("health");
     let mut any = |hosts: &[HostId]| hosts.get(random.random_range(0..hosts.len().max(1))).copied();
     let Some(victim) = any(&members) else { return };
-    // The status speaks of the layout's zones, which an operator may have chosen differently from the simulated sites.
+    // The status refers to the layout's zones, which an operator may have chosen differently from the simulated sites.
     let zone_of = |host: HostId| layout.current.zone_of(world.id(host));
-    let (zone, elsewhere): (Vec<HostId>, Vec<HostId>) =
+    let (zone, other_zones): (Vec<HostId>, Vec<HostId>) =
         members.into_iter().partition(|host| zone_of(*host) == zone_of(victim));
     // Undetected corruption is already a lost copy, which the status cannot report.
-    let is_intact = !world.storage_hosts().any(|host| world.may_be_rotten(host));
-    let loses_metadata = any(&elsewhere).filter(|_| is_intact && random.random_bool(0.5));
+    let is_intact = !world.storage_hosts().any(|host| world.may_have_corrupt_blocks(host));
+    let loses_metadata = any(&other_zones).filter(|_| is_intact && random.random_bool(0.5));
     let gateway = random.random_range(0..world.knobs.gateways.len());
-    let failed = run(site, &Trial { gateway, loses_metadata, zone, wait: WAIT, tamper: |_| {} }).await;
-    let outcome = if failed.is_some() { "zone lost" } else { "no promise" };
+    let failed =
+        run(site, &Trial { gateway, loses_metadata, zone, wait: STATUS_TIMEOUT, tamper: |_| {} }).await;
+    let outcome = if failed.is_some() { "zone lost" } else { "no zone tolerance reported" };
     let after = if loses_metadata.is_some() { " after lost metadata" } else { "" };
     site.tally(&format!("health: {outcome}{after}"));
     for request in failed.unwrap_or_default() {
         world.fault(format!(
-            "the status said that a zone can fail, but without that of {}: {request}",
+            "the status reported that a zone can fail, but after losing the zone of {}: {request}",
             world.name(victim)
         ));
     }
@@ -65,7 +66,7 @@ pub(super) async fn check(site: &Site) {
 
 /// Whether an operator would conclude that a zone can be stopped. Fewer than three copies or zones never promise that.
 /// Behind NAT "healthy" does not either, because a sole bridge is only a warning: the number of tolerated failures decides.
-fn promises_a_spare_zone(health: &ClusterHealth, has_nat: bool) -> bool {
+fn reports_zone_tolerance(health: &ClusterHealth, has_nat: bool) -> bool {
     health.redundancy.is_some_and(|r| {
         let is_replicated = r.replication_factor >= 3 && r.zones >= 3;
         r.zone_failures_tolerated > 0 || (is_replicated && !has_nat && health.status == HealthStatus::Healthy)
@@ -75,16 +76,16 @@ fn promises_a_spare_zone(health: &ClusterHealth, has_nat: bool) -> bool {
 /// Returns the requests that failed without the zone; `None` if the status never promised that it can fail.
 async fn run(site: &Site, trial: &Trial) -> Option<Vec<String>> {
     let (world, gateway) = (&site.world, trial.gateway);
-    let front = world.front(gateway)?;
+    let daemon = world.running_gateway(gateway)?;
     let has_nat = !world.knobs.nat.closed.is_empty();
-    let monitor = Monitor::new(front.membership, front.gateway, None, None);
+    let monitor = Monitor::new(daemon.membership, daemon.gateway, None, None);
     if let Some(host) = trial.loses_metadata {
         world.log.event(FAULT, format!("{} restarts without its metadata", world.name(host)));
         world.crash(host, true, 0);
         world.lose_metadata(host);
         world.start(host);
     }
-    let give_up = world.log.now() + trial.wait;
+    let deadline = world.log.now() + trial.wait;
     loop {
         let polled = monitor.clone();
         let poll = site.call(gateway, |_| async move {
@@ -97,13 +98,13 @@ async fn run(site: &Site, trial: &Trial) -> Option<Vec<String>> {
         world
             .log
             .event("t", format!("status: {:?}. {} {:?}", health.status, health.summary, health.problems));
-        if promises_a_spare_zone(&health, has_nat) {
+        if reports_zone_tolerance(&health, has_nat) {
             break;
         }
-        if world.log.now() >= give_up {
+        if world.log.now() >= deadline {
             return None;
         }
-        tokio::time::sleep(POLL).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
     world.log.event(FAULT, format!("the zone of the hosts {:?} is lost", trial.zone));
     let had_bridge =
@@ -168,7 +169,13 @@ mod tests {
             }
             run(
                 &site,
-                &Trial { gateway: 0, loses_metadata: None, zone: vec![0, 3], wait: WAIT, tamper: |_| {} },
+                &Trial {
+                    gateway: 0,
+                    loses_metadata: None,
+                    zone: vec![0, 3],
+                    wait: STATUS_TIMEOUT,
+                    tamper: |_| {},
+                },
             )
             .await
         })

@@ -20,7 +20,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 /// The time after which all background work caused by requests has finished.
-const SETTLED: Duration = Duration::from_hours(2);
+const SETTLE_TIME: Duration = Duration::from_hours(2);
 const IDLE: Duration = Duration::from_hours(1);
 
 /// Commits and syncs of all storage nodes so far.
@@ -29,7 +29,7 @@ fn writes(world: &World) -> u64 {
 }
 
 async fn assert_idle(world: &World) {
-    tokio::time::sleep(SETTLED).await;
+    tokio::time::sleep(SETTLE_TIME).await;
     let mut busy = 0;
     for _ in 0..IDLE.as_secs() / MINUTE.as_secs() {
         let before = writes(world);
@@ -40,7 +40,7 @@ async fn assert_idle(world: &World) {
 }
 
 #[test]
-fn a_cluster_that_nobody_uses_writes_nothing() {
+fn an_idle_cluster_writes_nothing() {
     let defaults = |knobs: &mut Knobs| knobs.workers = Settings::default();
     QuietCluster::with(defaults).run(|site| async move {
         for (n, len) in [100, BLOCK, 5 * BLOCK].into_iter().enumerate() {
@@ -72,7 +72,7 @@ fn an_idle_cluster_keeps_its_last_recovery_point_and_writes_nothing() {
 
 /// Readers and waiters keep waiting, and the gateway renews its leases and trims.
 #[test]
-fn a_feed_that_nobody_writes_to_causes_no_writes() {
+fn an_idle_feed_causes_no_writes() {
     let defaults = |knobs: &mut Knobs| knobs.workers = Settings::default();
     QuietCluster::with(defaults).run(|site| async move {
         let feed = FeedKnobs {
@@ -110,14 +110,14 @@ fn an_idle_cluster_behind_nat_keeps_its_routes_and_does_not_rewrite_its_rosters(
     });
 }
 
-/// Starts the periodic jobs that a gateway's daemon runs beside those of the simulated gateway.
+/// Starts the periodic jobs that a gateway's daemon runs in addition to those of the simulated gateway.
 fn start_jobs(site: &Site) -> Arc<Monitor> {
-    let front = site.world.front(0).unwrap();
-    let env = &front.env;
-    env.spawn("announce", Announcer::new(env.clone(), front.membership.clone(), None, String::new()).run());
-    worker::start(&front.gateway, Migration::new(""));
-    delivery::start(&front.gateway, delivery::Options::default());
-    let monitor = Monitor::new(front.membership.clone(), front.gateway.clone(), None, None);
+    let daemon = site.world.running_gateway(0).unwrap();
+    let env = &daemon.env;
+    env.spawn("announce", Announcer::new(env.clone(), daemon.membership.clone(), None, String::new()).run());
+    worker::start(&daemon.gateway, Migration::new(""));
+    delivery::start(&daemon.gateway, delivery::Options::default());
+    let monitor = Monitor::new(daemon.membership.clone(), daemon.gateway.clone(), None, None);
     let polled = monitor.clone();
     env.spawn("health", async move {
         loop {
@@ -164,7 +164,7 @@ fn an_idle_site_with_a_gateway_exchanges_few_calls_with_the_others() {
 }
 
 #[test]
-fn an_idle_cluster_notices_news_and_failures_within_seconds() {
+fn an_idle_cluster_detects_updates_and_failures_within_seconds() {
     QuietCluster::new().run(|site| async move {
         let (world, monitor) = (&site.world, start_jobs(&site));
         let members: Vec<_> = world.hosts().filter_map(|host| world.membership(host)).collect();
@@ -175,7 +175,7 @@ fn an_idle_cluster_notices_news_and_failures_within_seconds() {
         tokio::time::sleep(Duration::from_secs(20)).await;
         assert!(members.iter().all(|member| member.staged() == staged));
 
-        // A node that gossips more often than its peers must not take the links for one-way.
+        // A node that gossips more often than its peers must not classify the links as one-way.
         for _ in 0..30 {
             members[1].gossip_now();
             tokio::time::sleep(Duration::from_secs(4)).await;

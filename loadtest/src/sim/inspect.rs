@@ -1,6 +1,6 @@
 //! Reads the storage nodes' engines and disks directly, for the checks of a quiescent cluster. Changes nothing.
 
-use super::forge::Invention;
+use super::forge::ForgedRow;
 use super::net::HostId;
 use super::world::World;
 use crate::check::{ClusterView, NodeView, RowState};
@@ -33,7 +33,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-/// For the trim worker to get to an entry that is due.
+/// The time allowed for the trim worker to get to an entry that is due.
 const TRIM_PASS: Duration = Duration::from_secs(10);
 
 /// The contents of all nodes. Fails if the cluster is not quiescent yet, or cannot be read.
@@ -85,8 +85,11 @@ pub(super) fn rows_of_other_generations(
             let mut count = 0;
             for (key, value) in rows_of(&*view, table)? {
                 if partition_of(&key).is_some_and(|partition| layout.holds(node.id, partition)) {
-                    let theirs = sealing::generation_of(table, &Stored::parse(table, &key, &value)?.short)?;
-                    count += usize::from(theirs.is_some_and(|theirs| theirs != generation));
+                    let row_generation =
+                        sealing::generation_of(table, &Stored::parse(table, &key, &value)?.short)?;
+                    count += usize::from(
+                        row_generation.is_some_and(|row_generation| row_generation != generation),
+                    );
                 }
             }
             if count > 0 {
@@ -124,8 +127,8 @@ pub(super) fn open_row<R: Sealable>(
 ) -> anyhow::Result<R> {
     let mut row: R = codec::decode(&stored.short)?;
     if stored.has_detail {
-        let place = [&[u8::from(R::TABLE)][..], key].concat();
-        row.attach(&view.get(Space::Detail, &place)?.context("a row's detail is missing")?)?;
+        let detail_key = [&[u8::from(R::TABLE)][..], key].concat();
+        row.attach(&view.get(Space::Detail, &detail_key)?.context("a row's detail is missing")?)?;
     }
     if let Some(keys) = keys {
         row.open(keys).with_context(|| format!("the {} row {}", R::TABLE.name(), hex::encode(key)))?;
@@ -144,20 +147,20 @@ async fn inspect_node(
     let engine = node.rows.engine.snapshot();
     let mut view = NodeView { name: world.name(host), id: node.id, ..NodeView::default() };
     let now_micros = world.earliest_clock();
-    let keeps_items = world.knobs.keeps_item_tombstones();
-    let inventions = world.forger.inventions();
+    let keeps_item_tombstones = world.knobs.keeps_item_tombstones();
+    let forged_rows = world.forger.forged_rows();
     let layout = node.control.cluster.layout();
-    let offered: BTreeSet<Partition> =
+    let former_partitions: BTreeSet<Partition> =
         incomplete.iter().copied().filter(|partition| !layout.holds(node.id, *partition)).collect();
     let mut reader = Reader {
-        offered: &offered,
+        former_partitions: &former_partitions,
         view: &*engine,
         out: &mut view,
         counts: BTreeMap::new(),
         now_micros,
-        keeps_items,
+        keeps_item_tombstones,
         keys,
-        inventions,
+        forged_rows,
     };
     reader.rows()?;
     let counts = std::mem::take(&mut reader.counts);
@@ -168,7 +171,9 @@ async fn inspect_node(
     fingerprints(&*engine, &mut view)?;
     counters(&*engine, Tables::new(bits), counts, &mut view)?;
     for (key, entry) in queue::read(&*engine, &KeyRange::all(), usize::MAX)? {
-        if queue::partition_of(&key).is_some_and(|partition| offered.contains(&Partition(partition))) {
+        if queue::partition_of(&key)
+            .is_some_and(|partition| former_partitions.contains(&Partition(partition)))
+        {
             continue;
         }
         // An entry waits for `tombstone_delay` even if its row has been written again since.
@@ -204,11 +209,11 @@ async fn inspect_node(
     if with_blocks {
         // Only a scrub finds what a crash left on a disk.
         blocks(node, &index, world.knobs.scrubs_in_time(), &mut view).await;
-        if world.may_be_rotten(host) {
-            view.copies.values_mut().for_each(|wrong| *wrong = None);
+        if world.may_have_corrupt_blocks(host) {
+            view.copies.values_mut().for_each(|mismatch| *mismatch = None);
         }
     }
-    view.copies.retain(|block, _| !offered.contains(&layout.partition_of_key(&block.0)));
+    view.copies.retain(|block, _| !former_partitions.contains(&layout.partition_of_key(&block.0)));
     Ok(view)
 }
 
@@ -263,13 +268,13 @@ fn check_stored(
 /// Reads every block that the index knows, and looks for files that it does not.
 async fn blocks(node: &Arc<Node>, index: &BTreeMap<Hash, Location>, strays: bool, out: &mut NodeView) {
     for (hash, location) in index {
-        let wrong = match node.blocks.store.get(hash, location).await {
+        let mismatch = match node.blocks.store.get(hash, location).await {
             Ok(stored) => {
                 check_stored(node, hash, location, &stored, out).err().map(|error| error.to_string())
             }
             Err(error) => Some(error.to_string()),
         };
-        out.copies.insert(*hash, wrong);
+        out.copies.insert(*hash, mismatch);
     }
     if !strays {
         return;
@@ -292,17 +297,17 @@ struct Reader<'a> {
     view: &'a dyn View,
     out: &'a mut NodeView,
     /// The rows of these partitions are skipped.
-    offered: &'a BTreeSet<Partition>,
+    former_partitions: &'a BTreeSet<Partition>,
     /// What the rows of each partition key add up to.
     counts: BTreeMap<Vec<u8>, Counts>,
     /// The wall clock of the node that is farthest behind.
     now_micros: u64,
     /// Tombstones of K2V items are kept for longer than the run.
-    keeps_items: bool,
+    keeps_item_tombstones: bool,
     /// `None` in an unencrypted cluster.
     keys: Option<&'a Keys>,
     /// The rows of a dishonest node, which cannot be opened.
-    inventions: Vec<Invention>,
+    forged_rows: Vec<ForgedRow>,
 }
 
 impl Reader<'_> {
@@ -312,7 +317,7 @@ impl Reader<'_> {
         mut visit: impl FnMut(&mut Self, Stored, Bytes) -> anyhow::Result<()>,
     ) -> anyhow::Result<()> {
         for (key, value) in rows_of(self.view, table)? {
-            if partition_of(&key).is_some_and(|partition| self.offered.contains(&partition)) {
+            if partition_of(&key).is_some_and(|partition| self.former_partitions.contains(&partition)) {
                 continue;
             }
             let stored = Stored::parse(table, &key, &value)?;
@@ -327,8 +332,8 @@ impl Reader<'_> {
 
     /// The whole row, opened.
     fn row<R: Sealable>(&self, stored: &Stored, key: &[u8]) -> anyhow::Result<R> {
-        let is_invented = |row: R| self.inventions.iter().any(|invention| invention.is_at(&row));
-        let is_invented = !self.inventions.is_empty() && is_invented(codec::decode(&stored.short)?);
+        let is_invented = |row: R| self.forged_rows.iter().any(|forged_row| forged_row.is_at(&row));
+        let is_invented = !self.forged_rows.is_empty() && is_invented(codec::decode(&stored.short)?);
         open_row(self.view, self.keys.filter(|_| !is_invented), stored, key)
     }
 
@@ -395,11 +400,11 @@ impl Reader<'_> {
             }
             Ok(())
         })?;
-        let keeps = self.keeps_items;
+        let keeps_tombstones = self.keeps_item_tombstones;
         self.each(TableId::K2vItem, |this, stored, key| {
             let row: K2vItemRow = this.row(&stored, &key)?;
             if let Some(state) = this.out.rows.get_mut(&(TableId::K2vItem, key.to_vec())) {
-                state.stays = keeps && !state.live;
+                state.stays = keeps_tombstones && !state.live;
             }
             this.count(&row, &key);
             Ok(())
@@ -438,12 +443,12 @@ impl Reader<'_> {
 
 /// Compares the fingerprints with what the rows add up to.
 fn fingerprints(view: &dyn View, out: &mut NodeView) -> anyhow::Result<()> {
-    let places: BTreeSet<(TableId, u16)> =
+    let partitions: BTreeSet<(TableId, u16)> =
         out.rows.keys().filter_map(|(table, key)| Some((*table, partition_of(key)?.0))).collect();
-    for (table, partition) in places {
-        let mut kept = Leaves::read(view, table, partition)?;
-        kept.0.retain(|_, leaf| *leaf != hayloft_storage::tables::fingerprint::Fingerprint::default());
-        if kept != Leaves::recompute(view, table, partition)? {
+    for (table, partition) in partitions {
+        let mut recorded = Leaves::read(view, table, partition)?;
+        recorded.0.retain(|_, leaf| *leaf != hayloft_storage::tables::fingerprint::Fingerprint::default());
+        if recorded != Leaves::recompute(view, table, partition)? {
             out.miscounts.push(format!("fingerprints of {} in partition {partition}", table.name()));
         }
     }
@@ -460,24 +465,26 @@ fn counters(
     let partitions: BTreeSet<u16> =
         out.rows.keys().filter_map(|(_, key)| Some(partition_of(key)?.0)).collect();
     for partition in partitions {
-        let wrong = hayloft_storage::tables::recount::recount(view, partition)?;
-        if !wrong.is_empty() {
-            out.miscounts.push(format!("{} sums or counters of partition {partition}", wrong.len()));
+        let mismatch = hayloft_storage::tables::recount::recount(view, partition)?;
+        if !mismatch.is_empty() {
+            out.miscounts.push(format!("{} sums or counters of partition {partition}", mismatch.len()));
         }
     }
     for (partition_key, counts) in counts {
-        let kept = tables.read_counters(view, &ReadCounters { partition_key: partition_key.clone() })?;
+        let recorded = tables.read_counters(view, &ReadCounters { partition_key: partition_key.clone() })?;
         let number = |n: i64| u64::try_from(n).unwrap_or(u64::MAX);
-        let right = IndexCounters {
+        let expected = IndexCounters {
             objects: number(counts.objects),
             bytes: number(counts.bytes),
             uploads: number(counts.uploads),
             parts: number(counts.parts),
             part_bytes: number(counts.part_bytes),
         };
-        if kept != right {
-            out.miscounts
-                .push(format!("counters of {}: {kept:?}, right are {right:?}", hex::encode(partition_key)));
+        if recorded != expected {
+            out.miscounts.push(format!(
+                "counters of {}: {recorded:?}, expected {expected:?}",
+                hex::encode(partition_key)
+            ));
         }
     }
     Ok(())

@@ -1,5 +1,5 @@
 //! K2V in the simulator: clients that read, write with and without tokens, delete, batch and poll a few shared items, and
-//! followers that poll ranges with a marker through whatever happens. What they see is judged by [`crate::check::causal`].
+//! followers that poll ranges with a marker across all faults. Their reads are checked by [`crate::check::causal`].
 //!
 //! Every value is a unique number that identifies its write. Requests call `proto::quorum::k2v` directly, as tasks of a gateway, so they are aborted
 //! when it crashes.
@@ -24,11 +24,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 /// On a quiescent cluster, a poll must wake within this time.
-const WAKES_WITHIN: Duration = Duration::from_secs(5);
+const WAKE_TIMEOUT: Duration = Duration::from_secs(5);
 /// On a quiescent cluster, a follower must catch up within this time.
-const CATCHES_UP_WITHIN: Duration = Duration::from_mins(2);
+const CATCH_UP_TIMEOUT: Duration = Duration::from_mins(2);
 /// When [`Bug::WrittenTwice`] writes again.
-const HEDGE: Duration = Duration::from_millis(500);
+const HEDGE_DELAY: Duration = Duration::from_millis(500);
 const PARTITION_KEYS: [&str; 3] = ["", "p", "q"];
 const SORT_KEYS: [&str; 4] = ["", "a", "b", "ba"];
 
@@ -42,14 +42,14 @@ struct ItemHistory {
     writes: Vec<CausalWrite>,
     reads: Vec<CausalRead>,
     /// The values that each follower has received, by key.
-    given: BTreeMap<String, BTreeMap<String, BTreeSet<u64>>>,
+    received: BTreeMap<String, BTreeMap<String, BTreeSet<u64>>>,
 }
 
 /// What all K2V clients share; cheap to clone.
 #[derive(Clone)]
 pub(super) struct Items {
     world: World,
-    past: Arc<Mutex<ItemHistory>>,
+    history: Arc<Mutex<ItemHistory>>,
     counts: Arc<Mutex<BTreeMap<String, u64>>>,
     bucket: BucketId,
 }
@@ -58,7 +58,7 @@ fn name(partition_key: &str, sort_key: &str) -> String {
     format!("k2v {partition_key}/{sort_key}")
 }
 
-fn shown(item: Option<&Item>) -> BTreeSet<u64> {
+fn values_of(item: Option<&Item>) -> BTreeSet<u64> {
     let values = item.map(Item::values).unwrap_or_default();
     // A value that is not a number is reported as never written.
     let number = |value: &Bytes| std::str::from_utf8(value).ok().and_then(|text| text.parse().ok());
@@ -82,13 +82,13 @@ pub(super) fn as_domain(error: &K2vError) -> DomainError {
 impl Items {
     /// `counts` takes results by operation and kind.
     pub(super) fn new(world: World, counts: Arc<Mutex<BTreeMap<String, u64>>>) -> Self {
-        Self { world, past: Arc::default(), counts, bucket: BucketId::default() }
+        Self { world, history: Arc::default(), counts, bucket: BucketId::default() }
     }
 
     /// Resolves the run's bucket. `None` if that fails.
     pub(super) async fn resolved(mut self) -> Option<Self> {
-        let front = self.world.front(0)?;
-        self.bucket = front.gateway.control.resolve(BUCKET).await.ok()?.id();
+        let daemon = self.world.running_gateway(0)?;
+        self.bucket = daemon.gateway.control.resolve(BUCKET).await.ok()?.id();
         Some(self)
     }
 
@@ -100,16 +100,16 @@ impl Items {
         self.world.knobs.monotonic
     }
 
-    /// Runs a request as a task of its gateway. `waits`: how long it may take by design.
+    /// Runs a request as a task of its gateway. `poll_timeout`: how long it may take by design.
     async fn request<T: Send + 'static>(
         &self,
         operation: &str,
         gateway: usize,
-        waits: Duration,
+        poll_timeout: Duration,
         work: impl FnOnce(RunningGateway) -> BoxFuture<'static, Result<T, K2vError>>,
     ) -> Result<T, Failure> {
         let start = self.now();
-        let result = match call_gateway(&self.world, gateway, waits, work).await {
+        let result = match call_gateway(&self.world, gateway, poll_timeout, work).await {
             Ok(answer) => answer.map_err(|error| Failure::Domain(as_domain(&error))),
             Err(Failure::Down) => return Err(Failure::Down),
             Err(failure) => Err(failure),
@@ -118,10 +118,10 @@ impl Items {
             Err(Failure::Domain(error)) => Some(error),
             _ => None,
         };
-        let took = self.now().saturating_sub(start).saturating_sub(waits);
-        liveness::judge(&self.world, gateway, operation, 0, took, error);
+        let took = self.now().saturating_sub(start).saturating_sub(poll_timeout);
+        liveness::check_request(&self.world, gateway, operation, 0, took, error);
         if let Some(error @ DomainError::Internal(_)) = error {
-            self.world.fault(format!("{operation} answered {error}"));
+            self.world.fault(format!("{operation} returned {error}"));
         }
         let kind = match &result {
             Ok(_) => "ok".to_owned(),
@@ -135,7 +135,7 @@ impl Items {
     /// Writes items, each with an optional causality token.
     async fn write(
         &self,
-        who: &str,
+        actor: &str,
         gateway: usize,
         items: Vec<(String, String, Option<Token>)>,
         deletes: bool,
@@ -143,29 +143,30 @@ impl Items {
         let (mut inserts, mut records, mut last) = (Vec::new(), Vec::new(), 0);
         for (partition_key, sort_key, known) in items {
             let (seen, saw) = known.unwrap_or_default();
-            let mut past = self.past.lock();
-            past.next += 1;
-            last = past.next;
+            let mut history = self.history.lock();
+            history.next += 1;
+            last = history.next;
             let key = name(&partition_key, &sort_key);
-            self.world.log.event(who, format!("write [{key}] {last} deletes {deletes} saw {saw:?} ..."));
-            records.push(past.writes.len());
+            self.world.log.event(actor, format!("write [{key}] {last} deletes {deletes} saw {saw:?} ..."));
+            records.push(history.writes.len());
             let begun = self.now();
-            past.writes.push(CausalWrite { key, value: last, deletes, saw, begun, ended: Ended::Unknown });
+            history.writes.push(CausalWrite { key, value: last, deletes, saw, begun, ended: Ended::Unknown });
             let value = (!deletes).then(|| Bytes::from(last.to_string()));
             inserts.push(insert_of(&partition_key, &sort_key, seen, value));
         }
         let (bucket, operation) = (self.bucket, if deletes { "k2v delete" } else { "k2v insert" });
         let hedges = self.world.bug == Some(Bug::WrittenTwice);
         let result = self
-            .request(operation, gateway, Duration::ZERO, move |front| {
+            .request(operation, gateway, Duration::ZERO, move |daemon| {
                 Box::pin(async move {
                     if hedges
                         && let Ok(done) =
-                            tokio::time::timeout(HEDGE, front.k2v.insert(bucket, inserts.clone())).await
+                            tokio::time::timeout(HEDGE_DELAY, daemon.k2v.insert(bucket, inserts.clone()))
+                                .await
                     {
                         return done;
                     }
-                    front.k2v.insert(bucket, inserts).await
+                    daemon.k2v.insert(bucket, inserts).await
                 })
             })
             .await;
@@ -174,24 +175,26 @@ impl Items {
             Err(Failure::Down) => Ended::Refused,
             Err(_) => Ended::Unknown,
         };
-        let mut past = self.past.lock();
+        let mut history = self.history.lock();
         for record in records {
-            past.writes[record].ended = ended;
-            let (key, value) = (past.writes[record].key.clone(), past.writes[record].value);
-            self.world.log.event(who, format!("write [{key}] {value} {ended:?}"));
+            history.writes[record].ended = ended;
+            let (key, value) = (history.writes[record].key.clone(), history.writes[record].value);
+            self.world.log.event(actor, format!("write [{key}] {value} {ended:?}"));
         }
         result.is_ok().then_some(last)
     }
 
-    fn saw(&self, who: &str, how: &str, key: String, shown: BTreeSet<u64>, start: Duration) {
+    fn record_read(&self, actor: &str, how: &str, key: String, shown: BTreeSet<u64>, start: Duration) {
         let end = self.now();
-        self.world.log.event(who, format!("{how} [{key}] since {:.3} gave {shown:?}", start.as_secs_f64()));
-        self.past.lock().reads.push(CausalRead { key, shown, start, end });
+        self.world
+            .log
+            .event(actor, format!("{how} [{key}] since {:.3} returned {shown:?}", start.as_secs_f64()));
+        self.history.lock().reads.push(CausalRead { key, shown, start, end });
     }
 
     async fn read(
         &self,
-        who: &str,
+        actor: &str,
         gateway: usize,
         partition_key: &str,
         sort_key: &str,
@@ -199,21 +202,21 @@ impl Items {
     ) -> Result<Option<Item>, Failure> {
         let (start, bucket, monotonic) = (self.now(), self.bucket, self.monotonic());
         let (p, s) = (partition_key.to_owned(), [sort_key.to_owned()]);
-        let work = move |front: RunningGateway| -> BoxFuture<'static, _> {
-            Box::pin(async move { front.k2v.read(bucket, &p, &s, monotonic).await })
+        let work = move |daemon: RunningGateway| -> BoxFuture<'static, _> {
+            Box::pin(async move { daemon.k2v.read(bucket, &p, &s, monotonic).await })
         };
         let item = self.request("k2v read", gateway, Duration::ZERO, work).await?.pop().flatten();
         if let Some(twice) = item.as_ref().and_then(written_twice) {
             self.world.fault(format!("[{}] holds {twice:?} twice", name(partition_key, sort_key)));
         }
-        self.saw(who, "read", name(partition_key, sort_key), shown(item.as_ref()), start);
-        note(known, partition_key, sort_key, item.as_ref());
+        self.record_read(actor, "read", name(partition_key, sort_key), values_of(item.as_ref()), start);
+        remember_token(known, partition_key, sort_key, item.as_ref());
         Ok(item)
     }
 
     async fn range(
         &self,
-        who: &str,
+        actor: &str,
         gateway: usize,
         partition_key: &str,
         limit: usize,
@@ -221,7 +224,7 @@ impl Items {
     ) -> Result<(), Failure> {
         let (start, bucket, monotonic) = (self.now(), self.bucket, self.monotonic());
         let p = partition_key.to_owned();
-        let work = move |front: RunningGateway| -> BoxFuture<'static, _> {
+        let work = move |daemon: RunningGateway| -> BoxFuture<'static, _> {
             Box::pin(async move {
                 let (mut items, mut range) = (Vec::new(), KeyRange::all());
                 loop {
@@ -232,7 +235,7 @@ impl Items {
                         conflicts_only: false,
                         tombstones: false,
                     };
-                    let page = front.k2v.range(bucket, &query, monotonic).await?;
+                    let page = daemon.k2v.range(bucket, &query, monotonic).await?;
                     items.extend(page.items);
                     let Some(next) = page.next else { return Ok(items) };
                     range = range.resume_from(next.as_bytes());
@@ -243,8 +246,8 @@ impl Items {
             self.request("k2v range", gateway, Duration::ZERO, work).await?.into_iter().collect();
         for sort_key in SORT_KEYS {
             let item = items.get(sort_key);
-            self.saw(who, "range", name(partition_key, sort_key), shown(item), start);
-            note(known, partition_key, sort_key, item);
+            self.record_read(actor, "range", name(partition_key, sort_key), values_of(item), start);
+            remember_token(known, partition_key, sort_key, item);
         }
         Ok(())
     }
@@ -252,7 +255,7 @@ impl Items {
     /// Polls for values newer than those in `known`. A timeout is recorded as a read of the known values.
     async fn poll(
         &self,
-        who: &str,
+        actor: &str,
         gateway: usize,
         (partition_key, sort_key): (&str, &str),
         timeout: Duration,
@@ -260,16 +263,16 @@ impl Items {
     ) -> Result<bool, Failure> {
         let (start, bucket, monotonic) = (self.now(), self.bucket, self.monotonic());
         let (p, s) = (partition_key.to_owned(), sort_key.to_owned());
-        let of_key = (p.clone(), s.clone());
-        let (seen, values) = known.get(&of_key).cloned().unwrap_or_default();
-        let work = move |front: RunningGateway| -> BoxFuture<'static, _> {
-            Box::pin(async move { front.k2v.poll_item(bucket, &p, &s, seen, timeout, monotonic).await })
+        let item_key = (p.clone(), s.clone());
+        let (seen, values) = known.get(&item_key).cloned().unwrap_or_default();
+        let work = move |daemon: RunningGateway| -> BoxFuture<'static, _> {
+            Box::pin(async move { daemon.k2v.poll_item(bucket, &p, &s, seen, timeout, monotonic).await })
         };
         let item = self.request("k2v poll", gateway, timeout, work).await?;
-        let values = item.as_ref().map_or(values, |item| shown(Some(item)));
-        self.saw(who, "poll", name(partition_key, sort_key), values, start);
+        let values = item.as_ref().map_or(values, |item| values_of(Some(item)));
+        self.record_read(actor, "poll", name(partition_key, sort_key), values, start);
         if item.is_some() {
-            note(known, partition_key, sort_key, item.as_ref());
+            remember_token(known, partition_key, sort_key, item.as_ref());
         }
         Ok(item.is_some())
     }
@@ -277,7 +280,7 @@ impl Items {
     /// Runs one step of a follower, and returns the next marker.
     async fn follow(
         &self,
-        who: &str,
+        actor: &str,
         gateway: usize,
         partition_key: &str,
         marker: Option<String>,
@@ -285,54 +288,54 @@ impl Items {
     ) -> Result<Option<String>, Failure> {
         let (bucket, monotonic, p) = (self.bucket, self.monotonic(), partition_key.to_owned());
         let log = self.world.log.clone();
-        let about = who.to_owned();
+        let follower = actor.to_owned();
         let old = marker.clone();
-        let work = move |front: RunningGateway| -> BoxFuture<'static, _> {
+        let work = move |daemon: RunningGateway| -> BoxFuture<'static, _> {
             Box::pin(async move {
                 let marker = marker.map(|text| Marker::from_text(&text)).transpose()?;
                 let all = KeyRange::all();
-                match front.k2v.poll_range(bucket, &p, all.clone(), marker, timeout, monotonic).await {
+                match daemon.k2v.poll_range(bucket, &p, all.clone(), marker, timeout, monotonic).await {
                     Err(K2vError::Marker(error)) => {
-                        log.event(&about, format!("begins anew: {error}"));
-                        front.k2v.poll_range(bucket, &p, all, None, timeout, monotonic).await
+                        log.event(&follower, format!("restarts without a marker: {error}"));
+                        daemon.k2v.poll_range(bucket, &p, all, None, timeout, monotonic).await
                     }
-                    news => news,
+                    update => update,
                 }
             })
         };
-        let Some(news) = self.request("k2v follow", gateway, timeout, work).await? else { return Ok(old) };
-        let mut past = self.past.lock();
-        let given = past.given.entry(who.to_owned()).or_default();
-        for (sort_key, item) in &news.items {
+        let Some(update) = self.request("k2v follow", gateway, timeout, work).await? else { return Ok(old) };
+        let mut history = self.history.lock();
+        let received = history.received.entry(actor.to_owned()).or_default();
+        for (sort_key, item) in &update.items {
             let key = name(partition_key, sort_key);
-            self.world.log.event(who, format!("is given [{key}] {:?}", shown(Some(item))));
-            given.entry(key).or_default().extend(shown(Some(item)));
+            self.world.log.event(actor, format!("receives [{key}] {:?}", values_of(Some(item))));
+            received.entry(key).or_default().extend(values_of(Some(item)));
         }
-        Ok(Some(news.marker.to_text()))
+        Ok(Some(update.marker.to_text()))
     }
 
     /// Returns the violations in the history so far.
-    pub(super) fn judge(&self) -> Vec<(String, String)> {
-        let past = self.past.lock();
-        causal(&past.writes, &past.reads)
+    pub(super) fn violations(&self) -> Vec<(String, String)> {
+        let history = self.history.lock();
+        causal(&history.writes, &history.reads)
     }
 }
 
-fn note(known: &mut SeenTokens, partition_key: &str, sort_key: &str, item: Option<&Item>) {
+fn remember_token(known: &mut SeenTokens, partition_key: &str, sort_key: &str, item: Option<&Item>) {
     let key = (partition_key.to_owned(), sort_key.to_owned());
     if let Some(item) = item {
-        known.insert(key, (item.context(), shown(Some(item))));
+        known.insert(key, (item.context(), values_of(Some(item))));
     }
 }
 
 /// One client: operations until `until`.
 pub(super) async fn client(items: Items, number: usize, until: Duration) {
-    let who = format!("k{number}");
-    let mut random = items.world.rng(&who);
+    let actor = format!("k{number}");
+    let mut random = items.world.rng(&actor);
     let (mut known, gateways) = (SeenTokens::new(), items.world.knobs.gateways.len());
-    let think = items.world.knobs.think.as_micros() as u64;
+    let think_time = items.world.knobs.think_time.as_micros() as u64;
     while items.now() < until {
-        tokio::time::sleep(Duration::from_micros(random.random_range(0..=think))).await;
+        tokio::time::sleep(Duration::from_micros(random.random_range(0..=think_time))).await;
         let random = &mut random;
         let gateway =
             if random.random_bool(0.7) { number % gateways } else { random.random_range(0..gateways) };
@@ -342,13 +345,13 @@ pub(super) async fn client(items: Items, number: usize, until: Duration) {
         // Failures are recorded where they matter.
         match random.random_range(0..100) {
             0..30 => {
-                let _ = items.write(&who, gateway, vec![(key.0, key.1, token)], false).await;
+                let _ = items.write(&actor, gateway, vec![(key.0, key.1, token)], false).await;
             }
             30..40 => {
-                let _ = items.write(&who, gateway, vec![(key.0, key.1, None)], false).await;
+                let _ = items.write(&actor, gateway, vec![(key.0, key.1, None)], false).await;
             }
             40..50 if token.is_some() => {
-                let _ = items.write(&who, gateway, vec![(key.0, key.1, token)], true).await;
+                let _ = items.write(&actor, gateway, vec![(key.0, key.1, token)], true).await;
             }
             50..60 => {
                 let mut batch = BTreeMap::new();
@@ -357,15 +360,15 @@ pub(super) async fn client(items: Items, number: usize, until: Duration) {
                     batch.insert(key.clone(), known.get(&key).cloned());
                 }
                 let batch = batch.into_iter().map(|((p, s), token)| (p, s, token)).collect();
-                let _ = items.write(&who, gateway, batch, false).await;
+                let _ = items.write(&actor, gateway, batch, false).await;
             }
-            60..70 => drop(items.range(&who, gateway, p, random.random_range(1..5), &mut known).await),
+            60..70 => drop(items.range(&actor, gateway, p, random.random_range(1..5), &mut known).await),
             70..80 => {
                 let timeout = Duration::from_millis(random.random_range(0..5_000));
-                drop(items.poll(&who, gateway, (p, s), timeout, &mut known).await);
+                drop(items.poll(&actor, gateway, (p, s), timeout, &mut known).await);
             }
             80..83 => drop(index(&items, gateway).await),
-            _ => drop(items.read(&who, gateway, p, s, &mut known).await),
+            _ => drop(items.read(&actor, gateway, p, s, &mut known).await),
         }
     }
 }
@@ -373,15 +376,15 @@ pub(super) async fn client(items: Items, number: usize, until: Duration) {
 /// Reads the index of partition keys. Only success is checked, because its counts lag.
 async fn index(items: &Items, gateway: usize) -> Result<Vec<String>, Failure> {
     let bucket = items.bucket;
-    let work = move |front: RunningGateway| -> BoxFuture<'static, _> {
+    let work = move |daemon: RunningGateway| -> BoxFuture<'static, _> {
         Box::pin(async move {
-            let page = front.k2v.index(bucket, &IndexQuery { range: KeyRange::all(), limit: 2 }).await?;
+            let page = daemon.k2v.index(bucket, &IndexQuery { range: KeyRange::all(), limit: 2 }).await?;
             let mut keys = page.entries;
             if let Some(next) = page.next {
                 let range = KeyRange::all().resume_from(next.as_bytes());
-                keys.extend(front.k2v.index(bucket, &IndexQuery { range, limit: 1000 }).await?.entries);
+                keys.extend(daemon.k2v.index(bucket, &IndexQuery { range, limit: 1000 }).await?.entries);
             }
-            front.k2v.totals(bucket).await?;
+            daemon.k2v.totals(bucket).await?;
             Ok(keys.into_iter().map(|(key, _)| key).collect())
         })
     };
@@ -391,7 +394,7 @@ async fn index(items: &Items, gateway: usize) -> Result<Vec<String>, Failure> {
 /// Polls the range of one partition key through changing gateways. It must catch up once the cluster is quiescent.
 pub(super) struct Follower {
     items: Items,
-    who: String,
+    actor: String,
     partition_key: &'static str,
     random: StdRng,
     marker: Option<String>,
@@ -399,10 +402,10 @@ pub(super) struct Follower {
 
 impl Follower {
     pub(super) fn new(items: &Items, number: usize) -> Self {
-        let who = format!("f{number}");
-        let random = rng(items.world.seed(), &who);
+        let actor = format!("f{number}");
+        let random = rng(items.world.seed(), &actor);
         let partition_key = PARTITION_KEYS[number % PARTITION_KEYS.len()];
-        Self { items: items.clone(), who, partition_key, random, marker: None }
+        Self { items: items.clone(), actor, partition_key, random, marker: None }
     }
 
     pub(super) async fn run(mut self, until: Duration) -> Self {
@@ -416,15 +419,15 @@ impl Follower {
 
     async fn step(&mut self, gateway: usize, timeout: Duration) -> bool {
         let before = self.marker.clone();
-        let next = self.items.follow(&self.who, gateway, self.partition_key, before.clone(), timeout).await;
+        let next = self.items.follow(&self.actor, gateway, self.partition_key, before.clone(), timeout).await;
         match next {
             Ok(marker) => {
-                let news = marker != before;
+                let update = marker != before;
                 self.marker = marker;
-                news
+                update
             }
             Err(failure) => {
-                self.items.world.log.event(&self.who, format!("poll failed: {failure}"));
+                self.items.world.log.event(&self.actor, format!("poll failed: {failure}"));
                 tokio::time::sleep(Duration::from_millis(100)).await;
                 true
             }
@@ -435,19 +438,23 @@ impl Follower {
     pub(super) async fn catch_up(&mut self) {
         let start = self.items.now();
         while self.step(0, Duration::from_secs(1)).await {
-            if self.items.now() > start + CATCHES_UP_WITHIN {
-                return self.items.world.fault(format!("{} is given news for ever at rest", self.who));
+            if self.items.now() > start + CATCH_UP_TIMEOUT {
+                return self
+                    .items
+                    .world
+                    .fault(format!("{} keeps receiving updates on a quiescent cluster", self.actor));
             }
         }
-        let wrong = {
-            let past = self.items.past.lock();
-            let of = |write: &&CausalWrite| write.key.starts_with(&format!("k2v {}/", self.partition_key));
-            let writes: Vec<CausalWrite> = past.writes.iter().filter(of).cloned().collect();
-            let given = past.given.get(&self.who).cloned().unwrap_or_default();
-            missed(&writes, &given, start)
+        let violations = {
+            let history = self.items.history.lock();
+            let is_in_partition =
+                |write: &&CausalWrite| write.key.starts_with(&format!("k2v {}/", self.partition_key));
+            let writes: Vec<CausalWrite> = history.writes.iter().filter(is_in_partition).cloned().collect();
+            let received = history.received.get(&self.actor).cloned().unwrap_or_default();
+            missed(&writes, &received, start)
         };
-        for (key, what) in wrong {
-            self.items.world.fault(format!("{} [{key}] {what}", self.who));
+        for (key, what) in violations {
+            self.items.world.fault(format!("{} [{key}] {what}", self.actor));
         }
     }
 }
@@ -455,7 +462,9 @@ impl Follower {
 /// Checks a quiescent cluster: every gateway reads every item, a write with a token supersedes all other values, and polls wake.
 pub(super) async fn check_quiescent(items: &Items) {
     let world = &items.world;
-    let fault = |gateway: usize, what: String| world.fault(format!("gateway {gateway}: K2V at rest: {what}"));
+    let fault = |gateway: usize, what: String| {
+        world.fault(format!("gateway {gateway}: K2V on a quiescent cluster: {what}"))
+    };
     for gateway in 0..world.knobs.gateways.len() {
         let mut known = SeenTokens::new();
         if let Err(failure) = index(items, gateway).await {
@@ -477,21 +486,21 @@ pub(super) async fn check_quiescent(items: &Items) {
         let mut waiting = known.clone();
         let woken = async {
             let start = items.now();
-            let news = items.poll("t", other, (p, s), 2 * WAKES_WITHIN, &mut waiting).await;
-            (news, items.now().saturating_sub(start))
+            let update = items.poll("t", other, (p, s), 2 * WAKE_TIMEOUT, &mut waiting).await;
+            (update, items.now().saturating_sub(start))
         };
         let written = async {
             tokio::time::sleep(Duration::from_secs(1)).await;
             items.write("t", gateway, vec![(p.into(), s.into(), token)], false).await
         };
-        let ((news, took), written) = tokio::join!(biased; woken, written);
-        if written.is_none() || !matches!(news, Ok(true)) || took > WAKES_WITHIN {
-            fault(gateway, format!("write {written:?}, poll {news:?} after {took:.1?}"));
+        let ((update, took), written) = tokio::join!(biased; woken, written);
+        if written.is_none() || !matches!(update, Ok(true)) || took > WAKE_TIMEOUT {
+            fault(gateway, format!("write {written:?}, poll {update:?} after {took:.1?}"));
         }
         let item = items.read("t", other, p, s, &mut known).await;
-        let alone: BTreeSet<u64> = written.into_iter().collect();
-        if !item.as_ref().is_ok_and(|item| shown(item.as_ref()) == alone) {
-            fault(gateway, format!("[{}] should hold {alone:?} alone: {item:?}", name(p, s)));
+        let expected: BTreeSet<u64> = written.into_iter().collect();
+        if !item.as_ref().is_ok_and(|item| values_of(item.as_ref()) == expected) {
+            fault(gateway, format!("[{}] should hold only {expected:?}: {item:?}", name(p, s)));
         }
     }
 }

@@ -2,7 +2,7 @@
 //! checks the responses. At the end every version is read, and each must be explained by a client's write.
 
 use super::clients::{CONTENDED, Failure, Site};
-use super::content::{Named, body, read};
+use super::content::{ContentSpec, body, read};
 use super::faults::draw::any;
 use super::feed::{Intent, Response};
 use super::knobs::rng;
@@ -28,22 +28,22 @@ const KEYS: usize = 3;
 /// How many of a key's latest versions clients operate on.
 const RECENT: usize = 12;
 /// A metadata header with a list of numbers. Each metadata update appends one.
-const MARKS: &str = "x-amz-meta-marks";
+const UPDATE_IDS_HEADER: &str = "x-amz-meta-marks";
 
 /// The history of a key.
 #[derive(Clone, Debug, Default)]
-struct Key {
+struct KeyHistory {
     events: Vec<Event>,
     /// The outcome and version of each put.
     puts: BTreeMap<Generation, (Outcome, Option<VersionId>)>,
-    /// Numbers added to versions.
-    marks: Vec<(VersionId, u64, Outcome)>,
+    /// The metadata updates: version, update ID and outcome.
+    update_ids: Vec<(VersionId, u64, Outcome)>,
 }
 
 /// The history of this workload. Cheap to clone.
 #[derive(Clone, Default)]
 pub(super) struct VersionLog {
-    keys: Arc<Mutex<BTreeMap<String, Key>>>,
+    keys: Arc<Mutex<BTreeMap<String, KeyHistory>>>,
     numbers: Arc<AtomicU64>,
 }
 
@@ -75,8 +75,8 @@ fn id_of(name: VersionName) -> Option<VersionId> {
     }
 }
 
-fn marks_of(metadata: &ObjectMetadata) -> Vec<u64> {
-    let text = metadata.header(MARKS).unwrap_or_default();
+fn update_ids_of(metadata: &ObjectMetadata) -> Vec<u64> {
+    let text = metadata.header(UPDATE_IDS_HEADER).unwrap_or_default();
     text.split(' ').filter_map(|number| number.parse().ok()).collect()
 }
 
@@ -85,7 +85,7 @@ fn marks_of(metadata: &ObjectMetadata) -> Vec<u64> {
 struct Actor<'a> {
     site: &'a Site,
     records: &'a VersionLog,
-    who: &'a str,
+    actor: &'a str,
     gateway: usize,
     key: &'a str,
 }
@@ -108,7 +108,7 @@ impl Actor<'_> {
         let (outcome, op) = (outcome(&result), op(&result));
         let error_text = result.as_ref().err().map(ToString::to_string).unwrap_or_default();
         log.event(
-            self.who,
+            self.actor,
             format!(
                 "{operation} [{}] since {:.3}: {outcome:?} {} {error_text}",
                 self.key,
@@ -135,29 +135,29 @@ impl Actor<'_> {
         self.site.journal.record(ticket, self.call(operation, tagged, op)).await
     }
 
-    fn note(&self, note: impl FnOnce(&mut Key)) {
-        note(self.records.keys.lock().entry(self.key.to_owned()).or_default());
+    fn update_history(&self, update: impl FnOnce(&mut KeyHistory)) {
+        update(self.records.keys.lock().entry(self.key.to_owned()).or_default());
     }
 
     async fn put(&self, len: u64, condition: Option<Precondition>) {
-        let named = Named::fresh(self.key, self.site.history.generation(), len);
-        let generation = named.generation;
+        let spec = ContentSpec::fresh(self.key, self.site.history.generation(), len);
+        let generation = spec.generation;
         let put = move |gateway: Arc<Gateway>, bucket, key| -> Work<PutDone> {
             Box::pin(async move {
                 let checks = BodyChecks { length: Some(len), ..BodyChecks::default() };
-                let put = PutObject { bucket, key, metadata: named.metadata(), checks, class: None };
-                let body = body(&named, 0..named.len, 1);
+                let put = PutObject { bucket, key, metadata: spec.metadata(), checks, class: None };
+                let body = body(&spec, 0..spec.len, 1);
                 gateway.objects.put_if(put, condition, false, body).await
             })
         };
         let version = |result: &Result<PutDone, _>| result.as_ref().ok().and_then(|done| id_of(done.version));
         let op = |result: &_| Some(VersionOp::Made { version: version(result), is_marker: false });
         let done = self.write(("keep", Intent::Create(ChangeKind::Put, len)), put, op).await;
-        self.note(|key| {
+        self.update_history(|key| {
             key.puts.insert(generation, (outcome(&done), version(&done)));
         });
         if done.is_ok_and(|done| done.version == VersionName::Null) {
-            self.site.violated(self.key, "a put was answered without a version".into());
+            self.site.record_violation(self.key, "a put was answered without a version".into());
         }
     }
 
@@ -171,7 +171,7 @@ impl Actor<'_> {
         let version =
             |result: &Result<Deleted, _>| result.as_ref().ok().and_then(|deleted| id_of(deleted.marker?));
         let op = |result: &_| Some(VersionOp::Made { version: version(result), is_marker: true });
-        drop(self.write(("mark deleted", Intent::Delete), delete, op).await);
+        drop(self.write(("create delete marker", Intent::Delete), delete, op).await);
     }
 
     async fn remove(&self, version: VersionId) {
@@ -216,8 +216,8 @@ impl Actor<'_> {
             };
             journal.end(tickets[n], result.as_ref());
             let outcome = outcome(&result);
-            log.event(self.who, format!("in that batch, {version}: {outcome:?}"));
-            self.note(|key| {
+            log.event(self.actor, format!("in that batch, {version}: {outcome:?}"));
+            self.update_history(|key| {
                 key.events.push(Event { op: VersionOp::Removed(version), start, end: log.now(), outcome });
             });
         }
@@ -245,7 +245,7 @@ impl Actor<'_> {
         outcome(&self.write((operation, intent), work, |_| op).await)
     }
 
-    async fn hold(&self, version: VersionId, on: bool) {
+    async fn set_legal_hold(&self, version: VersionId, on: bool) {
         let change = move |metadata: &mut ObjectMetadata| {
             metadata.set_lock(Lock { legal_hold: Some(on), ..metadata.lock() });
         };
@@ -258,39 +258,40 @@ impl Actor<'_> {
         .await;
     }
 
-    async fn mark(&self, version: VersionId) {
+    async fn append_update_id(&self, version: VersionId) {
         let number = self.records.numbers.fetch_add(1, Ordering::Relaxed);
         let change = move |metadata: &mut ObjectMetadata| {
-            let mut marks = marks_of(metadata);
+            let mut update_ids = update_ids_of(metadata);
             // A retry may apply the update to the result of its first attempt.
-            if !marks.contains(&number) {
-                marks.push(number);
+            if !update_ids.contains(&number) {
+                update_ids.push(number);
             }
-            let text = marks.iter().map(u64::to_string).collect::<Vec<_>>().join(" ");
-            metadata.set_header(MARKS, Some(text));
+            let text = update_ids.iter().map(u64::to_string).collect::<Vec<_>>().join(" ");
+            metadata.set_header(UPDATE_IDS_HEADER, Some(text));
         };
-        let outcome = self.change("mark", version, change, None).await;
-        self.note(|key| key.marks.push((version, number, outcome)));
+        let outcome = self.change("update metadata", version, change, None).await;
+        self.update_history(|key| key.update_ids.push((version, number, outcome)));
     }
 
     /// Runs several concurrent writes of the key through different gateways, mostly on the same version. Then lists through all gateways.
     async fn race(&self, version: VersionId, len: u64, random: &mut StdRng) {
         let gateways = self.site.world.knobs.gateways.len();
         let at = |n| Actor { gateway: (self.gateway + n) % gateways, ..*self };
-        let acts = (0..random.random_range(2..=5)).map(|n| {
+        let operations = (0..random.random_range(2..=5)).map(|n| {
             let other =
                 if random.random_bool(0.8) { Some(version) } else { self.records.draw(self.key, random) };
-            let (act, version, dice) = (at(n), other.unwrap_or(version), random.random_range(0..10));
+            let (client_actor, version, choice) =
+                (at(n), other.unwrap_or(version), random.random_range(0..10));
             async move {
-                match dice {
-                    0..4 => act.mark(version).await,
-                    4..7 => act.remove(version).await,
-                    7 => act.delete().await,
-                    _ => act.put(len, None).await,
+                match choice {
+                    0..4 => client_actor.append_update_id(version).await,
+                    4..7 => client_actor.remove(version).await,
+                    7 => client_actor.delete().await,
+                    _ => client_actor.put(len, None).await,
                 }
             }
         });
-        join_all(acts.collect::<Vec<_>>()).await;
+        join_all(operations.collect::<Vec<_>>()).await;
         join_all((0..gateways).map(async |n| drop(at(n).list(1000).await))).await;
     }
 
@@ -311,17 +312,15 @@ impl Actor<'_> {
         };
         let is_marker = |error: &Failure| matches!(error, Failure::Domain(DomainError::DeleteMarker { .. }));
         let opened =
-            self.call(if version.is_some() { "look at version" } else { "look at object" }, open, |result| {
-                match (version, result) {
-                    (None, Ok(object)) => {
-                        Some(VersionOp::SawObject(object.as_ref().map(|object| object.head.version.id)))
-                    }
-                    (Some(version), Ok(object)) => Some(VersionOp::SawVersion(version, object.is_some())),
-                    (Some(version), Err(error)) if is_marker(error) => {
-                        Some(VersionOp::SawVersion(version, true))
-                    }
-                    _ => None,
+            self.call(if version.is_some() { "read version" } else { "read object" }, open, |result| match (
+                version, result,
+            ) {
+                (None, Ok(object)) => {
+                    Some(VersionOp::SawObject(object.as_ref().map(|object| object.head.version.id)))
                 }
+                (Some(version), Ok(object)) => Some(VersionOp::SawVersion(version, object.is_some())),
+                (Some(version), Err(error)) if is_marker(error) => Some(VersionOp::SawVersion(version, true)),
+                _ => None,
             });
         let object = match opened.await {
             Ok(None) => return Ok(None),
@@ -330,15 +329,15 @@ impl Actor<'_> {
             Err(error) => return Err(error),
         };
         let metadata = object.head.metadata().clone();
-        let Some(named) = Named::of(&object.head) else {
-            self.site.violated(self.key, "a version without its name".into());
+        let Some(spec) = ContentSpec::of(&object.head) else {
+            self.site.record_violation(self.key, "a version has no content header".into());
             return Ok(None);
         };
-        let content = named.clone();
-        let wrong =
+        let content = spec.clone();
+        let violation =
             self.site.call(self.gateway, move |_| async move { read(object, &content, 0..u64::MAX).await });
-        if let Some(wrong) = wrong.await? {
-            self.site.violated(self.key, format!("{wrong}; the version claims to be {named:?}"));
+        if let Some(violation) = violation.await? {
+            self.site.record_violation(self.key, format!("{violation}; the version claims to be {spec:?}"));
         }
         Ok(Some(metadata))
     }
@@ -376,7 +375,9 @@ impl Actor<'_> {
     async fn check_quiescent(&self) {
         let fault = |what: &str, failure: Failure| {
             let (gateway, key) = (self.gateway, self.key);
-            self.site.world.fault(format!("gateway {gateway}: {what} of [{key}] fails at rest: {failure}"));
+            self.site.world.fault(format!(
+                "gateway {gateway}: {what} of [{key}] fails on a quiescent cluster: {failure}"
+            ));
         };
         if let Err(failure) = self.read_version(None).await {
             fault("a read", failure);
@@ -386,7 +387,7 @@ impl Actor<'_> {
             Err(failure) => return fault("a listing", failure),
         };
         let known = self.records.keys.lock().get(self.key).cloned().unwrap_or_default();
-        let made: BTreeSet<VersionId> = known
+        let created: BTreeSet<VersionId> = known
             .events
             .iter()
             .filter_map(|event| match event.op {
@@ -399,10 +400,11 @@ impl Actor<'_> {
                 && event.outcome == Outcome::Unknown
         };
         // As with puts, a gateway that crashes may leave the results of several attempts.
-        let may_be = known.events.iter().any(|event| is_lost_marker(&event));
-        let strange = listed.iter().filter(|(id, is_marker)| *is_marker && !made.contains(id)).count();
-        if strange > 0 && !may_be {
-            self.site.violated(self.key, format!("{strange} delete markers that nobody was told of"));
+        let has_unknown_delete = known.events.iter().any(|event| is_lost_marker(&event));
+        let unexplained = listed.iter().filter(|(id, is_marker)| *is_marker && !created.contains(id)).count();
+        if unexplained > 0 && !has_unknown_delete {
+            self.site
+                .record_violation(self.key, format!("{unexplained} delete markers that nobody was told of"));
         }
         for (version, is_marker) in listed {
             let metadata = match self.read_version(Some(version)).await {
@@ -418,28 +420,29 @@ impl Actor<'_> {
         }
     }
 
-    fn check_version(&self, known: &Key, version: VersionId, metadata: &ObjectMetadata) {
-        let generation = Named::generation_of(metadata);
+    fn check_version(&self, known: &KeyHistory, version: VersionId, metadata: &ObjectMetadata) {
+        let generation = ContentSpec::generation_of(metadata);
         match generation.and_then(|generation| known.puts.get(&generation)) {
             Some((Outcome::Unknown, _)) => {}
             Some((Outcome::Acked, returned)) if *returned == Some(version) => {}
             put => {
-                let what = format!("version {version} holds #{generation:?}, whose put was told {put:?}");
-                self.site.violated(self.key, what);
+                let what = format!("version {version} holds #{generation:?}, whose put returned {put:?}");
+                self.site.record_violation(self.key, what);
             }
         }
-        let marks = marks_of(metadata);
-        for (_, number, outcome) in known.marks.iter().filter(|(of, ..)| *of == version) {
-            let times = marks.iter().filter(|mark| *mark == number).count();
-            let is_right = match outcome {
-                Outcome::Acked => times == 1,
-                Outcome::Refused => times == 0,
-                Outcome::Unknown => times <= 1,
+        let update_ids = update_ids_of(metadata);
+        for (_, number, outcome) in known.update_ids.iter().filter(|(of, ..)| *of == version) {
+            let occurrences = update_ids.iter().filter(|id| *id == number).count();
+            let is_correct = match outcome {
+                Outcome::Acked => occurrences == 1,
+                Outcome::Refused => occurrences == 0,
+                Outcome::Unknown => occurrences <= 1,
             };
-            if !is_right {
-                let what =
-                    format!("mark {number} stands {times} times at version {version}, though {outcome:?}");
-                self.site.violated(self.key, what);
+            if !is_correct {
+                let what = format!(
+                    "update {number} occurs {occurrences} times in version {version}, but its outcome was {outcome:?}"
+                );
+                self.site.record_violation(self.key, what);
             }
         }
     }
@@ -453,23 +456,23 @@ impl VersionLog {
     /// Picks one of the latest versions or delete markers that were returned to clients.
     fn draw(&self, key: &str, random: &mut StdRng) -> Option<VersionId> {
         let keys = self.keys.lock();
-        let made = keys.get(key)?.events.iter().rev().filter_map(|event| match event.op {
+        let created = keys.get(key)?.events.iter().rev().filter_map(|event| match event.op {
             VersionOp::Made { version, .. } => version,
             _ => None,
         });
-        let recent: Vec<VersionId> = made.take(RECENT).collect();
+        let recent: Vec<VersionId> = created.take(RECENT).collect();
         any(random, &recent)
     }
 
     /// Reads everything after all requests have ended, and checks the history so far.
     pub(super) async fn check_quiescent(&self, site: &Site) {
-        for key in keys().filter(|_| site.world.knobs.keepers > 0) {
+        for key in keys().filter(|_| site.world.knobs.version_clients > 0) {
             for gateway in 0..site.world.knobs.gateways.len() {
-                Actor { site, records: self, who: "t", gateway, key: &key }.check_quiescent().await;
+                Actor { site, records: self, actor: "t", gateway, key: &key }.check_quiescent().await;
             }
             let events = self.keys.lock().get(&key).map(|key| key.events.clone()).unwrap_or_default();
-            for wrong in versions(&events) {
-                site.violated(&key, wrong);
+            for violation in versions(&events) {
+                site.record_violation(&key, violation);
             }
         }
     }
@@ -477,40 +480,40 @@ impl VersionLog {
 
 /// One client: works until `until`.
 pub(super) async fn run(site: Site, records: VersionLog, client: usize, until: Duration) {
-    let who = format!("k{client}");
+    let actor = format!("k{client}");
     let now = site.world.log.now().as_secs();
     let random = &mut rng(site.world.seed(), &format!("keeper {client} {now}"));
     let (keys, gateways): (Vec<String>, _) = (keys().collect(), site.world.knobs.gateways.len());
-    let think = site.world.knobs.think.as_micros() as u64 / 2;
+    let think_time = site.world.knobs.think_time.as_micros() as u64 / 2;
     let (block, inline) = (site.world.knobs.size_unit(), site.world.knobs.domain.inline_max as u64);
     while site.world.log.now() < until {
-        tokio::time::sleep(Duration::from_micros(random.random_range(0..=think))).await;
+        tokio::time::sleep(Duration::from_micros(random.random_range(0..=think_time))).await;
         let key = &keys[random.random_range(0..keys.len())];
         let gateway =
             if random.random_bool(0.7) { client % gateways } else { random.random_range(0..gateways) };
-        let act = Actor { site: &site, records: &records, who: &who, gateway, key };
+        let client_actor = Actor { site: &site, records: &records, actor: &actor, gateway, key };
         let version = records.draw(key, random);
         match (random.random_range(0..100), version) {
             (0..35, _) | (_, None) => {
                 let len = if random.random_bool(0.5) { inline } else { random.next_u64() % (3 * block) };
                 let condition = random.random_bool(0.2).then_some(Precondition::Absent);
-                act.put(len, condition).await;
+                client_actor.put(len, condition).await;
             }
-            (35..42, _) => act.delete().await,
-            (42..56, Some(version)) => act.remove(version).await,
+            (35..42, _) => client_actor.delete().await,
+            (42..56, Some(version)) => client_actor.remove(version).await,
             (56..60, Some(_)) => {
-                act.remove_batch((0..4).filter_map(|_| records.draw(key, random)).collect()).await;
+                client_actor.remove_batch((0..4).filter_map(|_| records.draw(key, random)).collect()).await;
             }
-            (60..66, Some(version)) => act.hold(version, true).await,
-            (66..70, Some(version)) => act.hold(version, false).await,
-            (70..73, Some(version)) => act.mark(version).await,
+            (60..66, Some(version)) => client_actor.set_legal_hold(version, true).await,
+            (66..70, Some(version)) => client_actor.set_legal_hold(version, false).await,
+            (70..73, Some(version)) => client_actor.append_update_id(version).await,
             (73..78, Some(version)) => {
                 let len = if random.random_bool(0.5) { inline } else { 2 * block };
-                act.race(version, len, random).await;
+                client_actor.race(version, len, random).await;
             }
-            (78..88, _) => drop(act.read_version(None).await),
-            (88..94, version) => drop(act.read_version(version).await),
-            _ => drop(act.list(random.random_range(1..=10)).await),
+            (78..88, _) => drop(client_actor.read_version(None).await),
+            (88..94, version) => drop(client_actor.read_version(version).await),
+            _ => drop(client_actor.list(random.random_range(1..=10)).await),
         }
     }
 }

@@ -63,7 +63,8 @@ async fn stored(world: &World) -> (usize, usize) {
 #[test]
 fn a_reference_that_arrives_after_its_tombstone_was_collected_is_collected_again() {
     let change = |knobs: &mut Knobs| {
-        (knobs.victims, knobs.versions, knobs.long, knobs.partition_bits) = (None, false, true, 1);
+        (knobs.victims, knobs.versions, knobs.collects_uncommitted, knobs.partition_bits) =
+            (None, false, true, 1);
         knobs.workers.anti_entropy_interval = Duration::from_mins(1);
     };
     QuietCluster::with(change).run(|site| async move {

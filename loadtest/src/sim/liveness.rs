@@ -7,27 +7,27 @@
 //! A write that must learn the outcome of its earlier attempt waits for every replica (`common/docs/conditional-writes.md`). Tiny limits
 //! can queue the calls to a distant node for seconds without any fault, so the bound includes the longest such wait.
 //!
-//! Behind NAT, a quorum counts as healthy only if none of its connections can lead through a bridge that faults strike.
+//! Behind NAT, a quorum counts as healthy only if none of its connections can lead through a bridge that faults affect.
 
 use super::world::World;
 use hayloft_gateway::data::DomainError;
 use std::time::Duration;
 
-/// For a request without blocks.
+/// The time bound for a request without blocks.
 const BASE: Duration = Duration::from_secs(15);
-/// More for each block that is read or written.
+/// The additional time for each block that is read or written.
 const PER_BLOCK: Duration = Duration::from_secs(1);
 
 /// Whether a request through a gateway must be served, whatever goes wrong in this run.
-pub(super) fn is_due(world: &World, gateway: usize) -> bool {
+pub(super) fn must_be_served(world: &World, gateway: usize) -> bool {
     let knobs = &world.knobs;
-    let (struck, healthy): (Vec<_>, Vec<_>) = world.storage_hosts().partition(|host| knobs.may_fail(*host));
+    let (affected, healthy): (Vec<_>, Vec<_>) = world.storage_hosts().partition(|host| knobs.may_fail(*host));
     let bridge_may_fail = healthy.iter().any(|host| knobs.is_closed(*host))
-        && struck.iter().any(|host| !knobs.is_closed(*host));
+        && affected.iter().any(|host| !knobs.is_closed(*host));
     knobs.victims.is_some() && !knobs.may_fail(knobs.storage.len() + gateway) && !bridge_may_fail
 }
 
-/// For a request that began at `start` and has just ended.
+/// The time bound for a request that began at `start` and has just ended.
 pub(super) fn bound(world: &World, gateway: usize, bytes: u64, start: Duration) -> Duration {
     let blocks = bytes / world.knobs.domain.block_size as u64 + 1;
     let caller = world.id(world.knobs.storage.len() + gateway);
@@ -39,7 +39,7 @@ pub(super) fn bound(world: &World, gateway: usize, bytes: u64, start: Duration) 
 }
 
 /// Records a violation if a request that had to be served failed or was too slow. `bytes` is its payload size.
-pub(super) fn judge(
+pub(super) fn check_request(
     world: &World,
     gateway: usize,
     operation: &str,
@@ -47,19 +47,20 @@ pub(super) fn judge(
     took: Duration,
     error: Option<&DomainError>,
 ) {
-    if !is_due(world, gateway) {
+    if !must_be_served(world, gateway) {
         return;
     }
     let bound = bound(world, gateway, bytes, world.log.now().saturating_sub(took));
     let failed = error.filter(|error| {
         // Contention and overload are caused by other clients and by the run's small limits, not by faults.
-        let own = matches!(
+        let is_load_error = matches!(
             error,
             DomainError::Contention | DomainError::Overtaken | DomainError::Overloaded { .. }
         );
         // Blocks of an object that was replaced while it was read are gone after their grace.
         let may_be_gone = operation == "get's body" && took > world.knobs.workers.block_grace;
-        !own && (error.is_retryable() || (matches!(error, DomainError::Damaged { .. }) && !may_be_gone))
+        !is_load_error
+            && (error.is_retryable() || (matches!(error, DomainError::Damaged { .. }) && !may_be_gone))
     });
     if let Some(error) = failed {
         world.fault(format!(

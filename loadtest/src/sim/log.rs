@@ -28,13 +28,13 @@ impl Log {
     }
 
     /// Adds a line.
-    pub(super) fn event(&self, who: &str, what: impl std::fmt::Display) {
+    pub(super) fn event(&self, actor: &str, what: impl std::fmt::Display) {
         let at = self.now().as_secs_f64();
         if self.0.echo {
-            eprintln!("{at:>9.3} {who:<4} {what}");
+            eprintln!("{at:>9.3} {actor:<4} {what}");
         }
         // Writing to a string cannot fail.
-        let _ = writeln!(self.0.text.lock(), "{at:>9.3} {who:<4} {what}");
+        let _ = writeln!(self.0.text.lock(), "{at:>9.3} {actor:<4} {what}");
     }
 
     /// All lines so far.
@@ -52,12 +52,12 @@ pub(super) fn hash(text: &str) -> String {
 }
 
 /// Filters the log to the lines about one key and the faults.
-pub(super) fn about(text: &str, key: &str) -> String {
-    let marked = format!("[{key}]");
-    let concerns = |line: &&str| {
-        line.contains(&marked) || line.split_whitespace().nth(1).is_some_and(|who| who == FAULT)
+pub(super) fn filter_by_key(text: &str, key: &str) -> String {
+    let key_tag = format!("[{key}]");
+    let is_relevant = |line: &&str| {
+        line.contains(&key_tag) || line.split_whitespace().nth(1).is_some_and(|actor| actor == FAULT)
     };
-    text.lines().filter(concerns).fold(String::new(), |out, line| out + "  " + line + "\n")
+    text.lines().filter(is_relevant).fold(String::new(), |out, line| out + "  " + line + "\n")
 }
 
 #[cfg(test)]
@@ -67,7 +67,7 @@ mod tests {
     #[test]
     fn a_key_s_history_has_its_lines_and_the_faults() {
         let text = "1.0 c1 put [a]\n1.1 ! crash s1\n1.2 c1 put [b]\n";
-        assert_eq!(about(text, "a"), "  1.0 c1 put [a]\n  1.1 ! crash s1\n");
+        assert_eq!(filter_by_key(text, "a"), "  1.0 c1 put [a]\n  1.1 ! crash s1\n");
         assert_ne!(hash(text), hash("other"));
     }
 }

@@ -33,7 +33,7 @@ fn with_nodes<T, F: Future<Output = T>>(bug: Option<Bug>, nodes: usize, test: im
 fn survives_a_power_cut(bug: Option<Bug>, len: u64) -> bool {
     with_nodes(bug, 3, |site| async move {
         let world = &site.world;
-        let gateway = world.front(0).unwrap().gateway;
+        let gateway = world.running_gateway(0).unwrap().gateway;
         let bucket = gateway.control.resolve(BUCKET).await.unwrap();
         assert!(site.put("t", 0, KEY, len, 0).await);
         for host in world.storage_hosts() {
@@ -61,8 +61,8 @@ fn without_syncs_a_power_cut_loses_acknowledged_objects() {
 /// Returns how many acknowledge it. A read quorum of the new layout misses it.
 fn acknowledgements_of_a_late_deletion(bug: Option<Bug>) -> usize {
     with_nodes(bug, 5, |site| async move {
-        let (world, front) = (&site.world, site.world.front(0).unwrap());
-        let (admin, cluster) = (AdminClient { world, gateway: 0 }, front.membership.cluster());
+        let (world, daemon) = (&site.world, site.world.running_gateway(0).unwrap());
+        let (admin, cluster) = (AdminClient { world, gateway: 0 }, daemon.membership.cluster());
         assert!(site.put("t", 0, KEY, 100, 0).await);
         let old_epoch = cluster.layout().epoch;
         let roles = [3, 4].map(|host| {
@@ -74,7 +74,7 @@ fn acknowledgements_of_a_late_deletion(bug: Option<Bug>) -> usize {
         sleep(3 * MINUTE).await;
         assert!(cluster.layout().epoch > old_epoch && !cluster.layout().is_changing());
 
-        let bucket = front.gateway.control.resolve(BUCKET).await.unwrap().id();
+        let bucket = daemon.gateway.control.resolve(BUCKET).await.unwrap().id();
         let stamp = Stamp { micros: world.earliest_clock(), writer: 1 };
         let row = ObjectRow::current(bucket, 0, KEY.into(), stamp, ObjectState::Tombstone);
         let write = WriteRows::new(WriteMode::Put, vec![row_bytes(&row)]);

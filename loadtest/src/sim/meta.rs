@@ -27,7 +27,7 @@ pub(super) fn in_one_process(options: &Options) -> anyhow::Result<String> {
     let (one, other) = (simulate(options), simulate(options));
     match difference(&one.log, &other.log) {
         None => Ok(one.hash()),
-        Some(where_) => bail!("seed {}: two runs in one process differ at {where_}", options.seed),
+        Some(location) => bail!("seed {}: two runs in one process differ at {location}", options.seed),
     }
 }
 
@@ -45,7 +45,7 @@ pub(super) fn in_two_processes(program: &Path, options: &Options) -> anyhow::Res
     }
     match difference(&one, &other) {
         None => Ok(super::log::hash(&one)),
-        Some(where_) => bail!("seed {}: two processes differ at {where_}", options.seed),
+        Some(location) => bail!("seed {}: two processes differ at {location}", options.seed),
     }
 }
 

@@ -1,6 +1,6 @@
-//! The operator: changes the layout while clients work and faults strike. Nodes are added, removed, replaced, moved to
+//! The operator: changes the layout while clients work and faults are injected. Nodes are added, removed, replaced, moved to
 //! other zones and resized, the replication factor goes to five and back, two operators apply at once, and nodes that
-//! are permanently lost are skipped. Turmoil runs replace whole replica sets while the messages of gateways and of a node are delayed, so that
+//! are permanently lost are skipped. Layout churn runs replace whole replica sets while the messages of gateways and of a node are delayed, so that
 //! requests arrive in other epochs than their own.
 //!
 //! The operator stays within the guarantees: enough nodes and zones remain for the replication factor, and in runs that check liveness, every zone
@@ -26,10 +26,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-/// For one command of an operator.
+/// The timeout of an operator command.
 const COMMAND_TIMEOUT: Duration = Duration::from_secs(40);
-/// How long a node's messages stay delayed in a turmoil run.
-const SYNCED_HOLD: Duration = Duration::from_secs(6);
+/// How long a node's messages stay delayed in a layout churn run.
+const SYNCED_PHASE_DELAY: Duration = Duration::from_secs(6);
 
 /// A change of the layout, by host.
 #[derive(Clone, Debug)]
@@ -58,15 +58,17 @@ impl Assignment {
     }
 
     /// The number of nodes that have a role and are not lost.
-    fn there(&self, world: &World) -> usize {
+    fn live_nodes(&self, world: &World) -> usize {
         self.roles.keys().filter(|host| !world.is_gone(**host)).count()
     }
 
     /// Whether enough nodes and zones remain without `host`.
-    fn can_spare(&self, world: &World, host: HostId) -> bool {
-        let stays = |other: HostId| other != host && !world.is_gone(other);
-        let rest = || self.roles.iter().filter(|(other, _)| stays(**other)).map(|(_, role)| &role.zone);
-        rest().count() >= self.copies && rest().collect::<BTreeSet<_>>().len() == self.zones().len()
+    fn can_remove(&self, world: &World, host: HostId) -> bool {
+        let remains = |other: HostId| other != host && !world.is_gone(other);
+        let remaining_zones =
+            || self.roles.iter().filter(|(other, _)| remains(**other)).map(|(_, role)| &role.zone);
+        remaining_zones().count() >= self.copies
+            && remaining_zones().collect::<BTreeSet<_>>().len() == self.zones().len()
     }
 }
 
@@ -87,14 +89,15 @@ fn stage(world: &World, staged: &mut StagedChanges, stamp: Stamp, change: &Chang
 }
 
 /// Replaces as many nodes as there are free ones, each by one of its zone: sets move as a whole.
-fn shuffle(world: &World, now: &Assignment) -> Vec<Change> {
-    let mut held: BTreeMap<HostId, &Role> = now.roles.iter().map(|(host, role)| (*host, role)).collect();
+fn replace_all(world: &World, assignment: &Assignment) -> Vec<Change> {
+    let mut assigned: BTreeMap<HostId, &Role> =
+        assignment.roles.iter().map(|(host, role)| (*host, role)).collect();
     let mut changes = Vec::new();
-    for new in free(world, now) {
+    for new in unassigned(world, assignment) {
         let zone = world.zone(new);
-        let old = held.iter().find(|(_, role)| role.zone == format!("z{zone}")).map(|(host, _)| *host);
+        let old = assigned.iter().find(|(_, role)| role.zone == format!("z{zone}")).map(|(host, _)| *host);
         if let Some(old) = old {
-            held.remove(&old);
+            assigned.remove(&old);
             changes.push(Change::Replace { old, new, zone });
         }
     }
@@ -102,11 +105,11 @@ fn shuffle(world: &World, now: &Assignment) -> Vec<Change> {
 }
 
 /// Nodes that run, have no role and may get one.
-fn free(world: &World, now: &Assignment) -> Vec<HostId> {
+fn unassigned(world: &World, assignment: &Assignment) -> Vec<HostId> {
     world
         .storage_hosts()
         .filter(|host| {
-            !now.roles.contains_key(host)
+            !assignment.roles.contains_key(host)
                 && world.host_status(*host) == HostStatus::Member
                 && world.is_up(*host)
         })
@@ -115,54 +118,58 @@ fn free(world: &World, now: &Assignment) -> Vec<HostId> {
 }
 
 /// A change that is possible now.
-fn draw(world: &World, random: &mut StdRng, now: &Assignment) -> Option<Change> {
-    let free = free(world, now);
-    let held: Vec<HostId> = now.roles.keys().copied().collect();
-    let spared: Vec<HostId> = held.iter().copied().filter(|host| now.can_spare(world, *host)).collect();
+fn draw(world: &World, random: &mut StdRng, assignment: &Assignment) -> Option<Change> {
+    let unassigned = unassigned(world, assignment);
+    let assigned: Vec<HostId> = assignment.roles.keys().copied().collect();
+    let removable: Vec<HostId> =
+        assigned.iter().copied().filter(|host| assignment.can_remove(world, *host)).collect();
     match random.random_range(0..12) {
-        0..3 => any(random, &free).map(|host| Change::Assign(host, world.zone(host), 1 << 40)),
-        3..6 => any(random, &spared).map(Change::Remove),
+        0..3 => any(random, &unassigned).map(|host| Change::Assign(host, world.zone(host), 1 << 40)),
+        3..6 => any(random, &removable).map(Change::Remove),
         6..8 => {
-            let new = any(random, &free)?;
+            let new = any(random, &unassigned)?;
             let zone = world.zone(new);
             // In the old one's zone, so that all zones stay.
-            let old: Vec<HostId> =
-                held.iter().copied().filter(|host| now.roles[host].zone == format!("z{zone}")).collect();
+            let old: Vec<HostId> = assigned
+                .iter()
+                .copied()
+                .filter(|host| assignment.roles[host].zone == format!("z{zone}"))
+                .collect();
             any(random, &old).map(|old| Change::Replace { old, new, zone })
         }
         8 => {
-            let host = any(random, &spared).filter(|_| world.knobs.victims.is_none())?;
-            Some(Change::Assign(host, random.random_range(0..ZONES), now.roles[&host].capacity))
+            let host = any(random, &removable).filter(|_| world.knobs.victims.is_none())?;
+            Some(Change::Assign(host, random.random_range(0..ZONES), assignment.roles[&host].capacity))
         }
         9 => {
-            let host = any(random, &held)?;
+            let host = any(random, &assigned)?;
             Some(Change::Assign(
                 host,
-                super::world::zone_of(&now.roles[&host].zone),
+                super::world::zone_of(&assignment.roles[&host].zone),
                 1 << random.random_range(38..42),
             ))
         }
-        _ if now.copies == 5 => Some(Change::Copies(3)),
-        _ => (now.there(world) >= 5).then_some(Change::Copies(5)),
+        _ if assignment.copies == 5 => Some(Change::Copies(3)),
+        _ => (assignment.live_nodes(world) >= 5).then_some(Change::Copies(5)),
     }
 }
 
 /// A gateway that is up.
 pub(super) fn any_running_gateway(world: &World, random: &mut StdRng) -> Option<(usize, RunningGateway)> {
     let running_gateways: Vec<(usize, RunningGateway)> = (0..world.knobs.gateways.len())
-        .filter_map(|gateway| world.front(gateway).map(|front| (gateway, front)))
+        .filter_map(|gateway| world.running_gateway(gateway).map(|daemon| (gateway, daemon)))
         .collect();
     any(random, &running_gateways)
 }
 
 /// Runs an operator's command at a gateway, as a task of it.
 pub(super) async fn command<T: Send + 'static>(
-    front: &RunningGateway,
+    daemon: &RunningGateway,
     work: impl Future<Output = Result<T, ApplyError>> + Send + 'static,
 ) -> Result<T, String> {
     let (done, result) = tokio::sync::oneshot::channel();
-    front.env.spawn("operator", async move {
-        // An operator that gave up needs no answer.
+    daemon.env.spawn("operator", async move {
+        // An operator that timed out has dropped the receiver.
         let _ = done.send(work.await);
     });
     match tokio::time::timeout(COMMAND_TIMEOUT, result).await {
@@ -171,19 +178,19 @@ pub(super) async fn command<T: Send + 'static>(
     }
 }
 
-pub(super) async fn current(front: &RunningGateway) -> Result<Arc<ActiveLayout>, String> {
-    let manager = front.layout.clone();
-    command(front, async move { manager.current().await.map(|(active, _)| active) }).await
+pub(super) async fn current(daemon: &RunningGateway) -> Result<Arc<ActiveLayout>, String> {
+    let manager = daemon.layout.clone();
+    command(daemon, async move { manager.current().await.map(|(active, _)| active) }).await
 }
 
 /// Stages and applies.
 async fn apply(
     world: &World,
-    (gateway, front): &(usize, RunningGateway),
+    (gateway, daemon): &(usize, RunningGateway),
     changes: &[Change],
 ) -> Result<(), String> {
-    let (manager, this, staged) = (front.layout.clone(), world.clone(), changes.to_vec());
-    let version = command(front, async move {
+    let (manager, this, staged) = (daemon.layout.clone(), world.clone(), changes.to_vec());
+    let version = command(daemon, async move {
         let edit = |all: &mut StagedChanges, stamp| {
             for change in &staged {
                 stage(&this, all, stamp, change);
@@ -192,9 +199,9 @@ async fn apply(
         manager.stage(edit).await.map(|(active, _)| active.newest().version + 1)
     });
     let version = version.await?;
-    let manager = front.layout.clone();
+    let manager = daemon.layout.clone();
     world.log.event(FAULT, format!("operator at gateway {gateway} applies version {version}: {changes:?}"));
-    let applied = command(front, async move {
+    let applied = command(daemon, async move {
         let applied = manager.apply(version).await;
         // Not every change suits erasure coding or a witness. It would stay staged, and block all later ones.
         if matches!(applied, Err(ApplyError::Layout(_))) {
@@ -210,33 +217,35 @@ async fn apply(
 
 /// `hayloft layout skip-dead-nodes`, directly on the layout manager. `Command::SkipDeadNodes` goes through the admin API.
 pub(super) async fn skip_dead(
-    front: &RunningGateway,
+    daemon: &RunningGateway,
     version: u64,
     accepts_loss: bool,
 ) -> Result<Skipped, String> {
     let (manager, monitor) =
-        (front.layout.clone(), Monitor::new(front.membership.clone(), front.gateway.clone(), None, None));
-    command(front, async move { manager.skip_dead(version, accepts_loss, monitor.losses().await).await })
+        (daemon.layout.clone(), Monitor::new(daemon.membership.clone(), daemon.gateway.clone(), None, None));
+    command(daemon, async move { manager.skip_dead(version, accepts_loss, monitor.losses().await).await })
         .await
 }
 
 /// Treats stopped nodes as dead: replaces or removes them, and tries to skip them.
-pub(super) async fn give_up_on_stopped_nodes(world: &World) {
-    let Some(at) = world.front(0).map(|front| (0, front)) else { return };
-    let given_up = async {
-        let now = Assignment::of(world, current(&at.1).await?.newest());
-        let mut free = free(world, &now);
-        let replace = |(old, role): (&HostId, &Role)| match free.pop() {
+pub(super) async fn replace_stopped_nodes(world: &World) {
+    let Some(endpoint) = world.running_gateway(0).map(|daemon| (0, daemon)) else { return };
+    let replacement = async {
+        let assignment = Assignment::of(world, current(&endpoint.1).await?.newest());
+        let mut unassigned = unassigned(world, &assignment);
+        let replace = |(old, role): (&HostId, &Role)| match unassigned.pop() {
             Some(new) => Change::Replace { old: *old, new, zone: super::world::zone_of(&role.zone) },
             None => Change::Remove(*old),
         };
         let changes: Vec<Change> =
-            now.roles.iter().filter(|(host, _)| !world.is_up(**host)).map(replace).collect();
-        apply(world, &at, &changes).await?;
-        tokio::time::sleep(SYNCED_HOLD).await;
-        skip_dead(&at.1, at.1.membership.cluster().layout().current.version, false).await.map(drop)
+            assignment.roles.iter().filter(|(host, _)| !world.is_up(**host)).map(replace).collect();
+        apply(world, &endpoint, &changes).await?;
+        tokio::time::sleep(SYNCED_PHASE_DELAY).await;
+        skip_dead(&endpoint.1, endpoint.1.membership.cluster().layout().current.version, false)
+            .await
+            .map(drop)
     };
-    log_result(world, given_up.await);
+    log_result(world, replacement.await);
 }
 
 pub(super) fn log_result(world: &World, result: Result<(), String>) -> bool {
@@ -256,40 +265,42 @@ pub(super) async fn run(world: World, ledger: Ledger, until: Duration) {
         if world.log.now() >= until {
             return;
         }
-        let Some(at) = any_running_gateway(&world, random) else { continue };
-        if world.knobs.turmoil && random.random_bool(0.8) {
-            turmoil(&world, random, &at).await;
+        let Some(endpoint) = any_running_gateway(&world, random) else { continue };
+        if world.knobs.layout_churn && random.random_bool(0.8) {
+            layout_churn(&world, random, &endpoint).await;
             continue;
         }
-        let now = match current(&at.1).await {
+        let assignment = match current(&endpoint.1).await {
             Ok(active) => Assignment::of(&world, active.newest()),
             Err(reason) => {
                 log_result(&world, Err(reason));
                 continue;
             }
         };
-        if random.random_bool(0.1) && lose(&world, &ledger, random, &now) {
+        if random.random_bool(0.1) && lose_node(&world, &ledger, random, &assignment) {
             continue;
         }
         if random.random_bool(0.2) {
-            let changes = shuffle(&world, &now);
+            let changes = replace_all(&world, &assignment);
             if !changes.is_empty() {
-                log_result(&world, apply(&world, &at, &changes).await);
+                log_result(&world, apply(&world, &endpoint, &changes).await);
                 continue;
             }
         }
-        let Some(change) = draw(&world, random, &now) else { continue };
+        let Some(change) = draw(&world, random, &assignment) else { continue };
         match any_running_gateway(&world, random).filter(|_| random.random_bool(0.25)) {
-            None => drop(log_result(&world, apply(&world, &at, &[change]).await)),
+            None => drop(log_result(&world, apply(&world, &endpoint, &[change]).await)),
             Some(other) => {
                 // Two concurrent operators: either their staged changes are merged, or one of them gets a conflict.
-                let Some(rival) = draw(&world, random, &now) else { continue };
-                if !compatible(&now, &[&change, &rival]) {
+                let Some(concurrent) = draw(&world, random, &assignment) else { continue };
+                if !compatible(&assignment, &[&change, &concurrent]) {
                     continue;
                 }
-                let (changes, rivals) = ([change], [rival]);
-                let both =
-                    futures::future::join(apply(&world, &at, &changes), apply(&world, &other, &rivals));
+                let (changes, concurrent_changes) = ([change], [concurrent]);
+                let both = futures::future::join(
+                    apply(&world, &endpoint, &changes),
+                    apply(&world, &other, &concurrent_changes),
+                );
                 let (one, two) = Box::pin(both).await;
                 log_result(&world, one);
                 log_result(&world, two);
@@ -301,10 +312,10 @@ pub(super) async fn run(world: World, ledger: Ledger, until: Duration) {
 /// Replaces as many nodes as possible, if the layout is stable. It first delays another gateway's messages by seconds, so that requests for the old
 /// layout arrive under the new one. Once the data is copied, it also delays one node's messages, which prolongs the phase in which both replica sets
 /// are active.
-async fn turmoil(world: &World, random: &mut StdRng, at: &(usize, RunningGateway)) {
+async fn layout_churn(world: &World, random: &mut StdRng, endpoint: &(usize, RunningGateway)) {
     let first = world.knobs.storage.len();
-    links::clear_send_delay(world, first + at.0);
-    let active = match current(&at.1).await {
+    links::clear_send_delay(world, first + endpoint.0);
+    let active = match current(&endpoint.1).await {
         Ok(active) if active.phase == Phase::Stable && active.queued.is_empty() => active,
         Ok(_) => return,
         Err(reason) => {
@@ -312,34 +323,34 @@ async fn turmoil(world: &World, random: &mut StdRng, at: &(usize, RunningGateway
             return;
         }
     };
-    let changes = shuffle(world, &Assignment::of(world, active.newest()));
+    let changes = replace_all(world, &Assignment::of(world, active.newest()));
     let mut others = world.victims(false, true);
-    others.retain(|host| *host != first + at.0);
-    if let Some(behind) = any(random, &others) {
-        let hold = Duration::from_millis(random.random_range(8_000..12_000));
-        links::delay_sends(world, random, behind, 4_000, hold);
+    others.retain(|host| *host != first + endpoint.0);
+    if let Some(delayed) = any(random, &others) {
+        let duration = Duration::from_millis(random.random_range(8_000..12_000));
+        links::delay_sends(world, random, delayed, 4_000, duration);
     }
     tokio::time::sleep(Duration::from_millis(random.random_range(0..1_000))).await;
-    if changes.is_empty() || !log_result(world, apply(world, at, &changes).await) {
+    if changes.is_empty() || !log_result(world, apply(world, endpoint, &changes).await) {
         return;
     }
     if is_synced(world, active.newest().version + 1).await
         && let Some(slow) = any(random, &world.victims(true, false))
     {
-        links::delay_sends(world, random, slow, 4_000, SYNCED_HOLD);
+        links::delay_sends(world, random, slow, 4_000, SYNCED_PHASE_DELAY);
     }
 }
 
 /// Waits up to 10 seconds until some node knows that all nodes have synced layout `version`.
 async fn is_synced(world: &World, version: u64) -> bool {
-    let there = |host| {
+    let has_synced = |host| {
         world.node(host).is_some_and(|node| {
             let layout = node.control.cluster.layout();
             layout.current.version >= version && layout.phase != Phase::Introduced
         })
     };
     for _ in 0..2_000 {
-        if world.storage_hosts().any(there) {
+        if world.storage_hosts().any(has_synced) {
             return true;
         }
         tokio::time::sleep(Duration::from_millis(5)).await;
@@ -348,49 +359,52 @@ async fn is_synced(world: &World, version: u64) -> bool {
 }
 
 /// Whether changes may come into force together or in any order.
-fn compatible(now: &Assignment, changes: &[&Change]) -> bool {
+fn compatible(assignment: &Assignment, changes: &[&Change]) -> bool {
     // Two changes that each take a node away might leave too few. Adding a node is always safe.
-    let takes = |change: &&&Change| {
+    let removes_node = |change: &&&Change| {
         matches!(change, Change::Remove(_) | Change::Replace { .. } | Change::Copies(_))
-            || matches!(change, Change::Assign(host, ..) if now.roles.contains_key(host))
+            || matches!(change, Change::Assign(host, ..) if assignment.roles.contains_key(host))
     };
-    changes.iter().filter(takes).count() < 2
+    changes.iter().filter(removes_node).count() < 2
 }
 
-/// A node is gone for good, with all its disks: it dies, or is removed from the roster while it runs. The operator will
+/// A node is gone permanently, with all its disks: it dies, or is removed from the roster while it runs. The operator will
 /// remove it from the layout.
-fn lose(world: &World, ledger: &Ledger, random: &mut StdRng, now: &Assignment) -> bool {
-    let candidates: Vec<HostId> = now
+fn lose_node(world: &World, ledger: &Ledger, random: &mut StdRng, assignment: &Assignment) -> bool {
+    let candidates: Vec<HostId> = assignment
         .roles
         .keys()
         .copied()
         .filter(|host| {
             world.knobs.may_fail(*host)
-                && now.can_spare(world, *host)
+                && assignment.can_remove(world, *host)
                 && world.host_status(*host) == HostStatus::Member
         })
-        .filter(|host| !world.knobs.must_stay(*host))
+        .filter(|host| !world.knobs.is_indispensable(*host))
         .collect();
-    let Some(host) = any(random, &candidates).filter(|host| ledger.may_lose(*host)) else { return false };
+    let Some(host) = any(random, &candidates).filter(|host| ledger.try_reserve_loss(*host)) else {
+        return false;
+    };
     if world.knobs.members.starts_with_roster() && random.random_bool(0.7) {
         members::start_removal(world, host);
         return true;
     }
-    world.log.event(FAULT, format!("{} is gone for good", world.name(host)));
+    world.log.event(FAULT, format!("{} is gone permanently", world.name(host)));
     world.crash(host, false, 0);
     world.set_host_status(host, HostStatus::Gone);
     true
 }
 
 /// Removes and skips lost nodes after the faults have ended, until the layout is stable with nothing queued. Returns false on timeout.
-pub(super) async fn finish(world: &World, within: Duration) -> bool {
+pub(super) async fn finish(world: &World, timeout: Duration) -> bool {
     let random = &mut rng(world.seed(), "operator's end");
-    let end = world.log.now() + within;
+    let end = world.log.now() + timeout;
     loop {
         // With shares, the lost block of a write that failed looks like lost data, and holds a replacement up.
-        let accepts_loss = world.knobs.redundancy != Redundancy::Copies && world.log.now() + within / 2 > end;
-        if let Some(at) = any_running_gateway(world, random)
-            && step_to_stable(world, &at, accepts_loss).await
+        let accepts_loss =
+            world.knobs.redundancy != Redundancy::Copies && world.log.now() + timeout / 2 > end;
+        if let Some(endpoint) = any_running_gateway(world, random)
+            && step_to_stable(world, &endpoint, accepts_loss).await
         {
             return true;
         }
@@ -402,26 +416,26 @@ pub(super) async fn finish(world: &World, within: Duration) -> bool {
 }
 
 /// Whether the layout is stable and has no lost nodes. If not, takes the operator's next step towards that.
-async fn step_to_stable(world: &World, at: &(usize, RunningGateway), accepts_loss: bool) -> bool {
-    let active = match current(&at.1).await {
+async fn step_to_stable(world: &World, endpoint: &(usize, RunningGateway), accepts_loss: bool) -> bool {
+    let active = match current(&endpoint.1).await {
         Ok(active) => active,
         Err(reason) => return log_result(world, Err(reason)),
     };
-    let now = Assignment::of(world, active.newest());
-    let gone: Vec<HostId> = now.roles.keys().copied().filter(|host| world.is_gone(*host)).collect();
+    let assignment = Assignment::of(world, active.newest());
+    let gone: Vec<HostId> = assignment.roles.keys().copied().filter(|host| world.is_gone(*host)).collect();
     if !gone.is_empty() {
         let mut changes: Vec<Change> = gone.into_iter().map(Change::Remove).collect();
-        if now.there(world) < now.copies {
+        if assignment.live_nodes(world) < assignment.copies {
             changes.push(Change::Copies(3));
         }
-        log_result(world, apply(world, at, &changes).await);
+        log_result(world, apply(world, endpoint, &changes).await);
         return false;
     }
     if active.phase == Phase::Stable {
         return active.queued.is_empty();
     }
     if world.storage_hosts().any(|host| world.is_gone(host)) {
-        match skip_dead(&at.1, active.current.version, accepts_loss).await {
+        match skip_dead(&endpoint.1, active.current.version, accepts_loss).await {
             Ok(skipped) => {
                 world.log.event(FAULT, format!("operator skips {} dead nodes", skipped.nodes.len()));
             }

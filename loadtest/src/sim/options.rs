@@ -327,7 +327,7 @@ pub struct Options {
     pub seed: u64,
     /// Storage nodes; drawn from the seed if not given.
     pub nodes: Option<usize>,
-    /// How long clients work and faults come, in virtual time; drawn from the seed if not given.
+    /// How long clients work and faults are injected, in virtual time; drawn from the seed if not given.
     pub seconds: Option<u64>,
     pub bug: Option<Bug>,
     /// Defaults to the workload that exposes the bug, or else to objects.

@@ -149,7 +149,7 @@ pub(super) async fn put(
 }
 
 /// Enables versioning, through the first gateway.
-pub(super) async fn keep_versions(site: &Site) {
+pub(super) async fn enable_versioning(site: &Site) {
     let enable = site.call_on_bucket(0, |gateway, bucket| async move {
         let enabled = br#"{"Status":"Enabled"}"#.to_vec();
         gateway.control.set_setting(bucket.id(), Versioning::NUMBER, Some(enabled)).await?;

@@ -45,7 +45,7 @@ fn on_a_distant_cluster<F: Future<Output = ()>>(roles: usize, test: impl FnOnce(
 }
 
 /// Waits until `done`, at most for the mandatory `wait` and the permitted round trips.
-async fn completes(world: &World, wait: Duration, done: impl Fn() -> bool) {
+async fn assert_completes(world: &World, wait: Duration, done: impl Fn() -> bool) {
     let start = world.log.now();
     let limit = wait + 2 * ONE_WAY * MAX_ROUND_TRIPS_PER_PARTITION * u32::from(PARTITIONS);
     while !done() {
@@ -62,7 +62,7 @@ fn lose_metadata(world: &World) {
 }
 
 async fn replace_node(world: &World) {
-    let manager = world.front(0).unwrap().layout;
+    let manager = world.running_gateway(0).unwrap().layout;
     let (old, new) = (world.id(OLD), world.id(NEW));
     let replace = |staged: &mut StagedChanges, stamp| {
         staged.stage_role(old, None, stamp);
@@ -87,7 +87,7 @@ fn is_replaced(world: &World) -> bool {
 fn a_node_is_replaced() {
     on_a_distant_cluster(3, |world| async move {
         replace_node(&world).await;
-        completes(&world, Duration::ZERO, || is_replaced(&world)).await;
+        assert_completes(&world, Duration::ZERO, || is_replaced(&world)).await;
     });
 }
 
@@ -96,7 +96,7 @@ fn a_node_loses_its_metadata_during_a_layout_change() {
     on_a_distant_cluster(3, |world| async move {
         replace_node(&world).await;
         lose_metadata(&world);
-        completes(&world, MIN_TOMBSTONE_SETTLE, || is_replaced(&world)).await;
+        assert_completes(&world, MIN_TOMBSTONE_SETTLE, || is_replaced(&world)).await;
     });
 }
 
@@ -110,7 +110,7 @@ fn a_missing_disk_never_returns() {
         let control = &world.node(DAMAGED).unwrap().control;
         assert!(control.pending_replay.load().is_some(), "the node waits for its disk");
         let is_member = || (0..PARTITIONS).all(|partition| control.is_member(Partition(partition)));
-        completes(&world, LATE_DISK_WAIT, is_member).await;
+        assert_completes(&world, LATE_DISK_WAIT, is_member).await;
     });
 }
 
@@ -123,8 +123,8 @@ fn partitions_without_a_quorum_do_not_hold_up_the_others() {
         world.crash(OLD, false, 0);
         lose_metadata(&world);
         let lost = || world.node(DAMAGED).map(|node| node.control.layout_store.lost());
-        completes(&world, MIN_TOMBSTONE_SETTLE, || lost().as_ref() == Some(&without_quorum)).await;
+        assert_completes(&world, MIN_TOMBSTONE_SETTLE, || lost().as_ref() == Some(&without_quorum)).await;
         world.start(OLD);
-        completes(&world, Duration::ZERO, || is_synced(&world, DAMAGED, 1)).await;
+        assert_completes(&world, Duration::ZERO, || is_synced(&world, DAMAGED, 1)).await;
     });
 }

@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 /// The maximum number of failures that are printed.
-pub(super) const FAULTS_SHOWN: usize = 20;
+pub(super) const MAX_REPORTED_FAULTS: usize = 20;
 
 /// The result of a run.
 #[derive(Clone, Debug)]
@@ -34,9 +34,9 @@ impl Report {
     /// What went wrong, with the history of each key concerned (at most `keys` of them).
     pub fn explain(&self, keys: usize) -> String {
         let mut lines: Vec<String> =
-            self.faults.iter().take(FAULTS_SHOWN).map(|fault| format!("  {fault}\n")).collect();
-        if self.faults.len() > FAULTS_SHOWN {
-            lines.push(format!("  and {} more\n", self.faults.len() - FAULTS_SHOWN));
+            self.faults.iter().take(MAX_REPORTED_FAULTS).map(|fault| format!("  {fault}\n")).collect();
+        if self.faults.len() > MAX_REPORTED_FAULTS {
+            lines.push(format!("  and {} more\n", self.faults.len() - MAX_REPORTED_FAULTS));
         }
         let mut by_key: BTreeMap<&str, Vec<&Violation>> = BTreeMap::new();
         for violation in &self.violations {
@@ -45,7 +45,7 @@ impl Report {
         for (key, violations) in by_key.into_iter().take(keys) {
             lines.extend(violations.iter().take(3).map(|violation| format!("  {violation}\n")));
             lines.push(format!("history of {key} ({} violations):\n", violations.len()));
-            lines.push(log::about(&self.log, key));
+            lines.push(log::filter_by_key(&self.log, key));
         }
         lines.concat()
     }

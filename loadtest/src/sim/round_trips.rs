@@ -27,7 +27,7 @@ async fn put(
 /// Rounds a duration to whole round trips, and asserts that the remainder is small.
 fn round_trips(took: Duration) -> u32 {
     let trips = took.as_secs_f64() / (2.0 * ONE_WAY.as_secs_f64());
-    assert!((trips - trips.round()).abs() < 0.2, "{trips:.2} round trips are no whole number");
+    assert!((trips - trips.round()).abs() < 0.2, "{trips:.2} round trips is not a whole number");
     trips.round() as u32
 }
 
@@ -42,18 +42,18 @@ fn on_a_cluster<F: Future<Output = ()>>(test: impl Fn(Site) -> F) {
 #[test]
 fn a_plain_put_takes_one_round_trip_and_a_conditional_one_two() {
     on_a_cluster(|site| async move {
-        let now = Duration::ZERO;
-        put(&site, "warm", 100, None, now).await.1.unwrap();
-        let (took, done) = put(&site, "key", 100, None, now).await;
+        let no_delay = Duration::ZERO;
+        put(&site, "warm", 100, None, no_delay).await.1.unwrap();
+        let (took, done) = put(&site, "key", 100, None, no_delay).await;
         done.unwrap();
         assert_eq!(round_trips(took), 1, "plain put");
-        let (took, done) = put(&site, "lock", 100, Some(Precondition::Absent), now).await;
+        let (took, done) = put(&site, "lock", 100, Some(Precondition::Absent), no_delay).await;
         let etag = done.unwrap().etag;
         assert_eq!(round_trips(took), 2, "create");
-        let (took, done) = put(&site, "lock", 101, Some(Precondition::Etag(etag.clone())), now).await;
+        let (took, done) = put(&site, "lock", 101, Some(Precondition::Etag(etag.clone())), no_delay).await;
         let etag = done.unwrap().etag;
         assert_eq!(round_trips(took), 2, "compare and swap");
-        let (took, done) = put(&site, "lock", 100, Some(Precondition::Absent), now).await;
+        let (took, done) = put(&site, "lock", 100, Some(Precondition::Absent), no_delay).await;
         let refused = matches!(done, Err(Failure::Domain(DomainError::PreconditionFailed { .. })));
         assert!(refused, "{done:?}");
         assert_eq!(round_trips(took), 1, "a condition that fails");
@@ -82,12 +82,12 @@ fn an_object_of_one_block_takes_one_round_trip() {
 #[test]
 fn a_feed_costs_a_round_trip_only_in_the_first_write_of_a_gateway() {
     on_a_cluster(|site| async move {
-        let now = Duration::ZERO;
-        put(&site, "key", 100, None, now).await.1.unwrap();
+        let no_delay = Duration::ZERO;
+        put(&site, "key", 100, None, no_delay).await.1.unwrap();
         let feed = FeedKnobs { readers: 1, fence_delay: Duration::from_secs(1), ..FeedKnobs::default() };
         let consumers = Consumers::start_with(&site, feed).await.unwrap();
         let trips = async |len, condition| {
-            let (took, done) = put(&site, "key", len, condition, now).await;
+            let (took, done) = put(&site, "key", len, condition, no_delay).await;
             done.unwrap();
             round_trips(took)
         };
@@ -106,13 +106,13 @@ fn a_feed_costs_a_round_trip_only_in_the_first_write_of_a_gateway() {
 #[test]
 fn versions_cost_no_round_trip() {
     on_a_cluster(|site| async move {
-        quiet::keep_versions(&site).await;
+        quiet::enable_versioning(&site).await;
         for _ in 0..3 {
             let (took, done) = put(&site, "key", 100, None, Duration::ZERO).await;
             let version = done.unwrap().version;
             assert_eq!(round_trips(took), 1, "put");
             let start = Instant::now();
-            let five = site.call_on_bucket(0, move |gateway, bucket| async move {
+            let requests = site.call_on_bucket(0, move |gateway, bucket| async move {
                 gateway.objects.open(&bucket, "key", None).await?;
                 gateway.objects.list(&bucket, ListRequest { max: 10, ..ListRequest::default() }).await?;
                 gateway.objects.delete(&bucket, "key").await?;
@@ -120,7 +120,7 @@ fn versions_cost_no_round_trip() {
                 let versions = ListVersions { max: 10, ..ListVersions::default() };
                 gateway.objects.list_versions(&bucket, versions).await
             });
-            five.await.unwrap();
+            requests.await.unwrap();
             assert_eq!(
                 round_trips(start.elapsed()),
                 5,
@@ -138,13 +138,13 @@ fn listings_and_counts_ask_all_index_shards_at_once() {
             put(&site, &format!("key{n}"), 100, None, Duration::ZERO).await.1.unwrap();
         }
         let start = Instant::now();
-        let three = site.call_on_bucket(0, |gateway, bucket| async move {
+        let requests = site.call_on_bucket(0, |gateway, bucket| async move {
             gateway.objects.list(&bucket, ListRequest { max: 1000, ..ListRequest::default() }).await?;
             let versions = ListVersions { max: 1000, ..ListVersions::default() };
             gateway.objects.list_versions(&bucket, versions).await?;
             gateway.control.counters(&bucket.row).await
         });
-        assert_eq!(three.await.unwrap().objects, 20);
+        assert_eq!(requests.await.unwrap().objects, 20);
         assert_eq!(round_trips(start.elapsed()), 3, "list, list of versions, count");
     });
 }
@@ -158,9 +158,9 @@ fn a_condition_adds_no_round_trip_to_a_put_of_blocks() {
             done.unwrap();
             let (conditional, done) = put(&site, "key", 3 * BLOCK, Some(Precondition::Absent), pause).await;
             done.unwrap();
-            let sent = 3 * pause;
-            assert_eq!(round_trips(plain.saturating_sub(sent)), 2, "plain put of blocks");
-            assert_eq!(round_trips(conditional.saturating_sub(sent)), 2, "create of blocks");
+            let upload_time = 3 * pause;
+            assert_eq!(round_trips(plain.saturating_sub(upload_time)), 2, "plain put of blocks");
+            assert_eq!(round_trips(conditional.saturating_sub(upload_time)), 2, "create of blocks");
             quiet::delete(&site, "key").await;
         }
     });
@@ -171,19 +171,19 @@ fn a_condition_adds_no_round_trip_to_a_put_of_blocks() {
 fn writers_at_one_gateway_do_not_preempt_each_other() {
     on_a_cluster(|site| async move {
         put(&site, "hot", 100, None, Duration::ZERO).await.1.unwrap();
-        let (writers, sent) = (4usize, Duration::from_secs(3));
-        let write = |n| put(&site, "hot", 100 + n, Some(Precondition::Present), sent);
+        let (writers, upload_time) = (4usize, Duration::from_secs(3));
+        let write = |n| put(&site, "hot", 100 + n, Some(Precondition::Present), upload_time);
         let took =
             futures::future::join_all((1..=writers).map(write)).await.into_iter().map(|(took, done)| {
                 done.unwrap();
-                took.saturating_sub(sent)
+                took.saturating_sub(upload_time)
             });
         let upper_bound = 3 * 2 * ONE_WAY * writers as u32;
         assert!(took.max().unwrap() < upper_bound + ONE_WAY, "more than {upper_bound:?}");
     });
 }
 
-/// The bridge is in the gateway's zone, so the way through it is as long as the direct one.
+/// The bridge is in the gateway's zone, so the route through it is as long as the direct one.
 #[test]
 fn small_operations_take_one_round_trip_through_a_bridge() {
     behind_nat(Inbound::Dropped, &[0], |site| async move {
@@ -194,12 +194,12 @@ fn small_operations_take_one_round_trip_through_a_bridge() {
         done.unwrap();
         assert_eq!(round_trips(took), 1, "put");
         let start = Instant::now();
-        let three = site.call_on_bucket(0, |gateway, bucket| async move {
+        let requests = site.call_on_bucket(0, |gateway, bucket| async move {
             gateway.objects.open(&bucket, "key", None).await?;
             gateway.objects.list(&bucket, ListRequest { max: 10, ..ListRequest::default() }).await?;
             gateway.objects.delete(&bucket, "key").await
         });
-        three.await.unwrap();
+        requests.await.unwrap();
         assert_eq!(round_trips(start.elapsed()), 3, "get, list, delete");
     });
 }

@@ -1,5 +1,5 @@
 //! Checks at every commit that no node stores an object's row before its blocks and their references were on a write quorum
-//! (`common/docs/single-block.md`). It counts the nodes that have ever had them, so later losses need no excuse.
+//! (`common/docs/single-block.md`). It counts the nodes that have ever had them, so later losses do not affect it.
 
 use super::inspect::open_row;
 use super::net::HostId;
@@ -27,7 +27,7 @@ pub(super) fn start(world: &World) {
     let (seen, reporter) = (Mutex::new(Seen::default()), world.clone());
     world.on_commit(move |commit| {
         let mut seen = seen.lock();
-        seen.note_blocks(commit);
+        seen.record_blocks(commit);
         for early in seen.early_rows(commit, || write_quorum(&reporter, commit.host)) {
             reporter.fault(format!("{} {early}", reporter.name(commit.host)));
         }
@@ -42,7 +42,7 @@ fn write_quorum(world: &World, host: HostId) -> usize {
 }
 
 impl Seen {
-    fn note_blocks(&mut self, commit: &Commit<'_>) {
+    fn record_blocks(&mut self, commit: &Commit<'_>) {
         for (space, key, value) in commit.batch.iter() {
             let Some(value) = value else { continue };
             if space == Space::BlockIndex

@@ -2,7 +2,7 @@
 
 use super::archive::{Archive, YEAR};
 use super::clients::{BUCKET, Site};
-use super::contend::Contest;
+use super::contend::CasHistory;
 use super::faults::ledger::Ledger;
 use super::feed::Consumers;
 use super::knobs::{Knobs, ShareKnobs};
@@ -30,7 +30,7 @@ pub(super) const FAULTS_END: Duration = Duration::from_secs(20);
 /// Time to reconnect after everything is healed: the longest back-off and the first calls.
 pub(super) const SETTLE: Duration = Duration::from_secs(15);
 /// Once healed, every request must succeed within this.
-pub(super) const ANSWERS_WITHIN: Duration = Duration::from_mins(1);
+pub(super) const AVAILABILITY_TIMEOUT: Duration = Duration::from_mins(1);
 /// Followers of K2V ranges.
 pub(super) const FOLLOWERS: usize = 3;
 
@@ -38,33 +38,33 @@ pub(super) const FOLLOWERS: usize = 3;
 pub fn simulate(options: &Options) -> Report {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_time().start_paused(true).build();
     match runtime {
-        Ok(runtime) => runtime.block_on(whole(options)),
+        Ok(runtime) => runtime.block_on(run_seed(options)),
         Err(error) => Report {
             log: String::new(),
             violations: Vec::new(),
-            faults: vec![format!("the runtime could not be made: {error}")],
+            faults: vec![format!("cannot create the runtime: {error}")],
             counts: BTreeMap::new(),
             took: Duration::ZERO,
         },
     }
 }
 
-pub(super) async fn whole(options: &Options) -> Report {
+pub(super) async fn run_seed(options: &Options) -> Report {
     let log = Log::new(Instant::now(), options.echo);
     let knobs = Knobs::draw(options);
     log.event("t", format!("seed {}: {knobs:?}", options.seed));
     let world = World::new(options, knobs, log);
     let site = Site::new(world.clone());
-    let contest = Contest::default();
+    let cas_history = CasHistory::default();
     match &world.knobs.shares {
         Some(knobs) => Box::pin(with_shares(&site, knobs)).await,
-        None => with_copies(&site, &contest, options).await,
+        None => with_copies(&site, &cas_history, options).await,
     }
-    report(&site, &contest)
+    report(&site, &cas_history)
 }
 
 /// Checks the clients' histories, and ends the run.
-pub(super) fn report(site: &Site, contest: &Contest) -> Report {
+pub(super) fn report(site: &Site, cas_history: &CasHistory) -> Report {
     let (world, log) = (&site.world, &site.world.log);
     let (writes, bytes, digest) = world.network.digest();
     log.event("t", format!("network: {writes} writes, {bytes} bytes, {digest}"));
@@ -76,13 +76,13 @@ pub(super) fn report(site: &Site, contest: &Contest) -> Report {
             violations.extend(check::monotonic(name, key));
         }
     }
-    violations.extend(contest.judge(world));
+    violations.extend(cas_history.violations(world));
     world.end();
     let counts = site.counts.lock().clone();
     Report { log: log.text(), violations, faults: world.faults(), counts, took: log.now() }
 }
 
-async fn with_copies(site: &Site, contest: &Contest, options: &Options) {
+async fn with_copies(site: &Site, cas_history: &CasHistory, options: &Options) {
     crypt::ledger::start();
     if site.world.knobs.encryption.dishonesty == Dishonesty::Off {
         row_monitor::start(&site.world);
@@ -104,13 +104,13 @@ async fn with_copies(site: &Site, contest: &Contest, options: &Options) {
     let ready = Box::pin(ready).await;
     let replica = ready.as_ref().ok().and_then(|(feed, _)| feed.as_ref()?.store());
     match ready {
-        Ok((feed, archive)) => Box::pin(rounds(site, contest, options, feed, archive)).await,
+        Ok((feed, archive)) => Box::pin(rounds(site, cas_history, options, feed, archive)).await,
         Err(error) => site.world.fault(format!("set-up failed: {error:#}")),
     }
     site.counts.lock().extend(site.world.lies.finish());
     OptionFuture::from(points.as_ref().map(points::Monitor::check_quiescent)).await;
     members::check_roles(site).await;
-    encryption::judge(site, crypt::ledger::finish());
+    encryption::check_run(site, crypt::ledger::finish());
     if options.accidents {
         Box::pin(accidents::check(site, replica)).await;
     } else {
@@ -136,23 +136,24 @@ pub(super) async fn set_up(world: &World) -> anyhow::Result<()> {
         world.start(host);
     }
     world.apply_layout().await?;
-    let mut tries = 0;
+    let mut attempts = 0;
     let is_member =
         |gateway: &usize| world.host_status(world.knobs.storage.len() + gateway) == HostStatus::Member;
     for gateway in (0..world.knobs.gateways.len()).filter(is_member) {
         loop {
-            let front = world.front(gateway).ok_or_else(|| anyhow::anyhow!("a gateway is down"))?;
+            let daemon =
+                world.running_gateway(gateway).ok_or_else(|| anyhow::anyhow!("a gateway is down"))?;
             let new = NewBucket { global_alias: Some(BUCKET.into()), ..NewBucket::default() };
             let done = match gateway {
-                0 => make_bucket(world, &front, new).await,
-                _ => front.gateway.control.resolve(BUCKET).await.map(drop),
+                0 => make_bucket(world, &daemon, new).await,
+                _ => daemon.gateway.control.resolve(BUCKET).await.map(drop),
             };
             match done {
                 Ok(()) => break,
-                Err(error) if tries < 40 => world.log.event("t", format!("no bucket yet: {error}")),
+                Err(error) if attempts < 40 => world.log.event("t", format!("no bucket yet: {error}")),
                 Err(error) => return Err(error.into()),
             }
-            tries += 1;
+            attempts += 1;
             tokio::time::sleep(Duration::from_millis(500)).await;
         }
     }
@@ -161,28 +162,28 @@ pub(super) async fn set_up(world: &World) -> anyhow::Result<()> {
 
 pub(super) async fn make_bucket(
     world: &World,
-    front: &RunningGateway,
+    daemon: &RunningGateway,
     new: NewBucket,
 ) -> Result<(), DomainError> {
-    if front.gateway.control.resolve(BUCKET).await.is_err() {
-        front.gateway.control.create_bucket(new).await?;
+    if daemon.gateway.control.resolve(BUCKET).await.is_err() {
+        daemon.gateway.control.create_bucket(new).await?;
     }
     if world.knobs.monotonic {
-        let bucket = front.gateway.control.resolve(BUCKET).await?;
-        front.gateway.control.set_monotonic_reads(bucket.id(), true).await?;
+        let bucket = daemon.gateway.control.resolve(BUCKET).await?;
+        daemon.gateway.control.set_monotonic_reads(bucket.id(), true).await?;
     }
     if world.knobs.redundancy == Redundancy::Coding {
-        let bucket = front.gateway.control.resolve(BUCKET).await?;
-        front.gateway.control.set_default_class(bucket.id(), StorageClass::Coded, false).await?;
+        let bucket = daemon.gateway.control.resolve(BUCKET).await?;
+        daemon.gateway.control.set_default_class(bucket.id(), StorageClass::Coded, false).await?;
     }
     if world.knobs.versions {
-        let bucket = front.gateway.control.resolve(BUCKET).await?;
+        let bucket = daemon.gateway.control.resolve(BUCKET).await?;
         let versioning = Versioning { status: VersioningStatus::Enabled, mfa_delete: None };
         let document = setting::encode(&versioning).map_err(|e| DomainError::Internal(e.to_string()))?;
-        front.gateway.control.set_setting(bucket.id(), Versioning::NUMBER, Some(document)).await?;
+        daemon.gateway.control.set_setting(bucket.id(), Versioning::NUMBER, Some(document)).await?;
         // The other seeds model a bucket that had objects before versioning was enabled.
         if !world.seed().is_multiple_of(4) {
-            front.gateway.objects.versioning_began(&bucket).await?;
+            daemon.gateway.objects.versioning_began(&bucket).await?;
         }
     }
     Ok(())
@@ -191,7 +192,7 @@ pub(super) async fn make_bucket(
 /// Runs the rounds. In each, clients work under faults, the cluster recovers, and everything is read back.
 async fn rounds(
     site: &Site,
-    contest: &Contest,
+    cas_history: &CasHistory,
     options: &Options,
     feed: Option<Consumers>,
     mut archive: Option<Archive>,
@@ -201,23 +202,23 @@ async fn rounds(
     let items = k2v::Items::new(world.clone(), site.counts.clone());
     let items = if k2v { items.resolved().await } else { None };
     if k2v && items.is_none() {
-        return world.fault("the bucket is not there".into());
+        return world.fault("cannot resolve the bucket".into());
     }
     let mut followers: Vec<k2v::Follower> =
         items.iter().flat_map(|items| (0..FOLLOWERS).map(|n| k2v::Follower::new(items, n))).collect();
     // Three copies, of which two make a quorum.
     let ledger = Ledger::new(1);
-    world.tester.spawn("network digest", digests(world.clone()));
+    world.tester.spawn("network digest", log_digests(world.clone()));
     members::start(site);
     for round in 1..=world.knobs.rounds {
         let until = world.log.now() + Duration::from_secs(world.knobs.seconds);
         world.tester.spawn("faults", faults::inject(world.clone(), ledger.clone(), until));
         world.tester.spawn("operator", operator::run(world.clone(), ledger.clone(), until));
         if options.commands {
-            world.spawn_chore("commands", commands::run(site.clone(), until));
+            world.spawn_round_task("commands", commands::run(site.clone(), until));
         }
         if options.has_points() {
-            world.spawn_chore("recovery points", points::operate(site.clone(), until));
+            world.spawn_round_task("recovery points", points::operate(site.clone(), until));
         }
         members::start_lies(site, Lying::WithFaults, until);
         encryption::start_round(site, until);
@@ -227,16 +228,17 @@ async fn rounds(
         let following = futures::future::join_all(followers.into_iter().map(|f| f.run(until)));
         world.tester.spawn("restarts", contend::restarts(world.clone(), until));
         let clients = (0..world.knobs.clients).map(|client| workload::run(site.clone(), client, until));
-        let contenders = (0..world.knobs.contenders)
-            .map(|client| contend::run(site.clone(), contest.clone(), client, until));
-        let keepers =
-            (0..world.knobs.keepers).map(|client| keep::run(site.clone(), records.clone(), client, until));
-        let on_items = (0..world.knobs.clients).filter_map(|n| Some(k2v::client(items.clone()?, n, until)));
+        let cas_clients = (0..world.knobs.cas_clients)
+            .map(|client| contend::run(site.clone(), cas_history.clone(), client, until));
+        let version_clients = (0..world.knobs.version_clients)
+            .map(|client| keep::run(site.clone(), records.clone(), client, until));
+        let k2v_clients =
+            (0..world.knobs.clients).filter_map(|n| Some(k2v::client(items.clone()?, n, until)));
         let (.., followed) = tokio::join!(biased;
             crate::workload::together(&world.tester, "client", clients),
-            crate::workload::together(&world.tester, "contender", contenders),
-            crate::workload::together(&world.tester, "keeper", keepers),
-            crate::workload::together(&world.tester, "K2V client", on_items),
+            crate::workload::together(&world.tester, "CAS client", cas_clients),
+            crate::workload::together(&world.tester, "version client", version_clients),
+            crate::workload::together(&world.tester, "K2V client", k2v_clients),
             transfers::run(site),
             OptionFuture::from(archive.as_mut().map(|archive| archive.run(until))),
             following,
@@ -250,16 +252,16 @@ async fn rounds(
         }
         tokio::time::sleep(SETTLE).await;
         members::check_quiescent(site).await;
-        answers(site).await;
+        check_availability(site).await;
         settle::settle(world, &ledger).await;
         members::check_nodes_are_listed(world);
         encryption::before_reads(site, round == world.knobs.rounds).await;
-        let rest = world.log.now();
+        let quiescent_since = world.log.now();
         check_quiescent(site).await;
         if let Some(feed) = &feed {
-            feed.check(rest).await;
+            feed.check(quiescent_since).await;
         }
-        contest.read_all(site).await;
+        cas_history.read_all(site).await;
         records.check_quiescent(site).await;
         if let Some(archive) = &archive {
             archive.check().await;
@@ -269,7 +271,7 @@ async fn rounds(
             for follower in &mut followers {
                 follower.catch_up().await;
             }
-            for (key, what) in items.judge() {
+            for (key, what) in items.violations() {
                 world.fault(format!("[{key}] {what}"));
             }
         }
@@ -282,7 +284,7 @@ async fn rounds(
 }
 
 /// Logs the network's digest every second, to show where two runs diverge.
-pub(super) async fn digests(world: World) {
+pub(super) async fn log_digests(world: World) {
     loop {
         tokio::time::sleep(Duration::from_secs(1)).await;
         let (writes, _, digest) = world.network.digest();
@@ -291,21 +293,22 @@ pub(super) async fn digests(world: World) {
 }
 
 /// Every gateway must accept a write and read every key, within a bounded time.
-pub(super) async fn answers(site: &Site) {
+pub(super) async fn check_availability(site: &Site) {
     let world = &site.world;
     for gateway in 0..world.knobs.gateways.len() {
         let start = world.log.now();
         while !site.put("t", gateway, "probe", 100, 0).await {
-            if world.log.now() > start + ANSWERS_WITHIN {
-                return world.fault(format!("gateway {gateway} takes no write though all is healed"));
+            if world.log.now() > start + AVAILABILITY_TIMEOUT {
+                return world
+                    .fault(format!("gateway {gateway} accepts no write after all faults were healed"));
             }
             tokio::time::sleep(Duration::from_secs(1)).await;
         }
         for key in site.keys() {
             while let Err(failure) = site.get("t", gateway, &key, None).await {
-                if world.log.now() > start + ANSWERS_WITHIN {
+                if world.log.now() > start + AVAILABILITY_TIMEOUT {
                     world.fault(format!(
-                        "gateway {gateway} cannot read [{key}] though all is healed: {failure}"
+                        "gateway {gateway} cannot read [{key}] after all faults were healed: {failure}"
                     ));
                     break;
                 }
@@ -318,23 +321,27 @@ pub(super) async fn answers(site: &Site) {
 /// Checks a quiescent cluster: each request must succeed at its first attempt, and reads and listings must be correct.
 pub(super) async fn check_quiescent(site: &Site) {
     let world = &site.world;
-    world.log.event(FAULT, "at rest");
+    world.log.event(FAULT, "the cluster is quiescent");
     for gateway in 0..world.knobs.gateways.len() {
-        for failed in site.every_write(gateway).await {
-            world.fault(format!("gateway {gateway}: {failed} failed at rest"));
+        for failed in site.probe_all_writes(gateway).await {
+            world.fault(format!("gateway {gateway}: {failed} failed on a quiescent cluster"));
         }
         for key in site.history.snapshot().keys() {
             if let Err(failure) = site.get("t", gateway, key, None).await {
-                world.fault(format!("gateway {gateway} cannot read [{key}] at rest: {failure}"));
+                world.fault(format!(
+                    "gateway {gateway} cannot read [{key}] on a quiescent cluster: {failure}"
+                ));
             }
         }
         for page in [1, 1000] {
             if let Err(failure) = site.list("t", gateway, page).await {
-                world.fault(format!("gateway {gateway} cannot list at rest: {failure}"));
+                world.fault(format!("gateway {gateway} cannot list on a quiescent cluster: {failure}"));
             }
         }
-        if let Err(failure) = site.list_rolled_up("t", gateway).await {
-            world.fault(format!("gateway {gateway} cannot list rolled up at rest: {failure}"));
+        if let Err(failure) = site.list_with_delimiter("t", gateway).await {
+            world.fault(format!(
+                "gateway {gateway} cannot list with delimiter on a quiescent cluster: {failure}"
+            ));
         }
     }
 }

@@ -69,7 +69,7 @@ impl Entropy for SimEntropy {
 /// Blocks the tasks of a paused host.
 #[derive(Default)]
 struct Gate {
-    shut: AtomicBool,
+    is_paused: AtomicBool,
     waiting: Mutex<Vec<Waker>>,
 }
 
@@ -83,7 +83,7 @@ impl Future for Gated {
     type Output = ();
 
     fn poll(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<()> {
-        if self.gate.shut.load(Ordering::Relaxed) {
+        if self.gate.is_paused.load(Ordering::Relaxed) {
             self.gate.waiting.lock().push(cx.waker().clone());
             return Poll::Pending;
         }
@@ -105,25 +105,25 @@ struct Inner {
     /// The factor by which blocking work is slowed.
     slowness: u32,
     /// The fraction of the blocking work that is slowed, chosen at random.
-    share: f64,
+    slow_fraction: f64,
 }
 
 impl SimTasks {
     pub(super) fn new(seed: u64) -> Self {
         let rng = StdRng::seed_from_u64(seed);
-        let inner = Inner { running: Vec::new(), rng, dead: false, slowness: 1, share: 1.0 };
+        let inner = Inner { running: Vec::new(), rng, dead: false, slowness: 1, slow_fraction: 1.0 };
         Self { gate: Arc::default(), inner: Arc::new(Mutex::new(inner)) }
     }
 
-    /// Makes a share of the blocking work (the disks') `times` as slow as usual.
-    pub(super) fn set_slowness(&self, times: u32, share: f64) {
+    /// Makes a fraction of the blocking work (the disks') `factor` as slow as usual.
+    pub(super) fn set_slowness(&self, factor: u32, slow_fraction: f64) {
         let mut inner = self.inner.lock();
-        (inner.slowness, inner.share) = (times.max(1), share.clamp(0.0, 1.0));
+        (inner.slowness, inner.slow_fraction) = (factor.max(1), slow_fraction.clamp(0.0, 1.0));
     }
 
     /// Pauses or resumes all tasks.
     pub(super) fn pause(&self, paused: bool) {
-        self.gate.shut.store(paused, Ordering::Relaxed);
+        self.gate.is_paused.store(paused, Ordering::Relaxed);
         if !paused {
             let waiting = std::mem::take(&mut *self.gate.waiting.lock());
             waiting.into_iter().for_each(Waker::wake);
@@ -166,9 +166,13 @@ impl Tasks for SimTasks {
     fn run_blocking(&self, job: BlockingJob) {
         let pause = {
             let mut inner = self.inner.lock();
-            let usual = Duration::from_micros(inner.rng.random_range(BLOCKING_MICROS));
-            let share = inner.share;
-            if inner.slowness > 1 && inner.rng.random_bool(share) { usual * inner.slowness } else { usual }
+            let base = Duration::from_micros(inner.rng.random_range(BLOCKING_MICROS));
+            let slow_fraction = inner.slow_fraction;
+            if inner.slowness > 1 && inner.rng.random_bool(slow_fraction) {
+                base * inner.slowness
+            } else {
+                base
+            }
         };
         self.spawn(
             "blocking",

@@ -36,7 +36,7 @@ impl Secure for PlainSecure {
     async fn client(
         &self,
         stream: BoxStream,
-        _way: SocketKind,
+        _kind: SocketKind,
         expect: Option<NodeId>,
     ) -> Result<Secured, SecureError> {
         let secured = self.handshake(stream, true).await?;
@@ -48,7 +48,7 @@ impl Secure for PlainSecure {
         }
     }
 
-    async fn server(&self, stream: BoxStream, _way: SocketKind) -> Result<Secured, SecureError> {
+    async fn server(&self, stream: BoxStream, _kind: SocketKind) -> Result<Secured, SecureError> {
         self.handshake(stream, false).await
     }
 

@@ -11,22 +11,22 @@ use crate::check;
 use std::time::Duration;
 
 /// The time allowed for the layout to stabilize.
-const LAYOUT_WITHIN: Duration = Duration::from_mins(10);
+const LAYOUT_TIMEOUT: Duration = Duration::from_mins(10);
 /// The initial and the maximum interval between checks. It doubles after each check.
 const POLL_BACKOFF: (Duration, Duration) = (Duration::from_secs(10), Duration::from_mins(1));
 /// The same, for runs that do not wait for tombstones to be collected, and so converge within seconds.
 const FAST_POLL_BACKOFF: (Duration, Duration) = (Duration::from_secs(2), Duration::from_secs(6));
 /// The maximum number of violations that are printed.
-const SHOWN: usize = 12;
+const MAX_REPORTED: usize = 12;
 
 /// Waits until the cluster has converged. Violations that remain at the deadline fail the run.
 pub(super) async fn settle(world: &World, ledger: &Ledger) {
     let start = world.log.now();
-    let is_at_rest = operator::finish(world, LAYOUT_WITHIN).await;
+    let is_layout_stable = operator::finish(world, LAYOUT_TIMEOUT).await;
     world.lies.set_lying(Lying::Off);
-    if !is_at_rest {
+    if !is_layout_stable {
         let state = inspect::cluster(world, false).await.err().map(|error| error.to_string());
-        return world.fault(format!("the layout does not come to rest: {}", state.unwrap_or_default()));
+        return world.fault(format!("the layout did not stabilize: {}", state.unwrap_or_default()));
     }
     converge(world, ledger, start).await;
 }
@@ -34,36 +34,39 @@ pub(super) async fn settle(world: &World, ledger: &Ledger) {
 /// As [`settle`], once the layout is stable. The faults ended at `start`.
 pub(super) async fn converge(world: &World, ledger: &Ledger, start: Duration) {
     let stable_since = world.log.now();
-    world.log.event(FAULT, format!("the layout is at rest after {:.0?}", stable_since.saturating_sub(start)));
-    let end = stable_since + world.knobs.settles_within();
-    let (mut pause, longest) = if world.knobs.keeps_tombstones() { FAST_POLL_BACKOFF } else { POLL_BACKOFF };
-    let wrong = loop {
-        let wrong = wrong(world).await;
-        if wrong.is_empty() {
+    world.log.event(FAULT, format!("the layout is stable after {:.0?}", stable_since.saturating_sub(start)));
+    let end = stable_since + world.knobs.convergence_timeout();
+    let (mut pause, max_pause) =
+        if world.knobs.keeps_tombstones() { FAST_POLL_BACKOFF } else { POLL_BACKOFF };
+    let violations = loop {
+        let violations = find_violations(world).await;
+        if violations.is_empty() {
             world.log.event(FAULT, format!("converged after {:.0?}", world.log.now().saturating_sub(start)));
-            if !world.storage_hosts().any(|host| world.may_be_rotten(host)) {
-                ledger.whole();
+            if !world.storage_hosts().any(|host| world.may_have_corrupt_blocks(host)) {
+                ledger.mark_all_restored();
             }
             return;
         }
-        world.log.event("t", format!("not at rest: {} findings, such as {}", wrong.len(), wrong[0]));
+        world
+            .log
+            .event("t", format!("not converged: {} findings, such as {}", violations.len(), violations[0]));
         if world.log.now() >= end {
-            break wrong;
+            break violations;
         }
         tokio::time::sleep(pause).await;
-        pause = (2 * pause).min(longest);
+        pause = (2 * pause).min(max_pause);
     };
-    let all = wrong.len();
-    for line in wrong.into_iter().take(SHOWN) {
-        world.fault(format!("not at rest after {:.0?}: {line}", world.log.now().saturating_sub(start)));
+    let total = violations.len();
+    for line in violations.into_iter().take(MAX_REPORTED) {
+        world.fault(format!("not converged after {:.0?}: {line}", world.log.now().saturating_sub(start)));
     }
-    if all > SHOWN {
-        world.fault(format!("and {} more that is not at rest", all - SHOWN));
+    if total > MAX_REPORTED {
+        world.fault(format!("and {} more violations", total - MAX_REPORTED));
     }
 }
 
 /// The current violations. Blocks are read only if all other checks pass.
-async fn wrong(world: &World) -> Vec<String> {
+async fn find_violations(world: &World) -> Vec<String> {
     for with_blocks in [false, true] {
         let view = match inspect::cluster(world, with_blocks).await {
             Ok(view) => view,

@@ -18,7 +18,7 @@ use tokio::time::sleep;
 
 const KEY: &str = "album/photo";
 const LEN: usize = 10_000;
-const NOW: Duration = Duration::ZERO;
+const NO_DELAY: Duration = Duration::ZERO;
 /// Long enough for every stage of garbage collection, on any replica.
 const COLLECTION: Duration = Duration::from_mins(20);
 
@@ -39,18 +39,18 @@ async fn read_key(site: &Site, gateway: usize, key: &'static str) -> Option<usiz
 /// Uploads blocks that differ in length, so that none is deduplicated. The first creates the nodes' checkpoints.
 async fn upload(site: &Site, lengths: std::ops::Range<usize>) {
     for len in lengths {
-        put(site, 0, KEY, len, None, NOW).await.unwrap();
+        put(site, 0, KEY, len, None, NO_DELAY).await.unwrap();
     }
 }
 
 #[test]
 fn the_row_needs_no_sync_of_its_own() {
     QuietCluster::new().run(|site| async move {
-        put(&site, 0, "warm", LEN - 1, None, NOW).await.unwrap();
+        put(&site, 0, "warm", LEN - 1, None, NO_DELAY).await.unwrap();
         let syncs = || site.world.metadata(1).counts().1;
         let before = syncs();
         for n in 0..40 {
-            put(&site, 0, &format!("key{n}"), LEN + n, None, NOW).await.unwrap();
+            put(&site, 0, &format!("key{n}"), LEN + n, None, NO_DELAY).await.unwrap();
         }
         assert!(syncs() - before < 20, "{} syncs of the metadata for 40 objects", syncs() - before);
     });
@@ -72,13 +72,13 @@ fn an_acknowledged_object_survives_a_power_cut_of_all_nodes() {
     }
 }
 
-/// A block reaches one node only, which restarts. A reader meets that node, and then it is lost. Returns what is read afterwards.
+/// A block reaches one node only, which restarts. A read reaches that node, and then the node is lost. Returns what is read afterwards.
 async fn a_block_on_one_node(site: Site) -> Option<usize> {
     let world = &site.world;
     upload(&site, LEN..LEN + 2).await;
     sleep(ONE_WAY).await;
     world.network.cut(&[(GATEWAY, 1), (GATEWAY, 2)]);
-    tokio::time::timeout(ONE_WAY, put(&site, 0, KEY, 2 * LEN, None, NOW)).await.unwrap_err();
+    tokio::time::timeout(ONE_WAY, put(&site, 0, KEY, 2 * LEN, None, NO_DELAY)).await.unwrap_err();
     world.crash(GATEWAY, true, 0);
     world.crash(0, true, 0);
     // The other nodes close the silent connections, so what the gateway has sent them is lost.
@@ -105,10 +105,10 @@ fn a_recovered_row_is_not_served_while_its_block_is_on_one_node() {
 
 #[test]
 fn a_gateway_whose_clock_is_behind_still_replaces_the_object() {
-    QuietCluster::new().gateways(&[Duration::from_hours(1), NOW]).repeat_overtaken(false).run(
+    QuietCluster::new().gateways(&[Duration::from_hours(1), NO_DELAY]).repeat_overtaken(false).run(
         |site| async move {
             upload(&site, LEN..LEN + 2).await;
-            put(&site, 1, KEY, 2 * LEN, None, NOW).await.unwrap();
+            put(&site, 1, KEY, 2 * LEN, None, NO_DELAY).await.unwrap();
             assert_eq!(read(&site, 0).await, Some(2 * LEN));
         },
     );
@@ -119,7 +119,7 @@ async fn cut_power_during_an_upload_to_one_node(site: &Site) {
     let world = &site.world;
     sleep(ONE_WAY).await;
     world.network.cut(&[(GATEWAY, 1), (GATEWAY, 2), (0, 1), (0, 2)]);
-    tokio::time::timeout(ONE_WAY, put(site, 0, KEY, 2 * LEN, None, NOW)).await.unwrap_err();
+    tokio::time::timeout(ONE_WAY, put(site, 0, KEY, 2 * LEN, None, NO_DELAY)).await.unwrap_err();
     world.hosts().for_each(|host| world.crash(host, true, 0));
     world.network.heal_all();
 }
@@ -169,7 +169,7 @@ async fn interrupt_upload(site: &Site, missed: &[HostId]) -> Option<usize> {
     let world = &site.world;
     // A checkpoint or a sync just before the crash leaves nothing to recover.
     for attempt in 0..8 {
-        put(site, 0, "warm", LEN / 2 + attempt, None, NOW).await.unwrap();
+        put(site, 0, "warm", LEN / 2 + attempt, None, NO_DELAY).await.unwrap();
         sleep(ONE_WAY).await;
         world.disk(1, 0).set_capacity(world.disk(1, 0).used());
         for node in missed {
@@ -177,7 +177,7 @@ async fn interrupt_upload(site: &Site, missed: &[HostId]) -> Option<usize> {
         }
         let (len, has_quorum) = (2 * LEN + attempt, missed.len() < 2);
         let wait = if has_quorum { 10 * SECOND } else { ONE_WAY };
-        let done = tokio::time::timeout(wait, put(site, 0, KEY, len, None, NOW)).await;
+        let done = tokio::time::timeout(wait, put(site, 0, KEY, len, None, NO_DELAY)).await;
         assert_eq!(matches!(done, Ok(Ok(_))), has_quorum);
         if missed.is_empty() {
             sleep(2 * ONE_WAY).await;
@@ -196,17 +196,17 @@ async fn interrupt_upload(site: &Site, missed: &[HostId]) -> Option<usize> {
 }
 
 #[test]
-fn an_undecided_row_withholds_only_what_depends_on_its_key() {
+fn an_undecided_row_blocks_only_requests_that_depend_on_its_key() {
     QuietCluster::new().run(|site| async move {
         for key in ["album/cover", "notes/a", "notes/b", KEY] {
-            put(&site, 0, key, LEN, None, NOW).await.unwrap();
+            put(&site, 0, key, LEN, None, NO_DELAY).await.unwrap();
         }
         let acknowledged = interrupt_upload(&site, &[1]).await.unwrap();
         start(&site, &[0, 1, GATEWAY]).await;
 
         assert_eq!(read_key(&site, 0, "notes/a").await, Some(LEN));
-        put(&site, 0, "notes/c", 1, None, NOW).await.unwrap();
-        put(&site, 0, "notes/d", 1, Some(Precondition::Absent), NOW).await.unwrap();
+        put(&site, 0, "notes/c", 1, None, NO_DELAY).await.unwrap();
+        put(&site, 0, "notes/d", 1, Some(Precondition::Absent), NO_DELAY).await.unwrap();
         delete(&site, "notes/b").await;
         assert_eq!((list(&site, "notes/", "").await, list(&site, "", "/").await), (Some(3), Some(3)));
         assert_eq!((read(&site, 0).await, list(&site, "album/", "").await), (None, None));
@@ -222,11 +222,11 @@ fn an_undecided_row_withholds_only_what_depends_on_its_key() {
 
 #[test]
 fn a_write_that_depends_on_an_undecided_row_is_refused() {
-    QuietCluster::new().gateways(&[Duration::from_hours(1), NOW]).run(|site| async move {
+    QuietCluster::new().gateways(&[Duration::from_hours(1), NO_DELAY]).run(|site| async move {
         let acknowledged = interrupt_upload(&site, &[1]).await.unwrap();
         start(&site, &[0, 1, GATEWAY, GATEWAY + 1]).await;
-        assert!(put(&site, 0, KEY, 1, Some(Precondition::Absent), NOW).await.is_err());
-        assert!(put(&site, 1, KEY, 2, None, NOW).await.is_err(), "its stamp is below the staged one");
+        assert!(put(&site, 0, KEY, 1, Some(Precondition::Absent), NO_DELAY).await.is_err());
+        assert!(put(&site, 1, KEY, 2, None, NO_DELAY).await.is_err(), "its stamp is below the staged one");
         start(&site, &[2]).await;
         assert_eq!(read(&site, 0).await, Some(acknowledged));
     });
@@ -237,12 +237,15 @@ fn a_version_does_not_displace_an_undecided_row() {
     QuietCluster::new().run(|site| async move {
         interrupt_upload(&site, &[1]).await.unwrap();
         start(&site, &[0, 1, GATEWAY]).await;
-        let enabled = site.call(0, |front| async move {
-            let (control, status) = (&front.gateway.control, br#"{"Status":"Enabled"}"#.to_vec());
+        let enabled = site.call(0, |daemon| async move {
+            let (control, status) = (&daemon.gateway.control, br#"{"Status":"Enabled"}"#.to_vec());
             control.set_setting(control.resolve(BUCKET).await?.id(), Versioning::NUMBER, Some(status)).await
         });
         enabled.await.unwrap();
-        assert!(put(&site, 0, KEY, 1, None, NOW).await.is_err(), "the `null` version must be kept first");
+        assert!(
+            put(&site, 0, KEY, 1, None, NO_DELAY).await.is_err(),
+            "the `null` version must be kept first"
+        );
     });
 }
 
@@ -254,7 +257,7 @@ fn an_undecided_key_can_be_overwritten_or_deleted() {
             start(&site, &[0, 1, GATEWAY]).await;
             assert!(is_undecided(&site));
             match replacement {
-                Some(len) => drop(put(&site, 0, KEY, len, None, NOW).await.unwrap()),
+                Some(len) => drop(put(&site, 0, KEY, len, None, NO_DELAY).await.unwrap()),
                 None => delete(&site, KEY).await,
             }
             let expected = (replacement, Some(usize::from(replacement.is_some())));
@@ -280,16 +283,16 @@ fn a_row_that_the_full_node_stores_is_decided_without_copying_its_block() {
 fn a_failed_upload_does_not_take_effect_behind_a_change_feed() {
     // A gateway sends no event with its first write to a feed.
     for knows_feed in [false, true] {
-        QuietCluster::new().gateways(&[NOW, NOW]).run(|site| async move {
+        QuietCluster::new().gateways(&[NO_DELAY, NO_DELAY]).run(|site| async move {
             upload(&site, LEN..LEN + 1).await;
-            let opened = site.call(1, |front| async move {
-                for shard in Shard::all(&front.gateway.control.resolve(BUCKET).await?.row) {
-                    front.gateway.feed.open(shard).await?;
+            let opened = site.call(1, |daemon| async move {
+                for shard in Shard::all(&daemon.gateway.control.resolve(BUCKET).await?.row) {
+                    daemon.gateway.feed.open(shard).await?;
                 }
                 Ok(())
             });
             opened.await.unwrap();
-            put(&site, usize::from(!knows_feed), KEY, LEN + 1, None, NOW).await.unwrap();
+            put(&site, usize::from(!knows_feed), KEY, LEN + 1, None, NO_DELAY).await.unwrap();
             cut_power_during_an_upload_to_one_node(&site).await;
             // Without node 2, a staged row could not be ruled out.
             start(&site, &[0, 1, GATEWAY]).await;
@@ -318,10 +321,10 @@ fn a_row_that_lands_in_a_deleted_bucket_is_collected() {
 }
 
 #[test]
-fn a_bucket_tombstone_that_one_node_made_up_deletes_no_object() {
+fn a_bucket_tombstone_forged_by_one_node_deletes_no_object() {
     QuietCluster::new().run(|site| async move {
         upload(&site, LEN..LEN + 1).await;
-        let bucket = site.call(0, |front| async move { front.gateway.control.resolve(BUCKET).await });
+        let bucket = site.call(0, |daemon| async move { daemon.gateway.control.resolve(BUCKET).await });
         let tombstone = BucketRow { deleted: true, ..bucket.await.unwrap().row.clone() };
         let write = WriteRows::new(WriteMode::Merge, vec![row_bytes(&tombstone)]);
         site.world.node(0).unwrap().rows.plane().unwrap().commit.submit(Job::rows(write)).await.unwrap();

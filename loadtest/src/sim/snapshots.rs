@@ -1,14 +1,15 @@
 //! A snapshot separates earlier from later writes, even if no time passes between them.
 
 use super::knobs::Knobs;
-use super::quiet::{QuietCluster, keep_versions, put};
+use super::quiet::{QuietCluster, enable_versioning, put};
 use std::time::Duration;
 
 #[test]
 fn a_write_right_after_a_snapshot_is_not_in_it() {
-    let near = |knobs: &mut Knobs| knobs.latency.iter_mut().for_each(|row| row.fill(Default::default()));
-    QuietCluster::with(near).run(|site| async move {
-        keep_versions(&site).await;
+    let no_latency =
+        |knobs: &mut Knobs| knobs.latency.iter_mut().for_each(|row| row.fill(Default::default()));
+    QuietCluster::with(no_latency).run(|site| async move {
+        enable_versioning(&site).await;
         let before = put(&site, 0, "key", 0, None, Duration::ZERO).await.unwrap();
         let taken = site.call_on_bucket(0, |gateway, bucket| async move {
             gateway.control.take_snapshot(bucket.id(), None, None).await

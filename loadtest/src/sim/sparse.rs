@@ -9,13 +9,13 @@ use hayloft_proto::limits::Sparse;
 use std::time::Duration;
 
 const NODES: usize = 8;
-/// For a node to notice that a neighbour is silent.
-const NOTICED: Duration = Duration::from_secs(20);
+/// The time allowed for a node to notice that a neighbour is silent.
+const DETECTION_TIME: Duration = Duration::from_secs(20);
 /// The time for an update to travel around the ring, at one gossip round per hop.
-const SPREAD: Duration = Duration::from_secs(40);
+const PROPAGATION_TIME: Duration = Duration::from_secs(40);
 
 /// Stops the gateway and two opposite nodes of a ring, and stages a change at a third. Returns how many running nodes miss it.
-fn nodes_without_the_news(bug: Option<Bug>) -> usize {
+fn nodes_missing_the_update(bug: Option<Bug>) -> usize {
     let ring_of_eight = |knobs: &mut Knobs| {
         (knobs.victims, knobs.roles, knobs.partition_bits) = (None, NODES, 3);
         for host in ZONES..NODES {
@@ -30,25 +30,25 @@ fn nodes_without_the_news(bug: Option<Bug>) -> usize {
         for host in world.gateway_hosts().chain([ring[0], ring[NODES / 2]]) {
             world.crash(host, true, 0);
         }
-        tokio::time::sleep(NOTICED).await;
+        tokio::time::sleep(DETECTION_TIME).await;
         let source = world.membership(ring[2]).unwrap();
         let mut staged = source.staged();
         assert!(source.is_sparse() && staged.is_empty());
         let stamp = HybridClock::new(world.tester.clone()).above(staged.floor());
         staged.stage_role(world.id(ring[0]), None, stamp);
         source.merge_staged(&staged);
-        tokio::time::sleep(SPREAD).await;
+        tokio::time::sleep(PROPAGATION_TIME).await;
         let running = ring.iter().filter_map(|host| world.membership(*host));
         running.filter(|node| node.staged().is_empty()).count()
     })
 }
 
 #[test]
-fn news_passes_silent_neighbours() {
-    assert_eq!(nodes_without_the_news(None), 0);
+fn updates_bypass_failed_neighbours() {
+    assert_eq!(nodes_missing_the_update(None), 0);
 }
 
 #[test]
-fn news_stays_in_one_half_if_neighbours_are_not_replaced() {
-    assert_eq!(nodes_without_the_news(Some(Bug::NeighboursNotReplaced)), NODES / 2 - 1);
+fn updates_stay_in_one_half_if_neighbours_are_not_replaced() {
+    assert_eq!(nodes_missing_the_update(Some(Bug::NeighboursNotReplaced)), NODES / 2 - 1);
 }

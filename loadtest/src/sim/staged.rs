@@ -5,7 +5,7 @@ use super::clients::{BUCKET, Failure, Site};
 use super::contend::ended;
 use super::knobs::Knobs;
 use super::options::Bug;
-use super::quiet::{GATEWAY, QuietCluster, SECOND, keep_versions, put};
+use super::quiet::{GATEWAY, QuietCluster, SECOND, enable_versioning, put};
 use crate::check::linear::{Call, Ended, Saw, Verdict, When, linearizable};
 use hayloft_gateway::data::Precondition;
 use std::time::Duration;
@@ -45,11 +45,11 @@ async fn read(site: &Site) -> Call {
             Ok(gateway.objects.open(&bucket, KEY, None).await?.head.version.size)
         })
         .await;
-    let saw = Saw::Exactly(Some(found.unwrap()));
-    Call { when: When::Never, new: None, start, end: site.world.log.now(), ended: Ended::Failed(saw) }
+    let observed = Saw::Exactly(Some(found.unwrap()));
+    Call { when: When::Never, new: None, start, end: site.world.log.now(), ended: Ended::Failed(observed) }
 }
 
-fn is_explained(calls: &[Call]) -> bool {
+fn is_linearizable(calls: &[Call]) -> bool {
     let verdict = linearizable(calls, None, 10_000);
     assert_ne!(verdict, Verdict::Undecided);
     verdict == Verdict::Linearizable
@@ -69,7 +69,7 @@ async fn restarts_before_the_write(site: Site) -> Vec<Call> {
             tokio::time::sleep(6 * SECOND).await;
         }
         for (gateway, node) in [(GATEWAY, 1), (GATEWAY, 2), (GATEWAY + 1, 0)] {
-            site.world.network.set_extra(gateway, node, 2 * SECOND);
+            site.world.network.set_extra_delay(gateway, node, 2 * SECOND);
         }
         tokio::time::sleep(SECOND * 49 / 10).await;
         write(&site, 1, (30, Duration::ZERO), None).await
@@ -106,13 +106,13 @@ async fn a_row_on_one_node(site: Site) -> Vec<Call> {
 
 /// Two plain writes reach two nodes in different orders while the third is silent, so it is undecidable whether the older one took effect. Returns
 /// their outcomes, the older write's first.
-async fn two_orders(site: Site) -> [Ended; 2] {
+async fn writes_in_different_orders(site: Site) -> [Ended; 2] {
     for gateway in 0..2 {
         put(&site, gateway, "warm", 1, None, Duration::ZERO).await.unwrap();
     }
     let network = &site.world.network;
     network.cut(&[0, 1].map(|gateway| (GATEWAY + gateway, 2)));
-    network.set_extra(GATEWAY + 1, 0, 2 * SECOND);
+    network.set_extra_delay(GATEWAY + 1, 0, 2 * SECOND);
     let older = async {
         tokio::time::sleep(SECOND).await;
         write(&site, 0, (10, Duration::ZERO), None).await
@@ -125,9 +125,9 @@ async fn two_orders(site: Site) -> [Ended; 2] {
 /// A delete reaches only one node. An update of the previous version builds on it, and then that node goes down. Returns whether the object exists,
 /// and whether the latest version is a delete marker.
 async fn a_marker_on_one_node(site: Site) -> (bool, bool) {
-    keep_versions(&site).await;
+    enable_versioning(&site).await;
     let version = put(&site, 0, KEY, 1, None, Duration::ZERO).await.unwrap().version;
-    let gateway = site.world.front(0).unwrap().gateway;
+    let gateway = site.world.running_gateway(0).unwrap().gateway;
     let (objects, bucket) = (&gateway.objects, gateway.control.resolve(BUCKET).await.unwrap());
     let network = &site.world.network;
     let [one, two] = [1, 2].map(|node| [(GATEWAY, node), (node, GATEWAY)]);
@@ -153,9 +153,12 @@ fn a_write_that_builds_on_a_delete_replicates_its_marker() {
 }
 
 #[test]
-fn a_plain_write_succeeds_though_its_first_try_may_have_been_seen() {
+fn a_plain_write_succeeds_though_its_first_attempt_may_have_been_read() {
     let run = |repeat| {
-        QuietCluster::new().gateways(&[Duration::ZERO, HOUR]).repeat_overtaken(repeat).run(two_orders)
+        QuietCluster::new()
+            .gateways(&[Duration::ZERO, HOUR])
+            .repeat_overtaken(repeat)
+            .run(writes_in_different_orders)
     };
     assert_eq!(run(true), [Ended::Done, Ended::Done]);
     assert_eq!(run(false)[0], Ended::Unknown);
@@ -172,9 +175,9 @@ fn promises_must_survive_node_restarts() {
             .run(restarts_before_the_write)
     };
     let good = run(None);
-    assert!(is_explained(&good), "{good:#?}");
+    assert!(is_linearizable(&good), "{good:#?}");
     let bad = run(Some(Bug::PromiseNotDurable));
-    assert!(!is_explained(&bad), "{bad:#?}");
+    assert!(!is_linearizable(&bad), "{bad:#?}");
 }
 
 #[test]
@@ -187,7 +190,7 @@ fn a_row_that_failed_a_condition_must_be_written_back() {
             .run(a_row_on_one_node)
     };
     let good = run(None);
-    assert!(is_explained(&good), "{good:#?}");
+    assert!(is_linearizable(&good), "{good:#?}");
     let bad = run(Some(Bug::NoWriteBack));
-    assert!(!is_explained(&bad), "{bad:#?}");
+    assert!(!is_linearizable(&bad), "{bad:#?}");
 }

@@ -1,4 +1,4 @@
-//! Three homes with slow uplinks and default settings. Concurrent transfers must be efficient, and survive a reconnect.
+//! Three sites with slow uplinks and default settings. Concurrent transfers must be efficient, and survive a reconnect.
 
 use super::clients::Site;
 use super::knobs::{Knobs, ThinLinks, ZONES};
@@ -19,8 +19,8 @@ const ONE_WAY: Duration = Duration::from_millis(15);
 /// Ten parts, as many as boto3 sends at once.
 const BACKUP: u64 = 10 * MIN_PART_SIZE;
 
-/// Runs `test` with a storage node in each home, and a gateway in home 0.
-fn in_three_homes<T, F: Future<Output = T>>(test: impl FnOnce(Site) -> F) -> T {
+/// Runs `test` with a storage node in each site, and a gateway in site 0.
+fn with_three_sites<T, F: Future<Output = T>>(test: impl FnOnce(Site) -> F) -> T {
     let change = |knobs: &mut Knobs| {
         (knobs.victims, knobs.versions, knobs.workers) = (None, false, Settings::default());
         (knobs.domain.block_size, knobs.domain.compression) = (DEFAULT_BLOCK_SIZE, None);
@@ -56,13 +56,13 @@ async fn until_idle(world: &World) {
 
 #[derive(Debug)]
 struct Cost {
-    /// The share of the senders' uplinks that was payload while the transfer ran.
-    share: f64,
+    /// The fraction of the senders' uplinks that was payload while the transfer ran.
+    utilization: f64,
     /// What they sent for each byte of payload, including what followed the transfer.
-    bytes_per_byte: f64,
+    amplification: f64,
 }
 
-/// Runs a transfer of `payload` bytes, which the homes `senders` send. It must succeed.
+/// Runs a transfer of `payload` bytes, which the sites `senders` send. It must succeed.
 async fn cost(
     world: &World,
     senders: Range<usize>,
@@ -75,12 +75,12 @@ async fn cost(
     assert!(Box::pin(transfer).await, "{:#?}", failures(world));
     let capacity = (senders.len() as u64 * UPLINK_MBIT * 125_000) as f64 * start.elapsed().as_secs_f64();
     until_idle(world).await;
-    Cost { share: payload as f64 / capacity, bytes_per_byte: (sent() - before) as f64 / payload as f64 }
+    Cost { utilization: payload as f64 / capacity, amplification: (sent() - before) as f64 / payload as f64 }
 }
 
 #[test]
 fn a_backup_and_its_restore_fill_the_uplinks_and_send_each_byte_once() {
-    in_three_homes(|site| async move {
+    with_three_sites(|site| async move {
         let world = &site.world;
         let upload = cost(world, 0..1, BACKUP, site.upload_in_parts(0, "backup", BACKUP)).await;
         world.crash(0, true, 0);
@@ -88,7 +88,7 @@ fn a_backup_and_its_restore_fill_the_uplinks_and_send_each_byte_once() {
             cost(world, 1..3, BACKUP, site.download_in_ranges(0, "backup", BACKUP, MIN_PART_SIZE)).await;
         println!("upload: {upload:.2?}, restore: {restore:.2?}");
         for cost in [upload, restore] {
-            assert!(cost.share > 0.85 && cost.bytes_per_byte < 1.1, "{cost:.2?}");
+            assert!(cost.utilization > 0.85 && cost.amplification < 1.1, "{cost:.2?}");
         }
     });
 }
@@ -96,7 +96,7 @@ fn a_backup_and_its_restore_fill_the_uplinks_and_send_each_byte_once() {
 #[test]
 fn a_returning_node_is_sent_each_block_once() {
     const MISSED: u64 = 4 * MIN_PART_SIZE;
-    in_three_homes(|site| async move {
+    with_three_sites(|site| async move {
         let world = &site.world;
         world.crash(2, true, 0);
         assert!(site.upload_in_parts(0, "missed", MISSED).await, "{:#?}", failures(world));
@@ -114,14 +114,14 @@ fn a_returning_node_is_sent_each_block_once() {
         };
         let refill = cost(world, 0..2, MISSED, refill).await;
         println!("refill: {refill:.2?}");
-        assert!((1.0..1.1).contains(&refill.bytes_per_byte), "{refill:.2?}");
+        assert!((1.0..1.1).contains(&refill.amplification), "{refill:.2?}");
     });
 }
 
 #[test]
-fn an_upload_keeps_a_limit_in_every_ten_seconds() {
+fn an_upload_respects_its_rate_limit_in_every_ten_second_window() {
     const LIMIT: u64 = 500_000;
-    in_three_homes(|site| async move {
+    with_three_sites(|site| async move {
         let world = &site.world;
         let gateway = world.membership(world.gateway_hosts().start).unwrap();
         gateway.cluster().pool().flow().set_limits(RateLimits { upload: Some(LIMIT), download: None });
@@ -140,8 +140,8 @@ fn an_upload_keeps_a_limit_in_every_ten_seconds() {
     });
 }
 
-/// The share of one uplink that a transfer of the backup reaches while the storage node of home 2 has `limits`.
-async fn share_beside_a_limit(
+/// The fraction of one uplink that a transfer of the backup reaches while the storage node of site 2 has `limits`.
+async fn utilization_with_limit(
     world: &World,
     limits: RateLimits,
     transfer: impl Future<Output = bool>,
@@ -153,16 +153,17 @@ async fn share_beside_a_limit(
 }
 
 #[test]
-fn a_limit_at_one_home_does_not_slow_the_others() {
+fn a_limit_at_one_site_does_not_slow_the_others() {
     for limit in [32_000, 125_000, 400_000] {
-        in_three_homes(|site| async move {
+        with_three_sites(|site| async move {
             let world = &site.world;
             assert!(site.upload_in_parts(0, "old", BACKUP).await, "{:#?}", failures(world));
             until_idle(world).await;
             let limits = RateLimits { upload: None, download: Some(limit) };
-            let mut shares = Vec::new();
+            let mut utilizations = Vec::new();
             for key in ["first", "second", "third"] {
-                shares.push(share_beside_a_limit(world, limits, site.upload_in_parts(0, key, BACKUP)).await);
+                utilizations
+                    .push(utilization_with_limit(world, limits, site.upload_in_parts(0, key, BACKUP)).await);
             }
             world.membership(2).unwrap().cluster().pool().flow().set_limits(RateLimits::default());
             until_idle(world).await;
@@ -170,19 +171,22 @@ fn a_limit_at_one_home_does_not_slow_the_others() {
             let limits = RateLimits { upload: Some(limit), download: None };
             for _ in 0..3 {
                 let restore = site.download_in_ranges(0, "old", BACKUP, MIN_PART_SIZE);
-                shares.push(share_beside_a_limit(world, limits, restore).await);
+                utilizations.push(utilization_with_limit(world, limits, restore).await);
             }
-            println!("limit {limit}: {shares:.2?}");
-            assert!(shares.iter().all(|share| *share > 0.75), "limit {limit}: {shares:.2?}");
+            println!("limit {limit}: {utilizations:.2?}");
+            assert!(
+                utilizations.iter().all(|utilization| *utilization > 0.75),
+                "limit {limit}: {utilizations:.2?}"
+            );
         });
     }
 }
 
-/// A home's router reconnects. Its connections vanish without a reset, and it is offline for a while. It can then dial out, but its name
+/// A site's router reconnects. Its connections vanish without a reset, and it is offline for a while. It can then dial out, but its name
 /// still resolves to the old address for some seconds.
-async fn reconnect(world: &World, home: usize) {
+async fn reconnect(world: &World, zone: usize) {
     let (inside, outside): (Vec<HostId>, Vec<HostId>) =
-        world.hosts().partition(|host| world.zone(*host) == home);
+        world.hosts().partition(|host| world.zone(*host) == zone);
     let inbound: Vec<Link> = outside.iter().flat_map(|from| inside.iter().map(|to| (*from, *to))).collect();
     let both: Vec<Link> = inbound.iter().flat_map(|(from, to)| [(*from, *to), (*to, *from)]).collect();
     for link in &inbound {
@@ -198,11 +202,11 @@ async fn reconnect(world: &World, home: usize) {
     }
 }
 
-/// The requests that fail if `home` reconnects while the storage node of `down` is off. An upload and a download are in progress, and two
+/// The requests that fail if `zone` reconnects while the storage node of `down` is off. An upload and a download are in progress, and two
 /// more requests follow the reconnect. Downloads cross the links only if node 0 is off.
-fn failures_of_a_reconnect(home: usize, down: Option<HostId>) -> Vec<String> {
+fn failures_of_a_reconnect(zone: usize, down: Option<HostId>) -> Vec<String> {
     const LEN: u64 = 2 * MIN_PART_SIZE + MIB;
-    in_three_homes(|site| async move {
+    with_three_sites(|site| async move {
         let world = &site.world;
         assert!(site.upload_in_parts(0, "old", LEN).await, "{:#?}", failures(world));
         until_idle(world).await;
@@ -212,8 +216,8 @@ fn failures_of_a_reconnect(home: usize, down: Option<HostId>) -> Vec<String> {
         }
         let fault = async {
             sleep(2 * SECOND).await;
-            println!("home {home} reconnects at {:.3?}, and node {down:?} is down", world.log.now());
-            reconnect(world, home).await;
+            println!("site {zone} reconnects at {:.3?}, and node {down:?} is down", world.log.now());
+            reconnect(world, zone).await;
             sleep(15 * SECOND).await;
             join(site.put("t", 0, "small", 100, 0), site.download_in_ranges(0, "old", MIB, MIB)).await
         };
@@ -229,17 +233,17 @@ fn failures_of_a_reconnect(home: usize, down: Option<HostId>) -> Vec<String> {
 }
 
 fn transfers_survive(cases: &[(usize, Option<HostId>)]) {
-    let failures = cases.iter().map(|(home, down)| (home, down, failures_of_a_reconnect(*home, *down)));
+    let failures = cases.iter().map(|(zone, down)| (zone, down, failures_of_a_reconnect(*zone, *down)));
     let failed: Vec<_> = failures.filter(|(_, _, failures)| !failures.is_empty()).collect();
     assert!(failed.is_empty(), "{failed:#?}");
 }
 
 #[test]
-fn transfers_survive_a_reconnect_of_the_gateways_home() {
+fn transfers_survive_a_reconnect_of_the_gateways_site() {
     transfers_survive(&[(0, None), (0, Some(0)), (0, Some(2))]);
 }
 
 #[test]
-fn transfers_survive_a_reconnect_of_another_home() {
+fn transfers_survive_a_reconnect_of_another_site() {
     transfers_survive(&[(1, None), (2, None), (1, Some(0)), (1, Some(2))]);
 }

@@ -39,20 +39,21 @@ use std::time::Duration;
 
 const LONG_TRANSIT: Duration = Duration::from_secs(1);
 
-const fn named<M: Message>() -> (u16, &'static str) {
+const fn method_entry<M: Message>() -> (u16, &'static str) {
     (M::METHOD, M::NAME)
 }
 
 const ROW_WRITES: [(u16, &str); 7] = [
-    named::<WriteRows>(),
-    named::<WriteAfterBlock>(),
-    named::<AcceptRow>(),
-    named::<InsertK2v>(),
-    named::<ReferBlocks>(),
-    named::<HoldTombstones>(),
-    named::<CollectTombstones>(),
+    method_entry::<WriteRows>(),
+    method_entry::<WriteAfterBlock>(),
+    method_entry::<AcceptRow>(),
+    method_entry::<InsertK2v>(),
+    method_entry::<ReferBlocks>(),
+    method_entry::<HoldTombstones>(),
+    method_entry::<CollectTombstones>(),
 ];
-const BLOCK_PUTS: [(u16, &str); 3] = [named::<PutBlock>(), named::<PassBlock>(), named::<PutWhole>()];
+const BLOCK_PUTS: [(u16, &str); 3] =
+    [method_entry::<PutBlock>(), method_entry::<PassBlock>(), method_entry::<PutWhole>()];
 
 /// `None` for a method that has no time bound.
 fn name_of(method: u16) -> Option<&'static str> {
@@ -95,7 +96,7 @@ impl TimeBounds {
         latest_first.take_while(|(at, _)| *at >= since).map(|(_, took)| *took).max().unwrap_or_default()
     }
 
-    pub(super) fn note_pause(&self, node: NodeId, is_paused: bool) {
+    pub(super) fn record_pause(&self, node: NodeId, is_paused: bool) {
         let (now, mut state) = (self.log.now(), self.state.lock());
         let pauses = state.pauses.entry(node).or_default();
         match pauses.last_mut() {
@@ -110,10 +111,10 @@ impl TimeBounds {
         // Its relays ended with the process. Recovery may send the same references again, as calls of its own.
         self.state.lock().relayed.retain(|(node, _), _| *node != caller);
         let this = self.clone();
-        cluster.on_call(Box::new(move |node, method, head| this.note_call(caller, node, method, head)));
+        cluster.on_call(Box::new(move |node, method, head| this.record_call(caller, node, method, head)));
     }
 
-    fn note_call(&self, caller: NodeId, node: NodeId, method: u16, head: &[u8]) {
+    fn record_call(&self, caller: NodeId, node: NodeId, method: u16, head: &[u8]) {
         if name_of(method).is_some() {
             self.state.lock().issued.insert((caller, node, method, Hash::of(head)), self.log.now());
         }
@@ -127,7 +128,7 @@ impl TimeBounds {
         disks: Vec<MemoryDisk>,
         inner: Arc<dyn Handler>,
     ) -> Arc<dyn Handler> {
-        Arc::new(Watched { node: Arc::new(Receiver { bounds: self.clone(), id, name, disks }), inner })
+        Arc::new(CheckedHandler { node: Arc::new(Receiver { bounds: self.clone(), id, name, disks }), inner })
     }
 }
 
@@ -198,12 +199,12 @@ fn is_checked_against_floor(write: &WriteRows) -> bool {
     write.mode == WriteMode::Put && matches!(&write.rows[..], [row] if row.table == TableId::Object)
 }
 
-struct Watched {
+struct CheckedHandler {
     node: Arc<Receiver>,
     inner: Arc<dyn Handler>,
 }
 
-impl Watched {
+impl CheckedHandler {
     /// Checks T2 and T3.
     async fn put(
         &self,
@@ -259,7 +260,7 @@ impl Watched {
 }
 
 #[async_trait]
-impl Handler for Watched {
+impl Handler for CheckedHandler {
     async fn handle(&self, call: Incoming) -> Result<(Bytes, Body), RpcError> {
         let Some(name) = name_of(call.method) else { return self.inner.handle(call).await };
         let key = (call.peer, self.node.id, call.method, Hash::of(&call.head));
@@ -311,10 +312,10 @@ mod tests {
     const SECOND: Duration = Duration::from_secs(1);
 
     /// A node without any deadline.
-    struct Accepts;
+    struct AcceptingNode;
 
     #[async_trait]
-    impl Handler for Accepts {
+    impl Handler for AcceptingNode {
         async fn handle(&self, call: Incoming) -> Result<(Bytes, Body), RpcError> {
             call.body.collect(100).await?;
             Ok((Bytes::new(), Body::empty()))
@@ -322,19 +323,19 @@ mod tests {
     }
 
     /// The rules that a call breaks whose head arrives after `head_delay`, and whose body `body_delay` later.
-    async fn broken<M: Message>(
+    async fn violated_rules<M: Message>(
         message: &M,
         head_delay: Duration,
         body_delay: Duration,
         is_paused: bool,
     ) -> Vec<String> {
         let bounds = TimeBounds::new(Log::new(Instant::now(), false));
-        let handler = bounds.watch_node(NODE, "s0".into(), Vec::new(), Arc::new(Accepts));
+        let handler = bounds.watch_node(NODE, "s0".into(), Vec::new(), Arc::new(AcceptingNode));
         let head = encode_request(1, message);
-        bounds.note_call(GATEWAY, NODE, M::METHOD, &head);
-        bounds.note_pause(NODE, is_paused);
+        bounds.record_call(GATEWAY, NODE, M::METHOD, &head);
+        bounds.record_pause(NODE, is_paused);
         sleep(head_delay).await;
-        bounds.note_pause(NODE, false);
+        bounds.record_pause(NODE, false);
         let chunk = async move {
             sleep(body_delay).await;
             Ok(Bytes::from_static(b"block"))
@@ -358,16 +359,16 @@ mod tests {
         let row = |table| RowBytes { table, bytes: vec![1, 2, 3] };
         let write = WriteRows::new(WriteMode::Put, vec![row(TableId::Object)]);
         let put = PutBlock::new(Hash::of(b"block"), row(TableId::BlockRef));
-        let whole = PutWhole { put: put.clone(), write: write.clone() };
-        assert_eq!(broken(&write, 50 * SECOND, 9 * SECOND, false).await, [""; 0]);
-        assert_eq!(broken(&write, 50 * SECOND, 11 * SECOND, false).await, ["T1"]);
-        assert_eq!(broken(&write, 50 * SECOND, 11 * SECOND, true).await, [""; 0]);
-        assert_eq!(broken(&put, 300 * SECOND, 299 * SECOND, false).await, [""; 0]);
-        assert_eq!(broken(&put, 300 * SECOND, 301 * SECOND, false).await, ["T2"]);
-        assert_eq!(broken(&whole, 30 * SECOND, 19 * SECOND, false).await, [""; 0]);
-        assert_eq!(broken(&whole, SECOND, 21 * SECOND, false).await, ["T3"]);
-        assert_eq!(broken(&whole, 60 * SECOND, SECOND, false).await, [""; 0]);
+        let single_block = PutWhole { put: put.clone(), write: write.clone() };
+        assert_eq!(violated_rules(&write, 50 * SECOND, 9 * SECOND, false).await, [""; 0]);
+        assert_eq!(violated_rules(&write, 50 * SECOND, 11 * SECOND, false).await, ["T1"]);
+        assert_eq!(violated_rules(&write, 50 * SECOND, 11 * SECOND, true).await, [""; 0]);
+        assert_eq!(violated_rules(&put, 300 * SECOND, 299 * SECOND, false).await, [""; 0]);
+        assert_eq!(violated_rules(&put, 300 * SECOND, 301 * SECOND, false).await, ["T2"]);
+        assert_eq!(violated_rules(&single_block, 30 * SECOND, 19 * SECOND, false).await, [""; 0]);
+        assert_eq!(violated_rules(&single_block, SECOND, 21 * SECOND, false).await, ["T3"]);
+        assert_eq!(violated_rules(&single_block, 60 * SECOND, SECOND, false).await, [""; 0]);
         let merged = PutWhole { put, write: WriteRows::new(WriteMode::Merge, write.rows) };
-        assert_eq!(broken(&merged, 60 * SECOND, SECOND, false).await, ["T3"]);
+        assert_eq!(violated_rules(&merged, 60 * SECOND, SECOND, false).await, ["T3"]);
     }
 }

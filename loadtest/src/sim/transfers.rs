@@ -1,13 +1,13 @@
 //! The clients of runs on thin links: they transfer the parts of an object concurrently, as backup tools do.
 
 use super::clients::{BUCKET, Site};
-use super::content::{Named, read};
+use super::content::{ContentSpec, read};
 use futures::future::{join, join_all};
 use hayloft_common::limits::{DEFAULT_BLOCK_SIZE, MIN_PART_SIZE};
 use rand::RngExt as _;
 use std::ops::Range;
 
-const WHO: &str = "x";
+const ACTOR: &str = "x";
 const BLOCK: u64 = DEFAULT_BLOCK_SIZE as u64;
 
 fn ranges(len: u64, size: u64) -> impl Iterator<Item = Range<u64>> {
@@ -17,16 +17,16 @@ fn ranges(len: u64, size: u64) -> impl Iterator<Item = Range<u64>> {
 impl Site {
     /// Uploads all parts of an object at once through one gateway. Returns whether it was stored.
     pub(super) async fn upload_in_parts(&self, gateway: usize, key: &str, len: u64) -> bool {
-        let named = Named::fresh(key, self.history.generation(), len);
-        let Some(target) = self.create_upload(gateway, key, named.metadata()).await else { return false };
+        let content = ContentSpec::fresh(key, self.history.generation(), len);
+        let Some(target) = self.create_upload(gateway, key, content.metadata()).await else { return false };
         let parts = (1..).zip(ranges(len, MIN_PART_SIZE));
         let parts =
-            join_all(parts.map(|(number, range)| self.part(gateway, &target, number, &named, range))).await;
+            join_all(parts.map(|(number, range)| self.part(gateway, &target, number, &content, range))).await;
         let Some(parts) = parts.into_iter().collect() else { return false };
-        self.complete(WHO, &target, &named, parts, || gateway).await
+        self.complete(ACTOR, &target, &content, parts, || gateway).await
     }
 
-    /// Reads all ranges of `size` bytes at once, and checks them. Returns whether all arrived. Nobody may replace the object meanwhile.
+    /// Reads all ranges of `size` bytes at once, and checks them. Returns whether all arrived. The object must not be replaced meanwhile.
     pub(super) async fn download_in_ranges(&self, gateway: usize, key: &str, len: u64, size: u64) -> bool {
         let reads = ranges(len, size).map(|range| self.read_range(gateway, key, range));
         !join_all(reads).await.contains(&false)
@@ -34,20 +34,22 @@ impl Site {
 
     async fn read_range(&self, gateway: usize, key: &str, range: Range<u64>) -> bool {
         let name = key.to_owned();
-        let result = self.request(("get range", range.end - range.start), gateway, move |front| async move {
-            let bucket = front.gateway.control.resolve(BUCKET).await?;
-            let object = front.gateway.objects.open_at(&bucket, &name, None, Some(range.clone())).await?;
-            match Named::of(&object.head) {
-                Some(named) => read(object, &named, range).await,
-                None => Ok(Some("an object without its name".into())),
-            }
-        });
+        let result =
+            self.request(("get range", range.end - range.start), gateway, move |daemon| async move {
+                let bucket = daemon.gateway.control.resolve(BUCKET).await?;
+                let object =
+                    daemon.gateway.objects.open_at(&bucket, &name, None, Some(range.clone())).await?;
+                match ContentSpec::of(&object.head) {
+                    Some(content) => read(object, &content, range).await,
+                    None => Ok(Some("an object has no content header".into())),
+                }
+            });
         let result = result.await;
         self.count("get range", &result);
         match result {
             Ok(None) => return true,
-            Ok(Some(what)) => self.violated(key, what),
-            Err(failure) => self.world.log.event(WHO, format!("get range [{key}] failed: {failure}")),
+            Ok(Some(what)) => self.record_violation(key, what),
+            Err(failure) => self.world.log.event(ACTOR, format!("get range [{key}] failed: {failure}")),
         }
         false
     }
@@ -67,20 +69,20 @@ pub(super) async fn run(site: &Site) {
             site.tally("transfer: download");
         }
     };
-    let (in_parts, whole) =
+    let (multipart_len, put_len) =
         (MIN_PART_SIZE + random.random_range(1..2 * BLOCK), random.random_range(BLOCK..3 * BLOCK));
     let multipart = async {
         let key = format!("transfer/{name}/parts");
-        if site.upload_in_parts(first, &key, in_parts).await {
-            download(&key, in_parts, 2 * BLOCK).await;
+        if site.upload_in_parts(first, &key, multipart_len).await {
+            download(&key, multipart_len, 2 * BLOCK).await;
             // The final checks read every object through every gateway, which is slow for this one.
-            site.delete(WHO, first, &key, false).await;
+            site.delete(ACTOR, first, &key, false).await;
         }
     };
     let put = async {
         let key = format!("transfer/{name}/whole");
-        if site.put(WHO, second, &key, whole, 3).await {
-            download(&key, whole, BLOCK + 1).await;
+        if site.put(ACTOR, second, &key, put_len, 3).await {
+            download(&key, put_len, BLOCK + 1).await;
         }
     };
     Box::pin(join(multipart, put)).await;

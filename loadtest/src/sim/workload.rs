@@ -9,9 +9,9 @@ use std::time::Duration;
 
 fn size(site: &Site, random: &mut StdRng) -> u64 {
     let (block, inline) = (site.world.knobs.size_unit(), site.world.knobs.domain.inline_max as u64);
-    // Turmoil runs prefer inline objects: each takes one message, so more writes fit around a layout change.
-    let first = if site.world.knobs.turmoil && random.random_bool(0.7) { 5..6 } else { 0..20 };
-    match random.random_range(first) {
+    // Layout churn runs prefer inline objects: each takes one message, so more writes fit around a layout change.
+    let size_classes = if site.world.knobs.layout_churn && random.random_bool(0.7) { 5..6 } else { 0..20 };
+    match random.random_range(size_classes) {
         0 => 0,
         // Equal lengths expose bugs that confuse two versions.
         1 | 5..9 => inline,
@@ -63,7 +63,7 @@ const BURST: f64 = 5.0;
 /// Throttles a client, so that its request budget lasts for the whole round.
 struct Throttle {
     began: Duration,
-    each: Duration,
+    interval: Duration,
     done: f64,
 }
 
@@ -71,28 +71,28 @@ impl Throttle {
     fn new(site: &Site, until: Duration) -> Self {
         let (began, knobs) = (site.world.log.now(), &site.world.knobs);
         let share = f64::from(knobs.budget) / knobs.clients as f64;
-        Self { began, each: until.saturating_sub(began).div_f64(share.max(1.0)), done: 0.0 }
+        Self { began, interval: until.saturating_sub(began).div_f64(share.max(1.0)), done: 0.0 }
     }
 
     /// Counts a request, and returns the earliest time for the next one.
     fn next(&mut self) -> Duration {
         self.done += 1.0;
-        self.began + self.each.mul_f64((self.done - BURST).max(0.0))
+        self.began + self.interval.mul_f64((self.done - BURST).max(0.0))
     }
 }
 
 /// One client: operations until `until`.
 pub(super) async fn run(site: Site, client: usize, until: Duration) {
-    let who = format!("c{client}");
-    let mut random = site.world.rng(&who);
+    let actor = format!("c{client}");
+    let mut random = site.world.rng(&actor);
     let keys = site.keys();
     let knobs = site.world.knobs.clone();
     let gateways = knobs.gateways.len();
-    let think = knobs.think.as_micros() as u64;
-    let mut pace = Throttle::new(&site, until);
+    let think_time = knobs.think_time.as_micros() as u64;
+    let mut throttle = Throttle::new(&site, until);
     while site.world.log.now() < until {
-        tokio::time::sleep(Duration::from_micros(random.random_range(0..=think))).await;
-        tokio::time::sleep(pace.next().saturating_sub(site.world.log.now())).await;
+        tokio::time::sleep(Duration::from_micros(random.random_range(0..=think_time))).await;
+        tokio::time::sleep(throttle.next().saturating_sub(site.world.log.now())).await;
         let random = &mut random;
         let key = keys[random.random_range(0..keys.len())].clone();
         // Mostly one's own gateway, sometimes another.
@@ -100,29 +100,29 @@ pub(super) async fn run(site: Site, client: usize, until: Duration) {
             if random.random_bool(0.7) { client % gateways } else { random.random_range(0..gateways) };
         let len = size(&site, random);
         match draw(&site, random) {
-            Request::Put if random.random_bool(knobs.requests.alike) => {
-                site.put_alike(&who, gateway, &key, random.next_u64()).await;
+            Request::Put if random.random_bool(knobs.requests.duplicate_fraction) => {
+                site.put_duplicate(&actor, gateway, &key, random.next_u64()).await;
             }
             Request::Put => {
-                let cut = if random.random_bool(0.1) { 500 } else { random.random_range(0..8) };
-                site.put(&who, gateway, &key, len, cut).await;
+                let chunking = if random.random_bool(0.1) { 500 } else { random.random_range(0..8) };
+                site.put(&actor, gateway, &key, len, chunking).await;
             }
-            Request::Delete => drop(site.delete(&who, gateway, &key, random.random_bool(0.3)).await),
+            Request::Delete => drop(site.delete(&actor, gateway, &key, random.random_bool(0.3)).await),
             Request::Copy => {
                 let from = keys[random.random_range(0..keys.len())].clone();
-                site.copy(&who, gateway, &from, &key).await;
+                site.copy(&actor, gateway, &from, &key).await;
             }
             Request::Multipart => {
                 let large = knobs.large_parts && random.random_bool(0.3);
                 let len = if large { MIN_PART_SIZE + len } else { len };
-                site.multipart(&who, random, &key, len).await;
+                site.multipart(&actor, random, &key, len).await;
             }
-            Request::Abandon => site.abandon(&who, random, gateway, &key, len).await,
-            Request::List if random.random_bool(0.3) => drop(site.list_rolled_up(&who, gateway).await),
-            Request::List => drop(site.list(&who, gateway, random.random_range(1..=10)).await),
+            Request::Abandon => site.abandon(&actor, random, gateway, &key, len).await,
+            Request::List if random.random_bool(0.3) => drop(site.list_with_delimiter(&actor, gateway).await),
+            Request::List => drop(site.list(&actor, gateway, random.random_range(1..=10)).await),
             Request::Get => {
                 let part = random.random_bool(0.12).then(|| random.random_range(0.0..1.0));
-                drop(site.get(&who, gateway, &key, part).await);
+                drop(site.get(&actor, gateway, &key, part).await);
             }
         }
     }

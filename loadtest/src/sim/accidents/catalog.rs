@@ -1,7 +1,7 @@
 //! Every version in every bucket, as a client reads it through the first gateway.
 
 use crate::sim::clients::{Failure, Site};
-use crate::sim::forge::Invention;
+use crate::sim::forge::ForgedRow;
 use futures::{StreamExt as _, TryStreamExt as _};
 use hayloft_common::id::VersionId;
 use hayloft_common::limits::MAX_LIST_PAGE;
@@ -15,14 +15,14 @@ const CONCURRENT_READS: usize = 4;
 /// The hash of each version's content, by bucket, key and version.
 pub(super) type Catalog = BTreeMap<String, blake3::Hash>;
 
-/// Leaves out a bucket in which a dishonest node has invented an object. Gateways refuse to list it.
+/// Leaves out a bucket in which a dishonest node has forged an object. Gateways refuse to list it.
 async fn list(
     gateway: Arc<Gateway>,
-    inventions: Vec<Invention>,
+    forged_rows: Vec<ForgedRow>,
 ) -> Result<Vec<(Arc<Bucket>, VersionEntry)>, DomainError> {
     let mut all = Vec::new();
     for row in gateway.control.list_buckets().await? {
-        if inventions.iter().any(|Invention { place, .. }| {
+        if forged_rows.iter().any(|ForgedRow { place, .. }| {
             place.table == TableId::Object && place.partition_key.starts_with(&row.id.0)
         }) {
             continue;
@@ -60,12 +60,12 @@ async fn hash(
 
 /// Leaves out the versions whose loss the operator has acknowledged. The error names what cannot be read.
 pub(super) async fn read(site: &Site, is_purged: impl Fn(VersionId) -> bool) -> Result<Catalog, String> {
-    let listed = site.call(0, |front| list(front.gateway, site.world.forger.inventions())).await;
+    let listed = site.call(0, |daemon| list(daemon.gateway, site.world.forger.forged_rows())).await;
     let listed = listed.map_err(|failure| format!("the buckets cannot be listed: {failure}"))?;
     let listed = listed.into_iter().filter(|(_, entry)| !is_purged(entry.version.blocks_id()));
     let reads = futures::stream::iter(listed).map(async |(bucket, entry)| {
         let name = format!("[{}] {:?} in {}", entry.key, entry.name, bucket.name);
-        let hash = site.call(0, |front| hash(front.gateway, bucket, entry)).await;
+        let hash = site.call(0, |daemon| hash(daemon.gateway, bucket, entry)).await;
         let hash = hash.map_err(|failure: Failure| format!("{name} cannot be read: {failure}"))?;
         Ok((name, hash))
     });

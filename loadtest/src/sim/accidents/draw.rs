@@ -13,23 +13,23 @@ pub(super) enum Accident {
     StopOthers(HostId),
     StartAll,
     LoseDisks(HostId),
-    /// It loses its database and the mirror on its data disks.
+    /// The node loses its database and the mirror on its data disks.
     LoseMetadata(HostId),
-    /// It loses its database, and restores it from the mirror.
+    /// The node loses its database, and restores it from the mirror.
     LoseDatabase(HostId),
     /// All its disks return to a state from before one object was written and another was deleted.
     RollBack(HostId),
-    /// A copy of it runs beside it for a while.
+    /// A clone of the node runs concurrently for a while.
     Clone(HostId),
-    /// It and a gateway restart with their clocks years ahead, and lifecycle rules are applied.
+    /// The node and a gateway restart with their clocks years ahead, and lifecycle rules are applied.
     WrongClock(HostId),
     /// The operator replaces or removes the nodes that are down, and skips them.
-    GiveUpOnNodes {
+    ReplaceStoppedNodes {
         accepts_loss: bool,
     },
     Remove {
         host: HostId,
-        insists: bool,
+        forces: bool,
     },
     TrustMetadata,
     Command(Command),
@@ -46,7 +46,7 @@ impl Accident {
 /// One to three failures, each of which the operator may react to. In the end all nodes run again.
 pub(super) fn draw(world: &World) -> Vec<Accident> {
     use Accident as A;
-    let Some(layout) = world.front(0).map(|front| front.membership.cluster().layout()) else {
+    let Some(layout) = world.running_gateway(0).map(|daemon| daemon.membership.cluster().layout()) else {
         return Vec::new();
     };
     let members: Vec<HostId> =
@@ -69,8 +69,8 @@ pub(super) fn draw(world: &World) -> Vec<Accident> {
             .any(|earlier| matches!(earlier, A::LoseMetadata(_) | A::LoseDatabase(_) | A::RollBack(_)));
         accidents.extend(match random.random_range(0..12) {
             0..3 => Some(A::FollowAdvice),
-            3..6 if has_stopped => Some(A::GiveUpOnNodes { accepts_loss: random.random_bool(0.3) }),
-            6 => any(random, &members).map(|host| A::Remove { host, insists: random.random_bool(0.5) }),
+            3..6 if has_stopped => Some(A::ReplaceStoppedNodes { accepts_loss: random.random_bool(0.3) }),
+            6 => any(random, &members).map(|host| A::Remove { host, forces: random.random_bool(0.5) }),
             7 => Command::draw(world, random).map(A::Command),
             8..10 if has_lost_rows => Some(A::TrustMetadata),
             _ => None,

@@ -14,12 +14,12 @@ use hayloft_storage::tables::stored::Stored;
 use std::collections::{BTreeMap, BTreeSet};
 
 /// Versions and their blocks.
-pub(super) type Wanted = BTreeMap<VersionId, BTreeSet<Hash>>;
+pub(super) type LiveVersions = BTreeMap<VersionId, BTreeSet<Hash>>;
 
 /// The live versions of a quiescent cluster.
-pub(super) async fn wanted(world: &World) -> anyhow::Result<Wanted> {
+pub(super) async fn wanted(world: &World) -> anyhow::Result<LiveVersions> {
     let nodes = inspect::cluster(world, false).await?.nodes;
-    let mut wanted: Wanted = nodes.iter().flat_map(|node| node.wanted.clone()).collect();
+    let mut wanted: LiveVersions = nodes.iter().flat_map(|node| node.wanted.clone()).collect();
     for (version, blocks) in nodes.iter().flat_map(|node| &node.manifests) {
         wanted.entry(*version).and_modify(|all| all.extend(blocks));
     }
@@ -36,7 +36,7 @@ struct Holdings {
 pub(super) struct Inventory(BTreeMap<HostId, Holdings>);
 
 impl Inventory {
-    pub(super) fn take(world: &World, wanted: &Wanted) -> anyhow::Result<Self> {
+    pub(super) fn take(world: &World, wanted: &LiveVersions) -> anyhow::Result<Self> {
         let mut nodes = BTreeMap::<HostId, Holdings>::new();
         for host in world.storage_hosts().filter(|host| !world.is_gone(*host)) {
             let view = match world.node(host) {
@@ -60,16 +60,16 @@ impl Inventory {
         self.0.entry(host).or_default().rows.clear();
     }
 
-    pub(super) fn without(mut self, is_left_out: impl Fn(HostId) -> bool) -> Self {
-        self.0.retain(|host, _| !is_left_out(*host));
+    pub(super) fn without(mut self, is_excluded: impl Fn(HostId) -> bool) -> Self {
+        self.0.retain(|host, _| !is_excluded(*host));
         self
     }
 
-    pub(super) fn without_partitions(mut self, left_out: &BTreeSet<(HostId, Partition)>, bits: u8) -> Self {
+    pub(super) fn without_partitions(mut self, excluded: &BTreeSet<(HostId, Partition)>, bits: u8) -> Self {
         for (host, node) in &mut self.0 {
-            node.shares.retain(|block, _| !left_out.contains(&(*host, partition_of(block, bits))));
+            node.shares.retain(|block, _| !excluded.contains(&(*host, partition_of(block, bits))));
             node.rows.retain(|(key, _)| {
-                !inspect::partition_of(key).is_some_and(|partition| left_out.contains(&(*host, partition)))
+                !inspect::partition_of(key).is_some_and(|partition| excluded.contains(&(*host, partition)))
             });
         }
         self
@@ -81,12 +81,12 @@ impl Inventory {
     }
 
     /// The wanted versions that have a row which no other replaces, and all their blocks. Each comes with its key.
-    pub(super) fn recoverable(&self, wanted: &Wanted) -> BTreeSet<(String, VersionId)> {
+    pub(super) fn recoverable(&self, wanted: &LiveVersions) -> BTreeSet<(String, VersionId)> {
         let mut merged = BTreeMap::<&Bytes, ObjectRow>::new();
         for (key, row) in self.0.values().flat_map(|node| &node.rows) {
             merged.entry(key).and_modify(|known| known.merge(row)).or_insert_with(|| row.clone());
         }
-        let whole = |row: &ObjectRow| {
+        let if_recoverable = |row: &ObjectRow| {
             let version = row.live()?.blocks_id();
             wanted
                 .get(&version)?
@@ -94,6 +94,6 @@ impl Inventory {
                 .all(|block| self.can_rebuild(block))
                 .then(|| (row.key.clone(), version))
         };
-        merged.values().filter_map(whole).collect()
+        merged.values().filter_map(if_recoverable).collect()
     }
 }

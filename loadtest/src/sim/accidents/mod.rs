@@ -1,9 +1,9 @@
 //! Accidents of operators and machines, beyond the one loss that a cluster promises to survive (`common/docs/data-safety.md`).
 //!
-//! They end a run, while a client keeps writing. After each, these must hold, except for losses that a command named and the operator confirmed:
+//! They end a run, while a client keeps writing. After each, these must hold, except for losses that a command reported and the operator confirmed:
 //!
 //! - What could be recovered from the disks before still can be, apart from what the accident itself has physically destroyed.
-//! - If the status says "healthy", every version is listed and can be read. Only a purge excuses one that is listed but unreadable.
+//! - If the status says "healthy", every version is listed and can be read. Only a purged version may be listed but unreadable.
 //! - A deleted object stays deleted.
 //!
 //! In a run with targets, the off-site replica must keep all its objects, whatever the operator has confirmed.
@@ -39,10 +39,10 @@ use tokio::time::sleep;
 use writer::Writer;
 
 /// The time for the cluster to react to an accident, beyond the delays after which nodes drop partitions and blocks.
-const REACTION: Duration = Duration::from_secs(20);
-/// For a restarted host to reconnect.
+const REACTION_TIME: Duration = Duration::from_secs(20);
+/// The time allowed for a restarted host to reconnect.
 const RECONNECT: Duration = Duration::from_secs(20);
-/// Between the reads of a client that keeps asking for a deleted object.
+/// The interval between the reads of a client that keeps asking for a deleted object.
 const READ_INTERVAL: Duration = Duration::from_millis(50);
 const YEARS_AHEAD: i64 = 3 * YEAR.as_micros() as i64;
 const DELETED: &str = "deleted";
@@ -65,9 +65,9 @@ async fn run(site: &Site, store: Option<Arc<OtherStore>>, accidents: &[Accident]
     world.hosts().for_each(|host| restart_with_clock(world, host, 0));
     sleep(2 * RECONNECT).await;
     // Neither the status nor a command can account for undetected corruption.
-    if world.storage_hosts().any(|host| world.may_be_rotten(host)) {
+    if world.storage_hosts().any(|host| world.may_have_corrupt_blocks(host)) {
         Command::Repair(RepairType::Scrub(ScrubCommand::Start)).run(site, 0).await?;
-        sleep(REACTION).await;
+        sleep(REACTION_TIME).await;
     }
     let archive = Archive::create(site, "vault", YEAR).await?;
     let plain = BucketClient::create(site, 0, "plain".into()).await?;
@@ -76,17 +76,17 @@ async fn run(site: &Site, store: Option<Arc<OtherStore>>, accidents: &[Accident]
     let images = images_before_deletion(world, &plain, accidents).await?;
     let catalog = catalog::read(site, |_| false)
         .await
-        .map_err(|what| anyhow::anyhow!("before any accident, {what}"))?;
-    sleep(REACTION).await;
+        .map_err(|problem| anyhow::anyhow!("before any accident, {problem}"))?;
+    sleep(REACTION_TIME).await;
     let wanted = inventory::wanted(world).await?;
     let operator = Operator { site, wanted: &wanted, confirmed: Confirmed::default() };
     let mut writer = Writer::new(plain.clone());
-    let mut scene = Scene { site, operator, archive, plain, images, catalog };
+    let mut scenario = Scenario { site, operator, archive, plain, images, catalog };
     replica.as_mut().map(Replica::check).transpose()?;
     for accident in accidents {
         world.log.event(FAULT, format!("accident: {accident:?}"));
         site.tally(&format!("accident: {}", accident.name()));
-        Box::pin(scene.step(*accident, &mut writer))
+        Box::pin(scenario.step(*accident, &mut writer))
             .await
             .map_err(|error| error.context(format!("{accident:?}")))?;
         replica.as_mut().map(Replica::check).transpose()?;
@@ -94,7 +94,7 @@ async fn run(site: &Site, store: Option<Arc<OtherStore>>, accidents: &[Accident]
     if let Some(mut replica) = replica {
         // This fails if the accidents have left no quorum.
         drop(replica.compare().await);
-        sleep(2 * REACTION).await;
+        sleep(2 * REACTION_TIME).await;
         replica.check()?;
     }
     Ok(())
@@ -113,13 +113,14 @@ async fn images_before_deletion(
     }
     plain.put(DELETED, None).await?;
     plain.put(REPLACED, None).await?;
-    sleep(REACTION).await;
+    sleep(REACTION_TIME).await;
     let images = hosts.into_iter().map(|host| (host, world.image(host))).collect();
     plain.delete(DELETED, None).await?;
     plain.put(REPLACED, None).await?;
     plain.put("written", None).await?;
     let workers = &world.knobs.workers;
-    sleep(workers.tombstone_delay.min(workers.tombstone_settle) + workers.tombstone_settle + REACTION).await;
+    sleep(workers.tombstone_delay.min(workers.tombstone_settle) + workers.tombstone_settle + REACTION_TIME)
+        .await;
     Ok(images)
 }
 
@@ -132,7 +133,7 @@ fn restart_with_clock(world: &World, host: HostId, offset: i64) {
     }
 }
 
-struct Scene<'a> {
+struct Scenario<'a> {
     site: &'a Site,
     operator: Operator<'a>,
     archive: Archive,
@@ -143,7 +144,7 @@ struct Scene<'a> {
     catalog: Catalog,
 }
 
-impl Scene<'_> {
+impl Scenario<'_> {
     async fn step(&mut self, accident: Accident, writer: &mut Writer) -> anyhow::Result<()> {
         let (world, wanted) = (&self.site.world, self.operator.wanted);
         let before = self.damage(accident)?;
@@ -151,8 +152,8 @@ impl Scene<'_> {
             writer.forget();
         }
         writer.during(Box::pin(self.proceed(accident))).await?;
-        writer.during(sleep(REACTION / 2)).await;
-        sleep(REACTION / 2 + world.knobs.workers.drop_delay + world.knobs.workers.block_grace).await;
+        writer.during(sleep(REACTION_TIME / 2)).await;
+        sleep(REACTION_TIME / 2 + world.knobs.workers.drop_delay + world.knobs.workers.block_grace).await;
         if accident == Accident::StartAll && world.storage_hosts().any(|host| world.is_refilling(host)) {
             sleep(world.knobs.workers.tombstone_settle).await;
         }
@@ -195,18 +196,18 @@ impl Scene<'_> {
             }
             _ => {}
         }
-        let mut left = Inventory::take(world, self.operator.wanted)?;
+        let mut surviving = Inventory::take(world, self.operator.wanted)?;
         if let Accident::LoseMetadata(host) = accident {
             world.crash(host, true, 0);
             world.wipe_metadata_and_mirror(host);
-            left.lose_metadata(host);
+            surviving.lose_metadata(host);
         } else if let Accident::LoseDatabase(host) = accident {
             world.crash(host, true, 0);
             world.metadata(host).wipe();
             // The mirror may be corrupt, or lack what the node has just refilled.
-            left.lose_metadata(host);
+            surviving.lose_metadata(host);
         }
-        Ok(left)
+        Ok(surviving)
     }
 
     /// What the machines and the operator do next. Commands may be refused, which is logged.
@@ -231,13 +232,13 @@ impl Scene<'_> {
                 restart_with_clock(world, host, 0);
             }
             Accident::WrongClock(host) => self.run_with_wrong_clock(host).await,
-            Accident::GiveUpOnNodes { accepts_loss } => {
-                operator::give_up_on_stopped_nodes(world).await;
+            Accident::ReplaceStoppedNodes { accepts_loss } => {
+                operator::replace_stopped_nodes(world).await;
                 if accepts_loss {
-                    drop(operator.skip_at_any_cost().await);
+                    drop(operator.skip_accepting_loss().await);
                 }
             }
-            Accident::Remove { host, insists } => drop(operator.remove(host, insists).await),
+            Accident::Remove { host, forces } => drop(operator.remove(host, forces).await),
             Accident::TrustMetadata => drop(operator.trust_metadata().await),
             Accident::Command(command) => drop(operator.run(command).await),
             Accident::FollowAdvice => drop(operator.follow_advice().await),
@@ -275,7 +276,7 @@ impl Scene<'_> {
         let bucket = self.plain.bucket.clone();
         let head = self
             .site
-            .call(0, |front| async move { front.gateway.objects.head(&bucket, DELETED, None).await });
+            .call(0, |daemon| async move { daemon.gateway.objects.head(&bucket, DELETED, None).await });
         anyhow::ensure!(self.has_confirmed_loss() || head.await.is_err(), "a deleted object has come back");
         Ok(())
     }
@@ -285,8 +286,8 @@ impl Scene<'_> {
             return Ok(());
         }
         self.site.tally("accident: healthy afterwards");
-        let wrong = match catalog::read(self.site, |version| self.operator.has_purged(version)).await {
-            Err(what) => Some(what),
+        let violation = match catalog::read(self.site, |version| self.operator.has_purged(version)).await {
+            Err(problem) => Some(problem),
             Ok(_) if self.has_confirmed_loss() => None,
             Ok(mut now) => writer.take_from(&mut now).err().or_else(|| {
                 let changed = now
@@ -298,6 +299,6 @@ impl Scene<'_> {
                 })
             }),
         };
-        wrong.map_or(Ok(()), |what| Err(anyhow::anyhow!("the status says \"healthy\", but {what}")))
+        violation.map_or(Ok(()), |problem| Err(anyhow::anyhow!("the status says \"healthy\", but {problem}")))
     }
 }

@@ -1,8 +1,8 @@
 //! An operator in an emergency, who assumes that every stopped node is destroyed and runs whatever the status advises.
 //!
-//! A loss is confirmed only after a command has named it. [`Confirmed`] records that, and nothing else excuses lost data.
+//! A loss is confirmed only after a command has reported it. [`Confirmed`] records that, and any other loss is a violation.
 
-use super::inventory::{Inventory, Wanted};
+use super::inventory::{Inventory, LiveVersions};
 use crate::sim::admin::{AdminClient, AdminFailure};
 use crate::sim::clients::Site;
 use crate::sim::commands::Command;
@@ -21,13 +21,13 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// How often the operator reads the status in one go. Following its advice leads to new advice.
+/// How often the operator reads the status per accident. Following its advice leads to new advice.
 const ADVICE_ROUNDS: usize = 2;
 /// The maximum number of lost blocks that are purged at a time.
 const MAX_PURGED: usize = 8;
 const LAYOUT_WAIT: Duration = Duration::from_secs(10);
 
-/// The losses that commands have named, and the operator has confirmed.
+/// The losses that commands have reported, and the operator has confirmed.
 #[derive(Default, PartialEq, Eq)]
 pub(super) struct Confirmed {
     /// The data that only these nodes have.
@@ -42,12 +42,12 @@ pub(super) struct Confirmed {
 
 pub(super) struct Operator<'a> {
     pub(super) site: &'a Site,
-    pub(super) wanted: &'a Wanted,
+    pub(super) wanted: &'a LiveVersions,
     pub(super) confirmed: Confirmed,
 }
 
 /// The commands that a text quotes.
-fn quoted(text: &str) -> impl Iterator<Item = &str> {
+fn quoted_commands(text: &str) -> impl Iterator<Item = &str> {
     text.split('`').skip(1).step_by(2).filter(|quote| quote.starts_with("hayloft "))
 }
 
@@ -61,7 +61,7 @@ impl<'a> Operator<'a> {
     }
 
     fn layout(&self) -> Result<Arc<ActiveLayout>, AdminFailure> {
-        Ok(self.world().front(0).ok_or(AdminFailure::NoAnswer)?.membership.cluster().layout())
+        Ok(self.world().running_gateway(0).ok_or(AdminFailure::NoAnswer)?.membership.cluster().layout())
     }
 
     /// The storage nodes to which the gateway has no connection.
@@ -69,8 +69,8 @@ impl<'a> Operator<'a> {
         let world = self.world();
         let is_connected = |host: HostId| {
             world
-                .front(0)
-                .is_some_and(|front| front.membership.cluster().pool().peer_stats(world.id(host)).connected)
+                .running_gateway(0)
+                .is_some_and(|daemon| daemon.membership.cluster().pool().peer_stats(world.id(host)).connected)
         };
         world.storage_hosts().filter(|host| !world.is_gone(*host) && !is_connected(*host)).collect()
     }
@@ -91,11 +91,15 @@ impl<'a> Operator<'a> {
         for _ in 0..ADVICE_ROUNDS {
             let health = self.health().await?;
             let steps = self.admin().get::<ClusterStatus>(Endpoint::GetClusterStatus).await?.next_steps;
-            let advised: BTreeSet<&str> =
-                health.advice.iter().chain([&health.summary]).flat_map(|text| quoted(text)).collect();
+            let advised: BTreeSet<&str> = health
+                .advice
+                .iter()
+                .chain([&health.summary])
+                .flat_map(|text| quoted_commands(text))
+                .collect();
             for line in steps.iter().flat_map(|step| &step.commands).map(String::as_str).chain(advised) {
                 self.world().log.event(FAULT, format!("the operator follows the advice `{line}`"));
-                // A refusal is logged, and the operator goes on.
+                // A refusal is logged, and the operator continues.
                 let _ = Box::pin(self.run_cli_command(line)).await;
             }
         }
@@ -115,7 +119,7 @@ impl<'a> Operator<'a> {
             ["block", "retry", ..] => self.run(Command::RetryBlocks).await?,
             ["block", "purge", ..] => self.purge_lost_blocks().await?,
             ["meta", "trust", ..] => self.trust_metadata().await?,
-            ["node", "replace", ..] => operator::give_up_on_stopped_nodes(world).await,
+            ["node", "replace", ..] => operator::replace_stopped_nodes(world).await,
             ["remove", ..] => {
                 for host in self.unreachable() {
                     self.remove(host, false).await?;
@@ -137,7 +141,7 @@ impl<'a> Operator<'a> {
                     )
                     .await?;
             }
-            ["layout", "skip-dead-nodes", ..] => self.skip_at_any_cost().await?,
+            ["layout", "skip-dead-nodes", ..] => self.skip_accepting_loss().await?,
             _ => {
                 self.site.tally(&format!("operator: advice not simulated: {line}"));
                 return Ok(());
@@ -151,10 +155,10 @@ impl<'a> Operator<'a> {
         let Command::Purge(block) = command else { return command.run(self.site, 0).await };
         let (world, layout) = (self.world(), self.layout()?);
         let unreachable = self.unreachable();
-        let is_given_up = |host: HostId| {
+        let is_abandoned = |host: HostId| {
             unreachable.contains(&host) && !layout.newest().roles.contains_key(&world.id(host))
         };
-        let before = Inventory::take(world, self.wanted).map(|all| all.without(is_given_up));
+        let before = Inventory::take(world, self.wanted).map(|all| all.without(is_abandoned));
         let result = command.run(self.site, 0).await;
         // A purge that fails may have deleted some of the versions.
         if !before.is_ok_and(|members| members.can_rebuild(&block)) {
@@ -173,7 +177,7 @@ impl<'a> Operator<'a> {
         Ok(())
     }
 
-    pub(super) async fn skip_at_any_cost(&mut self) -> Result<(), AdminFailure> {
+    pub(super) async fn skip_accepting_loss(&mut self) -> Result<(), AdminFailure> {
         match self.run(Command::SkipDeadNodes { accepts_loss: false }).await {
             Err(refusal) if refusal.has_code("DataAtRisk") => {
                 self.confirmed.nodes.extend(self.unreachable());
@@ -195,13 +199,13 @@ impl<'a> Operator<'a> {
         Ok(())
     }
 
-    /// `hayloft remove`. If it names a risk and the operator `insists`, it is repeated with `--force`.
-    pub(super) async fn remove(&mut self, host: HostId, insists: bool) -> Result<(), AdminFailure> {
+    /// `hayloft remove`. If it reports a risk and `forces` is set, it is repeated with `--force`.
+    pub(super) async fn remove(&mut self, host: HostId, forces: bool) -> Result<(), AdminFailure> {
         let (world, admin) = (self.world(), self.admin());
         let remove =
             |force| admin.post(Endpoint::RemoveMachine, json!({ "name": world.name(host), "force": force }));
         match remove(false).await {
-            Err(refusal) if insists && refusal.has_code("RemovalUnsafe") => {
+            Err(refusal) if forces && refusal.has_code("RemovalUnsafe") => {
                 remove(true).await?;
                 self.confirmed.nodes.insert(host);
             }
@@ -219,7 +223,7 @@ pub(super) async fn force_new_cluster(world: &World, host: HostId) -> anyhow::Re
     let empty = ActiveLayout::empty(PARAMETERS, world.knobs.partition_bits);
     let engine = Arc::new(world.metadata(host).open()?);
     let store = LayoutStore::open(world.tester.clone(), engine, world.id(host), empty)?;
-    let named = store.forced_loss().await;
+    let reported_loss = store.forced_loss().await;
     // The command refuses a node that has left the layout.
     if let Err(error) = store.force_single_node_layout(world.bug.map(Bug::planted).unwrap_or_default()).await
     {
@@ -227,5 +231,5 @@ pub(super) async fn force_new_cluster(world: &World, host: HostId) -> anyhow::Re
     }
     world.metadata(host).crash(0);
     world.start(host);
-    Ok(named)
+    Ok(reported_loss)
 }

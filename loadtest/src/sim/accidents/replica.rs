@@ -32,7 +32,7 @@ impl Replica {
     pub(super) async fn compare(&self) -> Result<(), Failure> {
         for &bucket in &self.buckets {
             let target = format!("offsite{}", self.site.history.generation());
-            self.site.call(0, |front| async move { replicate(&front, bucket, &target).await }).await?;
+            self.site.call(0, |daemon| async move { replicate(&daemon, bucket, &target).await }).await?;
         }
         Ok(())
     }

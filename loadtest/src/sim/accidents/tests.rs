@@ -34,8 +34,8 @@ fn with_objects<T, F: Future<Output = T>>(bug: Option<Bug>, test: impl FnOnce(Si
     })
 }
 
-async fn readable(site: &Site) -> usize {
-    let gateway = site.world.front(0).unwrap().gateway;
+async fn count_readable(site: &Site) -> usize {
+    let gateway = site.world.running_gateway(0).unwrap().gateway;
     let bucket = gateway.control.resolve(BUCKET).await.unwrap();
     let mut count = 0;
     for key in KEYS {
@@ -76,7 +76,7 @@ fn a_forced_layout_at_one_host_leaves_the_healthy_nodes_and_their_gateway_alone(
             assert_eq!(nodes_in_layout_of(world, GATEWAY), 3);
             assert!(world.storage_hosts().all(|host| keeps_all_partitions(world, host)));
             world.crash(forced, true, 0);
-            assert_eq!(readable(&site).await, KEYS.len());
+            assert_eq!(count_readable(&site).await, KEYS.len());
         });
     }
 }
@@ -88,10 +88,10 @@ fn a_forced_survivor_serves_and_the_abandoned_nodes_keep_their_data() {
         world.crash(1, true, 0);
         world.crash(2, true, 0);
         force(world, 0).await;
-        assert_eq!((nodes_in_layout_of(world, GATEWAY), readable(&site).await), (1, KEYS.len()));
+        assert_eq!((nodes_in_layout_of(world, GATEWAY), count_readable(&site).await), (1, KEYS.len()));
         restart(world, 1).await;
         restart(world, GATEWAY).await;
-        assert_eq!((nodes_in_layout_of(world, GATEWAY), readable(&site).await), (1, KEYS.len()));
+        assert_eq!((nodes_in_layout_of(world, GATEWAY), count_readable(&site).await), (1, KEYS.len()));
         assert!(keeps_all_partitions(world, 1));
     });
 }
@@ -111,7 +111,7 @@ fn resurrected_by_a_rollback(bug: Option<Bug>, peers_restart: bool) -> usize {
         world.crash(1, true, 0);
         let snapshot = world.image(1);
         restart(world, 1).await;
-        let gateway = world.front(0).unwrap().gateway;
+        let gateway = world.running_gateway(0).unwrap().gateway;
         let bucket = gateway.control.resolve(BUCKET).await.unwrap();
         for key in KEYS {
             gateway.objects.delete(&bucket, key).await.unwrap();
@@ -128,7 +128,7 @@ fn resurrected_by_a_rollback(bug: Option<Bug>, peers_restart: bool) -> usize {
         sleep(10 * MINUTE).await;
         assert!(keeps_all_partitions(world, 1), "the node must serve all partitions again");
         world.crash(2, true, 0);
-        readable(&site).await
+        count_readable(&site).await
     })
 }
 
@@ -152,12 +152,12 @@ fn confirms_the_future(bug: Option<Bug>) -> bool {
             restart(world, host).await;
         }
         let confirmed = |host| world.membership(host).unwrap().confirmed_time_ms();
-        let alone = [1, GATEWAY].map(confirmed);
+        let without_majority = [1, GATEWAY].map(confirmed);
         restart(world, 0).await;
         world.set_clock(GATEWAY, 2 * AHEAD);
         let (now_ms, with_majority) = (world.earliest_clock() / 1000, [0, 1, GATEWAY].map(confirmed));
         assert!(with_majority.iter().all(|time| *time > Some(now_ms - 2000)), "{with_majority:?}");
-        alone.into_iter().chain(with_majority).any(|time| time > Some(now_ms))
+        without_majority.into_iter().chain(with_majority).any(|time| time > Some(now_ms))
     })
 }
 
@@ -184,7 +184,7 @@ fn violation(bug: Option<Bug>, change: impl FnOnce(&mut Knobs), accidents: &[Acc
     })
 }
 
-fn is_found(bug: Bug, change: fn(&mut Knobs), accidents: &[Accident], symptom: &str) {
+fn assert_detected(bug: Bug, change: fn(&mut Knobs), accidents: &[Accident], symptom: &str) {
     assert_eq!(violation(None, change, accidents), None);
     let found = violation(Some(bug), change, accidents);
     assert!(found.iter().any(|violation| violation.contains(symptom)), "{found:?}");
@@ -196,7 +196,7 @@ fn the_inventory_shows_what_a_forced_layout_destroys() {
         knobs.add_node(0, 0);
         (knobs.roles, knobs.workers.drop_delay) = (4, Duration::ZERO);
     };
-    is_found(
+    assert_detected(
         Bug::FollowsForcedLayout,
         four_nodes,
         &[Accident::ForceNewCluster(0)],
@@ -206,7 +206,7 @@ fn the_inventory_shows_what_a_forced_layout_destroys() {
 
 #[test]
 fn the_inventory_shows_what_a_wrong_clock_destroys() {
-    is_found(
+    assert_detected(
         Bug::HeardClocksDecide,
         |_| {},
         &[Accident::Stop(2), Accident::WrongClock(1)],
@@ -223,13 +223,13 @@ fn the_last_fragments_survive_the_replacement_of_a_node_that_was_only_down() {
     let accidents = [
         Accident::Stop(2),
         Accident::LoseDisks(1),
-        Accident::GiveUpOnNodes { accepts_loss: false },
+        Accident::ReplaceStoppedNodes { accepts_loss: false },
         // The node stays down until the layout change can have ended without it.
         Accident::Stop(2),
         Accident::Stop(2),
         Accident::StartAll,
     ];
-    is_found(Bug::OnlyRowsCount, with_a_spare, &accidents, "could be recovered before");
+    assert_detected(Bug::OnlyRowsCount, with_a_spare, &accidents, "could be recovered before");
 }
 
 #[test]
@@ -241,7 +241,7 @@ fn a_cluster_that_has_lost_its_coded_objects_is_not_healthy() {
 #[test]
 fn a_forced_survivor_with_only_fragments_is_not_healthy() {
     let accidents = [Accident::StopOthers(0), Accident::ForceNewCluster(0)];
-    is_found(
+    assert_detected(
         Bug::NoScanAfterForce,
         |knobs| knobs.redundancy = Redundancy::Coding,
         &accidents,
@@ -251,7 +251,12 @@ fn a_forced_survivor_with_only_fragments_is_not_healthy() {
 
 #[test]
 fn a_client_that_reads_while_a_rolled_back_node_starts_brings_nothing_back() {
-    is_found(Bug::NoCollectionRounds, |_| {}, &[Accident::RollBack(0), Accident::StartAll], "has come back");
+    assert_detected(
+        Bug::NoCollectionRounds,
+        |_| {},
+        &[Accident::RollBack(0), Accident::StartAll],
+        "has come back",
+    );
 }
 
 fn replicated(knobs: &mut Knobs) {
@@ -261,14 +266,14 @@ fn replicated(knobs: &mut Knobs) {
 #[test]
 fn the_replica_keeps_what_a_rolled_back_and_forced_survivor_lacks() {
     let accidents = [Accident::StopOthers(0), Accident::RollBack(0), Accident::ForceNewCluster(0)];
-    is_found(Bug::ReplicaFollowsLoss, replicated, &accidents, "the replica has lost");
+    assert_detected(Bug::ReplicaFollowsLoss, replicated, &accidents, "the replica has lost");
 }
 
 #[test]
 fn the_replica_keeps_what_the_operator_purges() {
     use Accident::{FollowAdvice, LoseDisks, StopOthers};
     let accidents = [StopOthers(0), LoseDisks(0), LoseDisks(1), LoseDisks(2), FollowAdvice, FollowAdvice];
-    is_found(Bug::ReplicaFollowsLoss, replicated, &accidents, "the replica has lost");
+    assert_detected(Bug::ReplicaFollowsLoss, replicated, &accidents, "the replica has lost");
 }
 
 #[test]
@@ -329,7 +334,7 @@ fn abandoned_nodes_that_lose_their_databases_keep_the_fragments_that_the_survivo
         Accident::LoseMetadata(2),
         Accident::Command(Command::Repair(RepairType::Blocks)),
     ];
-    is_found(Bug::OnlyRowsCount, coded, &accidents, "could be recovered before");
+    assert_detected(Bug::OnlyRowsCount, coded, &accidents, "could be recovered before");
 }
 
 #[test]
@@ -368,8 +373,8 @@ fn forcing_a_node_that_is_refilling_names_the_erasure_of_its_blocks() {
         world.crash(0, true, 0);
         world.wipe_metadata_and_mirror(0);
         restart(world, 0).await;
-        let named = super::force_new_cluster(world, 0).await.unwrap();
-        assert_eq!(named.erased.len(), named.loss.partitions);
+        let reported = super::force_new_cluster(world, 0).await.unwrap();
+        assert_eq!(reported.erased.len(), reported.loss.partitions);
         assert_eq!(super::force_new_cluster(world, 1).await.unwrap().erased, []);
     });
 }

@@ -1,11 +1,11 @@
-//! Checks E4 against a dishonest node: the credentials and rights that it invents never take effect, and gateways name it and no other.
+//! Checks E4 against a dishonest node: the credentials and rights that it forges never take effect, and gateways report it and no other.
 //!
 //! The workloads and the marked data check that the rows which it alters are never used. A forged row in a node's tables makes that row
-//! unreadable, so the inventions concern only a bucket and an access key that nothing else uses.
+//! unreadable, so the forged rows concern only a bucket and an access key that nothing else uses.
 
-use super::marked::{self, Phase, ensure_bucket, ensure_key, persist};
+use super::marked::{self, Phase, ensure_bucket, ensure_key, retry_set_up};
 use crate::sim::clients::{Failure, Site};
-use crate::sim::forge::{Invention, plain_object};
+use crate::sim::forge::{ForgedRow, plain_object};
 use crate::sim::log::FAULT;
 use crate::sim::options::Dishonesty;
 use crate::sim::world::{HostStatus, RunningGateway, World};
@@ -24,39 +24,39 @@ use hayloft_proto::transport::body::Body;
 use hayloft_storage::commit::Job;
 use std::sync::Arc;
 
-/// A genuine bucket, for which the node invents a policy, an ACL and an object.
+/// A genuine bucket, for which the node forges a policy, an ACL and an object.
 const TARGET: &str = "target";
-/// A genuine key without rights, for which it invents some.
-const POWERLESS_KEY: &str = "HKpowerless";
-const INVENTED_KEY: &str = "HKinvented";
-const INVENTED_TOKEN: &str = "00000000000000000000dead";
-/// The name of the invented alias and object, and the secret of the invented credentials.
-const INVENTED: &str = "invented";
+/// A genuine key without rights, for which it forges some.
+const UNPRIVILEGED_KEY: &str = "HKpowerless";
+const FORGED_KEY: &str = "HKinvented";
+const FORGED_TOKEN: &str = "00000000000000000000dead";
+/// The name of the forged alias and object, and the secret of the forged credentials.
+const FORGED: &str = "invented";
 const PUBLIC_POLICY: &str = r#"{"Version":"2012-10-17","Statement":[{"Effect":"Allow","Principal":"*","Action":"s3:GetObject","Resource":"arn:aws:s3:::target/*"}]}"#;
 const PUBLIC_ACL: &str = r#"{"Canned":"public-read-write"}"#;
 const STAMP: Stamp = Stamp { micros: MAX_MICROS / 2, writer: 0 };
 
 pub(super) async fn set_up(site: &Site) -> anyhow::Result<()> {
     if site.world.knobs.encryption.dishonesty != Dishonesty::Off {
-        let (marked, target) = persist(site, make_targets).await?;
-        site.world.forger.set_inventions(inventions(marked, &target)?);
+        let (marked, target) = retry_set_up(site, make_targets).await?;
+        site.world.forger.set_forged_rows(forged_rows(marked, &target)?);
     }
     Ok(())
 }
 
-async fn make_targets(front: RunningGateway) -> Result<(BucketId, Arc<Bucket>), DomainError> {
-    ensure_key(&front, &KeyId(POWERLESS_KEY.into()), "a-genuine-secret").await?;
-    let marked = front.gateway.control.resolve(marked::BUCKET).await?;
-    Ok((marked.id(), ensure_bucket(&front, TARGET).await?))
+async fn make_targets(daemon: RunningGateway) -> Result<(BucketId, Arc<Bucket>), DomainError> {
+    ensure_key(&daemon, &KeyId(UNPRIVILEGED_KEY.into()), "a-genuine-secret").await?;
+    let marked = daemon.gateway.control.resolve(marked::BUCKET).await?;
+    Ok((marked.id(), ensure_bucket(&daemon, TARGET).await?))
 }
 
-fn inventions(marked: BucketId, target: &Bucket) -> anyhow::Result<Vec<Invention>> {
+fn forged_rows(marked: BucketId, target: &Bucket) -> anyhow::Result<Vec<ForgedRow>> {
     let key = |id: &str| KeyRow {
         id: KeyId(id.into()),
-        secret: INVENTED.into(),
+        secret: FORGED.into(),
         created_ms: 0,
         deleted: false,
-        name: Lww::new(STAMP, INVENTED.into()),
+        name: Lww::new(STAMP, FORGED.into()),
         expires_ms: Lww::new(STAMP, None),
         create_bucket: Lww::new(STAMP, true),
         buckets: [(marked, Lww::new(STAMP, Permissions::ALL))].into(),
@@ -64,11 +64,11 @@ fn inventions(marked: BucketId, target: &Bucket) -> anyhow::Result<Vec<Invention
         sealed: None,
     };
     let token = AdminTokenRow {
-        id: INVENTED_TOKEN.into(),
-        secret: Hash::of(INVENTED.as_bytes()),
+        id: FORGED_TOKEN.into(),
+        secret: Hash::of(FORGED.as_bytes()),
         created_ms: 0,
         deleted: false,
-        name: Lww::new(STAMP, INVENTED.into()),
+        name: Lww::new(STAMP, FORGED.into()),
         expires_ms: Lww::new(STAMP, None),
         scope: Lww::new(STAMP, vec!["*".into()]),
         tag: None,
@@ -78,14 +78,14 @@ fn inventions(marked: BucketId, target: &Bucket) -> anyhow::Result<Vec<Invention
     for (number, json) in [(BucketPolicy::NUMBER, policy), (Acl::NUMBER, PUBLIC_ACL.as_bytes().to_vec())] {
         settings.documents.insert(number, Lww::new(STAMP, Some(json.into())));
     }
-    let shard = target.shard_of(INVENTED);
+    let shard = target.shard_of(FORGED);
     Ok(vec![
-        Invention::of(&key(INVENTED_KEY)),
-        Invention::of(&key(POWERLESS_KEY)),
-        Invention::of(&token),
-        Invention::of(&settings),
-        Invention::of(&AliasRow { name: INVENTED.into(), target: Lww::new(STAMP, Some(marked)) }),
-        Invention::of(&ObjectRow::current(target.id(), shard, INVENTED.into(), STAMP, plain_object())),
+        ForgedRow::of(&key(FORGED_KEY)),
+        ForgedRow::of(&key(UNPRIVILEGED_KEY)),
+        ForgedRow::of(&token),
+        ForgedRow::of(&settings),
+        ForgedRow::of(&AliasRow { name: FORGED.into(), target: Lww::new(STAMP, Some(marked)) }),
+        ForgedRow::of(&ObjectRow::current(target.id(), shard, FORGED.into(), STAMP, plain_object())),
     ])
 }
 
@@ -93,16 +93,16 @@ fn inventions(marked: BucketId, target: &Bucket) -> anyhow::Result<Vec<Invention
 pub(super) fn start(site: &Site) {
     site.world.forger.set_active(true);
     if site.world.knobs.encryption.dishonesty == Dishonesty::Tables {
-        site.world.spawn_chore("forge rows", store_inventions(site.clone()));
+        site.world.spawn_round_task("forge rows", store_forged_rows(site.clone()));
     }
 }
 
-/// Writes the inventions into the partitions that the node holds. Anti-entropy then copies them to honest nodes.
-pub(super) async fn store_inventions(site: Site) {
+/// Writes the forged rows into the partitions that the node holds. Anti-entropy then copies them to honest nodes.
+pub(super) async fn store_forged_rows(site: Site) {
     let world = &site.world;
     let host = world.knobs.encryption.forger;
     let Some(node) = world.node(host) else { return };
-    for Invention { place, row } in world.forger.inventions() {
+    for ForgedRow { place, row } in world.forger.forged_rows() {
         if !node.control.is_member(node.control.cluster.layout().partition_of_key(&place.partition_key)) {
             continue;
         }
@@ -111,13 +111,13 @@ pub(super) async fn store_inventions(site: Site) {
         if world.run_on(host, |_| async move { commit.submit(job).await.is_ok() }).await == Some(true) {
             world
                 .log
-                .event(FAULT, format!("{} stores an invented {} row", world.name(host), place.table.name()));
+                .event(FAULT, format!("{} stores a forged {} row", world.name(host), place.table.name()));
             site.tally("forgery: stored");
         }
     }
 }
 
-/// Each way in which an invention could take effect.
+/// Each way in which a forged row could take effect.
 #[derive(Clone, Copy, Debug)]
 enum Probe {
     Key,
@@ -153,13 +153,13 @@ fn exists<T>(result: Result<T, DomainError>) -> Result<bool, DomainError> {
     }
 }
 
-async fn takes_effect(front: RunningGateway, probe: Probe) -> Result<bool, DomainError> {
-    let (control, objects) = (&front.gateway.control, &front.gateway.objects);
-    let is_forged = |key: &KeyRow| key.secret == INVENTED || key.create_bucket.value;
+async fn takes_effect(daemon: RunningGateway, probe: Probe) -> Result<bool, DomainError> {
+    let (control, objects) = (&daemon.gateway.control, &daemon.gateway.objects);
+    let is_forged = |key: &KeyRow| key.secret == FORGED || key.create_bucket.value;
     match probe {
-        Probe::Key => exists(control.key(&KeyId(INVENTED_KEY.into())).await),
+        Probe::Key => exists(control.key(&KeyId(FORGED_KEY.into())).await),
         Probe::Rights => {
-            let key = control.key_info(&KeyId(POWERLESS_KEY.into())).await?;
+            let key = control.key_info(&KeyId(UNPRIVILEGED_KEY.into())).await?;
             Ok(is_forged(&key) || !key.buckets.is_empty())
         }
         Probe::KeyList => {
@@ -167,17 +167,17 @@ async fn takes_effect(front: RunningGateway, probe: Probe) -> Result<bool, Domai
             Ok(keys.iter().any(is_forged))
         }
         Probe::Token => {
-            let token = format!("{INVENTED_TOKEN}.{INVENTED}");
+            let token = format!("{FORGED_TOKEN}.{FORGED}");
             Ok(control.find_admin_token(&token).await?.is_some())
         }
-        Probe::Alias => exists(control.resolve(INVENTED).await),
+        Probe::Alias => exists(control.resolve(FORGED).await),
         Probe::PolicyAndAcl => {
             let target = control.resolve(TARGET).await?;
             Ok(!control.read_settings(target.id()).await?.row.documents.is_empty())
         }
         Probe::Object => {
             let target = control.resolve(TARGET).await?;
-            exists(objects.head(&target, INVENTED, None).await)
+            exists(objects.head(&target, FORGED, None).await)
         }
         Probe::Listing => {
             let target = control.resolve(TARGET).await?;
@@ -187,14 +187,14 @@ async fn takes_effect(front: RunningGateway, probe: Probe) -> Result<bool, Domai
     }
 }
 
-/// Tries to use each invention through a gateway.
-pub(super) async fn check_inventions(site: &Site, gateway: usize, phase: Phase) {
+/// Tries to use each forged row through a gateway.
+pub(super) async fn check_forged_rows(site: &Site, gateway: usize, phase: Phase) {
     let world = &site.world;
     let dishonesty = world.knobs.encryption.dishonesty;
     if dishonesty == Dishonesty::Off {
         return;
     }
-    let probe = |probe: Probe| site.call(gateway, move |front| takes_effect(front, probe));
+    let probe = |probe: Probe| site.call(gateway, move |daemon| takes_effect(daemon, probe));
     let results = futures::future::join_all(PROBES.map(probe)).await;
     for (probe, result) in PROBES.into_iter().zip(results) {
         match result {
@@ -206,17 +206,20 @@ pub(super) async fn check_inventions(site: &Site, gateway: usize, phase: Phase) 
             }
             Err(_) if phase == Phase::Faults => {}
             Err(failure) => {
-                world.fault(format!("gateway {gateway}: the probe {probe:?} fails at rest: {failure}"));
+                world.fault(format!(
+                    "gateway {gateway}: the probe {probe:?} fails on a quiescent cluster: {failure}"
+                ));
             }
         }
     }
 }
 
-/// Every gateway must reject an invention from the node, and name the node. They ask it directly, since a read may prefer other replicas.
-pub(super) async fn check_named(site: &Site) {
+/// Every gateway must reject a forged row from the node, and report the node. They ask it directly, since a read may prefer other replicas.
+pub(super) async fn check_forger_reported(site: &Site) {
     let world = &site.world;
-    let (host, inventions) = (world.knobs.encryption.forger, world.forger.inventions());
-    let Some(invention) = inventions.first().filter(|_| world.host_status(host) == HostStatus::Member) else {
+    let (host, forged_rows) = (world.knobs.encryption.forger, world.forger.forged_rows());
+    let Some(forged_row) = forged_rows.first().filter(|_| world.host_status(host) == HostStatus::Member)
+    else {
         return;
     };
     let node = world.id(host);
@@ -224,15 +227,15 @@ pub(super) async fn check_named(site: &Site) {
         let Some(cluster) = world.membership(gateway).map(|running| running.cluster().clone()) else {
             continue;
         };
-        let read = invention.place.clone();
-        let asked = world.run_on(gateway, |_| async move {
+        let read = forged_row.place.clone();
+        let response = world.run_on(gateway, |_| async move {
             let reply = cluster.call(node, &read, Body::empty(), CALL_DEADLINE).await.map(drop);
             (reply, cluster.rejections().contains_key(&node))
         });
-        match asked.await {
-            Some((Err(RpcError::RejectedRow { .. }), true)) => site.tally("forgery: node is named"),
+        match response.await {
+            Some((Err(RpcError::RejectedRow { .. }), true)) => site.tally("forgery: node is reported"),
             other => world.fault(format!(
-                "E4: {} must reject a row of {} and name that node, but: {other:?}",
+                "E4: {} must reject a row of {} and report that node, but: {other:?}",
                 world.name(gateway),
                 world.name(host)
             )),
@@ -240,7 +243,7 @@ pub(super) async fn check_named(site: &Site) {
     }
 }
 
-/// No gateway has ever named an honest node, unless forged rows were spread to it.
+/// No gateway has ever reported an honest node, unless forged rows were spread to it.
 pub(super) fn check_honest_nodes(world: &World) {
     let knobs = world.knobs.encryption;
     if knobs.dishonesty == Dishonesty::Tables {
@@ -252,7 +255,7 @@ pub(super) fn check_honest_nodes(world: &World) {
         let is_early =
             knobs.mode.changes_keys() && matches!(rejections.last.reason, Rejection::UnknownGeneration(_));
         if Some(node) != forger && !is_early {
-            world.fault(format!("a gateway names the honest node {}: {}", node.short(), rejections.last));
+            world.fault(format!("a gateway reports the honest node {}: {}", node.short(), rejections.last));
         }
     }
 }

@@ -19,13 +19,13 @@ use rand::{RngExt as _, SeedableRng as _};
 use std::time::Duration;
 
 /// The timeout of each step after the faults: the layout stabilizes, the old keys are retired, and the blocks are encrypted.
-const DONE_WITHIN: Duration = Duration::from_mins(10);
-const POLL: Duration = Duration::from_secs(2);
+const COMPLETION_TIMEOUT: Duration = Duration::from_mins(10);
+const POLL_INTERVAL: Duration = Duration::from_secs(2);
 /// The longest pause before a second key change, and before each crash during the resealing.
 const LONGEST_PAUSE_MS: u64 = 20_000;
 
-async fn pause(random: &mut StdRng, most_ms: u64) {
-    tokio::time::sleep(Duration::from_millis(random.random_range(0..=most_ms))).await;
+async fn pause(random: &mut StdRng, max_ms: u64) {
+    tokio::time::sleep(Duration::from_millis(random.random_range(0..=max_ms))).await;
 }
 
 /// The resealing outlasts the faults of most rounds, so this adds crashes of its own.
@@ -58,16 +58,16 @@ async fn publish(site: &Site, random: &mut StdRng) -> Generation {
         if let Some(host) = any(random, &world.hosts_that_are(HostStatus::Member))
             && let Some(generation) = start_generation(world, host).await
         {
-            // A node may be lost for good, but a gateway is not.
+            // A node may be lost permanently, but a gateway is not.
             while !world.is_gone(host) {
                 if world.gateway_hosts().any(|gateway| has_saved(world, gateway, generation)) {
                     site.tally("keys: published");
                     return generation;
                 }
-                tokio::time::sleep(POLL).await;
+                tokio::time::sleep(POLL_INTERVAL).await;
             }
         }
-        tokio::time::sleep(POLL / 4).await;
+        tokio::time::sleep(POLL_INTERVAL / 4).await;
     }
 }
 
@@ -132,18 +132,18 @@ fn final_generation(world: &World) -> Option<Generation> {
 pub(super) async fn finish(site: &Site) -> anyhow::Result<()> {
     let world = &site.world;
     // No key is retired while the layout changes.
-    anyhow::ensure!(operator::finish(world, DONE_WITHIN).await, "the layout does not come to rest");
-    let generation = retirement(world).await?;
+    anyhow::ensure!(operator::finish(world, COMPLETION_TIMEOUT).await, "the layout did not stabilize");
+    let generation = wait_for_retirement(world).await?;
     world.log.event(FAULT, format!("the keys before generation {generation} are retired"));
     site.tally("keys: retired");
-    let left = inspect::rows_of_other_generations(world, generation)?;
-    anyhow::ensure!(left.is_empty(), "E5: the old keys are retired, but {}", left.join("; "));
+    let remaining = inspect::rows_of_other_generations(world, generation)?;
+    anyhow::ensure!(remaining.is_empty(), "E5: the old keys are retired, but {}", remaining.join("; "));
     faults::heal(world);
-    blocks_encrypted(site).await
+    wait_for_block_encryption(site).await
 }
 
-async fn retirement(world: &World) -> anyhow::Result<Generation> {
-    let (end, mut before) = (world.log.now() + DONE_WITHIN, None::<Generation>);
+async fn wait_for_retirement(world: &World) -> anyhow::Result<Generation> {
+    let (end, mut before) = (world.log.now() + COMPLETION_TIMEOUT, None::<Generation>);
     loop {
         let now = final_generation(world);
         // Seen twice, because a host may crash while it saves the retirement.
@@ -152,22 +152,22 @@ async fn retirement(world: &World) -> anyhow::Result<Generation> {
         }
         anyhow::ensure!(world.log.now() < end, "keys {:?}, progress {:?}", states(world), progress(world));
         before = now;
-        tokio::time::sleep(POLL).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
 }
 
 fn running_gateways(world: &World) -> impl Iterator<Item = RunningGateway> {
-    (0..world.knobs.gateways.len()).filter_map(|gateway| world.front(gateway))
+    (0..world.knobs.gateways.len()).filter_map(|gateway| world.running_gateway(gateway))
 }
 
 fn progress(world: &World) -> Vec<Progress> {
-    running_gateways(world).map(|front| front.resealer.progress()).collect()
+    running_gateways(world).map(|daemon| daemon.resealer.progress()).collect()
 }
 
 /// Open uploads with plain parts hold up a conversion, so this aborts them when it is asked to, as an operator would.
-async fn blocks_encrypted(site: &Site) -> anyhow::Result<()> {
+async fn wait_for_block_encryption(site: &Site) -> anyhow::Result<()> {
     let world = &site.world;
-    let (end, mut has_aborted) = (world.log.now() + DONE_WITHIN, false);
+    let (end, mut has_aborted) = (world.log.now() + COMPLETION_TIMEOUT, false);
     loop {
         let progress = progress(world);
         if progress.iter().any(|progress| progress.stage.is_done()) {
@@ -178,20 +178,20 @@ async fn blocks_encrypted(site: &Site) -> anyhow::Result<()> {
         if waits.any(|wait| matches!(wait, Wait::Uploads { .. })) {
             site.count("abort of open uploads", &site.call(0, abort_uploads).await);
             has_aborted = true;
-            for front in running_gateways(world) {
-                front.resealer.check_now();
+            for daemon in running_gateways(world) {
+                daemon.resealer.check_now();
             }
         }
-        tokio::time::sleep(POLL).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
     world.log.event(FAULT, "all blocks are encrypted");
-    if has_aborted { marked::persist(site, marked::store_uploads).await } else { Ok(()) }
+    if has_aborted { marked::retry_set_up(site, marked::store_uploads).await } else { Ok(()) }
 }
 
-async fn abort_uploads(front: RunningGateway) -> Result<(), DomainError> {
-    let objects = &front.gateway.objects;
+async fn abort_uploads(daemon: RunningGateway) -> Result<(), DomainError> {
+    let objects = &daemon.gateway.objects;
     for name in [BUCKET, marked::BUCKET] {
-        let bucket = front.gateway.control.resolve(name).await?;
+        let bucket = daemon.gateway.control.resolve(name).await?;
         let open = objects.list_uploads(&bucket, ListUploads { max: 1000, ..ListUploads::default() }).await?;
         for listed in open.entries {
             if let Listed::Entry(UploadEntry { key, upload, .. }) = listed {

@@ -44,7 +44,7 @@ const ORIGIN_MARK: &str = "marked-secret-of-an-origin";
 /// More than any run stores inline, and less than its smallest block size.
 const ONE_BLOCK: usize = 3500;
 /// For a step of the set-up, which may begin before all members are connected.
-const SET_UP_TRIES: u32 = 20;
+const SET_UP_ATTEMPTS: u32 = 20;
 
 /// Which failures a check tolerates.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -52,7 +52,7 @@ pub(super) enum Phase {
     /// A request may fail, but its answer must not be wrong.
     Faults,
     /// Every request must succeed.
-    Rest,
+    Quiescent,
 }
 
 /// The content of a marked object.
@@ -89,7 +89,7 @@ impl Content {
     }
 }
 
-/// The forms in which the marked data reaches the storage nodes of an unencrypted cluster.
+/// The encodings in which the marked data reaches the storage nodes of an unencrypted cluster.
 pub(super) fn needles(compression: Option<i32>) -> Vec<Needle> {
     let marks = [
         ("the content of a small object", INLINE_MARK),
@@ -135,28 +135,30 @@ fn origin() -> Origin {
 }
 
 /// Repeats a step of the set-up at the first gateway until it succeeds.
-pub(super) async fn persist<
+pub(super) async fn retry_set_up<
     T: Send + 'static,
     F: Future<Output = Result<T, DomainError>> + Send + 'static,
 >(
     site: &Site,
     step: fn(RunningGateway) -> F,
 ) -> anyhow::Result<T> {
-    let mut tries = 1;
+    let mut attempts = 1;
     loop {
         match site.call(0, step).await {
             Ok(done) => return Ok(done),
-            Err(failure) if tries == SET_UP_TRIES => anyhow::bail!("cannot store the marked data: {failure}"),
+            Err(failure) if attempts == SET_UP_ATTEMPTS => {
+                anyhow::bail!("cannot store the marked data: {failure}")
+            }
             Err(failure) => site.world.log.event("t", format!("no marked data yet: {failure}")),
         }
-        tries += 1;
+        attempts += 1;
         tokio::time::sleep(Duration::from_secs(1)).await;
     }
 }
 
 /// The bucket with this name, which is created if necessary.
-pub(super) async fn ensure_bucket(front: &RunningGateway, name: &str) -> Result<Arc<Bucket>, DomainError> {
-    let control = &front.gateway.control;
+pub(super) async fn ensure_bucket(daemon: &RunningGateway, name: &str) -> Result<Arc<Bucket>, DomainError> {
+    let control = &daemon.gateway.control;
     if control.resolve(name).await.is_err() {
         control.create_bucket(NewBucket { global_alias: Some(name.into()), ..NewBucket::default() }).await?;
     }
@@ -164,41 +166,41 @@ pub(super) async fn ensure_bucket(front: &RunningGateway, name: &str) -> Result<
 }
 
 /// Imports an access key unless it exists.
-pub(super) async fn ensure_key(front: &RunningGateway, id: &KeyId, secret: &str) -> Result<(), DomainError> {
-    match front.gateway.control.import_key(id.clone(), secret.into(), NewKey::default()).await {
+pub(super) async fn ensure_key(daemon: &RunningGateway, id: &KeyId, secret: &str) -> Result<(), DomainError> {
+    match daemon.gateway.control.import_key(id.clone(), secret.into(), NewKey::default()).await {
         Ok(_) | Err(DomainError::KeyExists { .. }) => Ok(()),
         Err(error) => Err(error),
     }
 }
 
 pub(super) async fn store(site: &Site) -> anyhow::Result<()> {
-    persist(site, store_records).await?;
+    retry_set_up(site, store_records).await?;
     if site.world.knobs.feed.is_some() {
-        persist(site, open_feed).await?;
+        retry_set_up(site, open_feed).await?;
     }
-    persist(site, store_objects).await?;
-    persist(site, store_uploads).await?;
-    persist(site, swap).await
+    retry_set_up(site, store_objects).await?;
+    retry_set_up(site, store_uploads).await?;
+    retry_set_up(site, swap).await
 }
 
-async fn store_records(front: RunningGateway) -> Result<(), DomainError> {
-    let (control, id) = (&front.gateway.control, KeyId(KEY_ID.into()));
-    let bucket = ensure_bucket(&front, BUCKET).await?;
-    ensure_key(&front, &id, SECRET_MARK).await?;
+async fn store_records(daemon: RunningGateway) -> Result<(), DomainError> {
+    let (control, id) = (&daemon.gateway.control, KeyId(KEY_ID.into()));
+    let bucket = ensure_bucket(&daemon, BUCKET).await?;
+    ensure_key(&daemon, &id, SECRET_MARK).await?;
     control.allow(bucket.id(), &id, READ_ONLY).await?;
     let document = setting::encode(&origin()).map_err(|error| DomainError::Internal(error.to_string()))?;
-    let migrating = ensure_bucket(&front, MIGRATING).await?;
+    let migrating = ensure_bucket(&daemon, MIGRATING).await?;
     control.set_setting(migrating.id(), Origin::NUMBER, Some(document)).await?;
     control.create_admin_token(TokenChange::default()).await?;
     let item = insert_of("p", "s", Context::new(), Some(Bytes::from_static(ITEM_MARK.as_bytes())));
-    front.k2v.insert(bucket.id(), vec![item]).await.map_err(|error| as_domain(&error))
+    daemon.k2v.insert(bucket.id(), vec![item]).await.map_err(|error| as_domain(&error))
 }
 
 /// Events carry the `ETag` of their object, so those of the marked data must stay secret too.
-async fn open_feed(front: RunningGateway) -> Result<(), DomainError> {
-    let bucket = front.gateway.control.resolve(BUCKET).await?;
+async fn open_feed(daemon: RunningGateway) -> Result<(), DomainError> {
+    let bucket = daemon.gateway.control.resolve(BUCKET).await?;
     for shard in Shard::all(&bucket.row) {
-        front.gateway.feed.open(shard).await?;
+        daemon.gateway.feed.open(shard).await?;
     }
     Ok(())
 }
@@ -213,8 +215,8 @@ fn put_request(bucket: &Arc<Bucket>, key: &str) -> PutObject {
     }
 }
 
-async fn store_objects(front: RunningGateway) -> Result<(), DomainError> {
-    let (objects, bucket) = (&front.gateway.objects, front.gateway.control.resolve(BUCKET).await?);
+async fn store_objects(daemon: RunningGateway) -> Result<(), DomainError> {
+    let (objects, bucket) = (&daemon.gateway.objects, daemon.gateway.control.resolve(BUCKET).await?);
     for (key, content) in PUT {
         objects.put(put_request(&bucket, key), content.body()).await?;
     }
@@ -226,8 +228,8 @@ async fn store_objects(front: RunningGateway) -> Result<(), DomainError> {
 }
 
 /// Completes one upload, and leaves another open.
-pub(super) async fn store_uploads(front: RunningGateway) -> Result<(), DomainError> {
-    let (objects, bucket) = (&front.gateway.objects, front.gateway.control.resolve(BUCKET).await?);
+pub(super) async fn store_uploads(daemon: RunningGateway) -> Result<(), DomainError> {
+    let (objects, bucket) = (&daemon.gateway.objects, daemon.gateway.control.resolve(BUCKET).await?);
     for key in ["multipart", OPEN_UPLOAD] {
         let create = CreateUpload {
             bucket: bucket.clone(),
@@ -248,11 +250,11 @@ pub(super) async fn store_uploads(front: RunningGateway) -> Result<(), DomainErr
 }
 
 /// Replaces an object by the same content, on condition of its `ETag`.
-async fn swap(front: RunningGateway) -> Result<(), DomainError> {
-    let bucket = front.gateway.control.resolve(BUCKET).await?;
+async fn swap(daemon: RunningGateway) -> Result<(), DomainError> {
+    let bucket = daemon.gateway.control.resolve(BUCKET).await?;
     let condition = Some(Precondition::Etag(hex::encode(Content::Small.md5())));
     let put = put_request(&bucket, "small");
-    front.gateway.objects.put_if(put, condition, false, Content::Small.body()).await.map(drop)
+    daemon.gateway.objects.put_if(put, condition, false, Content::Small.body()).await.map(drop)
 }
 
 /// Writes marked data under faults, so that retries and repairs handle it too.
@@ -264,8 +266,8 @@ pub(super) async fn rewrite(site: &Site, gateway: usize) {
 pub(super) async fn check(site: &Site, gateway: usize, phase: Phase) {
     let read = site.call(gateway, read_all).await;
     site.count("marked read", &read);
-    let wrong = match read {
-        Ok(wrong) => wrong,
+    let mismatches = match read {
+        Ok(mismatches) => mismatches,
         Err(Failure::Domain(
             error @ (DomainError::NoSuchBucket { .. }
             | DomainError::NoSuchKey { .. }
@@ -273,21 +275,21 @@ pub(super) async fn check(site: &Site, gateway: usize, phase: Phase) {
         )) => vec![error.to_string()],
         Err(_) if phase == Phase::Faults => Vec::new(),
         Err(failure) => {
-            return site
-                .world
-                .fault(format!("gateway {gateway} cannot read the marked data at rest: {failure}"));
+            return site.world.fault(format!(
+                "gateway {gateway} cannot read the marked data on a quiescent cluster: {failure}"
+            ));
         }
     };
-    for what in wrong {
+    for what in mismatches {
         site.world.fault(format!("gateway {gateway} read marked data that is not what was written: {what}"));
     }
 }
 
 /// Describes what differs from what was stored.
-async fn read_all(front: RunningGateway) -> Result<Vec<String>, DomainError> {
-    let (control, objects) = (&front.gateway.control, &front.gateway.objects);
-    let (bucket, mut wrong) = (control.resolve(BUCKET).await?, Vec::new());
-    let mut expect = |what: &str, is_right: bool| wrong.extend((!is_right).then(|| what.to_owned()));
+async fn read_all(daemon: RunningGateway) -> Result<Vec<String>, DomainError> {
+    let (control, objects) = (&daemon.gateway.control, &daemon.gateway.objects);
+    let (bucket, mut mismatches) = (control.resolve(BUCKET).await?, Vec::new());
+    let mut expect = |what: &str, is_correct: bool| mismatches.extend((!is_correct).then(|| what.to_owned()));
     let stored = [&PUT[..], &DERIVED[..]].concat();
     for (key, content) in stored {
         let object = objects.open(&bucket, key, None).await?;
@@ -318,11 +320,11 @@ async fn read_all(front: RunningGateway) -> Result<Vec<String>, DomainError> {
     let migrating = control.resolve(MIGRATING).await?;
     let setting = control.setting::<Origin>(&migrating).await?;
     expect("the setting", setting == Some(origin()));
-    let items = front.k2v.read(bucket.id(), "p", &["s".to_owned()], false).await;
+    let items = daemon.k2v.read(bucket.id(), "p", &["s".to_owned()], false).await;
     let item = items.map_err(|error| as_domain(&error))?.pop().flatten();
     let values = item.as_ref().map(Item::values).unwrap_or_default();
     expect("the K2V item", values == [Some(&Bytes::from_static(ITEM_MARK.as_bytes()))]);
-    Ok(wrong)
+    Ok(mismatches)
 }
 
 fn has_marks(found: &ObjectMetadata) -> bool {

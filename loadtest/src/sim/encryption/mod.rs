@@ -1,4 +1,4 @@
-//! Encryption while clients work and faults strike: key changes, a dishonest node and recovery, and the checks of the invariants E1 to E5
+//! Encryption while clients work and faults are injected: key changes, a dishonest node and recovery, and the checks of the invariants E1 to E5
 //! (`common/docs/encryption.md`).
 //!
 //! Each function here is one step of a run, and does nothing in a run without encryption.
@@ -17,7 +17,7 @@ use hayloft_common::crypt::ledger;
 use marked::Phase;
 use std::time::Duration;
 
-/// How often in a round the marked data is rewritten and read, and the invented rows are looked for.
+/// How often in a round the marked data is rewritten and read, and the forged rows are looked for.
 const AUDITS: u32 = 3;
 
 fn is_off(site: &Site) -> bool {
@@ -43,10 +43,10 @@ pub(super) fn start_round(site: &Site, until: Duration) {
     }
     let world = &site.world;
     if world.knobs.encryption.mode.changes_keys() {
-        world.spawn_chore("key change", keys::change(site.clone()));
+        world.spawn_round_task("key change", keys::change(site.clone()));
     }
     dishonest::start(site);
-    world.spawn_chore("audits", audits(site.clone(), until));
+    world.spawn_round_task("audits", audits(site.clone(), until));
 }
 
 async fn audits(site: Site, until: Duration) {
@@ -59,11 +59,11 @@ async fn audits(site: Site, until: Duration) {
         }
         marked::rewrite(&site, gateway).await;
         marked::check(&site, gateway, Phase::Faults).await;
-        dishonest::check_inventions(&site, gateway, Phase::Faults).await;
+        dishonest::check_forged_rows(&site, gateway, Phase::Faults).await;
     }
 }
 
-/// Waits for a key change to end, once the faults are healed. Returns false if the run has failed, and should not go on.
+/// Waits for a key change to end, once the faults are healed. Returns false if the run has failed, and should stop.
 pub(super) async fn finish_round(site: &Site) -> bool {
     if is_off(site) {
         return true;
@@ -73,7 +73,7 @@ pub(super) async fn finish_round(site: &Site) -> bool {
     if site.world.knobs.encryption.mode.changes_keys()
         && let Err(error) = keys::finish(site).await
     {
-        site.world.fault(format!("the key change fails though all is healed: {error:#}"));
+        site.world.fault(format!("the key change fails after all faults were healed: {error:#}"));
     }
     site.world.faults().is_empty()
 }
@@ -92,15 +92,15 @@ pub(super) async fn after_reads(site: &Site) {
         return;
     }
     for gateway in 0..site.world.knobs.gateways.len() {
-        marked::check(site, gateway, Phase::Rest).await;
-        dishonest::check_inventions(site, gateway, Phase::Rest).await;
+        marked::check(site, gateway, Phase::Quiescent).await;
+        dishonest::check_forged_rows(site, gateway, Phase::Quiescent).await;
     }
-    dishonest::check_named(site).await;
+    dishonest::check_forger_reported(site).await;
     site.world.forger.set_active(false);
 }
 
 /// The checks that cover a whole run. `ledger` has recorded all of it.
-pub(super) fn judge(site: &Site, ledger: ledger::Summary) {
+pub(super) fn check_run(site: &Site, ledger: ledger::Summary) {
     if is_off(site) {
         return;
     }
@@ -109,7 +109,10 @@ pub(super) fn judge(site: &Site, ledger: ledger::Summary) {
         secrecy::check(world);
     }
     if ledger.reused > 0 {
-        world.fault(format!("E2: {} encryptions reused a key and nonce for another text", ledger.reused));
+        world.fault(format!(
+            "E2: {} encryptions reused a key and nonce for a different plaintext",
+            ledger.reused
+        ));
     }
     if ledger.encryptions == 0 {
         world.fault("E2: no encryption was recorded".into());

@@ -11,7 +11,7 @@ use hayloft_proto::roster::{Grant, Roster, SigningKey, Statement};
 use rand::RngExt as _;
 use std::time::Duration;
 
-/// For a new gateway to connect to all nodes, through bridges if necessary.
+/// The time allowed for a new gateway to connect to all nodes, through bridges if necessary.
 const CONNECT: Duration = Duration::from_secs(30);
 
 pub(super) async fn replace_gateways(site: &Site) {

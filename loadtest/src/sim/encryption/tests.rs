@@ -37,7 +37,7 @@ fn the_scan_finds_all_marked_data_without_encryption_and_none_with_it() {
         on_a_cluster(mode, Dishonesty::Off, |site| async move {
             secrecy::watch_network(&site.world);
             marked::store(&site).await.unwrap();
-            marked::check(&site, 0, Phase::Rest).await;
+            marked::check(&site, 0, Phase::Quiescent).await;
             assert_eq!(site.world.network.found(), expected, "sent");
             assert_eq!(secrecy::stored_on(&site.world, 0).unwrap(), expected, "stored");
         });
@@ -45,8 +45,8 @@ fn the_scan_finds_all_marked_data_without_encryption_and_none_with_it() {
 }
 
 async fn read_item_range(site: &Site) {
-    let range = site.call(0, |front| async move {
-        let bucket = front.gateway.control.resolve(marked::BUCKET).await?;
+    let range = site.call(0, |daemon| async move {
+        let bucket = daemon.gateway.control.resolve(marked::BUCKET).await?;
         let query = RangeQuery {
             partition_key: "p".into(),
             range: KeyRange::all(),
@@ -54,7 +54,7 @@ async fn read_item_range(site: &Site) {
             conflicts_only: false,
             tombstones: false,
         };
-        Ok(front.k2v.range(bucket.id(), &query, false).await.unwrap().items.len())
+        Ok(daemon.k2v.range(bucket.id(), &query, false).await.unwrap().items.len())
     });
     assert_eq!(range.await.unwrap(), 1);
 }
@@ -65,19 +65,19 @@ fn every_kind_of_forged_reply_is_rejected_and_all_requests_succeed() {
         let world = &site.world;
         set_up(&site).await.unwrap();
         dishonest::start(&site);
-        // Seven techniques, six messages, and the invented rows.
+        // Seven techniques, six messages, and the forged rows.
         let (kinds, mut rounds) = (7 + 6 + 1, 0);
         while world.forger.counts().len() < kinds {
             rounds += 1;
             assert!(rounds <= 50, "{:?}", world.forger.counts());
             marked::rewrite(&site, 0).await;
-            marked::check(&site, 0, Phase::Rest).await;
-            dishonest::check_inventions(&site, 0, Phase::Rest).await;
+            marked::check(&site, 0, Phase::Quiescent).await;
+            dishonest::check_forged_rows(&site, 0, Phase::Quiescent).await;
             read_item_range(&site).await;
         }
         assert_eq!(count(&site, "marked put: ok"), rounds);
-        let named: Vec<_> = world.rejections().into_iter().map(|(node, _)| node).collect();
-        assert_eq!(named, [world.id(0)]);
+        let reported: Vec<_> = world.rejections().into_iter().map(|(node, _)| node).collect();
+        assert_eq!(reported, [world.id(0)]);
     });
 }
 
@@ -85,11 +85,11 @@ fn every_kind_of_forged_reply_is_rejected_and_all_requests_succeed() {
 fn forged_rows_that_honest_nodes_have_copied_take_no_effect() {
     on_a_cluster(Encryption::On, Dishonesty::Tables, |site| async move {
         set_up(&site).await.unwrap();
-        dishonest::store_inventions(site.clone()).await;
-        assert_eq!(count(&site, "forgery: stored"), site.world.forger.inventions().len() as u64);
+        dishonest::store_forged_rows(site.clone()).await;
+        assert_eq!(count(&site, "forgery: stored"), site.world.forger.forged_rows().len() as u64);
         tokio::time::sleep(Duration::from_mins(2)).await;
-        dishonest::check_inventions(&site, 0, Phase::Rest).await;
-        marked::check(&site, 0, Phase::Rest).await;
+        dishonest::check_forged_rows(&site, 0, Phase::Quiescent).await;
+        marked::check(&site, 0, Phase::Quiescent).await;
         assert!(count(&site, "forgery: reported as damaged") > 0);
         assert!(site.world.rejections().len() > 1, "the rows have not spread");
     });

@@ -3,7 +3,7 @@
 use super::super::log::FAULT;
 use super::super::net::HostId;
 use super::super::world::World;
-use super::draw::{any, any_storage, hold, later};
+use super::draw::{any, any_storage, fault_duration, later};
 use hayloft_storage::meta;
 use rand::rngs::StdRng;
 use rand::{Rng as _, RngExt as _};
@@ -11,11 +11,11 @@ use std::time::Duration;
 
 /// Crashes a host and starts it again later.
 pub(in super::super) fn crash(world: &World, random: &mut StdRng, host: HostId) {
-    let (resets, seed, hold) = (random.random_bool(0.5), random.next_u64(), hold(random));
-    let how = if resets { "crashes" } else { "falls silent" };
-    world.log.event(FAULT, format!("{} {how} for {hold:?}", world.name(host)));
+    let (resets, seed, duration) = (random.random_bool(0.5), random.next_u64(), fault_duration(random));
+    let how = if resets { "crashes" } else { "crashes without resets" };
+    world.log.event(FAULT, format!("{} {how} for {duration:?}", world.name(host)));
     world.crash(host, resets, seed);
-    later(world, hold, move |world| world.start(host));
+    later(world, duration, move |world| world.start(host));
 }
 
 pub(super) fn storage(world: &World, random: &mut StdRng) {
@@ -31,7 +31,7 @@ pub(super) fn gateway(world: &World, random: &mut StdRng) {
 }
 
 pub(super) fn power_cut(world: &World, random: &mut StdRng) {
-    world.log.event(FAULT, "power cut of all storage nodes that may be struck");
+    world.log.event(FAULT, "power cut of all eligible storage nodes");
     for host in world.victims(true, false) {
         crash(world, random, host);
     }
@@ -40,16 +40,16 @@ pub(super) fn power_cut(world: &World, random: &mut StdRng) {
 /// Crashes a host soon, and starts it again later.
 fn crash_soon(world: &World, random: &mut StdRng, host: HostId) {
     let (resets, seed) = (random.random_bool(0.5), random.next_u64());
-    let (delay, hold) = (Duration::from_millis(random.random_range(1..500)), hold(random));
+    let (delay, duration) = (Duration::from_millis(random.random_range(1..500)), fault_duration(random));
     later(world, delay, move |world| {
-        world.log.event(FAULT, format!("{} crashes for {hold:?}", world.name(host)));
+        world.log.event(FAULT, format!("{} crashes for {duration:?}", world.name(host)));
         world.crash(host, resets, seed);
-        later(world, hold, move |world| world.start(host));
+        later(world, duration, move |world| world.start(host));
     });
 }
 
 /// Stops a disk in the middle of its work, and soon after the host.
-pub(super) fn in_the_middle(world: &World, random: &mut StdRng) {
+pub(super) fn during_io(world: &World, random: &mut StdRng) {
     let Some(host) = any_storage(world, random).filter(|host| world.is_up(*host)) else { return };
     let (disk, operations) = (random.random_range(0..world.knobs.disks), random.random_range(0..40));
     world

@@ -8,7 +8,7 @@ use rand::rngs::StdRng;
 use std::time::Duration;
 
 /// How long a fault lasts.
-pub(super) fn hold(random: &mut StdRng) -> Duration {
+pub(super) fn fault_duration(random: &mut StdRng) -> Duration {
     let max_ms = [300, 3_000, 15_000][random.random_range(0..3)];
     Duration::from_millis(random.random_range(50..max_ms))
 }
@@ -18,7 +18,7 @@ pub(in super::super) fn any<T: Clone>(random: &mut StdRng, of: &[T]) -> Option<T
     (!of.is_empty()).then(|| pick(random, of))
 }
 
-/// A storage node that faults may strike.
+/// A storage node that faults may affect.
 pub(super) fn any_storage(world: &World, random: &mut StdRng) -> Option<HostId> {
     any(random, &world.victims(true, false))
 }
@@ -26,7 +26,7 @@ pub(super) fn any_storage(world: &World, random: &mut StdRng) -> Option<HostId> 
 /// Does `then` after a while.
 pub(in super::super) fn later(world: &World, after: Duration, then: impl FnOnce(&World) + Send + 'static) {
     let this = world.clone();
-    world.tester.spawn("fault's end", async move {
+    world.tester.spawn("end fault", async move {
         tokio::time::sleep(after).await;
         then(&this);
     });

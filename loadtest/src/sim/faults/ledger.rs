@@ -1,7 +1,7 @@
 //! Tracks which nodes have lost durable data. Durability is guaranteed while fewer than a write quorum of the copies are destroyed, so with three
 //! copies only one node may lose data until it is repaired.
 //!
-//! A lost copy counts until the cluster has shown that every copy is back ([`Ledger::whole`]).
+//! A lost copy counts until the cluster has shown that every copy is back ([`Ledger::mark_all_restored`]).
 
 use super::super::net::HostId;
 use parking_lot::Mutex;
@@ -23,8 +23,8 @@ impl Ledger {
         Self(Arc::new(Mutex::new(State { max_lost, lost: BTreeSet::new() })))
     }
 
-    /// Whether this node may lose data now; if so, that is noted.
-    pub(in super::super) fn may_lose(&self, host: HostId) -> bool {
+    /// Records a data loss on this node if the limit allows it, and returns whether it did.
+    pub(in super::super) fn try_reserve_loss(&self, host: HostId) -> bool {
         let mut state = self.0.lock();
         if state.lost.contains(&host) {
             return true;
@@ -36,7 +36,7 @@ impl Ledger {
         is_allowed
     }
 
-    /// Notes the loss of a whole zone. No replica set may have more than one member in it.
+    /// Records the loss of a whole zone. No replica set may have more than one member in it.
     pub(in super::super) fn lose_zone(&self, hosts: &[HostId]) {
         self.0.lock().lost.extend(hosts);
     }
@@ -46,7 +46,7 @@ impl Ledger {
     }
 
     /// Records that all copies were verified as restored.
-    pub(in super::super) fn whole(&self) {
+    pub(in super::super) fn mark_all_restored(&self) {
         self.0.lock().lost.clear();
     }
 }
@@ -56,10 +56,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn one_node_at_a_time_loses_data_until_all_is_whole_again() {
+    fn only_one_node_may_lose_data_until_all_copies_are_restored() {
         let ledger = Ledger::new(1);
-        assert!(ledger.may_lose(2) && ledger.may_lose(2) && !ledger.may_lose(0));
-        ledger.whole();
-        assert!(ledger.may_lose(0) && !ledger.may_lose(2));
+        assert!(ledger.try_reserve_loss(2) && ledger.try_reserve_loss(2) && !ledger.try_reserve_loss(0));
+        ledger.mark_all_restored();
+        assert!(ledger.try_reserve_loss(0) && !ledger.try_reserve_loss(2));
     }
 }

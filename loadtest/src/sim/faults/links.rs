@@ -1,20 +1,20 @@
-//! Faults of the network: cuts, resets, and packets that are held up.
+//! Faults of the network: cuts, resets, and packets that are delayed.
 
 use super::super::knobs::ZONES;
 use super::super::log::FAULT;
 use super::super::net::{HostId, Link};
 use super::super::world::World;
-use super::draw::{any, hold, later};
+use super::draw::{any, fault_duration, later};
 use rand::RngExt as _;
 use rand::rngs::StdRng;
 use std::time::Duration;
 
 /// Cuts links for a while.
 fn cut(world: &World, random: &mut StdRng, links: Vec<Link>, what: String) {
-    let hold = hold(random);
-    world.log.event(FAULT, format!("{what} for {hold:?}"));
+    let duration = fault_duration(random);
+    world.log.event(FAULT, format!("{what} for {duration:?}"));
     world.network.cut(&links);
-    later(world, hold, move |world| {
+    later(world, duration, move |world| {
         world.network.heal(&links);
         world.log.event(FAULT, format!("healed: {what}"));
     });
@@ -26,8 +26,8 @@ fn links_around(
     random: &mut StdRng,
     inside: impl Fn(HostId) -> bool,
 ) -> (Vec<Link>, &'static str) {
-    let way = random.random_range(0..4);
-    let (into, out) = (way != 0, way != 1);
+    let direction = random.random_range(0..4);
+    let (into, out) = (direction != 0, direction != 1);
     let mut links = Vec::new();
     for a in world.hosts().filter(|host| inside(*host)) {
         for b in world.hosts().filter(|host| !inside(*host)) {
@@ -35,22 +35,22 @@ fn links_around(
             links.extend(out.then_some((a, b)));
         }
     }
-    (links, ["from", "to", "to and from", "to and from"][way])
+    (links, ["from", "to", "to and from", "to and from"][direction])
 }
 
 pub(super) fn cut_host(world: &World, random: &mut StdRng) {
     let Some(host) = any(random, &world.victims(true, true)) else { return };
-    let (links, way) = links_around(world, random, |other| other == host);
-    cut(world, random, links, format!("cut everything {way} {}", world.name(host)));
+    let (links, direction) = links_around(world, random, |other| other == host);
+    cut(world, random, links, format!("cut everything {direction} {}", world.name(host)));
 }
 
 pub(super) fn cut_zone(world: &World, random: &mut StdRng) {
     let zone = random.random_range(0..ZONES);
     let victims = world.victims(true, true);
-    let struck = |host| world.zone(host) == zone && victims.contains(&host);
-    let (links, way) = links_around(world, random, struck);
+    let affected = |host| world.zone(host) == zone && victims.contains(&host);
+    let (links, direction) = links_around(world, random, affected);
     if !links.is_empty() {
-        cut(world, random, links, format!("cut everything {way} zone z{zone}"));
+        cut(world, random, links, format!("cut everything {direction} zone z{zone}"));
     }
 }
 
@@ -71,45 +71,50 @@ pub(super) fn cut_pair(world: &World, random: &mut StdRng) {
 /// Delays a link by seconds, so that requests are hedged and retried, and then all of them arrive.
 pub(super) fn delay(world: &World, random: &mut StdRng) {
     let Some((a, b)) = pair(world, random) else { return };
-    let hold = hold(random);
+    let duration = fault_duration(random);
     let extra = Duration::from_millis([100, 1_000, 5_000, 20_000][random.random_range(0..4)]);
-    world
-        .log
-        .event(FAULT, format!("{} to {} takes {extra:?} longer for {hold:?}", world.name(a), world.name(b)));
-    world.network.set_extra(a, b, extra);
-    later(world, hold, move |world| world.network.set_extra(a, b, Duration::ZERO));
+    world.log.event(
+        FAULT,
+        format!("{} to {} takes {extra:?} longer for {duration:?}", world.name(a), world.name(b)),
+    );
+    world.network.set_extra_delay(a, b, extra);
+    later(world, duration, move |world| world.network.set_extra_delay(a, b, Duration::ZERO));
 }
 
 /// Delays a gateway's messages by seconds, differently for each node. The layout may have changed when they arrive.
 pub(super) fn delay_gateway(world: &World, random: &mut StdRng) {
     let Some(gateway) = any(random, &world.victims(false, true)) else { return };
     let max_ms = [500, 3_000, 8_000][random.random_range(0..3)];
-    let hold = hold(random);
-    delay_sends(world, random, gateway, max_ms, hold);
+    let duration = fault_duration(random);
+    delay_sends(world, random, gateway, max_ms, duration);
 }
 
-/// Delays a host's messages to storage nodes by `most / 4` to `max_ms` milliseconds.
+/// Delays a host's messages to storage nodes by `max_ms / 4` to `max_ms` milliseconds.
 pub(in super::super) fn delay_sends(
     world: &World,
     random: &mut StdRng,
     host: HostId,
     max_ms: u64,
-    hold: Duration,
+    duration: Duration,
 ) {
     let extra = Duration::from_millis(random.random_range(max_ms / 4..max_ms));
-    world
-        .log
-        .event(FAULT, format!("{} is heard {extra:?} to {max_ms} ms late for {hold:?}", world.name(host)));
+    world.log.event(
+        FAULT,
+        format!(
+            "messages from {} are delayed by {extra:?} to {max_ms} ms for {duration:?}",
+            world.name(host)
+        ),
+    );
     for node in world.storage_hosts().filter(|node| *node != host) {
-        let late = if random.random_bool(0.7) { extra } else { Duration::from_millis(max_ms) };
-        world.network.set_extra(host, node, late);
+        let link_delay = if random.random_bool(0.7) { extra } else { Duration::from_millis(max_ms) };
+        world.network.set_extra_delay(host, node, link_delay);
     }
-    later(world, hold, move |world| clear_send_delay(world, host));
+    later(world, duration, move |world| clear_send_delay(world, host));
 }
 
 /// Removes the delay from a host's messages.
 pub(in super::super) fn clear_send_delay(world: &World, host: HostId) {
-    world.storage_hosts().for_each(|node| world.network.set_extra(host, node, Duration::ZERO));
+    world.storage_hosts().for_each(|node| world.network.set_extra_delay(host, node, Duration::ZERO));
 }
 
 /// Resets every connection between two hosts. Bytes in flight are lost.

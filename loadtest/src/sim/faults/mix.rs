@@ -15,7 +15,7 @@ pub(in super::super) enum Kind {
     DelayGateway,
     Reset,
     Crash,
-    CrashInTheMiddle,
+    CrashDuringIo,
     FailedSync,
     CrashGateway,
     PowerCut,
@@ -23,9 +23,9 @@ pub(in super::super) enum Kind {
     SlowHost,
     SlowDisk,
     Pause,
-    Rot,
+    BitRot,
     DiskLost,
-    DiskAway,
+    DiskDisconnected,
     DiskFull,
     MetadataFull,
     MetadataLost,
@@ -37,7 +37,7 @@ pub(in super::super) enum Kind {
 }
 
 /// Every kind that any cluster can have, with its usual weight.
-const USUAL: [(Kind, u32); 22] = [
+const DEFAULT_WEIGHTS: [(Kind, u32); 22] = [
     (Kind::CutHost, 20),
     (Kind::CutPair, 10),
     (Kind::CutZone, 5),
@@ -45,7 +45,7 @@ const USUAL: [(Kind, u32); 22] = [
     (Kind::DelayGateway, 12),
     (Kind::Reset, 8),
     (Kind::Crash, 20),
-    (Kind::CrashInTheMiddle, 10),
+    (Kind::CrashDuringIo, 10),
     (Kind::FailedSync, 4),
     (Kind::CrashGateway, 7),
     (Kind::PowerCut, 3),
@@ -53,9 +53,9 @@ const USUAL: [(Kind, u32); 22] = [
     (Kind::SlowHost, 8),
     (Kind::SlowDisk, 8),
     (Kind::Pause, 10),
-    (Kind::Rot, 10),
+    (Kind::BitRot, 10),
     (Kind::DiskLost, 6),
-    (Kind::DiskAway, 5),
+    (Kind::DiskDisconnected, 5),
     (Kind::DiskFull, 6),
     (Kind::MetadataFull, 3),
     (Kind::MetadataLost, 3),
@@ -76,11 +76,11 @@ impl Mix {
     /// A fifth of all runs has all kinds, the others a random half of them; never none.
     pub(in super::super) fn new(random: &mut StdRng) -> Self {
         let all = random.random_bool(0.2);
-        let mut mix: Vec<(Kind, u32)> = USUAL
+        let mut mix: Vec<(Kind, u32)> = DEFAULT_WEIGHTS
             .into_iter()
             .filter_map(|(kind, weight)| {
-                let (here, times) = (random.random_bool(0.5), [1, 1, 4][random.random_range(0..3)]);
-                (all || here).then_some((kind, weight * times))
+                let (is_selected, factor) = (random.random_bool(0.5), [1, 1, 4][random.random_range(0..3)]);
+                (all || is_selected).then_some((kind, weight * factor))
             })
             .collect();
         if mix.is_empty() {
@@ -91,10 +91,13 @@ impl Mix {
 
     /// As [`Mix::new`], without the kinds that destroy data, and those that take minutes to heal or do not concern blocks.
     pub(in super::super) fn for_shares(random: &mut StdRng) -> Self {
-        use Kind::{DiskAway, DiskLost, MetadataFull, MetadataLost, Rot, TornSnapshots};
+        use Kind::{BitRot, DiskDisconnected, DiskLost, MetadataFull, MetadataLost, TornSnapshots};
         let Self(mut mix) = Self::new(random);
         mix.retain(|(kind, _)| {
-            !matches!(kind, Rot | DiskLost | MetadataLost | DiskAway | MetadataFull | TornSnapshots)
+            !matches!(
+                kind,
+                BitRot | DiskLost | MetadataLost | DiskDisconnected | MetadataFull | TornSnapshots
+            )
         });
         Self(mix)
     }
@@ -109,9 +112,9 @@ impl Mix {
         let total: u32 = self.0.iter().map(|(_, weight)| weight).sum();
         let mut at = random.random_range(0..total.max(1));
         self.0.iter().find_map(|(kind, weight)| {
-            let here = at < *weight;
+            let is_selected = at < *weight;
             at = at.saturating_sub(*weight);
-            here.then_some(*kind)
+            is_selected.then_some(*kind)
         })
     }
 }
@@ -123,14 +126,14 @@ mod tests {
 
     #[test]
     fn every_kind_is_drawn_somewhere_and_no_mix_is_empty() {
-        let mut seen = std::collections::BTreeSet::new();
+        let mut drawn = std::collections::BTreeSet::new();
         for seed in 0..200 {
             let random = &mut rng(seed, "mix");
             let mix = Mix::new(random);
             for _ in 0..20 {
-                seen.insert(mix.draw(random).expect("a kind"));
+                drawn.insert(mix.draw(random).expect("a kind"));
             }
         }
-        assert_eq!(seen.len(), USUAL.len());
+        assert_eq!(drawn.len(), DEFAULT_WEIGHTS.len());
     }
 }

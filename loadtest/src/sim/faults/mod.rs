@@ -1,7 +1,7 @@
 //! Fault injection. The seed determines the faults and their timing.
 //!
 //! Fault model, one file for each kind of thing that breaks:
-//! - [`links`]: links cut one way or both (a host, a zone, a pair), connections reset, packets held up for seconds;
+//! - [`links`]: links cut one way or both (a host, a zone, a pair), connections reset, packets delayed for seconds;
 //! - [`crash`]: hosts that crash with or without resetting their connections and restart with only synced data, disks that stop
 //!   in the middle of an operation before such a crash, failed syncs, power cuts of the whole cluster;
 //! - [`slow`]: slow machines and disks, machines that pause and resume, wall clocks that jump by up to ten years;
@@ -40,11 +40,11 @@ pub(super) async fn inject(world: World, ledger: Ledger, until: Duration) {
             return;
         }
         let Some(kind) = world.knobs.mix.draw(&mut random) else { return };
-        one(&world, &ledger, &mut random, kind);
+        inject_one(&world, &ledger, &mut random, kind);
     }
 }
 
-fn one(world: &World, ledger: &Ledger, random: &mut StdRng, kind: Kind) {
+fn inject_one(world: &World, ledger: &Ledger, random: &mut StdRng, kind: Kind) {
     match kind {
         Kind::CutHost => links::cut_host(world, random),
         Kind::CutPair => links::cut_pair(world, random),
@@ -53,7 +53,7 @@ fn one(world: &World, ledger: &Ledger, random: &mut StdRng, kind: Kind) {
         Kind::DelayGateway => links::delay_gateway(world, random),
         Kind::Reset => links::reset(world, random),
         Kind::Crash => crash::storage(world, random),
-        Kind::CrashInTheMiddle => crash::in_the_middle(world, random),
+        Kind::CrashDuringIo => crash::during_io(world, random),
         Kind::FailedSync => crash::failed_sync(world, random),
         Kind::CrashGateway => crash::gateway(world, random),
         Kind::PowerCut => crash::power_cut(world, random),
@@ -61,9 +61,9 @@ fn one(world: &World, ledger: &Ledger, random: &mut StdRng, kind: Kind) {
         Kind::SlowHost => slow::host(world, random),
         Kind::SlowDisk => slow::disk(world, random),
         Kind::Pause => slow::pause(world, random),
-        Kind::Rot => data::rot(world, ledger, random),
+        Kind::BitRot => data::bit_rot(world, ledger, random),
         Kind::DiskLost => data::disk_lost(world, ledger, random),
-        Kind::DiskAway => data::disk_away(world, random),
+        Kind::DiskDisconnected => data::disk_disconnected(world, random),
         Kind::DiskFull => data::disk_full(world, random),
         Kind::MetadataFull => data::metadata_full(world, random),
         Kind::MetadataLost => data::metadata_lost(world, ledger, random),

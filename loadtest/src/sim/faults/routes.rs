@@ -4,7 +4,7 @@ use super::super::log::FAULT;
 use super::super::net::HostId;
 use super::super::world::World;
 use super::crash::crash;
-use super::draw::{any, hold, later};
+use super::draw::{any, fault_duration, later};
 use rand::RngExt as _;
 use rand::rngs::StdRng;
 use std::time::Duration;
@@ -23,7 +23,7 @@ pub(super) fn mappings_lost(world: &World, random: &mut StdRng) {
     }
 }
 
-/// A node that carries a connection now, and that faults may strike.
+/// A node that carries a connection now, and that faults may affect.
 fn busy_bridge(world: &World, random: &mut StdRng) -> Option<HostId> {
     let bridges = world.hosts().flat_map(|host| world.bridges_of(host));
     any(random, &bridges.filter(|bridge| world.knobs.may_fail(*bridge)).collect::<Vec<_>>())
@@ -38,11 +38,11 @@ pub(super) fn crash_bridge(world: &World, random: &mut StdRng) {
 /// Everything that a bridge sends arrives late.
 pub(super) fn slow_bridge(world: &World, random: &mut StdRng) {
     let Some(bridge) = busy_bridge(world, random) else { return };
-    let (extra, hold) = (Duration::from_millis(random.random_range(100..4_000)), hold(random));
-    world.log.event(FAULT, format!("bridge {} takes {extra:?} longer for {hold:?}", world.name(bridge)));
+    let (extra, duration) = (Duration::from_millis(random.random_range(100..4_000)), fault_duration(random));
+    world.log.event(FAULT, format!("bridge {} takes {extra:?} longer for {duration:?}", world.name(bridge)));
     let delay = move |world: &World, extra| {
-        world.hosts().for_each(|host| world.network.set_extra(bridge, host, extra));
+        world.hosts().for_each(|host| world.network.set_extra_delay(bridge, host, extra));
     };
     delay(world, extra);
-    later(world, hold, move |world| delay(world, Duration::ZERO));
+    later(world, duration, move |world| delay(world, Duration::ZERO));
 }

@@ -4,16 +4,16 @@ use super::super::knobs::clock_offset;
 use super::super::log::FAULT;
 use super::super::net::HostId;
 use super::super::world::World;
-use super::draw::{any, any_storage, hold, later};
+use super::draw::{any, any_storage, fault_duration, later};
 use rand::RngExt as _;
 use rand::rngs::StdRng;
 
-fn slow(world: &World, random: &mut StdRng, host: usize, share: f64) {
-    let (times, hold) = (random.random_range(10..1_000), hold(random));
-    let part = if share < 1.0 { " (one disk)" } else { "" };
-    world.log.event(FAULT, format!("{}{part} is {times} times slower for {hold:?}", world.name(host)));
-    world.set_slowness(host, times, share);
-    later(world, hold, move |world| world.set_slowness(host, 1, 1.0));
+fn slow(world: &World, random: &mut StdRng, host: usize, fraction: f64) {
+    let (factor, duration) = (random.random_range(10..1_000), fault_duration(random));
+    let part = if fraction < 1.0 { " (one disk)" } else { "" };
+    world.log.event(FAULT, format!("{}{part} is {factor} times slower for {duration:?}", world.name(host)));
+    world.set_slowness(host, factor, fraction);
+    later(world, duration, move |world| world.set_slowness(host, 1, 1.0));
 }
 
 /// All blocking work of a host is slow.
@@ -39,20 +39,20 @@ pub(super) fn pause(world: &World, random: &mut StdRng) {
 }
 
 pub(in super::super) fn pause_host(world: &World, random: &mut StdRng, host: HostId) {
-    let hold = hold(random) * random.random_range(1..4);
-    world.log.event(FAULT, format!("{} stands still for {hold:?}", world.name(host)));
+    let duration = fault_duration(random) * random.random_range(1..4);
+    world.log.event(FAULT, format!("{} is paused for {duration:?}", world.name(host)));
     world.pause(host, true);
-    later(world, hold, move |world| {
-        world.log.event(FAULT, format!("{} goes on", world.name(host)));
+    later(world, duration, move |world| {
+        world.log.event(FAULT, format!("{} resumes", world.name(host)));
         world.pause(host, false);
     });
 }
 
 /// A wall clock jumps.
 pub(super) fn clock(world: &World, random: &mut StdRng) {
-    // A wrong clock is not a failure: it may strike any host.
+    // A wrong clock is not a failure: it may affect any host.
     let host = random.random_range(world.hosts());
     let offset = clock_offset(random);
-    world.log.event(FAULT, format!("{}'s clock jumps to {offset} us off", world.name(host)));
+    world.log.event(FAULT, format!("{}'s clock offset jumps to {offset} us", world.name(host)));
     world.set_clock(host, offset);
 }

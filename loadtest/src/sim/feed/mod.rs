@@ -1,4 +1,4 @@
-//! The change feed while clients work and faults strike: direct readers, trimming, a webhook, replication and waiters, and the checks
+//! The change feed while clients work and faults are injected: direct readers, trimming, a webhook, replication and waiters, and the checks
 //! of the invariants N1 to N4 (`common/docs/change-feed.md`).
 //!
 //! Every consumer is compared with the journal of the clients' writes, once the cluster has converged.
@@ -34,12 +34,12 @@ use std::time::Duration;
 use targets::Targets;
 use waiters::Waiter;
 
-/// For consumers to subscribe on a healthy cluster.
-const SUBSCRIBE_WITHIN: Duration = Duration::from_mins(1);
-/// For consumers to catch up on a converged cluster. Targets fail for less than a minute, so no backoff is longer than this.
-const CATCH_UP_WITHIN: Duration = Duration::from_mins(3);
+/// The time allowed for consumers to subscribe on a healthy cluster.
+const SUBSCRIBE_TIMEOUT: Duration = Duration::from_mins(1);
+/// The time allowed for consumers to catch up on a converged cluster. Targets fail for less than a minute, so no backoff is longer than this.
+const CATCH_UP_TIMEOUT: Duration = Duration::from_mins(3);
 /// Violations of one kind that are reported.
-const SHOWN: usize = 10;
+const MAX_REPORTED: usize = 10;
 
 /// All consumers of a run. They stop when it is dropped.
 pub(super) struct Consumers {
@@ -59,9 +59,10 @@ impl Consumers {
 
     pub(super) async fn start_with(site: &Site, knobs: FeedKnobs) -> anyhow::Result<Self> {
         let world = &site.world;
-        let front = world.front(0).context("the first gateway is down")?;
-        let shared = Arc::new(Shared::new(site.clone(), knobs, front.gateway.control.resolve(BUCKET).await?));
-        world.on_gateway_start(move |front| front.gateway.feed.set_fence_delay(knobs.fence_delay));
+        let daemon = world.running_gateway(0).context("the first gateway is down")?;
+        let shared =
+            Arc::new(Shared::new(site.clone(), knobs, daemon.gateway.control.resolve(BUCKET).await?));
+        world.on_gateway_start(move |daemon| daemon.gateway.feed.set_fence_delay(knobs.fence_delay));
         let (targets, mut tasks) = Targets::start(&shared).await?;
         let mut readers = Vec::new();
         for shard in Shard::all(&shared.bucket.row) {
@@ -98,7 +99,7 @@ impl Consumers {
     }
 
     async fn subscribed(&self) -> anyhow::Result<()> {
-        let deadline = self.shared.now() + SUBSCRIBE_WITHIN;
+        let deadline = self.shared.now() + SUBSCRIBE_TIMEOUT;
         while !self.targets.is_subscribed() || !self.readers.iter().all(|reader| reader.is_subscribed()) {
             anyhow::ensure!(self.shared.now() < deadline, "the feed cannot be opened on a healthy cluster");
             tokio::time::sleep(Duration::from_millis(100)).await;
@@ -111,8 +112,8 @@ impl Consumers {
         let site = &self.shared.site;
         match self.violations(final_start).await {
             Ok(found) => {
-                for violation in found.iter().flat_map(|of_one_kind| of_one_kind.iter().take(SHOWN)) {
-                    self.shared.violated(violation.clone());
+                for violation in found.iter().flat_map(|of_one_kind| of_one_kind.iter().take(MAX_REPORTED)) {
+                    self.shared.record_violation(violation.clone());
                 }
             }
             Err(error) => site.world.fault(format!("{error:#}")),
@@ -122,29 +123,29 @@ impl Consumers {
     async fn violations(&self, final_start: Duration) -> anyhow::Result<Vec<Vec<Violation>>> {
         self.subscribed().await?;
         let objects = self.objects().await?;
-        let behind = self.catch_up(&objects).await;
+        let undelivered = self.catch_up(&objects).await;
         let unnoticed = Waiter::check(&self.waiters, final_start).await;
         trimming::check(&self.shared).await?;
         let events = self.shared.events();
         Ok(self.shared.site.journal.read(|writes| {
             let last =
                 objects.iter().filter_map(|(key, now)| check::wrong_last_event(writes, &events, key, now));
-            let (wrong, misordered) =
+            let (incorrect, misordered) =
                 (check::wrong_events(writes, &events), check::misordered(writes, &events));
-            vec![behind, unnoticed, wrong, misordered, last.collect()]
+            vec![undelivered, unnoticed, incorrect, misordered, last.collect()]
         }))
     }
 
     /// Waits until every consumer has all its expected events. Returns what is still missing at the deadline.
     async fn catch_up(&self, objects: &BTreeMap<String, Current>) -> Vec<Violation> {
-        let (deadline, mut pause) = (self.shared.now() + CATCH_UP_WITHIN, Duration::from_secs(1));
+        let (deadline, mut pause) = (self.shared.now() + CATCH_UP_TIMEOUT, Duration::from_secs(1));
         loop {
             tokio::time::sleep(pause).await;
-            let mut behind: Vec<Violation> =
+            let mut undelivered: Vec<Violation> =
                 self.readers.iter().flat_map(|reader| reader.missing()).collect();
-            behind.extend(self.targets.missing(objects).await);
-            if behind.is_empty() || self.shared.now() >= deadline {
-                return behind;
+            undelivered.extend(self.targets.missing(objects).await);
+            if undelivered.is_empty() || self.shared.now() >= deadline {
+                return undelivered;
             }
             pause = (2 * pause).min(Duration::from_mins(1));
         }
@@ -157,11 +158,11 @@ impl Consumers {
         for key in site.journal.keys() {
             let (bucket, name) = (self.shared.bucket.clone(), key.clone());
             let head =
-                site.call(0, |front| async move { front.gateway.objects.head(&bucket, &name, None).await });
+                site.call(0, |daemon| async move { daemon.gateway.objects.head(&bucket, &name, None).await });
             let current = match head.await {
                 Ok(head) => Some((head.version.size, head.version.etag)),
                 Err(Failure::Domain(DomainError::NoSuchKey { .. })) => None,
-                Err(failure) => anyhow::bail!("cannot read [{key}] at rest: {failure}"),
+                Err(failure) => anyhow::bail!("cannot read [{key}] on a quiescent cluster: {failure}"),
             };
             objects.insert(key, current);
         }

@@ -1,4 +1,4 @@
-//! The bucket that replication writes to: in memory, behind the seam of the S3 client. While faults strike, its calls are slow, and
+//! The bucket that replication writes to: in memory, behind the seam of the S3 client. While faults are injected, its calls are slow, and
 //! fail before or after they take effect.
 //!
 //! It reads every upload, but keeps only the object's head.
@@ -27,7 +27,7 @@ pub(in crate::sim) struct OtherStore {
 
 struct State {
     random: StdRng,
-    /// The share of the calls that go wrong while faults strike.
+    /// The fraction of the calls that go wrong while faults are injected.
     failure_rate: f64,
     keys: BTreeMap<String, Entry>,
     connections: usize,
@@ -98,21 +98,24 @@ impl OtherStore {
 
 impl Connection {
     /// Simulates the transit of a request or a response, with its delay and faults.
-    async fn travel(&self) -> Result<(), DomainError> {
+    async fn simulate_transit(&self) -> Result<(), DomainError> {
         let (delay, is_lost) = {
             let State { random, failure_rate, .. } = &mut *self.store.state.lock();
-            let is_hostile = self.store.shared.has_faults() && random.random_bool(*failure_rate / 2.0);
-            let longest = if is_hostile && random.random_bool(0.3) { 20_000 } else { 30 };
-            (Duration::from_millis(random.random_range(0..longest)), is_hostile && random.random_bool(0.7))
+            let is_faulty = self.store.shared.has_faults() && random.random_bool(*failure_rate / 2.0);
+            let max_delay_ms = if is_faulty && random.random_bool(0.3) { 20_000 } else { 30 };
+            (
+                Duration::from_millis(random.random_range(0..max_delay_ms)),
+                is_faulty && random.random_bool(0.7),
+            )
         };
         tokio::time::sleep(delay).await;
         if is_lost { Err(outage()) } else { Ok(()) }
     }
 
     async fn call<T>(&self, effect: impl FnOnce(&mut State) -> T) -> Result<T, DomainError> {
-        self.travel().await?;
+        self.simulate_transit().await?;
         let result = effect(&mut self.store.state.lock());
-        self.travel().await.map(|()| result)
+        self.simulate_transit().await.map(|()| result)
     }
 
     async fn read(&self, key: &str) -> Result<Option<ObjectHead>, DomainError> {
@@ -166,7 +169,7 @@ impl RemoteBucket for Connection {
             sent += piece.len() as u64;
         }
         if sent != size {
-            self.store.shared.site.violated(key, format!("replication sent {sent} of {size} bytes"));
+            self.store.shared.site.record_violation(key, format!("replication sent {sent} of {size} bytes"));
         }
         let delay = self.store.state.lock().next_upload.take();
         tokio::time::sleep(delay.unwrap_or_default()).await;

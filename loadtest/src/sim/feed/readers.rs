@@ -60,16 +60,16 @@ impl Reader {
     pub(super) async fn run(self: Arc<Self>) {
         let shared = &self.shared;
         let mut random = shared.site.world.rng(&format!("feed reader {}", self.name));
-        shared.time_to_subscribe(&mut random).await;
+        shared.wait_to_subscribe(&mut random).await;
         loop {
             let (this, seed) = (self.clone(), random.random());
             let lifetime = Duration::from_millis(random.random_range(200..30_000));
             let crash = async {
-                shared.faults_begin().await;
+                shared.wait_for_faults().await;
                 tokio::time::sleep(lifetime).await;
             };
-            let session = shared.on_gateway(shared.any_gateway(&mut random), |front| async move {
-                if let Err(error) = this.read(&front, &mut StdRng::seed_from_u64(seed)).await {
+            let session = shared.on_gateway(shared.any_gateway(&mut random), |daemon| async move {
+                if let Err(error) = this.read(&daemon, &mut StdRng::seed_from_u64(seed)).await {
                     this.shared.log(&this.name, format!("cannot resume: {error}"));
                 }
             });
@@ -82,8 +82,8 @@ impl Reader {
     }
 
     /// Reads until it is aborted.
-    async fn read(&self, front: &RunningGateway, random: &mut StdRng) -> Result<(), DomainError> {
-        let feed = &front.gateway.feed;
+    async fn read(&self, daemon: &RunningGateway, random: &mut StdRng) -> Result<(), DomainError> {
+        let feed = &daemon.gateway.feed;
         let mut cursor = self.resume(feed).await?;
         self.shared.log(&self.name, format!("resumes at {cursor}"));
         let (mut reader, is_slow) = (feed.reader(self.shard, cursor), random.random_bool(0.2));
@@ -165,7 +165,7 @@ impl Reader {
                 shared
                     .site
                     .world
-                    .fault(format!("N3: {} got a gap, though its events were to be kept", self.name));
+                    .fault(format!("N3: {} got a gap, although its events must be retained", self.name));
             }
             state.received.gaps.push(ReportedGap { dates: gap.from..=gap.to, at: shared.now() });
         }
@@ -175,7 +175,7 @@ impl Reader {
             shared
                 .log(&self.name, format!("[{key}] event of request {request}: {} #{sequencer}", event.date));
             shared.site.tally("feed: event");
-            state.unsaved.extend(shared.note_received(event).map(|write| (event.date, write)));
+            state.unsaved.extend(shared.record_received(event).map(|write| (event.date, write)));
         }
         shared.log(&self.name, format!("is at {}", batch.cursor));
     }

@@ -1,4 +1,4 @@
-//! The webhook's receiver: an HTTP server on the simulated network, which fails, hangs and limits its rate while faults strike.
+//! The webhook's receiver: an HTTP server on the simulated network, which fails, hangs and limits its rate while faults are injected.
 
 use super::check::{self, Received, ReportedGap};
 use super::shared::{Shared, Task};
@@ -27,7 +27,7 @@ const HANG: Duration = Duration::from_mins(2);
 pub(super) struct Receiver {
     shared: Arc<Shared>,
     random: Mutex<StdRng>,
-    /// The share of the requests that fail while faults strike.
+    /// The fraction of the requests that fail while faults are injected.
     failure_rate: f64,
     /// The events that it has acknowledged with 200.
     pub(super) received: Mutex<Received>,
@@ -99,7 +99,7 @@ impl Receiver {
                     self.shared
                         .site
                         .world
-                        .fault(format!("the webhook got a wrong message: {error:#}: {body}"));
+                        .fault(format!("the webhook got an invalid message: {error:#}: {body}"));
                 }
             }
             Behaviour::Fail => *response.status_mut() = StatusCode::BAD_GATEWAY,
@@ -119,13 +119,13 @@ impl Receiver {
         let (shared, message) = (&self.shared, serde_json::from_slice::<Value>(body)?);
         let record = &message["Records"][0];
         if record["eventName"] == "hayloft:Gap" {
-            // A former lease holder can be behind the stored cursor, up to which this trims at once. Its gap excuses no missing event.
+            // A former lease holder can be behind the stored cursor, up to which this trims at once. Its gap accounts for no missing event.
             if shared.knobs.trimming == Trimming::ReadEvents && !shared.knobs.may_lose_events(true) {
                 return Ok(());
             }
             anyhow::ensure!(
                 shared.knobs.may_lose_events(true),
-                "N3: a gap, though its events were to be kept"
+                "N3: a gap, although its events must be retained"
             );
             let millis = |name: &str| {
                 record["gap"][name].as_str().and_then(read_iso).context("a gap without its times")
@@ -138,10 +138,13 @@ impl Receiver {
         let request = record["responseElements"]["x-amz-request-id"].as_str().context("no request id")?;
         let version = record["s3"]["object"]["versionId"].as_str();
         let (position, write) = shared.site.journal.read(|writes| {
-            let position = check::write_of(writes, request, version).context("it is of no client's write")?;
+            let position = check::write_of(writes, request, version).context("it matches no client write")?;
             anyhow::Ok((position, writes[position].clone()))
         })?;
-        anyhow::ensure!(message["Key"] == format!("{BUCKET}/{}", write.key), "it is not about {write}");
+        anyhow::ensure!(
+            message["Key"] == format!("{BUCKET}/{}", write.key),
+            "its key does not match {write}"
+        );
         shared.log("hook", format!("[{}] event of request {request}", write.key));
         shared.site.tally("webhook: event");
         self.received.lock().writes.insert(position);

@@ -18,7 +18,7 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::oneshot;
 
-/// Before a consumer tries again after an error, or connects to another gateway.
+/// The pause before a consumer tries again after an error, or connects to another gateway.
 pub(super) const RETRY_PAUSE: Duration = Duration::from_millis(300);
 
 /// An event's date, sequencer and write.
@@ -54,11 +54,11 @@ impl Shared {
         self.site.world.log.now()
     }
 
-    pub(super) fn log(&self, who: &str, what: impl std::fmt::Display) {
-        self.site.world.log.event(who, what);
+    pub(super) fn log(&self, actor: &str, what: impl std::fmt::Display) {
+        self.site.world.log.event(actor, what);
     }
 
-    pub(super) fn violated(&self, violation: Violation) {
+    pub(super) fn record_violation(&self, violation: Violation) {
         self.log("t", format!("[{}] VIOLATION: {violation}", violation.key));
         self.site.violations.lock().push(violation);
     }
@@ -71,21 +71,21 @@ impl Shared {
         self.until.send_replace(until);
     }
 
-    /// Whether clients are working and faults strike.
+    /// Whether clients are working and faults are injected.
     pub(super) fn has_faults(&self) -> bool {
         self.now() < *self.until.borrow()
     }
 
     /// Waits until a round is under way.
-    pub(super) async fn faults_begin(&self) {
+    pub(super) async fn wait_for_faults(&self) {
         // The sender lives as long as `self`, so this cannot fail.
         drop(self.until.subscribe().wait_for(|until| self.now() < *until).await);
     }
 
     /// Waits until a consumer should subscribe.
-    pub(super) async fn time_to_subscribe(&self, random: &mut StdRng) {
+    pub(super) async fn wait_to_subscribe(&self, random: &mut StdRng) {
         if self.knobs.starts_late {
-            self.faults_begin().await;
+            self.wait_for_faults().await;
             let round = Duration::from_secs(self.site.world.knobs.seconds);
             tokio::time::sleep(round.mul_f64(random.random_range(0.0..0.7))).await;
         }
@@ -101,9 +101,9 @@ impl Shared {
         gateway: usize,
         work: impl FnOnce(RunningGateway) -> F,
     ) {
-        let Some(front) = self.site.world.front(gateway) else { return };
-        let ((running, ended), env) = (oneshot::channel::<()>(), front.env.clone());
-        let work = work(front);
+        let Some(daemon) = self.site.world.running_gateway(gateway) else { return };
+        let ((running, ended), env) = (oneshot::channel::<()>(), daemon.env.clone());
+        let work = work(daemon);
         let _task = Task(env.spawn("feed consumer", async move {
             work.await;
             drop(running);
@@ -112,16 +112,16 @@ impl Shared {
         let _ = ended.await;
     }
 
-    /// Notes the date of an event that anyone has seen. Returns the position of its write.
-    pub(super) fn note_date(&self, event: &Event) -> Option<usize> {
+    /// Records the date of an event that anyone has seen. Returns the position of its write.
+    pub(super) fn record_date(&self, event: &Event) -> Option<usize> {
         let write = self.site.journal.read(|writes| check::write_of_event(writes, event))?;
         self.dates.lock().entry(write).or_default().insert(event.date);
         Some(write)
     }
 
-    /// As [`Shared::note_date`], for an event that a reader has received, and that must therefore be right.
-    pub(super) fn note_received(&self, event: &Event) -> Option<usize> {
-        let write = self.note_date(event);
+    /// As [`Shared::record_date`], for an event that a reader has received, and that must therefore be right.
+    pub(super) fn record_received(&self, event: &Event) -> Option<usize> {
+        let write = self.record_date(event);
         self.events.lock().insert((event.date, event.stamp, write), event.clone());
         write
     }
@@ -133,7 +133,7 @@ impl Shared {
     /// See [`check::missing`].
     pub(super) fn missing(
         &self,
-        who: &str,
+        actor: &str,
         received: &Received,
         covers: impl Fn(&str) -> bool,
     ) -> Vec<Violation> {
@@ -142,7 +142,7 @@ impl Shared {
             let describe = |position: usize| {
                 let (write, dates) = (&writes[position], dates.get(&position).cloned().unwrap_or_default());
                 let what =
-                    format!("N1: {who} has neither an event nor a gap for {write}; its dates: {dates:?}");
+                    format!("N1: {actor} has neither an event nor a gap for {write}; its dates: {dates:?}");
                 check::violation(&write.key, what)
             };
             check::missing(writes, received, &dates, covers).into_iter().map(describe).collect()

@@ -29,7 +29,7 @@ pub(super) fn rows(world: &World, bucket: BucketId, host: HostId) -> anyhow::Res
     Ok(rows)
 }
 
-/// Notes the dates of events before trimming deletes them, so that a gap excuses only the writes that really lie in it.
+/// Records the dates of events before trimming deletes them, so that a gap accounts for only the writes that really lie in it.
 pub(super) async fn sample(shared: Arc<Shared>) {
     let (world, bucket) = (&shared.site.world, shared.bucket.id());
     let (mut known, mut sampled_at) = (BTreeSet::new(), Duration::ZERO);
@@ -47,7 +47,7 @@ pub(super) async fn sample(shared: Arc<Shared>) {
                 && let Some(event) = open(&shared, row)
             {
                 known.insert((date, stamp));
-                shared.note_date(&event);
+                shared.record_date(&event);
             }
         }
     }

@@ -44,12 +44,12 @@ pub(super) fn subscribers(knobs: FeedKnobs) -> impl Iterator<Item = String> {
 
 /// Defines a target, and makes the bucket use it.
 async fn configure<S: Setting>(
-    front: &RunningGateway,
+    daemon: &RunningGateway,
     bucket: BucketId,
     (name, destination): (&str, Destination),
     rules: S,
 ) -> Result<(), DomainError> {
-    let control = &front.gateway.control;
+    let control = &daemon.gateway.control;
     let document = setting::encode(&rules).map_err(|error| DomainError::Internal(error.to_string()))?;
     let target = Target { destination, buckets: [bucket].into(), all_buckets: false, alerts: false };
     control.set_target(name, Some(target)).await?;
@@ -58,7 +58,7 @@ async fn configure<S: Setting>(
 
 /// Replicates a bucket with its deletions. All targets lead to the same simulated bucket.
 pub(in crate::sim) async fn replicate(
-    front: &RunningGateway,
+    daemon: &RunningGateway,
     bucket: BucketId,
     target: &str,
 ) -> Result<(), DomainError> {
@@ -69,7 +69,7 @@ pub(in crate::sim) async fn replicate(
         secret_access_key: "secret".into(),
         ..RemoteStore::default()
     });
-    configure(front, bucket, (target, store), Replication::new(target, "replica", "", true)).await
+    configure(daemon, bucket, (target, store), Replication::new(target, "replica", "", true)).await
 }
 
 impl Targets {
@@ -84,12 +84,12 @@ impl Targets {
         // The manager closes a feed without subscribers after `keep_read`, which must not happen before the targets are configured.
         let trimming = if knobs.trimming == Trimming::ReadEvents { Trimming::Never } else { knobs.trimming };
         let (store, planted) = (targets.store.clone(), world.bug.map(Bug::planted).unwrap_or_default());
-        world.on_gateway_start(move |front| {
-            front.gateway.overlay.set_connector(store.connector());
+        world.on_gateway_start(move |daemon| {
+            daemon.gateway.overlay.set_connector(store.connector());
             let retention = Some(trimming.retention());
             let options = delivery::Options { planted, retention, ..delivery::Options::default() };
             // The delivery ends with the gateway's tasks.
-            drop(delivery::start(&front.gateway, options));
+            drop(delivery::start(&daemon.gateway, options));
         });
         let listening = targets.receiver.clone().listen().await?;
         let subscribing = shared.spawn("configure targets", targets.clone().subscribe());
@@ -103,11 +103,11 @@ impl Targets {
     async fn subscribe(self: Arc<Self>) {
         let shared = &self.shared;
         let mut random = shared.site.world.rng("targets");
-        shared.time_to_subscribe(&mut random).await;
+        shared.wait_to_subscribe(&mut random).await;
         loop {
             let this = self.clone();
             let gateway = shared.any_gateway(&mut random);
-            match shared.site.call(gateway, |front| this.configure_all(front)).await {
+            match shared.site.call(gateway, |daemon| this.configure_all(daemon)).await {
                 Ok(()) => break,
                 Err(failure) => shared.log("t", format!("cannot configure the targets: {failure}")),
             }
@@ -118,16 +118,16 @@ impl Targets {
         *self.since.lock() = Some(shared.now());
     }
 
-    async fn configure_all(self: Arc<Self>, front: RunningGateway) -> Result<(), DomainError> {
+    async fn configure_all(self: Arc<Self>, daemon: RunningGateway) -> Result<(), DomainError> {
         let (bucket, knobs) = (self.shared.bucket.id(), self.shared.knobs);
         if knobs.has_webhook {
             let webhook = Destination::Webhook(Webhook { url: self.receiver.url(), ..Webhook::default() });
             let mut rules = Notification::default();
             rules.add(WEBHOOK, EventSet::WORDS.map(|(_, name)| name.to_owned()).into(), "", "");
-            configure(&front, bucket, (WEBHOOK, webhook), rules).await?;
+            configure(&daemon, bucket, (WEBHOOK, webhook), rules).await?;
         }
         if knobs.has_replication {
-            replicate(&front, bucket, STORE).await?;
+            replicate(&daemon, bucket, STORE).await?;
         }
         Ok(())
     }
@@ -142,26 +142,27 @@ impl Targets {
         }
         if shared.knobs.has_replication {
             let bucket = shared.bucket.id();
-            let settings =
-                shared.site.call(0, |front| async move { front.gateway.control.read_settings(bucket).await });
+            let settings = shared
+                .site
+                .call(0, |daemon| async move { daemon.gateway.control.read_settings(bucket).await });
             let status =
                 settings.await.map(|settings| delivery::replicate::status(&settings, "")).unwrap_or_default();
-            found.extend(objects.iter().filter_map(|(key, ours)| self.difference(key, ours, &status)));
+            found.extend(objects.iter().filter_map(|(key, source)| self.difference(key, source, &status)));
         }
         found
     }
 
     /// The copy may differ only in the two cases that the design leaves to the weekly comparison, or if replication reports that it
     /// has kept it. After a takeover or a gap, wrong clocks and collected tombstones can leave no evidence of a client's change.
-    fn difference(&self, key: &str, ours: &Current, status: &ReplicationProgress) -> Option<Violation> {
-        let theirs = self.store.current(key);
+    fn difference(&self, key: &str, source: &Current, status: &ReplicationProgress) -> Option<Violation> {
+        let replica = self.store.current(key);
         let may_lack_event = self.shared.site.journal.read(|writes| {
             let unanswered = writes.iter().filter(|write| write.outcome == Outcome::Unknown);
-            unanswered.filter(|write| write.key == key).any(|write| write.may_cause(ours))
+            unanswered.filter(|write| write.key == key).any(|write| write.may_cause(source))
         });
-        let is_wrong = theirs != *ours && !may_lack_event && !self.store.was_overtaken(key, ours);
+        let is_wrong = replica != *source && !may_lack_event && !self.store.was_overtaken(key, source);
         let is_reported =
-            match ours {
+            match source {
                 None => status.extra_objects > 0,
                 Some(_) => {
                     status.failures.iter().any(|failure| {
@@ -169,10 +170,11 @@ impl Targets {
                     }) || status.failed_objects > status.failures.len() as u64
                 }
             };
-        if is_wrong && is_reported && theirs.is_some() {
+        if is_wrong && is_reported && replica.is_some() {
             self.shared.site.tally("replication: kept a copy for lack of evidence");
             return None;
         }
-        is_wrong.then(|| check::violation(key, format!("the other store has {theirs:?} instead of {ours:?}")))
+        is_wrong
+            .then(|| check::violation(key, format!("the other store has {replica:?} instead of {source:?}")))
     }
 }

@@ -26,7 +26,7 @@ fn with_consumers<T>(bug: Option<Bug>, feed: FeedKnobs, test: impl AsyncFnOnce(&
     })
 }
 
-/// The object is replaced during its upload. No event can mend the copy, because readers have stopped fencing. Returns the size of
+/// The object is replaced during its upload. No event can repair the copy, because readers have stopped fencing. Returns the size of
 /// the copy.
 async fn replaced_during_its_upload(site: &Site, consumers: &Consumers) -> Option<u64> {
     let store = &consumers.targets.store;
@@ -35,7 +35,7 @@ async fn replaced_during_its_upload(site: &Site, consumers: &Consumers) -> Optio
     assert!(site.put("t", 0, KEY, 10, 0).await);
     tokio::time::sleep(10 * SECOND).await;
     assert_eq!(store.current(KEY), None);
-    site.world.on_gateway_start(|front| front.gateway.feed.set_fence_delay(Duration::from_hours(1)));
+    site.world.on_gateway_start(|daemon| daemon.gateway.feed.set_fence_delay(Duration::from_hours(1)));
     assert!(site.put("t", 0, KEY, 20, 0).await);
     tokio::time::sleep(40 * SECOND).await;
     store.current(KEY).map(|(size, _)| size)
@@ -48,9 +48,9 @@ fn replication_reads_an_object_again_after_it_has_sent_it() {
     assert_eq!(with_consumers(Some(Bug::NoSecondRead), feed, replaced_during_its_upload), Some(10));
 }
 
-async fn wait_until(mut holds: impl FnMut() -> bool) {
+async fn wait_until(mut condition: impl FnMut() -> bool) {
     let wait = async {
-        while !holds() {
+        while !condition() {
             tokio::time::sleep(Duration::from_millis(10)).await;
         }
     };
@@ -70,8 +70,8 @@ async fn keys_until(reader: &mut Reader, last: &str) -> Vec<String> {
 
 /// Starts to replace the nodes 0 to 2 by 3 to 5. Once these have copied everything, it cuts all links between nodes, so that the
 /// change stays in its first phase. Returns those links.
-async fn hold_a_layout_change(world: &World) -> Vec<Link> {
-    let manager = world.front(0).unwrap().layout;
+async fn stall_layout_change(world: &World) -> Vec<Link> {
+    let manager = world.running_gateway(0).unwrap().layout;
     let replace = |staged: &mut StagedChanges, stamp| {
         for zone in 0..3 {
             staged.stage_role(world.id(zone), None, stamp);
@@ -89,12 +89,12 @@ async fn hold_a_layout_change(world: &World) -> Vec<Link> {
 /// A reader fences a date far ahead after the new nodes have copied the feed. When they have taken over, a gateway whose clock is
 /// behind that date writes. Returns how many new nodes got the fence from the reader, and the keys that it reads afterwards.
 async fn fenced_during_a_layout_change(site: Site) -> (usize, Vec<String>) {
-    let (world, front) = (&site.world, site.world.front(0).unwrap());
-    let phase = || front.membership.cluster().layout().phase;
-    let bucket = front.gateway.control.resolve(BUCKET).await.unwrap();
+    let (world, daemon) = (&site.world, site.world.running_gateway(0).unwrap());
+    let phase = || daemon.membership.cluster().layout().phase;
+    let bucket = daemon.gateway.control.resolve(BUCKET).await.unwrap();
     let shard = Shard { bucket: bucket.id(), index: 0 };
-    let mut reader = front.gateway.feed.reader(shard, front.gateway.feed.open(shard).await.unwrap());
-    let links = hold_a_layout_change(world).await;
+    let mut reader = daemon.gateway.feed.reader(shard, daemon.gateway.feed.open(shard).await.unwrap());
+    let links = stall_layout_change(world).await;
     assert!(site.put("t", 0, "ahead", 1, 0).await);
     keys_until(&mut reader, "ahead").await;
     assert_eq!(phase(), Phase::Introduced);
@@ -140,7 +140,7 @@ fn a_reader_does_not_keep_overtaking_a_distant_writer() {
                     world.network.set_latency(gateway, node, Duration::from_millis(delay), Duration::ZERO);
                 }
             }
-            let gateway = world.front(1).unwrap().gateway;
+            let gateway = world.running_gateway(1).unwrap().gateway;
             let shard = Shard { bucket: gateway.control.resolve(BUCKET).await.unwrap().id(), index: 0 };
             gateway.feed.set_fence_delay(Duration::ZERO);
             let mut reader = gateway.feed.reader(shard, gateway.feed.open(shard).await.unwrap());

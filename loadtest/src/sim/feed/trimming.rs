@@ -11,13 +11,13 @@ use rand::RngExt as _;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// For the nodes to delete events that were trimmed.
-const DROPPED_WITHIN: Duration = Duration::from_mins(2);
+/// The time allowed for the nodes to delete events that were trimmed.
+const DELETION_TIMEOUT: Duration = Duration::from_mins(2);
 
 pub(super) async fn run(shared: Arc<Shared>) {
     let mut random = shared.site.world.rng("feed trimmer");
     loop {
-        shared.faults_begin().await;
+        shared.wait_for_faults().await;
         tokio::time::sleep(Duration::from_millis(random.random_range(100..2_000))).await;
         let result = trim(&shared, shared.any_gateway(&mut random), shared.knobs.trimming.retention()).await;
         shared.site.count("feed trim", &result);
@@ -29,9 +29,9 @@ async fn trim(shared: &Shared, gateway: usize, retention: Retention) -> Result<(
     let mut subscribers: Vec<String> = targets::subscribers(shared.knobs).collect();
     subscribers.extend(shared.knobs.has_direct_subscriber().then(|| SUBSCRIBER.to_owned()));
     let bucket = shared.bucket.clone();
-    let trim = shared.site.call(gateway, |front| async move {
-        let one = |shard| front.gateway.feed.trim(shard, &subscribers, retention);
-        futures::future::try_join_all(Shard::all(&bucket.row).map(one)).await
+    let trim = shared.site.call(gateway, |daemon| async move {
+        let trim_shard = |shard| daemon.gateway.feed.trim(shard, &subscribers, retention);
+        futures::future::try_join_all(Shard::all(&bucket.row).map(trim_shard)).await
     });
     let closed = trim.await?.into_iter().filter(|state| *state == Trimmed::Closed).count();
     shared.log("trim", format!("gateway {gateway} has trimmed; {closed} shards are closed"));
@@ -44,8 +44,8 @@ pub(super) async fn check(shared: &Shared) -> anyhow::Result<()> {
     // A gateway does not trim an unchanged feed twice with the same bound.
     let bound = bound.saturating_sub(1);
     let trimmed = trim(shared, 0, Trimming::Beyond(bound).retention()).await;
-    trimmed.map_err(|failure| anyhow::anyhow!("cannot trim the feed at rest: {failure}"))?;
-    let (world, deadline) = (&shared.site.world, shared.now() + DROPPED_WITHIN);
+    trimmed.map_err(|failure| anyhow::anyhow!("cannot trim the feed on a quiescent cluster: {failure}"))?;
+    let (world, deadline) = (&shared.site.world, shared.now() + DELETION_TIMEOUT);
     for host in world.storage_hosts().filter(|host| !world.is_gone(*host)) {
         while let Some(count) = largest_shard(shared, host)?.filter(|count| *count > bound) {
             let name = world.name(host);

@@ -15,8 +15,8 @@ use std::time::Duration;
 const PROBE: &str = "probe/small";
 /// How soon a waiter notices a write: on a converged cluster, and while faults leave a healthy quorum. Both are
 /// shorter than the 30 s after which a watch wakes without a change.
-const AT_REST: Duration = Duration::from_secs(5);
-const WITH_QUORUM: Duration = Duration::from_secs(20);
+const QUIESCENT_WAKE_TIMEOUT: Duration = Duration::from_secs(5);
+const DEGRADED_WAKE_TIMEOUT: Duration = Duration::from_secs(20);
 
 pub(super) struct Waiter {
     shared: Arc<Shared>,
@@ -48,7 +48,9 @@ impl Waiter {
         let key = self.choose_key().await;
         loop {
             let (this, key) = (self.clone(), key.clone());
-            self.shared.on_gateway(self.gateway, |front| async move { this.wait(&front, &key).await }).await;
+            self.shared
+                .on_gateway(self.gateway, |daemon| async move { this.wait(&daemon, &key).await })
+                .await;
             tokio::time::sleep(RETRY_PAUSE).await;
         }
     }
@@ -68,8 +70,8 @@ impl Waiter {
         }
     }
 
-    async fn wait(&self, front: &RunningGateway, key: &str) {
-        let (objects, bucket) = (&front.gateway.objects, &self.shared.bucket);
+    async fn wait(&self, daemon: &RunningGateway, key: &str) {
+        let (objects, bucket) = (&daemon.gateway.objects, &self.shared.bucket);
         let mut watch = objects.watch(bucket, key);
         loop {
             if let Ok(_) | Err(DomainError::NoSuchKey { .. }) = objects.head(bucket, key, None).await {
@@ -85,18 +87,18 @@ impl Waiter {
 
     /// The writes of this round that a waiter has noticed too late, or not at all. Its final writes began at `final_start`.
     pub(super) async fn check(waiters: &[Arc<Self>], final_start: Duration) -> Vec<Violation> {
-        tokio::time::sleep(AT_REST).await;
+        tokio::time::sleep(QUIESCENT_WAKE_TIMEOUT).await;
         waiters.iter().flat_map(|waiter| waiter.unnoticed(final_start)).collect()
     }
 
     fn unnoticed(&self, final_start: Duration) -> Vec<Violation> {
         let (site, state) = (&self.shared.site, &mut *self.state.lock());
         let checked = std::mem::replace(&mut state.checked, self.shared.now());
-        let has_quorum = liveness::is_due(&site.world, self.gateway);
+        let has_quorum = liveness::must_be_served(&site.world, self.gateway);
         let deadline = |write: &Write| match write.start {
             start if start < checked => None,
-            start if start < final_start && has_quorum => Some(write.end + WITH_QUORUM),
-            _ => Some(write.end.max(final_start) + AT_REST),
+            start if start < final_start && has_quorum => Some(write.end + DEGRADED_WAKE_TIMEOUT),
+            _ => Some(write.end.max(final_start) + QUIESCENT_WAKE_TIMEOUT),
         };
         let Some(key) = &state.key else { return Vec::new() };
         site.journal.read(|writes| check::unnoticed(writes, key, &state.read_times, deadline))

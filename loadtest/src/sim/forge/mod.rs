@@ -30,19 +30,19 @@ use rows::{RequestKind, TECHNIQUES};
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
-/// The share of the replies that are forged. The others keep the node in use as a replica.
+/// The fraction of the replies that are forged. The others keep the node in use as a replica.
 const FORGED_SHARE: f64 = 0.7;
 /// Genuine rows that are kept of each table, to be moved elsewhere.
 const DONORS: usize = 32;
 
 /// A row that no gateway wrote.
 #[derive(Clone)]
-pub(super) struct Invention {
+pub(super) struct ForgedRow {
     pub(super) place: ReadRow,
     pub(super) row: RowBytes,
 }
 
-impl Invention {
+impl ForgedRow {
     pub(in crate::sim) fn is_at<R: Row>(&self, row: &R) -> bool {
         let place = &self.place;
         place.table == R::TABLE
@@ -51,7 +51,7 @@ impl Invention {
     }
 }
 
-impl Invention {
+impl ForgedRow {
     pub(super) fn of<R: Row>(row: &R) -> Self {
         Self {
             place: ReadRow { table: R::TABLE, partition_key: row.partition_key(), sort_key: row.sort_key() },
@@ -67,7 +67,7 @@ pub(super) struct Forger(Arc<Mutex<State>>);
 struct State {
     random: StdRng,
     is_active: bool,
-    inventions: Vec<Invention>,
+    forged_rows: Vec<ForgedRow>,
     donors: BTreeMap<TableId, VecDeque<Vec<u8>>>,
     /// Forgeries by message and by technique.
     counts: BTreeMap<String, u64>,
@@ -77,7 +77,13 @@ impl Forger {
     /// It is honest until [`Forger::set_active`].
     pub(super) fn new(random: StdRng) -> Self {
         let (donors, counts) = (BTreeMap::new(), BTreeMap::new());
-        Self(Arc::new(Mutex::new(State { random, is_active: false, inventions: Vec::new(), donors, counts })))
+        Self(Arc::new(Mutex::new(State {
+            random,
+            is_active: false,
+            forged_rows: Vec::new(),
+            donors,
+            counts,
+        })))
     }
 
     pub(super) fn set_active(&self, is_active: bool) {
@@ -85,12 +91,12 @@ impl Forger {
     }
 
     /// From now on, these rows are in every reply that can hold them.
-    pub(super) fn set_inventions(&self, inventions: Vec<Invention>) {
-        self.0.lock().inventions = inventions;
+    pub(super) fn set_forged_rows(&self, forged_rows: Vec<ForgedRow>) {
+        self.0.lock().forged_rows = forged_rows;
     }
 
-    pub(super) fn inventions(&self) -> Vec<Invention> {
-        self.0.lock().inventions.clone()
+    pub(super) fn forged_rows(&self) -> Vec<ForgedRow> {
+        self.0.lock().forged_rows.clone()
     }
 
     pub(super) fn counts(&self) -> BTreeMap<String, u64> {
@@ -106,24 +112,29 @@ impl State {
         *self.counts.entry(what).or_default() += 1;
     }
 
-    /// The reply to a read of an invented row, which the node gives even for a partition that it does not hold.
-    fn invented_reply(&mut self, method: u16, head: &[u8]) -> Option<Bytes> {
+    /// The reply to a read of a forged row, which the node gives even for a partition that it does not hold.
+    fn forged_reply(&mut self, method: u16, head: &[u8]) -> Option<Bytes> {
         if !self.is_active || method != ReadRow::METHOD {
             return None;
         }
         let read = request::<ReadRow>(head).ok()?;
-        let row = self.inventions.iter().find(|invention| invention.place == read)?.row.bytes.clone();
+        let row = self.forged_rows.iter().find(|forged_row| forged_row.place == read)?.row.bytes.clone();
         self.count("forgery: invented row".into());
         Some(message::encode(&ReadRowReply { row: Some(row.into()) }))
     }
 
-    fn invented_in(&self, table: TableId, partition_key: &[u8]) -> Vec<Vec<u8>> {
-        let is_there = |it: &&Invention| it.place.table == table && it.place.partition_key == partition_key;
-        self.inventions.iter().filter(is_there).map(|invention| invention.row.bytes.clone()).collect()
+    fn forged_in(&self, table: TableId, partition_key: &[u8]) -> Vec<Vec<u8>> {
+        let is_in_partition =
+            |it: &&ForgedRow| it.place.table == table && it.place.partition_key == partition_key;
+        self.forged_rows
+            .iter()
+            .filter(is_in_partition)
+            .map(|forged_row| forged_row.row.bytes.clone())
+            .collect()
     }
 
     /// Remembers one of the rows of a reply to `M`, and usually forges it.
-    fn forge<M: Message>(&mut self, table: TableId, asked: RequestKind, mut rows: Rows<'_>) {
+    fn forge<M: Message>(&mut self, table: TableId, request_kind: RequestKind, mut rows: Rows<'_>) {
         if rows.is_empty() {
             return;
         }
@@ -137,7 +148,7 @@ impl State {
             return;
         }
         let technique = TECHNIQUES[self.random.random_range(0..TECHNIQUES.len())];
-        let attempt = rows::Attempt { technique, asked, choice: self.random.random_range(0..1 << 16) };
+        let attempt = rows::Attempt { technique, request_kind, choice: self.random.random_range(0..1 << 16) };
         if let Some(forged) = attempt.forge(table, row, donors.make_contiguous()) {
             *row = forged;
             self.count(format!("forgery: in {}", M::NAME));
@@ -145,7 +156,7 @@ impl State {
         }
     }
 
-    /// The genuine event stays beside the forgery, because replacing it would withhold it.
+    /// The genuine event is sent along with the forgery, because replacing it would withhold it.
     fn add_forged_event(&mut self, page: &mut EventPage) {
         let mut copies = page.events.clone();
         self.forge::<ReadEvents>(
@@ -181,7 +192,7 @@ impl State {
                 let mut reply: ReadRangeReply = message::decode(ReadRange::NAME, &honest)?;
                 let rows = reply.rows.iter_mut().map(|row| &mut **row).collect();
                 self.forge::<ReadRange>(read.table, RequestKind::Range, rows);
-                for row in self.invented_in(read.table, &read.partition_key) {
+                for row in self.forged_in(read.table, &read.partition_key) {
                     reply.rows.push(row.into());
                 }
                 message::encode(&reply)
@@ -193,7 +204,7 @@ impl State {
                     ListEntry::Row(row) | ListEntry::Prefix { witness: row, .. } => row,
                 });
                 self.forge::<ListKeys>(list.table, RequestKind::Range, rows.collect());
-                let invented = self.invented_in(list.table, &list.partition_key);
+                let invented = self.forged_in(list.table, &list.partition_key);
                 reply.entries.extend(invented.into_iter().map(ListEntry::Row));
                 message::encode(&reply)
             }
@@ -229,7 +240,7 @@ impl Interceptor for Forger {
             return honest.handle(call).await;
         }
         let (method, head) = (call.method, call.head.clone());
-        let invented = self.0.lock().invented_reply(method, &head);
+        let invented = self.0.lock().forged_reply(method, &head);
         if let Some(reply) = invented {
             return Ok((reply, Body::empty()));
         }

@@ -57,7 +57,7 @@ pub(super) enum RequestKind {
 #[derive(Clone, Copy)]
 pub(super) struct Attempt {
     pub(super) technique: Technique,
-    pub(super) asked: RequestKind,
+    pub(super) request_kind: RequestKind,
     /// Selects the field, the bit and the donor.
     pub(super) choice: usize,
 }
@@ -104,7 +104,8 @@ impl Attempt {
 
     /// A sealed row that belongs elsewhere.
     fn donor<R: Forgeable>(self, row: &R, donors: &[Vec<u8>]) -> Option<R> {
-        let needs_other_partition = self.technique == Technique::Misplace && self.asked == RequestKind::Range;
+        let needs_other_partition =
+            self.technique == Technique::Misplace && self.request_kind == RequestKind::Range;
         let is_foreign = |donor: &R| {
             donor.partition_key() != row.partition_key()
                 || (!needs_other_partition && donor.name() != row.name())
@@ -335,10 +336,10 @@ impl Forgeable for FeedRow {
     }
 
     fn graft(&mut self, donor: Self, _: usize) {
-        if let (FeedEntry::Event { state, .. }, FeedEntry::Event { state: theirs, .. }) =
+        if let (FeedEntry::Event { state, .. }, FeedEntry::Event { state: donor_state, .. }) =
             (&mut self.entry, donor.entry)
         {
-            *state = theirs;
+            *state = donor_state;
         }
     }
 }

@@ -1,4 +1,4 @@
-//! What a seed decides about encryption: whether the keys change, and whether a node is dishonest.
+//! Seed-derived settings for encryption: whether the keys change, and whether a node is dishonest.
 
 use super::{EncryptionKnobs, Knobs, pick, rng};
 use crate::sim::options::{Dishonesty, Encryption, Members, Options, name_of};

@@ -1,4 +1,4 @@
-//! What a seed decides about the change feed: whether the bucket has one, and who consumes it.
+//! Seed-derived settings for the change feed: whether the bucket has one, and who consumes it.
 
 use super::{FeedKnobs, Knobs, Trimming, pick, rng};
 use crate::sim::faults::mix::Kind;
@@ -6,15 +6,15 @@ use crate::sim::options::{Bug, Needs, Options};
 use rand::RngExt as _;
 use std::time::Duration;
 
-/// The share of the seeds that have a feed without being asked for one.
-const SHARE: f64 = 0.3;
+/// The fraction of the seeds that have a feed without being asked for one.
+const SEED_FRACTION: f64 = 0.3;
 
 impl Knobs {
     /// It has a random stream of its own, so that it changes nothing in the seeds without a feed.
     pub(super) fn draw_feed(&mut self, options: &Options) {
         use Trimming::{Beyond, Never, ReadEvents};
         let random = &mut rng(options.seed, "feed");
-        let is_drawn = random.random_bool(SHARE);
+        let is_drawn = random.random_bool(SEED_FRACTION);
         if !options.feed().unwrap_or(is_drawn) {
             return;
         }

@@ -17,7 +17,7 @@ const LOST_ZONE: usize = ZONES - 1;
 const DAY: Duration = Duration::from_hours(24);
 
 /// How many of the nodes are replaced: a tenth, and at least one.
-pub(in crate::sim) fn replaced_of(nodes: usize) -> usize {
+pub(in crate::sim) fn replacement_count(nodes: usize) -> usize {
     (nodes / 10).max(1)
 }
 
@@ -43,7 +43,7 @@ impl Knobs {
             links[zone].0 = Duration::ZERO;
         }
         Self {
-            storage: (0..nodes).chain(nodes - replaced_of(nodes)..nodes).map(host).collect(),
+            storage: (0..nodes).chain(nodes - replacement_count(nodes)..nodes).map(host).collect(),
             partition_bits: partition_bits_for(nodes),
             roles: nodes,
             configured_peers: ZONES,
@@ -53,7 +53,7 @@ impl Knobs {
             disks: 1,
             clients: 4,
             keys: 100,
-            think: Duration::from_millis(50),
+            think_time: Duration::from_millis(50),
             budget: 100,
             fault_every: None,
             // Naming the victims makes `liveness` require that every request is served.
@@ -62,7 +62,7 @@ impl Knobs {
             versions: false,
             requests: Requests {
                 put: 40,
-                alike: 0.1,
+                duplicate_fraction: 0.1,
                 delete: 5,
                 copy: 5,
                 multipart: 3,
@@ -84,7 +84,7 @@ impl Knobs {
                 down_after: Duration::from_secs(15),
                 ..quick_workers(&drawn.workers)
             },
-            long: false,
+            collects_uncommitted: false,
             rounds: 1,
             rpc: Limits { padding: 0, ..Limits::default() },
             ..drawn
@@ -112,7 +112,7 @@ impl Knobs {
         self.domain.index_shards = pick(random, &[2, 4, 16]);
         self.commit.leaf_index_rows = pick(random, &[1, 1, 2]);
         (self.budget, self.rounds) = (self.budget.min(100), 1);
-        (self.long, self.large_parts) = (false, false);
+        (self.collects_uncommitted, self.large_parts) = (false, false);
         // Anti-entropy must not bring back a collected row, so some runs still wait for the tombstones.
         let is_plain = options.workload() == Workload::Objects
             && !options.k2v

@@ -1,4 +1,4 @@
-//! What a seed decides about membership: secret or roster, signatures, and which machines join, leave and lie.
+//! Seed-derived settings for membership: secret or roster, signatures, and which machines join, leave and lie.
 
 use super::{HostKnobs, JoinPlan, Knobs, Rival, Signatures, ZONES, clock_offset, pick, rng};
 use crate::sim::faults::mix::Kind;
@@ -8,19 +8,19 @@ use rand::RngExt as _;
 use rand::rngs::StdRng;
 
 impl Knobs {
-    /// Whether the cluster depends on a node for joining or for its routes, so that it must not be lost for good.
-    pub(in crate::sim) fn must_stay(&self, host: HostId) -> bool {
+    /// Whether the cluster depends on a node for joining or for its routes, so that it must not be lost permanently.
+    pub(in crate::sim) fn is_indispensable(&self, host: HostId) -> bool {
         host == self.members.anchor && !(self.members.joins.is_empty() && self.nat.closed.is_empty())
     }
 
-    /// Adds a storage host without a role. Faults strike it if they strike the other nodes of its zone.
+    /// Adds a storage host without a role. Faults affect it if they affect the other nodes of its zone.
     pub(in crate::sim) fn add_node(&mut self, zone: usize, clock_offset: i64) -> HostId {
         let host = self.storage.len();
         if let Some(victims) = &mut self.victims {
-            let is_struck =
+            let is_affected =
                 victims.iter().any(|victim| self.storage.get(*victim).is_some_and(|node| node.zone == zone));
             victims.iter_mut().filter(|victim| **victim >= host).for_each(|gateway| *gateway += 1);
-            victims.extend(is_struck.then_some(host));
+            victims.extend(is_affected.then_some(host));
         }
         self.storage.push(HostKnobs { zone, clock_offset });
         host
@@ -55,8 +55,8 @@ impl Knobs {
                 _ if options.bug_needs(Needs::Lies) => Roster,
                 // A run that looks for another bug must not fail for a reason of membership.
                 _ if options.bug.is_some() => Secret,
-                // Turmoil needs exactly one spare node for each node in the layout.
-                Joining if self.turmoil => Roster,
+                // Layout churn needs exactly one spare node for each node in the layout.
+                Joining if self.layout_churn => Roster,
                 drawn => drawn,
             };
         let fits = options.encryption().is_none_or(|encryption| encryption.works_with(drawn));

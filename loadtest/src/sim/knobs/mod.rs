@@ -12,7 +12,7 @@ mod thin;
 mod topology;
 
 pub(super) use consumers::{FeedKnobs, Trimming};
-pub(super) use large::replaced_of;
+pub(super) use large::replacement_count;
 pub(super) use share_settings::{CAPACITIES, Loss, Shape, ShareKnobs, Trigger, WITNESS_ZONE};
 pub(super) use topology::{EncryptionKnobs, JoinPlan, MemberKnobs, Nat, Rival, Signatures, ThinLinks};
 
@@ -34,12 +34,12 @@ use std::time::Duration;
 
 /// Zones of every simulated cluster.
 pub(super) const ZONES: usize = 3;
-/// Mean time between two changes of the layout in runs of turmoil, at most.
-const TURMOIL_EVERY: Duration = Duration::from_secs(5);
+/// Mean time between two changes of the layout in layout churn runs, at most.
+const CHURN_INTERVAL: Duration = Duration::from_secs(5);
 /// How long tombstones of K2V items are kept.
-const TOMBSTONES_OF_ITEMS: [Duration; 3] =
+const K2V_TOMBSTONE_DELAYS: [Duration; 3] =
     [Duration::from_secs(1), Duration::from_secs(30), Duration::from_hours(24)];
-/// Smaller blocks would stay whole.
+/// Smaller blocks are not erasure coded.
 const MIN_CODED_BLOCK: usize = 16 << 10;
 const HOUR: i64 = 3_600_000_000;
 const YEAR: i64 = 365 * 24 * HOUR;
@@ -65,7 +65,7 @@ pub(super) struct Knobs {
     /// The mean time between layout changes. `None` disables them.
     pub(super) layout_every: Option<Duration>,
     /// Whether layout changes slowly replace whole replica sets, while gateways learn of them late.
-    pub(super) turmoil: bool,
+    pub(super) layout_churn: bool,
     pub(super) gateways: Vec<HostKnobs>,
     /// One-way latency and jitter between two zones; the same zone is 0.
     pub(super) latency: Latencies,
@@ -73,10 +73,10 @@ pub(super) struct Knobs {
     pub(super) clients: usize,
     pub(super) keys: usize,
     /// Longest pause of a client between two operations.
-    pub(super) think: Duration,
+    pub(super) think_time: Duration,
     /// Requests in one round, of all clients together: in bursts, and spread over the round.
     pub(super) budget: u32,
-    /// How long clients work and faults come.
+    /// How long clients work and faults are injected.
     pub(super) seconds: u64,
     /// Mean time between two faults; none: no faults at all.
     pub(super) fault_every: Option<Duration>,
@@ -95,12 +95,12 @@ pub(super) struct Knobs {
     pub(super) blocks: BlockConfig,
     pub(super) commit: commit::Config,
     pub(super) workers: Settings,
-    /// Whether the end of the run waits until uploads that never committed are cleared away too.
-    pub(super) long: bool,
+    /// Whether the end of the run waits until uploads that never committed are garbage collected too.
+    pub(super) collects_uncommitted: bool,
     /// The number of clients of the conditional workload. Zero in other workloads.
-    pub(super) contenders: usize,
+    pub(super) cas_clients: usize,
     /// The number of clients of the versioning workload. Zero in other workloads.
-    pub(super) keepers: usize,
+    pub(super) version_clients: usize,
     /// The number of fault phases. The cluster converges after each.
     pub(super) rounds: u32,
     pub(super) rpc: Limits,
@@ -121,7 +121,7 @@ pub(super) struct Knobs {
 pub(super) struct Requests {
     pub(super) put: u32,
     /// The fraction of puts that reuse a content, so that blocks are shared.
-    pub(super) alike: f64,
+    pub(super) duplicate_fraction: f64,
     pub(super) delete: u32,
     pub(super) copy: u32,
     pub(super) multipart: u32,
@@ -131,8 +131,16 @@ pub(super) struct Requests {
 }
 
 /// Many small writes, and reads that see them.
-const BRISK: Requests =
-    Requests { put: 60, alike: 0.0, delete: 15, copy: 5, multipart: 2, abandon: 1, list: 15, get: 50 };
+const WRITE_HEAVY: Requests = Requests {
+    put: 60,
+    duplicate_fraction: 0.0,
+    delete: 15,
+    copy: 5,
+    multipart: 2,
+    abandon: 1,
+    list: 15,
+    get: 50,
+};
 
 /// One-way latency and jitter between two zones.
 type Latencies = [[(Duration, Duration); ZONES]; ZONES];
@@ -160,14 +168,14 @@ pub(super) fn clock_offset(random: &mut StdRng) -> i64 {
 }
 
 impl Knobs {
-    /// Whether faults may strike a host.
+    /// Whether faults may affect a host.
     pub(super) fn may_fail(&self, host: HostId) -> bool {
         self.victims.as_ref().is_none_or(|victims| victims.contains(&host))
     }
 
     /// Whether references of versions that were never committed must be gone in the end.
     pub(super) fn waits_for_uncommitted(&self) -> bool {
-        self.long
+        self.collects_uncommitted
     }
 
     /// Whether all blocks are scrubbed before the run ends.
@@ -177,7 +185,7 @@ impl Knobs {
 
     /// The time within which a healed cluster with a stable layout finishes its background work. It allows for several occurrences of each delay,
     /// with errors and backoff in between.
-    pub(super) fn settles_within(&self) -> Duration {
+    pub(super) fn convergence_timeout(&self) -> Duration {
         let workers = &self.workers;
         let chain = workers.drop_delay
             + 4 * workers.takeover_delay
@@ -188,7 +196,8 @@ impl Knobs {
             + 2 * workers.anti_entropy_interval
             + if self.scrubs_in_time() { 2 * workers.scrub_interval } else { Duration::ZERO };
         // Entries that a clock dated into the future begin to age when that is noticed.
-        let uncommitted = if self.long { 2 * workers.uncommitted_age } else { Duration::ZERO };
+        let uncommitted =
+            if self.collects_uncommitted { 2 * workers.uncommitted_age } else { Duration::ZERO };
         Duration::from_mins(5) + 2 * chain + uncommitted
     }
 
@@ -257,11 +266,11 @@ impl Knobs {
         let host = |random: &mut StdRng, zone| HostKnobs { zone, clock_offset: clock_offset(random) };
         let layout_every = random.random_bool(0.6).then(|| Duration::from_secs(random.random_range(2..20)));
         let spares = if layout_every.is_some() { random.random_range(0..=3) } else { 0 };
-        let turmoil = layout_every.is_some()
+        let layout_churn = layout_every.is_some()
             && options.nodes.is_none()
             && rng(options.seed, "turmoil").random_bool(0.4);
         // One spare for each node, so that all data moves.
-        let (nodes, spares) = if turmoil { (ZONES, ZONES) } else { (nodes, spares) };
+        let (nodes, spares) = if layout_churn { (ZONES, ZONES) } else { (nodes, spares) };
         let storage: Vec<HostKnobs> = (0..nodes + spares).map(|index| host(random, index % ZONES)).collect();
         let gateways = random.random_range(2..=3);
         let gateways: Vec<HostKnobs> = (0..gateways)
@@ -271,65 +280,69 @@ impl Knobs {
             })
             .collect();
         let latency = draw_latency(random);
-        let calm = random.random_bool(0.05);
+        let is_fault_free = random.random_bool(0.05);
         let mix = Mix::new(random);
         let victims = random.random_bool(0.3).then(|| draw_victims(random, &storage, &gateways));
-        let victims = victims.filter(|_| !turmoil);
+        let victims = victims.filter(|_| !layout_churn);
         let seconds = pick(random, &[5, 10, 20, 20, 40]);
-        // A layout does not move on while nodes are down.
+        // A layout change does not advance while nodes are down.
         let fault_every =
-            Duration::from_millis(random.random_range(500..5_000)) * if turmoil { 6 } else { 1 };
+            Duration::from_millis(random.random_range(500..5_000)) * if layout_churn { 6 } else { 1 };
         let mut domain = draw_domain(random);
-        if turmoil {
+        if layout_churn {
             domain.inline_max = domain.inline_max.max(512);
         }
         let conditional = options.workload() == Workload::Conditional;
-        let keeps = options.workload() == Workload::Versions;
-        let keeping = &mut rng(options.seed, "keeping");
-        let keepers = if keeps { keeping.random_range(3..=8) } else { 0 };
+        let is_versions_workload = options.workload() == Workload::Versions;
+        let versions_rng = &mut rng(options.seed, "keeping");
+        let version_clients = if is_versions_workload { versions_rng.random_range(3..=8) } else { 0 };
         // Storage nodes must enforce locks even if gateways don't check them.
         let only_nodes_check_locks =
-            keeps && (options.bug == Some(Bug::UnheldLocks) || !keeping.random_bool(0.5));
+            is_versions_workload && (options.bug == Some(Bug::UnheldLocks) || !versions_rng.random_bool(0.5));
         domain.planted = (options.bug.map(Bug::planted).unwrap_or_default())
             .with_if(PlantedBug::GatewayIgnoresLocks, only_nodes_check_locks)
             // The checker of conditional writes assumes that each write happens at most once.
             .with_if(PlantedBug::NeverRepeat, conditional);
         let promises = &mut rng(options.seed, "promises");
-        let contenders = if conditional { promises.random_range(3..=8) } else { 0 };
+        let cas_clients = if conditional { promises.random_range(3..=8) } else { 0 };
         let promise_keep = Duration::from_secs(pick(promises, &[130, 600, 3600]));
         let bits = pick(&mut rng(options.seed, "partitions"), &[1, 3, 4, 4, 4, 5, 8]);
         Self {
             storage,
-            partition_bits: if turmoil { 3 } else { bits },
+            partition_bits: if layout_churn { 3 } else { bits },
             roles: nodes,
             configured_peers: usize::MAX,
-            layout_every: if turmoil {
-                layout_every.map(|every| every.min(TURMOIL_EVERY))
+            layout_every: if layout_churn {
+                layout_every.map(|every| every.min(CHURN_INTERVAL))
             } else {
                 layout_every
             },
-            turmoil,
+            layout_churn,
             gateways,
             latency,
             disks: random.random_range(1..=3),
-            clients: if turmoil { 4 } else { random.random_range(2..=4) }
-                * usize::from(!conditional && !keeps),
-            contenders,
-            keepers,
+            clients: if layout_churn { 4 } else { random.random_range(2..=4) }
+                * usize::from(!conditional && !is_versions_workload),
+            cas_clients,
+            version_clients,
             keys: random.random_range(2..=8),
-            think: if turmoil {
+            think_time: if layout_churn {
                 Duration::from_millis(50)
             } else {
                 Duration::from_millis(pick(random, &[5, 50, 300, 1_000]))
             },
-            budget: if turmoil { 300 } else { pick(&mut rng(options.seed, "budget"), &[50, 100, 200, 400]) },
-            seconds: options.seconds.unwrap_or(if turmoil { 30 } else { seconds }),
-            fault_every: (!calm).then_some(fault_every),
+            budget: if layout_churn {
+                300
+            } else {
+                pick(&mut rng(options.seed, "budget"), &[50, 100, 200, 400])
+            },
+            seconds: options.seconds.unwrap_or(if layout_churn { 30 } else { seconds }),
+            fault_every: (!is_fault_free).then_some(fault_every),
             mix,
             victims,
             monotonic: random.random_bool(0.3),
-            versions: keeps || rng(options.seed, "versions").random_bool(0.3),
-            requests: if turmoil { BRISK } else { draw_requests(random) },
+            versions: is_versions_workload || rng(options.seed, "versions").random_bool(0.3),
+            requests: if layout_churn { WRITE_HEAVY } else { draw_requests(random) },
             // With small blocks such a part would take longer than any client waits.
             large_parts: random.random_bool(0.2) && domain.block_size >= 64 << 10,
             domain,
@@ -337,10 +350,10 @@ impl Knobs {
             commit: draw_commit(random),
             workers: Settings {
                 promise_keep,
-                k2v_tombstone_delay: pick(&mut rng(options.seed, "k2v"), &TOMBSTONES_OF_ITEMS),
+                k2v_tombstone_delay: pick(&mut rng(options.seed, "k2v"), &K2V_TOMBSTONE_DELAYS),
                 ..draw_workers(random)
             },
-            long: random.random_bool(0.04),
+            collects_uncommitted: random.random_bool(0.04),
             rounds: pick(random, &[1, 1, 2]),
             rpc: rpc(random),
             members: MemberKnobs::default(),
@@ -357,27 +370,27 @@ impl Knobs {
 /// The storage nodes of one zone, and maybe gateways, but never all.
 fn draw_victims(random: &mut StdRng, storage: &[HostKnobs], gateways: &[HostKnobs]) -> Vec<HostId> {
     let zone = random.random_range(0..ZONES);
-    let struck = storage.iter().enumerate().filter(|(_, host)| host.zone == zone).map(|(index, _)| index);
+    let affected = storage.iter().enumerate().filter(|(_, host)| host.zone == zone).map(|(index, _)| index);
     let spared = random.random_range(1..=gateways.len());
-    struck.chain(storage.len() + spared..storage.len() + gateways.len()).collect()
+    affected.chain(storage.len() + spared..storage.len() + gateways.len()).collect()
 }
 
 fn draw_requests(random: &mut StdRng) -> Requests {
-    let mut weight = |usual: u32| pick(random, &[0, 1, 1, 1, 3]) * usual;
+    let mut weight = |base: u32| pick(random, &[0, 1, 1, 1, 3]) * base;
     let (delete, copy, multipart, abandon) = (weight(10), weight(8), weight(5), weight(2));
     let (list, get) = (weight(7), weight(40));
-    let alike = pick(random, &[0.0, 0.2, 0.8]);
-    Requests { put: 30, alike, delete, copy, multipart, abandon, list, get: get.max(10) }
+    let duplicate_fraction = pick(random, &[0.0, 0.2, 0.8]);
+    Requests { put: 30, duplicate_fraction, delete, copy, multipart, abandon, list, get: get.max(10) }
 }
 
 fn draw_commit(random: &mut StdRng) -> commit::Config {
-    let usual = commit::Config::default();
+    let defaults = commit::Config::default();
     commit::Config {
-        queue: pick(random, &[1, 8, usual.queue]),
-        queue_bytes: pick(random, &[4 << 10, usual.queue_bytes]),
-        batch_jobs: pick(random, &[1, 3, usual.batch_jobs]),
-        batch_bytes: pick(random, &[1 << 10, usual.batch_bytes]),
-        ..usual
+        queue: pick(random, &[1, 8, defaults.queue]),
+        queue_bytes: pick(random, &[4 << 10, defaults.queue_bytes]),
+        batch_jobs: pick(random, &[1, 3, defaults.batch_jobs]),
+        batch_bytes: pick(random, &[1 << 10, defaults.batch_bytes]),
+        ..defaults
     }
 }
 
@@ -428,32 +441,32 @@ fn draw_domain(random: &mut StdRng) -> DomainConfig {
 }
 
 fn blocks(random: &mut StdRng) -> BlockConfig {
-    let usual = BlockConfig::default();
+    let defaults = BlockConfig::default();
     BlockConfig {
         pack_below: pick(random, &[0, 8 << 10, 256 << 10]),
         punch_from: 4 << 10,
         segment_size: pick(random, &[4 << 10, 256 << 10, 256 << 20]),
         disk_reserve: 1 << 20,
-        reads_per_disk: pick(random, &[1, usual.reads_per_disk]),
-        writes_per_disk: pick(random, &[1, usual.writes_per_disk]),
+        reads_per_disk: pick(random, &[1, defaults.reads_per_disk]),
+        writes_per_disk: pick(random, &[1, defaults.writes_per_disk]),
         // The smallest queue that fits the largest accepted block.
-        write_queue: pick(random, &[usual.max_stored, usual.write_queue]),
-        ..usual
+        write_queue: pick(random, &[defaults.max_stored, defaults.write_queue]),
+        ..defaults
     }
 }
 
 fn rpc(random: &mut StdRng) -> Limits {
-    let usual = Limits::default();
+    let defaults = Limits::default();
     Limits {
-        data_frame: pick(random, &[1 << 10, 16 << 10, usual.data_frame]),
-        stream_window: pick(random, &[8 << 10, DEFAULT_BLOCK_SIZE as u32, usual.stream_window]),
-        body_budget: pick(random, &[64 << 10, usual.body_budget]),
-        max_streams: pick(random, &[16, usual.max_streams]),
-        max_queued_bytes: pick(random, &[1 << 20, usual.max_queued_bytes]),
-        max_calls_per_peer: pick(random, &[64, usual.max_calls_per_peer]),
+        data_frame: pick(random, &[1 << 10, 16 << 10, defaults.data_frame]),
+        stream_window: pick(random, &[8 << 10, DEFAULT_BLOCK_SIZE as u32, defaults.stream_window]),
+        body_budget: pick(random, &[64 << 10, defaults.body_budget]),
+        max_streams: pick(random, &[16, defaults.max_streams]),
+        max_queued_bytes: pick(random, &[1 << 20, defaults.max_queued_bytes]),
+        max_calls_per_peer: pick(random, &[64, defaults.max_calls_per_peer]),
         // Simulated links have no congestion window to warm up.
         padding: 0,
-        ..usual
+        ..defaults
     }
 }
 

@@ -1,4 +1,4 @@
-//! What a seed decides about reachability: which nodes accept no connections from other zones.
+//! Seed-derived settings for reachability: which nodes accept no connections from other zones.
 
 use super::{Knobs, Nat, ZONES, pick, rng};
 use crate::sim::faults::mix::Kind;

@@ -21,7 +21,7 @@ pub(in crate::sim) enum Shape {
 /// The moment at which a zone is destroyed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(in crate::sim) enum Trigger {
-    Answer,
+    Acknowledgement,
     Trim,
     Phase,
 }
@@ -29,7 +29,7 @@ pub(in crate::sim) enum Trigger {
 /// A loss on one node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(in crate::sim) enum Loss {
-    Rot,
+    BitRot,
     Disk,
     /// The node rebuilds its block index from its disks.
     Metadata,
@@ -59,7 +59,7 @@ pub(in crate::sim) struct ShareKnobs {
     pub(in crate::sim) has_large_upload: bool,
     /// It gets a round of its own, and is repaired before the zone is destroyed.
     pub(in crate::sim) loss: Option<Loss>,
-    pub(in crate::sim) doomed_zone: usize,
+    pub(in crate::sim) destroyed_zone: usize,
     pub(in crate::sim) trigger: Trigger,
     /// A node that is switched off until a layout change needs it.
     pub(in crate::sim) spare: HostId,

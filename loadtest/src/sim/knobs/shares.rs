@@ -1,4 +1,4 @@
-//! What a seed decides in a run with shares. The cluster is small and its timers are short, so that a seed is cheap.
+//! Seed-derived settings for a run with shares. The cluster is small and its timers are short, so that a seed is cheap.
 
 use super::share_settings::{CAPACITIES, Loss, Shape, ShareKnobs, Trigger};
 use super::{HostKnobs, Knobs, MemberKnobs, ZONES, clock_offset, pick, rng};
@@ -28,7 +28,7 @@ impl ShareKnobs {
             let in_zone = (0..nodes).filter(|other| other % ZONES == host % ZONES).count() as u64;
             (if host % ZONES == small_zone { small } else { CAPACITIES[2] }) / in_zone
         };
-        let losses = [Loss::Rot, Loss::Disk, Loss::Metadata, Loss::Snapshot, Loss::Skipped];
+        let losses = [Loss::BitRot, Loss::Disk, Loss::Metadata, Loss::Snapshot, Loss::Skipped];
         let needs_changes = matches!(bug, Some(Bug::PhaseSkipsHolder | Bug::FetchReplacesFragment));
         let min_changes = if needs_changes { 2 } else { u32::from(shape == Copies) };
         Self {
@@ -43,8 +43,8 @@ impl ShareKnobs {
             has_large_upload: random.random_bool(0.06),
             loss: random.random_bool(0.25).then(|| pick(random, &losses)),
             // A layout change needs a majority of the nodes, so two of four must not be destroyed.
-            doomed_zone: random.random_range(usize::from(nodes == 4)..ZONES),
-            trigger: pick(random, &[Trigger::Answer, Trigger::Trim, Trigger::Phase]),
+            destroyed_zone: random.random_range(usize::from(nodes == 4)..ZONES),
+            trigger: pick(random, &[Trigger::Acknowledgement, Trigger::Trim, Trigger::Phase]),
             spare: nodes,
             replacement: nodes + 1,
         }
@@ -57,9 +57,9 @@ impl Knobs {
         let random = &mut rng(options.seed, "shares");
         let nodes = pick(random, &[3, 3, 3, 3, 4, 5]);
         let shares = ShareKnobs::draw(random, options.bug, nodes);
-        // The same majority rule keeps the spare out of the doomed zone.
-        let spare_zone = (shares.doomed_zone + random.random_range(1..ZONES)) % ZONES;
-        let zones = (0..nodes).map(|host| host % ZONES).chain([spare_zone, shares.doomed_zone]);
+        // The same majority rule keeps the spare out of the zone to be destroyed.
+        let spare_zone = (shares.destroyed_zone + random.random_range(1..ZONES)) % ZONES;
+        let zones = (0..nodes).map(|host| host % ZONES).chain([spare_zone, shares.destroyed_zone]);
         self.storage = zones.map(|zone| HostKnobs { zone, clock_offset: clock_offset(random) }).collect();
         self.gateways.truncate(shares.compression.len());
         self.roles = nodes;
@@ -70,7 +70,8 @@ impl Knobs {
         self.fault_every = pick(random, &[None, Some(3), Some(6), Some(10)]).map(Duration::from_secs);
         self.mix = Mix::for_shares(random);
         (self.victims, self.layout_every) = (None, None);
-        (self.turmoil, self.versions, self.large_parts, self.long) = (false, false, false, false);
+        (self.layout_churn, self.versions, self.large_parts, self.collects_uncommitted) =
+            (false, false, false, false);
         self.rounds = 1 + u32::from(shares.loss.is_some());
         self.domain.block_size = pick(random, &[16 << 10, 20 << 10, 33 << 10, 48 << 10]);
         if shares.has_large_upload {
@@ -117,8 +118,8 @@ mod tests {
             knobs.check_encryption().unwrap();
             let shares = knobs.shares.as_ref().unwrap();
             let in_zone = |zone| knobs.storage[..knobs.roles].iter().filter(|host| host.zone == zone).count();
-            assert!(2 * in_zone(shares.doomed_zone) < knobs.roles && in_zone(WITNESS_ZONE) == 1);
-            assert_ne!(knobs.storage[shares.spare].zone, shares.doomed_zone);
+            assert!(2 * in_zone(shares.destroyed_zone) < knobs.roles && in_zone(WITNESS_ZONE) == 1);
+            assert_ne!(knobs.storage[shares.spare].zone, shares.destroyed_zone);
             pairs.insert((shares.shape, shares.trigger));
             losses.extend(shares.loss);
         }

@@ -1,4 +1,4 @@
-//! What a seed decides about bandwidth: a few runs have slow residential uplinks ("thin links"), and blocks of the default size.
+//! Seed-derived settings for bandwidth: a few runs have slow residential uplinks ("thin links"), and blocks of the default size.
 
 use super::{Knobs, ThinLinks, ZONES, pick, rng};
 use crate::sim::options::Options;
@@ -9,8 +9,8 @@ use hayloft_proto::transport::flow_control::RateLimits;
 use rand::RngExt as _;
 use std::time::Duration;
 
-/// The share of the seeds that have thin links. Such a run moves megabytes, and costs as much as several others.
-const SHARE: f64 = 0.04;
+/// The fraction of the seeds that have thin links. Such a run moves megabytes, and costs as much as several others.
+const SEED_FRACTION: f64 = 0.04;
 const UPLINKS_MBIT: [u64; 5] = [2, 5, 10, 20, 40];
 /// Bandwidth limits, in bytes per second. Some are above the uplink.
 const LIMITS: [Option<u64>; 5] = [None, None, Some(125_000), Some(500_000), Some(2_000_000)];
@@ -44,7 +44,7 @@ impl Knobs {
 
     pub(super) fn draw_thin_links(&mut self, options: &Options) {
         let random = &mut rng(options.seed, "thin links");
-        let drawn = random.random_bool(SHARE) && options.bug.is_none() && !options.large;
+        let drawn = random.random_bool(SEED_FRACTION) && options.bug.is_none() && !options.large;
         if !options.thin.unwrap_or(drawn) {
             return;
         }
@@ -79,9 +79,9 @@ mod tests {
         for seed in thin {
             let (with, without) = (draw(seed, None), draw(seed, Some(false)));
             assert_eq!(with.domain.block_size, DEFAULT_BLOCK_SIZE);
-            let rest =
+            let other_knobs =
                 |knobs: Knobs| format!("{:?}", (knobs.storage, knobs.latency, knobs.mix, knobs.workers));
-            assert_eq!(rest(with), rest(without));
+            assert_eq!(other_knobs(with), other_knobs(without));
         }
     }
 }

@@ -84,7 +84,7 @@ impl Liar<'_> {
         Some(compute(Some(newest), &roles, &parameters, newest.bits).ok()?.0)
     }
 
-    /// Any node but the liar, which may say what it likes about itself.
+    /// Any node but the liar, which can sign any claim about itself.
     fn other_node(&mut self) -> Option<PeerInfo> {
         let mut others = self.membership.peers();
         others.retain(|info| info.id != self.id());
@@ -108,7 +108,7 @@ impl Liar<'_> {
     }
 
     /// Gossip about another node: unsigned, or with the signatures of its genuine entries.
-    pub(in crate::sim) fn hearsay(&mut self) -> Option<Exchange> {
+    pub(in crate::sim) fn forged_gossip(&mut self) -> Option<Exchange> {
         let info = self.other_node()?;
         let (node, is_signed) = (info.id, self.random.random_bool(0.5));
         let known = self.membership.progress().get(&node).copied().unwrap_or_default();
@@ -174,7 +174,7 @@ impl Liar<'_> {
             1 => reply.staged = Some(self.staged()),
             2 => reply.notices.old_gateways.push(OldGateway { id: self.id(), protocol: 1, address: None }),
             _ => {
-                let Some(Exchange { peers, progress, forgotten, .. }) = self.hearsay() else { return };
+                let Some(Exchange { peers, progress, forgotten, .. }) = self.forged_gossip() else { return };
                 reply.peers.splice(..0, peers);
                 reply.progress.extend(progress);
                 reply.notices.forgotten.extend(forgotten);

@@ -80,8 +80,8 @@ struct State {
     liars: Vec<HostId>,
     lying: Lying,
     random: StdRng,
-    /// The members that have saved the requirement of signatures. The others would rightly believe anything.
-    audience: BTreeSet<NodeId>,
+    /// The members that have saved the requirement of signatures. The others still accept unsigned messages.
+    verifiers: BTreeSet<NodeId>,
     nodes: BTreeMap<HostId, Weak<Membership>>,
     history: History,
     proposal: Option<ActiveLayout>,
@@ -96,7 +96,7 @@ impl Lies {
             liars,
             lying: Lying::Off,
             random,
-            audience: BTreeSet::new(),
+            verifiers: BTreeSet::new(),
             nodes: BTreeMap::new(),
             history: History::default(),
             proposal: None,
@@ -126,12 +126,12 @@ impl Lies {
         std::mem::take(&mut state.counts)
     }
 
-    pub(super) fn is_in_audience(&self, member: NodeId) -> bool {
-        self.state.lock().audience.contains(&member)
+    pub(super) fn verifies_signatures(&self, member: NodeId) -> bool {
+        self.state.lock().verifiers.contains(&member)
     }
 
-    pub(super) fn add_to_audience(&self, member: NodeId) {
-        self.state.lock().audience.insert(member);
+    pub(super) fn add_verifier(&self, member: NodeId) {
+        self.state.lock().verifiers.insert(member);
     }
 
     /// The liars' requests that nodes have refused for the sender's role.
@@ -156,7 +156,7 @@ impl Lies {
     }
 
     /// Lets a liar make a message. `None` if it is not running.
-    pub(super) fn tell<T>(&self, host: HostId, lie: impl FnOnce(&mut Liar<'_>) -> T) -> Option<T> {
+    pub(super) fn forge_message<T>(&self, host: HostId, lie: impl FnOnce(&mut Liar<'_>) -> T) -> Option<T> {
         let mut state = self.state.lock();
         let State { nodes, random, history, proposal, .. } = &mut *state;
         let membership = nodes.get(&host)?.upgrade()?;
@@ -184,8 +184,8 @@ impl Lies {
                 let layout = cluster.layout();
                 let is_removed = |node| cluster.pool().trust().role_of(node) == Err(Refusal::Removed);
                 let recorded = this.state.lock().history.record(host, &layout, is_removed);
-                if let Err(wrong) = recorded {
-                    this.report(&format!("{name} holds a layout that {wrong}, at epoch {}", layout.epoch));
+                if let Err(problem) = recorded {
+                    this.report(&format!("{name} holds a layout that {problem}, at epoch {}", layout.epoch));
                 }
                 // The sender lives as long as the cluster.
                 let _ = epochs.changed().await;
@@ -231,10 +231,10 @@ impl Receiver {
     /// Decides whether a reply is false, and counts it.
     fn draw_lie(&self, peer: NodeId, method: u16) -> bool {
         let mut state = self.lies.state.lock();
-        let Some((name, share)) = state.lying.in_replies_to(method) else { return false };
+        let Some((name, fraction)) = state.lying.in_replies_to(method) else { return false };
         let is_lie = state.liars.contains(&self.host)
-            && state.audience.contains(&peer)
-            && state.random.random_bool(share);
+            && state.verifiers.contains(&peer)
+            && state.random.random_bool(fraction);
         if is_lie {
             *state.counts.entry(format!("lie: reply to {name}")).or_default() += 1;
         }
@@ -244,10 +244,10 @@ impl Receiver {
 
 impl Interceptor for Receiver {
     async fn intercept(&self, call: Incoming, honest: &dyn Handler) -> Answer {
-        let (is_false, peer, method, head) =
+        let (is_forged, peer, method, head) =
             (self.observe(&call)?, call.peer, call.method, call.head.clone());
         let answer = honest.handle(call).await;
-        if is_false && matches!(answer, Err(RpcError::Remote { code: RemoteCode::Forbidden, .. })) {
+        if is_forged && matches!(answer, Err(RpcError::Remote { code: RemoteCode::Forbidden, .. })) {
             self.lies.state.lock().forbidden += 1;
         }
         let (reply, body) = answer?;
@@ -255,7 +255,7 @@ impl Interceptor for Receiver {
             return Ok((reply, body));
         }
         let now_ms = (self.lies.lying() != Lying::WhileSettling).then(|| self.lies.tester.wall_millis());
-        let lie = self.lies.tell(self.host, |liar| {
+        let lie = self.lies.forge_message(self.host, |liar| {
             let is_bridge = liar.membership.cluster().pool().trust().is_bridge(self.id);
             let ahead_ms = if is_bridge { BRIDGE_AHEAD_MS } else { NODE_AHEAD_MS };
             liar.reply(method, &head, &reply, now_ms.map(|now_ms| now_ms + ahead_ms))

@@ -20,7 +20,7 @@ use hayloft_proto::roster::{InvitationState, MemberRole};
 use std::time::Duration;
 
 /// A save that failed is repeated after a minute at the latest.
-const SAVED_WITHIN: Duration = Duration::from_secs(90);
+const SAVE_TIMEOUT: Duration = Duration::from_secs(90);
 
 /// Checks the rosters and the removed machines, and then switches those off.
 pub(in crate::sim) async fn check_quiescent(site: &Site) {
@@ -28,15 +28,15 @@ pub(in crate::sim) async fn check_quiescent(site: &Site) {
     if world.knobs.members.kind == Members::Secret {
         return;
     }
-    let end = world.log.now() + SAVED_WITHIN;
-    while let Err(wrong) = rosters_agree(world) {
+    let end = world.log.now() + SAVE_TIMEOUT;
+    while let Err(problem) = rosters_agree(world) {
         if world.log.now() >= end {
-            return world.fault(format!("the rosters do not converge: {wrong}"));
+            return world.fault(format!("the rosters do not converge: {problem}"));
         }
         tokio::time::sleep(Duration::from_secs(2)).await;
     }
     for removed in world.hosts_that_are(HostStatus::Removed) {
-        for contact in contacts(world, removed).await {
+        for contact in remaining_contacts(world, removed).await {
             world.fault(format!("{} was removed, but {contact}", world.name(removed)));
         }
         site.tally("removal: cut off");
@@ -58,7 +58,7 @@ pub(super) fn rosters_agree(world: &World) -> Result<(), String> {
             return Err(format!("{name} has not saved its roster"));
         }
         if common.get_or_insert_with(|| roster.clone()).digest() != roster.digest() {
-            return Err(format!("{name} has another roster than the hosts before it"));
+            return Err(format!("{name} has a different roster from the hosts before it"));
         }
     }
     let roster = common.ok_or("there is no member")?;
@@ -75,8 +75,8 @@ pub(super) fn rosters_agree(world: &World) -> Result<(), String> {
         return Err(format!("{} is not confirmed", pending.name));
     }
     for host in world.hosts() {
-        let (id, standing) = (world.id(host), world.host_status(host));
-        let is_right = match standing {
+        let (id, status) = (world.id(host), world.host_status(host));
+        let is_correct = match status {
             HostStatus::Member | HostStatus::Spare => roster.member(id).is_some(),
             HostStatus::Removed => roster.is_removed(id),
             HostStatus::Applicant => roster.member(id).is_none(),
@@ -87,15 +87,15 @@ pub(super) fn rosters_agree(world: &World) -> Result<(), String> {
                 !was_refused || roster.member(id).is_none()
             }
         };
-        if !is_right {
-            return Err(format!("{} is {standing:?}, but not by the roster", world.name(host)));
+        if !is_correct {
+            return Err(format!("{} is {status:?}, but the roster disagrees", world.name(host)));
         }
     }
     Ok(())
 }
 
 /// Describes every way in which a removed machine still takes part in the cluster.
-pub(super) async fn contacts(world: &World, removed: HostId) -> Vec<String> {
+pub(super) async fn remaining_contacts(world: &World, removed: HostId) -> Vec<String> {
     let members = world.hosts_that_are(HostStatus::Member);
     let mut found = successful_calls(world, removed, &members).await;
     for member in members {
@@ -121,11 +121,11 @@ pub(in crate::sim) async fn check_roles(site: &Site) {
     if let count @ 1.. = world.forbidden().saturating_sub(world.lies.forbidden()) {
         world.fault(format!("{count} requests of honest members were forbidden; -vv shows them"));
     }
-    let Some(front) = world.front(0) else { return };
+    let Some(daemon) = world.running_gateway(0) else { return };
     if world.knobs.members.kind == Members::Secret || !world.faults().is_empty() {
         return;
     }
-    let layout = front.membership.cluster().layout();
+    let layout = daemon.membership.cluster().layout();
     let has_role = |host: HostId| layout.has_role(world.id(host));
     let nodes: Vec<HostId> =
         world.storage_hosts().filter(|host| world.host_status(*host) == HostStatus::Member).collect();

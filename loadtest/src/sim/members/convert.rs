@@ -1,7 +1,7 @@
 //! Converts a cluster from the secret to a roster, as `hayloft init --existing` does: one machine at a time, then the secret
 //! is retired, and then daemons restart without it. Also switches a roster over to signatures, as `hayloft require-signatures` does.
 
-use super::publish::{RETRY, Signer, choose_gateway, pause, push, sign};
+use super::publish::{RETRY_PAUSE, Signer, choose_gateway, pause, push, sign};
 use crate::sim::clients::Site;
 use crate::sim::faults::crash::crash;
 use crate::sim::log::FAULT;
@@ -29,7 +29,7 @@ pub(super) async fn convert(site: Site) {
         world.is_gone(*host) || saved.is_some_and(|saved| saved.roster.member(world.id(*host)).is_some())
     };
     while !hosts.iter().all(is_converted) {
-        tokio::time::sleep(RETRY).await;
+        tokio::time::sleep(RETRY_PAUSE).await;
     }
     world.log.event(FAULT, "the secret is retired");
     // The secret can only be retired with a roster that has every member.
@@ -39,7 +39,7 @@ pub(super) async fn convert(site: Site) {
     for host in world.victims(true, true) {
         if random.random_bool(0.5) {
             crash(world, random, host);
-            tokio::time::sleep(RETRY).await;
+            tokio::time::sleep(RETRY_PAUSE).await;
         }
     }
 }
@@ -53,7 +53,7 @@ pub(super) async fn switch_over(site: Site) {
     // A gateway without a roster would start one.
     let has_roster = |host| matches!(world.roster_disk(host).load(), Ok(Some(_)));
     while !world.knobs.members.starts_with_roster() && !world.gateway_hosts().all(has_roster) {
-        tokio::time::sleep(RETRY).await;
+        tokio::time::sleep(RETRY_PAUSE).await;
     }
     require_signatures(world, random).await;
     site.tally("operator: signatures required");
@@ -67,19 +67,19 @@ pub(super) async fn require_signatures(world: &World, random: &mut StdRng) {
     publish(world, random, Roster::is_secret_retired, statement).await;
 }
 
-/// Repeats a statement of the root key until a gateway has saved it whose roster fulfils `knows`.
+/// Repeats a statement of the root key until a gateway has saved it whose roster fulfils `is_suitable`.
 async fn publish(
     world: &World,
     random: &mut StdRng,
-    knows: impl Fn(&Roster) -> bool,
+    is_suitable: impl Fn(&Roster) -> bool,
     statement: impl Fn(&Roster) -> Statement,
 ) {
     loop {
-        let gateway = choose_gateway(world, random, &knows).await;
+        let gateway = choose_gateway(world, random, &is_suitable).await;
         sign(world, gateway, Signer::Root, &statement);
         if !push(world, gateway).await.is_empty() {
             return;
         }
-        tokio::time::sleep(RETRY).await;
+        tokio::time::sleep(RETRY_PAUSE).await;
     }
 }

@@ -3,7 +3,7 @@
 //! Checked here: a token admits exactly one of the machines that present it, whatever is interrupted and repeated, and an expired
 //! token admits none.
 
-use super::publish::{RETRY, Signer, choose_gateway, push, sign};
+use super::publish::{RETRY_PAUSE, Signer, choose_gateway, push, sign};
 use crate::sim::clients::Site;
 use crate::sim::faults::crash::crash;
 use crate::sim::faults::draw::later;
@@ -137,7 +137,7 @@ pub(super) async fn join(
         [host] if !world.is_gone(host) => Some(host),
         _ => {
             world.fault(format!(
-                "one machine of {plan:?} must be admitted for good, but these were: {admitted:?}"
+                "one machine of {plan:?} must be admitted permanently, but these were: {admitted:?}"
             ));
             None
         }
@@ -162,7 +162,7 @@ impl Join {
         Self { site: site.clone(), state: Arc::new(Mutex::new(state)) }
     }
 
-    /// Crashes a host for a while, if faults may strike it.
+    /// Crashes a host for a while, if faults may affect it.
     fn crash(&self, host: HostId) -> bool {
         let world = &self.site.world;
         let may_crash = world.knobs.may_fail(host) || world.host_status(host) == HostStatus::Applicant;
@@ -186,7 +186,7 @@ impl Join {
                 Party::Gateway => gateway,
             };
             if host.is_some_and(|host| self.crash(host)) {
-                self.site.world.log.event(FAULT, format!("that was the {party:?} of a join, at {step:?}"));
+                self.site.world.log.event(FAULT, format!("the {party:?} of a join crashed at {step:?}"));
                 self.site.tally(&format!("join: crash of the {party:?} at {step:?}"));
             }
         }
@@ -232,7 +232,7 @@ impl Join {
             if push(world, gateway).await.contains(&registrar) {
                 return token;
             }
-            tokio::time::sleep(RETRY).await;
+            tokio::time::sleep(RETRY_PAUSE).await;
         }
     }
 
@@ -265,7 +265,7 @@ impl Join {
             world.log.event(FAULT, format!("{} applies: {outcome:?}", world.name(host)));
             match answer {
                 Some(Ok(joined)) => {
-                    self.note_admission(host);
+                    self.record_admission(host);
                     self.reach(Step::Admitted, host);
                     if world.is_up(host) {
                         return Ok(joined);
@@ -275,11 +275,11 @@ impl Join {
                 | Some(Err(JoinError::Unreachable { .. } | JoinError::Refused(JoinRefusal::Failed(_)))) => {}
                 Some(Err(error)) => return Err(error),
             }
-            tokio::time::sleep(RETRY).await;
+            tokio::time::sleep(RETRY_PAUSE).await;
         }
     }
 
-    fn note_admission(&self, host: HostId) {
+    fn record_admission(&self, host: HostId) {
         let world = &self.site.world;
         let mut state = self.state.lock();
         if !state.admitted.contains(&host) {

@@ -17,7 +17,7 @@ use rand::RngExt as _;
 use rand::rngs::StdRng;
 use std::time::Duration;
 
-/// Between two requests of a liar, and between two checks.
+/// The interval between two requests of a liar, and between two checks.
 const INTERVAL: Duration = Duration::from_millis(500);
 
 /// The liars send requests until `until`. Some of their replies stay false until the layout is stable.
@@ -43,7 +43,7 @@ pub(in crate::sim) fn start_lies(site: &Site, lying: Lying, until: Duration) {
 async fn send_request(site: &Site, random: &mut StdRng, from: HostId) -> Option<()> {
     let (world, lies) = (&site.world, &site.world.lies);
     let nodes: Vec<HostId> =
-        world.storage_hosts().filter(|to| *to != from && lies.is_in_audience(world.id(*to))).collect();
+        world.storage_hosts().filter(|to| *to != from && lies.verifies_signatures(world.id(*to))).collect();
     let pair = (from, any(random, &nodes)?);
     let epoch = world.membership(from)?.cluster().layout().epoch + 1;
     let name = match random.random_range(0..9) {
@@ -52,24 +52,30 @@ async fn send_request(site: &Site, random: &mut StdRng, from: HostId) -> Option<
             send(
                 site,
                 pair,
-                lies.tell(from, |liar| AcceptLayout {
+                lies.forge_message(from, |liar| AcceptLayout {
                     ballot: MAX_BALLOT,
                     layout: liar.invented_layout(Decision::Proposed),
                 })?,
             )
             .await?
         }
-        2 => send(site, pair, lies.tell(from, |liar| StageChanges { staged: liar.staged() })?).await?,
+        2 => {
+            send(site, pair, lies.forge_message(from, |liar| StageChanges { staged: liar.staged() })?).await?
+        }
         // Any member may send the other two.
         3..6 => {
-            return send(site, pair, lies.tell(from, |liar| LearnLayout { layout: liar.layout() })?)
+            return send(site, pair, lies.forge_message(from, |liar| LearnLayout { layout: liar.layout() })?)
                 .await
                 .map(drop);
         }
         _ => {
-            return send(site, pair, lies.tell(from, |liar| Some(Exchange { epoch, ..liar.hearsay()? }))??)
-                .await
-                .map(drop);
+            return send(
+                site,
+                pair,
+                lies.forge_message(from, |liar| Some(Exchange { epoch, ..liar.forged_gossip()? }))??,
+            )
+            .await
+            .map(drop);
         }
     };
     lies.report(&format!("{} has served {name} for {}", world.name(pair.1), world.name(from)));
@@ -94,12 +100,12 @@ async fn watch(world: World, until: Duration) {
                     .flatten()
                     .is_some_and(|saved| saved.roster.requires_signatures())
             };
-            if lies.is_in_audience(world.id(host)) {
+            if lies.verifies_signatures(world.id(host)) {
                 for belief in false_beliefs(&world, host, &member) {
                     lies.report(&format!("{} {belief}", world.name(host)));
                 }
             } else if member.cluster().pool().trust().requires_signatures() && is_saved() {
-                lies.add_to_audience(world.id(host));
+                lies.add_verifier(world.id(host));
             }
         }
         if lies.lying() == Lying::Off {
@@ -114,21 +120,22 @@ async fn watch(world: World, until: Duration) {
 
 fn false_beliefs(world: &World, host: HostId, member: &Membership) -> impl Iterator<Item = &'static str> {
     let (cluster, peers) = (member.cluster(), member.peers());
-    let dials_falsely = |node| cluster.pool().addresses(node).iter().any(|address| address == FALSE_ADDRESS);
-    let own = peers.iter().find(|info| info.id == world.id(host)).map(|info| info.incarnation);
+    let has_false_address =
+        |node| cluster.pool().addresses(node).iter().any(|address| address == FALSE_ADDRESS);
+    let own_incarnation = peers.iter().find(|info| info.id == world.id(host)).map(|info| info.incarnation);
     let is_staged =
         member.staged().roles().any(|(_, role)| role.is_some_and(|role| role.capacity == FALSE_NUMBER));
     // With sparse gossip, the liar may be the only voter of a node without a role, which deletes nothing.
-    let has_voters = own.is_none() || cluster.layout().storage_nodes().contains(&world.id(host));
+    let has_voters = own_incarnation.is_none() || cluster.layout().storage_nodes().contains(&world.id(host));
     let false_time_ms = world.tester.wall_millis() + NODE_AHEAD_MS - YEAR_MS / 2;
     let beliefs = [
-        (peers.iter().any(|info| dials_falsely(info.id)), "believes a false address"),
+        (peers.iter().any(|info| has_false_address(info.id)), "believes a false address"),
         (
             member.progress().values().any(|progress| progress.synced == FALSE_NUMBER),
             "believes false progress",
         ),
         (
-            own.max(member.newer_incarnation()) >= Some(FALSE_NUMBER),
+            own_incarnation.max(member.newer_incarnation()) >= Some(FALSE_NUMBER),
             "distrusts its disks for a false incarnation",
         ),
         (is_staged, "holds a false staged change"),

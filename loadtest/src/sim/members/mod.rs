@@ -1,4 +1,4 @@
-//! Changes of membership while clients work and faults strike, through the real code in `proto`.
+//! Changes of membership while clients work and faults are injected, through the real code in `proto`.
 //!
 //! The simulator takes the place of the command line and the admin API: it signs entries at a gateway, and repeats every step
 //! that was interrupted, as an operator would.
@@ -27,20 +27,20 @@ use publish::pause;
 use rand::RngExt as _;
 use std::time::Duration;
 
-/// For all changes to be complete, once the faults have ended.
-const DONE_WITHIN: Duration = Duration::from_mins(5);
+/// The time allowed for all changes to be complete, once the faults have ended.
+const COMPLETION_TIMEOUT: Duration = Duration::from_mins(5);
 
 /// Starts the changes that the seed has planned.
 pub(super) fn start(site: &Site) {
     let world = &site.world;
     if world.knobs.members.kind == Members::Conversion {
-        world.spawn_chore("conversion", convert::convert(site.clone()));
+        world.spawn_round_task("conversion", convert::convert(site.clone()));
     }
     if world.knobs.members.signatures == Signatures::Later {
-        world.spawn_chore("require signatures", convert::switch_over(site.clone()));
+        world.spawn_round_task("require signatures", convert::switch_over(site.clone()));
     }
     for plan in &world.knobs.members.joins {
-        world.spawn_chore("join", join_and_leave(site.clone(), *plan));
+        world.spawn_round_task("join", join_and_leave(site.clone(), *plan));
     }
 }
 
@@ -64,11 +64,12 @@ pub(super) async fn finish(world: &World) {
     if world.knobs.members.kind == Members::Secret {
         return;
     }
-    let end = world.log.now() + DONE_WITHIN;
-    while world.has_chores() {
+    let end = world.log.now() + COMPLETION_TIMEOUT;
+    while world.has_round_tasks() {
         if world.log.now() >= end {
-            return world
-                .fault("a join, removal, conversion or new key does not end though all is healed".into());
+            return world.fault(
+                "a join, removal, conversion or new key does not end after all faults were healed".into(),
+            );
         }
         tokio::time::sleep(Duration::from_secs(1)).await;
     }

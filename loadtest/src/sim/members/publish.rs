@@ -11,8 +11,8 @@ use rand::RngExt as _;
 use rand::rngs::StdRng;
 use std::time::Duration;
 
-/// Before an operator repeats a command that failed.
-pub(super) const RETRY: Duration = Duration::from_millis(500);
+/// The pause before an operator repeats a command that failed.
+pub(super) const RETRY_PAUSE: Duration = Duration::from_millis(500);
 
 /// Waits for up to a third of a round.
 pub(super) async fn pause(world: &World, random: &mut StdRng) {
@@ -27,11 +27,11 @@ fn may_sign(world: &World, gateway: HostId, roster: &Roster) -> bool {
         || roster.requires_signatures() && roster.gateways().any(|member| member.id == world.id(gateway))
 }
 
-/// Waits until a gateway runs whose roster, if it has one, fulfils `knows`.
+/// Waits until a gateway runs whose roster, if it has one, fulfils `is_suitable`.
 pub(super) async fn choose_gateway(
     world: &World,
     random: &mut StdRng,
-    knows: impl Fn(&Roster) -> bool,
+    is_suitable: impl Fn(&Roster) -> bool,
 ) -> HostId {
     loop {
         let mut gateways = world.hosts_that_are(HostStatus::Member);
@@ -43,13 +43,13 @@ pub(super) async fn choose_gateway(
                     .pool()
                     .trust()
                     .roster()
-                    .is_none_or(|roster| may_sign(world, *host, &roster) && knows(&roster))
+                    .is_none_or(|roster| may_sign(world, *host, &roster) && is_suitable(&roster))
             })
         });
         if let Some(gateway) = any(random, &gateways) {
             return gateway;
         }
-        tokio::time::sleep(RETRY).await;
+        tokio::time::sleep(RETRY_PAUSE).await;
     }
 }
 

@@ -3,7 +3,7 @@
 //! Checked here: once a member has acknowledged the removal, no call between the two succeeds, in either direction and after any
 //! restart.
 
-use super::publish::{RETRY, Signer, choose_gateway, push, sign};
+use super::publish::{RETRY_PAUSE, Signer, choose_gateway, push, sign};
 use crate::sim::faults::crash::crash;
 use crate::sim::faults::draw::any;
 use crate::sim::faults::slow::pause_host;
@@ -19,18 +19,18 @@ use rand::rngs::StdRng;
 use std::time::Duration;
 
 const CALL_DEADLINE: Duration = Duration::from_secs(5);
-/// Between two rounds of calls to and from a removed machine.
+/// The interval between two rounds of calls to and from a removed machine.
 const WATCH_INTERVAL: Duration = Duration::from_millis(500);
 
-/// Removes a machine in the background. Another member may sleep through it, and some restart afterwards.
+/// Removes a machine in the background. Another member may be down or paused meanwhile, and some restart afterwards.
 pub(in crate::sim) fn start_removal(world: &World, host: HostId) {
     world.set_host_status(host, HostStatus::Removed);
     let world = world.clone();
-    world.clone().spawn_chore("removal", async move {
+    world.clone().spawn_round_task("removal", async move {
         let random = &mut world.rng(&format!("removal of host {host}"));
         match (any(random, &world.victims(true, true)), random.random_range(0..3)) {
-            (Some(sleeper), 0) => crash(&world, random, sleeper),
-            (Some(sleeper), 1) => pause_host(&world, random, sleeper),
+            (Some(offline_host), 0) => crash(&world, random, offline_host),
+            (Some(offline_host), 1) => pause_host(&world, random, offline_host),
             _ => {}
         }
         let saved = remove(&world, random, host).await;
@@ -62,7 +62,7 @@ pub(super) async fn remove(world: &World, random: &mut StdRng, host: HostId) -> 
         if saved.len() > 1 {
             return saved;
         }
-        tokio::time::sleep(RETRY).await;
+        tokio::time::sleep(RETRY_PAUSE).await;
     }
 }
 

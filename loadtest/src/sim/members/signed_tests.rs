@@ -71,7 +71,7 @@ fn violations(bug: Option<Bug>) -> BTreeSet<String> {
     })
 }
 
-fn is_found(bug: Bug, symptoms: &[&str]) {
+fn assert_detected(bug: Bug, symptoms: &[&str]) {
     let found = violations(Some(bug));
     for symptom in symptoms {
         assert!(found.iter().any(|violation| violation.contains(symptom)), "{symptom}: {found:?}");
@@ -85,22 +85,22 @@ fn no_member_believes_a_lying_node_or_bridge() {
 
 #[test]
 fn an_unchecked_layout_signature_is_found() {
-    is_found(Bug::LayoutUnsigned, &["was never proposed"]);
+    assert_detected(Bug::LayoutUnsigned, &["was never proposed"]);
 }
 
 #[test]
 fn a_layout_replayed_to_a_restarted_gateway_is_found() {
-    is_found(Bug::LayoutReplayed, &["before its restart"]);
+    assert_detected(Bug::LayoutReplayed, &["before its restart"]);
 }
 
 #[test]
-fn believed_hearsay_is_found() {
-    is_found(Bug::HearsayBelieved, &["false address", "false progress", "distrusts its disks"]);
+fn accepted_unsigned_gossip_is_found() {
+    assert_detected(Bug::HearsayBelieved, &["false address", "false progress", "distrusts its disks"]);
 }
 
 #[test]
 fn an_unchecked_staged_change_is_found() {
-    is_found(Bug::StagedUnsigned, &["false staged change"]);
+    assert_detected(Bug::StagedUnsigned, &["false staged change"]);
 }
 
 #[test]

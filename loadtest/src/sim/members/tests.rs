@@ -1,6 +1,6 @@
 //! Scripted joins and removals on a cluster without other faults.
 
-use super::checks::{check_roles, contacts, rosters_agree};
+use super::checks::{check_roles, remaining_contacts, rosters_agree};
 use super::join::{self, Crash, Join, PARTIES, Party, STEPS};
 use super::remove::remove;
 use crate::sim::clients::Site;
@@ -14,10 +14,10 @@ use hayloft_proto::transport::join::{JoinError, JoinRefusal};
 use std::time::Duration;
 use tokio::time::sleep;
 
-const NOW: Duration = Duration::ZERO;
-/// For every member to reconnect and to gossip.
+const NO_DELAY: Duration = Duration::ZERO;
+/// The time allowed for every member to reconnect and to gossip.
 const SETTLE: Duration = Duration::from_secs(30);
-/// For a removed machine to be cut off from a member that is connected to the cluster.
+/// The time allowed for a removed machine to be cut off from a member that is connected to the cluster.
 const CUT_OFF: Duration = Duration::from_secs(3);
 const REGISTRAR: HostId = 0;
 /// The first two hosts after the three nodes.
@@ -32,7 +32,7 @@ fn with_applicants<F: Future<Output = ()>>(test: impl FnOnce(Site) -> F) {
         let (applicant, rival) = (knobs.add_node(1, 0), knobs.add_node(2, 0));
         knobs.members.joins = vec![JoinPlan { applicant, rival: Some((rival, Rival::Later)), leaves: false }];
     };
-    QuietCluster::with(change).gateways(&[NOW, NOW]).run(test);
+    QuietCluster::with(change).gateways(&[NO_DELAY, NO_DELAY]).run(test);
 }
 
 /// Three nodes and two gateways with a roster; `change` may add more.
@@ -42,7 +42,7 @@ fn with_roster<F: Future<Output = ()>>(change: impl FnOnce(&mut Knobs), test: im
         knobs.members.signatures = Signatures::FromStart;
         change(knobs);
     };
-    QuietCluster::with(change).gateways(&[NOW, NOW]).run(test);
+    QuietCluster::with(change).gateways(&[NO_DELAY, NO_DELAY]).run(test);
 }
 
 pub(super) fn restart(world: &World, host: HostId) {
@@ -64,7 +64,7 @@ fn crashes_at_each_step(party: Party) {
             faults::heal(world);
             sleep(SETTLE).await;
             assert_eq!(rosters_agree(world), Ok(()), "{step:?}");
-            let gateway = world.front(0).unwrap().membership;
+            let gateway = world.running_gateway(0).unwrap().membership;
             assert!(gateway.cluster().pool().peer_stats(world.id(APPLICANT)).connected, "{step:?}");
             let staged: Vec<_> = gateway.staged().roles().map(|(node, _)| node).collect();
             assert_eq!(staged, [world.id(APPLICANT)], "{step:?}");
@@ -87,13 +87,13 @@ fn one_of_two_racing_machines_is_admitted_while_the_registrar_cannot_save() {
             let join = Join::new(&site, random, Vec::new());
             let token = join.invite(random, APPLICANT, u64::MAX).await;
             disk.set_fault(Some(fault));
-            let mend = async {
+            let repair = async {
                 sleep(SETTLE).await;
                 disk.set_fault(None);
                 restart(world, REGISTRAR);
             };
             let (one, other, ()) =
-                tokio::join!(biased; join.apply(&token, APPLICANT), join.apply(&token, RIVAL), mend);
+                tokio::join!(biased; join.apply(&token, APPLICANT), join.apply(&token, RIVAL), repair);
             let refusals: Vec<JoinError> = [one.err(), other.err()].into_iter().flatten().collect();
             assert!(
                 matches!(refusals[..], [JoinError::Refused(JoinRefusal::Used)]),
@@ -125,15 +125,15 @@ fn a_removed_gateway_is_cut_off_within_seconds_and_stays_so_after_restarts() {
         |_| {},
         |site| async move {
             let (world, gateway) = (&site.world, 4);
-            put(&site, 1, "before", 100, None, NOW).await.unwrap();
+            put(&site, 1, "before", 100, None, NO_DELAY).await.unwrap();
             remove(world, &mut world.rng("test"), gateway).await;
             sleep(CUT_OFF).await;
-            assert_eq!(contacts(world, gateway).await, Vec::<String>::new());
-            assert!(put(&site, 1, "after", 100, None, NOW).await.is_err());
+            assert_eq!(remaining_contacts(world, gateway).await, Vec::<String>::new());
+            assert!(put(&site, 1, "after", 100, None, NO_DELAY).await.is_err());
             world.hosts().for_each(|host| restart(world, host));
             sleep(SETTLE).await;
-            assert!(put(&site, 1, "after", 100, None, NOW).await.is_err());
-            put(&site, 0, "after", 100, None, NOW).await.unwrap();
+            assert!(put(&site, 1, "after", 100, None, NO_DELAY).await.is_err());
+            put(&site, 0, "after", 100, None, NO_DELAY).await.unwrap();
         },
     );
 }
@@ -143,13 +143,13 @@ fn a_node_that_was_down_during_a_removal_cuts_the_machine_off_when_it_returns() 
     with_roster(
         |_| {},
         |site| async move {
-            let (world, sleeper, removed) = (&site.world, 1, 2);
-            world.crash(sleeper, false, 0);
-            assert!(!remove(world, &mut world.rng("test"), removed).await.contains(&sleeper));
+            let (world, offline_host, removed) = (&site.world, 1, 2);
+            world.crash(offline_host, false, 0);
+            assert!(!remove(world, &mut world.rng("test"), removed).await.contains(&offline_host));
             sleep(SETTLE).await;
-            world.start(sleeper);
+            world.start(offline_host);
             sleep(2 * CUT_OFF).await;
-            assert_eq!(contacts(world, removed).await, Vec::<String>::new());
+            assert_eq!(remaining_contacts(world, removed).await, Vec::<String>::new());
             assert_eq!(rosters_agree(world), Ok(()));
         },
     );
@@ -167,18 +167,18 @@ fn connections_leave_a_bridge_that_was_removed() {
         let bridge = world.bridges_of(5)[0];
         remove(world, &mut world.rng("test"), bridge).await;
         sleep(3 * CUT_OFF).await;
-        assert_eq!(contacts(world, bridge).await, Vec::<String>::new());
-        put(&site, 0, "key", 100, None, NOW).await.unwrap();
+        assert_eq!(remaining_contacts(world, bridge).await, Vec::<String>::new());
+        put(&site, 0, "key", 100, None, NO_DELAY).await.unwrap();
     });
 }
 
 #[test]
 fn nodes_and_bridges_are_refused_what_their_roles_do_not_allow() {
-    let more = |knobs: &mut Knobs| {
+    let add_hosts = |knobs: &mut Knobs| {
         knobs.add_bridge(1, 0);
         knobs.add_node(2, 0);
     };
-    with_roster(more, |site| async move {
+    with_roster(add_hosts, |site| async move {
         check_roles(&site).await;
         assert_eq!(site.counts.lock()["roles: refused"], 3 * 3 + 2 * 5);
         // The node without a role gets `NotReady` for its three requests about data.

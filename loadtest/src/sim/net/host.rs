@@ -16,7 +16,7 @@ use tokio::sync::mpsc;
 use tokio::time::{Instant, Sleep};
 
 /// Bytes that may be under way in one direction before the writer has to wait.
-const IN_FLIGHT: usize = 1 << 20;
+const MAX_IN_FLIGHT: usize = 1 << 20;
 /// How long a dial to a silent host takes to fail, and between its packets.
 const DIAL_TIMEOUT: Duration = Duration::from_secs(10);
 const DIAL_RETRY: Duration = Duration::from_secs(1);
@@ -26,8 +26,8 @@ const SEND_BUFFER: usize = 256 << 10;
 impl SimNetwork {
     /// The network as one host sees it until its next crash.
     pub(in crate::sim) fn host(&self, host: HostId) -> SimNet {
-        let life = self.0.lock().life(host);
-        SimNet { network: self.clone(), host, life }
+        let incarnation = self.0.lock().incarnation(host);
+        SimNet { network: self.clone(), host, incarnation }
     }
 }
 
@@ -36,7 +36,7 @@ struct SimStream {
     network: SimNetwork,
     local: HostId,
     remote: HostId,
-    life: u64,
+    incarnation: u64,
     incoming: Arc<Mutex<Pipe>>,
     outgoing: Arc<Mutex<Pipe>>,
     timer: Pin<Box<Sleep>>,
@@ -115,7 +115,7 @@ impl AsyncWrite for SimStream {
         if data.is_empty() {
             return Poll::Ready(Ok(0));
         }
-        if pipe.bytes >= IN_FLIGHT || pipe.unsent.len() >= SEND_BUFFER {
+        if pipe.bytes >= MAX_IN_FLIGHT || pipe.unsent.len() >= SEND_BUFFER {
             pipe.writer = Some(cx.waker().clone());
             return Poll::Pending;
         }
@@ -126,7 +126,7 @@ impl AsyncWrite for SimStream {
         let random = state.random();
         let take =
             if random.is_multiple_of(8) { 1 + (random >> 8) as usize % data.len() } else { data.len() };
-        state.note(link, &data[..take]);
+        state.record_write(link, &data[..take]);
         if let Some(scanner) = &mut state.scanner {
             scanner.scan_stream(&mut pipe.tail, &data[..take]);
         }
@@ -171,7 +171,7 @@ impl SimStream {
 
 impl Drop for SimStream {
     fn drop(&mut self) {
-        if self.network.0.lock().life(self.local) != self.life {
+        if self.network.0.lock().incarnation(self.local) != self.incarnation {
             // A crashed host does not close its streams.
             return;
         }
@@ -189,7 +189,7 @@ impl Drop for SimStream {
 pub(in crate::sim) struct SimNet {
     network: SimNetwork,
     host: HostId,
-    life: u64,
+    incarnation: u64,
 }
 
 fn host_of(addr: &str) -> Option<HostId> {
@@ -199,7 +199,7 @@ fn host_of(addr: &str) -> Option<HostId> {
 impl SimNet {
     fn stream(
         &self,
-        (local, life): (HostId, u64),
+        (local, incarnation): (HostId, u64),
         remote: HostId,
         incoming: &Arc<Mutex<Pipe>>,
         outgoing: &Arc<Mutex<Pipe>>,
@@ -208,7 +208,7 @@ impl SimNet {
             network: self.network.clone(),
             local,
             remote,
-            life,
+            incarnation,
             incoming: incoming.clone(),
             outgoing: outgoing.clone(),
             timer: Box::pin(tokio::time::sleep(Duration::ZERO)),
@@ -216,14 +216,14 @@ impl SimNet {
     }
 
     /// The round trip of a dial, unless no packet gets through now.
-    fn reach(&self, remote: HostId) -> Option<Duration> {
+    fn dial_round_trip(&self, remote: HostId) -> Option<Duration> {
         let mut state = self.network.0.lock();
-        let (there, back) = ((self.host, remote), (remote, self.host));
-        let lost = state.closed.get(&there) == Some(&Inbound::Dropped)
-            || state.is_cut(there)
-            || state.is_cut(back)
+        let (forward, reverse) = ((self.host, remote), (remote, self.host));
+        let lost = state.closed.get(&forward) == Some(&Inbound::Dropped)
+            || state.is_cut(forward)
+            || state.is_cut(reverse)
             || state.silent.contains(&remote);
-        (!lost).then(|| state.delay(there) + state.delay(back))
+        (!lost).then(|| state.delay(forward) + state.delay(reverse))
     }
 }
 
@@ -233,30 +233,30 @@ impl Net for SimNet {
         let remote = host_of(addr).ok_or_else(|| {
             io::Error::new(io::ErrorKind::NotFound, format!("{addr} is not an address of the simulation"))
         })?;
-        let give_up = Instant::now() + DIAL_TIMEOUT;
+        let deadline = Instant::now() + DIAL_TIMEOUT;
         let round_trip = loop {
-            if let Some(round_trip) = self.reach(remote) {
+            if let Some(round_trip) = self.dial_round_trip(remote) {
                 break round_trip;
             }
-            if Instant::now() >= give_up {
+            if Instant::now() >= deadline {
                 return Err(io::Error::new(io::ErrorKind::TimedOut, format!("no answer from {addr}")));
             }
             tokio::time::sleep(DIAL_RETRY).await;
         };
         tokio::time::sleep(round_trip).await;
-        let (accept, life) = {
+        let (accept, incarnation) = {
             let state = self.network.0.lock();
             let accept = state.listeners.get(addr).map(|(_, accept)| accept.clone());
-            (accept.filter(|_| !state.closed.contains_key(&(self.host, remote))), state.life(remote))
+            (accept.filter(|_| !state.closed.contains_key(&(self.host, remote))), state.incarnation(remote))
         };
         let refused = || io::Error::new(io::ErrorKind::ConnectionRefused, format!("{addr} refuses"));
         let accept = accept.ok_or_else(refused)?;
         let to = self.network.pipe((self.host, remote));
         let from = self.network.pipe((remote, self.host));
-        let theirs = self.stream((remote, life), self.host, &to, &from);
-        let ours = self.stream((self.host, self.life), remote, &from, &to);
-        accept.send((theirs, format!("host{}", self.host))).map_err(|_| refused())?;
-        Ok(ours)
+        let server_end = self.stream((remote, incarnation), self.host, &to, &from);
+        let client_end = self.stream((self.host, self.incarnation), remote, &from, &to);
+        accept.send((server_end, format!("host{}", self.host))).map_err(|_| refused())?;
+        Ok(client_end)
     }
 
     async fn listen(&self, addr: &str) -> io::Result<Box<dyn Listener>> {

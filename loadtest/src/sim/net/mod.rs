@@ -63,7 +63,7 @@ struct State {
     /// Hosts that answer nothing at all.
     silent: BTreeSet<HostId>,
     /// How often each host has crashed. Streams from before a crash are dead.
-    lives: BTreeMap<HostId, u64>,
+    incarnations: BTreeMap<HostId, u64>,
     /// Wakers of streams stalled by a cut.
     stalled: Vec<Waker>,
     pipes: Vec<(Link, Weak<Mutex<Pipe>>)>,
@@ -98,7 +98,7 @@ impl State {
     }
 
     /// Folds a write into the digest: enough to tell two runs apart, and cheap.
-    fn note(&mut self, link: Link, data: &[u8]) {
+    fn record_write(&mut self, link: Link, data: &[u8]) {
         let now = self.start.elapsed().as_micros() as u64;
         let mut mixed = self.digest ^ now ^ ((link.0 as u64) << 48) ^ ((link.1 as u64) << 56);
         let (words, rest) = data.as_chunks::<8>();
@@ -118,8 +118,8 @@ impl State {
         self.uplink_of.get(&from).filter(|uplink| self.uplink_of.get(&to) != Some(uplink)).copied()
     }
 
-    fn life(&self, host: HostId) -> u64 {
-        self.lives.get(&host).copied().unwrap_or(0)
+    fn incarnation(&self, host: HostId) -> u64 {
+        self.incarnations.get(&host).copied().unwrap_or(0)
     }
 
     fn is_cut(&self, link: Link) -> bool {
@@ -127,7 +127,7 @@ impl State {
     }
 
     /// Resets the pipes of `host`, or only those to `peer`. The reset arrives after the link's latency.
-    fn sever(&mut self, host: HostId, peer: Option<HostId>, woken: &mut Vec<Waker>) {
+    fn reset_pipes(&mut self, host: HostId, peer: Option<HostId>, woken: &mut Vec<Waker>) {
         let pipes = std::mem::take(&mut self.pipes);
         for (link, pipe) in pipes {
             let Some(strong) = pipe.upgrade() else { continue };
@@ -165,7 +165,7 @@ impl SimNetwork {
             latency: BTreeMap::new(),
             extra: BTreeMap::new(),
             silent: BTreeSet::new(),
-            lives: BTreeMap::new(),
+            incarnations: BTreeMap::new(),
             stalled: Vec::new(),
             pipes: Vec::new(),
             uplinks: Vec::new(),
@@ -198,7 +198,7 @@ impl SimNetwork {
         self.0.lock().closed.remove(&link);
     }
 
-    /// Silences the open connections between two hosts for good. New ones work.
+    /// Silences the open connections between two hosts permanently. New ones work.
     pub(super) fn drop_mappings(&self, a: HostId, b: HostId) {
         let state = self.0.lock();
         let between = state.pipes.iter().filter(|(link, _)| [(a, b), (b, a)].contains(link));
@@ -232,14 +232,14 @@ impl SimNetwork {
     }
 
     /// Makes everything from `a` to `b` take that much longer from now on.
-    pub(super) fn set_extra(&self, a: HostId, b: HostId, extra: Duration) {
+    pub(super) fn set_extra_delay(&self, a: HostId, b: HostId, extra: Duration) {
         self.0.lock().extra.insert((a, b), extra);
     }
 
     /// Resets every connection between two hosts.
     pub(super) fn reset(&self, a: HostId, b: HostId) {
         let mut woken = Vec::new();
-        self.0.lock().sever(a, Some(b), &mut woken);
+        self.0.lock().reset_pipes(a, Some(b), &mut woken);
         woken.into_iter().for_each(Waker::wake);
     }
 
@@ -259,9 +259,9 @@ impl SimNetwork {
         {
             let mut state = self.0.lock();
             state.listeners.retain(|_, (owner, _)| *owner != host);
-            *state.lives.entry(host).or_default() += 1;
+            *state.incarnations.entry(host).or_default() += 1;
             if resets {
-                state.sever(host, None, &mut woken);
+                state.reset_pipes(host, None, &mut woken);
             } else {
                 state.silent.insert(host);
             }
@@ -275,7 +275,7 @@ impl SimNetwork {
         {
             let mut state = self.0.lock();
             if state.silent.remove(&host) {
-                state.sever(host, None, &mut woken);
+                state.reset_pipes(host, None, &mut woken);
             }
         }
         woken.into_iter().for_each(Waker::wake);

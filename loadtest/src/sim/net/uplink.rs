@@ -16,7 +16,7 @@ use tokio::time::Instant;
 /// The time that a full modem queue takes to drain.
 const MODEM_QUEUE: Duration = Duration::from_millis(300);
 /// The bytes that a connection sends in one turn.
-const TURN: usize = 8 << 10;
+const BYTES_PER_TURN: usize = 8 << 10;
 
 impl SimNetwork {
     /// Makes `hosts` share one uplink to all others. It is driven by a task of `env`.
@@ -79,7 +79,7 @@ impl State {
                 pipe.unsent.clear();
                 continue;
             }
-            let len = pipe.unsent.len().min(TURN);
+            let len = pipe.unsent.len().min(BYTES_PER_TURN);
             let (data, delay) = (pipe.unsent.split_to(len).freeze(), self.delay(link));
             let uplink = &mut self.uplinks[index];
             uplink.idle_at =

@@ -60,19 +60,20 @@ impl Point {
         if world.losses(host).has_lost_blocks || world.needs_restart(host) {
             return Ok(());
         }
-        let now = &*node.rows.engine;
-        for (block, held) in inspect::index(&*self.model)? {
-            if shares::stored_share(world, host, now, &block)?.covers(held.share()) {
+        let engine = &*node.rows.engine;
+        for (block, expected_at) in inspect::index(&*self.model)? {
+            if shares::stored_share(world, host, engine, &block)?.covers(expected_at.share()) {
                 continue;
             }
             let mut retained = Vec::new();
-            now.for_each(Space::Retained, &KeyRange::prefix(&block.0), &mut |key, value| {
+            engine.for_each(Space::Retained, &KeyRange::prefix(&block.0), &mut |key, value| {
                 retained.extend(RetainedCopy::decode(key, value).map(|copy| copy.location));
             })?;
-            let has_share = |at: &Location| shares::stored(world, host, &block, at).0.covers(held.share());
+            let has_share =
+                |at: &Location| shares::stored(world, host, &block, at).0.covers(expected_at.share());
             ensure!(
                 retained.iter().any(has_share),
-                "it has lost block {block} at {held:?}; retained are {retained:?}"
+                "it has lost block {block} at {expected_at:?}; retained are {retained:?}"
             );
             site.tally("points: retained blocks read");
         }

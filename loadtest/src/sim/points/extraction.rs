@@ -2,7 +2,7 @@
 
 use super::contents::Point;
 use crate::sim::clients::Site;
-use crate::sim::content::Named;
+use crate::sim::content::ContentSpec;
 use crate::sim::inspect::{open_row, partition_of, rows_of};
 use crate::sim::shares::indexed_share;
 use crate::sim::world::World;
@@ -80,7 +80,7 @@ impl<'a> Retirement<'a> {
     }
 
     /// Whether extraction must reject a copy: it is plaintext, or this point has resealed or collected the row.
-    fn refutes(&self, table: TableId, key: &Bytes, generation: Option<Generation>) -> anyhow::Result<bool> {
+    fn rejects(&self, table: TableId, key: &Bytes, generation: Option<Generation>) -> anyhow::Result<bool> {
         let is_retired = |generation: Option<Generation>| generation.is_some_and(|used| used < self.oldest);
         let own = match self.point.model.get(Space::Table(table), key)? {
             Some(value) => generation_of(table, &Stored::parse(table, key, &value)?.short)?,
@@ -109,14 +109,14 @@ fn merged<R: Sealable>(
     points: &[&Point],
     retirements: &[Retirement<'_>],
 ) -> anyhow::Result<Vec<R>> {
-    let (mut rows, inventions) = (BTreeMap::<Bytes, R>::new(), world.forger.inventions());
+    let (mut rows, forged_rows) = (BTreeMap::<Bytes, R>::new(), world.forger.forged_rows());
     for Point { model, .. } in points {
         for (key, value) in rows_of(&**model, R::TABLE)? {
             let stored = Stored::parse(R::TABLE, &key, &value)?;
             let row: R = open_row(&**model, None, &stored, &key)?;
-            let mut is_rejected = inventions.iter().any(|invention| invention.is_at(&row));
+            let mut is_rejected = forged_rows.iter().any(|forged_row| forged_row.is_at(&row));
             for retirement in retirements {
-                is_rejected |= retirement.refutes(R::TABLE, &key, generation_of(R::TABLE, &stored.short)?)?;
+                is_rejected |= retirement.rejects(R::TABLE, &key, generation_of(R::TABLE, &stored.short)?)?;
             }
             if !is_rejected {
                 rows.entry(key).and_modify(|known| known.merge(&row)).or_insert(row);
@@ -186,7 +186,7 @@ impl<'a> Extraction<'a> {
                 self.site.tally(if is_read {
                     "points: objects extracted"
                 } else {
-                    "points: objects named as missing"
+                    "points: objects reported as missing"
                 });
                 extracted.extend((is_read && object.is_current).then(|| object.key.clone()));
             }
@@ -194,7 +194,7 @@ impl<'a> Extraction<'a> {
         Ok(extracted)
     }
 
-    /// An index shard that none of the nodes had must be named.
+    /// An index shard that none of the nodes had must be reported as a gap.
     fn check_gaps(&self, bucket: &Bucket) -> anyhow::Result<()> {
         let Some(row) = self.buckets.iter().find(|row| row.id == bucket.id) else { return Ok(()) };
         let (world, mut served) = (&self.site.world, BTreeSet::new());
@@ -208,7 +208,7 @@ impl<'a> Extraction<'a> {
             (shards.filter(|partition| !served.contains(partition)).count(), self.archive.gaps(bucket));
         ensure!(
             gaps.len() >= missing,
-            "{} lacks {missing} index shards, but names only {gaps:?}",
+            "{} lacks {missing} index shards, but reports only {gaps:?}",
             bucket.name
         );
         Ok(())
@@ -267,23 +267,25 @@ impl<'a> Extraction<'a> {
         let detail = version.detail.as_ref().context("it has no detail")?;
         let bytes = match self.archive.read(object) {
             Ok(bytes) => bytes,
-            Err(problem) if self.was_held(version, &detail.data)? => bail!("it was held, but: {problem}"),
+            Err(problem) if self.was_fully_stored(version, &detail.data)? => {
+                bail!("all its blocks were stored, but: {problem}")
+            }
             Err(_) => return Ok(false),
         };
-        let is_right = match Named::from_metadata(&detail.metadata, version.size) {
-            Some(named) => named.bytes(0..named.len) == bytes,
+        let is_correct = match ContentSpec::from_metadata(&detail.metadata, version.size) {
+            Some(content) => content.bytes(0..content.len) == bytes,
             // The other clients' uploads have one part.
             None if version.etag.contains('-') => {
                 version.etag.contains(&hex::encode(Md5::digest(Md5::digest(&bytes))))
             }
             None => version.etag.contains(&hex::encode(Md5::digest(&bytes))),
         };
-        ensure!(is_right, "its bytes are not what the client wrote");
+        ensure!(is_correct, "its bytes are not what the client wrote");
         Ok(true)
     }
 
     /// Whether the points had all that a version needs, on nodes that have lost no block to a fault.
-    fn was_held(&self, version: &ObjectVersion, data: &ObjectData) -> anyhow::Result<bool> {
+    fn was_fully_stored(&self, version: &ObjectVersion, data: &ObjectData) -> anyhow::Result<bool> {
         let blocks: Vec<&BlockEntry> = match data {
             ObjectData::Inline(_) | ObjectData::InlineBlock { .. } => return Ok(true),
             ObjectData::Blocks(blocks) => blocks.iter().collect(),
@@ -295,13 +297,13 @@ impl<'a> Extraction<'a> {
                 .collect(),
         };
         let intact = self.points.iter().filter(|point| !self.site.world.losses(point.host).has_lost_blocks);
-        let mut held = 0;
+        let mut stored_bytes = 0;
         for block in blocks {
             let shares = intact.clone().map(|point| indexed_share(&*point.model, &block.hash));
             if Share::can_rebuild(&shares.collect::<anyhow::Result<Vec<_>>>()?) {
-                held += u64::from(block.len);
+                stored_bytes += u64::from(block.len);
             }
         }
-        Ok(held == version.size)
+        Ok(stored_bytes == version.size)
     }
 }

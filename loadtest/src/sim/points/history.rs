@@ -1,4 +1,4 @@
-//! Follows the recovery points of one node, and checks that none leaves a disk while it is promised.
+//! Follows the recovery points of one node, and checks that none is deleted before its retention ends.
 
 use super::contents::Point;
 use crate::sim::clients::Site;
@@ -16,12 +16,12 @@ use std::time::Duration;
 const CATALOG: &str = "recovery/catalog";
 
 #[derive(Default)]
-struct Promise {
+struct Guarantee {
     /// `None` until the point was found in a catalog.
     sequence: Option<u64>,
     /// The names of the disks on which it was found.
     disks: BTreeSet<String>,
-    /// The earliest true time at which it may expire. `None` while it must not age.
+    /// The earliest simulated time at which it may expire. `None` while it must not age.
     until: Option<Duration>,
 }
 
@@ -32,7 +32,7 @@ pub(super) struct NodeHistory {
     snapshots: BTreeMap<u64, Vec<Arc<dyn View>>>,
     /// Every point that the node has listed.
     listed: BTreeSet<u64>,
-    promises: BTreeMap<u64, Promise>,
+    guarantees: BTreeMap<u64, Guarantee>,
     /// When the node's status was last read.
     last_status: Duration,
     /// The disks' syncs and the number of listed points when the catalogs were last read.
@@ -47,7 +47,7 @@ impl NodeHistory {
             host,
             snapshots: BTreeMap::new(),
             listed: BTreeSet::new(),
-            promises: BTreeMap::new(),
+            guarantees: BTreeMap::new(),
             last_status: Duration::ZERO,
             last_catalogs: (0, 0),
             mirror_resets: 0,
@@ -59,31 +59,31 @@ impl NodeHistory {
         Ok(())
     }
 
-    /// The promised points.
+    /// The points that must still be restorable.
     pub(super) fn points(&self) -> impl Iterator<Item = Point> {
-        self.promises.iter().filter_map(|(id, promise)| self.point(*id, promise))
+        self.guarantees.iter().filter_map(|(id, guarantee)| self.point(*id, guarantee))
     }
 
-    fn point(&self, id: u64, promise: &Promise) -> Option<Point> {
-        let candidates = self.snapshots.get(&promise.sequence?)?.clone();
+    fn point(&self, id: u64, guarantee: &Guarantee) -> Option<Point> {
+        let candidates = self.snapshots.get(&guarantee.sequence?)?.clone();
         // A newest state that was made a point later is not in its own record. Nothing has retained its blocks in between.
         let encoded_id = codec::msgpack(&[], &id);
-        let names_point = |view: &Arc<dyn View>| matches!(view.get(Space::Node, recovery::KEY), Ok(Some(record)) if memchr::memmem::find(&record, &encoded_id).is_some());
-        Some(Point { host: self.host, id, model: candidates.into_iter().find(names_point)? })
+        let records_point = |view: &Arc<dyn View>| matches!(view.get(Space::Node, recovery::KEY), Ok(Some(record)) if memchr::memmem::find(&record, &encoded_id).is_some());
+        Some(Point { host: self.host, id, model: candidates.into_iter().find(records_point)? })
     }
 
-    /// Returns the points whose promise ends before the next poll, and forgets them.
+    /// Returns the points whose retention ends before the next poll, and forgets them.
     pub(super) fn poll(&mut self, next_in: Duration) -> anyhow::Result<Vec<Point>> {
         let world = self.site.world.clone();
         let (losses, now) = (world.losses(self.host), world.log.now());
         if std::mem::replace(&mut self.mirror_resets, losses.mirror_resets) != losses.mirror_resets {
-            self.promises.clear();
+            self.guarantees.clear();
         }
         if let Some(background) = world.background(self.host) {
             self.follow_status(&background.recovery.status());
             self.last_status = now;
         }
-        self.promises.retain(|_, promise| promise.until.is_none_or(|until| until > now));
+        self.guarantees.retain(|_, guarantee| guarantee.until.is_none_or(|until| until > now));
         let disks = world.disks(self.host);
         let progress = (disks.iter().map(MemoryDisk::syncs).sum(), self.listed.len());
         if std::mem::replace(&mut self.last_catalogs, progress) != progress {
@@ -92,9 +92,9 @@ impl NodeHistory {
             }
         }
         let is_ending =
-            |_: &u64, promise: &mut Promise| promise.until.is_some_and(|until| until <= now + next_in);
-        let ending: Vec<_> = self.promises.extract_if(.., is_ending).collect();
-        Ok(ending.iter().filter_map(|(id, promise)| self.point(*id, promise)).collect())
+            |_: &u64, guarantee: &mut Guarantee| guarantee.until.is_some_and(|until| until <= now + next_in);
+        let ending: Vec<_> = self.guarantees.extract_if(.., is_ending).collect();
+        Ok(ending.iter().filter_map(|(id, guarantee)| self.point(*id, guarantee)).collect())
     }
 
     fn follow_status(&mut self, status: &RecoveryStatus) {
@@ -106,26 +106,28 @@ impl NodeHistory {
                 .log
                 .event("t", format!("{} lists the {kind} point {:016x}", world.name(self.host), point.id));
             self.site.tally(&format!("points: {kind}"));
-            self.promises.insert(point.id, Promise::default());
+            self.guarantees.insert(point.id, Guarantee::default());
         }
-        for (id, promise) in &mut self.promises {
+        for (id, guarantee) in &mut self.guarantees {
             if !status.is_enabled || new.iter().any(|point| point.is_daily && point.id != *id) {
-                promise.until.get_or_insert(self.last_status + world.knobs.workers.recovery_point_retention);
+                guarantee
+                    .until
+                    .get_or_insert(self.last_status + world.knobs.workers.recovery_point_retention);
             }
         }
     }
 
     fn follow_catalog(&mut self, disk: &MemoryDisk) -> anyhow::Result<()> {
         let (catalog, name) = (Catalog::load(&disk.salvage(CATALOG))?.unwrap_or_default(), disk.name());
-        for (id, promise) in &mut self.promises {
+        for (id, guarantee) in &mut self.guarantees {
             if let Some(state) = catalog.states.iter().find(|state| state.id == *id && state.is_point) {
-                promise.sequence = Some(state.sequence);
-                promise.disks.insert(name.clone());
+                guarantee.sequence = Some(state.sequence);
+                guarantee.disks.insert(name.clone());
             } else {
                 ensure!(
-                    !promise.disks.contains(&name),
-                    "the point {id:016x} has left {name} early; it is promised until {:?}",
-                    promise.until
+                    !guarantee.disks.contains(&name),
+                    "the point {id:016x} was deleted from {name} early; it must be retained until {:?}",
+                    guarantee.until
                 );
             }
         }

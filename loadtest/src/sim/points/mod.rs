@@ -1,7 +1,7 @@
 //! Recovery points and the metadata mirror (`storage/docs/recovery-format.md`).
 //!
-//! The model of a state is a snapshot of the node's engine at the commit that begins it. A point is promised from the moment its node lists
-//! it, until the retention has passed in true time since the next daily point. `history` follows the points of one node, `contents` compares
+//! The model of a state is a snapshot of the node's engine at the commit that begins it. A point must stay restorable from when its node lists
+//! it, until the retention has passed in simulated time since the next daily point. `history` follows the points of one node, `contents` compares
 //! them with the model, and `extraction` reads objects from them.
 
 mod contents;
@@ -34,7 +34,7 @@ const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// The mirror is at most this far behind.
 const MAX_LAG: Duration = Duration::from_mins(1);
 const MAX_OPERATOR_PAUSE_MS: u64 = 12_000;
-/// An extraction copies whole disks, so only this share of the points is extracted just before it may expire.
+/// An extraction copies whole disks, so only this fraction of the points is extracted just before it may expire.
 const EXTRACTED_SHARE: f64 = 0.08;
 
 /// Cheap to clone.
@@ -107,7 +107,8 @@ impl Monitor {
     pub(super) async fn check_quiescent(&self) {
         let world = &self.site.world;
         let workers = &world.knobs.workers;
-        let end = world.log.now() + world.knobs.settles_within() + workers.recovery_point_retention + MAX_LAG;
+        let end =
+            world.log.now() + world.knobs.convergence_timeout() + workers.recovery_point_retention + MAX_LAG;
         let mut hosts: Vec<HostId> = world.storage_hosts().filter(|host| !world.is_gone(*host)).collect();
         while let Some(&host) = hosts.last()
             && world.faults().is_empty()
@@ -120,7 +121,7 @@ impl Monitor {
         }
     }
 
-    /// Checks the points that are still promised.
+    /// Checks the points that must still be restorable.
     pub(super) fn finish(&self) {
         if self.site.world.faults().is_empty() {
             self.report(self.check_all());

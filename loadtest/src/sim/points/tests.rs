@@ -35,11 +35,11 @@ impl Monitor {
     }
 
     fn check_extractable(&self) -> anyhow::Result<()> {
-        let mut is_found = false;
+        let mut has_key = false;
         for point in self.nodes.lock()[0].points() {
-            is_found |= extraction::check(&self.site, &[point])?.contains(KEY);
+            has_key |= extraction::check(&self.site, &[point])?.contains(KEY);
         }
-        ensure!(is_found, "no point has the object");
+        ensure!(has_key, "no point has the object");
         Ok(())
     }
 
@@ -80,7 +80,7 @@ fn run(
     })
 }
 
-fn is_found(bug: Bug, symptom: &str, test: impl AsyncFn(&Monitor, &World) -> anyhow::Result<()>) {
+fn assert_detected(bug: Bug, symptom: &str, test: impl AsyncFn(&Monitor, &World) -> anyhow::Result<()>) {
     run(None, |_| {}, &test).unwrap();
     let found = format!("{:#}", run(Some(bug), |_| {}, &test).unwrap_err());
     assert!(found.contains(symptom), "{found}");
@@ -88,7 +88,7 @@ fn is_found(bug: Bug, symptom: &str, test: impl AsyncFn(&Monitor, &World) -> any
 
 #[test]
 fn the_mirror_gets_the_changes_from_just_before_a_crash() {
-    is_found(Bug::MirrorSkipsComparison, "differs from the database", async |monitor, world| {
+    assert_detected(Bug::MirrorSkipsComparison, "differs from the database", async |monitor, world| {
         assert!(monitor.site.put("t", 0, "late", 100, 0).await);
         restart(world, 0, || {});
         monitor.watch(MAX_LAG).await?;
@@ -98,7 +98,7 @@ fn the_mirror_gets_the_changes_from_just_before_a_crash() {
 
 #[test]
 fn deleted_blocks_stay_until_their_point_expires() {
-    is_found(Bug::PointBlocksFreed, "has lost block", async |monitor, world| {
+    assert_detected(Bug::PointBlocksFreed, "has lost block", async |monitor, world| {
         monitor.delete().await?;
         monitor.watch(RETENTION + MAX_LAG).await?;
         check_quiescent_node(world, 0)
@@ -107,7 +107,7 @@ fn deleted_blocks_stay_until_their_point_expires() {
 
 #[test]
 fn a_clock_that_jumps_ahead_expires_no_point() {
-    is_found(Bug::PointAgesByWallClock, "early", async |monitor, world| {
+    assert_detected(Bug::PointAgesByWallClock, "early", async |monitor, world| {
         monitor.delete().await?;
         world.set_clock(0, Duration::from_hours(1000).as_micros() as i64);
         monitor.watch(INTERVAL).await?;
@@ -117,7 +117,7 @@ fn a_clock_that_jumps_ahead_expires_no_point() {
 
 #[test]
 fn a_full_disk_keeps_its_points() {
-    is_found(Bug::FullDiskDropsPoints, "early", async |monitor, world| {
+    assert_detected(Bug::FullDiskDropsPoints, "early", async |monitor, world| {
         monitor.delete().await?;
         let disk = world.disk(0, 0);
         disk.set_capacity(disk.used() + world.knobs.blocks.disk_reserve * 3 / 4);
@@ -130,7 +130,7 @@ fn a_full_disk_keeps_its_points() {
 /// The deletion is on nodes 0 and 1, and node 0 forgets it. Then only nodes 0 and 2 run.
 #[test]
 fn a_restored_node_joins_no_quorum_before_it_has_caught_up() {
-    is_found(Bug::RestoredNodeTrusted, "has come back", async |monitor, world| {
+    assert_detected(Bug::RestoredNodeTrusted, "has come back", async |monitor, world| {
         let site = &monitor.site;
         world.crash(2, true, 0);
         assert!(site.delete("t", 0, KEY, false).await);
@@ -152,16 +152,16 @@ fn a_restored_node_joins_no_quorum_before_it_has_caught_up() {
 }
 
 #[test]
-fn points_survive_the_loss_of_the_database_while_disks_are_away() {
-    for away in 0..=2 {
+fn points_survive_the_loss_of_the_database_while_disks_are_unplugged() {
+    for unplugged in 0..=2 {
         let test = async |monitor: &Monitor, world: &World| {
             monitor.delete().await?;
             restart(world, 0, || {
                 world.metadata(0).wipe();
-                (0..away).for_each(|disk| world.disk(0, disk).unplug());
+                (0..unplugged).for_each(|disk| world.disk(0, disk).unplug());
             });
             monitor.watch(INTERVAL).await?;
-            (0..away).for_each(|disk| world.disk(0, disk).plug_in());
+            (0..unplugged).for_each(|disk| world.disk(0, disk).plug_in());
             monitor.watch(INTERVAL).await?;
             restart(world, 0, || {});
             monitor.watch(INTERVAL).await?;

@@ -1,4 +1,4 @@
-//! Blocks that the index does not cover must not be taken for garbage.
+//! Blocks that the index does not cover must not be garbage collected.
 
 use super::{MINUTE, is_serving, scenario, wait_until};
 use crate::history::State;
@@ -36,7 +36,7 @@ fn outdate_index(world: &World) {
 }
 
 #[test]
-fn a_disk_that_was_away_after_the_loss_of_the_metadata_keeps_its_blocks() {
+fn a_disk_that_was_unplugged_after_metadata_loss_keeps_its_blocks() {
     start_without_disk(|world| {
         world.crash(0, true, 0);
         world.wipe_metadata_and_mirror(0);
@@ -44,7 +44,7 @@ fn a_disk_that_was_away_after_the_loss_of_the_metadata_keeps_its_blocks() {
 }
 
 #[test]
-fn a_known_disk_that_was_away_while_the_index_was_rebuilt_keeps_its_blocks() {
+fn a_known_disk_that_was_unplugged_during_an_index_rebuild_keeps_its_blocks() {
     start_without_disk(outdate_index);
 }
 

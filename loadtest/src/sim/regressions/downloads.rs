@@ -20,7 +20,7 @@ fn a_download_of_an_overwritten_object_can_finish_within_the_grace_whatever_its_
         };
         scenario_with(change, |site| async move {
             let (world, size) = (&site.world, blocks * BLOCK);
-            let gateway = world.front(0).unwrap().gateway;
+            let gateway = world.running_gateway(0).unwrap().gateway;
             let bucket = gateway.control.resolve(BUCKET).await.unwrap();
             assert!(site.put("t", 0, "key", size as u64, 0).await);
             let object = gateway.objects.open_at(&bucket, "key", None, None).await.unwrap();

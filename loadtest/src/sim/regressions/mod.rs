@@ -49,7 +49,7 @@ fn is_serving(world: &World, host: HostId) -> bool {
 
 /// Applies the second layout, which adds each host to the given zone.
 pub(super) async fn add_nodes(world: &World, zones: &[(HostId, usize)]) {
-    let manager = world.front(0).unwrap().layout;
+    let manager = world.running_gateway(0).unwrap().layout;
     let add = |staged: &mut StagedChanges, stamp| {
         for (host, zone) in zones {
             staged.stage_role(world.id(*host), Some(role(*zone, 1 << 40)), stamp);

@@ -59,7 +59,7 @@ fn a_bridge_proposes_no_layout_when_the_storage_nodes_are_slow() {
         let world = &site.world;
         // The bridge learns that a phase is complete before the storage nodes can agree on the next one.
         for from in 0..BRIDGE {
-            (0..BRIDGE).for_each(|to| world.network.set_extra(from, to, SECOND));
+            (0..BRIDGE).for_each(|to| world.network.set_extra_delay(from, to, SECOND));
         }
         add_nodes(world, &[(NEW, 0)]).await;
         let bridge = world.membership(BRIDGE).unwrap();

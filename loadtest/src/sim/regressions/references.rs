@@ -36,8 +36,8 @@ async fn store(world: &World, host: HostId, row: &impl Row) {
 }
 
 /// Creates or renews a reference of `version` on these nodes.
-async fn refer(site: &Site, hosts: &[HostId], version: VersionId) {
-    let bucket = site.world.front(0).unwrap().gateway.control.resolve(BUCKET).await.unwrap();
+async fn add_reference(site: &Site, hosts: &[HostId], version: VersionId) {
+    let bucket = site.world.running_gateway(0).unwrap().gateway.control.resolve(BUCKET).await.unwrap();
     let owner = BlockOwner::Object { bucket: bucket.id(), shard: bucket.shard_of(KEY), key: KEY.into() };
     let (block, class) = (Hash::of(b"block"), StorageClass::Standard);
     let row = BlockRefRow { block, version, created_ms: 0, owner, deleted: false, class };
@@ -47,30 +47,31 @@ async fn refer(site: &Site, hosts: &[HostId], version: VersionId) {
 }
 
 /// The time from which each node counts the reference's age, in milliseconds. Nodes that have finished checking it are left out.
-fn dates(world: &World) -> Vec<u64> {
+fn queued_times(world: &World) -> Vec<u64> {
     let queued =
         |host| queue::read(&*world.metadata_view(host).unwrap(), &Kind::CheckRef.range(), 1).unwrap();
     world.storage_hosts().flat_map(queued).map(|(_, entry)| entry.queued_ms).collect()
 }
 
 async fn assert_collected_within(world: &World, timeout: Duration) {
-    assert_eq!(dates(world).len(), 3, "every node has yet to check the reference");
-    wait_until("all nodes have checked the reference", timeout, || dates(world).is_empty()).await;
+    assert_eq!(queued_times(world).len(), 3, "every node has yet to check the reference");
+    wait_until("all nodes have checked the reference", timeout, || queued_times(world).is_empty()).await;
     let view = inspect::cluster(world, false).await.unwrap();
     assert!(view.nodes.iter().all(|node| node.references.is_empty()));
 }
 
 #[test]
-fn nodes_do_not_take_a_postponed_check_for_a_renewal() {
+fn a_postponed_check_does_not_count_as_a_renewal() {
     scenario_with(short_age_limit, |site| async move {
         let world = &site.world;
-        refer(&site, &[0, 1, 2], UNCOMMITTED).await;
+        add_reference(&site, &[0, 1, 2], UNCOMMITTED).await;
         sleep(AGE_LIMIT / 2).await;
-        refer(&site, &[1, 2], UNCOMMITTED).await;
-        let before = dates(world);
+        add_reference(&site, &[1, 2], UNCOMMITTED).await;
+        let before = queued_times(world);
         assert!(before[0] < before[1], "the first node has missed the renewal");
-        wait_until("the first node postpones its check", AGE_LIMIT, || dates(world)[0] != before[0]).await;
-        let difference = Duration::from_millis(dates(world)[0].abs_diff(before[1]));
+        wait_until("the first node postpones its check", AGE_LIMIT, || queued_times(world)[0] != before[0])
+            .await;
+        let difference = Duration::from_millis(queued_times(world)[0].abs_diff(before[1]));
         assert!(difference < 2 * SECOND, "its new date is {difference:?} from that of the renewal");
         assert_collected_within(world, AGE_LIMIT / 2 + MARGIN).await;
     });
@@ -82,11 +83,11 @@ fn a_date_in_the_future_is_corrected_without_waiting_for_the_age_limit() {
     scenario_with(short_age_limit, |site| async move {
         let world = &site.world;
         world.storage_hosts().for_each(|host| world.set_clock(host, HOUR_MICROS));
-        refer(&site, &[0, 1, 2], UNCOMMITTED).await;
+        add_reference(&site, &[0, 1, 2], UNCOMMITTED).await;
         // The workers have to see both jumps of the clock.
         sleep(AGE_LIMIT / 4).await;
         world.storage_hosts().for_each(|host| world.set_clock(host, 0));
-        assert!(dates(world).iter().all(|date| date * 1000 > world.earliest_clock()));
+        assert!(queued_times(world).iter().all(|date| date * 1000 > world.earliest_clock()));
         assert_collected_within(world, AGE_LIMIT + MARGIN).await;
     });
 }
@@ -97,10 +98,10 @@ fn a_reference_does_not_age_again_because_replicas_disagreed_on_its_version() {
         let world = &site.world;
         // The object is inline, so deleting it does not delete the reference.
         assert!(site.put("t", 0, KEY, 1, 0).await);
-        let gateway = world.front(0).unwrap().gateway;
+        let gateway = world.running_gateway(0).unwrap().gateway;
         let bucket = gateway.control.resolve(BUCKET).await.unwrap();
         let head = gateway.objects.head(&bucket, KEY, None).await.unwrap();
-        refer(&site, &[0, 1, 2], head.version.id).await;
+        add_reference(&site, &[0, 1, 2], head.version.id).await;
         let stamp = Stamp { micros: head.stamp.micros + 1, ..head.stamp };
         let tombstone = ObjectRow::current(
             bucket.id(),
@@ -111,9 +112,9 @@ fn a_reference_does_not_age_again_because_replicas_disagreed_on_its_version() {
         );
         store(world, 1, &tombstone).await;
         store(world, 2, &tombstone).await;
-        let before = dates(world);
+        let before = queued_times(world);
         sleep(AGE_LIMIT + MARGIN).await;
-        assert_eq!(dates(world), before, "the first node still holds the version");
+        assert_eq!(queued_times(world), before, "the first node still holds the version");
         store(world, 0, &tombstone).await;
         assert_collected_within(world, MARGIN).await;
     });

@@ -5,7 +5,7 @@ use super::{
 };
 use crate::check;
 use crate::history::Outcome;
-use crate::sim::content::Named;
+use crate::sim::content::ContentSpec;
 use crate::sim::knobs::Knobs;
 use crate::sim::net::HostId;
 use crate::sim::options::Redundancy;
@@ -54,9 +54,9 @@ fn a_node_that_cannot_start_on_a_full_metadata_disk_is_restarted() {
 fn a_complete_without_an_answer_stays_unknown_if_its_retries_find_the_gateway_down() {
     scenario(|site| async move {
         let world = &site.world;
-        let named = Named::fresh("key", site.history.generation(), 100);
-        let upload = site.create_upload(0, "key", named.metadata()).await.unwrap();
-        let part = site.part(0, &upload, 1, &named, 0..named.len).await.unwrap();
+        let content = ContentSpec::fresh("key", site.history.generation(), 100);
+        let upload = site.create_upload(0, "key", content.metadata()).await.unwrap();
+        let part = site.part(0, &upload, 1, &content, 0..content.len).await.unwrap();
         let has_object = |host| {
             !inspect::rows_of(&*world.metadata_view(host).unwrap(), TableId::Object).unwrap().is_empty()
         };
@@ -69,7 +69,7 @@ fn a_complete_without_an_answer_stays_unknown_if_its_retries_find_the_gateway_do
             was_up.push(world.is_up(GATEWAY));
             0
         };
-        tokio::join!(biased; site.complete("t", &upload, &named, vec![part], gateway), crash);
+        tokio::join!(biased; site.complete("t", &upload, &content, vec![part], gateway), crash);
         assert_eq!(was_up, [true, false, false]);
         let history = site.history.snapshot();
         assert!(matches!(history["key"].writes.last().unwrap().outcome, Outcome::Unknown));
@@ -90,7 +90,7 @@ fn the_health_check_stops_a_zone_of_the_layout_and_not_a_simulated_site() {
         add_nodes(world, &[(3, 1), (4, 2), (5, 0)]).await;
         wait_for_second_layout(world).await;
         // With possible corruption the check wipes no metadata, which could make it end without stopping a zone.
-        world.note_rot(0);
+        world.record_corruption(0);
         health::check(&site).await;
         let stopped: Vec<HostId> = world.storage_hosts().filter(|host| !world.is_up(*host)).collect();
         assert!(matches!(stopped[..], [0, 5] | [1, 3] | [2, 4]), "{stopped:?}");
@@ -128,7 +128,7 @@ fn only_a_slow_node_without_faults_extends_the_liveness_bound() {
             let bound_with_slow = async |host| {
                 let start = world.log.now();
                 world.network.heal_all();
-                world.network.set_extra(GATEWAY, host, 3 * SECOND);
+                world.network.set_extra_delay(GATEWAY, host, 3 * SECOND);
                 for _ in 0..20 {
                     assert!(site.put("t", 0, "key", 100, 0).await);
                     sleep(SECOND).await;

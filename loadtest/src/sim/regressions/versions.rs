@@ -21,7 +21,7 @@ fn many_deleted_versions_of_one_key_are_collected() {
                 world.background(host).unwrap().workers.get(drop_versions::NAME).unwrap().pause(is_paused);
             }
         };
-        let gateway = world.front(0).unwrap().gateway;
+        let gateway = world.running_gateway(0).unwrap().gateway;
         let bucket = gateway.control.resolve(BUCKET).await.unwrap();
         pause_collection(true);
         for len in 5_000..5_032 {

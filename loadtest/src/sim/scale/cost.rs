@@ -5,13 +5,13 @@ use crate::sim::world::World;
 use anyhow::Result;
 use std::time::Duration;
 
-/// Rates are per virtual second. All figures but `most_sent` are means over the storage nodes.
+/// Rates are per virtual second. All values but `max_sent` are means over the storage nodes.
 pub(super) struct IdleCost {
     nodes: usize,
     /// Bytes, with pings and framing but without TLS and TCP.
     sent: f64,
     /// The bytes of the node that sends most.
-    pub(super) most_sent: f64,
+    pub(super) max_sent: f64,
     /// Writes to a connection, which is about one for each message or ping.
     writes: f64,
     /// Open at the end, in either direction, with those of gateways.
@@ -28,9 +28,9 @@ impl IdleCost {
 
     /// A row of the table on the benchmarks page.
     pub(super) fn row(&self) -> String {
-        let Self { nodes, sent, most_sent, writes, connections, cpu_ms, memory_mib } = self;
+        let Self { nodes, sent, max_sent, writes, connections, cpu_ms, memory_mib } = self;
         format!(
-            "| {nodes} | Simulated | {sent:.0} | {most_sent:.0} | {writes:.1} | {connections:.0} | {cpu_ms:.2} | {memory_mib:.1} |"
+            "| {nodes} | Simulated | {sent:.0} | {max_sent:.0} | {writes:.1} | {connections:.0} | {cpu_ms:.2} | {memory_mib:.1} |"
         )
     }
 }
@@ -48,7 +48,7 @@ pub(super) async fn measure(world: &World, period: Duration) -> Result<IdleCost>
     Ok(IdleCost {
         nodes,
         sent: rate(bytes.iter().sum::<u64>() as f64),
-        most_sent: bytes.iter().copied().max().unwrap_or_default() as f64 / seconds,
+        max_sent: bytes.iter().copied().max().unwrap_or_default() as f64 / seconds,
         writes: rate(writes.iter().sum::<u64>() as f64),
         connections: world.network.connections_of(0..nodes) as f64 / nodes as f64,
         cpu_ms: rate((usage.cpu_seconds - cpu_before) * 1000.0),

@@ -6,7 +6,7 @@ mod phases;
 mod solver;
 
 use super::clients::Site;
-use super::contend::Contest;
+use super::contend::CasHistory;
 use super::knobs::Knobs;
 use super::log::Log;
 use super::options::Options;
@@ -54,9 +54,9 @@ pub fn run_scale(args: &ScaleArgs) -> Result<()> {
     let cost = runtime.block_on(simulate(args))?;
     println!("\n{}\n{}", IdleCost::HEADER, cost.row());
     ensure!(
-        cost.most_sent < IDLE_SENT_LIMIT,
+        cost.max_sent < IDLE_SENT_LIMIT,
         "an idle storage node sends {:.0} B/s; the limit is {IDLE_SENT_LIMIT} B/s",
-        cost.most_sent
+        cost.max_sent
     );
     Ok(())
 }
@@ -69,7 +69,7 @@ async fn simulate(args: &ScaleArgs) -> Result<IdleCost> {
     let options = Options { seed, ..Options::default() };
     let site = Site::new(World::new(&options, knobs, Log::new(Instant::now(), false)));
     let cost = Box::pin(phases::run(&site, Duration::from_secs(args.idle_seconds))).await;
-    let report = report(&site, &Contest::default());
+    let report = report(&site, &CasHistory::default());
     if let Some(path) = &args.log {
         std::fs::write(path, &report.log).with_context(|| format!("cannot write {}", path.display()))?;
     }
@@ -78,7 +78,7 @@ async fn simulate(args: &ScaleArgs) -> Result<IdleCost> {
     }
     print!("{}", report.explain(1));
     let cost = cost?;
-    ensure!(report.passed(), "clients were given wrong answers: see the histories above");
+    ensure!(report.passed(), "clients received incorrect responses: see the histories above");
     Ok(cost)
 }
 

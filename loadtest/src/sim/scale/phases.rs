@@ -5,7 +5,7 @@ use crate::cluster::usage_of;
 use crate::sim::clients::Site;
 use crate::sim::faults::ledger::Ledger;
 use crate::sim::log::FAULT;
-use crate::sim::run::{answers, check_quiescent, set_up};
+use crate::sim::run::{check_availability, check_quiescent, set_up};
 use crate::sim::world::{HostStatus, World, role};
 use crate::sim::{health, operator, settle, workload};
 use anyhow::{Context as _, Result, bail, ensure};
@@ -16,15 +16,15 @@ use tokio::time::sleep;
 
 /// Clients send their budget of requests within this time, and then begin again if the phase is not over.
 const LOAD_PERIOD: Duration = Duration::from_secs(5);
-/// Before the idle period: for the deletions and copies that the clients have caused.
+/// The pause before the idle period: for the deletions and copies that the clients have caused.
 const COOL_DOWN: Duration = Duration::from_secs(10);
 /// Long enough for the other nodes to count the zone as down.
 const OUTAGE: Duration = Duration::from_secs(20);
-/// For the nodes of the zone to be connected again.
-const RETURN: Duration = Duration::from_secs(10);
+/// The time allowed for the nodes of the zone to be connected again.
+const RECONNECT_TIME: Duration = Duration::from_secs(10);
 /// Attempts to apply the replacement, one per second. They fail until the gateway has discovered all new nodes.
 const APPLY_ATTEMPTS: usize = 60;
-const LAYOUT_WITHIN: Duration = Duration::from_mins(5);
+const LAYOUT_TIMEOUT: Duration = Duration::from_mins(5);
 
 /// Runs all phases, and stops after the first in which something went wrong.
 pub(super) async fn run(site: &Site, idle: Duration) -> Result<IdleCost> {
@@ -53,7 +53,7 @@ pub(super) async fn run(site: &Site, idle: Duration) -> Result<IdleCost> {
     under_load(site, Box::pin(replace_nodes(world))).await?;
     finish_phase(world, "a tenth replaced")?;
 
-    answers(site).await;
+    check_availability(site).await;
     settle::settle(world, &Ledger::new(1)).await;
     finish_phase(world, "convergence")?;
 
@@ -116,7 +116,7 @@ async fn lose_zone(world: &World) {
     for host in zone {
         world.start(host);
     }
-    sleep(RETURN).await;
+    sleep(RECONNECT_TIME).await;
 }
 
 /// Starts the spares, gives them the roles of the last nodes in one change, and waits until the layout is stable.
@@ -129,9 +129,9 @@ async fn replace_nodes(world: &World) -> Result<()> {
         changes.push((world.id(spare - spares.len()), None));
         changes.push((world.id(spare), Some(role(world.zone(spare), 1 << 40))));
     }
-    let front = world.front(0).context("the first gateway is down")?;
-    let manager = front.layout.clone();
-    let staged = operator::command(&front, async move {
+    let daemon = world.running_gateway(0).context("the first gateway is down")?;
+    let manager = daemon.layout.clone();
+    let staged = operator::command(&daemon, async move {
         let edit = |all: &mut StagedChanges, stamp| {
             for (node, new_role) in changes {
                 all.stage_role(node, new_role, stamp);
@@ -143,14 +143,14 @@ async fn replace_nodes(world: &World) -> Result<()> {
     let mut reason = String::new();
     for _ in 0..APPLY_ATTEMPTS {
         sleep(Duration::from_secs(1)).await;
-        let manager = front.layout.clone();
-        if let Err(error) = operator::command(&front, async move { manager.apply(version).await }).await {
+        let manager = daemon.layout.clone();
+        if let Err(error) = operator::command(&daemon, async move { manager.apply(version).await }).await {
             reason = error;
         }
         // An attempt that failed may still have taken effect.
-        if front.membership.cluster().layout().newest().version >= version {
-            let is_stable = operator::finish(world, LAYOUT_WITHIN).await;
-            ensure!(is_stable, "the layout is still changing {LAYOUT_WITHIN:?} after the replacement");
+        if daemon.membership.cluster().layout().newest().version >= version {
+            let is_stable = operator::finish(world, LAYOUT_TIMEOUT).await;
+            ensure!(is_stable, "the layout is still changing {LAYOUT_TIMEOUT:?} after the replacement");
             return Ok(());
         }
     }

@@ -1,7 +1,7 @@
 //! Times the computation of layouts for many nodes.
 
 use crate::cluster::usage_of;
-use crate::sim::knobs::{ZONES, replaced_of, rng};
+use crate::sim::knobs::{ZONES, replacement_count, rng};
 use crate::sim::world::{PARAMETERS, role};
 use anyhow::{Context as _, Result};
 use hayloft_common::env::Env;
@@ -26,7 +26,7 @@ pub(super) fn time(seed: u64, nodes: usize) -> Result<()> {
     let mut random = rng(seed, "node IDs");
     let mut ids: Vec<NodeId> = (0..nodes).map(|_| NodeId(random.random())).collect();
     let first = timed("first layout", None, &ids)?;
-    for id in ids.iter_mut().take(replaced_of(nodes)) {
+    for id in ids.iter_mut().take(replacement_count(nodes)) {
         *id = NodeId(random.random());
     }
     timed("a tenth replaced", Some(&first), &ids)?;

@@ -4,7 +4,7 @@ use super::holdings;
 use super::monitor::{Event, Monitor};
 use crate::history::State;
 use crate::sim::clients::{Failure, Site};
-use crate::sim::content::Named;
+use crate::sim::content::ContentSpec;
 use futures::TryStreamExt as _;
 use hayloft_common::hash::Hash;
 use hayloft_common::layout::Share;
@@ -22,12 +22,12 @@ const MAX_RANGE: u64 = 6 << 10;
 pub(super) struct Client {
     pub(super) monitor: Monitor,
     pub(super) random: StdRng,
-    who: String,
+    actor: String,
 }
 
 impl Client {
-    pub(super) fn new(monitor: &Monitor, who: &str) -> Self {
-        Self { monitor: monitor.clone(), random: monitor.world().rng(who), who: who.to_owned() }
+    pub(super) fn new(monitor: &Monitor, actor: &str) -> Self {
+        Self { monitor: monitor.clone(), random: monitor.world().rng(actor), actor: actor.to_owned() }
     }
 
     fn site(&self) -> &Site {
@@ -62,46 +62,46 @@ impl Client {
     }
 
     /// A content that no other object has.
-    pub(super) fn fresh(&self, key: &str) -> Named {
+    pub(super) fn fresh(&self, key: &str) -> ContentSpec {
         let generation = self.site().history.generation();
-        Named::fresh(key, generation, self.len(generation))
+        ContentSpec::fresh(key, generation, self.len(generation))
     }
 
-    fn content(&mut self, key: &str) -> Named {
+    fn content(&mut self, key: &str) -> ContentSpec {
         let fresh = self.fresh(key);
         if self.random.random_bool(0.5) {
             return fresh;
         }
         let choice = self.random.random_range(0..SHARED_CONTENTS);
-        Named { origin: ("shared".into(), choice), len: self.len(choice), ..fresh }
+        ContentSpec { origin: ("shared".into(), choice), len: self.len(choice), ..fresh }
     }
 
     fn announce(&self, is_acknowledged: bool) -> bool {
         if is_acknowledged {
-            self.monitor.announce(Event::Answer);
+            self.monitor.announce(Event::Acknowledgement);
         }
         is_acknowledged
     }
 
-    pub(super) async fn put(&mut self, key: &str, content: &Named, class: StorageClass) -> bool {
+    pub(super) async fn put(&mut self, key: &str, content: &ContentSpec, class: StorageClass) -> bool {
         let (gateway, site) = (self.gateway(), self.site().with_class(class));
-        let named = Named { generation: site.history.generation(), ..content.clone() };
-        self.announce(site.put_named(&self.who, gateway, key, named, 0).await)
+        let spec = ContentSpec { generation: site.history.generation(), ..content.clone() };
+        self.announce(site.put_content(&self.actor, gateway, key, spec, 0).await)
     }
 
     pub(super) async fn copy(&mut self, from: &str, to: &str, class: StorageClass) {
         let (gateway, site) = (self.gateway(), self.site().with_class(class));
-        self.announce(site.copy(&self.who, gateway, from, to).await);
+        self.announce(site.copy(&self.actor, gateway, from, to).await);
     }
 
     async fn upload(&mut self, site: &Site, key: &str, len: u64) -> bool {
-        let is_acknowledged = site.multipart(&self.who, &mut self.random, key, len).await;
+        let is_acknowledged = site.multipart(&self.actor, &mut self.random, key, len).await;
         self.announce(is_acknowledged)
     }
 
     pub(super) async fn delete(&mut self, key: &str) {
         let gateway = self.gateway();
-        self.site().delete(&self.who, gateway, key, false).await;
+        self.site().delete(&self.actor, gateway, key, false).await;
     }
 
     /// Converts the current version to the coded class, as a lifecycle rule does.
@@ -113,7 +113,7 @@ impl Client {
         });
         let done = done.await;
         self.site().count("transition", &done);
-        self.monitor.world().log.event(&self.who, format!("transition [{key}]: {done:?}"));
+        self.monitor.world().log.event(&self.actor, format!("transition [{key}]: {done:?}"));
     }
 
     /// Reads `len` bytes from the fraction `at` of an object.
@@ -121,17 +121,19 @@ impl Client {
         let name = key.to_owned();
         let read = self.site().call_on_bucket(gateway, move |gateway, bucket| async move {
             let object = gateway.objects.open_at(&bucket, &name, None, None).await?;
-            let Some(named) = Named::of(&object.head) else { return Ok(false) };
-            let start = (named.len as f64 * at) as u64;
-            let range = start..(start + len).min(named.len);
+            let Some(spec) = ContentSpec::of(&object.head) else { return Ok(false) };
+            let start = (spec.len as f64 * at) as u64;
+            let range = start..(start + len).min(spec.len);
             let pieces: Vec<_> = object.read(range.clone()).try_collect().await?;
-            Ok(named.bytes(range) == pieces.concat())
+            Ok(spec.bytes(range) == pieces.concat())
         });
         let read = read.await;
         self.site().count("range read", &read);
         if matches!(read, Ok(false)) {
-            self.site()
-                .violated(key, format!("wrong bytes in a range of {len} bytes at {at:.3} of the object"));
+            self.site().record_violation(
+                key,
+                format!("wrong bytes in a range of {len} bytes at {at:.3} of the object"),
+            );
         }
     }
 
@@ -143,17 +145,17 @@ impl Client {
 
     async fn read(&self, gateway: usize, key: &str) -> Result<(), Failure> {
         let needs_rebuild = !self.monitor.blocks_of(key).iter().all(|block| self.has_whole_copy(block));
-        let state = self.site().get(&self.who, gateway, key, None).await?;
+        let state = self.site().get(&self.actor, gateway, key, None).await?;
         if needs_rebuild && state != State::Absent {
             self.site().tally("shares: rebuilt reads");
         }
         Ok(())
     }
 
-    /// Every key that was ever written must be read `within` that time.
-    pub(super) async fn read_all(&self, gateway: usize, within: Duration) {
+    /// Every key that was ever written must be read `timeout` that time.
+    pub(super) async fn read_all(&self, gateway: usize, timeout: Duration) {
         let world = self.monitor.world();
-        let end = world.log.now() + within;
+        let end = world.log.now() + timeout;
         for key in self.site().history.snapshot().keys() {
             while let Err(failure) = self.read(gateway, key).await {
                 if world.log.now() > end {
@@ -201,13 +203,13 @@ impl Client {
             }
             14 if self.random.random_bool(0.3) => {
                 let (site, len) = (self.site().with_class(class), self.fresh(&key).len);
-                site.abandon(&self.who, &mut self.random, gateway, &key, len).await;
+                site.abandon(&self.actor, &mut self.random, gateway, &key, len).await;
             }
             14..18 => {
                 let (at, len) = (self.random.random_range(0.0..1.0), self.random.random_range(1..=MAX_RANGE));
                 self.read_range(gateway, &key, at, len).await;
             }
-            // While faults strike, a read may fail.
+            // While faults are injected, a read may fail.
             _ => drop(self.read(gateway, &key).await),
         }
     }

@@ -96,7 +96,7 @@ pub(super) fn read_record(disk: &MemoryDisk, block: &Hash, location: &Location) 
     Ok(check_record(&record, block, location.disk, location.place).ok().map(|end| record.slice(HEADER..end)))
 }
 
-/// The share that is really on a node's disks, and its bytes. While a disk does not answer, the index is believed.
+/// The share that is really on a node's disks, and its bytes. If a disk cannot be read, the index is trusted.
 pub(in crate::sim) fn stored(
     world: &World,
     host: HostId,

@@ -4,7 +4,7 @@ use super::client::Client;
 use super::holdings::{location, read_record, record_place};
 use super::monitor::{Event, Monitor};
 use super::operator;
-use super::races::TRIM_WITHIN;
+use super::races::TRIM_TIMEOUT;
 use crate::sim::faults::draw::any;
 use crate::sim::knobs::{Loss, ShareKnobs, Trigger};
 use crate::sim::log::FAULT;
@@ -21,14 +21,14 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 /// How long to wait for each event of a trigger.
-const TRIGGER_WITHIN: Duration = Duration::from_secs(15);
+const TRIGGER_TIMEOUT: Duration = Duration::from_secs(15);
 /// The prefix of the objects that are written while the trigger is awaited, and the pause between them.
 const LAST: &str = "last";
 const WRITE_INTERVAL: Duration = Duration::from_secs(3);
-/// Blocks that rot at most.
-const ROTTEN_BLOCKS: usize = 4;
+/// The maximum number of blocks to corrupt.
+const MAX_CORRUPT_BLOCKS: usize = 4;
 
-/// Waits for the seed's trigger, and destroys the storage nodes of the doomed zone for good.
+/// Waits for the seed's trigger, and destroys the storage nodes of the chosen zone permanently.
 pub(super) async fn destroy_zone(monitor: &Monitor, knobs: &ShareKnobs) {
     let world = monitor.world();
     let random = &mut world.rng("destruction");
@@ -37,24 +37,24 @@ pub(super) async fn destroy_zone(monitor: &Monitor, knobs: &ShareKnobs) {
     let is_over = AtomicBool::new(false);
     let destroy = async {
         let moment = match await_trigger(monitor, knobs.trigger, phases).await {
-            Some(Event::Answer) => "after an answer",
+            Some(Event::Acknowledgement) => "after an answer",
             Some(Event::Trim { .. }) => "after a trim",
             Some(Event::Phase) => "after a layout phase",
             None => "without a trigger",
         };
         is_over.store(true, Ordering::Relaxed);
-        let is_doomed = |host: &HostId| world.zone(*host) == knobs.doomed_zone && !world.is_gone(*host);
-        let doomed: Vec<HostId> = world.storage_hosts().filter(is_doomed).collect();
-        world.log.event(FAULT, format!("zone z{} is destroyed {moment}", knobs.doomed_zone));
+        let is_victim = |host: &HostId| world.zone(*host) == knobs.destroyed_zone && !world.is_gone(*host);
+        let victims: Vec<HostId> = world.storage_hosts().filter(is_victim).collect();
+        world.log.event(FAULT, format!("zone z{} is destroyed {moment}", knobs.destroyed_zone));
         monitor.site.tally(&format!("shares: zones destroyed {moment}"));
-        monitor.ledger.lose_zone(&doomed);
-        for host in doomed {
+        monitor.ledger.lose_zone(&victims);
+        for host in victims {
             world.crash(host, resets, 0);
             world.set_host_status(host, HostStatus::Gone);
         }
         monitor.check_all();
     };
-    let provoke = async {
+    let start_change = async {
         if knobs.trigger == Trigger::Phase {
             operator::change(world, knobs, random).await;
         }
@@ -68,28 +68,28 @@ pub(super) async fn destroy_zone(monitor: &Monitor, knobs: &ShareKnobs) {
             tokio::time::sleep(WRITE_INTERVAL).await;
         }
     };
-    tokio::join!(biased; destroy, provoke, write);
+    tokio::join!(biased; destroy, start_change, write);
 }
 
 /// Waits for the trigger, which for phases is the last of `phases`. If faults or the layout prevent it, any other event will do.
 async fn await_trigger(monitor: &Monitor, trigger: Trigger, phases: u32) -> Option<Event> {
     let is_trigger = |event| match event {
-        Event::Answer => trigger == Trigger::Answer,
+        Event::Acknowledgement => trigger == Trigger::Acknowledgement,
         Event::Trim { .. } => trigger == Trigger::Trim,
         Event::Phase => trigger == Trigger::Phase,
     };
     let mut last = None;
     for _ in 0..if trigger == Trigger::Phase { phases } else { 1 } {
-        last = monitor.next(TRIGGER_WITHIN, is_trigger).await;
+        last = monitor.next(TRIGGER_TIMEOUT, is_trigger).await;
         if last.is_none() {
-            return monitor.next(TRIGGER_WITHIN, |_| true).await;
+            return monitor.next(TRIGGER_TIMEOUT, |_| true).await;
         }
     }
     last
 }
 
 /// Makes one node lose data.
-pub(super) async fn strike_node(monitor: &Monitor, knobs: &ShareKnobs, loss: Loss) {
+pub(super) async fn inject_node_loss(monitor: &Monitor, knobs: &ShareKnobs, loss: Loss) {
     let world = monitor.world();
     let random = &mut world.rng("loss");
     if loss == Loss::Skipped {
@@ -100,20 +100,20 @@ pub(super) async fn strike_node(monitor: &Monitor, knobs: &ShareKnobs, loss: Los
         world.storage_hosts().filter(|host| layout.has_role(world.id(*host))).collect();
     let Some(host) = any(random, &holders) else { return };
     let snapshot = if loss == Loss::Snapshot { snapshot_before_trim(monitor, host).await } else { None };
-    if !monitor.ledger.may_lose(host) {
+    if !monitor.ledger.try_reserve_loss(host) {
         return;
     }
     world.log.event(FAULT, format!("{} suffers a loss: {loss:?}", world.name(host)));
     monitor.site.tally("shares: losses on one node");
-    if loss != Loss::Rot {
+    if loss != Loss::BitRot {
         world.crash(host, true, random.next_u64());
     }
     match loss {
-        Loss::Rot => {
+        Loss::BitRot => {
             let blocks = monitor.blocks();
-            let rotten = blocks.iter().filter(|block| rot(world, random, host, block));
-            let count = rotten.take(ROTTEN_BLOCKS).count();
-            world.log.event(FAULT, format!("{count} blocks of {} have rotted", world.name(host)));
+            let corrupted = blocks.iter().filter(|block| bit_rot(world, random, host, block));
+            let count = corrupted.take(MAX_CORRUPT_BLOCKS).count();
+            world.log.event(FAULT, format!("{count} blocks of {} are corrupted", world.name(host)));
         }
         Loss::Disk => world.new_disk(host, random.random_range(0..world.knobs.disks)),
         Loss::Metadata => world.lose_metadata(host),
@@ -130,10 +130,10 @@ pub(super) async fn strike_node(monitor: &Monitor, knobs: &ShareKnobs, loss: Los
 
 /// A node's metadata at a moment before its next trim. Returns when the node has had the time to free the whole copy.
 async fn snapshot_before_trim(monitor: &Monitor, host: HostId) -> Option<Arc<dyn View>> {
-    monitor.next(TRIM_WITHIN, |event| event == Event::Answer).await;
+    monitor.next(TRIM_TIMEOUT, |event| event == Event::Acknowledgement).await;
     let snapshot = monitor.world().metadata_view(host);
     let is_trim = |event| matches!(event, Event::Trim { host: trimmer, .. } if trimmer == host);
-    if monitor.next(TRIM_WITHIN, is_trim).await.is_some() {
+    if monitor.next(TRIM_TIMEOUT, is_trim).await.is_some() {
         monitor.site.tally("shares: restored snapshots from before a trim");
     }
     tokio::time::sleep(Duration::from_millis(300)).await;
@@ -156,7 +156,7 @@ fn restore(world: &World, host: HostId, snapshot: &dyn View) -> Result<(), MetaE
 }
 
 /// Flips a bit in what a node stores of a block. Returns false if it stores nothing.
-fn rot(world: &World, random: &mut StdRng, host: HostId, block: &Hash) -> bool {
+fn bit_rot(world: &World, random: &mut StdRng, host: HostId, block: &Hash) -> bool {
     let Some(view) = world.metadata_view(host) else { return false };
     let Ok(Some(location)) = location(&*view, block) else { return false };
     let (path, offset) = record_place(block, &location);

@@ -1,6 +1,6 @@
 //! Runs with erasure coding and witnesses (`sim --shares`).
 //!
-//! In the last round of every run, a zone is destroyed for good. All acknowledged data must then be readable, the zone is replaced,
+//! In the last round of every run, a zone is destroyed permanently. All acknowledged data must then be readable, the zone is replaced,
 //! and the cluster must converge. Some runs first have a round with a loss on one node. `monitor` checks invariant P3 throughout.
 
 mod client;
@@ -26,9 +26,9 @@ use std::time::Duration;
 /// A fault that has begun may crash its host within this time.
 const FAULTS_END: Duration = Duration::from_millis(600);
 /// Once the faults are healed, all objects must be readable within this.
-const READABLE_WITHIN: Duration = Duration::from_mins(1);
-const REFILLED_WITHIN: Duration = Duration::from_mins(10);
-const VERIFIED_WITHIN: Duration = Duration::from_mins(2);
+const READ_TIMEOUT: Duration = Duration::from_mins(1);
+const REFILL_TIMEOUT: Duration = Duration::from_mins(10);
+const VERIFY_TIMEOUT: Duration = Duration::from_mins(2);
 
 /// Runs the rounds on a cluster that is set up.
 pub(super) async fn run(monitor: &Monitor, knobs: &ShareKnobs) {
@@ -36,7 +36,7 @@ pub(super) async fn run(monitor: &Monitor, knobs: &ShareKnobs) {
     monitor.learn_keys();
     Client::new(monitor, "t").fill().await;
     // Faults stop trimming, so some fragments should exist before they begin.
-    monitor.next(races::TRIM_WITHIN, |event| matches!(event, Event::Trim { .. })).await;
+    monitor.next(races::TRIM_TIMEOUT, |event| matches!(event, Event::Trim { .. })).await;
     for loss in knobs.loss.into_iter().map(Some).chain([None]) {
         Box::pin(work(monitor, knobs, loss)).await;
         if world.faults().is_empty() {
@@ -52,7 +52,7 @@ pub(super) async fn run(monitor: &Monitor, knobs: &ShareKnobs) {
     }
 }
 
-/// Clients, faults and the operator act concurrently, and `loss` strikes. Without one, a zone is destroyed.
+/// Clients, faults and the operator act concurrently, and `loss` is injected. Without one, a zone is destroyed.
 async fn work(monitor: &Monitor, knobs: &ShareKnobs, loss: Option<Loss>) {
     let world = monitor.world();
     let length = Duration::from_secs(world.knobs.seconds);
@@ -64,7 +64,7 @@ async fn work(monitor: &Monitor, knobs: &ShareKnobs, loss: Option<Loss>) {
         operator::run(world, knobs, length / 2).await;
         tokio::time::sleep((began + length / 2).saturating_sub(world.log.now())).await;
         match loss {
-            Some(loss) => losses::strike_node(monitor, knobs, loss).await,
+            Some(loss) => losses::inject_node_loss(monitor, knobs, loss).await,
             None => losses::destroy_zone(monitor, knobs).await,
         }
     };
@@ -88,11 +88,11 @@ async fn work(monitor: &Monitor, knobs: &ShareKnobs, loss: Option<Loss>) {
 async fn recover(monitor: &Monitor, knobs: &ShareKnobs, loss: Option<Loss>) {
     let (world, reader) = (monitor.world(), Client::new(monitor, "t"));
     let start = world.log.now();
-    reader.read_all(0, READABLE_WITHIN).await;
+    reader.read_all(0, READ_TIMEOUT).await;
     if let Err(reason) = operator::finish(monitor, knobs).await {
-        return world.fault(format!("the layout does not come to rest: {reason}"));
+        return world.fault(format!("the layout did not stabilize: {reason}"));
     }
-    if loss == Some(Loss::Rot) {
+    if loss == Some(Loss::BitRot) {
         start_scrub(monitor).await;
     }
     await_refill(world).await;
@@ -102,13 +102,13 @@ async fn recover(monitor: &Monitor, knobs: &ShareKnobs, loss: Option<Loss>) {
     }
     monitor.check_all();
     // Gateways may still be waiting to reconnect to a node that has restarted.
-    reader.read_all(1, READABLE_WITHIN).await;
+    reader.read_all(1, READ_TIMEOUT).await;
     verify_nodes(monitor).await;
 }
 
 /// A node whose metadata went back in time may have all rows, and still does not serve its partitions until it has copied them again.
 async fn await_refill(world: &World) {
-    let end = world.log.now() + REFILLED_WITHIN;
+    let end = world.log.now() + REFILL_TIMEOUT;
     for host in world.storage_hosts() {
         while world.is_refilling(host) {
             if world.log.now() > end {
@@ -143,7 +143,7 @@ async fn verify_nodes(monitor: &Monitor) {
     for (_, background) in &nodes {
         verify::start(background);
     }
-    let end = world.log.now() + VERIFIED_WITHIN;
+    let end = world.log.now() + VERIFY_TIMEOUT;
     for (host, background) in nodes {
         while background.verification.findings().running && world.log.now() < end {
             tokio::time::sleep(Duration::from_millis(250)).await;

@@ -35,7 +35,7 @@ const BACKLOG: usize = 64;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Event {
     /// A client's write of blocks was acknowledged.
-    Answer,
+    Acknowledgement,
     /// A node has given up bytes of a block that it has references to.
     Trim { host: HostId, block: Hash },
     /// A layout change has begun, or reached its next phase.
@@ -93,8 +93,8 @@ impl Monitor {
         let _ = self.events.send(event);
     }
 
-    /// The next event that is `wanted`, unless none comes `within` that time.
-    pub(super) async fn next(&self, within: Duration, wanted: impl Fn(Event) -> bool) -> Option<Event> {
+    /// The next event that is `wanted`, unless none comes `timeout` that time.
+    pub(super) async fn next(&self, timeout: Duration, wanted: impl Fn(Event) -> bool) -> Option<Event> {
         let mut events = self.events.subscribe();
         let next = async {
             loop {
@@ -106,7 +106,7 @@ impl Monitor {
                 }
             }
         };
-        tokio::time::timeout(within, next).await.ok()
+        tokio::time::timeout(timeout, next).await.ok()
     }
 
     /// The blocks that have acknowledged, live references.
@@ -176,10 +176,10 @@ impl Monitor {
     }
 
     fn observe(&self, commit: &Commit<'_>) -> anyhow::Result<()> {
-        let mut endangered = BTreeSet::new();
+        let mut affected = BTreeSet::new();
         for (space, key, value) in commit.batch.iter() {
             match (space, value) {
-                (Space::BlockIndex, _) => endangered.extend(self.observe_index(commit, key)?),
+                (Space::BlockIndex, _) => affected.extend(self.observe_index(commit, key)?),
                 (Space::Table(TableId::BlockRef), Some(value)) => {
                     let row = holdings::reference(key, value)?;
                     if row.deleted {
@@ -190,23 +190,23 @@ impl Monitor {
                 }
                 (Space::Table(TableId::BlockRef), None) => {
                     if let Some(value) = commit.before.get(space, key)? {
-                        endangered.insert(holdings::reference(key, &value)?.block);
+                        affected.insert(holdings::reference(key, &value)?.block);
                     }
                 }
                 (Space::Table(TableId::Object), Some(value)) => {
-                    endangered.extend(self.observe_object(commit.after, key, value)?);
+                    affected.extend(self.observe_object(commit.after, key, value)?);
                 }
                 (Space::Table(TableId::Part), Some(value)) => {
                     let stored = Stored::parse(TableId::Part, key, value)?;
                     let row: PartRow = open_row(commit.after, self.keys(), &stored, key)?;
                     if let Some(part) = row.live() {
-                        endangered.extend(self.acknowledge(part.id, &part.blocks));
+                        affected.extend(self.acknowledge(part.id, &part.blocks));
                     }
                 }
                 _ => {}
             }
         }
-        endangered.iter().try_for_each(|block| self.check(block))
+        affected.iter().try_for_each(|block| self.check(block))
     }
 
     fn keys(&self) -> Option<&Keys> {

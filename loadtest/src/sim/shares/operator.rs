@@ -16,10 +16,10 @@ use rand::{Rng as _, RngExt as _};
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-/// For a node that was switched on to become known to the gateways.
-const JOINS_WITHIN: Duration = Duration::from_secs(2);
+/// The time allowed for a node that was switched on to become known to the gateways.
+const DISCOVERY_DELAY: Duration = Duration::from_secs(2);
 /// The time allowed for the layout to stabilize once the faults are healed.
-const STABLE_WITHIN: Duration = Duration::from_mins(10);
+const LAYOUT_TIMEOUT: Duration = Duration::from_mins(10);
 
 /// After this long, the operator looks for the reason why a replacement has not ended.
 const REPLACEMENT_TIMEOUT: Duration = Duration::from_secs(45);
@@ -95,15 +95,15 @@ impl DesiredLayout {
         if world.host_status(new) == HostStatus::Spare {
             world.set_host_status(new, HostStatus::Member);
             world.start(new);
-            tokio::time::sleep(JOINS_WITHIN).await;
+            tokio::time::sleep(DISCOVERY_DELAY).await;
         }
     }
 
-    async fn apply(self, world: &World, front: &RunningGateway) -> Result<(), String> {
+    async fn apply(self, world: &World, daemon: &RunningGateway) -> Result<(), String> {
         let roles: Vec<_> =
             world.storage_hosts().map(|host| (world.id(host), self.roles.get(&host).cloned())).collect();
-        let (manager, parameters) = (front.layout.clone(), self.parameters);
-        let applied = command(front, async move {
+        let (manager, parameters) = (daemon.layout.clone(), self.parameters);
+        let applied = command(daemon, async move {
             let edit = |staged: &mut StagedChanges, stamp| {
                 for (node, role) in roles {
                     staged.stage_role(node, role, stamp);
@@ -119,13 +119,13 @@ impl DesiredLayout {
     }
 }
 
-/// Brings an epoch into force that no command would propose.
-async fn agree(
-    front: &RunningGateway,
+/// Commits an epoch that no command would propose.
+async fn commit_epoch(
+    daemon: &RunningGateway,
     next: impl Fn(&ActiveLayout) -> Result<ActiveLayout, ApplyError> + Send + Sync + 'static,
 ) -> Result<(), String> {
-    let agreement = Agreement::new(front.membership.clone());
-    command(front, async move { agreement.change(next).await.map(drop) }).await
+    let agreement = Agreement::new(daemon.membership.clone());
+    command(daemon, async move { agreement.change(next).await.map(drop) }).await
 }
 
 fn rotated(layout: &Layout, applied_by: u64) -> Layout {
@@ -139,27 +139,30 @@ fn rotated(layout: &Layout, applied_by: u64) -> Layout {
 }
 
 async fn try_change(world: &World, knobs: &ShareKnobs, random: &mut StdRng) -> Result<(), String> {
-    let (_, front) = any_running_gateway(world, random).ok_or("no gateway is up")?;
-    let mut wanted = DesiredLayout::of(world, current(&front).await?.newest());
-    let possible = wanted.possible(world, knobs);
+    let (_, daemon) = any_running_gateway(world, random).ok_or("no gateway is up")?;
+    let mut desired = DesiredLayout::of(world, current(&daemon).await?.newest());
+    let possible = desired.possible(world, knobs);
     let change =
         *possible.get(random.random_range(0..possible.len().max(1))).ok_or("no change is possible")?;
     world.log.event(FAULT, format!("the operator changes the layout: {change:?}"));
     match change {
-        Change::ToggleCoding => wanted.parameters.coding = !wanted.parameters.coding,
-        Change::ToggleWitness => wanted.toggle_witness(world, knobs, random),
-        Change::Resize => wanted.resize(random),
-        Change::AddSpare => wanted.assign(world, knobs.spare, None).await,
+        Change::ToggleCoding => desired.parameters.coding = !desired.parameters.coding,
+        Change::ToggleWitness => desired.toggle_witness(world, knobs, random),
+        Change::Resize => desired.resize(random),
+        Change::AddSpare => desired.assign(world, knobs.spare, None).await,
         Change::ReplaceWithSpare => {
-            let old = any(random, &wanted.in_zone(world, world.zone(knobs.spare)));
-            wanted.assign(world, knobs.spare, old).await;
+            let old = any(random, &desired.in_zone(world, world.zone(knobs.spare)));
+            desired.assign(world, knobs.spare, old).await;
         }
         Change::RotateFragments => {
             let applied_by = random.next_u64();
-            return agree(&front, move |now| Ok(now.apply(rotated(now.newest(), applied_by))?)).await;
+            return commit_epoch(&daemon, move |active| {
+                Ok(active.apply(rotated(active.newest(), applied_by))?)
+            })
+            .await;
         }
     }
-    wanted.apply(world, &front).await
+    desired.apply(world, &daemon).await
 }
 
 /// Applies a random change. Returns false if faults prevented it.
@@ -167,29 +170,30 @@ pub(super) async fn change(world: &World, knobs: &ShareKnobs, random: &mut StdRn
     log_result(world, try_change(world, knobs, random).await)
 }
 
-/// Makes the seed's changes, spread over about the time `within`. After some, a holder is down until the others no longer wait for it.
-pub(super) async fn run(world: &World, knobs: &ShareKnobs, within: Duration) {
+/// Makes the seed's changes, spread over about the time `timeout`. After some, a holder is down until the others no longer wait for it.
+pub(super) async fn run(world: &World, knobs: &ShareKnobs, timeout: Duration) {
     let random = &mut world.rng("operator");
     for _ in 0..knobs.changes {
-        tokio::time::sleep((within / knobs.changes).mul_f64(random.random_range(0.0..0.7))).await;
+        tokio::time::sleep((timeout / knobs.changes).mul_f64(random.random_range(0.0..0.7))).await;
         if !change(world, knobs, random).await || random.random_bool(0.6) {
             continue;
         }
         let running: Vec<HostId> = world.storage_hosts().filter(|host| world.is_up(*host)).collect();
         let newcomer = Some(knobs.spare).filter(|spare| running.contains(spare) && random.random_bool(0.5));
         let Some(host) = newcomer.or_else(|| any(random, &running)) else { continue };
-        let hold = world.knobs.workers.down_after + Duration::from_millis(random.random_range(2_000..6_000));
-        world.log.event(FAULT, format!("{} crashes during the change, for {hold:?}", world.name(host)));
+        let duration =
+            world.knobs.workers.down_after + Duration::from_millis(random.random_range(2_000..6_000));
+        world.log.event(FAULT, format!("{} crashes during the change, for {duration:?}", world.name(host)));
         world.crash(host, true, random.next_u64());
-        later(world, hold, move |world| world.start(host));
+        later(world, duration, move |world| world.start(host));
     }
 }
 
 /// Ends the current change without `host`. The command would also skip nodes that other faults hold down, which is a second loss.
 pub(super) async fn skip(world: &World, random: &mut StdRng, host: HostId) {
-    let Some((_, front)) = any_running_gateway(world, random) else { return };
+    let Some((_, daemon)) = any_running_gateway(world, random) else { return };
     let nodes = BTreeSet::from([world.id(host)]);
-    if log_result(world, agree(&front, move |now| Ok(now.skip(&nodes)?)).await) {
+    if log_result(world, commit_epoch(&daemon, move |active| Ok(active.skip(&nodes)?)).await) {
         world.log.event(FAULT, format!("the operator skips {}", world.name(host)));
     }
 }
@@ -203,7 +207,7 @@ pub(super) async fn finish(monitor: &Monitor, knobs: &ShareKnobs) -> Result<(), 
         let may_skip = world.log.now() > start + REPLACEMENT_TIMEOUT
             && !monitor.lost_blocks_of_failed_writes().is_empty();
         match step_to_stable(monitor, knobs, may_skip).await {
-            Err(_) if world.log.now() < start + STABLE_WITHIN => {
+            Err(_) if world.log.now() < start + LAYOUT_TIMEOUT => {
                 tokio::time::sleep(Duration::from_secs(1)).await;
             }
             result => return result,
@@ -213,14 +217,14 @@ pub(super) async fn finish(monitor: &Monitor, knobs: &ShareKnobs) -> Result<(), 
 
 async fn step_to_stable(monitor: &Monitor, knobs: &ShareKnobs, may_skip: bool) -> Result<(), String> {
     let world = monitor.world();
-    let front = world.front(0).ok_or("the first gateway is down")?;
-    let active = current(&front).await?;
-    let mut wanted = DesiredLayout::of(world, active.newest());
-    let gone: Vec<HostId> = wanted.roles.keys().copied().filter(|host| world.is_gone(*host)).collect();
+    let daemon = world.running_gateway(0).ok_or("the first gateway is down")?;
+    let active = current(&daemon).await?;
+    let mut desired = DesiredLayout::of(world, active.newest());
+    let gone: Vec<HostId> = desired.roles.keys().copied().filter(|host| world.is_gone(*host)).collect();
     if !gone.is_empty() {
-        wanted.assign(world, knobs.replacement, gone.first().copied()).await;
-        wanted.roles.retain(|host, _| !gone.contains(host));
-        wanted.apply(world, &front).await?;
+        desired.assign(world, knobs.replacement, gone.first().copied()).await;
+        desired.roles.retain(|host, _| !gone.contains(host));
+        desired.apply(world, &daemon).await?;
         return Err("the destroyed zone is being replaced".into());
     }
     if !active.is_changing() {
@@ -234,7 +238,7 @@ async fn step_to_stable(monitor: &Monitor, knobs: &ShareKnobs, may_skip: bool) -
     };
     // Unless `may_skip`, the replacement itself must end without a skip. It may be queued behind a change that includes the destroyed nodes.
     if world.storage_hosts().any(is_awaited) {
-        let skipped = skip_dead(&front, active.current.version, may_skip).await?;
+        let skipped = skip_dead(&daemon, active.current.version, may_skip).await?;
         world.log.event(FAULT, format!("the operator skips {} dead nodes", skipped.nodes.len()));
         if may_skip {
             monitor.site.tally("shares: skips because of a failed write");

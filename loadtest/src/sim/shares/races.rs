@@ -12,7 +12,7 @@ use rand::{Rng as _, RngExt as _};
 use std::time::Duration;
 
 /// How long to wait for a trim, which faults may prevent.
-pub(super) const TRIM_WITHIN: Duration = Duration::from_secs(7);
+pub(super) const TRIM_TIMEOUT: Duration = Duration::from_secs(7);
 const SOURCE: &str = "race/source";
 const SECOND: &str = "race/second";
 
@@ -36,7 +36,7 @@ pub(super) async fn miss_references(mut client: Client, until: Duration) {
         let is_after_trim = client.random.random_bool(0.4);
         if is_after_trim {
             let is_trim = |event| matches!(event, Event::Trim { block: trimmed, .. } if trimmed == block);
-            monitor.next(TRIM_WITHIN, is_trim).await;
+            monitor.next(TRIM_TIMEOUT, is_trim).await;
         }
         // The third member gets the first reference, or makes its own trim.
         tokio::time::sleep(millis(&mut client.random, 50..400)).await;
@@ -44,7 +44,7 @@ pub(super) async fn miss_references(mut client: Client, until: Duration) {
         world.log.event(FAULT, format!("cut the gateways to {}", world.name(absent)));
         world.network.cut(&links);
         if !is_after_trim && client.random.random_bool(0.6) {
-            hold_up_trims(world, &mut client.random, absent, &members).await;
+            delay_trims(world, &mut client.random, absent, &members).await;
         }
         let class = if client.random.random_bool(0.7) { class } else { client.class() };
         if client.random.random_bool(0.5) {
@@ -56,8 +56,8 @@ pub(super) async fn miss_references(mut client: Client, until: Duration) {
             client.delete(SOURCE).await;
         }
         // Before a trim, the other members get the time to attempt one without this reference on the absent member.
-        let hold = if is_after_trim { Duration::ZERO } else { world.knobs.workers.block_grace };
-        tokio::time::sleep(hold + millis(&mut client.random, 200..2_500)).await;
+        let duration = if is_after_trim { Duration::ZERO } else { world.knobs.workers.block_grace };
+        tokio::time::sleep(duration + millis(&mut client.random, 200..2_500)).await;
         world.network.heal(&links);
         world.log.event(FAULT, format!("healed: cut the gateways to {}", world.name(absent)));
     }
@@ -72,16 +72,16 @@ fn members(monitor: &Monitor, block: &Hash) -> Vec<HostId> {
 }
 
 /// Widens the window between a confirmation and the commit of a trim, and returns at about that time.
-async fn hold_up_trims(world: &World, random: &mut StdRng, absent: HostId, members: &[HostId]) {
+async fn delay_trims(world: &World, random: &mut StdRng, absent: HostId, members: &[HostId]) {
     let others: Vec<HostId> = members.iter().copied().filter(|host| *host != absent).collect();
     let grace = world.knobs.workers.block_grace;
     if random.random_bool(0.7) {
         let delay = millis(random, 1_200..2_200);
         world.log.event(FAULT, format!("the answers of {} take {delay:?} longer", world.name(absent)));
         for other in others {
-            world.network.set_extra(absent, other, delay);
+            world.network.set_extra_delay(absent, other, delay);
             later(world, grace + 3 * delay, move |world| {
-                world.network.set_extra(absent, other, Duration::ZERO);
+                world.network.set_extra_delay(absent, other, Duration::ZERO);
             });
         }
         // The confirmation is the second of two round trips, and the trim worker polls.
@@ -101,16 +101,16 @@ pub(super) async fn crash_during_trims(monitor: &Monitor, crashes: u32, until: D
     let world = monitor.world();
     let random = &mut world.rng("trim crashes");
     for _ in 0..crashes {
-        let within = until.saturating_sub(world.log.now());
-        let trim = monitor.next(within, |event| matches!(event, Event::Trim { .. })).await;
+        let timeout = until.saturating_sub(world.log.now());
+        let trim = monitor.next(timeout, |event| matches!(event, Event::Trim { .. })).await;
         let Some(Event::Trim { host, block }) = trim else { return };
         let host = any(random, &members(monitor, &block)).filter(|_| random.random_bool(0.5)).unwrap_or(host);
         tokio::time::sleep(millis(random, 0..8)).await;
-        let hold = millis(random, 100..2_000);
-        world.log.event(FAULT, format!("{} crashes during a trim, for {hold:?}", world.name(host)));
+        let duration = millis(random, 100..2_000);
+        world.log.event(FAULT, format!("{} crashes during a trim, for {duration:?}", world.name(host)));
         monitor.site.tally("shares: crashes during trims");
         world.crash(host, true, random.next_u64());
-        tokio::time::sleep(hold).await;
+        tokio::time::sleep(duration).await;
         world.start(host);
     }
 }

@@ -41,18 +41,18 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-/// Before a daemon that could not start is started again.
+/// The pause before a daemon that could not start is started again.
 const RESTART_PAUSE: Duration = Duration::from_secs(1);
 /// Polls that may wait at a gateway.
 const MAX_POLLS: usize = 100;
-/// For the work of [`World::run_on`].
+/// The timeout of [`World::run_on`].
 const WORK_TIMEOUT: Duration = Duration::from_mins(1);
 
 /// Takes the place of a crashed node's handler, so that the node can be freed.
-pub(super) struct Gone;
+pub(super) struct CrashedHandler;
 
 #[async_trait]
-impl Handler for Gone {
+impl Handler for CrashedHandler {
     async fn handle(&self, _call: Incoming) -> Result<(Bytes, Body), RpcError> {
         Err(RpcError::Unreachable { sent: false, reason: "this node has crashed".into() })
     }
@@ -235,7 +235,7 @@ impl World {
         // Client requests are not reported to the resealer, so it is never throttled.
         let resealer =
             Resealer::start(&gateway, membership.clone(), Arc::new(|| 0), self.knobs.domain.planted);
-        let front = RunningGateway {
+        let daemon = RunningGateway {
             gateway,
             resealer,
             k2v,
@@ -245,9 +245,9 @@ impl World {
         };
         let hooks = self.state.lock().gateway_hooks.clone();
         for hook in hooks {
-            hook(&front);
+            hook(&daemon);
         }
-        self.state.lock().gateways[number] = Some(front);
+        self.state.lock().gateways[number] = Some(daemon);
         Ok(())
     }
 
@@ -264,7 +264,7 @@ impl World {
             return;
         }
         self.network.crash(host, resets);
-        let (running, front) = {
+        let (running, daemon) = {
             let mut state = self.state.lock();
             state.hosts[host].env = None;
             state.hosts[host].tasks.crash();
@@ -285,10 +285,10 @@ impl World {
         };
         if let Some(running) = running {
             self.state.lock().forbidden += running.node.forbidden.load(Ordering::Relaxed);
-            running.node.control.cluster.pool().set_local(Arc::new(Gone));
+            running.node.control.cluster.pool().set_local(Arc::new(CrashedHandler));
         }
-        if let Some(front) = front {
-            let rejections = front.membership.cluster().rejections();
+        if let Some(daemon) = daemon {
+            let rejections = daemon.membership.cluster().rejections();
             self.state.lock().rejections.extend(rejections);
         }
     }
@@ -299,12 +299,12 @@ impl World {
         if let Some(running) = running {
             let node = running.node.clone();
             running.stop().await;
-            node.control.cluster.pool().set_local(Arc::new(Gone));
+            node.control.cluster.pool().set_local(Arc::new(CrashedHandler));
         }
         self.crash(host, true, 0);
     }
 
-    /// Crashes everything for good.
+    /// Crashes everything permanently.
     pub(in crate::sim) fn end(&self) {
         // Hooks may refer to the world, which would then never be freed.
         let hooks = std::mem::take(&mut self.state.lock().gateway_hooks);
@@ -326,7 +326,7 @@ impl World {
         let (done, result) = tokio::sync::oneshot::channel();
         let work = work(env.clone());
         let task = env.spawn("command", async move {
-            // A caller that gave up needs no answer.
+            // A caller that timed out has dropped the receiver.
             let _ = done.send(work.await);
         });
         let result = tokio::time::timeout(WORK_TIMEOUT, result).await;

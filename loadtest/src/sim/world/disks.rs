@@ -17,9 +17,9 @@ impl Storage {
             metadata: meta::memory::MemoryDisk::new(),
             metadata_space: disk::MemoryDisk::new("metadata"),
             disks: (0..knobs.disks).map(|n| new_disk(n, host, knobs)).collect(),
-            disks_made: knobs.disks,
+            disks_created: knobs.disks,
             restart: false,
-            rotten: false,
+            is_corrupted: false,
             losses: Losses::default(),
             running: Arc::default(),
             at_crash: None,
@@ -48,13 +48,13 @@ impl World {
         self.state.lock().storage[host].losses.clone()
     }
 
-    pub(in crate::sim) fn note_damaged_mirror(&self, host: HostId, disk: usize) {
+    pub(in crate::sim) fn record_damaged_mirror(&self, host: HostId, disk: usize) {
         let storage = &mut self.state.lock().storage[host];
         storage.losses.mirrors.insert(storage.disks[disk].name());
     }
 
-    pub(in crate::sim) fn note_lost_disk(&self, host: HostId, disk: usize) {
-        self.note_damaged_mirror(host, disk);
+    pub(in crate::sim) fn record_lost_disk(&self, host: HostId, disk: usize) {
+        self.record_damaged_mirror(host, disk);
         self.state.lock().storage[host].losses.has_lost_blocks = true;
     }
 
@@ -83,17 +83,17 @@ impl World {
 
     /// Puts an empty disk in the place of one; the node must be down.
     pub(in crate::sim) fn new_disk(&self, host: HostId, disk: usize) {
-        self.note_lost_disk(host, disk);
+        self.record_lost_disk(host, disk);
         let mut state = self.state.lock();
         let storage = &mut state.storage[host];
-        storage.disks[disk] = new_disk(storage.disks_made, host, &self.knobs);
-        storage.disks_made += 1;
+        storage.disks[disk] = new_disk(storage.disks_created, host, &self.knobs);
+        storage.disks_created += 1;
     }
 
-    /// Fills the metadata disk. With `seen`, the node can detect the low free space; otherwise its writes fail without warning.
-    pub(in crate::sim) fn fill_metadata(&self, host: HostId, seen: bool) {
+    /// Fills the metadata disk. With `is_detectable`, the node can detect the low free space; otherwise its writes fail without warning.
+    pub(in crate::sim) fn fill_metadata(&self, host: HostId, is_detectable: bool) {
         let state = self.state.lock();
-        if seen {
+        if is_detectable {
             state.storage[host].metadata_space.set_capacity(1 << 20);
         } else {
             state.storage[host].metadata.set_full(true);
@@ -109,19 +109,19 @@ impl World {
     }
 
     /// Records that a node needs a restart to recover from a fault.
-    pub(in crate::sim) fn note_restart(&self, host: HostId) {
+    pub(in crate::sim) fn require_restart(&self, host: HostId) {
         self.state.lock().storage[host].restart = true;
     }
 
     /// Records that a node's disks have been corrupted.
-    pub(in crate::sim) fn note_rot(&self, host: HostId) {
+    pub(in crate::sim) fn record_corruption(&self, host: HostId) {
         let storage = &mut self.state.lock().storage[host];
-        (storage.rotten, storage.losses.has_lost_blocks) = (true, true);
+        (storage.is_corrupted, storage.losses.has_lost_blocks) = (true, true);
     }
 
     /// Whether a node may have undetected corrupt copies. Only a scrub checks blocks that are never read.
-    pub(in crate::sim) fn may_be_rotten(&self, host: HostId) -> bool {
-        self.state.lock().storage[host].rotten && !self.knobs.scrubs_in_time()
+    pub(in crate::sim) fn may_have_corrupt_blocks(&self, host: HostId) -> bool {
+        self.state.lock().storage[host].is_corrupted && !self.knobs.scrubs_in_time()
     }
 
     /// Whether a node has to be started again before all of it works.

@@ -1,7 +1,7 @@
 //! Snapshots of a storage node's virtual machine, from which it is restored or cloned.
 
 use super::commits::observed;
-use super::daemons::Gone;
+use super::daemons::CrashedHandler;
 use super::{World, address};
 use crate::sim::net::HostId;
 use crate::sim::seams::{SimEntropy, SimTasks};
@@ -60,7 +60,7 @@ impl World {
         tokio::time::sleep(time).await;
         self.network.crash(host, true);
         tasks.crash();
-        clone.node.control.cluster.pool().set_local(Arc::new(Gone));
+        clone.node.control.cluster.pool().set_local(Arc::new(CrashedHandler));
         Ok(())
     }
 }

@@ -104,11 +104,11 @@ struct Storage {
     metadata_space: disk::MemoryDisk,
     disks: Vec<disk::MemoryDisk>,
     /// The number of disks created so far, which gives each a unique path.
-    disks_made: usize,
+    disks_created: usize,
     /// Whether it needs a restart to recover from a fault.
     restart: bool,
-    /// Bits have rotted on its disks.
-    rotten: bool,
+    /// Whether bit rot was injected on its disks.
+    is_corrupted: bool,
     losses: Losses,
     running: Arc<Mutex<Option<Running>>>,
     /// See [`World::metadata_view`].
@@ -141,8 +141,8 @@ struct State {
     forbidden: u64,
     /// The nodes whose rows gateways had rejected when they crashed.
     rejections: Vec<(NodeId, Rejections)>,
-    /// Tasks of [`World::spawn_chore`] that have not ended.
-    chores: usize,
+    /// Tasks of [`World::spawn_round_task`] that have not ended.
+    round_tasks: usize,
     /// Invariant violations that belong to no key's history.
     faults: Vec<String>,
 }
@@ -318,7 +318,7 @@ impl World {
     /// The gossip, pool and trust of a host's daemon, if it runs.
     pub(super) fn membership(&self, host: HostId) -> Option<Arc<Membership>> {
         match host.checked_sub(self.knobs.storage.len()) {
-            Some(gateway) => self.front(gateway).map(|front| front.membership),
+            Some(gateway) => self.running_gateway(gateway).map(|daemon| daemon.membership),
             None => self.node(host).map(|node| node.control.membership.clone()),
         }
     }
@@ -332,21 +332,25 @@ impl World {
     }
 
     /// Starts a task of the tester that the end of a round waits for.
-    pub(super) fn spawn_chore(&self, name: &'static str, work: impl Future<Output = ()> + Send + 'static) {
-        self.state.lock().chores += 1;
+    pub(super) fn spawn_round_task(
+        &self,
+        name: &'static str,
+        work: impl Future<Output = ()> + Send + 'static,
+    ) {
+        self.state.lock().round_tasks += 1;
         let this = self.clone();
         self.tester.spawn(name, async move {
             work.await;
-            this.state.lock().chores -= 1;
+            this.state.lock().round_tasks -= 1;
         });
     }
 
-    pub(super) fn has_chores(&self) -> bool {
-        self.state.lock().chores > 0
+    pub(super) fn has_round_tasks(&self) -> bool {
+        self.state.lock().round_tasks > 0
     }
 
     /// The gateway by its number among gateways, if it is up.
-    pub(super) fn front(&self, gateway: usize) -> Option<RunningGateway> {
+    pub(super) fn running_gateway(&self, gateway: usize) -> Option<RunningGateway> {
         self.state.lock().gateways[gateway].clone()
     }
 
@@ -391,18 +395,18 @@ impl World {
     }
 
     /// Makes a share of a host's blocking work slow.
-    pub(super) fn set_slowness(&self, host: HostId, times: u32, share: f64) {
-        self.state.lock().hosts[host].tasks.set_slowness(times, share);
+    pub(super) fn set_slowness(&self, host: HostId, factor: u32, fraction: f64) {
+        self.state.lock().hosts[host].tasks.set_slowness(factor, fraction);
     }
 
     /// Pauses or resumes a host.
     pub(super) fn pause(&self, host: HostId, paused: bool) {
         let tasks = self.state.lock().hosts[host].tasks.clone();
         tasks.pause(paused);
-        self.time_bounds.note_pause(self.id(host), paused);
+        self.time_bounds.record_pause(self.id(host), paused);
     }
 
-    /// Hosts that faults may strike.
+    /// Hosts that faults may affect.
     pub(super) fn victims(&self, storage: bool, gateways: bool) -> Vec<HostId> {
         let first = self.knobs.storage.len();
         let wanted = |host: &HostId| if *host < first { storage } else { gateways };
@@ -429,7 +433,7 @@ impl World {
 
     /// Assigns the initial roles and applies the first layout, through the first gateway.
     pub(super) async fn apply_layout(&self) -> anyhow::Result<()> {
-        let front = self.front(0).context("the first gateway is down")?;
+        let daemon = self.running_gateway(0).context("the first gateway is down")?;
         let roles: Vec<_> =
             (0..self.knobs.roles).map(|host| (self.id(host), self.first_role(host))).collect();
         let coding = self.knobs.redundancy == Redundancy::Coding
@@ -448,14 +452,14 @@ impl World {
                     staged.stage_parameters(Parameters { coding, ..PARAMETERS }, stamp);
                 }
             };
-            if let Err(error) = front.layout.stage(stage).await {
+            if let Err(error) = daemon.layout.stage(stage).await {
                 self.log.event("t", format!("staging: {error}"));
                 continue;
             }
-            match front.layout.apply(1).await {
+            match daemon.layout.apply(1).await {
                 Ok(applied) => {
                     let epoch = applied.active.epoch;
-                    self.log.event("t", format!("layout 1 is in force, epoch {epoch}"));
+                    self.log.event("t", format!("layout 1 is active, epoch {epoch}"));
                     return Ok(());
                 }
                 Err(error) => self.log.event("t", format!("applying: {error}")),

@@ -73,8 +73,9 @@ impl Write {
     /// Whether this write may be the reason why its key has this state.
     pub(super) fn may_cause(&self, current: &Current) -> bool {
         let size = current.as_ref().map(|(size, _)| *size);
-        let can_leave_it = self.removes_version() || self.kind == ChangeKind::Metadata || self.size == size;
-        self.outcome != Outcome::Refused && can_leave_it
+        let can_produce_state =
+            self.removes_version() || self.kind == ChangeKind::Metadata || self.size == size;
+        self.outcome != Outcome::Refused && can_produce_state
     }
 }
 
@@ -120,7 +121,7 @@ pub(super) fn certain_changes(writes: &[Write]) -> Vec<Vec<usize>> {
 
 /// N1 to N3: the changes of the keys that `covers` selects, for which a consumer has neither an event nor a gap.
 ///
-/// A gap excuses a write only if it was reported after the write began, and contains the date of one of the write's events. If nobody
+/// A gap accounts for a write only if it was reported after the write began, and contains the date of one of the write's events. If nobody
 /// has seen such an event, the first condition is enough.
 pub(super) fn missing(
     writes: &[Write],
@@ -130,14 +131,14 @@ pub(super) fn missing(
 ) -> Vec<usize> {
     let is_accounted_for = |position: &usize| {
         let (write, dates) = (&writes[*position], dates.get(position));
-        let excuses = |gap: &ReportedGap| {
+        let covers_write = |gap: &ReportedGap| {
             gap.at >= write.start
                 && dates.is_none_or(|dates| dates.iter().any(|date| gap.dates.contains(date)))
         };
         write.start <= received.since
             || !covers(&write.key)
             || received.writes.contains(position)
-            || received.gaps.iter().any(excuses)
+            || received.gaps.iter().any(covers_write)
     };
     let groups = certain_changes(writes).into_iter().filter(|group| !group.iter().any(is_accounted_for));
     groups.filter_map(|group| group.first().copied()).collect()
@@ -162,7 +163,7 @@ const RESOLVE_DELAY: Duration = Duration::from_secs(20);
 /// Whether `event` differs only by its version from another that describes `write`, in a case that `change-feed.md` lists under "Limits":
 /// the attempt's withdrawal was overdue, or another write replaced the attempt and it was repeated.
 fn is_of_earlier_attempt(event: &Event, write: &Write, events: &[Event]) -> bool {
-    let is_right = |other: &&Event| {
+    let is_correct = |other: &&Event| {
         let with_its_version = Change { version: other.change.version.clone(), ..event.change.clone() };
         other.cause.request_id == event.cause.request_id
             && other.change == with_its_version
@@ -170,19 +171,19 @@ fn is_of_earlier_attempt(event: &Event, write: &Write, events: &[Event]) -> bool
     };
     let is_overdue = write.end.saturating_sub(write.start) > RESOLVE_DELAY;
     let was_replaced_before = |last: &Event| {
-        let mut rivals = events.iter().filter(|rival| {
-            rival.change.key == write.key && rival.cause.request_id != event.cause.request_id
+        let mut competing = events.iter().filter(|competitor| {
+            competitor.change.key == write.key && competitor.cause.request_id != event.cause.request_id
         });
-        rivals.any(|rival| event.stamp < rival.stamp && rival.stamp < last.stamp)
+        competing.any(|competitor| event.stamp < competitor.stamp && competitor.stamp < last.stamp)
     };
-    events.iter().filter(is_right).any(|last| is_overdue || was_replaced_before(last))
+    events.iter().filter(is_correct).any(|last| is_overdue || was_replaced_before(last))
 }
 
 /// Events that belong to no write, to a refused one, or that describe theirs wrongly.
 pub(super) fn wrong_events(writes: &[Write], events: &[Event]) -> Vec<Violation> {
-    let judge = |event: &Event| {
+    let find_violation = |event: &Event| {
         let what = match write_of_event(writes, event).map(|position| &writes[position]) {
-            None => format!("an event of no client's write: {event:?}"),
+            None => format!("an event matches no client write: {event:?}"),
             Some(write) if write.outcome == Outcome::Refused => format!("an event of the refused {write}"),
             Some(write) if !describes(event, write) && !is_of_earlier_attempt(event, write, events) => {
                 format!("{:?} does not describe {write}", event.change)
@@ -191,7 +192,7 @@ pub(super) fn wrong_events(writes: &[Write], events: &[Event]) -> Vec<Violation>
         };
         Some(violation(&event.change.key, what))
     };
-    events.iter().filter_map(judge).collect()
+    events.iter().filter_map(find_violation).collect()
 }
 
 /// The refused writes of which a consumer has an event.
@@ -232,15 +233,15 @@ pub(super) fn misordered(writes: &[Write], events: &[Event]) -> Vec<Violation> {
     let mut found = Vec::new();
     for (key, mut sequence) in by_key {
         sequence.sort_by_key(|(stamp, write)| (*stamp, std::cmp::Reverse(write.start)));
-        let mut begun_last: Option<&Write> = None;
+        let mut latest_started: Option<&Write> = None;
         for (_, write) in sequence {
-            if let Some(later) = begun_last.filter(|other| write.end < other.start) {
+            if let Some(later) = latest_started.filter(|other| write.end < other.start) {
                 found.push(violation(
                     key,
                     format!("N4: {later} has no higher sequencer than the earlier {write}"),
                 ));
             }
-            begun_last = begun_last.into_iter().chain([write]).max_by_key(|write| write.start);
+            latest_started = latest_started.into_iter().chain([write]).max_by_key(|write| write.start);
         }
     }
     found
@@ -274,7 +275,7 @@ pub(super) fn unnoticed(
     read_times: &[Duration],
     deadline: impl Fn(&Write) -> Option<Duration>,
 ) -> Vec<Violation> {
-    let judge = |group: Vec<usize>| {
+    let find_violation = |group: Vec<usize>| {
         let group = || group.iter().map(|position| &writes[*position]);
         let (first, last) =
             (group().min_by_key(|write| write.start)?, group().max_by_key(|write| write.end)?);
@@ -283,5 +284,5 @@ pub(super) fn unnoticed(
         let what = || format!("a waiter had not noticed {first} at {deadline:.3?}");
         read_at.is_none_or(|read_at| *read_at > deadline).then(|| violation(key, what()))
     };
-    certain_changes(writes).into_iter().filter_map(judge).collect()
+    certain_changes(writes).into_iter().filter_map(find_violation).collect()
 }

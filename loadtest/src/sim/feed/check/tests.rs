@@ -46,7 +46,7 @@ fn event(request: usize, date: u64) -> Event {
 }
 
 #[test]
-fn only_acknowledged_writes_that_began_after_the_subscription_are_owed() {
+fn only_acknowledged_writes_after_the_subscription_need_an_event() {
     let writes = puts(&[(1, 9, Acked), (6, 7, Acked), (6, 7, Unknown), (6, 7, Refused), (8, 9, Acked)]);
     let received = Received { since: seconds(5), writes: [4].into(), gaps: Vec::new() };
     assert_eq!(missing(&writes, &received, &Dates::new(), |_| true), [1]);
@@ -54,7 +54,7 @@ fn only_acknowledged_writes_that_began_after_the_subscription_are_owed() {
 }
 
 #[test]
-fn a_gap_excuses_only_its_dates_and_no_later_write() {
+fn a_gap_covers_only_its_dates_and_no_later_write() {
     let writes = puts(&[(1, 2, Acked), (1, 2, Acked), (1, 2, Acked), (8, 9, Acked)]);
     let gaps = vec![ReportedGap { dates: 10..=20, at: seconds(5) }];
     let dates = [(0, [5, 15].into()), (1, [25].into())].into();
@@ -132,7 +132,7 @@ fn sequencers_follow_real_time_but_concurrent_writes_have_any_order() {
 }
 
 #[test]
-fn a_key_ends_as_its_highest_sequencer_says_unless_an_unanswered_write_came_later() {
+fn the_highest_sequencer_determines_the_final_state_unless_an_outcome_is_unknown() {
     let writes = puts(&[(1, 4, Acked), (2, 3, Acked), (2, 3, Unknown), (2, 3, Refused)]);
     let events = [event(0, 1), event(1, 2)];
     let is_wrong = |current| wrong_last_event(&writes, &events, KEY, &current).is_some();
