@@ -53,15 +53,15 @@ pub fn read(file: Option<&Path>) -> Result<RecoveryKey, RecoveryKeyError> {
 /// Reads a line without echo, so that the key stays out of the terminal's scrollback.
 pub(crate) fn prompt() -> io::Result<String> {
     let stdin = io::stdin();
-    let before = tcgetattr(&stdin)?;
-    let mut silent = before.clone();
-    silent.local_modes.remove(LocalModes::ECHO);
-    silent.local_modes.insert(LocalModes::ECHONL);
-    tcsetattr(&stdin, OptionalActions::Now, &silent)?;
+    let original = tcgetattr(&stdin)?;
+    let mut no_echo = original.clone();
+    no_echo.local_modes.remove(LocalModes::ECHO);
+    no_echo.local_modes.insert(LocalModes::ECHONL);
+    tcsetattr(&stdin, OptionalActions::Now, &no_echo)?;
     eprint!("Recovery key (not shown): ");
     let mut line = String::new();
     let result = stdin.lock().take(MAX_LINE).read_line(&mut line);
-    tcsetattr(&stdin, OptionalActions::Now, &before)?;
+    tcsetattr(&stdin, OptionalActions::Now, &original)?;
     result.map(|_| line)
 }
 

@@ -44,16 +44,16 @@ impl AccessOptions {
     /// Options come first, then the cluster file, then the environment: a command-line option must override both.
     fn resolve(&self, cluster: Option<&Path>, env: EnvVars<'_>) -> anyhow::Result<Access> {
         let cluster = cluster.map(ClusterFile::read).transpose()?.map(|file| file.s3);
-        let first = |names: &[&str]| names.iter().find_map(|name| env(name));
+        let first_variable = |names: &[&str]| names.iter().find_map(|name| env(name));
         let given = self.endpoint.clone();
         let cluster_endpoint = cluster.as_ref().and_then(|s3| s3.endpoints.first().cloned());
         let endpoint = given
             .or(cluster_endpoint)
-            .or_else(|| first(&["AWS_ENDPOINT_URL_S3", "AWS_ENDPOINT_URL"]))
+            .or_else(|| first_variable(&["AWS_ENDPOINT_URL_S3", "AWS_ENDPOINT_URL"]))
             .context("no S3 endpoint is given: use --endpoint, --cluster or AWS_ENDPOINT_URL")?;
         let region = self.region.clone().or_else(|| cluster.as_ref().map(|s3| s3.region.clone()));
         let region = region
-            .or_else(|| first(&["AWS_REGION", "AWS_DEFAULT_REGION"]))
+            .or_else(|| first_variable(&["AWS_REGION", "AWS_DEFAULT_REGION"]))
             .unwrap_or_else(|| "hayloft".to_owned());
         let key = cluster
             .map(|s3| (s3.access_key, s3.secret_key))
@@ -103,7 +103,7 @@ impl S3Object {
     }
 
     /// Writes `body` unconditionally, or reads the object if `body` is `None`.
-    pub(crate) async fn touch(&self, body: Option<Vec<u8>>) -> Result<(), S3Error> {
+    pub(crate) async fn put_or_get(&self, body: Option<Vec<u8>>) -> Result<(), S3Error> {
         let method = if body.is_some() { "PUT" } else { "GET" };
         let (status, _, response_body) = self.send(method, None, body.unwrap_or_default()).await?;
         if status.is_success() { Ok(()) } else { Err(S3Error::Status(describe(status, &response_body))) }

@@ -69,9 +69,9 @@ impl Stop {
 
 /// The command that runs this program as the daemon `program`. The process is killed when its handle is dropped.
 pub(crate) fn command(program: &str, config: &Path) -> anyhow::Result<Command> {
-    let own = std::env::current_exe().context("cannot find the path of this executable")?;
-    let mut command = Command::new(&own);
-    command.arg0(own.with_file_name(program)).arg("--config").arg(config).kill_on_drop(true);
+    let executable = std::env::current_exe().context("cannot find the path of this executable")?;
+    let mut command = Command::new(&executable);
+    command.arg0(executable.with_file_name(program)).arg("--config").arg(config).kill_on_drop(true);
     Ok(command)
 }
 

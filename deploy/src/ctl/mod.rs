@@ -121,11 +121,11 @@ impl Connection {
                 return server_client(dir, &self.instance, token.as_ref());
             }
         }
-        let own_token = || match self.instance.name() {
+        let local_token = || match self.instance.name() {
             Some(_) => Err("the token of --instance is not sent to --admin-url".to_owned()),
             None => default_token(&url, Path::new(DEFAULT_TOKEN_FILE)),
         };
-        let mut client = match token.map_or_else(own_token, Ok) {
+        let mut client = match token.map_or_else(local_token, Ok) {
             Ok(token) => Client::new(&url, Some(&token), ca_cert.as_deref())?,
             // Not an error yet: `health` needs no token.
             Err(reason) => Client::new(&url, None, ca_cert.as_deref())?.without_token_because(reason),
@@ -193,9 +193,9 @@ fn s3_url(config: &GatewayConfig) -> String {
     let s3 = &config.s3_api;
     let address = local::local_dial_addr(&s3.api_bind_addr);
     let port = address.rsplit(':').next().unwrap_or_default();
-    let named = s3.acme_names.first().map(|name| format!("https://{name}:{port}"));
+    let acme_url = s3.acme_names.first().map(|name| format!("https://{name}:{port}"));
     let scheme = if s3.tls_cert.is_some() { "https" } else { "http" };
-    s3.public_url.clone().or(named).unwrap_or_else(|| format!("{scheme}://{address}"))
+    s3.public_url.clone().or(acme_url).unwrap_or_else(|| format!("{scheme}://{address}"))
 }
 
 /// The token of this machine's gateway, or why there is none. It is never sent to another address.

@@ -61,7 +61,7 @@ async fn run_replace(client: &Client, replace: &Replace) -> anyhow::Result<Repor
     let (layout, status) = known_nodes(client).await?;
     let roles = changes(replace, &layout, &status)?;
     anyhow::ensure!(
-        !replace.apply || !has_others_staged(&layout, &roles),
+        !replace.apply || !has_other_staged_changes(&layout, &roles),
         "other changes are staged, which --apply would apply as well: see `hayloft layout show`, apply or revert them first"
     );
     let update = UpdateClusterLayout { roles, parameters: None };
@@ -76,7 +76,7 @@ async fn run_replace(client: &Client, replace: &Replace) -> anyhow::Result<Repor
 }
 
 /// Whether anything is staged that `changes` do not overwrite.
-fn has_others_staged(layout: &ClusterLayout, changes: &[RoleChange]) -> bool {
+fn has_other_staged_changes(layout: &ClusterLayout, changes: &[RoleChange]) -> bool {
     let is_other = |staged: &RoleChange| changes.iter().all(|change| change.id() != staged.id());
     layout.staged_parameters.is_some() || layout.staged_role_changes.iter().any(is_other)
 }
@@ -91,14 +91,14 @@ fn changes(
     let new = find_node(&replace.new, layout, status)?;
     anyhow::ensure!(old != new, "a node cannot replace itself: name two different nodes");
     // `hayloft remove` has already staged the removal of a removed machine's role.
-    let applied = || status.nodes.iter().find(|node| node.id == old && node.removed)?.role.clone();
-    let in_newest = layout.roles.iter().any(|node| node.id == old);
+    let applied_role = || status.nodes.iter().find(|node| node.id == old && node.removed)?.role.clone();
+    let is_in_newest_layout = layout.roles.iter().any(|node| node.id == old);
     let is_assigned = layout.roles.iter().any(|node| node.id == new);
-    let Some(role) = role_of(layout, old).or_else(|| applied().filter(|_| in_newest)) else {
-        let next = if in_newest || !is_assigned { "apply" } else { "wait" };
+    let Some(role) = role_of(layout, old).or_else(|| applied_role().filter(|_| is_in_newest_layout)) else {
+        let next_command = if is_in_newest_layout || !is_assigned { "apply" } else { "wait" };
         anyhow::ensure!(
             role_of(layout, new).is_none(),
-            "node {} has no role left to hand over, and {} already has one: finish with `hayloft layout {next}`",
+            "node {} has no role left to hand over, and {} already has one: finish with `hayloft layout {next_command}`",
             replace.old,
             replace.new
         );
@@ -170,7 +170,7 @@ mod tests {
         serde_json::from_value(json!({"layoutVersion": 3, "nodes": nodes})).unwrap()
     }
 
-    fn replaced(old: &str, new: &str, capacity: Option<u64>) -> anyhow::Result<Vec<RoleChange>> {
+    fn plan_replacement(old: &str, new: &str, capacity: Option<u64>) -> anyhow::Result<Vec<RoleChange>> {
         let replace = Replace { old: old.into(), new: new.into(), capacity, apply: false };
         changes(&replace, &layout(), &status())
     }
@@ -184,11 +184,11 @@ mod tests {
             [RoleChange::Remove { id: id(0xaa) }, RoleChange::Assign { id: id(0xcc), role }]
         };
         assert_eq!(
-            replaced("aa", "NAS2", None).unwrap(),
+            plan_replacement("aa", "NAS2", None).unwrap(),
             expected(10),
             "a node that is gone can be replaced"
         );
-        assert_eq!(replaced("aaaa", "cc", Some(7)).unwrap(), expected(7));
+        assert_eq!(plan_replacement("aaaa", "cc", Some(7)).unwrap(), expected(7));
     }
 
     #[test]
@@ -209,7 +209,7 @@ mod tests {
         let replace = Replace { old: "aa".into(), new: "lille".into(), capacity: None, apply: true };
         let roles = changes(&replace, &layout, &status).unwrap();
         assert_eq!(roles[1], RoleChange::Assign { id: id(0xcc), role: role("paris", 8) });
-        assert!(!has_others_staged(&layout, &roles));
+        assert!(!has_other_staged_changes(&layout, &roles));
         let mut as_witness = layout.clone();
         as_witness.staged_role_changes[1] =
             RoleChange::Assign { id: id(0xcc), role: NodeRole { witness: true, ..role("lille", 8) } };
@@ -217,7 +217,7 @@ mod tests {
             changes(&replace, &as_witness, &status).unwrap_err().to_string().contains("joined as a witness")
         );
         layout.staged_role_changes.push(RoleChange::Remove { id: id(0xbb) });
-        assert!(has_others_staged(&layout, &roles));
+        assert!(has_other_staged_changes(&layout, &roles));
     }
 
     #[test]
@@ -233,7 +233,7 @@ mod tests {
             ("aa", "aa", "cannot replace itself"),
             ("aa", "twin", "eeeeeeeeeeeeeeee, efefefefefefefef"),
         ] {
-            let error = replaced(old, new, None).unwrap_err().to_string();
+            let error = plan_replacement(old, new, None).unwrap_err().to_string();
             assert!(error.contains(reason), "{old} {new}: {error}");
         }
     }

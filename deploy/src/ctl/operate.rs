@@ -222,7 +222,7 @@ pub(super) async fn change<T: DeserializeOwned>(
 }
 
 /// Says on which nodes `what` was done; empty if there are none.
-fn done_on<T>(what: &str, responses: &PerNode<T>) -> String {
+fn success_message<T>(what: &str, responses: &PerNode<T>) -> String {
     let nodes: Vec<String> = responses.success.keys().map(NodeId::short).collect();
     match nodes.len() {
         0 => String::new(),
@@ -263,7 +263,7 @@ pub(super) async fn repair(client: &Client, repair: &Repair) -> anyhow::Result<R
         Scrub::Cancel => "Cancelled",
     };
     let advice = if responses.success.is_empty() { "" } else { "See `hayloft worker list` for progress.\n" };
-    let text = done_on(what, &responses) + advice;
+    let text = success_message(what, &responses) + advice;
     Ok(report(json, text, &responses.error))
 }
 
@@ -275,7 +275,7 @@ pub(super) async fn worker(client: &Client, command: &WorkerCommand) -> anyhow::
             let columns = ["Node", "Worker", "State", ">Queue", "Progress", ">Left", ">Errors", "Last error"];
             let mut table = Table::new(&columns);
             for (host, worker) in workers_by_host(&list) {
-                table.row(line(&host, worker));
+                table.row(worker_row(&host, worker));
             }
             Ok(report(json, table.to_string(), &list.error))
         }
@@ -283,7 +283,7 @@ pub(super) async fn worker(client: &Client, command: &WorkerCommand) -> anyhow::
             let request = ListWorkersRequest::default();
             let (json, list) = client.post_as(Endpoint::ListWorkers, &on.query(), &request).await?;
             let matching = workers_by_host(&list).filter(|(_, worker)| worker.name == *name);
-            let text: String = matching.map(|(host, worker)| details(&host, worker)).collect();
+            let text: String = matching.map(|(host, worker)| worker_details(&host, worker)).collect();
             anyhow::ensure!(
                 !text.is_empty(),
                 "no node that was asked has a worker `{name}`: see `hayloft worker list`"
@@ -293,7 +293,7 @@ pub(super) async fn worker(client: &Client, command: &WorkerCommand) -> anyhow::
         WorkerCommand::Get { variable, on } => {
             let request = GetWorkerVariable { variable: variable.clone() };
             let (json, responses) = post(client, Endpoint::GetWorkerVariable, on, &request).await?;
-            Ok(report(json, variables(&responses), &responses.error))
+            Ok(report(json, variables_table(&responses), &responses.error))
         }
         WorkerCommand::Set { variable, value, on } => {
             let request = SetWorkerVariable { variable: variable.clone(), value: value.clone() };
@@ -302,7 +302,7 @@ pub(super) async fn worker(client: &Client, command: &WorkerCommand) -> anyhow::
             for values in responses.success.values_mut() {
                 values.retain(|name, _| name == variable);
             }
-            Ok(report(json, variables(&responses), &responses.error))
+            Ok(report(json, variables_table(&responses), &responses.error))
         }
     }
 }
@@ -322,7 +322,7 @@ fn state(worker: &Worker) -> &'static str {
     }
 }
 
-fn line(node: &str, worker: &Worker) -> [String; 8] {
+fn worker_row(node: &str, worker: &Worker) -> [String; 8] {
     let last = worker.last_error.as_ref();
     [
         node.to_owned(),
@@ -336,7 +336,7 @@ fn line(node: &str, worker: &Worker) -> [String; 8] {
     ]
 }
 
-fn details(node: &str, worker: &Worker) -> String {
+fn worker_details(node: &str, worker: &Worker) -> String {
     let mut text = format!("{node}: {}, {}\n", worker.name, state(worker));
     // Writing to a String cannot fail.
     let _ = writeln!(text, "  done:        {} items, {}", worker.items, human_size(worker.bytes));
@@ -360,7 +360,7 @@ fn details(node: &str, worker: &Worker) -> String {
     text
 }
 
-fn variables(responses: &PerNode<BTreeMap<String, String>>) -> String {
+fn variables_table(responses: &PerNode<BTreeMap<String, String>>) -> String {
     let mut table = Table::new(&["Node", "Variable", "Value"]);
     for (node, values) in &responses.success {
         for (name, value) in values {
@@ -405,22 +405,22 @@ pub(super) async fn block(client: &Client, command: &BlockCommand) -> anyhow::Re
             let (json, responses) =
                 change::<Retried>(client, Endpoint::RetryBlockResync, on, &request).await?;
             let count: u64 = responses.success.values().map(|retried| retried.count).sum();
-            Ok(report(json, done_on(&format!("Retrying {count} blocks"), &responses), &responses.error))
+            Ok(report(json, success_message(&format!("Retrying {count} blocks"), &responses), &responses.error))
         }
         BlockCommand::Purge { hashes, yes } => {
             if !yes {
                 confirm(false, &purge_preview(client, hashes).await?)?;
             }
-            let (json, done) = client.post_as::<PurgedBlocks>(Endpoint::PurgeBlocks, &[], hashes).await?;
+            let (json, purged) = client.post_as::<PurgedBlocks>(Endpoint::PurgeBlocks, &[], hashes).await?;
             let mut text = format!(
                 "{} blocks purged: {} objects deleted, {} uploads aborted.\n",
-                done.blocks_purged, done.objects_deleted, done.uploads_deleted
+                purged.blocks_purged, purged.objects_deleted, purged.uploads_deleted
             );
-            if done.versions_kept > 0 {
+            if purged.versions_kept > 0 {
                 let _ = writeln!(
                     text,
                     "{} versions are kept by a lock or snapshot. They stay unreadable, and their loss is acknowledged.",
-                    done.versions_kept
+                    purged.versions_kept
                 );
             }
             text += "Run `hayloft verify` to check for further losses, and to clear a failed verification.\n";
@@ -432,14 +432,14 @@ pub(super) async fn block(client: &Client, command: &BlockCommand) -> anyhow::Re
 /// What a purge would delete, phrased to follow "this would" in the confirmation message.
 async fn purge_preview(client: &Client, hashes: &[Hash]) -> anyhow::Result<String> {
     let buckets = bucket_names(client).await;
-    let (mut keys, mut unreachable) = (BTreeSet::new(), absent_nodes(client).await);
+    let (mut keys, mut unreachable) = (BTreeSet::new(), unreachable_nodes(client).await);
     let mut affected = BTreeSet::new();
     for hash in hashes {
         let request = GetBlockInfo { block_hash: *hash };
         let responses: PerNode<BlockDetails> = client.post_as(Endpoint::GetBlockInfo, &[], &request).await?.1;
         unreachable.extend(responses.error.keys().map(NodeId::short));
         for version in
-            responses.success.into_values().flat_map(|info| info.versions).filter(|one| !one.ref_deleted)
+            responses.success.into_values().flat_map(|info| info.versions).filter(|reference| !reference.ref_deleted)
         {
             let (BlockOwner::Object { bucket, key, .. }
             | BlockOwner::Converted { bucket, key, .. }
@@ -479,7 +479,7 @@ async fn replica_advice(client: &Client, is_affected: impl Fn(&str) -> bool) -> 
 
 /// The nodes that cannot be asked for a block. They include former replicas, which `GetBlockInfo` leaves out. Empty if the token may not read
 /// the cluster's health.
-async fn absent_nodes(client: &Client) -> BTreeSet<String> {
+async fn unreachable_nodes(client: &Client) -> BTreeSet<String> {
     let nodes = client.cluster_health().await.into_iter().flat_map(|health| health.nodes);
     nodes
         .filter(|node| matches!(node.state, NodeState::Down | NodeState::Unreachable))
@@ -548,7 +548,7 @@ pub(super) async fn meta(client: &Client, command: &MetaCommand) -> anyhow::Resu
             let request = LaunchRepairOperation { repair_type: RepairType::TrustLost };
             let (json, responses) =
                 change::<()>(client, Endpoint::LaunchRepairOperation, &on, &request).await?;
-            return Ok(report(json, done_on("Metadata marked as complete", &responses), &responses.error));
+            return Ok(report(json, success_message("Metadata marked as complete", &responses), &responses.error));
         }
     };
     let (json, responses) =

@@ -104,16 +104,16 @@ pub(super) fn certificates(path: &Path) -> anyhow::Result<String> {
     const BEGIN: &str = "-----BEGIN CERTIFICATE-----";
     const END: &str = "-----END CERTIFICATE-----";
     let bytes = std::fs::read(path).with_context(|| format!("cannot read {}", path.display()))?;
-    let (text, mut found) = (String::from_utf8_lossy(&bytes), String::new());
+    let (text, mut pem) = (String::from_utf8_lossy(&bytes), String::new());
     for (content, _) in text.split(BEGIN).skip(1).filter_map(|rest| rest.split_once(END)) {
-        let _ = writeln!(found, "{BEGIN}{content}{END}");
+        let _ = writeln!(pem, "{BEGIN}{content}{END}");
     }
     anyhow::ensure!(
-        !found.is_empty(),
+        !pem.is_empty(),
         "{} holds no PEM certificate in UTF-8. Convert a DER file with `openssl x509 -inform der -in FILE`",
         path.display()
     );
-    Ok(found)
+    Ok(pem)
 }
 
 impl Store {
@@ -227,10 +227,10 @@ pub(super) fn advance(seen: &mut BTreeSet<String>, next: Option<String>) -> anyh
 }
 
 /// A section with the first lines of a list that may be long.
-pub(super) fn abridged(heading: &str, mut all: impl Iterator<Item = String>) -> String {
+pub(super) fn truncated_section(heading: &str, mut all: impl Iterator<Item = String>) -> String {
     let mut lines: Vec<String> = all.by_ref().take(MAX_LISTED).collect();
-    let more = all.count();
-    lines.extend((more > 0).then(|| format!("and {more} more: --json lists them all")));
+    let omitted = all.count();
+    lines.extend((omitted > 0).then(|| format!("and {omitted} more: --json lists them all")));
     section(heading, &lines)
 }
 
@@ -238,23 +238,23 @@ pub(super) fn abridged(heading: &str, mut all: impl Iterator<Item = String>) -> 
 pub(super) fn differences(missing: &[String], location: &str, different: &[String]) -> (String, usize) {
     let lines =
         missing.iter().map(|key| format!("{key}: is missing {location}")).chain(different.iter().cloned());
-    (abridged("Differences", lines), missing.len() + different.len())
+    (truncated_section("Differences", lines), missing.len() + different.len())
 }
 
 async fn verify(client: &Client, bucket: &str, deep: bool) -> anyhow::Result<Report> {
     let (_, info) = find_bucket(client, bucket).await?;
     let (client, mut request) =
         (client.without_timeout(), VerifyBucketOrigin { bucket_id: info.id, deep, after: None });
-    let (mut all, mut cursors) = (Comparison::default(), BTreeSet::new());
+    let (mut comparison, mut cursors) = (Comparison::default(), BTreeSet::new());
     loop {
-        all.add(client.post_as(Endpoint::VerifyBucketOrigin, &[], &request).await?.1);
-        request.after = advance(&mut cursors, all.next.take())?;
+        comparison.add(client.post_as(Endpoint::VerifyBucketOrigin, &[], &request).await?.1);
+        request.after = advance(&mut cursors, comparison.next.take())?;
         if request.after.is_none() {
             break;
         }
     }
-    let (differences, count) = differences(&all.missing, "here", &all.different);
-    let verdict = match (count, all.warnings.is_empty()) {
+    let (differences, count) = differences(&comparison.missing, "here", &comparison.different);
+    let verdict = match (count, comparison.warnings.is_empty()) {
         (0, true) => {
             format!(
                 "PASSED. Nothing is missing of what the old store lists. Finish with `hayloft bucket origin remove {bucket} --yes`."
@@ -267,14 +267,14 @@ async fn verify(client: &Client, bucket: &str, deep: bool) -> anyhow::Result<Rep
     };
     let text = format!(
         "{} objects are equal on both sides, {} were changed or deleted here, {} are here only.\n{}{}\nVerdict: {verdict}\n",
-        all.same,
-        all.newer,
-        all.only_here,
+        comparison.same,
+        comparison.newer,
+        comparison.only_here,
         differences,
-        section("Warnings", &all.warnings),
+        section("Warnings", &comparison.warnings),
     );
     let refusal = (count > 0).then(|| format!("{count} objects or versions are missing or differ"));
-    Ok(Report { json: serde_json::to_value(&all)?, text, refusal })
+    Ok(Report { json: serde_json::to_value(&comparison)?, text, refusal })
 }
 
 /// The calls of one `bucket export`.
@@ -321,14 +321,14 @@ impl Exporter {
         let mut request = ExportObjects { changes_after: Some(position), ..self.request.clone() };
         let mut was_idle = false;
         while request.changes_after.is_some() {
-            let done = self.call(&request).await?;
-            let is_idle = done.copied + done.deleted + done.same == 0;
+            let exported = self.call(&request).await?;
+            let is_idle = exported.copied + exported.deleted + exported.same == 0;
             if !is_idle {
-                eprintln!("Changes: {}", line(&done, true).trim_end());
-            } else if !was_idle && done.feed_position.is_some() {
+                eprintln!("Changes: {}", export_summary(&exported, true).trim_end());
+            } else if !was_idle && exported.feed_position.is_some() {
                 eprintln!("Waiting for changes.");
             }
-            (was_idle, request.changes_after) = (is_idle, done.feed_position);
+            (was_idle, request.changes_after) = (is_idle, exported.feed_position);
         }
         eprintln!("The change feed cannot be continued. Comparing both listings again.");
         Ok(())
@@ -367,7 +367,7 @@ pub(super) async fn export(client: &Client, options: &ExportOptions) -> anyhow::
             );
         }
         previous.clone_from(&round.first_sent);
-        eprintln!("This round: {}", line(&round, true).trim_end());
+        eprintln!("This round: {}", export_summary(&round, true).trim_end());
         if let Some(position) = round.feed_position {
             exporter.follow(position).await?;
             previous = None;
@@ -375,7 +375,7 @@ pub(super) async fn export(client: &Client, options: &ExportOptions) -> anyhow::
             tokio::time::sleep(POLL_INTERVAL).await;
         }
     }
-    let mut text = line(&total, options.yes) + &section("Warnings", &exporter.warnings);
+    let mut text = export_summary(&total, options.yes) + &section("Warnings", &exporter.warnings);
     total.warnings.extend(exporter.warnings);
     if !options.yes {
         text += "Nothing is done yet: repeat the command with --yes to do it.\n";
@@ -383,14 +383,14 @@ pub(super) async fn export(client: &Client, options: &ExportOptions) -> anyhow::
     Ok(Report::new(json!(total), text))
 }
 
-fn line(done: &ExportedObjects, is_done: bool) -> String {
+fn export_summary(exported: &ExportedObjects, is_done: bool) -> String {
     let verb = if is_done { "were" } else { "would be" };
     format!(
         "{} objects ({}) {verb} sent, {} {verb} deleted there; {} are equal.\n",
-        done.copied,
-        human_size(done.bytes),
-        done.deleted,
-        done.same
+        exported.copied,
+        human_size(exported.bytes),
+        exported.deleted,
+        exported.same
     )
 }
 

@@ -13,7 +13,7 @@ use hayloft_proto::admin::Endpoint;
 use serde_json::json;
 
 /// The number of simulated losses after which a Monte Carlo run ends: a standard error of 1.6 %.
-const CHECK_CASES: u64 = 4000;
+const MONTE_CARLO_CASES: u64 = 4000;
 /// A smaller size indicates a missing unit, or a number that was split at a decimal comma.
 const MIN_DISK_BYTES: u64 = 10_000_000;
 
@@ -80,18 +80,18 @@ pub async fn run(options: &Options, connection: &Connection) -> anyhow::Result<R
         let current = if options.witness.is_none() { cluster.current } else { Vec::new() };
         (cluster.sites, cluster.off_site, current)
     } else {
-        (homes(&options.home).map_err(escaped)?, OffSite::default(), Vec::new())
+        (parse_sites(&options.home).map_err(escape_error)?, OffSite::default(), Vec::new())
     };
-    let request = options.request(sites, off_site).map_err(escaped)?;
+    let request = options.request(sites, off_site).map_err(escape_error)?;
     let mut plan = Plan { current, ..plan::plan(&request)? };
-    for stated in plan.stated_assumptions.iter_mut().filter(|stated| options.is_given(&stated.option)) {
-        "given".clone_into(&mut stated.source);
+    for assumption in plan.stated_assumptions.iter_mut().filter(|assumption| options.is_explicit(&assumption.option)) {
+        "given".clone_into(&mut assumption.source);
     }
     let mut report = Report::new(serde_json::to_value(&plan)?, text::plan(&plan));
     if options.check {
         let mut runs: Vec<Simulated> = Vec::new();
         for (i, estimate) in plan.schemes.iter().enumerate() {
-            runs.push(plan::simulate(&request, estimate.scheme, options.seed, CHECK_CASES)?);
+            runs.push(plan::simulate(&request, estimate.scheme, options.seed, MONTE_CARLO_CASES)?);
             report.json["schemes"][i]["monteCarlo"] = json!(runs[i]);
         }
         report.text += &text::check(&plan, &runs, options.seed);
@@ -104,13 +104,13 @@ async fn cluster_plan(connection: &Connection) -> anyhow::Result<Plan> {
 }
 
 /// Escapes control characters in an error, which may quote command-line options.
-fn escaped(error: anyhow::Error) -> anyhow::Error {
+fn escape_error(error: anyhow::Error) -> anyhow::Error {
     anyhow!("{}", printable(&format!("{error:#}")))
 }
 
 impl Options {
     /// Whether the user passed this option. The plan alone cannot distinguish a default from the same value given explicitly.
-    fn is_given(&self, option: &str) -> bool {
+    fn is_explicit(&self, option: &str) -> bool {
         let options = [
             ("--disk-failure", self.disk_failure.is_some()),
             ("--bad-sectors", self.bad_sectors.is_some()),
@@ -152,7 +152,7 @@ impl Options {
                 );
             }
             let is_new = sites.iter().all(|site| site.name != *name);
-            let site = site_named(&mut sites, name);
+            let site = find_or_add_site(&mut sites, name);
             site.witness = true;
             // Assume that a witness added to a running cluster has no gateway, so that the plan still reflects a single-gateway risk.
             site.no_gateway |= is_new && self.home.is_empty();
@@ -171,7 +171,7 @@ impl Options {
     }
 }
 
-fn homes(homes: &[String]) -> anyhow::Result<Vec<PlanSite>> {
+fn parse_sites(homes: &[String]) -> anyhow::Result<Vec<PlanSite>> {
     let mut sites = Vec::new();
     for home in homes {
         let Some((name, disks)) = home.rsplit_once('=') else {
@@ -188,13 +188,13 @@ fn homes(homes: &[String]) -> anyhow::Result<Vec<PlanSite>> {
                 human_size(size)
             );
         }
-        site_named(&mut sites, name).nodes.push(disks);
+        find_or_add_site(&mut sites, name).nodes.push(disks);
     }
     Ok(sites)
 }
 
 /// Returns the site with this name, adding it if it is missing.
-fn site_named<'a>(sites: &'a mut Vec<PlanSite>, name: &str) -> &'a mut PlanSite {
+fn find_or_add_site<'a>(sites: &'a mut Vec<PlanSite>, name: &str) -> &'a mut PlanSite {
     let index = sites.iter().position(|site| site.name == name).unwrap_or(sites.len());
     if index == sites.len() {
         sites.push(PlanSite { name: name.to_owned(), ..PlanSite::default() });
@@ -258,10 +258,10 @@ mod tests {
 
     #[test]
     fn a_repeated_name_adds_a_node() {
-        let sites = homes(&["a=8TB,8 TiB", "b=1G", "a=2G"].map(String::from)).unwrap();
+        let sites = parse_sites(&["a=8TB,8 TiB", "b=1G", "a=2G"].map(String::from)).unwrap();
         assert_eq!(sites[0].nodes, [vec![8_000_000_000_000, 8 << 40], vec![2_000_000_000]]);
         assert_eq!(sites.len(), 2);
-        let error = escaped(homes(&["\u{1b}[2J=big".to_owned()]).unwrap_err()).to_string();
+        let error = escape_error(parse_sites(&["\u{1b}[2J=big".to_owned()]).unwrap_err()).to_string();
         assert!(error.starts_with("--home \\u{1b}[2J=big: `big` is not a size"), "{error}");
     }
 }

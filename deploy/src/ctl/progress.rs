@@ -15,7 +15,7 @@ use tokio::time::Instant;
 /// The interval between progress requests.
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 /// The minimum measuring time before the remaining time is estimated.
-const RATE_AFTER: Duration = Duration::from_secs(5);
+const MIN_RATE_WINDOW: Duration = Duration::from_secs(5);
 /// After this long without progress, the cluster's problems are shown, because one of them is the likely cause.
 const STALL_TIME: Duration = Duration::from_secs(20);
 /// Width of the bar, in characters.
@@ -36,10 +36,10 @@ pub(super) async fn history(client: &Client) -> anyhow::Result<Report> {
 pub(super) async fn wait(client: &Client, timeout: Option<Duration>) -> anyhow::Result<Report> {
     let start = Instant::now();
     let mut display = ProgressDisplay::new();
-    let (mut state, mut explain_at) = (None, None);
+    let (mut state, mut stall_deadline) = (None, None);
     loop {
         let (json, history) = get_history(client).await?;
-        if is_settled(&history) {
+        if is_layout_stable(&history) {
             display.line.clear();
             return Ok(Report::new(json, show(&history)));
         }
@@ -52,8 +52,8 @@ pub(super) async fn wait(client: &Client, timeout: Option<Duration>) -> anyhow::
             return Ok(Report { json, text: show(&history), refusal: Some(refusal) });
         }
         if state != one_line(&history) {
-            (state, explain_at) = (one_line(&history), Some(Instant::now() + STALL_TIME));
-        } else if explain_at.take_if(|at| *at <= Instant::now()).is_some() {
+            (state, stall_deadline) = (one_line(&history), Some(Instant::now() + STALL_TIME));
+        } else if stall_deadline.take_if(|at| *at <= Instant::now()).is_some() {
             display.line.clear();
             warn_of_problems(client).await;
         }
@@ -73,14 +73,14 @@ async fn warn_of_problems(client: &Client) {
 }
 
 /// Whether no change is under way and none is queued.
-fn is_settled(history: &ClusterLayoutHistory) -> bool {
+fn is_layout_stable(history: &ClusterLayoutHistory) -> bool {
     history.phase == LayoutPhase::Stable && history.queued.is_empty()
 }
 
 /// The number of partitions synced so far in this change, and the total to sync.
 fn partitions(history: &ClusterLayoutHistory) -> (u64, u64) {
     let total: u64 = history.nodes.iter().map(|node| node.partitions_to_sync as u64).sum();
-    let left: u64 = history.nodes.iter().map(left).sum();
+    let left: u64 = history.nodes.iter().map(partitions_left).sum();
     (total.saturating_sub(left), total)
 }
 
@@ -90,9 +90,9 @@ fn blocks_left(history: &ClusterLayoutHistory) -> u64 {
 }
 
 /// The number of partitions that a node still has to sync.
-fn left(node: &LayoutNodeProgress) -> u64 {
-    let all = node.partitions_to_sync as u64;
-    if node.synced { 0 } else { node.partitions_left.unwrap_or(all).min(all) }
+fn partitions_left(node: &LayoutNodeProgress) -> u64 {
+    let total = node.partitions_to_sync as u64;
+    if node.synced { 0 } else { node.partitions_left.unwrap_or(total).min(total) }
 }
 
 fn name(node: &LayoutNodeProgress) -> String {
@@ -101,7 +101,7 @@ fn name(node: &LayoutNodeProgress) -> String {
 }
 
 /// What a node has left to do, in words.
-fn task(node: &LayoutNodeProgress, history: &ClusterLayoutHistory) -> String {
+fn remaining_work(node: &LayoutNodeProgress, history: &ClusterLayoutHistory) -> String {
     let mut parts = Vec::new();
     if !node.is_up {
         parts.push(match node.last_seen_secs_ago {
@@ -117,7 +117,7 @@ fn task(node: &LayoutNodeProgress, history: &ClusterLayoutHistory) -> String {
             Some(blocks) if blocks > 0 => format!(" and {blocks} blocks"),
             _ => String::new(),
         };
-        parts.push(format!("{} of {} partitions{blocks} left", left(node), node.partitions_to_sync));
+        parts.push(format!("{} of {} partitions{blocks} left", partitions_left(node), node.partitions_to_sync));
     }
     match (parts.is_empty(), node.waited_for, node.skipped) {
         (_, _, true) => parts.insert(0, "skipped".to_owned()),
@@ -148,7 +148,7 @@ fn phase(history: &ClusterLayoutHistory) -> String {
 
 /// A one-line summary of the layout change, or `None` if no change is running or queued.
 pub(super) fn one_line(history: &ClusterLayoutHistory) -> Option<String> {
-    if is_settled(history) {
+    if is_layout_stable(history) {
         return None;
     }
     let mut line = phase(history);
@@ -161,11 +161,11 @@ pub(super) fn one_line(history: &ClusterLayoutHistory) -> Option<String> {
     }
     let waiting: Vec<String> = history.nodes.iter().filter(|node| node.waited_for).map(name).collect();
     if !waiting.is_empty() {
-        let more = match waiting.len().saturating_sub(MAX_LISTED) {
+        let omitted = match waiting.len().saturating_sub(MAX_LISTED) {
             0 => String::new(),
-            more => format!(" and {more} more"),
+            omitted => format!(" and {omitted} more"),
         };
-        let _ = write!(line, "; waits for {}{more}", waiting[..waiting.len().min(MAX_LISTED)].join(", "));
+        let _ = write!(line, "; waits for {}{omitted}", waiting[..waiting.len().min(MAX_LISTED)].join(", "));
     }
     if !history.queued.is_empty() {
         let _ = write!(line, "; {} more queued", history.queued.len());
@@ -187,7 +187,7 @@ fn show(history: &ClusterLayoutHistory) -> String {
                 node.id.to_string()[..16].to_owned(),
                 node.hostname.clone().unwrap_or_default(),
                 if node.waited_for { "yes" } else { "" }.to_owned(),
-                task(node, history),
+                remaining_work(node, history),
             ]);
         }
         let _ = write!(text, "\n{table}");
@@ -222,20 +222,20 @@ fn version_row(version: &LayoutVersion, phase: LayoutPhase) -> [String; 5] {
 
 /// `[#####…….] 25%`
 fn bar(done: u64, total: u64) -> String {
-    let share = |of: u64| (done.min(total) * of).checked_div(total).unwrap_or(of);
-    let full = share(BAR_WIDTH) as usize;
-    format!("[{}{}] {}%", "#".repeat(full), ".".repeat(BAR_WIDTH as usize - full), share(100))
+    let scale = |range: u64| (done.min(total) * range).checked_div(total).unwrap_or(range);
+    let full = scale(BAR_WIDTH) as usize;
+    format!("[{}{}] {}%", "#".repeat(full), ".".repeat(BAR_WIDTH as usize - full), scale(100))
 }
 
 /// Estimates the remaining time from the rate during `elapsed`. Returns `None` for an estimate under one second, because the
 /// change is then waiting for work that these counters do not measure.
 pub(super) fn time_left(done_at_start: u64, done: u64, total: u64, elapsed: Duration) -> Option<Duration> {
-    let since = done.checked_sub(done_at_start).filter(|since| *since > 0)?;
-    if elapsed < RATE_AFTER {
+    let progress = done.checked_sub(done_at_start).filter(|progress| *progress > 0)?;
+    if elapsed < MIN_RATE_WINDOW {
         return None;
     }
     let left = total.saturating_sub(done) as f64;
-    Duration::try_from_secs_f64(elapsed.as_secs_f64() / since as f64 * left)
+    Duration::try_from_secs_f64(elapsed.as_secs_f64() / progress as f64 * left)
         .ok()
         .filter(|time| time.as_secs() > 0)
 }
@@ -271,11 +271,11 @@ impl ProgressDisplay {
             self.peak_blocks = (blocks, Instant::now());
         }
         let (peak, peak_at) = self.peak_blocks;
-        let for_rows = time_left(done_at_start, done, total, since.elapsed());
-        let for_blocks = time_left(0, peak - blocks, peak, peak_at.elapsed());
+        let rows_eta = time_left(done_at_start, done, total, since.elapsed());
+        let blocks_eta = time_left(0, peak - blocks, peak, peak_at.elapsed());
         if history.nodes.iter().any(|node| node.waited_for && !node.is_up) {
             line += "; a node is down: the change continues after a minute, unless a quorum needs that node";
-        } else if let Some(left) = for_rows.max(for_blocks) {
+        } else if let Some(left) = rows_eta.max(blocks_eta) {
             let _ = write!(line, "; about {} left", human_duration(left));
         }
         self.line.show(&line, is_new_phase);
@@ -344,7 +344,7 @@ mod tests {
         assert_eq!(one_line(&stable), None);
         assert!(show(&stable).contains("State: version 4 is in force\n"));
         let queued = ClusterLayoutHistory { queued: history().queued, ..stable };
-        assert!(!is_settled(&queued), "a queued version is about to follow");
+        assert!(!is_layout_stable(&queued), "a queued version is about to follow");
     }
 
     #[test]
@@ -352,11 +352,11 @@ mod tests {
         let mut skipped = history();
         skipped.nodes[2].skipped = true;
         skipped.nodes[2].waited_for = false;
-        let text = task(&skipped.nodes[2], &skipped);
+        let text = remaining_work(&skipped.nodes[2], &skipped);
         assert_eq!(text, "skipped, last seen 10 min ago, still at epoch 8");
-        let bare = json!({"currentVersion": 1, "minAck": 1, "versions": []});
-        let bare: ClusterLayoutHistory = serde_json::from_value(bare).unwrap();
-        assert!(is_settled(&bare));
+        let minimal = json!({"currentVersion": 1, "minAck": 1, "versions": []});
+        let minimal: ClusterLayoutHistory = serde_json::from_value(minimal).unwrap();
+        assert!(is_layout_stable(&minimal));
     }
 
     #[test]
@@ -367,7 +367,7 @@ mod tests {
         assert_eq!(time_left(10, 10, 100, elapsed), None);
         assert_eq!(time_left(10, 20, 100, Duration::from_secs(1)), None);
         assert_eq!(time_left(10, 20, 100, elapsed), Some(Duration::from_secs(80)));
-        assert_eq!(time_left(10, 100, 100, elapsed), None, "never \"0 s left\" while the change goes on");
+        assert_eq!(time_left(10, 100, 100, elapsed), None, "never \"0 s left\" while the change is in progress");
         assert_eq!(time_left(0, 999, 1000, elapsed), None);
         assert_eq!(time_left(30, 20, 100, elapsed), None, "a new version began");
         assert_eq!(human_duration(Duration::from_secs(150)), "2 min");

@@ -95,7 +95,7 @@ pub(super) async fn protect(
     shows_settings: bool,
 ) -> anyhow::Result<Report> {
     let id = bucket.id.to_string();
-    if let Err(error) = set_up(client, name, bucket.id, days).await {
+    if let Err(error) = apply_protection(client, name, bucket.id, days).await {
         // Delete the bucket, so that it is not mistaken for a protected one.
         client.post(Endpoint::DeleteBucket, &[("id", &id)], &json!({})).await.with_context(|| {
             format!("bucket {name} is not protected ({error:#}) and could not be deleted again")
@@ -121,7 +121,7 @@ pub(super) async fn protect(
     Ok(Report::new(json!({"bucket": bucket, "key": json}), text))
 }
 
-async fn set_up(client: &Client, name: &str, id: BucketId, days: u32) -> anyhow::Result<()> {
+async fn apply_protection(client: &Client, name: &str, id: BucketId, days: u32) -> anyhow::Result<()> {
     for (setting, value) in protection(name, days)? {
         client.put_setting(id, setting, value).await?;
     }

@@ -65,39 +65,39 @@ pub struct Release {
 }
 
 /// The nodes' names, for output.
-struct Names(Vec<Node>);
+struct NodeNames(Vec<Node>);
 
-impl Names {
-    fn of(&self, id: NodeId) -> String {
+impl NodeNames {
+    fn label(&self, id: NodeId) -> String {
         let name = self.0.iter().find(|node| node.id == id).and_then(Node::name);
         name.map_or(id.short(), |name| format!("{} ({})", printable(name), id.short()))
     }
 
     /// A report that fails if any node returned an error.
     fn report(&self, json: Value, text: String, errors: &BTreeMap<NodeId, String>) -> Report {
-        Report::with_node_errors(json, text, errors, |id| self.of(id))
+        Report::with_node_errors(json, text, errors, |id| self.label(id))
     }
 }
 
 pub(super) async fn run(client: &Client, command: Option<&RecoveryCommand>) -> anyhow::Result<Report> {
     // A token that may not read the status sees IDs only.
-    let names = Names(client.status().await.map(|status| status.nodes).unwrap_or_default());
+    let names = NodeNames(client.status().await.map(|status| status.nodes).unwrap_or_default());
     // No timeout, because a node's first recovery point copies all its metadata.
     let no_timeout = client.without_timeout();
     match command {
         None => list(client, &names, &OnNodes::default()).await,
         Some(RecoveryCommand::List(on)) => list(client, &names, on).await,
         Some(RecoveryCommand::Enable(on)) => {
-            let (json, done) =
+            let (json, responses) =
                 change::<()>(&no_timeout, Endpoint::EnableRecoveryPoints, on, &json!({})).await?;
             let mut text = String::new();
-            for id in done.success.keys() {
-                let _ = writeln!(text, "Recovery points are on for {}.", names.of(*id));
+            for id in responses.success.keys() {
+                let _ = writeln!(text, "Recovery points are on for {}.", names.label(*id));
             }
             if !text.is_empty() {
                 text += "Deleted data now takes space until its points expire. `hayloft recovery-points` lists them.\n";
             }
-            Ok(names.report(json, text, &done.error))
+            Ok(names.report(json, text, &responses.error))
         }
         Some(RecoveryCommand::Take(on)) => {
             let (json, taken) =
@@ -105,7 +105,7 @@ pub(super) async fn run(client: &Client, command: Option<&RecoveryCommand>) -> a
                     .await?;
             let mut table = Table::new(&["Node", "New recovery point"]);
             for (id, point) in taken.success {
-                table.row([names.of(id), point.taken]);
+                table.row([names.label(id), point.taken]);
             }
             Ok(names.report(json, table.or_if_empty(""), &taken.error))
         }
@@ -113,9 +113,9 @@ pub(super) async fn run(client: &Client, command: Option<&RecoveryCommand>) -> a
     }
 }
 
-async fn list(client: &Client, names: &Names, on: &OnNodes) -> anyhow::Result<Report> {
+async fn list(client: &Client, names: &NodeNames, on: &OnNodes) -> anyhow::Result<Report> {
     let (json, nodes) = get::<NodeRecoveryPoints>(client, Endpoint::ListRecoveryPoints, on).await?;
-    let mut text = summaries(nodes.success.iter().map(|(id, node)| (names.of(*id), Ok(&node.summary))));
+    let mut text = summaries(nodes.success.iter().map(|(id, node)| (names.label(*id), Ok(&node.summary))));
     let points = points_table(names, &nodes.success);
     if !points.is_empty() {
         let _ = write!(
@@ -126,7 +126,7 @@ async fn list(client: &Client, names: &Names, on: &OnNodes) -> anyhow::Result<Re
     Ok(names.report(json, text, &nodes.error))
 }
 
-fn points_table(names: &Names, nodes: &BTreeMap<NodeId, NodeRecoveryPoints>) -> Table {
+fn points_table(names: &NodeNames, nodes: &BTreeMap<NodeId, NodeRecoveryPoints>) -> Table {
     let mut table = Table::new(&["Node", "Taken", "Kind", ">Retained", "Expires"]);
     for (id, node) in nodes {
         for point in &node.points {
@@ -137,7 +137,7 @@ fn points_table(names: &Names, nodes: &BTreeMap<NodeId, NodeRecoveryPoints>) -> 
             };
             let kind = if point.is_daily { "daily" } else { "extra" };
             table.row([
-                names.of(*id),
+                names.label(*id),
                 point.taken.clone(),
                 kind.to_owned(),
                 human_size(point.retained_bytes),
@@ -152,19 +152,19 @@ fn points_table(names: &Names, nodes: &BTreeMap<NodeId, NodeRecoveryPoints>) -> 
 fn summaries<'a>(nodes: impl Iterator<Item = (String, Result<&'a RecoverySummary, &'a str>)>) -> String {
     let mut table =
         Table::new(&["Node", "Recovery points", "Oldest", "Newest", "Next", ">Retained", ">Metadata"]);
-    let (mut is_any_off, mut retains) = (false, false);
+    let (mut is_any_off, mut has_retained_data) = (false, false);
     for (name, summary) in nodes {
         match summary {
             Ok(summary) => {
                 is_any_off |= !summary.is_enabled && !summary.is_frozen;
-                retains |= summary.retained_bytes > 0;
+                has_retained_data |= summary.retained_bytes > 0;
                 table.row([name].into_iter().chain(summary_cells(summary)));
             }
             Err(reason) => table.row([name, reason.to_owned()]),
         }
     }
     let mut text = table.or_if_empty("");
-    if retains {
+    if has_retained_data {
         text += "Retained space holds deleted data. It counts as used, and becomes free when its points expire.\n";
     }
     if is_any_off {
@@ -247,48 +247,48 @@ impl Release {
 
     /// Checks `--node` against the signed roster, because the gateway could have answered with other nodes.
     fn check_node(&self, roster: &Roster, id: NodeId) -> anyhow::Result<()> {
-        let Some(wanted) = &self.on.node else { return Ok(()) };
-        let has_name = roster.member(id).is_some_and(|member| member.name.eq_ignore_ascii_case(wanted));
+        let Some(selector) = &self.on.node else { return Ok(()) };
+        let has_name = roster.member(id).is_some_and(|member| member.name.eq_ignore_ascii_case(selector));
         anyhow::ensure!(
-            has_name || wanted.starts_with(&id.short()) && id.to_string().starts_with(wanted),
+            has_name || selector.starts_with(&id.short()) && id.to_string().starts_with(selector),
             "nothing was released, because the roster does not confirm that `{}` is node {}: give --node a machine name, or at least 8 digits of an id",
-            printable(wanted),
+            printable(selector),
             id.short()
         );
         Ok(())
     }
 }
 
-async fn release(client: &Client, names: &Names, options: &Release) -> anyhow::Result<Report> {
+async fn release(client: &Client, names: &NodeNames, options: &Release) -> anyhow::Result<Report> {
     anyhow::ensure!(
         client.roster().await?.roster.is_some(),
         "this cluster has no recovery key to sign the order with: stop a node, and run `hayloft storage release-points` on its machine"
     );
-    let (_, mut chosen) =
+    let (_, mut selected) =
         get::<NodeRecoveryPoints>(client, Endpoint::ListRecoveryPoints, &options.on).await?;
-    options.select(&mut chosen.success, Env::real().wall_millis())?;
-    if chosen.success.is_empty() {
+    options.select(&mut selected.success, Env::real().wall_millis())?;
+    if selected.success.is_empty() {
         let text = "No recovery point matches, so nothing was released.\n".to_owned();
-        return Ok(names.report(serde_json::to_value(&chosen)?, text, &chosen.error));
+        return Ok(names.report(serde_json::to_value(&selected)?, text, &selected.error));
     }
-    let mut preview = points_table(names, &chosen.success).to_string();
+    let mut preview = points_table(names, &selected.success).to_string();
     preview +=
         "Recently deleted data may not be counted as retained yet, so more can be lost than is shown.\n";
-    for (id, error) in &chosen.error {
-        let _ = writeln!(preview, "{} keeps its points: {}", names.of(*id), printable(error));
+    for (id, error) in &selected.error {
+        let _ = writeln!(preview, "{} keeps its points: {}", names.label(*id), printable(error));
     }
     let what =
         "delete these recovery points, and with them all deleted or overwritten data that only they have";
     if let Err(refusal) = confirm(options.yes, what) {
         let text = format!("{preview}\n{NO_NEW_POINT}\n");
-        return Ok(Report { json: serde_json::to_value(&chosen)?, text, refusal: Some(refusal.to_string()) });
+        return Ok(Report { json: serde_json::to_value(&selected)?, text, refusal: Some(refusal.to_string()) });
     }
     // Shown before the prompt for the key.
     eprintln!("{preview}");
     let signer = Signer::new(client, options.recovery_key_file.as_deref()).await?;
-    chosen.success.keys().try_for_each(|id| options.check_node(signer.roster(), *id))?;
-    let mut done = PerNode::<ReleasedRecoveryPoints> { success: BTreeMap::new(), error: chosen.error };
-    for (id, node) in chosen.success {
+    selected.success.keys().try_for_each(|id| options.check_node(signer.roster(), *id))?;
+    let mut responses = PerNode::<ReleasedRecoveryPoints> { success: BTreeMap::new(), error: selected.error };
+    for (id, node) in selected.success {
         let points = node.points.iter().map(identity).collect::<Result<_, _>>()?;
         let request = ReleaseRecoveryPoints { order: signer.release_order(id, points) };
         match client
@@ -296,18 +296,18 @@ async fn release(client: &Client, names: &Names, options: &Release) -> anyhow::R
             .await
         {
             Ok((_, mut response)) => {
-                done.success.append(&mut response.success);
-                done.error.append(&mut response.error);
+                responses.success.append(&mut response.success);
+                responses.error.append(&mut response.error);
             }
-            Err(error) => drop(done.error.insert(id, error.to_string())),
+            Err(error) => drop(responses.error.insert(id, error.to_string())),
         }
     }
     let mut text = String::new();
-    for (id, released) in &done.success {
-        let _ = writeln!(text, "Recovery points released on {}: {}.", names.of(*id), released.count);
+    for (id, released) in &responses.success {
+        let _ = writeln!(text, "Recovery points released on {}: {}.", names.label(*id), released.count);
     }
     if !text.is_empty() {
         let _ = writeln!(text, "Space that no other point needs is freed in the background.\n{NO_NEW_POINT}");
     }
-    Ok(names.report(serde_json::to_value(&done)?, text, &done.error))
+    Ok(names.report(serde_json::to_value(&responses)?, text, &responses.error))
 }

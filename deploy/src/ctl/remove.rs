@@ -177,7 +177,7 @@ fn show_review(removed: &RemovedMachine) -> String {
 }
 
 /// Describes the data and secrets that a removed machine still holds, and what the operator should do.
-fn exposure(removed: &RemovedMachine) -> String {
+fn describe_exposure(removed: &RemovedMachine) -> String {
     if let Some(generation) = removed.new_generation {
         return format!("The keys are rotated to generation {generation}, so it cannot decrypt new data.");
     }
@@ -199,7 +199,7 @@ fn show_removal(removed: &RemovedMachine, is_incomplete: bool) -> String {
         (false, false) => format!(
             "Machine {name} is removed. {} Its recovery points no longer expire: its host can delete them with \
              `hayloft storage release-points`.\n",
-            exposure(removed)
+            describe_exposure(removed)
         ),
         (false, true) => format!("Machine {name} was already removed.\n"),
     };

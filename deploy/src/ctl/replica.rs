@@ -2,7 +2,7 @@
 
 use super::find::{confirm, find_bucket, find_exact_bucket};
 use super::operate::{self, Verify};
-use super::origin::{abridged, advance, differences};
+use super::origin::{truncated_section, advance, differences};
 use super::report::Report;
 use super::table::printable;
 use crate::client::Client;
@@ -62,33 +62,33 @@ async fn compare(
     mut restorable: impl FnMut(Vec<String>),
 ) -> anyhow::Result<ReplicaComparison> {
     let mut request = VerifyReplica { bucket_id, deep, after: None };
-    let (client, mut all, mut cursors) =
+    let (client, mut comparison, mut cursors) =
         (client.without_timeout(), ReplicaComparison::default(), BTreeSet::new());
     loop {
         let mut page: ReplicaComparison = client.post_as(Endpoint::VerifyReplica, &[], &request).await?.1;
         restorable(std::mem::take(&mut page.restorable));
-        all.add(page);
-        request.after = advance(&mut cursors, all.next.take())?;
+        comparison.add(page);
+        request.after = advance(&mut cursors, comparison.next.take())?;
         if request.after.is_none() {
-            return Ok(all);
+            return Ok(comparison);
         }
     }
 }
 
 pub(super) async fn verify(client: &Client, options: &VerifyOptions) -> anyhow::Result<Report> {
     let ((_, info), mut restorable) = (find_bucket(client, &options.bucket).await?, 0);
-    let all = compare(client, info.id, options.deep, |keys| restorable += keys.len()).await?;
-    let (text, count) = show_replica(&all, restorable, &options.bucket);
+    let comparison = compare(client, info.id, options.deep, |keys| restorable += keys.len()).await?;
+    let (text, count) = show_replica(&comparison, restorable, &options.bucket);
     let refusal = (count > 0).then(|| format!("{count} objects are missing or differ"));
-    Ok(Report { json: serde_json::to_value(&all)?, text, refusal })
+    Ok(Report { json: serde_json::to_value(&comparison)?, text, refusal })
 }
 
 /// The report of a verification, and the number of differences.
-fn show_replica(all: &ReplicaComparison, restorable: usize, bucket: &str) -> (String, usize) {
-    let (differences, count) = differences(&all.missing, "in the replica", &all.different);
+fn show_replica(comparison: &ReplicaComparison, restorable: usize, bucket: &str) -> (String, usize) {
+    let (differences, count) = differences(&comparison.missing, "in the replica", &comparison.different);
     let mut text = format!(
         "{} objects are equal on both sides, {} changed during the check, {} are in the replica only.\n",
-        all.same, all.changed, all.extra,
+        comparison.same, comparison.changed, comparison.extra,
     );
     if restorable > 0 {
         let _ = writeln!(
@@ -99,8 +99,8 @@ fn show_replica(all: &ReplicaComparison, restorable: usize, bucket: &str) -> (St
     }
     text += "A restore brings back current objects under the replicated prefixes, without ACLs, locks or bucket settings.\n";
     text += &differences;
-    text += &abridged("Warnings", all.warnings.iter().cloned());
-    let verdict = match (count, all.warnings.is_empty()) {
+    text += &truncated_section("Warnings", comparison.warnings.iter().cloned());
+    let verdict = match (count, comparison.warnings.is_empty()) {
         (0, true) => "PASSED.".to_owned(),
         (0, false) => "PASSED, except for what the warnings name.".to_owned(),
         _ => format!(
@@ -119,7 +119,7 @@ pub(super) async fn repair(client: &Client, options: &RepairOptions) -> anyhow::
     let mut keys = Vec::new();
     compare(client, bucket_id, false, |page| keys.extend(page)).await?;
     if !options.yes && !keys.is_empty() {
-        eprint!("{}", abridged("Newer in the replica, or only there", keys.iter().cloned()));
+        eprint!("{}", truncated_section("Newer in the replica, or only there", keys.iter().cloned()));
         let effect =
             "replacing older objects here. Objects that were deleted here but kept there can come back too";
         confirm(false, &format!("fetch {} objects, {effect}", keys.len()))?;
@@ -129,7 +129,7 @@ pub(super) async fn repair(client: &Client, options: &RepairOptions) -> anyhow::
 }
 
 /// Repairs the versions that a verification of the cluster finds unreadable.
-async fn repair_damaged(client: &Client, only: Option<BucketId>) -> anyhow::Result<Report> {
+async fn repair_damaged(client: &Client, bucket_filter: Option<BucketId>) -> anyhow::Result<Report> {
     eprintln!("Verifying the cluster to find the lost objects.");
     let mut verified = operate::verify(client, &Verify::default()).await?;
     let mut requests = Vec::new();
@@ -139,7 +139,7 @@ async fn repair_damaged(client: &Client, only: Option<BucketId>) -> anyhow::Resu
         .flatten()
     {
         let LostObject { bucket_id, bucket, key, version, upload } = LostObject::deserialize(entry)?;
-        if upload.is_none() && only.is_none_or(|id| id == bucket_id) {
+        if upload.is_none() && bucket_filter.is_none_or(|id| id == bucket_id) {
             let version = Some(version.unwrap_or_else(|| "null".into()));
             requests.push((
                 bucket.unwrap_or_else(|| bucket_id.to_string()),
@@ -183,7 +183,7 @@ async fn fetch(client: &Client, requests: Vec<(String, RepairObject)>) -> Report
     let text = format!(
         "{repaired} objects fetched from the replica, {}.\n{}",
         human_size(bytes),
-        abridged("Not repaired", failures.iter().cloned())
+        truncated_section("Not repaired", failures.iter().cloned())
     );
     let refusal = (!failures.is_empty()).then(|| format!("{} objects were not repaired", failures.len()));
     Report { json: json!({ "repaired": repaired, "bytes": bytes, "failures": failures }), text, refusal }
@@ -196,12 +196,12 @@ mod tests {
 
     #[test]
     fn extra_objects_and_warnings_do_not_fail_a_replica() {
-        let all = ReplicaComparison {
+        let comparison = ReplicaComparison {
             extra: 1,
             warnings: vec!["k: SSE-C".into(); MAX_LISTED + 2],
             ..ReplicaComparison::default()
         };
-        let (text, count) = show_replica(&all, 1, "photos");
+        let (text, count) = show_replica(&comparison, 1, "photos");
         assert_eq!(count, 0);
         for part in ["1 are in the replica only", "export --delete", "and 2 more", "Verdict: PASSED, except"]
         {

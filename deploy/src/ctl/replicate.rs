@@ -109,15 +109,15 @@ async fn check_other_buckets(
     for target in targets.iter().filter(|target| Some(&target.address) == address) {
         for user in target.used_by.iter().filter(|user| user.id != bucket.id) {
             let json = client.get(Endpoint::GetBucketInfo, &[("id", &user.id.to_string())]).await?;
-            let theirs = stored::<Replication>(&read::<BucketInfo>(Endpoint::GetBucketInfo, &json)?)?;
-            let Some(theirs) = theirs.filter(|theirs| theirs.target() == target.name) else { continue };
+            let other_rules = stored::<Replication>(&read::<BucketInfo>(Endpoint::GetBucketInfo, &json)?)?;
+            let Some(other_rules) = other_rules.filter(|other_rules| other_rules.target() == target.name) else { continue };
             anyhow::ensure!(
-                !conflict(rules, &theirs),
+                !conflict(rules, &other_rules),
                 "replication was not changed: the bucket `{}` is replicated to the same keys, and with deletions one bucket \
                  would delete the other's copies. Choose another destination or prefix, or add --force",
                 printable(&user.name)
             );
-            if !overlaps(rules, &theirs).is_empty() {
+            if !overlaps(rules, &other_rules).is_empty() {
                 warn(&format!(
                     "the bucket `{}` is replicated to the same destination. Objects with equal keys overwrite each other's copies, \
                      and a repair can fetch the other bucket's. Give each bucket its own destination or prefix",
@@ -148,11 +148,11 @@ mod tests {
     #[test]
     fn rules_conflict_if_one_deletes_keys_that_the_other_writes() {
         let rules = |remote, prefix, deletes| Replication::new("offsite", remote, prefix, deletes);
-        let ours = rules("copy", "a/", false);
+        let own_rules = rules("copy", "a/", false);
         assert!(
-            !overlaps(&ours, &ours).is_empty() && overlaps(&ours, &rules("copy", "b/", false)).is_empty()
+            !overlaps(&own_rules, &own_rules).is_empty() && overlaps(&own_rules, &rules("copy", "b/", false)).is_empty()
         );
-        for (theirs, expected) in [
+        for (other_rules, expected) in [
             (rules("copy", "", true), true),
             (rules("copy", "a/b/", true), true),
             (rules("copy", "a/", false), false),
@@ -160,9 +160,9 @@ mod tests {
             (rules("other", "a/", true), false),
         ] {
             assert_eq!(
-                (conflict(&ours, &theirs), conflict(&theirs, &ours)),
+                (conflict(&own_rules, &other_rules), conflict(&other_rules, &own_rules)),
                 (expected, expected),
-                "{theirs:?}"
+                "{other_rules:?}"
             );
         }
     }
@@ -170,8 +170,8 @@ mod tests {
     #[test]
     fn a_destination_is_checked_before_any_request() {
         assert_eq!(destination("offsite/copy/").unwrap(), ("offsite".into(), "copy".into()));
-        for wrong in ["offsite", "offsite/", "/copy", "offsite/copy/prefix", "https://a.example/copy"] {
-            assert!(destination(wrong).is_err(), "{wrong}");
+        for invalid in ["offsite", "offsite/", "/copy", "offsite/copy/prefix", "https://a.example/copy"] {
+            assert!(destination(invalid).is_err(), "{invalid}");
         }
     }
 }

@@ -21,7 +21,7 @@ use std::path::PathBuf;
 pub struct ConfigLocation {
     /// Configuration file of the daemon [env: HAYLOFT_STORAGE_CONFIG, HAYLOFT_GATEWAY_CONFIG] [default: the files in
     /// /etc/hayloft]
-    #[arg(short, long, value_name = "FILE", conflicts_with = "prefix")]
+    #[arg(unreadable, long, value_name = "FILE", conflicts_with = "prefix")]
     pub(crate) config: Option<PathBuf>,
     /// The directory that was given to `hayloft init` or `hayloft join` as --prefix
     #[arg(long, value_name = "DIR")]
@@ -131,20 +131,20 @@ fn show(status: &ClusterStatus, health: &ClusterHealth, history: &ClusterLayoutH
     text.push('\n');
     let mut pairs = vec![("Health", verdict(health))];
     if let Some(redundancy) = health.redundancy {
-        let (serving, wanted) = (redundancy.copies, redundancy.replication_factor);
+        let (serving, replication_factor) = (redundancy.copies, redundancy.replication_factor);
         let scope = match &health.shares {
             Some(shares) if shares.coding => " (coded data survives one loss, not two)",
             Some(_) => " (the witness is a copy of metadata only)",
             None => "",
         };
-        pairs.push(("Copies", format!("{serving} of {wanted} serving{scope}")));
-        let (up, all, spare) = (redundancy.zones_up, redundancy.zones, redundancy.zone_failures_tolerated);
-        pairs.push(("Zones", format!("{up} of {all} up, {spare} more can fail")));
+        pairs.push(("Copies", format!("{serving} of {replication_factor} serving{scope}")));
+        let (up, total, tolerated) = (redundancy.zones_up, redundancy.zones, redundancy.zone_failures_tolerated);
+        pairs.push(("Zones", format!("{up} of {total} up, {tolerated} more can fail")));
     }
     if health.partitions > 0 {
         pairs.push(("Storage nodes", format!("{} of {} up", health.storage_nodes_up, health.storage_nodes)));
-        let (all, quorum, full) = (health.partitions, health.partitions_quorum, health.partitions_all_ok);
-        pairs.push(("Partitions", format!("{all} in all, {quorum} with a quorum, {full} with every copy")));
+        let (total, quorum, full) = (health.partitions, health.partitions_quorum, health.partitions_all_ok);
+        pairs.push(("Partitions", format!("{total} in all, {quorum} with a quorum, {full} with every copy")));
     }
     if let Some(stored) = health.stored {
         let size = human_size(stored.bytes);
@@ -173,8 +173,8 @@ fn show(status: &ClusterStatus, health: &ClusterHealth, history: &ClusterLayoutH
 }
 
 fn usable_space(capacity: &Capacity) -> String {
-    let about = if capacity.estimated { "about " } else { "" };
-    let space = |free, total| format!("{about}{} free of {}", human_size(free), human_size(total));
+    let qualifier = if capacity.estimated { "about " } else { "" };
+    let space = |free, total| format!("{qualifier}{} free of {}", human_size(free), human_size(total));
     let coded =
         capacity.coded.map(|coded| format!("; if coded, {}", space(coded.free_bytes, coded.total_bytes)));
     let standard = space(capacity.free_bytes, capacity.total_bytes);
@@ -198,12 +198,12 @@ fn share_fields(health: &ClusterHealth) -> Vec<(&'static str, String)> {
     }
     pairs.extend(health.witness.as_ref().map(|witness| ("Witness", spool(witness))));
     if shares.partitions_unreadable > 0 {
-        let (short, all) = (shares.partitions_unreadable, health.partitions);
+        let (unreadable, total) = (shares.partitions_unreadable, health.partitions);
         let reason = "too few nodes are up and complete to read all data";
-        pairs.push(("Spare", format!("NONE; in {short} of {all} partitions, {reason}")));
+        pairs.push(("Spare", format!("NONE; in {unreadable} of {total} partitions, {reason}")));
     } else if shares.partitions_without_spare > 0 {
-        let (exposed, all) = (shares.partitions_without_spare, health.partitions);
-        let text = format!("NONE in {exposed} of {all} partitions, until every node is back and complete");
+        let (without_redundancy, total) = (shares.partitions_without_spare, health.partitions);
+        let text = format!("NONE in {without_redundancy} of {total} partitions, until every node is back and complete");
         pairs.push(("Spare", text));
     }
     pairs
@@ -267,8 +267,8 @@ fn disks(nodes: &[Node]) -> String {
     if table.is_empty() { String::new() } else { format!("\n{table}") }
 }
 
-fn percent(part: u64, whole: u64) -> u64 {
-    if whole == 0 { 0 } else { u64::try_from(u128::from(part) * 100 / u128::from(whole)).unwrap_or(100) }
+fn percent(part: u64, total: u64) -> u64 {
+    if total == 0 { 0 } else { u64::try_from(u128::from(part) * 100 / u128::from(total)).unwrap_or(100) }
 }
 
 #[cfg(test)]

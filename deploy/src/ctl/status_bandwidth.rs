@@ -18,10 +18,10 @@ pub(super) fn section(zones: &[ZoneBandwidth]) -> String {
     }
     let mut table = Table::new(&["Zone", "Machine", ">Upload", ">Limit", ">Download", ">Limit", "Catch-up"]);
     for zone in zones {
-        let mut row = |name: String, upload, download, left: Option<CatchUp>, is_up: bool| {
+        let mut row = |name: String, upload, download, backlog: Option<CatchUp>, is_up: bool| {
             let rates = [upload, download].into_iter().flat_map(|rate| cells(rate, is_up));
             let names = [zone.zone.clone().unwrap_or("no zone".into()), name];
-            table.row(names.into_iter().chain(rates).chain(left.map(catch_up)));
+            table.row(names.into_iter().chain(rates).chain(backlog.map(catch_up)));
         };
         for machine in &zone.machines {
             let name = format!("{}{}", machine.name, if machine.is_gateway { " (gateway)" } else { "" });
@@ -54,12 +54,12 @@ fn cells(rate: Option<TransferRate>, is_up: bool) -> [String; 2] {
 }
 
 fn catch_up(CatchUp { blocks, secs, is_syncing }: CatchUp) -> String {
-    let left = format!("{blocks} {}", if blocks == 1 { "block" } else { "blocks" });
+    let backlog = format!("{blocks} {}", if blocks == 1 { "block" } else { "blocks" });
     match secs.map(|secs| span(secs.max(1))) {
         _ if blocks == 0 && is_syncing => "syncing".into(),
         _ if blocks == 0 => "up to date".into(),
-        Some(time) => format!("{} {time} ({left})", if is_syncing { "at least" } else { "about" }),
-        None => format!("{left}, no estimate yet"),
+        Some(time) => format!("{} {time} ({backlog})", if is_syncing { "at least" } else { "about" }),
+        None => format!("{backlog}, no estimate yet"),
     }
 }
 

@@ -326,14 +326,14 @@ async fn describe_skip(client: &Client, bucket: &str, request: &SkipFeedEvents) 
     let (_, feed) = client
         .get_as::<BucketFeed>(Endpoint::GetBucketFeed, &[("id", &request.bucket_id.to_string())])
         .await?;
-    let of_target = feed.subscribers.into_iter().find(|one| one.target == request.target);
-    let which = match (request.all, of_target.and_then(|one| one.failing_event)) {
+    let subscriber = feed.subscribers.into_iter().find(|entry| entry.target == request.target);
+    let selection = match (request.all, subscriber.and_then(|entry| entry.failing_event)) {
         (true, Some(event)) => format!("all waiting notifications (the oldest is {})", event_text(&event)),
         (true, None) => "all waiting notifications".into(),
         (false, Some(event)) => format!("the notification {}", event_text(&event)),
         (false, None) => "the oldest failing notification".into(),
     };
-    Ok(printable(&format!("drop {which} of bucket {bucket} for the target {}", request.target)).into_owned())
+    Ok(printable(&format!("drop {selection} of bucket {bucket} for the target {}", request.target)).into_owned())
 }
 
 fn show_skipped(skipped: &SkippedEvents) -> String {

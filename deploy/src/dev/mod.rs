@@ -92,7 +92,7 @@ async fn serve(
 
 /// Announces the addresses on which proxies must listen, if the storage nodes are behind proxies (fronts).
 fn announce_proxies(state: &State, dir: &Path) -> anyhow::Result<()> {
-    let fronts: Vec<Front> = state
+    let proxies: Vec<Front> = state
         .storage()
         .filter_map(|node| {
             let front = format!("127.0.0.1:{}", node.front?);
@@ -100,10 +100,10 @@ fn announce_proxies(state: &State, dir: &Path) -> anyhow::Result<()> {
         })
         .collect();
     let path = dir.join("fronts.json");
-    if fronts.is_empty() {
+    if proxies.is_empty() {
         remove_if_exists(&path)
     } else {
-        write_private(&path, &serde_json::to_vec(&fronts)?)
+        write_private(&path, &serde_json::to_vec(&proxies)?)
     }
 }
 
@@ -170,9 +170,9 @@ mod tests {
     #[test]
     fn directory_lock_excludes_a_second_cluster() {
         let dir = tempfile::tempdir().unwrap();
-        let held = lock(dir.path()).unwrap();
+        let guard = lock(dir.path()).unwrap();
         assert!(lock(dir.path()).unwrap_err().to_string().contains("another `hayloft dev`"));
-        drop(held);
+        drop(guard);
         assert!(lock(dir.path()).is_ok());
     }
 }

@@ -106,7 +106,7 @@ pub(super) struct State {
     #[serde(default)]
     pub(super) witness: Option<u64>,
     /// The number of data directories per storage node.
-    #[serde(default = "one")]
+    #[serde(default = "default_disks")]
     pub(super) disks: usize,
     pub(super) region: String,
     pub(super) bucket: String,
@@ -118,7 +118,7 @@ pub(super) struct State {
     pub(super) admin_token: String,
 }
 
-fn one() -> usize {
+fn default_disks() -> usize {
     1
 }
 
@@ -154,8 +154,8 @@ impl State {
             std::fs::read_to_string(&token).with_context(|| format!("cannot read {}", token.display()))?;
         text.trim().clone_into(&mut state.admin_token);
         for node in &state.nodes {
-            let home = dir.join(&node.name);
-            std::fs::create_dir_all(&home).with_context(|| format!("cannot create {}", home.display()))?;
+            let node_dir = dir.join(&node.name);
+            std::fs::create_dir_all(&node_dir).with_context(|| format!("cannot create {}", node_dir.display()))?;
             let extra_files = match node.role {
                 Role::Storage => &options.storage_toml,
                 Role::Gateway => &options.gateway_toml,
@@ -180,9 +180,9 @@ impl State {
         let spares = options.spares.unwrap_or(0);
         let disks = options.disks.unwrap_or(1);
         let zones = options.zones.unwrap_or_else(|| storage.min(3));
-        let fitting = |factor: &&usize| **factor <= storage.min(3);
+        let is_feasible = |factor: &&usize| **factor <= storage.min(3);
         let replication =
-            options.replication.or_else(|| REPLICATION_FACTORS.iter().rfind(fitting).copied()).unwrap_or(1);
+            options.replication.or_else(|| REPLICATION_FACTORS.iter().rfind(is_feasible).copied()).unwrap_or(1);
         anyhow::ensure!((1..=100).contains(&storage), "--storage must be 1 to 100");
         anyhow::ensure!((1..=100).contains(&gateways), "--gateways must be 1 to 100");
         anyhow::ensure!((0..=100).contains(&spares), "--spares must be at most 100");
@@ -196,7 +196,7 @@ impl State {
             "--replication must be one of {REPLICATION_FACTORS:?} and at most the number of storage nodes ({storage})"
         );
         options.check_shares(zones, replication)?;
-        let mut ports = Ports { held: Vec::new(), next: env.random_u64() };
+        let mut ports = Ports { listeners: Vec::new(), next: env.random_u64() };
         let mut nodes = Vec::new();
         for i in 0..storage + spares {
             let (port, admin_port) = (ports.any()?, ports.any()?);
@@ -213,7 +213,7 @@ impl State {
         }
         for i in 0..gateways {
             let port = match options.s3_port {
-                Some(first) => ports.exactly(u16::try_from(i).ok().and_then(|i| first.checked_add(i)))?,
+                Some(first) => ports.reserve(u16::try_from(i).ok().and_then(|i| first.checked_add(i)))?,
                 None => ports.any()?,
             };
             nodes.push(Node {
@@ -307,7 +307,7 @@ impl State {
 
     /// The configuration file of `node`, with the files `extra_files` at its end.
     fn config_text(&self, node: &Node, dir: &Path, extra_files: &[PathBuf]) -> anyhow::Result<String> {
-        let home = dir.join(&node.name);
+        let node_dir = dir.join(&node.name);
         let mut text = "# Generated once by `hayloft dev`. Your edits are kept.\n".to_owned();
         let credentials = if self.is_encrypted() {
             format!("roster_file = {}", quote(&node.roster(dir))?)
@@ -322,8 +322,8 @@ impl State {
         let peers = peers.join(", ");
         match node.role {
             Role::Storage => {
-                let _ = writeln!(text, "metadata_dir = {}", quote(&home.join("meta"))?);
-                let _ = writeln!(text, "data_dir = {}", self.data_dirs(&home)?);
+                let _ = writeln!(text, "metadata_dir = {}", quote(&node_dir.join("meta"))?);
+                let _ = writeln!(text, "data_dir = {}", self.data_dirs(&node_dir)?);
                 let _ = writeln!(text, "{credentials}");
                 let _ = writeln!(text, "rpc_bind_addr = \"127.0.0.1:{}\"", node.port);
                 let _ = writeln!(text, "rpc_public_addr = \"127.0.0.1:{}\"", node.public_port());
@@ -359,14 +359,14 @@ impl State {
     }
 
     /// The TOML value of `data_dir`: a single path, or a list of directories that split the node's capacity equally.
-    fn data_dirs(&self, home: &Path) -> anyhow::Result<String> {
+    fn data_dirs(&self, node_dir: &Path) -> anyhow::Result<String> {
         if self.disks == 1 {
-            return quote(&home.join("data"));
+            return quote(&node_dir.join("data"));
         }
         let share = CAPACITY / self.disks as u64;
         let dirs: Vec<String> = (1..=self.disks)
             .map(|i| {
-                Ok(format!("{{ path = {}, capacity = {share} }}", quote(&home.join(format!("data{i}")))?))
+                Ok(format!("{{ path = {}, capacity = {share} }}", quote(&node_dir.join(format!("data{i}")))?))
             })
             .collect::<anyhow::Result<_>>()?;
         Ok(format!("[{}]", dirs.join(", ")))
@@ -385,7 +385,7 @@ fn quote(path: &Path) -> anyhow::Result<String> {
 /// Until a daemon listens on its port, another cluster that is starting could pick it too. Each port is therefore reserved by binding the UDP port of
 /// the same number for the lifetime of this process.
 struct Ports {
-    held: Vec<TcpListener>,
+    listeners: Vec<TcpListener>,
     next: u64,
 }
 
@@ -395,22 +395,22 @@ impl Ports {
         for _ in 0..count {
             self.next = self.next.wrapping_add(1);
             let port = PORTS.start + (self.next % count) as u16;
-            if let Ok(claim) = UdpSocket::bind((Ipv4Addr::LOCALHOST, port))
+            if let Ok(reservation) = UdpSocket::bind((Ipv4Addr::LOCALHOST, port))
                 && let Ok(listener) = TcpListener::bind((Ipv4Addr::LOCALHOST, port))
             {
-                std::mem::forget(claim);
-                self.held.push(listener);
+                std::mem::forget(reservation);
+                self.listeners.push(listener);
                 return Ok(port);
             }
         }
         anyhow::bail!("no port from {} to {} is free on 127.0.0.1", PORTS.start, PORTS.end)
     }
 
-    fn exactly(&mut self, port: Option<u16>) -> anyhow::Result<u16> {
+    fn reserve(&mut self, port: Option<u16>) -> anyhow::Result<u16> {
         let port = port.context("--s3-port is too high for that many gateways")?;
         let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, port))
             .with_context(|| format!("S3 port {port} cannot be used: choose another --s3-port"))?;
-        self.held.push(listener);
+        self.listeners.push(listener);
         Ok(port)
     }
 }
@@ -426,8 +426,8 @@ mod tests {
 
     #[test]
     fn reserved_port_is_not_allocated_twice() {
-        let draw = || Ports { held: Vec::new(), next: 0 }.any().unwrap();
-        assert_ne!(draw(), draw());
+        let allocate = || Ports { listeners: Vec::new(), next: 0 }.any().unwrap();
+        assert_ne!(allocate(), allocate());
     }
 
     #[test]
@@ -468,10 +468,10 @@ mod tests {
                 }
             }
         }
-        let own = "# mine\n";
-        std::fs::write(state.nodes[0].config(dir.path()), own).unwrap();
+        let edited = "# mine\n";
+        std::fs::write(state.nodes[0].config(dir.path()), edited).unwrap();
         open(dir.path(), &Options::default()).unwrap();
-        assert_eq!(std::fs::read_to_string(state.nodes[0].config(dir.path())).unwrap(), own);
+        assert_eq!(std::fs::read_to_string(state.nodes[0].config(dir.path())).unwrap(), edited);
     }
 
     #[test]

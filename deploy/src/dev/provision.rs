@@ -66,7 +66,7 @@ pub(super) async fn make_ready(
     let gateway = state.gateways().next().context("the cluster has no gateway")?;
     let client = Client::new(&admin_url(gateway), Some(&Secret::new(state.admin_token.as_str())), None)?;
     let version =
-        wait(fleet, "all storage nodes to be seen by the gateway", async || all_up(&client, ids).await)
+        wait(fleet, "all storage nodes to be seen by the gateway", async || check_all_nodes_up(&client, ids).await)
             .await?;
     if version == 0 {
         wait(fleet, "the layout to be applied", async || apply_layout(&client, state, ids).await).await?;
@@ -116,7 +116,7 @@ async fn wait<T>(
 }
 
 /// The version of the layout, once every node is up.
-async fn all_up(client: &Client, ids: &[String]) -> anyhow::Result<u64> {
+async fn check_all_nodes_up(client: &Client, ids: &[String]) -> anyhow::Result<u64> {
     let status = client.status().await?;
     let down: Vec<&str> = ids
         .iter()

@@ -16,7 +16,7 @@ use hayloft_common::config::size::parse_duration;
 use hayloft_common::env::Env;
 use hayloft_proto::admin::{BucketInfo, ClusterHealth, Endpoint, HealthStatus, KeyInfo};
 use hayloft_proto::http::signer::Credentials;
-use page::Page;
+use page::DrillReport;
 use probe::Probe;
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::json;
@@ -51,7 +51,7 @@ pub struct Options {
     bring: Option<String>,
     /// How long it stays offline
     #[arg(long = "for", value_name = "TIME", default_value = "1m", value_parser = parse_duration)]
-    lasts: Duration,
+    duration: Duration,
     /// File to write the report to
     #[arg(long, value_name = "FILE", default_value = "drill.md")]
     page: PathBuf,
@@ -116,14 +116,14 @@ impl Outage {
         );
         Ok(match options.kind {
             Kind::Disk => {
-                let only = found[0].dir.join("data");
-                Self::Directory(if only.exists() { only } else { found[0].dir.join("data1") })
+                let single_disk = found[0].dir.join("data");
+                Self::Directory(if single_disk.exists() { single_disk } else { found[0].dir.join("data1") })
             }
             Kind::Node | Kind::Zone => Self::Processes(found.iter().map(|process| process.pid).collect()),
         })
     }
 
-    async fn take(&self) -> anyhow::Result<()> {
+    async fn begin(&self) -> anyhow::Result<()> {
         match self {
             Self::Commands { take, .. } => shell(take).await,
             Self::Processes(pids) => signal(pids, Signal::STOP),
@@ -132,7 +132,7 @@ impl Outage {
         }
     }
 
-    async fn bring(&self) -> anyhow::Result<()> {
+    async fn end(&self) -> anyhow::Result<()> {
         match self {
             Self::Commands { bring, .. } => shell(bring).await,
             Self::Processes(pids) => signal(pids, Signal::CONT),
@@ -184,19 +184,19 @@ async fn has_recovered(client: &Client) -> anyhow::Result<bool> {
 
 /// Polls until `done` is true, and returns how long that took.
 async fn poll_until(env: &Env, limit: Duration, mut done: impl AsyncFnMut() -> bool) -> Option<Duration> {
-    let began = env.now();
+    let started = env.now();
     loop {
         if done().await {
-            return Some(env.now().saturating_sub(began));
+            return Some(env.now().saturating_sub(started));
         }
-        if env.now().saturating_sub(began) >= limit {
+        if env.now().saturating_sub(started) >= limit {
             return None;
         }
         tokio::time::sleep(POLL_INTERVAL).await;
     }
 }
 
-fn check_start(options: &Options, what: &str, health: &ClusterHealth) -> anyhow::Result<()> {
+fn check_start(options: &Options, target: &str, health: &ClusterHealth) -> anyhow::Result<()> {
     anyhow::ensure!(
         health.status == HealthStatus::Healthy,
         "a drill needs a healthy cluster: {}",
@@ -206,8 +206,8 @@ fn check_start(options: &Options, what: &str, health: &ClusterHealth) -> anyhow:
         if health.shares.is_some() { ", and coded or two-copy data may have no spare meanwhile" } else { "" };
     anyhow::ensure!(
         options.yes,
-        "this would take {what} offline for {} s while the cluster is in use{risk}: repeat the command with --yes to do it",
-        options.lasts.as_secs()
+        "this would take {target} offline for {} s while the cluster is in use{risk}: repeat the command with --yes to do it",
+        options.duration.as_secs()
     );
     Ok(())
 }
@@ -216,9 +216,9 @@ pub async fn run(options: &Options, connection: &Connection) -> anyhow::Result<R
     let (env, client) = (Env::real(), connection.client()?);
     let cluster = connection.cluster.as_deref().map(ClusterFile::read).transpose()?;
     let outage = Outage::of(options, cluster.as_ref())?;
-    let found = client.cluster_health().await?;
-    let what = format!("{:?} {}", options.kind, options.name).to_lowercase();
-    check_start(options, &what, &found)?;
+    let initial_health = client.cluster_health().await?;
+    let target = format!("{:?} {}", options.kind, options.name).to_lowercase();
+    check_start(options, &target, &initial_health)?;
     let test_bucket = TestBucket::prepare(&client, &env).await?;
     let endpoint = options.s3_url.as_ref().or_else(|| cluster.as_ref()?.s3.endpoints.first());
     let region = cluster.as_ref().map_or(&options.region, |cluster| &cluster.s3.region);
@@ -230,24 +230,24 @@ pub async fn run(options: &Options, connection: &Connection) -> anyhow::Result<R
     let (ca_cert, location) = (connection.ca_cert(), (test_bucket.name.as_str(), "drill"));
     let object = S3Object::new(env.clone(), access, ca_cert.as_deref(), location, probe::REQUEST_TIMEOUT)?;
     object
-        .touch(Some(b"0".to_vec()))
+        .put_or_get(Some(b"0".to_vec()))
         .await
-        .map_err(|why| anyhow::anyhow!("cannot write test objects: {why}"))?;
-    let probe = Probe::start(&env, &object, found.shares.is_some());
-    let mut page = Page::new(&what, env.wall_millis());
+        .map_err(|error| anyhow::anyhow!("cannot write test objects: {error}"))?;
+    let probe = Probe::start(&env, &object, initial_health.shares.is_some());
+    let mut page = DrillReport::new(&target, env.wall_millis());
     eprintln!("Measuring the baseline for {} s.", BASELINE.as_secs());
     tokio::time::sleep(BASELINE).await;
     page.before = probe.take();
 
-    eprintln!("Taking {what} offline for {} s.", options.lasts.as_secs());
-    outage.take().await?;
+    eprintln!("Taking {target} offline for {} s.", options.duration.as_secs());
+    outage.begin().await?;
     let outage_start = env.now();
     let during = async {
-        page.detected = poll_until(&env, options.lasts, async || {
+        page.detected = poll_until(&env, options.duration, async || {
             client.cluster_health().await.is_ok_and(|health| health.status != HealthStatus::Healthy)
         })
         .await;
-        tokio::time::sleep(options.lasts.saturating_sub(env.now().saturating_sub(outage_start))).await;
+        tokio::time::sleep(options.duration.saturating_sub(env.now().saturating_sub(outage_start))).await;
     };
     // Ctrl-C must end the outage too.
     let is_complete = tokio::select! {
@@ -256,11 +256,11 @@ pub async fn run(options: &Options, connection: &Connection) -> anyhow::Result<R
     };
     page.during = probe.take();
     eprintln!("Bringing it back online.");
-    outage.bring().await?;
+    outage.end().await?;
     if !is_complete {
         drop(probe);
         test_bucket.clear(&client, &object).await;
-        anyhow::bail!("the drill was interrupted; {what} is back online");
+        anyhow::bail!("the drill was interrupted; {target} is back online");
     }
     // The gateway learns of the change at its next poll.
     let detection_delay = 5 * POLL_INTERVAL;

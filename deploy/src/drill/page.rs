@@ -8,7 +8,7 @@ use std::fmt;
 use std::time::Duration;
 
 #[derive(Default)]
-pub(super) struct Page {
+pub(super) struct DrillReport {
     what: String,
     at: String,
     pub(super) before: Vec<Sample>,
@@ -20,7 +20,7 @@ pub(super) struct Page {
     pub(super) recovered: Option<Duration>,
 }
 
-impl Page {
+impl DrillReport {
     pub(super) fn new(what: &str, at_ms: u64) -> Self {
         Self { what: what.to_owned(), at: write_iso(at_ms), ..Self::default() }
     }
@@ -34,7 +34,7 @@ impl Page {
         let seconds = |time: Option<Duration>| time.map(|time| time.as_secs());
         let summary = |samples: &[Sample]| {
             let failed = samples.iter().filter(|sample| sample.failure.is_some()).count();
-            let longest = samples.iter().map(|sample| sample.took.as_millis() as u64).max();
+            let longest = samples.iter().map(|sample| sample.latency.as_millis() as u64).max();
             json!({"requests": samples.len(), "failed": failed, "longestMs": longest})
         };
         json!({
@@ -45,24 +45,24 @@ impl Page {
     }
 }
 
-/// The quantile `part` (0 to 1), in milliseconds.
-fn quantile(sorted: &[Duration], part: f64) -> String {
-    let index = (sorted.len() as f64 * part) as usize;
+/// The quantile `fraction` (0 to 1), in milliseconds.
+fn quantile(sorted: &[Duration], fraction: f64) -> String {
+    let index = (sorted.len() as f64 * fraction) as usize;
     sorted
         .get(index.min(sorted.len().saturating_sub(1)))
-        .map_or("–".into(), |took| format!("{} ms", took.as_millis()))
+        .map_or("–".into(), |latency| format!("{} ms", latency.as_millis()))
 }
 
 fn row(samples: &[Sample], is_write: bool) -> String {
     let selected: Vec<&Sample> = samples.iter().filter(|sample| sample.is_write == is_write).collect();
-    let mut took: Vec<Duration> = selected.iter().map(|sample| sample.took).collect();
-    took.sort_unstable();
+    let mut latency: Vec<Duration> = selected.iter().map(|sample| sample.latency).collect();
+    latency.sort_unstable();
     let failed = selected.iter().filter(|sample| sample.failure.is_some()).count();
-    let [median, p99, max] = [0.5, 0.99, 1.0].map(|part| quantile(&took, part));
+    let [median, p99, max] = [0.5, 0.99, 1.0].map(|fraction| quantile(&latency, fraction));
     format!("{} | {failed} | {median} | {p99} | {max}", selected.len())
 }
 
-impl fmt::Display for Page {
+impl fmt::Display for DrillReport {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let seconds = |time: Option<Duration>| {
             time.map_or("never".into(), |time| format!("after {} s", time.as_secs()))
@@ -102,10 +102,10 @@ mod tests {
     fn report_shows_failures_and_latencies() {
         let sample = |ms, failure: Option<&str>| Sample {
             is_write: true,
-            took: Duration::from_millis(ms),
+            latency: Duration::from_millis(ms),
             failure: failure.map(str::to_owned),
         };
-        let mut page = Page::new("node nas", 0);
+        let mut page = DrillReport::new("node nas", 0);
         page.during = (1..=100).map(|ms| sample(ms, None)).collect();
         page.detected = Some(Duration::from_secs(4));
         assert!(page.to_string().contains("No client impact"));

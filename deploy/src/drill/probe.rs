@@ -14,7 +14,7 @@ const BLOCK_OBJECT_BYTES: usize = 32 << 10;
 #[derive(Clone, Debug)]
 pub(super) struct Sample {
     pub(super) is_write: bool,
-    pub(super) took: Duration,
+    pub(super) latency: Duration,
     pub(super) failure: Option<String>,
 }
 
@@ -36,13 +36,13 @@ impl Probe {
             let block = block.clone();
             env.spawn("probe", async move {
                 loop {
-                    let began = clock.now();
+                    let started = clock.now();
                     let body = is_write
-                        .then(|| block.clone().unwrap_or_else(|| began.as_millis().to_string().into_bytes()));
-                    let failure = object.touch(body).await.err().map(|error| error.to_string());
-                    let took = clock.now().saturating_sub(began);
+                        .then(|| block.clone().unwrap_or_else(|| started.as_millis().to_string().into_bytes()));
+                    let failure = object.put_or_get(body).await.err().map(|error| error.to_string());
+                    let latency = clock.now().saturating_sub(started);
                     if let Ok(mut samples) = samples.lock() {
-                        samples.push(Sample { is_write, took, failure });
+                        samples.push(Sample { is_write, latency, failure });
                     }
                     tokio::time::sleep(REQUEST_INTERVAL).await;
                 }

@@ -12,9 +12,9 @@ use std::collections::{BTreeMap, VecDeque};
 use tokio::runtime::Handle;
 use tokio::task::JoinSet;
 
-/// Objects with a larger part are uploaded in parts of [`PART`] bytes instead.
-const MAX_KEPT_PART: u64 = 64 << 20;
-const PART: u64 = 16 << 20;
+/// Objects with a larger part are uploaded in parts of [`DEFAULT_PART_SIZE`] bytes instead.
+const MAX_PRESERVED_PART_SIZE: u64 = 64 << 20;
+const DEFAULT_PART_SIZE: u64 = 16 << 20;
 /// The limits on objects that are completed concurrently, and on their bytes.
 const MAX_TASKS: usize = 16;
 const MAX_TASK_BYTES: usize = 32 << 20;
@@ -44,16 +44,16 @@ pub(super) struct Transfer {
     buffer: Vec<u8>,
     sent: u64,
     /// Blocks that arrived before their predecessors, by offset.
-    early: BTreeMap<u64, Bytes>,
+    out_of_order: BTreeMap<u64, Bytes>,
     error: Option<UploadError>,
 }
 
 fn part_sizes(size: u64, original: VecDeque<u64>) -> VecDeque<u64> {
     let is_valid = original.iter().rev().skip(1).all(|part| *part >= MIN_PART_SIZE);
-    if is_valid && original.iter().copied().max().unwrap_or(size) <= MAX_KEPT_PART {
+    if is_valid && original.iter().copied().max().unwrap_or(size) <= MAX_PRESERVED_PART_SIZE {
         return original;
     }
-    let part = PART.max(size.div_ceil(MAX_PARTS.into()));
+    let part = DEFAULT_PART_SIZE.max(size.div_ceil(MAX_PARTS.into()));
     (0..size.div_ceil(part)).map(|number| part.min(size - number * part)).collect()
 }
 
@@ -143,12 +143,12 @@ impl<'a> TargetBucket<'a> {
         match result {
             Ok(Action::Write) => self.output.extracted.add(transfer.size),
             Ok(Action::Compare | Action::Skip) => self.output.compared_equal(transfer.size),
-            Err(error) => self.refuse(&transfer, error)?,
+            Err(error) => self.fail_transfer(&transfer, error)?,
         }
         Ok(())
     }
 
-    fn refuse(&mut self, transfer: &Transfer, error: UploadError) -> Result<(), UploadError> {
+    fn fail_transfer(&mut self, transfer: &Transfer, error: UploadError) -> Result<(), UploadError> {
         self.runtime.block_on(transfer.abort());
         match error {
             UploadError::Fatal(_) => Err(error),
@@ -185,7 +185,7 @@ impl Sink for TargetBucket<'_> {
             part_etags: Vec::new(),
             buffer: Vec::new(),
             sent: 0,
-            early: BTreeMap::new(),
+            out_of_order: BTreeMap::new(),
             error: None,
         });
         // Defer the HEAD request for a small object: reading the object from disk costs less than blocking on a round trip.
@@ -195,7 +195,7 @@ impl Sink for TargetBucket<'_> {
         match self.runtime.block_on(transfer.action()) {
             Ok(Action::Write | Action::Compare) => return Ok(Some(transfer)),
             Ok(Action::Skip) => self.output.present.add(transfer.size),
-            Err(error) => self.refuse(&transfer, error)?,
+            Err(error) => self.fail_transfer(&transfer, error)?,
         }
         self.output.copied(0);
         Ok(None)
@@ -206,13 +206,13 @@ impl Sink for TargetBucket<'_> {
         if transfer.error.is_some() {
             return Ok(());
         }
-        transfer.early.insert(offset, bytes);
-        while let Some(next) = transfer.early.remove(&(transfer.sent + transfer.buffer.len() as u64)) {
+        transfer.out_of_order.insert(offset, bytes);
+        while let Some(next) = transfer.out_of_order.remove(&(transfer.sent + transfer.buffer.len() as u64)) {
             transfer.buffer.extend_from_slice(&next);
         }
         transfer.error = self.runtime.block_on(transfer.send_parts()).err();
         let fatal = transfer.error.take_if(|error| matches!(error, UploadError::Fatal(_)));
-        fatal.map_or(Ok(()), |error| self.refuse(transfer, error))
+        fatal.map_or(Ok(()), |error| self.fail_transfer(transfer, error))
     }
 
     fn finish(&mut self, mut transfer: Self::File) -> Result<(), UploadError> {
@@ -255,9 +255,9 @@ mod tests {
 
     #[test]
     fn parts_are_kept_unless_one_is_too_large() {
-        assert!(part_sizes(MAX_KEPT_PART, [].into()).is_empty());
+        assert!(part_sizes(MAX_PRESERVED_PART_SIZE, [].into()).is_empty());
         assert_eq!(part_sizes(MIN_PART_SIZE + 1, [MIN_PART_SIZE, 1].into()), [MIN_PART_SIZE, 1]);
-        assert_eq!(part_sizes(4 * PART + 1, [].into()), [PART, PART, PART, PART, 1]);
+        assert_eq!(part_sizes(4 * DEFAULT_PART_SIZE + 1, [].into()), [DEFAULT_PART_SIZE, DEFAULT_PART_SIZE, DEFAULT_PART_SIZE, DEFAULT_PART_SIZE, 1]);
         let largest = part_sizes(MAX_OBJECT_SIZE, [].into());
         assert_eq!((largest.len(), largest.iter().sum()), (usize::from(MAX_PARTS), MAX_OBJECT_SIZE));
     }

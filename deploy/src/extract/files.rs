@@ -29,9 +29,9 @@ const SYNC_FILES: usize = 20_000;
 const LARGE_WRITE: u64 = 256 << 10;
 
 /// An entry of the journal.
-type Receipt = [u8; 16];
+type JournalEntry = [u8; 16];
 
-fn receipt(name: &ObjectName, stat: &Stat) -> Receipt {
+fn journal_entry(name: &ObjectName, stat: &Stat) -> JournalEntry {
     let file = format!("{} {} {} {}", stat.st_size, stat.st_ino, stat.st_ctime, stat.st_ctime_nsec);
     let hash = Hash::of(&[&name.digest(), file.as_bytes()].concat());
     std::array::from_fn(|at| hash.0[at])
@@ -82,7 +82,7 @@ pub(super) struct Files<'a> {
     /// The open journal. Its file lock keeps other runs out of the target directory.
     journal: File,
     /// The journal's entries from earlier runs, sorted.
-    receipts: Vec<Receipt>,
+    journal_entries: Vec<JournalEntry>,
     problems: File,
     renamed: BufWriter<File>,
     pub(super) renamed_count: u64,
@@ -104,12 +104,12 @@ impl<'a> Files<'a> {
                 "another `hayloft extract` is writing there: wait until it has ended",
             ));
         }
-        let mut receipts =
-            vec![Receipt::default(); journal.metadata()?.len() as usize / size_of::<Receipt>()];
-        (&journal).read_exact(receipts.as_flattened_mut())?;
+        let mut journal_entries =
+            vec![JournalEntry::default(); journal.metadata()?.len() as usize / size_of::<JournalEntry>()];
+        (&journal).read_exact(journal_entries.as_flattened_mut())?;
         // A torn entry would misalign all later ones.
-        journal.set_len(receipts.as_flattened().len() as u64)?;
-        receipts.sort_unstable();
+        journal.set_len(journal_entries.as_flattened().len() as u64)?;
+        journal_entries.sort_unstable();
         let partial = state.subdirectory("partial")?;
         partial.clear()?;
         let create = |name| {
@@ -128,7 +128,7 @@ impl<'a> Files<'a> {
             output,
             root,
             partial,
-            receipts,
+            journal_entries,
         })
     }
 
@@ -164,7 +164,7 @@ impl<'a> Files<'a> {
                 if stat.is_some() { &mut self.output.present } else { &mut self.output.extracted }.add(0);
             }
             None => return Ok(true),
-            Some(stat) if self.receipts.binary_search(&receipt(&file.name, &stat)).is_ok() => {
+            Some(stat) if self.journal_entries.binary_search(&journal_entry(&file.name, &stat)).is_ok() => {
                 self.output.present.add(file.size);
             }
             Some(stat)
@@ -219,19 +219,19 @@ impl<'a> Files<'a> {
         let files = std::mem::take(&mut self.unsynced);
         self.output.unsynced = 0;
         rustix::fs::syncfs(&self.root.0)?;
-        let mut receipts = Vec::with_capacity(files.len());
+        let mut journal_entries = Vec::with_capacity(files.len());
         for file in files {
             match self.publish_file(&file) {
-                Ok(receipt) => receipts.extend(receipt),
-                Err(error) => self.refuse(file, error)?,
+                Ok(journal_entry) => journal_entries.extend(journal_entry),
+                Err(error) => self.fail_file(file, error)?,
             }
         }
         self.synced_at = self.output.env.now();
-        self.journal.write_all(receipts.as_flattened())?;
+        self.journal.write_all(journal_entries.as_flattened())?;
         self.renamed.flush()
     }
 
-    fn publish_file(&mut self, file: &PendingFile) -> io::Result<Option<Receipt>> {
+    fn publish_file(&mut self, file: &PendingFile) -> io::Result<Option<JournalEntry>> {
         let path = self.path(file);
         let (parent, name) = self.root.parent_of(&path)?;
         if file.exists {
@@ -241,7 +241,7 @@ impl<'a> Files<'a> {
             self.output.extracted.add(file.size);
         }
         self.record_name(file, &path)?;
-        Ok(parent.stat(name)?.map(|stat| receipt(&file.name, &stat)))
+        Ok(parent.stat(name)?.map(|stat| journal_entry(&file.name, &stat)))
     }
 
     fn record_name(&mut self, file: &PendingFile, path: &str) -> io::Result<()> {
@@ -259,7 +259,7 @@ impl<'a> Files<'a> {
     }
 
     /// Reports an error that concerns one file. An error of the whole target ends the copy instead.
-    fn refuse(&mut self, file: PendingFile, error: io::Error) -> io::Result<()> {
+    fn fail_file(&mut self, file: PendingFile, error: io::Error) -> io::Result<()> {
         let path = self.path(&file);
         let message = match Errno::from_io_error(&error) {
             _ if is_full(&error) => return Err(error),
@@ -286,7 +286,7 @@ impl Sink for Files<'_> {
         let mut file = PendingFile::of(object, self.started);
         match self.prepare(&mut file) {
             Ok(is_needed) => Ok(is_needed.then_some(file)),
-            Err(error) => self.refuse(file, error).map(|()| None),
+            Err(error) => self.fail_file(file, error).map(|()| None),
         }
     }
 
@@ -306,7 +306,7 @@ impl Sink for Files<'_> {
         }
         self.open = None;
         match file.error.take() {
-            Some(error) => self.refuse(file, error)?,
+            Some(error) => self.fail_file(file, error)?,
             None => self.unsynced.push(file),
         }
         self.output.unsynced = self.unsynced.len() as u64;

@@ -99,7 +99,7 @@ impl Inputs {
 }
 
 fn data_dir(given: &Path) -> PathBuf {
-    let mut candidates = std::iter::once(given.to_owned()).chain(DATA_DIRS.map(|below| given.join(below)));
+    let mut candidates = std::iter::once(given.to_owned()).chain(DATA_DIRS.map(|subdir| given.join(subdir)));
     candidates.find(|dir| dir.join(SEGMENTS).is_dir()).unwrap_or_else(|| given.to_owned())
 }
 

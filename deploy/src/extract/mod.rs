@@ -35,7 +35,7 @@ use upload::Resource;
 /// The exit code of a run that finished, but could not recover everything.
 const INCOMPLETE: u8 = 3;
 /// The shortest abbreviation of a point's ID, which keeps it apart from an age such as `2d`.
-const MIN_ID: usize = 8;
+const MIN_ID_PREFIX_LEN: usize = 8;
 
 /// Runs the command. Blocks its thread, which must not belong to a runtime.
 pub fn run(options: &Options, connection: &Connection) -> anyhow::Result<ExitCode> {
@@ -165,7 +165,7 @@ fn open(inputs: &Inputs, options: &Options, output: &mut Output) -> anyhow::Resu
 
 fn parse_when(text: &str, sources: &Sources, env: &Env) -> anyhow::Result<When> {
     let mut named = sources.states();
-    named.retain(|state| text.len() >= MIN_ID && list::state_id(state).starts_with(text));
+    named.retain(|state| text.len() >= MIN_ID_PREFIX_LEN && list::state_id(state).starts_with(text));
     if let [state] = named[..] {
         return Ok(When::States(vec![state.id]));
     }

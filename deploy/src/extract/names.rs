@@ -1,6 +1,6 @@
 //! Maps object keys to relative paths. Different objects get different paths, and no path leaves the target directory.
 //!
-//! An unusable path component is escaped by inserting [`MARK`] and a hash of its path before the extension. Components that already contain the
+//! An unusable path component is escaped by inserting [`ESCAPE_MARKER`] and a hash of its path before the extension. Components that already contain the
 //! marker are escaped too, so escaped and plain names cannot collide. Name collisions are resolved independently of key order.
 
 use hayloft_common::date::write_iso;
@@ -10,7 +10,7 @@ use std::collections::BTreeMap;
 
 /// The directory for the command's own files, in the target directory.
 pub(super) const STATE_DIR: &str = ".hayloft-extract";
-const MARK: &str = "~hl~";
+const ESCAPE_MARKER: &str = "~hl~";
 const MAX_EXTENSION: usize = 12;
 /// Set in the IDs of files, so that a directory keeps its name when it collides with a file.
 const FILE_BIT: u64 = 1 << 63;
@@ -62,7 +62,7 @@ impl Rules {
         !is_special
             && name.len() <= self.max_name
             && !name.contains(|c| self.forbids(c))
-            && !name.to_ascii_lowercase().contains(MARK)
+            && !name.to_ascii_lowercase().contains(ESCAPE_MARKER)
     }
 
     fn escape(self, name: &str, tag: &str) -> String {
@@ -70,7 +70,7 @@ impl Rules {
         let is_extension = (2..=MAX_EXTENSION).contains(&extension.len())
             && extension[1..].bytes().all(|b| b.is_ascii_alphanumeric());
         let (stem, extension) = if is_extension { (stem, extension) } else { (name, "") };
-        let suffix = format!("{MARK}{tag}{extension}");
+        let suffix = format!("{ESCAPE_MARKER}{tag}{extension}");
         let is_dots = matches!(stem, "." | "..");
         let mut stem = stem.replace(|c| is_dots || self.forbids(c), "_");
         while stem.len() + suffix.len() > self.max_name && stem.pop().is_some() {}
@@ -81,9 +81,9 @@ impl Rules {
         let key = key.strip_suffix('/').filter(|_| leaf == Leaf::Folder).unwrap_or(key);
         let mut path = Hash::default();
         let component = |name: &'a str| {
-            let below = |name: &str| Hash::of(&[path.as_bytes(), name.as_bytes()].concat());
-            let folded = self.ignores_case.then(|| below(&name.to_lowercase().to_uppercase()));
-            path = below(name);
+            let child_hash = |name: &str| Hash::of(&[path.as_bytes(), name.as_bytes()].concat());
+            let folded = self.ignores_case.then(|| child_hash(&name.to_lowercase().to_uppercase()));
+            path = child_hash(name);
             Component { name, id: path.top64() & !FILE_BIT, entry: folded.unwrap_or(path).top64() }
         };
         let mut components: Vec<_> = std::iter::once(bucket).chain(key.split('/')).map(component).collect();
@@ -171,7 +171,7 @@ mod tests {
             assert_eq!(files.len(), keys.len());
             for path in &files {
                 assert!(!files.contains(path.rsplit_once('/').unwrap().0), "{path}");
-                assert!(path.split('/').all(|name| rules.allows(&name.replace(MARK, "____"))), "{path}");
+                assert!(path.split('/').all(|name| rules.allows(&name.replace(ESCAPE_MARKER, "____"))), "{path}");
             }
         }
     }

@@ -39,7 +39,7 @@ pub(super) struct Resource {
     pub(super) path: String,
 }
 
-fn checked(response: Response<Bytes>) -> Result<Response<Bytes>, UploadError> {
+fn check_response(response: Response<Bytes>) -> Result<Response<Bytes>, UploadError> {
     let text = || describe(response.status(), response.body());
     match response.status() {
         // CompleteMultipartUpload can report an error with status 200.
@@ -75,7 +75,7 @@ impl Resource {
                 .send(request, Limits { timeout, max_response_bytes: expected + MAX_DOCUMENT })
                 .await;
             let is_retryable =
-                |got: &Response<Bytes>| is_transient(got.status()) || got.status() == StatusCode::CONFLICT;
+                |response: &Response<Bytes>| is_transient(response.status()) || response.status() == StatusCode::CONFLICT;
             attempt += 1;
             if attempt == ATTEMPTS || !result.as_ref().map_or_else(HttpError::is_transient, is_retryable) {
                 return result.map_err(|error| UploadError::Fatal(error.to_string()));
@@ -86,7 +86,7 @@ impl Resource {
 
     /// Fails unless this is a bucket that the key may read.
     pub(super) async fn check_bucket(&self) -> Result<(), UploadError> {
-        checked(self.send("GET", &[("list-type", "2"), ("max-keys", "0")], &[], Bytes::new(), 0).await?)
+        check_response(self.send("GET", &[("list-type", "2"), ("max-keys", "0")], &[], Bytes::new(), 0).await?)
             .map(drop)
     }
 
@@ -96,7 +96,7 @@ impl Resource {
         let response = match response.status() {
             StatusCode::NOT_FOUND => return Ok(None),
             StatusCode::BAD_REQUEST => return Ok(Some(Default::default())),
-            _ => checked(response)?,
+            _ => check_response(response)?,
         };
         let header = |name| http::header(&response, name).unwrap_or_default();
         Ok(Some((header("etag").trim_matches('"').to_owned(), header("content-length").parse().ok())))
@@ -107,17 +107,17 @@ impl Resource {
         let Some(last) = (bytes.len() as u64).checked_sub(1) else { return Ok(()) };
         let range = [("range".to_owned(), format!("bytes={offset}-{}", offset + last))];
         let response = self.send("GET", &[], &range, Bytes::new(), bytes.len()).await?;
-        let response = if response.status().is_success() { response } else { checked(response)? };
+        let response = if response.status().is_success() { response } else { check_response(response)? };
         if response.body() == bytes { Ok(()) } else { Err(UploadError::Exists) }
     }
 
     pub(super) async fn put(&self, headers: &[(String, String)], body: Bytes) -> Result<(), UploadError> {
-        checked(self.send("PUT", &[], headers, body, 0).await?).map(drop)
+        check_response(self.send("PUT", &[], headers, body, 0).await?).map(drop)
     }
 
     /// Returns the upload's ID.
     pub(super) async fn create_upload(&self, headers: &[(String, String)]) -> Result<String, UploadError> {
-        let response = checked(self.send("POST", &[("uploads", "")], headers, Bytes::new(), 0).await?)?;
+        let response = check_response(self.send("POST", &[("uploads", "")], headers, Bytes::new(), 0).await?)?;
         element(response.body(), "UploadId")
             .ok_or_else(|| UploadError::Fatal("the response has no upload ID".into()))
     }
@@ -131,7 +131,7 @@ impl Resource {
     ) -> Result<String, UploadError> {
         let number = number.to_string();
         let response =
-            checked(self.send("PUT", &[("partNumber", &number), ("uploadId", upload)], &[], body, 0).await?)?;
+            check_response(self.send("PUT", &[("partNumber", &number), ("uploadId", upload)], &[], body, 0).await?)?;
         http::header(&response, "etag").ok_or_else(|| UploadError::Fatal("the response has no ETag".into()))
     }
 
@@ -146,10 +146,10 @@ impl Resource {
             let _ = write!(parts, "<Part><PartNumber>{number}</PartNumber><ETag>{etag}</ETag></Part>");
         }
         let body = format!("<CompleteMultipartUpload>{parts}</CompleteMultipartUpload>");
-        checked(self.send("POST", &[("uploadId", upload)], headers, body.into(), 0).await?).map(drop)
+        check_response(self.send("POST", &[("uploadId", upload)], headers, body.into(), 0).await?).map(drop)
     }
 
     pub(super) async fn abort(&self, upload: &str) -> Result<(), UploadError> {
-        checked(self.send("DELETE", &[("uploadId", upload)], &[], Bytes::new(), 0).await?).map(drop)
+        check_response(self.send("DELETE", &[("uploadId", upload)], &[], Bytes::new(), 0).await?).map(drop)
     }
 }

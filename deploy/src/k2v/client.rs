@@ -78,7 +78,7 @@ impl From<HttpError> for K2vClientError {
 
 impl K2vClientError {
     /// Whether there is no such item.
-    pub fn is_no_item(&self) -> bool {
+    pub fn is_not_found(&self) -> bool {
         matches!(self, Self::Refused { code, .. } if code == "NoSuchKey")
     }
 }

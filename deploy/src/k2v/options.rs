@@ -160,9 +160,9 @@ impl Target {
     pub(super) fn access(&self, cluster: Option<&Path>, env: EnvVars<'_>) -> anyhow::Result<Access> {
         let cluster = cluster.map(ClusterFile::read).transpose()?;
         let s3 = cluster.as_ref().map(|cluster| &cluster.s3);
-        let first = |names: &[&str]| names.iter().find_map(|name| env(name));
-        let choose = |option: Option<&String>, of_cluster: Option<&String>, variables: &[&str]| {
-            option.or(of_cluster).cloned().or_else(|| first(variables))
+        let first_variable = |names: &[&str]| names.iter().find_map(|name| env(name));
+        let choose = |option: Option<&String>, from_cluster: Option<&String>, variables: &[&str]| {
+            option.or(from_cluster).cloned().or_else(|| first_variable(variables))
         };
         let endpoint = cluster.as_ref().and_then(|cluster| cluster.k2v.endpoints.first());
         let endpoint = choose(self.endpoint.as_ref(), endpoint, &["K2V_ENDPOINT"])
@@ -177,7 +177,7 @@ impl Target {
             (given, _) => (
                 choose(given.as_ref(), None, &["AWS_ACCESS_KEY_ID"])
                     .context("no access key was given: use --access-key, --cluster or AWS_ACCESS_KEY_ID")?,
-                first(&["AWS_SECRET_ACCESS_KEY"])
+                first_variable(&["AWS_SECRET_ACCESS_KEY"])
                     .context("the secret of the access key is missing: set AWS_SECRET_ACCESS_KEY")?,
             ),
         };
@@ -208,8 +208,8 @@ mod tests {
         );
         let error = target.access(None, &|_| None).unwrap_err().to_string();
         assert!(error.contains("--endpoint"), "{error}");
-        let some = |name: &str| env(name).filter(|_| !name.starts_with("AWS_SECRET"));
-        let error = target.access(None, &some).unwrap_err().to_string();
+        let without_secret = |name: &str| env(name).filter(|_| !name.starts_with("AWS_SECRET"));
+        let error = target.access(None, &without_secret).unwrap_err().to_string();
         assert!(error.contains("AWS_SECRET_ACCESS_KEY"), "{error}");
     }
 }

@@ -126,7 +126,7 @@ fn item<'a>(method: &'a str, partition_key: &'a str, sort_key: &'a str) -> Call<
 async fn token_of(client: &K2vClient, pk: &str, sk: &str) -> anyhow::Result<Option<String>> {
     match client.send(item("GET", pk, sk)).await {
         Ok(response) => Ok(response.token),
-        Err(error) if error.is_no_item() => Ok(None),
+        Err(error) if error.is_not_found() => Ok(None),
         Err(error) => Err(error.into()),
     }
 }
@@ -142,13 +142,13 @@ fn show_item(client: &K2vClient, response: &K2vResponse, out: &Output) -> anyhow
     match &list[..] {
         [Value::Null] => anyhow::bail!("the item is deleted"),
         [value] => print(&show::value_of(value).unwrap_or_default()),
-        several => {
-            for (i, value) in several.iter().enumerate() {
+        concurrent => {
+            for (i, value) in concurrent.iter().enumerate() {
                 print(format!("{}: {}\n", i + 1, show::preview(value)).as_bytes());
             }
             eprintln!(
                 "hayloft: {} concurrent values exist (--json shows them in full). To resolve the conflict: hayloft k2v insert … --token {token}",
-                several.len()
+                concurrent.len()
             );
         }
     }
@@ -205,7 +205,7 @@ struct PollItem<'a> {
 
 impl PollItem<'_> {
     async fn run(&self, client: &K2vClient, since: Option<String>, out: &Output) -> anyhow::Result<()> {
-        let mut seen = match since {
+        let mut causality_token = match since {
             Some(token) => token,
             None => token_of(client, self.partition_key, self.sort_key)
                 .await?
@@ -214,7 +214,7 @@ impl PollItem<'_> {
         let timeout = self.timeout.to_string();
         loop {
             let mut call = item("GET", self.partition_key, self.sort_key);
-            call.query.extend([("causality_token", seen.as_str()), ("timeout", &timeout)]);
+            call.query.extend([("causality_token", causality_token.as_str()), ("timeout", &timeout)]);
             call.wait = Duration::from_secs(self.timeout);
             let response = client.send(call).await?;
             if response.status == hyper::StatusCode::NOT_MODIFIED {
@@ -229,7 +229,7 @@ impl PollItem<'_> {
                 return Ok(());
             }
             print(b"\n");
-            seen = response.token.context("the response has no causality token")?;
+            causality_token = response.token.context("the response has no causality token")?;
         }
     }
 }

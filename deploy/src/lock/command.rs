@@ -21,13 +21,13 @@ const NOT_FOUND: u8 = 127;
 const NOT_EXECUTABLE: u8 = 126;
 
 /// The running child process.
-struct Running {
+struct ChildProcess {
     child: Child,
     /// Whether it leads a process group of its own.
     is_group_leader: bool,
 }
 
-impl Running {
+impl ChildProcess {
     fn start(argv: &[String], held: &Held) -> std::io::Result<Self> {
         let (program, arguments) =
             argv.split_first().ok_or_else(|| std::io::Error::other("no command is given"))?;
@@ -56,7 +56,7 @@ impl Running {
     }
 
     /// Waits for the child to exit, forwarding SIGTERM and SIGINT to it.
-    async fn end(&mut self) -> anyhow::Result<ExitStatus> {
+    async fn wait_for_exit(&mut self) -> anyhow::Result<ExitStatus> {
         let mut terminate = signal(SignalKind::terminate())?;
         let mut interrupt = signal(SignalKind::interrupt())?;
         loop {
@@ -72,7 +72,7 @@ impl Running {
     }
 }
 
-fn code_of(status: ExitStatus) -> u8 {
+fn exit_code(status: ExitStatus) -> u8 {
     let code = status.code().or_else(|| status.signal().map(|signal| 128 + signal));
     code.and_then(|code| u8::try_from(code).ok()).unwrap_or(1)
 }
@@ -85,7 +85,7 @@ pub(super) async fn run<O: Object>(
 ) -> anyhow::Result<Exit> {
     let Some(mut held) = lock.acquire(request).await? else { return Ok(Exit::not_acquired()) };
     let token = held.state.token.clone().unwrap_or_default();
-    let mut running = match Running::start(argv, &held) {
+    let mut running = match ChildProcess::start(argv, &held) {
         Ok(running) => running,
         Err(error) => {
             lock.release(&token).await?;
@@ -97,8 +97,8 @@ pub(super) async fn run<O: Object>(
     // Biased, because losing the lock no longer matters once the command has exited.
     let lost = tokio::select! {
         biased;
-        status = running.end() => {
-            let code = code_of(status?);
+        status = running.wait_for_exit() => {
+            let code = exit_code(status?);
             let message = match lock.release(&token).await {
                 Ok(true) => None,
                 Ok(false) => Some("another client acquired the lock before the command ended".to_owned()),
@@ -110,6 +110,6 @@ pub(super) async fn run<O: Object>(
     };
     running.send(Signal::KILL);
     running.child.wait().await.context("waiting for the command that was killed")?;
-    let why = lost.unwrap_or_else(|error| error.to_string());
-    Ok(Exit { code: LOST, message: Some(format!("the command was killed: {why}")) })
+    let reason = lost.unwrap_or_else(|error| error.to_string());
+    Ok(Exit { code: LOST, message: Some(format!("the command was killed: {reason}")) })
 }

@@ -14,7 +14,7 @@ use std::time::Duration;
 const POLL_INTERVAL: BackOff =
     BackOff { first: Duration::from_millis(500), longest: Duration::from_secs(15) };
 /// Longest delay before retrying a write that conflicted or got no response.
-const RETRY: Duration = Duration::from_millis(500);
+const RETRY_DELAY: Duration = Duration::from_millis(500);
 /// Longest wait of one read. Proxies commonly time out after a minute.
 const MAX_WAIT_SECS: u64 = 30;
 const RELEASE_ATTEMPTS: usize = 5;
@@ -55,7 +55,7 @@ pub trait Object: Send + Sync {
     /// Writes `state` if the precondition holds.
     fn put(
         &self,
-        replaces: &Precondition,
+        precondition: &Precondition,
         state: &LockState,
     ) -> impl Future<Output = Result<PutOutcome, LockError>> + Send;
 }
@@ -110,11 +110,11 @@ enum Read {
 
 impl Read {
     /// Whether the store was asked to wait, but returned an unchanged state early.
-    fn returned_early(&self, seen: Option<&Observed>, took: Duration) -> bool {
+    fn returned_early(&self, observed: Option<&Observed>, elapsed: Duration) -> bool {
         match self {
             Self::Now => false,
             Self::OnChange { known, seconds } => {
-                seen == Some(known) && took < Duration::from_secs(*seconds) * 9 / 10
+                observed == Some(known) && elapsed < Duration::from_secs(*seconds) * 9 / 10
             }
         }
     }
@@ -128,13 +128,13 @@ pub struct Lock<O> {
 
 impl<O: Object> Lock<O> {
     /// A random duration below `max`.
-    fn random(&self, max: Duration) -> Duration {
+    fn jitter(&self, max: Duration) -> Duration {
         let max = u64::try_from(max.as_micros()).unwrap_or(u64::MAX).max(1);
         Duration::from_micros(self.env.random_u64() % max)
     }
 
     /// `state` with a new expiry time and a unique write id.
-    fn fresh(&self, state: LockState) -> LockState {
+    fn stamped(&self, state: LockState) -> LockState {
         let end = self.env.wall_millis().saturating_add(state.lease_ms);
         let end = jiff::Timestamp::from_millisecond(i64::try_from(end).unwrap_or(i64::MAX));
         LockState {
@@ -150,7 +150,7 @@ impl<O: Object> Lock<O> {
         let mut watch = Watch::new(&token);
         let deadline = request.wait.map(|wait| self.env.now() + wait);
         let mut next = Read::Now;
-        let (mut pauses, mut refusals, mut has_warned) = (0, 0, false);
+        let (mut pauses, mut conflicts, mut has_warned) = (0, 0, false);
         loop {
             let read_started = self.env.now();
             let read = match &next {
@@ -159,40 +159,40 @@ impl<O: Object> Lock<O> {
             };
             let previous = std::mem::replace(&mut next, Read::Now);
             let now = self.env.now();
-            let sleep = match read.map(|seen| (watch.observe(seen.as_ref(), now), seen)) {
-                Ok((Step::Take { replaces, fence }, _)) => {
-                    let state = self.fresh(LockState::held(fence, &token, &request.owner, request.lease));
+            let sleep = match read.map(|observed| (watch.observe(observed.as_ref(), now), observed)) {
+                Ok((Step::Acquire { precondition, fence }, _)) => {
+                    let state = self.stamped(LockState::held(fence, &token, &request.owner, request.lease));
                     let sent = self.env.now();
-                    match self.object.put(&replaces, &state).await {
+                    match self.object.put(&precondition, &state).await {
                         Ok(PutOutcome::Written(etag)) => return Ok(Some(Held { etag, state, sent })),
                         // Retry immediately after the first lost race, because the winner may release the lock soon.
-                        Ok(PutOutcome::Refused) if refusals == 0 => {
-                            refusals += 1;
+                        Ok(PutOutcome::Refused) if conflicts == 0 => {
+                            conflicts += 1;
                             Duration::ZERO
                         }
-                        Ok(_) | Err(LockError::Unavailable(_)) => self.random(RETRY),
+                        Ok(_) | Err(LockError::Unavailable(_)) => self.jitter(RETRY_DELAY),
                         Err(error) => return Err(error),
                     }
                 }
-                Ok((Step::Wait { until }, seen)) => {
-                    refusals = 0;
+                Ok((Step::Wait { until }, observed)) => {
+                    conflicts = 0;
                     let end = deadline.map_or(until, |deadline| deadline.min(until));
                     let mut sleep = Duration::ZERO;
                     let returned_early =
-                        previous.returned_early(seen.as_ref(), now.saturating_sub(read_started));
+                        previous.returned_early(observed.as_ref(), now.saturating_sub(read_started));
                     if returned_early || end.saturating_sub(now).as_secs() == 0 {
                         // Jitter, so that waiting clients do not all retry when the lease expires.
-                        sleep = self.pause(&mut pauses).min(until.saturating_sub(now) + self.random(RETRY));
+                        sleep = self.pause(&mut pauses).min(until.saturating_sub(now) + self.jitter(RETRY_DELAY));
                     }
                     let seconds = end.saturating_sub(now + sleep).as_secs().min(MAX_WAIT_SECS);
-                    if let (Some(known), 1..) = (seen, seconds) {
+                    if let (Some(known), 1..) = (observed, seconds) {
                         next = Read::OnChange { known, seconds };
                     }
                     sleep
                 }
-                Err(LockError::Unavailable(why)) => {
+                Err(LockError::Unavailable(reason)) => {
                     if !std::mem::replace(&mut has_warned, true) {
-                        eprintln!("hayloft: warning: cannot read the lock: {}", printable(&why));
+                        eprintln!("hayloft: warning: cannot read the lock: {}", printable(&reason));
                     }
                     self.pause(&mut pauses)
                 }
@@ -209,35 +209,35 @@ impl<O: Object> Lock<O> {
     fn pause(&self, pauses: &mut u32) -> Duration {
         *pauses = pauses.saturating_add(1);
         let longest = POLL_INTERVAL.wait(*pauses);
-        longest / 2 + self.random(longest / 2)
+        longest / 2 + self.jitter(longest / 2)
     }
 
     /// Reads the lock. Returns `None` unless it is held by `token`.
     pub async fn find(&self, token: &str) -> Result<Option<Held>, LockError> {
         let sent = self.env.now();
-        let seen = self.object.get().await?.filter(|seen| seen.state.token.as_deref() == Some(token));
-        Ok(seen.map(|Observed { etag, state }| Held { etag, state, sent }))
+        let observed = self.object.get().await?.filter(|observed| observed.state.token.as_deref() == Some(token));
+        Ok(observed.map(|Observed { etag, state }| Held { etag, state, sent }))
     }
 
     /// Restarts the lease.
     pub async fn renew(&self, held: &mut Held) -> Result<Renewed, LockError> {
         loop {
-            let state = self.fresh(held.state.clone());
+            let state = self.stamped(held.state.clone());
             let sent = self.env.now();
             match self.object.put(&Precondition::Etag(held.etag.clone()), &state).await? {
                 PutOutcome::Written(etag) => {
                     *held = Held { etag, state, sent };
                     return Ok(Renewed::Yes);
                 }
-                PutOutcome::Unknown(why) => return Ok(Renewed::Unknown(why)),
+                PutOutcome::Unknown(reason) => return Ok(Renewed::Unknown(reason)),
                 PutOutcome::Refused => match self.find(held.token()).await {
                     // An earlier renewal succeeded after all, or this one only met a write conflict.
                     Ok(Some(found)) => {
                         held.etag = found.etag;
-                        tokio::time::sleep(self.random(RETRY)).await;
+                        tokio::time::sleep(self.jitter(RETRY_DELAY)).await;
                     }
                     Ok(None) => return Ok(Renewed::Lost),
-                    Err(LockError::Unavailable(why)) => return Ok(Renewed::Unknown(why)),
+                    Err(LockError::Unavailable(reason)) => return Ok(Renewed::Unknown(reason)),
                     Err(error) => return Err(error),
                 },
             }
@@ -258,7 +258,7 @@ impl<O: Object> Lock<O> {
                             return Ok(Some("another client has acquired the lock".to_owned()));
                         }
                         Ok(Renewed::Unknown(_)) | Err(LockError::Unavailable(_)) => {
-                            pause = RETRY + self.random(RETRY);
+                            pause = RETRY_DELAY + self.jitter(RETRY_DELAY);
                         }
                         Err(error) => return Err(error),
                     }
@@ -267,7 +267,7 @@ impl<O: Object> Lock<O> {
             let left = end.saturating_sub(self.env.now());
             match tokio::time::timeout(left, renewed).await {
                 Ok(Ok(None)) => {}
-                Ok(Ok(Some(why))) => return Ok(why),
+                Ok(Ok(Some(reason))) => return Ok(reason),
                 Ok(Err(error)) => return Err(error),
                 Err(_) => return Ok("the lock could not be renewed in time".to_owned()),
             }
@@ -276,28 +276,28 @@ impl<O: Object> Lock<O> {
 
     /// Releases the lock of `token`. Returns false if `token` no longer holds it.
     pub async fn release(&self, token: &str) -> Result<bool, LockError> {
-        let mut last = "it kept being modified concurrently".to_owned();
+        let mut last_error = "it kept being modified concurrently".to_owned();
         for _ in 0..RELEASE_ATTEMPTS {
             match self.object.get().await {
                 Ok(Some(Observed { etag, state })) if state.token.as_deref() == Some(token) => {
-                    let free = self.fresh(state.free(token));
+                    let free = self.stamped(state.free(token));
                     match self.object.put(&Precondition::Etag(etag), &free).await {
                         Ok(PutOutcome::Written(_)) => return Ok(true),
                         Ok(PutOutcome::Refused) => {}
-                        Ok(PutOutcome::Unknown(why)) | Err(LockError::Unavailable(why)) => last = why,
+                        Ok(PutOutcome::Unknown(reason)) | Err(LockError::Unavailable(reason)) => last_error = reason,
                         Err(error) => return Err(error),
                     }
                 }
                 // It may have been released by an attempt whose response was lost.
-                Ok(Some(seen)) => return Ok(seen.state.released.as_deref() == Some(token)),
+                Ok(Some(observed)) => return Ok(observed.state.released.as_deref() == Some(token)),
                 Ok(None) => return Ok(false),
-                Err(LockError::Unavailable(why)) => last = why,
+                Err(LockError::Unavailable(reason)) => last_error = reason,
                 Err(error) => return Err(error),
             }
-            tokio::time::sleep(RETRY + self.random(RETRY)).await;
+            tokio::time::sleep(RETRY_DELAY + self.jitter(RETRY_DELAY)).await;
         }
         Err(LockError::Unavailable(format!(
-            "the lock could not be released, and will expire with its lease: {last}"
+            "the lock could not be released, and will expire with its lease: {last_error}"
         )))
     }
 }

@@ -58,7 +58,7 @@ pub enum LockCommand {
         wait: Wait,
         /// The command and its arguments, after `--`
         #[arg(last = true, required = true, value_name = "CMD")]
-        words: Vec<String>,
+        argv: Vec<String>,
     },
 }
 
@@ -116,8 +116,8 @@ impl Target {
         let access = self.s3.access(cluster)?;
         let env = Env::real();
         let timeout = lease.map_or(REQUEST_TIMEOUT, |lease| REQUEST_TIMEOUT.min(lease / 4));
-        let at = (self.lock.0.as_str(), self.lock.1.as_str());
-        let object = S3Object::new(env.clone(), access, self.ca_file.as_deref().or(ca_cert), at, timeout)?;
+        let location = (self.lock.0.as_str(), self.lock.1.as_str());
+        let object = S3Object::new(env.clone(), access, self.ca_file.as_deref().or(ca_cert), location, timeout)?;
         Ok(Lock { env, object })
     }
 }
@@ -165,7 +165,7 @@ pub async fn run(
             match lock.renew(&mut held).await? {
                 Renewed::Yes => println!("{}", report(&held, as_json)?),
                 Renewed::Lost => return Ok(Exit::lost()),
-                Renewed::Unknown(why) => anyhow::bail!("it is not known whether the lock was renewed: {why}"),
+                Renewed::Unknown(reason) => anyhow::bail!("it is not known whether the lock was renewed: {reason}"),
             }
             Ok(Exit::ok())
         }
@@ -173,9 +173,9 @@ pub async fn run(
             let released = target.lock(cluster, ca_cert, None)?.release(token).await?;
             Ok(if released { Exit::ok() } else { Exit::lost() })
         }
-        LockCommand::Run { target, wait, words } => {
+        LockCommand::Run { target, wait, argv } => {
             let lock = target.lock(cluster, ca_cert, Some(wait.lease))?;
-            command::run(&lock, &wait.request(), words).await
+            command::run(&lock, &wait.request(), argv).await
         }
     }
 }

@@ -9,13 +9,13 @@ use crate::s3::{S3Object, S3Response, code_of, describe, is_transient};
 use hyper::StatusCode;
 
 /// Classifies the failure of a request that changed nothing. A wrong certificate or scheme must not be retried forever.
-fn failed(error: HttpError) -> LockError {
+fn transport_error(error: HttpError) -> LockError {
     let text = error.to_string();
     if error.is_transient() { LockError::Unavailable(text) } else { LockError::Refused(text) }
 }
 
 /// Classifies a response that is neither a success nor a failed condition.
-fn refused(status: StatusCode, body: &[u8]) -> LockError {
+fn status_error(status: StatusCode, body: &[u8]) -> LockError {
     let text = describe(status, body);
     if is_transient(status) { LockError::Unavailable(text) } else { LockError::Refused(text) }
 }
@@ -28,24 +28,24 @@ fn state_of((status, etag, body): S3Response) -> Result<Option<Observed>, LockEr
             Ok(Some(Observed { etag, state: LockState::parse(&body)? }))
         }
         StatusCode::NOT_FOUND if code_of(&body).0 == "NoSuchKey" => Ok(None),
-        status => Err(refused(status, &body)),
+        status => Err(status_error(status, &body)),
     }
 }
 
 impl Object for S3Object {
     async fn get(&self) -> Result<Option<Observed>, LockError> {
-        state_of(self.send("GET", None, Vec::new()).await.map_err(failed)?)
+        state_of(self.send("GET", None, Vec::new()).await.map_err(transport_error)?)
     }
 
     async fn wait(&self, known: &Observed, seconds: u64) -> Result<Option<Observed>, LockError> {
-        match self.get_changed(&known.etag, seconds).await.map_err(failed)? {
+        match self.get_changed(&known.etag, seconds).await.map_err(transport_error)? {
             (StatusCode::NOT_MODIFIED, ..) => Ok(Some(known.clone())),
             response => state_of(response),
         }
     }
 
-    async fn put(&self, replaces: &Precondition, state: &LockState) -> Result<PutOutcome, LockError> {
-        let condition = match replaces {
+    async fn put(&self, precondition: &Precondition, state: &LockState) -> Result<PutOutcome, LockError> {
+        let condition = match precondition {
             Precondition::Nothing => ("if-none-match", "*"),
             Precondition::Etag(etag) => ("if-match", etag.as_str()),
         };
@@ -53,14 +53,14 @@ impl Object for S3Object {
         let (status, etag, body) = match self.send("PUT", Some(condition), body).await {
             Ok(response) => response,
             Err(error) if error.may_have_been_sent() => return Ok(PutOutcome::Unknown(error.to_string())),
-            Err(error) => return Err(failed(error)),
+            Err(error) => return Err(transport_error(error)),
         };
         match (status, etag) {
             (StatusCode::OK, Some(etag)) => Ok(PutOutcome::Written(etag)),
             (StatusCode::PRECONDITION_FAILED | StatusCode::CONFLICT, _) => Ok(PutOutcome::Refused),
             (StatusCode::NOT_FOUND, _) if code_of(&body).0 == "NoSuchKey" => Ok(PutOutcome::Refused),
-            (status, _) => match refused(status, &body) {
-                LockError::Unavailable(why) => Ok(PutOutcome::Unknown(why)),
+            (status, _) => match status_error(status, &body) {
+                LockError::Unavailable(reason) => Ok(PutOutcome::Unknown(reason)),
                 error => Err(error),
             },
         }
@@ -95,18 +95,18 @@ mod tests {
     ) -> (Result<T, LockError>, String) {
         let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
         let access = access(&format!("http://{}", listener.local_addr().unwrap()));
-        let at = ("locks", "a b/c");
-        let object = S3Object::new(Env::real(), access, None, at, Duration::from_secs(10)).unwrap();
+        let location = ("locks", "a b/c");
+        let object = S3Object::new(Env::real(), access, None, location, Duration::from_secs(10)).unwrap();
         let serve = async move {
             let (mut stream, _) = listener.accept().await.unwrap();
-            let mut seen = String::new();
-            while !(seen.ends_with('}') || seen.starts_with("GET") && seen.ends_with("\r\n\r\n")) {
+            let mut received = String::new();
+            while !(received.ends_with('}') || received.starts_with("GET") && received.ends_with("\r\n\r\n")) {
                 let mut buffer = [0; 4096];
                 let n = stream.read(&mut buffer).await.unwrap();
-                seen.push_str(&String::from_utf8_lossy(&buffer[..n]));
+                received.push_str(&String::from_utf8_lossy(&buffer[..n]));
             }
             stream.write_all(response.as_bytes()).await.unwrap();
-            seen
+            received
         };
         tokio::join!(operation(object), serve)
     }
@@ -119,12 +119,12 @@ mod tests {
     async fn get_returns_the_lock_or_none_if_missing() {
         let state = LockState::held(3, "t", "me", Duration::from_secs(9));
         let body = serde_json::to_string(&state).unwrap();
-        let (seen, request) =
+        let (observed, request) =
             with_mock_server(&response("200 OK", "etag: \"e\"\r\n", &body), async |object| {
                 object.get().await
             })
             .await;
-        assert_eq!(seen.unwrap(), Some(Observed { etag: "\"e\"".into(), state }));
+        assert_eq!(observed.unwrap(), Some(Observed { etag: "\"e\"".into(), state }));
         assert!(request.starts_with("GET /locks/a%20b/c HTTP/1.1\r\n"), "{request}");
         let missing = response("404 Not Found", "", "<Error><Code>NoSuchKey</Code></Error>");
         assert_eq!(with_mock_server(&missing, async |object| object.get().await).await.0.unwrap(), None);
@@ -137,11 +137,11 @@ mod tests {
     async fn a_wait_is_a_conditional_read_and_304_means_unchanged() {
         let known =
             Observed { etag: "\"e\"".into(), state: LockState::held(3, "t", "me", Duration::from_secs(9)) };
-        let (seen, request) = with_mock_server(&response("304 Not Modified", "", ""), async |object| {
+        let (observed, request) = with_mock_server(&response("304 Not Modified", "", ""), async |object| {
             object.wait(&known, 7).await
         })
         .await;
-        assert_eq!(seen.unwrap(), Some(known));
+        assert_eq!(observed.unwrap(), Some(known));
         assert!(
             request.contains("if-none-match: \"e\"\r\n") && request.contains("x-hayloft-wait: 7\r\n"),
             "{request}"
@@ -151,15 +151,15 @@ mod tests {
     #[tokio::test]
     async fn put_classifies_responses_by_outcome() {
         let state = LockState::held(3, "t", "me", Duration::from_secs(9));
-        let put = async |response: String, replaces: Precondition| {
-            with_mock_server(&response, async |object| object.put(&replaces, &state).await).await
+        let put = async |response: String, precondition: Precondition| {
+            with_mock_server(&response, async |object| object.put(&precondition, &state).await).await
         };
         let etag = Precondition::Etag("\"old\"".into());
-        let (wrote, request) = put(response("200 OK", "etag: \"n\"\r\n", ""), etag.clone()).await;
-        assert_eq!(wrote.unwrap(), PutOutcome::Written("\"n\"".into()));
+        let (outcome, request) = put(response("200 OK", "etag: \"n\"\r\n", ""), etag.clone()).await;
+        assert_eq!(outcome.unwrap(), PutOutcome::Written("\"n\"".into()));
         assert!(request.contains("if-match: \"old\"\r\n"), "{request}");
-        let (wrote, request) = put(response("412 Precondition Failed", "", ""), Precondition::Nothing).await;
-        assert_eq!(wrote.unwrap(), PutOutcome::Refused);
+        let (outcome, request) = put(response("412 Precondition Failed", "", ""), Precondition::Nothing).await;
+        assert_eq!(outcome.unwrap(), PutOutcome::Refused);
         assert!(request.contains("if-none-match: *\r\n"), "{request}");
         assert_eq!(put(response("409 Conflict", "", ""), etag.clone()).await.0.unwrap(), PutOutcome::Refused);
         for unknown in [response("503 Slow Down", "", ""), response("500 Oops", "", ""), String::new()] {
@@ -173,15 +173,15 @@ mod tests {
 
     #[test]
     fn invalid_endpoints_are_rejected() {
-        for (endpoint, good) in [
+        for (endpoint, is_valid) in [
             ("http://h:1", true),
             ("https://h/", true),
             ("h:1", false),
             ("http://h/x", false),
             ("ftp://h", false),
         ] {
-            let made = S3Object::new(Env::real(), access(endpoint), None, ("b", "k"), Duration::from_secs(1));
-            assert_eq!(made.is_ok(), good, "{endpoint}");
+            let result = S3Object::new(Env::real(), access(endpoint), None, ("b", "k"), Duration::from_secs(1));
+            assert_eq!(result.is_ok(), is_valid, "{endpoint}");
         }
     }
 }

@@ -93,7 +93,7 @@ pub enum Precondition {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Step {
     /// Try to acquire the lock with this fencing token.
-    Take { replaces: Precondition, fence: u64 },
+    Acquire { precondition: Precondition, fence: u64 },
     /// Another client holds it, at least until this time.
     Wait { until: Duration },
 }
@@ -113,16 +113,16 @@ impl Watch {
     }
 
     /// Decides the next step. `now` is the monotonic time after the read.
-    pub fn observe(&mut self, seen: Option<&Observed>, now: Duration) -> Step {
-        let Some(Observed { etag, state }) = seen else {
-            return Step::Take { replaces: Precondition::Nothing, fence: 1 };
+    pub fn observe(&mut self, observed: Option<&Observed>, now: Duration) -> Step {
+        let Some(Observed { etag, state }) = observed else {
+            return Step::Acquire { precondition: Precondition::Nothing, fence: 1 };
         };
-        let replaces = Precondition::Etag(etag.clone());
-        let next = Step::Take { replaces: replaces.clone(), fence: state.fence.saturating_add(1) };
+        let precondition = Precondition::Etag(etag.clone());
+        let next = Step::Acquire { precondition: precondition.clone(), fence: state.fence.saturating_add(1) };
         let Some(holder) = &state.token else { return next };
         if *holder == self.token {
             // This is our own write, whose response was lost. Confirm it with another write before treating the lock as held.
-            return Step::Take { replaces, fence: state.fence };
+            return Step::Acquire { precondition, fence: state.fence };
         }
         let since = match &self.last {
             Some((last, since)) if last == etag => *since,
@@ -149,32 +149,32 @@ mod tests {
         Duration::from_secs(n)
     }
 
-    fn seen(etag: &str, token: Option<&str>, fence: u64) -> Observed {
+    fn observed(etag: &str, token: Option<&str>, fence: u64) -> Observed {
         let mut state = LockState::held(fence, "", "me", secs(10));
         state.token = token.map(str::to_owned);
         Observed { etag: etag.into(), state }
     }
 
     fn take(etag: &str, fence: u64) -> Step {
-        Step::Take { replaces: Precondition::Etag(etag.into()), fence }
+        Step::Acquire { precondition: Precondition::Etag(etag.into()), fence }
     }
 
     #[test]
     fn missing_or_free_lock_is_acquired() {
         let mut watch = Watch::new("a");
-        assert_eq!(watch.observe(None, secs(0)), Step::Take { replaces: Precondition::Nothing, fence: 1 });
-        assert_eq!(watch.observe(Some(&seen("e", None, 7)), secs(0)), take("e", 8));
+        assert_eq!(watch.observe(None, secs(0)), Step::Acquire { precondition: Precondition::Nothing, fence: 1 });
+        assert_eq!(watch.observe(Some(&observed("e", None, 7)), secs(0)), take("e", 8));
         // Our write succeeded without a response: it is confirmed, and the fence does not increase.
-        assert_eq!(watch.observe(Some(&seen("e", Some("a"), 7)), secs(0)), take("e", 7));
+        assert_eq!(watch.observe(Some(&observed("e", Some("a"), 7)), secs(0)), take("e", 7));
     }
 
     #[test]
     fn held_lock_expires_when_unchanged_for_longer_than_the_lease() {
         let mut watch = Watch::new("a");
-        let held = seen("e", Some("b"), 3);
+        let held = observed("e", Some("b"), 3);
         assert_eq!(watch.observe(Some(&held), secs(100)), Step::Wait { until: secs(111) });
         assert_eq!(watch.observe(Some(&held), secs(110)), Step::Wait { until: secs(111) });
-        let renewed = seen("f", Some("b"), 3);
+        let renewed = observed("f", Some("b"), 3);
         assert_eq!(watch.observe(Some(&renewed), secs(111)), Step::Wait { until: secs(122) });
         assert_eq!(watch.observe(Some(&renewed), secs(122)), take("f", 4));
         assert!(holds_until(secs(111), secs(10)) < secs(122));

@@ -25,7 +25,7 @@ const RESPONSE_TIMEOUT: Duration = Duration::from_secs(3);
 
 pub(super) struct Members {
     names: Vec<String>,
-    own: usize,
+    own_index: usize,
     addresses: Vec<Address>,
     /// The founder's address, with its port.
     registrar: String,
@@ -39,16 +39,16 @@ fn name_of(address: &Address) -> String {
 
 impl Members {
     /// `port` is the default for addresses without a port.
-    pub(super) fn read(own: Option<&Address>, port: u16) -> anyhow::Result<Option<Self>> {
+    pub(super) fn read(own_address: Option<&Address>, port: u16) -> anyhow::Result<Option<Self>> {
         let Some(list) = variable(VARIABLE) else { return Ok(None) };
         let parse = |text: &str| {
             text.trim().parse().map_err(|error| anyhow!("{VARIABLE} has the entry {text:?}: {error}"))
         };
         let addresses = list.split(',').map(parse).collect::<anyhow::Result<Vec<Address>>>()?;
         let is_own = |address: &Address| {
-            own.is_some_and(|own| own.with_default_port(port) == address.with_default_port(port))
+            own_address.is_some_and(|own_address| own_address.with_default_port(port) == address.with_default_port(port))
         };
-        let own = addresses
+        let own_index = addresses
             .iter()
             .position(is_own)
             .with_context(|| format!("HAYLOFT_PUBLIC_ADDRESS must be one of the addresses in {VARIABLE}"))?;
@@ -61,15 +61,15 @@ impl Members {
             .with_context(|| format!("{VARIABLE} needs the same HAYLOFT_ADMIN_TOKEN on every member"))?;
         let (registrar, admin_token) =
             (addresses[0].with_default_port(port), Secret::new(admin_token.expose().trim()));
-        Ok(Some(Self { names, own, addresses, registrar, admin_token }))
+        Ok(Some(Self { names, own_index, addresses, registrar, admin_token }))
     }
 
     pub(super) fn own_name(&self) -> &str {
-        &self.names[self.own]
+        &self.names[self.own_index]
     }
 
     pub(super) fn is_founder(&self) -> bool {
-        self.own == 0
+        self.own_index == 0
     }
 
     fn seed(&self, name: &str) -> [u8; 16] {

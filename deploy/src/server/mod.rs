@@ -38,7 +38,7 @@ const RETRY: BackOff = BackOff { first: Duration::from_millis(10), longest: Dura
 /// A "Waiting" message is printed after every this many failed attempts.
 const REPORT_EVERY: u32 = 20;
 /// How long a restart keeps the S3 port closed. A site that is cut off cannot create anything, but can serve offline reads.
-const MAX_HOLD: Duration = Duration::from_secs(10);
+const MAX_S3_OPEN_DELAY: Duration = Duration::from_secs(10);
 /// If a daemon exits within this time of its start, the server exits too, so that the container reports the failure.
 const MIN_UPTIME: Duration = Duration::from_secs(10);
 
@@ -64,10 +64,10 @@ pub async fn run(options: &Options) -> anyhow::Result<()> {
     let server = Server { options, settings, declared, members };
     let mut fleet = Fleet::new(&Env::real(), None);
     // Closing this pipe opens the gateway's S3 port. It outlives `serve`, so that the port stays closed during shutdown.
-    let mut hold = None;
+    let mut s3_gate = None;
     let outcome = tokio::select! { biased;
         () = stop.wait() => Ok(()),
-        outcome = Box::pin(server.serve(&mut fleet, &mut hold)) => outcome,
+        outcome = Box::pin(server.serve(&mut fleet, &mut s3_gate)) => outcome,
     };
     let stopped = fleet.stop().await;
     outcome.and(stopped)
@@ -102,15 +102,15 @@ async fn retry<T>(attempt: impl AsyncFn() -> anyhow::Result<T>) -> anyhow::Resul
     }
 }
 
-/// Whether a daemon listens on `bind` within [`MAX_HOLD`].
-async fn opens_soon(bind: &str) -> bool {
+/// Whether a daemon listens on `bind` within [`MAX_S3_OPEN_DELAY`].
+async fn wait_until_listening(bind: &str) -> bool {
     let is_open = async || Ok(TcpStream::connect(local::local_dial_addr(bind)).await?);
-    tokio::time::timeout(MAX_HOLD, retry(is_open)).await.is_ok()
+    tokio::time::timeout(MAX_S3_OPEN_DELAY, retry(is_open)).await.is_ok()
 }
 
 impl Server<'_> {
     /// Returns only on failure.
-    async fn serve(&self, fleet: &mut Fleet, hold: &mut Option<ChildStdin>) -> anyhow::Result<()> {
+    async fn serve(&self, fleet: &mut Fleet, s3_gate: &mut Option<ChildStdin>) -> anyhow::Result<()> {
         let mut starting =
             Some(local::mark_starting(&self.settings.dir).context("cannot write to the directory")?);
         let is_first_start = self.set_up().await?;
@@ -125,16 +125,16 @@ impl Server<'_> {
             self.start(fleet, STORAGE, false)?;
         }
         if installed.has_gateway {
-            *hold = self.start(fleet, GATEWAY, true)?;
+            *s3_gate = self.start(fleet, GATEWAY, true)?;
         }
         let (mut hangups, mut started) = (signal(SignalKind::hangup())?, env.now());
         let mut preparing = Box::pin(self.prepare(&installed));
-        let mut hold_ends = Box::pin(sleep(MAX_HOLD));
+        let mut gate_timeout = Box::pin(sleep(MAX_S3_OPEN_DELAY));
         let mut is_prepared = false;
         loop {
             tokio::select! { biased;
                 (name, exit_message) = fleet.next_exit() => {
-                    if hold.is_some() || env.now().saturating_sub(started) < MIN_UPTIME {
+                    if s3_gate.is_some() || env.now().saturating_sub(started) < MIN_UPTIME {
                         bail!("{exit_message} Its messages above say why");
                     }
                     eprintln!("{exit_message} Starting it again.");
@@ -144,18 +144,18 @@ impl Server<'_> {
                 prepared = &mut preparing, if !is_prepared => {
                     is_prepared = true;
                     match prepared {
-                        Err(error) if hold.is_some() => return Err(error),
+                        Err(error) if s3_gate.is_some() => return Err(error),
                         Err(error) => eprintln!("Warning: {error:#}"),
                         Ok(()) => {
-                            *hold = None;
+                            *s3_gate = None;
                             self.announce(&installed).await?;
                             drop(starting.take());
                         }
                     }
                 }
-                () = &mut hold_ends, if hold.is_some() && !is_first_start && !installed.is_founding => {
+                () = &mut gate_timeout, if s3_gate.is_some() && !is_first_start && !installed.is_founding => {
                     eprintln!("Warning: the cluster does not answer yet. S3 opens now, and the declared keys and buckets follow when it does.");
-                    *hold = None;
+                    *s3_gate = None;
                     drop(starting.take());
                 }
                 _ = hangups.recv() => fleet.reload(),
@@ -167,8 +167,8 @@ impl Server<'_> {
     async fn set_up(&self) -> anyhow::Result<bool> {
         let Installed { has_node, has_gateway, is_founding, .. } = self.settings.installed()?;
         let is_first_start = !has_node && !has_gateway;
-        let given = options::secret(JOIN_TOKEN);
-        if let Ok(Some(token)) = &given {
+        let join_token = options::secret(JOIN_TOKEN);
+        if let Ok(Some(token)) = &join_token {
             self.settings.refuse_token_of_another_cluster(token)?;
         }
         if !is_first_start {
@@ -179,10 +179,10 @@ impl Server<'_> {
         }
         let key_file = options::variable("HAYLOFT_RECOVERY_KEY_FILE").map(std::path::PathBuf::from);
         let has_key = key_file.is_some() || options::variable(crate::recovery_key::VARIABLE).is_some();
-        if is_first_start && matches!(given, Ok(None)) && Box::pin(self.settings.recover(key_file)).await? {
+        if is_first_start && matches!(join_token, Ok(None)) && Box::pin(self.settings.recover(key_file)).await? {
             return Ok(false);
         }
-        let token = match (given, &self.members) {
+        let token = match (join_token, &self.members) {
             (Ok(None), Some(members)) if !members.is_founder() => {
                 Some(retry(async || members.token(&self.settings).await).await?)
             }
@@ -214,14 +214,14 @@ impl Server<'_> {
         Ok(is_first_start)
     }
 
-    fn start(&self, fleet: &mut Fleet, program: &str, is_held: bool) -> anyhow::Result<Option<ChildStdin>> {
+    fn start(&self, fleet: &mut Fleet, program: &str, is_gated: bool) -> anyhow::Result<Option<ChildStdin>> {
         let (dir, is_gateway) = (&self.settings.dir, program == GATEWAY);
         let config = dir.join(if is_gateway { local::GATEWAY_CONFIG } else { local::STORAGE_CONFIG });
         let mut command = supervisor::command(program, &config)?;
         command
             .env(SUPERVISED, "1")
-            .stdin(if is_held { Stdio::piped() } else { Stdio::null() })
-            .args(is_held.then_some("--hold"));
+            .stdin(if is_gated { Stdio::piped() } else { Stdio::null() })
+            .args(is_gated.then_some("--hold"));
         let secrets = KEY_VARIABLES.map(|(_, secret)| secret);
         for name in secrets.into_iter().chain([JOIN_TOKEN, crate::recovery_key::VARIABLE]) {
             command.env_remove(name);
@@ -234,8 +234,8 @@ impl Server<'_> {
             command
                 .envs(addresses.into_iter().filter_map(|(name, address)| Some((name, address?.to_string()))));
             let acme_state_dir = self.gateway_config()?.s3_api.acme_state_dir;
-            if let Ok(below) = acme_state_dir.strip_prefix(PACKAGE_GATEWAY_DIR) {
-                command.env("HAYLOFT_S3_API_ACME_STATE_DIR", dir.join(&PACKAGE_GATEWAY_DIR[1..]).join(below));
+            if let Ok(relative) = acme_state_dir.strip_prefix(PACKAGE_GATEWAY_DIR) {
+                command.env("HAYLOFT_S3_API_ACME_STATE_DIR", dir.join(&PACKAGE_GATEWAY_DIR[1..]).join(relative));
             }
             command.env("HAYLOFT_RECOVERY_KEY_FILE", dir.join(local::RECOVERY_KEY));
         } else {
@@ -283,7 +283,7 @@ impl Server<'_> {
         if !installed.has_gateway {
             let admin = StorageConfig::open(&dir.join(local::STORAGE_CONFIG))?.config.admin;
             if let Some(bind) = &admin.api_bind_addr
-                && !opens_soon(bind).await
+                && !wait_until_listening(bind).await
             {
                 eprintln!("Warning: the storage node is not up yet: see its messages.");
                 return Ok(());
@@ -297,7 +297,7 @@ impl Server<'_> {
         let config = self.gateway_config()?;
         let s3 =
             self.options.s3_address()?.map_or(config.s3_api.api_bind_addr, |address| address.to_string());
-        if !opens_soon(&s3).await {
+        if !wait_until_listening(&s3).await {
             eprintln!("Warning: S3 is not open yet: see the gateway's messages.");
             return Ok(());
         }

@@ -112,11 +112,11 @@ async fn apply_bucket(client: &Client, bucket: &Bucket) -> anyhow::Result<()> {
              To apply the declaration, delete the policy (`hayloft bucket unset {name} policy`) and restart."
         );
     }
-    let wanted = [
+    let declared_settings = [
         ("versioning", bucket.versioning.then(|| json!({"Status": "Enabled"}))),
         ("policy", declared_policy),
     ];
-    let missing = wanted.into_iter().filter(|(name, _)| !info.settings.contains_key(*name));
+    let missing = declared_settings.into_iter().filter(|(name, _)| !info.settings.contains_key(*name));
     let settings: BTreeMap<String, Value> =
         missing.filter_map(|(name, value)| Some((name.to_owned(), value?))).collect();
     let becomes_public = settings.contains_key("policy");
@@ -135,7 +135,7 @@ fn anonymous_actions(policy: &Value) -> BTreeSet<&str> {
         value.as_array().map_or(std::slice::from_ref(value), Vec::as_slice)
     }
     let is_everyone =
-        |principal: &Value| principal == "*" || as_list(&principal["AWS"]).iter().any(|one| one == "*");
+        |principal: &Value| principal == "*" || as_list(&principal["AWS"]).iter().any(|entry| entry == "*");
     let statements = as_list(&policy["Statement"]).iter();
     statements
         .filter(|statement| statement["Effect"] == "Allow" && is_everyone(&statement["Principal"]))

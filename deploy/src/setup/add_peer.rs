@@ -47,7 +47,7 @@ pub(super) async fn run(options: &AddPeerOptions) -> anyhow::Result<Outcome> {
         // Restart even without an edit, since an earlier run may have been interrupted before the restart.
         let line = match services::restart(&machine.paths, kind, &mut outcome).await? {
             Started::Yes => format!("Restarted {}, which now dials {peer}.", machine.paths.unit(kind)),
-            Started::LeftToUser => format!("Restart {}, so that it dials {peer}.", machine.paths.unit(kind)),
+            Started::Manual => format!("Restart {}, so that it dials {peer}.", machine.paths.unit(kind)),
         };
         outcome.add_line(line);
     }

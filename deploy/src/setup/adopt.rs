@@ -16,7 +16,7 @@ enum AdoptError {
          --data {0}` with the recovery key, or `hayloft join` with a token; `hayloft server` takes them from HAYLOFT_RECOVERY_KEY and \
          HAYLOFT_JOIN_TOKEN. `hayloft extract` copies the objects out. For a new cluster, choose another directory"
     )]
-    NotNew(String, ClusterId),
+    ExistingCluster(String, ClusterId),
     #[error(
         "{} holds Hayloft data of another cluster ({found}, not {expected}). Keep its files: `hayloft recover` and `hayloft extract` read them \
          with that cluster's recovery key. Check the key or token, or choose another directory",
@@ -26,9 +26,9 @@ enum AdoptError {
     #[error("{} is in use by the running storage node {}. Keep its files. Stop that node first, or choose another directory", .0.display(), .1.short())]
     InUse(PathBuf, NodeId),
     #[error("{} and {} are copies of one data disk: give only the newer one", .0.display(), .1.display())]
-    Copies(PathBuf, PathBuf),
+    DuplicateDisk(PathBuf, PathBuf),
     #[error("{} is not a data directory, but {} holds Hayloft data: give that one with --data", .0.display(), .1.display())]
-    Below(PathBuf, PathBuf),
+    Nested(PathBuf, PathBuf),
     #[error("{} holds Hayloft data, but its file `{MARKER}` is missing. Keep its files, which `hayloft extract` may read, and choose another directory", .0.display())]
     NoMarker(PathBuf),
     #[error("{0}. Keep the files of that directory, which `hayloft extract` may read")]
@@ -44,12 +44,12 @@ pub(super) fn inspect(dir: &Path, earlier: &[UsedDisk]) -> anyhow::Result<Option
             !(dir.join("segments").is_dir() && dir.join("blocks").is_dir()),
             AdoptError::NoMarker(dir.into())
         );
-        let below = entries.flatten().map(|entry| entry.path()).find(|path| path.join(MARKER).exists());
-        return below.map_or(Ok(None), |below| Err(AdoptError::Below(dir.into(), below).into()));
+        let nested = entries.flatten().map(|entry| entry.path()).find(|path| path.join(MARKER).exists());
+        return nested.map_or(Ok(None), |nested| Err(AdoptError::Nested(dir.into(), nested).into()));
     };
     anyhow::ensure!(!disk.is_in_use(), AdoptError::InUse(dir.into(), disk.owner.node));
     if let Some(other) = earlier.iter().find(|other| other.id == disk.id) {
-        anyhow::bail!(AdoptError::Copies(other.path.clone(), dir.into()));
+        anyhow::bail!(AdoptError::DuplicateDisk(other.path.clone(), dir.into()));
     }
     Ok(Some(disk))
 }
@@ -57,7 +57,7 @@ pub(super) fn inspect(dir: &Path, earlier: &[UsedDisk]) -> anyhow::Result<Option
 pub(super) fn refuse_for_new_cluster(disks: &[UsedDisk]) -> anyhow::Result<()> {
     disks
         .first()
-        .map_or(Ok(()), |disk| Err(AdoptError::NotNew(shell_arg(&disk.path), disk.owner.cluster).into()))
+        .map_or(Ok(()), |disk| Err(AdoptError::ExistingCluster(shell_arg(&disk.path), disk.owner.cluster).into()))
 }
 
 pub(super) fn check_cluster(disks: &[UsedDisk], expected: ClusterId) -> anyhow::Result<()> {

@@ -39,9 +39,9 @@ enum DiskError {
     #[error(
         "cannot use {}, because {} belongs to the instance {other}. Keep its files. Choose a directory beside it, or select that instance \
          with --instance {other}",
-        dir.display(), theirs.display()
+        dir.display(), other_dir.display()
     )]
-    OtherInstance { dir: PathBuf, theirs: PathBuf, other: Instance },
+    OtherInstance { dir: PathBuf, other_dir: PathBuf, other: Instance },
     #[error(
         "the systemd unit does not let the storage node write below /{area}, so it cannot use {}: choose another directory, \
          or bind-mount this one at a path such as /srv/hayloft",
@@ -50,9 +50,9 @@ enum DiskError {
     Sandboxed { dir: PathBuf, area: &'static str },
     #[error(
         "the user {user} cannot reach {}, because it may not enter {}: run `chmod o+x` on that directory, or choose another",
-        dir.display(), closed.display()
+        dir.display(), inaccessible.display()
     )]
-    Closed { dir: PathBuf, closed: PathBuf, user: String },
+    Inaccessible { dir: PathBuf, inaccessible: PathBuf, user: String },
     #[error("{0}. If that is intended, say how much space to offer with --capacity")]
     PossiblyUnmounted(String),
     #[error("the data disks have no free space: free some, or choose another disk with --data")]
@@ -101,14 +101,14 @@ pub(super) fn check_neighbours(
 ) -> anyhow::Result<()> {
     let mut own = data_dirs(paths, options)?;
     own.extend([paths.storage_dir(), paths.metadata_dir()]);
-    for (other, theirs) in neighbours.dirs() {
+    for (other, other_dir) in neighbours.dirs() {
         // A link to a disk that is not mounted cannot be resolved, and neither can any path below it.
-        let Ok(resolved) = ResolvedDir::of(theirs.clone()) else { continue };
+        let Ok(resolved) = ResolvedDir::of(other_dir.clone()) else { continue };
         for dir in &own {
             if ResolvedDir::of(dir.clone())?.overlaps(&resolved) {
                 anyhow::bail!(DiskError::OtherInstance {
                     dir: dir.clone(),
-                    theirs: theirs.clone(),
+                    other_dir: other_dir.clone(),
                     other: other.clone()
                 });
             }
@@ -130,17 +130,17 @@ pub(super) fn check(
     let unmounted = unmounted(&read_text(&paths.at("etc/fstab"))?.unwrap_or_default(), &root.real)?;
     let is_sandboxed = services::is_systemd_running(paths) && !options.no_start;
     let (mut checked, mut warnings, mut free) = (Vec::<ResolvedDir>::new(), Vec::new(), 0_u64);
-    let place =
+    let placement =
         Placement { root: &root.real, unmounted, is_sandboxed, user: files.users.planned_node(paths) };
     if paths.meta.is_some() {
-        place.check(&metadata)?;
+        placement.check(&metadata)?;
         check_directory(&metadata, paths, exists(&paths.key(Kind::Storage))?)?;
     }
     let mut used = Vec::new();
     for dir in &dirs {
         let data_dir = ResolvedDir::of(dir.clone())?;
         let is_below = |area: &&str| data_dir.real.starts_with(root.real.join(area));
-        place.check(&data_dir)?;
+        placement.check(&data_dir)?;
         if let Some(other) = checked.iter().chain([&metadata]).find(|other| other.overlaps(&data_dir)) {
             anyhow::bail!(DiskError::Overlap(other.dir.clone(), dir.clone()));
         }
@@ -228,13 +228,13 @@ impl Placement<'_> {
     }
 }
 
-fn check_directory(data_dir: &ResolvedDir, paths: &Paths, is_ours: bool) -> anyhow::Result<()> {
+fn check_directory(data_dir: &ResolvedDir, paths: &Paths, allow_non_empty: bool) -> anyhow::Result<()> {
     let dir = &data_dir.dir;
     if data_dir.real == data_dir.existing {
         for entry in fs::read_dir(dir).map_err(failed("list", dir))? {
             let entry = entry.map_err(failed("list", dir))?.file_name();
             anyhow::ensure!(
-                is_ours || entry == "lost+found",
+                allow_non_empty || entry == "lost+found",
                 DiskError::NotEmpty { dir: dir.clone(), entry }
             );
         }
@@ -257,12 +257,12 @@ fn check_reachable(data_dir: &ResolvedDir, root: &Path, user: &User) -> anyhow::
             (false, true) => 0o010,
             (false, false) => 0o001,
         };
-        let closed = DiskError::Closed {
+        let inaccessible = DiskError::Inaccessible {
             dir: data_dir.dir.clone(),
-            closed: parent.to_owned(),
+            inaccessible: parent.to_owned(),
             user: user.name.clone(),
         };
-        anyhow::ensure!(found.mode() & search != 0, closed);
+        anyhow::ensure!(found.mode() & search != 0, inaccessible);
     }
     Ok(())
 }

@@ -32,7 +32,7 @@ const START_WAIT: Duration = Duration::from_secs(10);
 const LAYOUT_TIMEOUT: Duration = Duration::from_mins(1);
 /// The oldest key generation that a new cluster accepts. It excludes generation 0 (plaintext), because there is no existing data.
 const FIRST_GENERATION: Generation = 1;
-const BOTH: Daemons = Daemons { node: true, gateway: true };
+const BOTH_DAEMONS: Daemons = Daemons { node: true, gateway: true };
 
 pub(super) async fn run(options: &InitOptions) -> anyhow::Result<Outcome> {
     let mut installer = Installer::open(&options.machine)?;
@@ -91,7 +91,7 @@ fn check_founder(options: &InitOptions, installer: &Installer<'_>) -> anyhow::Re
         "this machine belongs to cluster {} as {}, and `hayloft init` would create another. To run both, add --instance with a new name. {}",
         roster.authority().cluster,
         machine.name(),
-        machine.start_over()
+        machine.reset_advice()
     );
     match options.recovery_key_file.as_deref().filter(|file| file.exists()) {
         Some(file) => new_key::check(&recovery_key::read(Some(file))?, roster.authority()),
@@ -101,7 +101,7 @@ fn check_founder(options: &InitOptions, installer: &Installer<'_>) -> anyhow::Re
 
 pub(super) fn create(options: &InitOptions, installer: &mut Installer<'_>) -> anyhow::Result<()> {
     let address = installer.address();
-    let mut plan = installer.plan(BOTH, &[])?;
+    let mut plan = installer.plan(BOTH_DAEMONS, &[])?;
     adopt::refuse_for_new_cluster(plan.used_disks())?;
     let mut numbers = Vec::new();
     if let Some(disks) = &mut plan.disks {
@@ -245,19 +245,19 @@ async fn start_with_layout(
     is_new: bool,
 ) -> anyhow::Result<bool> {
     let client = &first_layout.client;
-    let is_left_to_user = options.machine.no_start || !services::is_systemd_running(&installer.machine.paths);
+    let is_manual_start = options.machine.no_start || !services::is_systemd_running(&installer.machine.paths);
     let layout = async {
-        let responds = async || Ok(client.health().await?);
-        if is_left_to_user && (is_new || local_api::retry(START_WAIT, responds).await.is_err()) {
+        let check_health = async || Ok(client.health().await?);
+        if is_manual_start && (is_new || local_api::retry(START_WAIT, check_health).await.is_err()) {
             return Ok(false);
         }
-        let serves = async || {
+        let apply_and_check = async || {
             first_layout.apply(client).await?;
             let (health, body) = client.health().await?;
             anyhow::ensure!(health.is_success(), "the gateway is not ready: {body}");
             Ok(())
         };
-        local_api::retry(LAYOUT_TIMEOUT, serves)
+        local_api::retry(LAYOUT_TIMEOUT, apply_and_check)
             .await
             .context(
                 "cannot apply the first layout; check the logs of both daemons, then repeat this command",

@@ -61,7 +61,7 @@ pub(super) async fn run(options: &JoinOptions) -> anyhow::Result<Outcome> {
             "this machine belongs to cluster {} as {}, but the token is for another cluster. To be in both, add --instance with a new name. {}",
             roster.authority().cluster,
             machine.name(),
-            machine.start_over()
+            machine.reset_advice()
         );
     }
     if machine.is_removed() {
@@ -69,14 +69,14 @@ pub(super) async fn run(options: &JoinOptions) -> anyhow::Result<Outcome> {
     }
     let (is_new, invitation) = (!has_joined(machine, &token), token.key().id());
     let other = installer.neighbours.in_cluster_of(&token).cloned();
-    let name_other = |error: anyhow::Error| match other {
+    let add_instance_context = |error: anyhow::Error| match other {
         Some(other) => {
             error.context(format!("this machine is already in that cluster, as the instance {other}"))
         }
         None => error,
     };
     let new_node =
-        if is_new { admit(options, &mut installer, token).await.map_err(name_other)? } else { None };
+        if is_new { admit(options, &mut installer, token).await.map_err(add_instance_context)? } else { None };
     if installer.start().await? == Started::Yes && is_new {
         await_contact(&mut installer).await?;
         await_confirmation(&mut installer).await;
@@ -145,7 +145,7 @@ async fn admit(
     let (address, bind) = (installer.address(), installer.ports.rpc);
     let keys = installer.make_keys(&plan)?;
     let observed = offer.observed.parse::<SocketAddr>().ok();
-    let observed = observed.map(|seen| SocketAddr::new(seen.ip().to_canonical(), bind.port()).to_string());
+    let observed = observed.map(|source| SocketAddr::new(source.ip().to_canonical(), bind.port()).to_string());
     let test = match address.clone().or(observed).filter(|_| plan.capacity().is_some()) {
         Some(address) => Some(
             PortTest::listen(&env, bind, address)
@@ -207,7 +207,7 @@ fn daemons(options: &JoinOptions, offer: &Offer, machine: &Machine) -> anyhow::R
 fn explain(error: JoinError, options: &JoinOptions, machine: &Machine) -> anyhow::Error {
     match error {
         JoinError::Refused(JoinRefusal::Removed) => {
-            anyhow::anyhow!("{error}. {}", machine.renew_keys(options.no_storage))
+            anyhow::anyhow!("{error}. {}", machine.key_renewal_advice(options.no_storage))
         }
         JoinError::Refused(JoinRefusal::AlreadyMember) if machine.daemons() == [Kind::Storage] => {
             anyhow::anyhow!(
@@ -218,7 +218,7 @@ fn explain(error: JoinError, options: &JoinOptions, machine: &Machine) -> anyhow
         }
         JoinError::Refused(JoinRefusal::AlreadyMember) => anyhow::anyhow!(
             "{error}, so the token was not used. If an earlier join was interrupted, repeat it with its own token. {}",
-            machine.start_over()
+            machine.reset_advice()
         ),
         other => other.into(),
     }
@@ -333,7 +333,7 @@ fn was_converted(roster: &Roster) -> bool {
 fn describe_reachability(installer: &mut Installer<'_>, new_node: &NewNode) {
     let (given, port) = (installer.address(), installer.ports.rpc.port());
     let (file, outcome) = (installer.machine.paths.config(Kind::Storage), &mut installer.outcome);
-    let here = new_node.lan.map_or("this machine".into(), |lan| lan.ip().to_string());
+    let local_host = new_node.lan.map_or("this machine".into(), |lan| lan.ip().to_string());
     outcome.reachable = Some(new_node.verified.is_some());
     let is_bridge = outcome.capacity.is_none();
     match (&new_node.verified, given) {
@@ -352,12 +352,12 @@ fn describe_reachability(installer: &mut Installer<'_>, new_node: &NewNode) {
         )),
         (None, Some(address)) => outcome.warn(format!(
             "the cluster cannot connect to {address}, so this machine is reached through a bridge for now. Check the name and \
-             the firewall, and forward that TCP port to port {port} of {here}"
+             the firewall, and forward that TCP port to port {port} of {local_host}"
         )),
         (None, None) => {
             outcome.add_line("No open port is needed: this machine is reached through a bridge.");
             outcome.add_line(format!(
-                "To connect directly, forward TCP port {port} to {here}, set rpc_public_addr in {} to your public address, \
+                "To connect directly, forward TCP port {port} to {local_host}, set rpc_public_addr in {} to your public address, \
                  and restart the node.",
                 file.display()
             ));

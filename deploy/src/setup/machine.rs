@@ -18,16 +18,16 @@ use std::path::{Path, PathBuf};
 enum MachineError {
     #[error(
         "this machine already has {}, of a cluster that uses rpc_secret. To convert that cluster, run `hayloft init --existing` \
-         on a gateway's machine. {start_over}",
+         on a gateway's machine. {reset_advice}",
         found.display()
     )]
-    UsesSecret { found: PathBuf, start_over: String },
+    UsesSecret { found: PathBuf, reset_advice: String },
     #[error(
         "this machine was set up before, but {} is missing. Check that its disk is mounted, or restore it from a backup. If it is lost, \
-         the machine needs `hayloft recover`, or an invitation under a new name: see \"Disaster recovery\" in the manual. {start_over}",
+         the machine needs `hayloft recover`, or an invitation under a new name: see \"Disaster recovery\" in the manual. {reset_advice}",
         missing.display()
     )]
-    Incomplete { missing: PathBuf, start_over: String },
+    Incomplete { missing: PathBuf, reset_advice: String },
     #[error("the storage node and the gateway of this machine belong to different clusters. {0}")]
     TwoClusters(String),
 }
@@ -69,7 +69,7 @@ impl Machine {
         let roster = match (&node.saved, &gateway.saved) {
             (Some(first), Some(second)) => {
                 let merged = first.roster.merged(&second.roster.encode());
-                Some(merged.map_err(|_| MachineError::TwoClusters(start_over(&paths)))?)
+                Some(merged.map_err(|_| MachineError::TwoClusters(reset_advice(&paths)))?)
             }
             (first, second) => first.as_ref().or(second.as_ref()).map(|saved| saved.roster.clone()),
         };
@@ -108,15 +108,15 @@ impl Machine {
     }
 
     /// How to get new keys after a removal. A node that is still a member keeps its files, and with them its data.
-    pub(super) fn renew_keys(&self, only_gateway: bool) -> String {
+    pub(super) fn key_renewal_advice(&self, only_gateway: bool) -> String {
         let is_removed = |id: Option<NodeId>| {
             id.zip(self.roster.as_ref()).is_some_and(|(id, roster)| roster.is_removed(id))
         };
         if is_removed(self.node.id()) || !(only_gateway || is_removed(self.gateway.id())) {
-            return self.start_over();
+            return self.reset_advice();
         }
         let files = [self.paths.config(Kind::Gateway), self.paths.gateway_dir()];
-        let moves: Vec<String> = files.into_iter().filter(|path| path.exists()).map(move_aside).collect();
+        let moves: Vec<String> = files.into_iter().filter(|path| path.exists()).map(backup_command).collect();
         format!(
             "To give it a new gateway, stop the old one, move its files aside, and repeat this command. This deletes nothing:\n{}",
             moves.join("\n")
@@ -133,16 +133,16 @@ impl Machine {
         }
     }
 
-    pub(super) fn start_over(&self) -> String {
-        start_over(&self.paths)
+    pub(super) fn reset_advice(&self) -> String {
+        reset_advice(&self.paths)
     }
 }
 
 /// Instructions for setting this machine up from scratch without deleting anything.
-fn start_over(paths: &Paths) -> String {
+fn reset_advice(paths: &Paths) -> String {
     let mut all = vec![paths.config(Kind::Storage), paths.config(Kind::Gateway), paths.metadata_dir()];
     all.extend([paths.data_dir(), paths.gateway_dir()]);
-    let moves: Vec<String> = all.into_iter().filter(|path| path.exists()).map(move_aside).collect();
+    let moves: Vec<String> = all.into_iter().filter(|path| path.exists()).map(backup_command).collect();
     format!(
         "To set it up as a new machine instead, stop its services, move its files aside, and repeat this command. `join` and \
          `recover` can reuse a data directory of their cluster: give it with --data. This deletes nothing:\n{}",
@@ -150,11 +150,11 @@ fn start_over(paths: &Paths) -> String {
     )
 }
 
-fn move_aside(path: PathBuf) -> String {
+fn backup_command(path: PathBuf) -> String {
     let names = (1..1000).map(|number| path.with_added_extension(format!("old{number}")));
-    let aside =
+    let backup =
         names.into_iter().find(|name| !name.exists()).unwrap_or_else(|| path.with_added_extension("old"));
-    format!("  mv {} {}", shell_arg(&path), shell_arg(&aside))
+    format!("  mv {} {}", shell_arg(&path), shell_arg(&backup))
 }
 
 /// Parses a daemon's configuration without environment overrides, because the daemon does not share this command's environment.
@@ -177,25 +177,25 @@ fn read_node(paths: &Paths) -> anyhow::Result<Daemon<StorageConfig>> {
     let has_survived =
         paths.meta.is_some() && exists(&paths.roster(Kind::Storage))? && exists(&paths.key(Kind::Storage))?;
     let has_data = exists(&database)? && !has_survived;
-    let start_over = start_over(paths);
+    let reset_advice = reset_advice(paths);
     // A node with data needs its configuration, even if that is the package's.
     let Some(text) = read_text(&file)?.filter(|text| has_data || !is_packaged(Kind::Storage, text)) else {
-        anyhow::ensure!(!has_data, MachineError::Incomplete { missing: file, start_over });
+        anyhow::ensure!(!has_data, MachineError::Incomplete { missing: file, reset_advice });
         let saved = SavedRoster::load(&paths.roster(Kind::Storage))?;
         return Ok(Daemon { config: None, key: load_key(paths.key(Kind::Storage))?, saved });
     };
     if is_packaged(Kind::Storage, &text) && !exists(&paths.roster(Kind::Storage))? {
-        anyhow::bail!(MachineError::UsesSecret { found: database, start_over });
+        anyhow::bail!(MachineError::UsesSecret { found: database, reset_advice });
     }
     let config = parse(paths, Kind::Storage, &text, StorageConfig::parse)?;
     let (key_file, saved) = (config.metadata_dir.join(NODE_KEY), SavedRoster::load(&config.roster_path())?);
     let key = load_key(key_file.clone())?;
     match (&saved, &key) {
         (None, _) if config.rpc_secret().is_some() => {
-            Err(MachineError::UsesSecret { found: file, start_over })
+            Err(MachineError::UsesSecret { found: file, reset_advice })
         }
-        (None, _) => Err(MachineError::Incomplete { missing: config.roster_path(), start_over }),
-        (_, None) => Err(MachineError::Incomplete { missing: key_file, start_over }),
+        (None, _) => Err(MachineError::Incomplete { missing: config.roster_path(), reset_advice }),
+        (_, None) => Err(MachineError::Incomplete { missing: key_file, reset_advice }),
         _ => Ok(()),
     }?;
     cluster_of(config.rpc_secret(), saved.as_ref())?;
@@ -210,16 +210,16 @@ fn read_gateway(paths: &Paths) -> anyhow::Result<Daemon<GatewayConfig>> {
     };
     let config = parse(paths, Kind::Gateway, &text, GatewayConfig::parse)?;
     // A gateway has no data, so only its configuration needs to be moved.
-    let start_over = format!(
+    let reset_advice = format!(
         "Otherwise stop the gateway, move that file aside, and repeat this command:\n{}",
-        move_aside(file.clone())
+        backup_command(file.clone())
     );
     let (Some(key_file), Some(roster_file)) = (config.identity_file.clone(), config.roster_file.clone())
     else {
-        anyhow::bail!(MachineError::UsesSecret { found: file, start_over });
+        anyhow::bail!(MachineError::UsesSecret { found: file, reset_advice });
     };
     let (key, saved) = (load_key(key_file.clone())?, SavedRoster::load(&roster_file)?);
-    anyhow::ensure!(key.is_some(), MachineError::Incomplete { missing: key_file, start_over });
-    anyhow::ensure!(saved.is_some(), MachineError::Incomplete { missing: roster_file, start_over });
+    anyhow::ensure!(key.is_some(), MachineError::Incomplete { missing: key_file, reset_advice });
+    anyhow::ensure!(saved.is_some(), MachineError::Incomplete { missing: roster_file, reset_advice });
     Ok(Daemon { config: Some(config), key, saved })
 }

@@ -14,7 +14,7 @@ pub(crate) const DEFAULT_RPC_PORT: u16 = 3901;
 /// How long to wait for the probe. The registrar sends the nonce before its reply, so it has normally arrived already.
 const PROBE_WAIT: Duration = Duration::from_millis(1500);
 /// The read timeout per connection, so that an unrelated idle connection does not hide the probe.
-const PROBE_READ: Duration = Duration::from_millis(500);
+const PROBE_READ_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// A `HOST[:PORT]` from the command line.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -73,11 +73,11 @@ pub(crate) fn all_interfaces() -> IpAddr {
 
 /// Fails unless a daemon could listen at all these addresses. Each comes with the option that changes its port.
 pub(super) fn check_free(addresses: &[(SocketAddr, &str)]) -> anyhow::Result<()> {
-    let mut held = Vec::new();
+    let mut listeners = Vec::new();
     for (index, (address, option)) in addresses.iter().enumerate() {
         let same_port = addresses[..index].iter().find(|(earlier, _)| earlier.port() == address.port());
         match TcpListener::bind(address) {
-            Ok(listener) => held.push(listener),
+            Ok(listener) => listeners.push(listener),
             Err(error) if error.kind() == io::ErrorKind::AddrNotAvailable => {
                 anyhow::bail!(
                     "cannot listen on {address}: {error}. Give --bind an IP address of this machine"
@@ -150,7 +150,7 @@ impl PortTest {
         let receive = async {
             while let Ok((mut stream, _)) = self.listener.accept().await {
                 let mut nonce = [0; 16];
-                let read = timeout(PROBE_READ, stream.read_exact(&mut nonce)).await;
+                let read = timeout(PROBE_READ_TIMEOUT, stream.read_exact(&mut nonce)).await;
                 if matches!(read, Ok(Ok(_))) && nonce[..] == self.probe.nonce[..] {
                     return Some(self.probe.address.clone());
                 }
@@ -214,7 +214,7 @@ mod tests {
             let test =
                 PortTest::listen(&Env::real(), "127.0.0.1:0".parse().unwrap(), "a:1".into()).await.unwrap();
             let dial = || std::net::TcpStream::connect(test.listener.local_addr().unwrap()).unwrap();
-            let _silent = dial();
+            let _idle = dial();
             dial().write_all(&[0; 16]).unwrap();
             if is_sent {
                 dial().write_all(&test.probe.nonce[..]).unwrap();

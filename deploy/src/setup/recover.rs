@@ -9,7 +9,7 @@ use super::machine::Machine;
 use super::network::DEFAULT_RPC_PORT;
 use super::options::RecoverOptions;
 use super::outcome::Outcome;
-use super::reinstall::{self, Returning};
+use super::reinstall::{self, RestorableNodes};
 use super::{adopt, disks, local_api, names, new_key, redundant, services, survivors};
 use crate::ctl::table::quoted;
 use crate::ctl::{Connection, Signer};
@@ -46,12 +46,12 @@ pub(super) async fn run(options: &RecoverOptions) -> anyhow::Result<Outcome> {
     anyhow::ensure!(
         !machine.is_removed(),
         "this machine was removed from its cluster. {}",
-        machine.renew_keys(false)
+        machine.key_renewal_advice(false)
     );
     if let Some(roster) = &machine.roster
         && options.cluster_id.is_some_and(|id| id != roster.authority().cluster)
     {
-        let (cluster, advice) = (roster.authority().cluster, machine.start_over());
+        let (cluster, advice) = (roster.authority().cluster, machine.reset_advice());
         anyhow::bail!("this machine is set up for cluster {cluster}, not for that of --cluster-id. {advice}");
     }
     let file = options.recovery_key_file.as_deref();
@@ -62,8 +62,8 @@ pub(super) async fn run(options: &RecoverOptions) -> anyhow::Result<Outcome> {
         // Without a peer, an earlier run could not notice a wrong key.
         new_key::check(&recovery_key::read(file)?, roster.authority()).map_err(|error| {
             let unchecked = "this machine was recovered with a different recovery key, which no node has accepted and may be wrong";
-            let cause = if is_from_nodes(roster) { error.to_string() } else { unchecked.to_owned() };
-            anyhow::anyhow!("{cause}. {}", machine.start_over())
+            let cause = if is_synced_from_nodes(roster) { error.to_string() } else { unchecked.to_owned() };
+            anyhow::anyhow!("{cause}. {}", machine.reset_advice())
         })?;
     }
     let peers: Vec<String> =
@@ -79,7 +79,7 @@ pub(super) async fn run(options: &RecoverOptions) -> anyhow::Result<Outcome> {
     let is_new = machine.gateway.config.is_none();
     let recovered = if is_new {
         enrol(options, &mut installer, &peers).await?
-    } else if has_lost_gateway(machine) || is_whole_cluster(machine) {
+    } else if has_lost_gateway(machine) || is_only_machine(machine) {
         Recovered::SameNode
     } else {
         Recovered::Gateway
@@ -112,8 +112,8 @@ async fn enrol(
     if let Some(roster) = &known {
         new_key::check(&key, roster.authority())?;
     }
-    if let Some(returning) = Returning::find(&plan, &key, installer)? {
-        return restore_nodes(options, installer, &mut plan, &key, returning, peers).await;
+    if let Some(restorable) = RestorableNodes::find(&plan, &key, installer)? {
+        return restore_nodes(options, installer, &mut plan, &key, restorable, peers).await;
     }
     let own = known.as_ref().map_or(key.authority(), Roster::authority);
     let authority = Authority { cluster: options.cluster_id.unwrap_or(own.cluster), ..own };
@@ -149,13 +149,13 @@ async fn restore_nodes(
     installer: &mut Installer<'_>,
     plan: &mut Plan,
     key: &RecoveryKey,
-    returning: Returning,
+    restorable: RestorableNodes,
     peers: &[String],
 ) -> anyhow::Result<Recovered> {
-    let (mut saved, member, root) = (returning.saved.clone(), returning.member.clone(), key.root_key());
+    let (mut saved, member, root) = (restorable.saved.clone(), restorable.member.clone(), key.root_key());
     adopt::check_cluster(plan.used_disks(), saved.roster.authority().cluster)?;
-    returning.assign_disks(plan, &mut installer.outcome)?;
-    plan.is_witness = returning.is_witness();
+    restorable.assign_disks(plan, &mut installer.outcome)?;
+    plan.is_witness = restorable.is_witness();
     if options.name.as_ref().is_some_and(|name| *name != member.name)
         || options.zone.as_ref().is_some_and(|zone| *zone != member.zone)
     {
@@ -171,10 +171,10 @@ async fn restore_nodes(
         saved.roster.signed(&Statement::Add(grant.clone(), MachineKeys { node: None, ..keys }), &root)?;
     // The nodes learn the gateway's key now, so a repeated command must use the same one.
     installer.files.keep();
-    let (mut roster, answered) =
+    let (mut roster, responders) =
         survivors::merged_roster(gateway, &saved, peers, &mut installer.outcome).await?;
     anyhow::ensure!(
-        !answered.iter().any(|id| returning.has_node(*id)),
+        !responders.iter().any(|id| restorable.has_node(*id)),
         "the node {} of these disks is still running elsewhere. Stop it for good and repeat this command. To add this machine beside it instead, \
          run `hayloft remove {} --yes` on a gateway's machine, move {} aside, and use `hayloft join` with the same disks",
         quoted(&grant.name),
@@ -191,14 +191,14 @@ async fn restore_nodes(
         if let Some(disks) = &mut plan.disks {
             disks.nodes.clear();
         }
-    } else if (!answered.is_empty() || returning.is_alone(&roster))
+    } else if (!responders.is_empty() || restorable.has_all_nodes(&roster))
         && let Some(removal) = reinstall::lost_gateways(&roster, gateway.id())
     {
         roster = revoke(&roster, &removal, key)?;
     }
     saved.roster = roster.with_wrapped_keys(key, &*Env::real().entropy)?;
     if recovered == Recovered::SameNode {
-        returning.write(installer, &saved)?;
+        restorable.write(installer, &saved)?;
     }
     files::remove(&installer.machine.paths.first_layout())?;
     let address = installer.address();
@@ -223,7 +223,7 @@ fn can_rotate(roster: &Roster) -> bool {
 }
 
 /// Whether the cluster has no member on another machine.
-fn is_whole_cluster(machine: &Machine) -> bool {
+fn is_only_machine(machine: &Machine) -> bool {
     let nodes = redundant::nodes(machine);
     let is_own = |id| {
         machine.gateway.id() == Some(id)
@@ -232,7 +232,7 @@ fn is_whole_cluster(machine: &Machine) -> bool {
     machine
         .roster
         .as_ref()
-        .is_some_and(|roster| is_from_nodes(roster) && roster.members().all(|member| is_own(member.id)))
+        .is_some_and(|roster| is_synced_from_nodes(roster) && roster.members().all(|member| is_own(member.id)))
 }
 
 fn has_lost_gateway(machine: &Machine) -> bool {
@@ -304,7 +304,7 @@ async fn finish(options: &RecoverOptions, installer: &mut Installer<'_>) -> anyh
 }
 
 /// Whether the roster has entries from a storage node, beyond the one that this command signs.
-fn is_from_nodes(roster: &Roster) -> bool {
+fn is_synced_from_nodes(roster: &Roster) -> bool {
     roster.is_secret_retired() || roster.entries().len() > 1
 }
 
@@ -316,7 +316,7 @@ fn lacks_key(machine: &Machine) -> bool {
 
 /// Reports the encryption state learned from the nodes. Returns false if none has replied yet.
 fn describe_encryption(machine: &Machine, outcome: &mut Outcome) -> bool {
-    let Some(roster) = machine.roster.as_ref().filter(|roster| is_from_nodes(roster)) else {
+    let Some(roster) = machine.roster.as_ref().filter(|roster| is_synced_from_nodes(roster)) else {
         outcome.encryption = None;
         return false;
     };
@@ -337,7 +337,7 @@ fn describe_encryption(machine: &Machine, outcome: &mut Outcome) -> bool {
     true
 }
 
-fn describe_return(machine: &Machine, outcome: &mut Outcome) {
+fn describe_restored_node(machine: &Machine, outcome: &mut Outcome) {
     if has_lost_gateway(machine) {
         outcome.next("No other node has answered yet. Once `hayloft status` shows one, repeat this command, which revokes the lost gateway:", &[machine.command("recover")]);
         outcome.add_line("If all other machines are lost, see \"Recover from the loss of quorum\" in the manual, or use `hayloft extract`.");
@@ -371,7 +371,7 @@ fn describe(installer: &mut Installer<'_>, peers: &[String], recovered: Recovere
     let is_known = describe_encryption(machine, outcome);
     services::describe(&machine.daemons(), outcome);
     if recovered == Recovered::SameNode {
-        return describe_return(machine, outcome);
+        return describe_restored_node(machine, outcome);
     }
     outcome.next(
         "Wait until the surviving nodes are up, and the lost machines are listed:",

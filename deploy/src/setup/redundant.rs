@@ -19,7 +19,7 @@ use std::time::Duration;
 /// Each node has its own caches and threads.
 pub(super) const MAX_DISKS: u8 = 32;
 /// The prompt times out, because a container or a script can have an unattended terminal.
-const ANSWER_TIMEOUT: Duration = Duration::from_mins(1);
+const PROMPT_TIMEOUT: Duration = Duration::from_mins(1);
 
 /// Three copies let writes continue while a disk is out.
 pub(super) fn copies(nodes: usize) -> usize {
@@ -32,7 +32,7 @@ pub(super) fn choose(
     disks: usize,
     installer: &mut Installer<'_>,
 ) -> anyhow::Result<Vec<u8>> {
-    let is_wanted = match (&installer.machine.roster, option) {
+    let is_redundant = match (&installer.machine.roster, option) {
         // Keep the choice of an interrupted earlier run.
         (Some(roster), _) => {
             let nodes = roster.members().count() - roster.gateways().count();
@@ -42,10 +42,10 @@ pub(super) fn choose(
             );
             nodes > 1
         }
-        (None, Some(is_wanted)) => is_wanted,
-        (None, None) => disks > 1 && ask(disks)?,
+        (None, Some(is_redundant)) => is_redundant,
+        (None, None) => disks > 1 && prompt_for_redundancy(disks)?,
     };
-    if is_wanted {
+    if is_redundant {
         anyhow::ensure!(
             (2..=MAX_DISKS.into()).contains(&disks),
             "--redundant needs 2 to {MAX_DISKS} disks: give a directory on each with --data"
@@ -61,7 +61,7 @@ pub(super) fn choose(
     Ok(Vec::new())
 }
 
-fn ask(disks: usize) -> io::Result<bool> {
+fn prompt_for_redundancy(disks: usize) -> io::Result<bool> {
     let stdin = io::stdin();
     if !(stdin.is_terminal() && io::stderr().is_terminal()) {
         return Ok(false);
@@ -87,7 +87,7 @@ fn ask(disks: usize) -> io::Result<bool> {
 
 fn has_input(stdin: &io::Stdin) -> io::Result<bool> {
     const POLL_INTERVAL: Duration = Duration::from_millis(50);
-    for _ in 0..ANSWER_TIMEOUT.as_millis() / POLL_INTERVAL.as_millis() {
+    for _ in 0..PROMPT_TIMEOUT.as_millis() / POLL_INTERVAL.as_millis() {
         if rustix::io::ioctl_fionread(stdin)? > 0 {
             return Ok(true);
         }

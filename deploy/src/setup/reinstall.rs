@@ -18,7 +18,7 @@ use hayloft_storage::adoption::{MirroredNode, TRUST_FILE};
 use std::collections::BTreeMap;
 
 /// The nodes that can be restored from the data disks.
-pub(super) struct Returning {
+pub(super) struct RestorableNodes {
     pub(super) saved: SavedRoster,
     /// The first node, whose name and zone are the machine's.
     pub(super) member: RosterMember,
@@ -27,7 +27,7 @@ pub(super) struct Returning {
     mirrors: Vec<MirroredNode>,
 }
 
-impl Returning {
+impl RestorableNodes {
     /// `None` if the disks hold no key of a member. A new node then adopts them.
     pub(super) fn find(
         plan: &Plan,
@@ -68,7 +68,7 @@ impl Returning {
     }
 
     /// Whether no other machine has a node, so that no newer roster exists.
-    pub(super) fn is_alone(&self, roster: &Roster) -> bool {
+    pub(super) fn has_all_nodes(&self, roster: &Roster) -> bool {
         roster.members().all(|member| member.role.is_gateway() || self.has_node(member.id))
     }
 
@@ -76,13 +76,13 @@ impl Returning {
     pub(super) fn assign_disks(&self, plan: &mut Plan, outcome: &mut Outcome) -> anyhow::Result<()> {
         let Some(disks) = plan.disks.as_mut().filter(|_| self.keys.len() > 1) else { return Ok(()) };
         let has_disk = |key: &Identity| disks.used.iter().any(|disk| disk.owner.node == key.id());
-        let mut lacking = self.keys.iter().filter(|(_, key)| !has_disk(key)).map(|(number, _)| *number);
+        let mut diskless_nodes = self.keys.iter().filter(|(_, key)| !has_disk(key)).map(|(number, _)| *number);
         for dir in &disks.dirs {
             let number = match disks.used.iter().find(|disk| disk.path == *dir) {
                 Some(disk) => {
                     self.keys.iter().find(|(_, key)| key.id() == disk.owner.node).map(|(number, _)| *number)
                 }
-                None => lacking.next(),
+                None => diskless_nodes.next(),
             };
             disks.nodes.push(number.with_context(|| {
                 format!(
@@ -92,7 +92,7 @@ impl Returning {
                 )
             })?);
         }
-        for number in lacking {
+        for number in diskless_nodes {
             outcome.warn(format!(
                 "disk {number} of this machine's {} disks is missing, so its node stays down. Add that disk, or a new one, to `data_dir` with \
                  `node = {number}`, and restart the storage service",
@@ -104,11 +104,11 @@ impl Returning {
 
     /// Writes the nodes' keys, and says what they will restore.
     pub(super) fn write(self, installer: &mut Installer<'_>, saved: &SavedRoster) -> anyhow::Result<()> {
-        let is_whole_layout = self
+        let has_all_layout_nodes = self
             .mirrors
             .last()
             .is_some_and(|newest| newest.layout.storage_nodes().into_iter().all(|id| self.has_node(id)));
-        let has_no_source = is_whole_layout && self.keys.len() > 1;
+        let has_no_resync_source = has_all_layout_nodes && self.keys.len() > 1;
         for (number, key) in self.keys {
             let (id, dir) = (key.id(), installer.machine.paths.node_dir(number));
             installer.write_node(number, key, saved)?;
@@ -116,7 +116,7 @@ impl Returning {
             if exists(&dir.join("db"))? {
                 continue;
             }
-            if has_no_source && !self.mirrors.iter().any(|other| mirror.is_outdated_by(other)) {
+            if has_no_resync_source && !self.mirrors.iter().any(|other| mirror.is_outdated_by(other)) {
                 installer.files.write(&dir.join(TRUST_FILE), b"", Access::State(Kind::Storage))?;
             }
             installer.outcome.add_line(format!(
@@ -125,7 +125,7 @@ impl Returning {
                 write_iso(mirror.state.taken_ms)
             ));
         }
-        if !is_whole_layout {
+        if !has_all_layout_nodes {
             installer
                 .outcome
                 .add_line("It fetches later changes from the other nodes, and keeps its role in the layout.");

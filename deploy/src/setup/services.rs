@@ -33,7 +33,7 @@ pub(super) fn require_metadata_mount(paths: &Paths, files: &mut Files) -> anyhow
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Started {
     Yes,
-    LeftToUser,
+    Manual,
 }
 
 /// Enables and starts the units that need it. Otherwise it records the commands that start the daemons.
@@ -51,12 +51,12 @@ pub(super) async fn start(
             format!("{user}hayloft {} --config {}", kind.name(), shell_arg(&paths.config(*kind)))
         };
         outcome.start_commands = daemons.iter().map(command).collect();
-        return Ok(Started::LeftToUser);
+        return Ok(Started::Manual);
     }
     let units: Vec<String> = daemons.iter().map(|kind| paths.unit(*kind)).collect();
     if no_start {
         outcome.start_commands = vec![format!("systemctl enable --now {}", units.join(" "))];
-        return Ok(Started::LeftToUser);
+        return Ok(Started::Manual);
     }
     for unit in &units {
         for (check, action, done) in [("is-enabled", "enable", "enabled"), ("is-active", "start", "started")]
@@ -86,7 +86,7 @@ pub(super) fn describe(daemons: &[Kind], outcome: &mut Outcome) {
 pub(super) async fn restart(paths: &Paths, kind: Kind, outcome: &mut Outcome) -> anyhow::Result<Started> {
     let unit = paths.unit(kind);
     if !is_systemd_running(paths) || !query("is-active", &unit).await? {
-        return Ok(Started::LeftToUser);
+        return Ok(Started::Manual);
     }
     execute("restart", &unit).await?;
     outcome.changes.push(format!("restarted {unit}"));

@@ -86,6 +86,6 @@ pub(super) async fn merged_roster(
             .add_line(format!("{succeeded} of {} storage nodes have sent their rosters.", responses.len()));
     }
     let roster = pool.trust().roster().context("the gateway has no roster")?;
-    let answered = responses.into_iter().filter(|(_, result)| result.is_ok()).map(|(node, _)| node);
-    Ok((Roster::clone(&roster), answered.collect()))
+    let responders = responses.into_iter().filter(|(_, result)| result.is_ok()).map(|(node, _)| node);
+    Ok((Roster::clone(&roster), responders.collect()))
 }

@@ -79,10 +79,10 @@ impl Record {
 pub(super) struct LineBuffer(Vec<u8>);
 
 impl LineBuffer {
-    /// The lines that `piece` completes.
-    pub(super) fn push(&mut self, piece: &[u8]) -> anyhow::Result<Vec<Line>> {
+    /// The lines that `chunk` completes.
+    pub(super) fn push(&mut self, chunk: &[u8]) -> anyhow::Result<Vec<Line>> {
         let mut lines = Vec::new();
-        for part in piece.split_inclusive(|byte| *byte == b'\n') {
+        for part in chunk.split_inclusive(|byte| *byte == b'\n') {
             self.0.extend_from_slice(part);
             anyhow::ensure!(
                 self.0.len() <= MAX_LINE_BYTES,

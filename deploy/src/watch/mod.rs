@@ -27,7 +27,7 @@ use std::time::Duration;
 pub const GAP: u8 = 77;
 
 /// Seconds between the gateway's pings. A connection counts as dead after three are missed.
-const PING: &str = "5";
+const PING_INTERVAL_SECS: &str = "5";
 const IDLE_TIMEOUT: Duration = Duration::from_secs(17);
 const RECONNECT: BackOff = BackOff { first: Duration::from_millis(250), longest: Duration::from_secs(10) };
 const MAX_ERROR_BYTES: usize = 64 << 10;
@@ -106,14 +106,14 @@ pub async fn run(
     };
     let mut failures = 0u32;
     loop {
-        let why = match watcher.listen().await {
+        let reason = match watcher.listen().await {
             Ok(end) => return Ok(end),
             Err(Interruption::Fatal(error)) => return Err(error),
-            Err(Interruption::Transient(why)) => why,
+            Err(Interruption::Transient(reason)) => reason,
         };
         failures = if std::mem::take(&mut watcher.is_connected) { 1 } else { failures.saturating_add(1) };
         if failures == 1 {
-            eprintln!("hayloft: warning: {}; retrying", printable(&why));
+            eprintln!("hayloft: warning: {}; retrying", printable(&reason));
         }
         tokio::time::sleep(RECONNECT.spread(failures, watcher.env.random_u64())).await;
     }
@@ -150,8 +150,8 @@ impl Watcher<'_> {
     async fn listen(&mut self) -> Result<End, Interruption> {
         let mut body = self.connect().await?;
         let mut buffer = LineBuffer::default();
-        while let Some(piece) = self.http.next_chunk(&mut body, IDLE_TIMEOUT).await? {
-            if let Some(end) = self.print(&buffer.push(&piece)?)? {
+        while let Some(chunk) = self.http.next_chunk(&mut body, IDLE_TIMEOUT).await? {
+            if let Some(end) = self.print(&buffer.push(&chunk)?)? {
                 return Ok(end);
             }
         }
@@ -161,7 +161,7 @@ impl Watcher<'_> {
     async fn connect(&self) -> Result<Body, Interruption> {
         let Options { location: (bucket, prefix), suffix, event, .. } = self.options;
         let is_wanted = |word: &str| event.is_empty() || event.iter().any(|wanted| wanted == word);
-        let mut query = vec![("prefix", prefix.as_str()), ("ping", PING)];
+        let mut query = vec![("prefix", prefix.as_str()), ("ping", PING_INTERVAL_SECS)];
         query.extend(
             EventSet::WORDS.iter().filter(|(word, _)| is_wanted(word)).map(|(_, name)| ("events", *name)),
         );
@@ -181,13 +181,13 @@ impl Watcher<'_> {
         }
         let mut document = Vec::new();
         while document.len() < MAX_ERROR_BYTES
-            && let Some(piece) = self.http.next_chunk(&mut body, IDLE_TIMEOUT).await?
+            && let Some(chunk) = self.http.next_chunk(&mut body, IDLE_TIMEOUT).await?
         {
-            document.extend_from_slice(&piece);
+            document.extend_from_slice(&chunk);
         }
-        let why = describe(head.status, &document);
+        let reason = describe(head.status, &document);
         if is_transient(head.status) {
-            return Err(Interruption::Transient(why));
+            return Err(Interruption::Transient(reason));
         }
         if let Some(path) = &self.options.resume
             && String::from_utf8_lossy(&document).contains("<ArgumentName>hayloft-after<")
@@ -199,7 +199,7 @@ impl Watcher<'_> {
             )
             .into());
         }
-        Err(anyhow!("cannot watch {}: {}", printable(bucket), printable(&why)).into())
+        Err(anyhow!("cannot watch {}: {}", printable(bucket), printable(&reason)).into())
     }
 
     /// Prints lines up to the first gap, and then saves their cursor.

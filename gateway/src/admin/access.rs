@@ -16,7 +16,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 /// A key that no policy or ACL names. Where a policy uses a key's name or id in a pattern, the report shows the variable itself.
-fn unnamed_key() -> Arc<KeyRow> {
+fn placeholder_key() -> Arc<KeyRow> {
     Arc::new(KeyRow {
         id: KeyId("${aws:userid}".to_owned()),
         secret: String::new(),
@@ -42,14 +42,14 @@ fn caller_access(row: &BucketRow, settings: &Settings) -> Result<CallerAccess, D
 }
 
 /// Whether a caller has a name by which to address the bucket.
-fn has_name(row: &BucketRow, key: Option<&Arc<KeyRow>>) -> bool {
+fn is_addressable(row: &BucketRow, key: Option<&Arc<KeyRow>>) -> bool {
     let is_local = |key: &Arc<KeyRow>| key.local_aliases.values().any(|target| target.value == Some(row.id));
     !row.names().is_empty() || key.is_some_and(is_local)
 }
 
 fn access_of(bucket: &CallerAccess, key: Option<&Arc<KeyRow>>) -> EffectiveAccess {
     let row = &bucket.bucket.row;
-    if !has_name(row, key) {
+    if !is_addressable(row, key) {
         return no_access("none (the bucket has no name for this caller)");
     }
     let given = key.map(|key| rights_of(key, row.id)).unwrap_or_default();
@@ -120,7 +120,7 @@ fn read_properties(row: &BucketRow, settings: &Settings) -> Result<BucketPropert
         (_, None) => FeatureState::Off,
     };
     let owner = CallerAccess { given: Permissions::ALL, ..bucket.clone() };
-    let protection = match (effective::could_delete_versions(&owner, &unnamed_key()), versioning) {
+    let protection = match (effective::could_delete_versions(&owner, &placeholder_key()), versioning) {
         (false, FeatureState::Enabled) => FeatureState::Enabled,
         (false, FeatureState::Suspended) => FeatureState::Suspended,
         _ => FeatureState::Off,
@@ -178,7 +178,7 @@ impl Admin {
             return Ok(BucketAccess { properties, ..BucketAccess::default() });
         }
         let bucket = caller_access(&row, &settings)?;
-        let other_keys = access_of(&bucket, Some(&unnamed_key()));
+        let other_keys = access_of(&bucket, Some(&placeholder_key()));
         let mut keys = Vec::new();
         for key in all_keys.into_iter().map(Arc::new) {
             tokio::task::yield_now().await;
@@ -196,7 +196,7 @@ impl Admin {
 
     pub(super) async fn key_access(&self, key: KeyRow) -> AdminResult<Vec<AccessToBucket>> {
         let (key, mut all) = (Arc::new(key), self.all_settings().await?);
-        let mut found = Vec::new();
+        let mut accessible = Vec::new();
         for row in self.gateway.control.list_buckets().await? {
             tokio::task::yield_now().await;
             let settings = all.take(row.id);
@@ -206,7 +206,7 @@ impl Admin {
                 Err(_) => no_access("none (the bucket's settings cannot be read)"),
             };
             if rights_of(&key, row.id).any() || !access.grants.is_empty() {
-                found.push(AccessToBucket {
+                accessible.push(AccessToBucket {
                     id: row.id,
                     global_aliases: row.names(),
                     properties: properties(&row, &settings),
@@ -214,6 +214,6 @@ impl Admin {
                 });
             }
         }
-        Ok(found)
+        Ok(accessible)
     }
 }

@@ -33,7 +33,7 @@ pub(super) const DEADLINE: Duration = Duration::from_secs(2);
 /// Samples in an announcement: the current one, and the previous one in case an announcement was lost.
 const ANNOUNCED_SAMPLES: u64 = 2;
 /// How many nodes are queried for their gateway lists. The lists are identical, except after a restart or a network failure.
-const NODES_READ: usize = 3;
+const READ_FAN_OUT: usize = 3;
 
 pub struct Announcer {
     /// Uses the cluster's time, so that the samples of all gateways align.
@@ -108,7 +108,7 @@ impl Announcer {
     /// Runs for as long as the gateway does.
     pub async fn run(self: Arc<Self>) {
         let interval_ms = INTERVAL.as_millis() as u64;
-        let (mut before, mut traffic) = (RequestTotals::default(), TrafficSamples::new());
+        let (mut previous_totals, mut traffic) = (RequestTotals::default(), TrafficSamples::new());
         let mut last_broadcast = LastBroadcast::default();
         loop {
             tokio::time::sleep(Duration::from_millis(interval_ms - self.env.wall_millis() % interval_ms))
@@ -121,8 +121,8 @@ impl Announcer {
                 .iter()
                 .fold(RequestTotals::default(), |sum, port| sum.plus(&port.totals()));
             let sample = traffic.entry(step).or_default();
-            *sample = sample.plus(&totals.minus(&before));
-            before = totals;
+            *sample = sample.plus(&totals.minus(&previous_totals));
+            previous_totals = totals;
             traffic.retain(|other, _| other.abs_diff(step) < ANNOUNCED_SAMPLES);
             self.announce(traffic.clone(), &mut last_broadcast).await;
         }
@@ -133,7 +133,7 @@ impl Announcer {
         let announcement = &AnnounceGateway { info: self.info.clone(), traffic, bandwidth };
         self.own.record(announcement.clone(), self.env.now());
         let nodes = self.membership.connected_nodes();
-        let is_small = self.membership.peers().len() <= NODES_READ;
+        let is_small = self.membership.peers().len() <= READ_FAN_OUT;
         last_broadcast.rounds_ago += 1;
         let is_idle = announcement
             .traffic
@@ -176,7 +176,7 @@ impl Announcer {
     pub(super) async fn gateways(&self, with_traffic: bool) -> Gateways {
         let (cluster, request) = (self.membership.cluster(), ListGateways { with_traffic });
         let mut replies = Vec::new();
-        for nodes in self.membership.connected_nodes().chunks(NODES_READ) {
+        for nodes in self.membership.connected_nodes().chunks(READ_FAN_OUT) {
             let calls = nodes.iter().map(|node| cluster.request(*node, &request, DEADLINE));
             replies.extend(join_all(calls).await.into_iter().flatten());
             if !replies.is_empty() {

@@ -75,7 +75,7 @@ fn machine(id: NodeId, name: String, report: Option<BandwidthReport>) -> Machine
 fn catch_up(facts: &Facts, id: NodeId, node: &NodeFacts) -> Option<CatchUp> {
     let (report, layout) = (node.current()?, &facts.layout.current);
     let (blocks, secs) = match report.status.to_fetch {
-        Some(left) if left.blocks > 0 => (left.blocks, left.secs),
+        Some(backlog) if backlog.blocks > 0 => (backlog.blocks, backlog.secs),
         // A full node refuses writes, and learns only from anti-entropy what it has missed.
         _ if report.allowed_bytes() == 0 => return None,
         _ => (0, Some(0)),
@@ -97,7 +97,7 @@ fn zone(zone: Option<String>, mut machines: Vec<MachineBandwidth>) -> ZoneBandwi
         zone,
         upload: total(|machine| machine.upload),
         download: total(|machine| machine.download),
-        catch_up: nodes.map(|node| node.catch_up).reduce(|a, b| Some(slower(a?, b?))).flatten(),
+        catch_up: nodes.map(|node| node.catch_up).reduce(|a, b| Some(merge_catch_up(a?, b?))).flatten(),
         machines,
     }
 }
@@ -111,7 +111,7 @@ fn add_rates(a: TransferRate, b: TransferRate) -> TransferRate {
 }
 
 /// Combines two nodes' catch-up progress. Takes the longer time, because nodes fetch concurrently.
-fn slower(a: CatchUp, b: CatchUp) -> CatchUp {
+fn merge_catch_up(a: CatchUp, b: CatchUp) -> CatchUp {
     CatchUp {
         blocks: a.blocks.saturating_add(b.blocks),
         secs: a.secs.zip(b.secs).map(|(a, b)| a.max(b)),

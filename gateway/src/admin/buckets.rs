@@ -48,8 +48,8 @@ impl Admin {
             tokio::try_join!(self.gateway.control.list_buckets(), self.gateway.control.list_keys())?;
         let mut buckets = paged(call, buckets)?;
         if let Some(ids) = call.query.get("ids") {
-            let wanted: BTreeSet<&str> = ids.split(',').collect();
-            buckets.retain(|row| wanted.contains(&*row.id.to_string()));
+            let requested: BTreeSet<&str> = ids.split(',').collect();
+            buckets.retain(|row| requested.contains(&*row.id.to_string()));
         }
         let mut sizes = Vec::new();
         if call.flag("sizes") {
@@ -112,7 +112,7 @@ impl Admin {
         let found: Vec<&BucketRow> =
             buckets.iter().filter(|row| !text.is_empty() && row.id.to_string().starts_with(text)).collect();
         match found[..] {
-            [one] => Ok(one.id),
+            [bucket] => Ok(bucket.id),
             [] => Err(no_such_bucket(text)),
             _ => {
                 let found = found.iter().map(|row| (row.id.to_string(), row.names().join(", ")));
@@ -236,7 +236,7 @@ impl Admin {
             None if value.is_null() => return Ok(()),
             None => return Err(AdminError::bad(format!("there is no bucket setting `{name}`"))),
         };
-        let refused = |e: Refusal| AdminError::bad(format!("`{name}`: {e}"));
+        let invalid = |e: Refusal| AdminError::bad(format!("`{name}`: {e}"));
         let document = match value {
             Value::Null => None,
             Value::String(xml) if xml.trim_start_matches('\u{feff}').trim_start().starts_with('<') => {
@@ -246,8 +246,8 @@ impl Admin {
             value => {
                 let names = self.gateway.control.bucket_row(id).await?.names();
                 let value = aws_json::to_stored_format(kind, value.clone(), &names)
-                    .map_err(|why| refused(Refusal::Malformed(why)))?;
-                let with_location = |e| AdminError { location: policy_error_location(&value), ..refused(e) };
+                    .map_err(|reason| invalid(Refusal::Malformed(reason)))?;
+                let with_location = |e| AdminError { location: policy_error_location(&value), ..invalid(e) };
                 Some(kind.encode_json(value.to_string().as_bytes()).map_err(with_location)?)
             }
         };
@@ -287,8 +287,8 @@ impl Admin {
             };
         };
         let old = current.settings.get("policy");
-        let wanted = website.is_some().then_some(("", false));
-        let policy = policy::publish(policy::WEBSITE, old, &name, wanted)
+        let requested = website.is_some().then_some(("", false));
+        let policy = policy::publish(policy::WEBSITE, old, &name, requested)
             .map_err(|e| AdminError::bad(format!("the bucket's policy cannot be read: {e}")))?;
         if website.as_ref() != current.settings.get("website") {
             self.set_setting(id, "website", &website.unwrap_or_default()).await?;

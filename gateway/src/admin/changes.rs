@@ -152,7 +152,7 @@ fn target_details(body: &Value, buckets: &[String]) -> String {
     let listed = body["buckets"].as_array().map(|all| match all.len() - buckets.len() {
         0 if buckets.is_empty() => "no buckets listed".to_owned(),
         0 => format!("buckets {}", buckets.join(" ")),
-        more => format!("buckets {} and {more} more", buckets.join(" ")),
+        omitted => format!("buckets {} and {omitted} more", buckets.join(" ")),
     });
     let fields = [
         address("webhook at", &body["webhook"]),
@@ -176,9 +176,9 @@ fn feed_details(body: &Value) -> String {
 }
 
 fn skipped_events(body: &Value) -> String {
-    let which =
+    let selection =
         if body["all"] == true { "all waiting notifications" } else { "the oldest failing notification" };
-    format!("{which} for the target{}", quoted(&body["target"]))
+    format!("{selection} for the target{}", quoted(&body["target"]))
 }
 
 fn rights(body: &Value) -> String {
@@ -305,9 +305,9 @@ impl Admin {
     async fn dropped_events(&self, id: BucketId) -> String {
         let subscribers = self.feed_of(id).await.map(|feed| feed.subscribers).unwrap_or_default();
         details(subscribers.iter().filter(|subscriber| subscriber.backlog > 0).map(|subscriber| {
-            let about = if subscriber.backlog_capped { "more than " } else { "" };
+            let qualifier = if subscriber.backlog_capped { "more than " } else { "" };
             format!(
-                "{about}{} events were still waiting for the target \"{}\"",
+                "{qualifier}{} events were still waiting for the target \"{}\"",
                 subscriber.backlog, subscriber.target
             )
         }))
@@ -350,11 +350,11 @@ impl Admin {
             E::AllowBucketKey => format!("granted {} on {bucket} to {key}", rights(body)),
             E::DenyBucketKey => format!("revoked {} on {bucket} from {key}", rights(body)),
             E::RestoreObjects => {
-                let only = [
+                let options = [
                     with_affixes("only under ", &body["prefix"], ""),
                     text_if(&body["exact"], "newer objects deleted"),
                 ];
-                format!("restored {bucket} to {}{}", text(&body["at"]), details(only))
+                format!("restored {bucket} to {}{}", text(&body["at"]), details(options))
             }
             E::RepairObject => format!("repaired an object of {bucket} from its replica"),
             E::CreateBucketSnapshot => format!("took a snapshot{name} of {bucket}"),

@@ -54,8 +54,8 @@ impl Admin {
     pub(super) async fn forget_node(&self, request: ForgetClusterNode) -> AdminResult<ForgetClusterNode> {
         let (id, (layout, staged)) = (request.id, self.layout.current().await?);
         let name = self.name_of(id);
-        let refuse = |why: &str| {
-            let text = format!("node {name} cannot be forgotten: {why}");
+        let refuse = |reason: &str| {
+            let text = format!("node {name} cannot be forgotten: {reason}");
             Err(AdminError::conflict("NodeInUse", text))
         };
         if matches!(self.trust().role_of(id), Ok(Some(_))) {
@@ -112,7 +112,7 @@ impl Admin {
             removed: false,
             staged_role: None,
             disks: status.iter().flat_map(|status| &status.disks).map(disk_to_api).collect(),
-            resync_queue_len: status.as_ref().map(|s| s.to_fetch.map_or(0, |left| left.blocks)),
+            resync_queue_len: status.as_ref().map(|s| s.to_fetch.map_or(0, |backlog| backlog.blocks)),
             resync_secs_left: status.as_ref().and_then(|s| s.to_fetch?.secs),
             metadata_partition: status.map(|s| DiskSpace { available: s.metadata.0, total: s.metadata.1 }),
         }

@@ -57,10 +57,10 @@ impl HealthTracker {
 
     /// The events to log after a poll.
     pub(super) fn observe(&mut self, problems: &[String], layout: (u64, Phase)) -> Vec<(EventKind, String)> {
-        let now: BTreeMap<String, &String> = problems.iter().map(|text| (problem_key(text), text)).collect();
+        let current: BTreeMap<String, &String> = problems.iter().map(|text| (problem_key(text), text)).collect();
         let mut to_log = Vec::new();
-        let new = now.keys().filter(|problem_key| !self.logged.contains_key(*problem_key));
-        let resolved = self.logged.keys().filter(|problem_key| !now.contains_key(*problem_key));
+        let new = current.keys().filter(|problem_key| !self.logged.contains_key(*problem_key));
+        let resolved = self.logged.keys().filter(|problem_key| !current.contains_key(*problem_key));
         let unconfirmed: Vec<String> = new.chain(resolved).cloned().collect();
         self.unconfirmed.retain(|problem_key, _| unconfirmed.contains(problem_key));
         for problem_key in unconfirmed {
@@ -70,7 +70,7 @@ impl HealthTracker {
                 continue;
             }
             self.unconfirmed.remove(&problem_key);
-            match (self.logged.remove(&problem_key), now.get(&problem_key)) {
+            match (self.logged.remove(&problem_key), current.get(&problem_key)) {
                 (Some(text), _) => to_log.push((EventKind::Over, text)),
                 (None, Some(text)) => {
                     self.logged.insert(problem_key, (*text).clone());

@@ -37,11 +37,11 @@ impl Admin {
 
     async fn feed_with_failing_events(&self, id: BucketId) -> Result<BucketFeed, DomainError> {
         let mut feed = self.feed_of(id).await?;
-        for one in &mut feed.subscribers {
-            if one.kind == SubscriberKind::Notification && one.failing_secs.is_some() {
+        for subscriber in &mut feed.subscribers {
+            if subscriber.kind == SubscriberKind::Notification && subscriber.failing_secs.is_some() {
                 let row = self.gateway.control.bucket_row(id).await?;
-                let event = delivery::failing_event(&self.gateway, &row, &one.target).await?;
-                one.failing_event = event.and_then(event_to_api);
+                let event = delivery::failing_event(&self.gateway, &row, &subscriber.target).await?;
+                subscriber.failing_event = event.and_then(event_to_api);
             }
         }
         Ok(feed)
@@ -58,8 +58,8 @@ impl Admin {
             return Err(AdminError::bad("events must be kept for between 1 minute and 366 days"));
         }
         if max_events.is_some_and(|events| !MAX_EVENTS.contains(&events)) {
-            let (least, most) = MAX_EVENTS.into_inner();
-            return Err(AdminError::bad(format!("the limit of events must be between {least} and {most}")));
+            let (min, max) = MAX_EVENTS.into_inner();
+            return Err(AdminError::bad(format!("the limit of events must be between {min} and {max}")));
         }
         control.require(Capability::ChangeFeed)?;
         control.bucket_row(id).await?;

@@ -42,7 +42,7 @@ pub(super) use {
     capacity::usable_metadata,
     encryption::{encryption_notes, encryption_state, encryption_status, rejected_rows},
     facts::is_plain_name,
-    feeds::{feed_problems, unrecovered},
+    feeds::{feed_problems, unresolved_failures},
     hosts::{has_leave_request, leave_requests},
     links::zone_links,
     next_steps::next_steps,

@@ -163,7 +163,7 @@ mod tests {
     }
 
     /// A change from nodes 1, 2, 3 to 2, 3, 4, with 1, 2, 3 queued.
-    fn moving() -> ActiveLayout {
+    fn changing_layout() -> ActiveLayout {
         let empty = ActiveLayout::empty(PARAMETERS, 4);
         let first = empty.introduce(layout(&empty.current, &[1, 2, 3])).unwrap();
         let second = first.apply(layout(&first.current, &[2, 3, 4])).unwrap();
@@ -184,7 +184,7 @@ mod tests {
 
     #[test]
     fn history_shows_remaining_work_per_node() {
-        let layout = moving();
+        let layout = changing_layout();
         let (epoch, version) = (layout.epoch, layout.current.version);
         let behind = Progress { epoch: epoch - 2, synced: 1, partitions_left: 9, ..Progress::default() };
         let busy = Progress { epoch, synced: 1, partitions_left: 7, blocks_left: 8, ..Progress::default() };
@@ -205,7 +205,7 @@ mod tests {
 
     #[test]
     fn nodes_that_are_down_are_waited_for_only_where_a_quorum_needs_them() {
-        let layout = moving();
+        let layout = changing_layout();
         let acks = Acks::new();
         let mut liveness: BTreeMap<NodeId, Liveness> = (1..5).map(|i| (node(i), up())).collect();
         liveness.insert(node(3), down());
@@ -223,10 +223,10 @@ mod tests {
     #[test]
     fn stable_layout_waits_for_no_node() {
         let empty = ActiveLayout::empty(PARAMETERS, 4);
-        let none = history(&empty, &Acks::new(), &BTreeMap::new());
-        assert_eq!((none.current_version, none.versions.len(), none.update_trackers), (0, 0, None));
+        let empty_history = history(&empty, &Acks::new(), &BTreeMap::new());
+        assert_eq!((empty_history.current_version, empty_history.versions.len(), empty_history.update_trackers), (0, 0, None));
         let stable = empty.introduce(layout(&empty.current, &[1, 2, 3])).unwrap();
-        let at_rest = history(&stable, &Acks::new(), &BTreeMap::new());
-        assert_eq!((at_rest.min_ack, at_rest.versions.len(), at_rest.nodes.len()), (1, 1, 0));
+        let stable_history = history(&stable, &Acks::new(), &BTreeMap::new());
+        assert_eq!((stable_history.min_ack, stable_history.versions.len(), stable_history.nodes.len()), (1, 1, 0));
     }
 }

@@ -53,8 +53,8 @@ impl Admin {
     async fn find_key(&self, text: &str) -> AdminResult<KeyId> {
         let keys = self.gateway.control.list_keys().await?;
         let found = find_one("keys", text, &keys, |key| (key.id.to_string(), key.name.value.clone()))?;
-        let none = || AdminError::not_found("NoSuchAccessKey", format!("no key matches `{text}`"));
-        found.map(|key| key.id.clone()).ok_or_else(none)
+        let not_found = || AdminError::not_found("NoSuchAccessKey", format!("no key matches `{text}`"));
+        found.map(|key| key.id.clone()).ok_or_else(not_found)
     }
 
     pub(super) async fn create_key(

@@ -38,13 +38,13 @@ impl Admin {
         let mut roles: Vec<(NodeId, Option<Role>)> = Vec::new();
         for change in request.roles {
             if let RoleChange::Assign { id, .. } = change {
-                self.check_may_store(id).map_err(ApplyError::BadRequest)?;
+                self.check_storage_allowed(id).map_err(ApplyError::BadRequest)?;
             }
             roles.push(check_change(newest, &staged, change)?);
         }
-        let check = |wanted| check_parameters(staged.parameters_for(newest), wanted);
+        let check = |requested| check_parameters(staged.parameters_for(newest), requested);
         let parameters = request.parameters.map(check).transpose()?;
-        let partition_bits = match request.parameters.and_then(|wanted| wanted.partition_bits) {
+        let partition_bits = match request.parameters.and_then(|requested| requested.partition_bits) {
             Some(bits) => self.partition_bits_to_stage(newest, bits)?,
             None => None,
         };
@@ -80,7 +80,7 @@ impl Admin {
         if !newest.is_empty() {
             return Ok(None);
         }
-        match self.layout.may_choose_partitions() {
+        match self.layout.require_partition_count_support() {
             Ok(()) => Ok(Some(bits)),
             Err(_) if bits == newest.bits => Ok(None),
             Err(refusal) => Err(refusal.into()),
@@ -245,9 +245,9 @@ impl Admin {
         let facts = self.monitor.facts();
         let ids = layout.roles.keys().copied().chain(staged.roles().map(|(id, _)| id));
         let hostnames = ids.filter_map(|id| Some((id, facts.nodes.get(&id)?.name()?.to_owned()))).collect();
-        let (roles, wanted) = (staged.apply_to(layout), staged.parameters_for(layout));
-        let mut warnings = layout_warnings(&facts, &roles, wanted.replication_factor);
-        if has_shares(&roles, wanted.coding) {
+        let (roles, requested) = (staged.apply_to(layout), staged.parameters_for(layout));
+        let mut warnings = layout_warnings(&facts, &roles, requested.replication_factor);
+        if has_shares(&roles, requested.coding) {
             warnings.extend(majority_warning(&roles));
         }
         ClusterLayout { hostnames, warnings, ..layout_to_api(layout, staged) }
@@ -353,14 +353,14 @@ fn check_partition_bits(newest: &Layout, bits: u8) -> Result<(), ApplyError> {
     }))
 }
 
-fn check_parameters(now: Parameters, wanted: LayoutParameters) -> Result<Parameters, ApplyError> {
-    let replication_factor = wanted.replication_factor.unwrap_or(now.replication_factor);
+fn check_parameters(current: Parameters, requested: LayoutParameters) -> Result<Parameters, ApplyError> {
+    let replication_factor = requested.replication_factor.unwrap_or(current.replication_factor);
     if !REPLICATION_FACTORS.contains(&replication_factor) {
         let text = format!("the replication factor must be one of {REPLICATION_FACTORS:?}");
         return Err(ApplyError::BadRequest(text));
     }
-    let zone_redundancy = wanted.zone_redundancy.unwrap_or(now.zone_redundancy);
-    Ok(Parameters { replication_factor, zone_redundancy, coding: wanted.coding.unwrap_or(now.coding) })
+    let zone_redundancy = requested.zone_redundancy.unwrap_or(current.zone_redundancy);
+    Ok(Parameters { replication_factor, zone_redundancy, coding: requested.coding.unwrap_or(current.coding) })
 }
 
 /// A layout with staged changes, as the admin API returns it.
@@ -454,8 +454,8 @@ mod tests {
             lines[0].starts_with("Copies of each partition: 3 before, 5 after; 32 are made and 0 dropped.")
         );
         assert!(lines[1].starts_with("Data to copy: about 2.0 MB at most (1.0 MB stored"), "{lines:?}");
-        let (back, moved) = layout(Some(&five), 5, 3);
-        let lines = describe_moves(&five, &back, moved, Some(1_000_000));
+        let (reduced, moved) = layout(Some(&five), 5, 3);
+        let lines = describe_moves(&five, &reduced, moved, Some(1_000_000));
         assert!(lines[0].contains("5 before, 3 after; 0 are made and 32 dropped"), "{lines:?}");
         assert_eq!(lines.len(), 1, "nothing is copied");
         assert!(describe_moves(&three, &three, 4, None).is_empty(), "no estimate without the stored size");

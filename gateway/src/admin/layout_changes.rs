@@ -210,7 +210,7 @@ impl LayoutManager {
             let previous = newest.clone();
             self.env.run_blocking(move || compute(Some(&previous), &roles, &parameters, bits)).await??
         };
-        check_partitions(newest.bits, bits, self.may_choose_partitions())?;
+        check_partitions(newest.bits, bits, self.require_partition_count_support())?;
         Ok(Plan { layout, explanation })
     }
 
@@ -246,28 +246,28 @@ impl LayoutManager {
         let previous = before.newest().clone();
         let agreed = self
             .agreement
-            .change(|now| {
-                if *now.newest() != previous {
-                    return Err(ApplyError::Conflict { version: now.newest().version });
+            .change(|latest| {
+                if *latest.newest() != previous {
+                    return Err(ApplyError::Conflict { version: latest.newest().version });
                 }
-                Ok(now.apply(layout.clone())?)
+                Ok(latest.apply(layout.clone())?)
             })
             .await;
         let active = match agreed {
             Ok(active) => active,
             Err(error) => {
                 // The layout may have been decided, and the epoch advanced, before this gateway learned the outcome.
-                let now = self.cluster().layout();
-                let known = now.old.iter().chain([&now.current]).chain(&now.queued);
+                let latest = self.cluster().layout();
+                let known = latest.old.iter().chain([&latest.current]).chain(&latest.queued);
                 if !known.into_iter().any(|known| *known == layout) {
                     return Err(error);
                 }
-                (*now).clone()
+                (*latest).clone()
             }
         };
-        let mut rest = staged;
-        rest.clear(cleared);
-        if let Err(error) = self.send_staged(&rest).await {
+        let mut remaining = staged;
+        remaining.clear(cleared);
+        if let Err(error) = self.send_staged(&remaining).await {
             tracing::warn!(%error, version, "the layout was applied, but its staged changes could not be cleared; run `hayloft layout revert`");
         }
         Ok(Applied { layout, previous, explanation, active })
@@ -285,7 +285,7 @@ impl LayoutManager {
 
     /// Whether a number of partitions may be staged or applied. Release 0.2 ignores a staged number, and its gateways cannot
     /// serve a cluster that has more than 256. Nodes without a role count too, because no node has one yet.
-    pub fn may_choose_partitions(&self) -> Result<(), UpgradeRequired> {
+    pub fn require_partition_count_support(&self) -> Result<(), UpgradeRequired> {
         self.require_on_all_nodes(Capability::PartitionCount)
     }
 
@@ -367,9 +367,9 @@ impl LayoutManager {
         }
         let agreed = self
             .agreement
-            .change(|now| {
-                Self::check_change(now, version)?;
-                Ok::<_, ApplyError>(now.skip(&dead)?)
+            .change(|latest| {
+                Self::check_change(latest, version)?;
+                Ok::<_, ApplyError>(latest.skip(&dead)?)
             })
             .await?;
         let behind = |node: &&NodeId| acks.get(node).is_none_or(|progress| progress.epoch < agreed.epoch);
@@ -396,14 +396,14 @@ impl LayoutManager {
 /// Refuses a first layout that changes the number of partitions while a member is too old. The check at staging is not enough:
 /// the member may have started since, and the default for a large layout is never staged.
 fn check_partitions(
-    present_bits: u8,
+    current_bits: u8,
     next_bits: u8,
-    may_choose: Result<(), UpgradeRequired>,
+    capability_check: Result<(), UpgradeRequired>,
 ) -> Result<(), ApplyError> {
-    if next_bits == present_bits {
+    if next_bits == current_bits {
         return Ok(());
     }
-    may_choose.map_err(|refusal| ApplyError::PartitionsNeedUpgrade {
+    capability_check.map_err(|refusal| ApplyError::PartitionsNeedUpgrade {
         partitions: 2_usize.saturating_pow(u32::from(next_bits)),
         members: list_members(&refusal.members),
         since: Capability::PartitionCount.since(),

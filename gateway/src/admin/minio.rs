@@ -70,7 +70,7 @@ impl<H: Handler> WithMinioPaths<H> {
             }
             Route::Live | Route::Ready => StatusCode::OK,
             Route::Maintenance
-                if self.monitor.health().redundancy.is_some_and(|left| left.zone_failures_tolerated > 0) =>
+                if self.monitor.health().redundancy.is_some_and(|redundancy| redundancy.zone_failures_tolerated > 0) =>
             {
                 StatusCode::OK
             }
@@ -115,7 +115,7 @@ impl<H: Handler> Handler for WithMinioPaths<H> {
         })
     }
 
-    fn refuse(&self, request: &Parts, info: &RequestInfo, why: Refusal) -> Response<ResponseBody> {
-        self.s3.refuse(request, info, why)
+    fn refuse(&self, request: &Parts, info: &RequestInfo, reason: Refusal) -> Response<ResponseBody> {
+        self.s3.refuse(request, info, reason)
     }
 }

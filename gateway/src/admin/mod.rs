@@ -138,7 +138,7 @@ impl AdminError {
     }
 
     /// Whether a retry may succeed.
-    pub(crate) fn is_outage(&self) -> bool {
+    pub(crate) fn is_transient(&self) -> bool {
         self.status.is_server_error()
     }
 
@@ -266,13 +266,13 @@ impl Handler for Admin {
         &self,
         request: &http::request::Parts,
         _: &RequestInfo,
-        why: Refusal,
+        reason: Refusal,
     ) -> Response<ResponseBody> {
-        let code = match why {
+        let code = match reason {
             Refusal::Overloaded => "SlowDown",
             Refusal::HeadersTooLarge => "RequestHeaderSectionTooLarge",
         };
-        let (status, message) = why.status_and_message();
+        let (status, message) = reason.status_and_message();
         self.error(request.uri.path(), &AdminError::new(status, code, message))
     }
 }
@@ -329,8 +329,8 @@ impl Admin {
         let call = Call { query, body, holder };
         let change = self.change(endpoint, &call).await;
         let mut response = self.run(endpoint, &call).await?;
-        if let Some(what) = change.and_then(|what| self.with_outcome(endpoint, what, &call, &response)) {
-            self.log_change(endpoint, &call, what).await;
+        if let Some(description) = change.and_then(|description| self.with_outcome(endpoint, description, &call, &response)) {
+            self.log_change(endpoint, &call, description).await;
         }
         if omits_extensions {
             strict::remove_extensions(endpoint, &mut response);

@@ -25,7 +25,7 @@ fn node_usage(status: &NodeStatus, resync_errors: usize) -> NodeUsage {
         let (available, total) = (human_size(disk.available), human_size(disk.total));
         format!("{}: {available} of {total} free, {}", disk.path, disk.health)
     });
-    let resync_queue_len = status.to_fetch.map_or(0, |left| left.blocks);
+    let resync_queue_len = status.to_fetch.map_or(0, |backlog| backlog.blocks);
     NodeUsage {
         freeform: disks.collect::<Vec<_>>().join("\n"),
         table_stats: Vec::new(),
@@ -121,10 +121,10 @@ impl Admin {
     }
 
     /// Dials each address and reports whether the expected node answered. Gossip does the rest of discovery.
-    pub(super) async fn connect_nodes(&self, wanted: Vec<String>) -> Vec<ConnectionResult> {
+    pub(super) async fn connect_nodes(&self, requested: Vec<String>) -> Vec<ConnectionResult> {
         let pool = self.membership.cluster().pool();
-        let dial = |wanted: String| async move {
-            let (id, address) = wanted.rsplit_once('@').unwrap_or(("", &wanted));
+        let dial = |requested: String| async move {
+            let (id, address) = requested.rsplit_once('@').unwrap_or(("", &requested));
             let error = match pool.dial_unknown(address).await {
                 Ok(found) if id.is_empty() || found.to_string().starts_with(id) => None,
                 Ok(found) => Some(format!("{address} is node {found}")),
@@ -132,7 +132,7 @@ impl Admin {
             };
             ConnectionResult { success: error.is_none(), error }
         };
-        let found = join_all(wanted.into_iter().map(dial)).await;
+        let found = join_all(requested.into_iter().map(dial)).await;
         self.membership.gossip_now();
         found
     }

@@ -80,8 +80,8 @@ impl Admin {
                 let pool = self.membership.cluster().pool();
                 let up = known.into_keys().filter(|node| pool.peer_stats(*node).connected);
                 let nearest = up.min_by_key(|node| pool.peer_stats(*node).srtt);
-                let none = || AdminError::not_found("NoSuchNode", "no storage node responded");
-                return Ok(vec![nearest.ok_or_else(none)?]);
+                let not_found = || AdminError::not_found("NoSuchNode", "no storage node responded");
+                return Ok(vec![nearest.ok_or_else(not_found)?]);
             }
             Some(selector) => selector,
         };
@@ -149,9 +149,9 @@ impl Admin {
             RepairType::Scrub(ScrubCommand::Cancel) => wire::Repair::ScrubCancel,
         };
         // Reconnect first: a node that has just restarted would otherwise miss the repair, and keep missing this gateway's writes.
-        let (pool, mut absent) = (self.membership.cluster().pool(), self.nodes(call)?);
-        absent.retain(|node| !pool.peer_stats(*node).connected);
-        futures::future::join_all(absent.chunks(1).map(|node| pool.reach(node, RECONNECT_TIMEOUT))).await;
+        let (pool, mut disconnected) = (self.membership.cluster().pool(), self.nodes(call)?);
+        disconnected.retain(|node| !pool.peer_stats(*node).connected);
+        futures::future::join_all(disconnected.chunks(1).map(|node| pool.reach(node, RECONNECT_TIMEOUT))).await;
         self.call_nodes(call, wire::LaunchRepair { repair }, DEADLINE, |()| ()).await
     }
 
@@ -187,8 +187,8 @@ impl Admin {
 
     pub(super) async fn worker_info(&self, call: &Call) -> AdminResult<PerNode<Worker>> {
         let request: GetWorkerInfo = call.json()?;
-        let found = |workers| workers_to_api(workers).into_iter().find(|worker| worker.id == request.id);
-        let all = self.call_nodes(call, wire::ListWorkers {}, DEADLINE, found).await?;
+        let find_worker = |workers| workers_to_api(workers).into_iter().find(|worker| worker.id == request.id);
+        let all = self.call_nodes(call, wire::ListWorkers {}, DEADLINE, find_worker).await?;
         let missing = || format!("there is no worker {}", request.id);
         let replied = all.success.into_iter().map(|(node, worker)| (node, worker.ok_or_else(missing)));
         Ok(per_node(replied.chain(all.error.into_iter().map(|(node, error)| (node, Err(error))))))
@@ -417,13 +417,13 @@ mod tests {
 
     #[test]
     fn trust_preview_counts_only_unserved_partitions_that_peers_cannot_restore() {
-        let none = Loss { partitions: 8, ..Loss::default() };
-        let alone = Loss { affected: 8, rows: 8, ..none };
+        let no_loss = Loss { partitions: 8, ..Loss::default() };
+        let total_loss = Loss { affected: 8, rows: 8, ..no_loss };
         for (waiting, loss, at_risk, text) in [
-            (0, alone, 0, "nothing is lost"),
-            (8, none, 0, "can refill"),
-            (3, alone, 3, "lacks is lost in 3 of 8"),
-            (8, Loss { affected: 5, recent_writes: 5, ..none }, 5, "Recent writes can be lost in 5 of 8"),
+            (0, total_loss, 0, "nothing is lost"),
+            (8, no_loss, 0, "can refill"),
+            (3, total_loss, 3, "lacks is lost in 3 of 8"),
+            (8, Loss { affected: 5, recent_writes: 5, ..no_loss }, 5, "Recent writes can be lost in 5 of 8"),
         ] {
             let preview = trust_preview(waiting, loss);
             assert!(

@@ -27,24 +27,24 @@ const DEAD_BYTES: &str = "dead bytes in packed files";
 const LOST_BLOCK: &str = "block without a good copy on any node";
 const LOST_REFERENCE: &str = "version without its reference";
 const MISSING_BLOCK: &str = "missing block";
-const NEEDS_ABSENT: &str = "block that needs an unreachable node";
+const NEEDS_UNREACHABLE_NODE: &str = "block that needs an unreachable node";
 const UNLISTED: &str = "block whose object does not fit in the list";
 const UNREACHABLE: &str = "replica unreachable";
 const ACKNOWLEDGED_UNLISTED: &str = "further acknowledged losses do not fit in the list";
 
 /// A list of unreadable objects in the report.
-struct List {
+struct LossList {
     kinds: &'static [&'static str],
     heading: &'static str,
     field: &'static str,
 }
 
-const TO_RESTORE: List = List {
-    kinds: &[LOST_BLOCK, LOST_REFERENCE, NEEDS_ABSENT],
+const TO_RESTORE: LossList = LossList {
+    kinds: &[LOST_BLOCK, LOST_REFERENCE, NEEDS_UNREACHABLE_NODE],
     heading: "Objects to restore",
     field: "lostObjects",
 };
-const ACKNOWLEDGED: List = List {
+const ACKNOWLEDGED: LossList = LossList {
     kinds: &["acknowledged loss"],
     heading: "Unreadable versions whose loss was acknowledged",
     field: "acknowledgedLosses",
@@ -58,7 +58,7 @@ const ADVICE: [(&str, &str); 5] = [
          was in that partition cannot be listed.",
     ),
     (
-        NEEDS_ABSENT,
+        NEEDS_UNREACHABLE_NODE,
         "Some objects cannot be read until an unreachable node returns, and are lost if it never does. Keep its disks.",
     ),
     (
@@ -83,43 +83,43 @@ pub(crate) async fn verify(client: &Client, verify: &Verify) -> anyhow::Result<R
     if started.success.is_empty() {
         return Ok(report(json, String::new(), &started.error));
     }
-    let round = |node: &NodeId| before.success.get(node).map_or(0, |findings| findings.round);
+    let previous_round = |node: &NodeId| before.success.get(node).map_or(0, |findings| findings.round);
     let (mut polls, mut reported) = (0, BTreeSet::new());
     let mut progress = Progress { line: ProgressLine::new(), since: Instant::now() };
     loop {
         tokio::time::sleep(POLL_INTERVAL).await;
-        let (mut json, mut answers) =
+        let (mut json, mut responses) =
             get::<Verification>(client, Endpoint::GetVerification, &verify.on).await?;
         // Report nodes that failed to start this verification as errors, because their findings are from an earlier round.
         for (node, error) in &started.error {
-            answers.success.remove(node);
-            answers.error.insert(*node, error.clone());
+            responses.success.remove(node);
+            responses.error.insert(*node, error.clone());
         }
-        for (node, _) in answers.success.extract_if(.., |node, findings| findings.round <= round(node)) {
-            answers.error.insert(node, "it restarted during the verification; run it again".to_owned());
+        for (node, _) in responses.success.extract_if(.., |node, findings| findings.round <= previous_round(node)) {
+            responses.error.insert(node, "it restarted during the verification; run it again".to_owned());
         }
-        if answers.success.values().any(|findings| findings.running) {
+        if responses.success.values().any(|findings| findings.running) {
             polls += 1;
             if polls % POLLS_PER_CHECK == 0 {
                 progress.line.clear();
                 report_blocked(client, verify, &mut reported).await;
-                progress.show(&answers);
+                progress.show(&responses);
             }
             continue;
         }
         progress.line.clear();
-        let lists = [TO_RESTORE, ACKNOWLEDGED].map(|list| (lost_objects(&list, &answers), list));
+        let lists = [TO_RESTORE, ACKNOWLEDGED].map(|list| (lost_objects(&list, &responses), list));
         let has_losses = lists.iter().any(|(lost, _)| !lost.is_empty());
         let buckets = if has_losses { bucket_names(client).await } else { BTreeMap::new() };
         let listed: String = lists.iter().map(|(lost, list)| show_lost(list, lost, &buckets)).collect();
-        let wrong = count_problems(&answers);
+        let problem_count = count_problems(&responses);
         let is_affected = |id: &str| lists[0].0.keys().any(|object| object.contains(id));
         let repair = if has_losses { replica_advice(client, is_affected).await } else { "" };
-        let text = format!("{}{listed}\n{repair}{}", found(&answers), verdict(&answers, wrong));
+        let text = format!("{}{listed}\n{repair}{}", findings_table(&responses), verdict(&responses, problem_count));
         if let Some(json) = json.as_object_mut() {
-            json.insert("error".into(), json!(answers.error));
+            json.insert("error".into(), json!(responses.error));
             if let Some(Value::Object(success)) = json.get_mut("success") {
-                for node in answers.error.keys() {
+                for node in responses.error.keys() {
                     success.remove(&node.to_string());
                 }
             }
@@ -127,15 +127,15 @@ pub(crate) async fn verify(client: &Client, verify: &Verify) -> anyhow::Result<R
                 let objects = lost.iter().filter_map(|(object, block)| lost_json(object, block, &buckets));
                 json.insert(list.field.into(), objects.collect());
             }
-            let is_truncated = answers.success.values().any(|findings| {
+            let is_truncated = responses.success.values().any(|findings| {
                 findings.wrong.contains_key(UNLISTED)
                     || findings.samples.iter().any(|sample| sample == ACKNOWLEDGED_UNLISTED)
             });
             json.insert("isLostListComplete".into(), (!is_truncated).into());
         }
-        let mut report = report(json, text, &answers.error);
-        if wrong > 0 && report.refusal.is_none() {
-            report.refusal = Some(format!("verification found {wrong} problems"));
+        let mut report = report(json, text, &responses.error);
+        if problem_count > 0 && report.refusal.is_none() {
+            report.refusal = Some(format!("verification found {problem_count} problems"));
         }
         return Ok(report);
     }
@@ -149,10 +149,10 @@ struct Progress {
 }
 
 impl Progress {
-    fn show(&mut self, answers: &PerNode<Verification>) {
+    fn show(&mut self, responses: &PerNode<Verification>) {
         let permille =
             |findings: &Verification| findings.progress.0.saturating_mul(1000) / findings.progress.1.max(1);
-        let done = answers.success.values().map(permille).min().unwrap_or(0);
+        let done = responses.success.values().map(permille).min().unwrap_or(0);
         let mut text = format!("Verifying: {} %", done / 10);
         if done == 0 {
             self.since = Instant::now();
@@ -188,9 +188,9 @@ async fn report_blocked(client: &Client, verify: &Verify, reported: &mut BTreeSe
 }
 
 /// The number of each kind of problem. Several nodes report the same lost block, so those counts are not added.
-fn problems_by_kind(answers: &PerNode<Verification>) -> BTreeMap<&str, u64> {
+fn problems_by_kind(responses: &PerNode<Verification>) -> BTreeMap<&str, u64> {
     let mut kinds: BTreeMap<&str, u64> = BTreeMap::new();
-    for (kind, count) in answers.success.values().flat_map(|findings| &findings.wrong) {
+    for (kind, count) in responses.success.values().flat_map(|findings| &findings.wrong) {
         let total = kinds.entry(kind.as_str()).or_default();
         *total = if kind == LOST_BLOCK { (*total).max(*count) } else { *total + *count };
     }
@@ -198,35 +198,35 @@ fn problems_by_kind(answers: &PerNode<Verification>) -> BTreeMap<&str, u64> {
 }
 
 /// Counts the problems. If a node is down, "replica unreachable" findings are excluded: they only mean that the verification is incomplete.
-fn count_problems(answers: &PerNode<Verification>) -> u64 {
-    let mut kinds = problems_by_kind(answers);
+fn count_problems(responses: &PerNode<Verification>) -> u64 {
+    let mut kinds = problems_by_kind(responses);
     kinds.remove(UNLISTED);
-    if !answers.error.is_empty() {
+    if !responses.error.is_empty() {
         kinds.remove(UNREACHABLE);
     }
     kinds.values().sum()
 }
 
 /// Parses the object and the block from a sample finding about a lost block.
-fn lost_block<'a>(list: &List, sample: &'a str) -> Option<(&'a str, &'a str)> {
+fn lost_block<'a>(list: &LossList, sample: &'a str) -> Option<(&'a str, &'a str)> {
     let (_, text) = sample.split_once(": ").filter(|(kind, _)| list.kinds.contains(kind))?;
     let (block, object) = text.split_once(", of ")?;
     Some((object, block))
 }
 
 /// Maps each object that any node reported to one of its lost blocks.
-fn lost_objects<'a>(list: &List, answers: &'a PerNode<Verification>) -> BTreeMap<&'a str, &'a str> {
-    let samples = answers.success.values().flat_map(|findings| &findings.samples);
+fn lost_objects<'a>(list: &LossList, responses: &'a PerNode<Verification>) -> BTreeMap<&'a str, &'a str> {
+    let samples = responses.success.values().flat_map(|findings| &findings.samples);
     samples.filter_map(|sample| lost_block(list, sample)).collect()
 }
 
 /// Converts a node's description, `object "KEY" in bucket ID[, version ID | , unfinished upload ID]`, into JSON for scripts.
 fn lost_json(object: &str, block: &str, buckets: &BTreeMap<String, String>) -> Option<Value> {
-    let (key, place) = object.strip_prefix("object ")?.rsplit_once(" in bucket ")?;
-    let (id, which) = place.split_once(", ").unwrap_or((place, ""));
+    let (key, location) = object.strip_prefix("object ")?.rsplit_once(" in bucket ")?;
+    let (id, qualifier) = location.split_once(", ").unwrap_or((location, ""));
     Some(json!({
         "bucketId": id, "bucket": buckets.get(id), "key": unquote(key)?, "block": block,
-        "version": which.strip_prefix("version "), "upload": which.strip_prefix("unfinished upload "),
+        "version": qualifier.strip_prefix("version "), "upload": qualifier.strip_prefix("unfinished upload "),
     }))
 }
 
@@ -250,10 +250,10 @@ fn unquote(quoted: &str) -> Option<String> {
     Some(text)
 }
 
-fn show_lost(list: &List, lost: &BTreeMap<&str, &str>, buckets: &BTreeMap<String, String>) -> String {
-    let named = |object: &str| {
-        let (key, place) = object.rsplit_once(" in bucket ")?;
-        let (id, version) = place.split_at(place.find(',').unwrap_or(place.len()));
+fn show_lost(list: &LossList, lost: &BTreeMap<&str, &str>, buckets: &BTreeMap<String, String>) -> String {
+    let with_bucket_name = |object: &str| {
+        let (key, location) = object.rsplit_once(" in bucket ")?;
+        let (id, version) = location.split_at(location.find(',').unwrap_or(location.len()));
         Some(format!("{key} in bucket {}{version}", buckets.get(id)?))
     };
     let mut text = if lost.is_empty() {
@@ -262,7 +262,7 @@ fn show_lost(list: &List, lost: &BTreeMap<&str, &str>, buckets: &BTreeMap<String
         format!("\n{}, each with one of its lost blocks:\n", list.heading)
     };
     for (&object, block) in lost {
-        let object = named(object).unwrap_or_else(|| object.to_owned());
+        let object = with_bucket_name(object).unwrap_or_else(|| object.to_owned());
         let _ = writeln!(text, "  {}: {}", printable(&object), printable(block));
     }
     text
@@ -272,31 +272,31 @@ fn pending_items(findings: &Verification) -> u64 {
     findings.pending.iter().filter(|(kind, _)| *kind != DEAD_BYTES).map(|(_, count)| count).sum()
 }
 
-fn verdict(answers: &PerNode<Verification>, wrong: u64) -> String {
-    let (nodes, silent) = (answers.success.len(), answers.error.len());
-    if wrong > 0 {
-        let has = |kind: &str| answers.success.values().any(|findings| findings.wrong.contains_key(kind));
+fn verdict(responses: &PerNode<Verification>, problem_count: u64) -> String {
+    let (nodes, unresponsive) = (responses.success.len(), responses.error.len());
+    if problem_count > 0 {
+        let has_finding = |kind: &str| responses.success.values().any(|findings| findings.wrong.contains_key(kind));
         let advice = ADVICE
             .iter()
-            .filter(|(kind, _)| has(kind))
+            .filter(|(kind, _)| has_finding(kind))
             .fold(String::new(), |all, (_, text)| all + text + "\n");
-        let next = if has(LOST_BLOCK) {
+        let next_step = if has_finding(LOST_BLOCK) {
             "Unless `hayloft status` names a node or disk that may have them, the cluster cannot rebuild the lost blocks; `hayloft block purge` gives them up."
-        } else if has(NEEDS_ABSENT) {
+        } else if has_finding(NEEDS_UNREACHABLE_NODE) {
             "Bring the node back, then verify again."
         } else {
             "Run `hayloft repair tables` and `hayloft repair blocks`, then verify again."
         };
-        return format!("{advice}FAILED: {wrong} problems found. {next}\n");
+        return format!("{advice}FAILED: {problem_count} problems found. {next_step}\n");
     }
-    if silent > 0 || nodes == 0 {
+    if unresponsive > 0 || nodes == 0 {
         return format!(
-            "INCOMPLETE: {silent} nodes did not answer; no problems found on {nodes} others. `hayloft status` shows which are down. \
+            "INCOMPLETE: {unresponsive} nodes did not answer; no problems found on {nodes} others. `hayloft status` shows which are down. \
              Verify again when they are back.\n"
         );
     }
-    let is_pending = answers.success.values().any(|findings| !findings.pending.is_empty());
-    let is_fetching = answers.success.values().any(|findings| findings.pending.contains_key(MISSING_BLOCK));
+    let is_pending = responses.success.values().any(|findings| !findings.pending.is_empty());
+    let is_fetching = responses.success.values().any(|findings| findings.pending.contains_key(MISSING_BLOCK));
     let pending = if is_fetching {
         " Some copies are still being fetched: remove no disk or node until no missing block is pending."
     } else if is_pending {
@@ -307,12 +307,12 @@ fn verdict(answers: &PerNode<Verification>, wrong: u64) -> String {
     format!("OK: no problems found on {nodes} nodes.{pending}\n")
 }
 
-fn found(answers: &PerNode<Verification>) -> String {
+fn findings_table(responses: &PerNode<Verification>) -> String {
     let mut table = Table::new(&["Node", ">Rows", ">References", ">Blocks", ">Bytes", ">Wrong", ">Pending"]);
     let mut kinds: BTreeMap<(&str, &str), u64> =
-        problems_by_kind(answers).into_iter().map(|(kind, count)| (("wrong", kind), count)).collect();
+        problems_by_kind(responses).into_iter().map(|(kind, count)| (("wrong", kind), count)).collect();
     let mut samples = Vec::new();
-    for (node, findings) in &answers.success {
+    for (node, findings) in &responses.success {
         table.row([
             node.short(),
             findings.rows.to_string(),
@@ -332,14 +332,14 @@ fn found(answers: &PerNode<Verification>) -> String {
         samples.extend(others.map(|sample| format!("  {}: {}\n", node.short(), printable(sample))));
     }
     let mut text = table.to_string();
-    for ((what, kind), count) in kinds {
+    for ((category, kind), count) in kinds {
         let count = match kind {
             DEAD_BYTES => human_size(count),
             LOST_BLOCK => format!("at least {count}"),
             _ => count.to_string(),
         };
         // Writing to a String cannot fail.
-        let _ = writeln!(text, "{what}: {kind}: {count}");
+        let _ = writeln!(text, "{category}: {kind}: {count}");
     }
     text + &samples.concat()
 }
@@ -352,13 +352,13 @@ mod tests {
     fn verify_counts_bytes_apart_from_items_and_ends_with_a_verdict() {
         let pending = [(DEAD_BYTES.to_owned(), 77_000), ("tombstone".to_owned(), 186)].into();
         let success = [(NodeId([1; 32]), Verification { pending, ..Verification::default() })].into();
-        let mut answers = PerNode { success, error: BTreeMap::new() };
-        let text = found(&answers);
+        let mut responses = PerNode { success, error: BTreeMap::new() };
+        let text = findings_table(&responses);
         assert!(text.contains(" 186\npending: dead bytes in packed files: 77.0 kB\n"), "{text}");
-        assert!(verdict(&answers, 0).starts_with("OK"));
-        assert!(verdict(&answers, 2).starts_with("FAILED: 2"));
-        answers.error.insert(NodeId([2; 32]), "timeout".into());
-        assert!(verdict(&answers, 0).starts_with("INCOMPLETE"));
+        assert!(verdict(&responses, 0).starts_with("OK"));
+        assert!(verdict(&responses, 2).starts_with("FAILED: 2"));
+        responses.error.insert(NodeId([2; 32]), "timeout".into());
+        assert!(verdict(&responses, 0).starts_with("INCOMPLETE"));
     }
 
     #[test]
@@ -372,12 +372,12 @@ mod tests {
         let findings =
             Verification { wrong: [(LOST_BLOCK.to_owned(), 3)].into(), samples, ..Verification::default() };
         let success = [(NodeId([1; 32]), findings.clone()), (NodeId([2; 32]), findings)].into();
-        let answers = PerNode { success, error: BTreeMap::new() };
-        assert_eq!(count_problems(&answers), 3);
-        assert!(found(&answers).ends_with("on any node: at least 3\n"));
+        let responses = PerNode { success, error: BTreeMap::new() };
+        assert_eq!(count_problems(&responses), 3);
+        assert!(findings_table(&responses).ends_with("on any node: at least 3\n"));
         let text = show_lost(
             &TO_RESTORE,
-            &lost_objects(&TO_RESTORE, &answers),
+            &lost_objects(&TO_RESTORE, &responses),
             &[("01".to_owned(), "photos".to_owned())].into(),
         );
         let lines: Vec<&str> = text.lines().skip(2).collect();
@@ -402,10 +402,10 @@ mod tests {
     fn an_unreachable_replica_is_a_problem_unless_a_node_did_not_answer() {
         let wrong = [(UNREACHABLE.to_owned(), 1)].into();
         let success = [(NodeId([1; 32]), Verification { wrong, ..Verification::default() })].into();
-        let mut answers = PerNode { success, error: BTreeMap::new() };
-        assert_eq!(count_problems(&answers), 1);
-        answers.error.insert(NodeId([2; 32]), "peer unreachable".into());
-        assert_eq!(count_problems(&answers), 0);
+        let mut responses = PerNode { success, error: BTreeMap::new() };
+        assert_eq!(count_problems(&responses), 1);
+        responses.error.insert(NodeId([2; 32]), "peer unreachable".into());
+        assert_eq!(count_problems(&responses), 0);
     }
 
     #[test]

@@ -6,14 +6,14 @@ use hayloft_common::plan::{Plan, PlanSite, SchemeEstimate, Simulated};
 use std::fmt::Write as _;
 
 /// The minimum number of simulated losses for a comparison. With fewer, sampling error alone can reach 10 %.
-const ENOUGH_CASES: u64 = 1000;
-/// The largest difference that counts as agreement: three standard errors at [`ENOUGH_CASES`].
+const MIN_CASES: u64 = 1000;
+/// The largest difference that counts as agreement: three standard errors at [`MIN_CASES`].
 const TOLERANCE_PERCENT: i64 = 10;
 
 pub(super) fn plan(plan: &Plan) -> String {
     let mut text = sites(plan).to_string();
     if !plan.schemes.is_empty() {
-        let _ = write!(text, "\n{}\n{}", safety(plan), service(plan));
+        let _ = write!(text, "\n{}\n{}", durability_table(plan), availability_table(plan));
     }
     text.push('\n');
     if !plan.current.is_empty() {
@@ -26,8 +26,8 @@ pub(super) fn plan(plan: &Plan) -> String {
         let _ = writeln!(text, "Not possible: {} {}.", excluded.name, excluded.reason);
     }
     let mut assumptions = Table::new(&["Assumption", "Value", "Option", "Source"]);
-    for stated in &plan.stated_assumptions {
-        assumptions.row([&stated.name, &stated.value, &stated.option, &stated.source].map(String::clone));
+    for assumption in &plan.stated_assumptions {
+        assumptions.row([&assumption.name, &assumption.value, &assumption.option, &assumption.source].map(String::clone));
     }
     let _ = writeln!(text, "\n{assumptions}\n{}", plan.caveats.join("\n"));
     text
@@ -58,15 +58,15 @@ fn sites(plan: &Plan) -> Table {
     table
 }
 
-fn safety(plan: &Plan) -> Table {
+fn durability_table(plan: &Plan) -> Table {
     let mut table =
         Table::new(&["Scheme", ">Usable", "Survives", "Data loss in a year", "Loss of a few blocks"]);
     for estimate in &plan.schemes {
-        let mark = if plan.current.contains(&estimate.scheme) { " *" } else { "" };
+        let current_marker = if plan.current.contains(&estimate.scheme) { " *" } else { "" };
         table.row([
-            format!("{}{mark}", estimate.name),
+            format!("{}{current_marker}", estimate.name),
             human_size(estimate.usable_bytes),
-            survives(estimate),
+            fault_tolerance(estimate),
             odds(estimate.yearly_loss),
             odds(estimate.yearly_block_loss),
         ]);
@@ -74,13 +74,13 @@ fn safety(plan: &Plan) -> Table {
     table
 }
 
-fn service(plan: &Plan) -> Table {
-    let head = ["Scheme", ">No writes", ">No reads", ">Disk refill", ">Site refill", ">Repair", ">Download"];
-    let mut table = Table::new(&head);
+fn availability_table(plan: &Plan) -> Table {
+    let headers = ["Scheme", ">No writes", ">No reads", ">Disk refill", ">Site refill", ">Repair", ">Download"];
+    let mut table = Table::new(&headers);
     let refill = |secs: Option<f64>| secs.map_or_else(|| "-".to_owned(), duration);
     let yearly = |hours: f64| format!("{}/year", duration(hours * 3600.0));
-    let rate = |rate: Option<f64>, otherwise: &str| {
-        rate.map_or_else(|| otherwise.to_owned(), |rate| format!("{}/s", human_size(rate.round() as u64)))
+    let rate = |rate: Option<f64>, fallback: &str| {
+        rate.map_or_else(|| fallback.to_owned(), |rate| format!("{}/s", human_size(rate.round() as u64)))
     };
     for estimate in &plan.schemes {
         table.row([
@@ -100,17 +100,17 @@ fn service(plan: &Plan) -> Table {
 pub(super) fn check(plan: &Plan, runs: &[Simulated], seed: u64) -> String {
     let mut table = Table::new(&["Scheme", "Loss of", "Closed form", "Monte Carlo", ">Cases", "Result"]);
     for (estimate, run) in plan.schemes.iter().zip(runs) {
-        for (kind, expected, found) in [
+        for (kind, expected, observed) in [
             ("data", estimate.yearly_loss, run.loss),
             ("a few blocks", estimate.yearly_block_loss, run.block_loss),
         ] {
-            let difference = if found.cases >= ENOUGH_CASES {
-                verdict(expected, found.yearly)
+            let difference = if observed.cases >= MIN_CASES {
+                verdict(expected, observed.yearly)
             } else {
                 "too few cases".to_owned()
             };
-            let simulated = if found.cases == 0 { "-".to_owned() } else { odds(found.yearly) };
-            let cases = grouped(found.cases);
+            let simulated = if observed.cases == 0 { "-".to_owned() } else { odds(observed.yearly) };
+            let cases = group_digits(observed.cases);
             table.row([estimate.name.clone(), kind.to_owned(), odds(expected), simulated, cases, difference]);
         }
     }
@@ -131,7 +131,7 @@ fn verdict(closed_form: f64, simulated: f64) -> String {
     }
 }
 
-fn survives(estimate: &SchemeEstimate) -> String {
+fn fault_tolerance(estimate: &SchemeEstimate) -> String {
     let count = |count: usize, what: &str| format!("{count} {what}{}", if count == 1 { "" } else { "s" });
     match (estimate.survives_sites, estimate.survives_disks) {
         (_, 0) => "nothing".to_owned(),
@@ -151,14 +151,14 @@ fn odds(probability: f64) -> String {
         return format!("1 in {years:.1}");
     }
     let step = 10_f64.powf(years.log10().floor() - 1.0);
-    format!("1 in {}", grouped(((years / step).round() * step).round() as u64))
+    format!("1 in {}", group_digits(((years / step).round() * step).round() as u64))
 }
 
-fn grouped(number: u64) -> String {
+fn group_digits(number: u64) -> String {
     if number < 1000 {
         number.to_string()
     } else {
-        format!("{},{:03}", grouped(number / 1000), number % 1000)
+        format!("{},{:03}", group_digits(number / 1000), number % 1000)
     }
 }
 

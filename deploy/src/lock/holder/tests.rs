@@ -5,23 +5,23 @@ use parking_lot::Mutex;
 use std::sync::Arc;
 
 #[derive(Default)]
-struct Memory {
-    seen: Option<Observed>,
+struct MemoryStore {
+    stored: Option<Observed>,
     writes: u64,
     reads: u64,
     /// The number of upcoming writes that get no response. Every second one of them is still applied.
-    lose: u64,
+    responses_to_drop: u64,
     down: bool,
     /// This many of the next writes fail to connect.
-    unsent: u64,
+    connect_failures: u64,
     /// Whether it holds a read until the lock changes, as Hayloft does.
     can_wait: bool,
 }
 
 #[derive(Clone, Default)]
-struct Shared(Arc<Mutex<Memory>>);
+struct SharedStore(Arc<Mutex<MemoryStore>>);
 
-impl Object for Shared {
+impl Object for SharedStore {
     async fn get(&self) -> Result<Option<Observed>, LockError> {
         tokio::task::yield_now().await;
         let mut memory = self.0.lock();
@@ -29,12 +29,12 @@ impl Object for Shared {
         if memory.down {
             return Err(LockError::Unavailable("down".into()));
         }
-        Ok(memory.seen.clone())
+        Ok(memory.stored.clone())
     }
 
     async fn wait(&self, known: &Observed, seconds: u64) -> Result<Option<Observed>, LockError> {
         let changed = async {
-            let is_waiting = |memory: &Memory| memory.can_wait && memory.seen.as_ref() == Some(known);
+            let is_waiting = |memory: &MemoryStore| memory.can_wait && memory.stored.as_ref() == Some(known);
             while is_waiting(&self.0.lock()) {
                 tokio::time::sleep(Duration::from_millis(10)).await;
             }
@@ -43,34 +43,34 @@ impl Object for Shared {
         self.get().await
     }
 
-    async fn put(&self, replaces: &Precondition, state: &LockState) -> Result<PutOutcome, LockError> {
+    async fn put(&self, precondition: &Precondition, state: &LockState) -> Result<PutOutcome, LockError> {
         tokio::task::yield_now().await;
         let mut memory = self.0.lock();
         if memory.down {
             return Ok(PutOutcome::Unknown("down".into()));
         }
-        if memory.unsent > 0 {
-            memory.unsent -= 1;
+        if memory.connect_failures > 0 {
+            memory.connect_failures -= 1;
             return Err(LockError::Unavailable("connection refused".into()));
         }
-        let lost = memory.lose > 0;
+        let lost = memory.responses_to_drop > 0;
         if lost {
-            memory.lose -= 1;
-            if memory.lose.is_multiple_of(2) {
+            memory.responses_to_drop -= 1;
+            if memory.responses_to_drop.is_multiple_of(2) {
                 return Ok(PutOutcome::Unknown("lost".into()));
             }
         }
-        let current_etag = memory.seen.as_ref().map(|seen| seen.etag.clone());
-        let holds = match replaces {
+        let current_etag = memory.stored.as_ref().map(|stored| stored.etag.clone());
+        let is_precondition_met = match precondition {
             Precondition::Nothing => current_etag.is_none(),
             Precondition::Etag(etag) => current_etag.as_ref() == Some(etag),
         };
-        if !holds {
+        if !is_precondition_met {
             return Ok(PutOutcome::Refused);
         }
         memory.writes += 1;
         let etag = memory.writes.to_string();
-        memory.seen = Some(Observed { etag: etag.clone(), state: state.clone() });
+        memory.stored = Some(Observed { etag: etag.clone(), state: state.clone() });
         Ok(if lost { PutOutcome::Unknown("lost".into()) } else { PutOutcome::Written(etag) })
     }
 }
@@ -93,7 +93,7 @@ fn env() -> Env {
     env
 }
 
-fn lock(env: &Env, object: &Shared) -> Lock<Shared> {
+fn lock(env: &Env, object: &SharedStore) -> Lock<SharedStore> {
     Lock { env: env.clone(), object: object.clone() }
 }
 
@@ -107,38 +107,38 @@ fn request(wait: Option<u64>) -> AcquireRequest {
 
 #[tokio::test(start_paused = true)]
 async fn lock_is_exclusive_and_the_fencing_token_increases() {
-    let (env, object) = (env(), Shared::default());
-    let (one, two) = (lock(&env, &object), lock(&env, &object));
+    let (env, object) = (env(), SharedStore::default());
+    let (first, second) = (lock(&env, &object), lock(&env, &object));
     for round in 0..3 {
-        let held = one.acquire(&request(None)).await.unwrap().unwrap();
+        let held = first.acquire(&request(None)).await.unwrap().unwrap();
         assert_eq!(held.state.fence, 2 * round + 1);
-        assert_eq!(two.acquire(&request(Some(20))).await.unwrap(), None);
-        assert!(one.release(held.token()).await.unwrap());
-        assert!(one.release(held.token()).await.unwrap(), "release is idempotent");
-        let next = two.acquire(&request(Some(0))).await.unwrap().unwrap();
+        assert_eq!(second.acquire(&request(Some(20))).await.unwrap(), None);
+        assert!(first.release(held.token()).await.unwrap());
+        assert!(first.release(held.token()).await.unwrap(), "release is idempotent");
+        let next = second.acquire(&request(Some(0))).await.unwrap().unwrap();
         assert_eq!(next.state.fence, 2 * round + 2);
-        assert!(!one.release(held.token()).await.unwrap(), "the lock has a new holder");
-        assert!(two.release(next.token()).await.unwrap());
+        assert!(!first.release(held.token()).await.unwrap(), "the lock has a new holder");
+        assert!(second.release(next.token()).await.unwrap());
     }
 }
 
 #[tokio::test(start_paused = true)]
 async fn expired_lock_is_taken_over_and_renewal_reports_the_loss() {
-    let (env, object) = (env(), Shared::default());
-    let (one, two) = (lock(&env, &object), lock(&env, &object));
-    let mut held = one.acquire(&request(None)).await.unwrap().unwrap();
+    let (env, object) = (env(), SharedStore::default());
+    let (first, second) = (lock(&env, &object), lock(&env, &object));
+    let mut held = first.acquire(&request(None)).await.unwrap().unwrap();
     let before = env.now();
-    let next = two.acquire(&request(None)).await.unwrap().unwrap();
+    let next = second.acquire(&request(None)).await.unwrap().unwrap();
     let waited = env.now().saturating_sub(before);
     assert!((Duration::from_secs(33)..Duration::from_secs(36)).contains(&waited), "{waited:?}");
     assert!(held.until() < next.sent && next.state.fence == 2);
-    assert_eq!(one.renew(&mut held).await.unwrap(), Renewed::Lost);
+    assert_eq!(first.renew(&mut held).await.unwrap(), Renewed::Lost);
     assert!(object.0.lock().reads < 30, "too many reads");
 }
 
 #[tokio::test(start_paused = true)]
 async fn long_polling_acquires_a_released_lock_immediately() {
-    let (env, object) = (env(), Shared::default());
+    let (env, object) = (env(), SharedStore::default());
     object.0.lock().can_wait = true;
     let client = || async {
         let lock = lock(&env, &object);
@@ -153,90 +153,90 @@ async fn long_polling_acquires_a_released_lock_immediately() {
 
 #[tokio::test(start_paused = true)]
 async fn long_polling_respects_the_timeout_and_the_lease() {
-    let (env, object) = (env(), Shared::default());
+    let (env, object) = (env(), SharedStore::default());
     object.0.lock().can_wait = true;
-    let (one, two) = (lock(&env, &object), lock(&env, &object));
-    one.acquire(&request(None)).await.unwrap().unwrap();
-    assert_eq!(two.acquire(&request(Some(5))).await.unwrap(), None);
+    let (first, second) = (lock(&env, &object), lock(&env, &object));
+    first.acquire(&request(None)).await.unwrap().unwrap();
+    assert_eq!(second.acquire(&request(Some(5))).await.unwrap(), None);
     assert_eq!(env.now().as_secs(), 5);
-    two.acquire(&request(None)).await.unwrap().unwrap();
+    second.acquire(&request(None)).await.unwrap().unwrap();
     assert_eq!(env.now().as_secs(), 5 + 33);
 }
 
 #[tokio::test(start_paused = true)]
 async fn renewed_lock_is_not_taken_over() {
-    let (env, object) = (env(), Shared::default());
-    let (one, two) = (lock(&env, &object), lock(&env, &object));
-    let mut held = one.acquire(&request(None)).await.unwrap().unwrap();
+    let (env, object) = (env(), SharedStore::default());
+    let (first, second) = (lock(&env, &object), lock(&env, &object));
+    let mut held = first.acquire(&request(None)).await.unwrap().unwrap();
     let token = held.token().to_owned();
-    let keep_alive = tokio::time::timeout(Duration::from_mins(10), one.keep_alive(&mut held));
+    let keep_alive = tokio::time::timeout(Duration::from_mins(10), first.keep_alive(&mut held));
     let long_wait = request(Some(500));
-    let (kept, other) = tokio::join!(keep_alive, two.acquire(&long_wait));
-    assert!(kept.is_err() && other.unwrap().is_none());
-    assert!(one.release(&token).await.unwrap());
+    let (renewal, other) = tokio::join!(keep_alive, second.acquire(&long_wait));
+    assert!(renewal.is_err() && other.unwrap().is_none());
+    assert!(first.release(&token).await.unwrap());
 }
 
 #[tokio::test(start_paused = true)]
 async fn a_holder_that_can_not_renew_stops_before_others_take_over() {
-    let (env, object) = (env(), Shared::default());
-    let (one, two) = (lock(&env, &object), lock(&env, &object));
-    let mut held = one.acquire(&request(None)).await.unwrap().unwrap();
+    let (env, object) = (env(), SharedStore::default());
+    let (first, second) = (lock(&env, &object), lock(&env, &object));
+    let mut held = first.acquire(&request(None)).await.unwrap().unwrap();
     // This client first reads the lock right after it was written, so it takes over as early as possible.
-    let watcher = async { two.acquire(&request(None)).await.map(|held| (held, env.now())) };
+    let watcher = async { second.acquire(&request(None)).await.map(|held| (held, env.now())) };
     let holder = async {
         object.0.lock().down = true;
-        let why = one.keep_alive(&mut held).await.unwrap();
+        let reason = first.keep_alive(&mut held).await.unwrap();
         object.0.lock().down = false;
-        (why, env.now())
+        (reason, env.now())
     };
-    let (taken, (why, stopped)) = tokio::join!(watcher, holder);
-    assert!(why.contains("in time"), "{why}");
+    let (taken, (reason, stopped)) = tokio::join!(watcher, holder);
+    assert!(reason.contains("in time"), "{reason}");
     assert!(stopped < taken.unwrap().1);
 }
 
 #[tokio::test(start_paused = true)]
 async fn lock_operations_recover_from_lost_responses() {
-    for lose in 1..5 {
-        let (env, object) = (env(), Shared::default());
-        let one = lock(&env, &object);
-        object.0.lock().lose = lose;
-        let mut held = one.acquire(&request(None)).await.unwrap().unwrap();
+    for responses_to_drop in 1..5 {
+        let (env, object) = (env(), SharedStore::default());
+        let first = lock(&env, &object);
+        object.0.lock().responses_to_drop = responses_to_drop;
+        let mut held = first.acquire(&request(None)).await.unwrap().unwrap();
         assert_eq!(held.state.fence, 1);
-        object.0.lock().lose = lose;
-        while one.renew(&mut held).await.unwrap() != Renewed::Yes {}
-        assert_eq!(Some(&held.etag), object.0.lock().seen.as_ref().map(|seen| &seen.etag));
-        object.0.lock().lose = lose;
-        assert!(one.release(held.token()).await.unwrap());
+        object.0.lock().responses_to_drop = responses_to_drop;
+        while first.renew(&mut held).await.unwrap() != Renewed::Yes {}
+        assert_eq!(Some(&held.etag), object.0.lock().stored.as_ref().map(|stored| &stored.etag));
+        object.0.lock().responses_to_drop = responses_to_drop;
+        assert!(first.release(held.token()).await.unwrap());
     }
 }
 
 #[tokio::test(start_paused = true)]
 async fn contending_clients_each_acquire_the_lock_once() {
-    let (env, object) = (env(), Shared::default());
-    let inside = Mutex::new((0u32, Vec::new()));
+    let (env, object) = (env(), SharedStore::default());
+    let critical_section = Mutex::new((0u32, Vec::new()));
     let client = || async {
         let lock = lock(&env, &object);
         let held = lock.acquire(&request(None)).await.unwrap().unwrap();
-        inside.lock().0 += 1;
-        assert_eq!(inside.lock().0, 1);
+        critical_section.lock().0 += 1;
+        assert_eq!(critical_section.lock().0, 1);
         tokio::time::sleep(Duration::from_secs(1)).await;
-        inside.lock().0 -= 1;
-        inside.lock().1.push(held.state.fence);
+        critical_section.lock().0 -= 1;
+        critical_section.lock().1.push(held.state.fence);
         assert!(lock.release(held.token()).await.unwrap());
     };
     tokio::join!(client(), client(), client(), client(), client(), client(), client(), client());
-    assert_eq!(inside.into_inner().1, (1..=8).collect::<Vec<_>>());
+    assert_eq!(critical_section.into_inner().1, (1..=8).collect::<Vec<_>>());
 }
 
 #[tokio::test(start_paused = true)]
 async fn writes_that_could_not_be_sent_are_retried() {
-    let (env, object) = (env(), Shared::default());
-    let one = lock(&env, &object);
-    object.0.lock().unsent = 2;
-    let mut held = one.acquire(&request(None)).await.unwrap().unwrap();
-    object.0.lock().unsent = 2;
-    let kept = tokio::time::timeout(Duration::from_mins(2), one.keep_alive(&mut held)).await;
-    assert!(kept.is_err() && object.0.lock().unsent == 0, "{kept:?}");
-    object.0.lock().unsent = 2;
-    assert!(one.release(held.token()).await.unwrap());
+    let (env, object) = (env(), SharedStore::default());
+    let first = lock(&env, &object);
+    object.0.lock().connect_failures = 2;
+    let mut held = first.acquire(&request(None)).await.unwrap().unwrap();
+    object.0.lock().connect_failures = 2;
+    let renewal = tokio::time::timeout(Duration::from_mins(2), first.keep_alive(&mut held)).await;
+    assert!(renewal.is_err() && object.0.lock().connect_failures == 0, "{renewal:?}");
+    object.0.lock().connect_failures = 2;
+    assert!(first.release(held.token()).await.unwrap());
 }

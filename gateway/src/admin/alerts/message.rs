@@ -153,10 +153,10 @@ mod tests {
 
     #[test]
     fn an_outage_is_reported_and_makes_the_observation_partial() {
-        let seen = observation(&health("unavailable", 0, &[]), Some(Vec::new()), "id", "pi");
-        assert!(seen.is_partial && seen.problems[0].what.starts_with("Requests fail"), "{seen:?}");
-        let seen = observation(&health("healthy", 256, &[]), Some(Vec::new()), "id", "pi");
-        assert!(!seen.is_partial && seen.problems.is_empty(), "{seen:?}");
+        let observed = observation(&health("unavailable", 0, &[]), Some(Vec::new()), "id", "pi");
+        assert!(observed.is_partial && observed.problems[0].what.starts_with("Requests fail"), "{observed:?}");
+        let observed = observation(&health("healthy", 256, &[]), Some(Vec::new()), "id", "pi");
+        assert!(!observed.is_partial && observed.problems.is_empty(), "{observed:?}");
         assert!(observation(&health("healthy", 256, &[]), None, "id", "pi").is_partial);
     }
 
@@ -199,8 +199,8 @@ mod tests {
             (&json!(text), &json!(text), &json!([]))
         );
         assert_eq!(message.heading().ntfy_priority, "high");
-        let over = Message::new(&Alert { began: vec![], ..alert }, &health("healthy", 256, &[]), "pi");
-        assert!(over.text.starts_with("Hayloft: resolved. Summary.\nResolved: Old."), "{}", over.text);
+        let resolved = Message::new(&Alert { began: vec![], ..alert }, &health("healthy", 256, &[]), "pi");
+        assert!(resolved.text.starts_with("Hayloft: resolved. Summary.\nResolved: Old."), "{}", resolved.text);
     }
 
     #[test]

@@ -10,7 +10,7 @@ mod state;
 mod tests;
 
 use super::health::{
-    Monitor, Problem, assess, feed_problems, leave_requests, recovery_warnings, unrecovered,
+    Monitor, Problem, assess, feed_problems, leave_requests, recovery_warnings, unresolved_failures,
 };
 use crate::data::{DomainError, Gateway, Shard};
 use crate::jobs::delivery::{Throttles, WebhookClient, waiting_alerts};
@@ -81,7 +81,7 @@ impl Worker<Gateway> for Alerts {
         if !self.receivers().is_empty() {
             // The lease is renewed separately, because a slow receiver can take longer than the lease's TTL.
             tokio::select! { biased;
-                () = Box::pin(self.keep_lease()) => {}
+                () = Box::pin(self.maintain_lease()) => {}
                 () = Box::pin(self.watch(report)) => {}
             }
         }
@@ -111,9 +111,9 @@ impl Alerts {
         receivers(self.gateway.control.last_known_targets())
     }
 
-    async fn keep_lease(&self) {
+    async fn maintain_lease(&self) {
         let lease = NodeLease { gateway: &self.gateway, shard: LEASE_SHARD, name: LEASE };
-        let mut answered_at = self.now();
+        let mut last_response_at = self.now();
         loop {
             let lease_result = if self.are_all_paused() {
                 // Lets the lease expire, so that it passes to a gateway that may reach the receivers.
@@ -123,10 +123,10 @@ impl Alerts {
             };
             match lease_result {
                 Some(is_holder) => {
-                    answered_at = self.now();
+                    last_response_at = self.now();
                     *self.scope.lock() = if is_holder { AlertScope::Cluster } else { AlertScope::Own };
                 }
-                None if self.now().saturating_sub(answered_at) >= NodeLease::TTL => {
+                None if self.now().saturating_sub(last_response_at) >= NodeLease::TTL => {
                     *self.scope.lock() = AlertScope::Cluster;
                 }
                 None => {}
@@ -196,7 +196,7 @@ impl Alerts {
         let facts = self.monitor.facts();
         let (health, feeds) = (assess(&facts), facts.feeds.as_deref().map(feed_problems));
         let mut observation = message::observation(&health, feeds, &self.instance, &self.hostname);
-        let failures = unrecovered(facts.feeds.as_deref().unwrap_or_default()).into_iter();
+        let failures = unresolved_failures(facts.feeds.as_deref().unwrap_or_default()).into_iter();
         let to_alert =
             |problem: Problem| AlertProblem { what: problem.what, advice: problem.advice, gateway: None };
         observation.lingering = failures.map(to_alert).collect();

@@ -138,8 +138,8 @@ impl Tracker {
     /// The message that `target` should get now.
     pub(super) fn due(&self, target: &str, scope: AlertScope) -> Option<Alert> {
         let reported = self.record.reported.get(target).map_or(&[][..], Vec::as_slice);
-        let has = |problems: &[AlertProblem], one: &AlertProblem| {
-            problems.iter().any(|other| other.key() == one.key())
+        let contains_problem = |problems: &[AlertProblem], candidate: &AlertProblem| {
+            problems.iter().any(|other| other.key() == candidate.key())
         };
         let level = |problem: &AlertProblem| self.levels.get(&problem.key()).copied().unwrap_or_default();
         let is_in_scope = |problem: &AlertProblem| match &problem.gateway {
@@ -147,7 +147,7 @@ impl Tracker {
             None => scope == AlertScope::Cluster,
         };
         let (ongoing, mut began): (Vec<_>, Vec<_>) =
-            self.present.problems.iter().cloned().partition(|problem| has(reported, problem));
+            self.present.problems.iter().cloned().partition(|problem| contains_problem(reported, problem));
         began.retain(is_in_scope);
         let has_unconfirmed = !began.is_empty();
         // Half-confirmed problems join a message that is due anyway, so that one failure causes one message.
@@ -156,7 +156,7 @@ impl Tracker {
         let is_ending = |problem: &&AlertProblem| {
             can_end
                 && is_in_scope(problem)
-                && !has(&self.present.problems, problem)
+                && !contains_problem(&self.present.problems, problem)
                 && level(problem) <= CONFIRMATION / 2
         };
         let ended: Vec<AlertProblem> = reported.iter().filter(is_ending).cloned().collect();

@@ -15,19 +15,19 @@ const MAX_ADDRESSES: usize = 10_000;
 pub(super) struct Attempts(Mutex<BTreeMap<String, (u32, Duration)>>);
 
 impl Attempts {
-    pub(super) fn is_allowed(&self, from: &str, now: Duration) -> bool {
+    pub(super) fn is_allowed(&self, address: &str, now: Duration) -> bool {
         self.0
             .lock()
-            .get(from)
+            .get(address)
             .is_none_or(|(count, since)| *count < MAX_FAILURES || now.saturating_sub(*since) >= WINDOW)
     }
 
-    pub(super) fn failed(&self, from: &str, now: Duration) {
-        let mut all = self.0.lock();
-        if all.len() >= MAX_ADDRESSES {
-            all.clear();
+    pub(super) fn failed(&self, address: &str, now: Duration) {
+        let mut failures = self.0.lock();
+        if failures.len() >= MAX_ADDRESSES {
+            failures.clear();
         }
-        let (count, since) = all.entry(from.to_owned()).or_insert((0, now));
+        let (count, since) = failures.entry(address.to_owned()).or_insert((0, now));
         if now.saturating_sub(*since) >= WINDOW {
             (*count, *since) = (0, now);
         }

@@ -79,8 +79,8 @@ pub struct Console {
 
 async fn read<T: serde::de::DeserializeOwned>(mut body: RequestBody) -> Result<T, HttpError> {
     let mut text = Vec::new();
-    while let Some(piece) = body.next().await {
-        text.extend_from_slice(&piece.map_err(|e| HttpError::bad(e.to_string()))?);
+    while let Some(chunk) = body.next().await {
+        text.extend_from_slice(&chunk.map_err(|e| HttpError::bad(e.to_string()))?);
         if text.len() > MAX_BODY {
             return Err(HttpError::bad(format!("the request body is longer than {MAX_BODY} bytes")));
         }
@@ -129,7 +129,7 @@ impl Handler for AdminWithConsole {
         self.console.handle(request, info)
     }
 
-    fn refuse(&self, request: &Parts, info: &RequestInfo, why: Refusal) -> HttpResponse {
-        self.admin.refuse(request, info, why)
+    fn refuse(&self, request: &Parts, info: &RequestInfo, reason: Refusal) -> HttpResponse {
+        self.admin.refuse(request, info, reason)
     }
 }

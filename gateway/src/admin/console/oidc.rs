@@ -104,7 +104,7 @@ pub(super) struct Metadata {
     id_token_signing_alg_values_supported: Option<Vec<String>>,
 }
 
-fn lists(list: Option<&[String]>, value: &str) -> bool {
+fn is_listed(list: Option<&[String]>, value: &str) -> bool {
     list.into_iter().flatten().any(|listed| listed == value)
 }
 
@@ -114,7 +114,7 @@ impl Metadata {
     }
 
     pub(super) fn offers_scope(&self, scope: &str) -> bool {
-        lists(self.scopes_supported.as_deref(), scope)
+        is_listed(self.scopes_supported.as_deref(), scope)
     }
 }
 
@@ -148,9 +148,9 @@ impl Provider {
         // Path and query stay as they are: Authentik's endpoints need their trailing slash.
         let request = request.uri(&parsed[Position::BeforePath..Position::AfterQuery]);
         let request = request.header(header::ACCEPT, "application/json").body(body);
-        let response = self.http.send(&remote, request.map_err(|e| protocol(url, e))?).await?;
+        let response = self.http.send(&remote, request.map_err(|e| protocol_error(url, e))?).await?;
         let status = response.status();
-        let body = read_all(response.into_body(), MAX_RESPONSE).await.map_err(|e| protocol(url, e))?;
+        let body = read_all(response.into_body(), MAX_RESPONSE).await.map_err(|e| protocol_error(url, e))?;
         if !status.is_success() {
             let body = String::from_utf8_lossy(&body).chars().take(200).collect();
             return Err(OidcError::Status { url: url.to_owned(), status, body });
@@ -160,7 +160,7 @@ impl Provider {
 
     async fn get<T: DeserializeOwned>(&self, url: &str) -> Result<T, OidcError> {
         let body = self.send(url, Request::builder(), ResponseBody::Empty).await?;
-        serde_json::from_slice(&body).map_err(|e| protocol(url, e))
+        serde_json::from_slice(&body).map_err(|e| protocol_error(url, e))
     }
 
     pub(super) async fn discover(&self) -> Result<Metadata, OidcError> {
@@ -211,7 +211,7 @@ impl Provider {
         let mut request = Request::builder().method(Method::POST);
         let (id, secret) = (self.client_id.as_str(), self.client_secret.expose());
         let methods = metadata.token_endpoint_auth_methods_supported.as_deref();
-        if lists(methods, "client_secret_post") && !lists(methods, "client_secret_basic") {
+        if is_listed(methods, "client_secret_post") && !is_listed(methods, "client_secret_basic") {
             fields.extend([("client_id", id), ("client_secret", secret)]);
         } else {
             let credentials = STANDARD.encode(format!("{}:{}", encode(id, true), encode(secret, true)));
@@ -224,7 +224,7 @@ impl Provider {
             .header(header::CONTENT_LENGTH, body.len());
         let url = &metadata.token_endpoint;
         let response = self.send(url, request, ResponseBody::from(body)).await?;
-        serde_json::from_slice(&response).map_err(|e| protocol(url, e))
+        serde_json::from_slice(&response).map_err(|e| protocol_error(url, e))
     }
 
     /// `None` only for a provider on loopback that publishes no keys. Its token never leaves this machine, so the connection
@@ -246,7 +246,7 @@ impl Provider {
         if set["keys"].is_null() {
             return Ok(Some(CoreJsonWebKeySet::new(Vec::new())));
         }
-        serde_json::from_value(set).map(Some).map_err(|e| protocol(url, e))
+        serde_json::from_value(set).map(Some).map_err(|e| protocol_error(url, e))
     }
 
     fn verify_signed(
@@ -258,7 +258,7 @@ impl Provider {
         now_secs: u64,
     ) -> Result<(), OidcError> {
         let announced = metadata.id_token_signing_alg_values_supported.as_deref();
-        let hmacs = HMAC_ALGORITHMS.into_iter().filter(|(name, _)| lists(announced, name));
+        let hmacs = HMAC_ALGORITHMS.into_iter().filter(|(name, _)| is_listed(announced, name));
         let verifier = CoreIdTokenVerifier::new_confidential_client(
             ClientId::new(self.client_id.clone()),
             ClientSecret::new(self.client_secret.expose().to_owned()),
@@ -333,7 +333,7 @@ impl Provider {
     }
 }
 
-fn protocol(url: &str, error: impl Error) -> OidcError {
+fn protocol_error(url: &str, error: impl Error) -> OidcError {
     OidcError::Protocol { url: url.to_owned(), reason: describe(error) }
 }
 

@@ -35,7 +35,7 @@ impl Console {
             (&Method::GET, "/sign-in") => {
                 return self.sign_on()?.begin(&request.into_parts().0, info.tls).await;
             }
-            (&Method::GET, "/signed-in") => return self.signed_on(&request.into_parts().0, info).await,
+            (&Method::GET, "/signed-in") => return self.finish_sign_on(&request.into_parts().0, info).await,
             _ => {}
         }
         let user = match self.user(request.headers()).await? {
@@ -49,8 +49,8 @@ impl Console {
         let user = user.ok_or_else(|| HttpError::new(StatusCode::UNAUTHORIZED, "you are not signed in"))?;
         if let Some(name) = path.strip_prefix("/api/") {
             let query = Query::parse(request.uri().query().unwrap_or_default()).unwrap_or_default();
-            let holder = match user {
-                User::Operator(holder) => holder,
+            let operator = match user {
+                User::Operator(operator) => operator,
                 User::Key(key) if is_own(&key, name, &query) => AdminCaller::Master,
                 User::Key(_) => {
                     return Err(HttpError::new(
@@ -59,7 +59,7 @@ impl Console {
                     ));
                 }
             };
-            return Ok(self.admin.handle_as(holder, &format!("/v2/{name}"), request).await);
+            return Ok(self.admin.handle_as(operator, &format!("/v2/{name}"), request).await);
         }
         let caller = caller(&user)?;
         if path.starts_with("/s3/") || path.starts_with(KEY_IN_QUERY) {
@@ -96,10 +96,10 @@ impl Console {
         });
         let Some(user) = user else { return session };
         let (name, key, scope) = match user {
-            User::Operator(holder @ (AdminCaller::Master | AdminCaller::Person(_))) => {
-                (holder.name(), None, json!(["*"]))
+            User::Operator(operator @ (AdminCaller::Master | AdminCaller::Person(_))) => {
+                (operator.name(), None, json!(["*"]))
             }
-            User::Operator(holder @ AdminCaller::Token(row)) => (holder.name(), None, json!(row.scope.value)),
+            User::Operator(operator @ AdminCaller::Token(row)) => (operator.name(), None, json!(row.scope.value)),
             User::Key(key) => (key.name.value.clone(), Some(key.id.0.clone()), json!([])),
         };
         session["scope"] = scope;
@@ -128,8 +128,8 @@ impl Handler for Console {
         })
     }
 
-    fn refuse(&self, _: &Parts, _: &RequestInfo, why: Refusal) -> HttpResponse {
-        let (status, message) = why.status_and_message();
+    fn refuse(&self, _: &Parts, _: &RequestInfo, reason: Refusal) -> HttpResponse {
+        let (status, message) = reason.status_and_message();
         json_response(status, &json!({ "message": message }))
     }
 }

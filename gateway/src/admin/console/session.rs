@@ -13,7 +13,7 @@ use serde::{Deserialize, Serialize};
 const NAME: &str = "hayloft";
 const LIFETIME_SECS: u64 = 12 * 3600;
 /// The minimum length of an admin token from which the cookie key may be derived.
-const MIN_TOKEN: usize = 32;
+const MIN_TOKEN_LEN: usize = 32;
 
 /// The identity in a cookie.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -74,7 +74,7 @@ impl Sessions {
     pub(super) fn of(config: &GatewayConfig, env: &Env) -> Self {
         match (config.rpc_secret().filter(|_| config.roster_file.is_none()), config.admin.admin_token()) {
             (Some(secret), _) => Self::new(secret),
-            (None, Some(token)) if token.expose().len() >= MIN_TOKEN => {
+            (None, Some(token)) if token.expose().len() >= MIN_TOKEN_LEN => {
                 Self(vec![hmac(token.expose().as_bytes(), b"hayloft console")])
             }
             (None, _) => Self(vec![env.random_bytes()]),
@@ -88,15 +88,15 @@ impl Sessions {
         )
     }
 
-    fn signature(secret: &[u8; 32], text: &str, proof: &str) -> String {
-        BASE64.encode(hmac(&hmac(secret, proof.as_bytes()), text.as_bytes()))
+    fn signature(secret: &[u8; 32], text: &str, credential: &str) -> String {
+        BASE64.encode(hmac(&hmac(secret, credential.as_bytes()), text.as_bytes()))
     }
 
-    /// `Set-Cookie` for a user who authenticated with `proof`.
+    /// `Set-Cookie` for a user who authenticated with `credential`.
     pub(super) fn cookie(
         &self,
         subject: Subject,
-        proof: &str,
+        credential: &str,
         nonce: u64,
         now_secs: u64,
         tls: bool,
@@ -104,7 +104,7 @@ impl Sessions {
         let claims = Claims { subject, until_secs: now_secs + LIFETIME_SECS, nonce };
         let text = BASE64.encode(serde_json::to_vec(&claims).unwrap_or_default());
         let signature =
-            self.0.first().map(|secret| Self::signature(secret, &text, proof)).unwrap_or_default();
+            self.0.first().map(|secret| Self::signature(secret, &text, credential)).unwrap_or_default();
         let secure = if tls { "; Secure" } else { "" };
         let cookie =
             format!("{NAME}={text}.{signature}; Max-Age={LIFETIME_SECS}; HttpOnly; SameSite=Strict{secure}");
@@ -112,12 +112,12 @@ impl Sessions {
         HeaderValue::from_str(&cookie).unwrap_or_else(|_| expired_cookie())
     }
 
-    pub(super) fn is_valid(&self, unverified: &UnverifiedCookie<'_>, proof: &str, now_secs: u64) -> bool {
+    pub(super) fn is_valid(&self, unverified: &UnverifiedCookie<'_>, credential: &str, now_secs: u64) -> bool {
         unverified.claims.until_secs > now_secs
             && self
                 .0
                 .iter()
-                .any(|secret| equal(&Self::signature(secret, unverified.text, proof), unverified.signature))
+                .any(|secret| equal(&Self::signature(secret, unverified.text, credential), unverified.signature))
     }
 }
 

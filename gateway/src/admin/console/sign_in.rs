@@ -33,9 +33,9 @@ enum SignIn {
 
 impl Console {
     pub(super) async fn sign_in(&self, request: Request<RequestBody>, info: &RequestInfo) -> HttpResult {
-        let from = info.peer.parse::<SocketAddr>().map_or(info.peer.clone(), |peer| peer.ip().to_string());
+        let client_ip = info.peer.parse::<SocketAddr>().map_or(info.peer.clone(), |peer| peer.ip().to_string());
         let now = self.env.now();
-        if !self.attempts.is_allowed(&from, now) {
+        if !self.attempts.is_allowed(&client_ip, now) {
             let text = "too many failed attempts from your address: wait a minute";
             return Err(HttpError::new(StatusCode::TOO_MANY_REQUESTS, text));
         }
@@ -46,7 +46,7 @@ impl Console {
                         Some((Subject::Token(row.id.clone()), row.secret.to_string()))
                     }
                     Ok(_) => Some((Subject::Master, token.trim().to_owned())),
-                    Err(error) if error.is_outage() => {
+                    Err(error) if error.is_transient() => {
                         return Err(HttpError::new(StatusCode::SERVICE_UNAVAILABLE, error.to_string()));
                     }
                     Err(_) => None,
@@ -60,24 +60,24 @@ impl Console {
                     Err(DomainError::NoSuchKeyId { .. }) => None,
                     Err(error) => return Err(error.into()),
                 };
-                let sent = sha256_hex(secret_access_key.trim().as_bytes());
-                let has_secret = |key: &Arc<KeyRow>| equal(&sha256_hex(key.secret.as_bytes()), &sent);
+                let secret_hash = sha256_hex(secret_access_key.trim().as_bytes());
+                let has_secret = |key: &Arc<KeyRow>| equal(&sha256_hex(key.secret.as_bytes()), &secret_hash);
                 let subject =
                     key.filter(has_secret).map(|key| (Subject::Key(key.id.0.clone()), key.secret.clone()));
                 ("the access key ID or the secret is wrong", subject)
             }
         };
-        let Some((subject, proof)) = subject else {
-            self.attempts.failed(&from, now);
+        let Some((subject, credential)) = subject else {
+            self.attempts.failed(&client_ip, now);
             return Err(HttpError::new(StatusCode::FORBIDDEN, failure_message));
         };
         let mut response = json_response(StatusCode::OK, &json!({}));
-        response.headers_mut().insert(header::SET_COOKIE, self.new_session(subject, &proof, info));
+        response.headers_mut().insert(header::SET_COOKIE, self.new_session(subject, &credential, info));
         Ok(response)
     }
 
-    fn new_session(&self, subject: Subject, proof: &str, info: &RequestInfo) -> HeaderValue {
-        self.sessions.cookie(subject, proof, self.env.random_u64(), self.now_secs(), info.tls)
+    fn new_session(&self, subject: Subject, credential: &str, info: &RequestInfo) -> HeaderValue {
+        self.sessions.cookie(subject, credential, self.env.random_u64(), self.now_secs(), info.tls)
     }
 
     /// Deletes the cookie from the browser and revokes the session, so that copies stop working.
@@ -106,9 +106,9 @@ impl Console {
         })
     }
 
-    pub(super) async fn signed_on(&self, request: &Parts, info: &RequestInfo) -> HttpResult {
+    pub(super) async fn finish_sign_on(&self, request: &Parts, info: &RequestInfo) -> HttpResult {
         let sign_on = self.sign_on()?;
-        let (subject, proof) = match sign_on.finish(request, info.tls, self.now_secs()).await? {
+        let (subject, credential) = match sign_on.finish(request, info.tls, self.now_secs()).await? {
             Identity::Operator(name) => (Subject::Person(name), sign_on.proof()),
             Identity::User(email) => {
                 let keys = self.gateway.control.list_keys().await?;
@@ -132,6 +132,6 @@ impl Console {
                 return Err(HttpError::new(StatusCode::FORBIDDEN, text));
             }
         };
-        Ok(sign_on::redirect_to_console(self.new_session(subject, &proof, info)))
+        Ok(sign_on::redirect_to_console(self.new_session(subject, &credential, info)))
     }
 }

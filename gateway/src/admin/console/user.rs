@@ -100,7 +100,7 @@ pub(super) fn caller(user: &User) -> Result<Caller, HttpError> {
             proof: Proof::Header,
             signature: Some(SignatureVersion::V4),
         }),
-        User::Operator(holder) if holder.covers("*") => {
+        User::Operator(operator) if operator.covers("*") => {
             Ok(Caller { proof: Proof::Operator, ..Caller::anonymous() })
         }
         User::Operator(_) => Err(HttpError::new(

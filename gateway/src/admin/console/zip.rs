@@ -11,7 +11,7 @@ const ZIP64_THRESHOLD: u64 = 0xF000_0000;
 const FLAGS: u16 = 0x0808;
 const DEFLATE: u16 = 8;
 /// Longest stored block.
-const BLOCK: usize = 0xFFFF;
+const MAX_BLOCK_LEN: usize = 0xFFFF;
 
 struct Entry {
     name: Vec<u8>,
@@ -27,7 +27,7 @@ struct Entry {
 #[derive(Default)]
 pub(super) struct Zip {
     entries: Vec<Entry>,
-    at: u64,
+    offset: u64,
 }
 
 struct Record(Vec<u8>);
@@ -78,13 +78,13 @@ fn entry_name(key: &str) -> String {
 }
 
 fn dos_time(modified_ms: u64) -> (u16, u16) {
-    let at = i64::try_from(modified_ms).ok().and_then(|ms| Timestamp::from_millisecond(ms).ok());
-    let at = at.unwrap_or(Timestamp::UNIX_EPOCH).to_zoned(TimeZone::UTC).datetime();
+    let time = i64::try_from(modified_ms).ok().and_then(|ms| Timestamp::from_millisecond(ms).ok());
+    let time = time.unwrap_or(Timestamp::UNIX_EPOCH).to_zoned(TimeZone::UTC).datetime();
     let part = |value: i8| u16::try_from(value).unwrap_or(0);
-    let year = u16::try_from((i32::from(at.year()) - 1980).clamp(0, 127)).unwrap_or(0);
+    let year = u16::try_from((i32::from(time.year()) - 1980).clamp(0, 127)).unwrap_or(0);
     (
-        (part(at.hour()) << 11) | (part(at.minute()) << 5) | (part(at.second()) / 2),
-        (year << 9) | (part(at.month()) << 5) | part(at.day()),
+        (part(time.hour()) << 11) | (part(time.minute()) << 5) | (part(time.second()) / 2),
+        (year << 9) | (part(time.month()) << 5) | part(time.day()),
     )
 }
 
@@ -94,7 +94,7 @@ fn saturate_u32(value: u64) -> u32 {
 
 impl Zip {
     fn advance(&mut self, bytes: Vec<u8>) -> Vec<u8> {
-        self.at += bytes.len() as u64;
+        self.offset += bytes.len() as u64;
         bytes
     }
 
@@ -112,13 +112,13 @@ impl Zip {
         if is_zip64 {
             head = head.u16s(&[1, 16]).u64s(&[0, 0]);
         }
-        self.entries.push(Entry { name, dos_time, begin: self.at, crc: 0, deflated: 0, size: 0, is_zip64 });
+        self.entries.push(Entry { name, dos_time, begin: self.offset, crc: 0, deflated: 0, size: 0, is_zip64 });
         self.advance(head.0)
     }
 
     /// The deflate block headers for the next `len` bytes, each with the offset at which its data ends.
     pub(super) fn frames(&mut self, len: usize) -> Vec<(Vec<u8>, usize)> {
-        let ends = (0..len.div_ceil(BLOCK)).map(|i| (i * BLOCK, ((i + 1) * BLOCK).min(len)));
+        let ends = (0..len.div_ceil(MAX_BLOCK_LEN)).map(|i| (i * MAX_BLOCK_LEN, ((i + 1) * MAX_BLOCK_LEN).min(len)));
         let frames: Vec<(Vec<u8>, usize)> = ends
             .map(|(begin, end)| {
                 let len = (end - begin) as u16;
@@ -126,7 +126,7 @@ impl Zip {
             })
             .collect();
         let added = (len + 5 * frames.len()) as u64;
-        self.at += added;
+        self.offset += added;
         if let Some(entry) = self.entries.last_mut() {
             entry.deflated += added;
             entry.size += len as u64;
@@ -154,7 +154,7 @@ impl Zip {
 
     /// The central directory, which ends the archive.
     pub(super) fn finish(mut self) -> Vec<u8> {
-        let (begin, count) = (self.at, self.entries.len() as u64);
+        let (begin, count) = (self.offset, self.entries.len() as u64);
         let mut out = Vec::new();
         for entry in std::mem::take(&mut self.entries) {
             let Entry { name, dos_time, begin, crc, deflated, size, is_zip64 } = entry;

@@ -1,13 +1,13 @@
 //! Advice must not lead an operator to destroy the last copy of anything.
 
-use super::tests::{cluster, good_node, id, lose_metadata, node, report, stop};
+use super::tests::{cluster, healthy_node, id, lose_metadata, node, report, stop};
 use super::*;
 use hayloft_proto::message::operate::{WorkerInfo, WorkerState};
 
 #[test]
 fn a_former_node_is_needed_while_members_lack_blocks() {
     let mut facts = cluster(&[0, 1, 2], 3);
-    facts.nodes.insert(id(3), good_node(3));
+    facts.nodes.insert(id(3), healthy_node(3));
     stop(&mut facts, 3);
     assert!(removal_risks(&facts, id(3)).is_empty());
     report(&mut facts, 0).lost_blocks = 1;
@@ -20,7 +20,7 @@ fn a_former_node_is_needed_while_members_lack_blocks() {
 #[test]
 fn a_former_node_is_needed_while_members_fetch_lost_blocks_from_it() {
     let mut facts = cluster(&[0], 1);
-    facts.nodes.insert(id(1), good_node(1));
+    facts.nodes.insert(id(1), healthy_node(1));
     for (used_bytes, lost_blocks, is_needed) in [(1, 0, false), (0, 1, false), (1, 1, true)] {
         report(&mut facts, 1).used_bytes = Some(used_bytes);
         report(&mut facts, 0).lost_blocks = lost_blocks;
@@ -32,7 +32,7 @@ fn a_former_node_is_needed_while_members_fetch_lost_blocks_from_it() {
 #[test]
 fn removing_a_node_that_refuses_a_forced_layout_is_reported_as_a_risk() {
     let mut facts = cluster(&[0], 1);
-    facts.nodes.insert(id(1), NodeFacts { connected: false, split: Some(Split::Abandoned), ..good_node(1) });
+    facts.nodes.insert(id(1), NodeFacts { connected: false, split: Some(Split::Abandoned), ..healthy_node(1) });
     assert!(removal_risks(&facts, id(1))[0].contains("only copy"));
 }
 

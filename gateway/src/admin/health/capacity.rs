@@ -24,7 +24,7 @@ pub(super) fn size_of_disks(report: &NodeReport) -> u64 {
 
 /// The usable space until the first node reaches its limit (`bytes`), and that node. `halves` gives a node's share of all partitions,
 /// counting 2 for each whole copy and 1 for each fragment.
-fn limit(
+fn usable_space_limit(
     facts: &Facts,
     halves: impl Fn(NodeId) -> u64,
     bytes: impl Fn(u64, Option<&NodeReport>) -> Option<u64>,
@@ -43,7 +43,7 @@ fn limit(
 fn space(facts: &Facts, class: StorageClass) -> Option<(u64, u64, NodeId)> {
     let by_node = facts.layout.current.halves_by_node(class, None);
     let halves = |id: NodeId| by_node.get(&id).copied().unwrap_or(0);
-    let (free, fullest) = limit(facts, halves, |capacity, report| {
+    let (free, fullest) = usable_space_limit(facts, halves, |capacity, report| {
         Some(report.map_or(capacity, |report| {
             capacity
                 .saturating_sub(report.used_bytes.unwrap_or(0))
@@ -51,7 +51,7 @@ fn space(facts: &Facts, class: StorageClass) -> Option<(u64, u64, NodeId)> {
                 .min(report.allowed_bytes())
         }))
     })?;
-    let (total, _) = limit(facts, halves, |capacity, report| {
+    let (total, _) = usable_space_limit(facts, halves, |capacity, report| {
         let offered = report.and_then(|report| report.hosting?.limit_bytes).unwrap_or(u64::MAX);
         Some(report.map_or(capacity, |r| capacity.min(size_of_disks(r))).min(offered))
     })?;
@@ -75,7 +75,7 @@ pub(super) fn capacity(facts: &Facts) -> Option<Capacity> {
 pub(crate) fn usable_metadata(facts: &Facts) -> u64 {
     let counts = facts.layout.current.partition_counts();
     let halves = |id: NodeId| 2 * counts.get(&id).copied().unwrap_or(0) as u64;
-    limit(facts, halves, |_, report| {
+    usable_space_limit(facts, halves, |_, report| {
         report.map(|report| report.status.metadata.0.min(report.allowed_bytes()))
     })
     .map_or(0, |(bytes, _)| bytes)

@@ -209,11 +209,11 @@ pub(super) fn stalled_change(facts: &Facts) -> Vec<Problem> {
         EncryptionState::Off | EncryptionState::On => return Vec::new(),
     };
     let progress = &facts.encryption.progress;
-    let waits = |wait: &Wait| {
+    let to_problem = |wait: &Wait| {
         let what = format!("{subject} is waiting for {}.", describe_wait(facts, wait));
         Some(problem(manual, what, remedy(facts, wait)?))
     };
-    let mut all: Vec<Problem> = progress.waiting.iter().filter_map(waits).collect();
+    let mut all: Vec<Problem> = progress.waiting.iter().filter_map(to_problem).collect();
     if let Some(error) = progress.last_error.as_ref().filter(|_| all.is_empty()) {
         all.push(problem(
             manual,

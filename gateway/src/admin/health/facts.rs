@@ -150,7 +150,7 @@ pub(super) fn is_writable(report: &NodeReport) -> bool {
 
 /// The number of blocks that a node lost with a disk, or whose share it fails to fetch.
 pub(super) fn stuck_blocks(report: &NodeReport) -> u64 {
-    report.status.to_fetch.and_then(|left| left.stuck).unwrap_or(0)
+    report.status.to_fetch.and_then(|backlog| backlog.stuck).unwrap_or(0)
 }
 
 /// Whether a name can be written into a command line without quoting.
@@ -160,7 +160,7 @@ pub(crate) fn is_plain_name(name: &str) -> bool {
 }
 
 /// Whether a node lists partitions as not served only because of undecided staged rows. It answers for all their other keys.
-pub(super) fn withholds_only_keys(report: &NodeReport) -> bool {
+pub(super) fn is_blocked_only_by_staged_rows(report: &NodeReport) -> bool {
     // Excludes a node that has lost rows, which reports 0 as its synced layout version.
     report.has_staged_rows && report.synced > 0
 }
@@ -258,8 +258,8 @@ impl Facts {
         let mut refusing =
             self.nodes.iter().filter(|(_, node)| !node.removed && node.refusal == Some(Refusal::Removed));
         // Ignore the colocated node: it was removed together with the gateway, and may still accept its connection.
-        let is_alone = self.nodes.values().all(|node| !node.connected || node.is_colocated);
-        is_alone && refusing.any(|(id, _)| self.is_member(*id) || !self.is_any_connected())
+        let is_isolated = self.nodes.values().all(|node| !node.connected || node.is_colocated);
+        is_isolated && refusing.any(|(id, _)| self.is_member(*id) || !self.is_any_connected())
     }
 
     /// Whether all nodes of this gateway's forced layout have gone back to the earlier one.
@@ -278,7 +278,7 @@ impl Facts {
     }
 
     /// Whether several zones are down and only one is left. A failure of that site's own connection is then the likelier cause.
-    pub(super) fn is_site_cut_off(&self) -> bool {
+    pub(super) fn is_site_isolated(&self) -> bool {
         let zones = |is_down: bool| {
             let nodes = self.nodes.keys().filter(|id| (self.state(**id) == NodeState::Down) == is_down);
             nodes.filter_map(|id| self.zone(*id)).collect::<BTreeSet<_>>()
@@ -351,12 +351,12 @@ impl Facts {
             error: error.clone(),
             one_way,
         };
-        let own = node.dial_error.iter().filter(|_| !node.connected).map(|error| failed(None, error, false));
+        let from_gateway = node.dial_error.iter().filter(|_| !node.connected).map(|error| failed(None, error, false));
         let reports = self.links_to(id).filter(|(from, _)| self.layout.is_empty() || self.is_member(*from));
-        let theirs = reports.filter(|(_, link)| !link.connected).filter_map(|(from, link)| {
+        let from_peers = reports.filter(|(_, link)| !link.connected).filter_map(|(from, link)| {
             Some(failed(Some(from), link.dial_error.as_ref()?, link.inbound_only))
         });
-        own.chain(theirs).collect()
+        from_gateway.chain(from_peers).collect()
     }
 
     /// Whether a node lacks rows or blocks of the layout that reads go to, in any of its partitions.
@@ -366,7 +366,7 @@ impl Facts {
         let to_fetch = report.status.to_fetch.filter(|_| self.layout.phase == Phase::Stable);
         let has_bad_disk = report.status.disks.iter().any(|disk| !disk.healthy);
         let lacks_blocks = to_fetch
-            .is_some_and(|left| has_bad_disk || report.allowed_bytes() == 0 || left.blocks >= BLOCK_BACKLOG);
+            .is_some_and(|backlog| has_bad_disk || report.allowed_bytes() == 0 || backlog.blocks >= BLOCK_BACKLOG);
         read.roles.contains_key(&id)
             && (report.synced < read.version || lacks_blocks || stuck_blocks(report) > 0)
     }
@@ -394,7 +394,7 @@ impl Facts {
     }
 
     /// Whether a connected node without a role has blocks, while the members have lost some.
-    pub(super) fn may_offer_lost_blocks(&self, id: NodeId) -> bool {
+    pub(super) fn may_hold_lost_blocks(&self, id: NodeId) -> bool {
         self.former_member(id).is_some_and(|node| {
             let has_blocks = node.current().is_none_or(|report| report.current_bytes() != Some(0));
             node.connected && has_blocks && self.lost_blocks() > 0

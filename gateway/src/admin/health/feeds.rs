@@ -11,19 +11,19 @@ const DAY_SECS: u64 = 86_400;
 const MANUAL: &str = "monitoring.md#notification-and-replication-lag";
 
 pub(crate) fn feed_problems(feeds: &[BucketFeed]) -> Vec<Problem> {
-    let subscribers = feeds.iter().flat_map(|feed| feed.subscribers.iter().map(move |one| (feed, one)));
-    let checks = [lost, failing, refused, rejected, expiry_waits, far_behind];
-    subscribers.flat_map(|(feed, one)| checks.map(|check| check(feed, one))).flatten().collect()
+    let subscribers = feeds.iter().flat_map(|feed| feed.subscribers.iter().map(move |subscriber| (feed, subscriber)));
+    let checks = [lost_events, failing, failed_objects, rejected_events, deferred_expirations, excessive_lag];
+    subscribers.flat_map(|(feed, subscriber)| checks.map(|check| check(feed, subscriber))).flatten().collect()
 }
 
 /// The "has been failing" warning for each subscriber that is not known to have recovered, even within the grace period.
 ///
 /// The start of a failure is kept in a storage node's memory. After a restart the timer resets, which is not a recovery.
-pub(crate) fn unrecovered(feeds: &[BucketFeed]) -> Vec<Problem> {
-    let subscribers = feeds.iter().flat_map(|feed| feed.subscribers.iter().map(move |one| (feed, one)));
-    let check = |(feed, one): (&BucketFeed, &FeedSubscriber)| {
-        let secs = one.failing_secs.max(one.oldest_secs.filter(|secs| *secs >= GRACE_SECS))?;
-        Some(failure(feed, one, secs))
+pub(crate) fn unresolved_failures(feeds: &[BucketFeed]) -> Vec<Problem> {
+    let subscribers = feeds.iter().flat_map(|feed| feed.subscribers.iter().map(move |subscriber| (feed, subscriber)));
+    let check = |(feed, subscriber): (&BucketFeed, &FeedSubscriber)| {
+        let secs = subscriber.failing_secs.max(subscriber.oldest_secs.filter(|secs| *secs >= GRACE_SECS))?;
+        Some(failure(feed, subscriber, secs))
     };
     subscribers.filter_map(check).collect()
 }
@@ -41,7 +41,7 @@ fn duration(secs: u64) -> String {
     human_duration(Duration::from_secs(secs))
 }
 
-fn lost(feed: &BucketFeed, subscriber: &FeedSubscriber) -> Option<Problem> {
+fn lost_events(feed: &BucketFeed, subscriber: &FeedSubscriber) -> Option<Problem> {
     let advice = match subscriber.kind {
         SubscriberKind::Notification => {
             "The webhook gets a hayloft:Gap record: its application must list the bucket to catch up."
@@ -76,7 +76,7 @@ fn failure(feed: &BucketFeed, subscriber: &FeedSubscriber, secs: u64) -> Problem
     )
 }
 
-fn refused(feed: &BucketFeed, subscriber: &FeedSubscriber) -> Option<Problem> {
+fn failed_objects(feed: &BucketFeed, subscriber: &FeedSubscriber) -> Option<Problem> {
     let count = subscriber
         .replication
         .as_ref()
@@ -93,7 +93,7 @@ fn refused(feed: &BucketFeed, subscriber: &FeedSubscriber) -> Option<Problem> {
     ))
 }
 
-fn rejected(feed: &BucketFeed, subscriber: &FeedSubscriber) -> Option<Problem> {
+fn rejected_events(feed: &BucketFeed, subscriber: &FeedSubscriber) -> Option<Problem> {
     subscriber.rejected_secs.filter(|secs| *secs < DAY_SECS)?;
     let what = format!(
         "{} has dropped {} events that the webhook rejected.",
@@ -103,7 +103,7 @@ fn rejected(feed: &BucketFeed, subscriber: &FeedSubscriber) -> Option<Problem> {
     Some(problem(MANUAL, what, "The gateways' logs name them. This warning ends a day after the last one."))
 }
 
-fn expiry_waits(feed: &BucketFeed, subscriber: &FeedSubscriber) -> Option<Problem> {
+fn deferred_expirations(feed: &BucketFeed, subscriber: &FeedSubscriber) -> Option<Problem> {
     let count = Some(subscriber.replication.as_ref()?.deferred_expirations).filter(|count| *count > 0)?;
     let what = format!("{} delays the expiry of {count} objects or versions.", subject(feed, subscriber));
     let advice =
@@ -111,7 +111,7 @@ fn expiry_waits(feed: &BucketFeed, subscriber: &FeedSubscriber) -> Option<Proble
     Some(problem("replication.md#lifecycle-rules", what, advice))
 }
 
-fn far_behind(feed: &BucketFeed, subscriber: &FeedSubscriber) -> Option<Problem> {
+fn excessive_lag(feed: &BucketFeed, subscriber: &FeedSubscriber) -> Option<Problem> {
     let (backlog, age) = (subscriber.backlog, subscriber.oldest_secs?);
     // A backlog that is too long to count may be near the limit, unless it is a burst of the last minutes.
     let is_long = backlog >= feed.max_events.div_ceil(2) || subscriber.backlog_capped && age >= GRACE_SECS;

@@ -24,28 +24,28 @@ pub(crate) fn has_leave_request(health: &ClusterHealth) -> bool {
 
 fn advice(facts: &Facts, id: NodeId, is_drained: bool) -> String {
     let (name, newest) = (facts.argument(id), facts.layout.newest());
-    let finish = if facts.is_machine(id) {
+    let final_step = if facts.is_machine(id) {
         format!("run `hayloft remove {name} --yes`")
     } else {
         format!("have it stopped, and run `hayloft node forget {name}`")
     };
     if is_drained && !facts.layout.has_role(id) {
-        return format!("Its data has moved: {finish}.");
+        return format!("Its data has moved: {final_step}.");
     }
-    let later = format!("When the status says that its data has moved, {finish}.");
+    let follow_up = format!("When the status says that its data has moved, {final_step}.");
     if !newest.roles.contains_key(&id) {
         return format!(
-            "It waits for the other nodes to confirm their copies; `hayloft layout wait` shows the progress. {later}"
+            "It waits for the other nodes to confirm their copies; `hayloft layout wait` shows the progress. {follow_up}"
         );
     }
     let mut roles = facts.staged.apply_to(newest);
     roles.remove(&id);
     let replace = format!("Invite a replacement, and run `hayloft node replace {name} NEW --apply`.");
-    let Some(commands) = change_commands(facts, &roles) else { return format!("{replace} {later}") };
-    let how = if roles.len() < newest.parameters.replication_factor {
+    let Some(commands) = change_commands(facts, &roles) else { return format!("{replace} {follow_up}") };
+    let alternative = if roles.len() < newest.parameters.replication_factor {
         "continue with fewer copies"
     } else {
         "move its data to the other nodes"
     };
-    format!("{replace} Or {how}: `hayloft layout remove {name}`, `{}`. {later}", commands.join("`, `"))
+    format!("{replace} Or {alternative}: `hayloft layout remove {name}`, `{}`. {follow_up}", commands.join("`, `"))
 }

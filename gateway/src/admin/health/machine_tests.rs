@@ -1,6 +1,6 @@
 //! Tests of the machine rules with synthetic facts: bridges, removals, the registrar and suggested commands.
 
-use super::tests::{apply, cluster, good_node, id, node, report, stop};
+use super::tests::{apply, cluster, healthy_node, id, node, report, stop};
 use super::*;
 use hayloft_common::layout::Role;
 use hayloft_common::stamp::Stamp;
@@ -41,13 +41,13 @@ fn open_cluster(nodes: u8, copies: usize) -> Facts {
 /// Three storage sites, and node 3 as a bridge without data.
 fn with_bridge(open: &[usize]) -> Facts {
     let mut facts = cluster(&[0, 1, 2], 3);
-    facts.nodes.insert(id(3), NodeFacts { bridge_only: true, ..good_node(3) });
+    facts.nodes.insert(id(3), NodeFacts { bridge_only: true, ..healthy_node(3) });
     report(&mut facts, 3).status.disks.clear();
     connect(facts, open)
 }
 
 fn join(facts: &mut Facts, n: usize) {
-    facts.nodes.insert(id(n), NodeFacts { machine: Some(format!("m{n}")), ..good_node(n) });
+    facts.nodes.insert(id(n), NodeFacts { machine: Some(format!("m{n}")), ..healthy_node(n) });
     facts.staged.stage_role(
         id(n),
         Some(Role { zone: format!("z{n}"), capacity: 1 << 40, tags: vec![], witness: false }),
@@ -91,8 +91,8 @@ fn a_reversed_connection_or_a_second_bridge_is_no_single_point_of_failure() {
 fn advice_for_a_site_without_an_open_port_or_route_names_rpc_bridge() {
     for address in [None, Some("closed.example.org:3901".to_owned())] {
         let mut facts = connect(cluster(&[0, 1, 2], 3), &[0]);
-        let home = node(&mut facts, 1);
-        (home.connected, home.address) = (false, address);
+        let site = node(&mut facts, 1);
+        (site.connected, site.address) = (false, address);
         assert!(assess(&facts).advice.iter().any(|advice| advice.contains("rpc_bridge = false")));
     }
 }
@@ -224,7 +224,7 @@ fn the_registrar_is_reachable_public_and_preferably_on_a_gateway_machine() {
 #[test]
 fn a_new_bridge_is_the_registrar_while_only_it_has_dialled_a_storage_node() {
     let mut facts = cluster(&[0], 1);
-    facts.nodes.insert(id(1), NodeFacts { bridge_only: true, ..good_node(1) });
+    facts.nodes.insert(id(1), NodeFacts { bridge_only: true, ..healthy_node(1) });
     let mut facts = connect(facts, &[0, 1]);
     let choose = |facts: &Facts| choose_registrar(facts, &BTreeSet::from(["m0"]), &[]).unwrap().name;
     assert_eq!(choose(&facts), "m1");
@@ -264,7 +264,7 @@ fn an_unfinished_conversion_is_a_warning() {
 }
 
 /// Stops a node, and closes the others' connections to it.
-fn cut_off(facts: &mut Facts, lost: usize) {
+fn disconnect(facts: &mut Facts, lost: usize) {
     stop(facts, lost);
     for n in 0..facts.nodes.len() {
         report(facts, n).peers.retain(|link| link.id != id(lost));
@@ -275,9 +275,9 @@ fn cut_off(facts: &mut Facts, lost: usize) {
 fn a_lost_bridge_is_named_as_the_cause() {
     for (mut facts, bridge) in [(connect(cluster(&[0, 1, 2], 3), &[1]), 1), (with_bridge(&[3]), 3)] {
         node(&mut facts, 2).address = Some("192.168.1.2:3901".into());
-        cut_off(&mut facts, 2);
+        disconnect(&mut facts, 2);
         assert_eq!(assess(&facts).problems, ["Storage node m2 (02020202) is down."]);
-        cut_off(&mut facts, bridge);
+        disconnect(&mut facts, bridge);
         let health = assess(&facts);
         let (what, advice) = (health.problems.last().unwrap(), health.advice.last().unwrap());
         assert!(what.contains(&format!("every bridge to it is down: m{bridge}")), "{what}");
@@ -291,14 +291,14 @@ fn a_lost_bridge_is_named_as_the_cause() {
 fn a_recovered_node_gets_the_zone_of_its_gateway() {
     let mut facts = open_cluster(3, 3);
     node(&mut facts, 0).is_colocated = false;
-    facts.nodes.insert(id(3), NodeFacts { machine: Some("m3".into()), is_colocated: true, ..good_node(3) });
+    facts.nodes.insert(id(3), NodeFacts { machine: Some("m3".into()), is_colocated: true, ..healthy_node(3) });
     facts.gateway_machines = [("m0".into(), "z0".into()), ("m3".into(), "l'Est".into())].into();
     assert!(commands(&facts).is_empty());
-    cut_off(&mut facts, 0);
+    disconnect(&mut facts, 0);
     let removal = "hayloft remove m0 --yes";
     assert_eq!(commands(&facts), [r"assign m3 --zone 'l'\''Est' --capacity 100000MB", removal]);
     let mut without_majority = facts.clone();
-    cut_off(&mut without_majority, 1);
+    disconnect(&mut without_majority, 1);
     assert!(commands(&without_majority).is_empty());
     join(&mut facts, 3);
     node(&mut facts, 3).is_colocated = true;

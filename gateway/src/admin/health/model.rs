@@ -6,9 +6,9 @@
 
 use super::capacity::capacity;
 use super::encryption::{self, encryption_status};
-use super::facts::{Facts, is_writable, withholds_only_keys};
+use super::facts::{Facts, is_writable, is_blocked_only_by_staged_rows};
 use super::problems::problems;
-use super::routes::indispensable_zone;
+use super::routes::critical_zone;
 use super::shares::{cluster_shares, node_shares, unreadable_summary};
 use super::spool::{full_spool, witness_status};
 use super::warnings::warnings;
@@ -30,37 +30,37 @@ struct Replica<'a> {
 
 /// Sums and minima over all partitions.
 #[derive(Default)]
-struct Tally {
+struct PartitionStats {
     partitions: usize,
     with_quorum: usize,
     with_write_quorum: usize,
     with_every_copy: usize,
-    fewest_copies: Option<usize>,
-    fewest_spare_zones: Option<usize>,
+    min_copies: Option<usize>,
+    min_tolerated_zone_failures: Option<usize>,
 }
 
 pub fn assess(facts: &Facts) -> ClusterHealth {
     let states: BTreeMap<NodeId, NodeState> = facts.nodes.keys().map(|id| (*id, facts.state(*id))).collect();
     let (shares, witness) = (cluster_shares(facts), witness_status(facts));
     let full_witness = witness.as_ref().filter(|witness| witness.spool_state == SpoolState::Full);
-    let tally = tally(facts, &states, full_witness.map(|witness| witness.id));
+    let stats = partition_stats(facts, &states, full_witness.map(|witness| witness.id));
     let mut problems =
         [encryption::problems(facts), problems(facts, &states)].into_iter().flatten().collect::<Vec<_>>();
     // A full spool and a stalled encryption change are listed after the node problems that cause them.
     problems.extend(witness.as_ref().and_then(full_spool));
     problems.extend(encryption::stalled_change(facts));
-    let status = status(facts, &tally, !problems.is_empty());
+    let status = status(facts, &stats, !problems.is_empty());
     let members = facts.layout.storage_nodes();
     let up: Vec<NodeId> = members.iter().copied().filter(|id| facts.is_connected(*id)).collect();
     let zones = |nodes: &[NodeId]| nodes.iter().map(|id| facts.zone(*id)).collect::<BTreeSet<_>>().len();
-    let redundancy = tally.fewest_copies.map(|copies| Redundancy {
+    let redundancy = stats.min_copies.map(|copies| Redundancy {
         replication_factor: facts.layout.read_layout().parameters.replication_factor,
         copies,
         zones: zones(&members),
         zones_up: zones(&up),
-        zone_failures_tolerated: tally
-            .fewest_spare_zones
-            .filter(|_| indispensable_zone(facts).is_none() && full_witness.is_none())
+        zone_failures_tolerated: stats
+            .min_tolerated_zone_failures
+            .filter(|_| critical_zone(facts).is_none() && full_witness.is_none())
             .filter(|_| shares.is_none() || facts.lost_blocks() == 0)
             .unwrap_or(0),
     });
@@ -81,10 +81,10 @@ pub fn assess(facts: &Facts) -> ClusterHealth {
         storage_nodes: members.len(),
         storage_nodes_up: up.len(),
         storage_nodes_ok: up.len(),
-        partitions: tally.partitions,
-        partitions_quorum: tally.with_quorum,
-        partitions_all_ok: tally.with_every_copy,
-        summary: summary(facts, &tally, redundancy, shares.as_ref(), witness.as_ref()),
+        partitions: stats.partitions,
+        partitions_quorum: stats.with_quorum,
+        partitions_all_ok: stats.with_every_copy,
+        summary: summary(facts, &stats, redundancy, shares.as_ref(), witness.as_ref()),
         advice: problems.iter().map(|problem| problem.advice.clone()).collect(),
         manual: problems.iter().map(|problem| problem.manual.to_owned()).collect(),
         problems: problems.into_iter().map(|problem| problem.what).collect(),
@@ -102,10 +102,10 @@ pub fn assess(facts: &Facts) -> ClusterHealth {
     }
 }
 
-fn status(facts: &Facts, tally: &Tally, has_problems: bool) -> HealthStatus {
-    if tally.partitions == 0 || tally.with_quorum < tally.partitions || facts.encryption.lacks_keys {
+fn status(facts: &Facts, stats: &PartitionStats, has_problems: bool) -> HealthStatus {
+    if stats.partitions == 0 || stats.with_quorum < stats.partitions || facts.encryption.lacks_keys {
         HealthStatus::Unavailable
-    } else if tally.with_every_copy < tally.partitions || has_problems {
+    } else if stats.with_every_copy < stats.partitions || has_problems {
         HealthStatus::Degraded
     } else {
         HealthStatus::Healthy
@@ -118,7 +118,7 @@ fn replica(facts: &Facts, id: NodeId, state: NodeState) -> Option<Replica<'_>> {
         zone: facts.zone(id)?,
         not_serving: report
             .iter()
-            .filter(|report| !withholds_only_keys(report))
+            .filter(|report| !is_blocked_only_by_staged_rows(report))
             .flat_map(|report| &report.not_serving)
             .copied()
             .collect(),
@@ -129,7 +129,7 @@ fn replica(facts: &Facts, id: NodeId, state: NodeState) -> Option<Replica<'_>> {
 }
 
 /// `full_witness` is the witness, if its spool takes no more blocks.
-fn tally(facts: &Facts, states: &BTreeMap<NodeId, NodeState>, full_witness: Option<NodeId>) -> Tally {
+fn partition_stats(facts: &Facts, states: &BTreeMap<NodeId, NodeState>, full_witness: Option<NodeId>) -> PartitionStats {
     let layout = &facts.layout;
     let mut replicas: BTreeMap<NodeId, Replica<'_>> =
         states.iter().filter_map(|(id, state)| Some((*id, replica(facts, *id, *state)?))).collect();
@@ -137,8 +137,8 @@ fn tally(facts: &Facts, states: &BTreeMap<NodeId, NodeState>, full_witness: Opti
         witness.writable = false;
     }
     let partitions = if layout.is_empty() { 0 } else { layout.current.partitions() };
-    let mut tally = Tally { partitions, ..Tally::default() };
-    let lower = |fewest: &mut Option<usize>, n: usize| *fewest = Some(fewest.map_or(n, |old| old.min(n)));
+    let mut stats = PartitionStats { partitions, ..PartitionStats::default() };
+    let update_min = |minimum: &mut Option<usize>, n: usize| *minimum = Some(minimum.map_or(n, |old| old.min(n)));
     for partition in (0..partitions).map(|p| Partition(p as u16)) {
         let serving = |set: &[NodeId]| -> Vec<&Replica<'_>> {
             let connected = set.iter().filter_map(|id| replicas.get(id));
@@ -153,35 +153,35 @@ fn tally(facts: &Facts, states: &BTreeMap<NodeId, NodeState>, full_witness: Opti
             has_quorum &= serving.len() >= quorum;
             has_write_quorum &= serving.iter().filter(|r| r.writable).count() >= writes;
             has_every_copy &= copies.len() == set.len();
-            lower(&mut tally.fewest_spare_zones, spare_zones(&copies, quorum));
+            update_min(&mut stats.min_tolerated_zone_failures, tolerated_zone_failures(&copies, quorum));
         }
         let read = serving(&layout.read_set(partition).unwrap_or_default());
-        lower(&mut tally.fewest_copies, read.iter().filter(|r| r.complete).count());
-        tally.with_quorum += usize::from(has_quorum);
-        tally.with_write_quorum += usize::from(has_write_quorum);
-        tally.with_every_copy += usize::from(has_every_copy);
+        update_min(&mut stats.min_copies, read.iter().filter(|r| r.complete).count());
+        stats.with_quorum += usize::from(has_quorum);
+        stats.with_write_quorum += usize::from(has_write_quorum);
+        stats.with_every_copy += usize::from(has_every_copy);
     }
-    tally
+    stats
 }
 
 /// How many zones can fail, those with the most copies first, while `quorum` copies remain. `copies` has the zone of each.
-fn spare_zones(copies: &[&str], quorum: usize) -> usize {
+fn tolerated_zone_failures(copies: &[&str], quorum: usize) -> usize {
     let mut by_zone: BTreeMap<&str, usize> = BTreeMap::new();
     for zone in copies {
         *by_zone.entry(zone).or_default() += 1;
     }
     let mut counts: Vec<usize> = by_zone.into_values().collect();
     counts.sort_unstable();
-    let (mut left, mut spare) = (copies.len(), 0);
-    while let Some(count) = counts.pop().filter(|count| left - count >= quorum) {
-        left -= count;
-        spare += 1;
+    let (mut remaining, mut tolerated) = (copies.len(), 0);
+    while let Some(count) = counts.pop().filter(|count| remaining - count >= quorum) {
+        remaining -= count;
+        tolerated += 1;
     }
-    spare
+    tolerated
 }
 
 /// The summary when no layout is known. A gateway that reaches no node cannot tell whether a layout exists.
-fn without_layout(facts: &Facts) -> &'static str {
+fn summary_without_layout(facts: &Facts) -> &'static str {
     if facts.is_recovering {
         "No surviving node has accepted this recovered machine yet."
     } else if facts.node_with_unaccepted_layout().is_some() {
@@ -196,7 +196,7 @@ fn without_layout(facts: &Facts) -> &'static str {
 
 /// The start of the summary sentence about available data, when every partition has a quorum and no block is reported lost.
 fn available_data(facts: &Facts) -> &'static str {
-    if facts.reports().any(withholds_only_keys) {
+    if facts.reports().any(is_blocked_only_by_staged_rows) {
         "The keys of interrupted uploads may be unreadable. All other data"
     } else if facts.reports().any(|report| report.has_acknowledged_losses) {
         "Some versions were acknowledged as lost; `hayloft verify` lists them. All other data"
@@ -207,7 +207,7 @@ fn available_data(facts: &Facts) -> &'static str {
 
 fn summary(
     facts: &Facts,
-    tally: &Tally,
+    stats: &PartitionStats,
     redundancy: Option<Redundancy>,
     shares: Option<&ClusterShares>,
     witness: Option<&WitnessStatus>,
@@ -217,7 +217,7 @@ fn summary(
     }
     let Some(Redundancy { replication_factor, zones, zones_up, zone_failures_tolerated, .. }) = redundancy
     else {
-        return without_layout(facts).to_owned();
+        return summary_without_layout(facts).to_owned();
     };
     let down = match zones - zones_up {
         0 => String::new(),
@@ -228,21 +228,21 @@ fn summary(
         1 => format!("1 of {zones} zones is down. "),
         down => format!("{down} of {zones} zones are down. "),
     };
-    let all = tally.partitions;
-    let exposed =
+    let total = stats.partitions;
+    let data_at_risk =
         if shares.is_some_and(|shares| shares.coding) { "coded data" } else { "data with two copies" };
-    let no_spare = shares
+    let redundancy_warning = shares
         .filter(|shares| shares.partitions_without_spare > 0)
-        .map(|_| format!("{exposed} has no spare: another failure could lose data."));
+        .map(|_| format!("{data_at_risk} has no spare: another failure could lose data."));
     let data = available_data(facts);
-    let outlook = match zone_failures_tolerated {
+    let availability = match zone_failures_tolerated {
         _ if facts.encryption.lacks_keys => {
             "Requests to this gateway fail until it has the cluster's keys.".to_owned()
         }
-        _ if tally.with_quorum < all => {
+        _ if stats.with_quorum < total => {
             format!(
-                "Requests fail for {} of {all} partitions, which have no quorum.",
-                all - tally.with_quorum
+                "Requests fail for {} of {total} partitions, which have no quorum.",
+                total - stats.with_quorum
             )
         }
         _ if facts.lost_blocks() > 0 => "Some objects cannot be read: blocks of them are lost.".to_owned(),
@@ -251,11 +251,11 @@ fn summary(
                 .to_owned()
         }
         _ if shares.is_some_and(|shares| shares.partitions_unreadable > 0) => {
-            unreadable_summary(facts, exposed)
+            unreadable_summary(facts, data_at_risk)
         }
-        _ if tally.with_write_quorum < all => {
-            let also = no_spare.map(|text| format!(" Also, {text}")).unwrap_or_default();
-            let why = witness.filter(|witness| witness.spool_state == SpoolState::Full).map_or(
+        _ if stats.with_write_quorum < total => {
+            let suffix = redundancy_warning.map(|text| format!(" Also, {text}")).unwrap_or_default();
+            let reason = witness.filter(|witness| witness.spool_state == SpoolState::Full).map_or(
                 "uploads fail: too few nodes take writes".to_owned(),
                 |witness| {
                     format!(
@@ -264,12 +264,12 @@ fn summary(
                     )
                 },
             );
-            format!("{data} can be read, but {why}.{also}")
+            format!("{data} can be read, but {reason}.{suffix}")
         }
         _ if facts.failed_verifications().next().is_some() => {
             "Some data may be damaged: the last verification failed.".to_owned()
         }
-        _ if no_spare.is_some() => format!("{data} is available, but {}", no_spare.unwrap_or_default()),
+        _ if redundancy_warning.is_some() => format!("{data} is available, but {}", redundancy_warning.unwrap_or_default()),
         0 if replication_factor == 1 => {
             format!("{data} is available, but it has only one copy: a disk failure would lose data.")
         }
@@ -277,5 +277,5 @@ fn summary(
         1 => format!("{data} is available, and any one zone can fail."),
         n => format!("{data} is available, and any {n} zones can fail."),
     };
-    down + &outlook
+    down + &availability
 }

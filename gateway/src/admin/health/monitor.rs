@@ -37,7 +37,7 @@ const FAST_POLL_PERIOD: Duration = Duration::from_secs(20);
 /// The number of buckets whose usage is read concurrently.
 const COUNT_CONCURRENCY: usize = 16;
 /// After counting the buckets, the monitor pauses this many times as long as the count took.
-const COUNT_PAUSE_FACTOR: u32 = 50;
+const COUNT_THROTTLE_FACTOR: u32 = 50;
 /// How long metrics scrapes reuse the bucket usage totals, because scrapes are frequent and continuous.
 const SCRAPED_COUNT_LIFETIME: Duration = Duration::from_mins(1);
 /// How long scrapes reuse a survey of the feeds.
@@ -178,7 +178,7 @@ impl Monitor {
     async fn poll_gateways(&self) {
         let Some(announcer) = self.state.lock().announcer.clone() else { return };
         let roster = self.membership.cluster().pool().trust().roster();
-        let mut silent: BTreeMap<NodeId, String> = roster
+        let mut unannounced: BTreeMap<NodeId, String> = roster
             .iter()
             .flat_map(|roster| roster.gateways())
             .filter(|member| member.id != announcer.id())
@@ -186,13 +186,13 @@ impl Monitor {
             .collect();
         let accepts_secret = roster.as_ref().is_none_or(|roster| !roster.is_secret_retired());
         let mut zones = BTreeSet::new();
-        if accepts_secret || !silent.is_empty() {
+        if accepts_secret || !unannounced.is_empty() {
             let gateways = announcer.gateways(false).await;
             if !gateways.is_cluster_wide {
                 return;
             }
             for running in gateways.running() {
-                silent.remove(&running.id);
+                unannounced.remove(&running.id);
                 if accepts_secret && roster.as_ref().is_none_or(|roster| roster.member(running.id).is_none())
                 {
                     zones.insert(running.zone);
@@ -201,7 +201,7 @@ impl Monitor {
         }
         let mut state = self.state.lock();
         (state.stopped_gateways, state.secret_gateway_zones, state.cached_health) =
-            (silent.into_values().collect(), zones, None);
+            (unannounced.into_values().collect(), zones, None);
     }
 
     /// Asks every node for its report, unless that was done within `max_age`.
@@ -368,9 +368,9 @@ impl Monitor {
     /// The totals are refreshed only on demand, so that the disks of an unmonitored cluster can spin down.
     fn start_count(self: &Arc<Self>) -> oneshot::Receiver<()> {
         let (done, counted) = oneshot::channel();
-        let (cluster, began) = (self.membership.cluster(), self.now());
+        let (cluster, started) = (self.membership.cluster(), self.now());
         let mut state = self.state.lock();
-        if began < state.next_count || cluster.layout().is_empty() {
+        if started < state.next_count || cluster.layout().is_empty() {
             return counted;
         }
         state.next_count = Duration::MAX;
@@ -379,7 +379,7 @@ impl Monitor {
         cluster.env().spawn("count the buckets", async move {
             let result = this.count().await;
             let pause = match result {
-                Ok(_) => this.now().saturating_sub(began) * COUNT_PAUSE_FACTOR,
+                Ok(_) => this.now().saturating_sub(started) * COUNT_THROTTLE_FACTOR,
                 Err(error) => {
                     tracing::debug!(%error, "the buckets could not be counted");
                     Duration::ZERO

@@ -19,10 +19,10 @@ pub(super) fn copies_for(wanted: usize, nodes: usize) -> Option<usize> {
     REPLICATION_FACTORS.iter().copied().filter(|copies| *copies <= wanted.min(nodes)).max()
 }
 
-/// Whether the layout's nodes can agree on a change without the removed ones and those that are `gone`.
-pub(super) fn has_majority(facts: &Facts, gone: impl Fn(NodeId) -> bool) -> bool {
+/// Whether the layout's nodes can agree on a change without the removed ones and those that match `is_lost`.
+pub(super) fn has_majority(facts: &Facts, is_lost: impl Fn(NodeId) -> bool) -> bool {
     let nodes = facts.layout.storage_nodes();
-    2 * nodes.iter().filter(|id| !facts.is_removed(**id) && !gone(**id)).count() > nodes.len()
+    2 * nodes.iter().filter(|id| !facts.is_removed(**id) && !is_lost(**id)).count() > nodes.len()
 }
 
 /// Whether the nodes that are up could agree on another layout.
@@ -41,14 +41,14 @@ fn skip_command(version: u64) -> String {
 /// The operator's next steps, in order. Empty if no action is needed.
 pub(crate) fn next_steps(facts: &Facts) -> Vec<NextStep> {
     if facts.is_recovering {
-        let dial = "Wait for the surviving nodes. They dial the lost machine's address. If this machine has another, run this on each of them:";
-        let key = "If none appears, read this machine's logs: \"belongs to another cluster\" means that `hayloft recover` was given the \
+        let dial_advice = "Wait for the surviving nodes. They dial the lost machine's address. If this machine has another, run this on each of them:";
+        let key_advice = "If none appears, read this machine's logs: \"belongs to another cluster\" means that `hayloft recover` was given the \
                    wrong recovery key, or needs --cluster-id. Repeat it with the right ones.";
         let address =
             facts.nodes.values().filter(|node| node.is_colocated).find_map(|node| node.address.as_deref());
         return vec![
-            step(dial, vec![format!("hayloft add-peer {}", quoted(address.unwrap_or("HOST")))]),
-            step(key, Vec::new()),
+            step(dial_advice, vec![format!("hayloft add-peer {}", quoted(address.unwrap_or("HOST")))]),
+            step(key_advice, Vec::new()),
         ];
     }
     if let Some(risk) = facts.first_layout_risk() {
@@ -169,9 +169,9 @@ fn without_misplaced_witnesses(
 ) -> (BTreeMap<NodeId, Role>, Vec<String>) {
     let (mut witnesses, mut usable): (BTreeMap<NodeId, Role>, BTreeMap<NodeId, Role>) =
         roles.clone().into_iter().partition(|(_, role)| role.witness);
-    let stays = witnesses.keys().copied().min_by_key(|id| facts.layout.newest().is_witness(*id));
+    let retained_witness = witnesses.keys().copied().min_by_key(|id| facts.layout.newest().is_witness(*id));
     if zones_of(&usable).len() == 2 {
-        usable.extend(stays.and_then(|id| witnesses.remove_entry(&id)));
+        usable.extend(retained_witness.and_then(|id| witnesses.remove_entry(&id)));
     }
     (usable, witnesses.keys().map(|id| format!("hayloft layout remove {}", id.short())).collect())
 }
@@ -181,8 +181,8 @@ fn replacement(facts: &Facts, roles: &BTreeMap<NodeId, Role>, joined: &[NodeId])
     let mut down =
         roles.iter().filter(|(id, _)| facts.is_member(**id) && facts.state(**id) == NodeState::Down);
     let (old, new) = down.find_map(|(old, role)| {
-        let fits = |other: &Role| other.zone == role.zone && other.witness == role.witness;
-        let new = joined.iter().find(|id| roles.get(*id).is_some_and(fits))?;
+        let can_replace = |other: &Role| other.zone == role.zone && other.witness == role.witness;
+        let new = joined.iter().find(|id| roles.get(*id).is_some_and(can_replace))?;
         Some((facts.argument(*old), facts.argument(*new)))
     })?;
     if !has_live_majority(facts) {

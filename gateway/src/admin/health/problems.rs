@@ -3,10 +3,10 @@
 //! The event log identifies a problem by its text without the numbers, across gateways. So whatever varies between
 //! gateways or over time, such as a dial error, belongs in the advice.
 
-use super::facts::{Facts, Split, is_writable, stuck_blocks, withholds_only_keys};
+use super::facts::{Facts, Split, is_writable, stuck_blocks, is_blocked_only_by_staged_rows};
 use super::next_steps::has_live_majority;
 use super::routes::lost_bridges;
-use super::shares::is_needed;
+use super::shares::is_needed_for_rebuild;
 use crate::http::tls::Renewal;
 use hayloft_common::config::size::{human_duration, human_size};
 use hayloft_common::id::NodeId;
@@ -19,7 +19,7 @@ use std::time::Duration;
 /// The clock skew above which a problem is reported. Request signatures are rejected at three times this skew.
 const MAX_CLOCK_OFFSET: Duration = Duration::from_mins(5);
 /// A certificate that expires this soon should have been renewed.
-const RENEW_CERTIFICATE: Duration = Duration::from_hours(14 * 24);
+const CERTIFICATE_EXPIRY_WARNING: Duration = Duration::from_hours(14 * 24);
 /// A disk is nearly full when less than a twentieth of it is free, and less than 10 GiB.
 const NEARLY_FULL: (u64, u64) = (20, 10 << 30);
 
@@ -65,7 +65,7 @@ pub(super) fn problems(facts: &Facts, states: &BTreeMap<NodeId, NodeState>) -> V
             "Only one of them serves at a time. Stop the copy for good, then restart the original.",
         )
     }));
-    all.extend(reports().filter_map(|(id, report)| refill(facts, id, report)));
+    all.extend(reports().filter_map(|(id, report)| resync_problem(facts, id, report)));
     all.extend(facts.failed_verifications().map(|(id, count)| {
         problem(
             UNREADABLE_OBJECT,
@@ -78,11 +78,11 @@ pub(super) fn problems(facts: &Facts, states: &BTreeMap<NodeId, NodeState>) -> V
     }));
     for (id, report) in reports().filter(|(id, _)| !facts.is_bridge_only(*id)) {
         let advice = free_space_advice(facts, id).to_owned() + &facts.release_advice(id);
-        all.extend(disks(&facts.name(id), report, &advice));
+        all.extend(disk_problems(&facts.name(id), report, &advice));
         all.extend(host_limit(facts, id, report));
     }
     for (id, node) in &facts.nodes {
-        all.extend(clock(&facts.name(*id), node.clock_ahead_ms, facts.is_time_disputed));
+        all.extend(clock_skew_problem(&facts.name(*id), node.clock_ahead_ms, facts.is_time_disputed));
     }
     all.extend(match &facts.certificate_renewal {
         Renewal::Manual => facts.certificate_secs_left.and_then(certificate),
@@ -93,12 +93,12 @@ pub(super) fn problems(facts: &Facts, states: &BTreeMap<NodeId, NodeState>) -> V
 
 fn lost_blocks(facts: &Facts) -> Option<Problem> {
     let count = Some(facts.lost_blocks()).filter(|count| *count > 0)?;
-    let names = |is_named: fn(&Facts, NodeId) -> bool| {
-        let named = facts.nodes.keys().filter(|id| is_named(facts, **id));
+    let names = |predicate: fn(&Facts, NodeId) -> bool| {
+        let named = facts.nodes.keys().filter(|id| predicate(facts, **id));
         named.map(|id| facts.name(*id)).reduce(|all, next| all + " and " + &next)
     };
     let repair = facts.repair_advice();
-    let first = match (names(Facts::may_offer_lost_blocks), names(Facts::may_have_last_copies)) {
+    let first_step = match (names(Facts::may_hold_lost_blocks), names(Facts::may_have_last_copies)) {
         (Some(names), _) => format!(
             "Keep {names} running, and wait while that number falls: blocks found there are being fetched. "
         ),
@@ -109,7 +109,7 @@ fn lost_blocks(facts: &Facts) -> Option<Problem> {
         UNREADABLE_OBJECT,
         "Some blocks have no good copy on any node, so their objects cannot be read.".to_owned(),
         format!(
-            "Blocks: at least {count}. {first}{repair}Mount any disk that is missing. `hayloft block errors` lists them, `hayloft block \
+            "Blocks: at least {count}. {first_step}{repair}Mount any disk that is missing. `hayloft block errors` lists them, `hayloft block \
              info` names their objects, and `hayloft block purge` gives them up."
         ),
     ))
@@ -129,11 +129,11 @@ fn advice_while_down(facts: &Facts, id: NodeId) -> &'static str {
     if facts.nodes.keys().any(|other| facts.is_member(*other) && lost_bridges(facts, *other).contains(&id)) {
         "Other nodes need it as their bridge. Check this site's internet connection, then bring it back. If it is gone for good, \
          reconnect those nodes before you remove it."
-    } else if facts.is_site_cut_off() {
+    } else if facts.is_site_isolated() {
         "No other site can be reached, so check this site's internet connection and any bridge first. Do not remove the node: \
          the other sites may be working. Buckets with offline reads can still be read here. If the other sites are destroyed, \
          see \"Recover from the loss of quorum\" in the manual."
-    } else if is_needed(facts, id) {
+    } else if is_needed_for_rebuild(facts, id) {
         "Bring it back, and keep its disks: the other nodes cannot rebuild all data without it. Do not remove or replace it \
          unless its disks are destroyed."
     } else if !facts.layout.newest().roles.contains_key(&id) {
@@ -166,9 +166,9 @@ pub(super) fn connection(facts: &Facts, id: NodeId, state: NodeState) -> Option<
         ));
     }
     if let Some(side) = node.split {
-        return Some(split(facts, &name, side));
+        return Some(split_problem(facts, &name, side));
     }
-    if let Some(problem) = without_bridge(facts, id) {
+    if let Some(problem) = lost_bridge_problem(facts, id) {
         return Some(problem);
     }
     let address = node.address.as_deref().unwrap_or("no address");
@@ -209,8 +209,8 @@ pub(super) fn connection(facts: &Facts, id: NodeId, state: NodeState) -> Option<
         NodeState::Up | NodeState::Refilling | NodeState::ReadOnly | NodeState::Unknown => return None,
     };
     let cause = links.first().map(|link| {
-        let stop = if link.error.ends_with(['.', '?']) { "" } else { "." };
-        format!(" Last dial error ({address}): {}{stop}", link.error)
+        let period = if link.error.ends_with(['.', '?']) { "" } else { "." };
+        format!(" Last dial error ({address}): {}{period}", link.error)
     });
     let manual = if state == NodeState::Unreachable { NODE_UNREACHABLE } else { NODE_DOWN };
     Some(problem(manual, what, advice.to_owned() + &cause.unwrap_or_default()))
@@ -218,7 +218,7 @@ pub(super) fn connection(facts: &Facts, id: NodeId, state: NodeState) -> Option<
 
 /// The problem of a node that is cut off because its bridges are down. A dial error would mislead: the node's
 /// private address leads elsewhere from this site.
-fn without_bridge(facts: &Facts, id: NodeId) -> Option<Problem> {
+fn lost_bridge_problem(facts: &Facts, id: NodeId) -> Option<Problem> {
     let bridges = facts.names(&lost_bridges(facts, id));
     (!bridges.is_empty()).then(|| {
         problem(
@@ -231,7 +231,7 @@ fn without_bridge(facts: &Facts, id: NodeId) -> Option<Problem> {
     })
 }
 
-fn split(facts: &Facts, name: &str, side: Split) -> Problem {
+fn split_problem(facts: &Facts, name: &str, side: Split) -> Problem {
     let (what, advice) = match side {
         Split::Forced => (
             format!("Storage node {name} was forced into a cluster of its own."),
@@ -279,14 +279,14 @@ fn free_space_advice(facts: &Facts, id: NodeId) -> &'static str {
     }
 }
 
-fn waits_for_refilling_peer(facts: &Facts, id: NodeId, report: &NodeReport) -> bool {
+fn waits_for_resyncing_peer(facts: &Facts, id: NodeId, report: &NodeReport) -> bool {
     let waiting: BTreeSet<_> = report.not_serving.iter().collect();
     let others = facts.nodes.iter().filter(|(other, _)| **other != id).filter_map(|(_, node)| node.current());
     others.flat_map(|other| &other.not_serving).any(|partition| waiting.contains(partition))
 }
 
-fn refill(facts: &Facts, id: NodeId, report: &NodeReport) -> Option<Problem> {
-    if withholds_only_keys(report) && facts.is_member(id) {
+fn resync_problem(facts: &Facts, id: NodeId, report: &NodeReport) -> Option<Problem> {
+    if is_blocked_only_by_staged_rows(report) && facts.is_member(id) {
         return Some(problem(
             AFTER_CRASH,
             format!(
@@ -297,22 +297,22 @@ fn refill(facts: &Facts, id: NodeId, report: &NodeReport) -> Option<Problem> {
              log names. If the other nodes are lost for good, run `hayloft meta trust`.",
         ));
     }
-    let left = match (report.not_serving.len(), report.status.to_fetch) {
+    let remaining = match (report.not_serving.len(), report.status.to_fetch) {
         _ if !facts.is_member(id) => return None,
         // A node without a writable disk cannot resync, so only the disk problem is reported.
         (0, _) if !facts.is_behind(id, report) || !is_writable(report) => return None,
         (0, None) => "It is comparing its data with the other nodes.".to_owned(),
-        (0, Some(left)) if stuck_blocks(report) > 0 => format!(
+        (0, Some(remaining)) if stuck_blocks(report) > 0 => format!(
             "Blocks left to fetch: {}. `hayloft block errors` lists those that it cannot get at present.",
-            left.blocks
+            remaining.blocks
         ),
-        (0, Some(left)) => format!("Blocks left to fetch: {}.", left.blocks),
+        (0, Some(remaining)) => format!("Blocks left to fetch: {}.", remaining.blocks),
         (partitions, _) if facts.nodes.iter().any(|(id, node)| facts.is_member(*id) && !node.connected) => {
             format!(
                 "Partitions that it does not serve yet: {partitions}. It may be waiting for a node that is down: bring that back."
             )
         }
-        (partitions, _) if waits_for_refilling_peer(facts, id, report) => format!(
+        (partitions, _) if waits_for_resyncing_peer(facts, id, report) => format!(
             "Partitions that it does not serve yet: {partitions}. Other replicas do not serve them either. Mount any disk that is \
              missing. If the nodes keep waiting for each other, `hayloft meta trust NODE` shows what ending the wait would lose."
         ),
@@ -321,14 +321,14 @@ fn refill(facts: &Facts, id: NodeId, report: &NodeReport) -> Option<Problem> {
     Some(problem(
         NODE_STATES,
         format!("Storage node {} is being refilled and does not count as a copy yet.", facts.name(id)),
-        format!("Do not stop another node until this is over. {left}"),
+        format!("Do not stop another node until this is over. {remaining}"),
     ))
 }
 
 fn host_limit(facts: &Facts, id: NodeId, report: &NodeReport) -> Option<Problem> {
     let hosting = report.hosting?;
     let limit = hosting.limit_bytes.filter(|_| facts.is_member(id))?;
-    let low = if hosting.used_bytes < limit {
+    let condition = if hosting.used_bytes < limit {
         low_space(limit - hosting.used_bytes, limit)?
     } else {
         "is full".to_owned()
@@ -340,16 +340,16 @@ fn host_limit(facts: &Facts, id: NodeId, report: &NodeReport) -> Option<Problem>
         human_size(limit),
         facts.release_advice(id)
     );
-    Some(problem(HOST_LIMIT, format!("The space that the host of {} offers {low}.", facts.name(id)), advice))
+    Some(problem(HOST_LIMIT, format!("The space that the host of {} offers {condition}.", facts.name(id)), advice))
 }
 
-fn disks(name: &str, report: &NodeReport, free_space: &str) -> Vec<Problem> {
+fn disk_problems(name: &str, report: &NodeReport, free_space: &str) -> Vec<Problem> {
     let mut found = Vec::new();
     for disk in &report.status.disks {
         let subject = format!("Disk {} on {name}", disk.path);
         if disk.healthy {
-            let low = low_space(disk.available, disk.total);
-            found.extend(low.map(|low| problem(DISK_FULL, format!("{subject} {low}."), free_space)));
+            let condition = low_space(disk.available, disk.total);
+            found.extend(condition.map(|condition| problem(DISK_FULL, format!("{subject} {condition}."), free_space)));
         } else if disk.health.starts_with("full") {
             found.push(problem(DISK_FULL, format!("{subject} is full."), free_space));
         } else {
@@ -357,10 +357,10 @@ fn disks(name: &str, report: &NodeReport, free_space: &str) -> Vec<Problem> {
         }
     }
     let subject = format!("The metadata disk on {name}");
-    if let Some(low) = low_space(report.status.metadata.0, report.status.metadata.1) {
+    if let Some(condition) = low_space(report.status.metadata.0, report.status.metadata.1) {
         found.push(problem(
             DISK_FULL,
-            format!("{subject} {low}."),
+            format!("{subject} {condition}."),
             "Free space on it: the node cannot write without it.",
         ));
     } else if !report.metadata_writable {
@@ -400,8 +400,8 @@ fn unwritable_disk(subject: &str, health: &str) -> Problem {
     } else {
         ("has failed", REPAIR)
     };
-    let stop = if cause.ends_with(['.', '?']) { "" } else { "." };
-    problem(DISK_FAILED, format!("{subject} {what}."), format!("{advice} The node reports: {cause}{stop}"))
+    let period = if cause.ends_with(['.', '?']) { "" } else { "." };
+    problem(DISK_FAILED, format!("{subject} {what}."), format!("{advice} The node reports: {cause}{period}"))
 }
 
 /// Describes a disk that is full or nearly full. A total of 0 is an unknown size.
@@ -409,11 +409,11 @@ fn low_space(available: u64, total: u64) -> Option<String> {
     match available {
         _ if available >= (total / NEARLY_FULL.0).min(NEARLY_FULL.1) => None,
         0 => Some("is full".to_owned()),
-        left => Some(format!("is nearly full: {} of {} left", human_size(left), human_size(total))),
+        remaining => Some(format!("is nearly full: {} of {} left", human_size(remaining), human_size(total))),
     }
 }
 
-fn clock(name: &str, ahead_ms: i64, is_disputed: bool) -> Option<Problem> {
+fn clock_skew_problem(name: &str, ahead_ms: i64, is_disputed: bool) -> Option<Problem> {
     let offset = Duration::from_millis(ahead_ms.unsigned_abs());
     let side = if ahead_ms > 0 { "ahead" } else { "behind" };
     (offset > MAX_CLOCK_OFFSET).then(|| {
@@ -430,8 +430,8 @@ fn clock(name: &str, ahead_ms: i64, is_disputed: bool) -> Option<Problem> {
 fn certificate(secs_left: i64) -> Option<Problem> {
     let what = match u64::try_from(secs_left).map(Duration::from_secs) {
         Err(_) => "The certificate of this gateway has expired.".to_owned(),
-        Ok(left) if left < RENEW_CERTIFICATE => {
-            format!("The certificate of this gateway expires in {}.", human_duration(left))
+        Ok(remaining) if remaining < CERTIFICATE_EXPIRY_WARNING => {
+            format!("The certificate of this gateway expires in {}.", human_duration(remaining))
         }
         Ok(_) => return None,
     };

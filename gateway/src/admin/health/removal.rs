@@ -4,8 +4,8 @@
 
 use super::facts::Facts;
 use super::next_steps::{change_commands, has_majority};
-use super::routes::{list_ends, sole_bridges};
-use super::shares::{is_needed, shares_of};
+use super::routes::{endpoint_names, sole_bridges};
+use super::shares::{is_needed_for_rebuild, shares_of};
 use hayloft_common::id::NodeId;
 use hayloft_common::layout::{ConsistencyMode, Share, read_quorum, write_quorum};
 use hayloft_proto::admin::NodeState;
@@ -31,8 +31,8 @@ pub(crate) fn can_reach_quorum(facts: &Facts, confirmed: &[NodeId]) -> bool {
     facts.layout.live().any(|layout| {
         let (mode, copies) = (ConsistencyMode::Consistent, layout.parameters.replication_factor);
         let quorum = read_quorum(mode, copies).min(write_quorum(mode, copies));
-        let unaware = layout.roles.keys().filter(|id| !confirmed.contains(id) && !facts.is_removed(**id));
-        let mut sets = unaware
+        let unconfirmed = layout.roles.keys().filter(|id| !confirmed.contains(id) && !facts.is_removed(**id));
+        let mut sets = unconfirmed
             .flat_map(|id| layout.partitions_of(*id))
             .filter_map(|partition| layout.nodes_of(partition).ok());
         sets.any(|set| set.iter().filter(|id| !confirmed.contains(id)).count() >= quorum)
@@ -41,7 +41,7 @@ pub(crate) fn can_reach_quorum(facts: &Facts, confirmed: &[NodeId]) -> bool {
 
 fn data_risk(facts: &Facts, node: NodeId) -> Option<String> {
     let layout = &facts.layout;
-    if facts.may_offer_lost_blocks(node) {
+    if facts.may_hold_lost_blocks(node) {
         return Some(
             "It may have the only copy of blocks that the other nodes are still fetching. First wait until `hayloft verify` succeeds."
                 .to_owned(),
@@ -54,7 +54,7 @@ fn data_risk(facts: &Facts, node: NodeId) -> Option<String> {
                 .to_owned()
         });
     }
-    if is_needed(facts, node) {
+    if is_needed_for_rebuild(facts, node) {
         return Some(
             "The other nodes cannot rebuild all data without it, so that data would be lost. First bring it back, and wait until \
              `hayloft verify` succeeds."
@@ -78,12 +78,12 @@ fn data_risk(facts: &Facts, node: NodeId) -> Option<String> {
         } else {
             "The layout keeps 2 copies and a write needs both, so writes would fail."
         };
-        let stuck = if has_majority(facts, |id| id == node) {
+        let majority_warning = if has_majority(facts, |id| id == node) {
             ""
         } else {
             " The layout could never be changed again, because that needs a majority of its nodes."
         };
-        return Some(format!("{effect}{stuck} {}", drain_advice(facts, node)));
+        return Some(format!("{effect}{majority_warning} {}", drain_advice(facts, node)));
     }
     let lacks_quorum =
         |set: Vec<NodeId>| set.iter().filter(|id| **id != node && !unhealthy.contains(id)).count() < quorum;
@@ -95,7 +95,7 @@ fn data_risk(facts: &Facts, node: NodeId) -> Option<String> {
     } else if !has_majority(facts, |id| id == node || unhealthy.contains(&id)) {
         "Too few nodes would be left to agree on the next layout".to_owned()
     } else {
-        return backlog_risk(facts, node).or_else(|| spare_risk(facts, node));
+        return backlog_risk(facts, node).or_else(|| redundancy_risk(facts, node));
     };
     Some(format!(
         "{effect}, because other nodes are down, incomplete or removed: {}. First repair them, or finish their replacement; see `hayloft status`.",
@@ -117,9 +117,9 @@ fn backlog_risk(facts: &Facts, node: NodeId) -> Option<String> {
 }
 
 /// With erasure coding or a witness, removal may leave blocks without redundancy. If the node is down, that is already the case.
-fn spare_risk(facts: &Facts, node: NodeId) -> Option<String> {
-    let mut left = shares_of(&facts.layout.current, |id| id != node);
-    (facts.state(node) != NodeState::Down && left.any(|shares| !Share::has_spare(&shares))).then(|| {
+fn redundancy_risk(facts: &Facts, node: NodeId) -> Option<String> {
+    let mut remaining = shares_of(&facts.layout.current, |id| id != node);
+    (facts.state(node) != NodeState::Down && remaining.any(|shares| !Share::has_spare(&shares))).then(|| {
         format!(
             "Some data would have no spare until it is rebuilt, so one more failure would lose it. First let a new machine take \
              over while this one is running: `hayloft node replace {} NEW --apply`, `hayloft layout wait`.",
@@ -143,7 +143,7 @@ fn drain_advice(facts: &Facts, node: NodeId) -> String {
 
 fn bridge_risk(facts: &Facts, node: NodeId) -> Option<String> {
     if let Some(pairs) = sole_bridges(facts).get(&node) {
-        return Some(format!("It is the only bridge between {}. {ADD_A_BRIDGE}", list_ends(facts, pairs)));
+        return Some(format!("It is the only bridge between {}. {ADD_A_BRIDGE}", endpoint_names(facts, pairs)));
     }
     // Fall back on addresses, because the reports do not show which nodes depend on a bridge that is down.
     let others = || facts.nodes.iter().filter(|(id, other)| **id != node && !other.removed);

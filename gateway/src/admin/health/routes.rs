@@ -36,7 +36,7 @@ fn dialled_by(facts: &Facts, from: Option<NodeId>) -> Option<BTreeSet<NodeId>> {
 /// The routes that need a third node, each with the other bridges that it could use.
 ///
 /// Two members have a route if one dials the other, or if both dial the same third node.
-fn alternatives(facts: &Facts) -> Vec<(BridgedRoute, Vec<NodeId>)> {
+fn alternative_bridges(facts: &Facts) -> Vec<(BridgedRoute, Vec<NodeId>)> {
     let routes = bridged_routes(facts);
     let ends: BTreeSet<Option<NodeId>> =
         routes.iter().flat_map(|route| [route.from, Some(route.to)]).collect();
@@ -45,14 +45,14 @@ fn alternatives(facts: &Facts) -> Vec<(BridgedRoute, Vec<NodeId>)> {
     let is_bridge_only = |id: NodeId| facts.is_bridge_only(id);
     let mut found = Vec::new();
     for BridgedRoute { from, to, via } in routes {
-        let (Some(ours), Some(theirs)) = (dialled.get(&from), dialled.get(&Some(to))) else { continue };
-        let needs_no_bridge = from.is_some_and(|from| from == via || theirs.contains(&from));
+        let (Some(caller_peers), Some(callee_peers)) = (dialled.get(&from), dialled.get(&Some(to))) else { continue };
+        let needs_no_bridge = from.is_some_and(|from| from == via || callee_peers.contains(&from));
         // This gateway fails together with a bridge on its own machine, and no member needs to reach a bridge-only node.
         let is_irrelevant = is_bridge_only(to)
             || from
                 .map_or_else(|| facts.nodes.get(&via).is_some_and(|node| node.is_colocated), is_bridge_only);
         if !needs_no_bridge && !is_irrelevant {
-            let others = ours.intersection(theirs).copied().filter(|bridge| *bridge != via).collect();
+            let others = caller_peers.intersection(callee_peers).copied().filter(|bridge| *bridge != via).collect();
             found.push((BridgedRoute { from, to, via }, others));
         }
     }
@@ -62,7 +62,7 @@ fn alternatives(facts: &Facts) -> Vec<(BridgedRoute, Vec<NodeId>)> {
 /// For each bridge that is a single point of failure, the pairs that would have no route without it.
 pub(super) fn sole_bridges(facts: &Facts) -> BTreeMap<NodeId, Vec<Pair>> {
     let mut sole: BTreeMap<NodeId, Vec<Pair>> = BTreeMap::new();
-    for (BridgedRoute { from, to, via }, others) in alternatives(facts) {
+    for (BridgedRoute { from, to, via }, others) in alternative_bridges(facts) {
         if others.is_empty() {
             sole.entry(via).or_default().push((from, to));
         }
@@ -71,7 +71,7 @@ pub(super) fn sole_bridges(facts: &Facts) -> BTreeMap<NodeId, Vec<Pair>> {
 }
 
 /// Names the members that would lose contact, such as `lyon (01010101) and nice (02020202)`.
-pub(super) fn list_ends(facts: &Facts, pairs: &[Pair]) -> String {
+pub(super) fn endpoint_names(facts: &Facts, pairs: &[Pair]) -> String {
     let ends: BTreeSet<Option<NodeId>> = pairs.iter().flat_map(|(from, to)| [*from, Some(*to)]).collect();
     let mut names: Vec<String> =
         ends.into_iter().map(|end| end.map_or("this gateway".to_owned(), |id| facts.name(id))).collect();
@@ -108,16 +108,16 @@ pub(super) fn lost_bridges(facts: &Facts, id: NodeId) -> Vec<NodeId> {
 }
 
 /// A zone whose failure would stop all requests, because it has every gateway or every bridge.
-pub(super) fn indispensable_zone(facts: &Facts) -> Option<&str> {
+pub(super) fn critical_zone(facts: &Facts) -> Option<&str> {
     facts.sole_gateway_zone().or_else(|| zone_with_sole_bridge(facts))
 }
 
 /// A zone whose failure would also separate nodes of the layout in other zones, because it holds all their bridges.
 fn zone_with_sole_bridge(facts: &Facts) -> Option<&str> {
-    alternatives(facts).into_iter().find_map(|(BridgedRoute { from, to, via }, others)| {
+    alternative_bridges(facts).into_iter().find_map(|(BridgedRoute { from, to, via }, others)| {
         let zone = facts.zone(via)?;
         let survives = |id: NodeId| facts.zone(id).is_some_and(|other| other != zone);
-        let has_all = others.iter().all(|other| facts.zone(*other) == Some(zone));
-        (from.is_some_and(survives) && survives(to) && has_all).then_some(zone)
+        let has_all_bridges = others.iter().all(|other| facts.zone(*other) == Some(zone));
+        (from.is_some_and(survives) && survives(to) && has_all_bridges).then_some(zone)
     })
 }

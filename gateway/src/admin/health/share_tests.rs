@@ -47,7 +47,7 @@ fn a_cluster_with_whole_copies_reports_neither_feature() {
 
 #[test]
 fn data_has_no_redundancy_while_a_zone_with_a_share_is_unavailable() {
-    for (facts, away, exposed) in [
+    for (facts, failed_node, data_at_risk) in [
         (coded(), 1, Some("coded data")),
         (with_witness(0), 1, Some("data with two copies")),
         (with_witness(0), WITNESS, None),
@@ -57,16 +57,16 @@ fn data_has_no_redundancy_while_a_zone_with_a_share_is_unavailable() {
         assert_eq!(healthy.shares.unwrap().partitions_without_spare, 0);
         for fault in [stop, lose_metadata] {
             let mut facts = facts.clone();
-            fault(&mut facts, away);
+            fault(&mut facts, failed_node);
             let health = assess(&facts);
             assert_eq!(verdict(&health), (HealthStatus::Degraded, 2, 0));
-            let expected = exposed.map_or("a zone failure now could interrupt service.".to_owned(), |data| {
+            let expected = data_at_risk.map_or("a zone failure now could interrupt service.".to_owned(), |data| {
                 format!("All data is available, but {data} has no spare: another failure could lose data.")
             });
             assert!(health.summary.ends_with(&expected), "{}", health.summary);
             assert_eq!(
                 health.shares.unwrap().partitions_without_spare,
-                if exposed.is_some() { 16 } else { 0 }
+                if data_at_risk.is_some() { 16 } else { 0 }
             );
         }
     }
@@ -76,9 +76,9 @@ fn data_has_no_redundancy_while_a_zone_with_a_share_is_unavailable() {
 fn a_quorum_does_not_make_blocks_readable() {
     for mut facts in [coded(), with_witness(0)] {
         stop(&mut facts, 0);
-        let mut silent = facts.clone();
-        node(&mut silent, 1).answered = false;
-        assert_eq!(assess(&silent).shares.unwrap().partitions_unreadable, 0);
+        let mut unresponsive = facts.clone();
+        node(&mut unresponsive, 1).answered = false;
+        assert_eq!(assess(&unresponsive).shares.unwrap().partitions_unreadable, 0);
         report(&mut facts, 1).status.to_fetch = Some(ToFetch { blocks: 50_000, secs: None, stuck: None });
         let health = assess(&facts);
         assert_eq!((health.partitions_quorum, health.shares.unwrap().partitions_unreadable), (16, 16));
@@ -181,17 +181,17 @@ fn capacity_is_given_for_both_classes_and_a_spool_is_not_part_of_it() {
 
 #[test]
 fn a_nearly_full_spool_is_a_warning_and_a_full_one_a_problem() {
-    let away = |used| {
+    let health_during_outage = |used| {
         let mut facts = with_witness(used);
         stop(&mut facts, 1);
         assess(&facts)
     };
-    let health = away(GB);
+    let health = health_during_outage(GB);
     assert_eq!((health.problems.len(), health.warnings.len()), (1, 0));
     assert_eq!(health.witness.unwrap().held_for, ["n1 (01010101)"]);
-    let health = away(8 * GB);
+    let health = health_during_outage(8 * GB);
     assert!(health.warnings[0].starts_with("The spool of witness n2 (02020202) is nearly full."));
-    let health = away(10 * GB - 500_000);
+    let health = health_during_outage(10 * GB - 500_000);
     assert_eq!(health.problems[1], "The spool of witness n2 (02020202) is full.");
     assert!(health.advice[1].contains("Bring back n1") && health.advice[1].contains("--witness SIZE"));
     assert!(
@@ -214,12 +214,12 @@ fn a_nearly_full_spool_is_a_warning_and_a_full_one_a_problem() {
 
 #[test]
 fn the_time_until_a_spool_is_full_follows_its_growth_since_it_last_shrank() {
-    let estimate = |samples: &[(u64, u64)], is_away: bool| {
+    let estimate = |samples: &[(u64, u64)], is_down: bool| {
         let mut facts = with_witness(2 * GB);
         node(&mut facts, WITNESS).spool_trend = samples.iter().fold(None, |trend, (secs, used)| {
             Some(SpoolTrend::observe(trend, Duration::from_secs(*secs), used * GB))
         });
-        node(&mut facts, 1).connected = !is_away;
+        node(&mut facts, 1).connected = !is_down;
         assess(&facts).witness.unwrap().full_in_secs
     };
     assert_eq!(estimate(&[(0, 0), (900, 0), (1000, 1), (1100, 2)], true), Some(800));

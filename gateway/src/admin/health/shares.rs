@@ -34,7 +34,7 @@ fn is_complete(facts: &Facts, id: NodeId) -> Option<bool> {
 }
 
 /// Whether a node is down and some blocks of its partitions cannot be rebuilt without it. Includes witnesses, whose spools may hold needed blocks.
-pub(super) fn is_needed(facts: &Facts, id: NodeId) -> bool {
+pub(super) fn is_needed_for_rebuild(facts: &Facts, id: NodeId) -> bool {
     let is_down = facts.nodes.get(&id).is_some_and(|node| !node.connected && !node.removed);
     let loses_blocks = |loss: Loss| loss.rows + loss.blocks > 0;
     is_down && !facts.layout.read_layout().shares.is_empty() && loses_blocks(facts.loss_without(&[id].into()))
@@ -44,7 +44,7 @@ pub(super) fn is_needed(facts: &Facts, id: NodeId) -> bool {
 /// block shows that something cannot be read.
 pub(super) fn unreadable_summary(facts: &Facts, data: &str) -> String {
     let needed: Vec<String> =
-        facts.nodes.keys().filter(|id| is_needed(facts, **id)).map(|id| facts.name(*id)).collect();
+        facts.nodes.keys().filter(|id| is_needed_for_rebuild(facts, **id)).map(|id| facts.name(*id)).collect();
     let is_certain = facts.reports().any(|report| stuck_blocks(report) > 0);
     let verb = if is_certain { "cannot be read" } else { "may be unreadable" };
     let has_removed = facts.layout.read_layout().roles.keys().any(|id| facts.is_removed(*id));

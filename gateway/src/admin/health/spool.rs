@@ -14,10 +14,10 @@ const SPOOL_FULL: &str = "troubleshooting.md#a-witness-spool-is-full";
 const FULL_MARGIN: (u64, u64) = ((1 << 20) + 4096, 16 << 20);
 
 fn state(used: u64, limit: u64) -> SpoolState {
-    let left = limit.saturating_sub(used);
-    if used > 0 && left < (limit / 100).clamp(FULL_MARGIN.0, FULL_MARGIN.1) {
+    let free = limit.saturating_sub(used);
+    if used > 0 && free < (limit / 100).clamp(FULL_MARGIN.0, FULL_MARGIN.1) {
         SpoolState::Full
-    } else if left <= limit / 5 {
+    } else if free <= limit / 5 {
         SpoolState::NearlyFull
     } else {
         SpoolState::Ok
@@ -28,8 +28,8 @@ fn state(used: u64, limit: u64) -> SpoolState {
 pub(crate) fn suggest_witness(facts: &Facts) -> Option<NextStep> {
     let layout = &facts.layout.current;
     let zones = zones_of(&layout.roles);
-    let is_settled = !facts.layout.is_changing() && facts.staged.apply_to(layout) == layout.roles;
-    (is_settled && zones.len() == 2 && layout.parameters.replication_factor > 1).then(|| NextStep {
+    let is_layout_stable = !facts.layout.is_changing() && facts.staged.apply_to(layout) == layout.roles;
+    (is_layout_stable && zones.len() == 2 && layout.parameters.replication_factor > 1).then(|| NextStep {
         text: "With 2 zones, a zone's failure can stop writes. A witness, a small machine at a third site, keeps them going: see \
                \"Two sites and a witness\" in the manual."
             .to_owned(),
@@ -80,7 +80,7 @@ pub(crate) fn nearly_full_spool(witness: &WitnessStatus) -> Option<Problem> {
 fn advice(witness: &WitnessStatus) -> String {
     let (used, limit) =
         (human_size(witness.spool_used_bytes.unwrap_or(0)), human_size(witness.spool_limit_bytes));
-    let when = witness
+    let estimate = witness
         .full_in_secs
         .map(|secs| format!(", and will be full in about {}", human_duration(Duration::from_secs(secs))));
     let remedy = if witness.held_for.is_empty() {
@@ -90,7 +90,7 @@ fn advice(witness: &WitnessStatus) -> String {
     };
     format!(
         "It holds {used} of {limit}{}. {remedy} `hayloft layout assign {} --witness SIZE` and apply it.",
-        when.unwrap_or_default(),
+        estimate.unwrap_or_default(),
         witness.id.short()
     )
 }

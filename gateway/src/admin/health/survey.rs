@@ -16,7 +16,7 @@ use std::time::Duration;
 use tokio::sync::oneshot;
 
 /// After a survey, the next one waits at least this many times as long as it took.
-const PAUSE_FACTOR: u32 = 10;
+const THROTTLE_FACTOR: u32 = 10;
 
 /// The feed of one bucket. `now_ms` is the cluster's time.
 pub(crate) async fn bucket_feed(
@@ -35,7 +35,7 @@ pub(crate) async fn bucket_feed(
         states.push(subscriber_state(gateway, &row, subscriber, targets, now_ms));
     }
     let mut subscribers = all(states).await?;
-    let replica = subscribers.iter_mut().find(|one| one.kind == SubscriberKind::Replication);
+    let replica = subscribers.iter_mut().find(|subscriber| subscriber.kind == SubscriberKind::Replication);
     if let Some((replica, rules)) = replica.zip(rules) {
         let status = replica.replication.insert(replicate::status(&settings, rules.destination()));
         if let Some(Destination::Store(store)) =
@@ -87,7 +87,7 @@ pub(super) struct Survey(Mutex<State>);
 #[derive(Default)]
 struct State {
     feeds: Option<Arc<[BucketFeed]>>,
-    began: Option<Duration>,
+    started: Option<Duration>,
     /// The earliest start of the next survey; `Duration::MAX` while one runs.
     next: Duration,
 }
@@ -106,12 +106,12 @@ impl Survey {
         now_ms: u64,
         max_age: Duration,
     ) -> oneshot::Receiver<()> {
-        let ((done, surveyed), began) = (oneshot::channel(), env.now());
+        let ((done, surveyed), started) = (oneshot::channel(), env.now());
         let mut state = self.0.lock();
-        if began < state.next || state.began.is_some_and(|last| began.saturating_sub(last) < max_age) {
+        if started < state.next || state.started.is_some_and(|last| started.saturating_sub(last) < max_age) {
             return surveyed;
         }
-        (state.began, state.next) = (Some(began), Duration::MAX);
+        (state.started, state.next) = (Some(started), Duration::MAX);
         drop(state);
         let (this, gateway, clock) = (self.clone(), gateway.clone(), env.clone());
         env.spawn("survey the feeds", async move {
@@ -126,7 +126,7 @@ impl Survey {
                         replication.failures.clear();
                     }
                     state.feeds = Some(feeds.into());
-                    state.next += now.saturating_sub(began) * PAUSE_FACTOR;
+                    state.next += now.saturating_sub(started) * THROTTLE_FACTOR;
                 }
                 Err(error) => tracing::debug!(%error, "the feeds could not be surveyed"),
             }

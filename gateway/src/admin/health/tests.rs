@@ -24,7 +24,7 @@ fn disk(available: u64, healthy: bool) -> DiskStatus {
     DiskStatus { path: "/data".into(), available, total: available, health, healthy }
 }
 
-pub(super) fn good_node(node: usize) -> NodeFacts {
+pub(super) fn healthy_node(node: usize) -> NodeFacts {
     let (hostname, address) = (format!("n{node}"), format!("n{node}:3901"));
     let info = PeerInfo {
         id: id(node),
@@ -85,7 +85,7 @@ pub(super) fn cluster(zones: &[u8], replication_factor: usize) -> Facts {
         is_converting: false,
         is_recovering: false,
         mode: ConsistencyMode::Consistent,
-        nodes: (0..zones.len()).map(|node| (id(node), good_node(node))).collect(),
+        nodes: (0..zones.len()).map(|node| (id(node), healthy_node(node))).collect(),
         certificate_secs_left: None,
         certificate_renewal: crate::http::tls::Renewal::Manual,
         stored: None,
@@ -128,7 +128,7 @@ pub(super) fn verdict(health: &ClusterHealth) -> (HealthStatus, usize, usize) {
 
 #[test]
 fn the_zones_that_can_fail_follow_from_copies_and_their_placement() {
-    for (zones, copies, spare) in [
+    for (zones, copies, tolerated) in [
         (&[0][..], 1, 0),
         (&[0, 1], 2, 0),
         (&[0, 0, 0], 3, 0),
@@ -138,7 +138,7 @@ fn the_zones_that_can_fail_follow_from_copies_and_their_placement() {
         (&[0, 1, 2, 3, 4], 5, 2),
     ] {
         let health = assess(&cluster(zones, copies));
-        assert_eq!(verdict(&health), (HealthStatus::Healthy, copies, spare), "{zones:?}");
+        assert_eq!(verdict(&health), (HealthStatus::Healthy, copies, tolerated), "{zones:?}");
         assert!(health.warnings.is_empty(), "{:?}", health.warnings);
     }
 }
@@ -188,7 +188,7 @@ fn a_link_between_zones_has_the_shortest_round_trip_of_its_open_connections() {
 
 #[test]
 fn one_way_reachability_is_described_alike_from_both_sides() {
-    let mut inside = cluster(&[0, 1, 2], 3);
+    let mut connected_view = cluster(&[0, 1, 2], 3);
     let link = PeerLink {
         id: id(2),
         connected: false,
@@ -197,10 +197,10 @@ fn one_way_reachability_is_described_alike_from_both_sides() {
         rtt_micros: None,
         via: None,
     };
-    report(&mut inside, 0).peers.push(link);
-    let mut outside = inside.clone();
-    stop(&mut outside, 2);
-    for health in [assess(&inside), assess(&outside)] {
+    report(&mut connected_view, 0).peers.push(link);
+    let mut disconnected_view = connected_view.clone();
+    stop(&mut disconnected_view, 2);
+    for health in [assess(&connected_view), assess(&disconnected_view)] {
         assert_eq!(verdict(&health), (HealthStatus::Degraded, 2, 0));
         assert_eq!(
             health.problems,
@@ -220,7 +220,7 @@ fn the_advice_for_a_dead_node_follows_its_replacement() {
         advice.contains("node replace") && advice.ends_with("(n2:3901): connection refused."),
         "{advice}"
     );
-    facts.nodes.insert(id(3), good_node(3));
+    facts.nodes.insert(id(3), healthy_node(3));
     facts.layout = Arc::new(apply(&facts.layout, [(0, 0), (1, 1), (3, 2)].into_iter()));
     let health = assess(&facts);
     assert_eq!(health.problems.len(), 1, "the new node is expected to be empty");
@@ -274,7 +274,7 @@ fn the_summary_says_that_a_single_copy_can_be_lost() {
 fn without_a_layout_there_are_no_statistics() {
     let mut facts = cluster(&[], 3);
     assert!(assess(&facts).summary.contains("cannot reach any storage node"));
-    facts.nodes.insert(id(0), good_node(0));
+    facts.nodes.insert(id(0), healthy_node(0));
     let health = assess(&facts);
     assert_eq!((health.status, health.redundancy, health.capacity), (HealthStatus::Unavailable, None, None));
     assert!(health.summary.starts_with("The cluster has a layout") && facts.first_layout_risk().is_some());
@@ -286,7 +286,7 @@ fn without_a_layout_there_are_no_statistics() {
 fn serves_without(facts: &Facts, zones: &[u8], lost: u32) -> bool {
     (0..1 << BITS).map(Partition).all(|partition| {
         let set = facts.layout.current.nodes_of(partition).unwrap();
-        let works = |id: &&NodeId| {
+        let is_serving = |id: &&NodeId| {
             let node = &facts.nodes[*id];
             let report = node.report.as_ref().unwrap();
             let is_lost = lost & (1 << zones[usize::from(id.0[0])]) != 0;
@@ -295,7 +295,7 @@ fn serves_without(facts: &Facts, zones: &[u8], lost: u32) -> bool {
                 && report.status.disks[0].healthy
                 && !report.not_serving.contains(&partition)
         };
-        2 * set.iter().filter(works).count() > set.len()
+        2 * set.iter().filter(is_serving).count() > set.len()
     })
 }
 
@@ -316,12 +316,12 @@ proptest! {
             }
         }
         let health = assess(&facts);
-        let (status, serving, spare) = verdict(&health);
+        let (status, serving, tolerated) = verdict(&health);
         let survives = |count: usize| {
             (0..32_u32).filter(|lost| lost.count_ones() as usize == count).all(|lost| serves_without(&facts, &zones, lost))
         };
-        prop_assert!(spare == 0 || survives(spare));
-        prop_assert!(!survives(spare + 1));
+        prop_assert!(tolerated == 0 || survives(tolerated));
+        prop_assert!(!survives(tolerated + 1));
         let faulty: Vec<usize> = (0..nodes.len()).filter(|n| nodes[*n].1 < 3).collect();
         prop_assert_eq!(status == HealthStatus::Healthy, faulty.is_empty());
         for n in faulty {
@@ -330,7 +330,7 @@ proptest! {
         }
         if status == HealthStatus::Healthy {
             prop_assert_eq!(serving, copies);
-            prop_assert!(spare > 0 || copies < 3 || health.redundancy.unwrap().zones < copies);
+            prop_assert!(tolerated > 0 || copies < 3 || health.redundancy.unwrap().zones < copies);
         }
         let capacity = health.capacity.unwrap();
         prop_assert!(capacity.free_bytes <= capacity.total_bytes);
@@ -380,14 +380,14 @@ fn the_zone_of_the_only_gateway_cannot_fail() {
     for n in 0..3 {
         node(&mut facts, n).machine = Some(format!("m{n}"));
     }
-    for (machines, spare_zones) in
+    for (machines, tolerated) in
         [(&["m0"][..], 0), (&["m0", "m2"], 1), (&["m0", "laptop"], 1), (&["m0", "z0"], 0)]
     {
         // Each machine has joined with its name as its zone.
         facts.gateway_machines = machines.iter().map(|&name| (name.to_owned(), name.to_owned())).collect();
         let health = assess(&facts);
-        assert_eq!(verdict(&health), (HealthStatus::Healthy, 3, spare_zones));
-        assert_eq!(health.warnings.iter().any(|text| text.contains("only gateway")), spare_zones == 0);
+        assert_eq!(verdict(&health), (HealthStatus::Healthy, 3, tolerated));
+        assert_eq!(health.warnings.iter().any(|text| text.contains("only gateway")), tolerated == 0);
     }
     facts.gateway_machines.insert("m2".into(), "m2".into());
     facts.stopped_gateways.insert("m2".into());
@@ -395,9 +395,9 @@ fn the_zone_of_the_only_gateway_cannot_fail() {
     assert_eq!(verdict(&health), (HealthStatus::Healthy, 3, 0));
     assert!(health.warnings.iter().any(|text| text.contains("The gateway on m2 is down")), "{health:?}");
     facts.gateway_machines.clear();
-    for (other, spare_zones) in [(Some("z0"), 0), (Some("z1"), 1), (None, 1)] {
+    for (other, tolerated) in [(Some("z0"), 0), (Some("z1"), 1), (None, 1)] {
         facts.secret_gateway_zones = [Some("z0".to_owned()), other.map(str::to_owned)].into();
-        assert_eq!(verdict(&assess(&facts)), (HealthStatus::Healthy, 3, spare_zones));
+        assert_eq!(verdict(&assess(&facts)), (HealthStatus::Healthy, 3, tolerated));
     }
 }
 
@@ -414,7 +414,7 @@ fn a_node_with_a_forced_layout_is_reported_and_not_counted_as_a_copy() {
 #[test]
 fn a_forced_cluster_is_degraded_while_an_abandoned_node_is_up() {
     let mut facts = cluster(&[0], 1);
-    facts.nodes.insert(id(1), NodeFacts { connected: false, split: Some(Split::Abandoned), ..good_node(1) });
+    facts.nodes.insert(id(1), NodeFacts { connected: false, split: Some(Split::Abandoned), ..healthy_node(1) });
     let health = assess(&facts);
     assert_eq!(health.status, HealthStatus::Degraded);
     assert!(health.problems[0].contains("refuses this cluster's forced layout"), "{health:?}");

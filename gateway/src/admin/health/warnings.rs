@@ -7,8 +7,8 @@ use super::feeds::feed_problems;
 use super::hosts::leave_requests;
 use super::problems::{NODE_DOWN, Problem, connection};
 use super::recovery::recovery_warnings;
-use super::routes::{list_ends, sole_bridges};
-use super::shares::is_needed;
+use super::routes::{endpoint_names, sole_bridges};
+use super::shares::is_needed_for_rebuild;
 use super::spool::{nearly_full_spool, witness_status};
 use hayloft_common::capability::{OldMember, list_members};
 use hayloft_common::config::size::human_size;
@@ -20,7 +20,7 @@ use std::collections::{BTreeMap, BTreeSet};
 /// A smaller capacity is probably a number without its unit.
 const MIN_LIKELY_CAPACITY: u64 = 10_000_000;
 /// The consecutive errors of a worker that cause a warning.
-const FAILING_AFTER: u32 = 3;
+const WORKER_ERROR_THRESHOLD: u32 = 3;
 
 /// Each warning, with the section of the manual that covers it.
 pub(super) fn warnings(facts: &Facts, states: &BTreeMap<NodeId, NodeState>) -> Vec<(&'static str, String)> {
@@ -29,9 +29,9 @@ pub(super) fn warnings(facts: &Facts, states: &BTreeMap<NodeId, NodeState>) -> V
     let newest = facts.layout.newest();
     let mut all: Vec<_> = encryption::warnings(facts).into_iter().map(with_manual("encryption.md")).collect();
     all.extend(recovery_warnings(facts).into_iter().chain(leave_requests(facts)).map(to_warning));
-    let of_layout = layout_warnings(facts, &newest.roles, newest.parameters.replication_factor);
-    all.extend(of_layout.into_iter().chain(shared_zone(newest)).map(with_manual("layout.md")));
-    all.extend(majority_of_disks(&newest.roles).map(with_manual("several-disks.md#grow-to-three-homes")));
+    let layout_issues = layout_warnings(facts, &newest.roles, newest.parameters.replication_factor);
+    all.extend(layout_issues.into_iter().chain(shared_zone_warning(newest)).map(with_manual("layout.md")));
+    all.extend(disk_majority_warning(&newest.roles).map(with_manual("several-disks.md#grow-to-three-homes")));
     all.extend(witness_status(facts).as_ref().and_then(nearly_full_spool).map(to_warning));
     for (id, state) in states.iter().filter(|(id, _)| !facts.affects_health(**id)) {
         if *state == NodeState::Down && !facts.layout.has_role(*id) {
@@ -51,7 +51,7 @@ pub(super) fn warnings(facts: &Facts, states: &BTreeMap<NodeId, NodeState>) -> V
             "{} is a single point of failure: it is the only bridge between {}. Forward the RPC port of a second machine and \
              set its rpc_public_addr, or add a bridge with `hayloft invite NAME --bridge`.",
             facts.name(*bridge),
-            list_ends(facts, pairs)
+            endpoint_names(facts, pairs)
         );
         ("installation.md#open-a-second-port", text)
     }));
@@ -67,7 +67,7 @@ pub(super) fn warnings(facts: &Facts, states: &BTreeMap<NodeId, NodeState>) -> V
         ("installation.md#add-a-gateway", text)
     }));
     // The error itself is left out, because it can name an object.
-    all.extend(facts.workers.iter().filter(|worker| worker.errors_in_a_row >= FAILING_AFTER).map(|worker| {
+    all.extend(facts.workers.iter().filter(|worker| worker.errors_in_a_row >= WORKER_ERROR_THRESHOLD).map(|worker| {
         let text = format!(
             "The worker \"{}\" of this gateway keeps failing. `hayloft worker list --errors` shows why.",
             worker.name
@@ -109,11 +109,11 @@ fn down_without_role(facts: &Facts, id: NodeId, cause: &str) -> String {
 }
 
 fn conversion_warning(facts: &Facts) -> String {
-    let left = facts.names(facts.nodes.keys().filter(|id| !facts.is_machine(**id)));
-    let first = if left.is_empty() {
+    let unconverted = facts.names(facts.nodes.keys().filter(|id| !facts.is_machine(**id)));
+    let first = if unconverted.is_empty() {
         "When `hayloft machines` lists every gateway,".to_owned()
     } else {
-        format!("Run `hayloft init --existing` on {left}. Then")
+        format!("Run `hayloft init --existing` on {unconverted}. Then")
     };
     format!(
         "The conversion to a roster is not finished: rpc_secret still gives full access. {first} run `hayloft init --existing --finish`."
@@ -121,7 +121,7 @@ fn conversion_warning(facts: &Facts) -> String {
 }
 
 /// Warns if the layout puts two copies into one zone although there are enough zones for one each.
-fn shared_zone(layout: &Layout) -> Option<String> {
+fn shared_zone_warning(layout: &Layout) -> Option<String> {
     let copies = layout.parameters.replication_factor;
     let count_zones =
         |nodes: &[NodeId]| nodes.iter().map(|id| layout.zone_of(*id)).collect::<BTreeSet<_>>().len();
@@ -136,7 +136,7 @@ fn shared_zone(layout: &Layout) -> Option<String> {
 }
 
 /// Warns if a machine with one node per disk runs at least half of all nodes. Its loss would block layout changes.
-fn majority_of_disks(roles: &BTreeMap<NodeId, Role>) -> Option<String> {
+fn disk_majority_warning(roles: &BTreeMap<NodeId, Role>) -> Option<String> {
     let zones = Some(zones_of(roles)).filter(|zones| zones.len() >= 3)?;
     zones.into_iter().find_map(|zone| {
         let nodes = || roles.values().filter(|role| role.zone == zone);
@@ -168,20 +168,20 @@ pub(crate) fn layout_warnings(
 ) -> Vec<String> {
     let mut all = Vec::new();
     let zones = zones_of(roles).len();
-    let raise = |copies: usize| {
+    let raise_advice = |copies: usize| {
         format!("To keep {copies}, run `hayloft layout config --replication-factor {copies}` and apply it.")
     };
     if replication_factor == 1 && roles.len() > 1 {
         all.push(format!(
             "The layout keeps only 1 copy, spread over {} nodes: losing any of them loses data. {}",
             roles.len(),
-            raise(roles.len().min(3))
+            raise_advice(roles.len().min(3))
         ));
     } else if replication_factor == 2 && zones > 2 {
-        all.push(format!("The layout keeps only 2 copies: writes fail while any zone is down. {}", raise(3)));
+        all.push(format!("The layout keeps only 2 copies: writes fail while any zone is down. {}", raise_advice(3)));
     }
     let leaving = facts.layout.read_layout().roles.keys().filter(|id| !roles.contains_key(id));
-    all.extend(leaving.filter(|id| is_needed(facts, **id)).map(|id| {
+    all.extend(leaving.filter(|id| is_needed_for_rebuild(facts, **id)).map(|id| {
         format!(
             "This layout leaves out {}, but the other nodes cannot rebuild all data without it. The change waits for it. Bring it \
              back, and keep its disks.",

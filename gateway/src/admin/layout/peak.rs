@@ -17,12 +17,12 @@ pub(super) struct Usage {
 }
 
 /// Per-node storage cost of each class, in half blocks, if every partition has one block: a full copy counts 2 and a fragment 1.
-struct Halves {
+struct HalfBlockCounts {
     standard: BTreeMap<NodeId, u64>,
     coded: BTreeMap<NodeId, u64>,
 }
 
-impl Halves {
+impl HalfBlockCounts {
     /// Computes the costs under `layout`, or during its change to `next` if given.
     fn new(layout: &Layout, next: Option<&Layout>) -> Self {
         Self {
@@ -60,7 +60,7 @@ impl PartitionBytes {
         let (mut bytes, mut fragment_bytes, mut fragments) = (0, 0, 0);
         let (mut standard_halves, mut coded_halves) = (0, 0);
         let stores = |usage: &Usage| layout.roles.get(&usage.node).is_some_and(|role| !role.witness);
-        let (halves, with_fragments) = (Halves::new(layout, None), fragment_partitions(layout));
+        let (halves, with_fragments) = (HalfBlockCounts::new(layout, None), fragment_partitions(layout));
         // Skip empty nodes: one that has lost its data would skew the estimate.
         for usage in usage.filter(|usage| usage.bytes > 0 && stores(usage)) {
             bytes += u128::from(usage.bytes);
@@ -75,10 +75,10 @@ impl PartitionBytes {
     }
 
     /// Bytes on `node`.
-    fn on(self, node: NodeId, halves: &Halves) -> u64 {
-        let twice =
+    fn bytes_on(self, node: NodeId, halves: &HalfBlockCounts) -> u64 {
+        let doubled =
             self.standard * count_of(&halves.standard, node) + self.coded * count_of(&halves.coded, node);
-        u64::try_from(twice / 2).unwrap_or(u64::MAX)
+        u64::try_from(doubled / 2).unwrap_or(u64::MAX)
     }
 }
 
@@ -101,13 +101,13 @@ pub(super) fn overflow(
     if before.shares.is_empty() && next.shares.is_empty() {
         return None;
     }
-    let (now, during) = (Halves::new(before, None), Halves::new(before, Some(next)));
+    let (current, during) = (HalfBlockCounts::new(before, None), HalfBlockCounts::new(before, Some(next)));
     next.roles.iter().filter(|(_, role)| !role.witness).find_map(|(&node, role)| {
         // A node that is being shrunk still has its old capacity during the change.
         let old = before.roles.get(&node).filter(|old| !old.witness).map_or(0, |old| old.capacity);
-        let (blocks, capacity) = (sizes.on(node, &during), role.capacity.max(old));
+        let (blocks, capacity) = (sizes.bytes_on(node, &during), role.capacity.max(old));
         let peak = blocks.saturating_add(retained(node));
-        (peak > capacity && blocks > sizes.on(node, &now)).then_some(Overflow { node, peak, capacity })
+        (peak > capacity && blocks > sizes.bytes_on(node, &current)).then_some(Overflow { node, peak, capacity })
     })
 }
 
@@ -143,8 +143,8 @@ mod tests {
         assert!(overflow(&coded, &plain, reported(&coded, 5, 3), |_| GIB).is_some());
         let expected = Overflow { node: NodeId([1; 32]), peak: 9 * GIB, capacity: 8 * GIB };
         assert_eq!(overflow(&coded, &plain, reported(&coded, 5, 4), |_| 0), Some(expected));
-        let again = layout(Some(&plain), nodes, true);
-        assert_eq!(overflow(&plain, &again, reported(&plain, 9, 0), |_| 0), None, "nothing is fetched");
+        let recoded = layout(Some(&plain), nodes, true);
+        assert_eq!(overflow(&plain, &recoded, reported(&plain, 9, 0), |_| 0), None, "nothing is fetched");
     }
 
     #[test]

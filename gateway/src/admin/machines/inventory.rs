@@ -20,14 +20,14 @@ const MAX_DESCRIPTION: usize = 400;
 
 type Buckets = BTreeMap<BucketId, (BucketRow, Settings)>;
 
-pub(super) struct Found {
+pub(super) struct InventoryEntry {
     pub(super) item: Item,
     /// The item's name in CLI commands.
     name: String,
     description: String,
 }
 
-impl Found {
+impl InventoryEntry {
     pub(super) fn id(&self) -> String {
         format!("{}/{}", kind_and_advice(&self.item).0, self.name)
     }
@@ -81,7 +81,7 @@ fn kind_and_advice(item: &Item) -> (&'static str, &'static str) {
     }
 }
 
-fn target_item(name: &str, target: &Target, buckets: &Buckets) -> Found {
+fn target_item(name: &str, target: &Target, buckets: &Buckets) -> InventoryEntry {
     let address = target.destination.address();
     let mut parts = vec![match &target.destination {
         Destination::Webhook(_) => format!("webhook at {address}"),
@@ -100,10 +100,10 @@ fn target_item(name: &str, target: &Target, buckets: &Buckets) -> Found {
             });
         }
     }
-    Found { item: Item::Target(name.to_owned()), name: name.to_owned(), description: parts.join("; ") }
+    InventoryEntry { item: Item::Target(name.to_owned()), name: name.to_owned(), description: parts.join("; ") }
 }
 
-fn bucket_items(row: &BucketRow, settings: &Settings) -> Vec<Found> {
+fn bucket_items(row: &BucketRow, settings: &Settings) -> Vec<InventoryEntry> {
     let origin = settings.active_origin().transpose().map(|origin| match origin {
         Ok(origin) => {
             format!("copies from {}/{}, with key {}", origin.endpoint, origin.bucket, origin.access_key_id)
@@ -126,26 +126,26 @@ fn bucket_items(row: &BucketRow, settings: &Settings) -> Vec<Found> {
     [(Item::Origin(row.id), origin), (Item::Lifecycle(row.id), rules), (Item::Access(row.id), access)]
         .into_iter()
         .filter_map(|(item, description)| {
-            Some(Found { item, name: bucket_name(row), description: description? })
+            Some(InventoryEntry { item, name: bucket_name(row), description: description? })
         })
         .collect()
 }
 
-fn key_item(key: &KeyRow, buckets: &Buckets) -> Found {
+fn key_item(key: &KeyRow, buckets: &Buckets) -> InventoryEntry {
     let granted = key.buckets.iter().filter(|(_, rights)| rights.value.any());
     let names: Vec<String> = granted.filter_map(|(id, _)| Some(bucket_name(&buckets.get(id)?.0))).collect();
     let rights = if names.is_empty() { "no bucket".to_owned() } else { names.join(", ") };
     let description = format!("\"{}\", with rights on {rights}", key.name.value);
-    Found { item: Item::Key(key.id.to_string()), name: key.id.to_string(), description }
+    InventoryEntry { item: Item::Key(key.id.to_string()), name: key.id.to_string(), description }
 }
 
-fn machine_items(roster: &Roster) -> Vec<Found> {
+fn machine_items(roster: &Roster) -> Vec<InventoryEntry> {
     let mut all = Vec::new();
     for sponsor in roster.removed_members().filter(|member| member.role.is_gateway()) {
         for member in roster.sponsored_by(sponsor.id) {
-            let how = if member.role.is_gateway() { "a gateway, confirmed" } else { "invited" };
-            let description = format!("{} in zone {}, {how} by {}", member.name, member.zone, sponsor.name);
-            all.push(Found { item: Item::Machine(member.id), name: member.id.short(), description });
+            let admission = if member.role.is_gateway() { "a gateway, confirmed" } else { "invited" };
+            let description = format!("{} in zone {}, {admission} by {}", member.name, member.zone, sponsor.name);
+            all.push(InventoryEntry { item: Item::Machine(member.id), name: member.id.short(), description });
         }
     }
     all
@@ -153,15 +153,15 @@ fn machine_items(roster: &Roster) -> Vec<Found> {
 
 impl Admin {
     /// All items, confirmed or not, grouped by kind.
-    pub(super) async fn inventory(&self) -> AdminResult<Vec<Found>> {
+    pub(super) async fn inventory(&self) -> AdminResult<Vec<InventoryEntry>> {
         let (control, mut settings) = (&self.gateway.control, self.all_settings().await?);
         let (rows, keys, tokens) =
             tokio::try_join!(control.list_buckets(), control.list_keys(), control.list_admin_tokens())?;
         let buckets: Buckets =
             rows.into_iter().map(|row| (row.id, (row.clone(), settings.take(row.id)))).collect();
-        let mut all: Vec<Found> = match control.targets().await {
+        let mut all: Vec<InventoryEntry> = match control.targets().await {
             Err(error @ DomainError::Damaged { .. }) => {
-                vec![Found {
+                vec![InventoryEntry {
                     item: Item::Target("*".into()),
                     name: "*".into(),
                     description: error.to_string(),
@@ -171,7 +171,7 @@ impl Admin {
         };
         all.extend(buckets.values().flat_map(|(row, settings)| bucket_items(row, settings)));
         all.extend(keys.iter().map(|key| key_item(key, &buckets)));
-        all.extend(tokens.into_iter().map(|token| Found {
+        all.extend(tokens.into_iter().map(|token| InventoryEntry {
             description: format!("\"{}\", with scope {}", token.name.value, token.scope.value.join(", ")),
             item: Item::Token(token.id.clone()),
             name: token.id,

@@ -65,15 +65,15 @@ fn needs_secret(roster: &Roster, id: NodeId) -> bool {
     roster.member(id).is_none() && !roster.is_removed(id)
 }
 
-/// `outside` names the members that are not in the roster.
-fn refuse_if_secret_is_needed(outside: &[String]) -> AdminResult<()> {
-    if outside.is_empty() {
+/// `unenrolled` names the members that are not in the roster.
+fn refuse_if_secret_is_needed(unenrolled: &[String]) -> AdminResult<()> {
+    if unenrolled.is_empty() {
         return Ok(());
     }
     let text = format!(
         "rpc_secret cannot be retired, because the secret is still needed by {}: run `hayloft init --existing` on each of their \
          machines, and restart the daemons there",
-        outside.join(", ")
+        unenrolled.join(", ")
     );
     Err(AdminError::conflict("SecretInUse", text))
 }
@@ -205,12 +205,12 @@ impl Admin {
 
     /// Retiring the secret cannot be undone, so it must not cut off this gateway or a node that holds data.
     fn check_retirement(&self, roster: &Roster, facts: &Facts) -> AdminResult<()> {
-        let is_outside = |id: &NodeId| needs_secret(roster, *id);
-        let nodes = facts.layout.storage_nodes().into_iter().filter(is_outside);
+        let is_unenrolled = |id: &NodeId| needs_secret(roster, *id);
+        let nodes = facts.layout.storage_nodes().into_iter().filter(is_unenrolled);
         let nodes = nodes.map(|id| format!("node {}", self.name_of(id)));
-        let outside: Vec<String> =
-            nodes.chain(is_outside(&self.announcer.id()).then(|| "this gateway".to_owned())).collect();
-        refuse_if_secret_is_needed(&outside)
+        let unenrolled: Vec<String> =
+            nodes.chain(is_unenrolled(&self.announcer.id()).then(|| "this gateway".to_owned())).collect();
+        refuse_if_secret_is_needed(&unenrolled)
     }
 
     /// Fails unless the nodes confirm that every running gateway is in the roster.
@@ -223,12 +223,12 @@ impl Admin {
                 "rpc_secret was not retired, because no node said which gateways are running: try again",
             ));
         }
-        let outside: Vec<String> = gateways
+        let unenrolled: Vec<String> = gateways
             .running()
             .filter(|gateway| needs_secret(roster, gateway.id))
             .map(|gateway| format!("the gateway on {} ({})", gateway.hostname, gateway.id.short()))
             .collect();
-        refuse_if_secret_is_needed(&outside)
+        refuse_if_secret_is_needed(&unenrolled)
     }
 
     /// Whether this gateway's roster has every entry of an encoded one.

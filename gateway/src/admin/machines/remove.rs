@@ -159,15 +159,15 @@ impl Admin {
     /// Stages the removal of the roles of `node` and of all removed nodes, and withdraws those that were only staged.
     async fn stage_removals(&self, facts: &Facts, node: Option<NodeId>) -> AdminResult<()> {
         let newest = facts.layout.newest();
-        let is_gone = |id: &NodeId| {
+        let is_removed = |id: &NodeId| {
             node == Some(*id) || self.trust().roster().is_some_and(|roster| roster.is_removed(*id))
         };
-        let gone: Vec<NodeId> = facts.staged.apply_to(newest).into_keys().filter(is_gone).collect();
-        if gone.is_empty() {
+        let removed_nodes: Vec<NodeId> = facts.staged.apply_to(newest).into_keys().filter(is_removed).collect();
+        if removed_nodes.is_empty() {
             return Ok(());
         }
         let staging = self.layout.stage(|staged, stamp| {
-            for id in gone {
+            for id in removed_nodes {
                 if newest.roles.contains_key(&id) {
                     staged.stage_role(id, None, stamp);
                 } else {
@@ -180,8 +180,8 @@ impl Admin {
     }
 
     /// Fails for a node that the roster does not allow to store data.
-    pub(in crate::admin) fn check_may_store(&self, node: NodeId) -> Result<(), String> {
-        let why = match self.trust().role_of(node) {
+    pub(in crate::admin) fn check_storage_allowed(&self, node: NodeId) -> Result<(), String> {
+        let reason = match self.trust().role_of(node) {
             Ok(None | Some(MemberRole::Storage)) => return Ok(()),
             Ok(Some(MemberRole::Bridge)) => {
                 "it was invited as a bridge only; to store data on it, remove it and invite it again"
@@ -189,6 +189,6 @@ impl Admin {
             Ok(Some(MemberRole::Gateway | MemberRole::PendingGateway)) => "that is the key of a gateway",
             Err(_) => "it is not a member; add it with `hayloft invite`",
         };
-        Err(format!("node {} cannot have a role: {why}", self.name_of(node)))
+        Err(format!("node {} cannot have a role: {reason}", self.name_of(node)))
     }
 }

@@ -1,7 +1,7 @@
 //! GetReview and ConfirmReview. `data::control::review` enforces the pause.
 
 use super::FULL_SCOPE;
-use super::inventory::Found;
+use super::inventory::InventoryEntry;
 use crate::admin::health::can_reach_quorum;
 use crate::admin::state::AdminCaller;
 use crate::admin::{Admin, AdminError, AdminResult};
@@ -50,17 +50,17 @@ impl Admin {
     }
 
     /// The open review, with its unconfirmed items.
-    async fn unconfirmed(&self) -> AdminResult<Option<(Review, Vec<Found>)>> {
+    async fn unconfirmed(&self) -> AdminResult<Option<(Review, Vec<InventoryEntry>)>> {
         let Some((review, confirmed)) = self.gateway.control.open_review().await? else { return Ok(None) };
         let mut all = Box::pin(self.inventory()).await?;
-        all.retain(|found| !confirmed.covers(&found.item));
+        all.retain(|entry| !confirmed.covers(&entry.item));
         Ok(Some((review, all)))
     }
 
     pub(in crate::admin) async fn review_info(&self, holder: &AdminCaller) -> AdminResult<ReviewInfo> {
         holder.require(FULL_SCOPE, "list all keys, tokens and settings for a review")?;
         let Some((review, all)) = self.unconfirmed().await? else { return Ok(ReviewInfo::default()) };
-        let old = self.membership.cluster().require(Capability::Signatures).err().map(|refusal| {
+        let upgrade_warning = self.membership.cluster().require(Capability::Signatures).err().map(|refusal| {
             format!(
                 "Gateways of release 0.3 ignore the pause, so stop or upgrade them. Not upgraded: {}.",
                 list_members(&refusal.members)
@@ -69,8 +69,8 @@ impl Admin {
         Ok(ReviewInfo {
             is_open: true,
             pauses_clients: review.pauses_clients,
-            items: all.iter().map(|found| found.to_api(review)).collect(),
-            warnings: Vec::from_iter(old),
+            items: all.iter().map(|entry| entry.to_api(review)).collect(),
+            warnings: Vec::from_iter(upgrade_warning),
         })
     }
 
@@ -87,23 +87,23 @@ impl Admin {
                 "nothing was confirmed, because the removed gateway may still write through nodes that are down: bring them back first",
             ));
         }
-        if let Some(id) = request.items.iter().find(|id| !all.iter().any(|found| found.id() == **id)) {
+        if let Some(id) = request.items.iter().find(|id| !all.iter().any(|entry| entry.id() == **id)) {
             let text = format!(
                 "nothing was confirmed, because no waiting item has the ID `{id}`: copy it from `hayloft review`"
             );
             return Err(AdminError::not_found("NoSuchReviewItem", text));
         }
-        let (chosen, left): (Vec<Found>, Vec<Found>) =
-            all.into_iter().partition(|found| request.all || request.items.contains(&found.id()));
-        let items = (!left.is_empty()).then(|| chosen.into_iter().map(|found| found.item).collect());
+        let (chosen, remaining): (Vec<InventoryEntry>, Vec<InventoryEntry>) =
+            all.into_iter().partition(|entry| request.all || request.items.contains(&entry.id()));
+        let items = (!remaining.is_empty()).then(|| chosen.into_iter().map(|entry| entry.item).collect());
         self.gateway.control.confirm(review, items).await?;
         self.review_info(holder).await
     }
 
-    /// The review to include in a removal's response; errors are only logged. If `may_end` is set, an empty review is closed.
-    pub(super) async fn review_for_removal(&self, holder: &AdminCaller, may_end: bool) -> Option<ReviewInfo> {
+    /// The review to include in a removal's response; errors are only logged. If `close_if_empty` is set, an empty review is closed.
+    pub(super) async fn review_for_removal(&self, holder: &AdminCaller, close_if_empty: bool) -> Option<ReviewInfo> {
         let info = match self.review_info(holder).await {
-            Ok(info) if may_end && info.is_open && info.items.is_empty() => {
+            Ok(info) if close_if_empty && info.is_open && info.items.is_empty() => {
                 self.confirm_review(holder, ConfirmReview::default()).await
             }
             info => info,
