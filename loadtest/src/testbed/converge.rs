@@ -6,16 +6,16 @@ use serde_json::Value;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-/// Between two verifications.
-const PAUSE: Duration = Duration::from_secs(3);
+/// The interval between two verifications.
+const POLL_INTERVAL: Duration = Duration::from_secs(3);
 /// How long one verification may take.
-const VERIFY_LIMIT: Duration = Duration::from_mins(20);
+const VERIFY_TIMEOUT: Duration = Duration::from_mins(20);
 
 /// What `hayloft verify` found, all nodes together.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Findings {
     /// The number of errors, by kind.
-    pub wrong: BTreeMap<String, u64>,
+    pub errors: BTreeMap<String, u64>,
     /// The number of findings that background work will resolve, by kind.
     pub pending: BTreeMap<String, u64>,
     /// Descriptions of the first errors.
@@ -23,9 +23,9 @@ pub struct Findings {
 }
 
 impl Findings {
-    /// Nothing is wrong and nothing is left to do.
+    /// Whether there are no errors and no pending work.
     pub fn is_clean(&self) -> bool {
-        self.wrong.is_empty() && self.pending.is_empty()
+        self.errors.is_empty() && self.pending.is_empty()
     }
 
     /// Adds every JSON object named `wrong` or `pending`, at any depth.
@@ -40,7 +40,7 @@ impl Findings {
                         continue;
                     }
                     let kinds = match name.as_str() {
-                        "wrong" => &mut self.wrong,
+                        "wrong" => &mut self.errors,
                         "pending" => &mut self.pending,
                         _ => {
                             self.collect(value);
@@ -62,10 +62,10 @@ impl Findings {
 
 /// Runs `hayloft verify` once. Its exit status is ignored, because any error that it finds makes it fail.
 pub async fn findings(operator: &Operator) -> Result<Findings> {
-    let json = operator.printed_json(&["verify"], VERIFY_LIMIT).await?;
+    let json = operator.printed_json(&["verify"], VERIFY_TIMEOUT).await?;
     let fields = |name: &str| json.get(name).and_then(Value::as_object);
     if fields("success").is_none_or(serde_json::Map::is_empty) {
-        bail!("`hayloft verify` heard of no node: {json}");
+        bail!("`hayloft verify` got no response from any node: {json}");
     }
     if let Some(errors) = fields("error").filter(|errors| !errors.is_empty()) {
         bail!("nodes could not verify: {errors:?}");
@@ -83,45 +83,45 @@ fn all_up(status: &Value, ids: &[String]) -> bool {
 
 impl Testbed {
     /// Waits until every gateway says that all storage nodes are up.
-    pub async fn everyone_up(&self, limit: Duration) -> Result<()> {
+    pub async fn everyone_up(&self, timeout: Duration) -> Result<()> {
         let ids: Vec<String> =
             self.processes.cluster.storage.iter().filter_map(|node| node.node_id.clone()).collect();
-        let up = retry(&self.env, limit, Duration::from_millis(200), async |_| {
+        let up = retry(&self.env, timeout, Duration::from_millis(200), async |_| {
             for gateway in 0..self.processes.cluster.gateways.len() {
                 let status = self.operator.through(gateway).json(&["status"]).await?;
                 ensure!(all_up(&status, &ids), "{status}");
             }
             Ok(())
         });
-        up.await.with_context(|| format!("not every node is up after {limit:?}"))
+        up.await.with_context(|| format!("not every node is up after {timeout:?}"))
     }
 
-    /// Waits until the layout is settled and `verify` finds nothing wrong and, if `wholly`, nothing left to do;
+    /// Waits until the layout is settled and `verify` finds nothing wrong and, if `require_clean`, nothing left to do;
     /// returns how long that took.
-    pub async fn converged(&self, wholly: bool, limit: Duration) -> Result<Duration> {
+    pub async fn converged(&self, require_clean: bool, timeout: Duration) -> Result<Duration> {
         let start = self.env.now();
-        self.operator.layout_settled(0, limit).await?;
+        self.operator.layout_settled(0, timeout).await?;
         let (mut printed, mut samples) = (String::new(), Vec::new());
         loop {
-            let last = match findings(&self.operator).await {
-                Ok(found) if found.is_clean() || (!wholly && found.wrong.is_empty()) => {
+            let summary = match findings(&self.operator).await {
+                Ok(found) if found.is_clean() || (!require_clean && found.errors.is_empty()) => {
                     return Ok(self.env.now().saturating_sub(start));
                 }
                 Ok(found) => {
                     samples = found.samples;
-                    format!("wrong: {:?}, pending: {:?}", found.wrong, found.pending)
+                    format!("errors: {:?}, pending: {:?}", found.errors, found.pending)
                 }
                 Err(error) => format!("{error:#}"),
             };
             let waited = self.env.now().saturating_sub(start);
-            if waited > limit {
-                bail!("not whole after {limit:?}: {last}; such as {samples:?}");
+            if waited > timeout {
+                bail!("did not converge within {timeout:?}: {summary}; examples: {samples:?}");
             }
-            if printed != last {
-                println!("  not whole yet ({:.0} s): {last}", waited.as_secs_f64());
-                printed = last;
+            if printed != summary {
+                println!("  not converged yet ({:.0} s): {summary}", waited.as_secs_f64());
+                printed = summary;
             }
-            tokio::time::sleep(PAUSE).await;
+            tokio::time::sleep(POLL_INTERVAL).await;
         }
     }
 }
@@ -133,12 +133,12 @@ mod tests {
 
     #[test]
     fn findings_of_all_nodes_are_added_up() {
-        let answer = json!({"success": {
+        let response = json!({"success": {
             "a": {"wrong": {"orphan": 2, "none": 0}, "pending": {}, "samples": ["x"]},
             "b": {"wrong": {"orphan": 1}, "pending": {"CheckBlock": 4}}}, "error": {}});
         let mut found = Findings::default();
-        found.collect(&answer);
-        assert_eq!(found.wrong, BTreeMap::from([("orphan".to_owned(), 3)]));
+        found.collect(&response);
+        assert_eq!(found.errors, BTreeMap::from([("orphan".to_owned(), 3)]));
         assert_eq!(found.pending, BTreeMap::from([("CheckBlock".to_owned(), 4)]));
         assert_eq!(found.samples, ["x"]);
         assert!(!found.is_clean() && Findings::default().is_clean());

@@ -1,4 +1,4 @@
-//! A cluster that we start ourselves with `hayloft dev`, and stop again.
+//! Starts and stops a test cluster with `hayloft dev`.
 
 use crate::cluster::{Cluster, Front, Links, is_running, terminate};
 use anyhow::{Context as _, Result, bail};
@@ -9,9 +9,9 @@ use std::time::Duration;
 
 pub(super) const POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// How long a cluster may take to come up.
-const START_LIMIT: Duration = Duration::from_mins(3);
+const START_TIMEOUT: Duration = Duration::from_mins(3);
 /// Storage nodes that come up within that time; more take proportionally longer.
-const NODES_PER_START_LIMIT: usize = 10;
+const NODES_PER_START_TIMEOUT: usize = 10;
 
 /// What kind of cluster to start; the defaults are those of `hayloft dev`.
 #[derive(Clone, Debug, Default)]
@@ -33,14 +33,14 @@ pub struct Shape {
 impl Shape {
     fn arguments(&self, dir: &Path) -> Result<Vec<String>> {
         let mut arguments = vec!["--gateways".to_owned(), self.gateways.max(1).to_string()];
-        let mut give = |name: &str, value: Option<usize>| {
+        let mut add_option = |name: &str, value: Option<usize>| {
             arguments.extend(value.map(|value| [name.to_owned(), value.to_string()]).into_iter().flatten());
         };
-        give("--storage", self.storage);
-        give("--spares", Some(self.spares).filter(|count| *count > 0));
-        give("--zones", self.zones);
-        give("--replication", self.replication);
-        give("--disks", self.disks);
+        add_option("--storage", self.storage);
+        add_option("--spares", Some(self.spares).filter(|count| *count > 0));
+        add_option("--zones", self.zones);
+        add_option("--replication", self.replication);
+        add_option("--disks", self.disks);
         if self.links {
             arguments.push("--fronts".into());
         }
@@ -64,7 +64,7 @@ pub(crate) struct Dev {
     pub(crate) file: PathBuf,
     pub(super) links: Option<Links>,
     pub(super) temporary: bool,
-    /// Ended and reaped: its process id may belong to another by now.
+    /// The child has exited and was reaped, so its PID may have been reused.
     reaped: bool,
 }
 
@@ -87,7 +87,7 @@ impl Dev {
         let name = || std::env::temp_dir().join(format!("hayloft-test-{:x}", env.random_u64()));
         let dir = dir.map_or_else(name, Path::to_owned);
         let data = dir.join("data");
-        std::fs::create_dir_all(&data).with_context(|| format!("cannot make {}", data.display()))?;
+        std::fs::create_dir_all(&data).with_context(|| format!("cannot create {}", data.display()))?;
         let (file, fronts) = (dir.join("cluster.json"), data.join("fronts.json"));
         for stale in [&file, &fronts] {
             // Left by an earlier run: it would be taken for the new one.
@@ -109,19 +109,19 @@ impl Dev {
             .stderr(log)
             .spawn()
             .with_context(|| format!("cannot start {}: name it with --dev-bin", hayloft.display()))?;
-        let limit = START_LIMIT * shape.storage.unwrap_or(1).div_ceil(NODES_PER_START_LIMIT) as u32;
+        let timeout = START_TIMEOUT * shape.storage.unwrap_or(1).div_ceil(NODES_PER_START_TIMEOUT) as u32;
         let mut dev = Self { child, dir, file, links: None, temporary, reaped: false };
         if shape.links {
-            dev.wait("names its fronts", limit, || fronts.exists()).await?;
+            dev.wait("lists its proxy addresses", timeout, || fronts.exists()).await?;
             let fronts: Vec<Front> = serde_json::from_slice(&std::fs::read(&fronts)?)?;
             dev.links = Some(Links::start(env, &data, &fronts).await?);
         }
         let file = dev.file.clone();
-        dev.wait("is ready", limit, || Cluster::read(&file).is_ok()).await?;
+        dev.wait("is ready", timeout, || Cluster::read(&file).is_ok()).await?;
         Ok(dev)
     }
 
-    async fn wait(&mut self, what: &str, limit: Duration, ready: impl Fn() -> bool) -> Result<()> {
+    async fn wait(&mut self, condition: &str, timeout: Duration, ready: impl Fn() -> bool) -> Result<()> {
         let mut waited = Duration::ZERO;
         let log = self.dir.join("dev.log");
         while !ready() {
@@ -129,8 +129,8 @@ impl Dev {
                 self.reaped = true;
                 bail!("`hayloft dev` ended with {status}; see {}", log.display());
             }
-            if waited > limit {
-                bail!("waited {limit:?} until `hayloft dev` {what}; see {}", log.display());
+            if waited > timeout {
+                bail!("timed out after {timeout:?} waiting until `hayloft dev` {condition}; see {}", log.display());
             }
             tokio::time::sleep(POLL_INTERVAL).await;
             waited += POLL_INTERVAL;
@@ -138,7 +138,7 @@ impl Dev {
         Ok(())
     }
 
-    /// Stops `hayloft dev` and the daemons it still watches.
+    /// Stops `hayloft dev` and the daemons that it still supervises.
     pub(crate) async fn stop(mut self) -> Result<()> {
         terminate(self.child.id())?;
         let mut waited = Duration::ZERO;

@@ -40,12 +40,12 @@ pub fn metadata_dir(config: &Path) -> Result<PathBuf> {
     dir.map(PathBuf::from).with_context(|| format!("{} has no metadata_dir", config.display()))
 }
 
-/// Deletes a directory with all it holds, also if someone writes into it meanwhile.
+/// Deletes a directory recursively, retrying if a process writes into it concurrently.
 pub fn delete_dir(dir: &Path) -> Result<()> {
-    let mut tries = 0;
+    let mut attempts = 0;
     loop {
         match std::fs::remove_dir_all(dir) {
-            Err(error) if error.kind() == std::io::ErrorKind::DirectoryNotEmpty && tries < 100 => tries += 1,
+            Err(error) if error.kind() == std::io::ErrorKind::DirectoryNotEmpty && attempts < 100 => attempts += 1,
             Err(error) if error.kind() == std::io::ErrorKind::NotFound => return Ok(()),
             other => return other.with_context(|| format!("cannot delete {}", dir.display())),
         }
@@ -80,37 +80,37 @@ impl Testbed {
 }
 
 /// The path to which a data directory is temporarily moved.
-fn aside(dir: &Path) -> PathBuf {
+fn unmounted_path(dir: &Path) -> PathBuf {
     dir.with_extension("aside")
 }
 
-/// Proves that the node `kept` has every block: verifies the keys while all other nodes run without their data directories.
+/// Proves that the node `target` has every block: verifies the keys while all other nodes run without their data directories.
 pub async fn verify_from_node(
     bed: &mut Testbed,
-    kept: Daemon,
+    target: Daemon,
     site: &Site,
     keys: &Keys,
     monotonic: bool,
 ) -> Result<Verified> {
     let unmount = |dir: &Path| {
-        std::fs::rename(dir, aside(dir)).with_context(|| dir.display().to_string())?;
+        std::fs::rename(dir, unmounted_path(dir)).with_context(|| dir.display().to_string())?;
         // An unmounted disk leaves an empty mount point.
         Ok(std::fs::create_dir(dir)?)
     };
     let mount = |dir: &Path| {
         std::fs::remove_dir(dir).with_context(|| format!("{} was written to", dir.display()))?;
-        Ok(std::fs::rename(aside(dir), dir)?)
+        Ok(std::fs::rename(unmounted_path(dir), dir)?)
     };
-    restart_others(bed, kept, unmount).await?;
+    restart_others(bed, target, unmount).await?;
     let verified = verify(bed, site, keys, monotonic).await;
-    restart_others(bed, kept, mount).await?;
+    restart_others(bed, target, mount).await?;
     verified
 }
 
-/// Stops all storage nodes except `kept`, changes each of their data directories, and starts them again.
-async fn restart_others(bed: &mut Testbed, kept: Daemon, change: impl Fn(&Path) -> Result<()>) -> Result<()> {
+/// Stops all storage nodes except `target`, changes each of their data directories, and starts them again.
+async fn restart_others(bed: &mut Testbed, target: Daemon, change: impl Fn(&Path) -> Result<()>) -> Result<()> {
     let mut others = bed.processes.storage();
-    others.retain(|node| *node != kept);
+    others.retain(|node| *node != target);
     for node in &others {
         bed.processes.stop(*node).await?;
         data_dirs(&bed.processes.member(*node)?.config)?.iter().try_for_each(|dir| change(dir))?;

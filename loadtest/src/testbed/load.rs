@@ -9,13 +9,13 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 use tokio::sync::oneshot;
 
-/// Requests at a time when objects are written or read in bulk.
-const LANES: u32 = 48;
+/// The number of concurrent requests when objects are written or read in bulk.
+const BULK_CONCURRENCY: u32 = 48;
 
 /// Clients that run in the background, and end with a result of type `T`.
 pub struct Load<T = ()> {
     site: Site,
-    ended: oneshot::Receiver<T>,
+    result_receiver: oneshot::Receiver<T>,
 }
 
 impl Load {
@@ -41,19 +41,19 @@ impl Load<u64> {
 impl<T: Send + 'static> Load<T> {
     fn spawn<F: Future<Output = T> + Send + 'static>(site: &Site, work: impl FnOnce(Site) -> F) -> Self {
         let site = site.through(site.s3.clone());
-        let (send, ended) = oneshot::channel();
+        let (send, result_receiver) = oneshot::channel();
         let work = work(site.clone());
         site.env.spawn("load", async move {
             // The receiver is gone only if the test has failed already.
             let _ = send.send(work.await);
         });
-        Self { site, ended }
+        Self { site, result_receiver }
     }
 
-    /// Asks the clients to end and waits until their last operations are over.
+    /// Stops the clients, and waits for their in-flight operations.
     pub async fn stop(self) -> Result<T> {
         self.site.stop();
-        self.ended.await.context("a client of the workload panicked")
+        self.result_receiver.await.context("a client of the workload panicked")
     }
 }
 
@@ -67,13 +67,13 @@ async fn read_at_random(site: Site, keys: Keys, seed: u64) -> u64 {
 }
 
 /// Runs `work` on the name and number of each key, many at a time; fails if a task panicked.
-async fn each<F: Future<Output = ()> + Send + 'static>(
+async fn for_each_key<F: Future<Output = ()> + Send + 'static>(
     site: &Site,
     keys: &Keys,
     work: impl Fn(Site, String, u32) -> F + Copy + Send + 'static,
 ) -> Result<()> {
     let next = Arc::new(AtomicU64::new(0));
-    let lanes = (0..LANES.min(keys.count())).map(|_| {
+    let workers = (0..BULK_CONCURRENCY.min(keys.count())).map(|_| {
         let (site, keys, next) = (site.clone(), keys.clone(), next.clone());
         async move {
             loop {
@@ -85,8 +85,8 @@ async fn each<F: Future<Output = ()> + Send + 'static>(
             }
         }
     });
-    let ended = together(&site.env, "bulk", lanes.collect::<Vec<_>>()).await;
-    ensure!(ended.iter().all(Option::is_some), "a task panicked");
+    let results = together(&site.env, "bulk", workers.collect::<Vec<_>>()).await;
+    ensure!(results.iter().all(Option::is_some), "a task panicked");
     Ok(())
 }
 
@@ -96,7 +96,7 @@ pub async fn write_keys(
     keys: &Keys,
     size: impl Fn(u32) -> Option<u64> + Copy + Send + Sync + 'static,
 ) -> Result<()> {
-    each(site, keys, move |site, name, index| async move {
+    for_each_key(site, keys, move |site, name, index| async move {
         if let Some(size) = size(index) {
             site.write(&name, size, None).await;
         }
@@ -130,10 +130,10 @@ pub fn no_failures(site: &Site) -> Result<()> {
     if failures.is_empty() { Ok(()) } else { bail!("requests failed: {failures:?}") }
 }
 
-/// Deletes the keys whose numbers `chosen` picks.
-pub async fn delete_keys(site: &Site, keys: &Keys, chosen: fn(u32) -> bool) -> Result<()> {
-    each(site, keys, move |site, name, index| async move {
-        if chosen(index) {
+/// Deletes the keys whose numbers `is_selected` picks.
+pub async fn delete_keys(site: &Site, keys: &Keys, is_selected: fn(u32) -> bool) -> Result<()> {
+    for_each_key(site, keys, move |site, name, index| async move {
+        if is_selected(index) {
             site.delete(&name).await;
         }
     })
@@ -143,10 +143,10 @@ pub async fn delete_keys(site: &Site, keys: &Keys, chosen: fn(u32) -> bool) -> R
 
 /// Reads every key once; a read that fails is a violation.
 pub async fn read_keys(site: &Site, keys: &Keys) -> Result<()> {
-    each(site, keys, |site, name, _| async move {
+    for_each_key(site, keys, |site, name, _| async move {
         if observe(&site, &name).await == Observed::Failed {
             let failures = site.failures.lock().clone();
-            site.wrong_content(&name, format!("cannot be read at rest; failures so far: {failures:?}"));
+            site.wrong_content(&name, format!("cannot be read after the workload has stopped; failures so far: {failures:?}"));
         }
     })
     .await

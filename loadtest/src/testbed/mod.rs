@@ -40,7 +40,7 @@ pub struct Testbed {
     pub s3: S3,
     pub seed: u64,
     pub operator: Operator,
-    recovery_limit: Duration,
+    recovery_timeout: Duration,
     dev: Option<Dev>,
     /// Declared last, so that it is unmounted after the daemons are dropped.
     pub(crate) small_disk: Option<SmallDisk>,
@@ -48,12 +48,12 @@ pub struct Testbed {
 
 impl Testbed {
     /// Attaches to the running cluster that `file` describes.
-    pub fn adopt(env: &Env, file: &Path, programs: &Programs, seed: u64, limit: Duration) -> Result<Self> {
+    pub fn adopt(env: &Env, file: &Path, programs: &Programs, seed: u64, timeout: Duration) -> Result<Self> {
         let processes = Processes::new(file, programs.gateway_bin.clone(), programs.storage_bin.clone())?;
         let s3 = S3::new(env.clone(), &processes.cluster.settings(Duration::from_mins(1)))?;
         let operator = Operator::new(env, &programs.hayloft(), file, &processes.cluster);
         let env = env.clone();
-        Ok(Self { env, processes, s3, seed, operator, recovery_limit: limit, dev: None, small_disk: None })
+        Ok(Self { env, processes, s3, seed, operator, recovery_timeout: timeout, dev: None, small_disk: None })
     }
 
     /// Starts a cluster of our own, in `dir` or in a temporary directory, and waits until it serves.
@@ -63,10 +63,10 @@ impl Testbed {
         dir: Option<&Path>,
         shape: &Shape,
         seed: u64,
-        limit: Duration,
+        timeout: Duration,
     ) -> Result<Self> {
         let dev = Dev::start(env, &programs.hayloft(), dir, shape).await?;
-        let mut bed = Self::adopt(env, &dev.file, programs, seed, limit)?;
+        let mut bed = Self::adopt(env, &dev.file, programs, seed, timeout)?;
         bed.processes.own();
         bed.dev = Some(dev);
         bed.healthy().await?;
@@ -83,7 +83,7 @@ impl Testbed {
         Some(&self.dev.as_ref()?.dir)
     }
 
-    /// A new history, under a prefix that no run used before.
+    /// Creates a workload context with an empty history, and a unique key prefix.
     pub fn site(&self, name: &str) -> (Site, String) {
         let prefix = format!("test-{name}-{:x}/", self.env.random_u64());
         (Site::new(self.env.clone(), self.s3.clone()), prefix)
@@ -105,7 +105,7 @@ impl Testbed {
             }
         }
         for daemon in daemons {
-            self.listening(*daemon).await?;
+            self.wait_until_listening(*daemon).await?;
         }
         Ok(())
     }
@@ -131,23 +131,23 @@ impl Testbed {
             };
             let Err(error) = probe.await else { return Ok(()) };
             self.processes.check_running()?;
-            if self.env.now().saturating_sub(start) > self.recovery_limit {
-                bail!("not healthy after {:?}: {error}", self.recovery_limit);
+            if self.env.now().saturating_sub(start) > self.recovery_timeout {
+                bail!("not healthy after {:?}: {error}", self.recovery_timeout);
             }
             tokio::time::sleep(POLL_INTERVAL).await;
         }
     }
 
     /// Waits until a daemon accepts connections again.
-    async fn listening(&self, daemon: Daemon) -> Result<()> {
+    async fn wait_until_listening(&self, daemon: Daemon) -> Result<()> {
         let member = self.processes.member(daemon)?;
         let start = self.env.now();
         while self.env.net.dial(&member.addr).await.is_err() {
             if !crate::cluster::is_running(member.pid) {
-                bail!("{} ended by itself when it was started; see {}", member.name, member.log.display());
+                bail!("{} exited during startup; see {}", member.name, member.log.display());
             }
-            if self.env.now().saturating_sub(start) > self.recovery_limit {
-                bail!("nothing listens on {} after {:?}", member.addr, self.recovery_limit);
+            if self.env.now().saturating_sub(start) > self.recovery_timeout {
+                bail!("nothing listens on {} after {:?}", member.addr, self.recovery_timeout);
             }
             tokio::time::sleep(POLL_INTERVAL).await;
         }
@@ -156,9 +156,9 @@ impl Testbed {
 
     /// Makes sure that there are `count` gateways and that they serve.
     pub async fn gateways(&self, count: usize) -> Result<()> {
-        let there = self.processes.cluster.gateways.len();
-        if there < count {
-            bail!("needs {count} gateways, there are {there}: run `hayloft dev --gateways {count}`");
+        let available = self.processes.cluster.gateways.len();
+        if available < count {
+            bail!("needs {count} gateways, there are {available}: run `hayloft dev --gateways {count}`");
         }
         self.healthy().await.map(|_| ())
     }
@@ -182,7 +182,7 @@ impl Testbed {
         Ok(value)
     }
 
-    /// Stops what we started; removes a temporary directory if all went well.
+    /// Stops a cluster that this testbed started. Removes its temporary directory if the test passed.
     pub async fn finish(mut self, passed: bool) -> Result<()> {
         // An adopted cluster keeps running.
         let Some(dev) = self.dev.take() else { return Ok(()) };

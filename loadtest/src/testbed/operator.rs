@@ -11,11 +11,11 @@ use std::time::Duration;
 use tokio::process::Command;
 
 /// The timeout of commands that do not wait for background work.
-const LIMIT: Duration = Duration::from_mins(2);
+const COMMAND_TIMEOUT: Duration = Duration::from_mins(2);
 /// How long a command is retried while gateways are down.
 pub const RETRY_TIMEOUT: Duration = Duration::from_mins(1);
-/// Between two tries of a command.
-const PAUSE: Duration = Duration::from_millis(500);
+/// The interval between two attempts of a command.
+const RETRY_INTERVAL: Duration = Duration::from_millis(500);
 
 /// Runs commands against one cluster; cheap to clone.
 #[derive(Clone)]
@@ -25,7 +25,7 @@ pub struct Operator {
     file: PathBuf,
     /// Admin interfaces of the gateways.
     urls: Vec<String>,
-    turn: usize,
+    gateway_index: usize,
 }
 
 /// A layout change as `layout apply` reports it.
@@ -39,25 +39,25 @@ pub struct Applied {
 impl Operator {
     pub(super) fn new(env: &Env, program: &Path, file: &Path, cluster: &Cluster) -> Self {
         let urls = cluster.gateways.iter().map(|gateway| format!("http://{}", gateway.admin_addr)).collect();
-        Self { env: env.clone(), program: program.into(), file: file.into(), urls, turn: 0 }
+        Self { env: env.clone(), program: program.into(), file: file.into(), urls, gateway_index: 0 }
     }
 
-    async fn output(&self, arguments: &[&str], limit: Duration) -> Result<std::process::Output> {
+    async fn output(&self, arguments: &[&str], timeout: Duration) -> Result<std::process::Output> {
         let mut command = Command::new(&self.program);
         command.arg("--cluster").arg(&self.file);
-        if let Some(url) = self.urls.get(self.turn % self.urls.len().max(1)) {
+        if let Some(url) = self.urls.get(self.gateway_index % self.urls.len().max(1)) {
             command.args(["--admin-url", url]);
         }
         command.args(arguments).stdin(Stdio::null()).kill_on_drop(true);
-        tokio::time::timeout(limit, command.output())
+        tokio::time::timeout(timeout, command.output())
             .await
-            .with_context(|| format!("`hayloft {}` did not end within {limit:?}", arguments.join(" ")))?
+            .with_context(|| format!("`hayloft {}` did not end within {timeout:?}", arguments.join(" ")))?
             .with_context(|| format!("cannot start {}", self.program.display()))
     }
 
-    /// Runs `hayloft ARGUMENTS` and returns what it prints. `limit` bounds it.
-    pub async fn run_within(&self, arguments: &[&str], limit: Duration) -> Result<String> {
-        let output = self.output(arguments, limit).await?;
+    /// Runs `hayloft ARGUMENTS` and returns what it prints. `timeout` bounds it.
+    pub async fn run_within(&self, arguments: &[&str], timeout: Duration) -> Result<String> {
+        let output = self.output(arguments, timeout).await?;
         let text = String::from_utf8_lossy(&output.stdout).into_owned();
         if output.status.success() {
             return Ok(text);
@@ -66,40 +66,40 @@ impl Operator {
         bail!("`hayloft {}` failed: {}\n{}", arguments.join(" "), error.trim(), text.trim())
     }
 
-    /// The JSON that a command prints, also if it ends with a failure.
-    pub async fn printed_json(&self, arguments: &[&str], limit: Duration) -> Result<Value> {
-        let output = self.output(&[arguments, &["--json"]].concat(), limit).await?;
+    /// The JSON that a command prints, even if the command fails.
+    pub async fn printed_json(&self, arguments: &[&str], timeout: Duration) -> Result<Value> {
+        let output = self.output(&[arguments, &["--json"]].concat(), timeout).await?;
         serde_json::from_slice(&output.stdout).with_context(|| {
             let error = String::from_utf8_lossy(&output.stderr);
             format!("`hayloft {}` did not print JSON: {}", arguments.join(" "), error.trim())
         })
     }
 
-    /// As [`Operator::run_within`], with the limit of commands that do not wait.
+    /// As [`Operator::run_within`], with the default timeout.
     pub async fn run(&self, arguments: &[&str]) -> Result<String> {
-        self.run_within(arguments, LIMIT).await
+        self.run_within(arguments, COMMAND_TIMEOUT).await
     }
 
     /// Runs a command with `--json` and reads what it prints.
     pub async fn json(&self, arguments: &[&str]) -> Result<Value> {
-        self.json_within(arguments, LIMIT).await
+        self.json_within(arguments, COMMAND_TIMEOUT).await
     }
 
-    /// As [`Operator::json`], bounded by `limit`.
-    pub async fn json_within(&self, arguments: &[&str], limit: Duration) -> Result<Value> {
-        let text = self.run_within(&[arguments, &["--json"]].concat(), limit).await?;
+    /// As [`Operator::json`], bounded by `timeout`.
+    pub async fn json_within(&self, arguments: &[&str], timeout: Duration) -> Result<Value> {
+        let text = self.run_within(&[arguments, &["--json"]].concat(), timeout).await?;
         serde_json::from_str(&text)
             .with_context(|| format!("`hayloft {}` did not print JSON", arguments.join(" ")))
     }
 
-    /// Retries a command for up to `limit`, because a gateway may be down. The command must be idempotent.
-    pub async fn run_retrying(&self, arguments: &[&str], limit: Duration) -> Result<Value> {
-        retry(&self.env, limit, PAUSE, async |turn| self.through(turn).json(arguments).await).await
+    /// Retries a command for up to `timeout`, because a gateway may be down. The command must be idempotent.
+    pub async fn run_retrying(&self, arguments: &[&str], timeout: Duration) -> Result<Value> {
+        retry(&self.env, timeout, RETRY_INTERVAL, async |gateway_index| self.through(gateway_index).json(arguments).await).await
     }
 
-    /// The same commands through another gateway: the one with number `turn`, modulo their number.
-    pub fn through(&self, turn: usize) -> Self {
-        Self { turn, ..self.clone() }
+    /// An operator that uses the gateway at `gateway_index`, modulo the number of gateways.
+    pub fn through(&self, gateway_index: usize) -> Self {
+        Self { gateway_index, ..self.clone() }
     }
 
     /// Stages a change (command lines such as `layout remove NODE`) and applies it.
@@ -125,22 +125,22 @@ impl Operator {
         Ok(Applied { version, moved_partitions })
     }
 
-    /// Waits until no change of the layout is under way or queued, and version `least` or a later one is in force.
-    /// After `limit`, fails with what the change is still waiting for.
-    pub async fn layout_settled(&self, least: u64, limit: Duration) -> Result<()> {
-        let settled = retry(&self.env, limit, PAUSE, async |turn| {
-            let history = self.through(turn).json(&["layout", "history"]).await?;
-            let arrived = number(&history, "/currentVersion")? >= least;
+    /// Waits until no change of the layout is under way or queued, and version `min_version` or a later one is in force.
+    /// After `timeout`, fails with what the change is still waiting for.
+    pub async fn layout_settled(&self, min_version: u64, timeout: Duration) -> Result<()> {
+        let settled = retry(&self.env, timeout, RETRY_INTERVAL, async |gateway_index| {
+            let history = self.through(gateway_index).json(&["layout", "history"]).await?;
+            let has_version = number(&history, "/currentVersion")? >= min_version;
             let none_queued = history["queued"].as_array().is_none_or(Vec::is_empty);
-            ensure!(arrived && history["phase"] == "stable" && none_queued, "{history}");
+            ensure!(has_version && history["phase"] == "stable" && none_queued, "{history}");
             Ok(())
         });
-        settled.await.with_context(|| format!("the layout still changes after {limit:?}; last seen"))
+        settled.await.with_context(|| format!("the layout did not stabilize within {timeout:?}; last state"))
     }
 }
 
-/// A number in an answer, by its JSON pointer.
+/// Extracts a number from a response by its JSON pointer.
 pub fn number(json: &Value, pointer: &str) -> Result<u64> {
     let found = json.pointer(pointer).and_then(Value::as_u64);
-    found.with_context(|| format!("the answer has no number {pointer}: {json}"))
+    found.with_context(|| format!("the response has no number at {pointer}: {json}"))
 }

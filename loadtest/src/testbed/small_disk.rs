@@ -17,7 +17,7 @@ pub(crate) struct SmallDisk {
 
 fn run(command: &mut Command) -> Result<()> {
     let program = command.get_program().display().to_string();
-    let output = command.output().with_context(|| format!("no `{program}`"))?;
+    let output = command.output().with_context(|| format!("cannot run `{program}`"))?;
     if output.status.success() {
         return Ok(());
     }
@@ -27,17 +27,17 @@ fn run(command: &mut Command) -> Result<()> {
 impl SmallDisk {
     /// Mounts it over `dir`, and moves the content into it. The directory must not be in use.
     pub(crate) fn mount(dir: &Path) -> Result<Self> {
-        let aside = dir.with_extension("moved");
-        std::fs::rename(dir, &aside).with_context(|| dir.display().to_string())?;
+        let backup = dir.with_extension("moved");
+        std::fs::rename(dir, &backup).with_context(|| dir.display().to_string())?;
         std::fs::create_dir(dir)?;
         if let Err(error) = run(Command::new("mount").args(["-t", "tmpfs", "-o", SIZE, "tmpfs"]).arg(dir)) {
             std::fs::remove_dir(dir)?;
-            std::fs::rename(&aside, dir)?;
+            std::fs::rename(&backup, dir)?;
             return Err(error);
         }
         let disk = Self { dir: dir.to_owned() };
-        run(Command::new("cp").arg("-a").arg(aside.join(".")).arg(dir))?;
-        std::fs::remove_dir_all(&aside)?;
+        run(Command::new("cp").arg("-a").arg(backup.join(".")).arg(dir))?;
+        std::fs::remove_dir_all(&backup)?;
         Ok(disk)
     }
 
@@ -50,17 +50,17 @@ impl SmallDisk {
     pub(crate) fn fill(&self) -> Result<()> {
         let path = self.dir.join(BALLAST);
         let mut file =
-            std::fs::OpenOptions::new().create(true).append(true).open(&path).context("the ballast")?;
-        let piece = vec![0; 1 << 20];
+            std::fs::OpenOptions::new().create(true).append(true).open(&path).context("cannot open the ballast file")?;
+        let chunk = vec![0; 1 << 20];
         // Writes until ENOSPC.
-        while file.write_all(&piece).is_ok() {}
+        while file.write_all(&chunk).is_ok() {}
         Ok(())
     }
 
     /// Frees the space that `fill` took.
     pub(crate) fn clear(&self) -> Result<()> {
         match std::fs::remove_file(self.dir.join(BALLAST)) {
-            Err(error) if error.kind() != std::io::ErrorKind::NotFound => Err(error).context("the ballast"),
+            Err(error) if error.kind() != std::io::ErrorKind::NotFound => Err(error).context("cannot delete the ballast file"),
             _ => Ok(()),
         }
     }

@@ -37,12 +37,12 @@ impl Path {
 pub async fn paths(env: &Env, topology: &Topology, count: usize) -> Result<Vec<Path>> {
     let client = topology.client();
     let mut paths = Vec::new();
-    for (host, named) in topology.hosts.iter().enumerate().filter(|(host, _)| *host != client) {
+    for (host, spec) in topology.hosts.iter().enumerate().filter(|(host, _)| *host != client) {
         let measured = round_trips(env, Topology::address(host), count, Duration::from_millis(5)).await?;
-        let expected = topology.way(client, host).delay + topology.way(host, client).delay;
+        let expected = topology.path(client, host).delay + topology.path(host, client).delay;
         paths.push(Path {
-            to: named.name.clone(),
-            zone: named.zone.clone(),
+            to: spec.name.clone(),
+            zone: spec.zone.clone(),
             expected_ms: expected.as_secs_f64() * 1000.0,
             measured,
         });
@@ -52,25 +52,25 @@ pub async fn paths(env: &Env, topology: &Topology, count: usize) -> Result<Vec<P
 
 /// A table of round trips.
 pub(super) fn table(paths: &[Path]) -> Table {
-    let heads = ["to", "zone", "expected", "min", "mean", "median", "p99", "max", "lost"];
-    let mut table = Table::new(heads.map(str::to_owned));
+    let headers = ["to", "zone", "expected", "min", "mean", "median", "p99", "max", "lost"];
+    let mut table = Table::new(headers.map(str::to_owned));
     for path in paths {
         let ms = |value: f64| format!("{value:.2}ms");
-        let trip = path.measured;
+        let rtt = path.measured;
         let mut row = vec![path.to.clone(), path.zone.clone()];
         row.extend(
-            [path.expected_ms, trip.min_ms, trip.mean_ms, trip.median_ms, trip.p99_ms, trip.max_ms].map(ms),
+            [path.expected_ms, rtt.min_ms, rtt.mean_ms, rtt.median_ms, rtt.p99_ms, rtt.max_ms].map(ms),
         );
-        row.push(trip.lost.to_string());
+        row.push(rtt.lost.to_string());
         table.row(row);
     }
     table
 }
 
-/// A process of ours on a host; killed when dropped.
-pub(super) struct Guarded(pub(super) Child);
+/// A child process that is killed when dropped.
+pub(super) struct KillOnDrop(pub(super) Child);
 
-impl Drop for Guarded {
+impl Drop for KillOnDrop {
     fn drop(&mut self) {
         // It may have ended by itself.
         let _ = self.0.kill();
@@ -89,7 +89,7 @@ pub async fn throughput(
     let target = format!("{}:{SINK_PORT}", Topology::address(host));
     let program = std::env::current_exe().context("cannot find this program")?;
     let child = command(&emulator.enter(host), &program).args(["wan-sink", &target]).spawn();
-    let _sink = Guarded(child.context("cannot start the sink")?);
+    let _sink = KillOnDrop(child.context("cannot start the sink")?);
     let mut waited = Duration::ZERO;
     while env.net.dial(&target).await.is_err() {
         ensure!(waited < Duration::from_secs(10), "the sink on {target} does not answer");
@@ -118,7 +118,7 @@ pub(super) async fn run(env: &Env, emulator: &Emulator, seconds: f64) -> Result<
     println!("delivered late: {:?}", emulator.lateness());
     let jitter = |path: &Path| {
         let host = topology.hosts.iter().position(|host| host.name == path.to).unwrap_or(0);
-        topology.way(topology.client(), host).jitter.as_secs_f64() * 1000.0
+        topology.path(topology.client(), host).jitter.as_secs_f64() * 1000.0
     };
     for path in &paths {
         // Allow for the sampling error of the median, which grows with the jitter.

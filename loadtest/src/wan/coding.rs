@@ -1,4 +1,4 @@
-//! Download and repair rates of the coded storage class on emulated home links, beside the links' limits and `hayloft plan`.
+//! Download and repair rates of the coded storage class on emulated home links, compared with the links' limits and `hayloft plan`.
 
 use super::emulator::Emulator;
 use super::hayloft::{self, Setup};
@@ -17,14 +17,14 @@ use serde_json::Value;
 use std::path::Path;
 use std::time::Duration;
 
-/// Its three homes have equal links.
+/// A topology of three homes with equal links.
 const TOPOLOGY: &str = "homes-cable";
 /// The host that is destroyed. The client is in another home.
-const LOST: usize = 2;
-/// One object for each of the most clients that download at once.
+const LOST_HOST: usize = 2;
+/// One object per client at the highest download concurrency.
 const OBJECTS: u64 = 4;
 const DOWNLOAD_ROUNDS: usize = 3;
-/// The limit of one request, and of the repair.
+/// The timeout of one request, and of the repair.
 const TIMEOUT: Duration = Duration::from_mins(30);
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
@@ -60,14 +60,14 @@ impl Rates {
 
 /// Stores `mib` MiB on a new cluster in `dir`, downloads them, and replaces a home.
 pub(crate) async fn measure(env: &Env, dir: &Path, bin: Option<&Path>, mib: u64) -> Result<Table> {
-    if let Some(why) = netns::missing() {
-        bail!("cannot emulate the links, because {why}; pass --only requests,space to skip them");
+    if let Some(reason) = netns::missing() {
+        bail!("cannot emulate the links, because {reason}; pass --only requests,space to skip them");
     }
     let mut topology = Topology::load(TOPOLOGY)?;
     println!("topology {}: {}", topology.name, topology.about);
     let spare = topology.hosts.len();
     let replacement =
-        Host { name: "spare".into(), roles: vec![HostRole::Storage], ..topology.hosts[LOST].clone() };
+        Host { name: "spare".into(), roles: vec![HostRole::Storage], ..topology.hosts[LOST_HOST].clone() };
     let links =
         replacement.up_mbit.zip(replacement.down_mbit).context("the topology's links have no rates")?;
     topology.hosts.push(replacement);
@@ -89,8 +89,8 @@ async fn measure_on(
 ) -> Result<Table> {
     let operator = store.operator.take().context("the cluster has no operator")?;
     let (allowed, planned) = (Rates::allowed(up_mbit, down_mbit), Rates::planned(&operator, up_mbit).await?);
-    let heads = ["coded, on home links", "MB/s", "links allow", "of that", "plan predicts", "of that"];
-    let mut table = Table::new(heads.map(str::to_owned));
+    let headers = ["coded, on home links", "MB/s", "links allow", "of that", "plan predicts", "of that"];
+    let mut table = Table::new(headers.map(str::to_owned));
     let mut row = |name: String, rate: f64, allowed: f64, planned: f64| {
         let mut cells = vec![name, format!("{:.1}", rate / 1e6)];
         for goal in [allowed, planned] {
@@ -120,13 +120,13 @@ async fn measure_on(
         row(format!("download, {clients} at a time"), median(rates), allowed.download, planned.download);
     }
 
-    store.kill_host(LOST)?;
-    operator.lose_disks(&[LOST])?;
+    store.kill_host(LOST_HOST)?;
+    operator.lose_disks(&[LOST_HOST])?;
     let rate = repair(env, &operator, spare, objects.bytes() / 2).await?;
     row("repair, bytes restored".into(), rate, allowed.repair, planned.repair);
 
     // Without the second home, every read needs the restored fragments.
-    store.kill_host(LOST - 1)?;
+    store.kill_host(LOST_HOST - 1)?;
     objects.download(&s3, OBJECTS as usize).await.context("reading the restored fragments")?;
     Ok(table)
 }
@@ -135,7 +135,7 @@ async fn measure_on(
 /// the fixed delays of a layout change, which do not matter in a repair of terabytes.
 async fn repair(env: &Env, operator: &Operator, spare: usize, bytes: u64) -> Result<f64> {
     let node = |host| operator.nodes.get(&host).context("the host has no storage node");
-    let (old, new) = (node(LOST)?, node(spare)?);
+    let (old, new) = (node(LOST_HOST)?, node(spare)?);
     let (start, empty) = (env.now(), block_usage(&new.data));
     operator.run(&["node", "replace", &old.id, &new.id, "--apply"]).await?;
     let filled_to = |goal: u64| {

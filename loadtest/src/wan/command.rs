@@ -35,8 +35,8 @@ pub async fn run(env: &Env, args: &WanArgs) -> Result<()> {
     }
     println!("topology {}: {}", topology.name, topology.about);
     if args.proxy || netns::missing().is_some() {
-        let why = netns::missing().map_or_else(|| "as asked".into(), |why| format!("since {why}"));
-        println!("TCP PROXY MODE, {why}: streams are delayed, not packets");
+        let reason = netns::missing().map_or_else(|| "as asked".into(), |reason| format!("since {reason}"));
+        println!("TCP PROXY MODE, {reason}: streams are delayed, not packets");
         ensure!(
             args.workload == Workload::Latency && args.exec.is_none(),
             "only `--workload latency` can be run without packets"
@@ -55,14 +55,14 @@ pub async fn run(env: &Env, args: &WanArgs) -> Result<()> {
         Workload::Latency => chart(env, args, emulator).await,
         Workload::Bytes => bytes(env, args, emulator).await,
         Workload::Transfers => transfer(env, args, emulator).await,
-        Workload::Mixed => loaded(env, args, emulator, Kind::Mixed, &events).await,
-        Workload::Backup => loaded(env, args, emulator, Kind::Backup, &events).await,
-        Workload::Website => loaded(env, args, emulator, Kind::Website, &events).await,
-        Workload::Listing => loaded(env, args, emulator, Kind::Listing, &events).await,
-        Workload::Large => loaded(env, args, emulator, Kind::Large, &events).await,
-        Workload::Volumes => loaded(env, args, emulator, Kind::Volumes, &events).await,
-        Workload::K2v => loaded(env, args, emulator, Kind::K2v, &events).await,
-        Workload::Mail => loaded(env, args, emulator, Kind::Mail, &events).await,
+        Workload::Mixed => run_load(env, args, emulator, Kind::Mixed, &events).await,
+        Workload::Backup => run_load(env, args, emulator, Kind::Backup, &events).await,
+        Workload::Website => run_load(env, args, emulator, Kind::Website, &events).await,
+        Workload::Listing => run_load(env, args, emulator, Kind::Listing, &events).await,
+        Workload::Large => run_load(env, args, emulator, Kind::Large, &events).await,
+        Workload::Volumes => run_load(env, args, emulator, Kind::Volumes, &events).await,
+        Workload::K2v => run_load(env, args, emulator, Kind::K2v, &events).await,
+        Workload::Mail => run_load(env, args, emulator, Kind::Mail, &events).await,
     }
 }
 
@@ -78,10 +78,10 @@ fn subjects(env: &Env, session: &Session) -> Result<Vec<Subject>> {
 async fn bytes(env: &Env, args: &WanArgs, emulator: Emulator) -> Result<()> {
     let session = Session::start(env, args, emulator, "bytes").await?;
     let subjects = subjects(env, &session)?;
-    let weights = weigh(env, &subjects, args.calls, || session.emulator.between_zones()).await;
+    let weights = weigh(env, &subjects, args.calls, || session.emulator.cross_zone_bytes()).await;
     let report = session.stop(weights.is_ok()).await?;
     let report = WanReport { weights: weights?, ..report };
-    println!("\n{}", report.weights_table());
+    println!("\n{}", report.traffic_table());
     write(args, &report)
 }
 
@@ -111,7 +111,7 @@ async fn chart(env: &Env, args: &WanArgs, emulator: Emulator) -> Result<()> {
 }
 
 /// A load on all stores, with the events of the script.
-async fn loaded(
+async fn run_load(
     env: &Env,
     args: &WanArgs,
     emulator: Emulator,
@@ -126,7 +126,7 @@ async fn loaded(
     println!("\n{}", session.report.runs_table());
     let report = session.stop(matches!(outcome, Ok(true))).await?;
     write(args, &report)?;
-    ensure!(outcome?, "the store did not keep what is demanded of it: see the lines with FAIL");
+    ensure!(outcome?, "the store failed the checks: see the lines with FAIL");
     Ok(())
 }
 
@@ -139,7 +139,7 @@ async fn execute(
     events: Vec<script::Event>,
 ) -> Result<()> {
     let topology = emulator.topology();
-    let host = topology.hosts.iter().position(|each| each.name == host);
+    let host = topology.hosts.iter().position(|candidate| candidate.name == host);
     let host = host.with_context(|| format!("--exec: there is no such host in {}", topology.name))?;
     let [program, arguments @ ..] = command else { bail!("give the command after `--`") };
     let command = crate::peer::command(&emulator.enter(host), std::path::Path::new(program));

@@ -22,17 +22,17 @@ use std::time::Duration;
 use tun_rs::SyncDevice;
 
 /// The longest sleep, which bounds how late a stop or a change is noticed.
-const STEP: Duration = Duration::from_millis(20);
+const MAX_SLEEP: Duration = Duration::from_millis(20);
 /// Packets read from a device before the others have their turn.
-const TURN: usize = 32;
+const READ_BATCH: usize = 32;
 
 struct Shared {
     network: Mutex<Network<Vec<u8>>>,
     stop: AtomicBool,
     ended: AtomicBool,
     /// How late packets were delivered, in microseconds.
-    late: Mutex<Histogram<u64>>,
-    /// Packets that a device did not take.
+    lateness_us: Mutex<Histogram<u64>>,
+    /// Packets that could not be written to their device.
     refused: AtomicU64,
 }
 
@@ -44,7 +44,7 @@ pub struct Lateness {
     pub p99_us: u64,
     pub p999_us: u64,
     pub max_us: u64,
-    /// Packets that a device did not take.
+    /// Packets that could not be written to their device.
     pub refused: u64,
 }
 
@@ -52,29 +52,29 @@ pub struct Lateness {
 pub struct Emulator {
     topology: Topology,
     shared: Arc<Shared>,
-    spaces: Namespaces,
+    namespaces: Namespaces,
 }
 
 impl Emulator {
     /// Builds the hosts of `topology` and starts moving packets. `seed` decides jitter and loss.
     pub fn start(env: &Env, topology: &Topology, seed: u64) -> Result<Self> {
-        let (spaces, devices) = Namespaces::build(topology)?;
-        let network = Network::new(topology.nodes(), |from, to| topology.way(from, to), seed);
+        let (namespaces, devices) = Namespaces::build(topology)?;
+        let network = Network::new(topology.nodes(), |from, to| topology.path(from, to), seed);
         let shared = Arc::new(Shared {
             network: Mutex::new(network),
             stop: AtomicBool::new(false),
             ended: AtomicBool::new(false),
-            late: Mutex::new(Histogram::new_with_bounds(1, 60_000_000, 3)?),
+            lateness_us: Mutex::new(Histogram::new_with_bounds(1, 60_000_000, 3)?),
             refused: AtomicU64::new(0),
         });
-        let (work, clock, hosts) = (Arc::clone(&shared), env.clone(), topology.clone());
+        let (thread_state, clock, hosts) = (Arc::clone(&shared), env.clone(), topology.clone());
         env.tasks.run_blocking(Box::new(move || {
-            if let Err(error) = carry(&work, &clock, &hosts, &devices) {
+            if let Err(error) = forward_packets(&thread_state, &clock, &hosts, &devices) {
                 eprintln!("error: the emulated network has stopped: {error:#}");
             }
-            work.ended.store(true, Ordering::Release);
+            thread_state.ended.store(true, Ordering::Release);
         }));
-        Ok(Self { topology: topology.clone(), shared, spaces })
+        Ok(Self { topology: topology.clone(), shared, namespaces })
     }
 
     /// The topology.
@@ -84,7 +84,7 @@ impl Emulator {
 
     /// The command prefix that runs a program on `host`.
     pub fn enter(&self, host: usize) -> Vec<String> {
-        self.spaces.enter(host)
+        self.namespaces.enter(host)
     }
 
     /// Applies an action to the network. Actions on processes are ignored.
@@ -95,14 +95,14 @@ impl Emulator {
             Action::Heal(pairs) => {
                 for &(from, to) in pairs {
                     network.set_cut(from, to, false);
-                    network.set_way(from, to, self.topology.way(from, to));
+                    network.set_path(from, to, self.topology.path(from, to));
                 }
             }
-            Action::Slow(pairs, by) => {
+            Action::Slow(pairs, extra_delay) => {
                 for &(from, to) in pairs {
-                    let mut way = self.topology.way(from, to);
-                    way.delay += *by;
-                    network.set_way(from, to, way);
+                    let mut path = self.topology.path(from, to);
+                    path.delay += *extra_delay;
+                    network.set_path(from, to, path);
                 }
             }
             Action::Kill(_)
@@ -122,30 +122,30 @@ impl Emulator {
     }
 
     /// Bytes that passed from one zone to another so far.
-    pub fn between_zones(&self) -> u64 {
+    pub fn cross_zone_bytes(&self) -> u64 {
         self.sent_to_other_zones(|_| true)
     }
 
     /// The part of those bytes that the selected hosts sent.
     pub(super) fn sent_to_other_zones(&self, is_sender: impl Fn(usize) -> bool) -> u64 {
         let (hosts, count) = (&self.topology.hosts, self.topology.hosts.len());
-        let counts = |from: usize, to: usize| is_sender(from) && hosts[from].zone != hosts[to].zone;
+        let is_counted = |from: usize, to: usize| is_sender(from) && hosts[from].zone != hosts[to].zone;
         let counters = self.counters().into_iter().enumerate();
-        counters.filter(|(pair, _)| counts(pair / count, pair % count)).map(|(_, link)| link.bytes).sum()
+        counters.filter(|(pair, _)| is_counted(pair / count, pair % count)).map(|(_, link)| link.bytes).sum()
     }
 
     /// How late packets were since the last call.
     pub fn lateness(&self) -> Lateness {
-        let mut late = self.shared.late.lock();
+        let mut lateness_us = self.shared.lateness_us.lock();
         let lateness = Lateness {
-            packets: late.len(),
-            p50_us: late.value_at_quantile(0.5),
-            p99_us: late.value_at_quantile(0.99),
-            p999_us: late.value_at_quantile(0.999),
-            max_us: late.max(),
+            packets: lateness_us.len(),
+            p50_us: lateness_us.value_at_quantile(0.5),
+            p99_us: lateness_us.value_at_quantile(0.99),
+            p999_us: lateness_us.value_at_quantile(0.999),
+            max_us: lateness_us.max(),
             refused: self.shared.refused.swap(0, Ordering::Relaxed),
         };
-        late.reset();
+        lateness_us.reset();
         lateness
     }
 }
@@ -153,21 +153,21 @@ impl Emulator {
 impl Drop for Emulator {
     fn drop(&mut self) {
         self.shared.stop.store(true, Ordering::Release);
-        // The thread stops within one `STEP`. Its devices must be closed before their namespaces are removed.
+        // The thread stops within one `MAX_SLEEP`. Its devices must be closed before their namespaces are removed.
         for _ in 0..50 {
             if self.shared.ended.load(Ordering::Acquire) {
                 return;
             }
-            std::thread::sleep(STEP / 4);
+            std::thread::sleep(MAX_SLEEP / 4);
         }
     }
 }
 
-/// Moves packets until it is told to stop.
-fn carry(shared: &Shared, env: &Env, topology: &Topology, devices: &[SyncDevice]) -> Result<()> {
+/// Forwards packets until `stop` is set.
+fn forward_packets(shared: &Shared, env: &Env, topology: &Topology, devices: &[SyncDevice]) -> Result<()> {
     // Without real-time priority the emulator is only less accurate, which the reported lateness shows.
     if let Err(error) = precedence::prioritize_thread() {
-        eprintln!("warning: the emulator runs without precedence over other processes: {error:#}");
+        eprintln!("warning: the emulator runs without real-time priority: {error:#}");
     }
     let _ = rustix::thread::set_current_timer_slack(NonZeroU64::new(1));
     let mut buffer = vec![0; MAX_PACKET];
@@ -181,16 +181,16 @@ fn carry(shared: &Shared, env: &Env, topology: &Topology, devices: &[SyncDevice]
             network.next()
         };
         if !arrivals.is_empty() {
-            let mut late = shared.late.lock();
+            let mut lateness_us = shared.lateness_us.lock();
             for arrival in arrivals.drain(..) {
-                late.saturating_record((now.saturating_sub(arrival.due).as_micros() as u64).max(1));
+                lateness_us.saturating_record((now.saturating_sub(arrival.due).as_micros() as u64).max(1));
                 if rustix::io::write(&devices[arrival.to], &arrival.payload).is_err() {
                     shared.refused.fetch_add(1, Ordering::Relaxed);
                 }
             }
         }
-        let wait = next.map_or(STEP, |next| next.saturating_sub(env.now()).min(STEP));
-        let timeout = Timespec::try_from(wait).context("a wait that is too long")?;
+        let wait = next.map_or(MAX_SLEEP, |next| next.saturating_sub(env.now()).min(MAX_SLEEP));
+        let timeout = Timespec::try_from(wait).context("the poll timeout is out of range")?;
         let mut polls: Vec<_> = devices.iter().map(|device| PollFd::new(device, PollFlags::IN)).collect();
         match poll(&mut polls, Some(&timeout)) {
             Ok(0) | Err(rustix::io::Errno::INTR) => continue,
@@ -199,18 +199,18 @@ fn carry(shared: &Shared, env: &Env, topology: &Topology, devices: &[SyncDevice]
         }
         let ready: Vec<bool> = polls.iter().map(|poll| !poll.revents().is_empty()).collect();
         for (from, device) in devices.iter().enumerate().filter(|(from, _)| ready[*from]) {
-            for _ in 0..TURN {
+            for _ in 0..READ_BATCH {
                 // Ends when the device has nothing more; a device that is down gives errors until it is up.
                 let Ok(length) = rustix::io::read(device, &mut buffer[..]) else { break };
-                if let Some(head) = packet_info(from, &buffer[..length], |address| topology.host_at(address))
+                if let Some(info) = packet_info(from, &buffer[..length], |address| topology.host_at(address))
                 {
-                    read.push((env.now(), head, buffer[..length].to_vec()));
+                    read.push((env.now(), info, buffer[..length].to_vec()));
                 }
             }
         }
         let mut network = shared.network.lock();
-        for (at, head, bytes) in read.drain(..) {
-            network.send(at, head, bytes);
+        for (at, info, bytes) in read.drain(..) {
+            network.send(at, info, bytes);
         }
     }
     Ok(())

@@ -1,7 +1,7 @@
 //! A Garage cluster on the same hosts, as the peer of a comparison. Each storage host runs one node.
 
 use super::emulator::Emulator;
-use super::hayloft::{at, nearest_first};
+use super::hayloft::{socket_address, nearest_first};
 use super::store::Store;
 use super::topology::HostRole;
 use crate::peer::{Garage, GarageNode, Running};
@@ -20,9 +20,9 @@ pub(super) async fn start(env: &Env, emulator: &Emulator, dir: &Path, garage: &P
         name: topology.hosts[host].name.clone(),
         zone: topology.hosts[host].zone.clone(),
         host: (host, emulator.enter(host)),
-        rpc: at(host, RPC_PORT),
-        s3: at(host, S3_PORT),
-        admin: at(host, ADMIN_PORT),
+        rpc: socket_address(host, RPC_PORT),
+        s3: socket_address(host, S3_PORT),
+        admin: socket_address(host, ADMIN_PORT),
     };
     let nodes = nearest_first(topology, HostRole::Storage).into_iter().map(node).collect();
     let cluster = Garage { program: garage, dir, nodes, replication: topology.replication, synced: false };

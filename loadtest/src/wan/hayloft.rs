@@ -23,9 +23,9 @@ const GATEWAY_ADMIN_PORT: u16 = 3903;
 const STORAGE_ADMIN_PORT: u16 = 3905;
 const REGION: &str = "hayloft";
 const GATEWAY_KEY: &str = "gateway.pem";
-/// Requests at a time that a gateway takes by default.
-const USUAL_REQUESTS: usize = 1024;
-/// What each storage node offers.
+/// A gateway's default limit on concurrent requests.
+const DEFAULT_MAX_REQUESTS: usize = 1024;
+/// The capacity of each storage node.
 pub(super) const CAPACITY: &str = "20G";
 
 /// How the cluster is started.
@@ -48,7 +48,7 @@ fn quote(path: &Path) -> String {
 }
 
 /// `host:port` on the emulated network.
-pub(super) fn at(host: usize, port: u16) -> String {
+pub(super) fn socket_address(host: usize, port: u16) -> String {
     format!("{}:{port}", Topology::address(host))
 }
 
@@ -83,46 +83,46 @@ fn write_rosters(env: &Env, topology: &Topology, dir: &Path, nodes: &BTreeMap<us
         files.push(roster_file(&dir.join(name), Role::Storage));
     }
     for host in topology.with_role(HostRole::Gateway) {
-        let (named, home) = (&topology.hosts[host], dir.join(&topology.hosts[host].name));
+        let (spec, home) = (&topology.hosts[host], dir.join(&topology.hosts[host].name));
         let id = Identity::load_or_create(&home.join(GATEWAY_KEY))?.id();
-        enrolment.add(&named.name, &named.zone, Role::Gateway, id)?;
+        enrolment.add(&spec.name, &spec.zone, Role::Gateway, id)?;
         files.push(roster_file(&home, Role::Gateway));
     }
     files.iter().try_for_each(|file| enrolment.save(file))
 }
 
 /// Configuration of the storage node on `host`.
-fn storage_text(topology: &Topology, host: usize, dir: &Path, is_encrypted: bool) -> String {
+fn storage_config(topology: &Topology, host: usize, dir: &Path, is_encrypted: bool) -> String {
     let home = dir.join(&topology.hosts[host].name);
     let peers = topology.with_role(HostRole::Storage).into_iter().filter(|peer| *peer != host);
-    let peers: Vec<_> = peers.map(|peer| format!("\"{}\"", at(peer, RPC_PORT))).collect();
+    let peers: Vec<_> = peers.map(|peer| format!("\"{}\"", socket_address(peer, RPC_PORT))).collect();
     let mut text = String::new();
     // Writing to a string cannot fail.
     let _ = writeln!(text, "metadata_dir = {}", quote(&home.join("meta")));
     let _ = writeln!(text, "data_dir = {}", quote(&home.join("data")));
     let _ = writeln!(text, "{}", credentials(&home, Role::Storage, is_encrypted));
-    let _ = writeln!(text, "rpc_bind_addr = \"{}\"", at(host, RPC_PORT));
-    let _ = writeln!(text, "rpc_public_addr = \"{}\"", at(host, RPC_PORT));
+    let _ = writeln!(text, "rpc_bind_addr = \"{}\"", socket_address(host, RPC_PORT));
+    let _ = writeln!(text, "rpc_public_addr = \"{}\"", socket_address(host, RPC_PORT));
     let _ = writeln!(text, "bootstrap_peers = [{}]", peers.join(", "));
-    let _ = writeln!(text, "\n[admin]\napi_bind_addr = \"{}\"", at(host, STORAGE_ADMIN_PORT));
+    let _ = writeln!(text, "\n[admin]\napi_bind_addr = \"{}\"", socket_address(host, STORAGE_ADMIN_PORT));
     text
 }
 
 /// The configuration of the gateway on `host`, sized for the number of concurrent clients.
-fn gateway_text(topology: &Topology, host: usize, dir: &Path, clients: usize, is_encrypted: bool) -> String {
+fn gateway_config(topology: &Topology, host: usize, dir: &Path, clients: usize, is_encrypted: bool) -> String {
     let home = dir.join(&topology.hosts[host].name);
     let peers = topology.with_role(HostRole::Storage).into_iter();
-    let peers: Vec<_> = peers.map(|peer| format!("\"{}\"", at(peer, RPC_PORT))).collect();
+    let peers: Vec<_> = peers.map(|peer| format!("\"{}\"", socket_address(peer, RPC_PORT))).collect();
     let mut text = String::new();
     let _ = writeln!(text, "zone = \"{}\"", topology.hosts[host].zone);
     let _ = writeln!(text, "storage_peers = [{}]", peers.join(", "));
     let _ = writeln!(text, "{}", credentials(&home, Role::Gateway, is_encrypted));
-    let _ = writeln!(text, "\n[s3_api]\napi_bind_addr = \"{}\"", at(host, S3_PORT));
+    let _ = writeln!(text, "\n[s3_api]\napi_bind_addr = \"{}\"", socket_address(host, S3_PORT));
     let _ = writeln!(text, "s3_region = \"{REGION}\"");
-    let _ = writeln!(text, "\n[k2v_api]\napi_bind_addr = \"{}\"", at(host, K2V_PORT));
-    let _ = writeln!(text, "\n[admin]\napi_bind_addr = \"{}\"", at(host, GATEWAY_ADMIN_PORT));
+    let _ = writeln!(text, "\n[k2v_api]\napi_bind_addr = \"{}\"", socket_address(host, K2V_PORT));
+    let _ = writeln!(text, "\n[admin]\napi_bind_addr = \"{}\"", socket_address(host, GATEWAY_ADMIN_PORT));
     let _ = writeln!(text, "admin_token_file = {}", quote(&dir.join("admin_token")));
-    if clients >= USUAL_REQUESTS {
+    if clients >= DEFAULT_MAX_REQUESTS {
         // Raise the limit as an operator would, because requests beyond it get `SlowDown`.
         let _ = writeln!(text, "\n[limits]\nmax_concurrent_requests = {}", 2 * clients);
         let _ = writeln!(text, "max_connections = {}", 4 * clients);
@@ -135,24 +135,24 @@ pub(super) async fn start(env: &Env, emulator: &Emulator, dir: &Path, setup: &Se
     let (topology, is_encrypted) = (emulator.topology(), setup.is_encrypted);
     let program = |name: &str| setup.bin.map_or_else(|| beside(name), |bin| bin.join(name));
     let (storage, gateway) = (program("hayloft-storage"), program("hayloft-gateway"));
-    std::fs::create_dir_all(dir).with_context(|| format!("cannot make {}", dir.display()))?;
+    std::fs::create_dir_all(dir).with_context(|| format!("cannot create {}", dir.display()))?;
     for name in (!is_encrypted).then_some("rpc_secret").into_iter().chain(["admin_token"]) {
         write_private(&dir.join(name), &hex::encode(env.random_bytes::<32>()))?;
     }
     let (mut daemons, mut nodes) = (Vec::new(), BTreeMap::new());
     for host in topology.with_role(HostRole::Storage) {
-        let named = &topology.hosts[host];
-        let home = dir.join(&named.name);
+        let spec = &topology.hosts[host];
+        let home = dir.join(&spec.name);
         std::fs::create_dir_all(&home)?;
         let config = home.join("storage.toml");
-        write_private(&config, &(storage_text(topology, host, dir, is_encrypted) + setup.storage_toml))?;
+        write_private(&config, &(storage_config(topology, host, dir, is_encrypted) + setup.storage_toml))?;
         let arguments = vec!["--config".to_owned(), config.to_string_lossy().into_owned()];
         let mut command = std::process::Command::new(&storage);
         command.args(&arguments).arg("--print-node-id");
         let id = output(command).await?.trim().to_owned();
-        nodes.insert(host, Node { id, zone: named.zone.clone(), data: home.join("data") });
+        nodes.insert(host, Node { id, zone: spec.zone.clone(), data: home.join("data") });
         let log = home.join("storage.log");
-        let daemon = Daemon::new(format!("storage {}", named.name), &storage, arguments, log);
+        let daemon = Daemon::new(format!("storage {}", spec.name), &storage, arguments, log);
         daemons.push(daemon.on(host, emulator.enter(host)));
     }
     let gateways = nearest_first(topology, HostRole::Gateway);
@@ -160,7 +160,7 @@ pub(super) async fn start(env: &Env, emulator: &Emulator, dir: &Path, setup: &Se
         let home = dir.join(&topology.hosts[host].name);
         std::fs::create_dir_all(&home)?;
         let config = home.join("gateway.toml");
-        write_private(&config, &gateway_text(topology, host, dir, setup.clients, is_encrypted))?;
+        write_private(&config, &gateway_config(topology, host, dir, setup.clients, is_encrypted))?;
         let arguments = vec!["--config".to_owned(), config.to_string_lossy().into_owned()];
         let (name, log) = (format!("gateway {}", topology.hosts[host].name), home.join("gateway.log"));
         daemons.push(Daemon::new(name, &gateway, arguments, log).on(host, emulator.enter(host)));
@@ -172,15 +172,15 @@ pub(super) async fn start(env: &Env, emulator: &Emulator, dir: &Path, setup: &Se
     let first = *gateways.first().context("no host has the role \"gateway\"")?;
     let operator = Operator {
         program: program("hayloft"),
-        url: format!("http://{}", at(first, GATEWAY_ADMIN_PORT)),
+        url: format!("http://{}", socket_address(first, GATEWAY_ADMIN_PORT)),
         token: dir.join("admin_token"),
         nodes,
     };
     let mut store = Store {
         name: "hayloft".into(),
         daemons,
-        settings: access(env, gateways.iter().map(|host| at(*host, S3_PORT)), REGION),
-        k2v: gateways.iter().map(|host| format!("http://{}", at(*host, K2V_PORT))).collect(),
+        settings: access(env, gateways.iter().map(|host| socket_address(*host, S3_PORT)), REGION),
+        k2v: gateways.iter().map(|host| format!("http://{}", socket_address(*host, K2V_PORT))).collect(),
         operator: None,
     };
     provision(&operator, &mut store, topology.replication, setup.spare).await?;
@@ -195,8 +195,8 @@ async fn provision(
     replication: usize,
     spare: Option<usize>,
 ) -> Result<()> {
-    let seen = "all storage nodes to be seen by the gateway";
-    wait(&mut store.daemons, seen, async || operator.all_up().await).await?;
+    let description = "all storage nodes to be seen by the gateway";
+    wait(&mut store.daemons, description, async || operator.all_up().await).await?;
     let hosts: Vec<usize> = operator.nodes.keys().copied().filter(|host| Some(*host) != spare).collect();
     operator.assign(&hosts, CAPACITY).await?;
     let replication = replication.to_string();
@@ -224,11 +224,11 @@ mod tests {
         let topology = Topology::load("3dc").unwrap();
         let path = dir.path().join("config.toml");
         for is_encrypted in [false, true] {
-            write_private(&path, &storage_text(&topology, 0, dir.path(), is_encrypted)).unwrap();
+            write_private(&path, &storage_config(&topology, 0, dir.path(), is_encrypted)).unwrap();
             let storage = StorageConfig::load(&path).unwrap();
             assert_eq!(storage.bootstrap_peers.len(), 5);
             assert_eq!(storage.rpc_public_addr.as_deref(), Some("10.213.0.1:3901"));
-            write_private(&path, &gateway_text(&topology, 2, dir.path(), 3200, is_encrypted)).unwrap();
+            write_private(&path, &gateway_config(&topology, 2, dir.path(), 3200, is_encrypted)).unwrap();
             let gateway = GatewayConfig::load(&path).unwrap();
             assert_eq!((gateway.zone.as_deref(), gateway.storage_peers.len()), (Some("dc2"), 6));
             assert!(gateway.limits.max_concurrent_requests > 3200);
@@ -237,7 +237,7 @@ mod tests {
     }
 
     #[test]
-    fn the_gateway_beside_the_client_comes_first() {
+    fn the_gateway_in_the_clients_zone_comes_first() {
         let topology = Topology::load("europe").unwrap();
         assert_eq!(nearest_first(&topology, HostRole::Gateway)[0], 0);
         assert_eq!(nearest_first(&topology, HostRole::Gateway).len(), 5);

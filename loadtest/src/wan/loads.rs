@@ -16,7 +16,7 @@ use std::time::Duration;
 /// Time that one attempt may take.
 const TIMEOUT: Duration = Duration::from_secs(20);
 /// Time for the network to settle between two stores.
-const SETTLE: Duration = Duration::from_secs(5);
+const SETTLE_TIME: Duration = Duration::from_secs(5);
 
 /// Runs the load of `kind` on each store, and adds the outcome to the report. Returns whether Hayloft passed the checks for the events.
 pub(super) async fn run(
@@ -39,7 +39,7 @@ pub(super) async fn run(
         let store = &session.stores[number];
         let (name, target) = (store.name.clone(), store.target(env, usize::MAX, TIMEOUT)?);
         if matches!(kind, Kind::K2v | Kind::Mail) && target.k2v.is_none() {
-            println!("{name}: left out, it has no K2V endpoint");
+            println!("{name}: skipped: it has no K2V endpoint");
             continue;
         }
         for repeat in 0..args.repeats.max(1) {
@@ -50,19 +50,19 @@ pub(super) async fn run(
             let (samples, errors, marks) =
                 play(session, number, &target, &work, plan, (events, args.upgrade_to.as_deref())).await?;
             let mut run = load::summary(&samples, plan.measured)?;
-            let (verdicts, held) = load::judge(&samples, &marks, plan.measured)?;
+            let (verdicts, checks_passed) = load::judge(&samples, &marks, plan.measured)?;
             for line in &verdicts {
                 println!("{name}: {line}");
             }
             // Only Hayloft can fail the run.
-            passed &= held || name != "hayloft";
+            passed &= checks_passed || name != "hayloft";
             run.store.clone_from(&name);
             let label = format!("{kind:?}").to_lowercase();
             run.workload = if args.repeats > 1 { format!("{label} {}", repeat + 1) } else { label };
             run.pace = pace.to_string();
             (run.error_kinds, run.marks, run.verdicts) = (errors, marks, verdicts);
             session.report.runs.push(run);
-            tokio::time::sleep(SETTLE).await;
+            tokio::time::sleep(SETTLE_TIME).await;
         }
     }
     Ok(passed)
@@ -84,18 +84,18 @@ async fn play(
     (events, upgrade_to): (&[Event], Option<&Path>),
 ) -> Result<Outcome> {
     let env = &target.env;
-    let begun = env.now();
+    let started = env.now();
     let mut marks = Vec::new();
     let timed = events.iter().map(|event| (plan.warm_up + event.at, event));
     let script = faults::play(env, timed, async |event| {
-        let at = || env.now().saturating_sub(begun).saturating_sub(plan.warm_up).as_secs_f64();
+        let at = || env.now().saturating_sub(started).saturating_sub(plan.warm_up).as_secs_f64();
         let mut mark = |at_s: f64, text: String| {
             println!("{at_s:.1} s: {text}");
             marks.push(Mark { at_s, text });
         };
         let from = at();
         mark(from, event.text.clone());
-        act(env, session, store, &event.action, upgrade_to).await?;
+        apply_action(env, session, store, &event.action, upgrade_to).await?;
         if at() - from > LONG_EVENT_SECS {
             mark(at(), format!("{}: done", event.text));
         }
@@ -108,7 +108,7 @@ async fn play(
 }
 
 /// Performs an action, and waits until it is complete.
-async fn act(
+async fn apply_action(
     env: &Env,
     session: &mut Session,
     store: usize,
@@ -139,7 +139,7 @@ async fn act(
             operator.apply().await
         }
         (Action::LoseDisk(_) | Action::Retire(_) | Action::Admit(_), None) => {
-            println!("{}: left out, this is known for Hayloft only", store.name);
+            println!("{}: skipped: only Hayloft supports this event", store.name);
             Ok(())
         }
         (network, _) => {

@@ -15,17 +15,17 @@ use std::collections::BinaryHeap;
 use std::time::Duration;
 
 /// The number of tracked flows above which those without packets in flight are pruned.
-const FLOWS: usize = 4096;
-/// Time in which slow jitter goes from one value to the next.
-const WAVE: Duration = Duration::from_millis(50);
+const MAX_TRACKED_FLOWS: usize = 4096;
+/// The interval between the random values that smooth jitter interpolates.
+const JITTER_PERIOD: Duration = Duration::from_millis(50);
 
 /// The properties of the one-way path from one host to another.
 #[derive(Clone, Copy, Debug, Default, PartialEq)]
-pub struct Way {
+pub struct PathProperties {
     pub delay: Duration,
     /// The maximum deviation from the delay, in either direction.
     pub jitter: Duration,
-    /// Part of the packets that is lost, 0 to 1.
+    /// The fraction of packets that is lost, 0 to 1.
     pub loss: f64,
     /// Each packet has jitter of its own, which may change the order inside a flow. Otherwise the delay changes slowly,
     /// as queues on the way fill and empty, and packets that are sent together travel together.
@@ -92,9 +92,9 @@ pub struct Arrival<P> {
 
 struct Event<P> {
     at: Duration,
-    order: u64,
-    /// Past the downlink.
-    last: bool,
+    sequence: u64,
+    /// The packet has already passed the receiver's downlink queue.
+    passed_downlink: bool,
     packet_info: PacketInfo,
     payload: P,
 }
@@ -102,7 +102,7 @@ struct Event<P> {
 // The order of events: the earliest is the greatest, as the heap gives the greatest first.
 impl<P> Ord for Event<P> {
     fn cmp(&self, other: &Self) -> Ordering {
-        (other.at, other.order).cmp(&(self.at, self.order))
+        (other.at, other.sequence).cmp(&(self.at, self.sequence))
     }
 }
 impl<P> PartialOrd for Event<P> {
@@ -119,22 +119,22 @@ impl<P> Eq for Event<P> {}
 
 /// Slowly changing jitter: linear interpolation between values drawn uniformly from -1 to 1.
 #[derive(Clone, Copy, Debug, Default)]
-struct Wave {
+struct SmoothJitter {
     since: Duration,
     from: f64,
     to: f64,
 }
 
-impl Wave {
+impl SmoothJitter {
     fn at(&mut self, now: Duration, random: &mut SmallRng) -> f64 {
         let mut draw = || random.random::<f64>() * 2.0 - 1.0;
-        if now >= self.since + WAVE * 2 || self.since.is_zero() {
+        if now >= self.since + JITTER_PERIOD * 2 || self.since.is_zero() {
             *self = Self { since: now, from: draw(), to: draw() };
-        } else if now >= self.since + WAVE {
-            *self = Self { since: self.since + WAVE, from: self.to, to: draw() };
+        } else if now >= self.since + JITTER_PERIOD {
+            *self = Self { since: self.since + JITTER_PERIOD, from: self.to, to: draw() };
         }
-        let part = now.saturating_sub(self.since).as_secs_f64() / WAVE.as_secs_f64();
-        self.from + (self.to - self.from) * part.min(1.0)
+        let fraction = now.saturating_sub(self.since).as_secs_f64() / JITTER_PERIOD.as_secs_f64();
+        self.from + (self.to - self.from) * fraction.min(1.0)
     }
 }
 
@@ -142,29 +142,29 @@ impl Wave {
 pub struct Network<P> {
     nodes: Vec<Node>,
     /// Indexed by `from * nodes + to`.
-    ways: Vec<Way>,
-    waves: Vec<Wave>,
+    paths: Vec<PathProperties>,
+    jitters: Vec<SmoothJitter>,
     cut: Vec<bool>,
     counters: Vec<Counter>,
     events: BinaryHeap<Event<P>>,
-    order: u64,
+    sequence: u64,
     /// When the last packet of each flow reaches the end of its path.
     flows: HashMap<(usize, usize, u64), Duration>,
     random: SmallRng,
 }
 
 impl<P> Network<P> {
-    /// A network of these hosts; `way` says how packets travel from one to another.
-    pub fn new(nodes: Vec<Node>, way: impl Fn(usize, usize) -> Way, seed: u64) -> Self {
+    /// A network of these hosts; `path` says how packets travel from one to another.
+    pub fn new(nodes: Vec<Node>, path: impl Fn(usize, usize) -> PathProperties, seed: u64) -> Self {
         let count = nodes.len();
         Self {
-            ways: (0..count * count).map(|pair| way(pair / count, pair % count)).collect(),
-            waves: vec![Wave::default(); count * count],
+            paths: (0..count * count).map(|pair| path(pair / count, pair % count)).collect(),
+            jitters: vec![SmoothJitter::default(); count * count],
             cut: vec![false; count * count],
             counters: vec![Counter::default(); count * count],
             nodes,
             events: BinaryHeap::new(),
-            order: 0,
+            sequence: 0,
             flows: HashMap::default(),
             random: SmallRng::seed_from_u64(seed),
         }
@@ -180,9 +180,9 @@ impl<P> Network<P> {
     }
 
     /// Sets the path's properties for packets that are sent from now on.
-    pub fn set_way(&mut self, from: usize, to: usize, way: Way) {
+    pub fn set_path(&mut self, from: usize, to: usize, path: PathProperties) {
         let pair = self.pair(from, to);
-        self.ways[pair] = way;
+        self.paths[pair] = path;
     }
 
     /// Cuts or heals one direction.
@@ -204,29 +204,29 @@ impl<P> Network<P> {
             self.counters[pair].cut += segments;
             return;
         }
-        let leaves = if self.nodes[from].zone == self.nodes[to].zone {
+        let departure = if self.nodes[from].zone == self.nodes[to].zone {
             now
         } else {
-            let Ok(at) = self.nodes[from].up.pass(now, bytes) else {
+            let Ok(at) = self.nodes[from].up.enqueue(now, bytes) else {
                 self.counters[pair].overflowed += segments;
                 return;
             };
             at
         };
-        let way = self.ways[pair];
-        if way.loss > 0.0 {
+        let path = self.paths[pair];
+        if path.loss > 0.0 {
             // Losing one segment drops the whole offloaded packet, so lossy paths should not use segmentation offload.
-            let survives = (1.0 - way.loss).powi(segments.min(1 << 20) as i32);
+            let survives = (1.0 - path.loss).powi(segments.min(1 << 20) as i32);
             if self.random.random::<f64>() >= survives {
                 self.counters[pair].lost += segments;
                 return;
             }
         }
-        let mut at = leaves + self.travel(way, pair, leaves);
-        if !way.reorder {
+        let mut at = departure + self.transit_time(path, pair, departure);
+        if !path.reorder {
             let key = (from, to, packet_info.flow);
             at = self.flows.get(&key).map_or(at, |last| at.max(*last));
-            if self.flows.len() >= FLOWS {
+            if self.flows.len() >= MAX_TRACKED_FLOWS {
                 self.flows.retain(|_, last| *last > now);
             }
             self.flows.insert(key, at);
@@ -234,22 +234,22 @@ impl<P> Network<P> {
         self.push(at, false, packet_info, payload);
     }
 
-    fn travel(&mut self, way: Way, pair: usize, now: Duration) -> Duration {
-        if way.jitter.is_zero() {
-            return way.delay;
+    fn transit_time(&mut self, path: PathProperties, pair: usize, now: Duration) -> Duration {
+        if path.jitter.is_zero() {
+            return path.delay;
         }
-        let swing = if way.reorder {
+        let deviation = if path.reorder {
             self.random.random::<f64>() * 2.0 - 1.0
         } else {
-            self.waves[pair].at(now, &mut self.random)
+            self.jitters[pair].at(now, &mut self.random)
         };
-        let jitter = way.jitter.mul_f64(swing.abs());
-        if swing < 0.0 { way.delay.saturating_sub(jitter) } else { way.delay + jitter }
+        let jitter = path.jitter.mul_f64(deviation.abs());
+        if deviation < 0.0 { path.delay.saturating_sub(jitter) } else { path.delay + jitter }
     }
 
-    fn push(&mut self, at: Duration, last: bool, packet_info: PacketInfo, payload: P) {
-        self.order += 1;
-        self.events.push(Event { at, order: self.order, last, packet_info, payload });
+    fn push(&mut self, at: Duration, passed_downlink: bool, packet_info: PacketInfo, payload: P) {
+        self.sequence += 1;
+        self.events.push(Event { at, sequence: self.sequence, passed_downlink, packet_info, payload });
     }
 
     /// The time of the next event, if any packet is in flight.
@@ -263,17 +263,17 @@ impl<P> Network<P> {
             if self.events.peek()?.at > now {
                 return None;
             }
-            let Event { at, last, packet_info, payload, .. } = self.events.pop()?;
+            let Event { at, passed_downlink, packet_info, payload, .. } = self.events.pop()?;
             let PacketInfo { from, to, bytes, segments, .. } = packet_info;
             let pair = self.pair(from, to);
             if self.cut[pair] {
                 self.counters[pair].cut += segments;
                 continue;
             }
-            if !last && self.nodes[from].zone != self.nodes[to].zone {
-                match self.nodes[to].down.pass(at, bytes) {
-                    Ok(through) if through > at => {
-                        self.push(through, true, packet_info, payload);
+            if !passed_downlink && self.nodes[from].zone != self.nodes[to].zone {
+                match self.nodes[to].down.enqueue(at, bytes) {
+                    Ok(delivery) if delivery > at => {
+                        self.push(delivery, true, packet_info, payload);
                         continue;
                     }
                     Ok(_) => {}

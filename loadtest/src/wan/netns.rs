@@ -40,8 +40,8 @@ fn ip(arguments: &[&str]) -> Result<String> {
 pub(super) struct Namespaces {
     /// By host; none for the client.
     names: Vec<Option<String>>,
-    /// Congestion controls allowed before.
-    _allowed: Allowed,
+    /// Restores the kernel's list of allowed congestion controls on drop.
+    _congestion_guard: CongestionControlGuard,
     /// Held while the namespaces exist.
     _lock: File,
 }
@@ -49,114 +49,114 @@ pub(super) struct Namespaces {
 impl Namespaces {
     /// Removes leftovers, and creates the namespaces and devices. The devices are returned in host order.
     pub(super) fn build(topology: &Topology) -> Result<(Self, Vec<SyncDevice>)> {
-        if let Some(why) = missing() {
-            bail!("packets cannot be emulated: {why}");
+        if let Some(reason) = missing() {
+            bail!("packets cannot be emulated: {reason}");
         }
         let lock = OpenOptions::new().create(true).append(true).open(LOCK);
         let lock = lock.with_context(|| format!("cannot open {LOCK}"))?;
         if lock.try_lock().is_err() {
-            bail!("another emulated network stands on this machine ({LOCK} is locked): wait for its end");
+            bail!("another emulated network is running on this machine ({LOCK} is locked): wait until it exits");
         }
-        clear()?;
+        remove_namespaces()?;
         let names = topology
             .hosts
             .iter()
             .enumerate()
             .map(|(index, host)| (index != topology.client()).then(|| format!("{PREFIX}{}", host.name)));
-        let allowed = Allowed::with(&topology.congestion)?;
-        let spaces = Self { names: names.collect(), _allowed: allowed, _lock: lock };
+        let allowed = CongestionControlGuard::with(&topology.congestion)?;
+        let namespaces = Self { names: names.collect(), _congestion_guard: allowed, _lock: lock };
         let devices = (0..topology.hosts.len())
-            .map(|host| spaces.device(topology, host))
+            .map(|host| namespaces.device(topology, host))
             .collect::<Result<Vec<_>>>()?;
-        Ok((spaces, devices))
+        Ok((namespaces, devices))
     }
 
     fn device(&self, topology: &Topology, host: usize) -> Result<SyncDevice> {
         let name = format!("hlw{host}");
         let device = DeviceBuilder::new().name(name.as_str()).offload(true).enable(false).build_sync();
-        let device = device.with_context(|| format!("cannot make the TUN device {name}"))?;
+        let device = device.with_context(|| format!("cannot create the TUN device {name}"))?;
         device.set_nonblocking(true).context("the TUN device cannot be made non-blocking")?;
-        let (mtu, train) = (topology.mtu.to_string(), topology.train(host).to_string());
+        let (mtu, max_offload_segments) = (topology.mtu.to_string(), topology.max_offload_segments(host).to_string());
         let address = format!("{}/16", Topology::address(host));
-        let mut inside: Vec<&str> = Vec::new();
-        if let Some(space) = &self.names[host] {
-            ip(&["netns", "add", space])?;
-            ip(&["link", "set", &name, "netns", space])?;
-            inside.extend(["-n", space.as_str()]);
-            ip(&[&inside[..], &["link", "set", "lo", "up"]].concat())?;
+        let mut netns_args: Vec<&str> = Vec::new();
+        if let Some(namespace) = &self.names[host] {
+            ip(&["netns", "add", namespace])?;
+            ip(&["link", "set", &name, "netns", namespace])?;
+            netns_args.extend(["-n", namespace.as_str()]);
+            ip(&[&netns_args[..], &["link", "set", "lo", "up"]].concat())?;
             let mut settings = topology.sysctl.clone();
             settings.insert("net.ipv4.tcp_congestion_control".into(), topology.congestion.clone());
             for (setting, value) in settings {
                 let write = format!("echo {value} > /proc/sys/{}", setting.replace('.', "/"));
-                ip(&["netns", "exec", space, "sh", "-c", &write])?;
+                ip(&["netns", "exec", namespace, "sh", "-c", &write])?;
             }
         }
-        ip(&[&inside[..], &["link", "set", &name, "mtu", &mtu, "gso_max_segs", &train]].concat())?;
+        ip(&[&netns_args[..], &["link", "set", &name, "mtu", &mtu, "gso_max_segs", &max_offload_segments]].concat())?;
         // Long enough that a burst waits in the emulated queue and not in the device's.
-        ip(&[&inside[..], &["link", "set", &name, "txqueuelen", "10000"]].concat())?;
-        ip(&[&inside[..], &["address", "add", &address, "dev", &name]].concat())?;
-        ip(&[&inside[..], &["link", "set", &name, "up"]].concat())?;
+        ip(&[&netns_args[..], &["link", "set", &name, "txqueuelen", "10000"]].concat())?;
+        ip(&[&netns_args[..], &["address", "add", &address, "dev", &name]].concat())?;
+        ip(&[&netns_args[..], &["link", "set", &name, "up"]].concat())?;
         Ok(device)
     }
 
     /// The command prefix that runs a program on `host`.
     pub(super) fn enter(&self, host: usize) -> Vec<String> {
-        let enter = |space: &String| ["ip", "netns", "exec", space].map(str::to_owned).to_vec();
+        let enter = |namespace: &String| ["ip", "netns", "exec", namespace].map(str::to_owned).to_vec();
         self.names[host].as_ref().map(enter).unwrap_or_default()
     }
 }
 
 impl Drop for Namespaces {
     fn drop(&mut self) {
-        if let Err(error) = clear() {
+        if let Err(error) = remove_namespaces() {
             eprintln!("warning: namespaces are left behind, the next run removes them: {error:#}");
         }
     }
 }
 
 /// The kernel's list of congestion controls that a namespace may choose. It is restored on drop.
-struct Allowed {
+struct CongestionControlGuard {
     /// None: nothing was changed.
     before: Option<String>,
 }
 
-const ALLOWED: &str = "/proc/sys/net/ipv4/tcp_allowed_congestion_control";
+const ALLOWED_CONGESTION_PATH: &str = "/proc/sys/net/ipv4/tcp_allowed_congestion_control";
 
-impl Allowed {
+impl CongestionControlGuard {
     fn with(name: &str) -> Result<Self> {
-        let before = std::fs::read_to_string(ALLOWED).with_context(|| format!("cannot read {ALLOWED}"))?;
+        let before = std::fs::read_to_string(ALLOWED_CONGESTION_PATH).with_context(|| format!("cannot read {ALLOWED_CONGESTION_PATH}"))?;
         if before.split_whitespace().any(|allowed| allowed == name) {
             return Ok(Self { before: None });
         }
-        std::fs::write(ALLOWED, format!("{} {name}", before.trim()))
+        std::fs::write(ALLOWED_CONGESTION_PATH, format!("{} {name}", before.trim()))
             .with_context(|| format!("this kernel has no TCP congestion control {name}"))?;
         Ok(Self { before: Some(before) })
     }
 }
 
-impl Drop for Allowed {
+impl Drop for CongestionControlGuard {
     fn drop(&mut self) {
         if let Some(before) = &self.before
-            && let Err(error) = std::fs::write(ALLOWED, before)
+            && let Err(error) = std::fs::write(ALLOWED_CONGESTION_PATH, before)
         {
-            eprintln!("warning: {ALLOWED} keeps what was added to it: {error}");
+            eprintln!("warning: cannot restore {ALLOWED_CONGESTION_PATH}: {error}");
         }
     }
 }
 
-/// Kills all processes in namespaces of ours and removes these.
-fn clear() -> Result<()> {
+/// Kills all processes in the emulator's namespaces, and removes the namespaces.
+fn remove_namespaces() -> Result<()> {
     let list = ip(&["netns", "list"])?;
     // A line is `NAME` or `NAME (id: 0)`.
-    let ours = list.lines().filter_map(|line| line.split_whitespace().next());
-    for space in ours.filter(|name| name.starts_with(PREFIX)) {
-        for pid in ip(&["netns", "pids", space])?.split_whitespace() {
+    let listed = list.lines().filter_map(|line| line.split_whitespace().next());
+    for namespace in listed.filter(|name| name.starts_with(PREFIX)) {
+        for pid in ip(&["netns", "pids", namespace])?.split_whitespace() {
             if let Some(pid) = pid.parse().ok().and_then(Pid::from_raw) {
                 // It may have ended meanwhile.
                 let _ = rustix::process::kill_process(pid, Signal::KILL);
             }
         }
-        ip(&["netns", "delete", space])?;
+        ip(&["netns", "delete", namespace])?;
     }
     Ok(())
 }

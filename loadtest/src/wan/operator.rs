@@ -11,7 +11,7 @@ use std::path::PathBuf;
 pub(super) struct Node {
     pub(super) id: String,
     pub(super) zone: String,
-    /// Its only disk of data.
+    /// Its only data directory.
     pub(super) data: PathBuf,
 }
 
@@ -46,18 +46,18 @@ impl Operator {
     }
 
     /// Waits until the gateway sees every storage node.
-    pub(super) async fn until_all_up(&self) -> Result<()> {
+    pub(super) async fn wait_until_all_up(&self) -> Result<()> {
         let up = async {
             while self.all_up().await.is_err() {
                 tokio::time::sleep(POLL_INTERVAL).await;
             }
         };
-        tokio::time::timeout(START_LIMIT, up).await.context("a storage node does not come back")
+        tokio::time::timeout(START_LIMIT, up).await.context("timed out waiting for all storage nodes to be up")
     }
 
     /// Stages a role for the nodes on these hosts.
     pub(super) async fn assign(&self, hosts: &[usize], capacity: &str) -> Result<()> {
-        for Node { id, zone, .. } in self.on(hosts) {
+        for Node { id, zone, .. } in self.nodes_on(hosts) {
             self.run(&["layout", "assign", id, "--zone", zone, "--capacity", capacity]).await?;
         }
         Ok(())
@@ -65,7 +65,7 @@ impl Operator {
 
     /// Stages the removal of the nodes on these hosts.
     pub(super) async fn remove(&self, hosts: &[usize]) -> Result<()> {
-        for Node { id, .. } in self.on(hosts) {
+        for Node { id, .. } in self.nodes_on(hosts) {
             self.run(&["layout", "remove", id]).await?;
         }
         Ok(())
@@ -80,10 +80,10 @@ impl Operator {
 
     /// Deletes the data of these nodes while they run.
     pub(super) fn lose_disks(&self, hosts: &[usize]) -> Result<()> {
-        self.on(hosts).try_for_each(|node| delete_dir(&node.data))
+        self.nodes_on(hosts).try_for_each(|node| delete_dir(&node.data))
     }
 
-    fn on<'a>(&'a self, hosts: &'a [usize]) -> impl Iterator<Item = &'a Node> {
+    fn nodes_on<'a>(&'a self, hosts: &'a [usize]) -> impl Iterator<Item = &'a Node> {
         hosts.iter().filter_map(|host| self.nodes.get(host))
     }
 }

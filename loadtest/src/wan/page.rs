@@ -27,7 +27,7 @@ svg{width:100%;height:auto;display:block;font:11px system-ui,sans-serif;fill:var
 .k0{background:var(--c0)}.k1{background:var(--c1)}.k2{background:var(--c2)}.k3{background:var(--c3)}
 ";
 /// The upper end of the latency chart, in round trips. Longer bars are clipped.
-const TOP: f64 = 5.0;
+const CHART_MAX_ROUND_TRIPS: f64 = 5.0;
 
 /// The page.
 pub fn page(report: &WanReport) -> String {
@@ -50,7 +50,7 @@ pub fn page(report: &WanReport) -> String {
     if !report.operations.is_empty() {
         latency(&mut html, report, &stores);
     }
-    weights(&mut html, report);
+    traffic_table(&mut html, report);
     transfers(&mut html, &report.transfers);
     for run in &report.runs {
         let series = stores.iter().position(|store| *store == run.store).unwrap_or(0);
@@ -94,9 +94,9 @@ fn facts(html: &mut String, report: &WanReport) {
 
 fn latency(html: &mut String, report: &WanReport, stores: &[String]) {
     let round_trip = report.round_trip_ms;
-    let all = report.operations.iter().flat_map(|one| one.stores.values());
+    let all = report.operations.iter().flat_map(|entry| entry.stores.values());
     let highest = all.map(|bars| bars.max_ms).fold(1.0, f64::max);
-    let top = if round_trip > 0.0 { (round_trip * TOP).min(highest) } else { highest };
+    let top = if round_trip > 0.0 { (round_trip * CHART_MAX_ROUND_TRIPS).min(highest) } else { highest };
     let group = |operation: &Operation| Group {
         name: operation.name.clone(),
         bars: stores
@@ -120,8 +120,8 @@ fn latency(html: &mut String, report: &WanReport, stores: &[String]) {
          greatest, with a stroke at the 99th percentile. Stores take turns call by call.</p>{}",
         bars(&groups, top, "ms", &guides)
     );
-    figures(html, report, stores);
-    *html += "<h2>Percentiles</h2><p class=dim>How many percent of the calls took at most so long.</p><div class=grid3>";
+    latency_table(html, report, stores);
+    *html += "<h2>Percentiles</h2><p class=dim>Call latency at each percentile.</p><div class=grid3>";
     for operation in &report.operations {
         let curves: Vec<_> = stores
             .iter()
@@ -146,8 +146,8 @@ fn latency(html: &mut String, report: &WanReport, stores: &[String]) {
     *html += "</div>";
 }
 
-fn figures(html: &mut String, report: &WanReport, stores: &[String]) {
-    *html += "<h2>Figures</h2><table><tr><th>ms<th>budget";
+fn latency_table(html: &mut String, report: &WanReport, stores: &[String]) {
+    *html += "<h2>Latency statistics</h2><table><tr><th>ms<th>budget";
     for store in stores {
         let _ =
             write!(html, "<th>{0} min<th>mean<th>p50<th>p99<th>max<th>mean / R<th>p99 / R", escape(store));
@@ -174,13 +174,13 @@ fn figures(html: &mut String, report: &WanReport, stores: &[String]) {
     *html += "</table>";
 }
 
-fn weights(html: &mut String, report: &WanReport) {
+fn traffic_table(html: &mut String, report: &WanReport) {
     if report.weights.is_empty() {
         return;
     }
-    *html += "<h2>Bytes between sites</h2><p class=dim>For one call, packets' heads and acknowledgements included; beside \
-              them the payload that must travel, to the copies elsewhere.</p><table><tr><th>operation<th>store<th>bytes a \
-              call<th>must travel<th>ratio";
+    *html += "<h2>Bytes between sites</h2><p class=dim>For one call, including packet headers and acknowledgements, compared \
+              with the minimum payload that remote replicas require.</p><table><tr><th>operation<th>store<th>bytes a \
+              call<th>minimum<th>ratio";
     for weight in &report.weights {
         let (operation, store) = (escape(&weight.operation), escape(&weight.store));
         let _ =
@@ -196,7 +196,7 @@ fn transfers(html: &mut String, transfers: &[Transfer]) {
     if transfers.is_empty() {
         return;
     }
-    let _ = write!(html, "<h2>Transfers</h2><table><tr><th>{}", Transfer::HEADS.join("<th>"));
+    let _ = write!(html, "<h2>Transfers</h2><table><tr><th>{}", Transfer::HEADERS.join("<th>"));
     for transfer in transfers {
         let _ = write!(html, "<tr><td>{}", transfer.cells().map(|cell| escape(&cell)).join("<td>"));
     }
@@ -245,7 +245,7 @@ fn load(html: &mut String, run: &Run, series: usize) {
     );
     if run.series.iter().any(|second| second.failed + second.retried > 0) {
         *html += &lines(
-            &frame("Requests that failed at first (pale) and for good", "1/s"),
+            &frame("Requests that were retried (pale) or failed", "1/s"),
             &[
                 line(true, points(&|second| second.retried as f64)),
                 line(false, points(&|second| second.failed as f64)),
@@ -269,7 +269,7 @@ fn links(html: &mut String, links: &[Link]) {
     let hosts: BTreeSet<&str> =
         links.iter().flat_map(|link| [link.from.as_str(), link.to.as_str()]).collect();
     let largest = links.iter().map(|link| link.counter.bytes).max().unwrap_or(0).max(1);
-    *html += "<h2>Bytes on each link</h2><p class=dim>MB on the wire, from the host on the left to the one above, heads \
+    *html += "<h2>Bytes on each link</h2><p class=dim>MB on the wire, from the host on the left to the one above, headers \
               included; packets that were dropped in brackets. All stores together.</p><table><tr><th>";
     for host in &hosts {
         let _ = write!(html, "<th>{}", escape(host));
@@ -281,13 +281,13 @@ fn links(html: &mut String, links: &[Link]) {
                 *html += "<td>";
                 continue;
             };
-            let part = (link.counter.bytes as f64 / largest as f64).sqrt() * 45.0;
+            let shade_percent = (link.counter.bytes as f64 / largest as f64).sqrt() * 45.0;
             let counter = link.counter;
             let dropped = counter.lost + counter.overflowed + counter.cut;
             let dropped = if dropped > 0 { format!(" ({dropped})") } else { String::new() };
             let _ = write!(
                 html,
-                "<td style=\"background:color-mix(in srgb,var(--c0) {part:.0}%,transparent)\">{}{dropped}",
+                "<td style=\"background:color-mix(in srgb,var(--c0) {shade_percent:.0}%,transparent)\">{}{dropped}",
                 short(counter.bytes as f64 / 1e6)
             );
         }
@@ -300,7 +300,7 @@ fn processes(html: &mut String, report: &WanReport, stores: &[String]) {
         return;
     }
     *html += "<h2>CPU and memory of each process</h2><table><tr><th>process<th>CPU seconds<th>memory MiB<th>peak MiB<th>";
-    let largest = report.processes.iter().map(|one| one.cpu_seconds).fold(0.01, f64::max);
+    let largest = report.processes.iter().map(|entry| entry.cpu_seconds).fold(0.01, f64::max);
     for process in &report.processes {
         let series = stores.iter().position(|store| *store == process.store).unwrap_or(0) % COLOURS;
         let _ = write!(
@@ -324,12 +324,12 @@ fn network(html: &mut String, report: &WanReport) {
     *html += "<h2>The network as measured</h2><table><tr><th>round trips from the client to<th>zone<th>expected \
               ms<th>min<th>mean<th>median<th>max<th>lost";
     for path in &report.paths {
-        let trip = path.measured;
+        let rtt = path.measured;
         let _ = write!(html, "<tr><td>{}<td>{}", escape(&path.to), escape(&path.zone));
-        for value in [path.expected_ms, trip.min_ms, trip.mean_ms, trip.median_ms, trip.max_ms] {
+        for value in [path.expected_ms, rtt.min_ms, rtt.mean_ms, rtt.median_ms, rtt.max_ms] {
             let _ = write!(html, "<td>{}", short(value));
         }
-        let _ = write!(html, "<td>{}", trip.lost);
+        let _ = write!(html, "<td>{}", rtt.lost);
     }
     let late = report.lateness;
     let _ = write!(

@@ -16,7 +16,7 @@ pub struct Pipe {
 
 /// The queue was full.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Full;
+pub struct QueueFull;
 
 impl Pipe {
     /// A link with this rate (`None`: unlimited) and a maximum queueing delay of `queue`.
@@ -29,11 +29,11 @@ impl Pipe {
     }
 
     /// Queues `bytes` at `now`, and returns when the last of them is sent.
-    pub fn pass(&mut self, now: Duration, bytes: u64) -> Result<Duration, Full> {
+    pub fn enqueue(&mut self, now: Duration, bytes: u64) -> Result<Duration, QueueFull> {
         let Some(rate) = self.bytes_per_second else { return Ok(now) };
         let start = self.busy_until.max(now);
         if start.saturating_sub(now) > self.queue {
-            return Err(Full);
+            return Err(QueueFull);
         }
         self.busy_until = start + Duration::from_secs_f64(bytes as f64 / rate as f64);
         Ok(self.busy_until)
@@ -50,30 +50,30 @@ mod tests {
     #[test]
     fn bytes_leave_one_after_another_at_the_rate() {
         let mut pipe = Pipe::new(Some(1_000_000), MS(1000));
-        assert_eq!(pipe.pass(MS(0), 1000), Ok(MS(1)));
-        assert_eq!(pipe.pass(MS(0), 1000), Ok(MS(2)));
-        assert_eq!(pipe.pass(MS(10), 1000), Ok(MS(11)), "an idle link must not accumulate burst credit");
+        assert_eq!(pipe.enqueue(MS(0), 1000), Ok(MS(1)));
+        assert_eq!(pipe.enqueue(MS(0), 1000), Ok(MS(2)));
+        assert_eq!(pipe.enqueue(MS(10), 1000), Ok(MS(11)), "an idle link must not accumulate burst credit");
     }
 
     #[test]
-    fn a_queue_takes_what_fits_and_not_more() {
+    fn a_full_queue_drops_packets() {
         let mut pipe = Pipe::new(Some(1_000_000), MS(5));
         for _ in 0..6 {
-            assert!(pipe.pass(MS(0), 1000).is_ok());
+            assert!(pipe.enqueue(MS(0), 1000).is_ok());
         }
-        assert_eq!(pipe.pass(MS(0), 1000), Err(Full), "6 ms are waiting");
-        assert!(pipe.pass(MS(1), 1000).is_ok());
+        assert_eq!(pipe.enqueue(MS(0), 1000), Err(QueueFull), "6 ms are waiting");
+        assert!(pipe.enqueue(MS(1), 1000).is_ok());
     }
 
     #[test]
     fn an_unlimited_link_adds_no_delay() {
         let mut pipe = Pipe::new(None, Duration::ZERO);
-        assert_eq!(pipe.pass(MS(3), u64::MAX), Ok(MS(3)));
+        assert_eq!(pipe.enqueue(MS(3), u64::MAX), Ok(MS(3)));
     }
 
     proptest! {
         #[test]
-        fn no_more_passes_than_the_rate_allows(
+        fn throughput_never_exceeds_the_rate(
             gaps in proptest::collection::vec((0u64..3000, 1u64..64_000), 1..200),
             rate in 10_000u64..100_000_000,
         ) {
@@ -81,7 +81,7 @@ mod tests {
             let (mut now, mut last, mut passed) = (Duration::ZERO, Duration::ZERO, 0);
             for (gap, bytes) in gaps {
                 now += Duration::from_micros(gap);
-                if let Ok(at) = pipe.pass(now, bytes) {
+                if let Ok(at) = pipe.enqueue(now, bytes) {
                     prop_assert!(at >= last && at >= now);
                     last = at;
                     passed += bytes;

@@ -1,6 +1,6 @@
 //! Measuring the emulated network itself: round trips by ICMP echo, throughput by TCP.
 //!
-//! The kernel of the other host answers the echo, so no process of ours is in the way.
+//! The kernel of the other host answers the echo, so no user process adds delay.
 
 use anyhow::{Context as _, Result, ensure};
 use hayloft_common::env::Env;
@@ -14,7 +14,7 @@ use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 /// Longest wait for an echo.
 const TIMEOUT: Duration = Duration::from_secs(2);
 /// Bytes written at a time.
-const PIECE: usize = 256 << 10;
+const CHUNK_BYTES: usize = 256 << 10;
 
 /// Round trips, in milliseconds.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Serialize, Deserialize)]
@@ -51,9 +51,9 @@ fn request(id: u16, sequence: u16) -> [u8; 16] {
 }
 
 /// Whether `packet`, which includes its IP header, is the reply to that echo request.
-fn answers(packet: &[u8], id: u16, sequence: u16) -> bool {
-    let head = packet.first().map_or(0, |first| usize::from(first & 15) * 4);
-    let Some(echo) = packet.get(head..head + 8) else { return false };
+fn is_echo_reply(packet: &[u8], id: u16, sequence: u16) -> bool {
+    let header_len = packet.first().map_or(0, |first| usize::from(first & 15) * 4);
+    let Some(echo) = packet.get(header_len..header_len + 8) else { return false };
     echo[0] == 0 && echo[4..6] == id.to_be_bytes() && echo[6..8] == sequence.to_be_bytes()
 }
 
@@ -73,7 +73,7 @@ pub async fn round_trips(env: &Env, target: Ipv4Addr, count: usize, pause: Durat
             loop {
                 let length = (&socket).read(&mut buffer).unwrap_or(0);
                 let took = clock.now().saturating_sub(start);
-                if answers(&buffer[..length], id, sequence) {
+                if is_echo_reply(&buffer[..length], id, sequence) {
                     times.push(took);
                     break;
                 }
@@ -111,7 +111,7 @@ pub(super) async fn sink(env: &Env, address: &str) -> Result<()> {
     loop {
         let mut stream = listener.accept().await?.stream;
         env.spawn("sink", async move {
-            let (mut total, mut buffer) = (0u64, vec![0; PIECE]);
+            let (mut total, mut buffer) = (0u64, vec![0; CHUNK_BYTES]);
             while let Ok(count @ 1..) = stream.read(&mut buffer).await {
                 total += count as u64;
             }
@@ -130,21 +130,21 @@ pub(super) async fn measure_throughput(
     time: Duration,
 ) -> Result<f64> {
     let start = env.now();
-    let one = |_| async {
+    let send_stream = |_| async {
         let mut stream = env.net.dial(target).await.with_context(|| format!("cannot reach {target}"))?;
-        let piece = vec![0x5a; PIECE];
+        let chunk = vec![0x5a; CHUNK_BYTES];
         let mut sent = 0u64;
         while env.now().saturating_sub(start) < time {
-            stream.write_all(&piece).await?;
-            sent += piece.len() as u64;
+            stream.write_all(&chunk).await?;
+            sent += chunk.len() as u64;
         }
         stream.shutdown().await?;
-        let mut answer = [0; 8];
-        stream.read_exact(&mut answer).await.context("the sink gave no count")?;
-        ensure!(u64::from_be_bytes(answer) == sent, "bytes were lost on the way");
+        let mut reply = [0; 8];
+        stream.read_exact(&mut reply).await.context("the sink gave no count")?;
+        ensure!(u64::from_be_bytes(reply) == sent, "bytes were lost in transit");
         Ok(sent)
     };
-    let counts = futures::future::join_all((0..streams).map(one)).await;
+    let counts = futures::future::join_all((0..streams).map(send_stream)).await;
     let total = counts.into_iter().sum::<Result<u64>>()?;
     Ok(total as f64 / env.now().saturating_sub(start).as_secs_f64())
 }
@@ -159,14 +159,14 @@ mod tests {
         let mut echo = request(7, 9);
         assert_eq!(checksum(&echo), 0, "a packet with a valid checksum sums to zero");
         assert!(
-            !answers(&[&packet[..], &echo[..]].concat(), 7, 9),
+            !is_echo_reply(&[&packet[..], &echo[..]].concat(), 7, 9),
             "an echo request must not count as a reply"
         );
         echo[0] = 0;
         packet.extend(echo);
-        assert!(answers(&packet, 7, 9));
-        assert!(!answers(&packet, 7, 8) && !answers(&packet, 8, 9) && !answers(&packet[..25], 7, 9));
-        assert!(!answers(&[], 7, 9));
+        assert!(is_echo_reply(&packet, 7, 9));
+        assert!(!is_echo_reply(&packet, 7, 8) && !is_echo_reply(&packet, 8, 9) && !is_echo_reply(&packet[..25], 7, 9));
+        assert!(!is_echo_reply(&[], 7, 9));
     }
 
     #[test]

@@ -15,17 +15,17 @@ use anyhow::{Result, ensure};
 use hayloft_common::env::Env;
 use std::time::Duration;
 
-/// How the network of such a run is called in reports.
+/// The name of this network mode in reports.
 const LABEL: &str = "TCP proxy between processes, no packets";
 /// Longest wait for the cluster to serve.
-const RECOVERY: Duration = Duration::from_mins(2);
+const STARTUP_TIMEOUT: Duration = Duration::from_mins(2);
 
 /// Runs the latency chart of Hayloft in this mode.
 pub(super) async fn chart(env: &Env, args: &WanArgs, topology: &Topology) -> Result<()> {
     ensure!(args.peers.is_empty(), "--peer needs the packet-level network (root, /dev/net/tun, ip)");
     let zones = topology.zones();
-    let home = &topology.hosts[topology.client()].zone;
-    ensure!(zones[0] == home, "the client must be in the first zone of the topology for this mode");
+    let client_zone = &topology.hosts[topology.client()].zone;
+    ensure!(zones[0] == client_zone, "the client must be in the first zone of the topology for this mode");
     let storage = topology.with_role(HostRole::Storage).len();
     let shape = Shape {
         storage: Some(storage),
@@ -37,7 +37,7 @@ pub(super) async fn chart(env: &Env, args: &WanArgs, topology: &Topology) -> Res
         ..Shape::default()
     };
     let programs = Programs::in_dir(args.bin.as_deref());
-    let bed = Testbed::start(env, &programs, args.dir.as_deref(), &shape, args.seed, RECOVERY).await?;
+    let bed = Testbed::start(env, &programs, args.dir.as_deref(), &shape, args.seed, STARTUP_TIMEOUT).await?;
     let links = bed.links()?;
     // One host represents each zone.
     let host_in = |zone: usize| topology.hosts.iter().position(|host| host.zone == zones[zone]).unwrap_or(0);
@@ -47,16 +47,16 @@ pub(super) async fn chart(env: &Env, args: &WanArgs, topology: &Topology) -> Res
     let daemons: Vec<_> = names.chain(gateways).collect();
     for (from, from_zone) in &daemons {
         for (to, to_zone) in daemons.iter().filter(|(to, _)| to != from) {
-            let delay = topology.way(host_in(*from_zone), host_in(*to_zone)).delay;
+            let delay = topology.path(host_in(*from_zone), host_in(*to_zone)).delay;
             links.set(from, to, Rule { delay, ..Rule::default() });
         }
     }
-    let there_and_back = |zone: usize| {
-        (topology.way(host_in(0), host_in(zone)).delay + topology.way(host_in(zone), host_in(0)).delay)
+    let rtt_ms = |zone: usize| {
+        (topology.path(host_in(0), host_in(zone)).delay + topology.path(host_in(zone), host_in(0)).delay)
             .as_secs_f64()
             * 1000.0
     };
-    let nearest = (1..zones.len()).map(there_and_back).fold(f64::INFINITY, f64::min);
+    let nearest = (1..zones.len()).map(rtt_ms).fold(f64::INFINITY, f64::min);
     let header = report_header(env, args, topology, "latency")?;
     println!("network: {LABEL}");
     bed.healthy().await?;

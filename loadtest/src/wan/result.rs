@@ -66,7 +66,7 @@ pub struct Transfer {
 }
 
 impl Transfer {
-    pub(super) const HEADS: [&str; 8] = [
+    pub(super) const HEADERS: [&str; 8] = [
         "store",
         "transfer",
         "MiB",
@@ -116,7 +116,7 @@ impl WanReport {
     /// The names of the stores, those of this project first.
     pub fn stores(&self) -> Vec<String> {
         let mut names: Vec<String> = Vec::new();
-        let all = self.operations.iter().flat_map(|one| one.stores.keys());
+        let all = self.operations.iter().flat_map(|entry| entry.stores.keys());
         let all = all.chain(self.transfers.iter().map(|transfer| &transfer.store));
         let all = all.chain(self.runs.iter().map(|run| &run.store));
         for name in all.chain(self.weights.iter().map(|weight| &weight.store)) {
@@ -131,13 +131,13 @@ impl WanReport {
     /// Latency against the round trip, for the terminal.
     pub fn latency_table(&self) -> Table {
         let stores = self.stores();
-        let mut heads = vec!["operation".to_owned(), "budget".into()];
+        let mut headers = vec!["operation".to_owned(), "budget".into()];
         for store in &stores {
-            heads.extend(
+            headers.extend(
                 ["min", "mean", "p50", "p99", "max", "mean/R", "p99/R"].map(|head| format!("{store} {head}")),
             );
         }
-        let mut table = Table::new(heads);
+        let mut table = Table::new(headers);
         let ratio = |value: f64| {
             if self.round_trip_ms > 0.0 { format!("{:.2}", value / self.round_trip_ms) } else { "-".into() }
         };
@@ -146,8 +146,8 @@ impl WanReport {
             for store in &stores {
                 match operation.stores.get(store) {
                     Some(bars) if bars.calls > 0 => {
-                        let figures = [bars.min_ms, bars.mean_ms, bars.p50_ms, bars.p99_ms, bars.max_ms];
-                        row.extend(figures.map(ms));
+                        let latencies = [bars.min_ms, bars.mean_ms, bars.p50_ms, bars.p99_ms, bars.max_ms];
+                        row.extend(latencies.map(ms));
                         row.extend([ratio(bars.mean_ms), ratio(bars.p99_ms)]);
                     }
                     _ => row.extend(std::iter::repeat_n("-".to_owned(), 7)),
@@ -159,9 +159,9 @@ impl WanReport {
     }
 
     /// Bytes between sites, for the terminal.
-    pub fn weights_table(&self) -> Table {
-        let heads = ["store", "operation", "bytes a call", "payload that must travel", "ratio"];
-        let mut table = Table::new(heads.map(str::to_owned));
+    pub fn traffic_table(&self) -> Table {
+        let headers = ["store", "operation", "bytes per call", "minimum payload", "ratio"];
+        let mut table = Table::new(headers.map(str::to_owned));
         for weight in &self.weights {
             let ratio = weight.ratio().map_or_else(|| "-".into(), |ratio| format!("{ratio:.2}"));
             let Weight { store, operation, bytes, needed } = weight.clone();
@@ -172,7 +172,7 @@ impl WanReport {
 
     /// The workload `transfers`, for the terminal.
     pub fn transfers_table(&self) -> Table {
-        let mut table = Table::new(Transfer::HEADS.map(str::to_owned));
+        let mut table = Table::new(Transfer::HEADERS.map(str::to_owned));
         for transfer in &self.transfers {
             table.row(transfer.cells().into());
         }
@@ -181,9 +181,9 @@ impl WanReport {
 
     /// Loads, for the terminal.
     pub fn runs_table(&self) -> Table {
-        let of_run = ["store", "workload", "pace", "op/s", "MB/s"];
-        let of_operation = ["operation", "calls", "p50", "p90", "p99", "max", "retried", "failed"];
-        let mut table = Table::new(of_run.into_iter().chain(of_operation).map(str::to_owned));
+        let run_headers = ["store", "workload", "pace", "op/s", "MB/s"];
+        let operation_headers = ["operation", "calls", "p50", "p90", "p99", "max", "retried", "failed"];
+        let mut table = Table::new(run_headers.into_iter().chain(operation_headers).map(str::to_owned));
         for run in &self.runs {
             let mut first = vec![
                 run.store.clone(),
@@ -236,8 +236,8 @@ mod tests {
             ..WanReport::default()
         };
         let text = serde_json::to_string(&report).unwrap();
-        let back: WanReport = serde_json::from_str(&text).unwrap();
-        assert_eq!(back.stores(), ["hayloft", "a"]);
-        assert!(back.latency_table().to_string().contains("1.03"), "{}", back.latency_table());
+        let decoded: WanReport = serde_json::from_str(&text).unwrap();
+        assert_eq!(decoded.stores(), ["hayloft", "a"]);
+        assert!(decoded.latency_table().to_string().contains("1.03"), "{}", decoded.latency_table());
     }
 }

@@ -5,7 +5,7 @@
 //! ```text
 //! 10s cut dc2            no packet in or out of dc2
 //! 10s cut dc1 dc2        none between the two
-//! 10s cut dc1>dc2        none from dc1 to dc2; the other direction goes on
+//! 10s cut dc1>dc2        none from dc1 to dc2; the other direction still works
 //! 70s heal dc2           as in the topology again (also after slow)
 //! 10s slow dc1 dc2 300ms every round trip between the two takes 300 ms longer
 //! 10s kill dc2a          SIGKILL of the daemons on the host
@@ -13,7 +13,7 @@
 //! 10s upgrade dc2        end the daemons of one host after the other and start them again; `all` for every host
 //! 10s lose-disk dc2a     delete the data under the running storage node
 //! 10s retire dc2b        take the storage node out of the layout
-//! 60s admit dc2b         and in again
+//! 60s admit dc2b         add it to the layout again
 //! ```
 
 use super::topology::Topology;
@@ -71,8 +71,8 @@ fn event(topology: &Topology, line: &str) -> Result<Event> {
     let action = match (*verb, rest) {
         ("cut", names) => Action::Cut(directions(topology, names)?),
         ("heal", names) => Action::Heal(directions(topology, names)?),
-        ("slow", [names @ .., by]) if !names.is_empty() => {
-            Action::Slow(directions(topology, names)?, duration(by)? / 2)
+        ("slow", [names @ .., delay]) if !names.is_empty() => {
+            Action::Slow(directions(topology, names)?, duration(delay)? / 2)
         }
         ("kill", [name]) => Action::Kill(topology.named(name)?),
         ("start", [name]) => Action::Start(topology.named(name)?),
@@ -91,7 +91,7 @@ fn event(topology: &Topology, line: &str) -> Result<Event> {
 /// The directions between what is named: in and out of one, between two, or from one to another (`A>B`).
 fn directions(topology: &Topology, names: &[&str]) -> Result<Vec<(usize, usize)>> {
     let all: Vec<usize> = (0..topology.hosts.len()).collect();
-    let (from, to, both) = match names {
+    let (from, to, is_bidirectional) = match names {
         [one] => {
             if let Some((from, to)) = one.split_once('>') {
                 (topology.named(from)?, topology.named(to)?, false)
@@ -109,13 +109,13 @@ fn directions(topology: &Topology, names: &[&str]) -> Result<Vec<(usize, usize)>
         for &b in &to {
             if a != b {
                 pairs.push((a, b));
-                if both {
+                if is_bidirectional {
                     pairs.push((b, a));
                 }
             }
         }
     }
-    ensure!(!pairs.is_empty(), "there is nothing between a host and itself");
+    ensure!(!pairs.is_empty(), "a host has no link to itself");
     pairs.sort_unstable();
     pairs.dedup();
     Ok(pairs)
@@ -129,7 +129,7 @@ pub(super) fn duration(text: &str) -> Result<Duration> {
         Some(number * seconds)
     });
     let seconds = seconds.filter(|seconds| (0.0..=1e6).contains(seconds));
-    seconds.map(Duration::from_secs_f64).with_context(|| format!("{text:?} is no time: write 10s or 300ms"))
+    seconds.map(Duration::from_secs_f64).with_context(|| format!("{text:?} is not a duration: write 10s or 300ms"))
 }
 
 #[cfg(test)]
@@ -168,7 +168,7 @@ mod tests {
     }
 
     #[test]
-    fn nonsense_is_refused() {
+    fn invalid_events_are_rejected() {
         for line in [
             "",
             "10s",

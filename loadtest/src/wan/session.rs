@@ -17,7 +17,7 @@ use std::collections::BTreeMap;
 use std::path::PathBuf;
 
 /// The number of pings with which a report's round trips are measured.
-const ECHOES: usize = 50;
+const PING_COUNT: usize = 50;
 
 /// A network with stores on it.
 pub(super) struct Session {
@@ -26,8 +26,8 @@ pub(super) struct Session {
     pub(super) report: WanReport,
     dir: PathBuf,
     temporary: bool,
-    counted: Vec<Counter>,
-    used: BTreeMap<(String, String), Usage>,
+    baseline_counters: Vec<Counter>,
+    baseline_usage: BTreeMap<(String, String), Usage>,
 }
 
 /// The machine's one-minute load average.
@@ -58,8 +58,8 @@ pub(super) fn report_header(
 }
 
 fn settings(topology: &Topology) -> String {
-    let more = topology.sysctl.iter().map(|(name, value)| format!("{name} = {value}"));
-    std::iter::once(topology.congestion.clone()).chain(more).collect::<Vec<_>>().join(", ")
+    let sysctls = topology.sysctl.iter().map(|(name, value)| format!("{name} = {value}"));
+    std::iter::once(topology.congestion.clone()).chain(sysctls).collect::<Vec<_>>().join(", ")
 }
 
 impl Session {
@@ -71,14 +71,14 @@ impl Session {
         if dir.join("hayloft").exists() || dir.join("garage").exists() {
             bail!("{} holds the data of an earlier run: remove it, or choose another --dir", dir.display());
         }
-        std::fs::create_dir_all(&dir).with_context(|| format!("cannot make {}", dir.display()))?;
+        std::fs::create_dir_all(&dir).with_context(|| format!("cannot create {}", dir.display()))?;
         let topology = emulator.topology();
         let header = report_header(env, args, topology, workload)?;
-        let paths = accuracy::paths(env, topology, ECHOES).await?;
+        let paths = accuracy::paths(env, topology, PING_COUNT).await?;
         println!("{}", accuracy::table(&paths));
-        let home = &topology.hosts[topology.client()].zone;
-        let away = paths.iter().filter(|path| path.zone != *home).map(|path| path.measured.mean_ms);
-        let nearest = away.fold(f64::INFINITY, f64::min);
+        let client_zone = &topology.hosts[topology.client()].zone;
+        let remote_rtts = paths.iter().filter(|path| path.zone != *client_zone).map(|path| path.measured.mean_ms);
+        let nearest = remote_rtts.fold(f64::INFINITY, f64::min);
         let report = WanReport {
             network: "packets".into(),
             tcp: settings(topology),
@@ -86,8 +86,8 @@ impl Session {
             paths,
             ..header
         };
-        let (stores, counted, used) = (Vec::new(), Vec::new(), BTreeMap::new());
-        let mut session = Self { emulator, stores, report, dir, temporary, counted, used };
+        let (stores, baseline_counters, baseline_usage) = (Vec::new(), Vec::new(), BTreeMap::new());
+        let mut session = Self { emulator, stores, report, dir, temporary, baseline_counters, baseline_usage };
         println!("starting the stores; logs are in {}", session.dir.display());
         let (dir, emulator) = (&session.dir, &session.emulator);
         if !args.without_hayloft {
@@ -105,31 +105,31 @@ impl Session {
             let store = garage::start(env, emulator, &dir.join("garage"), program).await?;
             session.stores.push(store);
         }
-        session.begin();
+        session.start_measuring();
         Ok(session)
     }
 
     /// Starts measuring traffic and resource usage.
-    fn begin(&mut self) {
-        self.counted = self.emulator.counters();
+    fn start_measuring(&mut self) {
+        self.baseline_counters = self.emulator.counters();
         self.emulator.lateness();
-        self.used = self.usage();
+        self.baseline_usage = self.usage();
     }
 
     fn usage(&self) -> BTreeMap<(String, String), Usage> {
-        let each = |store: &Store| {
+        let store_usage = |store: &Store| {
             let name = store.name.clone();
             store.usage().into_iter().map(move |(daemon, usage)| ((name.clone(), daemon), usage))
         };
-        self.stores.iter().flat_map(each).collect()
+        self.stores.iter().flat_map(store_usage).collect()
     }
 
     /// Adds the measured traffic and resource usage to the report.
-    fn end(&mut self) {
+    fn finish_measuring(&mut self) {
         self.report.lateness = self.emulator.lateness();
         self.report.load_average[1] = load_average();
         let hosts = &self.emulator.topology().hosts;
-        let links = self.emulator.counters().into_iter().zip(&self.counted).enumerate();
+        let links = self.emulator.counters().into_iter().zip(&self.baseline_counters).enumerate();
         self.report.links = links
             .map(|(pair, (now, before))| Link {
                 from: hosts[pair / hosts.len()].name.clone(),
@@ -139,7 +139,7 @@ impl Session {
             .filter(|link| link.counter != Counter::default())
             .collect();
         let processes = self.usage().into_iter().map(|((store, name), usage)| {
-            let before = self.used.get(&(store.clone(), name.clone()));
+            let before = self.baseline_usage.get(&(store.clone(), name.clone()));
             let earlier = before.map_or(0.0, |before| before.cpu_seconds);
             ProcessUse {
                 store,
@@ -159,7 +159,7 @@ impl Session {
 
     /// Stops the stores, and returns the complete report. A temporary directory is removed if the run passed.
     pub(super) async fn stop(mut self, passed: bool) -> Result<WanReport> {
-        self.end();
+        self.finish_measuring();
         for store in self.stores {
             stop(store.daemons).await?;
         }

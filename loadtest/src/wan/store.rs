@@ -68,7 +68,7 @@ impl Store {
             daemon.start()?;
         }
         if let Some(operator) = &self.operator {
-            operator.until_all_up().await?;
+            operator.wait_until_all_up().await?;
         }
         usable(env, &mut self.daemons, &self.settings).await
     }

@@ -3,7 +3,7 @@
 //! Latencies are given as round trips, and each direction takes half. A `[[between]]` names two zones and replaces the
 //! default between zones; a `[[way]]` replaces one direction only, so that links may be asymmetric.
 
-use super::model::{Node, Way};
+use super::model::{Node, PathProperties};
 use super::pipe::Pipe;
 use anyhow::{Context as _, Result, bail, ensure};
 use serde::Deserialize;
@@ -19,7 +19,7 @@ const NETWORK: [u8; 2] = [10, 213];
 const MTU: u16 = 1500;
 
 /// Ready-made topologies: name, text.
-const READY: [(&str, &str); 7] = [
+const PRESETS: [(&str, &str); 7] = [
     ("one-site", include_str!("topologies/one-site.toml")),
     ("homes-fibre", include_str!("topologies/homes-fibre.toml")),
     ("homes-cable", include_str!("topologies/homes-cable.toml")),
@@ -65,9 +65,9 @@ pub struct Topology {
     /// Between hosts of different zones.
     outside: RoundTrip,
     #[serde(default)]
-    between: Vec<Between>,
+    between: Vec<ZonePair>,
     #[serde(default, rename = "way")]
-    ways: Vec<OneWay>,
+    paths: Vec<OneWay>,
 }
 
 fn default_mtu() -> u16 {
@@ -122,7 +122,7 @@ struct RoundTrip {
     /// The maximum deviation of the round trip. Each direction contributes half.
     #[serde(default)]
     jitter_ms: f64,
-    /// Part of the packets lost, each way, 0 to 1.
+    /// The fraction of packets lost in each direction, 0 to 1.
     #[serde(default)]
     loss: f64,
     #[serde(default)]
@@ -131,7 +131,7 @@ struct RoundTrip {
 
 #[derive(Clone, Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
-struct Between {
+struct ZonePair {
     zones: [String; 2],
     rtt_ms: f64,
     #[serde(default)]
@@ -157,8 +157,8 @@ struct OneWay {
 }
 
 impl RoundTrip {
-    fn way(self) -> Way {
-        Way {
+    fn path(self) -> PathProperties {
+        PathProperties {
             delay: millis(self.rtt_ms / 2.0),
             jitter: millis(self.jitter_ms / 2.0),
             loss: self.loss,
@@ -168,9 +168,9 @@ impl RoundTrip {
 }
 
 fn check_sysctl(name: &str, value: &str) -> Result<()> {
-    let plain = |text: &str| text.chars().all(|c| c.is_ascii_alphanumeric() || "._- ".contains(c));
+    let is_plain = |text: &str| text.chars().all(|c| c.is_ascii_alphanumeric() || "._- ".contains(c));
     ensure!(
-        name.starts_with("net.") && plain(name) && plain(value),
+        name.starts_with("net.") && is_plain(name) && is_plain(value),
         "{name}={value}: only settings of the network (net.…) can be made, with plain values"
     );
     Ok(())
@@ -183,10 +183,10 @@ fn millis(ms: f64) -> Duration {
 impl Topology {
     /// The topology of this name, or in this file.
     pub fn load(name: &str) -> Result<Self> {
-        if let Some((_, text)) = READY.iter().find(|(ready, _)| *ready == name) {
+        if let Some((_, text)) = PRESETS.iter().find(|(preset, _)| *preset == name) {
             return Self::parse(text).with_context(|| format!("topology {name}"));
         }
-        let names: Vec<_> = READY.iter().map(|(name, _)| *name).collect();
+        let names: Vec<_> = PRESETS.iter().map(|(name, _)| *name).collect();
         let text = std::fs::read_to_string(Path::new(name)).with_context(|| {
             format!("{name} is neither a file nor a ready-made topology ({})", names.join(", "))
         })?;
@@ -194,8 +194,8 @@ impl Topology {
     }
 
     /// The ready-made topologies.
-    pub fn ready() -> Result<Vec<Self>> {
-        READY.iter().map(|(name, _)| Self::load(name)).collect()
+    pub fn presets() -> Result<Vec<Self>> {
+        PRESETS.iter().map(|(name, _)| Self::load(name)).collect()
     }
 
     /// Reads a topology and checks that it can be built.
@@ -208,24 +208,24 @@ impl Topology {
     fn check(&self) -> Result<()> {
         let count = self.hosts.len();
         ensure!((2..=MAX_HOSTS).contains(&count), "{count} hosts: give 2 to {MAX_HOSTS}");
-        let word =
+        let is_identifier =
             |text: &str| !text.is_empty() && text.chars().all(|c| c.is_ascii_alphanumeric() || c == '_');
-        ensure!(word(&self.congestion), "congestion is the name of a TCP congestion control, such as cubic");
+        ensure!(is_identifier(&self.congestion), "congestion is the name of a TCP congestion control, such as cubic");
         for (name, value) in &self.sysctl {
             check_sysctl(name, value)?;
         }
         ensure!((576..=65_000).contains(&self.mtu), "mtu must be 576 to 65000");
         for (index, host) in self.hosts.iter().enumerate() {
-            let short = (1..=8).contains(&host.name.len())
+            let is_valid_name = (1..=8).contains(&host.name.len())
                 && host.name.chars().all(|c| c.is_ascii_lowercase() || c.is_ascii_digit());
-            ensure!(short, "host {:?}: a name has 1 to 8 small letters and digits", host.name);
+            ensure!(is_valid_name, "host {:?}: a name has 1 to 8 small letters and digits", host.name);
             ensure!(
                 self.hosts[..index].iter().all(|other| other.name != host.name),
                 "there are two hosts {}",
                 host.name
             );
             for rate in [host.up_mbit, host.down_mbit].into_iter().flatten() {
-                ensure!((0.01..=1e6).contains(&rate), "host {}: {rate} Mbit/s is no rate", host.name);
+                ensure!((0.01..=1e6).contains(&rate), "host {}: {rate} Mbit/s is not a valid rate", host.name);
             }
         }
         let clients = self.hosts.iter().filter(|host| host.is(HostRole::Client)).count();
@@ -236,13 +236,13 @@ impl Topology {
             "replication is {}, with {storage} hosts of role \"storage\"",
             self.replication
         );
-        let zones = self.between.iter().flat_map(|one| one.zones.iter());
-        for zone in zones.chain(self.ways.iter().flat_map(|way| [&way.from, &way.to])) {
+        let zones = self.between.iter().flat_map(|rule| rule.zones.iter());
+        for zone in zones.chain(self.paths.iter().flat_map(|path| [&path.from, &path.to])) {
             ensure!(self.zones().contains(&zone.as_str()), "no host is in zone {zone}");
         }
         for from in 0..count {
             for to in 0..count {
-                let Way { loss, .. } = self.way(from, to);
+                let PathProperties { loss, .. } = self.path(from, to);
                 if !(0.0..1.0).contains(&loss) {
                     bail!("loss must be 0 or more and below 1, not {loss}");
                 }
@@ -308,28 +308,28 @@ impl Topology {
     }
 
     /// How packets travel from one host to another.
-    pub fn way(&self, from: usize, to: usize) -> Way {
+    pub fn path(&self, from: usize, to: usize) -> PathProperties {
         let (from, to) = (&self.hosts[from].zone, &self.hosts[to].zone);
-        if let Some(way) = self.ways.iter().find(|way| way.from == *from && way.to == *to) {
-            let OneWay { delay_ms, jitter_ms, loss, reorder, .. } = *way;
-            return Way { delay: millis(delay_ms), jitter: millis(jitter_ms), loss, reorder };
+        if let Some(path) = self.paths.iter().find(|path| path.from == *from && path.to == *to) {
+            let OneWay { delay_ms, jitter_ms, loss, reorder, .. } = *path;
+            return PathProperties { delay: millis(delay_ms), jitter: millis(jitter_ms), loss, reorder };
         }
         if from == to {
-            return self.inside.way();
+            return self.inside.path();
         }
-        let pair = |one: &&Between| {
-            let [a, b] = &one.zones;
+        let pair = |rule: &&ZonePair| {
+            let [a, b] = &rule.zones;
             (a == from && b == to) || (a == to && b == from)
         };
         match self.between.iter().find(pair) {
-            Some(&Between { rtt_ms, jitter_ms, loss, reorder, .. }) => {
-                RoundTrip { rtt_ms, jitter_ms, loss, reorder }.way()
+            Some(&ZonePair { rtt_ms, jitter_ms, loss, reorder, .. }) => {
+                RoundTrip { rtt_ms, jitter_ms, loss, reorder }.path()
             }
-            None => self.outside.way(),
+            None => self.outside.path(),
         }
     }
 
-    /// The hosts as the model takes them.
+    /// Converts the hosts to nodes of the network model.
     pub fn nodes(&self) -> Vec<Node> {
         let zones = self.zones();
         let pipe = |mbit: Option<f64>, queue_ms| {
@@ -345,9 +345,9 @@ impl Topology {
 
     /// How many segments a host may offload as one packet. It is one on lossy paths, so that a loss drops a single segment. Otherwise it is what the
     /// host's slowest link carries in a millisecond, which keeps queueing and sharing realistic.
-    pub fn train(&self, host: usize) -> u32 {
-        let lossy = (0..self.hosts.len()).any(|to| self.way(host, to).loss > 0.0);
-        let reorders = (0..self.hosts.len()).any(|to| self.way(host, to).reorder);
+    pub fn max_offload_segments(&self, host: usize) -> u32 {
+        let lossy = (0..self.hosts.len()).any(|to| self.path(host, to).loss > 0.0);
+        let reorders = (0..self.hosts.len()).any(|to| self.path(host, to).reorder);
         if lossy || reorders {
             return 1;
         }
@@ -396,12 +396,12 @@ mod tests {
     #[test]
     fn paths_follow_the_most_specific_rule() {
         let topology = Topology::parse(SMALL).unwrap();
-        let ms = |from, to| topology.way(from, to).delay.as_micros();
+        let ms = |from, to| topology.path(from, to).delay.as_micros();
         assert_eq!((ms(0, 1), ms(0, 2), ms(2, 0)), (250, 15_000, 15_000));
         assert_eq!((ms(0, 3), ms(3, 0), ms(2, 3)), (70_000, 50_000, 50_000));
-        assert_eq!(topology.way(3, 0).jitter, Duration::from_millis(10));
+        assert_eq!(topology.path(3, 0).jitter, Duration::from_millis(10));
         assert_eq!(
-            (topology.train(0), topology.train(2)),
+            (topology.max_offload_segments(0), topology.max_offload_segments(2)),
             (1, 64),
             "segments must not be batched on a lossy path"
         );
@@ -432,13 +432,13 @@ mod tests {
 
     #[test]
     fn invalid_topologies_are_refused() {
-        for (from, to, why) in [
+        for (from, to, reason) in [
             ("name = \"a2\"", "name = \"a1\"", "two hosts"),
             ("name = \"a2\"", "name = \"a-very-long-name\"", "1 to 8"),
             ("roles = [\"client\"]", "", "client"),
             ("from = \"a\"", "from = \"x\"", "zone x"),
             ("loss = 0.01", "loss = 1.0", "loss"),
-            ("up_mbit = 10", "up_mbit = 0", "no rate"),
+            ("up_mbit = 10", "up_mbit = 0", "not a valid rate"),
             ("replication = 1", "replication = 2", "replication"),
             ("replication = 1", "congestion = \"a; b\"", "congestion"),
             ("replication = 1", "sysctl = { \"net.x\" = \"1; reboot\" }", "plain"),
@@ -446,21 +446,21 @@ mod tests {
             ("about = \"a test\"", "about = \"a test\"\nunknown = 1", "unknown"),
         ] {
             let error = Topology::parse(&SMALL.replace(from, to)).unwrap_err();
-            assert!(format!("{error:#}").contains(why), "{to}: {error:#}");
+            assert!(format!("{error:#}").contains(reason), "{to}: {error:#}");
         }
     }
 
     #[test]
-    fn the_ready_made_topologies_can_be_built() {
-        for topology in Topology::ready().unwrap() {
+    fn the_presets_are_valid() {
+        for topology in Topology::presets().unwrap() {
             assert!(!topology.with_role(HostRole::Gateway).is_empty(), "{}", topology.name);
             let home = &topology.hosts[topology.client()].zone;
             let near = |host: &usize| topology.hosts[*host].zone == *home;
             let gateways = topology.with_role(HostRole::Gateway);
-            assert!(gateways.iter().any(near), "{}: the client has no gateway beside it", topology.name);
+            assert!(gateways.iter().any(near), "{}: the client has no gateway in its zone", topology.name);
         }
         let dsl = Topology::load("homes-dsl").unwrap();
-        assert_eq!(dsl.train(0), 1);
+        assert_eq!(dsl.max_offload_segments(0), 1);
         assert!(Topology::load("no-such").unwrap_err().to_string().contains("3dc"));
     }
 }

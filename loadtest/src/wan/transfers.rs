@@ -19,7 +19,7 @@ use std::time::Duration;
 /// The defaults of boto3 and the AWS CLI.
 const PART_SIZE: u64 = 8 << 20;
 const CONCURRENCY: usize = 10;
-/// The limit of one request, of a refill, and of the wait for idle links.
+/// The timeout of one request, of a refill, and of the wait for idle links.
 const TIMEOUT: Duration = Duration::from_mins(30);
 /// The links count as idle when they carry at most `IDLE_BYTES` in `IDLE_PERIOD`.
 const IDLE_PERIOD: Duration = Duration::from_secs(3);
@@ -60,7 +60,7 @@ impl Senders {
     }
 }
 
-/// Who sends and who is stopped in each transfer.
+/// The hosts that send, and those that are stopped, in each transfer.
 #[derive(Debug)]
 pub(super) struct Plan {
     upload: Senders,
@@ -147,12 +147,12 @@ struct Meter<'a> {
 }
 
 impl Meter<'_> {
-    async fn until_idle(&self) -> Result<()> {
+    async fn wait_until_idle(&self) -> Result<()> {
         let idle = async {
             loop {
-                let before = self.emulator.between_zones();
+                let before = self.emulator.cross_zone_bytes();
                 tokio::time::sleep(IDLE_PERIOD).await;
-                if self.emulator.between_zones() - before <= IDLE_BYTES {
+                if self.emulator.cross_zone_bytes() - before <= IDLE_BYTES {
                     return;
                 }
             }
@@ -168,12 +168,12 @@ impl Meter<'_> {
         senders: &Senders,
         transfer: impl AsyncFnOnce(&Client) -> Result<()>,
     ) -> Result<bool> {
-        self.until_idle().await?;
+        self.wait_until_idle().await?;
         println!("{}: {name} of {} MiB", self.store, self.payload >> 20);
         let (before, start) = (senders.sent(self.emulator), self.env.now());
         transfer(&self.client).await?;
         let seconds = self.env.now().saturating_sub(start).as_secs_f64();
-        self.until_idle().await?;
+        self.wait_until_idle().await?;
         let Requests { sent: requests, failures } = std::mem::take(&mut *self.client.requests.lock());
         for (error, count) in &failures {
             println!("{}: {name}: FAIL, {count} times: {error}", self.store);
@@ -202,7 +202,7 @@ impl Meter<'_> {
     }
 
     /// Stops after a failed transfer, because the next one needs its data. Other stores only upload.
-    async fn all(&mut self, store: &mut Store, plan: &Plan) -> Result<bool> {
+    async fn run_all(&mut self, store: &mut Store, plan: &Plan) -> Result<bool> {
         let uploaded = self.upload("upload", plan, "backup").await?;
         let returning = store.operator.as_ref().and_then(|operator| operator.nodes.get(&plan.returning));
         let Some(data) = returning.filter(|_| uploaded).map(|node| node.data.clone()) else {
@@ -218,18 +218,18 @@ impl Meter<'_> {
         let restored = self.measure("restore", &plan.restore, restore).await?;
         plan.local.iter().try_for_each(|host| store.start_host(*host))?;
         if let Some(operator) = &store.operator {
-            operator.until_all_up().await?;
+            operator.wait_until_all_up().await?;
         }
 
         store.kill_storage(plan.returning)?;
         if !self.upload("upload, one node down", plan, "missed").await? {
             return Ok(false);
         }
-        let full = block_usage(&data) + self.payload;
+        let expected_bytes = block_usage(&data) + self.payload;
         let refill = async |_: &Client| {
             store.start_host(plan.returning)?;
             let filled = async {
-                while block_usage(&data) < full {
+                while block_usage(&data) < expected_bytes {
                     tokio::time::sleep(POLL_INTERVAL).await;
                 }
             };
@@ -248,7 +248,7 @@ pub(super) async fn run(env: &Env, session: &mut Session, plan: &Plan, payload: 
         let results = &mut report.transfers;
         let mut meter = Meter { env, emulator, client, store: store.name.clone(), payload, results };
         // Only Hayloft can fail the run.
-        passed &= Box::pin(meter.all(store, plan)).await? || store.operator.is_none();
+        passed &= Box::pin(meter.run_all(store, plan)).await? || store.operator.is_none();
     }
     Ok(passed)
 }

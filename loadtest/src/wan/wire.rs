@@ -8,9 +8,9 @@ use super::model::PacketInfo;
 use std::hash::{Hash as _, Hasher as _};
 
 /// The size of `virtio_net_hdr`.
-pub(super) const OFFLOAD_HEAD: usize = 10;
+pub(super) const VIRTIO_HEADER_LEN: usize = 10;
 /// The largest packet, including that header.
-pub(super) const MAX_PACKET: usize = OFFLOAD_HEAD + 65_536;
+pub(super) const MAX_PACKET: usize = VIRTIO_HEADER_LEN + 65_536;
 
 /// Parses a packet read from a device. `None` unless it is an IPv4 packet to a host that `host_at` knows.
 pub(super) fn packet_info(
@@ -18,34 +18,34 @@ pub(super) fn packet_info(
     bytes: &[u8],
     host_at: impl Fn([u8; 4]) -> Option<usize>,
 ) -> Option<PacketInfo> {
-    let packet = bytes.get(OFFLOAD_HEAD..)?;
+    let packet = bytes.get(VIRTIO_HEADER_LEN..)?;
     let array = |at: usize| packet.get(at..at + 4)?.try_into().ok();
     if packet.first()? >> 4 != 4 {
         return None;
     }
-    let ip_head = usize::from(packet[0] & 15) * 4;
+    let ip_header_len = usize::from(packet[0] & 15) * 4;
     let (source, target): ([u8; 4], [u8; 4]) = (array(12)?, array(16)?);
     let protocol = *packet.get(9)?;
     let mut hasher = std::hash::DefaultHasher::new();
     (source, target, protocol).hash(&mut hasher);
     if matches!(protocol, 6 | 17) {
         // The ports.
-        packet.get(ip_head..ip_head + 4)?.hash(&mut hasher);
+        packet.get(ip_header_len..ip_header_len + 4)?.hash(&mut hasher);
     }
     let le = |at: usize| u64::from(u16::from_le_bytes([bytes[at], bytes[at + 1]]));
     // gso_type 0: an ordinary packet. gso_size: payload of each segment. hdr_len is only a hint.
     let (offload, segment) = (bytes[1], le(4));
     let length = packet.len() as u64;
-    let head = match protocol {
-        6 => ip_head + usize::from(packet.get(ip_head + 12)? >> 4) * 4,
-        _ => ip_head + 8,
+    let header_len = match protocol {
+        6 => ip_header_len + usize::from(packet.get(ip_header_len + 12)? >> 4) * 4,
+        _ => ip_header_len + 8,
     } as u64;
     let segments = match offload {
         0 => 1,
         _ if segment == 0 => 1,
-        _ => length.saturating_sub(head).div_ceil(segment).max(1),
+        _ => length.saturating_sub(header_len).div_ceil(segment).max(1),
     };
-    let wire = length + (segments - 1) * head;
+    let wire = length + (segments - 1) * header_len;
     Some(PacketInfo { from, to: host_at(target)?, flow: hasher.finish(), bytes: wire, segments })
 }
 
@@ -55,7 +55,7 @@ mod tests {
 
     /// A TCP packet of 20 + 20 + `payload` bytes from port 1000 to `port`, as a device gives it.
     fn packet(port: u16, payload: usize, segment: u16) -> Vec<u8> {
-        let mut bytes = vec![0; OFFLOAD_HEAD];
+        let mut bytes = vec![0; VIRTIO_HEADER_LEN];
         if segment > 0 {
             bytes[1] = 1;
             bytes[4..6].copy_from_slice(&segment.to_le_bytes());
@@ -76,10 +76,10 @@ mod tests {
 
     #[test]
     fn an_offloaded_packet_counts_as_its_segments() {
-        let one = read(&packet(80, 100, 0)).unwrap();
-        assert_eq!((one.from, one.to, one.bytes, one.segments), (0, 1, 140, 1));
-        let train = read(&packet(80, 3000, 1448)).unwrap();
-        assert_eq!((train.segments, train.bytes), (3, 3040 + 2 * 40));
+        let single = read(&packet(80, 100, 0)).unwrap();
+        assert_eq!((single.from, single.to, single.bytes, single.segments), (0, 1, 140, 1));
+        let offloaded = read(&packet(80, 3000, 1448)).unwrap();
+        assert_eq!((offloaded.segments, offloaded.bytes), (3, 3040 + 2 * 40));
         assert_eq!(read(&packet(80, 1448, 1448)).unwrap().segments, 1);
     }
 
@@ -93,12 +93,12 @@ mod tests {
     #[test]
     fn packets_for_unknown_hosts_are_ignored() {
         let mut other = packet(80, 1, 0);
-        other[OFFLOAD_HEAD + 19] = 9;
+        other[VIRTIO_HEADER_LEN + 19] = 9;
         assert_eq!(read(&other), None);
-        let mut six = packet(80, 1, 0);
-        six[OFFLOAD_HEAD] = 0x60;
-        assert_eq!(read(&six), None);
-        for length in 0..OFFLOAD_HEAD + 33 {
+        let mut ipv6 = packet(80, 1, 0);
+        ipv6[VIRTIO_HEADER_LEN] = 0x60;
+        assert_eq!(read(&ipv6), None);
+        for length in 0..VIRTIO_HEADER_LEN + 33 {
             assert_eq!(read(&packet(80, 0, 0)[..length]), None, "{length}");
         }
     }

@@ -9,7 +9,7 @@ use rand::rngs::SmallRng;
 use rand::{Rng, RngExt as _, SeedableRng as _};
 
 /// S3's minimum size for every part except the last.
-const PART: u64 = 5 << 20;
+const MIN_PART_SIZE: u64 = 5 << 20;
 
 /// The relative weights of the operations.
 #[derive(Clone, Copy, Debug)]
@@ -48,7 +48,7 @@ impl Default for Mix {
 impl Mix {
     /// A size from 0 to the largest: the ends of each range, inline sizes and blocks all occur.
     pub fn size(&self, random: &mut impl Rng) -> u64 {
-        let top = match random.random_range(0..10) {
+        let upper_bound = match random.random_range(0..10) {
             0 => return 0,
             1 => {
                 return [1, 16 << 10, (16 << 10) + 1, 1 << 20, (1 << 20) + 1][random.random_range(0..5)]
@@ -58,7 +58,7 @@ impl Mix {
             6..=7 => 256 << 10,
             _ => self.max_size,
         };
-        random.random_range(0..=top.min(self.max_size))
+        random.random_range(0..=upper_bound.min(self.max_size))
     }
 }
 
@@ -99,7 +99,7 @@ async fn step(site: &Site, keys: &Keys, mix: Mix, random: &mut SmallRng) {
     match chosen {
         Some(0) => drop(site.write(&key, size, None).await),
         Some(1) => drop(site.delete(&key).await),
-        Some(2) => drop(site.write(&key, PART + size, Some(PART)).await),
+        Some(2) => drop(site.write(&key, MIN_PART_SIZE + size, Some(MIN_PART_SIZE)).await),
         Some(3) => abandon(site, &key, size, random.random_bool(0.5)).await,
         Some(5) => observe_head(site, &key).await,
         Some(6) => list(site, keys).await,
@@ -122,23 +122,23 @@ async fn abandon(site: &Site, key: &str, size: u64, abort: bool) {
 
 async fn list(site: &Site, keys: &Keys) {
     // Listings are checked once writes have stopped. This one only adds load, and must not fail.
-    let mut retries = Retries::of(site, "list");
+    let mut retries = Retries::new(site, "list");
     let result = loop {
         let result = retries.client().list_page(keys.prefix(), Some("/"), None, 100).await;
-        if !retries.again(&result).await {
+        if !retries.should_retry(&result).await {
             break result;
         }
     };
     site.count("list", &result);
 }
 
-/// Lists all keys and judges the listing against what was written before and meanwhile.
+/// Lists all keys and checks the listing against earlier and concurrent writes.
 async fn list_checked(site: &Site, keys: &Keys) {
-    let mut retries = Retries::of(site, "list");
+    let mut retries = Retries::new(site, "list");
     let (start, result) = loop {
         let start = site.env.now();
         let result = retries.client().list_all(keys.prefix()).await;
-        if !retries.again(&result).await {
+        if !retries.should_retry(&result).await {
             break (start, result);
         }
     };

@@ -5,7 +5,7 @@ use crate::client::{Content, Effect, Error, Head, Payload, S3};
 use crate::history::{Generation, Outcome, State};
 use std::time::Duration;
 
-/// Before a read is tried again.
+/// The delay before a read is retried.
 const RETRY_PAUSE: Duration = Duration::from_millis(50);
 
 /// Name of the user metadata that carries the generation.
@@ -16,10 +16,10 @@ const ORIGIN: &str = "hayloft-origin";
 /// What a read found.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Observed {
-    /// This state, and its bytes are right.
+    /// The object was in this state, and its content was correct.
     State(State),
     /// Wrong bytes, or an object that claims no generation; noted as a violation.
-    Wrong,
+    WrongContent,
     /// The request failed; counted.
     Failed,
 }
@@ -32,7 +32,7 @@ fn outcome(result: &Result<(), Error>) -> Outcome {
     }
 }
 
-fn claimed(key: &str, head: &Head) -> Result<(Generation, Content), Error> {
+fn expected_content(key: &str, head: &Head) -> Result<(Generation, Content), Error> {
     let generation = head.metadata.get(GENERATION).and_then(|text| text.parse().ok());
     let generation =
         generation.ok_or_else(|| Error::WrongContent(format!("object without its metadata {GENERATION}")))?;
@@ -51,27 +51,27 @@ fn parse_origin(text: &str) -> Option<(Generation, String)> {
 
 /// Reads an object, checks its bytes, and records its state. After a connection error, it retries at the next gateway up to the site's limit.
 pub async fn observe(site: &Site, key: &str) -> Observed {
-    let mut retries = Retries::of(site, "get");
+    let mut retries = Retries::new(site, "get");
     let (start, mut state, result) = loop {
         let start = site.env.now();
         let mut state = State::Absent;
         let s3 = retries.client();
         let read = s3.get(key, |head| {
-            let (generation, content) = claimed(key, head)?;
+            let (generation, content) = expected_content(key, head)?;
             state = State::Present { generation, len: head.len };
             Ok(Some(content))
         });
         let result = read.await;
-        if !retries.again(&result).await {
+        if !retries.should_retry(&result).await {
             break (start, state, result);
         }
     };
     match result {
         Ok(_) => {}
         Err(error) if error.is_not_found() => state = State::Absent,
-        Err(Error::WrongContent(what)) => {
-            site.wrong_content(key, format!("{what}; the object claims to be {state:?}"));
-            return Observed::Wrong;
+        Err(Error::WrongContent(detail)) => {
+            site.wrong_content(key, format!("{detail}; the object claims to be {state:?}"));
+            return Observed::WrongContent;
         }
         Err(error) => {
             site.failed("get", &error);
@@ -87,28 +87,28 @@ pub async fn observe(site: &Site, key: &str) -> Observed {
 pub(super) struct Retries<'a> {
     site: &'a Site,
     operation: &'static str,
-    left: u32,
-    /// The gateway of the next try.
-    turn: usize,
+    remaining: u32,
+    /// The gateway of the next attempt.
+    gateway_index: usize,
 }
 
 impl<'a> Retries<'a> {
-    pub(super) fn of(site: &'a Site, operation: &'static str) -> Self {
-        Self { site, operation, left: site.read_retries, turn: site.s3.take_turn() }
+    pub(super) fn new(site: &'a Site, operation: &'static str) -> Self {
+        Self { site, operation, remaining: site.read_retries, gateway_index: site.s3.take_turn() }
     }
 
-    /// The client for the next try: each goes to another gateway.
+    /// The client for the next attempt: each goes to another gateway.
     pub(super) fn client(&mut self) -> S3 {
-        self.turn += 1;
-        self.site.s3.preferring(self.turn)
+        self.gateway_index += 1;
+        self.site.s3.preferring(self.gateway_index)
     }
 
-    /// Counts a broken connection and pauses, if another try is allowed.
-    pub(super) async fn again<T>(&mut self, result: &Result<T, Error>) -> bool {
+    /// Counts a broken connection and pauses, if another attempt is allowed.
+    pub(super) async fn should_retry<T>(&mut self, result: &Result<T, Error>) -> bool {
         match result {
-            Err(error @ (Error::Connect { .. } | Error::Transport { .. })) if self.left > 0 => {
+            Err(error @ (Error::Connect { .. } | Error::Transport { .. })) if self.remaining > 0 => {
                 self.site.failed(&format!("{} (tried again)", self.operation), error);
-                self.left -= 1;
+                self.remaining -= 1;
                 tokio::time::sleep(RETRY_PAUSE).await;
                 true
             }
@@ -117,18 +117,18 @@ impl<'a> Retries<'a> {
     }
 }
 
-/// Reads only the head and records what it claims.
+/// Sends a HEAD request, and records the state that its metadata reports.
 pub(super) async fn observe_head(site: &Site, key: &str) {
-    let mut retries = Retries::of(site, "head");
+    let mut retries = Retries::new(site, "head");
     let (start, result) = loop {
         let start = site.env.now();
         let result = retries.client().head(key).await;
-        if !retries.again(&result).await {
+        if !retries.should_retry(&result).await {
             break (start, result);
         }
     };
     let state = match result {
-        Ok(head) => match claimed(key, &head) {
+        Ok(head) => match expected_content(key, &head) {
             Ok((generation, _)) => State::Present { generation, len: head.len },
             Err(error) => return site.wrong_content(key, error.to_string()),
         },
@@ -167,7 +167,7 @@ impl Site {
             Err(error) if error.is_not_found() => return self.succeeded(),
             Err(error) => return self.failed("copy's source", &error),
         };
-        let Ok((source, _)) = claimed(from, &head) else {
+        let Ok((source, _)) = expected_content(from, &head) else {
             return self.wrong_content(from, "the source of a copy claims no generation".into());
         };
         let origin = head.metadata.get(ORIGIN).cloned();

@@ -1,4 +1,4 @@
-//! What every client of a workload shares.
+//! The context that all clients of a workload share.
 
 use crate::check::{Fault, Violation};
 use crate::client::S3;
@@ -24,13 +24,13 @@ impl fmt::Debug for Failure {
     }
 }
 
-/// What every client of a workload shares; cheap to clone.
+/// A workload's shared context: the S3 client, the history, counters and a stop signal. Cheap to clone.
 #[derive(Clone)]
 pub struct Site {
     pub env: Env,
     pub s3: S3,
     pub history: Arc<History>,
-    /// Wrong bytes seen while running.
+    /// Violations detected during the run.
     pub violations: Arc<Mutex<Vec<Violation>>>,
     /// Failed requests by operation and kind.
     pub failures: Arc<Mutex<BTreeMap<String, Failure>>>,
@@ -89,7 +89,7 @@ impl Site {
         }
     }
 
-    /// Notes wrong content.
+    /// Records a content mismatch as a violation.
     pub fn wrong_content(&self, key: &str, what: String) {
         self.violations.lock().push(Violation { key: key.to_owned(), what: Fault::Content(what) });
     }

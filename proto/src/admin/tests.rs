@@ -83,13 +83,13 @@ fn layout_history_round_trips_and_parses_without_extension_fields() {
 
 #[test]
 fn incomplete_or_contradictory_role_changes_are_rejected() {
-    for (change, wrong) in [
+    for (change, expected) in [
         (json!({"id": id()}), "or `remove: true`"),
         (json!({"id": id(), "remove": false}), "or `remove: true`"),
         (json!({"id": id(), "remove": true, "zone": "a"}), "cannot be combined"),
     ] {
         let error = serde_json::from_value::<RoleChange>(change).unwrap_err().to_string();
-        assert!(error.contains(wrong), "{error}");
+        assert!(error.contains(expected), "{error}");
     }
 }
 

@@ -8,15 +8,15 @@ use parking_lot::RwLock;
 use std::time::Duration;
 
 /// Caches the series of each peer and message, so that a call does not have to build their labels.
-pub(crate) struct Calls {
+pub(crate) struct CallRecorder {
     metrics: RpcMetrics,
     from: String,
-    of: RwLock<HashMap<(NodeId, &'static str), CallMetrics>>,
+    series: RwLock<HashMap<(NodeId, &'static str), CallMetrics>>,
 }
 
-impl Calls {
+impl CallRecorder {
     pub(crate) fn new(metrics: RpcMetrics, from: NodeId) -> Self {
-        Self { metrics, from: from.to_string(), of: RwLock::default() }
+        Self { metrics, from: from.to_string(), series: RwLock::default() }
     }
 
     /// Records a finished call. `label` names the peer at its first call; peers with the same label use the same series.
@@ -28,12 +28,12 @@ impl Calls {
         took: Duration,
         error: Option<&RpcError>,
     ) {
-        if let Some(metrics) = self.of.read().get(&(peer, message)) {
+        if let Some(metrics) = self.series.read().get(&(peer, message)) {
             return count(metrics, took, error);
         }
         let metrics = self.metrics.of(&self.from, &label(), message);
         count(&metrics, took, error);
-        self.of.write().insert((peer, message), metrics);
+        self.series.write().insert((peer, message), metrics);
     }
 }
 

@@ -19,13 +19,13 @@ pub(crate) fn is_contested(
     layout: &ActiveLayout,
     forced: &ActiveLayout,
 ) -> bool {
-    let remains = |node: &NodeId| !forced.has_role(*node) && may_be_up(pool, *node);
+    let is_excluded_and_up = |node: &NodeId| !forced.has_role(*node) && may_be_up(pool, *node);
     let has_quorum = |partition: usize| {
         let nodes = layout.read_set(Partition(partition as u16)).unwrap_or_default();
-        nodes.iter().filter(|node| remains(node)).count()
+        nodes.iter().filter(|node| is_excluded_and_up(node)).count()
             >= read_quorum(ConsistencyMode::Consistent, nodes.len())
     };
-    node_of_own_machine(pool).or(local_node).is_some_and(|node| layout.has_role(node) && remains(&node))
+    node_of_own_machine(pool).or(local_node).is_some_and(|node| layout.has_role(node) && is_excluded_and_up(&node))
         || (0..layout.current.partitions()).any(has_quorum)
 }
 

@@ -60,17 +60,17 @@ impl Cluster {
         {
             return Some("gives a role to a bridge");
         }
-        let is_split = is_forced_since(current.epoch, layout.epoch)
+        let is_split_brain = is_forced_since(current.epoch, layout.epoch)
             && !trust.has_bug(PlantedBug::FollowsForcedLayout)
             && (self.store.has_partitions()
                 || forced_layout::is_contested(&self.pool, self.colocated_node(), &current, layout));
-        is_split.then_some("was forced with `force-new-cluster` on another machine")
+        is_split_brain.then_some("was forced with `force-new-cluster` on another machine")
     }
 
     /// Stores and uses a layout that the caller has verified. Returns false if it was refused.
     pub(crate) async fn adopt(&self, layout: ActiveLayout) -> bool {
         if let Some(rejection_reason) = self.rejection_reason(&layout) {
-            if self.refused.swap(layout.epoch, Ordering::Relaxed) != layout.epoch {
+            if self.refused_epoch.swap(layout.epoch, Ordering::Relaxed) != layout.epoch {
                 tracing::error!(
                     epoch = layout.epoch,
                     "refusing a layout that {rejection_reason}; no data is dropped here. See `hayloft status`"

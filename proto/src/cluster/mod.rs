@@ -11,7 +11,7 @@ pub(crate) mod forced_layout;
 mod learn;
 pub mod releases;
 
-use crate::cluster::call_metrics::Calls;
+use crate::cluster::call_metrics::CallRecorder;
 use crate::cluster::releases::Releases;
 use crate::error::{RemoteCode, RpcError};
 use crate::message::block::TRANSFERS;
@@ -54,10 +54,10 @@ const HEDGE_MIN: Duration = Duration::from_millis(10);
 const HEDGE_MAX: Duration = Duration::from_millis(500);
 
 /// How long a slow node is ranked last if it sends traffic but answers no call. Its disk may be hanging.
-const SUSPECT_FOR: Duration = Duration::from_secs(1);
+const SUSPECT_DURATION: Duration = Duration::from_secs(1);
 
 /// Round-trip times below this count as equally near.
-pub(crate) const NEAR: Duration = Duration::from_millis(3);
+pub(crate) const NEAR_RTT: Duration = Duration::from_millis(3);
 
 /// The extra hedge delay of a block: a seek on a busy disk, or a megabyte on a link of 50 Mbit/s.
 const BULK_HEDGE_MARGIN: Duration = Duration::from_millis(200);
@@ -108,7 +108,7 @@ pub struct Cluster {
     /// For each outdated node, the epoch that it was last sent, and when.
     layouts_sent: Mutex<BTreeMap<NodeId, (u64, Duration)>>,
     /// The last forced epoch that was refused and logged.
-    refused: AtomicU64,
+    refused_epoch: AtomicU64,
     /// Counts the layouts that were refused for their signature or age.
     unverified: watch::Sender<u64>,
     releases: Releases,
@@ -116,7 +116,7 @@ pub struct Cluster {
     epochs: watch::Sender<u64>,
     planted: OnceLock<PlantedBugs>,
     call_hook: OnceLock<CallHook>,
-    calls: OnceLock<Calls>,
+    calls: OnceLock<CallRecorder>,
     sealer: Sealer,
 }
 
@@ -139,7 +139,7 @@ impl Cluster {
             store,
             suspects: Mutex::default(),
             layouts_sent: Mutex::default(),
-            refused: AtomicU64::new(0),
+            refused_epoch: AtomicU64::new(0),
             unverified: watch::Sender::default(),
             releases: Releases::default(),
             planted: OnceLock::new(),
@@ -168,7 +168,7 @@ impl Cluster {
 
     /// Starts recording call metrics. Only the first call has an effect.
     pub fn observe(&self, metrics: RpcMetrics) {
-        let _ = self.calls.set(Calls::new(metrics, self.pool.local_id()));
+        let _ = self.calls.set(CallRecorder::new(metrics, self.pool.local_id()));
     }
 
     /// For the simulator. Only the first call has an effect.
@@ -215,7 +215,7 @@ impl Cluster {
             return Ok(());
         }
         let has_role = |node| self.layout.load().has_role(node);
-        let members = self.releases.lacking(capability, self.pool.local_id(), has_role);
+        let members = self.releases.members_lacking(capability, self.pool.local_id(), has_role);
         if members.is_empty() {
             Ok(())
         } else {
@@ -325,7 +325,7 @@ impl Cluster {
                 Err(error)
             }
             Err(error @ RpcError::Remote { code: RemoteCode::NoSpace, .. }) => {
-                self.pool.meter(node).full.touch();
+                self.pool.meter(node).last_no_space.touch();
                 Err(error)
             }
             Err(error) => Err(error),
@@ -463,7 +463,7 @@ impl Cluster {
         nodes.sort_by_cached_key(|node| {
             let mut preference = self.preference(*node);
             if *node != self.pool.local_id() {
-                preference.round_trip = preference.round_trip.max(NEAR);
+                preference.round_trip = preference.round_trip.max(NEAR_RTT);
             }
             (preference, Hash::of(&[node.0, place.0].concat()))
         });
@@ -495,7 +495,7 @@ impl Cluster {
         }
     }
 
-    /// Marks `node` as slow. It is ranked last until it answers a call, or until it has sent other traffic and `SUSPECT_FOR` has passed. Traffic
+    /// Marks `node` as slow. It is ranked last until it answers a call, or until it has sent other traffic and `SUSPECT_DURATION` has passed. Traffic
     /// alone is not enough, because it shows only that the link works, and a disk may be hanging.
     pub fn suspect(&self, node: NodeId) {
         self.suspects.lock().insert(node, self.env.now());
@@ -505,7 +505,7 @@ impl Cluster {
         let mut suspects = self.suspects.lock();
         let Some(since) = suspects.get(&node).copied() else { return false };
         let after = |event: Option<Duration>| event.is_some_and(|event| event > since);
-        let has_expired = self.env.now().saturating_sub(since) > SUSPECT_FOR;
+        let has_expired = self.env.now().saturating_sub(since) > SUSPECT_DURATION;
         if after(stats.last_answer) || after(stats.last_received) && has_expired {
             suspects.remove(&node);
             return false;

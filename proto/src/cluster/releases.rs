@@ -13,7 +13,7 @@ use std::net::SocketAddr;
 const PROTOCOLS: &[(u16, Release)] = &[(1, Release(0, 1)), (2, Release(0, 3)), (3, Release(0, 4))];
 
 /// Whether every program that speaks this protocol is of `release` or later.
-fn implies(protocol: u16, release: Release) -> bool {
+fn protocol_implies_release(protocol: u16, release: Release) -> bool {
     PROTOCOLS.iter().any(|(version, first)| *version <= protocol && *first >= release)
 }
 
@@ -58,7 +58,7 @@ impl Releases {
 
     /// Whether this gateway is connected to this storage node, and is too old for a capability.
     pub fn gateway_lacks(&self, id: NodeId, capability: Capability) -> bool {
-        self.0.lock().connected.values().any(|old| old.id == id && !implies(old.protocol, capability.since()))
+        self.0.lock().connected.values().any(|old| old.id == id && !protocol_implies_release(old.protocol, capability.since()))
     }
 
     /// The old gateways that are connected to this storage node, each once.
@@ -85,7 +85,7 @@ impl Releases {
     }
 
     /// The members that are known to lack a capability. Only storage nodes with a role count; `local` is this member.
-    pub(crate) fn lacking(
+    pub(crate) fn members_lacking(
         &self,
         capability: Capability,
         local: NodeId,
@@ -106,7 +106,7 @@ impl Releases {
             let reported = state.reported.iter().flat_map(|(node, all)| all.iter().map(|old| (*node, old)));
             let mut hosts = BTreeMap::new();
             for (node, old) in state.connected.values().map(|old| (local, old)).chain(reported) {
-                if implies(old.protocol, since) {
+                if protocol_implies_release(old.protocol, since) {
                     continue;
                 }
                 // A node on the gateway's own machine knows its name, which is better than an address.
@@ -146,8 +146,8 @@ mod tests {
         id
     }
 
-    fn lacking(releases: &Releases, capability: Capability) -> Vec<OldMember> {
-        releases.lacking(capability, LOCAL, |_| true)
+    fn members_lacking(releases: &Releases, capability: Capability) -> Vec<OldMember> {
+        releases.members_lacking(capability, LOCAL, |_| true)
     }
 
     #[test]
@@ -162,17 +162,17 @@ mod tests {
     #[test]
     fn only_nodes_that_have_a_role_and_are_known_to_be_old_block() {
         let releases = Releases::default();
-        assert!(Capability::ALL.iter().all(|capability| lacking(&releases, *capability).is_empty()));
+        assert!(Capability::ALL.iter().all(|capability| members_lacking(&releases, *capability).is_empty()));
         node(&releases, 1, "0.3.0");
         node(&releases, 2, "unknown");
         let id = node(&releases, 3, "0.2.1");
         let old = [OldMember::Node { id, host: "host3".into(), version: "0.2.1".into() }];
-        assert_eq!(lacking(&releases, Capability::BucketSettings), []);
-        assert_eq!(lacking(&releases, Capability::ForgetNode), old);
-        assert_eq!(lacking(&releases, Capability::ExtendedPolicies), old);
-        assert_eq!(releases.lacking(Capability::ForgetNode, LOCAL, |node| node != id), []);
+        assert_eq!(members_lacking(&releases, Capability::BucketSettings), []);
+        assert_eq!(members_lacking(&releases, Capability::ForgetNode), old);
+        assert_eq!(members_lacking(&releases, Capability::ExtendedPolicies), old);
+        assert_eq!(releases.members_lacking(Capability::ForgetNode, LOCAL, |node| node != id), []);
         node(&releases, 3, "0.3.0");
-        assert_eq!(lacking(&releases, Capability::ForgetNode), []);
+        assert_eq!(members_lacking(&releases, Capability::ForgetNode), []);
     }
 
     #[test]
@@ -181,7 +181,7 @@ mod tests {
         releases.gateway_connected(0, GATEWAY, 2, "192.0.2.9:1");
         for (capability, lacks) in [(Capability::ChangeFeed, false), (Capability::TargetOptions, true)] {
             assert_eq!(releases.gateway_lacks(GATEWAY, capability), lacks);
-            assert_eq!(lacking(&releases, capability).len(), usize::from(lacks));
+            assert_eq!(members_lacking(&releases, capability).len(), usize::from(lacks));
         }
     }
 
@@ -192,13 +192,13 @@ mod tests {
         releases.gateway_connected(1, GATEWAY, 1, "192.0.2.9:1");
         releases.gateway_connected(2, GATEWAY, 1, "[::ffff:192.0.2.9]:2");
         assert_eq!(releases.connected_gateways().len(), 1);
-        assert_eq!(lacking(&releases, Capability::ForgetNode), []);
+        assert_eq!(members_lacking(&releases, Capability::ForgetNode), []);
         for connection in [1, 2] {
             let old = OldMember::Gateway { id: GATEWAY, host: "192.0.2.9".into() };
-            assert_eq!(lacking(&releases, Capability::OriginOptions), [old]);
+            assert_eq!(members_lacking(&releases, Capability::OriginOptions), [old]);
             releases.disconnected(connection);
         }
-        assert_eq!(lacking(&releases, Capability::OriginOptions), []);
+        assert_eq!(members_lacking(&releases, Capability::OriginOptions), []);
     }
 
     #[test]
@@ -211,11 +211,11 @@ mod tests {
             releases.record_gateways(id, vec![seen(address)]);
         }
         let old = OldMember::Gateway { id: GATEWAY, host: "host2".into() };
-        assert_eq!(lacking(&releases, Capability::ExtendedPolicies), [old]);
+        assert_eq!(members_lacking(&releases, Capability::ExtendedPolicies), [old]);
         for id in nodes {
-            assert_eq!(lacking(&releases, Capability::ExtendedPolicies).len(), 1);
+            assert_eq!(members_lacking(&releases, Capability::ExtendedPolicies).len(), 1);
             releases.record_gateways(id, Vec::new());
         }
-        assert_eq!(lacking(&releases, Capability::ExtendedPolicies), []);
+        assert_eq!(members_lacking(&releases, Capability::ExtendedPolicies), []);
     }
 }

@@ -164,16 +164,16 @@ fn try_clone(request: &Request<Body>) -> Option<Request<Body>> {
 
 fn tls_failure(error: &io::Error, advice: &str) -> String {
     match error.get_ref().and_then(|inner| inner.downcast_ref()) {
-        Some(rustls::Error::InvalidCertificate(why)) => {
+        Some(rustls::Error::InvalidCertificate(cause)) => {
             // rustls has no text for some reasons, and prints their fields instead.
-            let why = why.to_string();
-            let why = why.split_once(" {").map_or(why.as_str(), |(name, _)| name);
-            let why =
-                match why.strip_prefix("Other(OtherError(").map_or(why, |name| name.trim_end_matches(')')) {
+            let cause = cause.to_string();
+            let cause = cause.split_once(" {").map_or(cause.as_str(), |(name, _)| name);
+            let cause =
+                match cause.strip_prefix("Other(OtherError(").map_or(cause, |name| name.trim_end_matches(')')) {
                     "CaUsedAsEndEntity" => "it is a CA certificate, which a server cannot use as its own",
-                    why => why,
+                    cause => cause,
                 };
-            format!("its certificate is not trusted ({why}). {advice}")
+            format!("its certificate is not trusted ({cause}). {advice}")
         }
         Some(rustls::Error::InvalidMessage(_)) => {
             "it does not use TLS: use http://, or the port that has a certificate".into()
@@ -372,10 +372,10 @@ mod tests {
         assert_eq!(address("https://s3.example.org"), Some(("s3.example.org:443".into(), String::new())));
         assert_eq!(address(" HTTP://10.0.0.1:9000/a/ "), Some(("10.0.0.1:9000".into(), "/a".into())));
         assert_eq!(address("http://[::1]"), Some(("[::1]:80".into(), String::new())));
-        for wrong in
+        for invalid in
             ["example.org", "ftp://example.org", "https://", "https://a b", "https://a@b", "http://a/?b"]
         {
-            assert_eq!(address(wrong), None, "{wrong}");
+            assert_eq!(address(invalid), None, "{invalid}");
         }
     }
 
@@ -410,11 +410,11 @@ mod tests {
 
     #[test]
     fn a_certificate_error_is_named_without_its_fields() {
-        let why = rustls::CertificateError::UnsupportedSignatureAlgorithmForPublicKeyContext {
+        let cause = rustls::CertificateError::UnsupportedSignatureAlgorithmForPublicKeyContext {
             signature_algorithm_id: vec![6],
             public_key_algorithm_id: vec![8],
         };
-        let text = tls_failure(&io::Error::other(rustls::Error::InvalidCertificate(why)), "Set a CA");
+        let text = tls_failure(&io::Error::other(rustls::Error::InvalidCertificate(cause)), "Set a CA");
         assert!(text.ends_with("). Set a CA") && !text.contains('{'), "{text}");
     }
 }

@@ -50,25 +50,25 @@ pub(super) fn client_config(
     exact_match: ExactMatch,
 ) -> Result<Arc<ClientConfig>, InvalidCertificates> {
     let invalid = |error: &dyn std::error::Error| InvalidCertificates { reason: error.to_string() };
-    let given: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(pem).collect();
-    let given = given.map_err(|error| invalid(&error))?;
-    if given.is_empty() {
+    let configured: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(pem).collect();
+    let configured = configured.map_err(|error| invalid(&error))?;
+    if configured.is_empty() {
         return Err(InvalidCertificates { reason: "it contains no certificate".into() });
     }
-    for certificate in &given {
+    for certificate in &configured {
         roots.add(certificate.clone()).map_err(|error| invalid(&error))?;
     }
-    Ok(config(roots, given, exact_match))
+    Ok(config(roots, configured, exact_match))
 }
 
 fn config(
     roots: RootCertStore,
-    given: Vec<CertificateDer<'static>>,
+    configured: Vec<CertificateDer<'static>>,
     exact_match: ExactMatch,
 ) -> Arc<ClientConfig> {
     let builder = ClientConfig::builder();
     let algorithms = builder.crypto_provider().signature_verification_algorithms;
-    let verifier = Verifier { roots, given, exact_match, algorithms };
+    let verifier = Verifier { roots, configured, exact_match, algorithms };
     Arc::new(builder.dangerous().with_custom_certificate_verifier(Arc::new(verifier)).with_no_client_auth())
 }
 
@@ -76,7 +76,7 @@ fn config(
 #[derive(Debug)]
 struct Verifier {
     roots: RootCertStore,
-    given: Vec<CertificateDer<'static>>,
+    configured: Vec<CertificateDer<'static>>,
     exact_match: ExactMatch,
     algorithms: WebPkiSupportedAlgorithms,
 }
@@ -90,8 +90,8 @@ impl ServerCertVerifier for Verifier {
         _ocsp_response: &[u8],
         now: UnixTime,
     ) -> Result<ServerCertVerified, Error> {
-        let is_given = self.given.iter().any(|given| given == end_entity);
-        if is_given && self.exact_match == ExactMatch::Pinned {
+        let is_configured = self.configured.iter().any(|configured| configured == end_entity);
+        if is_configured && self.exact_match == ExactMatch::Pinned {
             return Ok(ServerCertVerified::assertion());
         }
         let parsed = ParsedCertificate::try_from(end_entity)?;
@@ -100,7 +100,7 @@ impl ServerCertVerifier for Verifier {
         {
             // "CA used as a server certificate" arrives as `Other`. rustls checks the validity period before raising either of these errors.
             Err(Error::InvalidCertificate(CertificateError::Other(_) | CertificateError::UnknownIssuer))
-                if is_given => {}
+                if is_configured => {}
             result => result?,
         }
         verify_server_name(&parsed, server_name)?;

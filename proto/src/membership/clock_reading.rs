@@ -3,13 +3,13 @@
 use hayloft_common::env::Env;
 
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Reading {
+pub(super) struct ClockReading {
     pub(super) ahead_ms: i64,
     /// The peer's time when the local monotonic clock was zero. Unlike `ahead_ms`, it stays valid if the local wall clock jumps.
     pub(super) origin_ms: u64,
 }
 
-impl Reading {
+impl ClockReading {
     pub(super) fn new(env: &Env, wall_ms: u64) -> Self {
         Self {
             ahead_ms: wall_ms.cast_signed().saturating_sub(env.wall_millis().cast_signed()),

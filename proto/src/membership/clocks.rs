@@ -11,35 +11,35 @@ use std::collections::BTreeMap;
 const MIN_VALID_TIME_MS: u64 = 1_796_083_200_000;
 
 /// Clock disagreement up to this size (such as a wrong time zone) is tolerated: it is within the precision of retention and lifecycle rules.
-const MAX_TIE_MS: u64 = 86_400_000;
+const MAX_DISAGREEMENT_MS: u64 = 86_400_000;
 
 impl Membership {
     /// How far the cluster's time is ahead of this member's clock, in milliseconds. It is an estimate, for signatures and `Last-Modified`: a
     /// gateway with an unset clock would otherwise reject every valid request. The order of writes does not depend on it, and deletions use
     /// [`Membership::confirmed_time_ms`].
     pub fn clock_offset_ms(&self) -> i64 {
-        nearest(self.middle_offsets())
+        nearest(self.median_offsets())
     }
 
     /// Whether the nodes' clocks are evenly split and far apart, so that the cluster's time is only a guess.
     pub fn is_time_disputed(&self) -> bool {
-        let [upper, lower] = self.middle_offsets();
-        upper.abs_diff(lower) > MAX_TIE_MS
+        let [upper, lower] = self.median_offsets();
+        upper.abs_diff(lower) > MAX_DISAGREEMENT_MS
     }
 
-    fn middle_offsets(&self) -> [i64; 2] {
+    fn median_offsets(&self) -> [i64; 2] {
         let layout = self.cluster.layout();
-        let counts = |node: NodeId| {
+        let is_voter = |node: NodeId| {
             layout.is_empty() && !self.cluster.pool().trust().is_bridge(node) || layout.has_role(node)
         };
         let mut offsets: Vec<i64> = self
             .clocks
             .lock()
             .iter()
-            .filter(|(node, _)| counts(**node))
-            .map(|(_, read)| read.ahead_ms)
+            .filter(|(node, _)| is_voter(**node))
+            .map(|(_, reading)| reading.ahead_ms)
             .collect();
-        if self.me.is_some() && counts(self.cluster.pool().local_id()) {
+        if self.local_state.is_some() && is_voter(self.cluster.pool().local_id()) {
             offsets.push(0);
         }
         medians(self.cluster.env().wall_millis(), offsets)
@@ -50,13 +50,13 @@ impl Membership {
     pub fn confirmed_time_ms(&self) -> Option<u64> {
         let (env, own) = (self.cluster.env(), self.cluster.pool().local_id());
         let mut voters = self.cluster.layout().storage_nodes();
-        if self.me.is_some() && self.is_sparse() {
+        if self.local_state.is_some() && self.is_sparse() {
             let overlay = self.overlay.lock();
             voters.retain(|node| *node == own || overlay.partners.contains(node));
         }
         let (clocks, uptime_ms) = (self.clocks.lock(), env.now().as_millis() as u64);
         let time = |node: &NodeId| {
-            let reported = clocks.get(node).map(|read| read.origin_ms.saturating_add(uptime_ms));
+            let reported = clocks.get(node).map(|reading| reading.origin_ms.saturating_add(uptime_ms));
             if *node == own { Some(env.wall_millis()) } else { reported }
         };
         let times: Vec<u64> = voters.iter().filter_map(time).collect();
@@ -69,7 +69,7 @@ impl Membership {
     /// How far each storage node's clock is ahead of the cluster's time, in milliseconds.
     pub fn clocks(&self) -> BTreeMap<NodeId, i64> {
         let ahead = self.clock_offset_ms();
-        self.clocks.lock().iter().map(|(node, read)| (*node, read.ahead_ms.saturating_sub(ahead))).collect()
+        self.clocks.lock().iter().map(|(node, reading)| (*node, reading.ahead_ms.saturating_sub(ahead))).collect()
     }
 }
 
@@ -106,13 +106,13 @@ mod tests {
     fn no_minority_of_clocks_confirms_a_future_time() {
         for voters in 1..=7_usize {
             for ahead in 0..=voters / 2 {
-                for right in 0..=voters - ahead {
-                    let times = [vec![NOW; right], vec![u64::MAX; ahead]].concat();
+                for correct in 0..=voters - ahead {
+                    let times = [vec![NOW; correct], vec![u64::MAX; ahead]].concat();
                     let expected = (times.len() > voters / 2).then_some(NOW);
                     assert_eq!(
                         reached_by_majority(times, voters),
                         expected,
-                        "{right} and {ahead} of {voters}"
+                        "{correct} and {ahead} of {voters}"
                     );
                 }
             }

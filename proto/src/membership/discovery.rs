@@ -10,7 +10,7 @@ use std::time::Duration;
 /// Backoff between attempts at an address where no node answers.
 const DIAL_BACKOFF: BackOff = BackOff { first: EAGER_INTERVAL, longest: INTERVAL };
 /// The interval between checks for a replacement node at a configured address whose node is down.
-const SUCCESSOR_INTERVAL: Duration = Duration::from_secs(15);
+const REPLACEMENT_CHECK_INTERVAL: Duration = Duration::from_secs(15);
 /// In a large cluster, a node dials its saved peers one at a time at this interval, starting after its own ID.
 const SAVED_PEER_STAGGER: Duration = Duration::from_millis(500);
 
@@ -23,10 +23,10 @@ impl Membership {
         let (own, saved) = (pool.local_id(), pool.trust().addresses());
         let count = saved.iter().filter(|(node, _)| **node != own).count();
         let own_index = saved.iter().filter(|(node, _)| **node < own).count();
-        let is_staggered = self.me.is_some() && count > pool.sparse().above;
+        let is_staggered = self.local_state.is_some() && count > pool.sparse().above;
         for (index, (node, addresses)) in saved.iter().filter(|(node, _)| **node != own).enumerate() {
-            let turn = if is_staggered { (index + count - own_index) % count } else { 0 };
-            let delay = SAVED_PEER_STAGGER * turn as u32;
+            let position = if is_staggered { (index + count - own_index) % count } else { 0 };
+            let delay = SAVED_PEER_STAGGER * position as u32;
             env.spawn("remembered peer", self.clone().dial_saved_peer(*node, addresses.clone(), delay));
         }
     }
@@ -37,7 +37,7 @@ impl Membership {
         let pool = self.cluster.pool();
         let mut node = self.find(&bootstrap).await;
         while bootstrap.id.is_none() && pool.trust().roster().is_some() {
-            tokio::time::sleep(self.jittered(SUCCESSOR_INTERVAL)).await;
+            tokio::time::sleep(self.jittered(REPLACEMENT_CHECK_INTERVAL)).await;
             if !pool.peer_stats(node).connected
                 && let Ok(found) = pool.dial_unknown(&bootstrap.addr).await
                 && self.gossip_at(found, &bootstrap.addr).await

@@ -60,7 +60,7 @@ impl Agreement {
         registers.retain(|node, _| voters.contains(node));
         let first = first_to_sign(&voters, &registers, &before).filter(|_| trust.saved_epoch() == 0);
         let held = held_by_majority(&roster, &voters, &registers, &before).into_iter().chain(first);
-        let found = held.max_by_key(|layout| layout.epoch).or_else(|| self.forced_here(&registers));
+        let found = held.max_by_key(|layout| layout.epoch).or_else(|| self.locally_forced_layout(&registers));
         let is_update =
             |layout: &ActiveLayout| layout.epoch > before.epoch || *layout == *before && !self.is_signed();
         if let Some(layout) =
@@ -72,7 +72,7 @@ impl Agreement {
     }
 
     /// A layout forced on this machine. It is trusted because a user who can run `force-new-cluster` here also administers this gateway.
-    fn forced_here<'a>(&self, registers: &'a Registers) -> Option<&'a ActiveLayout> {
+    fn locally_forced_layout<'a>(&self, registers: &'a Registers) -> Option<&'a ActiveLayout> {
         let cluster = self.cluster();
         let node = node_of_own_machine(cluster.pool()).or_else(|| cluster.colocated_node())?;
         let known = cluster.layout().epoch.max(cluster.pool().trust().saved_epoch()).max(1);

@@ -1,7 +1,7 @@
 //! Both sides of one gossip exchange. The caller chooses the format: full lists unless the digests match, or the changes after a cursor.
 
 use super::Membership;
-use super::clock_reading::Reading;
+use super::clock_reading::ClockReading;
 use super::journal::{Cursor, Entries};
 use crate::cluster::forced_layout;
 use crate::membership::one_way::Direction;
@@ -101,15 +101,15 @@ impl Membership {
 
     /// Synchronizes with a peer: one exchange, or two if the peer still lacks entries after the first. Returns whether it answered.
     pub(super) async fn exchange_with(&self, id: NodeId) -> bool {
-        self.exchange_once(id).await && (self.is_known_by(id) || self.exchange_once(id).await)
+        self.exchange_once(id).await && (self.is_peer_up_to_date(id) || self.exchange_once(id).await)
     }
 
     /// Whether a peer's last reply showed that it has all local entries. Earlier releases do not report this, and count as up to date.
-    fn is_known_by(&self, id: NodeId) -> bool {
+    fn is_peer_up_to_date(&self, id: NodeId) -> bool {
         if self.is_sparse() {
             return !self.needs_full_sync(id);
         }
-        let known = self.known_by.lock().get(&id).cloned().unwrap_or_default();
+        let known = self.peer_digests.lock().get(&id).cloned().unwrap_or_default();
         known.is_empty() || known == self.entries_unless_equal(&known).1
     }
 
@@ -149,7 +149,7 @@ impl Membership {
             let (entries, sent) = self.changes_for(id);
             (entries, sent.cursor.encode(), Some(sent))
         } else {
-            let last = self.known_by.lock().get(&id).cloned().unwrap_or_default();
+            let last = self.peer_digests.lock().get(&id).cloned().unwrap_or_default();
             let (entries, digest) = self.entries_unless_equal(&last);
             (entries, digest, None)
         };
@@ -187,9 +187,9 @@ impl Membership {
         if let Some(sent) = sent {
             self.advance_link(id, sent, &reply.known);
         }
-        self.known_by.lock().insert(id, std::mem::take(&mut reply.known));
+        self.peer_digests.lock().insert(id, std::mem::take(&mut reply.known));
         if reply.wall_ms > 0 {
-            self.clocks.lock().insert(id, Reading::new(self.cluster.env(), reply.wall_ms));
+            self.clocks.lock().insert(id, ClockReading::new(self.cluster.env(), reply.wall_ms));
         }
         // The roster comes before the layout, which may have a new signer.
         if reply.notices.roster != self.cluster.pool().trust().digest()

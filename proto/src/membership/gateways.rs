@@ -74,8 +74,8 @@ impl Directory {
 
 /// Merges samples of one gateway and keeps the newest [`MAX_SAMPLES`]. A sample is announced repeatedly while it grows, so the
 /// larger one is the later one.
-pub fn merge_samples(all: &mut TrafficSamples, more: TrafficSamples) {
-    for (step, sample) in more {
+pub fn merge_samples(all: &mut TrafficSamples, samples_to_add: TrafficSamples) {
+    for (step, sample) in samples_to_add {
         let known = all.entry(step).or_default();
         if known.requests <= sample.requests {
             *known = sample;

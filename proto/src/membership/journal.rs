@@ -30,7 +30,7 @@ impl Entry {
             Self::Progress(node, progress) => message::encode(&(node, progress)),
             Self::Forgotten(node, counter) => message::encode(&(node, counter)),
         };
-        number(&Hash::of(&encoded).0[..8])
+        read_be_u64(&Hash::of(&encoded).0[..8])
     }
 }
 
@@ -108,7 +108,7 @@ impl Journal {
         Entries::collect(self.entries.range(position.saturating_add(1)..).map(|(_, entry)| entry))
     }
 
-    pub(super) fn about(&self, node: NodeId) -> Entries {
+    pub(super) fn entries_for_node(&self, node: NodeId) -> Entries {
         let positions = self.positions.range((node, 0)..=(node, u8::MAX));
         Entries::collect(positions.filter_map(|(_, position)| self.entries.get(position)))
     }
@@ -140,16 +140,16 @@ impl Cursor {
     pub(super) fn decode(bytes: &[u8]) -> Option<Self> {
         let bytes: &[u8; Self::LENGTH] = bytes.try_into().ok()?;
         Some(Self {
-            journal: number(&bytes[..8]),
-            position: number(&bytes[8..16]),
-            digest: number(&bytes[16..24]),
+            journal: read_be_u64(&bytes[..8]),
+            position: read_be_u64(&bytes[8..16]),
+            digest: read_be_u64(&bytes[16..24]),
             is_bridged: bytes[24] != 0,
         })
     }
 }
 
 /// Reads up to eight big-endian bytes.
-fn number(bytes: &[u8]) -> u64 {
+fn read_be_u64(bytes: &[u8]) -> u64 {
     bytes.iter().fold(0, |high, byte| (high << 8) | u64::from(*byte))
 }
 
@@ -179,7 +179,7 @@ mod tests {
         journal.record(progress(7, 3));
         let changed = Entries::collect([progress(7, 3)].iter());
         assert_eq!(journal.after(read), changed);
-        assert_eq!(journal.about(NodeId([7; 32])), changed);
+        assert_eq!(journal.entries_for_node(NodeId([7; 32])), changed);
         assert_eq!(journal.after(0).progress.len(), 200);
         assert_eq!(journal.after(u64::MAX), Entries::default());
     }

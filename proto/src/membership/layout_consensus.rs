@@ -29,7 +29,7 @@ const DEADLINE: Duration = Duration::from_secs(10);
 /// The limit on rounds lost to competing proposers.
 const MAX_ROUNDS: u32 = 10;
 /// Backoff between rounds. The pause is random below this bound, because other proposers may be retrying too.
-const CONTENTION: BackOff =
+const CONTENTION_BACKOFF: BackOff =
     BackOff { first: Duration::from_millis(200), longest: Duration::from_millis(3200) };
 /// The limit on concurrent changes that [`Agreement::change`] rebases onto.
 const MAX_REBASES: usize = 10;
@@ -83,9 +83,9 @@ fn count_unverified(
     unknown: usize,
 ) -> Step {
     for (node, accepted, layout) in promises {
-        let is_real = promises.iter().any(|(other, _, same)| other != node && same == layout);
-        let step = if is_real || unknown == 0 || unknown + 1 < proposer.quorum() {
-            let accepted = is_real.then(|| (*accepted, layout.clone()));
+        let is_corroborated = promises.iter().any(|(other, _, same)| other != node && same == layout);
+        let step = if is_corroborated || unknown == 0 || unknown + 1 < proposer.quorum() {
+            let accepted = is_corroborated.then(|| (*accepted, layout.clone()));
             proposer.on_prepare(*node, proposer.ballot(), PrepareReply::Promise { accepted })
         } else {
             proposer.fail(*node)
@@ -157,21 +157,21 @@ impl Agreement {
         }
     }
 
-    /// Commits `wanted` as the epoch after `before`, and announces it. Returns the resulting layout: `wanted`, or a later one that includes it.
+    /// Commits `proposal` as the epoch after `before`, and announces it. Returns the resulting layout: `proposal`, or a later one that includes it.
     pub async fn agree(
         &self,
         before: &ActiveLayout,
-        wanted: ActiveLayout,
+        proposal: ActiveLayout,
     ) -> Result<ActiveLayout, AgreeError> {
         Box::pin(self.endorse()).await?;
         let env = self.cluster().env().clone();
-        let mut proposer = Proposer::new(before.clone(), wanted, env.random_u64())?;
+        let mut proposer = Proposer::new(before.clone(), proposal, env.random_u64())?;
         for round in 0..MAX_ROUNDS {
             if round > 0 {
-                tokio::time::sleep(CONTENTION.random(round, env.random_u64())).await;
+                tokio::time::sleep(CONTENTION_BACKOFF.random(round, env.random_u64())).await;
                 proposer.restart(env.random_u64());
             }
-            match self.one_round(&mut proposer).await {
+            match self.run_round(&mut proposer).await {
                 Step::Done { layout, won } => {
                     let trust = self.cluster().pool().trust();
                     let layout = if trust.gateway_key().is_some() {
@@ -194,7 +194,7 @@ impl Agreement {
     }
 
     /// Runs both phases once. Returns the step that ended the round.
-    async fn one_round(&self, proposer: &mut Proposer) -> Step {
+    async fn run_round(&self, proposer: &mut Proposer) -> Step {
         {
             let mut highest = self.membership.highest_round.lock();
             *highest = (proposer.epoch(), proposer.ballot().round).max(*highest);
@@ -339,8 +339,8 @@ impl Agreement {
             }
         };
         if tokio::time::timeout(ANNOUNCE_TIMEOUT, all).await.is_err() {
-            let rest = async move { while calls.next().await.is_some() {} };
-            self.cluster().env().spawn("layout news", rest);
+            let stragglers = async move { while calls.next().await.is_some() {} };
+            self.cluster().env().spawn("layout announcement", stragglers);
         }
     }
 }

@@ -59,7 +59,7 @@ const GOSSIP_GAP: Duration = Duration::from_millis(20);
 pub struct Membership {
     cluster: Arc<Cluster>,
     /// This member's own entries, if it is a storage node.
-    me: Option<Mutex<LocalState>>,
+    local_state: Option<Mutex<LocalState>>,
     bootstrap: Vec<Peer>,
     /// The configured address of each node. It is tried after those that the node advertises.
     configured: Mutex<BTreeMap<NodeId, String>>,
@@ -78,13 +78,13 @@ pub struct Membership {
     staged_digest: Mutex<Vec<u8>>,
     /// Mirrors `peers`, `acks` and `forgotten`, and is updated under their locks.
     journal: Mutex<Journal>,
-    journal_name: OnceLock<u64>,
+    journal_id: OnceLock<u64>,
     overlay: Mutex<Overlay>,
     /// The `known` field of each storage node's latest reply.
-    known_by: Mutex<BTreeMap<NodeId, Vec<u8>>>,
+    peer_digests: Mutex<BTreeMap<NodeId, Vec<u8>>>,
     /// The peers whose latest reply showed that they are in sync, with this member's state at that time.
     in_sync: Mutex<BTreeMap<NodeId, Snapshot>>,
-    clocks: Mutex<BTreeMap<NodeId, clock_reading::Reading>>,
+    clocks: Mutex<BTreeMap<NodeId, clock_reading::ClockReading>>,
     /// The `down_after` that each storage node has reported, or set for itself.
     down_after: Mutex<BTreeMap<NodeId, Duration>>,
     /// The latest epoch that this member has proposed, and its highest ballot round for it.
@@ -92,7 +92,7 @@ pub struct Membership {
     /// Asks for a round of gossip at once.
     gossip_now: Notify,
     /// Peers with an exchange in progress, and whether another is queued.
-    busy: Mutex<BTreeMap<NodeId, bool>>,
+    active_exchanges: Mutex<BTreeMap<NodeId, bool>>,
     /// Whether any peer has answered since the last round.
     answered: AtomicBool,
     started: Duration,
@@ -122,7 +122,7 @@ impl LocalState {
 impl Membership {
     pub fn new(
         cluster: Arc<Cluster>,
-        me: Option<PeerInfo>,
+        local_state: Option<PeerInfo>,
         bootstrap: Vec<Peer>,
         staged: StagedChanges,
     ) -> Arc<Self> {
@@ -134,7 +134,7 @@ impl Membership {
         Arc::new(Self {
             started: cluster.env().now(),
             cluster,
-            me: me.map(own),
+            local_state: local_state.map(own),
             bootstrap,
             configured: Mutex::new(configured),
             peers: Mutex::default(),
@@ -147,15 +147,15 @@ impl Membership {
             staged_digest: Mutex::new(staged_digest(&staged)),
             staged: Mutex::new(staged),
             journal: Mutex::default(),
-            journal_name: OnceLock::new(),
+            journal_id: OnceLock::new(),
             overlay: Mutex::default(),
-            known_by: Mutex::default(),
+            peer_digests: Mutex::default(),
             in_sync: Mutex::default(),
             clocks: Mutex::default(),
             down_after: Mutex::default(),
             highest_round: Mutex::default(),
             gossip_now: Notify::new(),
-            busy: Mutex::default(),
+            active_exchanges: Mutex::default(),
             answered: AtomicBool::new(false),
         })
     }
@@ -170,7 +170,7 @@ impl Membership {
     }
 
     fn with_own(&self, mut peers: Vec<PeerInfo>) -> Vec<PeerInfo> {
-        peers.extend(self.me.as_ref().map(|me| me.lock().info.clone()));
+        peers.extend(self.local_state.as_ref().map(|local_state| local_state.lock().info.clone()));
         peers.sort_by_key(|info| info.id);
         peers
     }
@@ -238,7 +238,7 @@ impl Membership {
     }
 
     fn record_exchange(&self, peer: NodeId, direction: Direction) {
-        let Some(me) = &self.me else { return };
+        let Some(local_state) = &self.local_state else { return };
         if !self.is_mutual(peer) || !self.one_way.lock().record(peer, direction, self.cluster.env().now()) {
             return;
         }
@@ -248,7 +248,7 @@ impl Membership {
                 "a peer reaches this node, but this node cannot reach it: forward its RPC port, or correct its rpc_public_addr"
             ),
             Direction::Outbound => tracing::warn!(
-                peer = %peer.short(), address = me.lock().info.addresses.join(", "),
+                peer = %peer.short(), address = local_state.lock().info.addresses.join(", "),
                 "this node reaches a peer, but the peer cannot reach this node: forward the RPC port, or correct rpc_public_addr"
             ),
         }
@@ -260,27 +260,27 @@ impl Membership {
         // Ignore nodes that were forced into a separate cluster: their progress refers to different layouts.
         let epoch = self.cluster.layout().epoch;
         acks.retain(|_, progress| !is_forced_since(epoch, progress.epoch));
-        if let Some(me) = &self.me {
-            let mut me = me.lock();
-            me.refresh(&self.cluster);
-            acks.insert(me.info.id, me.progress);
+        if let Some(local_state) = &self.local_state {
+            let mut local_state = local_state.lock();
+            local_state.refresh(&self.cluster);
+            acks.insert(local_state.info.id, local_state.progress);
         }
         acks
     }
 
     /// Sets this node's progress. A newly synced version is gossiped immediately, and anything else in the next round.
     pub fn set_progress(&self, synced: u64, partitions_left: u32, blocks_left: u64) {
-        let Some(me) = &self.me else { return };
-        let mut me = me.lock();
-        let mut now = Progress { synced, partitions_left, blocks_left, ..me.progress };
-        if now == me.progress {
+        let Some(local_state) = &self.local_state else { return };
+        let mut local_state = local_state.lock();
+        let mut updated = Progress { synced, partitions_left, blocks_left, ..local_state.progress };
+        if updated == local_state.progress {
             return;
         }
-        now.seq += 1;
-        now.signature = None;
-        let urgent = now.synced != me.progress.synced;
-        me.progress = now;
-        drop(me);
+        updated.seq += 1;
+        updated.signature = None;
+        let urgent = updated.synced != local_state.progress.synced;
+        local_state.progress = updated;
+        drop(local_state);
         self.progress_changes.send_modify(|count| *count += 1);
         if urgent {
             self.gossip_now();
@@ -336,12 +336,12 @@ impl Membership {
 
     /// Switches to a new incarnation, which must be durable and higher than any that peers know.
     pub fn renew(&self, incarnation: u64) {
-        let Some(me) = &self.me else { return };
-        let mut me = me.lock();
-        me.info.incarnation = incarnation;
-        me.info.signature = None;
-        me.progress = Progress { incarnation, ..Progress::default() };
-        drop(me);
+        let Some(local_state) = &self.local_state else { return };
+        let mut local_state = local_state.lock();
+        local_state.info.incarnation = incarnation;
+        local_state.info.signature = None;
+        local_state.progress = Progress { incarnation, ..Progress::default() };
+        drop(local_state);
         self.newer_incarnation.send_modify(|latest| {
             if *latest < incarnation {
                 *latest = 0;
@@ -381,8 +381,8 @@ impl Membership {
         let trust = self.cluster.pool().trust();
         for info in infos {
             let is_authentic = || trust.is_own_claim(info.id, &Claim::peer(info), info.signature);
-            if let Some(me) = self.me.as_ref().filter(|me| me.lock().info.id == info.id) {
-                if me.lock().info.incarnation < info.incarnation && is_authentic() {
+            if let Some(local_state) = self.local_state.as_ref().filter(|local_state| local_state.lock().info.id == info.id) {
+                if local_state.lock().info.incarnation < info.incarnation && is_authentic() {
                     self.record_newer_incarnation(info.incarnation);
                 }
                 continue;
@@ -405,7 +405,7 @@ impl Membership {
     /// A node's advertised addresses, then its configured one. This node's own are excluded, because two sites may use the same private address.
     fn addresses(&self, node: NodeId, reported: &[String]) -> Vec<String> {
         let configured = self.configured.lock().get(&node).cloned();
-        let own = self.me.as_ref().map(|me| me.lock().info.addresses.clone()).unwrap_or_default();
+        let own = self.local_state.as_ref().map(|local_state| local_state.lock().info.addresses.clone()).unwrap_or_default();
         let advertised = reported.iter().filter(|addr| !own.contains(addr)).cloned();
         advertised.chain(configured.filter(|addr| !reported.contains(addr))).collect()
     }
@@ -415,8 +415,8 @@ impl Membership {
         let trust = self.cluster.pool().trust();
         for (node, progress) in reported {
             let is_authentic = || trust.is_own_claim(*node, &Claim::progress(progress), progress.signature);
-            if let Some(me) = self.me.as_ref().filter(|me| me.lock().info.id == *node) {
-                if progress.is_newer_than(&me.lock().progress) && is_authentic() {
+            if let Some(local_state) = self.local_state.as_ref().filter(|local_state| local_state.lock().info.id == *node) {
+                if progress.is_newer_than(&local_state.lock().progress) && is_authentic() {
                     self.record_newer_incarnation(progress.incarnation);
                 }
                 continue;
@@ -438,7 +438,7 @@ impl Membership {
 
     /// Stops this storage node from serving, because a peer has shown that its metadata was rolled back.
     pub fn record_rollback(&self) {
-        if let Some(incarnation) = self.me.as_ref().map(|me| me.lock().info.incarnation) {
+        if let Some(incarnation) = self.local_state.as_ref().map(|local_state| local_state.lock().info.incarnation) {
             self.record_newer_incarnation(incarnation);
         }
     }
@@ -482,7 +482,7 @@ impl Membership {
         loop {
             // A wrong clock may have delayed a confirmation.
             self.accept_new_members();
-            for node in self.due(self.plan_round()) {
+            for node in self.due_peers(self.plan_round()) {
                 self.schedule_exchange(node);
             }
             let eager = !self.answered.swap(false, Ordering::Relaxed)
@@ -505,20 +505,20 @@ impl Membership {
 
     /// Starts an exchange with a peer, or queues one if another is in progress.
     fn schedule_exchange(self: &Arc<Self>, id: NodeId) {
-        let mut busy = self.busy.lock();
-        if let Some(again) = busy.get_mut(&id) {
-            *again = true;
+        let mut active_exchanges = self.active_exchanges.lock();
+        if let Some(is_queued) = active_exchanges.get_mut(&id) {
+            *is_queued = true;
             return;
         }
-        busy.insert(id, false);
-        drop(busy);
+        active_exchanges.insert(id, false);
+        drop(active_exchanges);
         let this = self.clone();
         self.cluster.env().spawn("gossip with a peer", async move {
             loop {
                 this.exchange_with(id).await;
-                let mut busy = this.busy.lock();
-                if busy.insert(id, false) != Some(true) {
-                    busy.remove(&id);
+                let mut active_exchanges = this.active_exchanges.lock();
+                if active_exchanges.insert(id, false) != Some(true) {
+                    active_exchanges.remove(&id);
                     return;
                 }
             }

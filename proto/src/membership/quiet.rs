@@ -30,19 +30,19 @@ impl Membership {
     }
 
     /// Those of the `planned` peers with which an exchange is due in this round.
-    pub(super) fn due(&self, mut planned: Vec<NodeId>) -> Vec<NodeId> {
+    pub(super) fn due_peers(&self, mut planned: Vec<NodeId>) -> Vec<NodeId> {
         if self.is_sparse() {
             return planned;
         }
         let (now, connected) = (self.snapshot(), self.connected_nodes());
-        let polled = connected.first().filter(|_| self.me.is_none());
+        let polled = connected.first().filter(|_| self.local_state.is_none());
         let one_way = self.one_way.lock();
         let mut in_sync = self.in_sync.lock();
         if !in_sync.is_empty() {
             // Count in-sync peers as having answered, so that skipping them is not mistaken for an outage.
             self.answered.store(true, Ordering::Relaxed);
         }
-        in_sync.retain(|peer, then| connected.contains(peer) && then.is_current(&now));
+        in_sync.retain(|peer, previous| connected.contains(peer) && previous.is_current(&now));
         planned.retain(|peer| {
             !in_sync.contains_key(peer) || polled == Some(peer) || one_way.is_unidirectional(*peer)
         });

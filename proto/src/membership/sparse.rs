@@ -17,11 +17,11 @@ const EXPLORE_INTERVAL: Duration = Duration::from_mins(1);
 /// The interval between updates of the progress counters that only operators read.
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(30);
 /// How long a node keeps connections to all others after a caller last reported that it needs a bridge.
-const BRIDGED_FOR: Duration = Duration::from_secs(30);
+const BRIDGED_TTL: Duration = Duration::from_secs(30);
 
 /// What a request contained, which is needed to interpret its reply.
 #[derive(Clone, Copy)]
-pub(super) struct Sent {
+pub(super) struct SentRequest {
     pub(super) cursor: Cursor,
     head: u64,
 }
@@ -51,24 +51,24 @@ impl Membership {
     pub(super) fn plan_round(&self) -> Vec<NodeId> {
         let (pool, now) = (self.cluster.pool(), self.cluster.env().now());
         let (others, is_sparse) = self.other_nodes();
-        pool.set_on_demand(is_sparse && self.me.is_some());
+        pool.set_on_demand(is_sparse && self.local_state.is_some());
         let mut overlay = self.overlay.lock();
         overlay.is_sparse = is_sparse;
         if !is_sparse {
             return others;
         }
         let (own, strides) = (pool.local_id(), pool.sparse().strides);
-        let replaces = !pool.trust().has_bug(PlantedBug::NeighboursNotReplaced);
-        let partners = neighbours(own, &others, strides, |node| replaces && overlay.silent.contains(&node));
+        let uses_substitutes = !pool.trust().has_bug(PlantedBug::NeighboursNotReplaced);
+        let partners = neighbours(own, &others, strides, |node| uses_substitutes && overlay.silent.contains(&node));
         overlay.mutual = neighbours(own, &others, strides, |_| false);
         overlay.partners.clone_from(&partners);
         let is_sweep = now >= overlay.next_sweep;
         if is_sweep {
-            overlay.next_sweep = now + if self.me.is_some() { EXPLORE_INTERVAL } else { INTERVAL };
+            overlay.next_sweep = now + if self.local_state.is_some() { EXPLORE_INTERVAL } else { INTERVAL };
         }
         let is_bridged = now < overlay.bridged_until;
         drop(overlay);
-        if self.me.is_none() {
+        if self.local_state.is_none() {
             return if is_sweep { others } else { partners.into_iter().collect() };
         }
         // Reports from former partners would never be refreshed.
@@ -81,7 +81,7 @@ impl Membership {
             }
         }
         let mut round = partners;
-        if is_sweep && replaces {
+        if is_sweep && uses_substitutes {
             round.extend(others.get(self.cluster.env().random_u64() as usize % others.len()).copied());
         }
         round.into_iter().collect()
@@ -95,7 +95,7 @@ impl Membership {
         nodes.retain(|(node, _)| !self.is_forgotten(*node));
         // After a restart the layout shows the cluster's size before gossip does.
         let with_role = self.cluster.layout().current.nodes.len();
-        let size = with_role.max(nodes.len() + usize::from(self.me.is_some()));
+        let size = with_role.max(nodes.len() + usize::from(self.local_state.is_some()));
         let is_large = size > self.cluster.pool().sparse().above && !nodes.is_empty();
         let is_sparse = is_large && nodes.iter().all(|(_, is_old)| !is_old);
         (nodes.into_iter().map(|(node, _)| node).collect(), is_sparse)
@@ -103,26 +103,26 @@ impl Membership {
 
     /// Brings the journal's entries about this node up to date.
     fn publish(&self) {
-        let Some(me) = &self.me else { return };
-        let (mut me, now) = (me.lock(), self.cluster.env().now());
-        me.refresh(&self.cluster);
+        let Some(local_state) = &self.local_state else { return };
+        let (mut local_state, now) = (local_state.lock(), self.cluster.env().now());
+        local_state.refresh(&self.cluster);
         let urgent_fields = |progress: &Progress| {
             (progress.incarnation, progress.epoch, progress.synced, progress.signature.is_some())
         };
         let mut overlay = self.overlay.lock();
         let is_due = overlay.published.is_none_or(|(last, at)| {
-            urgent_fields(&last) != urgent_fields(&me.progress) || now.saturating_sub(at) >= PROGRESS_INTERVAL
+            urgent_fields(&last) != urgent_fields(&local_state.progress) || now.saturating_sub(at) >= PROGRESS_INTERVAL
         });
         if is_due {
-            overlay.published = Some((me.progress, now));
+            overlay.published = Some((local_state.progress, now));
             let mut journal = self.journal.lock();
-            journal.record(Entry::Peer(me.info.clone()));
-            journal.record(Entry::Progress(me.info.id, me.progress));
+            journal.record(Entry::Peer(local_state.info.clone()));
+            journal.record(Entry::Progress(local_state.info.id, local_state.progress));
         }
     }
 
     /// The entries to send to `peer`. Until a reply shows whether it lacks any, only this node's own entries are sent.
-    pub(super) fn changes_for(&self, peer: NodeId) -> (Entries, Sent) {
+    pub(super) fn changes_for(&self, peer: NodeId) -> (Entries, SentRequest) {
         self.publish();
         let pool = self.cluster.pool();
         let is_bridged = pool.bridge_to(peer).is_some();
@@ -130,7 +130,7 @@ impl Membership {
         let journal = self.journal.lock();
         let mut cursor = Cursor { digest: journal.digest(), is_bridged, ..Cursor::default() };
         // A gateway calls all nodes. To avoid duplicates, it asks nodes that are not its partners only for their own entries.
-        let wants_own_entries_only = self.me.is_none() && !overlay.partners.contains(&peer);
+        let wants_own_entries_only = self.local_state.is_none() && !overlay.partners.contains(&peer);
         let entries = if wants_own_entries_only {
             cursor.position = Cursor::OWN_ENTRIES;
             Entries::default()
@@ -138,9 +138,9 @@ impl Membership {
             (cursor.journal, cursor.position) = (link.journal, link.pulled);
             journal.after(link.pushed)
         } else {
-            journal.about(pool.local_id())
+            journal.entries_for_node(pool.local_id())
         };
-        (entries, Sent { cursor, head: journal.head() })
+        (entries, SentRequest { cursor, head: journal.head() })
     }
 
     /// The entries for the reply to a request. Called after the request's entries were merged.
@@ -148,24 +148,24 @@ impl Membership {
         self.publish();
         let env = self.cluster.env();
         if requested.is_bridged {
-            self.overlay.lock().bridged_until = env.now() + BRIDGED_FOR;
+            self.overlay.lock().bridged_until = env.now() + BRIDGED_TTL;
         }
         // The journal ID is random, because a node restored from a backup reuses an incarnation. Never 0, which marks a first request.
-        let name = *self.journal_name.get_or_init(|| env.random_u64() | 1);
+        let journal_id = *self.journal_id.get_or_init(|| env.random_u64() | 1);
         let journal = self.journal.lock();
         let entries = if requested.digest == journal.digest() {
             Entries::default()
         } else if requested.position == Cursor::OWN_ENTRIES {
-            journal.about(self.cluster.pool().local_id())
+            journal.entries_for_node(self.cluster.pool().local_id())
         } else {
-            journal.after(if requested.journal == name { requested.position } else { 0 })
+            journal.after(if requested.journal == journal_id { requested.position } else { 0 })
         };
         let (position, digest) = (journal.head(), journal.digest());
-        (entries, Cursor { journal: name, position, digest, is_bridged: false })
+        (entries, Cursor { journal: journal_id, position, digest, is_bridged: false })
     }
 
     /// Records how far both sides have read. Called after the reply's entries were merged.
-    pub(super) fn advance_link(&self, peer: NodeId, sent: Sent, known: &[u8]) {
+    pub(super) fn advance_link(&self, peer: NodeId, sent: SentRequest, known: &[u8]) {
         let mut overlay = self.overlay.lock();
         let Some(reported) = Cursor::decode(known).filter(|_| sent.cursor.position != Cursor::OWN_ENTRIES)
         else {

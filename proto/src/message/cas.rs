@@ -120,8 +120,8 @@ fn seal_accept(accept: &AcceptRow, keys: &Keys) -> Result<Option<AcceptRow>, Cod
 /// Removes an `ETag` from the condition: it is a digest of the content, and storage nodes have no plaintext one to compare it with.
 #[expect(clippy::unnecessary_wraps, reason = "the signature of all sealing functions")]
 fn seal_prepare(prepare: &PrepareRow, keys: &Keys) -> Result<Option<PrepareRow>, CodecError> {
-    let hides = matches!(prepare.wanted, Wanted::Etag(_)) && !keys.has_bug(PlantedBug::EtagInCondition);
-    Ok(hides.then(|| PrepareRow { wanted: Wanted::Something, ..prepare.clone() }))
+    let hides_etag = matches!(prepare.wanted, Wanted::Etag(_)) && !keys.has_bug(PlantedBug::EtagInCondition);
+    Ok(hides_etag.then(|| PrepareRow { wanted: Wanted::Something, ..prepare.clone() }))
 }
 
 fn open_prepare(

@@ -50,9 +50,9 @@ mod tests {
         kinds: Vec<Kind<P>>,
         last: (bool, P),
         #[serde(default)]
-        more: Vec<String>,
+        added_list: Vec<String>,
         #[serde(default)]
-        still_more: Option<f64>,
+        added_option: Option<f64>,
     }
 
     fn current<P>(part: impl Fn(u8) -> P) -> Current<P> {
@@ -64,9 +64,9 @@ mod tests {
     #[test]
     fn fields_appended_by_a_later_release_are_skipped_at_every_depth() {
         let Current { parts, kinds, last } = current(|n| NewerPart(n, "text".into(), Some(vec![n; 3])));
-        let more = vec!["new".to_owned()];
-        let sent = encode(&Newer { parts, kinds, last, more, still_more: Some(1.5) });
-        assert_eq!(decode::<Current<Part>>("today", &sent).unwrap(), current(|n| Part(n, "text".into())));
+        let added_list = vec!["new".to_owned()];
+        let sent = encode(&Newer { parts, kinds, last, added_list, added_option: Some(1.5) });
+        assert_eq!(decode::<Current<Part>>("current", &sent).unwrap(), current(|n| Part(n, "text".into())));
     }
 
     #[test]
@@ -83,7 +83,7 @@ mod tests {
     fn fields_that_an_earlier_release_leaves_out_have_their_defaults() {
         let sent = encode(&current(|n| n));
         let Current { parts, kinds, last } = current(|n| n);
-        let read: Newer<u8> = decode("tomorrow", &sent).unwrap();
-        assert_eq!(read, Newer { parts, kinds, last, more: vec![], still_more: None });
+        let read: Newer<u8> = decode("newer", &sent).unwrap();
+        assert_eq!(read, Newer { parts, kinds, last, added_list: vec![], added_option: None });
     }
 }

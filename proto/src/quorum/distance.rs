@@ -1,7 +1,7 @@
 //! The network cost of a block transfer: whether it crosses the link, the round trip to the farthest node that it waits for, and which nodes
 //! have the shortest queue.
 
-use crate::cluster::{Cluster, NEAR};
+use crate::cluster::{Cluster, NEAR_RTT};
 use crate::message::Class;
 use crate::transport::flow_control::Direction;
 use crate::transport::flow_control::window::InFlight;
@@ -17,10 +17,10 @@ const NEGLIGIBLE_QUEUE: Duration = Duration::from_millis(250);
 const ASSUMED_RATE: f64 = 600_000.0;
 /// Extra time allowed while this site's link is saturated, because its router then delays and drops packets for all peers.
 const SATURATION_MARGIN: Duration = Duration::from_secs(2);
-/// A node that is still making progress counts as outrun if another site is this many times as fast.
-const OUTRUN_FACTOR: u32 = 4;
-/// No node is outrun sooner than this. Callers check at this interval.
-pub(crate) const OUTRUN_INTERVAL: Duration = Duration::from_millis(500);
+/// A node that is still making progress counts as lagging if another site is this many times as fast.
+const LAG_FACTOR: u32 = 4;
+/// No node counts as lagging sooner than this. Callers check at this interval.
+pub(crate) const LAG_CHECK_INTERVAL: Duration = Duration::from_millis(500);
 
 /// The round trip for `block`, without queues; zero while it is unknown. `None` if nearby nodes of this zone are enough.
 pub fn round_trip(cluster: &Cluster, block: &Hash, direction: Direction) -> Option<Duration> {
@@ -50,7 +50,7 @@ fn quorum_rtt(cluster: &Cluster, nodes: &[NodeId], needed: usize) -> Option<Dura
         let stats =
             Some(pool.peer_stats(*node)).filter(|stats| stats.connected && *node != pool.local_id())?;
         let round_trip = stats.min_rtt.unwrap_or_default();
-        let is_far = !stats.is_colocated && (round_trip >= NEAR || pool.flow().is_remote(*node));
+        let is_far = !stats.is_colocated && (round_trip >= NEAR_RTT || pool.flow().is_remote(*node));
         Some(is_far.then_some(round_trip))
     };
     let mut round_trips: Vec<Option<Duration>> = nodes.iter().filter_map(distance).collect();
@@ -103,7 +103,7 @@ pub(crate) fn is_detour(cluster: &Cluster, node: NodeId, choices: &[NodeId]) -> 
 
 /// Whether another site's transfers since `began` show that it would move the block several times faster than `node`. If so,
 /// the bottleneck is not the local link, which both use.
-pub(crate) fn is_outrun(
+pub(crate) fn is_lagging(
     cluster: &Cluster,
     node: NodeId,
     others: &[NodeId],
@@ -111,14 +111,14 @@ pub(crate) fn is_outrun(
     bytes: usize,
     began: Instant,
 ) -> bool {
-    if began.elapsed() < OUTRUN_INTERVAL {
+    if began.elapsed() < LAG_CHECK_INTERVAL {
         return false;
     }
     let pool = cluster.pool();
     let bytes = pool.meter(node).backlog(direction).ahead_of(began, bytes);
     let sites = others.iter().filter(|other| **other != node && pool.flow().is_remote(**other));
     let times = sites.filter_map(|other| pool.meter(*other).backlog(direction).time_since(began, bytes));
-    times.min().is_some_and(|time| began.elapsed() > time * OUTRUN_FACTOR + saturation_margin(cluster))
+    times.min().is_some_and(|time| began.elapsed() > time * LAG_FACTOR + saturation_margin(cluster))
 }
 
 fn saturation_margin(cluster: &Cluster) -> Duration {

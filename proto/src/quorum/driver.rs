@@ -5,7 +5,7 @@
 //! loop {
 //!     let mut attempt = driver.attempt();
 //!     attempt.call_all(nodes, message, body);
-//!     while let Some((node, reply)) = attempt.next(Wait::Fully).await { … count, and return at a quorum … }
+//!     while let Some((node, reply)) = attempt.next(Wait::UntilDeadline).await { … count, and return at a quorum … }
 //!     driver.retry(attempt, wanted).await?;
 //! }
 //! ```
@@ -72,7 +72,7 @@ impl Driver {
     }
 
     /// Moves the start of the retry window, for a write that was held back until `at`.
-    pub(super) fn count_from(&mut self, at: Duration) {
+    pub(super) fn restart_retry_window(&mut self, at: Duration) {
         self.began = at;
     }
 
@@ -93,14 +93,14 @@ impl Driver {
         if attempt.is_obsolete && !is_late {
             return if is_last { Err(QuorumError::LayoutChanging) } else { Ok(()) };
         }
-        if is_late || is_last || !(attempt.has_unready_node || self.reconnects(&attempt.errors).await) {
+        if is_late || is_last || !(attempt.has_unready_node || self.await_reconnect(&attempt.errors).await) {
             return Err(attempt.no_quorum(wanted));
         }
         tokio::time::sleep(NOT_READY_BACKOFF.wait(self.failed_attempts)).await;
         Ok(())
     }
 
-    async fn reconnects(&self, errors: &[(NodeId, RpcError)]) -> bool {
+    async fn await_reconnect(&self, errors: &[(NodeId, RpcError)]) -> bool {
         let nodes = unreachable(errors);
         !nodes.is_empty() && self.cluster.pool().reach(&nodes, RECONNECT_TIMEOUT).await
     }
@@ -110,15 +110,15 @@ impl Driver {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Wait {
     /// Until the calls reach their deadlines.
-    Fully,
+    UntilDeadline,
     /// As long as the called nodes usually take. For an outcome that further replies can only refine.
-    Briefly,
+    HedgeDelay,
     For(Duration),
 }
 
 impl Wait {
-    pub(super) fn fully_if(is_undecided: bool) -> Self {
-        if is_undecided { Self::Fully } else { Self::Briefly }
+    pub(super) fn until_deadline_if(is_undecided: bool) -> Self {
+        if is_undecided { Self::UntilDeadline } else { Self::HedgeDelay }
     }
 }
 
@@ -196,9 +196,9 @@ impl<R> Attempt<R> {
     /// The result of the next call that ends. `None` if none does within `wait`, or if the attempt [has finished](Attempt::is_finished).
     pub(super) async fn next(&mut self, wait: Wait) -> Option<(NodeId, Result<R, &RpcError>)> {
         let limit = match wait {
-            Wait::Fully => None,
+            Wait::UntilDeadline => None,
             // Doubled, because a write may take longer than the calls from which the hedge delay is estimated.
-            Wait::Briefly => Some(2 * self.hedge_delay(Class::Small)),
+            Wait::HedgeDelay => Some(2 * self.hedge_delay(Class::Small)),
             Wait::For(limit) => Some(limit),
         };
         let timeout = async {

@@ -94,8 +94,8 @@ pub async fn read_events(cluster: &Arc<Cluster>, read: ReadEvents) -> Result<Pag
         let mut pages = Vec::new();
         loop {
             let wait = match tracker.state() {
-                QuorumState::Pending => Wait::Fully,
-                QuorumState::Reached if !is_unanimous(&pages) => Wait::Briefly,
+                QuorumState::Pending => Wait::UntilDeadline,
+                QuorumState::Reached if !is_unanimous(&pages) => Wait::HedgeDelay,
                 QuorumState::Reached | QuorumState::Impossible => break,
             };
             match attempt.next(wait).await {
@@ -195,24 +195,24 @@ impl Watch {
             let request = AwaitChange { shard: *shard, watched: watched.clone(), seen };
             async move {
                 let reply = cluster.call(node, &request, Body::empty(), AWAIT_DEADLINE).await;
-                (node, reply.ok().map(|(now, _)| (now > seen).then_some(now)))
+                (node, reply.ok().map(|(current, _)| (current > seen).then_some(current)))
             }
         };
         let mut calls: FuturesUnordered<_> = nodes.iter().map(call).collect();
-        let mut quiet = 0;
+        let mut unchanged = 0;
         while let Some((node, reply)) = calls.next().await {
             match reply {
-                Some(Some(now)) => {
-                    seen.insert(node, now);
-                    return Wake::Changed(now);
+                Some(Some(current)) => {
+                    seen.insert(node, current);
+                    return Wake::Changed(current);
                 }
-                Some(None) => quiet += 1,
+                Some(None) => unchanged += 1,
                 None => {}
             }
-            if quiet >= quorum {
+            if unchanged >= quorum {
                 return Wake::Quiet;
             }
-            if quiet + calls.len() < quorum {
+            if unchanged + calls.len() < quorum {
                 break;
             }
         }

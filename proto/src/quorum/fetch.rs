@@ -10,7 +10,7 @@ use crate::error::{RemoteCode, RpcError};
 use crate::message::Message;
 use crate::message::block::GetBlock;
 use crate::quorum::calls::{self, Call};
-use crate::quorum::distance::{self, Cost, OUTRUN_INTERVAL, is_outrun, stall_timeout};
+use crate::quorum::distance::{self, Cost, LAG_CHECK_INTERVAL, is_lagging, stall_timeout};
 use crate::quorum::driver::{Driver, has_reconnected};
 use crate::quorum::error::QuorumError;
 use crate::transport::body::Body;
@@ -29,11 +29,11 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 /// The minimum stall in the middle of a block before another node is called. TCP needs this long to recover from several losses.
-const PAUSE_TIMEOUT: Duration = Duration::from_secs(2);
+const MIN_STALL_TIMEOUT: Duration = Duration::from_secs(2);
 const ONLY_A_FRAGMENT: &str = "it has only one fragment of the block";
 
 /// A valid reply, and the nodes that reported or returned a bad copy. The caller should notify those nodes.
-pub struct GoodReply<T> {
+pub struct ValidReply<T> {
     pub value: T,
     pub bad: Vec<NodeId>,
 }
@@ -61,7 +61,7 @@ pub async fn any<M: Message, T>(
     message: M,
     max_body: usize,
     check: impl Fn(&M::Reply, Bytes) -> Result<T, RpcError>,
-) -> Result<GoodReply<T>, QuorumError> {
+) -> Result<ValidReply<T>, QuorumError> {
     gather(cluster, (place, &[]), message, max_body.into(), |reply, body| check(reply, body).map(Some)).await
 }
 
@@ -73,7 +73,7 @@ pub async fn block<T, E: Display>(
     length: impl Into<Length>,
     own: Option<Bytes>,
     open: impl Fn(Bytes) -> Result<T, E>,
-) -> Result<GoodReply<T>, QuorumError> {
+) -> Result<ValidReply<T>, QuorumError> {
     block_with_fallback(cluster, (block, &[]), length, own, open).await
 }
 
@@ -84,7 +84,7 @@ pub async fn block_with_fallback<T, E: Display>(
     length: impl Into<Length>,
     own: Option<Bytes>,
     open: impl Fn(Bytes) -> Result<T, E>,
-) -> Result<GoodReply<T>, QuorumError> {
+) -> Result<ValidReply<T>, QuorumError> {
     let mut fragments: Vec<Bytes> = own.into_iter().collect();
     let check = |(): &(), body: Bytes| {
         if fragment::index_of(&body).is_none() {
@@ -114,7 +114,7 @@ async fn gather<M: Message, T>(
     message: M,
     length: Length,
     mut check: impl FnMut(&M::Reply, Bytes) -> Result<Option<T>, RpcError>,
-) -> Result<GoodReply<T>, QuorumError> {
+) -> Result<ValidReply<T>, QuorumError> {
     let (message, began, mut received) = (Arc::new(message), Instant::now(), 0);
     let in_flight = distance::admit(cluster, &place, Download, length.expected).await;
     let mut check = |reply: &M::Reply, body: Bytes| {
@@ -139,7 +139,7 @@ async fn call_replicas<M: Message, T>(
     message: &Arc<M>,
     length: Length,
     check: &mut impl FnMut(&M::Reply, Bytes) -> Result<Option<T>, RpcError>,
-) -> Result<GoodReply<T>, QuorumError> {
+) -> Result<ValidReply<T>, QuorumError> {
     let mut driver = Driver::for_read(cluster);
     loop {
         let mut attempt = driver.attempt();
@@ -168,10 +168,10 @@ async fn call_replicas<M: Message, T>(
             };
             pending_calls.retain(|request| request.node != node);
             match result.map(|(reply, body)| check(&reply, body)) {
-                Ok(Ok(Some(value))) => return Ok(GoodReply { value, bad }),
+                Ok(Ok(Some(value))) => return Ok(ValidReply { value, bad }),
                 Ok(Ok(None)) => {
                     attempt.reject(node, RpcError::remote(RemoteCode::NotFound, ONLY_A_FRAGMENT));
-                    spread(cluster, &place, &mut untried);
+                    order_by_hash(cluster, &place, &mut untried);
                     // Call another node unless one has begun to reply, so that the second fragment does not depend on a slow node alone.
                     needs_another =
                         pending_calls.iter().all(|request| request.head_received.last().is_none());
@@ -230,38 +230,38 @@ impl PendingCall {
         let meter = pool.meter(self.node);
         let timeout = stall_timeout(cluster, self.node, Download, bytes);
         if let Some(head_received) = self.head_received.last() {
-            return meter.progress.last().unwrap_or(head_received) + timeout.max(PAUSE_TIMEOUT);
+            return meter.progress.last().unwrap_or(head_received) + timeout.max(MIN_STALL_TIMEOUT);
         }
         let is_unmeasured = meter.backlog(Download).time_for(bytes).is_none();
         let progress = meter.progress.last().filter(|_| is_unmeasured && pool.flow().is_remote(self.node));
         progress.map_or(self.at, |at| at.clamp(self.at, self.at + CALL_DEADLINE)) + timeout
     }
 
-    fn is_outrun(&self, cluster: &Cluster, others: &[NodeId], bytes: usize) -> bool {
+    fn is_lagging(&self, cluster: &Cluster, others: &[NodeId], bytes: usize) -> bool {
         cluster.pool().flow().is_remote(self.node)
-            && is_outrun(cluster, self.node, others, Download, bytes, self.at)
+            && is_lagging(cluster, self.node, others, Download, bytes, self.at)
     }
 }
 
-/// Completes when each call is overdue, or outrun by one of `others`. A site that is outrun is then asked last for a while.
+/// Completes when each call is overdue, or lags far behind one of `others`. A lagging site is then asked last for a while.
 async fn until_overdue(cluster: &Cluster, pending_calls: &[PendingCall], others: &[NodeId], bytes: usize) {
     if others.is_empty() {
         return std::future::pending().await;
     }
-    let is_outrun = |request: &&PendingCall| request.is_outrun(cluster, others, bytes);
-    let in_time = || pending_calls.iter().filter(|request| !is_outrun(request));
-    while let Some(at) = in_time().map(|request| request.overdue_at(cluster, bytes)).max()
+    let is_lagging = |request: &&PendingCall| request.is_lagging(cluster, others, bytes);
+    let not_lagging = || pending_calls.iter().filter(|request| !is_lagging(request));
+    while let Some(at) = not_lagging().map(|request| request.overdue_at(cluster, bytes)).max()
         && at > Instant::now()
     {
-        tokio::time::sleep_until(at.min(Instant::now() + OUTRUN_INTERVAL)).await;
+        tokio::time::sleep_until(at.min(Instant::now() + LAG_CHECK_INTERVAL)).await;
     }
-    for request in pending_calls.iter().filter(is_outrun) {
+    for request in pending_calls.iter().filter(is_lagging) {
         cluster.pool().meter(request.node).backlog(Download).mark_overdue();
     }
 }
 
 /// Orders the nodes that are up by a per-block hash instead of by distance, best last, so that a download uses all their uplinks.
-fn spread(cluster: &Cluster, place: &Hash, nodes: &mut [NodeId]) {
+fn order_by_hash(cluster: &Cluster, place: &Hash, nodes: &mut [NodeId]) {
     nodes.sort_by_cached_key(|node| (!cluster.preference(*node).down, Hash::of(&[node.0, place.0].concat())));
 }
 
@@ -309,11 +309,11 @@ fn candidates(cluster: &Cluster, layout: &ActiveLayout, place: Hash) -> Option<V
     let mut nodes = layout.read_set(partition).ok()?;
     cluster.order_for(&place, &mut nodes);
     let others = layout.write_sets(partition).ok()?.into_iter().flatten();
-    let mut more: Vec<NodeId> = others.filter(|node| !nodes.contains(node)).collect();
-    more.sort();
-    more.dedup();
-    cluster.order_for(&place, &mut more);
-    nodes.extend(more);
+    let mut added_nodes: Vec<NodeId> = others.filter(|node| !nodes.contains(node)).collect();
+    added_nodes.sort();
+    added_nodes.dedup();
+    cluster.order_for(&place, &mut added_nodes);
+    nodes.extend(added_nodes);
     nodes.sort_by_key(|node| layout.read_layout().is_witness(*node));
     nodes.reverse();
     Some(nodes)

@@ -47,22 +47,22 @@ pub async fn write(
         let layout = cluster.layout();
         layout.has_shares(layout.partition_of(&place))
     };
-    let RefPurpose::New(class) = purpose else { return on_quorum(cluster, place, message, purpose).await };
+    let RefPurpose::New(class) = purpose else { return write_to_quorum(cluster, place, message, purpose).await };
     if cluster.has_bug(PlantedBug::ReferOnQuorum) {
-        return on_quorum(cluster, place, message, RefPurpose::Renewal).await;
+        return write_to_quorum(cluster, place, message, RefPurpose::Renewal).await;
     }
     if !has_shares() {
-        let missing = on_quorum(cluster, place, message.clone(), purpose).await?;
+        let missing = write_to_quorum(cluster, place, message.clone(), purpose).await?;
         // The write may have been retried under a newer layout.
         if !has_shares() {
             return Ok(missing);
         }
     }
-    with_shares(cluster, place, message, class).await
+    write_with_shares(cluster, place, message, class).await
 }
 
 /// Writes the references to a quorum, and returns the blocks that none of its nodes holds. For a renewal, holding a fragment is enough.
-async fn on_quorum(
+async fn write_to_quorum(
     cluster: &Arc<Cluster>,
     place: Hash,
     message: ReferBlocks,
@@ -81,7 +81,7 @@ async fn on_quorum(
     Ok(missing)
 }
 
-async fn with_shares(
+async fn write_with_shares(
     cluster: &Arc<Cluster>,
     place: Hash,
     message: ReferBlocks,
@@ -98,7 +98,7 @@ async fn with_shares(
         };
         loop {
             let wait = match tracker.state() {
-                QuorumState::Pending => Wait::Fully,
+                QuorumState::Pending => Wait::UntilDeadline,
                 QuorumState::Reached if !at_risk(&holdings).is_empty() => Wait::For(LAST_NODE_TIMEOUT),
                 QuorumState::Reached | QuorumState::Impossible => break,
             };
@@ -139,8 +139,8 @@ fn at_risk(
         let whole = set.iter().filter(|node| held(node) == Some(Share::Whole)).count();
         whole >= write_quorum(set.len()) || set.iter().all(has_share)
     };
-    let doubtful: BTreeSet<Hash> = holdings.values().flat_map(BTreeMap::keys).copied().collect();
-    doubtful.into_iter().filter(|block| !active.live().all(|layout| is_safe(layout, block))).collect()
+    let candidates: BTreeSet<Hash> = holdings.values().flat_map(BTreeMap::keys).copied().collect();
+    candidates.into_iter().filter(|block| !active.live().all(|layout| is_safe(layout, block))).collect()
 }
 
 #[cfg(test)]

@@ -14,12 +14,12 @@
 //! A node that is assigned no share of a block, such as a witness, is a *standby*: it gets only the reference, unless another node fails or
 //! is overdue.
 
-use crate::cluster::{Cluster, NEAR};
+use crate::cluster::{Cluster, NEAR_RTT};
 use crate::error::{RemoteCode, RpcError};
 use crate::message::block::{PassBlock, PutBlock, ReferBlocks};
 use crate::message::table::RowBytes;
 use crate::quorum::calls::{self, Call};
-use crate::quorum::distance::{self, OUTRUN_INTERVAL, is_detour, is_outrun, stall_timeout};
+use crate::quorum::distance::{self, LAG_CHECK_INTERVAL, is_detour, is_lagging, stall_timeout};
 use crate::quorum::driver::has_reconnected;
 use crate::quorum::error::QuorumError;
 use crate::quorum::fetch;
@@ -46,13 +46,13 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 /// With `auto`, smaller blocks are not relayed.
-const MIN_PLANNED_BYTES: usize = 64 << 10;
+const MIN_RELAY_BYTES: usize = 64 << 10;
 /// With `auto`, a block is relayed even without concurrent writes if uploading it takes longer than this.
-const SLOW_BLOCK: Duration = Duration::from_millis(100);
+const SLOW_UPLOAD_THRESHOLD: Duration = Duration::from_millis(100);
 /// The minimum time that the other nodes get before a standby is sent the block, because a standby has little space.
 const STANDBY_TIMEOUT: Duration = Duration::from_secs(2);
 /// How long a node is penalized after it declines to relay.
-const DECLINED_FOR: Duration = Duration::from_mins(1);
+const DECLINE_PENALTY_TTL: Duration = Duration::from_mins(1);
 
 /// Writes blocks, directly or through a relaying node.
 pub struct Relay {
@@ -164,13 +164,13 @@ impl Relay {
             let is_standby = |node: &NodeId| layout.target_share(*node, partition, class) == Share::Nothing;
             let (others, direct): (Vec<NodeId>, Vec<NodeId>) = set.iter().copied().partition(is_standby);
             if !others.is_empty() {
-                let is_prompt = |node: &NodeId| {
+                let is_responsive = |node: &NodeId| {
                     let pool = self.cluster.pool();
                     pool.peer_stats(*node).connected
                         && pool.meter(*node).backlog(Upload).overdue_at().is_none()
                 };
                 let is_quorum = direct.len() >= self.cluster.write_quorum(set.len());
-                let is_usable = is_quorum && direct.iter().all(is_prompt);
+                let is_usable = is_quorum && direct.iter().all(is_responsive);
                 return is_usable.then_some(Plan { epoch: layout.epoch, direct, relayer: None, others });
             }
         }
@@ -185,10 +185,10 @@ impl Relay {
         };
         let flow = self.cluster.pool().flow();
         let is_slow_link =
-            flow.limits().upload.is_some() || flow.window(Upload).time_for(bytes) > Some(SLOW_BLOCK);
+            flow.limits().upload.is_some() || flow.window(Upload).time_for(bytes) > Some(SLOW_UPLOAD_THRESHOLD);
         // A single block does not saturate a fast link, and the faster of two remote nodes replies sooner than one chosen in advance.
-        let is_alone = self.in_progress.load(Ordering::Relaxed) <= bytes;
-        if !always && (bytes < MIN_PLANNED_BYTES || is_alone && !is_slow_link) {
+        let is_only_upload = self.in_progress.load(Ordering::Relaxed) <= bytes;
+        if !always && (bytes < MIN_RELAY_BYTES || is_only_upload && !is_slow_link) {
             return None;
         }
         let mut direct = set.to_vec();
@@ -203,28 +203,28 @@ impl Relay {
             return None;
         }
         // Skip nodes whose relayed copy would go back to their own bridge, or cross this site's link again.
-        let far = preferences.iter().zip(&direct).position(|(s, node)| {
+        let relayer_index = preferences.iter().zip(&direct).position(|(s, node)| {
             s.is_other_zone
-                && (always || is_slow_link || s.round_trip >= NEAR)
+                && (always || is_slow_link || s.round_trip >= NEAR_RTT)
                 && !is_detour(&self.cluster, *node, set)
                 && self.cluster.pool().bridge_to(*node).is_none_or(|bridge| flow.is_remote(bridge))
         })?;
-        Some(Plan { epoch, relayer: Some(direct[far]), direct, others })
+        Some(Plan { epoch, relayer: Some(direct[relayer_index]), direct, others })
     }
 
     /// Extra bytes added to the queue estimate of a node that recently declined to relay, because its uplink may be slow. This shifts relaying to
     /// another site. The penalty is bounded because that site may be the bottleneck, and should get only as many blocks as it can accept without
     /// delaying the client.
     fn decline_penalty(&self, node: NodeId) -> usize {
-        let has_declined = self.declined.lock().get(&node).is_some_and(|at| at.elapsed() < DECLINED_FOR);
+        let has_declined = self.declined.lock().get(&node).is_some_and(|at| at.elapsed() < DECLINE_PENALTY_TTL);
         if has_declined { self.in_progress.load(Ordering::Relaxed) } else { 0 }
     }
 
     /// Whether the block upload to `node` has stalled, or is far slower than an upload to another replica would be.
     fn is_overdue(&self, node: NodeId, all: &[NodeId], bytes: usize, began: Instant) -> bool {
-        let moved_at = self.cluster.pool().meter(node).progress.last().map_or(began, |at| at.max(began));
-        moved_at.elapsed() >= stall_timeout(&self.cluster, node, Upload, bytes)
-            || is_outrun(&self.cluster, node, all, Upload, bytes, began)
+        let last_progress_at = self.cluster.pool().meter(node).progress.last().map_or(began, |at| at.max(began));
+        last_progress_at.elapsed() >= stall_timeout(&self.cluster, node, Upload, bytes)
+            || is_lagging(&self.cluster, node, all, Upload, bytes, began)
     }
 
     /// Sends the block as planned. Returns whether a write quorum has stored it.
@@ -234,23 +234,23 @@ impl Relay {
         let send = |node: NodeId| self.send(epoch, node, put.clone(), envelope.clone());
         let first = |node: &NodeId| {
             if Some(*node) == relayer {
-                let pass = PassBlock { put: put.clone(), others: others.clone() };
-                self.send_for_relay(epoch, *node, pass, envelope.clone())
+                let request = PassBlock { put: put.clone(), others: others.clone() };
+                self.send_for_relay(epoch, *node, request, envelope.clone())
             } else {
                 send(*node)
             }
         };
         let mut calls: FuturesUnordered<BlockCall> = direct.iter().map(first).collect();
-        let (mut wanted, mut is_relayed) = (direct.len(), false);
+        let (mut acks_needed, mut is_relayed) = (direct.len(), false);
         let all = [&direct[..], &others[..]].concat();
         let mut pending = direct;
-        let mut check_at = began + if relayer.is_none() { STANDBY_TIMEOUT } else { OUTRUN_INTERVAL };
-        while wanted > 0 {
+        let mut check_at = began + if relayer.is_none() { STANDBY_TIMEOUT } else { LAG_CHECK_INTERVAL };
+        while acks_needed > 0 {
             // Biased, so that a ready reply wins over the timer. The timer cannot starve, because each call ends once.
             let next = tokio::select! { biased;
                 next = calls.next() => next,
                 () = tokio::time::sleep_until(check_at), if !others.is_empty() => {
-                    check_at = Instant::now() + OUTRUN_INTERVAL;
+                    check_at = Instant::now() + LAG_CHECK_INTERVAL;
                     if !pending.iter().any(|node| self.is_overdue(*node, &all, envelope.len(), began)) {
                         continue;
                     }
@@ -266,9 +266,9 @@ impl Relay {
             let Some((node, result)) = next else { return false };
             pending.retain(|other| *other != node);
             match result {
-                Ok(passes) => {
-                    wanted -= 1;
-                    is_relayed |= passes;
+                Ok(will_relay) => {
+                    acks_needed -= 1;
+                    is_relayed |= will_relay;
                 }
                 // The ordinary write reports the conflict.
                 Err(error) if error.is_conflict() => return false,
@@ -316,10 +316,10 @@ impl Relay {
         })
     }
 
-    fn send_for_relay(&self, epoch: u64, node: NodeId, pass: PassBlock, envelope: Bytes) -> BlockCall {
+    fn send_for_relay(&self, epoch: u64, node: NodeId, request: PassBlock, envelope: Bytes) -> BlockCall {
         let cluster = self.cluster.clone();
         Box::pin(async move {
-            let done = cluster.call_at(epoch, node, &pass, Body::from(envelope), CALL_DEADLINE).await;
+            let done = cluster.call_at(epoch, node, &request, Body::from(envelope), CALL_DEADLINE).await;
             (node, done.map(|(reply, _)| reply.passes))
         })
     }

@@ -43,18 +43,18 @@ struct Reservation<'a> {
 impl<'a> Reservation<'a> {
     fn new(stragglers: &'a Stragglers, node: NodeId, bytes: usize) -> Self {
         let mut held = stragglers.held.lock();
-        let of_node = held.entry(node).or_default();
-        *of_node += bytes;
-        Self { stragglers, node, bytes, exceeds_limit: *of_node > stragglers.limit }
+        let node_bytes = held.entry(node).or_default();
+        *node_bytes += bytes;
+        Self { stragglers, node, bytes, exceeds_limit: *node_bytes > stragglers.limit }
     }
 }
 
 impl Drop for Reservation<'_> {
     fn drop(&mut self) {
         let mut held = self.stragglers.held.lock();
-        if let Some(of_node) = held.get_mut(&self.node) {
-            *of_node -= self.bytes;
-            if *of_node == 0 {
+        if let Some(node_bytes) = held.get_mut(&self.node) {
+            *node_bytes -= self.bytes;
+            if *node_bytes == 0 {
                 held.remove(&self.node);
             }
         }

@@ -70,7 +70,7 @@ async fn run<M: Message>(
         attempt.call_all(tracker.nodes(), &message, &body);
         let (mut accepted, mut rejected) = (Vec::new(), Vec::new());
         while tracker.state() == QuorumState::Pending
-            && let Some((node, result)) = attempt.next(Wait::fully_if(rejected.is_empty())).await
+            && let Some((node, result)) = attempt.next(Wait::until_deadline_if(rejected.is_empty())).await
         {
             match result {
                 Ok(reply) if evaluate(&reply) == Verdict::Accept => {

@@ -25,7 +25,7 @@ impl Roster {
 
     /// The statement that confirms the new admissions, if any. A gateway's admission can be confirmed only before its token expires.
     pub fn confirmation(&self, now_ms: u64) -> Option<Statement> {
-        let is_timely = |key: NodeId| {
+        let is_unexpired = |key: NodeId| {
             self.invitation(key).is_some_and(|invited| {
                 let InvitationState::Used(keys) = invited.state else { return false };
                 keys.gateway.is_none() || now_ms < invited.invitation.expires_ms
@@ -35,7 +35,7 @@ impl Roster {
             .state
             .admissions
             .iter()
-            .filter(|(key, id)| !self.state.confirmed.contains(id) && is_timely(**key));
+            .filter(|(key, id)| !self.state.confirmed.contains(id) && is_unexpired(**key));
         let admissions: BTreeSet<Hash> = new.map(|(_, id)| *id).collect();
         (self.requires_signatures() && !admissions.is_empty()).then_some(Statement::Confirm { admissions })
     }
@@ -48,7 +48,7 @@ impl Roster {
 
     /// The invitation with which a member has joined. `None` if the root key added it.
     pub fn invitation_of(&self, member: NodeId) -> Option<&Invitation> {
-        match self.state.entries.get(self.state.basis.get(&member)?.last()?)?.statement()? {
+        match self.state.entries.get(self.state.trust_chain.get(&member)?.last()?)?.statement()? {
             Statement::Admit { invitation, .. } => Some(&self.invitation(invitation)?.invitation),
             _ => None,
         }

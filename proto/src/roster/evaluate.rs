@@ -21,7 +21,7 @@ pub(super) struct Evaluation {
     /// Revoked keys, each with those of its entries that stay valid.
     pub(super) removed: BTreeMap<NodeId, BTreeSet<Hash>>,
     /// For each member and invitation, the entries that link it to the root key.
-    pub(super) basis: BTreeMap<NodeId, Vec<Hash>>,
+    pub(super) trust_chain: BTreeMap<NodeId, Vec<Hash>>,
     /// The key that signed each invitation.
     pub(super) issuers: BTreeMap<NodeId, NodeId>,
     /// The `Admit` entry of each used invitation.
@@ -99,7 +99,7 @@ impl Evaluation {
             }
             for member in self.members.values_mut().filter(|member| member.role == MemberRole::PendingGateway)
             {
-                let admission = self.basis.get(&member.id).and_then(|basis| basis.last());
+                let admission = self.trust_chain.get(&member.id).and_then(|trust_chain| trust_chain.last());
                 if admission.is_some_and(|id| self.confirmed.contains(id)) {
                     member.role = MemberRole::Gateway;
                     is_promoted = true;
@@ -143,9 +143,9 @@ impl Evaluation {
     fn apply_gateway_entry(&mut self, parsed: &Parsed<'_>) {
         match &parsed.statement {
             Some(Statement::Invite(invitation)) if self.is_new(invitation) && !invitation.grant.gateway => {
-                let issuer = parsed.signers.iter().filter_map(|key| self.basis.get(key)).flatten();
-                let basis = issuer.copied().chain([parsed.id]).collect();
-                self.invite(parsed, invitation, basis);
+                let issuer = parsed.signers.iter().filter_map(|key| self.trust_chain.get(key)).flatten();
+                let trust_chain = issuer.copied().chain([parsed.id]).collect();
+                self.invite(parsed, invitation, trust_chain);
             }
             Some(Statement::Remove { keys, keep }) => {
                 for key in keys {
@@ -185,9 +185,9 @@ impl Evaluation {
             for (parsed, _) in &admissions {
                 self.accept(parsed);
             }
-            let basis = self.basis.entry(key).or_default();
-            basis.extend(admissions.iter().map(|(parsed, _)| parsed.id));
-            let basis = basis.clone();
+            let trust_chain = self.trust_chain.entry(key).or_default();
+            trust_chain.extend(admissions.iter().map(|(parsed, _)| parsed.id));
+            let trust_chain = trust_chain.clone();
             let Some(invited) = self.invitations.get_mut(&key) else { continue };
             if let [(parsed, keys)] = admissions[..] {
                 self.admissions.insert(key, parsed.id);
@@ -195,7 +195,7 @@ impl Evaluation {
                 let grant = invited.invitation.grant.clone();
                 let role =
                     if self.requires_signatures { MemberRole::PendingGateway } else { MemberRole::Gateway };
-                self.add(&grant, keys, role, &basis);
+                self.add(&grant, keys, role, &trust_chain);
             } else {
                 invited.state = InvitationState::UsedTwice;
             }
@@ -203,25 +203,25 @@ impl Evaluation {
     }
 
     fn is_new(&self, invitation: &Invitation) -> bool {
-        invitation.grant.is_valid() && !self.basis.contains_key(&invitation.key)
+        invitation.grant.is_valid() && !self.trust_chain.contains_key(&invitation.key)
     }
 
-    fn invite(&mut self, parsed: &Parsed<'_>, invitation: &Invitation, basis: Vec<Hash>) {
+    fn invite(&mut self, parsed: &Parsed<'_>, invitation: &Invitation, trust_chain: Vec<Hash>) {
         self.issuers.extend(parsed.signers.first().map(|issuer| (invitation.key, *issuer)));
         let invited = Invited { invitation: invitation.clone(), state: InvitationState::Open };
         self.invitations.insert(invitation.key, invited);
-        self.basis.insert(invitation.key, basis);
+        self.trust_chain.insert(invitation.key, trust_chain);
     }
 
     /// A key keeps the first role that it gets.
-    fn add(&mut self, grant: &Grant, keys: MachineKeys, gateway_role: MemberRole, basis: &[Hash]) {
+    fn add(&mut self, grant: &Grant, keys: MachineKeys, gateway_role: MemberRole, trust_chain: &[Hash]) {
         let node_role = if grant.storage { MemberRole::Storage } else { MemberRole::Bridge };
         let gateway = keys.gateway.filter(|_| grant.gateway);
         for (id, role) in [(keys.node, node_role), (gateway, gateway_role)] {
-            if let Some(id) = id.filter(|id| !self.basis.contains_key(id)) {
+            if let Some(id) = id.filter(|id| !self.trust_chain.contains_key(id)) {
                 let member = RosterMember { id, name: grant.name.clone(), zone: grant.zone.clone(), role };
                 self.members.insert(id, member);
-                self.basis.insert(id, basis.to_vec());
+                self.trust_chain.insert(id, trust_chain.to_vec());
             }
         }
     }

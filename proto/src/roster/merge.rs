@@ -54,19 +54,19 @@ fn rejected_admissions(root: NodeId, held: &Evaluation, all: &[Parsed<'_>]) -> V
             confirmed.extend(admissions);
         }
     }
-    let (mut rejected, mut rivals) = (Vec::new(), BTreeMap::<NodeId, Vec<Hash>>::new());
+    let (mut rejected, mut by_invitation) = (Vec::new(), BTreeMap::<NodeId, Vec<Hash>>::new());
     for parsed in all {
         let Some(Statement::Admit { invitation, keys }) = parsed.statement else { continue };
         if held.entries.contains_key(&parsed.id)
             || parsed.entry.size() <= MAX_ADMISSION && !reuses_key(held, parsed.id, invitation, keys)
         {
-            rivals.entry(invitation).or_default().push(parsed.id);
+            by_invitation.entry(invitation).or_default().push(parsed.id);
         } else {
             rejected.push(parsed.id);
         }
     }
     let rank = |id: &Hash| (confirmed.contains(id), held.entries.contains_key(id));
-    for ids in rivals.into_values() {
+    for ids in by_invitation.into_values() {
         let best = ids.iter().map(rank).max();
         rejected.extend(ids.into_iter().filter(|id| Some(rank(id)) < best));
     }
@@ -75,10 +75,10 @@ fn rejected_admissions(root: NodeId, held: &Evaluation, all: &[Parsed<'_>]) -> V
 
 /// Whether an admission could give a member another role, or turn a removed key into a gateway's, which only the root key can remove.
 fn reuses_key(held: &Evaluation, id: Hash, invitation: NodeId, keys: MachineKeys) -> bool {
-    let has_other_basis =
-        |key| held.basis.get(&key).is_some_and(|basis| Some(basis) != held.basis.get(&invitation));
+    let has_other_chain =
+        |key| held.trust_chain.get(&key).is_some_and(|trust_chain| Some(trust_chain) != held.trust_chain.get(&invitation));
     let is_removed = |key| held.removed.get(&key).is_some_and(|keep| !keep.contains(&id));
-    keys.iter().any(has_other_basis) || keys.gateway.is_some_and(is_removed)
+    keys.iter().any(has_other_chain) || keys.gateway.is_some_and(is_removed)
 }
 
 /// The new entries of each gateway whose quota they would exceed.

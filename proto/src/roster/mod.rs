@@ -130,23 +130,23 @@ impl Roster {
         Ok(entries)
     }
 
-    /// The union with `more`. Authentic entries are dropped if they have no authority, reuse a token, or exceed a gateway's quota.
-    pub fn with_entries(&self, more: Vec<Entry>) -> Result<Self, RosterError> {
-        Ok(Self::of(self.authority, self.merge(more)?.state))
+    /// The union with `new_entries`. Authentic entries are dropped if they have no authority, reuse a token, or exceed a gateway's quota.
+    pub fn with_entries(&self, new_entries: Vec<Entry>) -> Result<Self, RosterError> {
+        Ok(Self::of(self.authority, self.merge(new_entries)?.state))
     }
 
-    fn merge(&self, more: Vec<Entry>) -> Result<Merged, RosterError> {
-        let merged = merge::merge(self.authority.root, &self.state, self.union(more)?);
+    fn merge(&self, new_entries: Vec<Entry>) -> Result<Merged, RosterError> {
+        let merged = merge::merge(self.authority.root, &self.state, self.union(new_entries)?);
         if merged.state.entries.len() > MAX_ENTRIES { Err(RosterError::TooLarge) } else { Ok(merged) }
     }
 
-    /// Verifies the signatures of `more`.
-    fn union(&self, more: Vec<Entry>) -> Result<BTreeMap<Hash, Entry>, RosterError> {
-        if more.len() > MAX_ENTRIES {
+    /// Verifies the signatures of `new_entries`.
+    fn union(&self, new_entries: Vec<Entry>) -> Result<BTreeMap<Hash, Entry>, RosterError> {
+        if new_entries.len() > MAX_ENTRIES {
             return Err(RosterError::TooLarge);
         }
         let mut entries = self.state.entries.clone();
-        for entry in more {
+        for entry in new_entries {
             if !entry.is_authentic(self.authority) {
                 return Err(RosterError::BadSignature);
             }
@@ -331,10 +331,10 @@ impl Roster {
         Some(Statement::RetireKeys { check })
     }
 
-    /// The encoded part of this roster that proves a member or an invitation to anybody who knows the root key.
+    /// The encoded part of this roster that proves a member or an invitation to any peer that knows the root key.
     pub fn credential(&self, key: NodeId) -> Vec<u8> {
-        let basis = self.state.basis.get(&key).into_iter().flatten();
-        let entries = basis.filter_map(|id| self.state.entries.get(id)).cloned().collect();
+        let trust_chain = self.state.trust_chain.get(&key).into_iter().flatten();
+        let entries = trust_chain.filter_map(|id| self.state.entries.get(id)).cloned().collect();
         codec::encode(&Encoded { authority: self.authority, entries })
     }
 }

@@ -25,7 +25,7 @@ fn grant(gateway: bool) -> Grant {
     Grant { name: "n".repeat(MAX_NAME), zone: "z".repeat(MAX_NAME), storage: true, gateway, witness: false }
 }
 
-fn founded() -> Roster {
+fn initial_roster() -> Roster {
     let keys = MachineKeys { node: Some(id(NODE)), gateway: Some(id(GATEWAY)) };
     Roster::new(RecoveryKey::new([0; 20]).authority())
         .signed(&Statement::Add(grant(true), keys), &key(ROOT))
@@ -61,17 +61,17 @@ fn role(roster: &Roster, n: u8) -> Option<MemberRole> {
 }
 
 /// Adds node 11 with gateway 12, which invites node 21 with node 11 as the registrar.
-fn grown() -> Roster {
+fn three_node_roster() -> Roster {
     let entries = vec![
         entry(&invite(10, true, NODE), &[ROOT]),
         admit(10, 11, Some(12), NODE),
         entry(&invite(20, false, 11), &[12]),
         admit(20, 21, None, 11),
     ];
-    founded().with_entries(entries).unwrap()
+    initial_roster().with_entries(entries).unwrap()
 }
 
-fn switched(roster: &Roster) -> Roster {
+fn with_signatures_required(roster: &Roster) -> Roster {
     roster.signed(&roster.signature_requirement(), &key(ROOT)).unwrap()
 }
 
@@ -82,15 +82,15 @@ fn trust(roster: &Roster, member: u8) -> std::sync::Arc<trust::Trust> {
 
 #[test]
 fn the_longest_credential_proves_its_member_and_fits_into_a_handshake() {
-    let credential = grown().credential(id(21));
+    let credential = three_node_roster().credential(id(21));
     assert!(credential.len() < MAX_HELLO / 2, "{}", credential.len());
-    assert_eq!(role(&founded().merged(&credential).unwrap(), 21), Some(MemberRole::Storage));
-    assert_eq!(Roster::decode(&grown().encode()).unwrap().digest(), grown().digest());
+    assert_eq!(role(&initial_roster().merged(&credential).unwrap(), 21), Some(MemberRole::Storage));
+    assert_eq!(Roster::decode(&three_node_roster().encode()).unwrap().digest(), three_node_roster().digest());
 }
 
 #[test]
 fn nodes_sign_nothing_and_gateways_neither_add_nor_remove_gateways() {
-    let roster = grown();
+    let roster = three_node_roster();
     let add = Statement::Add(grant(false), MachineKeys { node: Some(id(31)), gateway: None });
     for (statement, signer) in [
         (invite(30, false, NODE), NODE),
@@ -110,7 +110,7 @@ fn nodes_sign_nothing_and_gateways_neither_add_nor_remove_gateways() {
 
 #[test]
 fn an_admission_needs_every_signature_and_gives_no_more_than_was_granted() {
-    let roster = founded().signed(&invite(30, false, NODE), &key(GATEWAY)).unwrap();
+    let roster = initial_roster().signed(&invite(30, false, NODE), &key(GATEWAY)).unwrap();
     let statement = admit(30, 31, None, NODE).statement().unwrap();
     for admission in [
         entry(&statement, &[30, 31]),
@@ -130,14 +130,14 @@ fn two_admissions_that_arrive_together_admit_nobody() {
         admit(30, 31, None, NODE),
         admit(30, 32, None, NODE),
     ];
-    let roster = grown().with_entries(entries).unwrap();
+    let roster = three_node_roster().with_entries(entries).unwrap();
     assert_eq!((role(&roster, 31), role(&roster, 32)), (None, None));
     assert_eq!(roster.invitation(id(30)).unwrap().state, InvitationState::UsedTwice);
 }
 
 #[test]
 fn removal_voids_later_signatures_but_keeps_earlier_admissions() {
-    let before = grown();
+    let before = three_node_roster();
     let roster = before.signed(&before.removal(vec![id(11), id(12)]), &key(ROOT)).unwrap();
     assert_eq!([11, 12, 21].map(|n| role(&roster, n)), [None, None, Some(MemberRole::Storage)]);
     let later = vec![
@@ -156,7 +156,7 @@ fn removal_voids_later_signatures_but_keeps_earlier_admissions() {
 
 #[test]
 fn a_cancelled_invitation_admits_nobody() {
-    let roster = founded().signed(&invite(30, false, NODE), &key(GATEWAY)).unwrap();
+    let roster = initial_roster().signed(&invite(30, false, NODE), &key(GATEWAY)).unwrap();
     let roster = roster.signed(&roster.removal(vec![id(30)]), &key(GATEWAY)).unwrap();
     let roster = roster.with_entries(vec![admit(30, 31, None, NODE)]).unwrap();
     assert_eq!(
@@ -167,23 +167,23 @@ fn a_cancelled_invitation_admits_nobody() {
 
 #[test]
 fn entries_of_another_cluster_are_rejected() {
-    let other = Authority { cluster: hayloft_common::id::ClusterId([1; 16]), ..founded().authority() };
+    let other = Authority { cluster: hayloft_common::id::ClusterId([1; 16]), ..initial_roster().authority() };
     let roster = Roster::new(other).signed(&Statement::RetireSecret, &key(ROOT)).unwrap();
-    assert!(matches!(founded().merged(&roster.encode()), Err(RosterError::OtherAuthority)));
+    assert!(matches!(initial_roster().merged(&roster.encode()), Err(RosterError::OtherAuthority)));
     let entries = roster.entries().cloned().collect();
-    assert!(matches!(founded().with_entries(entries), Err(RosterError::BadSignature)));
+    assert!(matches!(initial_roster().with_entries(entries), Err(RosterError::BadSignature)));
 }
 
 #[test]
 fn the_encoding_and_the_derived_keys_never_change() {
-    let roster = grown();
+    let roster = three_node_roster();
     let roster = roster.signed(&roster.removal(vec![id(21)]), &key(GATEWAY)).unwrap();
     let roster = roster.signed(&Statement::RetireSecret, &key(ROOT)).unwrap();
     let token = Token::new([1; 16], id(ROOT), vec!["a.example:3901".into()]);
     let recovery = RecoveryKey::new([0; 20]).to_text();
-    let now =
+    let encoded =
         format!("{recovery}\n{}\n{}\n{}\n", token.to_text(), token.key().id(), hex::encode(roster.encode()));
-    assert_eq!(now, include_str!("../../tests/golden/roster_v1.txt"));
+    assert_eq!(encoded, include_str!("../../tests/golden/roster_v1.txt"));
 }
 
 proptest! {
@@ -194,7 +194,7 @@ proptest! {
         order in Just((0..9_usize).collect::<Vec<_>>()).prop_shuffle(),
         split in 0..9_usize,
     ) {
-        let base = grown();
+        let base = three_node_roster();
         let entries = [
             entry(&invite(30, false, 11), &[12]),
             admit(30, 31, None, 11),
@@ -218,7 +218,7 @@ proptest! {
 
     #[test]
     fn a_damaged_roster_gives_no_entry_that_the_original_lacks(at in any::<prop::sample::Index>(), bit in 0..8_u8) {
-        let roster = grown();
+        let roster = three_node_roster();
         let mut bytes = roster.encode();
         let at = at.index(bytes.len());
         bytes[at] ^= 1 << bit;

@@ -26,7 +26,7 @@ use tokio::sync::oneshot;
 use tokio::time::timeout;
 
 /// After this time a poll is answered without callers, and the node polls again.
-pub(crate) const POLL_TIME: Duration = Duration::from_mins(5);
+pub(crate) const POLL_TIMEOUT: Duration = Duration::from_mins(5);
 /// The maximum number of callbacks queued for a node's next poll.
 const MAX_QUEUED: usize = 256;
 /// Bytes in memory for each direction of a connection.
@@ -40,13 +40,13 @@ pub struct Bridge {
     limits: Arc<Limits>,
     flow: Arc<Flow>,
     connections: Arc<ConcurrencyLimit>,
-    nodes: Mutex<BTreeMap<NodeId, Polling>>,
+    nodes: Mutex<BTreeMap<NodeId, PollState>>,
     tickets: Mutex<BTreeMap<Ticket, oneshot::Sender<(Accepted, SocketKind)>>>,
 }
 
 /// A node that can be called back.
 #[derive(Default)]
-struct Polling {
+struct PollState {
     /// Wakes its newest poll. An older one may be on a connection whose NAT mapping is gone.
     wake: Option<oneshot::Sender<()>>,
     /// When its last poll was answered. The node counts as reachable while its next poll is in transit.
@@ -55,15 +55,15 @@ struct Polling {
 }
 
 /// A connection that is expected with a ticket. Dropping it invalidates the ticket.
-pub(crate) struct Expected {
+pub(crate) struct ExpectedConnection {
     bridge: Arc<Bridge>,
     ticket: Ticket,
     bulk: bool,
     arrival: oneshot::Receiver<(Accepted, SocketKind)>,
 }
 
-impl Expected {
-    pub(crate) async fn arrive(mut self) -> io::Result<(Accepted, SocketKind)> {
+impl ExpectedConnection {
+    pub(crate) async fn wait_for_arrival(mut self) -> io::Result<(Accepted, SocketKind)> {
         let Ok(Ok((accepted, socket_kind))) =
             timeout(self.bridge.limits.connect_timeout, &mut self.arrival).await
         else {
@@ -76,7 +76,7 @@ impl Expected {
     }
 }
 
-impl Drop for Expected {
+impl Drop for ExpectedConnection {
     fn drop(&mut self) {
         self.bridge.tickets.lock().remove(&self.ticket);
     }
@@ -110,7 +110,7 @@ impl Bridge {
             polling.wake = Some(wake);
             polling.queue.is_empty()
         };
-        if is_idle && matches!(timeout(POLL_TIME, woken).await, Ok(Err(_))) {
+        if is_idle && matches!(timeout(POLL_TIMEOUT, woken).await, Ok(Err(_))) {
             // A newer poll has replaced this one.
             return Vec::new();
         }
@@ -121,7 +121,7 @@ impl Bridge {
     }
 
     /// Asks `target` to dial this node.
-    pub(crate) fn call_back(self: &Arc<Self>, target: NodeId, bulk: bool) -> Result<Expected, RpcError> {
+    pub(crate) fn call_back(self: &Arc<Self>, target: NodeId, bulk: bool) -> Result<ExpectedConnection, RpcError> {
         let mut nodes = self.nodes.lock();
         let is_recent = |at: Duration| self.env.now().saturating_sub(at) < self.limits.connect_timeout;
         let polling = nodes.get_mut(&target).filter(|polling| {
@@ -143,11 +143,11 @@ impl Bridge {
         Ok(expected)
     }
 
-    fn expect(self: &Arc<Self>, bulk: bool) -> Expected {
+    fn expect(self: &Arc<Self>, bulk: bool) -> ExpectedConnection {
         let ticket = Ticket(self.env.random_bytes().into());
         let (arrived, arrival) = oneshot::channel();
         self.tickets.lock().insert(ticket, arrived);
-        Expected { bridge: self.clone(), ticket, bulk, arrival }
+        ExpectedConnection { bridge: self.clone(), ticket, bulk, arrival }
     }
 
     /// Answers `caller`'s request for a connection, and carries that connection until either end closes it or is removed.
@@ -157,20 +157,20 @@ impl Bridge {
             0 => RpcError::remote(RemoteCode::NotFound, "this node is not a bridge (rpc_bridge = false)"),
             limit => RpcError::Overloaded { what: format!("{limit} connections are bridged already") },
         })?;
-        let (far, near) = (self.call_back(target, bulk)?, self.expect(bulk));
-        let (ticket, this) = (near.ticket, self.clone());
+        let (target_side, caller_side) = (self.call_back(target, bulk)?, self.expect(bulk));
+        let (ticket, this) = (caller_side.ticket, self.clone());
         self.env.spawn("bridged connection", async move {
             let _permit = permit;
-            let carry = async {
-                let (near, far) = futures::future::try_join(near.arrive(), far.arrive()).await?;
+            let forward = async {
+                let (caller_side, target_side) = futures::future::try_join(caller_side.wait_for_arrival(), target_side.wait_for_arrival()).await?;
                 let kind = if bulk { Kind::Bulk } else { Kind::Small };
                 let role = if this.flow.is_storage_node(caller) { Role::Storage } else { Role::Gateway };
-                let near = this.pace(near, Traffic { hop: caller, kind, caller: role, reply_direction: Direction::Upload });
-                let far = this.pace(far, Traffic { hop: target, kind, caller: role, reply_direction: Direction::Download });
-                this.splice(near, far, if bulk { BULK_BUFFER } else { SMALL_BUFFER }).await
+                let caller_side = this.pace(caller_side, Traffic { hop: caller, kind, caller: role, reply_direction: Direction::Upload });
+                let target_side = this.pace(target_side, Traffic { hop: target, kind, caller: role, reply_direction: Direction::Download });
+                this.splice(caller_side, target_side, if bulk { BULK_BUFFER } else { SMALL_BUFFER }).await
             };
             let result = tokio::select! { biased;
-                result = carry => result,
+                result = forward => result,
                 () = this.trust.revoked(caller) => Ok(()),
                 () = this.trust.revoked(target) => Ok(()),
             };
@@ -192,13 +192,13 @@ impl Bridge {
         }
     }
 
-    async fn splice(&self, near: BoxStream, far: BoxStream, buffer: usize) -> io::Result<()> {
+    async fn splice(&self, caller_side: BoxStream, target_side: BoxStream, buffer: usize) -> io::Result<()> {
         // Both ends detect failures themselves with pings. This timeout only frees a connection whose ends have both vanished.
-        let stall = self.limits.dead_after * 3;
-        let ((near_in, near_out), (far_in, far_out)) = (tokio::io::split(near), tokio::io::split(far));
+        let stall_timeout = self.limits.dead_after * 3;
+        let ((caller_in, caller_out), (target_in, target_out)) = (tokio::io::split(caller_side), tokio::io::split(target_side));
         let both = futures::future::try_join(
-            copy(near_in, far_out, buffer, stall),
-            copy(far_in, near_out, buffer, stall),
+            copy(caller_in, target_out, buffer, stall_timeout),
+            copy(target_in, caller_out, buffer, stall_timeout),
         );
         both.await.map(|_| ())
     }
@@ -208,18 +208,18 @@ async fn copy(
     mut from: impl AsyncRead + Unpin,
     mut to: impl AsyncWrite + Unpin,
     buffer: usize,
-    stall: Duration,
+    stall_timeout: Duration,
 ) -> io::Result<()> {
     let mut bytes = Vec::with_capacity(buffer);
-    while timeout(stall, from.read_buf(&mut bytes)).await?? > 0 {
+    while timeout(stall_timeout, from.read_buf(&mut bytes)).await?? > 0 {
         let mut rest = &bytes[..];
         while !rest.is_empty() {
-            if timeout(stall, to.write_buf(&mut rest)).await?? == 0 {
+            if timeout(stall_timeout, to.write_buf(&mut rest)).await?? == 0 {
                 return Err(io::ErrorKind::WriteZero.into());
             }
         }
-        timeout(stall, to.flush()).await??;
+        timeout(stall_timeout, to.flush()).await??;
         bytes.clear();
     }
-    timeout(stall, to.shutdown()).await?
+    timeout(stall_timeout, to.shutdown()).await?
 }

@@ -113,7 +113,7 @@ struct Pending {
 
 struct ClientConnection {
     socket: FramedSocket,
-    state: Closer,
+    state: MarkClosedOnDrop,
     inbox: mpsc::UnboundedReceiver<Command>,
     /// For the bodies of replies. It is weak, so that the task does not keep its own connection open.
     commands: mpsc::WeakUnboundedSender<Command>,
@@ -127,7 +127,7 @@ struct ClientConnection {
     ended: Option<oneshot::Sender<CloseReason>>,
 }
 
-/// Spawns the task of a connection. The receiver is told when and why the connection stops accepting calls. Calls in flight still finish if the
+/// Spawns the task of a connection. The returned receiver reports when and why the connection stops accepting calls. Calls in flight still finish if the
 /// connection is alive.
 pub(crate) fn start(
     env: &Env,
@@ -142,7 +142,7 @@ pub(crate) fn start(
     let socket = FramedSocket::new(env.clone(), established, End::Client, limits.clone(), meter);
     let client = ClientConnection {
         socket,
-        state: Closer(state.clone()),
+        state: MarkClosedOnDrop(state.clone()),
         inbox,
         commands: commands.downgrade(),
         calls: HashMap::default(),
@@ -157,9 +157,9 @@ pub(crate) fn start(
 }
 
 /// Marks the connection closed even if its task is aborted, as in a simulated crash.
-struct Closer(Arc<HandleState>);
+struct MarkClosedOnDrop(Arc<HandleState>);
 
-impl Drop for Closer {
+impl Drop for MarkClosedOnDrop {
     fn drop(&mut self) {
         self.0.closed.store(true, Ordering::Release);
     }

@@ -45,7 +45,7 @@ struct State {
 #[derive(Debug, Default)]
 pub(crate) struct PeerMeter {
     /// When the peer last refused a write for lack of space.
-    pub(crate) full: Progress,
+    pub(crate) last_no_space: Progress,
     state: Mutex<State>,
     /// Tracks the last progress on the bulk connection.
     pub(crate) progress: Arc<Progress>,

@@ -11,7 +11,7 @@ use std::time::Duration;
 
 const WRITE_TIME: Duration = Duration::from_millis(5);
 
-/// What goes wrong with writes.
+/// A fault to inject into writes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(in crate::sim) enum WriteFault {
     Slow(Duration),
@@ -63,12 +63,12 @@ impl RosterDisk {
         self.0.lock().observers.push(Arc::new(observer));
     }
 
-    /// Observers hold the world, which holds this disk: neither would be freed.
+    /// Breaks the reference cycle: observers hold the world, which holds this disk.
     pub(super) fn forget_observers(&self) {
         self.0.lock().observers.clear();
     }
 
-    /// Saves that daemons have begun.
+    /// The number of saves that have started.
     #[cfg(test)]
     pub(in crate::sim) fn saves(&self) -> u64 {
         self.0.lock().started
@@ -89,17 +89,17 @@ impl RosterDisk {
     }
 
     /// Whether the write reports success.
-    async fn write(&self, number: u64, saved: SavedRoster) -> bool {
+    async fn write(&self, sequence: u64, saved: SavedRoster) -> bool {
         let fault = self.0.lock().fault;
-        tokio::time::sleep(if let Some(WriteFault::Slow(time)) = fault { time } else { WRITE_TIME }).await;
+        tokio::time::sleep(if let Some(WriteFault::Slow(delay)) = fault { delay } else { WRITE_TIME }).await;
         if fault == Some(WriteFault::FailsBefore) {
             return false;
         }
         self.notify(&saved.roster, Moment::BeforeWrite).await;
         {
             let mut state = self.0.lock();
-            if state.written < number {
-                (state.written, state.content) = (number, Some(saved.encode()));
+            if state.written < sequence {
+                (state.written, state.content) = (sequence, Some(saved.encode()));
             }
         }
         self.notify(&saved.roster, Moment::AfterWrite).await;
@@ -114,16 +114,16 @@ struct Store {
 
 #[async_trait]
 impl RosterStore for Store {
-    /// As with a real file, the write goes on if the caller is cancelled.
+    /// As with a real file, the write continues if the caller is cancelled.
     async fn save(&self, saved: SavedRoster) -> Result<(), RosterFileError> {
-        let number = {
+        let sequence = {
             let mut state = self.disk.0.lock();
             state.started += 1;
             state.started
         };
         let (disk, (done, result)) = (self.disk.clone(), tokio::sync::oneshot::channel());
         self.env.spawn("write the roster", async move {
-            let _ = done.send(disk.write(number, saved).await);
+            let _ = done.send(disk.write(sequence, saved).await);
         });
         if result.await == Ok(true) {
             return Ok(());

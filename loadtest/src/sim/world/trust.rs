@@ -34,7 +34,7 @@ impl World {
         })
     }
 
-    /// It has the cluster ID of the secret, so that a cluster can be converted to it.
+    /// The roster's authority. It uses the secret's cluster ID, so that a secret-based cluster can be converted.
     pub(in crate::sim) fn authority(&self) -> Authority {
         Authority { root: self.root_key().id(), cluster: RpcSecret::new(SECRET).cluster_id() }
     }
@@ -80,19 +80,19 @@ impl World {
             Entry::new(authority, &Statement::Add(self.grant(*host), self.machine_keys(*host)), &root)
         };
         let roster = Roster::new(authority).with_entries(founders.iter().map(add).collect());
-        match roster.and_then(|roster| self.with_first_statements(roster)) {
+        match roster.and_then(|roster| self.with_initial_statements(roster)) {
             Ok(roster) => {
                 let saved = SavedRoster { roster, addresses: Addresses::new(), epoch: 0 };
                 for host in founders {
                     self.roster_disk(host).install(&saved);
                 }
             }
-            Err(error) => self.fault(format!("the first roster cannot be made: {error}")),
+            Err(error) => self.fault(format!("cannot create the initial roster: {error}")),
         }
     }
 
     /// Prepares the first roster for the run's encryption and signatures.
-    fn with_first_statements(&self, mut roster: Roster) -> Result<Roster, RosterError> {
+    fn with_initial_statements(&self, mut roster: Roster) -> Result<Roster, RosterError> {
         let (mode, signatures) = (self.knobs.encryption.mode, self.knobs.members.signatures);
         if mode != Encryption::Off || signatures != Signatures::Never {
             roster = roster.signed(&Statement::RetireSecret, &self.root_key())?;
@@ -107,7 +107,7 @@ impl World {
         }
     }
 
-    /// Notes what a host has acknowledged. Each of its starts checks that it still knows.
+    /// Records a roster change that a host has acknowledged. Every restart checks that it was persisted.
     pub(in crate::sim) fn note_promise(&self, host: HostId, promise: Promise) {
         self.state.lock().hosts[host].promises.push(promise);
     }
@@ -116,13 +116,13 @@ impl World {
         self.state.lock().hosts[host].promises.clone()
     }
 
-    /// What a daemon reads at its start. A converted host drops the secret once its roster has retired it.
+    /// Loads a daemon's credentials at startup. A converted host drops the secret once its roster has retired it.
     pub(super) fn load_trust(&self, host: HostId, env: &Env) -> anyhow::Result<Arc<Trust>> {
         let disk = self.roster_disk(host);
         let saved = disk.load()?;
         let roster = saved.as_ref().map(|saved| &saved.roster);
         for promise in self.promises(host) {
-            let (is_kept, what, whom) = match promise {
+            let (is_persisted, change, subject) = match promise {
                 Promise::Admitted(other) => {
                     let id = self.id(other);
                     (
@@ -135,9 +135,9 @@ impl World {
                     (roster.is_some_and(|roster| roster.is_removed(self.id(other))), "removal", other)
                 }
             };
-            if !is_kept {
-                let (name, whom) = (self.name(host), self.name(whom));
-                self.fault(format!("{name} acknowledged the {what} of {whom}, and has lost it in a restart"));
+            if !is_persisted {
+                let (name, subject) = (self.name(host), self.name(subject));
+                self.fault(format!("{name} acknowledged the {change} of {subject}, and has lost it in a restart"));
             }
         }
         let has_secret =

@@ -19,13 +19,13 @@ fn drain(network: &mut Network<u64>) -> Vec<(Duration, u64)> {
     arrivals.map(|arrival| (arrival.due, arrival.payload)).collect()
 }
 
-fn network(rate: Option<u64>, way: Way) -> Network<u64> {
-    Network::new(vec![node(0, rate), node(1, rate), node(0, rate)], |_, _| way, 1)
+fn network(rate: Option<u64>, path: PathProperties) -> Network<u64> {
+    Network::new(vec![node(0, rate), node(1, rate), node(0, rate)], |_, _| path, 1)
 }
 
 #[test]
 fn a_packet_arrives_after_the_delay_and_not_before() {
-    let mut network = network(None, Way { delay: MS(50), ..Way::default() });
+    let mut network = network(None, PathProperties { delay: MS(50), ..PathProperties::default() });
     network.send(MS(10), packet_info(0, 1, 0, 100), 7);
     assert_eq!(network.next(), Some(MS(60)));
     assert_eq!(network.arrived(MS(59)), None);
@@ -36,7 +36,7 @@ fn a_packet_arrives_after_the_delay_and_not_before() {
 
 #[test]
 fn links_limit_traffic_between_zones_but_not_on_the_lan() {
-    let mut network = network(Some(1_000_000), Way { delay: MS(10), ..Way::default() });
+    let mut network = network(Some(1_000_000), PathProperties { delay: MS(10), ..PathProperties::default() });
     network.send(MS(0), packet_info(0, 1, 0, 1000), 1);
     network.send(MS(0), packet_info(0, 1, 1, 1000), 2);
     network.send(MS(0), packet_info(0, 2, 0, 1000), 3);
@@ -46,9 +46,9 @@ fn links_limit_traffic_between_zones_but_not_on_the_lan() {
 
 #[test]
 fn downlinks_serve_in_the_order_of_arrival() {
-    let way = |from, _| Way { delay: MS(if from == 0 { 50 } else { 1 }), ..Way::default() };
+    let path = |from, _| PathProperties { delay: MS(if from == 0 { 50 } else { 1 }), ..PathProperties::default() };
     let nodes = vec![node(0, None), node(1, Some(1_000_000)), node(2, None)];
-    let mut network = Network::new(nodes, way, 1);
+    let mut network = Network::new(nodes, path, 1);
     network.send(MS(0), packet_info(0, 1, 0, 1000), 1);
     network.send(MS(1), packet_info(2, 1, 0, 1000), 2);
     assert_eq!(drain(&mut network), [(MS(3), 2), (MS(51), 1)]);
@@ -56,7 +56,7 @@ fn downlinks_serve_in_the_order_of_arrival() {
 
 #[test]
 fn a_cut_drops_in_flight_and_new_packets_until_it_heals() {
-    let mut network = network(None, Way { delay: MS(50), ..Way::default() });
+    let mut network = network(None, PathProperties { delay: MS(50), ..PathProperties::default() });
     network.send(MS(0), packet_info(0, 1, 0, 1), 1);
     network.set_cut(0, 1, true);
     network.send(MS(0), packet_info(0, 1, 0, 1), 2);
@@ -70,7 +70,7 @@ fn a_cut_drops_in_flight_and_new_packets_until_it_heals() {
 
 #[test]
 fn a_full_queue_drops() {
-    let mut network = network(Some(1_000_000), Way::default());
+    let mut network = network(Some(1_000_000), PathProperties::default());
     for payload in 0..200 {
         network.send(MS(0), packet_info(0, 1, 0, 1000), payload);
     }
@@ -81,39 +81,39 @@ fn a_full_queue_drops() {
 
 #[test]
 fn the_loss_rate_and_a_changed_delay_are_applied() {
-    let mut network = network(None, Way { loss: 0.1, ..Way::default() });
+    let mut network = network(None, PathProperties { loss: 0.1, ..PathProperties::default() });
     for payload in 0..10_000 {
         network.send(MS(0), packet_info(0, 1, 0, 1), payload);
     }
     let lost = network.counter(0, 1).lost;
     assert!((800..1200).contains(&lost), "{lost}");
     assert_eq!(drain(&mut network).len() as u64, 10_000 - lost);
-    network.set_way(0, 1, Way { delay: MS(300), ..Way::default() });
+    network.set_path(0, 1, PathProperties { delay: MS(300), ..PathProperties::default() });
     network.send(MS(0), packet_info(0, 1, 9, 1), 1);
     assert_eq!(network.next(), Some(MS(300)));
 }
 
 #[test]
-fn flows_that_are_over_are_forgotten() {
-    let mut network = network(None, Way { delay: MS(1), ..Way::default() });
-    for flow in 0..3 * FLOWS as u64 {
+fn finished_flows_are_pruned() {
+    let mut network = network(None, PathProperties { delay: MS(1), ..PathProperties::default() });
+    for flow in 0..3 * MAX_TRACKED_FLOWS as u64 {
         network.send(Duration::from_millis(flow), packet_info(0, 1, flow, 1), flow);
     }
-    assert!(network.flows.len() <= FLOWS);
+    assert!(network.flows.len() <= MAX_TRACKED_FLOWS);
 }
 
 #[test]
 fn packets_sent_together_travel_together_and_delays_use_the_whole_range() {
-    let way = Way { delay: MS(50), jitter: MS(10), ..Way::default() };
-    let mut network = Network::new(vec![node(0, None), node(1, None)], |_, _| way, 3);
+    let path = PathProperties { delay: MS(50), jitter: MS(10), ..PathProperties::default() };
+    let mut network = Network::new(vec![node(0, None), node(1, None)], |_, _| path, 3);
     let mut delays = Vec::new();
     for round in 1..2000u64 {
         for flow in 0..5 {
             network.send(MS(round * 200), packet_info(0, 1, flow, 1), 0);
         }
-        let some: Vec<_> = drain(&mut network).into_iter().map(|(at, _)| at).collect();
-        assert!(some.iter().all(|at| *at == some[0]), "{some:?}");
-        delays.push(some[0].saturating_sub(MS(round * 200)).as_secs_f64() * 1000.0);
+        let arrival_times: Vec<_> = drain(&mut network).into_iter().map(|(at, _)| at).collect();
+        assert!(arrival_times.iter().all(|at| *at == arrival_times[0]), "{arrival_times:?}");
+        delays.push(arrival_times[0].saturating_sub(MS(round * 200)).as_secs_f64() * 1000.0);
     }
     let mean = delays.iter().sum::<f64>() / delays.len() as f64;
     let (lowest, highest) = delays.iter().fold((99.0f64, 0.0f64), |(a, b), ms| (a.min(*ms), b.max(*ms)));
@@ -122,14 +122,14 @@ fn packets_sent_together_travel_together_and_delays_use_the_whole_range() {
 }
 
 #[test]
-fn jitter_may_reorder_where_it_is_asked_for() {
-    let way = Way { delay: MS(50), jitter: MS(10), reorder: true, ..Way::default() };
-    let mut network = Network::new(vec![node(0, None), node(1, None)], |_, _| way, 3);
+fn jitter_reorders_packets_if_enabled() {
+    let path = PathProperties { delay: MS(50), jitter: MS(10), reorder: true, ..PathProperties::default() };
+    let mut network = Network::new(vec![node(0, None), node(1, None)], |_, _| path, 3);
     for payload in 0..20 {
         network.send(MS(payload), packet_info(0, 1, 0, 1), payload);
     }
-    let order: Vec<_> = drain(&mut network).into_iter().map(|(_, payload)| payload).collect();
-    assert!(!order.is_sorted(), "{order:?}");
+    let sequence: Vec<_> = drain(&mut network).into_iter().map(|(_, payload)| payload).collect();
+    assert!(!sequence.is_sorted(), "{sequence:?}");
 }
 
 proptest! {
@@ -139,8 +139,8 @@ proptest! {
         jitter in 0u64..20,
         seed: u64,
     ) {
-        let way = Way { delay: MS(20), jitter: MS(jitter), ..Way::default() };
-        let mut network = Network::new(vec![node(0, None), node(1, None)], |_, _| way, seed);
+        let path = PathProperties { delay: MS(20), jitter: MS(jitter), ..PathProperties::default() };
+        let mut network = Network::new(vec![node(0, None), node(1, None)], |_, _| path, seed);
         let (mut now, mut sent) = (Duration::ZERO, Vec::new());
         for (index, (gap, flow, bytes)) in sends.iter().enumerate() {
             now += Duration::from_micros(*gap);
@@ -168,7 +168,7 @@ proptest! {
         seed: u64,
     ) {
         let nodes = vec![node(0, Some(5_000_000)), node(1, Some(1_000_000)), node(2, None)];
-        let mut network = Network::new(nodes, |_, _| Way { delay: MS(5), loss, ..Way::default() }, seed);
+        let mut network = Network::new(nodes, |_, _| PathProperties { delay: MS(5), loss, ..PathProperties::default() }, seed);
         let mut now = Duration::ZERO;
         let mut delivered = 0;
         for (gap, from, to, bytes, cut) in &sends {
@@ -182,8 +182,8 @@ proptest! {
         delivered += drain(&mut network).len() as u64;
         let counters: Vec<_> =
             (0..9).map(|pair| network.counter(pair / 3, pair % 3)).collect();
-        let dropped: u64 = counters.iter().map(|one| one.lost + one.overflowed + one.cut).sum();
-        prop_assert_eq!(counters.iter().map(|one| one.packets).sum::<u64>(), delivered);
+        let dropped: u64 = counters.iter().map(|counter| counter.lost + counter.overflowed + counter.cut).sum();
+        prop_assert_eq!(counters.iter().map(|counter| counter.packets).sum::<u64>(), delivered);
         prop_assert_eq!(delivered + dropped, sends.len() as u64);
     }
 }

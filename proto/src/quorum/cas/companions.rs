@@ -18,20 +18,20 @@ pub struct CompanionRows {
     /// The stamp and the companion rows of each attempt that was sent.
     attempts: Vec<(Stamp, Vec<RowBytes>)>,
     /// The compensating rows to write if the operation fails after an attempt was sent.
-    withdrawn: Vec<ObjectRow>,
+    compensating: Vec<ObjectRow>,
     /// The restamped companions of the row on which the current attempt builds.
-    found: Vec<RowBytes>,
+    inherited: Vec<RowBytes>,
 }
 
 impl CompanionRows {
-    /// `tried` holds the stamp and the companion rows of the plain write that the operation continues, if any.
-    pub fn new(tried: Option<(Stamp, Vec<RowBytes>)>) -> Self {
-        Self { attempts: tried.into_iter().collect(), ..Self::default() }
+    /// `refused_write` holds the stamp and the companion rows of the plain write that the operation continues, if any.
+    pub fn new(refused_write: Option<(Stamp, Vec<RowBytes>)>) -> Self {
+        Self { attempts: refused_write.into_iter().collect(), ..Self::default() }
     }
 
     /// Sets the compensating rows to write if no attempt takes effect, replacing those of any previous call.
     pub fn withdraw(&mut self, rows: Vec<ObjectRow>) {
-        self.withdrawn = rows;
+        self.compensating = rows;
     }
 
     /// Records that the attempt with `ballot` builds on the unsettled `row`. Returns that row's companions, restamped, which must be on
@@ -44,28 +44,28 @@ impl CompanionRows {
         reported: Vec<(Stamp, Vec<RowBytes>)>,
         ballot: Stamp,
     ) -> Vec<RowBytes> {
-        let of_row =
+        let row_companions =
             reported.into_iter().filter(|(stamp, _)| *stamp == row.stamp()).flat_map(|(_, rows)| rows);
-        let kept = match row {
+        let version_row = match row {
             CasRow::Object(object) => object.kept(),
             CasRow::Alias(_) => None,
         };
         let stamps = [row.stamp(), row.stamp().before()];
-        self.found = restamp_latest(of_row.chain(kept.as_ref().map(bytes)), ballot.before(), |object| {
+        self.inherited = restamp_latest(row_companions.chain(version_row.as_ref().map(bytes)), ballot.before(), |object| {
             stamps.contains(&object.stamp)
         });
-        self.found.clone()
+        self.inherited.clone()
     }
 
     /// Records that the attempt builds on a settled row, whose companions are already on a quorum.
     pub fn build_on_settled(&mut self) {
-        self.found.clear();
+        self.inherited.clear();
     }
 
     /// The rows to send in an accept that writes the new `rows` at `ballot`.
     pub fn write(&mut self, ballot: Stamp, mut rows: Vec<RowBytes>) -> Vec<RowBytes> {
         self.attempts.push((ballot, rows.get(1..).unwrap_or_default().to_vec()));
-        rows.extend(self.found.iter().cloned());
+        rows.extend(self.inherited.iter().cloned());
         rows
     }
 
@@ -74,15 +74,15 @@ impl CompanionRows {
     pub fn for_rewrite(
         &self,
         found: &CasRow,
-        what: Accept,
+        accept: Accept,
         ballot: Stamp,
         has_sent_attempt: bool,
     ) -> Vec<RowBytes> {
         let row = found.clone().restamped(ballot);
         let mut rows = vec![RowBytes { table: row.table(), bytes: row.encode() }];
-        rows.extend(self.found.iter().cloned());
-        let withdrawn = |row: &ObjectRow| bytes(&ObjectRow { stamp: ballot, ..row.clone() });
-        if let Accept::Earlier(stamp) = what
+        rows.extend(self.inherited.iter().cloned());
+        let compensating = |row: &ObjectRow| bytes(&ObjectRow { stamp: ballot, ..row.clone() });
+        if let Accept::Earlier(stamp) = accept
             && let Some((_, companions)) =
                 self.attempts.iter().find(|(attempt_stamp, _)| *attempt_stamp == stamp)
         {
@@ -96,8 +96,8 @@ impl CompanionRows {
             // fills that gap and cannot undo any later change.
             rows.extend(companions.iter().filter(|row| !is_current && row.table == TableId::Object).cloned());
         }
-        if what == Accept::Same && has_sent_attempt {
-            rows.extend(self.withdrawn.iter().map(withdrawn));
+        if accept == Accept::Same && has_sent_attempt {
+            rows.extend(self.compensating.iter().map(compensating));
         }
         rows
     }

@@ -3,9 +3,9 @@
 //!
 //! ```text
 //! let mut operation = Operation::new(…);
-//! let mut found = operation.prepare().await?;               // one round trip; may overlap the upload of the data
-//! while found == StepOutcome::Row {
-//!     found = if holds(operation.row()) {
+//! let mut outcome = operation.prepare().await?;             // one round trip; may overlap the upload of the data
+//! while outcome == StepOutcome::Row {
+//!     outcome = if holds(operation.row()) {
 //!         operation.write(rows, events).await?              // one round trip
 //!     } else {
 //!         operation.fail().await?                           // one round trip at most
@@ -51,7 +51,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 /// Backoff after a conflict with another writer. The pause is random, below a bound that grows with each conflict.
-const CONTENTION: BackOff = BackOff { first: Duration::from_millis(5), longest: Duration::from_millis(320) };
+const CONTENTION_BACKOFF: BackOff = BackOff { first: Duration::from_millis(5), longest: Duration::from_millis(320) };
 /// The timeout of a call that releases unused promises.
 const RELEASE_DEADLINE: Duration = Duration::from_secs(5);
 
@@ -100,7 +100,7 @@ impl RefusedWrite {
     /// nothing to resolve, because no node stored a row on which a conditional write could have built.
     pub fn new(stamp: Stamp, what: Vec<UnackedWrite>, rows: &[RowBytes]) -> Option<Self> {
         let may_be_stored =
-            |(row, tried): (&RowBytes, &UnackedWrite)| cas::supports_cas(row.table) && !tried.all_refused();
+            |(row, unacked): (&RowBytes, &UnackedWrite)| cas::supports_cas(row.table) && !unacked.all_refused();
         let companions = || rows.get(1..).unwrap_or_default().to_vec();
         rows.iter().zip(&what).any(may_be_stored).then(|| Self { stamp, companions: companions(), what })
     }
@@ -138,13 +138,13 @@ impl Operation {
     /// Creates an operation on the row that `read` names.
     ///
     /// `wanted` is the part of the condition that replicas can check locally, so that a failing condition does not invalidate other
-    /// proposers' ballots. `tried` is the outdated plain write that this operation continues, if any.
+    /// proposers' ballots. `refused` is the outdated plain write that this operation continues, if any.
     pub fn new(
         cluster: &Arc<Cluster>,
         clock: &HybridClock,
         read: ReadRow,
         wanted: Wanted,
-        tried: Option<RefusedWrite>,
+        refused: Option<RefusedWrite>,
     ) -> Self {
         Self {
             cluster: cluster.clone(),
@@ -152,9 +152,9 @@ impl Operation {
             read,
             wanted,
             companion_rows: CompanionRows::new(
-                tried.as_ref().map(|tried| (tried.stamp, tried.companions.clone())),
+                refused.as_ref().map(|refused| (refused.stamp, refused.companions.clone())),
             ),
-            proposer: Proposer::new(tried.and_then(|tried| tried.what.into_iter().next())),
+            proposer: Proposer::new(refused.and_then(|refused| refused.what.into_iter().next())),
             receipt: None,
             layout: cluster.layout(),
             nodes: Vec::new(),
@@ -311,11 +311,11 @@ impl Operation {
                     self.release();
                     return Ok(StepOutcome::Finished(End::Failed));
                 }
-                Next::Accept(what) => {
+                Next::Accept(kind) => {
                     let (stamp, has_sent_attempt) = (self.stamp(), self.has_sent_attempt());
                     let rows = self
                         .row()
-                        .map(|row| self.companion_rows.for_rewrite(row, what, stamp, has_sent_attempt));
+                        .map(|row| self.companion_rows.for_rewrite(row, kind, stamp, has_sent_attempt));
                     let rows =
                         rows.ok_or_else(|| self.failed(CasCause::Row("no row was supplied".into())))?;
                     self.accept(rows, Vec::new()).await?
@@ -333,7 +333,7 @@ impl Operation {
             return Err(self.failed(CasCause::Contended));
         }
         self.backoffs += 1;
-        tokio::time::sleep(CONTENTION.random(self.backoffs, env.random_u64())).await;
+        tokio::time::sleep(CONTENTION_BACKOFF.random(self.backoffs, env.random_u64())).await;
         Ok(())
     }
 
@@ -355,7 +355,7 @@ impl Operation {
             // Slow nodes get the full timeout only as long as every reply is a promise.
             let (mut next, mut wait_for_all) = (Next::Wait, true);
             while next == Next::Wait {
-                let Some((node, result)) = attempt.next(Wait::fully_if(wait_for_all)).await else {
+                let Some((node, result)) = attempt.next(Wait::until_deadline_if(wait_for_all)).await else {
                     next = self.fail_silent_nodes();
                     break;
                 };
@@ -418,7 +418,7 @@ impl Operation {
         attempt.call_all(self.nodes.iter().copied(), &message, &Bytes::new());
         let (mut next, mut wait_for_all) = (Next::Wait, true);
         while next == Next::Wait {
-            let Some((node, result)) = attempt.next(Wait::fully_if(wait_for_all)).await else {
+            let Some((node, result)) = attempt.next(Wait::until_deadline_if(wait_for_all)).await else {
                 next = self.fail_silent_nodes();
                 break;
             };
@@ -511,9 +511,9 @@ pub async fn compare_and_set(
     evaluate: impl Fn(Option<&CasRow>) -> Condition,
     build_rows: impl Fn(Stamp) -> Vec<RowBytes>,
 ) -> Result<Outcome, CasError> {
-    let mut found = operation.prepare().await?;
+    let mut outcome = operation.prepare().await?;
     loop {
-        found = match found {
+        outcome = match outcome {
             StepOutcome::Finished(end) => return Ok(Outcome { end, row: operation.row().cloned() }),
             StepOutcome::Row if evaluate(operation.row()) == Condition::Holds => {
                 operation.write(build_rows(operation.stamp()), Vec::new()).await?
@@ -531,9 +531,9 @@ pub async fn read_linearizable(
     read: ReadRow,
 ) -> Result<Option<CasRow>, CasError> {
     let mut operation = Operation::new(cluster, clock, read, Wanted::Never, None);
-    let mut found = operation.prepare().await?;
-    while found == StepOutcome::Row {
-        found = operation.fail().await?;
+    let mut outcome = operation.prepare().await?;
+    while outcome == StepOutcome::Row {
+        outcome = operation.fail().await?;
     }
     Ok(operation.row().cloned())
 }
@@ -541,9 +541,9 @@ pub async fn read_linearizable(
 /// Rewrites the current row under a new ballot. This supersedes all lower promises and partial writes, so replicas can discard them.
 pub async fn rewrite(cluster: &Arc<Cluster>, clock: &HybridClock, read: ReadRow) -> Result<(), CasError> {
     let mut operation = Operation::new(cluster, clock, read, Wanted::Anything, None);
-    let mut found = operation.prepare().await?;
-    while found == StepOutcome::Row {
-        found = operation.rewrite().await?;
+    let mut outcome = operation.prepare().await?;
+    while outcome == StepOutcome::Row {
+        outcome = operation.rewrite().await?;
     }
     Ok(())
 }

@@ -2,7 +2,7 @@
 //! can be retried without being applied twice.
 
 use super::RefusedWrite;
-use super::with_block::{self, AfterBlock, RowsOfBlock};
+use super::with_block::{self, DeferredRowSender, RowsOfBlock};
 use crate::cluster::Cluster;
 use crate::message::block::PutBlock;
 use crate::message::table::{RowBytes, RowOutcome, WriteMode, WriteRows};
@@ -37,14 +37,14 @@ struct WriteHistory {
     /// One entry per row.
     rows: Vec<UnackedWrite>,
     /// Nodes that may have stored a row in an earlier round. A refusal in this round does not rule that out.
-    before: Vec<NodeId>,
+    possible_holders: Vec<NodeId>,
 }
 
 impl WriteHistory {
     /// Records the start of a round in which the rows are sent to all nodes of `sets`.
     fn send(&mut self, sets: &ReplicaSets, nodes: &[NodeId], rows: usize) {
-        let seen = |node: &NodeId| self.rows.iter().any(|row| row.may_be_at(*node));
-        self.before = nodes.iter().copied().filter(seen).collect();
+        let may_hold_row = |node: &NodeId| self.rows.iter().any(|row| row.may_be_at(*node));
+        self.possible_holders = nodes.iter().copied().filter(may_hold_row).collect();
         if self.rows.is_empty() {
             self.rows = vec![UnackedWrite::new(self.stamp, sets.clone()); rows];
         }
@@ -53,7 +53,7 @@ impl WriteHistory {
 
     /// Records that `node` refused a row, unless it may have stored the write in an earlier round.
     fn refused(&mut self, row: usize, node: NodeId) {
-        if !self.before.contains(&node)
+        if !self.possible_holders.contains(&node)
             && let Some(row) = self.rows.get_mut(row)
         {
             row.refused(node);
@@ -83,43 +83,43 @@ pub async fn put_with_block(
     envelope: Bytes,
 ) -> Result<Put, QuorumError> {
     let admission = relay.admit(&put.block, envelope.len()).await;
-    let (store_block, after) = with_block::begin(relay, admission, &rows, put, envelope)?;
+    let (store_block, deferred) = with_block::begin(relay, admission, &rows, put, envelope)?;
     let RowsOfBlock { place, stamp, write, .. } = rows;
     let ((), put) =
-        tokio::try_join!(store_block, put_rounds(relay.cluster(), place, stamp, write, Some(after)))?;
+        tokio::try_join!(store_block, put_rounds(relay.cluster(), place, stamp, write, Some(deferred)))?;
     Ok(put)
 }
 
-/// Sends the write, retrying as needed. If `after` is set, the rows are delayed until their block is stored.
+/// Sends the write, retrying as needed. If `deferred` is set, the rows are delayed until their block is stored.
 async fn put_rounds(
     cluster: &Arc<Cluster>,
     place: Hash,
     stamp: Stamp,
     write: WriteRows,
-    after: Option<AfterBlock>,
+    deferred: Option<DeferredRowSender>,
 ) -> Result<Put, QuorumError> {
     let message = Arc::new(write);
-    let all = message.rows.len();
-    let mut history = WriteHistory { stamp, rows: Vec::new(), before: Vec::new() };
+    let row_count = message.rows.len();
+    let mut history = WriteHistory { stamp, rows: Vec::new(), possible_holders: Vec::new() };
     let mut driver = Driver::for_write(cluster);
     loop {
         let mut attempt = driver.attempt();
         let (sets, epoch) = (attempt.write_sets(&place)?, attempt.layout().epoch);
         let mut tracker = attempt.write_tracker(&sets);
         let nodes: Vec<NodeId> = tracker.nodes().collect();
-        history.send(&ReplicaSets { sets, version: attempt.layout().current.version }, &nodes, all);
-        if let Some(after) = &after {
+        history.send(&ReplicaSets { sets, version: attempt.layout().current.version }, &nodes, row_count);
+        if let Some(deferred) = &deferred {
             for node in nodes {
-                attempt.add(node, after.start(epoch, node, &message));
+                attempt.add(node, deferred.start(epoch, node, &message));
             }
         } else {
             attempt.call_all(nodes, &message, &Bytes::new());
         }
         let (mut newest, mut receipt) = (None::<Stamp>, Receipt::default());
         // A refusal does not end the loop. The remaining nodes get a short time to reply, to show whether any stored the write.
-        while let Some((node, result)) = attempt.next(Wait::fully_if(newest.is_none())).await {
-            if after.as_ref().is_some_and(|after| after.may_be_at(node)) {
-                history.before.push(node);
+        while let Some((node, result)) = attempt.next(Wait::until_deadline_if(newest.is_none())).await {
+            if deferred.as_ref().is_some_and(|deferred| deferred.may_be_at(node)) {
+                history.possible_holders.push(node);
             }
             match result {
                 Ok(reply) => {
@@ -141,7 +141,7 @@ async fn put_rounds(
                 Err(error) => {
                     tracker.fail(node);
                     if !error.maybe_executed() {
-                        (0..all).for_each(|row| history.refused(row, node));
+                        (0..row_count).for_each(|row| history.refused(row, node));
                     }
                     if tracker.state() == QuorumState::Impossible && newest.is_none() {
                         break;
@@ -160,8 +160,8 @@ async fn put_rounds(
             });
         }
         // Start the retry window when the block was stored. That may take minutes, and no node stores the rows any earlier.
-        if let Some(stored_at) = after.as_ref().and_then(AfterBlock::stored_at) {
-            driver.count_from(stored_at);
+        if let Some(stored_at) = deferred.as_ref().and_then(DeferredRowSender::stored_at) {
+            driver.restart_retry_window(stored_at);
         }
         driver.retry(attempt, tracker.wanted()).await?;
     }

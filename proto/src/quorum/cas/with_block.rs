@@ -68,7 +68,7 @@ struct Progress {
 
 /// Sends rows that must wait for their block.
 #[derive(Clone)]
-pub(super) struct AfterBlock {
+pub(super) struct DeferredRowSender {
     cluster: Arc<Cluster>,
     block: Hash,
     is_fresh: Arc<dyn Fn() -> bool + Send + Sync>,
@@ -84,7 +84,7 @@ pub(super) fn begin<'a>(
     rows: &RowsOfBlock,
     put: PutBlock,
     envelope: Bytes,
-) -> Result<(impl Future<Output = Result<(), QuorumError>> + use<'a>, AfterBlock), QuorumError> {
+) -> Result<(impl Future<Output = Result<(), QuorumError>> + use<'a>, DeferredRowSender), QuorumError> {
     let (cluster, block) = (relay.cluster(), put.block);
     let sealed = cluster.sealed(&rows.write).map_err(|error| QuorumError::NoQuorum {
         wanted: 1,
@@ -113,7 +113,7 @@ pub(super) fn begin<'a>(
     let is_fresh = rows.is_fresh.clone();
     Ok((
         store_block,
-        AfterBlock { cluster: cluster.clone(), block, is_fresh, progress, unanswered: Arc::default() },
+        DeferredRowSender { cluster: cluster.clone(), block, is_fresh, progress, unanswered: Arc::default() },
     ))
 }
 
@@ -124,7 +124,7 @@ fn has_full_replica(cluster: &Cluster, block: &Hash) -> bool {
     let nodes = layout.read_set(layout.partition_of(&place_of_block(block))).unwrap_or_default();
     nodes
         .into_iter()
-        .any(|node| cluster.pool().meter(node).full.last().is_some_and(|at| at.elapsed() < FULL_NODE_TTL))
+        .any(|node| cluster.pool().meter(node).last_no_space.last().is_some_and(|at| at.elapsed() < FULL_NODE_TTL))
 }
 
 /// Waits for the nearby copies of a block. Returns `Some` only if they all succeed and the quorum needs exactly one more, distant node.
@@ -183,7 +183,7 @@ pub async fn await_quorum(
     Err(RpcError::remote(RemoteCode::NotFound, format!("block {} has not reached a quorum", request.block)))
 }
 
-impl AfterBlock {
+impl DeferredRowSender {
     pub(super) fn start(&self, epoch: u64, node: NodeId, write: &Arc<WriteRows>) -> Call<WriteRowsReply> {
         let (this, write) = (self.clone(), write.clone());
         Box::pin(async move { (node, this.call(epoch, node, write).await.map(|(reply, _)| reply)) })
@@ -206,7 +206,7 @@ impl AfterBlock {
     ) -> Result<(WriteRowsReply, Body), RpcError> {
         // A node that cannot reach the block's nodes must not hold up the write.
         let overdue = async {
-            let _ = tokio::time::timeout(BLOCK_TIMEOUT, self.on_quorum()).await;
+            let _ = tokio::time::timeout(BLOCK_TIMEOUT, self.wait_until_durable()).await;
             tokio::time::sleep(self.cluster.hedge_delay(node, Class::Small)).await;
         };
         let early = tokio::select! { biased;
@@ -216,7 +216,7 @@ impl AfterBlock {
         if let Some(reply) = early {
             return Ok(reply);
         }
-        let is_stored = tokio::time::timeout(BLOCK_TIMEOUT, self.on_quorum()).await.is_ok();
+        let is_stored = tokio::time::timeout(BLOCK_TIMEOUT, self.wait_until_durable()).await.is_ok();
         if !is_stored || !(self.is_fresh)() {
             return Err(RpcError::remote(RemoteCode::NotFound, "the block was not stored in time"));
         }
@@ -230,7 +230,7 @@ impl AfterBlock {
         node: NodeId,
         write: &WriteRows,
     ) -> Option<(WriteRowsReply, Body)> {
-        let near = self.progress.wait_for(|now| now.stored_at.is_some() || now.near.is_some()).await.near?;
+        let near = self.progress.wait_for(|state| state.stored_at.is_some() || state.near.is_some()).await.near?;
         let is_distant = self.cluster.preference(node).round_trip > near.radius;
         if near.epoch != epoch || !is_distant || !(self.is_fresh)() {
             return None;
@@ -246,9 +246,9 @@ impl AfterBlock {
     }
 
     /// Waits until the block is durable on a write quorum.
-    async fn on_quorum(&self) {
+    async fn wait_until_durable(&self) {
         if !self.cluster.has_bug(PlantedBug::RowBeforeBlock) {
-            self.progress.wait_for(|now| now.stored_at.is_some()).await;
+            self.progress.wait_for(|state| state.stored_at.is_some()).await;
         }
     }
 }

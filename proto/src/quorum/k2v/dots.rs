@@ -26,8 +26,8 @@ const RETENTION: Duration = MESSAGE_LIFETIME.saturating_mul(2);
 /// The limit on remembered items. Beyond it, the gateway switches to a new writer ID, which has no history.
 const MAX_RECENT: usize = 1 << 20;
 /// The limits on bytes kept to be sent again with later writes, per item and in total. Each value counts [`OVERHEAD`] bytes extra.
-const MAX_KEPT_PER_ITEM: usize = 16 << 10;
-const MAX_KEPT_BYTES: usize = 32 << 20;
+const MAX_RETAINED_PER_ITEM: usize = 16 << 10;
+const MAX_RETAINED_BYTES: usize = 32 << 20;
 const OVERHEAD: usize = 32;
 
 /// A truncated hash of an item's bucket, partition key and sort key.
@@ -144,7 +144,7 @@ impl State {
         let values = item.writers().get(&self.writer).map(|state| &state.values[..]).unwrap_or_default();
         let bytes = size(values);
         let before = self.recent.get(&key).map_or(0, Recent::bytes);
-        let fits = bytes <= MAX_KEPT_PER_ITEM && self.retained_bytes - before + bytes <= MAX_KEPT_BYTES;
+        let fits = bytes <= MAX_RETAINED_PER_ITEM && self.retained_bytes - before + bytes <= MAX_RETAINED_BYTES;
         // Copied, because a small value could otherwise keep a large request buffer alive.
         let copy =
             |(time, value): &(u64, Option<Bytes>)| (*time, value.as_deref().map(Bytes::copy_from_slice));
@@ -212,7 +212,7 @@ mod tests {
     #[test]
     fn a_write_after_an_unseen_large_value_gets_a_new_writer() {
         let mut gateway = Gateway::new();
-        let large = gateway.write(&Context::new(), &[0; MAX_KEPT_PER_ITEM]);
+        let large = gateway.write(&Context::new(), &[0; MAX_RETAINED_PER_ITEM]);
         let small = gateway.write(&Context::new(), b"2");
         assert_eq!(values(&small), [b"2"]);
         assert_ne!(large.writers().keys().next(), small.writers().keys().next());
@@ -255,21 +255,21 @@ mod tests {
                 let mut visible: Vec<Vec<u8>> = values(&merged).into_iter().map(<[u8]>::to_vec).collect();
                 visible.sort();
                 assert_eq!(visible, alive, "seed {seed} step {step}");
-                let sees = draw.next().unwrap_or_default().is_multiple_of(2);
-                let seen = if sees { merged.context() } else { Context::new() };
+                let reads_first = draw.next().unwrap_or_default().is_multiple_of(2);
+                let seen = if reads_first { merged.context() } else { Context::new() };
                 // Some values are too large to be sent again with the next write.
                 let large =
-                    if draw.next().unwrap_or_default().is_multiple_of(4) { MAX_KEPT_PER_ITEM } else { 0 };
+                    if draw.next().unwrap_or_default().is_multiple_of(4) { MAX_RETAINED_PER_ITEM } else { 0 };
                 let value = [vec![step], vec![0; large]].concat();
                 let item = gateway.write(&seen, &value);
-                if sees {
+                if reads_first {
                     alive.clear();
                 }
                 alive.push(value);
                 alive.sort();
-                let misses = usize::from(draw.next().unwrap_or_default()) % 3;
+                let lagging_replica = usize::from(draw.next().unwrap_or_default()) % 3;
                 for (n, replica) in replicas.iter_mut().enumerate() {
-                    if n == misses { late.push((n, item.clone())) } else { replica.merge(&item) }
+                    if n == lagging_replica { late.push((n, item.clone())) } else { replica.merge(&item) }
                 }
                 if draw.next().unwrap_or_default().is_multiple_of(3) && !late.is_empty() {
                     let (n, item) = late.remove(usize::from(step) % late.len());

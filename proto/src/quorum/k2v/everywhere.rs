@@ -15,7 +15,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 /// The number of entries requested from each node per call.
-const PAGE: usize = 1000;
+const PAGE_SIZE: usize = 1000;
 
 /// The distinct read sets of a layout, with a tracker each.
 fn trackers(cluster: &Cluster, layout: &ActiveLayout) -> Option<BTreeMap<Vec<NodeId>, Tracker>> {
@@ -42,7 +42,7 @@ async fn read_all_nodes<M: Message>(
         attempt.call_all(nodes, &message, &Bytes::new());
         let mut replies = Vec::new();
         while QuorumState::of_all(trackers.values()) == QuorumState::Pending
-            && let Some((node, result)) = attempt.next(Wait::Fully).await
+            && let Some((node, result)) = attempt.next(Wait::UntilDeadline).await
         {
             let uncovered: BTreeSet<Vec<NodeId>> =
                 result.iter().flat_map(&refused).filter_map(|p| layout.read_set(*p).ok()).collect();
@@ -81,7 +81,7 @@ pub(super) async fn index(
 ) -> Result<IndexPage, K2vError> {
     let (mut page, mut range) = (IndexPage::default(), query.range.clone());
     while !range.is_empty() {
-        let left = query.limit.saturating_sub(page.entries.len()).saturating_add(1).min(PAGE);
+        let left = query.limit.saturating_sub(page.entries.len()).saturating_add(1).min(PAGE_SIZE);
         let request = ReadK2vIndex { bucket, range: range.clone(), limit: left as u32 };
         let replies = read_all_nodes(cluster, request, |reply| &reply.refused).await?;
         let ends = replies.iter().filter_map(|reply| reply.next.as_ref().map(|next| next.to_vec()));
@@ -113,9 +113,9 @@ pub(super) async fn index(
 /// The totals of a bucket's items.
 pub(super) async fn totals(cluster: &Arc<Cluster>, bucket: BucketId) -> Result<K2vCounts, K2vError> {
     let replies = read_all_nodes(cluster, ReadK2vTotals { bucket }, |reply| &reply.refused).await?;
-    let mut of_partition: BTreeMap<Partition, K2vCounts> = BTreeMap::new();
+    let mut by_partition: BTreeMap<Partition, K2vCounts> = BTreeMap::new();
     for (partition, counts) in replies.into_iter().flat_map(|reply| reply.totals) {
-        let known = of_partition.entry(partition).or_default();
+        let known = by_partition.entry(partition).or_default();
         *known = max_counts(*known, counts);
     }
     let add = |a: K2vCounts, b: K2vCounts| K2vCounts {
@@ -124,7 +124,7 @@ pub(super) async fn totals(cluster: &Arc<Cluster>, bucket: BucketId) -> Result<K
         values: a.values + b.values,
         bytes: a.bytes + b.bytes,
     };
-    Ok(of_partition.into_values().fold(K2vCounts::default(), add))
+    Ok(by_partition.into_values().fold(K2vCounts::default(), add))
 }
 
 /// Whether a page that ends at `next` covers this key.

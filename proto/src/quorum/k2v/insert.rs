@@ -26,12 +26,12 @@ impl K2v {
     /// Writes items. On return they are durable on write quorums, except those reported as refused, which a few nodes may still have stored.
     /// After any other error, some may have been written or may be written later.
     pub async fn insert(&self, bucket: BucketId, items: Vec<Insert>) -> Result<(), K2vError> {
-        let (mut refused, mut of_item) = (Vec::new(), BTreeMap::<(String, String), Writes>::new());
+        let (mut refused, mut by_item) = (Vec::new(), BTreeMap::<(String, String), Writes>::new());
         for (index, insert) in items.into_iter().enumerate() {
             let Insert { partition_key, sort_key, seen, value } = insert;
             let key = dots::key(&bucket, &partition_key, &sort_key);
             let bytes = value.as_ref().map_or(0, bytes::Bytes::len);
-            let writes = of_item.entry((partition_key, sort_key)).or_default();
+            let writes = by_item.entry((partition_key, sort_key)).or_default();
             if !writes.indexes.is_empty() && writes.item.value_bytes() + bytes > MAX_K2V_ITEM {
                 refused.push((index, K2vRefusal::TooLarge));
                 continue;
@@ -46,7 +46,7 @@ impl K2v {
             }
         }
         let (mut rows, mut indexes, mut keys) = (Vec::new(), Vec::new(), Vec::new());
-        for ((partition_key, sort_key), writes) in of_item {
+        for ((partition_key, sort_key), writes) in by_item {
             if writes.indexes.is_empty() {
                 continue;
             }

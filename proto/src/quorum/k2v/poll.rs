@@ -44,7 +44,7 @@ enum Change {
 enum ReadOutcome {
     Change(Change),
     /// These nodes, a read quorum, have nothing new.
-    Nothing(Vec<NodeId>),
+    Unchanged(Vec<NodeId>),
 }
 
 impl Target {
@@ -64,33 +64,33 @@ impl Target {
             Self::Item { sort_key, seen } => {
                 let (items, nodes) = reader.items(std::slice::from_ref(sort_key)).await?;
                 let item = items.into_iter().flatten().find(|item| item.is_newer_than(seen));
-                Ok(item.map_or(ReadOutcome::Nothing(nodes), |item| ReadOutcome::Change(Change::Item(item))))
+                Ok(item.map_or(ReadOutcome::Unchanged(nodes), |item| ReadOutcome::Change(Change::Item(item))))
             }
             Self::Range { range, marker } => {
-                let (next, items, nodes) = unseen(reader, range, marker).await?;
+                let (next, items, nodes) = read_unseen(reader, range, marker).await?;
                 if !items.is_empty() {
                     return Ok(ReadOutcome::Change(Change::Range(RangeChanges { marker: next, items })));
                 }
                 *marker = next;
-                Ok(ReadOutcome::Nothing(nodes))
+                Ok(ReadOutcome::Unchanged(nodes))
             }
         }
     }
 }
 
 /// A poll that counts towards the limit.
-struct Admitted<'a>(&'a K2v);
+struct PollPermit<'a>(&'a K2v);
 
-impl Drop for Admitted<'_> {
+impl Drop for PollPermit<'_> {
     fn drop(&mut self) {
         self.0.polls.fetch_sub(1, Ordering::Relaxed);
     }
 }
 
 impl K2v {
-    fn admit(&self) -> Result<Admitted<'_>, K2vError> {
+    fn admit(&self) -> Result<PollPermit<'_>, K2vError> {
         let before = self.polls.fetch_add(1, Ordering::Relaxed);
-        let admitted = Admitted(self);
+        let admitted = PollPermit(self);
         if before >= self.max_polls { Err(K2vError::TooManyPolls) } else { Ok(admitted) }
     }
 
@@ -130,7 +130,7 @@ impl K2v {
         let reader = self.reader(bucket, partition_key, monotonic);
         let Some(marker) = marker else {
             let _admitted = self.admit()?;
-            return whole_range(&reader, &range).await.map(Some);
+            return read_full_range(&reader, &range).await.map(Some);
         };
         marker.check(reader.place(), &range)?;
         let target = Target::Range { marker: Marker { range: range.clone(), ..marker }, range };
@@ -157,7 +157,7 @@ impl K2v {
             let left = end.saturating_sub(env.now());
             let nodes = match outcome {
                 Ok(ReadOutcome::Change(change)) => return Ok(Some(change)),
-                Ok(ReadOutcome::Nothing(nodes)) => nodes,
+                Ok(ReadOutcome::Unchanged(nodes)) => nodes,
                 Err(K2vError::Unavailable(error)) if !left.is_zero() => {
                     tracing::debug!(%error, "a poll is waiting for a quorum");
                     backoffs += 1;
@@ -171,9 +171,9 @@ impl K2v {
             }
             let (bucket, partition_key) = (reader.bucket, reader.partition_key.clone());
             let watch = |id| K2vWatch { id, bucket, partition_key, what: target.watched() };
-            let watching = self.sessions.watch(nodes, watch);
-            let woken = tokio::time::timeout(left, watching.woken()).await;
-            drop(watching);
+            let guard = self.sessions.watch(nodes, watch);
+            let woken = tokio::time::timeout(left, guard.woken()).await;
+            drop(guard);
             match woken {
                 Err(_) => return Ok(None),
                 Ok(WakeReason::Lost) => {
@@ -214,9 +214,9 @@ impl Logs {
     }
 
     /// The logs that served every page. The whole range was delivered up to these positions.
-    fn whole(&self) -> BTreeMap<LogId, u64> {
-        let whole = self.served.iter().filter(|(_, (_, pages))| *pages == self.pages);
-        whole.map(|(log, (position, _))| (*log, *position)).take(MAX_MARKER_LOGS).collect()
+    fn complete_logs(&self) -> BTreeMap<LogId, u64> {
+        let complete_logs = self.served.iter().filter(|(_, (_, pages))| *pages == self.pages);
+        complete_logs.map(|(log, (position, _))| (*log, *position)).take(MAX_MARKER_LOGS).collect()
     }
 }
 
@@ -225,17 +225,17 @@ fn too_large() -> K2vError {
 }
 
 /// Reads a whole range, and returns it with a marker that covers it.
-async fn whole_range(reader: &Reader, range: &KeyRange) -> Result<RangeChanges, K2vError> {
+async fn read_full_range(reader: &Reader, range: &KeyRange) -> Result<RangeChanges, K2vError> {
     for _ in 0..MAX_RANGE_ATTEMPTS {
         let (mut logs, mut items, mut bytes) = (Logs::default(), Items::new(), 0);
         let mut marker = Marker::new(reader.place(), range.clone());
-        let mut rest = range.clone();
+        let mut remaining = range.clone();
         loop {
-            let page = reader.page(&rest, usize::MAX, Want::All, None).await?;
+            let page = reader.page(&remaining, usize::MAX, Want::All, None).await?;
             logs.page(&page.replies);
-            for MergedItem { key, item, agree, .. } in page.items {
+            for MergedItem { key, item, replicas_agree, .. } in page.items {
                 bytes += key.len() + item.value_bytes();
-                if !agree {
+                if !replicas_agree {
                     marker.mark_seen(key.as_bytes(), item.context());
                 }
                 items.push((key, item));
@@ -244,9 +244,9 @@ async fn whole_range(reader: &Reader, range: &KeyRange) -> Result<RangeChanges, 
                 return Err(too_large());
             }
             let Some(next) = page.next else { break };
-            rest = rest.resume_from(&next);
+            remaining = remaining.resume_from(&next);
         }
-        marker.logs = logs.whole();
+        marker.logs = logs.complete_logs();
         if !marker.logs.is_empty() {
             return Ok(RangeChanges { marker, items });
         }
@@ -255,7 +255,7 @@ async fn whole_range(reader: &Reader, range: &KeyRange) -> Result<RangeChanges, 
 }
 
 /// Reads the items of a range that a marker has not seen, and computes the next marker.
-async fn unseen(
+async fn read_unseen(
     reader: &Reader,
     range: &KeyRange,
     marker: &Marker,
@@ -265,10 +265,10 @@ async fn unseen(
         attempts += 1;
         let (mut logs, mut items, mut bytes) = (Logs::default(), Items::new(), 0);
         let mut next = marker.clone();
-        let mut rest = range.clone();
+        let mut remaining = range.clone();
         let mut caught_up: Option<BTreeSet<u32>> = None;
         loop {
-            let page = reader.page(&rest, usize::MAX, want, Some(marker)).await?;
+            let page = reader.page(&remaining, usize::MAX, want, Some(marker)).await?;
             let mut known = page.replies.iter().filter(|(_, reply)| reply.known);
             let fresh = known.clone().any(|(_, reply)| !reply.expired);
             if !fresh && known.next().is_some() {
@@ -285,7 +285,7 @@ async fn unseen(
                 caught_up = Some(caught_up.map_or(theirs.clone(), |all| &all & &theirs));
             }
             logs.page(&page.replies);
-            for MergedItem { key, item, agree, seen } in page.items {
+            for MergedItem { key, item, replicas_agree, seen } in page.items {
                 if seen {
                     // Some of these logs do not have the item yet.
                     next.mark_seen(key.as_bytes(), item.context());
@@ -296,7 +296,7 @@ async fn unseen(
                     continue;
                 }
                 bytes += key.len() + item.value_bytes();
-                if !agree {
+                if !replicas_agree {
                     next.mark_seen(key.as_bytes(), item.context());
                 }
                 items.push((key, item));
@@ -305,13 +305,13 @@ async fn unseen(
                 return Err(too_large());
             }
             let Some(end) = page.next else { break };
-            rest = rest.resume_from(&end);
+            remaining = remaining.resume_from(&end);
         }
-        let whole = logs.whole();
-        if whole.is_empty() && attempts < MAX_RANGE_ATTEMPTS {
+        let complete_logs = logs.complete_logs();
+        if complete_logs.is_empty() && attempts < MAX_RANGE_ATTEMPTS {
             continue 'again;
         }
-        if whole.is_empty() {
+        if complete_logs.is_empty() {
             return Err(crate::quorum::QuorumError::LayoutChanging.into());
         }
         // The marker no longer needs to list the items that all these logs have.
@@ -324,7 +324,7 @@ async fn unseen(
             .map(|(_, seen)| (&seen.sort_key[..], &seen.context))
             .collect();
         next.seen.retain(|seen| done.get(&seen.sort_key[..]) != Some(&&seen.context));
-        next.logs = whole;
+        next.logs = complete_logs;
         return Ok((next, items, logs.nodes.into_iter().collect()));
     }
 }

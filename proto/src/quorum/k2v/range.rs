@@ -18,14 +18,14 @@ use hayloft_common::sealing::seal_row;
 use std::collections::BTreeMap;
 
 /// The number of rows requested per call.
-const PAGE: usize = 1000;
+const PAGE_SIZE: usize = 1000;
 
 /// A merged item of a page.
 pub(super) struct MergedItem {
     pub(super) key: String,
     pub(super) item: Item,
     /// All replicas that replied hold exactly this state.
-    pub(super) agree: bool,
+    pub(super) replicas_agree: bool,
     /// The poll marker shows that the client has already received this state. Such an item is returned only if some replica lacks it.
     pub(super) seen: bool,
 }
@@ -97,8 +97,8 @@ fn classify(cluster: &Cluster, copies: &ReplicaEntries<'_>, keep_hashes: bool) -
             None => rows.push(None),
         }
     }
-    let (merged, agree) = merge_rows(rows)?;
-    Ok(merged.map_or(Verdict::Excluded, |row| Verdict::Row(Box::new(row), agree)))
+    let (merged, replicas_agree) = merge_rows(rows)?;
+    Ok(merged.map_or(Verdict::Excluded, |row| Verdict::Row(Box::new(row), replicas_agree)))
 }
 
 impl Reader {
@@ -114,7 +114,7 @@ impl Reader {
             bucket: self.bucket,
             partition_key: self.partition_key.clone(),
             range: range.clone(),
-            limit: limit.clamp(1, PAGE) as u32,
+            limit: limit.clamp(1, PAGE_SIZE) as u32,
             want,
             marker: marker.cloned(),
         };
@@ -126,8 +126,8 @@ impl Reader {
             for entry in
                 reply.entries.iter().filter(|entry| is_before(range, &entry.sort_key, next.as_deref()))
             {
-                let of_key = copies.entry(&entry.sort_key).or_insert_with(|| vec![None; replies.all.len()]);
-                of_key[index] = Some(entry);
+                let key_entries = copies.entry(&entry.sort_key).or_insert_with(|| vec![None; replies.all.len()]);
+                key_entries[index] = Some(entry);
             }
         }
         let (mut items, mut to_read, mut differing) = (BTreeMap::new(), Vec::new(), Vec::new());
@@ -140,11 +140,11 @@ impl Reader {
             let partial = want == Want::Unseen && copies.iter().any(Option::is_none);
             match classify(&self.cluster, copies, needs_write_back)? {
                 Verdict::Excluded => {}
-                Verdict::Row(row, agree) if !partial => {
-                    if !agree || needs_write_back {
+                Verdict::Row(row, replicas_agree) if !partial => {
+                    if !replicas_agree || needs_write_back {
                         differing.push((*row).clone());
                     }
-                    items.insert(key, (row.item, agree, false));
+                    items.insert(key, (row.item, replicas_agree, false));
                 }
                 Verdict::NeedsRead | Verdict::Row(..) => {
                     to_read.push(key);
@@ -174,7 +174,7 @@ impl Reader {
             let seen = delivered.is_some_and(|hash| hash == stored_hash(&self.cluster, &codec::encode(&row)));
             items.insert(row.sort_key, (row.item, false, seen));
         }
-        let merged = |(key, (item, agree, seen)): (String, _)| MergedItem { key, item, agree, seen };
+        let merged = |(key, (item, replicas_agree, seen)): (String, _)| MergedItem { key, item, replicas_agree, seen };
         let mut items: Vec<_> = items.into_iter().map(merged).collect();
         if range.reverse {
             items.reverse();

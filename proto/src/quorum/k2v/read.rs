@@ -52,12 +52,12 @@ pub(super) fn merge_rows<'a>(
     let mut rows = rows.into_iter();
     let first = rows.next().flatten();
     let mut merged = first.map(decode).transpose()?;
-    let mut agree = true;
+    let mut replicas_agree = true;
     for row in rows {
         if row == first {
             continue;
         }
-        agree = false;
+        replicas_agree = false;
         if let Some(row) = row.map(decode).transpose()? {
             match &mut merged {
                 Some(merged) => merged.merge(&row),
@@ -65,7 +65,7 @@ pub(super) fn merge_rows<'a>(
             }
         }
     }
-    Ok((merged, agree))
+    Ok((merged, replicas_agree))
 }
 
 impl Reader {
@@ -129,9 +129,9 @@ impl Reader {
             let mut differing = Vec::new();
             for index in 0..row_count.min(rest.len()) {
                 let rows: Vec<_> = replies.all.iter().map(|(_, reply)| &reply.rows[index]).collect();
-                let (merged, agree) = merge_rows(rows.iter().map(|row| row.as_ref().map(|r| &r[..])))?;
+                let (merged, replicas_agree) = merge_rows(rows.iter().map(|row| row.as_ref().map(|r| &r[..])))?;
                 if let Some(row) =
-                    merged.as_ref().filter(|_| !agree || (self.monotonic && !replies.is_stable))
+                    merged.as_ref().filter(|_| !replicas_agree || (self.monotonic && !replies.is_stable))
                 {
                     differing.push(row.clone());
                 }

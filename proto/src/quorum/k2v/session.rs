@@ -106,11 +106,11 @@ impl Sessions {
         commands
     }
 
-    fn notify(&self, ids: impl IntoIterator<Item = u64>, what: WakeReason) {
+    fn notify(&self, ids: impl IntoIterator<Item = u64>, reason: WakeReason) {
         let state = self.state.lock();
         for waiter in ids.into_iter().filter_map(|id| state.waiters.get(&id)) {
             let mut notifications = waiter.notifications.lock();
-            match what {
+            match reason {
                 WakeReason::Fired(node) => notifications.fired.push(node),
                 WakeReason::Lost => notifications.lost = true,
             }
@@ -159,10 +159,10 @@ async fn run(
 ) {
     while let Some(first) = commands.recv().await {
         let mut session = Session::new(&cluster, node);
-        session.take(first);
+        session.enqueue(first);
         let ended = session.serve(&sessions, &mut commands).await;
         while let Ok(command) = commands.try_recv() {
-            session.take(command);
+            session.enqueue(command);
         }
         let Some(sessions) = sessions.upgrade() else { return };
         if let Err(error) = ended {
@@ -175,21 +175,21 @@ async fn run(
     }
 }
 
-type Wait = BoxFuture<'static, Result<PollK2vReply, RpcError>>;
-type Change = BoxFuture<'static, Result<WatchK2vReply, RpcError>>;
+type PollCall = BoxFuture<'static, Result<PollK2vReply, RpcError>>;
+type UpdateCall = BoxFuture<'static, Result<WatchK2vReply, RpcError>>;
 
 struct Session {
     cluster: Arc<Cluster>,
     node: NodeId,
-    number: u64,
+    id: u64,
     epoch: u64,
     begun: bool,
     /// The watches that have been sent to the node.
     watched: BTreeSet<u64>,
     add: BTreeMap<u64, Arc<K2vWatch>>,
     remove: BTreeSet<u64>,
-    waits: FuturesUnordered<Wait>,
-    change: Option<Change>,
+    waits: FuturesUnordered<PollCall>,
+    change: Option<UpdateCall>,
 }
 
 impl Session {
@@ -197,7 +197,7 @@ impl Session {
         Self {
             cluster: cluster.clone(),
             node,
-            number: cluster.env().random_u64(),
+            id: cluster.env().random_u64(),
             epoch: cluster.layout().epoch,
             begun: false,
             watched: BTreeSet::new(),
@@ -208,7 +208,7 @@ impl Session {
         }
     }
 
-    fn take(&mut self, command: Command) {
+    fn enqueue(&mut self, command: Command) {
         match command {
             Command::Add(watch) => {
                 self.add.insert(watch.id, watch);
@@ -251,9 +251,9 @@ impl Session {
                 }
                 Some(done) = self.waits.next() => self.end_watches(sessions, done?.fired, WakeReason::Fired(self.node)),
                 Some(command) = commands.recv() => {
-                    self.take(command);
+                    self.enqueue(command);
                     while let Ok(command) = commands.try_recv() {
-                        self.take(command);
+                        self.enqueue(command);
                     }
                 }
             }
@@ -287,7 +287,7 @@ impl Session {
             remove.push(id);
         }
         let (cluster, node, epoch) = (self.cluster.clone(), self.node, self.epoch);
-        let watch = WatchK2v { session: self.number, begins: !self.begun, add, remove };
+        let watch = WatchK2v { session: self.id, begins: !self.begun, add, remove };
         self.change = Some(Box::pin(async move {
             Ok(cluster.call_at(epoch, node, &watch, Body::empty(), CALL_DEADLINE).await?.0)
         }));
@@ -297,7 +297,7 @@ impl Session {
     fn start_waits(&mut self) {
         while self.begun && !self.watched.is_empty() && self.waits.len() < POLLS_PER_NODE {
             let (cluster, node, epoch) = (self.cluster.clone(), self.node, self.epoch);
-            let poll = PollK2v { session: self.number };
+            let poll = PollK2v { session: self.id };
             self.waits.push(Box::pin(async move {
                 Ok(cluster.call_at(epoch, node, &poll, Body::empty(), POLL_DEADLINE).await?.0)
             }));
@@ -306,7 +306,7 @@ impl Session {
 }
 
 /// Awaits the call in flight. Never completes if there is none.
-async fn poll_change(change: &mut Option<Change>) -> Result<WatchK2vReply, RpcError> {
+async fn poll_change(change: &mut Option<UpdateCall>) -> Result<WatchK2vReply, RpcError> {
     match change {
         Some(change) => change.await,
         None => std::future::pending().await,

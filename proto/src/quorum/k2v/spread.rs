@@ -28,7 +28,7 @@ pub struct SpreadRow {
 }
 
 /// The limit on concurrent calls to one node.
-const PARALLEL: usize = 4;
+const MAX_CONCURRENT_CALLS: usize = 4;
 
 /// The nodes that get each row under one layout.
 struct Plan {
@@ -40,19 +40,19 @@ struct Plan {
 
 impl Plan {
     fn new(cluster: &Cluster, layout: &ActiveLayout, rows: &[SpreadRow]) -> Option<Self> {
-        let mut of_node: BTreeMap<NodeId, Vec<usize>> = BTreeMap::new();
+        let mut by_node: BTreeMap<NodeId, Vec<usize>> = BTreeMap::new();
         let mut sets: BTreeSet<Vec<Vec<NodeId>>> = BTreeSet::new();
         for (index, row) in rows.iter().enumerate() {
-            let own = layout.write_sets(layout.partition_of(&row.place)).ok()?;
-            let nodes: BTreeSet<NodeId> = own.iter().flatten().copied().collect();
+            let row_sets = layout.write_sets(layout.partition_of(&row.place)).ok()?;
+            let nodes: BTreeSet<NodeId> = row_sets.iter().flatten().copied().collect();
             for node in nodes {
-                of_node.entry(node).or_default().push(index);
+                by_node.entry(node).or_default().push(index);
             }
-            sets.insert(own);
+            sets.insert(row_sets);
         }
         let tracker = |sets: &Vec<Vec<NodeId>>| Tracker::new(sets, |size| cluster.write_quorum(size));
         let trackers = sets.iter().map(tracker).collect();
-        Some(Self { rows: of_node, trackers })
+        Some(Self { rows: by_node, trackers })
     }
 
     fn record(&mut self, node: NodeId, ok: bool) {
@@ -94,7 +94,7 @@ pub async fn spread(
             attempt.add(node, deliver(cluster, epoch, node, mode, &rows, indexes));
         }
         while QuorumState::of_all(&plan.trackers) == QuorumState::Pending
-            && let Some((node, result)) = attempt.next(Wait::Fully).await
+            && let Some((node, result)) = attempt.next(Wait::UntilDeadline).await
         {
             plan.record(node, result.is_ok());
             refused.extend(result.unwrap_or_default());
@@ -128,11 +128,11 @@ fn deliver(
     let (cluster, rows) = (cluster.clone(), rows.clone());
     Box::pin(async move {
         let calls = chunks.into_iter().map(|chunk| write(&cluster, epoch, node, mode, &rows, chunk));
-        let mut calls = stream::iter(calls).buffer_unordered(PARALLEL);
+        let mut calls = stream::iter(calls).buffer_unordered(MAX_CONCURRENT_CALLS);
         let mut refused = Vec::new();
         while let Some(done) = calls.next().await {
             match done {
-                Ok(of_chunk) => refused.extend(of_chunk),
+                Ok(chunk_refused) => refused.extend(chunk_refused),
                 Err(error) => return (node, Err(error)),
             }
         }
@@ -153,12 +153,12 @@ async fn write(
     loop {
         let write = WriteRows::new(mode, indexes.iter().map(|index| rows[*index].row.clone()).collect());
         let (reply, _) = cluster.call_at(epoch, node, &write, Body::empty(), CALL_DEADLINE).await?;
-        let known = refused.len();
+        let refused_before = refused.len();
         for (index, outcome) in std::mem::take(&mut indexes).into_iter().zip(reply.outcomes) {
             if outcome == RowOutcome::Written { &mut indexes } else { &mut refused }.push(index);
         }
         // If one is refused, none of the call's rows is written.
-        if refused.len() == known || indexes.is_empty() {
+        if refused.len() == refused_before || indexes.is_empty() {
             return Ok(refused);
         }
     }

@@ -1,7 +1,7 @@
 //! What stolen gateways, tokens and registrars cannot do to a roster.
 
-use super::keys::{Fixed, held_by, retired, rotated, without};
-use super::{GATEWAY, NODE, ROOT, admit, entry, grant, grown, id, invite, key, role, switched, trust};
+use super::keys::{FixedEntropy, key_generation_of, with_old_keys_retired, with_rotated_keys, with_member_removed};
+use super::{GATEWAY, NODE, ROOT, admit, entry, grant, three_node_roster, id, invite, key, role, with_signatures_required, trust};
 use crate::message::membership::MergeRoster;
 use crate::roster::merge::GATEWAY_QUOTA;
 use crate::roster::{Entry, Invitation, MachineKeys, MemberRole, NewKey, Roster, RosterError, Statement};
@@ -17,12 +17,12 @@ fn confirm(admission: &Entry, signer: u8) -> Entry {
     entry(&Statement::Confirm { admissions: [admission.id()].into() }, &[signer])
 }
 
-fn junk(size: usize, tag: u8) -> Statement {
+fn filler_statement(size: usize, tag: u8) -> Statement {
     Statement::WrapKey { check: Hash([tag; 32]), wrapped_keys: vec![(id(NODE), vec![0; size].into())] }
 }
 
 /// Gateway 32 has joined, and its registrar has accepted it.
-fn joined(roster: &Roster) -> Roster {
+fn with_joined_gateway(roster: &Roster) -> Roster {
     let invitation = Invitation {
         key: id(30),
         grant: grant(true),
@@ -36,40 +36,40 @@ fn joined(roster: &Roster) -> Roster {
         .unwrap()
 }
 
-fn seen_by(roster: &Roster, member: u8, now_ms: u64) -> Roster {
+fn after_confirmation_by(roster: &Roster, member: u8, now_ms: u64) -> Roster {
     let trust = trust(roster, member);
-    trust.accept_new_members(now_ms, &Fixed).unwrap();
+    trust.accept_new_members(now_ms, &FixedEntropy).unwrap();
     (*trust.roster().unwrap()).clone()
 }
 
 #[test]
 fn an_expired_token_yields_neither_a_gateway_nor_keys() {
-    let unsigned = joined(&rotated(&grown()));
+    let unsigned = with_joined_gateway(&with_rotated_keys(&three_node_roster()));
     assert_eq!(
-        [EXPIRY - 1, EXPIRY].map(|now| held_by(&seen_by(&unsigned, GATEWAY, now), 32)),
+        [EXPIRY - 1, EXPIRY].map(|now| key_generation_of(&after_confirmation_by(&unsigned, GATEWAY, now), 32)),
         [Some(1), None]
     );
 
-    let roster = joined(&switched(&rotated(&grown())));
-    let timely = seen_by(&roster, 12, EXPIRY - 1);
-    assert_eq!((role(&timely, 32), held_by(&timely, 32)), (Some(MemberRole::Gateway), Some(1)));
-    assert_eq!(role(&without(&timely, 12), 32), Some(MemberRole::Gateway));
+    let roster = with_joined_gateway(&with_signatures_required(&with_rotated_keys(&three_node_roster())));
+    let timely = after_confirmation_by(&roster, 12, EXPIRY - 1);
+    assert_eq!((role(&timely, 32), key_generation_of(&timely, 32)), (Some(MemberRole::Gateway), Some(1)));
+    assert_eq!(role(&with_member_removed(&timely, 12), 32), Some(MemberRole::Gateway));
     assert_eq!(
         timely.sponsored_by(id(12)).map(|member| member.id).collect::<BTreeSet<_>>(),
         [id(21), id(32)].into()
     );
 
     let admission = admit(30, 31, Some(32), NODE);
-    let late = seen_by(&roster, GATEWAY, EXPIRY)
-        .with_entries([NODE, 30, 31, 32].map(|by| confirm(&admission, by)).into())
+    let late = after_confirmation_by(&roster, GATEWAY, EXPIRY)
+        .with_entries([NODE, 30, 31, 32].map(|signer_id| confirm(&admission, signer_id)).into())
         .unwrap();
-    let late = rotated(&switched(&late));
-    assert_eq!((role(&late, 32), held_by(&late, 32)), (Some(MemberRole::PendingGateway), None));
+    let late = with_rotated_keys(&with_signatures_required(&late));
+    assert_eq!((role(&late, 32), key_generation_of(&late, 32)), (Some(MemberRole::PendingGateway), None));
 }
 
 #[test]
 fn a_used_token_neither_adds_nor_evicts_a_machine() {
-    for roster in [grown(), switched(&grown())] {
+    for roster in [three_node_roster(), with_signatures_required(&three_node_roster())] {
         let (gateway, node) = (admit(10, 13, Some(14), NODE), admit(20, 22, None, 11));
         let after = roster.with_entries(vec![confirm(&gateway, GATEWAY), gateway, node]).unwrap();
         assert!(after.members().eq(roster.members()));
@@ -78,8 +78,8 @@ fn a_used_token_neither_adds_nor_evicts_a_machine() {
 
 #[test]
 fn a_registrar_that_lost_an_admission_adopts_the_confirmed_one() {
-    let open = switched(&grown()).signed(&invite(30, false, NODE), &key(GATEWAY)).unwrap();
-    let first = seen_by(&open.with_entries(vec![admit(30, 31, None, NODE)]).unwrap(), GATEWAY, 0);
+    let open = with_signatures_required(&three_node_roster()).signed(&invite(30, false, NODE), &key(GATEWAY)).unwrap();
+    let first = after_confirmation_by(&open.with_entries(vec![admit(30, 31, None, NODE)]).unwrap(), GATEWAY, 0);
     let second = open.with_entries(vec![admit(30, 33, None, NODE)]).unwrap();
     assert_eq!(second.merged(&first.encode()).unwrap().digest(), first.digest());
     assert_eq!(first.merged(&second.encode()).unwrap().digest(), first.digest());
@@ -87,14 +87,14 @@ fn a_registrar_that_lost_an_admission_adopts_the_confirmed_one() {
 
 #[test]
 fn a_gateway_that_fills_its_quota_blocks_neither_others_nor_its_removal() {
-    let before = switched(&grown());
-    let full = before.signed(&junk(GATEWAY_QUOTA - 2000, 0), &key(12)).unwrap();
-    assert!(matches!(full.signed(&junk(2000, 1), &key(12)), Err(RosterError::QuotaExceeded)));
-    let mixed = vec![entry(&junk(2000, 1), &[12]), entry(&full.removal(vec![id(21)]), &[GATEWAY])];
+    let before = with_signatures_required(&three_node_roster());
+    let full = before.signed(&filler_statement(GATEWAY_QUOTA - 2000, 0), &key(12)).unwrap();
+    assert!(matches!(full.signed(&filler_statement(2000, 1), &key(12)), Err(RosterError::QuotaExceeded)));
+    let mixed = vec![entry(&filler_statement(2000, 1), &[12]), entry(&full.removal(vec![id(21)]), &[GATEWAY])];
     let full = full.with_entries(mixed).unwrap();
     assert!(full.is_removed(id(21)) && full.entries().len() == before.entries().len() + 2);
 
-    let removed = without(&full, 12);
+    let removed = with_member_removed(&full, 12);
     assert!(removed.encode().len() < 4000);
     let request = MergeRoster { entries: removed.encode_missing_in(&full).into(), held: removed.entry_ids() };
     let reply = trust(&full, NODE).exchange_entries(&request).unwrap();
@@ -115,7 +115,7 @@ fn any_statement() -> impl Strategy<Value = Statement> {
         1 => key().prop_map(|key| Statement::Add(grant(true), MachineKeys { node: Some(id(key)), gateway: None })),
         1 => Just(Statement::NewKey(NewKey { state: KeyState { newest: 2, oldest: 0 }, check: Hash([0; 32]), excluded: [].into() })),
         1 => Just(Statement::RequireSignatures { admissions: [].into() }),
-        1 => any::<u8>().prop_map(|tag| junk(GATEWAY_QUOTA * 2 / 3, tag)),
+        1 => any::<u8>().prop_map(|tag| filler_statement(GATEWAY_QUOTA * 2 / 3, tag)),
     ]
 }
 
@@ -140,8 +140,8 @@ proptest! {
         is_signed: bool,
         batches in prop::collection::vec(prop::collection::vec(any_entries(), 1..4), 1..5),
     ) {
-        let converting = rotated(&if is_signed { switched(&grown()) } else { grown() });
-        let converting = seen_by(&joined(&converting), 12, 0).signed(&invite(40, true, NODE), &key(ROOT)).unwrap();
+        let converting = with_rotated_keys(&if is_signed { with_signatures_required(&three_node_roster()) } else { three_node_roster() });
+        let converting = after_confirmation_by(&with_joined_gateway(&converting), 12, 0).signed(&invite(40, true, NODE), &key(ROOT)).unwrap();
         // The retirement depends on the longest chain of trust: its signer was confirmed by gateway 12.
         let start = converting.signed(&converting.retirement().unwrap(), &key(32)).unwrap();
         let mut roster = start.clone();
@@ -149,16 +149,16 @@ proptest! {
             let after = roster.with_entries(batch.concat()).unwrap();
             prop_assert!(roster.gateways().all(|gateway| after.member(gateway.id) == Some(gateway)));
             prop_assert!(after.gateways().count() <= 4, "only the open token may add one");
-            prop_assert_eq!((after.key_state(), after.requires_signatures()), (retired(&converting).key_state(), is_signed));
+            prop_assert_eq!((after.key_state(), after.requires_signatures()), (with_old_keys_retired(&converting).key_state(), is_signed));
             prop_assert!(KEYS.iter().all(|key| !roster.is_removed(id(*key)) || after.is_removed(id(*key))));
             prop_assert_eq!(Roster::decode(&after.encode()).unwrap().digest(), after.digest());
             roster = after;
         }
         // The owner may or may not have seen these entries.
         for known in [&start, &roster] {
-            let revoked = roster.merged(&rotated(&without(known, 12)).encode()).unwrap();
-            prop_assert_eq!((role(&revoked, 12), held_by(&revoked, 12)), (None, None));
-            prop_assert_eq!([GATEWAY, 32].map(|gateway| held_by(&revoked, gateway)), [Some(2); 2]);
+            let revoked = roster.merged(&with_rotated_keys(&with_member_removed(known, 12)).encode()).unwrap();
+            prop_assert_eq!((role(&revoked, 12), key_generation_of(&revoked, 12)), (None, None));
+            prop_assert_eq!([GATEWAY, 32].map(|gateway| key_generation_of(&revoked, gateway)), [Some(2); 2]);
             prop_assert_eq!(revoked.key_state().oldest, 1);
         }
     }

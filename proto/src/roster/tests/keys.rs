@@ -1,6 +1,6 @@
 //! Which gateways get the cluster's keys, and which key generations a roster accepts.
 
-use super::{GATEWAY, NODE, ROOT, admit, entry, founded, grant, grown, id, key};
+use super::{GATEWAY, NODE, ROOT, admit, entry, initial_roster, grant, three_node_roster, id, key};
 use crate::roster::identity::Identity;
 use crate::roster::{
     Entry, Invitation, MachineKeys, NewKey, RecoveryKey, Roster, RosterError, RosterMember, Statement,
@@ -13,14 +13,14 @@ use hayloft_common::id::NodeId;
 use hayloft_common::sample::Golden;
 use std::collections::BTreeSet;
 
-/// The other gateway of [`grown`], and one that is added later.
-const SECOND: u8 = 12;
-const THIRD: u8 = 32;
+/// The other gateway of [`three_node_roster`], and one that is added later.
+const SECOND_GATEWAY: u8 = 12;
+const THIRD_GATEWAY: u8 = 32;
 
 /// Makes wrapped keys reproducible.
-pub(super) struct Fixed;
+pub(super) struct FixedEntropy;
 
-impl Entropy for Fixed {
+impl Entropy for FixedEntropy {
     fn fill(&self, bytes: &mut [u8]) {
         bytes.fill(9);
     }
@@ -38,15 +38,15 @@ fn state(newest: Generation, oldest: Generation) -> KeyState {
     KeyState { newest, oldest }
 }
 
-fn encrypted() -> Roster {
-    grown().with_new_key(&recovery(), 1, &Fixed).unwrap()
+fn encrypted_roster() -> Roster {
+    three_node_roster().with_new_key(&recovery(), 1, &FixedEntropy).unwrap()
 }
 
-pub(super) fn rotated(roster: &Roster) -> Roster {
-    roster.with_new_key(&recovery(), roster.key_state().oldest, &Fixed).unwrap()
+pub(super) fn with_rotated_keys(roster: &Roster) -> Roster {
+    roster.with_new_key(&recovery(), roster.key_state().oldest, &FixedEntropy).unwrap()
 }
 
-pub(super) fn retired(roster: &Roster) -> Roster {
+pub(super) fn with_old_keys_retired(roster: &Roster) -> Roster {
     roster.signed(&roster.retirement().unwrap(), &key(GATEWAY)).unwrap()
 }
 
@@ -55,24 +55,24 @@ fn with_gateway(roster: &Roster, gateway: NodeId) -> Roster {
     roster.signed(&add, &key(ROOT)).unwrap()
 }
 
-pub(super) fn without(roster: &Roster, gateway: u8) -> Roster {
+pub(super) fn with_member_removed(roster: &Roster, gateway: u8) -> Roster {
     roster.signed(&roster.removal(vec![id(gateway)]), &key(ROOT)).unwrap()
 }
 
-fn wrapped_by(roster: &Roster, gateway: u8) -> Roster {
+fn with_keys_wrapped_by(roster: &Roster, gateway: u8) -> Roster {
     let statement =
-        roster.wrapping_statement(&roster.ring_for(&key(gateway)).unwrap(), &Fixed, |_| true).unwrap();
+        roster.wrapping_statement(&roster.ring_for(&key(gateway)).unwrap(), &FixedEntropy, |_| true).unwrap();
     roster.signed(&statement, &key(gateway)).unwrap()
 }
 
 /// The roster as presented by a node that withholds some statements.
-fn hiding(roster: &Roster, is_hidden: fn(&Statement) -> bool) -> Roster {
+fn without_statements(roster: &Roster, is_hidden: fn(&Statement) -> bool) -> Roster {
     let shown = roster.entries().filter(|entry| !is_hidden(&entry.statement().unwrap()));
     Roster::new(roster.authority()).with_entries(shown.cloned().collect()).unwrap()
 }
 
 /// The generation that a member can take from the roster. Its secret must be that of the recovery key.
-pub(super) fn held_by(roster: &Roster, member: u8) -> Option<Generation> {
+pub(super) fn key_generation_of(roster: &Roster, member: u8) -> Option<Generation> {
     let held = roster.ring_for(&key(member))?;
     assert_eq!(held.secret(), ring(held.generation()).secret());
     Some(held.generation())
@@ -82,7 +82,7 @@ fn ids<'a>(members: impl Iterator<Item = &'a RosterMember>) -> BTreeSet<NodeId> 
     members.map(|member| member.id).collect()
 }
 
-/// Invites [`THIRD`] as a gateway, and admits it.
+/// Invites [`THIRD_GATEWAY`] as a gateway, and admits it.
 fn with_invited(roster: &Roster) -> Roster {
     let (registrar, keys) = (id(NODE), roster.key_state());
     let invitation = Invitation {
@@ -93,19 +93,19 @@ fn with_invited(roster: &Roster) -> Roster {
         keys,
         signed_nodes: None,
     };
-    let entries = vec![entry(&Statement::Invite(invitation), &[ROOT]), admit(30, 31, Some(THIRD), NODE)];
+    let entries = vec![entry(&Statement::Invite(invitation), &[ROOT]), admit(30, 31, Some(THIRD_GATEWAY), NODE)];
     roster.with_entries(entries).unwrap()
 }
 
 #[test]
 fn every_gateway_gets_the_key_and_no_node_does() {
-    assert_eq!((grown().key_state(), grown().gateways_without_key().count()), (state(0, 0), 0));
-    assert_eq!(grown().with_wrapped_keys(&recovery(), &Fixed).unwrap().digest(), grown().digest());
-    let bytes = encrypted().encode();
+    assert_eq!((three_node_roster().key_state(), three_node_roster().gateways_without_key().count()), (state(0, 0), 0));
+    assert_eq!(three_node_roster().with_wrapped_keys(&recovery(), &FixedEntropy).unwrap().digest(), three_node_roster().digest());
+    let bytes = encrypted_roster().encode();
     let roster = Roster::decode(&bytes).unwrap();
     assert_eq!((roster.key_state(), roster.gateways_without_key().count()), (state(1, 1), 0));
-    assert_eq!([GATEWAY, SECOND].map(|member| held_by(&roster, member)), [Some(1); 2]);
-    assert_eq!([NODE, 11, 21, 10].map(|member| held_by(&roster, member)), [None; 4]);
+    assert_eq!([GATEWAY, SECOND_GATEWAY].map(|member| key_generation_of(&roster, member)), [Some(1); 2]);
+    assert_eq!([NODE, 11, 21, 10].map(|member| key_generation_of(&roster, member)), [None; 4]);
     let secret = *ring(1).secret();
     assert!(!bytes.windows(32).any(|window| window == secret));
 }
@@ -114,7 +114,7 @@ fn every_gateway_gets_the_key_and_no_node_does() {
 fn a_generated_identity_unwraps_its_key_before_and_after_it_is_saved() {
     let generated = Identity::generate().unwrap();
     let loaded = Identity::from_pem(&generated.to_pem()).unwrap();
-    let roster = with_gateway(&encrypted(), generated.id()).with_wrapped_keys(&recovery(), &Fixed).unwrap();
+    let roster = with_gateway(&encrypted_roster(), generated.id()).with_wrapped_keys(&recovery(), &FixedEntropy).unwrap();
     for identity in [generated, loaded] {
         assert_eq!(roster.ring_for(&identity.signing_key()).unwrap().secret(), ring(1).secret());
     }
@@ -123,9 +123,9 @@ fn a_generated_identity_unwraps_its_key_before_and_after_it_is_saved() {
 #[test]
 fn a_wrapped_key_opens_only_unchanged_and_only_for_its_gateway() {
     let (ring, gateway) = (ring(1), key(GATEWAY));
-    let wrapped = wrapped_key::wrap(ring.secret(), gateway.id(), &Fixed).unwrap();
+    let wrapped = wrapped_key::wrap(ring.secret(), gateway.id(), &FixedEntropy).unwrap();
     assert_eq!(&wrapped_key::unwrap(&wrapped, &gateway).unwrap(), ring.secret());
-    assert!(wrapped_key::unwrap(&wrapped, &key(SECOND)).is_none());
+    assert!(wrapped_key::unwrap(&wrapped, &key(SECOND_GATEWAY)).is_none());
     for at in 0..wrapped.len() {
         let mut changed = wrapped.clone();
         changed[at] ^= 0x80;
@@ -135,38 +135,38 @@ fn a_wrapped_key_opens_only_unchanged_and_only_for_its_gateway() {
     // The neutral element, with which anybody could compute the agreed key, and a value that is not on the curve.
     for y in [1, 2] {
         let invalid = NodeId(std::array::from_fn(|at| if at == 0 { y } else { 0 }));
-        assert!(wrapped_key::wrap(ring.secret(), invalid, &Fixed).is_none(), "{y}");
+        assert!(wrapped_key::wrap(ring.secret(), invalid, &FixedEntropy).is_none(), "{y}");
     }
 }
 
 #[test]
 fn a_gateway_that_joins_gets_the_key_from_another_gateway_or_from_the_recovery_key() {
-    let joined = with_invited(&encrypted());
-    assert_eq!(ids(joined.gateways_without_key()), BTreeSet::from([id(THIRD)]));
-    assert_eq!(held_by(&joined, THIRD), None);
-    for roster in [wrapped_by(&joined, SECOND), joined.with_wrapped_keys(&recovery(), &Fixed).unwrap()] {
-        assert_eq!(held_by(&roster, THIRD), Some(1));
-        assert!(roster.wrapping_statement(&ring(1), &Fixed, |_| true).is_none());
+    let joined = with_invited(&encrypted_roster());
+    assert_eq!(ids(joined.gateways_without_key()), BTreeSet::from([id(THIRD_GATEWAY)]));
+    assert_eq!(key_generation_of(&joined, THIRD_GATEWAY), None);
+    for roster in [with_keys_wrapped_by(&joined, SECOND_GATEWAY), joined.with_wrapped_keys(&recovery(), &FixedEntropy).unwrap()] {
+        assert_eq!(key_generation_of(&roster, THIRD_GATEWAY), Some(1));
+        assert!(roster.wrapping_statement(&ring(1), &FixedEntropy, |_| true).is_none());
     }
 }
 
 #[test]
 fn a_wrapped_key_with_another_secret_is_not_used() {
-    let roster = with_gateway(&encrypted(), id(THIRD));
-    let wrong = wrapped_key::wrap(&[1; 32], id(THIRD), &Fixed).unwrap();
+    let roster = with_gateway(&encrypted_roster(), id(THIRD_GATEWAY));
+    let wrong = wrapped_key::wrap(&[1; 32], id(THIRD_GATEWAY), &FixedEntropy).unwrap();
     let statement =
-        Statement::WrapKey { check: ring(1).check(), wrapped_keys: vec![(id(THIRD), wrong.into())] };
-    assert_eq!(held_by(&roster.signed(&statement, &key(SECOND)).unwrap(), THIRD), None);
+        Statement::WrapKey { check: ring(1).check(), wrapped_keys: vec![(id(THIRD_GATEWAY), wrong.into())] };
+    assert_eq!(key_generation_of(&roster.signed(&statement, &key(SECOND_GATEWAY)).unwrap(), THIRD_GATEWAY), None);
 }
 
 #[test]
 fn only_the_root_key_starts_a_generation_and_nodes_neither_wrap_nor_retire_keys() {
-    let roster = with_gateway(&rotated(&encrypted()), id(THIRD));
+    let roster = with_gateway(&with_rotated_keys(&encrypted_roster()), id(THIRD_GATEWAY));
     let new = NewKey { state: state(3, PLAINTEXT), check: Hash([1; 32]), excluded: BTreeSet::new() };
     for (statement, signer) in [
         (Statement::NewKey(new.clone()), GATEWAY),
         (Statement::NewKey(new), NODE),
-        (roster.wrapping_statement(&ring(2), &Fixed, |_| true).unwrap(), NODE),
+        (roster.wrapping_statement(&ring(2), &FixedEntropy, |_| true).unwrap(), NODE),
         (roster.retirement().unwrap(), NODE),
     ] {
         let result = roster.signed(&statement, &key(signer));
@@ -176,9 +176,9 @@ fn only_the_root_key_starts_a_generation_and_nodes_neither_wrap_nor_retire_keys(
 
 #[test]
 fn a_wrong_recovery_key_neither_rotates_nor_wraps_keys() {
-    let (roster, wrong) = (with_gateway(&encrypted(), id(THIRD)), RecoveryKey::new([1; 20]));
-    assert!(matches!(roster.with_new_key(&wrong, 1, &Fixed), Err(RosterError::OtherAuthority)));
-    assert!(roster.with_wrapped_keys(&wrong, &Fixed).is_err());
+    let (roster, wrong) = (with_gateway(&encrypted_roster(), id(THIRD_GATEWAY)), RecoveryKey::new([1; 20]));
+    assert!(matches!(roster.with_new_key(&wrong, 1, &FixedEntropy), Err(RosterError::OtherAuthority)));
+    assert!(roster.with_wrapped_keys(&wrong, &FixedEntropy).is_err());
     let other_cluster = recovery().ring(wrong.authority().cluster);
     for other in [wrong.ring(roster.authority().cluster), other_cluster] {
         assert_ne!(other.at(1).unwrap().check(), ring(1).check());
@@ -189,82 +189,82 @@ fn a_wrong_recovery_key_neither_rotates_nor_wraps_keys() {
 fn the_last_generation_cannot_be_rotated() {
     let check = ring(MAX_GENERATION).check();
     let last = NewKey { state: state(MAX_GENERATION, MAX_GENERATION), check, excluded: BTreeSet::new() };
-    let roster = founded().signed(&Statement::NewKey(last), &key(ROOT)).unwrap();
-    let result = roster.with_new_key(&recovery(), MAX_GENERATION, &Fixed);
+    let roster = initial_roster().signed(&Statement::NewKey(last), &key(ROOT)).unwrap();
+    let result = roster.with_new_key(&recovery(), MAX_GENERATION, &FixedEntropy);
     assert!(matches!(result, Err(RosterError::NoGenerationLeft)));
 }
 
 #[test]
 fn a_removed_gateway_gets_no_later_key_even_from_one_that_missed_the_removal() {
-    let removed = without(&encrypted(), SECOND);
-    assert_eq!(ids(removed.removed_gateways_with_key()), BTreeSet::from([id(SECOND)]));
-    let roster = rotated(&removed);
+    let removed = with_member_removed(&encrypted_roster(), SECOND_GATEWAY);
+    assert_eq!(ids(removed.removed_gateways_with_key()), BTreeSet::from([id(SECOND_GATEWAY)]));
+    let roster = with_rotated_keys(&removed);
     assert_eq!(roster.removed_gateways_with_key().count(), 0);
-    assert_eq!([GATEWAY, SECOND].map(|member| held_by(&roster, member)), [Some(2), None]);
-    let deceived = hiding(&roster, |statement| matches!(statement, Statement::Remove { .. }));
-    assert!(deceived.member(id(SECOND)).is_some());
-    assert!(deceived.wrapping_statement(&ring(2), &Fixed, |_| true).is_none());
+    assert_eq!([GATEWAY, SECOND_GATEWAY].map(|member| key_generation_of(&roster, member)), [Some(2), None]);
+    let without_removals = without_statements(&roster, |statement| matches!(statement, Statement::Remove { .. }));
+    assert!(without_removals.member(id(SECOND_GATEWAY)).is_some());
+    assert!(without_removals.wrapping_statement(&ring(2), &FixedEntropy, |_| true).is_none());
 }
 
 #[test]
 fn what_a_gateway_signed_before_its_removal_does_not_affect_the_next_generation() {
-    let mut roster = encrypted();
+    let mut roster = encrypted_roster();
     for check in [ring(1).check(), Hash([0; 32])] {
         let junk = Statement::WrapKey { check, wrapped_keys: vec![(id(GATEWAY), vec![0_u8; 80].into())] };
         for statement in [junk, Statement::RetireKeys { check }] {
-            roster = roster.signed(&statement, &key(SECOND)).unwrap();
+            roster = roster.signed(&statement, &key(SECOND_GATEWAY)).unwrap();
         }
     }
-    assert_eq!(held_by(&roster, GATEWAY), Some(1));
-    let roster = rotated(&without(&roster, SECOND));
-    assert_eq!((roster.key_state(), held_by(&roster, GATEWAY)), (state(2, 1), Some(2)));
-    let early = roster.signed(&roster.retirement().unwrap(), &key(SECOND));
+    assert_eq!(key_generation_of(&roster, GATEWAY), Some(1));
+    let roster = with_rotated_keys(&with_member_removed(&roster, SECOND_GATEWAY));
+    assert_eq!((roster.key_state(), key_generation_of(&roster, GATEWAY)), (state(2, 1), Some(2)));
+    let early = roster.signed(&roster.retirement().unwrap(), &key(SECOND_GATEWAY));
     assert!(matches!(early, Err(RosterError::NotAuthorized)));
 }
 
 #[test]
 fn concurrent_rotations_start_one_generation_and_show_that_another_is_needed() {
-    let base = wrapped_by(&with_gateway(&encrypted(), id(THIRD)), GATEWAY);
-    let [a, b] = [SECOND, THIRD].map(|gateway| rotated(&without(&base, gateway)));
+    let base = with_keys_wrapped_by(&with_gateway(&encrypted_roster(), id(THIRD_GATEWAY)), GATEWAY);
+    let [a, b] = [SECOND_GATEWAY, THIRD_GATEWAY].map(|gateway| with_rotated_keys(&with_member_removed(&base, gateway)));
     let roster = a.merged(&b.encode()).unwrap();
     assert_eq!(roster.digest(), b.merged(&a.encode()).unwrap().digest());
     assert_eq!(roster.key_state(), state(2, 1));
     // Each rotation gave the key to the gateway that the other removed.
-    assert_eq!([GATEWAY, SECOND, THIRD].map(|member| held_by(&roster, member)), [Some(2); 3]);
-    assert_eq!(ids(roster.removed_gateways_with_key()), BTreeSet::from([id(SECOND), id(THIRD)]));
-    let roster = rotated(&roster);
-    assert_eq!([GATEWAY, SECOND, THIRD].map(|member| held_by(&roster, member)), [Some(3), None, None]);
+    assert_eq!([GATEWAY, SECOND_GATEWAY, THIRD_GATEWAY].map(|member| key_generation_of(&roster, member)), [Some(2); 3]);
+    assert_eq!(ids(roster.removed_gateways_with_key()), BTreeSet::from([id(SECOND_GATEWAY), id(THIRD_GATEWAY)]));
+    let roster = with_rotated_keys(&roster);
+    assert_eq!([GATEWAY, SECOND_GATEWAY, THIRD_GATEWAY].map(|member| key_generation_of(&roster, member)), [Some(3), None, None]);
     assert_eq!(roster.removed_gateways_with_key().count(), 0);
 }
 
 #[test]
 fn a_retirement_ends_only_the_change_that_it_names() {
-    assert!(grown().retirement().is_none() && encrypted().retirement().is_none());
-    let converting = rotated(&grown());
+    assert!(three_node_roster().retirement().is_none() && encrypted_roster().retirement().is_none());
+    let converting = with_rotated_keys(&three_node_roster());
     assert_eq!(converting.key_state(), state(1, PLAINTEXT));
-    let converted = retired(&converting);
+    let converted = with_old_keys_retired(&converting);
     assert_eq!((converted.key_state(), converted.retirement()), (state(1, 1), None));
     assert_eq!(converted.merged(&converting.encode()).unwrap().key_state(), state(1, 1));
-    assert_eq!(rotated(&converted).key_state(), state(2, 1));
-    assert_eq!(retired(&rotated(&converted)).key_state(), state(2, 2));
+    assert_eq!(with_rotated_keys(&converted).key_state(), state(2, 1));
+    assert_eq!(with_old_keys_retired(&with_rotated_keys(&converted)).key_state(), state(2, 2));
     // A rotation that races with the retirement keeps plaintext readable until it is retired itself.
-    let raced = rotated(&converting).merged(&converted.encode()).unwrap();
+    let raced = with_rotated_keys(&converting).merged(&converted.encode()).unwrap();
     assert_eq!(raced.key_state(), state(2, PLAINTEXT));
-    let readmitted = converted.with_new_key(&recovery(), PLAINTEXT, &Fixed).unwrap();
+    let readmitted = converted.with_new_key(&recovery(), PLAINTEXT, &FixedEntropy).unwrap();
     assert_eq!(readmitted.key_state(), state(2, PLAINTEXT));
 }
 
 #[test]
 fn a_registrar_cannot_hide_from_an_invited_gateway_that_the_cluster_is_encrypted() {
-    let roster = wrapped_by(&with_invited(&retired(&rotated(&rotated(&grown())))), GATEWAY);
-    let credential = Roster::decode(&roster.credential(id(THIRD))).unwrap();
-    let without_new_keys = hiding(&roster, |statement| matches!(statement, Statement::NewKey(_)));
+    let roster = with_keys_wrapped_by(&with_invited(&with_old_keys_retired(&with_rotated_keys(&with_rotated_keys(&three_node_roster())))), GATEWAY);
+    let credential = Roster::decode(&roster.credential(id(THIRD_GATEWAY))).unwrap();
+    let without_new_keys = without_statements(&roster, |statement| matches!(statement, Statement::NewKey(_)));
     for shown in [credential, without_new_keys] {
-        assert_eq!((shown.key_state(), held_by(&shown, THIRD)), (state(2, 2), None));
-        assert_eq!(held_by(&shown.merged(&roster.encode()).unwrap(), THIRD), Some(2));
+        assert_eq!((shown.key_state(), key_generation_of(&shown, THIRD_GATEWAY)), (state(2, 2), None));
+        assert_eq!(key_generation_of(&shown.merged(&roster.encode()).unwrap(), THIRD_GATEWAY), Some(2));
     }
-    let unretired = hiding(&roster, |statement| matches!(statement, Statement::RetireKeys { .. }));
-    assert_eq!((unretired.key_state(), held_by(&unretired, THIRD)), (state(2, 2), Some(2)));
+    let unretired = without_statements(&roster, |statement| matches!(statement, Statement::RetireKeys { .. }));
+    assert_eq!((unretired.key_state(), key_generation_of(&unretired, THIRD_GATEWAY)), (state(2, 2), Some(2)));
 }
 
 #[test]
@@ -272,28 +272,28 @@ fn only_the_invitation_of_a_gateway_sets_the_key_state() {
     let (registrar, keys) = (id(NODE), state(9, PLAINTEXT));
     let invitation =
         Invitation { key: id(30), grant: grant(false), registrar, expires_ms: 0, keys, signed_nodes: None };
-    let roster = encrypted().signed(&Statement::Invite(invitation), &key(GATEWAY)).unwrap();
+    let roster = encrypted_roster().signed(&Statement::Invite(invitation), &key(GATEWAY)).unwrap();
     assert_eq!(roster.key_state(), state(1, 1));
 }
 
 /// A conversion, a new gateway, and the removal of another, with every statement about keys.
-fn history() -> Roster {
-    let joined = wrapped_by(&with_invited(&retired(&rotated(&grown()))), SECOND);
-    retired(&rotated(&without(&joined, SECOND)))
+fn roster_with_key_history() -> Roster {
+    let joined = with_keys_wrapped_by(&with_invited(&with_old_keys_retired(&with_rotated_keys(&three_node_roster()))), SECOND_GATEWAY);
+    with_old_keys_retired(&with_rotated_keys(&with_member_removed(&joined, SECOND_GATEWAY)))
 }
 
-fn is_end_of_history(roster: &Roster) -> bool {
+fn has_final_key_state(roster: &Roster) -> bool {
     roster.key_state() == state(2, 2)
-        && [GATEWAY, SECOND, THIRD].map(|member| held_by(roster, member)) == [Some(2), None, Some(2)]
+        && [GATEWAY, SECOND_GATEWAY, THIRD_GATEWAY].map(|member| key_generation_of(roster, member)) == [Some(2), None, Some(2)]
 }
 
 #[test]
 fn the_order_in_which_key_statements_arrive_does_not_matter() {
-    let expected = history();
-    let is_about_keys = |statement: &Statement| {
+    let expected = roster_with_key_history();
+    let is_key_statement = |statement: &Statement| {
         !matches!(statement, Statement::Add(..) | Statement::Invite(_) | Statement::Admit { .. })
     };
-    let base = hiding(&expected, is_about_keys);
+    let base = without_statements(&expected, is_key_statement);
     let mut entries: Vec<Entry> = expected.entries().filter(|entry| !base.contains(entry)).cloned().collect();
     assert_eq!(entries.len(), 8);
     for seed in 0..16_u8 {
@@ -301,19 +301,19 @@ fn the_order_in_which_key_statements_arrive_does_not_matter() {
         let add = |roster: Roster, entry: &Entry| roster.with_entries(vec![entry.clone()]).unwrap();
         let roster = entries.iter().fold(base.clone(), add);
         assert_eq!(roster.digest(), expected.digest(), "{seed}");
-        assert!(is_end_of_history(&roster), "{seed}");
+        assert!(has_final_key_state(&roster), "{seed}");
     }
 }
 
 #[test]
 fn statements_wrapped_keys_and_sealed_values_keep_their_encoding() {
     let mut golden = Golden::new(include_str!("../../../tests/golden/keys.txt"));
-    golden.check_written("roster", &history().encode(), |bytes| {
-        Roster::decode(bytes).is_ok_and(|roster| roster.encode() == bytes && is_end_of_history(&roster))
+    golden.check_written("roster", &roster_with_key_history().encode(), |bytes| {
+        Roster::decode(bytes).is_ok_and(|roster| roster.encode() == bytes && has_final_key_state(&roster))
     });
     golden.check_written(
         "share",
-        &wrapped_key::wrap(ring(1).secret(), id(GATEWAY), &Fixed).unwrap(),
+        &wrapped_key::wrap(ring(1).secret(), id(GATEWAY), &FixedEntropy).unwrap(),
         |bytes| {
             wrapped_key::unwrap(bytes, &key(GATEWAY)).is_some_and(|unwrapped| unwrapped == *ring(1).secret())
         },

@@ -1,7 +1,7 @@
 //! Whose signatures count on layouts, staged changes and gossip.
 
-use super::keys::without;
-use super::{GATEWAY, NODE, grant, grown, id, switched, trust};
+use super::keys::with_member_removed;
+use super::{GATEWAY, NODE, grant, three_node_roster, id, with_signatures_required, trust};
 use crate::message::{decode, encode};
 use crate::roster::signed::{Claim, Decision};
 use hayloft_common::crdt::Crdt as _;
@@ -11,7 +11,7 @@ use hayloft_common::stamp::Stamp;
 
 #[test]
 fn only_a_current_gateway_signs_a_layout() {
-    let (roster, layout) = (switched(&grown()), samples::<ActiveLayout>().unwrap().remove(0));
+    let (roster, layout) = (with_signatures_required(&three_node_roster()), samples::<ActiveLayout>().unwrap().remove(0));
     let signed = |signer, decision| trust(&roster, signer).sign_layout(layout.clone(), decision);
     let valid: ActiveLayout = decode("a layout", &encode(&signed(12, Decision::Committed))).unwrap();
     let node = trust(&roster, NODE);
@@ -24,10 +24,10 @@ fn only_a_current_gateway_signs_a_layout() {
     ] {
         assert!(!node.is_signed_layout(&invalid, Decision::Committed));
     }
-    let later = trust(&without(&roster, 12), NODE);
+    let later = trust(&with_member_removed(&roster, 12), NODE);
     assert!(!later.is_signed_layout(&valid, Decision::Committed) && later.lacks_signature(&valid));
     assert_eq!(
-        encode(&trust(&grown(), 12).sign_layout(layout.clone(), Decision::Committed)),
+        encode(&trust(&three_node_roster(), 12).sign_layout(layout.clone(), Decision::Committed)),
         encode(&layout),
         "release 0.3 must read it"
     );
@@ -35,7 +35,7 @@ fn only_a_current_gateway_signs_a_layout() {
 
 #[test]
 fn a_node_stages_only_its_own_offer_and_any_gateway_overrides_it() {
-    let (roster, role) = (switched(&grown()), grant(false).role(7));
+    let (roster, role) = (with_signatures_required(&three_node_roster()), grant(false).role(7));
     let verified = |signer, changes| {
         let mut changes: StagedChanges =
             decode("changes", &encode(&trust(&roster, signer).sign_staged(changes))).unwrap();
@@ -62,23 +62,23 @@ fn a_node_stages_only_its_own_offer_and_any_gateway_overrides_it() {
     offer.merge(&cleared);
     assert!(offer.is_empty() && offer == cleared);
 
-    let mut left_behind = verified(12, assignment);
-    assert!(!left_behind.is_empty());
-    trust(&without(&roster, 12), NODE).retain_signed(&mut left_behind, &StagedChanges::default());
-    assert_eq!(left_behind, StagedChanges::default());
+    let mut from_removed_gateway = verified(12, assignment);
+    assert!(!from_removed_gateway.is_empty());
+    trust(&with_member_removed(&roster, 12), NODE).retain_signed(&mut from_removed_gateway, &StagedChanges::default());
+    assert_eq!(from_removed_gateway, StagedChanges::default());
 }
 
 #[test]
 fn only_a_member_itself_signs_its_progress() {
-    let (roster, claim) = (switched(&grown()), Claim::progress(&Progress::default()));
-    let (node, by) = (trust(&roster, NODE), |signer| trust(&roster, signer).sign_own(&claim));
-    assert!(node.is_own_claim(id(11), &claim, by(11)));
-    for (subject, signature) in [(11, None), (11, by(21)), (11, by(GATEWAY)), (99, by(99))] {
+    let (roster, claim) = (with_signatures_required(&three_node_roster()), Claim::progress(&Progress::default()));
+    let (node, signature_by) = (trust(&roster, NODE), |signer| trust(&roster, signer).sign_own(&claim));
+    assert!(node.is_own_claim(id(11), &claim, signature_by(11)));
+    for (subject, signature) in [(11, None), (11, signature_by(21)), (11, signature_by(GATEWAY)), (99, signature_by(99))] {
         assert!(!node.is_own_claim(id(subject), &claim, signature));
     }
     assert!(!node.is_own_claim(
         id(11),
         &Claim::progress(&Progress { synced: 1, ..Progress::default() }),
-        by(11)
+        signature_by(11)
     ));
 }

@@ -8,7 +8,7 @@ use tokio::time::Instant;
 /// The weight of earlier samples in the moving average.
 const DECAY: f64 = 0.75;
 /// An idle peer's speed estimate and a peer's overdue mark expire after this long, so that a slow one is tried again.
-const SPEED_LIFETIME: Duration = Duration::from_mins(1);
+const ESTIMATE_TTL: Duration = Duration::from_mins(1);
 /// The minimum sample size for a throughput estimate. Smaller samples are dominated by latency.
 const MIN_MEASURED_BYTES: f64 = 256.0 * 1024.0;
 
@@ -29,7 +29,7 @@ struct State {
 
 impl State {
     fn time_for(&self, bytes: usize) -> Option<Duration> {
-        let is_current = self.queued > 0 || self.since?.elapsed() < SPEED_LIFETIME;
+        let is_current = self.queued > 0 || self.since?.elapsed() < ESTIMATE_TTL;
         (is_current && self.bytes >= MIN_MEASURED_BYTES)
             .then(|| Duration::from_secs_f64(self.seconds * bytes as f64 / self.bytes))
     }
@@ -45,7 +45,7 @@ impl Backlog {
     pub(crate) fn add(self: &Arc<Self>, bytes: usize) -> Queued {
         let mut state = self.0.lock();
         if state.queued == 0 {
-            if state.since.is_some_and(|since| since.elapsed() >= SPEED_LIFETIME) {
+            if state.since.is_some_and(|since| since.elapsed() >= ESTIMATE_TTL) {
                 *state = State { overdue_at: state.overdue_at, ..State::default() };
             }
             state.since = Some(Instant::now());
@@ -59,10 +59,10 @@ impl Backlog {
         self.0.lock().time_for(bytes)
     }
 
-    /// As [`Backlog::time_for`], if a block has arrived since `then`.
-    pub(crate) fn time_since(&self, then: Instant, bytes: usize) -> Option<Duration> {
+    /// As [`Backlog::time_for`], if a block has arrived since `start`.
+    pub(crate) fn time_since(&self, start: Instant, bytes: usize) -> Option<Duration> {
         let state = self.0.lock();
-        state.time_for(bytes).filter(|_| state.arrived_at > Some(then))
+        state.time_for(bytes).filter(|_| state.arrived_at > Some(start))
     }
 
     /// Estimates the queued bytes that may have delayed a block sent at `began`. If nothing has arrived since, returns only the block's size.
@@ -78,7 +78,7 @@ impl Backlog {
 
     /// When the peer was last overdue, if that was recent.
     pub(crate) fn overdue_at(&self) -> Option<Instant> {
-        self.0.lock().overdue_at.filter(|at| at.elapsed() < SPEED_LIFETIME)
+        self.0.lock().overdue_at.filter(|at| at.elapsed() < ESTIMATE_TTL)
     }
 
     /// The estimated time until `bytes` more have arrived. A stalled peer is expected to take at least as long as it has stalled.
@@ -122,7 +122,7 @@ mod tests {
         assert_eq!(backlog.wait_for(block), 9 * second);
         drop((next, last));
         assert_eq!(backlog.wait_for(block), second);
-        sleep(SPEED_LIFETIME).await;
+        sleep(ESTIMATE_TTL).await;
         assert_eq!(backlog.time_for(block), None);
     }
 }

@@ -181,12 +181,12 @@ impl AsyncWrite for Paced {
             total += buf.len();
             total <= max_bytes
         };
-        let whole = bufs.iter().take_while(fits).count();
-        let result = match bufs.get(whole) {
+        let full_slices = bufs.iter().take_while(fits).count();
+        let result = match bufs.get(full_slices) {
             None => stream.poll_write_vectored(cx, bufs),
             Some(next) => {
                 let part = IoSlice::new(&next[..next.len() - (total - max_bytes)]);
-                stream.poll_write_vectored(cx, &[&bufs[..whole], &[part]].concat())
+                stream.poll_write_vectored(cx, &[&bufs[..full_slices], &[part]].concat())
             }
         };
         match &result {

@@ -45,10 +45,10 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn the_timeout_counts_from_the_last_progress_up_to_the_lifetime() {
         let second = Duration::from_secs(1);
-        for (moves_for, fails_after) in [(0, 20 * second), (50, 70 * second), (5000, TRANSFER_LIFETIME)] {
+        for (progress_secs, fails_after) in [(0, 20 * second), (50, 70 * second), (5000, TRANSFER_LIFETIME)] {
             let (progress, began) = (Progress::default(), Instant::now());
             let work = async {
-                for _ in 0..moves_for {
+                for _ in 0..progress_secs {
                     tokio::time::sleep(second).await;
                     progress.touch();
                 }

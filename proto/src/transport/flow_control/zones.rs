@@ -8,17 +8,17 @@ const MAX_GATEWAYS: usize = 1024;
 
 #[derive(Debug, Default)]
 pub(super) struct Zones {
-    own: Option<String>,
+    own_zone: Option<String>,
     /// The zone of all storage nodes, if they share one. Members without a zone are assumed to be in it.
-    only: Option<String>,
+    single_zone: Option<String>,
     nodes: BTreeMap<NodeId, String>,
     gateways: BTreeMap<NodeId, String>,
 }
 
 impl Zones {
-    pub(super) fn set_nodes(&mut self, own: Option<&str>, nodes: BTreeMap<NodeId, String>) {
-        self.only = nodes.values().next().filter(|first| nodes.values().all(|zone| zone == *first)).cloned();
-        self.own = own.map(str::to_owned).or_else(|| self.only.clone());
+    pub(super) fn set_nodes(&mut self, own_zone: Option<&str>, nodes: BTreeMap<NodeId, String>) {
+        self.single_zone = nodes.values().next().filter(|first| nodes.values().all(|zone| zone == *first)).cloned();
+        self.own_zone = own_zone.map(str::to_owned).or_else(|| self.single_zone.clone());
         self.nodes = nodes;
     }
 
@@ -34,8 +34,8 @@ impl Zones {
     }
 
     pub(super) fn is_remote(&self, peer: NodeId) -> bool {
-        let zone = self.nodes.get(&peer).or_else(|| self.gateways.get(&peer)).or(self.only.as_ref());
-        zone.is_none() || zone != self.own.as_ref()
+        let zone = self.nodes.get(&peer).or_else(|| self.gateways.get(&peer)).or(self.single_zone.as_ref());
+        zone.is_none() || zone != self.own_zone.as_ref()
     }
 }
 

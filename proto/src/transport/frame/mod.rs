@@ -139,13 +139,13 @@ impl Decoder {
     /// As [`Decoder::buffer`], for large frames. It accepts only the rest of the current frame and the next header, so that each frame gets its
     /// own allocation and is not copied again.
     pub fn exact_buffer(&mut self) -> Limit<&mut BytesMut> {
-        let had = self.buffer.len();
+        let buffered = self.buffer.len();
         let missing = match self.peek_length() {
             // `next_frame` has seen the header, and refused what is over the limit.
-            Some(length) if had >= HEADER => (2 * HEADER + length as usize).saturating_sub(had),
-            _ => HEADER - had,
+            Some(length) if buffered >= HEADER => (2 * HEADER + length as usize).saturating_sub(buffered),
+            _ => HEADER - buffered,
         };
-        if had == 0 {
+        if buffered == 0 {
             self.buffer = BytesMut::new();
         }
         self.buffer.reserve(missing);
@@ -177,13 +177,13 @@ impl Decoder {
         if length > limit {
             return Err(FrameError::TooLarge { length, limit });
         }
-        let whole = HEADER + length as usize;
-        if self.buffer.len() < whole {
+        let frame_len = HEADER + length as usize;
+        if self.buffer.len() < frame_len {
             return Ok(None);
         }
         let payload = if length as usize <= SMALL_FRAME {
-            let copy = Bytes::copy_from_slice(&self.buffer[HEADER..whole]);
-            self.buffer.advance(whole);
+            let copy = Bytes::copy_from_slice(&self.buffer[HEADER..frame_len]);
+            self.buffer.advance(frame_len);
             copy
         } else {
             self.buffer.advance(HEADER);

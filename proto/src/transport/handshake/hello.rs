@@ -139,7 +139,7 @@ pub struct Hello {
 
 impl Hello {
     /// The hello that `member` sends in `session`.
-    pub fn make(member: &Member, session: &Session, kind: Kind, params: Params) -> Self {
+    pub fn new(member: &Member, session: &Session, kind: Kind, params: Params) -> Self {
         let credential = member.trust.roster().map(|roster| roster.credential(session.local));
         Self {
             min: member.protocol.0,
@@ -221,8 +221,8 @@ impl Hello {
             max_streams: fields.u32()?,
             max_data_frame: fields.u32()?,
         };
-        let sane = params.max_data_frame > 0 && params.stream_window > 0 && params.max_streams > 0;
-        if !sane || min > max {
+        let is_valid = params.max_data_frame > 0 && params.stream_window > 0 && params.max_streams > 0;
+        if !is_valid || min > max {
             return Err(Refusal::Malformed);
         }
         let proof = fields.take()?;
@@ -335,7 +335,7 @@ mod tests {
     /// The accepting member's verdict on the dialling member's hello.
     fn negotiate(dialling: &Member, accepting: &Member) -> Result<Negotiated, Refusal> {
         let (a, b) = sessions();
-        let hello = Hello::make(dialling, &a, Kind::Bulk, params());
+        let hello = Hello::new(dialling, &a, Kind::Bulk, params());
         Hello::decode(&hello.encode())?.evaluate(accepting, &b, Kind::Small)
     }
 
@@ -362,7 +362,7 @@ mod tests {
     #[test]
     fn proof_is_bound_to_session_side_and_node_pair() {
         let (a, b) = sessions();
-        let hello = Hello::make(&member(1), &a, Kind::Small, params());
+        let hello = Hello::new(&member(1), &a, Kind::Small, params());
         assert!(hello.evaluate(&member(1), &b, Kind::Small).is_ok());
         let replayed = Session { binding: [8; 32], ..b.clone() };
         let reflected = Session { local: a.peer, peer: a.local, ..a.clone() };
@@ -376,15 +376,15 @@ mod tests {
     fn the_wire_format_never_changes() {
         let params = Params { max_head: 4 << 20, ..params() };
         let first = Member { protocol: (1, 1), ..member(1) };
-        let hello = Hello::make(&first, &sessions().0, Kind::Bulk, params);
-        let now = format!("{}\n", hex::encode(hello.encode()));
-        assert_eq!(now, include_str!("../../../tests/golden/greeting_v1.txt"));
+        let hello = Hello::new(&first, &sessions().0, Kind::Bulk, params);
+        let encoded = format!("{}\n", hex::encode(hello.encode()));
+        assert_eq!(encoded, include_str!("../../../tests/golden/greeting_v1.txt"));
     }
 
     #[test]
     fn appended_fields_of_a_newer_release_are_ignored() {
         let (a, b) = sessions();
-        let mut bytes = Hello::make(&member(1), &a, Kind::Small, params()).encode();
+        let mut bytes = Hello::new(&member(1), &a, Kind::Small, params()).encode();
         bytes.extend_from_slice(b"more");
         let length = (FIELDS + 4) as u16;
         bytes[8..10].copy_from_slice(&length.to_be_bytes());
@@ -401,7 +401,7 @@ mod tests {
         #[test]
         fn a_corrupt_proof_or_cluster_is_refused(at in 0usize..80, bit in 0u8..8) {
             let (a, b) = sessions();
-            let good = Hello::make(&member(1), &a, Kind::Small, params());
+            let good = Hello::new(&member(1), &a, Kind::Small, params());
             let mut bytes = good.encode();
             bytes[at] ^= 1 << bit;
             if let Ok(hello) = Hello::decode(&bytes) {

@@ -127,7 +127,7 @@ async fn exchange_hellos(
 ) -> Result<Established, HandshakeError> {
     let peer = session.peer;
     let broken = |source| HandshakeError::Broken { peer, source };
-    let ours = Hello::make(member, &session, kind, Params::of(limits));
+    let ours = Hello::new(member, &session, kind, Params::of(limits));
     stream.write_all(&ours.encode()).await.map_err(broken)?;
     stream.flush().await.map_err(broken)?;
     let evaluated = read_hello(&mut stream).await.map_err(broken)?.and_then(|theirs| {

@@ -47,7 +47,7 @@ pub(crate) async fn answer(
 ) -> io::Result<Result<(), JoinRefusal>> {
     let request: Request = wire::receive(&mut stream, MAX_REQUEST).await?;
     let reply = if key::verify(request.invitation, &wire::proof_bytes(&binding), &request.proof) {
-        decide(env, trust, registrar, request, from).await
+        handle_request(env, trust, registrar, request, from).await
     } else {
         Err(JoinRefusal::Unknown)
     };
@@ -57,7 +57,7 @@ pub(crate) async fn answer(
     Ok(reply.map(|_| ()))
 }
 
-async fn decide(
+async fn handle_request(
     env: &Env,
     trust: &Trust,
     registrar: &dyn Registrar,
@@ -66,7 +66,7 @@ async fn decide(
 ) -> Result<Reply, JoinRefusal> {
     let (roster, own_key) = trust.roster().zip(trust.key()).ok_or(JoinRefusal::Unknown)?;
     let check =
-        |roster: &Roster| usable(roster, request.invitation, own_key.id(), registrar.now_ms()).cloned();
+        |roster: &Roster| usable_invitation(roster, request.invitation, own_key.id(), registrar.now_ms()).cloned();
     let Invited { invitation: Invitation { grant, .. }, .. } = check(&roster)?;
     let observed = from.to_owned();
     let Some(Application { admission, capacity, probe, offer }) = request.application else {
@@ -112,7 +112,7 @@ async fn decide(
 }
 
 /// Returns the invitation if it is open, or already used, in which case the same machine may retry its request.
-fn usable(roster: &Roster, key: NodeId, registrar: NodeId, now_ms: u64) -> Result<&Invited, JoinRefusal> {
+fn usable_invitation(roster: &Roster, key: NodeId, registrar: NodeId, now_ms: u64) -> Result<&Invited, JoinRefusal> {
     let invited = roster.invitation(key).ok_or(JoinRefusal::Unknown)?;
     match invited.state {
         _ if invited.invitation.registrar != registrar => Err(JoinRefusal::WrongRegistrar),

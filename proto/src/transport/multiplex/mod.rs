@@ -113,7 +113,7 @@ pub struct Multiplexer {
     streams: HashMap<u32, Stream>,
     last_stream: u32,
     /// The number of incoming bodies in progress, which share `Settings::budget`.
-    arriving: u32,
+    incoming_bodies: u32,
     small_frames: VecDeque<Frame>,
     small_bytes: usize,
     /// Streams that can send data, oldest first.
@@ -128,7 +128,7 @@ pub struct Multiplexer {
 /// A larger send window is a protocol violation: no correct peer grants this much to one stream.
 const CREDIT_CAP: u64 = 1 << 40;
 /// Only this many of the oldest streams are searched for the shortest body, which bounds the work per frame.
-const MAX_OVERTAKEN: usize = 128;
+const MAX_SCHEDULING_CANDIDATES: usize = 128;
 
 impl Multiplexer {
     pub fn new(end: End, settings: Settings) -> Self {
@@ -137,7 +137,7 @@ impl Multiplexer {
             settings,
             streams: HashMap::default(),
             last_stream: 0,
-            arriving: 0,
+            incoming_bodies: 0,
             small_frames: VecDeque::new(),
             small_bytes: 0,
             ready: VecDeque::new(),
@@ -248,7 +248,7 @@ impl Multiplexer {
 
     /// Records that `count` bytes of an incoming body were read, and sends a window update if one is due.
     pub fn consumed(&mut self, stream: u32, count: u64) {
-        let share = u64::from(self.settings.budget) / u64::from(self.arriving.max(1));
+        let share = u64::from(self.settings.budget) / u64::from(self.incoming_bodies.max(1));
         let target = share.max(u64::from(self.settings.window_in));
         let Some(body) = self.streams.get_mut(&stream).and_then(|s| s.incoming.as_mut()) else { return };
         body.unread = body.unread.saturating_sub(count);
@@ -370,7 +370,7 @@ impl Multiplexer {
                 }
                 End::Server => {
                     state.incoming = None;
-                    self.arriving -= 1;
+                    self.incoming_bodies -= 1;
                 }
             }
         }
@@ -441,7 +441,7 @@ impl Multiplexer {
             let body = self.streams.get(&stream).and_then(|s| s.outgoing.as_ref());
             body.map_or(0, |body| body.queue.iter().map(Bytes::len).sum())
         };
-        let candidates = if self.shortest_goes_next { MAX_OVERTAKEN } else { 1 };
+        let candidates = if self.shortest_goes_next { MAX_SCHEDULING_CANDIDATES } else { 1 };
         let oldest = self.ready.iter().take(candidates).enumerate();
         let (position, _) = oldest.min_by_key(|(_, stream)| queued(**stream))?;
         Some((position, self.ready.remove(position)?))
@@ -473,14 +473,14 @@ impl Multiplexer {
         let Some(BodyHeader(left)) = body else { return };
         if let Some(state) = self.streams.get_mut(&stream) {
             state.incoming = Some(InBody { window: u64::from(self.settings.window_in), unread: 0, left });
-            self.arriving += 1;
+            self.incoming_bodies += 1;
             self.consumed(stream, 0);
         }
     }
 
     fn remove(&mut self, stream: u32) -> bool {
         let Some(state) = self.streams.remove(&stream) else { return false };
-        self.arriving -= u32::from(state.incoming.is_some());
+        self.incoming_bodies -= u32::from(state.incoming.is_some());
         if self.end == End::Server {
             self.finished.push(stream);
         }

@@ -19,7 +19,7 @@ fn frames_of(conn: &mut Multiplexer) -> Vec<Frame> {
 }
 
 /// Moves up to `count` frames from one end to the other through the real encoding.
-fn carry(from: &mut Multiplexer, to: &mut Multiplexer, count: usize) -> Vec<Event> {
+fn deliver_frames(from: &mut Multiplexer, to: &mut Multiplexer, count: usize) -> Vec<Event> {
     let mut outbox = Outbox::default();
     for _ in 0..count {
         let Some(frame) = from.pop() else { break };
@@ -39,7 +39,7 @@ fn carry(from: &mut Multiplexer, to: &mut Multiplexer, count: usize) -> Vec<Even
 struct Flow {
     chunks: VecDeque<Bytes>,
     sent: Vec<u8>,
-    got: Vec<u8>,
+    received: Vec<u8>,
     unread: u64,
     ended: bool,
 }
@@ -102,10 +102,10 @@ proptest! {
                 1 => if let Some(stream) = server.next_wanted() {
                     down.get_mut(&stream).unwrap().push_to(&mut server, stream);
                 },
-                2 => for event in carry(&mut client, &mut server, count) {
+                2 => for event in deliver_frames(&mut client, &mut server, count) {
                     if let Event::Data { stream, end, bytes } = event {
                         let flow = up.get_mut(&stream).unwrap();
-                        flow.got.extend_from_slice(&bytes);
+                        flow.received.extend_from_slice(&bytes);
                         flow.unread += bytes.len() as u64;
                         flow.ended |= end;
                         if end {
@@ -114,10 +114,10 @@ proptest! {
                         }
                     }
                 },
-                3 => for event in carry(&mut server, &mut client, count) {
+                3 => for event in deliver_frames(&mut server, &mut client, count) {
                     if let Event::Data { stream, end, bytes } = event {
                         let flow = down.get_mut(&stream).unwrap();
-                        flow.got.extend_from_slice(&bytes);
+                        flow.received.extend_from_slice(&bytes);
                         flow.unread += bytes.len() as u64;
                         flow.ended |= end;
                     }
@@ -135,10 +135,10 @@ proptest! {
         }
         for flow in up.values().chain(down.values()) {
             prop_assert!(flow.ended, "a body never ended");
-            prop_assert_eq!(&flow.got, &flow.sent);
+            prop_assert_eq!(&flow.received, &flow.sent);
         }
         prop_assert_eq!((client.streams(), server.streams()), (0, 0));
-        prop_assert_eq!((client.arriving, server.arriving), (0, 0));
+        prop_assert_eq!((client.incoming_bodies, server.incoming_bodies), (0, 0));
     }
 
     #[test]
@@ -222,8 +222,8 @@ fn bodies_of_one_size_are_sent_one_after_another() {
         let stream = client.open(request(Some(BodyHeader(None))));
         client.push_data(stream, vec![0; 30].into(), true);
     }
-    let of_data = |frame| if let Frame::Data { stream, .. } = frame { Some(stream) } else { None };
-    let streams: Vec<u32> = frames_of(&mut client).into_iter().filter_map(of_data).collect();
+    let data_stream = |frame| if let Frame::Data { stream, .. } = frame { Some(stream) } else { None };
+    let streams: Vec<u32> = frames_of(&mut client).into_iter().filter_map(data_stream).collect();
     assert_eq!(streams, [1, 1, 1, 2, 2, 2, 3, 3, 3]);
 }
 
@@ -232,11 +232,11 @@ fn a_cancelled_call_ends_at_both_ends_and_late_frames_are_ignored() {
     let mut client = Multiplexer::new(End::Client, settings(100, 10));
     let mut server = Multiplexer::new(End::Server, settings(100, 10));
     let stream = client.open(request(Some(BodyHeader(None))));
-    carry(&mut client, &mut server, 9);
+    deliver_frames(&mut client, &mut server, 9);
     server.respond(stream, false, Some(BodyHeader(None)), Bytes::new());
     server.push_data(stream, vec![0; 50].into(), false);
     client.cancel(stream);
-    let events = carry(&mut client, &mut server, 9);
+    let events = deliver_frames(&mut client, &mut server, 9);
     assert_eq!(events, [Event::Cancelled { stream }]);
     assert_eq!(server.next_finished(), Some(stream));
     // Frames that the server sent before it saw the cancellation.
@@ -258,9 +258,9 @@ fn an_answer_before_the_end_of_the_requests_body_stops_the_body() {
     let mut server = Multiplexer::new(End::Server, settings(10, 10));
     let stream = client.open(request(Some(BodyHeader(None))));
     client.push_data(stream, vec![0; 100].into(), true);
-    carry(&mut client, &mut server, 9);
+    deliver_frames(&mut client, &mut server, 9);
     server.respond(stream, true, None, Bytes::from_static(b"no"));
-    carry(&mut server, &mut client, 9);
+    deliver_frames(&mut server, &mut client, 9);
     assert_eq!(frames_of(&mut client), []);
     assert_eq!((client.streams(), server.streams()), (0, 0));
 }

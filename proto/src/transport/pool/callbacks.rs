@@ -7,7 +7,7 @@ use super::dial::call;
 use super::peer::Endpoint;
 use super::shared::Inner;
 use crate::message::bridge::{AwaitCallers, Callback};
-use crate::transport::bridge::POLL_TIME;
+use crate::transport::bridge::POLL_TIMEOUT;
 use crate::transport::client::ConnectionHandle;
 use crate::transport::handshake::hello::Kind;
 use async_trait::async_trait;
@@ -47,7 +47,7 @@ pub(super) async fn await_callers(
     let mut failures = 0;
     loop {
         let began = tokio::time::Instant::now();
-        let polled = call(connection, &AwaitCallers {}, POLL_TIME * 2).await;
+        let polled = call(connection, &AwaitCallers {}, POLL_TIMEOUT * 2).await;
         let Some(pool) = pool.upgrade() else { return std::future::pending().await };
         match polled {
             // Another poll with this node's key has displaced this one. Pause, or a node and its clone would displace each other in a busy loop.

@@ -178,7 +178,7 @@ impl Inner {
     /// Connection reversal: asks the peer to dial this node.
     async fn connect_reversed(&self, peer: &Peer, kind: Kind) -> Result<Connected, Option<HandshakeError>> {
         let expected = self.bridge.call_back(peer.id, kind == Kind::Bulk).map_err(|_| None)?;
-        let (accepted, _) = expected.arrive().await.map_err(HandshakeError::Connect)?;
+        let (accepted, _) = expected.wait_for_arrival().await.map_err(HandshakeError::Connect)?;
         let established = self.handshake(accepted.stream, SocketKind::Network, Some(peer.id), kind).await?;
         Ok((self.pace(peer.id, established, accepted.socket), Route::Via(self.secure.local_id())))
     }

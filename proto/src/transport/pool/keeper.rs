@@ -24,9 +24,9 @@ use tokio::time::Instant;
 /// The back-off between attempts to replace a bridged connection by a shorter one.
 const REROUTE_BACKOFF: BackOff = BackOff { first: Duration::from_secs(1), longest: Duration::from_mins(2) };
 /// The back-off cap for a bridged peer. It is short because the peer must first reconnect to its bridge, so the two delays add up.
-const LONGEST_WAIT_IF_BRIDGED: Duration = Duration::from_secs(2);
+const MAX_BRIDGED_BACKOFF: Duration = Duration::from_secs(2);
 
-pub(super) struct Keeper {
+pub(super) struct ConnectionKeeper {
     pub(super) pool: Weak<Inner>,
     pub(super) peer: Arc<Peer>,
     pub(super) kind: Kind,
@@ -39,7 +39,7 @@ enum Next {
     Switch(Box<Connected>),
 }
 
-impl Keeper {
+impl ConnectionKeeper {
     pub(super) async fn run(self) {
         let mut failures = 0u32;
         loop {
@@ -78,7 +78,7 @@ impl Keeper {
                     }
                     let mut back_off = pool.limits.back_off;
                     if self.peer.bridge().is_some() {
-                        back_off.longest = back_off.longest.min(LONGEST_WAIT_IF_BRIDGED);
+                        back_off.longest = back_off.longest.min(MAX_BRIDGED_BACKOFF);
                     }
                     let wait = back_off.spread(failures, pool.env.random_u64());
                     let min_wait = back_off.first.min(wait);
@@ -100,7 +100,7 @@ impl Keeper {
             client::start(&pool.env, established, pool.limits.clone(), Some(self.peer.meter.clone()));
         if self.kind == Kind::Bulk && pool.warms_up() {
             pool.env
-                .spawn("rpc widen", warm_up::run(pool.env.clone(), connection.clone(), pool.padding.clone()));
+                .spawn("rpc warm-up", warm_up::run(pool.env.clone(), connection.clone(), pool.padding.clone()));
         }
         if self.kind == Kind::Small {
             self.record_route(&route);
@@ -132,7 +132,7 @@ impl Keeper {
                 connection.close();
                 self.reconnect_as(State::Connecting)
             }
-            why = end => self.on_close(why),
+            close_reason = end => self.on_close(close_reason),
             shorter = self.maintain(&connection, &route, polls) => Next::Switch(shorter.into()),
             () = self.release_when_idle(&on_demand, idle) => Next::Stop,
         }
@@ -191,21 +191,21 @@ impl Keeper {
         pending().await
     }
 
-    fn on_close(&self, why: Result<CloseReason, oneshot::error::RecvError>) -> Next {
+    fn on_close(&self, close_reason: Result<CloseReason, oneshot::error::RecvError>) -> Next {
         match (self.kind, self.peer.slot(Kind::Bulk).state.get()) {
             (Kind::Bulk, _) => *self.peer.lost_at.lock() = Some(Instant::now()),
             // An idle bulk connection would need much longer to notice the same failure.
             (Kind::Small, State::Up(bulk)) => bulk.close_if_idle(),
             (Kind::Small, _) => {}
         }
-        match why {
+        match close_reason {
             // The peer stopped responding and may be down for long, so calls must fail at once instead of waiting for a reconnect.
-            Ok(why @ CloseReason::Unresponsive(_)) => {
-                tracing::warn!(peer = %self.peer.id, kind = ?self.kind, reason = %why, "connection lost");
-                self.reconnect_as(State::Down(RpcError::Unreachable { sent: false, reason: why.to_string() }))
+            Ok(close_reason @ CloseReason::Unresponsive(_)) => {
+                tracing::warn!(peer = %self.peer.id, kind = ?self.kind, reason = %close_reason, "connection lost");
+                self.reconnect_as(State::Down(RpcError::Unreachable { sent: false, reason: close_reason.to_string() }))
             }
-            Ok(why) => {
-                tracing::debug!(peer = %self.peer.id, kind = ?self.kind, reason = %why, "connection ended");
+            Ok(close_reason) => {
+                tracing::debug!(peer = %self.peer.id, kind = ?self.kind, reason = %close_reason, "connection ended");
                 self.reconnect_as(State::Connecting)
             }
             // The connection's task was dropped: this node is being stopped.

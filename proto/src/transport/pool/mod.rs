@@ -35,7 +35,7 @@ use callbacks::CallbackListener;
 use futures::FutureExt as _;
 use hayloft_common::env::{Env, Listener};
 use hayloft_common::id::NodeId;
-use keeper::Keeper;
+use keeper::ConnectionKeeper;
 use parking_lot::RwLock;
 use peer::{Peer, State};
 use shared::{Inner, LocalHandler};
@@ -416,7 +416,7 @@ impl Inner {
             if kind == Kind::Small && self.on_demand.get() {
                 *peer.dialled_at.lock() = Some(self.env.now());
             }
-            let keeper = Keeper { pool: Arc::downgrade(self), peer: peer.clone(), kind };
+            let keeper = ConnectionKeeper { pool: Arc::downgrade(self), peer: peer.clone(), kind };
             self.env.spawn("rpc keeper", keeper.run());
         }
     }

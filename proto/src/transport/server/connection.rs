@@ -76,15 +76,15 @@ pub(crate) async fn run(
         must_close: false,
     };
     let mut frames = Vec::new();
-    let why = std::future::poll_fn(|cx| match server.poll_all(cx, &mut frames) {
+    let close_reason = std::future::poll_fn(|cx| match server.poll_all(cx, &mut frames) {
         Ok(()) => Poll::Pending,
-        Err(why) => Poll::Ready(why),
+        Err(close_reason) => Poll::Ready(close_reason),
     })
     .await;
     let ServerConnection { mut socket, calls, .. } = server;
     drop(calls);
-    socket.close(why.goaway()).await;
-    why
+    socket.close(close_reason.goaway()).await;
+    close_reason
 }
 
 /// Sends the reply when dropped, or an error if the handler panicked, so that the caller need not wait for the deadline.

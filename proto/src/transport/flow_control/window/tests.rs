@@ -38,7 +38,7 @@ impl Link {
         Self { window: Arc::default(), rate, round_trip, free_at: Cell::new(Instant::now()) }
     }
 
-    async fn carry(&self, bytes: usize) -> Duration {
+    async fn send_block(&self, bytes: usize) -> Duration {
         let block = self.window.admit(bytes, self.round_trip).await;
         let began = Instant::now();
         self.free_at.set(self.free_at.get().max(began) + Duration::from_secs_f64(bytes as f64 / self.rate));
@@ -53,7 +53,7 @@ impl Link {
         loop {
             let arrived = if blocks > 0 && transfer.admits(in_flight.len(), BLOCK) {
                 transfer.record_round_trip(Some(self.round_trip));
-                in_flight.push(self.carry(BLOCK));
+                in_flight.push(self.send_block(BLOCK));
                 blocks -= 1;
                 outcome.max_in_flight = outcome.max_in_flight.max(in_flight.len());
                 in_flight.next().now_or_never().flatten()
