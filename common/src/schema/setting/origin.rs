@@ -37,7 +37,7 @@ pub struct Origin {
     #[serde(default)]
     pub is_filled: bool,
     /// The origin was removed, and its delete markers and records are being cleaned up.
-    #[serde(default)]
+    #[serde(default, rename = "IsLeft")]
     pub is_detached: bool,
 }
 
@@ -105,8 +105,8 @@ mod tests {
             ..Origin::default()
         };
         assert_eq!(origin.check(), Ok(()));
-        let of_release_0_2 = r#"{"Endpoint":"https://old.example.org","Region":"us-east-1","Bucket":"b","AccessKeyId":"k","SecretAccessKey":"hidden","IsFilled":false,"IsLeft":false}"#;
-        assert_eq!(serde_json::to_string(&origin).unwrap(), of_release_0_2);
+        let release_0_2_json = r#"{"Endpoint":"https://old.example.org","Region":"us-east-1","Bucket":"b","AccessKeyId":"k","SecretAccessKey":"hidden","IsFilled":false,"IsLeft":false}"#;
+        assert_eq!(serde_json::to_string(&origin).unwrap(), release_0_2_json);
         let needs = |origin: &Origin| {
             let found = super::super::requirement(Origin::NUMBER, &serde_json::to_vec(origin).unwrap());
             found.map(|requirement| requirement.capability)
