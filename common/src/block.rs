@@ -31,7 +31,7 @@ pub const OVERHEAD: usize = 1;
 /// Smaller blocks are not compressed, because that saves nothing on disk or on the wire.
 const MIN_COMPRESS: usize = 128;
 /// For blocks of at least this size, a sample is compressed first to see whether the data is compressible.
-const SAMPLE_FROM: usize = 64 << 10;
+const MIN_SIZE_TO_SAMPLE: usize = 64 << 10;
 /// Three pieces of this size make the sample: start, middle and end.
 const SAMPLE_PIECE: usize = 4 << 10;
 
@@ -126,7 +126,7 @@ pub fn plain(envelope: &Bytes, max_size: usize) -> Result<Bytes, EnvelopeError> 
 
 /// Estimates whether the block is compressible, by compressing three samples at level 1 or lower.
 fn looks_compressible(plain: &[u8], level: i32) -> bool {
-    if plain.len() < SAMPLE_FROM {
+    if plain.len() < MIN_SIZE_TO_SAMPLE {
         return true;
     }
     let middle = plain.len() / 2;
@@ -184,7 +184,7 @@ mod tests {
 
     const MAX: usize = 4 << 20;
 
-    fn noise(len: usize) -> Vec<u8> {
+    fn random_bytes(len: usize) -> Vec<u8> {
         let mut out = vec![0; len];
         blake3::Hasher::new().finalize_xof().fill(&mut out);
         out
@@ -195,22 +195,22 @@ mod tests {
     }
 
     #[test]
-    fn text_is_compressed_and_noise_is_not() {
+    fn text_is_compressed_and_random_data_is_not() {
         let text = b"the quick brown fox jumps over the lazy dog; ".repeat(4000);
         for level in [-99, -3, 0, 1, 3, 19, 22, 1000] {
             let envelope = encode(&text, Some(level));
             assert_eq!(kind(&envelope), ZSTD, "level {level}");
             assert!(envelope.len() < text.len() / 2, "level {level}");
             assert_eq!(open(&envelope, &Hash::of(&text), MAX).unwrap(), text);
-            assert_eq!(kind(&encode(&noise(200_000), Some(level))), RAW);
+            assert_eq!(kind(&encode(&random_bytes(200_000), Some(level))), RAW);
         }
         assert_eq!(kind(&encode(&text, None)), RAW);
     }
 
     #[test]
     fn a_raw_envelope_is_opened_without_a_copy() {
-        let envelope = encode(&noise(5000), None);
-        let plain = open(&envelope, &Hash::of(&noise(5000)), MAX).unwrap();
+        let envelope = encode(&random_bytes(5000), None);
+        let plain = open(&envelope, &Hash::of(&random_bytes(5000)), MAX).unwrap();
         assert_eq!(plain.as_ptr(), envelope[1..].as_ptr());
     }
 
@@ -240,10 +240,10 @@ mod tests {
 
         #[test]
         fn open_is_the_inverse_of_encode(
-            piece in prop::collection::vec(any::<u8>(), 0..2000), times in 1_usize..100,
+            piece in prop::collection::vec(any::<u8>(), 0..2000), repeats in 1_usize..100,
             level in prop::option::of(-10_i32..6),
         ) {
-            let plain = piece.repeat(times);
+            let plain = piece.repeat(repeats);
             let envelope = encode(&plain, level);
             prop_assert!(envelope.len() <= plain.len() + OVERHEAD);
             prop_assert_eq!(open(&envelope, &Hash::of(&plain), MAX).unwrap(), plain);

@@ -84,7 +84,7 @@ fn xor(a: &[u8], b: &[u8]) -> Vec<u8> {
     out
 }
 
-fn verified(payload: &[u8], block: &Hash, len: usize, index: u8) -> Result<Vec<u8>, FragmentError> {
+fn verify_half(payload: &[u8], block: &Hash, len: usize, index: u8) -> Result<Vec<u8>, FragmentError> {
     slice::verify(payload, block, len, &half(len, index)).map_err(|_| FragmentError::WrongHash)
 }
 
@@ -116,7 +116,7 @@ fn encode(plain: &[u8], index: u8, level: Option<i32>) -> Option<Bytes> {
 /// Checks a fragment against its block. For a parity fragment, only the format can be checked without a second fragment.
 pub fn check(stored: &Bytes, block: &Hash) -> Result<(), FragmentError> {
     let Fragment { index, len, payload } = Fragment::parse(stored)?;
-    if index == PARITY { Ok(()) } else { verified(&payload, block, len, index).map(drop) }
+    if index == PARITY { Ok(()) } else { verify_half(&payload, block, len, index).map(drop) }
 }
 
 /// Verifies any fragment, including parity, against the whole block by performing a trial rebuild.
@@ -145,11 +145,11 @@ pub fn rebuild(a: &Bytes, b: &Bytes, block: &Hash) -> Result<Bytes, FragmentErro
     envelope.push(RAW);
     for index in [0, 1] {
         let bytes = if let Some(data) = [&a, &b].into_iter().find(|fragment| fragment.index == index) {
-            verified(&data.payload, block, len, index)?
+            verify_half(&data.payload, block, len, index)?
         } else {
             let mut payload = xor(&a.payload, &b.payload);
             payload.truncate(payload_size(len, index));
-            verified(&payload, block, len, index)?
+            verify_half(&payload, block, len, index)?
         };
         envelope.extend_from_slice(&bytes);
     }
@@ -170,7 +170,7 @@ mod tests {
     use super::*;
     use proptest::prelude::*;
 
-    fn noise(len: usize) -> Vec<u8> {
+    fn random_bytes(len: usize) -> Vec<u8> {
         let mut out = vec![0; len];
         blake3::Hasher::new().finalize_xof().fill(&mut out);
         out
@@ -183,7 +183,7 @@ mod tests {
     #[test]
     fn storage_overhead_is_one_and_a_half_times() {
         for len in [1 << 20, (1 << 20) + 4096, (1 << 20) + 256] {
-            let plain = noise(len);
+            let plain = random_bytes(len);
             let stored = fragments(&block::encode(&plain, None), &Hash::of(&plain)).concat().len();
             assert!(stored * 1000 <= len * 1504, "{stored} for {len}");
         }
@@ -191,7 +191,7 @@ mod tests {
 
     #[test]
     fn fragments_of_raw_and_compressed_envelopes_rebuild_the_block() {
-        let plain = hex::encode(noise(30_000)).into_bytes();
+        let plain = hex::encode(random_bytes(30_000)).into_bytes();
         let (block, compressed) = (Hash::of(&plain), block::encode(&plain, Some(1)));
         let half = cut(&compressed, &block, 0).unwrap().unwrap();
         assert!(half.len() * 3 < plain.len(), "the fragment is compressed too");
@@ -201,7 +201,7 @@ mod tests {
 
     #[test]
     fn blocks_stay_whole_where_a_fragment_saves_nothing() {
-        let short = noise(MIN_BLOCK - 1);
+        let short = random_bytes(MIN_BLOCK - 1);
         assert_eq!(cut(&block::encode(&short, None), &Hash::of(&short), 0), Ok(None));
         let zeros = vec![0; 1 << 20];
         assert_eq!(cut(&block::encode(&zeros, Some(3)), &Hash::of(&zeros), 0), Ok(None));
@@ -213,7 +213,7 @@ mod tests {
 
         #[test]
         fn any_two_fragments_rebuild_the_block(len in MIN_BLOCK..70_000, at in any::<prop::sample::Index>()) {
-            let plain = noise(len);
+            let plain = random_bytes(len);
             let (block, envelope) = (Hash::of(&plain), block::encode(&plain, None));
             let all = fragments(&envelope, &block);
             for (a, b) in [(0, 1), (1, 0), (0, 2), (2, 1)] {
@@ -229,7 +229,7 @@ mod tests {
         fn check_against_the_whole_block_detects_a_bit_flip(
             len in MIN_BLOCK..70_000, index in 0..3_usize, at in any::<prop::sample::Index>(), bit in 0_u8..8,
         ) {
-            let plain = noise(len);
+            let plain = random_bytes(len);
             let (block, envelope) = (Hash::of(&plain), block::encode(&plain, None));
             let all = fragments(&envelope, &block);
             prop_assert_eq!(check_against(&all[index], &envelope, &block), Ok(()));

@@ -43,8 +43,8 @@ impl Default for Md5 {
 impl Md5 {
     /// Hashes the next bytes of the stream.
     pub fn update(&mut self, data: &[u8]) {
-        let whole = self.begin(data);
-        compress(&mut self.state, whole.as_chunks().0);
+        let full_blocks = self.begin(data);
+        compress(&mut self.state, full_blocks.as_chunks().0);
     }
 
     /// Completes the buffered block and buffers the tail of `data`. Returns the whole blocks in between, which the caller must hash.
@@ -56,9 +56,9 @@ impl Md5 {
         if buffered + first.len() == BLOCK {
             compress(&mut self.state, &[self.rest]);
         }
-        let (whole, rest) = data.split_at(data.len() - data.len() % BLOCK);
+        let (full_blocks, rest) = data.split_at(data.len() - data.len() % BLOCK);
         self.rest[..rest.len()].copy_from_slice(rest);
-        whole
+        full_blocks
     }
 
     fn buffered(&self) -> usize {
@@ -73,8 +73,8 @@ impl Md5 {
         last[end - 8..end].copy_from_slice(&self.length.wrapping_mul(8).to_le_bytes());
         compress(&mut self.state, last[..end].as_chunks().0);
         let mut digest = [0; 16];
-        for (four, word) in digest.as_chunks_mut().0.iter_mut().zip(self.state) {
-            *four = word.to_le_bytes();
+        for (chunk, word) in digest.as_chunks_mut().0.iter_mut().zip(self.state) {
+            *chunk = word.to_le_bytes();
         }
         digest
     }
@@ -250,19 +250,19 @@ mod tests {
     }
 
     #[tokio::test(flavor = "multi_thread")]
-    #[ignore = "a measurement; run it optimised"]
+    #[ignore = "benchmark; run it in a release build"]
     async fn speed_of_several_streams() {
         let data = data(1, 1 << 20);
         for streams in [1, 2, 4, 8, 16] {
             let (env, batcher) = (Env::real(), Arc::new(Md5Batcher::default()));
-            let began = env.now();
+            let started = env.now();
             let mut digests = JoinSet::new();
             for _ in 0..streams {
                 let (batcher, data) = (batcher.clone(), data.clone());
                 digests.spawn(async move { digest(&batcher, 200, &data).await });
             }
             digests.join_all().await;
-            let rate = f64::from(200 * streams) * 1.048_576 / env.now().saturating_sub(began).as_secs_f64();
+            let rate = f64::from(200 * streams) * 1.048_576 / env.now().saturating_sub(started).as_secs_f64();
             println!("{streams} streams: {rate:.0} MB/s");
         }
     }

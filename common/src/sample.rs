@@ -47,8 +47,8 @@ impl Sampler {
     /// A visitor for a fixed-size array states the length in its `expecting` message.
     fn bytes<'de, V: Visitor<'de>>(&mut self, visitor: &V) -> Vec<u8> {
         let expected = (visitor as &dyn Expected).to_string();
-        let wanted = expected.split(|c: char| !c.is_ascii_digit()).find_map(|digits| digits.parse().ok());
-        vec![self.next(); wanted.unwrap_or(self.length())]
+        let fixed_len = expected.split(|c: char| !c.is_ascii_digit()).find_map(|digits| digits.parse().ok());
+        vec![self.next(); fixed_len.unwrap_or(self.length())]
     }
 }
 
@@ -111,7 +111,7 @@ impl<'de> Deserializer<'de> for &mut Sampler {
     }
 
     fn deserialize_any<V: Visitor<'de>>(self, _: V) -> Result<V::Value, Error> {
-        Err(Error::custom("a form that does not say what it is can't be read from msgpack by position"))
+        Err(Error::custom("cannot sample a type that needs a self-describing format"))
     }
 
     fn deserialize_str<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Error> {
@@ -149,26 +149,26 @@ impl<'de> Deserializer<'de> for &mut Sampler {
     }
 
     fn deserialize_seq<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Error> {
-        let left = self.length();
-        visitor.visit_seq(Parts { sampler: self, left })
+        let remaining = self.length();
+        visitor.visit_seq(Parts { sampler: self, remaining })
     }
 
-    fn deserialize_tuple<V: Visitor<'de>>(self, left: usize, visitor: V) -> Result<V::Value, Error> {
-        visitor.visit_seq(Parts { sampler: self, left })
+    fn deserialize_tuple<V: Visitor<'de>>(self, remaining: usize, visitor: V) -> Result<V::Value, Error> {
+        visitor.visit_seq(Parts { sampler: self, remaining })
     }
 
     fn deserialize_tuple_struct<V: Visitor<'de>>(
         self,
         _: &'static str,
-        left: usize,
+        remaining: usize,
         visitor: V,
     ) -> Result<V::Value, Error> {
-        visitor.visit_seq(Parts { sampler: self, left })
+        visitor.visit_seq(Parts { sampler: self, remaining })
     }
 
     fn deserialize_map<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Error> {
-        let left = self.length();
-        visitor.visit_map(Parts { sampler: self, left })
+        let remaining = self.length();
+        visitor.visit_map(Parts { sampler: self, remaining })
     }
 
     fn deserialize_struct<V: Visitor<'de>>(
@@ -181,7 +181,7 @@ impl<'de> Deserializer<'de> for &mut Sampler {
             Some(encoded) => {
                 Reader::strict(encoded).deserialize_struct(name, fields, visitor).map_err(Error::custom)
             }
-            None => visitor.visit_seq(Parts { sampler: self, left: fields.len() }),
+            None => visitor.visit_seq(Parts { sampler: self, remaining: fields.len() }),
         }
     }
 
@@ -210,15 +210,15 @@ impl<'de> Deserializer<'de> for &mut Sampler {
 
 struct Parts<'a> {
     sampler: &'a mut Sampler,
-    left: usize,
+    remaining: usize,
 }
 
 impl<'de> SeqAccess<'de> for Parts<'_> {
     type Error = Error;
 
     fn next_element_seed<S: DeserializeSeed<'de>>(&mut self, seed: S) -> Result<Option<S::Value>, Error> {
-        let Some(left) = self.left.checked_sub(1) else { return Ok(None) };
-        self.left = left;
+        let Some(remaining) = self.remaining.checked_sub(1) else { return Ok(None) };
+        self.remaining = remaining;
         seed.deserialize(&mut *self.sampler).map(Some)
     }
 }
@@ -307,23 +307,23 @@ impl<'a> Golden<'a> {
             let read = hex::decode(line).map_err(|e| e.to_string());
             match read.and_then(|bytes| decode(&bytes).map_err(|e| e.to_string())) {
                 Ok(value) if hex::encode(encode(&value)) == line => {}
-                Ok(_) => report(format!("{name}: written differently now: {line}")),
+                Ok(_) => report(format!("{name}: encoding has changed: {line}")),
                 Err(error) => report(format!("{name}: {error}: {line}")),
             }
         }
     }
 
-    /// For bytes that samples cannot produce, such as ciphertext: checks that `written` is recorded under the name, and that `reads` accepts every
+    /// For bytes that samples cannot produce, such as ciphertext: checks that `written` is recorded under the name, and that `can_read` accepts every
     /// recorded encoding.
-    pub fn check_written(&mut self, name: &str, written: &[u8], reads: impl Fn(&[u8]) -> bool) {
+    pub fn check_written(&mut self, name: &str, written: &[u8], can_read: impl Fn(&[u8]) -> bool) {
         let mut report = |text: String| self.problems += &(text + "\n");
         let (known, written) = (self.known.remove(name).unwrap_or_default(), hex::encode(written));
         if !known.contains(written.as_str()) {
             report(format!("to add:\n{name}\t{written}"));
         }
         for line in known {
-            if !hex::decode(line).is_ok_and(|bytes| reads(&bytes)) {
-                report(format!("{name}: no longer read: {line}"));
+            if !hex::decode(line).is_ok_and(|bytes| can_read(&bytes)) {
+                report(format!("{name}: no longer decodes: {line}"));
             }
         }
     }
@@ -336,7 +336,7 @@ impl<'a> Golden<'a> {
     /// Returns a report of all failures, which is empty if there were none.
     pub fn finish(mut self) -> String {
         for name in self.known.keys() {
-            self.problems = self.problems + name + ": nothing is checked under this name\n";
+            self.problems = self.problems + name + ": no test checks this golden entry\n";
         }
         self.problems
     }

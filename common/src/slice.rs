@@ -17,7 +17,7 @@ use std::ops::Range;
 
 /// The leaf size, which is the smallest unit of data in a slice. Blocks of at most this size have no slices.
 pub const LEAF: usize = 4 << 10;
-const VALUE: usize = blake3::OUT_LEN;
+const CHAINING_VALUE_LEN: usize = blake3::OUT_LEN;
 /// The tree depth of the largest possible block. Each level adds at most two chaining values to a slice.
 const LEVELS: usize = 52;
 
@@ -33,7 +33,7 @@ pub fn exists(len: usize, range: &Range<usize>) -> bool {
 
 /// The most bytes that the slice for `range` can have.
 pub fn max_size(range: &Range<usize>) -> usize {
-    range.len() + 2 * LEAF + 2 * LEVELS * VALUE
+    range.len() + 2 * LEAF + 2 * LEVELS * CHAINING_VALUE_LEN
 }
 
 /// The slice of `block` for `range`; `None` if there is none. Costs about as much as hashing the block.
@@ -67,7 +67,7 @@ pub fn size(len: usize, range: &Range<usize>) -> usize {
 
 fn size_of(subtree: Range<usize>, range: &Range<usize>) -> usize {
     if is_outside(&subtree, range) {
-        VALUE
+        CHAINING_VALUE_LEN
     } else if subtree.len() <= LEAF {
         subtree.len()
     } else {
@@ -95,7 +95,7 @@ fn split(at: usize, len: usize) -> (Range<usize>, Range<usize>) {
     (at..middle, middle..at + len)
 }
 
-fn value_of(at: usize, bytes: &[u8]) -> ChainingValue {
+fn chaining_value(at: usize, bytes: &[u8]) -> ChainingValue {
     blake3::Hasher::new().set_input_offset(at as u64).update(bytes).finalize_non_root()
 }
 
@@ -105,7 +105,7 @@ fn is_outside(subtree: &Range<usize>, range: &Range<usize>) -> bool {
 
 fn walk(block: &[u8], subtree: Range<usize>, range: &Range<usize>, out: &mut Vec<u8>) {
     if is_outside(&subtree, range) {
-        out.extend_from_slice(&value_of(subtree.start, &block[subtree]));
+        out.extend_from_slice(&chaining_value(subtree.start, &block[subtree]));
     } else if subtree.len() <= LEAF {
         out.extend_from_slice(&block[subtree]);
     } else {
@@ -149,14 +149,14 @@ impl<'a> Reader<'a> {
     /// The chaining value of a subtree.
     fn value(&mut self, subtree: Range<usize>) -> Result<ChainingValue, InvalidSlice> {
         if is_outside(&subtree, &self.range) {
-            return self.take(VALUE)?.try_into().map_err(|_| InvalidSlice);
+            return self.take(CHAINING_VALUE_LEN)?.try_into().map_err(|_| InvalidSlice);
         }
         if subtree.len() <= LEAF {
             let leaf = self.take(subtree.len())?;
             let from = self.range.start.max(subtree.start) - subtree.start;
             let to = self.range.end.min(subtree.end) - subtree.start;
             self.found.extend_from_slice(&leaf[from..to]);
-            return Ok(value_of(subtree.start, leaf));
+            return Ok(chaining_value(subtree.start, leaf));
         }
         let (left, right) = split(subtree.start, subtree.len());
         Ok(merge_subtrees_non_root(&self.value(left)?, &self.value(right)?, Mode::Hash))
@@ -168,7 +168,7 @@ mod tests {
     use super::*;
     use proptest::prelude::*;
 
-    fn noise(len: usize) -> Vec<u8> {
+    fn random_bytes(len: usize) -> Vec<u8> {
         let mut out = vec![0; len];
         blake3::Hasher::new().finalize_xof().fill(&mut out);
         out
@@ -176,7 +176,7 @@ mod tests {
 
     #[test]
     fn slice_of_4_kib_from_a_1_mib_block_is_at_most_three_leaves() {
-        let block = noise(1 << 20);
+        let block = random_bytes(1 << 20);
         let range = 500_000..504_096;
         let slice = cut(&block, &range).unwrap();
         assert!(slice.len() <= 3 * LEAF, "{}", slice.len());
@@ -185,7 +185,7 @@ mod tests {
 
     #[test]
     fn short_blocks_and_invalid_ranges_have_no_slice() {
-        let block = noise(LEAF + 1);
+        let block = random_bytes(LEAF + 1);
         assert_eq!(cut(&block[1..], &(0..1)), None);
         assert_eq!(cut(&block, &(5..5)), None);
         assert_eq!(cut(&block, &(5..LEAF + 2)), None);
@@ -201,7 +201,7 @@ mod tests {
             len in LEAF + 1..70_000, a in any::<prop::sample::Index>(), b in any::<prop::sample::Index>(),
             at in any::<prop::sample::Index>(), bit in 0_u8..8,
         ) {
-            let block = noise(len);
+            let block = random_bytes(len);
             let (a, b) = (a.index(len), b.index(len));
             let range = a.min(b)..a.max(b) + 1;
             let mut slice = cut(&block, &range).unwrap();

@@ -43,26 +43,26 @@ pub const COMMIT_MAX_AGE: Duration = Duration::from_mins(30);
 /// clock drift and calls in flight.
 pub const MIN_UNCOMMITTED_AGE: Duration = Duration::from_mins(40);
 
-const fn within(parts: &[Duration], whole: Duration) -> bool {
+const fn sum_fits_within(parts: &[Duration], limit: Duration) -> bool {
     let (mut sum, mut i) = (0, 0);
     while i < parts.len() {
         sum += parts[i].as_millis();
         i += 1;
     }
-    sum <= whole.as_millis()
+    sum <= limit.as_millis()
 }
 
 const _: () =
-    assert!(within(&[CALL_DEADLINE], MESSAGE_LIFETIME) && within(&[PULL_DEADLINE], MESSAGE_LIFETIME));
-const _: () = assert!(within(&[PULLED_MAX_AGE], MESSAGE_LIFETIME));
+    assert!(sum_fits_within(&[CALL_DEADLINE], MESSAGE_LIFETIME) && sum_fits_within(&[PULL_DEADLINE], MESSAGE_LIFETIME));
+const _: () = assert!(sum_fits_within(&[PULLED_MAX_AGE], MESSAGE_LIFETIME));
 // Read repair starts its last write attempt one `CALL_DEADLINE` after the first, and that attempt can take a second `CALL_DEADLINE`.
-const _: () = assert!(within(&[REPAIR_MAX_AGE, CALL_DEADLINE, CALL_DEADLINE], MIN_TOMBSTONE_SETTLE));
-const _: () = assert!(within(&[MESSAGE_LIFETIME, MESSAGE_LIFETIME], MIN_TOMBSTONE_SETTLE));
-const _: () = assert!(within(&[PROMISE_MAX_AGE, CALL_DEADLINE], MIN_PROMISE_KEEP));
-const _: () = assert!(within(&[CONDITIONAL_STEP, MESSAGE_LIFETIME], MIN_PROMISE_KEEP));
-const _: () = assert!(within(&[HEARTBEAT, HEARTBEAT_RETRY], RENEWAL_MAX_AGE));
-const _: () = assert!(within(&[RENEWAL_MAX_AGE], COMMIT_MAX_AGE));
-const _: () = assert!(within(&[COMMIT_MAX_AGE, MESSAGE_LIFETIME], MIN_UNCOMMITTED_AGE));
-const _: () = assert!(within(&[COMMIT_MAX_AGE, TRANSFER_LIFETIME], MIN_UNCOMMITTED_AGE));
+const _: () = assert!(sum_fits_within(&[REPAIR_MAX_AGE, CALL_DEADLINE, CALL_DEADLINE], MIN_TOMBSTONE_SETTLE));
+const _: () = assert!(sum_fits_within(&[MESSAGE_LIFETIME, MESSAGE_LIFETIME], MIN_TOMBSTONE_SETTLE));
+const _: () = assert!(sum_fits_within(&[PROMISE_MAX_AGE, CALL_DEADLINE], MIN_PROMISE_KEEP));
+const _: () = assert!(sum_fits_within(&[CONDITIONAL_STEP, MESSAGE_LIFETIME], MIN_PROMISE_KEEP));
+const _: () = assert!(sum_fits_within(&[HEARTBEAT, HEARTBEAT_RETRY], RENEWAL_MAX_AGE));
+const _: () = assert!(sum_fits_within(&[RENEWAL_MAX_AGE], COMMIT_MAX_AGE));
+const _: () = assert!(sum_fits_within(&[COMMIT_MAX_AGE, MESSAGE_LIFETIME], MIN_UNCOMMITTED_AGE));
+const _: () = assert!(sum_fits_within(&[COMMIT_MAX_AGE, TRANSFER_LIFETIME], MIN_UNCOMMITTED_AGE));
 // An upload that has waited for its slowest block can still renew its references.
-const _: () = assert!(within(&[HEARTBEAT, TRANSFER_LIFETIME], RENEWAL_MAX_AGE));
+const _: () = assert!(sum_fits_within(&[HEARTBEAT, TRANSFER_LIFETIME], RENEWAL_MAX_AGE));

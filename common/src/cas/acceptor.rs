@@ -104,11 +104,11 @@ impl Acceptor {
 
     /// Handles *prepare* (phase 1). A duplicate of the latest prepare is promised again.
     ///
-    /// `row_stamp` is this replica's state of the row, `direct` says that the row was not stored as a copy, and `fails` says that it
+    /// `row_stamp` is this replica's state of the row, `direct` says that the row was not stored as a copy, and `condition_fails` says that it
     /// fails the proposer's condition.
-    pub fn prepare(&mut self, ballot: Stamp, row_stamp: RowStamp, direct: bool, fails: bool) -> Prepared {
+    pub fn prepare(&mut self, ballot: Stamp, row_stamp: RowStamp, direct: bool, condition_fails: bool) -> Prepared {
         let settled = direct || matches!(row_stamp, RowStamp::Absent { .. });
-        if fails {
+        if condition_fails {
             return Prepared::Declined { settled };
         }
         let is_duplicate = self.open.last() == Some(&ballot);
@@ -198,7 +198,7 @@ mod tests {
         Stamp { micros, writer: 1 }
     }
 
-    const NOTHING: RowStamp = RowStamp::Absent { floor: Stamp::ZERO };
+    const NO_ROW: RowStamp = RowStamp::Absent { floor: Stamp::ZERO };
 
     fn prepare(acceptor: &mut Acceptor, ballot: u64, row_stamp: RowStamp) -> Prepared {
         acceptor.prepare(at(ballot), row_stamp, true, false)
@@ -207,16 +207,16 @@ mod tests {
     #[test]
     fn promise_rejects_lower_ballots() {
         let mut acceptor = Acceptor::default();
-        assert_eq!(prepare(&mut acceptor, 5, NOTHING), Prepared::Promised { settled: true });
-        assert_eq!(prepare(&mut acceptor, 5, NOTHING), Prepared::Promised { settled: true });
-        assert_eq!(prepare(&mut acceptor, 4, NOTHING), Prepared::Refused { above: at(5) });
+        assert_eq!(prepare(&mut acceptor, 5, NO_ROW), Prepared::Promised { settled: true });
+        assert_eq!(prepare(&mut acceptor, 5, NO_ROW), Prepared::Promised { settled: true });
+        assert_eq!(prepare(&mut acceptor, 4, NO_ROW), Prepared::Refused { above: at(5) });
         assert_eq!(acceptor.admits(at(4)), Err(at(5)));
         assert_eq!(acceptor.admits(at(6)), Ok(()));
         let none = Lineage::default();
-        assert_eq!(acceptor.accept(at(4), NOTHING, &none, NOTHING), AcceptReply::Refused { above: at(5) });
-        assert_eq!(acceptor.accept(at(5), NOTHING, &none, NOTHING), AcceptReply::Accepted);
+        assert_eq!(acceptor.accept(at(4), NO_ROW, &none, NO_ROW), AcceptReply::Refused { above: at(5) });
+        assert_eq!(acceptor.accept(at(5), NO_ROW, &none, NO_ROW), AcceptReply::Accepted);
         let row = RowStamp::Row(at(5));
-        assert_eq!(acceptor.accept(at(5), NOTHING, &none, row), AcceptReply::Accepted, "duplicate accept");
+        assert_eq!(acceptor.accept(at(5), NO_ROW, &none, row), AcceptReply::Accepted, "duplicate accept");
         assert_eq!(prepare(&mut acceptor, 5, row), Prepared::Refused { above: at(5) });
         assert_eq!(prepare(&mut acceptor, 6, row), Prepared::Promised { settled: true });
         assert_eq!(prepare(&mut acceptor, 7, row), Prepared::Promised { settled: true });
@@ -250,8 +250,8 @@ mod tests {
     #[test]
     fn higher_promise_rejects_accept_even_if_row_is_already_stored() {
         let mut acceptor = Acceptor::default();
-        prepare(&mut acceptor, 9, NOTHING);
-        let reply = acceptor.accept(at(5), NOTHING, &Lineage::default(), RowStamp::Row(at(5)));
+        prepare(&mut acceptor, 9, NO_ROW);
+        let reply = acceptor.accept(at(5), NO_ROW, &Lineage::default(), RowStamp::Row(at(5)));
         assert_eq!(reply, AcceptReply::Refused { above: at(9) });
     }
 
@@ -259,13 +259,13 @@ mod tests {
     fn only_promises_that_were_never_used_are_released() {
         let mut acceptor = Acceptor::default();
         for ballot in 1..=20 {
-            prepare(&mut acceptor, ballot, NOTHING);
+            prepare(&mut acceptor, ballot, NO_ROW);
         }
         assert!(acceptor.release(&[at(20), at(18)]));
         assert_eq!(acceptor.promised(), at(19));
         acceptor.release(&(1..=20).map(at).collect::<Vec<_>>());
         assert_eq!(acceptor.promised(), at(4), "promises beyond the limit are pinned");
-        acceptor.accept(at(30), NOTHING, &Lineage::default(), NOTHING);
+        acceptor.accept(at(30), NO_ROW, &Lineage::default(), NO_ROW);
         assert!(!acceptor.release(&[at(30)]));
         assert_eq!(acceptor.promised(), at(30));
     }
@@ -273,8 +273,8 @@ mod tests {
     #[test]
     fn acceptor_can_be_deleted_once_row_or_floor_reaches_its_promise() {
         let mut acceptor = Acceptor::default();
-        prepare(&mut acceptor, 5, NOTHING);
-        assert_eq!(acceptor.forget(NOTHING), Forget::WithFloor(at(5)));
+        prepare(&mut acceptor, 5, NO_ROW);
+        assert_eq!(acceptor.forget(NO_ROW), Forget::WithFloor(at(5)));
         assert_eq!(acceptor.forget(RowStamp::Absent { floor: at(5) }), Forget::Now);
         assert_eq!(acceptor.forget(RowStamp::Row(at(4))), Forget::Keep);
         assert_eq!(acceptor.forget(RowStamp::Row(at(5))), Forget::Now);
@@ -283,8 +283,8 @@ mod tests {
     #[test]
     fn adopted_promise_is_pinned_and_encoding_is_stable() {
         let (mut ours, mut theirs) = (Acceptor::default(), Acceptor::default());
-        prepare(&mut ours, 2, NOTHING);
-        theirs.accept(at(4), RowStamp::Row(at(1)), &Lineage::default(), NOTHING);
+        prepare(&mut ours, 2, NO_ROW);
+        theirs.accept(at(4), RowStamp::Row(at(1)), &Lineage::default(), NO_ROW);
         prepare(&mut theirs, 5, RowStamp::Row(at(4)));
         assert!(ours.adopt(&theirs) && !ours.clone().adopt(&theirs));
         assert!(!ours.release(&[at(5)]));

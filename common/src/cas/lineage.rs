@@ -76,45 +76,45 @@ impl Lineage {
     }
 
     /// The latest step at or below `stamp`.
-    fn up_to(&self, stamp: Stamp) -> Option<&Step> {
+    fn latest_step_up_to(&self, stamp: Stamp) -> Option<&Step> {
         self.steps.iter().rev().find(|step| step.stamp <= stamp)
     }
 
-    /// Determines the outcome of the unacknowledged write stamped `tried`.
+    /// Determines the outcome of the unacknowledged write stamped `attempt`.
     ///
     /// `now` and this lineage must be the merged replies of a write quorum of each replica set, which has promised to refuse all writes
     /// still in flight. The result is final only once `now`, or a row built on it, is stored on a write quorum.
-    pub fn outcome_of(&self, tried: Stamp, now: RowStamp) -> AttemptOutcome {
-        if now == RowStamp::Row(tried) {
+    pub fn outcome_of(&self, attempt: Stamp, now: RowStamp) -> AttemptOutcome {
+        if now == RowStamp::Row(attempt) {
             return AttemptOutcome::TookEffect;
         }
-        if now.stamp() < tried {
+        if now.stamp() < attempt {
             return AttemptOutcome::NoEffect;
         }
         // Walk back from the current state, from each row to its base, until the walk reaches or passes the attempt.
         let (mut top, mut is_row) = (now.stamp(), matches!(now, RowStamp::Row(_)));
-        let mut hidden = false;
-        while top > tried {
-            let step = self.up_to(top);
+        let mut crossed_plain_write = false;
+        while top > attempt {
+            let step = self.latest_step_up_to(top);
             // Past a plain write the chain is broken. The next lower step may be a dead end: accepted by a minority and overwritten
             // before anyone read it. Finding the attempt from there proves nothing.
-            hidden |= !(is_row && is_ballot(top));
+            crossed_plain_write |= !(is_row && is_ballot(top));
             if is_row && is_ballot(top) && step.is_none_or(|step| step.stamp != top) {
                 // This conditional write arrived as a copy of its row, without its step, so its base is unknown.
                 return AttemptOutcome::Unknown;
             }
-            let Some(step) = step.filter(|step| step.stamp > tried) else {
-                return if self.cut > tried { AttemptOutcome::Unknown } else { AttemptOutcome::Unseen };
+            let Some(step) = step.filter(|step| step.stamp > attempt) else {
+                return if self.cut > attempt { AttemptOutcome::Unknown } else { AttemptOutcome::Unseen };
             };
             if step.base.stamp() >= step.stamp {
                 // No acceptor records such a step, and following it might never terminate.
                 return AttemptOutcome::Unknown;
             }
             (top, is_row) = match step.base {
-                RowStamp::Row(base) if base == tried && hidden => return AttemptOutcome::Unknown,
-                RowStamp::Row(base) if base == tried => return AttemptOutcome::TookEffect,
+                RowStamp::Row(base) if base == attempt && crossed_plain_write => return AttemptOutcome::Unknown,
+                RowStamp::Row(base) if base == attempt => return AttemptOutcome::TookEffect,
                 RowStamp::Row(base) => (base, true),
-                RowStamp::Absent { floor } if floor >= tried => return AttemptOutcome::Unknown,
+                RowStamp::Absent { floor } if floor >= attempt => return AttemptOutcome::Unknown,
                 RowStamp::Absent { floor } => (floor, false),
             };
         }
@@ -147,11 +147,11 @@ mod tests {
         let c = conditional;
         let chain = lineage(&[(c(9), c(7)), (c(7), c(5)), (c(5), plain(1))]);
         let now = RowStamp::Row(c(9));
-        for tried in [c(9), c(7), c(5), plain(1)] {
-            assert_eq!(chain.outcome_of(tried, now), AttemptOutcome::TookEffect);
+        for attempt in [c(9), c(7), c(5), plain(1)] {
+            assert_eq!(chain.outcome_of(attempt, now), AttemptOutcome::TookEffect);
         }
-        for tried in [c(8), c(6), plain(2), c(10)] {
-            assert_eq!(chain.outcome_of(tried, now), AttemptOutcome::NoEffect);
+        for attempt in [c(8), c(6), plain(2), c(10)] {
+            assert_eq!(chain.outcome_of(attempt, now), AttemptOutcome::NoEffect);
         }
     }
 

@@ -130,7 +130,7 @@ impl UnackedWrite {
 
     /// Records a refusal. The caller must know that no other message delivered the row to this node.
     pub fn refused(&mut self, node: NodeId) {
-        self.possible_holders.retain(|possible_holders| *possible_holders != node);
+        self.possible_holders.retain(|holder| *holder != node);
     }
 
     pub fn all_refused(&self) -> bool {
@@ -164,11 +164,11 @@ enum Stage {
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct Proposer<V> {
     /// Attempts whose row some node may hold.
-    tried: Vec<UnackedWrite>,
+    unacked: Vec<UnackedWrite>,
     /// The idempotency token of the client's request, which another proposer may already have executed.
     token: Option<IdempotencyToken>,
     /// The condition last failed on a row that must be rewritten, so the next ballot must not carry the token.
-    keeps_row: bool,
+    rewrite_only: bool,
     /// See [`Proposer::allow_reapply`].
     may_reapply: bool,
     /// Ballots that replicas may have promised, but under which nothing was written.
@@ -189,30 +189,30 @@ pub struct Proposer<V> {
     lineage: Lineage,
 }
 
-const NOTHING: RowStamp = RowStamp::Absent { floor: Stamp::ZERO };
+const NO_ROW: RowStamp = RowStamp::Absent { floor: Stamp::ZERO };
 
 impl<V: Stamped> Proposer<V> {
-    /// Creates a proposer. `tried` is the refused plain write that this operation continues, which some node may hold.
-    pub fn new(tried: Option<UnackedWrite>) -> Self {
-        let tried: Vec<UnackedWrite> = tried.into_iter().filter(|tried| !tried.all_refused()).collect();
+    /// Creates a proposer. `unacked` is the refused plain write that this operation continues, which some node may hold.
+    pub fn new(unacked: Option<UnackedWrite>) -> Self {
+        let unacked: Vec<UnackedWrite> = unacked.into_iter().filter(|unacked| !unacked.all_refused()).collect();
         let sets = ReplicaSets { sets: Vec::new(), version: 0 };
         Self {
             token: None,
-            keeps_row: false,
+            rewrite_only: false,
             may_reapply: false,
             unused: Vec::new(),
-            above: tried.first().map_or(Stamp::ZERO, |tried| tried.stamp),
+            above: unacked.first().map_or(Stamp::ZERO, |unacked| unacked.stamp),
             ballot: Stamp::ZERO,
-            may_decline: tried.is_empty(),
+            may_decline: unacked.is_empty(),
             stage: Stage::Idle,
             tracker: sets.tracker(),
             sets,
             refused: Vec::new(),
             replica_states: Vec::new(),
             row: None,
-            row_stamp: NOTHING,
+            row_stamp: NO_ROW,
             lineage: Lineage::default(),
-            tried,
+            unacked,
         }
     }
 
@@ -232,13 +232,13 @@ impl<V: Stamped> Proposer<V> {
     /// A token in a row's stamp means that this request took effect. It is therefore left out when the attempt only rewrites a row on
     /// which the condition failed.
     pub fn with_token(&self, ballot: Stamp) -> Stamp {
-        self.token.filter(|_| !self.keeps_row).map_or(ballot, |token| token.on(ballot))
+        self.token.filter(|_| !self.rewrite_only).map_or(ballot, |token| token.embed_in(ballot))
     }
 
-    /// Requests a new attempt without backoff. `keeps_row` means that it will only rewrite the existing row, so its ballot must
+    /// Requests a new attempt without backoff. `rewrite_only` means that it will only rewrite the existing row, so its ballot must
     /// not carry the idempotency token.
-    fn retry_now(&mut self, keeps_row: bool) -> Next {
-        self.keeps_row = keeps_row;
+    fn retry_now(&mut self, rewrite_only: bool) -> Next {
+        self.rewrite_only = rewrite_only;
         self.stage = Stage::Idle;
         Next::Again
     }
@@ -254,7 +254,7 @@ impl<V: Stamped> Proposer<V> {
         self.sets = sets;
         self.refused.clear();
         self.replica_states.clear();
-        (self.row, self.row_stamp, self.lineage) = (None, NOTHING, Lineage::default());
+        (self.row, self.row_stamp, self.lineage) = (None, NO_ROW, Lineage::default());
         self.stage = Stage::Preparing;
     }
 
@@ -296,7 +296,7 @@ impl<V: Stamped> Proposer<V> {
     /// Whether some replica may hold the row of an earlier attempt. If so, a new attempt must not share anything with that row that
     /// replicas clean up when a row is replaced, such as its version id.
     pub fn has_sent_attempt(&self) -> bool {
-        !self.tried.is_empty()
+        !self.unacked.is_empty()
     }
 
     /// Takes the ballots that may have been promised but were never used. The caller should release them when the operation ends; after
@@ -340,11 +340,11 @@ impl<V: Stamped> Proposer<V> {
         } else {
             self.tracker.fail(node);
         }
-        self.prepared()
+        self.check_prepare_quorum()
     }
 
     /// Decides whether the replies so far complete the prepare phase.
-    fn prepared(&mut self) -> Next {
+    fn check_prepare_quorum(&mut self) -> Next {
         match self.tracker.state() {
             QuorumState::Reached => self.promised(),
             QuorumState::Pending if self.is_settled() && self.declined() => self.on_declined(),
@@ -410,15 +410,15 @@ impl<V: Stamped> Proposer<V> {
     /// Continues after a quorum has promised. Earlier attempts are resolved before the condition is evaluated.
     fn promised(&mut self) -> Next {
         if let Some(stamp) = self.applied_by_other() {
-            return self.accepting(Accept::Earlier(stamp));
+            return self.start_accept(Accept::Earlier(stamp));
         }
         let mut unknown = false;
-        for tried in &self.tried {
-            match self.lineage.outcome_of(tried.stamp, self.row_stamp) {
+        for unacked in &self.unacked {
+            match self.lineage.outcome_of(unacked.stamp, self.row_stamp) {
                 AttemptOutcome::NoEffect => {}
-                AttemptOutcome::Unseen => unknown |= tried.may_have_reached_quorum(&self.sets),
+                AttemptOutcome::Unseen => unknown |= unacked.may_have_reached_quorum(&self.sets),
                 AttemptOutcome::Unknown => unknown = true,
-                AttemptOutcome::TookEffect => return self.accepting(Accept::Earlier(tried.stamp)),
+                AttemptOutcome::TookEffect => return self.start_accept(Accept::Earlier(unacked.stamp)),
             }
         }
         if unknown && !(self.may_reapply && self.is_complete()) {
@@ -433,7 +433,7 @@ impl<V: Stamped> Proposer<V> {
     fn applied_by_other(&self) -> Option<Stamp> {
         let token = self.token?;
         let row = matches!(self.row_stamp, RowStamp::Row(_)).then(|| self.row_stamp.stamp());
-        let is_other = |stamp: &Stamp| token.is_on(*stamp) && self.tried.iter().all(|t| t.stamp != *stamp);
+        let is_other = |stamp: &Stamp| token.is_embedded_in(*stamp) && self.unacked.iter().all(|t| t.stamp != *stamp);
         let took_effect =
             |stamp: &Stamp| self.lineage.outcome_of(*stamp, self.row_stamp) == AttemptOutcome::TookEffect;
         self.lineage.stamps().chain(row).find(|stamp| is_other(stamp) && took_effect(stamp))
@@ -442,10 +442,10 @@ impl<V: Stamped> Proposer<V> {
     /// Continues with the result of evaluating the condition on [`Proposer::row`].
     pub fn on_condition(&mut self, condition: Condition) -> Next {
         let Stage::Evaluating { promised } = self.stage else { return Next::Wait };
-        let has_token = self.token.is_some_and(|token| token.is_on(self.ballot));
+        let has_token = self.token.is_some_and(|token| token.is_embedded_in(self.ballot));
         match condition {
             Condition::Holds if promised && self.token.is_some() && !has_token => self.retry_now(false),
-            Condition::Holds if promised => self.accepting(Accept::New),
+            Condition::Holds if promised => self.start_accept(Accept::New),
             Condition::Holds => {
                 self.may_decline = false;
                 self.stage = Stage::Idle;
@@ -454,9 +454,9 @@ impl<V: Stamped> Proposer<V> {
             Condition::Fails if !promised => self.finish(End::Failed),
             // If a node may hold an earlier attempt, that attempt could still take effect. The failure is then final only after a higher
             // ballot has been accepted.
-            Condition::Fails if self.tried.is_empty() && self.is_settled() => self.finish(End::Failed),
+            Condition::Fails if self.unacked.is_empty() && self.is_settled() => self.finish(End::Failed),
             Condition::Fails if self.row.is_some() && has_token => self.retry_now(true),
-            Condition::Fails if self.row.is_some() => self.accepting(Accept::Same),
+            Condition::Fails if self.row.is_some() => self.start_accept(Accept::Same),
             // The row that the earlier attempt saw has since been deleted, and its tombstone garbage collected.
             Condition::Fails if self.has_sent_attempt() => self.finish(End::Unknown),
             // There is no row and no earlier attempt, so nothing needs to be written back.
@@ -468,23 +468,23 @@ impl<V: Stamped> Proposer<V> {
     /// there is no row.
     pub fn rewrite(&mut self) -> Next {
         match self.stage {
-            Stage::Evaluating { promised: true } if self.row.is_some() => self.accepting(Accept::Same),
+            Stage::Evaluating { promised: true } if self.row.is_some() => self.start_accept(Accept::Same),
             Stage::Evaluating { .. } => self.finish(End::Failed),
             _ => Next::Wait,
         }
     }
 
-    fn accepting(&mut self, what: Accept) -> Next {
-        if what == Accept::New {
-            self.tried.push(UnackedWrite::new(self.ballot, self.sets.clone()));
+    fn start_accept(&mut self, kind: Accept) -> Next {
+        if kind == Accept::New {
+            self.unacked.push(UnackedWrite::new(self.ballot, self.sets.clone()));
             // Only a quorum of promises can resolve this attempt later.
             self.may_decline = false;
         }
         self.use_ballot();
         self.tracker = self.tracker.fresh();
         self.refused.clear();
-        self.stage = Stage::Accepting(what);
-        Next::Accept(what)
+        self.stage = Stage::Accepting(kind);
+        Next::Accept(kind)
     }
 
     /// Records that something is written under the current ballot, whose promises must therefore never be released.
@@ -494,7 +494,7 @@ impl<V: Stamped> Proposer<V> {
 
     /// Handles the reply of `node` to the *accept* that carried `ballot`.
     pub fn on_accept(&mut self, node: NodeId, ballot: Stamp, reply: AcceptReply) -> Next {
-        let Stage::Accepting(what) = self.stage else { return Next::Wait };
+        let Stage::Accepting(kind) = self.stage else { return Next::Wait };
         if ballot != self.ballot {
             return Next::Wait;
         }
@@ -505,7 +505,7 @@ impl<V: Stamped> Proposer<V> {
                 if self.tracker.state() != QuorumState::Reached {
                     return Next::Wait;
                 }
-                self.finish(match what {
+                self.finish(match kind {
                     Accept::New => End::Written(self.ballot),
                     Accept::Earlier(stamp) => End::Written(stamp),
                     Accept::Same => End::Failed,
@@ -519,9 +519,9 @@ impl<V: Stamped> Proposer<V> {
         if !self.tracker.done().any(|done| done == node) {
             self.refused.push(node);
             if self.stage == Stage::Accepting(Accept::New)
-                && let Some(tried) = self.tried.last_mut()
+                && let Some(unacked) = self.unacked.last_mut()
             {
-                tried.refused(node);
+                unacked.refused(node);
             }
         }
         self.fail(node)
@@ -532,7 +532,7 @@ impl<V: Stamped> Proposer<V> {
         match self.stage {
             Stage::Preparing => {
                 self.tracker.fail(node);
-                self.prepared()
+                self.check_prepare_quorum()
             }
             Stage::Accepting(_) => {
                 self.tracker.fail(node);
@@ -559,7 +559,7 @@ impl<V: Stamped> Proposer<V> {
         if self.stage == Stage::Finished {
             return Next::Wait;
         }
-        self.tried.retain(|tried| !tried.all_refused());
+        self.unacked.retain(|unacked| !unacked.all_refused());
         self.stage = Stage::Idle;
         Next::Restart
     }

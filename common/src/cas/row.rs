@@ -145,8 +145,8 @@ mod tests {
         assert_eq!(later, alias(4, Some(BucketId([1; 16]))));
         assert_eq!(CasRow::decode(TableId::Alias, &later.encode()).unwrap(), Some(later.clone()));
         assert_eq!(CasRow::decode(TableId::Part, &later.encode()).unwrap(), None);
-        let (nothing, gone) = (Wanted::Nothing, alias(5, None));
-        assert!(nothing.is_met(None) && nothing.is_met(Some(&gone)) && !nothing.is_met(Some(&row)));
+        let (nothing, tombstone) = (Wanted::Nothing, alias(5, None));
+        assert!(nothing.is_met(None) && nothing.is_met(Some(&tombstone)) && !nothing.is_met(Some(&row)));
         assert!(Wanted::Something.is_met(Some(&row)) && !Wanted::Etag("e".into()).is_met(Some(&row)));
     }
 }

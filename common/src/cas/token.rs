@@ -17,20 +17,20 @@ const TOKEN_BITS: u64 = !0xffff;
 pub struct IdempotencyToken(u64);
 
 impl IdempotencyToken {
-    /// Derives the token from `call`, which must be unique to the request and the same in each of its retries.
-    pub fn of(call: &[u8]) -> Self {
-        let hash = Hash::of(call);
+    /// Derives the token from `request_id`, which must be unique to the request and the same in each of its retries.
+    pub fn of(request_id: &[u8]) -> Self {
+        let hash = Hash::of(request_id);
         Self(u64::from_le_bytes(std::array::from_fn(|at| hash.0[at])) & TOKEN_BITS)
     }
 
     /// Embeds the token in `ballot`.
     #[must_use]
-    pub fn on(self, ballot: Stamp) -> Stamp {
+    pub fn embed_in(self, ballot: Stamp) -> Stamp {
         Stamp { writer: self.0 | (ballot.writer & !TOKEN_BITS), ..ballot }
     }
 
     /// Whether `stamp` is a ballot that carries this token.
-    pub fn is_on(self, stamp: Stamp) -> bool {
+    pub fn is_embedded_in(self, stamp: Stamp) -> bool {
         is_ballot(stamp) && stamp.writer & TOKEN_BITS == self.0
     }
 }
@@ -42,13 +42,13 @@ mod tests {
 
     #[test]
     fn a_token_is_found_on_its_ballots_only() {
-        let (mine, other) = (IdempotencyToken::of(b"key, call"), IdempotencyToken::of(b"key, other call"));
+        let (token, other) = (IdempotencyToken::of(b"key, call"), IdempotencyToken::of(b"key, other call"));
         let at = ballot(Stamp { micros: 7, writer: 0x1234_5678_9abc_def0 });
-        let with_token = mine.on(at);
-        assert!(mine.is_on(with_token) && !other.is_on(with_token) && !mine.is_on(at));
+        let with_token = token.embed_in(at);
+        assert!(token.is_embedded_in(with_token) && !other.is_embedded_in(with_token) && !token.is_embedded_in(at));
         assert_eq!((with_token.micros, with_token.writer & 0xffff), (7, 0xdef1));
         assert!(
-            !mine.is_on(Stamp { writer: with_token.writer & !1, ..with_token }),
+            !token.is_embedded_in(Stamp { writer: with_token.writer & !1, ..with_token }),
             "a plain write carries no token"
         );
     }

@@ -56,7 +56,7 @@ pub fn msgpack<T: Serialize>(prefix: &[u8], value: &T) -> Vec<u8> {
     bytes.extend_from_slice(prefix);
     // Writing to memory fails only for types that msgpack cannot represent, which tests would show at once.
     #[expect(clippy::expect_used, reason = "in-memory encoding of our own plain types cannot fail")]
-    rmp_serde::encode::write(&mut bytes, value).expect("our types have a msgpack form");
+    rmp_serde::encode::write(&mut bytes, value).expect("our types can be encoded as msgpack");
     if bytes.len() > MAX_SCRATCH {
         return bytes;
     }

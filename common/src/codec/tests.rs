@@ -60,9 +60,9 @@ proptest! {
 
     #[test]
     fn corrupt_input_is_rejected_or_decodes_as_in_rmp_serde(shape in shapes(), corruptions in vec(any::<(Index, u8)>(), 8)) {
-        let whole = msgpack(&[], &shape);
+        let encoded = msgpack(&[], &shape);
         for (at, byte) in corruptions {
-            let mut bytes = whole.clone();
+            let mut bytes = encoded.clone();
             *at.get_mut(&mut bytes) = byte;
             if let Ok(read) = Reader::strict(&bytes).read::<Shape>() {
                 prop_assert_eq!(read, rmp_serde::from_slice::<Shape>(&bytes).unwrap());
@@ -84,8 +84,8 @@ fn appended_fields_are_skipped_only_in_lenient_mode() {
 
 #[test]
 fn excessive_lengths_and_depths_are_rejected() {
-    let refusal = |bytes: &[u8]| Reader::strict(bytes).read::<Shape>().unwrap_err().to_string();
-    assert_eq!(refusal(b"\x81\xa5Tuple\xdd\xff\xff\xff\xff"), "the declared length exceeds the input");
-    assert_eq!(refusal(b"\x81\xa3Map\xdf\xff\xff\xff\xff"), "the declared length exceeds the input");
-    assert_eq!(refusal(&b"\x81\xa6Inside".repeat(100_000)), "depth limit exceeded");
+    let error_message = |bytes: &[u8]| Reader::strict(bytes).read::<Shape>().unwrap_err().to_string();
+    assert_eq!(error_message(b"\x81\xa5Tuple\xdd\xff\xff\xff\xff"), "the declared length exceeds the input");
+    assert_eq!(error_message(b"\x81\xa3Map\xdf\xff\xff\xff\xff"), "the declared length exceeds the input");
+    assert_eq!(error_message(&b"\x81\xa6Inside".repeat(100_000)), "depth limit exceeded");
 }

@@ -65,9 +65,9 @@ impl Check<'_> {
     /// path is usable.
     pub(super) fn path(&mut self, key: &str, path: &Path) -> bool {
         let text = path.to_string_lossy();
-        let Some(sign) = text.chars().next().filter(|first| ['~', '$'].contains(first)) else { return true };
+        let Some(symbol) = text.chars().next().filter(|first| ['~', '$'].contains(first)) else { return true };
         let mut problem =
-            format!("`{text}` begins with `{sign}`, which only a shell expands: use the absolute path");
+            format!("`{text}` begins with `{symbol}`, which only a shell expands: use the absolute path");
         if path.exists() {
             problem += ". A file or directory of that literal name exists in the working directory: to keep using it, put `./` in front";
         }

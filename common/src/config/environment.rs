@@ -103,10 +103,10 @@ impl Variables {
         file: &Spanned<DeTable<'_>>,
         origin: &Origin<'_>,
     ) -> Result<T, Error> {
-        let mut tried = vec![0; self.0.len()];
+        let mut choices = vec![0; self.0.len()];
         let mut first: Vec<Option<Error>> = self.0.iter().map(|_| None).collect();
         loop {
-            let table = self.apply_to(file, origin, &|i| tried[i]);
+            let table = self.apply_to(file, origin, &|i| choices[i]);
             let error = match T::deserialize(Deserializer::from(table)) {
                 Ok(config) => return Ok(config),
                 Err(error) => error,
@@ -114,9 +114,9 @@ impl Variables {
             let Some(i) = error.span().and_then(|span| origin.variable(span.start)) else {
                 return Err(error);
             };
-            tried[i] += 1;
+            choices[i] += 1;
             let first = first[i].get_or_insert(error);
-            if tried[i] == interpretations(&self.0[i].text).len() {
+            if choices[i] == interpretations(&self.0[i].text).len() {
                 return Err(first.clone());
             }
         }

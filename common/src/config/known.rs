@@ -33,7 +33,7 @@ pub fn fields<T: DeserializeOwned>() -> &'static [&'static str] {
             _visitor: V,
         ) -> Result<V::Value, Self::Error> {
             *self.0 = fields;
-            Err(Self::Error::custom("only the names were asked"))
+            Err(Self::Error::custom("stopped after collecting the field names"))
         }
 
         serde::forward_to_deserialize_any! {

@@ -39,7 +39,7 @@ pub enum RpcSecretError {
     WordCount { words: usize },
 }
 
-fn digits<const N: usize>(text: &str) -> Result<[u8; N], RpcSecretError> {
+fn parse_hex<const N: usize>(text: &str) -> Result<[u8; N], RpcSecretError> {
     let mut bytes = [0; N];
     hex::decode_to_slice(text, &mut bytes).map_err(|_| RpcSecretError::NotHex { length: text.len() })?;
     Ok(bytes)
@@ -110,10 +110,10 @@ impl FromStr for RpcSecret {
         for word in text.split_whitespace() {
             words += 1;
             let is_first = match word.split_once(':') {
-                None => own.replace(digits(word)?).is_none(),
-                Some(("next", secret)) => other.replace(Secondary::Next(digits(secret)?)).is_none(),
-                Some(("old", secret)) => other.replace(Secondary::Old(digits(secret)?)).is_none(),
-                Some(("cluster", id)) => cluster.replace(ClusterId(digits(id)?)).is_none(),
+                None => own.replace(parse_hex(word)?).is_none(),
+                Some(("next", secret)) => other.replace(Secondary::Next(parse_hex(secret)?)).is_none(),
+                Some(("old", secret)) => other.replace(Secondary::Old(parse_hex(secret)?)).is_none(),
+                Some(("cluster", id)) => cluster.replace(ClusterId(parse_hex(id)?)).is_none(),
                 Some(_) => false,
             };
             if !is_first {
@@ -150,18 +150,18 @@ mod tests {
     #[test]
     fn each_rotation_step_is_compatible_with_the_previous_one() {
         let first = RpcSecret::new([1; 32]);
-        let mut at = first.clone();
+        let mut current = first.clone();
         for number in 1..=3 {
-            let (next, step) = at.step([2; 32]);
+            let (next, step) = current.step([2; 32]);
             assert_eq!(step, number);
             assert_eq!(next.cluster_id(), first.cluster_id());
-            assert!(next.accepted().any(|secret| secret == at.own()));
-            assert!(at.accepted().any(|secret| secret == next.own()));
+            assert!(next.accepted().any(|secret| secret == current.own()));
+            assert!(current.accepted().any(|secret| secret == next.own()));
             assert_eq!(next.to_text().parse::<RpcSecret>().unwrap(), next);
-            at = next;
+            current = next;
         }
-        assert_eq!(at.accepted().collect::<Vec<_>>(), [&[2; 32]]);
-        assert_ne!(at.cluster_id(), RpcSecret::new([2; 32]).cluster_id());
+        assert_eq!(current.accepted().collect::<Vec<_>>(), [&[2; 32]]);
+        assert_ne!(current.cluster_id(), RpcSecret::new([2; 32]).cluster_id());
         assert_eq!(first.to_text(), format!("{}\n", "01".repeat(32)));
     }
 

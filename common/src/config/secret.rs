@@ -174,8 +174,8 @@ mod tests {
         let error = read_file(&path, false).unwrap_err().to_string();
         assert!(error.contains("mode 0644") && error.contains("chmod 600"), "{error}");
         assert_eq!(read_file(&path, true).unwrap(), "x");
-        let marked = file(dir.path(), "marked", "\u{feff}x\r\n", 0o600);
-        assert_eq!(read_file(&marked, false).unwrap(), "x");
+        let with_bom = file(dir.path(), "marked", "\u{feff}x\r\n", 0o600);
+        assert_eq!(read_file(&with_bom, false).unwrap(), "x");
         let empty = file(dir.path(), "empty", "\n", 0o600);
         assert!(matches!(read_file(&empty, false), Err(SecretError::Empty { .. })));
         assert!(matches!(read_file(&dir.path().join("gone"), false), Err(SecretError::Read { .. })));

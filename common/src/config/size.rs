@@ -125,16 +125,16 @@ pub fn parse_duration(text: &str) -> Result<Duration, UnitError> {
     duration_in(text, TimeUnit::Seconds)
 }
 
-/// As [`parse_duration`], but `bare` is the unit of a number written without one. Refuses `M`, which many people write for months.
-pub fn parse_duration_in(text: &str, bare: TimeUnit) -> Result<Duration, UnitError> {
+/// As [`parse_duration`], but `default_unit` is the unit of a number written without one. Refuses `M`, which many people write for months.
+pub fn parse_duration_in(text: &str, default_unit: TimeUnit) -> Result<Duration, UnitError> {
     if text.split(|c: char| !c.is_ascii_alphabetic()).any(|unit| unit == "M") {
         return Err(UnitError { text: text.into(), what: UNAMBIGUOUS_DURATION });
     }
-    duration_in(text, bare)
+    duration_in(text, default_unit)
 }
 
-fn duration_in(text: &str, bare: TimeUnit) -> Result<Duration, UnitError> {
-    parse_units(text, &[("", bare.millis())])
+fn duration_in(text: &str, default_unit: TimeUnit) -> Result<Duration, UnitError> {
+    parse_units(text, &[("", default_unit.millis())])
         .or_else(|| sum_of_terms(text.trim()))
         .map(Duration::from_millis)
         .ok_or_else(|| UnitError { text: text.into(), what: DURATION })
@@ -290,8 +290,8 @@ mod tests {
     #[test]
     fn default_unit_applies_only_to_bare_numbers() {
         for (unit, secs) in [(TimeUnit::Seconds, 1), (TimeUnit::Hours, 3600), (TimeUnit::Days, 86_400)] {
-            for (text, wanted) in [("2", 2 * secs), ("+2", 2 * secs), ("4w", 2_419_200), ("1h 30min", 5400)] {
-                assert_eq!(parse_duration_in(text, unit), Ok(Duration::from_secs(wanted)), "{text}");
+            for (text, expected) in [("2", 2 * secs), ("+2", 2 * secs), ("4w", 2_419_200), ("1h 30min", 5400)] {
+                assert_eq!(parse_duration_in(text, unit), Ok(Duration::from_secs(expected)), "{text}");
             }
         }
         assert_eq!(parse_whole("48h", TimeUnit::Days), Ok(2));

@@ -35,7 +35,7 @@ fn minimal_gateway() -> String {
 }
 
 /// The only problem, as `line: text`.
-fn only<T: fmt::Debug>(result: Result<T, Vec<Problem>>) -> String {
+fn single_problem<T: fmt::Debug>(result: Result<T, Vec<Problem>>) -> String {
     let problems = result.unwrap_err();
     assert_eq!(problems.len(), 1, "{problems:?}");
     format!("{}: {}", problems[0].line.unwrap_or(0), problems[0].text)
@@ -57,39 +57,39 @@ fn unknown_keys_are_refused_with_line_and_nearest_key() {
     );
     let text = minimal_gateway() + "s3_region = 'x'\n";
     assert_eq!(
-        only(gateway(&text)),
+        single_problem(gateway(&text)),
         "2: unknown key `s3_region`: did you mean `s3_api.s3_region`, in the section [s3_api]?"
     );
     let text = minimal_gateway() + "entirely_different = 1\n";
-    assert!(only(gateway(&text)).contains("the nearest known key is `"));
+    assert!(single_problem(gateway(&text)).contains("the nearest known key is `"));
     let text = minimal_storage() + "replication_factor = 3\n";
-    assert!(only(storage(&text)).contains("hayloft layout config"));
+    assert!(single_problem(storage(&text)).contains("hayloft layout config"));
     let text = "metadata_dir = '/m'\ndata_dir = [\n{ path = '/a', capacty = 1 }]\n";
-    assert_eq!(only(storage(text)), "3: unknown key `data_dir.capacty`: did you mean `data_dir.capacity`?");
+    assert_eq!(single_problem(storage(text)), "3: unknown key `data_dir.capacty`: did you mean `data_dir.capacity`?");
 }
 
 #[test]
 fn every_section_refuses_unknown_keys() {
     for section in ["s3_api", "s3_web", "k2v_api", "admin", "limits", "cache", "log", "trace"] {
         let text = format!("{}[{section}]\nbogus = 1\n", minimal_gateway());
-        assert!(only(gateway(&text)).starts_with(&format!("3: unknown key `{section}.bogus`")), "{section}");
+        assert!(single_problem(gateway(&text)).starts_with(&format!("3: unknown key `{section}.bogus`")), "{section}");
     }
     for section in ["admin", "log", "trace"] {
         let text = format!("{}[{section}]\nbogus = 1\n", minimal_storage());
-        assert!(only(storage(&text)).starts_with(&format!("4: unknown key `{section}.bogus`")), "{section}");
+        assert!(single_problem(storage(&text)).starts_with(&format!("4: unknown key `{section}.bogus`")), "{section}");
     }
 }
 
 #[test]
 fn type_errors_are_reported_with_their_line() {
     let text = minimal_storage() + "meta_cache_size = 'lots'\n";
-    assert!(only(storage(&text)).starts_with("3: `lots` is not a size"), "{}", only(storage(&text)));
+    assert!(single_problem(storage(&text)).starts_with("3: `lots` is not a size"), "{}", single_problem(storage(&text)));
     let text = minimal_gateway() + "[log]\nformat = 'xml'\n";
-    assert!(only(gateway(&text)).contains("expected `text` or `json`"), "{}", only(gateway(&text)));
+    assert!(single_problem(gateway(&text)).contains("expected `text` or `json`"), "{}", single_problem(gateway(&text)));
     let text = minimal_gateway() + "compression_level = 23\n";
-    assert!(only(gateway(&text)).contains("a level from -99 to 22"), "{}", only(gateway(&text)));
-    assert!(only(storage("data_dir = '/d'\n")).contains("missing field `metadata_dir`"));
-    assert!(only(storage("metadata_dir = ")).starts_with("1: "));
+    assert!(single_problem(gateway(&text)).contains("a level from -99 to 22"), "{}", single_problem(gateway(&text)));
+    assert!(single_problem(storage("data_dir = '/d'\n")).contains("missing field `metadata_dir`"));
+    assert!(single_problem(storage("metadata_dir = ")).starts_with("1: "));
 }
 
 #[test]
@@ -109,7 +109,7 @@ fn all_validation_problems_are_reported_together() {
 
 #[test]
 fn data_directories_are_checked() {
-    for (dirs, wrong) in [
+    for (dirs, expected) in [
         ("[]", "at least one"),
         ("[{ path = '/a', read_only = true }]", "every directory is read-only"),
         ("[{ path = '/a', capacity = '1T' }, { path = '/b' }]", "/b needs a capacity"),
@@ -118,7 +118,7 @@ fn data_directories_are_checked() {
         ("'/m'", "also `metadata_dir`"),
     ] {
         let text = format!("metadata_dir = '/m'\ndata_dir = {dirs}\n");
-        assert!(only(storage(&text)).contains(wrong), "{dirs}: {}", only(storage(&text)));
+        assert!(single_problem(storage(&text)).contains(expected), "{dirs}: {}", single_problem(storage(&text)));
     }
     let text = "metadata_dir = '/m'\ndata_dir = [{ path = '/a', capacity = '2T' }, { path = '/b', read_only = true }]\n";
     assert_eq!(storage(text).unwrap().data_dir[0].capacity, Some(2_000_000_000_000));
@@ -130,14 +130,14 @@ fn data_dir_takes_a_list_of_paths() {
     assert_eq!(with("['/a', '/b']").unwrap().data_dir, [DataDir::new("/a"), DataDir::new("/b")]);
     let dirs = with("['/a', { path = '/b', preallocate = 'never' }]").unwrap().data_dir;
     assert_eq!((dirs[0].preallocate, dirs[1].preallocate), (None, Some(Preallocate::Never)));
-    assert!(only(with("['/a', 5]")).contains("expected a path, or a table"));
-    assert!(only(with("['/a', '/a/']")).contains("listed twice"));
+    assert!(single_problem(with("['/a', 5]")).contains("expected a path, or a table"));
+    assert!(single_problem(with("['/a', '/a/']")).contains("listed twice"));
 }
 
 #[test]
 fn layout_settings_in_a_storage_file_point_to_the_layout_command() {
     for key in ["zone", "capacity", "tags"] {
-        let error = only(storage(&format!("{}{key} = 'x'\n", minimal_storage())));
+        let error = single_problem(storage(&format!("{}{key} = 'x'\n", minimal_storage())));
         assert!(error.contains("hayloft layout assign"), "{error}");
     }
 }
@@ -175,16 +175,16 @@ fn two_listeners_cannot_share_an_address() {
     let text = |addr: &str| {
         format!("{}s3_api.api_bind_addr = '{addr}'\nk2v_api.api_bind_addr = '{addr}'", minimal_gateway())
     };
-    assert!(only(gateway(&text("[::]:3900"))).contains("`s3_api.api_bind_addr` also listens on [::]:3900"));
+    assert!(single_problem(gateway(&text("[::]:3900"))).contains("`s3_api.api_bind_addr` also listens on [::]:3900"));
     gateway(&text("127.0.0.1:0")).unwrap();
 }
 
 #[test]
 fn a_missing_or_malformed_secret_is_refused() {
     let none = |_: &str| None;
-    assert!(only(parse::<StorageConfig>(&minimal_storage(), &none)).contains("no secret is set"));
+    assert!(single_problem(parse::<StorageConfig>(&minimal_storage(), &none)).contains("no secret is set"));
     let text = minimal_storage() + "rpc_secret = 'abc'\n";
-    assert!(only(parse::<StorageConfig>(&text, &none)).contains("64 hexadecimal digits"));
+    assert!(single_problem(parse::<StorageConfig>(&text, &none)).contains("64 hexadecimal digits"));
     let text = format!("{}rpc_secret = '{SECRET}'\n", minimal_storage());
     let config = parse::<StorageConfig>(&text, &none).unwrap();
     assert_eq!(config.rpc_secret(), Some(&RpcSecret::new([0xab; 32])));
@@ -213,11 +213,11 @@ fn a_file_with_a_secret_in_it_must_be_private() {
 fn unsafe_delays_are_allowed_only_on_loopback_nodes() {
     let text = |bind: &str| format!("{}rpc_bind_addr = '{bind}'\n[workers]\n", minimal_storage());
     for delay in ["tombstone_settle = '119s'", "promise_keep = '30s'", "uncommitted_age = '39m'"] {
-        let error = only(storage(&(text("[::]:3901") + delay)));
+        let error = single_problem(storage(&(text("[::]:3901") + delay)));
         assert!(error.starts_with("5: ") && error.contains("is dangerous"), "{error}");
         storage(&(text("127.0.0.1:3901") + delay)).unwrap();
         let public = format!("rpc_public_addr = '192.0.2.1:3901'\n{}{delay}", text("127.0.0.1:3901"));
-        assert!(only(storage(&public)).contains("is dangerous"));
+        assert!(single_problem(storage(&public)).contains("is dangerous"));
     }
     storage(&(text("[::]:3901") + "tombstone_settle = '2m'")).unwrap();
 }
@@ -231,21 +231,21 @@ fn errors_name_file_and_line() {
     let lines: Vec<_> = error.lines().collect();
     assert_eq!(lines.len(), 2);
     assert!(lines[1].starts_with(&format!("{}:4: unknown key `metadata_fsynk`", path.display())), "{error}");
-    let gone = load::<StorageConfig>(&dir.path().join("gone"), &env).unwrap_err().to_string();
-    assert!(gone.contains("cannot read this file"), "{gone}");
+    let missing = load::<StorageConfig>(&dir.path().join("gone"), &env).unwrap_err().to_string();
+    assert!(missing.contains("cannot read this file"), "{missing}");
 }
 
 #[test]
 fn new_gives_the_same_defaults_as_an_almost_empty_file() {
     let secret = SECRET.parse::<RpcSecret>().unwrap();
-    let made = StorageConfig::new(Path::new("/m"), Path::new("/d"), secret.clone());
-    assert_eq!(storage(&minimal_storage()).unwrap(), made);
-    let made = GatewayConfig::new(vec!["a:1".parse().unwrap()], secret);
-    assert_eq!(gateway(&minimal_gateway()).unwrap(), made);
+    let constructed = StorageConfig::new(Path::new("/m"), Path::new("/d"), secret.clone());
+    assert_eq!(storage(&minimal_storage()).unwrap(), constructed);
+    let constructed = GatewayConfig::new(vec!["a:1".parse().unwrap()], secret);
+    assert_eq!(gateway(&minimal_gateway()).unwrap(), constructed);
 }
 
 /// The keys in an example file, as `section.key`, and whether each has a comment above it. Includes commented-out keys (`#key = …`).
-fn shown(text: &str) -> Vec<(String, bool)> {
+fn example_keys(text: &str) -> Vec<(String, bool)> {
     let mut section = String::new();
     let mut documented = false;
     let mut keys = Vec::new();
@@ -281,16 +281,16 @@ fn known_keys(known: &KnownKeys) -> Vec<String> {
 }
 
 fn check_example(text: &str, known: &KnownKeys) {
-    let shown = shown(text);
-    for (key, documented) in &shown {
+    let example_keys = example_keys(text);
+    for (key, documented) in &example_keys {
         assert!(documented, "`{key}` has no comment above it");
     }
-    let mut shown: Vec<_> = shown.into_iter().map(|(key, _)| key).collect();
-    shown.sort();
-    shown.dedup();
+    let mut example_keys: Vec<_> = example_keys.into_iter().map(|(key, _)| key).collect();
+    example_keys.sort();
+    example_keys.dedup();
     let mut known = known_keys(known);
     known.sort();
-    assert_eq!(shown, known, "the example file shows exactly the keys that exist");
+    assert_eq!(example_keys, known, "the example file shows exactly the keys that exist");
 }
 
 #[test]
@@ -397,13 +397,13 @@ fn every_kind_of_key_can_come_from_the_environment() {
 #[test]
 fn error_names_the_invalid_environment_variable() {
     let env = variables(&[("HAYLOFT_DATA_FSYNC", "perhaps")]);
-    let error = only(parse::<StorageConfig>(&minimal_storage(), &env));
+    let error = single_problem(parse::<StorageConfig>(&minimal_storage(), &env));
     assert!(
         error.starts_with("0: invalid type: string \"perhaps\"") && error.contains("HAYLOFT_DATA_FSYNC"),
         "{error}"
     );
     let env = variables(&[("HAYLOFT_WORKERS_RESYNC_PARALLEL", "1000")]);
-    let error = only(parse::<StorageConfig>(&minimal_storage(), &env));
+    let error = single_problem(parse::<StorageConfig>(&minimal_storage(), &env));
     assert!(error.contains("out of range") && error.contains("HAYLOFT_WORKERS_RESYNC_PARALLEL"), "{error}");
 }
 

@@ -16,7 +16,7 @@ pub struct Summary {
 
 #[derive(Default)]
 struct Ledger {
-    texts: BTreeMap<Hash, Hash>,
+    plaintext_hashes: BTreeMap<Hash, Hash>,
     summary: Summary,
 }
 
@@ -35,7 +35,7 @@ pub(super) fn record(key: &[u8], nonce: &[u8], text: &[&[u8]]) {
     LEDGER.with_borrow_mut(|ledger| {
         let Some(ledger) = ledger else { return };
         let text = Hash::of(&text.concat());
-        let first = *ledger.texts.entry(Hash::of(&[key, nonce].concat())).or_insert(text);
+        let first = *ledger.plaintext_hashes.entry(Hash::of(&[key, nonce].concat())).or_insert(text);
         ledger.summary.encryptions += 1;
         ledger.summary.reused += u64::from(first != text);
     });

@@ -17,7 +17,7 @@ const STORED: usize = 4096;
 const CONTEXT: &[u8] = b"context";
 const VALUE: &[u8] = b"a value that is stored";
 
-fn noise(len: usize) -> Vec<u8> {
+fn random_bytes(len: usize) -> Vec<u8> {
     let mut out = vec![0; len];
     blake3::Hasher::new().finalize_xof().fill(&mut out);
     out
@@ -48,7 +48,7 @@ fn blocks_of_every_size_near_a_segment_boundary_read_back() {
     let sizes = [0, 1, SEGMENT - 1, SEGMENT, SEGMENT + 1, STORED, 2 * SEGMENT, 2 * SEGMENT + 1, 1 << 20];
     for cipher in CIPHERS {
         for len in sizes {
-            let plain = noise(len);
+            let plain = random_bytes(len);
             let (key, stored) = encrypt(cipher, &plain, Some(1));
             assert_eq!([stored.len(), key.stored_len()], [encrypted_len(len); 2], "{cipher:?} {len}");
             assert_eq!(key.decrypt(&stored[..], len).unwrap(), plain, "{cipher:?} {len}");
@@ -67,7 +67,7 @@ fn the_largest_plain_block_is_the_largest_that_a_node_accepts() {
 fn a_range_reads_back_from_a_verified_slice_of_its_segments() {
     for cipher in CIPHERS {
         for len in [2, SEGMENT, SEGMENT + 1, 3 * SEGMENT, 3 * SEGMENT + 5] {
-            let plain = noise(len);
+            let plain = random_bytes(len);
             let (key, stored) = encrypt(cipher, &plain, None);
             let edges = [0, 1, SEGMENT - 1, SEGMENT, SEGMENT + 1, 2 * SEGMENT, 3 * SEGMENT, len - 1, len];
             let ranges = edges.into_iter().flat_map(|start| edges.map(|end| start..end));
@@ -101,7 +101,7 @@ fn a_compressed_block_is_read_whole_and_never_expands_beyond_its_length() {
 
 #[test]
 fn a_truncated_or_extended_block_is_rejected() {
-    let plain = noise(3 * SEGMENT);
+    let plain = random_bytes(3 * SEGMENT);
     for cipher in CIPHERS {
         let (key, stored) = encrypt(cipher, &plain, None);
         for end in [0, 15, 16, STORED, 2 * STORED, 3 * STORED - 1] {
@@ -120,7 +120,7 @@ fn a_truncated_or_extended_block_is_rejected() {
 
 #[test]
 fn reordered_repeated_or_altered_segments_are_rejected() {
-    let plain = noise(3 * SEGMENT);
+    let plain = random_bytes(3 * SEGMENT);
     for cipher in CIPHERS {
         let (key, stored) = encrypt(cipher, &plain, None);
         let segments: Vec<&[u8]> = stored.chunks(STORED).collect();
@@ -154,9 +154,9 @@ fn a_masked_key_needs_its_customer_key_and_its_block() {
     assert_eq!([customer.mask(&name, masked), customer.unmask(&name, key)], [masked, key]);
     assert_eq!(customer.unmask(&name, masked), key);
     let other_customer = CustomerKey::new([6; 32]);
-    for wrong in [masked, other_customer.unmask(&name, masked), customer.unmask(&Hash::of(b"other"), masked)]
+    for wrong_key in [masked, other_customer.unmask(&name, masked), customer.unmask(&Hash::of(b"other"), masked)]
     {
-        assert_eq!(wrong.decrypt(&stored[..], VALUE.len()), Err(Undecryptable));
+        assert_eq!(wrong_key.decrypt(&stored[..], VALUE.len()), Err(Undecryptable));
     }
 }
 

@@ -39,12 +39,12 @@ async fn race<T, F: Future<Output = io::Result<T>>>(
             let attempt = attempt(address);
             attempts.push(async move { (address, attempt.await) });
         }
-        let ended = if waiting.len() == 0 {
+        let finished = if waiting.len() == 0 {
             Ok(attempts.next().await)
         } else {
             tokio::time::timeout(STAGGER, attempts.next()).await
         };
-        match ended {
+        match finished {
             Ok(Some((_, Ok(connected)))) => return Ok(connected),
             Ok(Some((address, Err(error)))) => errors.push((address, error)),
             Ok(None) => return Err(combine(errors)),
@@ -78,16 +78,16 @@ mod tests {
             _ => Ok(address),
         };
         let addresses = alternate_families(addresses.iter().map(|text| text.parse().unwrap()).collect());
-        let began = Instant::now();
-        (race(addresses, attempt).await, began.elapsed())
+        let started = Instant::now();
+        (race(addresses, attempt).await, started.elapsed())
     }
 
     #[tokio::test(start_paused = true)]
     async fn unresponsive_address_family_adds_one_stagger_delay_and_refusal_adds_none() {
-        let (address, took) = dial(&["[::1]:1", "[::2]:1", "[::3]:1", "127.0.0.1:3"]).await;
-        assert_eq!((address.unwrap().port(), took), (3, STAGGER));
-        let (address, took) = dial(&["[::1]:2", "127.0.0.1:3"]).await;
-        assert_eq!((address.unwrap().port(), took), (3, Duration::ZERO));
+        let (address, elapsed) = dial(&["[::1]:1", "[::2]:1", "[::3]:1", "127.0.0.1:3"]).await;
+        assert_eq!((address.unwrap().port(), elapsed), (3, STAGGER));
+        let (address, elapsed) = dial(&["[::1]:2", "127.0.0.1:3"]).await;
+        assert_eq!((address.unwrap().port(), elapsed), (3, Duration::ZERO));
     }
 
     #[tokio::test(start_paused = true)]

@@ -57,9 +57,9 @@ fn are_counterparts(passwd: &str, first: u32, second: u32) -> bool {
 
 /// Rejects a peer that runs neither as this process's user nor as its counterpart.
 fn require_trusted_user(stream: UnixStream) -> io::Result<UnixStream> {
-    let (us, them) = (rustix::process::geteuid().as_raw(), stream.peer_cred()?.uid());
-    if us != them && !are_counterparts(&std::fs::read_to_string("/etc/passwd")?, us, them) {
-        let text = format!("the peer runs as user {them}, expected user {us} or its counterpart");
+    let (own_uid, peer_uid) = (rustix::process::geteuid().as_raw(), stream.peer_cred()?.uid());
+    if own_uid != peer_uid && !are_counterparts(&std::fs::read_to_string("/etc/passwd")?, own_uid, peer_uid) {
+        let text = format!("the peer runs as user {peer_uid}, expected user {own_uid} or its counterpart");
         return Err(io::Error::new(io::ErrorKind::PermissionDenied, text));
     }
     SockRef::from(&stream).set_send_buffer_size(BUFFER)?;

@@ -132,11 +132,11 @@ impl Item {
         for (writer, state) in &other.writers {
             self.writers.entry(*writer).or_default().merge(state);
         }
-        self.forget_writers();
+        self.evict_writers();
     }
 
     /// Evicts the oldest writers without a value while there are too many writers. The choice is deterministic, so replicas agree.
-    fn forget_writers(&mut self) {
+    fn evict_writers(&mut self) {
         let surplus = self.writers.len().saturating_sub(K2V_WRITERS);
         if surplus == 0 {
             return;
@@ -164,7 +164,7 @@ impl Item {
         }
         self.discard(seen);
         self.writers.entry(writer).or_default().values.push((time, value));
-        self.forget_writers();
+        self.evict_writers();
         true
     }
 

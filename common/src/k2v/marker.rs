@@ -129,7 +129,7 @@ impl Marker {
 fn pack(marker: &Marker) -> Vec<u8> {
     let plain = codec::encode(marker);
     #[expect(clippy::expect_used, reason = "compressing memory into memory cannot fail")]
-    let packed = zstd::bulk::compress(&plain, 3).expect("zstd takes any bytes");
+    let packed = zstd::bulk::compress(&plain, 3).expect("zstd accepts any input");
     let mut out = Hash::of(&packed).0[..CHECKSUM].to_vec();
     out.extend_from_slice(&packed);
     out

@@ -20,8 +20,8 @@ const REPLICAS: usize = 3;
 fn steps() -> impl Strategy<Value = Vec<Step>> {
     let write = (proptest::option::of(0..REPLICAS), 0..REPLICAS, proptest::option::of(0u8..3))
         .prop_map(|(read, at, value)| Step::Write { read, at, value });
-    let spread = (0..REPLICAS, 0..REPLICAS).prop_map(|(from, to)| Step::Replicate { from, to });
-    proptest::collection::vec(prop_oneof![write, spread], 0..24)
+    let replicate = (0..REPLICAS, 0..REPLICAS).prop_map(|(from, to)| Step::Replicate { from, to });
+    proptest::collection::vec(prop_oneof![write, replicate], 0..24)
 }
 
 fn bytes(value: Option<u8>) -> Option<Bytes> {
@@ -208,9 +208,9 @@ fn token_encoding_is_stable() {
     let too_far = Context([(WriterId(1), MAX_TIME + 1)].into());
     assert_eq!(Context::from_token(&too_far.to_token()), Err(TokenError::Content));
     let limit = crate::limits::MAX_K2V_WRITERS as u64;
-    let of = |count: u64| (0..count).map(|n| (WriterId(n), 1)).collect::<Context>();
-    assert!(Context::from_token(&of(limit).to_token()).is_ok());
-    assert!(Context::from_token(&of(limit + 1).to_token()).is_err());
+    let context_with_writers = |count: u64| (0..count).map(|n| (WriterId(n), 1)).collect::<Context>();
+    assert!(Context::from_token(&context_with_writers(limit).to_token()).is_ok());
+    assert!(Context::from_token(&context_with_writers(limit + 1).to_token()).is_err());
 }
 
 #[test]
@@ -240,16 +240,16 @@ fn rewritten(by: std::ops::Range<u64>) -> Item {
 
 #[test]
 fn item_evicts_old_writers_but_never_values() {
-    let most = K2V_WRITERS as u64;
-    let item = rewritten(0..3 * most);
+    let max_writers = K2V_WRITERS as u64;
+    let item = rewritten(0..3 * max_writers);
     assert_eq!(item.writers().len(), K2V_WRITERS);
     assert!(
-        item.writers().values().all(|state| state.latest() > 2 * most),
+        item.writers().values().all(|state| state.latest() > 2 * max_writers),
         "the most recent writers are retained"
     );
     // Merging a replica that lags by less than the writer limit changes nothing, in either order.
-    let late = rewritten(0..2 * most + 1);
-    for (a, b) in [(&item, &late), (&late, &item)] {
+    let lagging = rewritten(0..2 * max_writers + 1);
+    for (a, b) in [(&item, &lagging), (&lagging, &item)] {
         let mut merged = a.clone();
         merged.merge(b);
         assert_eq!(merged, item);
@@ -261,12 +261,12 @@ fn item_evicts_old_writers_but_never_values() {
     assert!(merged.is_newer_than(&item.context()));
     // Values are never evicted, however many there are. A write that has seen them all resolves the conflict.
     let mut item = item;
-    for n in 0..2 * most {
+    for n in 0..2 * max_writers {
         assert!(item.insert(WriterId(n), 1, &Context::new(), Some(n.to_string().into())));
     }
-    assert_eq!(item.values().len() as u64, 2 * most + 1);
+    assert_eq!(item.values().len() as u64, 2 * max_writers + 1);
     let seen = item.context();
-    assert!(item.insert(WriterId(1), 9 * most, &seen, None));
+    assert!(item.insert(WriterId(1), 9 * max_writers, &seen, None));
     assert_eq!((item.values().len(), item.writers().len()), (1, K2V_WRITERS));
 }
 

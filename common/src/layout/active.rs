@@ -204,7 +204,7 @@ impl ActiveLayout {
     /// [`ActiveLayout::introduce`] otherwise.
     pub fn replace(&self, next: Layout) -> Result<Self, InvalidLayout> {
         let set_since = self.sets_since(&next);
-        Self { epoch: self.next_epoch(), set_since, current: next, ..self.stable() }.following(self)
+        Self { epoch: self.next_epoch(), set_since, current: next, ..self.stable() }.validated_after(self)
     }
 
     /// The next epoch, which starts the change to `next`; only from stable with an empty queue. From version 0 there is nothing to move: it is in
@@ -213,7 +213,7 @@ impl ActiveLayout {
         if self.is_empty() {
             return self.replace(next);
         }
-        self.changing_to(next).following(self)
+        self.changing_to(next).validated_after(self)
     }
 
     /// The first epoch of the change to `next`, not yet validated.
@@ -227,7 +227,7 @@ impl ActiveLayout {
     pub fn queue(&self, next: Layout) -> Result<Self, InvalidLayout> {
         let mut queued = self.queued.clone();
         queued.push(next);
-        let after = Self { epoch: self.next_epoch(), queued, ..self.clone() }.following(self)?;
+        let after = Self { epoch: self.next_epoch(), queued, ..self.clone() }.validated_after(self)?;
         if encode(&after).len() > MAX_ENCODED {
             return Err(InvalidLayout(
                 "the queued layouts exceed the size limit; wait for the current change to finish".into(),
@@ -244,7 +244,7 @@ impl ActiveLayout {
     /// The next epoch, with `nodes` added to those that the current change does not wait for.
     pub fn skip(&self, nodes: &BTreeSet<NodeId>) -> Result<Self, InvalidLayout> {
         let skipped = self.skipped.union(nodes).copied().collect();
-        Self { epoch: self.next_epoch(), skipped, ..self.clone() }.following(self)
+        Self { epoch: self.next_epoch(), skipped, ..self.clone() }.validated_after(self)
     }
 
     /// The next epoch, once the current phase is complete ([`super::may_advance`]): introduced → synced →
@@ -257,19 +257,19 @@ impl ActiveLayout {
                 let (first, rest) =
                     self.queued.split_first().ok_or_else(|| InvalidLayout("no layout is queued".into()))?;
                 let next = self.changing_to(first.clone());
-                Self { queued: rest.to_vec(), skipped: BTreeSet::new(), ..next }.following(self)
+                Self { queued: rest.to_vec(), skipped: BTreeSet::new(), ..next }.validated_after(self)
             }
         }
     }
 
     /// The next epoch, once every new copy is complete.
     pub fn synced(&self) -> Result<Self, InvalidLayout> {
-        Self { epoch: self.next_epoch(), phase: Phase::Synced, ..self.clone() }.following(self)
+        Self { epoch: self.next_epoch(), phase: Phase::Synced, ..self.clone() }.validated_after(self)
     }
 
     /// The next epoch, once every node of both layouts has adopted the synced phase. It drops the old layout.
     pub fn finish(&self) -> Result<Self, InvalidLayout> {
-        Self { epoch: self.next_epoch(), ..self.stable() }.following(self)
+        Self { epoch: self.next_epoch(), ..self.stable() }.validated_after(self)
     }
 
     fn stable(&self) -> Self {
@@ -290,7 +290,7 @@ impl ActiveLayout {
         (0..next.partitions()).map(since).collect()
     }
 
-    fn following(self, before: &Self) -> Result<Self, InvalidLayout> {
+    fn validated_after(self, before: &Self) -> Result<Self, InvalidLayout> {
         self.check_follows(before)?;
         Ok(self.unsigned())
     }
@@ -323,7 +323,7 @@ impl ActiveLayout {
                     && self.skipped == before.skipped
             }
             (Phase::Synced, Phase::Stable) => same && self.queued == before.queued,
-            (was, is) if was == is && same && self.old == before.old => {
+            (old_phase, new_phase) if old_phase == new_phase && same && self.old == before.old => {
                 self.queues_after(before) || self.skips_after(before)
             }
             _ => false,

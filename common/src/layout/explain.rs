@@ -89,20 +89,20 @@ pub struct NodeStatistics {
 }
 
 impl Explanation {
-    /// Explains `layout`, computed from `problem`. `held` lists the previous nodes of each partition.
+    /// Explains `layout`, computed from `problem`. `previous_holders` lists the previous nodes of each partition.
     pub(super) fn new(
         layout: &Layout,
         previous: Option<&Layout>,
         problem: &Problem,
-        held: &[Vec<u16>],
+        previous_holders: &[Vec<u16>],
     ) -> Self {
-        let statistics = statistics(layout, previous, problem, held);
+        let statistics = statistics(layout, previous, problem, previous_holders);
         let lines = lines(layout, previous, &statistics, problem);
         Self { statistics, lines }
     }
 }
 
-fn zone_statistics(layout: &Layout, problem: &Problem, held: &[Vec<u16>]) -> Vec<ZoneStatistics> {
+fn zone_statistics(layout: &Layout, problem: &Problem, previous_holders: &[Vec<u16>]) -> Vec<ZoneStatistics> {
     let size = layout.partition_size;
     let mut nodes: Vec<NodeStatistics> = Vec::with_capacity(layout.nodes.len());
     for (&id, role) in &layout.roles {
@@ -118,10 +118,10 @@ fn zone_statistics(layout: &Layout, problem: &Problem, held: &[Vec<u16>]) -> Vec
     }
     let empty_zone = |name: &String| ZoneStatistics { name: name.clone(), ..ZoneStatistics::default() };
     let mut zones: Vec<ZoneStatistics> = problem.zones.iter().map(empty_zone).collect();
-    for (copies, held) in layout.assignment.iter().zip(held) {
+    for (copies, previous_holders) in layout.assignment.iter().zip(previous_holders) {
         for &node in copies {
             nodes[usize::from(node)].stored_partitions += 1;
-            nodes[usize::from(node)].new_partitions += usize::from(!held.contains(&node));
+            nodes[usize::from(node)].new_partitions += usize::from(!previous_holders.contains(&node));
         }
         let touched: BTreeSet<usize> = copies.iter().map(|&node| problem.zone[usize::from(node)]).collect();
         for zone in touched {
@@ -146,10 +146,10 @@ fn statistics(
     layout: &Layout,
     previous: Option<&Layout>,
     problem: &Problem,
-    held: &[Vec<u16>],
+    previous_holders: &[Vec<u16>],
 ) -> Statistics {
     let (size, coding) = (layout.partition_size, layout.parameters.coding);
-    let mut zones = zone_statistics(layout, problem, held);
+    let mut zones = zone_statistics(layout, problem, previous_holders);
     let moved = zones.iter().flat_map(|zone| &zone.nodes).map(|node| node.new_partitions).sum();
     // A witness that becomes a storage node has the metadata of its partitions, but must fetch all their blocks.
     let old_witness = previous.and_then(Layout::witness);
@@ -195,13 +195,13 @@ fn changed_shares(previous: &Layout, layout: &Layout) -> usize {
 /// Output lines that explain how erasure coding or a witness affects space, safety and upgrades.
 fn share_lines(layout: &Layout, previous: Option<&Layout>, statistics: &Statistics) -> Vec<String> {
     let mut lines = Vec::new();
-    if let Some((coded, bound)) = statistics.coded_capacity.zip(statistics.coded_capacity_bound) {
+    if let Some((coded, limiting_zones_line)) = statistics.coded_capacity.zip(statistics.coded_capacity_bound) {
         let pairs = layout.shares.iter().filter(|shares| shares.contains(&Share::Nothing)).count();
         lines.push(format!(
             "Erasure coding: {} of coded data fit (upper bound: {}), or {} of standard data, or a mix in proportion. Coded \
              data survives one loss, not two.",
             bytes(coded),
-            bytes(bound),
+            bytes(limiting_zones_line),
             bytes(statistics.effective_capacity),
         ));
         lines.push(format!(
@@ -260,11 +260,11 @@ fn version_line(layout: &Layout, problem: &Problem) -> String {
 fn moves_line(layout: &Layout, previous: Option<&Layout>, statistics: &Statistics) -> String {
     let has_witness = layout.witness().or(previous.and_then(Layout::witness)).is_some();
     let nodes = statistics.zones.iter().flat_map(|zone| &zone.nodes);
-    let of_data: usize = nodes.filter(|node| !node.witness).map(|node| node.new_partitions).sum();
+    let data_copies: usize = nodes.filter(|node| !node.witness).map(|node| node.new_partitions).sum();
     match statistics.total_moved_partitions {
         None => "Copies to move: none, this is the first layout.".into(),
-        Some(moved) if has_witness && moved + of_data > 0 => {
-            format!("Copies to move: {moved} of metadata, {of_data} of data.")
+        Some(moved) if has_witness && moved + data_copies > 0 => {
+            format!("Copies to move: {moved} of metadata, {data_copies} of data.")
         }
         Some(0) if statistics.changed_shares.is_some_and(|changed| changed > 0) => {
             "Copies to move: none of standard data.".into()
@@ -297,7 +297,7 @@ fn lines(
         problem.copies - usize::from(layout.witness().is_some()),
     ));
     lines.push(moves_line(layout, previous, statistics));
-    lines.extend(bound(statistics, problem));
+    lines.extend(limiting_zones_line(statistics, problem));
     lines.extend(share_lines(layout, previous, statistics));
     for zone in &statistics.zones {
         if let Some(node) = zone.nodes.iter().find(|node| node.witness) {
@@ -339,7 +339,7 @@ fn lines(
 }
 
 /// An output line naming the full zones that limit the partition size. `None` if all zones are full.
-fn bound(statistics: &Statistics, problem: &Problem) -> Option<String> {
+fn limiting_zones_line(statistics: &Statistics, problem: &Problem) -> Option<String> {
     let larger = statistics.partition_size.checked_add(1)?;
     let limit = problem.shortfall(larger)?.zone_limit;
     let slots = problem.zone_slots(larger);

@@ -160,12 +160,12 @@ impl Network {
                 path.truncate(full);
                 continue;
             }
-            let climbs = |arc: usize| {
+            let is_admissible = |arc: usize| {
                 let to = self.arcs[arc].to as usize;
                 level[to] == level[vertex] + 1 && self.is_tight(arc, potential)
             };
-            let onward = outgoing.of(vertex)[next[vertex]..].iter().position(|&arc| climbs(arc as usize));
-            if let Some(skip) = onward {
+            let next_admissible = outgoing.of(vertex)[next[vertex]..].iter().position(|&arc| is_admissible(arc as usize));
+            if let Some(skip) = next_admissible {
                 next[vertex] += skip;
                 path.push(outgoing.of(vertex)[next[vertex]] as usize);
             } else {

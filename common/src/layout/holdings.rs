@@ -51,8 +51,8 @@ impl PartitionState {
 /// Why a node cannot report a layout version as fully synced.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum NotSynced {
-    #[error("version {asked} is not the current one, which is {current}")]
-    Version { asked: u64, current: u64 },
+    #[error("version {requested} is not the current one, which is {current}")]
+    Version { requested: u64, current: u64 },
     #[error("{partitions} partitions still have rows to drop or to resync")]
     Incomplete { partitions: usize },
 }
@@ -167,7 +167,7 @@ impl Holdings {
     pub fn set_synced(&mut self, me: NodeId, active: &ActiveLayout, version: u64) -> Result<(), NotSynced> {
         let current = active.current.version;
         if version != current {
-            return Err(NotSynced::Version { asked: version, current });
+            return Err(NotSynced::Version { requested: version, current });
         }
         let held = active.current.partitions_of(me);
         let incomplete = held.into_iter().filter(|p| self.state(*p) != PartitionState::Member).count();
@@ -243,7 +243,7 @@ mod tests {
     }
 
     /// One partition on one node.
-    fn on(previous: &Layout, holder: u8) -> Layout {
+    fn layout_on_node(previous: &Layout, holder: u8) -> Layout {
         let role = Role { zone: "z".into(), capacity: 1 << 30, tags: vec![], witness: false };
         compute(Some(previous), &[(node(holder), role)].into(), &PARAMETERS, 0).unwrap().0
     }
@@ -253,7 +253,7 @@ mod tests {
         let mut all = vec![ActiveLayout::empty(PARAMETERS, 0)];
         for holder in holders {
             let last = all.last().unwrap().clone();
-            all.push(last.apply(on(&last.current, *holder)).unwrap());
+            all.push(last.apply(layout_on_node(&last.current, *holder)).unwrap());
             while all.last().unwrap().is_changing() {
                 all.push(all.last().unwrap().next_phase().unwrap());
             }
@@ -261,10 +261,10 @@ mod tests {
         all
     }
 
-    /// The state of the partition on node 1 after it has stored the layouts of the epochs in `kept`.
-    fn after(all: &[ActiveLayout], kept: &[usize]) -> (Holdings, PartitionState) {
+    /// The state of the partition on node 1 after it has stored the layouts of the epochs in `epochs`.
+    fn after(all: &[ActiveLayout], epochs: &[usize]) -> (Holdings, PartitionState) {
         let (mut holdings, mut before) = (Holdings::default(), &all[0]);
-        for epoch in kept {
+        for epoch in epochs {
             holdings.learn(node(1), before, &all[*epoch], true);
             before = &all[*epoch];
         }
@@ -277,7 +277,7 @@ mod tests {
     fn unassigned_partition_is_leftover_until_its_rows_are_dropped() {
         // Epochs: 1 on node 1; 2, 3, 4 to node 2; 5, 6, 7 back to node 1.
         let all = states(&[1, 2, 1]);
-        for (kept, expected) in [
+        for (epochs, expected) in [
             (vec![1], Member),
             (vec![1, 2], Member),
             (vec![1, 2, 3], Member),
@@ -292,7 +292,7 @@ mod tests {
             (vec![4, 5], Member),
             (vec![4, 7], Member),
         ] {
-            assert_eq!(after(&all, &kept).1, expected, "{kept:?}");
+            assert_eq!(after(&all, &epochs).1, expected, "{epochs:?}");
         }
         let (mut holdings, _) = after(&all, &[1, 4]);
         holdings.dropped(node(1), &all[4], P);
@@ -329,22 +329,22 @@ mod tests {
         let (mut holdings, _) = after(&all, &[4, 5]);
         assert_eq!(
             holdings.set_synced(node(1), &all[5], 2),
-            Err(NotSynced::Version { asked: 2, current: 3 })
+            Err(NotSynced::Version { requested: 2, current: 3 })
         );
     }
 
     #[test]
     fn wiped_node_marks_partitions_lost_if_reads_rely_on_it() {
         let all = states(&[1, 2, 1]);
-        let forgot = |epoch: usize| {
+        let wiped_at = |epoch: usize| {
             let mut holdings = Holdings::default();
             holdings.learn(node(1), &all[0], &all[epoch], false);
             (holdings.state(P), holdings.synced())
         };
         // Without a record of having agreed on the first layout, the node must assume that it has lost its state.
-        assert_eq!([forgot(1), forgot(2), forgot(7)], [(Lost, 0); 3]);
+        assert_eq!([wiped_at(1), wiped_at(2), wiped_at(7)], [(Lost, 0); 3]);
         // The node is new to the partition or not a member, so no read relies on it yet.
-        assert_eq!([forgot(5), forgot(4)], [(Member, 0), (None, 0)]);
+        assert_eq!([wiped_at(5), wiped_at(4)], [(Member, 0), (None, 0)]);
     }
 
     #[test]
@@ -360,10 +360,10 @@ mod tests {
         holdings.dropped(node(1), &all[4], P);
         assert_eq!(holdings.state(P), Lost, "dropping a partition does not clear its lost state");
         assert!(holdings.set_synced(node(1), &all[4], 2).is_err());
-        let mut taken = holdings.clone();
-        taken.learn(node(1), &all[4], &all[7], true);
-        taken.refilled(P);
-        assert_eq!(taken.state(P), Leftover);
+        let mut reassigned = holdings.clone();
+        reassigned.learn(node(1), &all[4], &all[7], true);
+        reassigned.refilled(P);
+        assert_eq!(reassigned.state(P), Leftover);
         holdings.refilled(P);
         holdings.set_synced(node(1), &all[4], 2).unwrap();
         assert_eq!(holdings.state(P), Member);

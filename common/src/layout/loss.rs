@@ -35,16 +35,16 @@ pub struct Loss {
 
 impl Loss {
     /// The loss in the partitions of `layout` that have an abandoned replica.
-    pub fn of(layout: &Layout, remains: impl Fn(NodeId, Partition) -> SurvivingData) -> Self {
+    pub fn of(layout: &Layout, surviving: impl Fn(NodeId, Partition) -> SurvivingData) -> Self {
         let mut loss = Self { partitions: layout.partitions(), ..Self::default() };
         for partition in (0..layout.partitions()).map(|number| Partition(number as u16)) {
             let nodes = layout.nodes_of(partition).unwrap_or_default();
-            let replicas: Vec<_> = nodes.into_iter().map(|node| (node, remains(node, partition))).collect();
-            if replicas.iter().all(|(_, remains)| *remains != SurvivingData::Abandoned) {
+            let replicas: Vec<_> = nodes.into_iter().map(|node| (node, surviving(node, partition))).collect();
+            if replicas.iter().all(|(_, surviving)| *surviving != SurvivingData::Abandoned) {
                 continue;
             }
-            let without_rows = replicas.iter().filter(|(_, remains)| *remains < SurvivingData::Rows).count();
-            let complete = replicas.iter().filter(|(_, remains)| *remains == SurvivingData::Everything);
+            let without_rows = replicas.iter().filter(|(_, surviving)| *surviving < SurvivingData::Rows).count();
+            let complete = replicas.iter().filter(|(_, surviving)| *surviving == SurvivingData::Everything);
             let shares: Vec<Share> =
                 complete.map(|(node, _)| layout.share(*node, partition, StorageClass::Coded)).collect();
             let has_rows = without_rows < replicas.len();
@@ -87,14 +87,14 @@ mod tests {
     use crate::layout::{Parameters, Role, ZoneRedundancy, compute};
 
     /// The partitions, of four, that lose all rows, recent writes and blocks.
-    fn loss(coding: bool, remains: [SurvivingData; 3]) -> (usize, usize, usize) {
+    fn loss(coding: bool, surviving: [SurvivingData; 3]) -> (usize, usize, usize) {
         let role =
             |n: u8| Role { zone: format!("z{n}"), capacity: 1 << 40, tags: Vec::new(), witness: false };
         let roles = (0..3).map(|n| (NodeId([n; 32]), role(n))).collect();
         let parameters =
             Parameters { replication_factor: 3, zone_redundancy: ZoneRedundancy::Maximum, coding };
         let (layout, _) = compute(None, &roles, &parameters, 2).unwrap();
-        let loss = Loss::of(&layout, |node, _| remains[usize::from(node.0[0])]);
+        let loss = Loss::of(&layout, |node, _| surviving[usize::from(node.0[0])]);
         assert_eq!(loss.lines().is_empty(), loss.affected == 0);
         (loss.rows, loss.recent_writes, loss.blocks)
     }

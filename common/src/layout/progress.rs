@@ -106,36 +106,36 @@ pub fn may_advance(active: &ActiveLayout, acks: &Acks, down: &BTreeSet<NodeId>) 
     let waited_for = |wait: &Wait| !down.contains(&wait.node);
     match (active.phase, &active.old) {
         (Phase::Introduced, Some(_)) => {
-            let lacks = |node| !has_synced(acks, node, active.current.version);
+            let is_behind = |node| !has_synced(acks, node, active.current.version);
             !waits_for(active, acks).iter().any(waited_for)
-                && bound_holds(active, &active.current, lacks)
-                && shares_are_complete(active, lacks)
+                && quorum_bound_holds(active, &active.current, is_behind)
+                && shares_are_complete(active, is_behind)
         }
         (Phase::Synced, Some(old)) => {
             !waits_for(active, acks).iter().any(waited_for)
-                && bound_holds(active, old, |node| !has_acked(acks, node, active.epoch))
+                && quorum_bound_holds(active, old, |node| !has_acked(acks, node, active.epoch))
         }
         _ => !active.queued.is_empty(),
     }
 }
 
-/// Whether, in every changed set of `layout`, the nodes matching `lacks` are fewer than a read quorum or are all skipped.
-fn bound_holds(active: &ActiveLayout, layout: &Layout, lacks: impl Fn(NodeId) -> bool) -> bool {
-    let lacking: BTreeSet<NodeId> = layout.nodes.iter().copied().filter(|node| lacks(*node)).collect();
-    if lacking.is_subset(&active.skipped) {
+/// Whether, in every changed set of `layout`, the nodes matching `is_behind` are fewer than a read quorum or are all skipped.
+fn quorum_bound_holds(active: &ActiveLayout, layout: &Layout, is_behind: impl Fn(NodeId) -> bool) -> bool {
+    let lagging: BTreeSet<NodeId> = layout.nodes.iter().copied().filter(|node| is_behind(*node)).collect();
+    if lagging.is_subset(&active.skipped) {
         return true;
     }
     active.changed_partitions().into_iter().all(|partition| {
         let set = layout.nodes_of(partition).unwrap_or_default();
-        let missing: Vec<&NodeId> = set.iter().filter(|node| lacking.contains(node)).collect();
+        let missing: Vec<&NodeId> = set.iter().filter(|node| lagging.contains(node)).collect();
         missing.len() < consistent_read_quorum(set.len())
             || missing.iter().all(|node| active.skipped.contains(node))
     })
 }
 
 /// Whether every node of the changed partitions with shares is complete or skipped.
-fn shares_are_complete(active: &ActiveLayout, lacks: impl Fn(NodeId) -> bool) -> bool {
-    let is_ready = |node: &NodeId| !lacks(*node) || active.skipped.contains(node);
+fn shares_are_complete(active: &ActiveLayout, is_behind: impl Fn(NodeId) -> bool) -> bool {
+    let is_ready = |node: &NodeId| !is_behind(*node) || active.skipped.contains(node);
     let mut changed = active.changed_partitions().into_iter().filter(|p| active.has_shares(*p));
     changed.all(|partition| active.current.nodes_of(partition).iter().flatten().all(is_ready))
 }
@@ -148,18 +148,18 @@ fn consistent_read_quorum(set: usize) -> usize {
 /// The number of partitions that risk data loss or stale reads if `nodes` are also skipped and never return.
 pub fn risk(active: &ActiveLayout, acks: &Acks, nodes: &BTreeSet<NodeId>) -> usize {
     let Some(old) = &active.old else { return 0 };
-    let gone = |node: &NodeId| nodes.contains(node) || active.skipped.contains(node);
+    let is_abandoned = |node: &NodeId| nodes.contains(node) || active.skipped.contains(node);
     let introduced = active.phase == Phase::Introduced;
     let at_risk = |partition: &Partition| {
-        let lost = |layout: &Layout, lacks: &dyn Fn(NodeId) -> bool| {
+        let lost = |layout: &Layout, is_behind: &dyn Fn(NodeId) -> bool| {
             let set = layout.nodes_of(*partition).unwrap_or_default();
-            set.iter().filter(|node| gone(node) && lacks(**node)).count() >= consistent_read_quorum(set.len())
+            set.iter().filter(|node| is_abandoned(node) && is_behind(**node)).count() >= consistent_read_quorum(set.len())
         };
         // Until the new replicas are synced, the old nodes are also needed as their sources.
-        let unread = lost(old, &|node| introduced || !has_acked(acks, node, active.epoch));
+        let old_set_lost = lost(old, &|node| introduced || !has_acked(acks, node, active.epoch));
         let incomplete =
             introduced && lost(&active.current, &|node| !has_synced(acks, node, active.current.version));
-        unread || incomplete
+        old_set_lost || incomplete
     };
     active.changed_partitions().iter().filter(|partition| at_risk(partition)).count()
 }

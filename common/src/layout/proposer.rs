@@ -2,7 +2,7 @@
 //! caller sends, waits, draws random numbers and backs off.
 //!
 //! ```text
-//! prepare to all acceptors → quorum of promises → accept to all → quorum of accepts → committed: tell all
+//! prepare to all acceptors → quorum of promises → accept to all → quorum of accepts → committed: learn to all
 //! ```
 //! If an acceptor has already accepted a value, the proposer adopts it instead of its own. The wanted layout
 //! then conflicts with it (as [`Step::Done`] reports) and must be recomputed.
@@ -41,7 +41,7 @@ pub fn acceptors(committed: &ActiveLayout, proposed: &ActiveLayout) -> Acceptors
 
 /// What the proposer's driver does next.
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[expect(clippy::large_enum_variant, reason = "few and short-lived: a box would only be in the way")]
+#[expect(clippy::large_enum_variant, reason = "values are few and short-lived, so boxing gains nothing")]
 pub enum Step {
     /// Wait for more answers; a node that does not answer is reported with [`Proposer::fail`].
     Wait,
@@ -78,7 +78,7 @@ pub struct Proposer {
     /// The highest competing ballot seen.
     outbid: Ballot,
     /// The highest accepted value that the promises of this round report.
-    found: Option<(Ballot, ActiveLayout)>,
+    highest_accepted: Option<(Ballot, ActiveLayout)>,
     acceptors: Acceptors,
     tracker: Tracker,
     stage: Stage,
@@ -97,7 +97,7 @@ impl Proposer {
         Ok(Self {
             ballot: Ballot::ZERO.next(random),
             outbid: Ballot::ZERO,
-            found: None,
+            highest_accepted: None,
             tracker: tracker(&acceptors),
             acceptors,
             value: wanted.clone(),
@@ -140,7 +140,7 @@ impl Proposer {
     /// Starts the next round, above every ballot seen. `random` must be unique, as in [`Proposer::new`].
     pub fn restart(&mut self, random: u64) {
         self.ballot = self.ballot.max(self.outbid).next(random);
-        self.found = None;
+        self.highest_accepted = None;
         if !self.committed.is_empty() {
             self.value = self.wanted.clone();
         }
@@ -159,9 +159,9 @@ impl Proposer {
             PrepareReply::Promise { accepted } => {
                 if self.tracker.ok(node)
                     && let Some(accepted) = accepted
-                    && self.found.as_ref().is_none_or(|(highest, _)| *highest < accepted.0)
+                    && self.highest_accepted.as_ref().is_none_or(|(highest, _)| *highest < accepted.0)
                 {
-                    self.found = Some(accepted);
+                    self.highest_accepted = Some(accepted);
                 }
                 self.promised()
             }
@@ -171,12 +171,12 @@ impl Proposer {
     /// Starts the accept phase once a quorum has promised.
     fn promised(&mut self) -> Step {
         if self.tracker.state() != QuorumState::Reached {
-            return self.waiting();
+            return self.wait_or_abort();
         }
-        if let Some((_, found)) = self.found.take()
-            && found != self.value
+        if let Some((_, highest_accepted)) = self.highest_accepted.take()
+            && highest_accepted != self.value
         {
-            self.value = found;
+            self.value = highest_accepted;
             if self.committed.is_empty() {
                 // The acceptors of a first layout are its own nodes, and this round did not contact all of them.
                 self.stage = Stage::Finished;
@@ -204,7 +204,7 @@ impl Proposer {
                 if self.tracker.state() == QuorumState::Reached {
                     return self.decided(self.value.clone());
                 }
-                self.waiting()
+                self.wait_or_abort()
             }
         }
     }
@@ -215,7 +215,7 @@ impl Proposer {
             return Step::Wait;
         }
         self.tracker.fail(node);
-        self.waiting()
+        self.wait_or_abort()
     }
 
     fn outbid_by(&mut self, node: NodeId, promised: Ballot) -> Step {
@@ -223,7 +223,7 @@ impl Proposer {
         self.fail(node)
     }
 
-    fn waiting(&mut self) -> Step {
+    fn wait_or_abort(&mut self) -> Step {
         if self.tracker.state() != QuorumState::Impossible {
             return Step::Wait;
         }

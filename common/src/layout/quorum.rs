@@ -47,7 +47,7 @@ pub enum QuorumState {
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
-enum Answer {
+enum Reply {
     None,
     Ok,
     Failed,
@@ -65,7 +65,7 @@ struct Set {
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct Tracker {
     /// All nodes, in the order first seen, with their answers.
-    nodes: Vec<(NodeId, Answer)>,
+    nodes: Vec<(NodeId, Reply)>,
     sets: Vec<Set>,
 }
 
@@ -84,13 +84,13 @@ impl Tracker {
     /// A tracker with no answer yet; `quorum` maps the size of a set to its quorum. The order
     /// inside the sets is the caller's order of preference. With no sets, a quorum is impossible.
     pub fn new(sets: &[Vec<NodeId>], quorum: impl Fn(usize) -> usize) -> Self {
-        let mut nodes: Vec<(NodeId, Answer)> = Vec::new();
+        let mut nodes: Vec<(NodeId, Reply)> = Vec::new();
         let mut indexed = Vec::with_capacity(sets.len());
         for set in sets {
             let mut members = Vec::with_capacity(set.len());
             for node in set {
                 let index = nodes.iter().position(|(n, _)| n == node).unwrap_or_else(|| {
-                    nodes.push((*node, Answer::None));
+                    nodes.push((*node, Reply::None));
                     nodes.len() - 1
                 });
                 if !members.contains(&index) {
@@ -105,31 +105,31 @@ impl Tracker {
     /// The same nodes and sets, with no answer yet.
     #[must_use]
     pub fn fresh(&self) -> Self {
-        let nodes = self.nodes.iter().map(|(node, _)| (*node, Answer::None)).collect();
+        let nodes = self.nodes.iter().map(|(node, _)| (*node, Reply::None)).collect();
         Self { nodes, sets: self.sets.clone() }
     }
 
     /// Records that `node` succeeded. This overrides an earlier failure (a retry that worked). False if the node is in no set: the answer does not
     /// count.
     pub fn ok(&mut self, node: NodeId) -> bool {
-        self.record(node, Answer::Ok)
+        self.record(node, Reply::Ok)
     }
 
     /// Records that `node` failed; ignored if it had already succeeded. False if the node is in no set.
     pub fn fail(&mut self, node: NodeId) -> bool {
-        self.record(node, Answer::Failed)
+        self.record(node, Reply::Failed)
     }
 
-    fn record(&mut self, node: NodeId, answer: Answer) -> bool {
+    fn record(&mut self, node: NodeId, reply: Reply) -> bool {
         let Some((_, known)) = self.nodes.iter_mut().find(|(n, _)| *n == node) else { return false };
-        if *known != Answer::Ok {
-            *known = answer;
+        if *known != Reply::Ok {
+            *known = reply;
         }
         true
     }
 
-    fn count(&self, set: &Set, answer: Answer) -> usize {
-        set.members.iter().filter(|&&index| self.nodes[index].1 == answer).count()
+    fn count(&self, set: &Set, reply: Reply) -> usize {
+        set.members.iter().filter(|&&index| self.nodes[index].1 == reply).count()
     }
 
     pub fn state(&self) -> QuorumState {
@@ -138,10 +138,10 @@ impl Tracker {
         }
         let mut state = QuorumState::Reached;
         for set in &self.sets {
-            if set.members.len() - self.count(set, Answer::Failed) < set.quorum {
+            if set.members.len() - self.count(set, Reply::Failed) < set.quorum {
                 return QuorumState::Impossible;
             }
-            if self.count(set, Answer::Ok) < set.quorum {
+            if self.count(set, Reply::Ok) < set.quorum {
                 state = QuorumState::Pending;
             }
         }
@@ -154,16 +154,16 @@ impl Tracker {
         if self.state() != QuorumState::Pending {
             return Vec::new();
         }
-        let short: Vec<&Set> =
-            self.sets.iter().filter(|set| self.count(set, Answer::Ok) < set.quorum).collect();
+        let below_quorum: Vec<&Set> =
+            self.sets.iter().filter(|set| self.count(set, Reply::Ok) < set.quorum).collect();
         let mut useful: Vec<(usize, NodeId)> = Vec::new();
-        for (index, (node, answer)) in self.nodes.iter().enumerate() {
-            let serves = short.iter().filter(|set| set.members.contains(&index)).count();
-            if *answer == Answer::None && serves > 0 {
-                useful.push((serves, *node));
+        for (index, (node, reply)) in self.nodes.iter().enumerate() {
+            let set_count = below_quorum.iter().filter(|set| set.members.contains(&index)).count();
+            if *reply == Reply::None && set_count > 0 {
+                useful.push((set_count, *node));
             }
         }
-        useful.sort_by_key(|(serves, _)| std::cmp::Reverse(*serves));
+        useful.sort_by_key(|(set_count, _)| std::cmp::Reverse(*set_count));
         useful.into_iter().map(|(_, node)| node).collect()
     }
 
@@ -174,11 +174,11 @@ impl Tracker {
 
     /// The nodes that succeeded.
     pub fn done(&self) -> impl Iterator<Item = NodeId> + '_ {
-        self.nodes.iter().filter(|(_, answer)| *answer == Answer::Ok).map(|(node, _)| *node)
+        self.nodes.iter().filter(|(_, reply)| *reply == Reply::Ok).map(|(node, _)| *node)
     }
 
     pub fn failed(&self) -> impl Iterator<Item = NodeId> + '_ {
-        self.nodes.iter().filter(|(_, answer)| *answer == Answer::Failed).map(|(node, _)| *node)
+        self.nodes.iter().filter(|(_, reply)| *reply == Reply::Failed).map(|(node, _)| *node)
     }
 
     /// The largest quorum among the sets.
@@ -241,9 +241,9 @@ mod tests {
             // The quorum depends on the size of the set, as it does in production.
             let mut tracker = Tracker::new(&ids, |size| quorums[size]);
             let (mut ok, mut failed) = (std::collections::BTreeSet::new(), std::collections::BTreeSet::new());
-            for (who, good) in events {
-                if good { tracker.ok(node(who)); ok.insert(who); failed.remove(&who); }
-                else { tracker.fail(node(who)); if !ok.contains(&who) { failed.insert(who); } }
+            for (member, succeeded) in events {
+                if succeeded { tracker.ok(node(member)); ok.insert(member); failed.remove(&member); }
+                else { tracker.fail(node(member)); if !ok.contains(&member) { failed.insert(member); } }
                 let possible = sets.iter().all(|s| s.difference(&failed).count() >= quorums[s.len()]);
                 let reached = sets.iter().all(|s| s.intersection(&ok).count() >= quorums[s.len()]);
                 let expected = if reached { QuorumState::Reached }

@@ -53,7 +53,7 @@ pub enum PrepareReply {
 
 /// The answer to *accept*.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[expect(clippy::large_enum_variant, reason = "few and short-lived: a box would only be in the way")]
+#[expect(clippy::large_enum_variant, reason = "values are few and short-lived, so boxing gains nothing")]
 pub enum AcceptReply {
     /// The layout is accepted. It is committed once a quorum has accepted it.
     Accepted,

@@ -143,16 +143,16 @@ impl Search<'_> {
         for _ in 0..MAX_PASSES {
             let mut has_changed = false;
             for (set, shape) in self.sets.iter().zip(&mut shapes) {
-                let now = *shape;
+                let current = *shape;
                 let slots = || set.iter().map(|node| usize::from(*node)).enumerate();
                 let cost = |next: Shape| -> u64 {
-                    let load = |slot, node: usize| loads[node] - now.halves(slot) + next.halves(slot);
+                    let load = |slot, node: usize| loads[node] - current.halves(slot) + next.halves(slot);
                     slots().map(|(slot, node)| load(slot, node).saturating_sub(limits[node]).pow(2)).sum()
                 };
-                let best = Shape::ALL.into_iter().min_by_key(|next| (cost(*next), *next != now));
-                let Some(next) = best.filter(|next| *next != now) else { continue };
+                let best = Shape::ALL.into_iter().min_by_key(|next| (cost(*next), *next != current));
+                let Some(next) = best.filter(|next| *next != current) else { continue };
                 for (slot, node) in slots() {
-                    loads[node] = loads[node] - now.halves(slot) + next.halves(slot);
+                    loads[node] = loads[node] - current.halves(slot) + next.halves(slot);
                 }
                 (*shape, has_changed) = (next, true);
             }

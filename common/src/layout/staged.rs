@@ -267,13 +267,13 @@ mod tests {
     fn staged() -> impl Strategy<Value = StagedChanges> {
         prop::collection::vec((0u8..9, 0u8..3, 1u64..6), 0..8).prop_map(|operations| {
             let mut staged = StagedChanges::default();
-            for (what, who, micros) in operations {
-                match what {
-                    0..=2 => staged.stage_role(NodeId([who; 32]), Some(role("a")), stamp(micros)),
-                    3 => staged.stage_role(NodeId([who; 32]), Some(role("b")), stamp(micros)),
-                    4 => staged.stage_role(NodeId([who; 32]), None, stamp(micros)),
-                    5 | 6 => staged.stage_parameters(parameters(usize::from(what)), stamp(micros)),
-                    7 => staged.stage_partition_bits(8 + who, stamp(micros)),
+            for (operation, index, micros) in operations {
+                match operation {
+                    0..=2 => staged.stage_role(NodeId([index; 32]), Some(role("a")), stamp(micros)),
+                    3 => staged.stage_role(NodeId([index; 32]), Some(role("b")), stamp(micros)),
+                    4 => staged.stage_role(NodeId([index; 32]), None, stamp(micros)),
+                    5 | 6 => staged.stage_parameters(parameters(usize::from(operation)), stamp(micros)),
+                    7 => staged.stage_partition_bits(8 + index, stamp(micros)),
                     _ => staged.clear(stamp(micros)),
                 }
             }
@@ -332,13 +332,13 @@ mod tests {
 
     #[test]
     fn clear_withdraws_seen_changes_and_keeps_concurrent_ones() {
-        let mut here = StagedChanges::default();
-        here.stage_role(NodeId([1; 32]), Some(role("a")), stamp(5));
-        let mut there = here.clone();
-        there.stage_role(NodeId([2; 32]), Some(role("b")), stamp(2));
-        here.clear(stamp(here.floor().micros + 1));
-        assert!(here.is_empty());
-        here.merge(&there);
-        assert_eq!(here.roles().map(|(node, _)| node).collect::<Vec<_>>(), [NodeId([2; 32])]);
+        let mut local = StagedChanges::default();
+        local.stage_role(NodeId([1; 32]), Some(role("a")), stamp(5));
+        let mut remote = local.clone();
+        remote.stage_role(NodeId([2; 32]), Some(role("b")), stamp(2));
+        local.clear(stamp(local.floor().micros + 1));
+        assert!(local.is_empty());
+        local.merge(&remote);
+        assert_eq!(local.roles().map(|(node, _)| node).collect::<Vec<_>>(), [NodeId([2; 32])]);
     }
 }

@@ -1,5 +1,5 @@
 //! MD5 of eight streams in the registers of AVX2 and AVX-512.
-#![expect(unsafe_code, reason = "instructions that not every processor has, and loads by pointer")]
+#![expect(unsafe_code, reason = "CPU-specific intrinsics and raw pointer loads")]
 
 use super::steps::{Blocks, Compress, LANES, ROUNDS, SINES, States, compress};
 use std::arch::is_x86_feature_detected as has;

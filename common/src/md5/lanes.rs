@@ -19,17 +19,17 @@ fn backends() -> Vec<Compress> {
 /// The fastest implementation, if any beats hashing the streams sequentially. It is benchmarked once, because a barely optimised build does not
 /// inline the intrinsics, which makes SIMD slower than scalar code.
 static FASTEST: LazyLock<Option<Compress>> = LazyLock::new(|| {
-    let (plain, expected) = benchmark(sequential);
+    let (scalar_time, expected) = benchmark(sequential);
     let timed = backends().into_iter().filter_map(|backend| {
-        let (took, states) = benchmark(backend);
+        let (elapsed, states) = benchmark(backend);
         if states != expected {
             tracing::error!(
                 "the SIMD implementation of MD5 failed its self-test on this processor and is disabled"
             );
         }
-        (took < plain && states == expected).then_some((took, backend))
+        (elapsed < scalar_time && states == expected).then_some((elapsed, backend))
     });
-    timed.min_by_key(|(took, _)| *took).map(|(_, backend)| backend)
+    timed.min_by_key(|(elapsed, _)| *elapsed).map(|(_, backend)| backend)
 });
 
 /// The number of streams worth hashing in one batch.
@@ -53,14 +53,14 @@ fn sequential(states: &mut States, blocks: &Blocks<'_>) {
 }
 
 /// Benchmarks an implementation on distinct streams. Returns its best time and the resulting states.
-#[expect(clippy::disallowed_methods, reason = "how quick a processor is, only the real clock tells")]
+#[expect(clippy::disallowed_methods, reason = "a CPU benchmark needs the real clock")]
 fn benchmark(backend: Compress) -> (Duration, States) {
     let data: [[u8; 64]; 64 + LANES] = from_fn(|block| from_fn(|byte| ((block * 64 + byte) % 251) as u8));
     let mut states = States::default();
     let run = |_| {
-        let began = Instant::now();
+        let started = Instant::now();
         backend(&mut states, &from_fn(|lane| &data[lane..][..64]));
-        began.elapsed()
+        started.elapsed()
     };
     ((0..5).map(run).min().unwrap_or_default(), states)
 }
@@ -71,10 +71,10 @@ mod tests {
 
     #[test]
     fn every_simd_backend_matches_the_scalar_result() {
-        let (plain, expected) = benchmark(sequential);
+        let (scalar_time, expected) = benchmark(sequential);
         for backend in backends() {
-            let (took, states) = benchmark(backend);
-            println!("{took:?} instead of {plain:?}");
+            let (elapsed, states) = benchmark(backend);
+            println!("{elapsed:?} instead of {scalar_time:?}");
             assert_eq!(states, expected);
         }
     }

@@ -1,5 +1,5 @@
 //! MD5 of eight streams in pairs of NEON registers, interleaved to hide instruction latency.
-#![expect(unsafe_code, reason = "instructions that not every processor has, and loads by pointer")]
+#![expect(unsafe_code, reason = "CPU-specific intrinsics and raw pointer loads")]
 
 use super::steps::{Blocks, Compress, LANES, ROUNDS, SINES, States, compress};
 use std::arch::aarch64::{
@@ -69,9 +69,9 @@ fn words(blocks: &Blocks<'_>, n: usize) -> [Register; 16] {
     let mut words = [splat(0); 16];
     for (quarter, four) in words.as_chunks_mut::<4>().0.iter_mut().enumerate() {
         for half in 0..2 {
-            let of = |lane: usize| blocks[4 * half + lane][n][16 * quarter..][..16].as_ptr();
+            let lane_ptr = |lane: usize| blocks[4 * half + lane][n][16 * quarter..][..16].as_ptr();
             // SAFETY: a register holds these 16 bytes.
-            let row = |lane: usize| vreinterpretq_u32_u8(unsafe { vld1q_u8(of(lane)) });
+            let row = |lane: usize| vreinterpretq_u32_u8(unsafe { vld1q_u8(lane_ptr(lane)) });
             let (even, odd) = (vzipq_u32(row(0), row(2)), vzipq_u32(row(1), row(3)));
             let (low, high) = (vzipq_u32(even.0, odd.0), vzipq_u32(even.1, odd.1));
             for (word, register) in four.iter_mut().zip([low.0, low.1, high.0, high.1]) {

@@ -108,13 +108,13 @@ fn network_caveat(PlanRequest { sites, off_site, .. }: &PlanRequest) -> String {
                 that site is down, and repairs between the other sites share its uplink."
             .to_owned();
     }
-    let also = |count: usize| if count == 0 { String::new() } else { format!(" (and {count} off site)") };
+    let off_site_suffix = |count: usize| if count == 0 { String::new() } else { format!(" (and {count} off site)") };
     format!(
         "The figures count a gateway at {gateways} of {} sites{}, and an open port at {open}{}. Requests need one of each, and \
          traffic between closed sites also uses the uplink of an open one.",
         sites.len(),
-        also(off_site.gateways),
-        also(off_site.bridges)
+        off_site_suffix(off_site.gateways),
+        off_site_suffix(off_site.bridges)
     )
 }
 

@@ -125,8 +125,8 @@ pub(super) fn run(placement: &Placement, failures: &Failures, seed: u64, cases: 
         && run.steps < MAX_STEPS
         && let Some(event) = events.draw(&mut run.random)
     {
-        let pause = -run.random.unit().ln() / events.total();
-        run.step(pause, event);
+        let interval = -run.random.unit().ln() / events.total();
+        run.step(interval, event);
     }
     let counted = |cases: u64| SimulatedLoss {
         cases,
@@ -161,8 +161,8 @@ fn failed_members(group: &Group, failed: &[(Unit, f64)], disks: Option<&[usize]>
 }
 
 impl Run<'_> {
-    fn step(&mut self, pause: f64, event: Event) {
-        self.now += pause;
+    fn step(&mut self, interval: f64, event: Event) {
+        self.now += interval;
         let now = self.now;
         self.failed.retain(|(_, until)| *until > now);
         self.damages.retain(|damage| damage.until > now);

@@ -60,9 +60,9 @@ fn cuts(group: &Group, condition: impl Fn(Members) -> bool) -> Vec<(Cut, Members
     // The failed members for each subset of the parts.
     let mut failed: Vec<Members> = vec![0];
     for &part in &parts {
-        let taken =
+        let disabled =
             group.select(|_, member| part == Part::Node(member.node) || part == Part::Site(member.site));
-        let with_part: Vec<Members> = failed.iter().map(|members| members | taken).collect();
+        let with_part: Vec<Members> = failed.iter().map(|members| members | disabled).collect();
         failed.extend(with_part);
     }
     let indexes = |subset: usize| (0..parts.len()).filter(move |i| subset & (1 << i) != 0);
@@ -75,8 +75,8 @@ fn cuts(group: &Group, condition: impl Fn(Members) -> bool) -> Vec<(Cut, Members
 
 /// The cuts of all groups. A cut shared by several groups is one event, so it appears once.
 fn all_cuts(placement: &Placement, condition: impl Fn(&Group, Members) -> bool) -> BTreeSet<Cut> {
-    let of_groups = placement.groups.iter().flat_map(|group| cuts(group, |failed| condition(group, failed)));
-    of_groups.map(|(cut, _)| cut).collect()
+    let group_cuts = placement.groups.iter().flat_map(|group| cuts(group, |failed| condition(group, failed)));
+    group_cuts.map(|(cut, _)| cut).collect()
 }
 
 /// Leaves out the cuts that contain another.
@@ -90,7 +90,7 @@ fn minimal(cuts: &BTreeSet<Cut>) -> impl Iterator<Item = &Cut> {
 }
 
 /// The frequency and probability of `part` missing any of its blocks.
-fn is_missing_blocks(failures: &Failures, part: Part) -> State {
+fn any_block_missing(failures: &Failures, part: Part) -> State {
     match part {
         Part::Node(node) => {
             failures.disks[node].iter().map(|disk| State::of(*disk, 1.0)).fold(State::NEVER, State::or)
@@ -100,8 +100,8 @@ fn is_missing_blocks(failures: &Failures, part: Part) -> State {
 }
 
 /// The frequency and probability of `part` missing one particular block.
-fn is_missing_block(placement: &Placement, failures: &Failures, part: Part) -> State {
-    let Part::Node(node) = part else { return is_missing_blocks(failures, part) };
+fn given_block_missing(placement: &Placement, failures: &Failures, part: Part) -> State {
+    let Part::Node(node) = part else { return any_block_missing(failures, part) };
     let disks = failures.disks[node].iter().zip(&placement.nodes[node].disks);
     disks.map(|(disk, &weight)| State::of(*disk, weight)).fold(State::NEVER, State::or)
 }
@@ -119,7 +119,7 @@ pub(super) fn tolerance(placement: &Placement) -> (usize, usize) {
 /// Losses a year through failed disks and destroyed sites.
 pub(super) fn loss_rate(placement: &Placement, failures: &Failures) -> f64 {
     let state =
-        |cut: &Cut| cut.iter().map(|&part| is_missing_blocks(failures, part)).fold(State::ALWAYS, State::and);
+        |cut: &Cut| cut.iter().map(|&part| any_block_missing(failures, part)).fold(State::ALWAYS, State::and);
     minimal(&all_cuts(placement, Group::is_fatal)).map(|cut| state(cut).frequency).sum()
 }
 
@@ -130,13 +130,13 @@ pub(super) fn block_loss_rate(placement: &Placement, failures: &Failures) -> f64
         // A bad sector counts only while the node has the block, so exclude the time in which its disk or site has failed.
         let own = [Part::Node(node), Part::Site(placement.nodes[node].site)];
         let present: f64 =
-            own.iter().map(|&part| 1.0 - is_missing_block(placement, failures, part).probability).product();
+            own.iter().map(|&part| 1.0 - given_block_missing(placement, failures, part).probability).product();
         for (group, index, weight) in placement.contents(node) {
             let frequency = failures.bad_sector_rate * disks.len() as f64 * weight * present;
             let sector = State { frequency, probability: frequency * failures.scrub_interval / 2.0 };
             for (cut, failed) in cuts(group, |failed| group.is_fatal(failed | (1 << index))) {
                 if !group.is_fatal(failed) {
-                    let others = cut.iter().map(|&part| is_missing_block(placement, failures, part));
+                    let others = cut.iter().map(|&part| given_block_missing(placement, failures, part));
                     rate += others.fold(sector, State::and).frequency;
                 }
             }
@@ -146,7 +146,7 @@ pub(super) fn block_loss_rate(placement: &Placement, failures: &Failures) -> f64
 }
 
 /// The fraction of the time in which `part` takes no writes. A node with several disks accepts writes until all of them have failed.
-fn is_offline(failures: &Failures, part: Part) -> f64 {
+fn offline_probability(failures: &Failures, part: Part) -> f64 {
     let waiting = |failure: Failure| failure.frequency() * failure.wait;
     match part {
         Part::Node(node) => failures.disks[node].iter().map(|disk| waiting(*disk)).product(),
@@ -194,26 +194,26 @@ fn downtime(
 /// The fraction of the time in which no gateway reaches a write quorum of some partition.
 pub(super) fn write_downtime(placement: &Placement, failures: &Failures) -> f64 {
     let fails = |group: &Group, failed| lacks_quorum(group, failed, write_quorum);
-    let probability = |cut: &Cut| cut.iter().map(|&part| is_offline(failures, part)).product::<f64>();
+    let probability = |cut: &Cut| cut.iter().map(|&part| offline_probability(failures, part)).product::<f64>();
     downtime(all_cuts(placement, fails), &needed_providers(placement, fails), failures, probability)
 }
 
 /// The fraction of the time in which no gateway reaches a read quorum of some partition, or enough shares of some blocks.
 pub(super) fn read_downtime(placement: &Placement, failures: &Failures) -> f64 {
-    let of_blocks = all_cuts(placement, Group::is_fatal);
+    let block_cuts = all_cuts(placement, Group::is_fatal);
     let mut cuts = all_cuts(placement, |group, failed| lacks_quorum(group, failed, read_quorum));
     // A node whose data disk has failed still answers for metadata.
     cuts.retain(|cut| cut.iter().all(|part| matches!(part, Part::Site(_))));
-    cuts.extend(of_blocks.iter().cloned());
+    cuts.extend(block_cuts.iter().cloned());
     let serves_no_blocks = |&part: &Part| {
         let offline = if matches!(part, Part::Site(_)) { failures.site_downtime } else { 0.0 };
-        either(offline, is_missing_blocks(failures, part).probability)
+        either(offline, any_block_missing(failures, part).probability)
     };
     let probability = |cut: &Cut| -> f64 {
-        if of_blocks.contains(cut) {
+        if block_cuts.contains(cut) {
             cut.iter().map(serves_no_blocks).product()
         } else {
-            cut.iter().map(|&part| is_offline(failures, part)).product()
+            cut.iter().map(|&part| offline_probability(failures, part)).product()
         }
     };
     let fails = |group: &Group, failed| group.is_fatal(failed) || lacks_quorum(group, failed, read_quorum);

@@ -67,16 +67,16 @@ fn schemes_that_do_not_apply_have_a_reason() {
 #[test]
 fn losses_match_the_formula() {
     // A site fails 0.03 times a year. It then lacks data until the disk or site has been replaced and refilled.
-    let lacks_data = |refill_days: f64| (0.02 * (7.0 + refill_days) + 0.01 * (30.0 + refill_days)) / 365.25;
-    let (slow, fast) = (lacks_data(29.63), lacks_data(14.81));
+    let degraded_fraction = |refill_days: f64| (0.02 * (7.0 + refill_days) + 0.01 * (30.0 + refill_days)) / 365.25;
+    let (slow, fast) = (degraded_fraction(29.63), degraded_fraction(14.81));
     let pair = request(&[&[8], &[8], &[]]);
     assert_near(estimated(&pair, Scheme::Witness).yearly_loss, 2.0 * 0.03 * slow, 0.01);
     assert_near(estimated(&three_sites(), Scheme::Coded).yearly_loss, 6.0 * 0.03 * slow, 0.01);
     assert_near(estimated(&three_sites(), Scheme::ThreeCopies).yearly_loss, 3.0 * 0.03 * fast * fast, 0.01);
-    let lone = estimated(&request(&[&[8]]), Scheme::OneCopy);
-    assert_near(lone.yearly_loss, 0.0296, 0.01);
-    assert_near(lone.yearly_block_loss, 0.0296, 0.01);
-    assert_eq!(lone.disk_repair_secs, None);
+    let single_site = estimated(&request(&[&[8]]), Scheme::OneCopy);
+    assert_near(single_site.yearly_loss, 0.0296, 0.01);
+    assert_near(single_site.yearly_block_loss, 0.0296, 0.01);
+    assert_eq!(single_site.disk_repair_secs, None);
 }
 
 #[test]
@@ -92,7 +92,7 @@ fn copies_in_one_site_survive_disks_but_not_the_site() {
 }
 
 #[test]
-fn a_witness_keeps_writes_going() {
+fn a_witness_keeps_writes_available() {
     let mut sites = request(&[&[8], &[8], &[]]);
     (sites.assumptions.disk_failure_rate, sites.assumptions.site_loss_rate) = (0.0, 0.0);
     let (pair, witness) = (estimated(&sites, Scheme::TwoCopies), estimated(&sites, Scheme::Witness));
@@ -158,25 +158,25 @@ fn a_run_depends_only_on_its_seed() {
 
 #[test]
 fn invalid_requests_get_specific_errors() {
-    let refusal = |change: fn(&mut PlanRequest)| {
+    let error_after = |change: fn(&mut PlanRequest)| {
         let mut request = three_sites();
         change(&mut request);
         plan(&request).unwrap_err().to_string()
     };
     for (message, expected) in [
-        (refusal(|it| it.sites.clear()), "no site with disks"),
-        (refusal(|it| it.sites[0].name.clear()), "name is empty"),
-        (refusal(|it| it.sites[0].name = "site1".into()), "two sites are named"),
-        (refusal(|it| it.sites[0].nodes.clear()), "has no disks"),
-        (refusal(|it| it.sites[0].nodes = vec![vec![0]]), "size 0"),
-        (refusal(|it| it.sites[0].nodes = vec![vec![u64::MAX; 2]]), "too large"),
-        (refusal(|it| it.sites[0].nodes = vec![vec![TB]; MAX_NODES]), "too many"),
-        (refusal(|it| it.sites[0].uplink_bits_per_sec = Some(0)), "uplink of site"),
-        (refusal(|it| (it.sites[0].witness, it.sites[1].witness) = (true, true)), "several witnesses"),
-        (refusal(|it| it.assumptions.disk_failure_rate = f64::NAN), "disk failure rate"),
-        (refusal(|it| it.assumptions.site_downtime = -0.1), "site downtime"),
-        (refusal(|it| it.assumptions.repair_share = 0.0), "for repair"),
-        (refusal(|it| it.sites[0] = PlanSite { name: "\u{1b}[2J".into(), ..PlanSite::default() }), "\\u{1b}"),
+        (error_after(|it| it.sites.clear()), "no site with disks"),
+        (error_after(|it| it.sites[0].name.clear()), "name is empty"),
+        (error_after(|it| it.sites[0].name = "site1".into()), "two sites are named"),
+        (error_after(|it| it.sites[0].nodes.clear()), "has no disks"),
+        (error_after(|it| it.sites[0].nodes = vec![vec![0]]), "size 0"),
+        (error_after(|it| it.sites[0].nodes = vec![vec![u64::MAX; 2]]), "too large"),
+        (error_after(|it| it.sites[0].nodes = vec![vec![TB]; MAX_NODES]), "too many"),
+        (error_after(|it| it.sites[0].uplink_bits_per_sec = Some(0)), "uplink of site"),
+        (error_after(|it| (it.sites[0].witness, it.sites[1].witness) = (true, true)), "several witnesses"),
+        (error_after(|it| it.assumptions.disk_failure_rate = f64::NAN), "disk failure rate"),
+        (error_after(|it| it.assumptions.site_downtime = -0.1), "site downtime"),
+        (error_after(|it| it.assumptions.repair_share = 0.0), "for repair"),
+        (error_after(|it| it.sites[0] = PlanSite { name: "\u{1b}[2J".into(), ..PlanSite::default() }), "\\u{1b}"),
     ] {
         assert!(message.contains(expected), "{message}");
     }
@@ -211,9 +211,9 @@ fn extreme_requests_give_estimates_in_range() {
             assert!(found.disk_repair_secs.is_none_or(f64::is_finite), "{found:?}");
         }
     }
-    let quiet =
+    let no_failures =
         simulate(&PlanRequest { assumptions: best_case, ..three_sites() }, Scheme::Coded, 1, 10).unwrap();
-    assert_eq!((quiet.loss.cases, quiet.block_loss.cases), (0, 0));
+    assert_eq!((no_failures.loss.cases, no_failures.block_loss.cases), (0, 0));
 }
 
 #[test]
@@ -270,8 +270,8 @@ fn downtime_counts_gateways_and_bridges() {
 
 #[test]
 fn a_site_that_serves_by_itself_needs_no_bridge() {
-    let (lone, pair) = (request(&[&[8]]), request(&[&[8], &[8]]));
-    assert_eq!(estimated(&lone, Scheme::OneCopy), estimated(&connected(lone, &[0], &[]), Scheme::OneCopy));
+    let (single_site, pair) = (request(&[&[8]]), request(&[&[8], &[8]]));
+    assert_eq!(estimated(&single_site, Scheme::OneCopy), estimated(&connected(single_site, &[0], &[]), Scheme::OneCopy));
     assert_eq!(
         estimated(&pair, Scheme::TwoCopies),
         estimated(&connected(pair, &[0, 1], &[0]), Scheme::TwoCopies)

@@ -136,9 +136,9 @@ pub(super) fn levels(pattern: &Pattern) -> Vec<Level> {
 pub(super) fn s3_levels(pattern: &Pattern, except: &[&str]) -> Vec<Level> {
     let is_match =
         |action: &&str| !except.contains(action) && matches_action(pattern, &["s3:", action].concat());
-    let names = |actions: &[&str]| actions.iter().any(is_match);
+    let matches_any = |actions: &[&str]| actions.iter().any(is_match);
     let tables = [(Level::Bucket, BUCKET_ACTIONS), (Level::Object, OBJECT_ACTIONS)];
-    tables.into_iter().filter(|(_, actions)| names(actions)).map(|(level, _)| level).collect()
+    tables.into_iter().filter(|(_, actions)| matches_any(actions)).map(|(level, _)| level).collect()
 }
 
 /// Action names are case-insensitive.
@@ -152,12 +152,12 @@ mod tests {
 
     #[test]
     fn pattern_has_the_resource_levels_of_the_actions_it_matches() {
-        let of = |text| levels(&Pattern::plain(text));
-        assert_eq!(of("s3:ListBucket"), [Level::Bucket]);
-        assert_eq!(of("s3:getobject*"), [Level::Object]);
-        assert_eq!(of("*"), [Level::Bucket, Level::Object]);
-        assert_eq!(of("s3:Get*"), [Level::Bucket, Level::Object]);
-        assert_eq!(of("s3:GetObjekt"), []);
-        assert_eq!(of("GetObject"), []);
+        let levels_of = |text| levels(&Pattern::plain(text));
+        assert_eq!(levels_of("s3:ListBucket"), [Level::Bucket]);
+        assert_eq!(levels_of("s3:getobject*"), [Level::Object]);
+        assert_eq!(levels_of("*"), [Level::Bucket, Level::Object]);
+        assert_eq!(levels_of("s3:Get*"), [Level::Bucket, Level::Object]);
+        assert_eq!(levels_of("s3:GetObjekt"), []);
+        assert_eq!(levels_of("GetObject"), []);
     }
 }

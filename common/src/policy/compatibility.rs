@@ -11,9 +11,9 @@ use crate::capability::{Capability, Requirement};
 const NEW_ACTIONS: &[&str] =
     &["ListAllMyBuckets", "ListTagsForResource", "ListenBucketNotification", "TagResource", "UntagResource"];
 
-fn is_new(fact: &ConditionKey) -> bool {
+fn is_new(key: &ConditionKey) -> bool {
     matches!(
-        fact,
+        key,
         ConditionKey::PrincipalAccount
             | ConditionKey::ResourceAccount
             | ConditionKey::S3ResourceAccount
@@ -48,8 +48,8 @@ fn new_element(statement: &Statement, bucket: &str) -> Option<String> {
         return Some(format!("the action `{}`", action.text_and_sample().0));
     }
     let variables = statement.resources.patterns.iter().flat_map(Pattern::variables);
-    let mut facts = variables.chain(statement.conditions.iter().flat_map(Condition::facts));
-    facts.find(|fact| is_new(fact)).map(|fact| format!("the condition key `{fact}`"))
+    let mut condition_keys = variables.chain(statement.conditions.iter().flat_map(Condition::condition_keys));
+    condition_keys.find(|key| is_new(key)).map(|key| format!("the condition key `{key}`"))
 }
 
 #[cfg(test)]

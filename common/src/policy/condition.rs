@@ -57,7 +57,7 @@ enum Test {
 /// One operator and key of a `Condition` element, with its values.
 #[derive(Clone, Debug, PartialEq)]
 pub(super) struct Condition {
-    fact: ConditionKey,
+    condition_key: ConditionKey,
     test: Test,
     /// `Not…`: none of the values may match.
     negated: bool,
@@ -83,23 +83,23 @@ impl Condition {
         };
         let (name, if_exists) = name.strip_suffix("IfExists").map_or((name, false), |name| (name, true));
         let path = format!("{at}.{operator}.{key}");
-        let fact = ConditionKey::find(key)
+        let condition_key = ConditionKey::find(key)
             .ok_or_else(|| PolicyError::new(&path, "this condition key is not supported"))?;
         if values.is_empty() {
             return Err(PolicyError::new(&path, "at least one value is required"));
         }
-        let (test, negated) = test(name, &values)
+        let (test, negated) = parse_operator(name, &values)
             .ok_or_else(unknown)?
             .map_err(|(value, expected)| PolicyError::new(&path, format!("`{value}` is not {expected}")))?;
         if matches!(test, Test::Missing(_)) && (if_exists || quantifier.is_some()) {
             return Err(unknown());
         }
-        Ok(Self { fact, test, negated, quantifier, if_exists })
+        Ok(Self { condition_key, test, negated, quantifier, if_exists })
     }
 
     /// Whether the request satisfies the condition.
-    pub(super) fn holds(&self, facts: &Evaluation<'_>) -> bool {
-        let actual = facts.values(&self.fact);
+    pub(super) fn holds(&self, request: &Evaluation<'_>) -> bool {
+        let actual = request.values(&self.condition_key);
         if let Test::Missing(missing) = self.test {
             return actual.is_empty() == missing;
         }
@@ -108,7 +108,7 @@ impl Condition {
                 || self.quantifier == Some(Quantifier::All)
                 || (self.negated && self.quantifier.is_none());
         }
-        let mut actual = actual.iter().map(|value| self.test.is_met(value, facts) != self.negated);
+        let mut actual = actual.iter().map(|value| self.test.is_met(value, request) != self.negated);
         // Without a set operator, a negated condition requires that no value matches.
         let quantifier =
             self.quantifier.unwrap_or(if self.negated { Quantifier::All } else { Quantifier::Any });
@@ -123,22 +123,22 @@ impl Condition {
     }
 
     pub(super) fn key(&self) -> &ConditionKey {
-        &self.fact
+        &self.condition_key
     }
 
     /// Its key, and the keys of its variables.
-    pub(super) fn facts(&self) -> impl Iterator<Item = &ConditionKey> {
-        std::iter::once(&self.fact).chain(self.patterns().iter().flat_map(Pattern::variables))
+    pub(super) fn condition_keys(&self) -> impl Iterator<Item = &ConditionKey> {
+        std::iter::once(&self.condition_key).chain(self.patterns().iter().flat_map(Pattern::variables))
     }
 
     /// If it tests the prefix of a listing: the patterns, and whether the test is negated.
     pub(super) fn prefixes(&self) -> Option<(&[Pattern], bool)> {
-        (self.fact == ConditionKey::Prefix).then(|| (self.patterns(), self.negated))
+        (self.condition_key == ConditionKey::Prefix).then(|| (self.patterns(), self.negated))
     }
 
     /// Whether the condition tests an existing object's tags.
     pub(super) fn needs_object_tags(&self) -> bool {
-        matches!(self.fact, ConditionKey::ExistingObjectTag(_))
+        matches!(self.condition_key, ConditionKey::ExistingObjectTag(_))
     }
 
     /// Whether the condition restricts access to specific callers, so that S3 would not consider the statement public.
@@ -146,7 +146,7 @@ impl Condition {
         if self.negated || self.if_exists || self.quantifier == Some(Quantifier::All) {
             return false;
         }
-        match (&self.fact, &self.test) {
+        match (&self.condition_key, &self.test) {
             (ConditionKey::SourceIp, Test::Address(networks)) => {
                 !networks.iter().any(|network| network.is_public())
             }
@@ -165,7 +165,7 @@ impl Condition {
 
 /// Parses an operator into its test and whether it is negated. The error holds the invalid value and what was expected. Returns `None` for an unknown
 /// operator.
-fn test(name: &str, values: &[String]) -> Option<Result<(Test, bool), (String, String)>> {
+fn parse_operator(name: &str, values: &[String]) -> Option<Result<(Test, bool), (String, String)>> {
     fn all<T>(
         values: &[String],
         expected: &str,
@@ -225,13 +225,13 @@ fn parse_date(text: &str) -> Option<i64> {
 }
 
 impl Test {
-    fn is_met(&self, actual: &str, facts: &Evaluation<'_>) -> bool {
+    fn is_met(&self, actual: &str, request: &Evaluation<'_>) -> bool {
         match self {
             Self::Text { expected, any_case: false } => {
-                expected.iter().any(|expected| expected.matches(actual, facts))
+                expected.iter().any(|expected| expected.matches(actual, request))
             }
             Self::Text { expected, any_case: true } => {
-                expected.iter().any(|expected| expected.matches_in_any_case(actual, facts))
+                expected.iter().any(|expected| expected.matches_in_any_case(actual, request))
             }
             Self::Number(relation, expected) => actual
                 .parse()
@@ -253,9 +253,9 @@ mod tests {
     use crate::policy::{MAX_STEPS, PolicyContext};
 
     /// A request with some values for every key.
-    struct With(&'static [&'static str]);
+    struct FixedValues(&'static [&'static str]);
 
-    impl PolicyContext for With {
+    impl PolicyContext for FixedValues {
         fn values(&self, _: &ConditionKey) -> Vec<String> {
             self.0.iter().map(ToString::to_string).collect()
         }
@@ -265,7 +265,7 @@ mod tests {
         let values = expected.iter().map(ToString::to_string).collect();
         Condition::parse("C", operator, "s3:RequestObjectTagKeys", values)
             .unwrap()
-            .holds(&Evaluation::new(&With(actual), MAX_STEPS))
+            .holds(&Evaluation::new(&FixedValues(actual), MAX_STEPS))
     }
 
     #[test]

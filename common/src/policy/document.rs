@@ -27,7 +27,7 @@ pub enum Effect {
 /// The principals that a statement applies to.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Principals {
-    Everybody,
+    Any,
     /// Access keys by their ids, and possibly the [`ACCOUNT`].
     Keys(Vec<String>),
     /// Every caller except these keys (`NotPrincipal`).
@@ -103,8 +103,8 @@ impl Policy {
     }
 
     /// Evaluates a request against the policy. An explicit deny overrides any allow.
-    pub fn decide(&self, query: &PolicyQuery<'_>, facts: &dyn PolicyContext) -> Verdict {
-        self.evaluate_session(&self.bucket, query, facts)
+    pub fn decide(&self, query: &PolicyQuery<'_>, context: &dyn PolicyContext) -> Verdict {
+        self.evaluate_session(&self.bucket, query, context)
     }
 
     /// Evaluates a request against a session policy. `bucket` is the name that the caller used.
@@ -112,9 +112,9 @@ impl Policy {
         &self,
         bucket: &str,
         query: &PolicyQuery<'_>,
-        facts: &dyn PolicyContext,
+        context: &dyn PolicyContext,
     ) -> Verdict {
-        self.evaluate(bucket, query, &Evaluation::new(facts, MAX_STEPS))
+        self.evaluate(bucket, query, &Evaluation::new(context, MAX_STEPS))
     }
 
     /// The name that the resources of a bucket policy use for its bucket.
@@ -141,7 +141,7 @@ impl Policy {
                 if request.was_checked(condition.key()) {
                     return !is_denial;
                 }
-                request.assumed(is_denial, condition.facts()).unwrap_or_else(|| condition.holds(request))
+                request.assumed(is_denial, condition.condition_keys()).unwrap_or_else(|| condition.holds(request))
             };
             // Conditions are evaluated last, because they can be the most expensive check.
             let applies = (is_denial || verdict == Verdict::NoMatch)
@@ -208,7 +208,7 @@ impl Policy {
         self.statements
             .iter()
             .flat_map(|statement| match &statement.principals {
-                Principals::Everybody => &[][..],
+                Principals::Any => &[][..],
                 Principals::Keys(keys) | Principals::NotKeys(keys) => keys,
             })
             .map(String::as_str)
@@ -226,7 +226,7 @@ impl Principals {
     fn include(&self, key: Option<&str>, effect: Effect) -> bool {
         let has = |keys: &[String]| key.is_some_and(|key| keys.iter().any(|other| other == key));
         match self {
-            Self::Everybody => true,
+            Self::Any => true,
             Self::Keys(keys) => {
                 has(keys)
                     || (effect == Effect::Deny && key.is_some() && keys.iter().any(|name| name == ACCOUNT))
@@ -237,7 +237,7 @@ impl Principals {
 
     fn parse(json: Json, at: &str, names_account: &mut bool) -> Result<Self, PolicyError> {
         if json == Json::Text("*".to_owned()) {
-            return Ok(Self::Everybody);
+            return Ok(Self::Any);
         }
         let Json::Map(kinds) = json else {
             return Err(PolicyError::new(at, "must be `\"*\"` or `{\"AWS\": [\"ID of an access key\", …]}`"));
@@ -249,9 +249,9 @@ impl Principals {
                 let what = "only access keys are supported as principals, under `AWS`";
                 return Err(PolicyError::new(&at, what));
             }
-            for name in texts(names, &at)? {
+            for name in string_list(names, &at)? {
                 if name == "*" {
-                    return Ok(Self::Everybody);
+                    return Ok(Self::Any);
                 }
                 keys.push(key_of(&name).ok_or_else(|| {
                     let what =
@@ -305,7 +305,7 @@ impl PatternList {
                 return Err(PolicyError::new(&at, format!("cannot be combined with `Not{name}`")));
             }
         };
-        let patterns = texts(json, &at)?.iter().map(|text| read(text, &at)).collect::<Result<Vec<_>, _>>()?;
+        let patterns = string_list(json, &at)?.iter().map(|text| read(text, &at)).collect::<Result<Vec<_>, _>>()?;
         if patterns.is_empty() {
             Err(PolicyError::new(&at, "is empty"))
         } else {
@@ -329,7 +329,7 @@ impl Statement {
         };
         let mut names_account = false;
         let principals = match (fields.take("Principal"), fields.take("NotPrincipal")) {
-            (None, None) if bucket.is_none() => Principals::Everybody,
+            (None, None) if bucket.is_none() => Principals::Any,
             (Some(json), None) => Principals::parse(json, &format!("{at}.Principal"), &mut names_account)?,
             (None, Some(json)) => {
                 let at = format!("{at}.NotPrincipal");
@@ -417,7 +417,7 @@ fn conditions(json: Json, at: &str) -> Result<Vec<Condition>, PolicyError> {
     for (operator, keys) in map(json, at)? {
         let path = format!("{at}.{operator}");
         for (key, values) in map(keys, &path)? {
-            let values = texts(values, &format!("{path}.{key}"))?;
+            let values = string_list(values, &format!("{path}.{key}"))?;
             conditions.push(Condition::parse(at, &operator, &key, values)?);
         }
     }
@@ -432,7 +432,7 @@ fn map(json: Json, at: &str) -> Result<Vec<(String, Json)>, PolicyError> {
 }
 
 /// Parses a string or a list of strings.
-fn texts(json: Json, at: &str) -> Result<Vec<String>, PolicyError> {
+fn string_list(json: Json, at: &str) -> Result<Vec<String>, PolicyError> {
     match json {
         Json::List(list) => list.into_iter().map(|json| one_string(json, at)).collect(),
         one => Ok(vec![one_string(one, at)?]),

@@ -2,11 +2,11 @@
 
 use std::fmt;
 
-macro_rules! facts {
-    ($($(#[$about:meta])* $variant:ident $name:literal,)*) => {
+macro_rules! condition_keys {
+    ($($(#[$doc:meta])* $variant:ident $name:literal,)*) => {
         #[derive(Clone, Debug, PartialEq, Eq)]
         pub enum ConditionKey {
-            $($(#[$about])* $variant,)*
+            $($(#[$doc])* $variant,)*
             /// A header of the request, by its name in lower case.
             Header(&'static str),
             /// A tag that the object has, by its key.
@@ -19,7 +19,7 @@ macro_rules! facts {
     };
 }
 
-facts! {
+condition_keys! {
     /// The caller's address.
     SourceIp "aws:SourceIp",
     /// `true` over TLS.
@@ -90,8 +90,8 @@ impl ConditionKey {
                 _ => None,
             };
         }
-        if let Some((_, fact)) = CONDITION_KEYS.iter().find(|(known, _)| known.eq_ignore_ascii_case(name)) {
-            return Some(fact.clone());
+        if let Some((_, key)) = CONDITION_KEYS.iter().find(|(known, _)| known.eq_ignore_ascii_case(name)) {
+            return Some(key.clone());
         }
         let header = name.get(..3).filter(|start| start.eq_ignore_ascii_case("s3:")).and(name.get(3..))?;
         HEADERS.iter().find(|known| known.eq_ignore_ascii_case(header)).map(|header| Self::Header(header))
@@ -105,7 +105,7 @@ impl fmt::Display for ConditionKey {
             Self::ExistingObjectTag(tag) => write!(f, "s3:ExistingObjectTag/{tag}"),
             Self::RequestObjectTag(tag) => write!(f, "s3:RequestObjectTag/{tag}"),
             other => f.write_str(
-                CONDITION_KEYS.iter().find(|(_, fact)| fact == other).map_or("", |(name, _)| name),
+                CONDITION_KEYS.iter().find(|(_, key)| key == other).map_or("", |(name, _)| name),
             ),
         }
     }
@@ -117,13 +117,13 @@ mod tests {
 
     #[test]
     fn key_lookup_ignores_case_and_display_is_canonical() {
-        for (asked, name) in [
+        for (input, name) in [
             ("aws:sourceip", "aws:SourceIp"),
             ("S3:Prefix", "s3:prefix"),
             ("s3:X-Amz-Acl", "s3:x-amz-acl"),
             ("s3:existingobjecttag/Team a", "s3:ExistingObjectTag/Team a"),
         ] {
-            assert_eq!(ConditionKey::find(asked).unwrap().to_string(), name);
+            assert_eq!(ConditionKey::find(input).unwrap().to_string(), name);
         }
         for unknown in ["aws:SourceVpc", "s3:x-amz-of-later-years", "aws:RequestTag/a", "prefix", "é", "s3é"]
         {

@@ -45,7 +45,7 @@ impl PolicyError {
 /// The request context, which supplies the values of condition keys.
 pub trait PolicyContext {
     /// The request's values for a condition key. Empty if the key is absent.
-    fn values(&self, fact: &ConditionKey) -> Vec<String>;
+    fn values(&self, key: &ConditionKey) -> Vec<String>;
 
     /// Whether the values of a key are unknown in a hypothetical request. Used by [`Evaluation::assuming`].
     fn is_unknown(&self, _: &ConditionKey) -> bool {

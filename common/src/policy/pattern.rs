@@ -41,16 +41,16 @@ impl Pattern {
 
     /// Parses a pattern with variables, and with wildcards if `wildcards`. The error says what is wrong.
     pub(super) fn parse(text: &str, wildcards: bool) -> Result<Self, String> {
-        let of = |text| if wildcards { Self::plain(text) } else { Self::exact(text) };
+        let parse_part = |text| if wildcards { Self::plain(text) } else { Self::exact(text) };
         let (mut pieces, mut rest) = (Vec::new(), text);
         while let Some((before, after)) = rest.split_once("${") {
-            pieces.extend(of(before).0);
+            pieces.extend(parse_part(before).0);
             let (inside, after) =
                 after.split_once('}').ok_or_else(|| format!("`${{{after}` has no closing bracket"))?;
             pieces.push(variable(inside)?);
             rest = after;
         }
-        pieces.extend(of(rest).0);
+        pieces.extend(parse_part(rest).0);
         Ok(Self(pieces))
     }
 
@@ -110,10 +110,10 @@ impl Pattern {
     /// Converts this resource pattern into a pattern for object keys in `bucket`. `None` if it cannot match any.
     pub(super) fn below(&self, bucket: &str) -> Option<Self> {
         let mut rest = &self.0[..];
-        for wanted in bucket.chars().chain(['/']) {
+        for expected in bucket.chars().chain(['/']) {
             match rest.split_first()? {
                 (Piece::Any, _) => break,
-                (Piece::Char(c), _) if *c != wanted => return None,
+                (Piece::Char(c), _) if *c != expected => return None,
                 (_, tail) => rest = tail,
             }
         }
@@ -217,9 +217,9 @@ mod tests {
     use super::*;
     use crate::policy::{MAX_STEPS, PolicyContext};
 
-    struct Named(&'static str);
+    struct UserContext(&'static str);
 
-    impl PolicyContext for Named {
+    impl PolicyContext for UserContext {
         fn values(&self, key: &ConditionKey) -> Vec<String> {
             if *key == ConditionKey::Username { vec![self.0.to_owned()] } else { Vec::new() }
         }
@@ -227,7 +227,7 @@ mod tests {
 
     #[test]
     fn wildcards() {
-        for (pattern, text, wanted) in [
+        for (pattern, text, expected) in [
             ("", "", true),
             ("", "a", false),
             ("*", "", true),
@@ -243,33 +243,33 @@ mod tests {
             ("A", "a", false),
         ] {
             assert_eq!(
-                Pattern::plain(pattern).matches(text, &Evaluation::new(&Named(""), MAX_STEPS)),
-                wanted,
+                Pattern::plain(pattern).matches(text, &Evaluation::new(&UserContext(""), MAX_STEPS)),
+                expected,
                 "{pattern} {text}"
             );
         }
-        assert!(!Pattern::exact("a*").matches("ab", &Evaluation::new(&Named(""), MAX_STEPS)));
+        assert!(!Pattern::exact("a*").matches("ab", &Evaluation::new(&UserContext(""), MAX_STEPS)));
         let many = "a*".repeat(500);
-        assert!(!Pattern::plain(&many).matches(&"a".repeat(499), &Evaluation::new(&Named(""), MAX_STEPS)));
+        assert!(!Pattern::plain(&many).matches(&"a".repeat(499), &Evaluation::new(&UserContext(""), MAX_STEPS)));
     }
 
     #[test]
     fn variables() {
         let parse = |text| Pattern::parse(text, true);
         let home = parse("home/${aws:username}/*").unwrap();
-        assert!(home.matches("home/anna/a", &Evaluation::new(&Named("anna"), MAX_STEPS)));
-        assert!(!home.matches("home/bert/a", &Evaluation::new(&Named("anna"), MAX_STEPS)));
+        assert!(home.matches("home/anna/a", &Evaluation::new(&UserContext("anna"), MAX_STEPS)));
+        assert!(!home.matches("home/bert/a", &Evaluation::new(&UserContext("anna"), MAX_STEPS)));
         assert!(
-            !home.matches("home/bert/a", &Evaluation::new(&Named("*"), MAX_STEPS)),
+            !home.matches("home/bert/a", &Evaluation::new(&UserContext("*"), MAX_STEPS)),
             "a `*` in a substituted value is literal"
         );
-        assert!(parse("${*}${?}${$}").unwrap().matches("*?$", &Evaluation::new(&Named(""), MAX_STEPS)));
+        assert!(parse("${*}${?}${$}").unwrap().matches("*?$", &Evaluation::new(&UserContext(""), MAX_STEPS)));
         assert!(
-            !parse("a${aws:userid}").unwrap().matches("a", &Evaluation::new(&Named(""), MAX_STEPS)),
+            !parse("a${aws:userid}").unwrap().matches("a", &Evaluation::new(&UserContext(""), MAX_STEPS)),
             "a missing variable is not an empty string"
         );
         assert!(
-            parse("a${aws:userid, 'b c'}").unwrap().matches("ab c", &Evaluation::new(&Named(""), MAX_STEPS))
+            parse("a${aws:userid, 'b c'}").unwrap().matches("ab c", &Evaluation::new(&UserContext(""), MAX_STEPS))
         );
         for (text, error) in [
             ("${aws:username", "`${aws:username` has no closing bracket"),

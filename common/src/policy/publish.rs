@@ -20,14 +20,14 @@ pub fn publish(
 ) -> Result<Option<Value>, serde_json::Error> {
     with_statements(sid, old, name, |arn| {
         let Some((prefix, list)) = publish else { return Vec::new() };
-        let below = format!("{}*", escaped(prefix));
+        let key_pattern = format!("{}*", escaped(prefix));
         let mut statements = vec![json!({
-            "Sid": sid, "Effect": "Allow", "Principal": "*", "Action": "s3:GetObject", "Resource": format!("{arn}/{below}"),
+            "Sid": sid, "Effect": "Allow", "Principal": "*", "Action": "s3:GetObject", "Resource": format!("{arn}/{key_pattern}"),
         })];
         if list {
             let mut statement = json!({"Sid": sid, "Effect": "Allow", "Principal": "*", "Action": "s3:ListBucket", "Resource": arn});
             if !prefix.is_empty() {
-                statement["Condition"] = json!({"StringLike": {"s3:prefix": below}});
+                statement["Condition"] = json!({"StringLike": {"s3:prefix": key_pattern}});
             }
             statements.push(statement);
         }
@@ -56,10 +56,10 @@ pub fn set_create_only(
             }
             statement
         };
-        let prepares = json!({"Bool": {"s3:ObjectCreationOperation": "false"}});
+        let non_creating_write = json!({"Bool": {"s3:ObjectCreationOperation": "false"}});
         vec![
             statement(json!("s3:PutObject"), json!({"StringEquals": {"s3:if-none-match": "*"}})),
-            statement(json!("s3:PutObject"), prepares),
+            statement(json!("s3:PutObject"), non_creating_write),
             statement(json!(["s3:ListMultipartUploadParts", "s3:AbortMultipartUpload"]), Value::Null),
         ]
     })
@@ -118,8 +118,8 @@ mod tests {
     struct FixedContext(&'static [(ConditionKey, &'static str)]);
 
     impl PolicyContext for FixedContext {
-        fn values(&self, fact: &ConditionKey) -> Vec<String> {
-            self.0.iter().filter(|(known, _)| known == fact).map(|(_, value)| (*value).to_owned()).collect()
+        fn values(&self, key: &ConditionKey) -> Vec<String> {
+            self.0.iter().filter(|(known, _)| known == key).map(|(_, value)| (*value).to_owned()).collect()
         }
     }
 
@@ -151,12 +151,12 @@ mod tests {
     #[test]
     fn create_only_allows_new_objects_and_parts_but_not_overwrites() {
         let evaluate = |policy: &BucketPolicy, key, action, entries: &'static [(ConditionKey, &str)]| {
-            let facts = FixedContext(entries);
-            policy.read().unwrap().decide(&PolicyQuery { key: Some(key), action, object: Some("a") }, &facts)
+            let context = FixedContext(entries);
+            policy.read().unwrap().decide(&PolicyQuery { key: Some(key), action, object: Some("a") }, &context)
         };
         const NEW: &[(ConditionKey, &str)] =
             &[(ConditionKey::Header("if-none-match"), "*"), (ConditionKey::ObjectCreationOperation, "true")];
-        const OVER: &[(ConditionKey, &str)] = &[(ConditionKey::ObjectCreationOperation, "true")];
+        const OVERWRITE: &[(ConditionKey, &str)] = &[(ConditionKey::ObjectCreationOperation, "true")];
         const PART: &[(ConditionKey, &str)] = &[(ConditionKey::ObjectCreationOperation, "false")];
         let one = set_create_only("GK1", None, "drop", true).unwrap().unwrap();
         let both = set_create_only("GK2", Some(&one), "drop", true).unwrap().unwrap();
@@ -165,7 +165,7 @@ mod tests {
         for key in ["GK1", "GK2"] {
             assert_eq!(evaluate(&policy, key, "s3:PutObject", NEW), Verdict::Allowed);
             assert_eq!(evaluate(&policy, key, "s3:PutObject", PART), Verdict::Allowed);
-            assert_eq!(evaluate(&policy, key, "s3:PutObject", OVER), Verdict::NoMatch);
+            assert_eq!(evaluate(&policy, key, "s3:PutObject", OVERWRITE), Verdict::NoMatch);
             assert_eq!(evaluate(&policy, key, "s3:DeleteObject", NEW), Verdict::NoMatch);
         }
         assert_eq!(evaluate(&policy, "GK3", "s3:PutObject", NEW), Verdict::NoMatch);
@@ -177,10 +177,10 @@ mod tests {
     #[test]
     fn a_byte_order_mark_is_ignored() {
         let plain = set_create_only("GK1", None, "drop", true).unwrap().unwrap();
-        let marked = json!({"Bucket": "drop", "Policy": format!("\u{feff}{}", read(&plain).policy)});
-        read(&marked);
-        assert_eq!(creators(&marked), creators(&plain));
+        let with_bom = json!({"Bucket": "drop", "Policy": format!("\u{feff}{}", read(&plain).policy)});
+        read(&with_bom);
+        assert_eq!(creators(&with_bom), creators(&plain));
         let published = |old: &Value| publish(PUBLISHED, Some(old), "drop", Some(("", false))).unwrap();
-        assert_eq!(published(&marked), published(&plain));
+        assert_eq!(published(&with_bom), published(&plain));
     }
 }

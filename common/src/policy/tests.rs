@@ -5,11 +5,11 @@ use super::*;
 const ANNA: &str = "HK0123456789abcdef01234567";
 
 /// A request context: the source address, whether TLS is used, and the listing prefix.
-struct From<'a>(&'a str, bool, Option<&'a str>);
+struct RequestContext<'a>(&'a str, bool, Option<&'a str>);
 
-impl PolicyContext for From<'_> {
-    fn values(&self, fact: &ConditionKey) -> Vec<String> {
-        match fact {
+impl PolicyContext for RequestContext<'_> {
+    fn values(&self, key: &ConditionKey) -> Vec<String> {
+        match key {
             ConditionKey::SourceIp => vec![self.0.to_owned()],
             ConditionKey::SecureTransport => vec![self.1.to_string()],
             ConditionKey::Prefix => self.2.map(str::to_owned).into_iter().collect(),
@@ -19,7 +19,7 @@ impl PolicyContext for From<'_> {
     }
 }
 
-const HOME: From<'static> = From("192.0.2.7", true, None);
+const DEFAULT_CONTEXT: RequestContext<'static> = RequestContext("192.0.2.7", true, None);
 
 fn policy(statements: &str) -> Policy {
     let text = format!(r#"{{"Version": "2012-10-17", "Statement": {statements}}}"#);
@@ -27,7 +27,7 @@ fn policy(statements: &str) -> Policy {
 }
 
 fn decide(policy: &Policy, key: Option<&str>, action: &str, object: Option<&str>) -> Verdict {
-    policy.decide(&PolicyQuery { key, action, object }, &HOME)
+    policy.decide(&PolicyQuery { key, action, object }, &DEFAULT_CONTEXT)
 }
 
 #[test]
@@ -64,7 +64,7 @@ fn explicit_deny_overrides_any_allow() {
     assert_eq!(decide(&policy, Some(ANNA), "s3:GetObject", Some("2026/a")), Verdict::Allowed);
     assert_eq!(decide(&policy, None, "s3:GetObject", Some("2025/a")), Verdict::NoMatch);
     let query = PolicyQuery { key: Some(ANNA), action: "s3:GetObject", object: Some("2025/a") };
-    assert_eq!(policy.decide(&query, &From("192.0.2.7", false, None)), Verdict::Denied);
+    assert_eq!(policy.decide(&query, &RequestContext("192.0.2.7", false, None)), Verdict::Denied);
     assert!(!policy.is_public());
     assert_eq!(policy.keys().collect::<Vec<_>>(), [ANNA]);
 }
@@ -80,13 +80,13 @@ fn conditions_and_variables_use_the_request_context() {
              "Condition": {"IpAddress": {"aws:SourceIp": "192.0.2.0/24"}}}]"#,
     );
     let list = PolicyQuery { key: None, action: "s3:ListBucket", object: None };
-    for (from, wanted) in [
-        (From("192.0.2.7", true, Some("home/anna/a")), Verdict::Allowed),
-        (From("192.0.2.7", true, Some("home/bert/a")), Verdict::NoMatch),
-        (From("192.0.3.7", true, Some("home/anna/a")), Verdict::NoMatch),
-        (From("192.0.2.7", true, None), Verdict::NoMatch),
+    for (context, expected) in [
+        (RequestContext("192.0.2.7", true, Some("home/anna/a")), Verdict::Allowed),
+        (RequestContext("192.0.2.7", true, Some("home/bert/a")), Verdict::NoMatch),
+        (RequestContext("192.0.3.7", true, Some("home/anna/a")), Verdict::NoMatch),
+        (RequestContext("192.0.2.7", true, None), Verdict::NoMatch),
     ] {
-        assert_eq!(policy.decide(&list, &from), wanted, "{:?}", from.2);
+        assert_eq!(policy.decide(&list, &context), expected, "{:?}", context.2);
     }
     assert_eq!(decide(&policy, None, "s3:PutObject", Some("home/anna/a")), Verdict::Allowed);
     assert_eq!(decide(&policy, None, "s3:PutObject", Some("home/bert/a")), Verdict::NoMatch);
@@ -138,8 +138,8 @@ fn ambiguous_or_invalid_policies_are_rejected_with_their_path() {
     ];
     for (part, error) in in_statement {
         let name = part.split(':').next().unwrap();
-        let kept: Vec<&str> = good.split(", ").filter(|other| !other.starts_with(name)).collect();
-        let text = format!(r#"{{"Version": "2012-10-17", "Statement": [{{{}, {part}}}]}}"#, kept.join(", "));
+        let other_fields: Vec<&str> = good.split(", ").filter(|other| !other.starts_with(name)).collect();
+        let text = format!(r#"{{"Version": "2012-10-17", "Statement": [{{{}, {part}}}]}}"#, other_fields.join(", "));
         let found = Policy::parse(text.as_bytes(), "photos").unwrap_err().to_string();
         assert!(found.contains(error), "{part}: {found}");
     }
@@ -197,14 +197,14 @@ fn session_policy_restricts_the_caller() {
 struct ListContext;
 
 impl PolicyContext for ListContext {
-    fn values(&self, fact: &ConditionKey) -> Vec<String> {
-        if *fact == ConditionKey::Prefix { vec!["t1/x".into()] } else { Vec::new() }
+    fn values(&self, key: &ConditionKey) -> Vec<String> {
+        if *key == ConditionKey::Prefix { vec!["t1/x".into()] } else { Vec::new() }
     }
 }
 
 #[test]
 fn k2v_is_denied_with_the_nearest_s3_action_and_allowed_only_by_name() {
-    for (effect, actions, resource, action, wanted) in [
+    for (effect, actions, resource, action, expected) in [
         ("Deny", r#""Action": "s3:*""#, "photos/*", "k2v:ReadItem", Verdict::Denied),
         ("Deny", r#""Action": "s3:DeleteObject""#, "photos/*", "k2v:DeleteBatch", Verdict::Denied),
         ("Deny", r#""Action": "s3:DeleteObject""#, "photos/*", "k2v:ReadItem", Verdict::NoMatch),
@@ -218,7 +218,7 @@ fn k2v_is_denied_with_the_nearest_s3_action_and_allowed_only_by_name() {
         let statement = format!(
             r#"{{"Effect": "{effect}", "Principal": "*", {actions}, "Resource": "arn:aws:s3:::{resource}"}}"#
         );
-        assert_eq!(decide(&policy(&statement), Some(ANNA), action, None), wanted, "{statement} {action}");
+        assert_eq!(decide(&policy(&statement), Some(ANNA), action, None), expected, "{statement} {action}");
     }
 }
 
@@ -240,8 +240,8 @@ fn the_account_as_principal_denies_every_key_and_allows_none() {
 struct LongHeaders(std::cell::Cell<usize>);
 
 impl PolicyContext for LongHeaders {
-    fn values(&self, fact: &ConditionKey) -> Vec<String> {
-        let len = if *fact == ConditionKey::Referer { 8000 } else { 16_000 };
+    fn values(&self, key: &ConditionKey) -> Vec<String> {
+        let len = if *key == ConditionKey::Referer { 8000 } else { 16_000 };
         self.0.set(self.0.get() + len);
         vec!["a".repeat(len)]
     }

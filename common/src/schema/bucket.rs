@@ -64,8 +64,8 @@ impl Row for BucketRow {
 
     fn merge(&mut self, other: &Self) {
         // These fields are authenticated together, so all of them are taken from one side.
-        let fixed = |row: &Self| (row.deleted, row.tag, row.created_ms, row.index_shards);
-        (self.deleted, self.tag, self.created_ms, self.index_shards) = fixed(self).max(fixed(other));
+        let authenticated_fields = |row: &Self| (row.deleted, row.tag, row.created_ms, row.index_shards);
+        (self.deleted, self.tag, self.created_ms, self.index_shards) = authenticated_fields(self).max(authenticated_fields(other));
         Crdt::merge(&mut self.aliases, &other.aliases);
         self.monotonic_reads.merge(&other.monotonic_reads);
         self.quotas.merge(&other.quotas);
@@ -133,7 +133,7 @@ mod tests {
     const OLDEST: &str =
         "01 95 c4 10 01 01 01 01 01 01 01 01 01 01 01 01 01 01 01 01 07 04 c2 81 a1 6e 92 92 05 06 c3";
     const OLD: &str = "01 96 c4 10 01 01 01 01 01 01 01 01 01 01 01 01 01 01 01 01 07 04 c2 81 a1 6e 92 92 05 06 c3 92 92 08 09 c3";
-    const NOW: &str = "01 97 c4 10 01 01 01 01 01 01 01 01 01 01 01 01 01 01 01 01 07 04 c2 81 a1 6e 92 92 05 06 c3 92 92 08 09 c3 92 92 0a 0b 92 cd 01 00 c0";
+    const CURRENT: &str = "01 97 c4 10 01 01 01 01 01 01 01 01 01 01 01 01 01 01 01 01 07 04 c2 81 a1 6e 92 92 05 06 c3 92 92 08 09 c3 92 92 0a 0b 92 cd 01 00 c0";
 
     fn row(monotonic_reads: Lww<bool>, quotas: Lww<Quotas>) -> BucketRow {
         let alias = Lww::new(Stamp { micros: 5, writer: 6 }, true);
@@ -160,8 +160,8 @@ mod tests {
         assert_eq!(read(OLDEST), row(Lww::default(), Lww::default()));
         assert_eq!(read(OLD), row(monotonic.clone(), Lww::default()));
         let quotas = Quotas { max_bytes: Some(256), max_objects: None };
-        let now = row(monotonic, Lww::new(Stamp { micros: 10, writer: 11 }, quotas));
-        assert_eq!(codec::encode(&now), bytes(NOW));
-        assert_eq!(read(NOW), now);
+        let current = row(monotonic, Lww::new(Stamp { micros: 10, writer: 11 }, quotas));
+        assert_eq!(codec::encode(&current), bytes(CURRENT));
+        assert_eq!(read(CURRENT), current);
     }
 }

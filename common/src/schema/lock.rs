@@ -59,7 +59,7 @@ mod tests {
 
     #[test]
     fn a_lock_protects_until_it_expires_or_is_bypassed() {
-        for (lock, now_ms, bypass, is_kept) in [
+        for (lock, now_ms, bypass, is_protected) in [
             (lock(Governance, 10), 9, false, true),
             (lock(Governance, 10), 9, true, false),
             (lock(Governance, 10), 10, false, false),
@@ -68,7 +68,7 @@ mod tests {
             (Lock { legal_hold: Some(true), retention: None }, 0, true, true),
             (Lock { legal_hold: Some(false), retention: None }, 0, false, false),
         ] {
-            assert_eq!(lock.protection(now_ms, bypass).is_some(), is_kept, "{lock:?} {now_ms} {bypass}");
+            assert_eq!(lock.protection(now_ms, bypass).is_some(), is_protected, "{lock:?} {now_ms} {bypass}");
         }
     }
 

@@ -8,7 +8,7 @@ use crate::id::{BucketId, UploadId, VersionId};
 use crate::schema::VersionExtension;
 use proptest::prelude::*;
 
-fn law<R: Row + std::fmt::Debug>(a: &R, b: &R, c: &R) {
+fn check_merge_laws<R: Row + std::fmt::Debug>(a: &R, b: &R, c: &R) {
     let merged = |x: &R, y: &R| {
         let mut out = x.clone();
         out.merge(y);
@@ -19,11 +19,11 @@ fn law<R: Row + std::fmt::Debug>(a: &R, b: &R, c: &R) {
     assert_eq!(merged(&merged(a, b), c), merged(a, &merged(b, c)), "associative");
     for row in [a, b, c] {
         assert_eq!(&codec::decode::<R>(&codec::encode(row)).unwrap(), row);
-        let mut short = row.clone();
-        if let Some(detail) = short.detach() {
-            short.attach(&detail).unwrap();
+        let mut detached = row.clone();
+        if let Some(detail) = detached.detach() {
+            detached.attach(&detail).unwrap();
         }
-        assert_eq!(&short, row, "detach and attach are inverse");
+        assert_eq!(&detached, row, "detach and attach are inverse");
     }
 }
 
@@ -207,11 +207,11 @@ proptest! {
         p in [part(), part(), part()],
         b in [block_ref(), block_ref(), block_ref()],
     ) {
-        law(&o[0], &o[1], &o[2]);
-        law(&m[0], &m[1], &m[2]);
-        law(&u[0], &u[1], &u[2]);
-        law(&p[0], &p[1], &p[2]);
-        law(&b[0], &b[1], &b[2]);
+        check_merge_laws(&o[0], &o[1], &o[2]);
+        check_merge_laws(&m[0], &m[1], &m[2]);
+        check_merge_laws(&u[0], &u[1], &u[2]);
+        check_merge_laws(&p[0], &p[1], &p[2]);
+        check_merge_laws(&b[0], &b[1], &b[2]);
     }
 
     #[test]
@@ -222,11 +222,11 @@ proptest! {
         s in [settings(), settings(), settings()],
         t in [admin_token(), admin_token(), admin_token()],
     ) {
-        law(&t[0], &t[1], &t[2]);
-        law(&a[0], &a[1], &a[2]);
-        law(&b[0], &b[1], &b[2]);
-        law(&k[0], &k[1], &k[2]);
-        law(&s[0], &s[1], &s[2]);
+        check_merge_laws(&t[0], &t[1], &t[2]);
+        check_merge_laws(&a[0], &a[1], &a[2]);
+        check_merge_laws(&b[0], &b[1], &b[2]);
+        check_merge_laws(&k[0], &k[1], &k[2]);
+        check_merge_laws(&s[0], &s[1], &s[2]);
     }
 
     #[test]

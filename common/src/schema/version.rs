@@ -1,68 +1,68 @@
 //! Object versions: their ids, and the rows that store them.
 //!
 //! The row in [`Slot::Null`] holds the current object, which requests without a version id read. In a versioned bucket each version also
-//! has its own row, sorted after that one and newest first; such a version is called *kept*. Every node that stores the current row derives
+//! has its own row, sorted after that one and newest first; such a version is called *retained*. Every node that stores the current row derives
 //! the version's row from it in the same transaction. Replacing an object therefore moves nothing, and versioning adds no work to a read
 //! of the current object.
 //!
-//! A version id encodes whether the version is kept, and in which slot. Block references hold only the id, and that is enough to find the
-//! row that decides whether a reference is live. The id of a kept version contains the stamp of its write, so ids sort in write order.
+//! A version id encodes whether the version is retained, and in which slot. Block references hold only the id, and that is enough to find the
+//! row that decides whether a reference is live. The id of a retained version contains the stamp of its write, so ids sort in write order.
 
 use super::{ObjectRow, ObjectVersion, Slot};
 use crate::id::VersionId;
 use crate::stamp::Stamp;
 use std::cmp::Reverse;
 
-/// The prefix of the ids of kept versions. Other ids are random, so one in four billion has it by chance. That is harmless as long
-/// as the id alone is not taken as proof that a version is kept ([`ObjectRow::has_version_row`]).
-const KEPT: [u8; 4] = [0xff, b'v', b'e', b'r'];
+/// The prefix of the ids of retained versions. Other ids are random, so one in four billion has it by chance. That is harmless as long
+/// as the id alone is not taken as proof that a version is retained ([`ObjectRow::has_version_row`]).
+const VERSIONED_PREFIX: [u8; 4] = [0xff, b'v', b'e', b'r'];
 /// The prefix for the `null` version while it is noncurrent.
-const KEPT_NULL: [u8; 4] = [0xff, b'n', b'u', b'l'];
+const NULL_PREFIX: [u8; 4] = [0xff, b'n', b'u', b'l'];
 /// Bytes of the time, in microseconds: enough for 2,000 years.
-const TIME: usize = 7;
+const TIME_BYTES: usize = 7;
 
 /// Bytes of the writer's number that fit into an id.
-const WRITER: usize = 12 - TIME;
+const WRITER_BYTES: usize = 12 - TIME_BYTES;
 
-fn id_of(mark: [u8; 4], created_at: Stamp) -> VersionId {
+fn id_of(prefix: [u8; 4], created_at: Stamp) -> VersionId {
     let mut id = [0; 16];
-    id[..4].copy_from_slice(&mark);
-    id[4..4 + TIME].copy_from_slice(&created_at.micros.to_be_bytes()[8 - TIME..]);
-    id[4 + TIME..].copy_from_slice(&created_at.writer.to_be_bytes()[..WRITER]);
+    id[..4].copy_from_slice(&prefix);
+    id[4..4 + TIME_BYTES].copy_from_slice(&created_at.micros.to_be_bytes()[8 - TIME_BYTES..]);
+    id[4 + TIME_BYTES..].copy_from_slice(&created_at.writer.to_be_bytes()[..WRITER_BYTES]);
     VersionId(id)
 }
 
 impl VersionId {
-    /// The id of a kept version that is written with this stamp or soon after.
+    /// The id of a retained version that is written with this stamp or soon after.
     pub fn kept(created_at: Stamp) -> Self {
-        id_of(KEPT, created_at)
+        id_of(VERSIONED_PREFIX, created_at)
     }
 
     /// As [`VersionId::kept`], for the `null` version.
     pub fn kept_null(created_at: Stamp) -> Self {
-        id_of(KEPT_NULL, created_at)
+        id_of(NULL_PREFIX, created_at)
     }
 
-    /// The stamp in the id of a kept version, with the writer truncated. `None` for other ids.
+    /// The stamp in the id of a retained version, with the writer truncated. `None` for other ids.
     pub fn created_at(self) -> Option<Stamp> {
         let micros = self.created_micros()?;
-        let writer = self.0[4 + TIME..].iter().fold(0, |writer, byte| writer << 8 | u64::from(*byte));
-        Some(Stamp { micros, writer: writer << (64 - 8 * WRITER) })
+        let writer = self.0[4 + TIME_BYTES..].iter().fold(0, |writer, byte| writer << 8 | u64::from(*byte));
+        Some(Stamp { micros, writer: writer << (64 - 8 * WRITER_BYTES) })
     }
 
     /// Whether clients know the version by this id, and not as `null`.
     pub fn is_versioned(self) -> bool {
-        self.0.starts_with(&KEPT)
+        self.0.starts_with(&VERSIONED_PREFIX)
     }
 
-    /// When a kept version was written, in microseconds. `None` for other ids.
+    /// When a retained version was written, in microseconds. `None` for other ids.
     pub fn created_micros(self) -> Option<u64> {
-        let is_kept = self.is_versioned() || self.0.starts_with(&KEPT_NULL);
-        let time = is_kept.then_some(&self.0[4..4 + TIME])?;
+        let is_retained = self.is_versioned() || self.0.starts_with(&NULL_PREFIX);
+        let time = is_retained.then_some(&self.0[4..4 + TIME_BYTES])?;
         Some(time.iter().fold(0, |micros, byte| micros << 8 | u64::from(*byte)))
     }
 
-    /// The slot of a kept version's row. `None` if the version exists only in the current row.
+    /// The slot of a retained version's row. `None` if the version exists only in the current row.
     pub fn slot(self) -> Option<Slot> {
         let stamp = self.created_at()?;
         Some(if self.is_versioned() { Slot::Named { stamp, version: self } } else { Slot::KEPT_NULL })
@@ -70,7 +70,7 @@ impl VersionId {
 }
 
 impl Slot {
-    /// The slot of the kept `null` version. It sorts after all others.
+    /// The slot of the retained `null` version. It sorts after all others.
     pub const KEPT_NULL: Self = Self::Named { stamp: Stamp::ZERO, version: VersionId([0; 16]) };
 }
 
@@ -82,7 +82,7 @@ impl ObjectVersion {
 }
 
 impl ObjectRow {
-    /// Derives the version's own row from a current row. `None` if this row is not current or the version is not kept.
+    /// Derives the version's own row from a current row. `None` if this row is not current or the version is not retained.
     pub fn kept(&self) -> Option<Self> {
         let slot = self.live().filter(|_| self.is_current())?.id.slot()?;
         Some(Self { slot, ..self.clone() })
@@ -93,7 +93,7 @@ impl ObjectRow {
         self.is_current() && self.live().is_some_and(|version| version.id.slot().is_some())
     }
 
-    /// Reduces the rows of one key to one row for each version: the current version, then the others from newest to oldest. A kept version
+    /// Reduces the rows of one key to one row for each version: the current version, then the others from newest to oldest. A retained version
     /// is represented by its own row.
     pub fn history(mut rows: Vec<Self>) -> Vec<Self> {
         let id_of = |row: &Self| row.live().map(|version| version.id);

@@ -8,7 +8,7 @@ use crate::k2v::sealed_value;
 use crate::limits::{MAX_INLINE, MAX_K2V_VALUE, MAX_SETTING};
 use crate::sample::Golden;
 use crate::schema::{ObjectData, StorageClass, UploadState};
-use examples::{BUCKET, Example, MARK, OTHER_BUCKET, at, item, object, version_mut};
+use examples::{BUCKET, Example, CANARY, OTHER_BUCKET, at, item, object, version_mut};
 
 /// The two test generations differ in both bytes, so that the merge tests detect a wrong byte order.
 const OLD: Generation = 255;
@@ -67,8 +67,8 @@ fn rejection<R: Example>(change: impl FnOnce(&mut R)) -> Option<Rejection> {
     opened(&keys(NEW, NEW), &row).err()
 }
 
-fn has_mark(row: &impl Row) -> bool {
-    codec::encode(row).windows(MARK.len()).any(|window| window == MARK.as_bytes())
+fn contains_canary(row: &impl Row) -> bool {
+    codec::encode(row).windows(CANARY.len()).any(|window| window == CANARY.as_bytes())
 }
 
 #[test]
@@ -108,12 +108,12 @@ fn the_storage_class_is_readable_and_authenticated() {
 }
 
 #[test]
-fn a_sealed_row_contains_no_marked_plaintext() {
+fn a_sealed_row_does_not_contain_the_canary() {
     fn check<R: Example>() {
         let is_public = [TableId::Bucket, TableId::Alias, TableId::AdminToken].contains(&R::TABLE);
-        assert_eq!(R::states().iter().any(has_mark), !is_public, "{}", R::NAME);
+        assert_eq!(R::states().iter().any(contains_canary), !is_public, "{}", R::NAME);
         for row in R::states() {
-            assert!(!has_mark(&sealed(&row, NEW)), "{row:?}");
+            assert!(!contains_canary(&sealed(&row, NEW)), "{row:?}");
         }
     }
     for_each_kind!(check());
@@ -171,15 +171,15 @@ fn a_genuine_row_is_rejected_in_answer_to_a_request_for_another() {
         let (keys, row) = (keys(NEW, NEW), genuine::<R>());
         let (partition_key, sort_key) = (row.partition_key(), row.sort_key());
         let (before, after) = (&sort_key[..sort_key.len() - 1], [&sort_key[..], &[0]].concat());
-        let asked = Requested::row(R::TABLE, &partition_key, &sort_key);
+        let exact = Requested::row(R::TABLE, &partition_key, &sort_key);
         for (requested, is_included) in [
-            (asked, true),
-            (Requested { partition_key: Some(&partition_key[1..]), ..asked }, false),
-            (Requested { from: before, ..asked }, false),
-            (Requested { to: End::Before(&after), ..asked }, true),
-            (Requested { from: before, to: End::Before(&sort_key), ..asked }, false),
-            (Requested { from: before, to: End::Unbounded, ..asked }, true),
-            (Requested { from: &after, to: End::Unbounded, ..asked }, false),
+            (exact, true),
+            (Requested { partition_key: Some(&partition_key[1..]), ..exact }, false),
+            (Requested { from: before, ..exact }, false),
+            (Requested { to: End::Before(&after), ..exact }, true),
+            (Requested { from: before, to: End::Before(&sort_key), ..exact }, false),
+            (Requested { from: before, to: End::Unbounded, ..exact }, true),
+            (Requested { from: &after, to: End::Unbounded, ..exact }, false),
         ] {
             let rejection = open_as::<R>(&keys, &requested, codec::encode(&row)).err();
             assert_eq!(rejection, (!is_included).then_some(Rejection::Misplaced), "{requested:?}");
@@ -212,7 +212,7 @@ fn a_detail_belongs_to_one_version_of_one_key() {
     let with_detail_of = |mut donor: ObjectRow| {
         rejection(|row: &mut ObjectRow| version_mut(row).detail = version_mut(&mut donor).detail.take())
     };
-    let (first, second) = (ObjectRow::states().remove(0), object(2, 6, ObjectData::Inline(MARK.into())));
+    let (first, second) = (ObjectRow::states().remove(0), object(2, 6, ObjectData::Inline(CANARY.into())));
     assert_eq!(with_detail_of(sealed(&first, NEW)), None);
     for donor in [
         second,
@@ -253,8 +253,8 @@ fn a_register_belongs_to_one_field_of_one_row() {
 fn a_row_still_opens_after_a_node_has_restamped_it_or_derived_its_version() {
     assert_eq!(rejection(|row: &mut ObjectRow| row.stamp = at(9)), None);
     assert_eq!(rejection(|row: &mut AliasRow| row.target.stamp = at(9)), None);
-    let kept = opened(&keys(NEW, NEW), &genuine::<ObjectRow>().kept().unwrap());
-    assert_eq!(kept, Ok(ObjectRow::states()[0].kept().unwrap()));
+    let version_row = opened(&keys(NEW, NEW), &genuine::<ObjectRow>().kept().unwrap());
+    assert_eq!(version_row, Ok(ObjectRow::states()[0].kept().unwrap()));
 }
 
 #[test]
@@ -269,7 +269,7 @@ fn a_listing_opens_without_the_detail() {
 
 #[test]
 fn nodes_still_see_locks_markers_blocks_and_the_sizes_of_items() {
-    let seen = |row: &ObjectRow| {
+    let visible_fields = |row: &ObjectRow| {
         let version = row.live()?;
         let detail = version.detail.as_ref()?;
         let blocks: Vec<_> = match &detail.data {
@@ -283,7 +283,7 @@ fn nodes_still_see_locks_markers_blocks_and_the_sizes_of_items() {
     let mut to_convert = Vec::new();
     for row in ObjectRow::states() {
         let stored = sealed(&row, NEW);
-        assert_eq!(seen(&stored), seen(&row));
+        assert_eq!(visible_fields(&stored), visible_fields(&row));
         to_convert
             .extend(stored.live().filter(|version| version.extension.has_plain_blocks).map(|_| row.stamp));
     }
@@ -323,8 +323,8 @@ fn a_client_value_that_begins_with_the_marker_reads_back() {
 
 /// Every example in plaintext and sealed under two key generations, each paired with its plaintext row.
 fn mixed_generations<R: Example>() -> Vec<(R, R)> {
-    let forms = |row: R| [PLAINTEXT, OLD, NEW].map(|generation| (sealed(&row, generation), row.clone()));
-    R::states().into_iter().flat_map(forms).collect()
+    let encodings = |row: R| [PLAINTEXT, OLD, NEW].map(|generation| (sealed(&row, generation), row.clone()));
+    R::states().into_iter().flat_map(encodings).collect()
 }
 
 #[test]
@@ -362,7 +362,7 @@ fn a_merged_row_opens_to_the_merge_of_the_open_rows() {
 }
 
 #[test]
-fn a_resealed_row_replaces_every_older_form_at_the_same_stamp() {
+fn a_resealed_row_replaces_every_older_generation_at_the_same_stamp() {
     fn check<R: Example>() {
         let (retired, rows) = (keys(NEW, NEW), mixed_generations::<R>());
         for (a, open_a) in &rows {

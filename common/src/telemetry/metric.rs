@@ -518,11 +518,11 @@ pub struct CommitMetrics {
 
 impl CommitMetrics {
     pub fn new(m: &Metrics) -> Result<Self, MetricError> {
-        let counted = |name: &str, help: &str| m.int_counter(name, help).map(MirroredCounter);
+        let mirrored = |name: &str, help: &str| m.int_counter(name, help).map(MirroredCounter);
         Ok(Self {
-            writes: counted("hayloft_commit_writes_total", "Metadata writes")?,
-            batches: counted("hayloft_commit_batches_total", "Group commits of metadata writes")?,
-            failed: counted("hayloft_commit_failed_total", "Metadata writes that failed")?,
+            writes: mirrored("hayloft_commit_writes_total", "Metadata writes")?,
+            batches: mirrored("hayloft_commit_batches_total", "Group commits of metadata writes")?,
+            failed: mirrored("hayloft_commit_failed_total", "Metadata writes that failed")?,
         })
     }
 }

@@ -54,14 +54,14 @@ pub enum TelemetryError {
 #[derive(Debug)]
 pub struct Telemetry {
     provider: Option<SdkTracerProvider>,
-    lines: LogLines,
+    lines: LogFilterHandle,
 }
 
 /// A handle for changing this process's log filter.
 #[derive(Debug, Clone)]
-pub struct LogLines(reload::Handle<EnvFilter, Registry>);
+pub struct LogFilterHandle(reload::Handle<EnvFilter, Registry>);
 
-impl LogLines {
+impl LogFilterHandle {
     /// Applies a new log level. `RUST_LOG` still takes precedence.
     pub fn change(&self, log: &LogConfig) -> Result<(), TelemetryError> {
         self.0.reload(log_filter(log, std::env::var("RUST_LOG").ok())?)?;
@@ -72,7 +72,7 @@ impl LogLines {
 
 impl Telemetry {
     /// Returns a handle for changing the log level at runtime.
-    pub fn log_lines(&self) -> LogLines {
+    pub fn log_lines(&self) -> LogFilterHandle {
         self.lines.clone()
     }
 
@@ -125,7 +125,7 @@ pub fn init(log: &LogConfig, trace: &TraceConfig, service: &str) -> Result<Telem
     }
     set_global_default(Registry::default().with(lines.with_filter(filter)).with(spans))?;
     libraries::connect();
-    Ok(Telemetry { provider, lines: LogLines(handle) })
+    Ok(Telemetry { provider, lines: LogFilterHandle(handle) })
 }
 
 /// Exports spans in batches over HTTP, from a task on this runtime.

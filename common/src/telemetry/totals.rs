@@ -69,8 +69,8 @@ impl ApiMetrics {
         let sum = |counters: &prometheus::IntCounterVec, name: &str, prefix: &str| -> u64 {
             let families = counters.collect();
             let series = families.iter().flat_map(|family| family.get_metric().iter());
-            let wanted = series.filter(|metric| label(metric, name).starts_with(prefix));
-            wanted.map(|metric| metric.get_counter().get_value() as u64).sum()
+            let matching = series.filter(|metric| label(metric, name).starts_with(prefix));
+            matching.map(|metric| metric.get_counter().get_value() as u64).sum()
         };
         let mut latency = vec![0; SECONDS.len() + 1];
         for metric in self.duration.collect().iter().flat_map(|family| family.get_metric().iter()) {

@@ -49,14 +49,14 @@ impl Report {
     }
 
     /// Sets the progress of the current round.
-    pub fn progress(&self, done: u64, all: u64) {
-        self.0.lock().progress = Some((done, all));
+    pub fn progress(&self, done: u64, total: u64) {
+        self.0.lock().progress = Some((done, total));
     }
 
-    /// Resets the progress for a round that starts at `now`. `all` is the round's total amount of work.
-    pub fn begin(&self, now: Duration, all: u64) {
+    /// Resets the progress for a round that starts at `now`. `total` is the round's total amount of work.
+    pub fn begin(&self, now: Duration, total: u64) {
         let mut status = self.0.lock();
-        status.progress = Some((0, all));
+        status.progress = Some((0, total));
         status.round_began = Some(now);
     }
 
@@ -106,8 +106,8 @@ impl Slot {
         self.tranquility.load(Ordering::Relaxed)
     }
 
-    pub fn set_tranquility(&self, times: u32) {
-        self.tranquility.store(times.min(MAX_TRANQUILITY), Ordering::Relaxed);
+    pub fn set_tranquility(&self, tranquility: u32) {
+        self.tranquility.store(tranquility.min(MAX_TRANQUILITY), Ordering::Relaxed);
         self.wake.notify_one();
     }
 

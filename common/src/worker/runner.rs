@@ -89,14 +89,14 @@ pub fn run<H: Host, W: Worker<H>>(host: Arc<H>, worker: W) -> impl Future<Output
             while !host.is_ready() {
                 sleep(READY_POLL_INTERVAL).await;
             }
-            let (began, wakeup) = (env.now(), worker.wakeup(&host));
+            let (started, wakeup) = (env.now(), worker.wakeup(&host));
             slot.report.set_busy(true);
             let result = worker.step(&host, &slot.report).await.map_err(|error| error.to_string());
             match record(&slot, env, result, W::BACK_OFF) {
                 Next::After(pause) => wait(&slot, pause, wakeup).await,
                 Next::Again => {
                     let tranquility = if host.is_in_use() { slot.tranquility() } else { 0 };
-                    let pause = DutyCycle::new(1, tranquility).pause_after(env.now().saturating_sub(began));
+                    let pause = DutyCycle::new(1, tranquility).pause_after(env.now().saturating_sub(started));
                     if pause.is_zero() {
                         // A worker that never waits must not starve other tasks.
                         tokio::task::yield_now().await;
@@ -174,14 +174,14 @@ mod tests {
             if steps.len() == 3 {
                 host.changed.notify_waiters();
             }
-            if steps.len() < 3 { Err("no luck") } else { Ok(Next::After(Duration::from_mins(1))) }
+            if steps.len() < 3 { Err("injected failure") } else { Ok(Next::After(Duration::from_mins(1))) }
         }
     }
 
     #[tokio::test(start_paused = true)]
     async fn errors_back_off_and_a_wakeup_during_a_step_is_not_lost() {
         let (workers, changed, steps) = Default::default();
-        let (host, began) = (Arc::new(Daemon { env: Env::real(), workers, changed, steps }), Instant::now());
+        let (host, started) = (Arc::new(Daemon { env: Env::real(), workers, changed, steps }), Instant::now());
         start(&host, Flaky);
         let errors = || {
             host.workers.get("flaky").map(|slot| slot.report.status()).map(|s| (s.errors, s.errors_in_a_row))
@@ -191,7 +191,7 @@ mod tests {
         sleep(Duration::from_secs(90)).await;
         assert_eq!(errors(), Some((2, 0)));
         assert_eq!(
-            host.steps.lock().iter().map(|at| (*at - began).as_secs()).collect::<Vec<_>>(),
+            host.steps.lock().iter().map(|at| (*at - started).as_secs()).collect::<Vec<_>>(),
             [0, 1, 3, 3, 63]
         );
     }

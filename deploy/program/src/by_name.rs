@@ -9,19 +9,19 @@ pub(crate) fn run() -> ExitCode {
     let name = env!("CARGO_BIN_NAME");
     let program = match std::env::current_exe() {
         // The launcher would execute itself in an endless loop.
-        Ok(own) if own.ends_with("hayloft") => {
-            eprintln!("{name}: this launcher has replaced the program {}: reinstall Hayloft", own.display());
+        Ok(launcher) if launcher.ends_with("hayloft") => {
+            eprintln!("{name}: this launcher has replaced the program {}: reinstall Hayloft", launcher.display());
             return ExitCode::FAILURE;
         }
-        Ok(own) => own.with_file_name("hayloft"),
+        Ok(launcher) => launcher.with_file_name("hayloft"),
         Err(error) => {
             eprintln!("{name}: cannot tell where this program is: {error}");
             return ExitCode::FAILURE;
         }
     };
     let mut arguments = std::env::args_os();
-    let called = arguments.next().unwrap_or_else(|| name.into());
-    let error = Command::new(&program).arg0(called).args(arguments).exec();
+    let arg0 = arguments.next().unwrap_or_else(|| name.into());
+    let error = Command::new(&program).arg0(arg0).args(arguments).exec();
     eprintln!(
         "{name}: cannot start {}: {error}. Install `hayloft` beside this program, or make this name a link to it.",
         program.display()

@@ -175,12 +175,12 @@ fn run(cli: &Cli) -> ExitCode {
         exit(name, result.map_err(|error| anyhow::anyhow!(instance.qualify(&format!("{error:#}")))))
     };
     let result = match &cli.command {
-        Command::Server(options) => wait(Box::pin(server::run(options))),
+        Command::Server(options) => block_on(Box::pin(server::run(options))),
         Command::RecoveryKey(command) => server::key_file::run(command),
         Command::Storage(arguments) => return exit(storage::NAME, storage::run(arguments)),
         Command::Gateway(arguments) => return exit(gateway::NAME, gateway::run(arguments)),
-        Command::Lock(command) => return wait(run_lock(&cli.connection, command)),
-        Command::Watch(options) => return wait(run_watch(&cli.connection, options)),
+        Command::Lock(command) => return block_on(run_lock(&cli.connection, command)),
+        Command::Watch(options) => return block_on(run_watch(&cli.connection, options)),
         Command::Extract(options) => match extract::run(options, &cli.connection) {
             Ok(code) => return code,
             Err(error) => Err(error),
@@ -193,30 +193,30 @@ fn run(cli: &Cli) -> ExitCode {
         Command::Manual { dir } => manual::write_pages(dir),
         Command::Reference { dir } => reference::write(dir),
         Command::Setup(command) => {
-            wait(setup::run(command, &cli.connection)).and_then(|done| report(&cli.connection, done))
+            block_on(setup::run(command, &cli.connection)).and_then(|output| report(&cli.connection, output))
         }
         Command::Plan(options) => {
-            wait(ctl::plan::run(options, &cli.connection)).and_then(|done| report(&cli.connection, done))
+            block_on(ctl::plan::run(options, &cli.connection)).and_then(|output| report(&cli.connection, output))
         }
         Command::Bandwidth(options) => {
-            wait(bandwidth::run(options, &cli.connection)).and_then(|done| report(&cli.connection, done))
+            block_on(bandwidth::run(options, &cli.connection)).and_then(|output| report(&cli.connection, output))
         }
-        Command::Dev(options) => wait(dev::run(options)),
+        Command::Dev(options) => block_on(dev::run(options)),
         Command::Drill(options) => {
-            wait(drill::run(options, &cli.connection)).and_then(|done| report(&cli.connection, done))
+            block_on(drill::run(options, &cli.connection)).and_then(|output| report(&cli.connection, output))
         }
         Command::K2v(options) => {
             let (cluster, json) = (cli.connection.cluster.as_deref(), cli.connection.json.is_some());
-            wait(k2v::run(options, cluster, cli.connection.ca_cert().as_deref(), json))
+            block_on(k2v::run(options, cluster, cli.connection.ca_cert().as_deref(), json))
         }
         Command::Host(command) => {
-            wait(host::run(command, &cli.connection)).and_then(|done| report(&cli.connection, done))
+            block_on(host::run(command, &cli.connection)).and_then(|output| report(&cli.connection, output))
         }
         Command::Ctl(ctl::Command::Status(location)) => {
-            wait(host::status(location, &cli.connection)).and_then(|done| report(&cli.connection, done))
+            block_on(host::status(location, &cli.connection)).and_then(|output| report(&cli.connection, output))
         }
         Command::Ctl(command) => {
-            wait(control(&cli.connection, command)).and_then(|done| report(&cli.connection, done))
+            block_on(control(&cli.connection, command)).and_then(|output| report(&cli.connection, output))
         }
     };
     exit("hayloft", result)
@@ -231,7 +231,7 @@ fn parse(arguments: &[OsString]) -> clap::ArgMatches {
 
 /// Runs an async command on a new runtime. Daemons create their own runtimes.
 #[tokio::main]
-async fn wait<T>(command: impl Future<Output = T>) -> T {
+async fn block_on<T>(command: impl Future<Output = T>) -> T {
     command.await
 }
 
@@ -313,7 +313,7 @@ mod tests {
     }
 
     #[test]
-    fn commands_parse_as_people_write_them() {
+    fn typical_command_lines_parse() {
         for line in [
             "init --address paris.example.org --zone paris --data /mnt/a --data /mnt/b --capacity 2T --json",
             "init --existing --finish --recovery-key-file key.txt",

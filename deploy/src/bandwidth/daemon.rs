@@ -111,8 +111,8 @@ impl Usage {
             metrics.lines().find_map(|line| line.strip_prefix(series)?.strip_prefix(' ')?.parse::<u64>().ok())
         };
         let rate = |direction: &str| {
-            let of = |name: &str| value(&format!("{name}{{direction=\"{direction}\"}}"));
-            Some(TransferRate { bytes_per_sec: of(RATE)?, limit_bytes_per_sec: of(LIMIT) })
+            let metric = |name: &str| value(&format!("{name}{{direction=\"{direction}\"}}"));
+            Some(TransferRate { bytes_per_sec: metric(RATE)?, limit_bytes_per_sec: metric(LIMIT) })
         };
         Some(Self {
             upload: rate("upload")?,

@@ -416,12 +416,12 @@ fn usage_error(error: &anyhow::Error) -> ! {
 }
 
 /// Grants anonymous reads under a prefix, optionally with listing. `None` revokes them.
-async fn publish(client: &Client, bucket: &str, wanted: Option<(&str, bool)>) -> anyhow::Result<Report> {
+async fn publish(client: &Client, bucket: &str, grant: Option<(&str, bool)>) -> anyhow::Result<Report> {
     let (_, info) = find_exact_bucket(client, bucket).await?;
     let after =
-        change_policy(client, &info, |old, name| policy::publish(policy::PUBLISHED, old, name, wanted))
+        change_policy(client, &info, |old, name| policy::publish(policy::PUBLISHED, old, name, grant))
             .await?;
-    if wanted.is_some() {
+    if grant.is_some() {
         setting::warn_unless_public(&after.1);
     } else {
         warn_if_still_public(&after.1, bucket);
@@ -507,9 +507,9 @@ async fn change_access(client: &Client, endpoint: Endpoint, rights: &Rights) -> 
     if rights.create {
         let id = &key.access_key_id;
         let change = |old: Option<&Value>, name: &str| policy::set_create_only(id, old, name, is_grant);
-        let done = change_policy(client, &bucket, change).await?;
+        let updated = change_policy(client, &bucket, change).await?;
         if !(rights.read || rights.write || rights.owner) {
-            return Ok(report(done));
+            return Ok(report(updated));
         }
     }
     let body = BucketKeyPermissions { bucket_id: bucket.id, access_key_id: key.access_key_id, permissions };

@@ -24,7 +24,7 @@ use tokio::time::Instant;
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 /// How long to keep polling a blocked conversion, so that it can detect the operator's fix.
 const RECHECK_TIME: Duration = Duration::from_secs(10);
-const CONTINUES: &str =
+const BACKGROUND_HINT: &str =
     "the gateways continue in the background. To wait again, run `hayloft encryption --wait`";
 const AFTER_CONVERSION: &str = "Until the conversion has finished, storage nodes can read secrets and forge rights. So afterwards:\n\
     - Replace all access keys (`hayloft key create`, `hayloft key delete`) and the credentials of migration sources.\n\
@@ -175,9 +175,9 @@ async fn check_space(client: &Client) -> anyhow::Result<()> {
 }
 
 pub(super) async fn rotate(client: &Client, options: &KeyChange) -> anyhow::Result<Report> {
-    let shown = Response::get(client).await?.keys();
+    let confirmed_state = Response::get(client).await?.keys();
     anyhow::ensure!(
-        shown.is_encrypted(),
+        confirmed_state.is_encrypted(),
         "this cluster is not encrypted, so it has no keys to rotate: see `hayloft encrypt`, or `hayloft rotate-secret` for rpc_secret"
     );
     let what = if options.readmit {
@@ -188,21 +188,21 @@ pub(super) async fn rotate(client: &Client, options: &KeyChange) -> anyhow::Resu
     confirm(options.yes, what)?;
     let signer = Signer::new(client, options.recovery_key_file.as_deref()).await?;
     let oldest = oldest_for_rotation(signer.roster().key_state(), options.readmit);
-    let recipients = start_generation(client, signer, shown, oldest).await?;
+    let recipients = start_generation(client, signer, confirmed_state, oldest).await?;
     let report = follow(client, options).await?;
     Ok(Report { text: recipients + &report.text, ..report })
 }
 
-/// `shown` is the state for which the user confirmed the change. Returns [`Signer::key_recipients`].
+/// `confirmed_state` is the state for which the user confirmed the change. Returns [`Signer::key_recipients`].
 async fn start_generation(
     client: &Client,
     mut signer: Signer,
-    shown: KeyState,
+    confirmed_state: KeyState,
     oldest: Generation,
 ) -> anyhow::Result<String> {
     // With an older roster, a rotation would encrypt the cluster or accept retired keys again.
     let keys = signer.roster().key_state();
-    check_plan(keys.newest >= shown.newest && keys.oldest >= shown.oldest, "to go back to earlier keys")?;
+    check_plan(keys.newest >= confirmed_state.newest && keys.oldest >= confirmed_state.oldest, "to go back to earlier keys")?;
     signer.start_generation(oldest)?;
     for node in signer.import(client).await?.unconfirmed {
         warn(&format!(
@@ -219,7 +219,7 @@ async fn follow(client: &Client, options: &KeyChange) -> anyhow::Result<Report> 
 }
 
 fn poll_failed(error: anyhow::Error) -> anyhow::Error {
-    error.context(format!("cannot read the progress, but {CONTINUES}"))
+    error.context(format!("cannot read the progress, but {BACKGROUND_HINT}"))
 }
 
 async fn wait(client: &Client, mut response: Response) -> anyhow::Result<Report> {
@@ -242,7 +242,7 @@ async fn wait(client: &Client, mut response: Response) -> anyhow::Result<Report>
         // Poll the signal first, so that its handler is installed before any progress is shown.
         biased;
         signal = tokio::signal::ctrl_c() => {
-            signal.context("cannot wait for Ctrl-C").map(|()| Some(format!("stopped waiting; {CONTINUES}")))
+            signal.context("cannot wait for Ctrl-C").map(|()| Some(format!("stopped waiting; {BACKGROUND_HINT}")))
         }
         result = poll => result,
     };

@@ -159,20 +159,20 @@ fn state(subscriber: &FeedSubscriber) -> String {
 /// A table of up to `max_rows` subscribers, with failing and lagging ones first. Empty if there are no subscribers.
 fn lag_table(feeds: &[BucketFeed], max_rows: usize) -> String {
     let mut rows: Vec<_> =
-        feeds.iter().flat_map(|feed| feed.subscribers.iter().map(move |one| (feed, one))).collect();
-    rows.sort_by_key(|(_, one)| {
-        std::cmp::Reverse((one.lost_events, one.failing_secs.is_some(), one.oldest_secs))
+        feeds.iter().flat_map(|feed| feed.subscribers.iter().map(move |subscriber| (feed, subscriber))).collect();
+    rows.sort_by_key(|(_, subscriber)| {
+        std::cmp::Reverse((subscriber.lost_events, subscriber.failing_secs.is_some(), subscriber.oldest_secs))
     });
     let mut table = Table::new(&["Bucket", "Sends", "To", ">Backlog", ">Oldest", "State"]);
-    for (feed, one) in rows.iter().take(max_rows) {
-        let remote = one.replication.as_ref().map(|replication| format!("/{}", replication.remote_bucket));
+    for (feed, subscriber) in rows.iter().take(max_rows) {
+        let remote = subscriber.replication.as_ref().map(|replication| format!("/{}", replication.remote_bucket));
         table.row([
             feed.bucket.clone(),
-            if one.kind == SubscriberKind::Notification { "notifications" } else { "replicas" }.into(),
-            format!("{}{}", one.target, remote.unwrap_or_default()),
-            format!("{}{}", one.backlog, if one.backlog_capped { "+" } else { "" }),
-            one.oldest_secs.map(span).unwrap_or_default(),
-            state(one),
+            if subscriber.kind == SubscriberKind::Notification { "notifications" } else { "replicas" }.into(),
+            format!("{}{}", subscriber.target, remote.unwrap_or_default()),
+            format!("{}{}", subscriber.backlog, if subscriber.backlog_capped { "+" } else { "" }),
+            subscriber.oldest_secs.map(span).unwrap_or_default(),
+            state(subscriber),
         ]);
     }
     match rows.len() {

@@ -12,7 +12,7 @@ use serde_json::Value;
 /// The shortest id prefix that is unlikely to be a word or a typo.
 const MIN_ID_DIGITS: usize = 8;
 
-/// Refuses to go on without `--yes`.
+/// Fails unless `--yes` was given.
 pub(super) fn confirm(yes: bool, what: &str) -> anyhow::Result<()> {
     anyhow::ensure!(yes, "this would {what}: repeat the command with --yes to do it");
     Ok(())

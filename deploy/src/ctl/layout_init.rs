@@ -44,8 +44,8 @@ pub struct InitOptions {
 pub(super) async fn run(client: &Client, options: &InitOptions) -> anyhow::Result<Report> {
     let is_ready = async || {
         let status = client.status().await?;
-        let (count, wanted) = (up(&status).count(), options.nodes);
-        anyhow::ensure!(status.layout_version > 0 || count >= wanted, "{count} of {wanted} nodes are up");
+        let (count, required) = (live_storage_nodes(&status).count(), options.nodes);
+        anyhow::ensure!(status.layout_version > 0 || count >= required, "{count} of {required} nodes are up");
         Ok(status)
     };
     let status = poll(options.timeout, POLL_INTERVAL, is_ready).await.map_err(|last| {
@@ -64,11 +64,11 @@ pub(super) async fn run(client: &Client, options: &InitOptions) -> anyhow::Resul
         }
         return Ok(Report::new(json, text));
     }
-    client.post(Endpoint::UpdateClusterLayout, &[], &update(options, up(&status))?).await?;
+    client.post(Endpoint::UpdateClusterLayout, &[], &update(options, live_storage_nodes(&status))?).await?;
     apply(client, 1).await
 }
 
-fn up(status: &ClusterStatus) -> impl Iterator<Item = &Node> {
+fn live_storage_nodes(status: &ClusterStatus) -> impl Iterator<Item = &Node> {
     status.nodes.iter().filter(|node| node.is_up && !node.bridge_only)
 }
 
@@ -128,7 +128,7 @@ mod tests {
         };
         let role = NodeRole { zone: "south".into(), capacity: Some(7), tags: Vec::new(), witness: false };
         assert_eq!(
-            update(&options, up(&status)).unwrap().roles,
+            update(&options, live_storage_nodes(&status)).unwrap().roles,
             [RoleChange::Assign { id: status.nodes[0].id, role }]
         );
     }

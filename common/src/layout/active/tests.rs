@@ -156,8 +156,8 @@ fn skipped_nodes_belong_to_one_change() {
 fn state_includes_only_the_states_it_descends_from() {
     let introduced = first().apply(layout(&first().current, &[2, 3])).unwrap();
     let queued = introduced.queue(layout(&introduced.current, &[3, 4])).unwrap();
-    let moved_on = introduced.synced().unwrap().finish().unwrap();
-    assert!(moved_on.epoch > queued.epoch && !moved_on.includes(&queued));
+    let finished = introduced.synced().unwrap().finish().unwrap();
+    assert!(finished.epoch > queued.epoch && !finished.includes(&queued));
     assert!(queued.synced().unwrap().includes(&queued) && queued.includes(&queued));
 }
 
@@ -177,11 +177,11 @@ fn set_since_tracks_the_last_replica_set_change() {
 #[test]
 fn encoding_without_set_since_still_decodes() {
     #[derive(Serialize, Deserialize)]
-    struct Before(u64, Phase, Option<Layout>, Layout);
-    impl Format for Before {
+    struct LegacyEncoding(u64, Phase, Option<Layout>, Layout);
+    impl Format for LegacyEncoding {
         const NAME: &'static str = "active layout";
     }
     let now = first();
-    let bytes = encode(&Before(now.epoch, now.phase, None, now.current.clone()));
+    let bytes = encode(&LegacyEncoding(now.epoch, now.phase, None, now.current.clone()));
     assert_eq!(decode::<ActiveLayout>(&bytes).unwrap(), now);
 }

@@ -269,7 +269,7 @@ impl ObjectMetadata {
         hex::encode(&Hash::of(lines.concat().as_bytes()).as_bytes()[..8])
     }
 
-    /// All entries in their stored form, for display to an operator.
+    /// All entries as stored, for display to an operator.
     pub fn raw_entries(&self) -> &[(String, String)] {
         &self.0
     }

@@ -1,4 +1,4 @@
-//! The stored form of metadata is that of releases 0.1 and 0.2.
+//! The metadata encoding is compatible with releases 0.1 and 0.2.
 
 use super::*;
 use crate::codec::{self, Format};
@@ -104,7 +104,7 @@ proptest! {
 }
 
 #[test]
-fn every_attribute_keeps_its_stored_form() {
+fn attribute_encodings_are_stable() {
     let mut metadata = ObjectMetadata::from_headers(vec![("content-type".into(), "a/b".into())]);
     let initiator = Initiator { id: "HK1".into(), name: "a key".into() };
     let mark = ImportMark { origin: "0a0b0c0d".into(), digest: "11".into() };
@@ -147,7 +147,7 @@ fn every_attribute_keeps_its_stored_form() {
 }
 
 #[test]
-fn every_encryption_mode_keeps_its_stored_form() {
+fn encryption_mode_encodings_are_stable() {
     let label = KmsLabel { key_id: "alias/a key".into(), context: Some("e30=".into()), bucket_key: true };
     let check = crate::crypt::KeyCheck { salt: [1; 16], mac: [2; 16] };
     let modes = [

@@ -179,8 +179,8 @@ impl AccessList {
         match self {
             Self::Canned(_) => Self::PRIVATE,
             Self::Grants(grants) => {
-                let single = grants.iter().filter(|grant| !grant.to.is_group());
-                Self::Grants(single.cloned().collect())
+                let individual = grants.iter().filter(|grant| !grant.to.is_group());
+                Self::Grants(individual.cloned().collect())
             }
         }
     }
@@ -291,10 +291,10 @@ mod tests {
             list.allows(Permission::ReadAcp, Some("you")) && !list.allows(Permission::Write, Some("you"))
         );
         assert!(list.allows(Permission::Write, Some("them")) && list.allows(Permission::Read, None));
-        let closed = list.without_public();
-        assert!(list.is_public() && !closed.is_public() && !closed.allows(Permission::Read, None));
-        assert!(closed.allows(Permission::WriteAcp, Some("them")));
-        let nobody = AccessList::of_grants("me", Vec::new());
-        assert_eq!(nobody.to_string().parse(), Ok(nobody));
+        let private = list.without_public();
+        assert!(list.is_public() && !private.is_public() && !private.allows(Permission::Read, None));
+        assert!(private.allows(Permission::WriteAcp, Some("them")));
+        let empty = AccessList::of_grants("me", Vec::new());
+        assert_eq!(empty.to_string().parse(), Ok(empty));
     }
 }

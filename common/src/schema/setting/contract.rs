@@ -39,8 +39,8 @@ pub enum Refusal {
     Argument(String),
     #[error("{0}")]
     Policy(String),
-    #[error("Default retention period must be a positive integer value, at most {most}")]
-    Period { most: i64 },
+    #[error("Default retention period must be a positive integer value, at most {max}")]
+    Period { max: i64 },
     #[error("{0} is not supported")]
     NotSupported(&'static str),
     #[error("the setting is too large: {len} bytes, and the limit is {MAX_SETTING}")]

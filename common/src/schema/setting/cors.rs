@@ -142,12 +142,12 @@ mod tests {
     fn rules_that_s3_refuses_are_refused() {
         let check = |rule| Cors { rules: vec![rule] }.check();
         assert_eq!(check(rule(&["*"], &["GET"], &["*"])), Ok(()));
-        for wrong in [rule(&["*"], &[], &[]), rule(&[], &["GET"], &[])] {
-            assert!(matches!(check(wrong), Err(Refusal::Malformed(_))));
+        for invalid in [rule(&["*"], &[], &[]), rule(&[], &["GET"], &[])] {
+            assert!(matches!(check(invalid), Err(Refusal::Malformed(_))));
         }
         let exposed = CorsRule { exposed: vec!["x-*".into()], ..rule(&["*"], &["GET"], &[]) };
-        for wrong in [rule(&["*.a.*"], &["GET"], &[]), rule(&["*"], &["OPTIONS"], &[]), exposed] {
-            assert!(matches!(check(wrong), Err(Refusal::Request(_))));
+        for invalid in [rule(&["*.a.*"], &["GET"], &[]), rule(&["*"], &["OPTIONS"], &[]), exposed] {
+            assert!(matches!(check(invalid), Err(Refusal::Request(_))));
         }
         assert!(Cors { rules: Vec::new() }.check().is_err());
         assert!(Cors { rules: vec![rule(&["*"], &["GET"], &[]); MAX_RULES + 1] }.check().is_err());

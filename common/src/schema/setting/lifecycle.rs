@@ -199,7 +199,7 @@ impl LifecycleRule {
                     "'NoncurrentDays' for NoncurrentVersionExpiration action must be a positive integer",
                 );
             }
-            if expiration.newer_noncurrent_versions.is_some_and(|kept| !(1..=100).contains(&kept)) {
+            if expiration.newer_noncurrent_versions.is_some_and(|count| !(1..=100).contains(&count)) {
                 return invalid(
                     "'NewerNoncurrentVersions' for NoncurrentVersionExpiration action must be between 1 and 100",
                 );
@@ -222,25 +222,25 @@ impl LifecycleRule {
 
     fn check_transitions(&self) -> Result<(), Refusal> {
         let invalid = |text: &str| Err(Refusal::Argument(text.to_owned()));
-        let (current, old) = (&self.transitions, &self.noncurrent_transitions);
-        if current.iter().filter_map(|to| to.date.as_deref()).any(|date| midnight(date).is_none()) {
+        let (current, noncurrent) = (&self.transitions, &self.noncurrent_transitions);
+        if current.iter().filter_map(|transition| transition.date.as_deref()).any(|date| midnight(date).is_none()) {
             return invalid("'Date' must be at midnight GMT");
         }
         let mut classes =
-            current.iter().map(|to| &to.storage_class).chain(old.iter().map(|to| &to.storage_class));
+            current.iter().map(|transition| &transition.storage_class).chain(noncurrent.iter().map(|transition| &transition.storage_class));
         if classes.any(|class| class != StorageClass::Coded.s3_name()) {
             return Err(Refusal::NotSupported("a transition to a storage class other than STANDARD_IA"));
         }
-        if current.len() > 1 || old.len() > 1 {
+        if current.len() > 1 || noncurrent.len() > 1 {
             return invalid("'StorageClass' must be different for the transitions of one kind in a rule");
         }
-        if let Some(to) = current.first() {
-            if to.date.is_some() == to.days.is_some() {
+        if let Some(transition) = current.first() {
+            if transition.date.is_some() == transition.days.is_some() {
                 return Err(Refusal::Malformed("Transition must have exactly one of Date and Days".into()));
             }
             let expiration = self.expiration.clone().unwrap_or_default();
-            if to.days.is_some() && expiration.date.is_some()
-                || to.date.is_some() && expiration.days.is_some()
+            if transition.days.is_some() && expiration.date.is_some()
+                || transition.date.is_some() && expiration.days.is_some()
             {
                 return invalid(
                     "The Expiration and the Transition of a rule must both use 'Date' or both use 'Days'",
@@ -249,17 +249,17 @@ impl LifecycleRule {
             let day = |date: &Option<String>, days: Option<u32>| {
                 date.as_deref().and_then(midnight).or(days.map(u64::from))
             };
-            if day(&expiration.date, expiration.days).is_some_and(|end| Some(end) <= day(&to.date, to.days)) {
+            if day(&expiration.date, expiration.days).is_some_and(|end| Some(end) <= day(&transition.date, transition.days)) {
                 return invalid("The Expiration of a rule must be later than its Transition");
             }
         }
-        if let Some(to) = old.first() {
-            if to.newer_noncurrent_versions.is_some_and(|kept| !(1..=100).contains(&kept)) {
+        if let Some(transition) = noncurrent.first() {
+            if transition.newer_noncurrent_versions.is_some_and(|count| !(1..=100).contains(&count)) {
                 return invalid(
                     "'NewerNoncurrentVersions' for NoncurrentVersionTransition action must be between 1 and 100",
                 );
             }
-            if self.noncurrent_version_expiration.is_some_and(|end| end.noncurrent_days <= to.noncurrent_days)
+            if self.noncurrent_version_expiration.is_some_and(|end| end.noncurrent_days <= transition.noncurrent_days)
             {
                 return invalid(
                     "The NoncurrentVersionExpiration of a rule must be later than its NoncurrentVersionTransition",
@@ -300,11 +300,11 @@ impl LifecycleRule {
     }
 
     /// Whether a noncurrent version expires, given the number of newer noncurrent versions.
-    fn expires_noncurrent(&self, old: &LifecycleItem<'_>, newer: u32, now_ms: u64) -> bool {
+    fn expires_noncurrent(&self, noncurrent: &LifecycleItem<'_>, newer: u32, now_ms: u64) -> bool {
         self.noncurrent_version_expiration.is_some_and(|expiration| {
-            self.applies_to(old)
+            self.applies_to(noncurrent)
                 && newer >= expiration.newer_noncurrent_versions.unwrap_or(0)
-                && after_days(old.since_ms, expiration.noncurrent_days) <= now_ms
+                && after_days(noncurrent.since_ms, expiration.noncurrent_days) <= now_ms
         })
     }
 
@@ -332,8 +332,8 @@ impl Lifecycle {
 
     /// The rule that expires an object first, and when.
     pub fn first_to_expire(&self, item: &LifecycleItem<'_>) -> Option<(u64, &LifecycleRule)> {
-        let dated = self.rules.iter().filter_map(|rule| Some((rule.expires_ms(item)?, rule)));
-        dated.min_by_key(|(when, _)| *when)
+        let due_times = self.rules.iter().filter_map(|rule| Some((rule.expires_ms(item)?, rule)));
+        due_times.min_by_key(|(when, _)| *when)
     }
 
     /// Whether an object has expired.
@@ -342,28 +342,28 @@ impl Lifecycle {
     }
 
     /// Whether a noncurrent version has expired, given the number of newer noncurrent versions.
-    pub fn expires_noncurrent(&self, old: &LifecycleItem<'_>, newer: u32, now_ms: u64) -> bool {
-        self.rules.iter().any(|rule| rule.expires_noncurrent(old, newer, now_ms))
+    pub fn expires_noncurrent(&self, noncurrent: &LifecycleItem<'_>, newer: u32, now_ms: u64) -> bool {
+        self.rules.iter().any(|rule| rule.expires_noncurrent(noncurrent, newer, now_ms))
     }
 
     /// Whether an object is due to become coded.
     pub fn transitions(&self, object: &LifecycleItem<'_>, now_ms: u64) -> bool {
-        let is_due = |to: &Transition| match to.days {
+        let is_due = |transition: &Transition| match transition.days {
             Some(days) => is_old_enough_to_transition(object, days, now_ms),
-            None => to.date.as_deref().and_then(midnight).is_some_and(|when| when <= now_ms),
+            None => transition.date.as_deref().and_then(midnight).is_some_and(|when| when <= now_ms),
         };
         self.rules.iter().any(|rule| rule.transitions.iter().any(is_due) && rule.may_transition(object))
     }
 
     /// Whether a noncurrent version is due to become coded, given the number of newer noncurrent versions.
-    pub fn transitions_noncurrent(&self, old: &LifecycleItem<'_>, newer: u32, now_ms: u64) -> bool {
-        let is_due = |to: &NoncurrentTransition| {
-            newer >= to.newer_noncurrent_versions.unwrap_or(0)
-                && is_old_enough_to_transition(old, to.noncurrent_days, now_ms)
+    pub fn transitions_noncurrent(&self, noncurrent: &LifecycleItem<'_>, newer: u32, now_ms: u64) -> bool {
+        let is_due = |transition: &NoncurrentTransition| {
+            newer >= transition.newer_noncurrent_versions.unwrap_or(0)
+                && is_old_enough_to_transition(noncurrent, transition.noncurrent_days, now_ms)
         };
         self.rules
             .iter()
-            .any(|rule| rule.noncurrent_transitions.iter().any(is_due) && rule.may_transition(old))
+            .any(|rule| rule.noncurrent_transitions.iter().any(is_due) && rule.may_transition(noncurrent))
     }
 
     pub fn has_transitions(&self) -> bool {
@@ -377,8 +377,8 @@ impl Lifecycle {
 
     /// The rule that aborts an unfinished upload first, and when.
     pub fn first_to_abort(&self, upload: &LifecycleItem<'_>) -> Option<(u64, &LifecycleRule)> {
-        let dated = self.rules.iter().filter_map(|rule| Some((rule.aborts_ms(upload)?, rule)));
-        dated.min_by_key(|(when, _)| *when)
+        let due_times = self.rules.iter().filter_map(|rule| Some((rule.aborts_ms(upload)?, rule)));
+        due_times.min_by_key(|(when, _)| *when)
     }
 
     /// Whether an incomplete upload is due to be aborted.

@@ -116,7 +116,7 @@ impl Notification {
     pub fn rules(&self) -> Result<Vec<NotificationRule>, Refusal> {
         let lists = [("Queue", &self.queues), ("Topic", &self.topics), ("CloudFunction", &self.functions)];
         let all =
-            lists.into_iter().flat_map(|(element, list)| list.iter().map(move |one| one.parse(element)));
+            lists.into_iter().flat_map(|(element, list)| list.iter().map(move |config| config.parse(element)));
         all.collect()
     }
 
@@ -140,8 +140,8 @@ impl Notification {
     /// Removes the configurations that name `target`.
     pub fn remove(&mut self, target: &str) {
         for list in [&mut self.queues, &mut self.topics, &mut self.functions] {
-            list.retain(|one| {
-                !one.arns().any(|(_, arn)| parse_arn(arn).is_ok_and(|(name, _)| name == target))
+            list.retain(|config| {
+                !config.arns().any(|(_, arn)| parse_arn(arn).is_ok_and(|(name, _)| name == target))
             });
         }
     }
@@ -202,14 +202,14 @@ fn normalized_queues<'de, D: Deserializer<'de>>(
 ) -> Result<Vec<NotificationConfiguration>, D::Error> {
     let is_change = |name: &String| !name.trim().starts_with("s3:ObjectAccessed:");
     let (mut queues, mut seen) = (Vec::<NotificationConfiguration>::deserialize(document)?, Vec::new());
-    queues.retain_mut(|one| {
-        let is_minio = matches!(one.queue.as_deref().map(parse_arn), Some(Ok((_, Dialect::Minio))));
+    queues.retain_mut(|config| {
+        let is_minio = matches!(config.queue.as_deref().map(parse_arn), Some(Ok((_, Dialect::Minio))));
         // `check` refuses a configuration with only read events, and a list that is too long.
-        if !is_minio || !one.events.iter().any(is_change) || seen.len() > MAX_CONFIGURATIONS {
+        if !is_minio || !config.events.iter().any(is_change) || seen.len() > MAX_CONFIGURATIONS {
             return true;
         }
-        one.events.retain(is_change);
-        let Ok(rule) = one.parse("Queue") else { return true };
+        config.events.retain(is_change);
+        let Ok(rule) = config.parse("Queue") else { return true };
         let is_new = !seen.contains(&rule);
         seen.extend(is_new.then_some(rule));
         is_new
@@ -325,10 +325,10 @@ mod tests {
     #[test]
     fn read_events_and_repeated_configurations_of_mc_are_not_stored() {
         let (arn, put, get) = ("arn:minio:sqs::t:webhook", "s3:ObjectCreated:*", "s3:ObjectAccessed:*");
-        let (stored, typed) =
+        let (stored, from_mc) =
             (json!({"Queue": arn, "Event": [put]}), json!({"Id": "", "Queue": arn, "Event": [put, get]}));
         let setting: Notification =
-            serde_json::from_value(json!({"QueueConfiguration": [stored, typed]})).unwrap();
+            serde_json::from_value(json!({"QueueConfiguration": [stored, from_mc]})).unwrap();
         assert_eq!(json!(setting), json!({"QueueConfiguration": [stored]}));
         assert!(parse(queue(arn, get, json!([]))).unwrap_err().to_string().contains("--event put,delete"));
     }

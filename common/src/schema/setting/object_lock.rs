@@ -45,12 +45,12 @@ impl Setting for ObjectLock {
 
     fn check(&self) -> Result<(), Refusal> {
         let Some(LockRule { default_retention: rule }) = &self.rule else { return Ok(()) };
-        let (len, most) = match (rule.days, rule.years) {
+        let (len, max) = match (rule.days, rule.years) {
             (Some(days), None) => (days, MAX_DAYS),
             (None, Some(years)) => (years, MAX_YEARS),
             _ => return Err(Refusal::Malformed("DefaultRetention must have either Days or Years".into())),
         };
-        if (1..=most).contains(&len) { Ok(()) } else { Err(Refusal::Period { most }) }
+        if (1..=max).contains(&len) { Ok(()) } else { Err(Refusal::Period { max }) }
     }
 }
 
@@ -77,11 +77,11 @@ mod tests {
         assert_eq!(lock(Some(2), None).retention(5).unwrap().until_ms, 2 * DAY_MS + 5);
         assert_eq!(lock(None, Some(1)).retention(0).unwrap().until_ms, 365 * DAY_MS);
         assert_eq!(lock(Some(1), None).check(), Ok(()));
-        for wrong in [lock(Some(0), None), lock(None, Some(-1)), lock(Some(36_501), None)] {
-            assert!(matches!(wrong.check(), Err(Refusal::Period { .. })));
+        for invalid in [lock(Some(0), None), lock(None, Some(-1)), lock(Some(36_501), None)] {
+            assert!(matches!(invalid.check(), Err(Refusal::Period { .. })));
         }
-        for wrong in [lock(None, None), lock(Some(1), Some(1))] {
-            assert!(matches!(wrong.check(), Err(Refusal::Malformed(_))));
+        for invalid in [lock(None, None), lock(Some(1), Some(1))] {
+            assert!(matches!(invalid.check(), Err(Refusal::Malformed(_))));
         }
     }
 }

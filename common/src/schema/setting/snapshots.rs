@@ -133,8 +133,8 @@ mod tests {
 
     #[test]
     fn snapshot_contains_the_versions_current_at_its_time() {
-        let kept = snapshots(&[2000, 5000]);
-        assert_eq!(kept.check(), Ok(()));
+        let setting = snapshots(&[2000, 5000]);
+        assert_eq!(setting.check(), Ok(()));
         for (written, replaced, at) in [
             (0, None, Some(2000)),
             (2000, Some(2001), Some(2000)),
@@ -142,21 +142,21 @@ mod tests {
             (3000, Some(5001), Some(5000)),
             (5001, None, None),
         ] {
-            assert_eq!(kept.containing(written, replaced).map(Snapshot::at_ms), at, "{written} {replaced:?}");
+            assert_eq!(setting.containing(written, replaced).map(Snapshot::at_ms), at, "{written} {replaced:?}");
         }
     }
 
     #[test]
     fn a_schedule_takes_one_for_each_period_and_keeps_the_newest() {
-        let mut kept = snapshots(&[1]);
-        kept.schedule = Some(Schedule { every_hours: 24, keep: 2 });
+        let mut setting = snapshots(&[1]);
+        setting.schedule = Some(Schedule { every_hours: 24, keep: 2 });
         let day = 24 * HOUR_MS;
-        assert!(kept.run_schedule(3 * day + 5) && !kept.run_schedule(3 * day + 9));
-        assert!(kept.run_schedule(4 * day) && kept.run_schedule(7 * day + 1));
-        let at: Vec<u64> = kept.snapshots.iter().map(Snapshot::at_ms).collect();
+        assert!(setting.run_schedule(3 * day + 5) && !setting.run_schedule(3 * day + 9));
+        assert!(setting.run_schedule(4 * day) && setting.run_schedule(7 * day + 1));
+        let at: Vec<u64> = setting.snapshots.iter().map(Snapshot::at_ms).collect();
         assert_eq!(at, [1, 4 * day, 7 * day]);
-        assert_eq!(kept.snapshots[2].name, "auto-1970-01-08-000000");
-        assert_eq!(kept.check(), Ok(()));
+        assert_eq!(setting.snapshots[2].name, "auto-1970-01-08-000000");
+        assert_eq!(setting.check(), Ok(()));
     }
 
     #[test]
@@ -165,8 +165,8 @@ mod tests {
             [("2026-12-18", true), ("", false), ("a b", false), ("a/b", false), ("ü", false)]
         {
             let at = write_iso(0);
-            let kept = Snapshots { snapshots: vec![Snapshot { name: name.into(), at }], schedule: None };
-            assert_eq!(kept.check().is_ok(), is_valid_name, "{name}");
+            let setting = Snapshots { snapshots: vec![Snapshot { name: name.into(), at }], schedule: None };
+            assert_eq!(setting.check().is_ok(), is_valid_name, "{name}");
         }
     }
 }

@@ -337,8 +337,8 @@ mod tests {
 
     #[test]
     fn only_targets_with_new_options_need_new_gateways() {
-        let of_release_0_3 = r#"{"endpoint":"","region":"","access_key_id":"","secret_access_key":"","session_token":null,"virtual_host":false,"ca_certificates":null}"#;
-        assert_eq!(serde_json::to_string(&RemoteStore::default()).unwrap(), of_release_0_3);
+        let release_0_3_json = r#"{"endpoint":"","region":"","access_key_id":"","secret_access_key":"","session_token":null,"virtual_host":false,"ca_certificates":null}"#;
+        assert_eq!(serde_json::to_string(&RemoteStore::default()).unwrap(), release_0_3_json);
         assert_eq!(store().capability(), Capability::ChangeFeed);
         for new in [
             Destination::Store(RemoteStore { encryption: Some("AES256".into()), ..RemoteStore::default() }),

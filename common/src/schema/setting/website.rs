@@ -104,8 +104,8 @@ impl Setting for Website {
     fn check(&self) -> Result<(), Refusal> {
         let invalid = |text: &str| Err(Refusal::Argument(text.to_owned()));
         if self.redirect_all_requests_to.is_some() {
-            let alone = Self { redirect_all_requests_to: None, ..self.clone() } == Self::default();
-            return if alone {
+            let is_only_field = Self { redirect_all_requests_to: None, ..self.clone() } == Self::default();
+            return if is_only_field {
                 Ok(())
             } else {
                 invalid("RedirectAllRequestsTo cannot be provided in conjunction with other Routing Rules.")
@@ -165,12 +165,12 @@ impl RoutingRule {
         let Some(Condition { key_prefix_equals, http_error_code_returned_equals }) = &self.condition else {
             return error.is_none();
         };
-        let is_code = match (http_error_code_returned_equals, error) {
+        let code_matches = match (http_error_code_returned_equals, error) {
             (None, None) => true,
             (Some(wanted), Some(error)) => wanted.parse() == Ok(error),
             _ => false,
         };
-        is_code && key_prefix_equals.as_ref().is_none_or(|prefix| key.starts_with(prefix))
+        code_matches && key_prefix_equals.as_ref().is_none_or(|prefix| key.starts_with(prefix))
     }
 
     fn redirect_for(&self, key: &str) -> RedirectTarget {
@@ -260,7 +260,7 @@ mod tests {
 
     #[test]
     fn invalid_website_configurations_are_rejected() {
-        for wrong in [
+        for invalid in [
             "{}",
             r#"{"IndexDocument": {"Suffix": "a/b"}}"#,
             r#"{"IndexDocument": {"Suffix": ""}}"#,
@@ -270,8 +270,8 @@ mod tests {
             r#"{"IndexDocument": {"Suffix": "i"}, "RoutingRules": {"RoutingRule": [{"Condition": {}, "Redirect": {"HostName": "h"}}]}}"#,
             r#"{"IndexDocument": {"Suffix": "i"}, "RoutingRules": {"RoutingRule": [{"Redirect": {"ReplaceKeyWith": "a", "ReplaceKeyPrefixWith": "b"}}]}}"#,
         ] {
-            let website: Website = serde_json::from_str(wrong).unwrap();
-            assert!(matches!(website.check(), Err(Refusal::Argument(_))), "{wrong}");
+            let website: Website = serde_json::from_str(invalid).unwrap();
+            assert!(matches!(website.check(), Err(Refusal::Argument(_))), "{invalid}");
         }
     }
 }

@@ -22,13 +22,13 @@ use serde_bytes::ByteBuf;
 use std::fmt::Debug;
 
 /// Appears in every field that must be encrypted.
-pub(super) const MARK: &str = "MARKED";
+pub(super) const CANARY: &str = "MARKED";
 pub(super) const BUCKET: BucketId = BucketId([1; 16]);
 pub(super) const OTHER_BUCKET: BucketId = BucketId([2; 16]);
 /// The ID of both the example access key and the example admin token.
 const ID: &str = "0123456789abcdef01234567";
 const METHOD: (ChecksumAlgorithm, ChecksumKind) = (ChecksumAlgorithm::Sha256, ChecksumKind::FullObject);
-const SIZE: u64 = MARK.len() as u64;
+const SIZE: u64 = CANARY.len() as u64;
 
 pub(super) trait Example: Sealable + Debug {
     /// States of one row that gateways write. The first is live.
@@ -44,14 +44,14 @@ pub(super) fn at(micros: u64) -> Stamp {
     Stamp { micros, writer: 2 }
 }
 
-fn marked<const N: usize>() -> [u8; N] {
-    std::array::from_fn(|index| MARK.as_bytes()[index % MARK.len()])
+fn canary_bytes<const N: usize>() -> [u8; N] {
+    std::array::from_fn(|index| CANARY.as_bytes()[index % CANARY.len()])
 }
 
 fn block(n: u8) -> EncryptedBlock {
-    let mut secret = marked::<32>();
+    let mut secret = canary_bytes::<32>();
     secret[31] = n;
-    EncryptedBlock::new(secret, BlockCipher::Aes256Gcm, MARK.as_bytes(), None)
+    EncryptedBlock::new(secret, BlockCipher::Aes256Gcm, CANARY.as_bytes(), None)
 }
 
 fn entry(n: u8) -> BlockEntry {
@@ -60,24 +60,24 @@ fn entry(n: u8) -> BlockEntry {
 }
 
 fn metadata() -> ObjectMetadata {
-    let mut metadata = ObjectMetadata::from_headers(vec![("x-amz-meta-note".into(), MARK.into())]);
+    let mut metadata = ObjectMetadata::from_headers(vec![("x-amz-meta-note".into(), CANARY.into())]);
     let retention = Retention { mode: RetentionMode::Compliance, until_ms: 1_900_000_000_123 };
     metadata.set_lock(Lock { retention: Some(retention), legal_hold: Some(true) });
     metadata
 }
 
 fn checksum() -> Checksum {
-    Checksum { algorithm: METHOD.0, kind: METHOD.1, value: MARK.into() }
+    Checksum { algorithm: METHOD.0, kind: METHOD.1, value: CANARY.into() }
 }
 
 pub(super) fn object(micros: u64, size: u64, data: ObjectData) -> ObjectRow {
-    let parts = vec![PartEntry { number: 1, size, checksum: Some(ByteBuf::from(MARK)) }];
+    let parts = vec![PartEntry { number: 1, size, checksum: Some(ByteBuf::from(CANARY)) }];
     let detail = ObjectDetail { metadata: metadata(), checksum: Some(checksum()), parts, data, sealed: None };
     let version = ObjectVersion {
         id: VersionId::kept(at(micros)),
         modified_ms: 7,
         size,
-        etag: MARK.into(),
+        etag: CANARY.into(),
         checksum: Some(METHOD),
         detail: Some(Box::new(detail)),
         extension: VersionExtension::default(),
@@ -92,7 +92,7 @@ pub(super) fn version_mut(row: &mut ObjectRow) -> &mut ObjectVersion {
 
 impl Example for ObjectRow {
     fn states() -> Vec<Self> {
-        let inline = object(1, SIZE, ObjectData::Inline(MARK.into()));
+        let inline = object(1, SIZE, ObjectData::Inline(CANARY.into()));
         let tombstone = Self { state: ObjectState::Tombstone, ..inline.clone() };
         let mut converted = object(
             4,
@@ -121,8 +121,8 @@ impl Example for ObjectRow {
     }
 
     fn authenticated(&self) -> Vec<Vec<u8>> {
-        let rest = Self { stamp: Stamp::ZERO, slot: Slot::Null, ..self.clone() };
-        self.live().map(|_| codec::encode(&rest)).into_iter().collect()
+        let normalized = Self { stamp: Stamp::ZERO, slot: Slot::Null, ..self.clone() };
+        self.live().map(|_| codec::encode(&normalized)).into_iter().collect()
     }
 }
 
@@ -146,8 +146,8 @@ impl Example for UploadRow {
     }
 
     fn authenticated(&self) -> Vec<Vec<u8>> {
-        let rest = Self { completed: None, ..self.clone() };
-        if self.state == UploadState::Closed { Vec::new() } else { vec![codec::encode(&rest)] }
+        let normalized = Self { completed: None, ..self.clone() };
+        if self.state == UploadState::Closed { Vec::new() } else { vec![codec::encode(&normalized)] }
     }
 }
 
@@ -164,7 +164,7 @@ impl Example for PartRow {
                 id: VersionId([n; 16]),
                 modified_ms: 7,
                 size: SIZE,
-                md5: marked(),
+                md5: canary_bytes(),
                 checksum: Some(checksum()),
                 blocks: vec![entry(n)],
                 manifest_chunks: 0,
@@ -175,8 +175,8 @@ impl Example for PartRow {
     }
 
     fn authenticated(&self) -> Vec<Vec<u8>> {
-        let rest = Self { stamp: Stamp::ZERO, ..self.clone() };
-        self.live().map(|_| codec::encode(&rest)).into_iter().collect()
+        let normalized = Self { stamp: Stamp::ZERO, ..self.clone() };
+        self.live().map(|_| codec::encode(&normalized)).into_iter().collect()
     }
 }
 
@@ -203,11 +203,11 @@ pub(super) fn item(values: &[(u64, &[u8])]) -> K2vItemRow {
 
 impl Example for K2vItemRow {
     fn states() -> Vec<Self> {
-        let mark = MARK.as_bytes();
-        let first = item(&[(1, mark)]);
+        let canary = CANARY.as_bytes();
+        let first = item(&[(1, canary)]);
         let mut deleted = first.clone();
         assert!(deleted.item.insert(WriterId(1), 2, &first.item.context(), None));
-        vec![first, item(&[(1, mark), (2, mark), (3, &mark[..0])]), item(&[(4, &mark[1..])]), deleted]
+        vec![first, item(&[(1, canary), (2, canary), (3, &canary[..0])]), item(&[(4, &canary[1..])]), deleted]
     }
 
     fn authenticated(&self) -> Vec<Vec<u8>> {
@@ -223,7 +223,7 @@ impl Example for KeyRow {
         let none = Permissions::default();
         let first = Self {
             id: KeyId(ID.into()),
-            secret: MARK.into(),
+            secret: CANARY.into(),
             created_ms: 7,
             deleted: false,
             name: Lww::new(at(1), "name".into()),
@@ -298,7 +298,7 @@ impl Example for AdminTokenRow {
 
 impl Example for SettingsRow {
     fn states() -> Vec<Self> {
-        let set = |micros| Lww::new(at(micros), Some(ByteBuf::from(MARK)));
+        let set = |micros| Lww::new(at(micros), Some(ByteBuf::from(CANARY)));
         vec![
             Self { bucket: BUCKET, documents: [(1, set(1)), (2, set(1))].into() },
             Self { bucket: BUCKET, documents: [(1, Lww::new(at(2), None))].into() },
@@ -318,9 +318,9 @@ impl Example for FeedRow {
             key: "key".into(),
             version: Some("null".into()),
             size: SIZE,
-            etag: MARK.into(),
+            etag: CANARY.into(),
         };
-        let [operation, access_key, request_id, address] = [MARK; 4].map(str::to_owned);
+        let [operation, access_key, request_id, address] = [CANARY; 4].map(str::to_owned);
         let cause = Cause { operation, access_key, request_id, address, is_replica: true };
         let body = EventBody::Plain { time_ms: 3, change, cause };
         let row = |state| Self {

@@ -61,8 +61,8 @@ pub(super) fn escape(text: &str) -> String {
 
 /// A link to a heading of the same page.
 pub(super) fn link(text: &str, heading: &str) -> String {
-    let kept = heading.chars().filter(|c| c.is_alphanumeric() || " -_".contains(*c));
-    format!("[{text}](#{})", kept.collect::<String>().to_lowercase().replace(' ', "-"))
+    let anchor_chars = heading.chars().filter(|c| c.is_alphanumeric() || " -_".contains(*c));
+    format!("[{text}](#{})", anchor_chars.collect::<String>().to_lowercase().replace(' ', "-"))
 }
 
 /// Each item as a code span, separated by commas.

@@ -74,14 +74,14 @@ pub(super) async fn plan(client: &Client, options: &Options) -> anyhow::Result<P
         }
     }
     let (_, buckets) = garage.get_as::<Vec<GarageListItem>>(Endpoint::ListBuckets, &[]).await?;
-    let mut all: Vec<GarageBucket> = Vec::new();
+    let mut all_buckets: Vec<GarageBucket> = Vec::new();
     for GarageListItem { id } in buckets {
         let mut json = garage.get(Endpoint::GetBucketInfo, &[("id", &id)]).await?;
         json["id"] = id.into();
-        all.push(read(Endpoint::GetBucketInfo, &json)?);
+        all_buckets.push(read(Endpoint::GetBucketInfo, &json)?);
     }
-    for source in &all {
-        add(&mut plan, source, &all);
+    for source in &all_buckets {
+        add(&mut plan, source, &all_buckets);
     }
     Ok(plan)
 }
@@ -96,12 +96,12 @@ impl GarageBucket {
 
     /// The bucket's global name in Hayloft. Local names are unique only per key, so one that another bucket also has gets
     /// a suffix.
-    fn global_name(&self, all: &[Self]) -> Option<String> {
+    fn global_name(&self, all_buckets: &[Self]) -> Option<String> {
         if let Some(name) = self.global_aliases.first() {
             return Some(name.clone());
         }
         let (_, name) = self.local_names().next()?;
-        let is_shared = all.iter().filter(|other| other.id != self.id).any(|other| {
+        let is_shared = all_buckets.iter().filter(|other| other.id != self.id).any(|other| {
             other.global_aliases.contains(name) || other.local_names().any(|(_, local)| local == name)
         });
         if !is_shared {
@@ -113,9 +113,9 @@ impl GarageBucket {
     }
 
     /// The name by which a key addresses this bucket in Garage. The key's local aliases for other buckets shadow global aliases.
-    fn name_for<'a>(&'a self, key: &'a BucketKey, all: &[Self]) -> Option<&'a String> {
+    fn name_for<'a>(&'a self, key: &'a BucketKey, all_buckets: &[Self]) -> Option<&'a String> {
         let is_visible = |name: &&String| {
-            !all.iter()
+            !all_buckets.iter()
                 .flat_map(Self::local_names)
                 .any(|(id, local)| *id == key.access_key_id && local == *name)
         };
@@ -123,8 +123,8 @@ impl GarageBucket {
     }
 }
 
-fn add(plan: &mut Plan, source: &GarageBucket, all: &[GarageBucket]) {
-    let Some(name) = source.global_name(all) else {
+fn add(plan: &mut Plan, source: &GarageBucket, all_buckets: &[GarageBucket]) {
+    let Some(name) = source.global_name(all_buckets) else {
         plan.skipped.push(format!("bucket {}: it has no name", source.id));
         return;
     };
@@ -144,7 +144,7 @@ fn add(plan: &mut Plan, source: &GarageBucket, all: &[GarageBucket]) {
     for entry in &source.keys {
         let Some(key) = plan.keys.iter().find(|key| key.id == entry.access_key_id) else { continue };
         let mut granted = entry.permissions;
-        if let Some(source_name) = source.name_for(entry, all).filter(|_| granted.read) {
+        if let Some(source_name) = source.name_for(entry, all_buckets).filter(|_| granted.read) {
             let rank = usize::from(granted.write) + usize::from(granted.owner);
             bucket.readers.push(Reader { key: key.clone(), bucket: source_name.clone(), rank });
         }
@@ -181,20 +181,20 @@ mod tests {
 
     #[test]
     fn a_bucket_keeps_its_names_rights_and_website() {
-        let all = json!([{
+        let all_buckets = json!([{
             "id": "ab", "globalAliases": [], "websiteAccess": true, "websiteConfig": {"indexDocument": "i.html"},
             "keys": [{"accessKeyId": "GK1", "name": "a", "permissions": {"read": true, "write": false, "owner": false},
                       "bucketLocalAliases": ["mine"]}],
             "quotas": {"maxSize": 5, "maxObjects": null}, "objects": 1,
         }, {"id": "cd", "globalAliases": [], "keys": []}]);
-        let all: Vec<GarageBucket> = serde_json::from_value(all).unwrap();
+        let all_buckets: Vec<GarageBucket> = serde_json::from_value(all_buckets).unwrap();
         let mut plan = Plan { keys: vec![Key { id: "GK1".into(), ..Key::default() }], ..Plan::default() };
-        add(&mut plan, &all[0], &all);
+        add(&mut plan, &all_buckets[0], &all_buckets);
         let bucket = &plan.buckets[0];
         assert_eq!(bucket.name, "mine");
         assert!(bucket.rights["GK1"].read && bucket.website.as_ref().unwrap().enabled);
         assert_eq!(bucket.quotas.max_size, Some(5));
-        add(&mut plan, &all[1], &all);
+        add(&mut plan, &all_buckets[1], &all_buckets);
         assert_eq!(plan.skipped, ["bucket cd: it has no name"]);
     }
 }

@@ -6,7 +6,7 @@ use serde_json::{Value, json};
 use std::collections::BTreeMap;
 
 /// The principal of statements for anonymous callers.
-pub(super) const EVERYBODY: &str = "*";
+pub(super) const ANY_PRINCIPAL: &str = "*";
 /// The `Sid` prefix of imported statements, so that a repeated import replaces only those.
 const SID: &str = "Imported";
 
@@ -42,7 +42,7 @@ pub(super) struct Bucket {
     pub(super) settings: BTreeMap<String, Value>,
     /// Permissions by access key id.
     pub(super) rights: BTreeMap<String, BucketPermissions>,
-    /// Statements of the bucket policy, by their principal: a key id or [`EVERYBODY`].
+    /// Statements of the bucket policy, by their principal: a key id or [`ANY_PRINCIPAL`].
     pub(super) statements: BTreeMap<String, Vec<Value>>,
     /// Local aliases, each visible to one key, as (key id, alias).
     pub(super) local: Vec<(String, String)>,
@@ -74,7 +74,7 @@ impl Bucket {
         let mut shared: Vec<(&Value, Vec<&str>)> = Vec::new();
         for (principal, statements) in &self.statements {
             for statement in statements {
-                match shared.iter_mut().find(|(other, keys)| *other == statement && *keys != [EVERYBODY]) {
+                match shared.iter_mut().find(|(other, keys)| *other == statement && *keys != [ANY_PRINCIPAL]) {
                     Some((_, keys)) => keys.push(principal),
                     None => shared.push((statement, vec![principal])),
                 }
@@ -104,7 +104,7 @@ impl Plan {
         let is_known = |id: &str| self.keys.iter().any(|key| key.id == id);
         for bucket in &mut self.buckets {
             bucket.rights.retain(|id, _| is_known(id));
-            bucket.statements.retain(|id, _| id == EVERYBODY || is_known(id));
+            bucket.statements.retain(|id, _| id == ANY_PRINCIPAL || is_known(id));
             bucket.local.retain(|(id, _)| is_known(id));
         }
     }

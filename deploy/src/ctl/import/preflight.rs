@@ -20,7 +20,7 @@ pub(super) enum Target {
     /// No bucket, or an empty one.
     Empty,
     /// A bucket that is already being migrated from an origin.
-    Filling,
+    Migrating,
     /// A bucket with objects, from an earlier import.
     InUse,
     /// A bucket with objects or keys that do not come from the old store.
@@ -43,7 +43,7 @@ pub(super) fn policy_statements(info: &BucketInfo) -> serde_json::Result<Vec<Val
 pub(super) async fn check_keys(client: &Client, plan: &mut Plan) -> Result<(), ClientError> {
     for key in std::mem::take(&mut plan.keys) {
         match skip_reason(client, &key).await? {
-            Some(why) => plan.skipped.push(format!("key {}: {why}", key.id)),
+            Some(reason) => plan.skipped.push(format!("key {}: {reason}", key.id)),
             None => plan.keys.push(key),
         }
     }
@@ -79,7 +79,7 @@ pub(super) async fn target(client: &Client, bucket: &Bucket, keys: &[Key]) -> an
     Ok(if !was_imported && !is_unused {
         Target::Unrelated
     } else if has_origin {
-        Target::Filling
+        Target::Migrating
     } else if info.objects > 0 {
         Target::InUse
     } else {
@@ -93,7 +93,7 @@ pub(super) async fn probe<'a>(
     endpoint: &str,
     region: &str,
 ) -> Result<&'a Reader, String> {
-    let mut why = NO_READER.to_owned();
+    let mut reason = NO_READER.to_owned();
     for reader in &bucket.readers {
         let access = Access {
             endpoint: endpoint.to_owned(),
@@ -110,8 +110,8 @@ pub(super) async fn probe<'a>(
                      or use `hayloft bucket origin set --ca-file`"
                 ));
             }
-            Err(error) => why = format!("listing it with the key {} failed: {error}", reader.key.id),
+            Err(error) => reason = format!("listing it with the key {} failed: {error}", reader.key.id),
         }
     }
-    Err(why)
+    Err(reason)
 }

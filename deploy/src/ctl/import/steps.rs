@@ -1,6 +1,6 @@
 //! Shows a plan and carries it out. An import removes no key, right or bucket, so it can be repeated.
 
-use super::plan::{Bucket, EVERYBODY, Key, Plan};
+use super::plan::{Bucket, ANY_PRINCIPAL, Key, Plan};
 use super::preflight::{self, NO_READER, Target};
 use crate::client::{Client, ClientError};
 use crate::ctl::report::{Report, rights};
@@ -34,15 +34,15 @@ pub struct ImportOptions {
 }
 
 /// The buckets whose objects will be migrated, by name. In a dry run, each has the id of the key that could list it.
-type Fills = BTreeMap<String, Option<String>>;
+type Migrations = BTreeMap<String, Option<String>>;
 
-fn describe(plan: &Plan, fills: &Fills) -> String {
+fn describe(plan: &Plan, migrations: &Migrations) -> String {
     let mut text = String::new();
     for Key { id, name, create_bucket, expiration, .. } in &plan.keys {
-        let more = if *create_bucket { ", may make buckets" } else { "" };
+        let can_create = if *create_bucket { ", may make buckets" } else { "" };
         let expires =
             expiration.as_ref().map(|at| format!(", expires {}", printable(at))).unwrap_or_default();
-        let _ = writeln!(text, "key     {} ({}){more}{expires}", printable(id), printable(name));
+        let _ = writeln!(text, "key     {} ({}){can_create}{expires}", printable(id), printable(name));
     }
     for bucket in &plan.buckets {
         let names: Vec<&str> =
@@ -50,13 +50,13 @@ fn describe(plan: &Plan, fills: &Fills) -> String {
         let mut parts = vec![names.join(", ")];
         parts.extend(bucket.rights.iter().map(|(key, granted)| format!("{key} {}", rights(*granted))));
         parts.extend(bucket.statements.keys().map(|key| match key.as_str() {
-            EVERYBODY => "anonymous access by policy".to_owned(),
+            ANY_PRINCIPAL => "anonymous access by policy".to_owned(),
             key => format!("{key} by policy"),
         }));
         parts.extend(bucket.local.iter().map(|(key, name)| format!("{key} calls it {name}")));
         parts.extend(bucket.website.as_ref().filter(|site| site.enabled).map(|_| "website".to_owned()));
         parts.extend((bucket.quotas != Quotas::default()).then(|| "quota".to_owned()));
-        parts.extend(fills.get(&bucket.name).map(|key| match key {
+        parts.extend(migrations.get(&bucket.name).map(|key| match key {
             Some(key) => format!("filled from the old store with the key {key}"),
             None => "filled from the old store".to_owned(),
         }));
@@ -65,8 +65,8 @@ fn describe(plan: &Plan, fills: &Fills) -> String {
     }
     if !plan.skipped.is_empty() {
         text += "\nCan't be taken over:\n";
-        for why in &plan.skipped {
-            let _ = writeln!(text, "- {}", printable(why));
+        for reason in &plan.skipped {
+            let _ = writeln!(text, "- {}", printable(reason));
         }
     }
     text
@@ -81,8 +81,8 @@ fn was_created<T>(result: Result<T, ClientError>) -> Result<bool, ClientError> {
     }
 }
 
-fn not_filled(bucket: &str, why: &str) -> String {
-    format!("bucket {bucket} is not filled: {why}; see `hayloft bucket origin set`")
+fn not_migrated(bucket: &str, reason: &str) -> String {
+    format!("bucket {bucket} is not filled: {reason}; see `hayloft bucket origin set`")
 }
 
 /// Leaves out the buckets whose names are taken, and decides which of the others have their objects migrated.
@@ -91,36 +91,36 @@ async fn check_buckets(
     plan: &mut Plan,
     options: &ImportOptions,
     problems: &mut Vec<String>,
-) -> anyhow::Result<Fills> {
-    let mut fills = Fills::new();
+) -> anyhow::Result<Migrations> {
+    let mut migrations = Migrations::new();
     for mut bucket in std::mem::take(&mut plan.buckets) {
         let (name, target) = (bucket.name.clone(), preflight::target(client, &bucket, &plan.keys).await?);
         if target == Target::Unrelated && !options.into_existing {
-            let why = format!(
+            let reason = format!(
                 "bucket {name}: a bucket with this name has other objects or keys here; rename it, or pass --into-existing"
             );
-            problems.push(why.clone());
-            plan.skipped.push(why);
+            problems.push(reason.clone());
+            plan.skipped.push(reason);
             continue;
         }
         // Prefer keys without an expiry, because a migration stops when its key expires.
         bucket.readers.sort_by_key(|reader| (reader.key.expiration.is_some(), Reverse(reader.rank)));
         match &options.fill_from {
             None => {}
-            Some(_) if target == Target::Filling => {}
+            Some(_) if target == Target::Migrating => {}
             Some(_) if target == Target::InUse && !options.into_existing => {
                 plan.skipped
-                    .push(not_filled(&name, "it is in use here, and a fill could restore deleted objects"));
+                    .push(not_migrated(&name, "it is in use here, and a fill could restore deleted objects"));
             }
-            Some(_) if options.yes => drop(fills.insert(name, None)),
+            Some(_) if options.yes => drop(migrations.insert(name, None)),
             Some(endpoint) => match preflight::probe(&bucket, endpoint, &options.region).await {
-                Ok(reader) => drop(fills.insert(name, Some(reader.key.id.clone()))),
-                Err(why) => plan.skipped.push(not_filled(&name, &why)),
+                Ok(reader) => drop(migrations.insert(name, Some(reader.key.id.clone()))),
+                Err(reason) => plan.skipped.push(not_migrated(&name, &reason)),
             },
         }
         plan.buckets.push(bucket);
     }
-    Ok(fills)
+    Ok(migrations)
 }
 
 pub(super) async fn execute_plan(
@@ -130,11 +130,11 @@ pub(super) async fn execute_plan(
 ) -> anyhow::Result<Report> {
     let mut problems = Vec::new();
     preflight::check_keys(client, &mut plan).await?;
-    let mut fills = check_buckets(client, &mut plan, options, &mut problems).await?;
+    let mut migrations = check_buckets(client, &mut plan, options, &mut problems).await?;
     let mut json = json!({"keys": plan.keys.len(), "buckets": plan.buckets.len(), "left": plan.skipped});
     if !options.yes {
         let text =
-            describe(&plan, &fills) + "\nNothing is done yet: repeat the command with --yes to do it.\n";
+            describe(&plan, &migrations) + "\nNothing is done yet: repeat the command with --yes to do it.\n";
         return Ok(Report::new(json, text));
     }
     let (mut keys, mut buckets) = (0, 0);
@@ -144,14 +144,14 @@ pub(super) async fn execute_plan(
     for bucket in &plan.buckets {
         buckets += usize::from(was_created(client.create_bucket(&bucket.name).await)?);
         let id = configure(client, bucket, &mut problems).await?;
-        if let Some(endpoint) = options.fill_from.as_ref().filter(|_| fills.contains_key(&bucket.name))
-            && let Err(why) = fill(client, id, bucket, endpoint, &options.region).await
+        if let Some(endpoint) = options.fill_from.as_ref().filter(|_| migrations.contains_key(&bucket.name))
+            && let Err(reason) = start_migration(client, id, bucket, endpoint, &options.region).await
         {
-            fills.remove(&bucket.name);
-            problems.push(not_filled(&bucket.name, &why));
+            migrations.remove(&bucket.name);
+            problems.push(not_migrated(&bucket.name, &reason));
         }
     }
-    let mut text = describe(&plan, &fills);
+    let mut text = describe(&plan, &migrations);
     let _ = writeln!(text, "\nTaken over: {keys} keys and {buckets} buckets that were not here yet.");
     let refusal = (!problems.is_empty()).then(|| {
         let problems: Vec<String> = problems.iter().map(|problem| printable(problem).to_string()).collect();
@@ -240,14 +240,14 @@ async fn add_aliases(
 }
 
 /// Sets the bucket's origin, with the first reader that the old store accepts.
-async fn fill(
+async fn start_migration(
     client: &Client,
     id: BucketId,
     bucket: &Bucket,
     endpoint: &str,
     region: &str,
 ) -> Result<(), String> {
-    let mut why = NO_READER.to_owned();
+    let mut reason = NO_READER.to_owned();
     for reader in &bucket.readers {
         let store = OtherStore {
             endpoint: endpoint.to_owned(),
@@ -260,8 +260,8 @@ async fn fill(
         let body = SetBucketOrigin { bucket_id: id, origin: store, dry_run: false };
         match client.post(Endpoint::SetBucketOrigin, &[], &body).await {
             Ok(_) => return Ok(()),
-            Err(error) => why = format!("{error:#}"),
+            Err(error) => reason = format!("{error:#}"),
         }
     }
-    Err(why)
+    Err(reason)
 }

@@ -6,7 +6,7 @@ fn lifecycle(rules: &str) -> Lifecycle {
     serde_json::from_str(&format!(r#"{{"Rule": [{rules}]}}"#)).unwrap()
 }
 
-fn aged(key: &str, size: u64, since_ms: u64) -> LifecycleItem<'_> {
+fn item(key: &str, size: u64, since_ms: u64) -> LifecycleItem<'_> {
     LifecycleItem { key, size, tags: Some(&[]), since_ms }
 }
 
@@ -19,11 +19,11 @@ fn rules_apply_at_their_due_time() {
            {"Prefix": "", "Status": "Enabled", "AbortIncompleteMultipartUpload": {"DaysAfterInitiation": 7}}"#,
     );
     assert_eq!(rules.check(), Ok(()));
-    let first = |aged| rules.first_to_expire(&aged).map(|(ms, rule)| (ms / DAY_MS, rule.id.as_deref()));
-    assert_eq!(first(aged("log/a", 1, 0)), Some((2, Some("old"))));
-    assert_eq!(first(aged("log/a", 1, 1)), Some((3, Some("old"))), "at the first midnight after that");
-    assert_eq!(first(aged("a", 1, 0)), Some((10, None)));
-    let upload = aged("a", 0, 5);
+    let first = |item| rules.first_to_expire(&item).map(|(ms, rule)| (ms / DAY_MS, rule.id.as_deref()));
+    assert_eq!(first(item("log/a", 1, 0)), Some((2, Some("old"))));
+    assert_eq!(first(item("log/a", 1, 1)), Some((3, Some("old"))), "at the first midnight after that");
+    assert_eq!(first(item("a", 1, 0)), Some((10, None)));
+    let upload = item("a", 0, 5);
     assert_eq!([8 * DAY_MS - 1, 8 * DAY_MS].map(|now| rules.aborts(&upload, now)), [false, true]);
     assert_eq!(rules.rules[3].expires_ms(&upload), None);
 }
@@ -37,10 +37,10 @@ fn noncurrent_versions_and_delete_markers_expire() {
             "Expiration": {"ExpiredObjectDeleteMarker": true}}"#,
     );
     assert_eq!(rules.check(), Ok(()));
-    let (old, later) = (aged("a", 1, 0), 2 * DAY_MS);
+    let (old, later) = (item("a", 1, 0), 2 * DAY_MS);
     assert!(rules.expires_noncurrent(&old, 2, later) && !rules.expires_noncurrent(&old, 1, later));
     assert!(!rules.expires_noncurrent(&old, 2, DAY_MS - 1));
-    assert!(rules.expires_marker(&aged("m/a", 0, 0), 0) && !rules.expires_marker(&old, later));
+    assert!(rules.expires_marker(&item("m/a", 0, 0), 0) && !rules.expires_marker(&old, later));
     let mut named = rules;
     named.assign_rule_ids();
     assert_eq!(named.rules[0].id.as_deref(), Some("rule-2"));
@@ -57,7 +57,7 @@ fn filters() {
     let tag = |key: &str, value: &str| Tag { key: key.into(), value: value.into() };
     let tags = [tag("a", "1"), tag("b", "2")];
     let object = LifecycleItem { key: "p/a", size: 10, tags: Some(&tags), since_ms: 0 };
-    for (filter, wanted) in [
+    for (filter, expected) in [
         (r#"{"Tag": [{"Key": "a", "Value": "1"}]}"#, true),
         (r#"{"Tag": [{"Key": "a", "Value": "2"}]}"#, false),
         (r#"{"ObjectSizeGreaterThan": 10}"#, false),
@@ -68,7 +68,7 @@ fn filters() {
         ),
         (r#"{"And": {"Prefix": "q/", "ObjectSizeLessThan": 11}}"#, false),
     ] {
-        assert_eq!(rule(filter).applies_to(&object), wanted, "{filter}");
+        assert_eq!(rule(filter).applies_to(&object), expected, "{filter}");
     }
 }
 
@@ -105,16 +105,16 @@ fn transitions_are_due_by_age_or_date() {
     let to = |when: &str| {
         rule_with("{}", &format!(r#""Transition": [{{{when}, "StorageClass": "STANDARD_IA"}}]"#))
     };
-    let object = aged("a", MIN_TRANSITION_SIZE, 5);
+    let object = item("a", MIN_TRANSITION_SIZE, 5);
     for (when, due_ms) in [(r#""Days": 2"#, 3 * DAY_MS), (r#""Date": "1970-01-11T00:00:00Z""#, 10 * DAY_MS)] {
         let rules = to(when);
         assert_eq!(rules.check(), Ok(()));
         assert_eq!([due_ms - 1, due_ms].map(|now| rules.transitions(&object, now)), [false, true], "{when}");
         assert!(!rules.transitions_noncurrent(&object, 0, due_ms));
     }
-    let at_once = to(r#""Days": 0"#);
-    assert!(at_once.transitions(&object, 5));
-    assert_eq!(at_once.requirement().map(|needed| needed.capability), Some(Capability::Shares));
+    let immediate = to(r#""Days": 0"#);
+    assert!(immediate.transitions(&object, 5));
+    assert_eq!(immediate.requirement().map(|needed| needed.capability), Some(Capability::Shares));
     assert_eq!(rule_with("{}", r#""Expiration": {"Days": 1}"#).requirement(), None);
 }
 
@@ -124,7 +124,7 @@ fn small_versions_transition_only_with_a_size_filter() {
         [{"NoncurrentDays": 0, "NewerNoncurrentVersions": 1, "StorageClass": "STANDARD_IA"}]"#;
     let (unfiltered, filtered) =
         (rule_with("{}", action), rule_with(r#"{"ObjectSizeGreaterThan": 0}"#, action));
-    let small = aged("a", MIN_TRANSITION_SIZE - 1, 0);
+    let small = item("a", MIN_TRANSITION_SIZE - 1, 0);
     assert!(
         !unfiltered.transitions_noncurrent(&small, 1, 0) && filtered.transitions_noncurrent(&small, 1, 0)
     );

@@ -69,7 +69,7 @@ impl Layers {
         };
         ACTIONS.iter().map(|action| action.name).chain(["s3:CreateBucket"]).all(|action| {
             self.0.iter().all(|layer| {
-                let mut rules = layer.iter().filter(|rule| rule.names(action));
+                let mut rules = layer.iter().filter(|rule| rule.matches_action(action));
                 rules.clone().any(is_global) && rules.all(|rule| rule.effect == Effect::Allow)
             })
         })
@@ -79,28 +79,28 @@ impl Layers {
     pub(super) fn could_create_bucket(&self, exists: impl Fn(&str) -> bool) -> bool {
         let is_new = |pattern: &String| !exists(pattern.split('/').next().unwrap_or_default());
         let allows = |rule: &Rule| {
-            rule.effect == Effect::Allow && rule.names("s3:CreateBucket") && rule.resources.iter().any(is_new)
+            rule.effect == Effect::Allow && rule.matches_action("s3:CreateBucket") && rule.resources.iter().any(is_new)
         };
         self.0.iter().all(|layer| layer.iter().any(allows))
     }
 
-    /// Translates a key's access to `bucket`. Anything that cannot be translated is reported in `notes`.
-    pub(super) fn access(&self, bucket: &str, notes: &mut BTreeSet<String>) -> Access {
-        let mut decisions = self.decisions(bucket, notes);
+    /// Translates a key's access to `bucket`. Anything that cannot be translated is reported in `warnings`.
+    pub(super) fn access(&self, bucket: &str, warnings: &mut BTreeSet<String>) -> Access {
+        let mut decisions = self.decisions(bucket, warnings);
         let unrestricted =
-            decisions.iter().filter(|one| one.is_unrestricted()).map(|one| one.action.name).collect();
+            decisions.iter().filter(|decision| decision.is_unrestricted()).map(|decision| decision.action.name).collect();
         let has =
-            |right| decisions.iter().filter(|one| one.action.right == right).all(Decision::is_unrestricted);
+            |right| decisions.iter().filter(|decision| decision.action.right == right).all(Decision::is_unrestricted);
         // Only owners get the write right: it includes setting ACLs, which can make objects public, and MinIO lets only owners publish.
         let is_owner = has(Right::Read) && has(Right::Write) && has(Right::Owner);
         let rights = BucketPermissions { read: has(Right::Read), write: is_owner, owner: is_owner };
-        decisions.retain(|one| !(is_owner || (rights.read && one.action.right == Right::Read)));
-        Access { rights, statements: statements(bucket, &decisions, notes), unrestricted }
+        decisions.retain(|decision| !(is_owner || (rights.read && decision.action.right == Right::Read)));
+        Access { rights, statements: statements(bucket, &decisions, warnings), unrestricted }
     }
 
     /// The statements for anonymous callers, who have no rights.
-    pub(super) fn public_statements(&self, bucket: &str, notes: &mut BTreeSet<String>) -> Vec<Value> {
-        let mut statements = statements(bucket, &self.decisions(bucket, notes), notes);
+    pub(super) fn public_statements(&self, bucket: &str, warnings: &mut BTreeSet<String>) -> Vec<Value> {
+        let mut statements = statements(bucket, &self.decisions(bucket, warnings), warnings);
         // In Hayloft `*` includes signed requests. Limit both Allow and Deny to anonymous callers, or a key would get the Allow without the Deny.
         if statements.iter().any(|statement| statement["Effect"] == "Deny") {
             for statement in &mut statements {
@@ -110,28 +110,28 @@ impl Layers {
         statements
     }
 
-    fn decisions(&self, bucket: &str, notes: &mut BTreeSet<String>) -> Vec<Decision> {
-        ACTIONS.iter().map(|action| self.decide(bucket, action, notes)).collect()
+    fn decisions(&self, bucket: &str, warnings: &mut BTreeSet<String>) -> Vec<Decision> {
+        ACTIONS.iter().map(|action| self.decide(bucket, action, warnings)).collect()
     }
 
-    fn decide(&self, bucket: &str, action: &'static Action, notes: &mut BTreeSet<String>) -> Decision {
+    fn decide(&self, bucket: &str, action: &'static Action, warnings: &mut BTreeSet<String>) -> Decision {
         let mut allowed: Option<BTreeSet<Scope>> = None;
         let mut denied = BTreeSet::new();
         for layer in &self.0 {
-            let mut own = BTreeSet::new();
+            let mut layer_allowed = BTreeSet::new();
             for rule in layer {
                 // MinIO allows listing versions with either s3:ListBucket or s3:ListBucketVersions.
-                let is_named = rule.names(action.checked_as)
+                let is_named = rule.matches_action(action.checked_as)
                     || ((rule.effect == Effect::Deny || action.level == Level::Bucket)
-                        && rule.names(action.name));
+                        && rule.matches_action(action.name));
                 if is_named {
-                    let into = if rule.effect == Effect::Allow { &mut own } else { &mut denied };
-                    into.extend(scopes(rule, bucket, action.level, notes));
+                    let into = if rule.effect == Effect::Allow { &mut layer_allowed } else { &mut denied };
+                    into.extend(scopes(rule, bucket, action.level, warnings));
                 }
             }
             allowed = Some(match allowed {
-                None => own,
-                Some(earlier) => intersection(&earlier, &own, notes),
+                None => layer_allowed,
+                Some(earlier) => intersection(&earlier, &layer_allowed, warnings),
             });
         }
         let mut allowed = allowed.unwrap_or_default();
@@ -144,7 +144,7 @@ impl Layers {
 }
 
 /// Converts resource patterns into the object key patterns that they match in `bucket`.
-fn within<'a>(resources: &'a [String], bucket: &str, level: Level) -> BTreeSet<&'a str> {
+fn key_patterns_in<'a>(resources: &'a [String], bucket: &str, level: Level) -> BTreeSet<&'a str> {
     let folder = format!("{bucket}/");
     let found: BTreeSet<&str> = match level {
         // MinIO matches an action on a bucket against `bucket/`, so `bucket/*` covers it too.
@@ -160,24 +160,24 @@ fn within<'a>(resources: &'a [String], bucket: &str, level: Level) -> BTreeSet<&
     if found.iter().any(|pattern| glob::is_everything(pattern)) { BTreeSet::from(["*"]) } else { found }
 }
 
-fn scopes(rule: &Rule, bucket: &str, level: Level, notes: &mut BTreeSet<String>) -> Vec<Scope> {
+fn scopes(rule: &Rule, bucket: &str, level: Level, warnings: &mut BTreeSet<String>) -> Vec<Scope> {
     let (included, excluded) =
-        (within(&rule.resources, bucket, level), within(&rule.not_resources, bucket, level));
+        (key_patterns_in(&rule.resources, bucket, level), key_patterns_in(&rule.not_resources, bucket, level));
     if included.is_empty() || excluded.contains("*") {
         return Vec::new();
     }
     if !excluded.is_empty() {
         if rule.effect == Effect::Allow {
-            notes.insert("an Allow with NotResource for part of the bucket is left out".to_owned());
+            warnings.insert("an Allow with NotResource for part of the bucket is left out".to_owned());
             return Vec::new();
         }
-        notes.insert("a Deny with NotResource for part of the bucket applies to all of it".to_owned());
+        warnings.insert("a Deny with NotResource for part of the bucket applies to all of it".to_owned());
     }
     let scope = |objects: &str| Scope { objects: objects.to_owned(), conditions: rule.conditions.clone() };
     included.into_iter().map(scope).collect()
 }
 
-fn intersection(a: &BTreeSet<Scope>, b: &BTreeSet<Scope>, notes: &mut BTreeSet<String>) -> BTreeSet<Scope> {
+fn intersection(a: &BTreeSet<Scope>, b: &BTreeSet<Scope>, warnings: &mut BTreeSet<String>) -> BTreeSet<Scope> {
     let mut both = BTreeSet::new();
     for (a, b) in a.iter().flat_map(|a| b.iter().map(move |b| (a, b))) {
         match (glob::overlap(&a.objects, &b.objects), conjunction(&a.conditions, &b.conditions)) {
@@ -186,7 +186,7 @@ fn intersection(a: &BTreeSet<Scope>, b: &BTreeSet<Scope>, notes: &mut BTreeSet<S
                 both.insert(Scope { objects: objects.to_owned(), conditions });
             }
             _ => {
-                notes.insert(format!(
+                warnings.insert(format!(
                     "access to `{}` is left out: no statement can combine it with the parent's limits on `{}`",
                     b.objects, a.objects
                 ));
@@ -215,11 +215,11 @@ fn conjunction(a: &Conditions, b: &Conditions) -> Option<Conditions> {
 }
 
 /// One statement for all actions with the same effect, resources and conditions.
-fn statements(bucket: &str, decisions: &[Decision], notes: &mut BTreeSet<String>) -> Vec<Value> {
+fn statements(bucket: &str, decisions: &[Decision], warnings: &mut BTreeSet<String>) -> Vec<Value> {
     let mut grouped: BTreeMap<_, Vec<&str>> = BTreeMap::new();
-    for Decision { action, allowed, denied } in decisions.iter().filter(|one| !one.allowed.is_empty()) {
+    for Decision { action, allowed, denied } in decisions.iter().filter(|decision| !decision.allowed.is_empty()) {
         if POLICY_CHANGES.contains(&action.name) {
-            notes.insert("changing the bucket policy is left out, because the key could use that to lift its own limits".to_owned());
+            warnings.insert("changing the bucket policy is left out, because the key could use that to lift its own limits".to_owned());
             continue;
         }
         for (effect, scopes) in [("Allow", allowed), ("Deny", denied)] {

@@ -8,11 +8,11 @@ mod actions;
 mod glob;
 mod policy;
 
-use super::plan::{Bucket, EVERYBODY, Key, Plan, Reader};
+use super::plan::{Bucket, ANY_PRINCIPAL, Key, Plan, Reader};
 use access::Layers;
 use anyhow::Context as _;
 use hayloft_proto::admin::Quotas;
-use policy::{Rule, Subject, Unreadable};
+use policy::{Rule, Subject, ParseError};
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
@@ -116,7 +116,7 @@ enum Skipped {
     )]
     ParentUnknown(String),
     #[error("its policy {0} cannot be read and might deny access: {1}")]
-    Policy(String, Unreadable),
+    Policy(String, ParseError),
 }
 
 /// Any status but the two that MinIO writes for an active entry counts as disabled.
@@ -135,7 +135,7 @@ struct Iam {
 
 impl Iam {
     /// The rules of a user and of the user's enabled groups.
-    fn rules(&self, user: &str, notes: &mut BTreeSet<String>) -> Result<Vec<Rule>, Skipped> {
+    fn rules(&self, user: &str, warnings: &mut BTreeSet<String>) -> Result<Vec<Rule>, Skipped> {
         let mut mapped: Vec<&PolicyMapping> = self.user_mappings.get(user).into_iter().collect();
         for (name, group) in &self.groups {
             if !group.members.iter().flatten().any(|member| member == user) {
@@ -144,7 +144,7 @@ impl Iam {
             if is_enabled(&group.status) {
                 mapped.extend(self.group_mappings.get(name));
             } else {
-                notes.insert(format!("the policies of group {name} are left out: it is not enabled"));
+                warnings.insert(format!("the policies of group {name} are left out: it is not enabled"));
             }
         }
         let names = mapped.iter().flat_map(|mapped| mapped.policy.split(',')).map(str::trim);
@@ -155,10 +155,10 @@ impl Iam {
             });
             let Some(document) = self.policies.get(name).or(canned.as_ref()) else {
                 // MinIO, too, ignores a mapping to a deleted policy.
-                notes.insert(format!("policy {name} is not in the export"));
+                warnings.insert(format!("policy {name} is not in the export"));
                 continue;
             };
-            let read = policy::rules(document, Subject::User(user), notes);
+            let read = policy::rules(document, Subject::User(user), warnings);
             rules.extend(read.map_err(|error| Skipped::Policy(name.to_owned(), error))?);
         }
         Ok(rules)
@@ -169,14 +169,14 @@ impl Iam {
         &self,
         service: &ServiceAccount,
         root_user: Option<&str>,
-        notes: &mut BTreeSet<String>,
+        warnings: &mut BTreeSet<String>,
     ) -> Result<Layers, Skipped> {
         if !is_enabled(&service.status) {
             return Err(Skipped::Disabled(service.status.clone()));
         }
         let parent = service.parent.as_str();
         let mut layers = vec![match self.users.get(parent) {
-            Some(user) if is_enabled(&user.status) => self.rules(parent, notes)?,
+            Some(user) if is_enabled(&user.status) => self.rules(parent, warnings)?,
             Some(_) => return Err(Skipped::ParentDisabled(parent.to_owned())),
             None if root_user == Some(parent) => vec![Rule::allow_all()],
             None => return Err(Skipped::ParentUnknown(parent.to_owned())),
@@ -187,8 +187,8 @@ impl Iam {
                 .as_object()
                 .is_some_and(|fields| fields.values().all(|value| value.is_null() || value == ""))
         };
-        if let Some(own) = service.session_policy.as_ref().filter(|policy| !is_blank(policy)) {
-            let read = policy::rules(own, Subject::User(parent), notes);
+        if let Some(inline_policy) = service.session_policy.as_ref().filter(|policy| !is_blank(policy)) {
+            let read = policy::rules(inline_policy, Subject::User(parent), warnings);
             layers.push(read.map_err(|error| Skipped::Policy("(inline)".to_owned(), error))?);
         }
         Ok(Layers(layers))
@@ -225,73 +225,73 @@ pub(super) fn plan(dir: &Path, root_user: Option<&str>, now_ms: u64) -> anyhow::
     let mut plan = Plan::default();
     plan.buckets = buckets(dir, &mut plan.skipped)?;
     for (id, user) in &iam.users {
-        let mut notes = BTreeSet::new();
+        let mut warnings = BTreeSet::new();
         let rules = if is_enabled(&user.status) {
-            iam.rules(id, &mut notes)
+            iam.rules(id, &mut warnings)
         } else {
             Err(Skipped::Disabled(user.status.clone()))
         };
         let key = Key { id: id.clone(), secret: user.secret_key.clone(), name: id.clone(), ..Key::default() };
         match rules {
-            Ok(rules) => add(&mut plan, key, &Layers(vec![rules]), notes),
-            Err(why) => plan.skipped.push(format!("user {id}: {why}")),
+            Ok(rules) => add(&mut plan, key, &Layers(vec![rules]), warnings),
+            Err(reason) => plan.skipped.push(format!("user {id}: {reason}")),
         }
     }
     for (id, service) in &services {
-        let mut notes = BTreeSet::new();
-        let layers = iam.service_layers(service, root_user, &mut notes);
+        let mut warnings = BTreeSet::new();
+        let layers = iam.service_layers(service, root_user, &mut warnings);
         match (layers, expiration(service, now_ms)) {
             (Ok(layers), Ok(expiration)) => {
                 let name = if service.name.is_empty() { &service.parent } else { &service.name }.clone();
                 let secret = service.secret_key.clone();
                 let key = Key { id: id.clone(), secret, name, expiration, create_bucket: false };
-                add(&mut plan, key, &layers, notes);
+                add(&mut plan, key, &layers, warnings);
             }
-            (Err(why), _) | (_, Err(why)) => plan.skipped.push(format!("key {id}: {why}")),
+            (Err(reason), _) | (_, Err(reason)) => plan.skipped.push(format!("key {id}: {reason}")),
         }
     }
     Ok(plan)
 }
 
-fn add(plan: &mut Plan, mut key: Key, layers: &Layers, mut notes: BTreeSet<String>) {
+fn add(plan: &mut Plan, mut key: Key, layers: &Layers, mut warnings: BTreeSet<String>) {
     key.create_bucket = layers.has_full_access();
     if !key.create_bucket
         && layers.could_create_bucket(|name| plan.buckets.iter().any(|bucket| bucket.name == name))
     {
-        notes
+        warnings
             .insert("creating buckets is left out: here it would allow any name, and full access".to_owned());
     }
     for bucket in &mut plan.buckets {
-        let mut bucket_notes = BTreeSet::new();
-        let access = layers.access(&bucket.name, &mut bucket_notes);
+        let mut bucket_warnings = BTreeSet::new();
+        let access = layers.access(&bucket.name, &mut bucket_warnings);
         if access.rights.read {
             bucket.rights.insert(key.id.clone(), access.rights);
         }
         if let Err(error) = bucket.add_statements(&key.id, access.statements) {
-            bucket_notes.insert(format!("its statements are left out of the bucket policy: {error}"));
+            bucket_warnings.insert(format!("its statements are left out of the bucket policy: {error}"));
         }
         if ["s3:GetObject", "s3:ListBucket"].iter().all(|action| access.unrestricted.contains(action)) {
             let rank = access.unrestricted.len();
             bucket.readers.push(Reader { key: key.clone(), bucket: bucket.name.clone(), rank });
         }
-        notes.extend(bucket_notes.iter().map(|note| format!("bucket {}: {note}", bucket.name)));
+        warnings.extend(bucket_warnings.iter().map(|warning| format!("bucket {}: {warning}", bucket.name)));
     }
-    plan.skipped.extend(notes.iter().map(|note| format!("key {}: {note}", key.id)));
+    plan.skipped.extend(warnings.iter().map(|warning| format!("key {}: {warning}", key.id)));
     plan.keys.push(key);
 }
 
 /// Translates a bucket's own policy, which MinIO applies to anonymous requests.
 fn add_public_access(bucket: &mut Bucket, document: &Value, skipped: &mut Vec<String>) {
-    let mut notes = BTreeSet::new();
-    let added = match policy::rules(document, Subject::Anonymous, &mut notes) {
+    let mut warnings = BTreeSet::new();
+    let added = match policy::rules(document, Subject::Anonymous, &mut warnings) {
         Ok(rules) => {
-            let statements = Layers(vec![rules]).public_statements(&bucket.name, &mut notes);
-            bucket.add_statements(EVERYBODY, statements).map_err(|error| error.to_string())
+            let statements = Layers(vec![rules]).public_statements(&bucket.name, &mut warnings);
+            bucket.add_statements(ANY_PRINCIPAL, statements).map_err(|error| error.to_string())
         }
         Err(error) => Err(error.to_string()),
     };
-    notes.extend(added.err().map(|error| format!("it is left out: {error}")));
-    skipped.extend(notes.iter().map(|note| format!("bucket {}: policy: {note}", bucket.name)));
+    warnings.extend(added.err().map(|error| format!("it is left out: {error}")));
+    skipped.extend(warnings.iter().map(|warning| format!("bucket {}: policy: {warning}", bucket.name)));
 }
 
 /// Removes an XML element. Used for MinIO-specific elements that do not affect the setting.
@@ -303,7 +303,7 @@ fn remove_element(xml: &str, element: &str) -> String {
     }
 }
 
-/// The buckets whose directories lie beside `iam-assets`, or below `buckets`.
+/// Reads the bucket directories next to `iam-assets`, or under `buckets`.
 fn buckets(dir: &Path, skipped: &mut Vec<String>) -> anyhow::Result<Vec<Bucket>> {
     let nested = dir.join("buckets");
     let dir = if nested.is_dir() { &nested } else { dir };

@@ -74,7 +74,7 @@ struct Statement {
 }
 
 #[derive(Debug, thiserror::Error)]
-pub(super) enum Unreadable {
+pub(super) enum ParseError {
     #[error("{0}")]
     Shape(#[from] serde_json::Error),
     #[error("the effect `{0}` is neither Allow nor Deny")]
@@ -107,7 +107,7 @@ impl Rule {
         }
     }
 
-    pub(super) fn names(&self, action: &str) -> bool {
+    pub(super) fn matches_action(&self, action: &str) -> bool {
         // In MinIO, s3:GetObjectVersion implies s3:GetObject.
         let is_named = |pattern: &String| {
             glob::matches(pattern, action) || (pattern == "s3:GetObjectVersion" && action == "s3:GetObject")
@@ -135,15 +135,15 @@ impl Subject<'_> {
     }
 }
 
-/// Reads a policy. Anything that cannot be translated is reported in `notes`.
+/// Reads a policy. Anything that cannot be translated is reported in `warnings`.
 pub(super) fn rules(
     document: &Value,
     subject: Subject<'_>,
-    notes: &mut BTreeSet<String>,
-) -> Result<Vec<Rule>, Unreadable> {
+    warnings: &mut BTreeSet<String>,
+) -> Result<Vec<Rule>, ParseError> {
     let mut rules = Vec::new();
     for statement in items(Document::deserialize(document)?.statement) {
-        rules.extend(rule(Statement::deserialize(statement)?, subject, notes)?);
+        rules.extend(rule(Statement::deserialize(statement)?, subject, warnings)?);
     }
     Ok(rules)
 }
@@ -151,24 +151,24 @@ pub(super) fn rules(
 fn rule(
     statement: Statement,
     subject: Subject<'_>,
-    notes: &mut BTreeSet<String>,
-) -> Result<Option<Rule>, Unreadable> {
+    warnings: &mut BTreeSet<String>,
+) -> Result<Option<Rule>, ParseError> {
     let effect = match statement.effect.as_str() {
         "Allow" => Effect::Allow,
         "Deny" => Effect::Deny,
-        _ => return Err(Unreadable::Effect(statement.effect)),
+        _ => return Err(ParseError::Effect(statement.effect)),
     };
-    if matches!(subject, Subject::Anonymous) && !statement.principal.as_ref().is_some_and(is_everybody) {
-        notes.insert("a statement for named principals is left out: it has no effect in MinIO".to_owned());
+    if matches!(subject, Subject::Anonymous) && !statement.principal.as_ref().is_some_and(is_wildcard_principal) {
+        warnings.insert("a statement for named principals is left out: it has no effect in MinIO".to_owned());
         return Ok(None);
     }
     let (actions, not_actions) = (items(statement.action), items(statement.not_action));
     if actions.is_empty() && not_actions.is_empty() {
-        return Err(Unreadable::NoAction);
+        return Err(ParseError::NoAction);
     }
     if effect == Effect::Allow {
         let unknown = actions.iter().filter(|pattern| !is_supported(pattern));
-        notes
+        warnings
             .extend(unknown.map(|pattern| format!("the action {pattern} is left out: it has no equivalent")));
     }
     let mut unsupported = Vec::new();
@@ -202,7 +202,7 @@ fn rule(
             Effect::Allow => "its Allow statement is left out",
             Effect::Deny => "its Deny statement applies without it",
         };
-        notes.extend(unsupported.iter().map(|what| format!("{what} is not supported: {outcome}")));
+        warnings.extend(unsupported.iter().map(|what| format!("{what} is not supported: {outcome}")));
         if effect == Effect::Allow {
             return Ok(None);
         }
@@ -216,7 +216,7 @@ fn rule(
     Ok(Some(Rule { effect, actions, not_actions, resources, not_resources, conditions }))
 }
 
-fn is_everybody(principal: &Value) -> bool {
+fn is_wildcard_principal(principal: &Value) -> bool {
     let names = principal.get("AWS").unwrap_or(principal);
     names == "*" || names.as_array().is_some_and(|names| names.iter().any(|name| name == "*"))
 }
