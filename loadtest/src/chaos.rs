@@ -1,4 +1,4 @@
-//! Random faults on a cluster of real processes, during a mixed load and layout changes, judged by the same checkers
+//! Random faults on a cluster of real processes, during a mixed load and layout changes, verified by the same checkers
 //! as the simulation.
 //!
 //! Requests may fail. The test fails on a stale or wrong read, a wrong listing, a lost write, a resurrected object, or a
@@ -137,14 +137,14 @@ async fn all_rounds(
         let faults = schedule.run(|| env.now() >= end).await;
         load.stop().await?;
         faults.with_context(|| format!("round {round}"))?;
-        let judged = judge(site, args.monotonic).with_context(|| format!("round {round}"))?;
+        let checked = judge(site, args.monotonic).with_context(|| format!("round {round}"))?;
         tally.rounds += 1;
-        tally.writes += judged.writes;
-        tally.reads += judged.reads;
+        tally.writes += checked.writes;
+        tally.reads += checked.reads;
         println!(
-            "round {round}: {} requests so far, {} reads right; {}",
+            "round {round}: {} requests so far, {} reads verified; {}",
             site.done.load(Ordering::Relaxed),
-            judged.reads,
+            checked.reads,
             schedule.injected[earlier..].join(" ")
         );
         if schedule.is_degraded || tally.rounds.is_multiple_of(RECOVER_EVERY) {
@@ -153,22 +153,22 @@ async fn all_rounds(
             judge(site, args.monotonic).with_context(|| format!("after recovery in round {round}"))?;
         }
     }
-    println!("faults are over; waiting until the cluster is whole");
+    println!("faults are over; waiting until the cluster has recovered");
     schedule.recover(Duration::from_mins(args.limit_minutes)).await?;
     for keys in &tally.sets {
         let verified = verify(schedule.bed, site, keys, args.monotonic).await.context("at the end")?;
         tally.reads += verified.reads;
     }
-    let found = check_listing(site, prefix).await?;
-    match found.first() {
+    let violations = check_listing(site, prefix).await?;
+    match violations.first() {
         None => Ok(()),
-        Some(first) => bail!("the listing is wrong in {} places, the first: {first}", found.len()),
+        Some(first) => bail!("the listing is wrong in {} places, the first: {first}", violations.len()),
     }
 }
 
 fn report(schedule: &Schedule<'_>, site: &Site, tally: &Tally) {
     println!(
-        "{} rounds, {} requests served, {} writes and {} reads judged",
+        "{} rounds, {} requests served, {} writes and {} reads checked",
         tally.rounds,
         site.done.load(Ordering::Relaxed),
         tally.writes,

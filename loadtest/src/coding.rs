@@ -82,9 +82,9 @@ impl CodingBenchArgs {
 /// Runs the parts, and prints their tables in Markdown.
 pub async fn run(env: &Env, args: &CodingBenchArgs) -> Result<()> {
     args.scope().check()?;
-    let top = args.dir.join(format!("hayloft-coding-{:x}", env.random_u64()));
+    let root = args.dir.join(format!("hayloft-coding-{:x}", env.random_u64()));
     for &part in &args.only {
-        let dir = top.join(format!("{part:?}").to_lowercase());
+        let dir = root.join(format!("{part:?}").to_lowercase());
         let table = match part {
             Part::Requests => on_cluster(env, args, &dir, "", requests).await,
             Part::Space => on_cluster(env, args, &dir, SHORT_DELAYS, space).await,
@@ -93,7 +93,7 @@ pub async fn run(env: &Env, args: &CodingBenchArgs) -> Result<()> {
         let table =
             table.with_context(|| format!("the run failed; data and logs stay in {}", dir.display()))?;
         println!("\n{}", table.markdown());
-        std::fs::remove_dir_all(&top).with_context(|| format!("cannot remove {}", top.display()))?;
+        std::fs::remove_dir_all(&root).with_context(|| format!("cannot remove {}", root.display()))?;
     }
     Ok(())
 }

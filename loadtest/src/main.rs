@@ -61,8 +61,8 @@ async fn interruptible(test: impl Future<Output = Result<()>>) -> Result<()> {
     // Biased: a signal comes first.
     tokio::select! {
         biased;
-        _ = tokio::signal::ctrl_c() => bail!("broken off by SIGINT"),
-        _ = terminate.recv() => bail!("broken off by SIGTERM"),
+        _ = tokio::signal::ctrl_c() => bail!("interrupted by SIGINT"),
+        _ = terminate.recv() => bail!("interrupted by SIGTERM"),
         result = test => result,
     }
 }
@@ -70,22 +70,22 @@ async fn interruptible(test: impl Future<Output = Result<()>>) -> Result<()> {
 fn run(command: Command) -> Result<()> {
     let env = Env::real();
     // Simulations bring a runtime of their own.
-    let real = tokio::runtime::Runtime::new;
+    let runtime = tokio::runtime::Runtime::new;
     match command {
-        Command::Bench(args) => real()?.block_on(bench::run(&env, &args)),
-        Command::Writes(args) => real()?.block_on(bench::writes::run(&env, &args)),
-        Command::Compare(args) => real()?.block_on(bench::run_compare(&env, &args)),
-        Command::Beside(args) => real()?.block_on(interruptible(beside::run(&env, &args))),
-        Command::Crash(args) => real()?.block_on(interruptible(crash::run(&env, &args))),
-        Command::Chaos(args) => real()?.block_on(interruptible(chaos::run(&env, &args))),
-        Command::Race(args) => real()?.block_on(interruptible(race::run(&env, &args))),
-        Command::Feed(args) => real()?.block_on(interruptible(feed::run(&env, &args))),
-        Command::FeedBench(args) => real()?.block_on(interruptible(feed::run_bench(&env, &args))),
-        Command::CodingBench(args) => real()?.block_on(interruptible(coding::run(&env, &args))),
-        Command::Scenario(args) => real()?.block_on(interruptible(scenario::run(&env, &args))),
-        Command::Wan(args) => real()?.block_on(interruptible(wan::run(&env, &args))),
+        Command::Bench(args) => runtime()?.block_on(bench::run(&env, &args)),
+        Command::Writes(args) => runtime()?.block_on(bench::writes::run(&env, &args)),
+        Command::Compare(args) => runtime()?.block_on(bench::run_compare(&env, &args)),
+        Command::Beside(args) => runtime()?.block_on(interruptible(beside::run(&env, &args))),
+        Command::Crash(args) => runtime()?.block_on(interruptible(crash::run(&env, &args))),
+        Command::Chaos(args) => runtime()?.block_on(interruptible(chaos::run(&env, &args))),
+        Command::Race(args) => runtime()?.block_on(interruptible(race::run(&env, &args))),
+        Command::Feed(args) => runtime()?.block_on(interruptible(feed::run(&env, &args))),
+        Command::FeedBench(args) => runtime()?.block_on(interruptible(feed::run_bench(&env, &args))),
+        Command::CodingBench(args) => runtime()?.block_on(interruptible(coding::run(&env, &args))),
+        Command::Scenario(args) => runtime()?.block_on(interruptible(scenario::run(&env, &args))),
+        Command::Wan(args) => runtime()?.block_on(interruptible(wan::run(&env, &args))),
         Command::WanPage(args) => wan::run_page(&args),
-        Command::WanSink(args) => real()?.block_on(wan::run_sink(&env, &args)),
+        Command::WanSink(args) => runtime()?.block_on(wan::run_sink(&env, &args)),
         Command::Sim(args) => sim::run(&args),
         Command::Scale(args) => sim::run_scale(&args),
         Command::Meta(args) => sim::run_meta(&args),

@@ -109,8 +109,8 @@ pub(crate) async fn run(
     store: &RemoteStore,
     plan: &Plan,
 ) -> Result<Warnings, TrialError> {
-    let late = |_| TrialError::Inconclusive(format!("no answer within {} seconds", TIMEOUT.as_secs()));
-    tokio::time::timeout(TIMEOUT, Box::pin(test(control, overlay, store, plan))).await.map_err(late)?
+    let timed_out = |_| TrialError::Inconclusive(format!("no answer within {} seconds", TIMEOUT.as_secs()));
+    tokio::time::timeout(TIMEOUT, Box::pin(test(control, overlay, store, plan))).await.map_err(timed_out)?
 }
 
 async fn test(
@@ -121,24 +121,24 @@ async fn test(
 ) -> Result<Warnings, TrialError> {
     let unreachable = |error| TrialError::new("connecting", &error, "Check the target's address");
     // Mark writes as replicas, so that another Hayloft cluster does not replicate the probe further.
-    let other = overlay.connect_replica(&store.bucket(&plan.remote_bucket)).map_err(unreachable)?;
+    let remote = overlay.connect_replica(&store.bucket(&plan.remote_bucket)).map_err(unreachable)?;
     if let Some(source) = plan.source
-        && other.hayloft_bucket_id().await.map_err(unreachable)? == Some(source.to_string())
+        && remote.hayloft_bucket_id().await.map_err(unreachable)? == Some(source.to_string())
     {
         return Err(TrialError::Refused("the destination is this bucket itself: name another bucket".into()));
     }
     // Try all attributes again, because the operator may have changed the permissions since the last upload.
-    other.forget_support();
+    remote.forget_support();
     let mut probes = Vec::new();
     for prefix in plan.prefixes.iter().take(MAX_PREFIXES) {
-        other.page(prefix, &ListStart::Beginning, 1).await.map_err(|error| {
+        remote.page(prefix, &ListStart::Beginning, 1).await.map_err(|error| {
             TrialError::new(
                 "listing",
                 &error,
                 "Check the bucket's name and the key, which needs s3:ListBucket",
             )
         })?;
-        probes.push(Probe { other: &*other, key: format!("{prefix}{PROBE_NAME}"), plan }.run());
+        probes.push(Probe { remote: &*remote, key: format!("{prefix}{PROBE_NAME}"), plan }.run());
     }
     let mut warnings = Warnings::new();
     // Let all probes finish even if one fails, because cancelling them would leave their objects behind.
@@ -148,7 +148,7 @@ async fn test(
     if plan.prefixes.len() > MAX_PREFIXES {
         warnings.insert(format!("Only the first {MAX_PREFIXES} prefixes were tested."));
     }
-    match loses_versions(control, &*other, plan).await {
+    match loses_versions(control, &*remote, plan).await {
         Ok(false) => {}
         Ok(true) => {
             warnings.extend(["Earlier versions are not kept: the destination has no versioning.".into()]);
@@ -163,12 +163,12 @@ async fn test(
 
 async fn loses_versions(
     control: &Control,
-    other: &dyn RemoteBucket,
+    remote: &dyn RemoteBucket,
     plan: &Plan,
 ) -> Result<bool, DomainError> {
     let Some(source) = plan.source else { return Ok(false) };
     let mode = control.read_settings(source).await?.versioning_mode()?;
-    Ok(mode == VersioningMode::Enabled && !other.keeps_versions().await?)
+    Ok(mode == VersioningMode::Enabled && !remote.keeps_versions().await?)
 }
 
 fn tags() -> TagSet {
@@ -205,7 +205,7 @@ fn content(range: Range<u64>) -> Content {
 
 /// The test of one prefix.
 struct Probe<'a> {
-    other: &'a dyn RemoteBucket,
+    remote: &'a dyn RemoteBucket,
     key: String,
     plan: &'a Plan,
 }
@@ -218,13 +218,13 @@ impl Probe<'_> {
             return untested("the prefix leaves no space for the name of a probe");
         }
         // The key may lack the right to read, which is reported below.
-        let existing = self.other.head(key, None).await.ok().flatten();
-        if existing.as_ref().is_some_and(|about| about.head.version.size != SIZE) {
+        let existing = self.remote.head(key, None).await.ok().flatten();
+        if existing.as_ref().is_some_and(|object| object.head.version.size != SIZE) {
             return untested(&format!("{key} exists and is not a probe"));
         }
         let (head, mut read) = (probe_head(), Ok(None));
         for _ in 0..ATTEMPTS {
-            match self.other.put(key, Upload { head: &head, content: &content }).await {
+            match self.remote.put(key, Upload { head: &head, content: &content }).await {
                 Ok(()) => {}
                 // The upload reads its tags back, and may find the probe missing.
                 Err(error) if status(&error) == Some(404) => continue,
@@ -268,28 +268,28 @@ impl Probe<'_> {
 
     /// Names the attributes that were lost. `None` if the content is missing or differs.
     async fn read(&self) -> Result<Option<Warnings>, DomainError> {
-        let Some(mut download) = self.other.open(&self.key, None, None).await? else { return Ok(None) };
+        let Some(mut download) = self.remote.open(&self.key, None, None).await? else { return Ok(None) };
         let mut rest = CONTENT;
         while let Some(piece) = download.body.try_next().await? {
             let Some(after) = rest.strip_prefix(&piece[..]) else { return Ok(None) };
             rest = after;
         }
         let mut warnings = Warnings::new();
-        for (name, value, what) in HEADERS {
+        for (name, value, label) in HEADERS {
             if download.about.head.metadata().header(name) != Some(value) {
-                warnings.insert(format!("{what} are not kept by this store."));
+                warnings.insert(format!("{label} are not kept by this store."));
             }
         }
         // A restore asks for tags only if the object's headers announce some.
         if !download.about.has_tags
-            || !self.other.tags(&self.key, None).await.is_ok_and(|kept| kept == tags())
+            || !self.remote.tags(&self.key, None).await.is_ok_and(|stored| stored == tags())
         {
             warnings.insert(
                 "Object tags are not kept: the store has none, or the key may not write and read them."
                     .into(),
             );
         }
-        for option in self.other.ignored_options(&self.key).await? {
+        for option in self.remote.ignored_options(&self.key).await? {
             warnings.insert(format!("The store does not confirm the target's {option}, and may ignore it."));
         }
         Ok(rest.is_empty().then_some(warnings))
@@ -298,7 +298,7 @@ impl Probe<'_> {
     /// Deletes the probe and its versions. Returns a warning if that fails.
     async fn remove(&self) -> Option<String> {
         let key = &self.key;
-        if let Err(error) = self.other.delete(key).await {
+        if let Err(error) = self.remote.delete(key).await {
             let effect = if self.plan.has_deletions {
                 "Deletions are not replicated until the key has s3:DeleteObject"
             } else {
@@ -307,7 +307,7 @@ impl Probe<'_> {
             return Some(format!("The probe {key} was not deleted: {}. {effect}.", reason(&error)));
         }
         // Replication itself needs no rights on versions, so their absence is not worth a warning.
-        if !self.other.keeps_versions().await.is_ok_and(|keeps| keeps) {
+        if !self.remote.keeps_versions().await.is_ok_and(|keeps| keeps) {
             return None;
         }
         let error = self.remove_versions().await.err()?;
@@ -315,16 +315,16 @@ impl Probe<'_> {
     }
 
     async fn remove_versions(&self) -> Result<(), DomainError> {
-        let (mut listed, next) = self.other.versions(&self.key, None, MAX_VERSIONS).await?;
-        listed.retain(|one| one.key == self.key);
+        let (mut listed, next) = self.remote.versions(&self.key, None, MAX_VERSIONS).await?;
+        listed.retain(|entry| entry.key == self.key);
         // Delete markers are removed last, and only if that exposes no older version.
-        let is_all_ours =
-            next.is_none() && listed.iter().all(|one| one.version.is_marker() || one.version.size == SIZE);
-        listed.retain(|one| is_all_ours || one.version.size == SIZE);
-        listed.sort_by_key(|one| one.version.is_marker());
-        for one in &listed {
-            if let Some(id) = &one.id {
-                self.other.delete_version(&self.key, id).await?;
+        let has_only_probes =
+            next.is_none() && listed.iter().all(|entry| entry.version.is_marker() || entry.version.size == SIZE);
+        listed.retain(|entry| has_only_probes || entry.version.size == SIZE);
+        listed.sort_by_key(|entry| entry.version.is_marker());
+        for entry in &listed {
+            if let Some(id) = &entry.id {
+                self.remote.delete_version(&self.key, id).await?;
             }
         }
         Ok(())

@@ -20,9 +20,9 @@ use tokio::sync::mpsc;
 /// The limit on queued bytes.
 const MAX_QUEUED_BYTES: usize = 16 << 20;
 /// The maximum number of requests per write.
-const BATCH: usize = 4096;
+const MAX_BATCH: usize = 4096;
 /// The pause between writes.
-const PAUSE: Duration = Duration::from_millis(50);
+const WRITE_INTERVAL: Duration = Duration::from_millis(50);
 /// How long shutdown waits for the last lines.
 const FLUSH_TIMEOUT: Duration = Duration::from_secs(2);
 
@@ -162,7 +162,7 @@ impl AccessLog {
     pub async fn flush(&self) {
         let written = async {
             while self.queued_bytes.load(Ordering::Relaxed) > 0 {
-                tokio::time::sleep(PAUSE / 5).await;
+                tokio::time::sleep(WRITE_INTERVAL / 5).await;
             }
         };
         if tokio::time::timeout(FLUSH_TIMEOUT, written).await.is_err() {
@@ -172,7 +172,7 @@ impl AccessLog {
 
     async fn write(self: Arc<Self>, env: Env, path: PathBuf, mut queued: mpsc::UnboundedReceiver<Vec<u8>>) {
         let (mut batch, mut is_failing) = (Vec::new(), false);
-        while queued.recv_many(&mut batch, BATCH).await > 0 {
+        while queued.recv_many(&mut batch, MAX_BATCH).await > 0 {
             let (requests, mut text) = (batch.len(), std::mem::take(&mut batch).concat());
             let (bytes, dropped) = (text.len(), self.dropped.swap(0, Ordering::Relaxed));
             if dropped > 0 {
@@ -190,8 +190,8 @@ impl AccessLog {
             }
             is_failing = written.is_err();
             self.queued_bytes.fetch_sub(bytes, Ordering::Relaxed);
-            if requests < BATCH {
-                tokio::time::sleep(PAUSE).await;
+            if requests < MAX_BATCH {
+                tokio::time::sleep(WRITE_INTERVAL).await;
             }
         }
     }

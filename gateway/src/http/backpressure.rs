@@ -43,9 +43,9 @@ impl<'a> Backpressure<'a> {
         loop {
             tokio::time::sleep(CHECK_INTERVAL).await;
             checks += 1;
-            let has_moved = std::mem::replace(&mut read, body.bytes()) != read;
+            let has_progressed = std::mem::replace(&mut read, body.bytes()) != read;
             unread_checks =
-                if has_moved || body.has_ended() || body.is_awaited() { 0 } else { unread_checks + 1 };
+                if has_progressed || body.has_ended() || body.is_awaited() { 0 } else { unread_checks + 1 };
             if body.is_awaited() {
                 self.activity.limit_receive_buffer(socket, None);
                 continue;

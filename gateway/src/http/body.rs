@@ -95,7 +95,7 @@ impl Stream for IncomingStream {
             };
             // Other frames are HTTP trailers, which S3 does not use.
             if let Some(data) = frame.into_data().ok().filter(|data| !data.is_empty()) {
-                self.timer.moved(data.len());
+                self.timer.record_progress(data.len());
                 self.progress.0.bytes.fetch_add(data.len() as u64, Ordering::Relaxed);
                 return Poll::Ready(Some(Ok(data)));
             }

@@ -45,9 +45,9 @@ impl Conditions {
 }
 
 /// Whether the list `"a", W/"b", *` names `etag`. Quotes may be missing, as S3 allows.
-fn matches_any(list: &str, etag: &str, also_weak: bool) -> bool {
+fn matches_any(list: &str, etag: &str, allow_weak: bool) -> bool {
     list.split(',').map(str::trim).any(|tag| {
-        let tag = tag.strip_prefix("W/").filter(|_| also_weak).unwrap_or(tag);
+        let tag = tag.strip_prefix("W/").filter(|_| allow_weak).unwrap_or(tag);
         let bare = tag.strip_prefix('"').and_then(|t| t.strip_suffix('"')).unwrap_or(tag);
         tag == "*" || bare == etag
     })

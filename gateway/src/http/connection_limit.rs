@@ -124,16 +124,16 @@ mod tests {
     use super::*;
     use tokio::time::{sleep, timeout};
 
-    const SOON: Duration = Duration::from_millis(10);
+    const SHORT_WAIT: Duration = Duration::from_millis(10);
 
     #[tokio::test(start_paused = true)]
     async fn the_longest_idle_connection_is_evicted_and_busy_ones_stay() {
         let limiter = ConnectionLimiter::new(4, 2, Vec::new());
         let one = limiter.acquire("192.0.2.1:1").await.unwrap();
         let busy = one.activity.begin();
-        sleep(SOON).await;
+        sleep(SHORT_WAIT).await;
         let two = limiter.acquire("192.0.2.1:2").await.unwrap();
-        sleep(SOON).await;
+        sleep(SHORT_WAIT).await;
         let three = limiter.acquire("192.0.2.1:3").await.unwrap();
         assert!(two.activity.closing.is_cancelled() && !one.activity.closing.is_cancelled());
         let also_busy = three.activity.begin();
@@ -144,7 +144,7 @@ mod tests {
         drop((busy, also_busy));
         let (a, b) = (other.activity.begin(), last.activity.begin());
         let (c, d) = (one.activity.begin(), three.activity.begin());
-        assert!(timeout(SOON, limiter.acquire("192.0.2.9:1")).await.is_err(), "all are busy");
+        assert!(timeout(SHORT_WAIT, limiter.acquire("192.0.2.9:1")).await.is_err(), "all are busy");
         drop((a, b, c, d));
         drop(one);
         assert!(limiter.acquire("192.0.2.9:1").await.is_some());
@@ -159,20 +159,20 @@ mod tests {
         let (request, other_request) = (first.activity.begin(), first.activity.begin());
         let mut waiting = std::pin::pin!(limiter.acquire("192.0.2.2:1"));
         drop(other_request);
-        assert!(timeout(SOON, &mut waiting).await.is_err(), "one request is still in progress");
+        assert!(timeout(SHORT_WAIT, &mut waiting).await.is_err(), "one request is still in progress");
         drop(request);
-        assert!(matches!(timeout(SOON, &mut waiting).await, Ok(Some(_))));
+        assert!(matches!(timeout(SHORT_WAIT, &mut waiting).await, Ok(Some(_))));
         assert!(first.activity.closing.is_cancelled());
     }
 
     #[tokio::test]
     async fn trusted_proxies_are_exempt_from_the_per_address_limit() {
         let limiter = ConnectionLimiter::new(10, 1, vec![Network::parse("10.0.0.0/8").unwrap()]);
-        let mut taken = Vec::new();
+        let mut permits = Vec::new();
         for port in 1..=10 {
             let permit = limiter.acquire(&format!("10.1.2.3:{port}")).await.unwrap();
             assert!(!permit.activity.closing.is_cancelled());
-            taken.push(permit);
+            permits.push(permit);
         }
     }
 }

@@ -11,11 +11,11 @@ use std::time::Duration;
 /// `Sun, 06 Nov 1994 08:49:37 GMT`; fractions are truncated. Times after the year 9999 are clamped.
 pub fn http(millis: u64) -> String {
     jiff::fmt::rfc2822::DateTimePrinter::new()
-        .timestamp_to_rfc9110_string(&moment(millis))
+        .timestamp_to_rfc9110_string(&timestamp(millis))
         .unwrap_or_default()
 }
 
-fn moment(millis: u64) -> Timestamp {
+fn timestamp(millis: u64) -> Timestamp {
     i64::try_from(millis).ok().and_then(|m| Timestamp::from_millisecond(m).ok()).unwrap_or(Timestamp::MAX)
 }
 
@@ -32,17 +32,17 @@ pub fn parse_amz(text: &str) -> Option<u64> {
             .all(u8::is_ascii_digit)
             .then(|| piece.iter().fold(0i16, |n, b| n.wrapping_mul(10).wrapping_add(i16::from(b - b'0'))))
     };
-    let small = |range| digits(range).and_then(|n| i8::try_from(n).ok());
-    let (year, month, day) = (digits(0..4)?, small(4..6)?, small(6..8)?);
-    let (hour, minute, second) = (small(9..11)?, small(11..13)?, small(13..15)?);
+    let two_digits = |range| digits(range).and_then(|n| i8::try_from(n).ok());
+    let (year, month, day) = (digits(0..4)?, two_digits(4..6)?, two_digits(6..8)?);
+    let (hour, minute, second) = (two_digits(9..11)?, two_digits(11..13)?, two_digits(13..15)?);
     seconds(jiff::civil::DateTime::new(year, month, day, hour, minute, second, 0).ok()?)
 }
 
 /// Parses the three HTTP date formats (RFC 9110 §5.6.7) or ISO 8601 to seconds since the epoch.
 pub fn parse_http(text: &str) -> Option<u64> {
     let text = text.trim();
-    if let Ok(moment) = jiff::fmt::rfc2822::DateTimeParser::new().parse_timestamp(text) {
-        return u64::try_from(moment.as_second()).ok();
+    if let Ok(timestamp) = jiff::fmt::rfc2822::DateTimeParser::new().parse_timestamp(text) {
+        return u64::try_from(timestamp.as_second()).ok();
     }
     for pattern in ["%A, %d-%b-%y %H:%M:%S GMT", "%a %b %e %H:%M:%S %Y"] {
         if let Ok(date) = strtime::parse(pattern, text).and_then(|t| t.to_datetime()) {
@@ -53,8 +53,8 @@ pub fn parse_http(text: &str) -> Option<u64> {
 }
 
 fn seconds(date: jiff::civil::DateTime) -> Option<u64> {
-    let moment = date.to_zoned(TimeZone::UTC).ok()?.timestamp();
-    u64::try_from(moment.as_second()).ok()
+    let timestamp = date.to_zoned(TimeZone::UTC).ok()?.timestamp();
+    u64::try_from(timestamp.as_second()).ok()
 }
 
 /// The wait that a `Retry-After` header asks for: seconds, which some services give with a fraction, or a date.

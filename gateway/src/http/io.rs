@@ -35,7 +35,7 @@ pub struct Activity {
     /// Requests in progress.
     requests: AtomicUsize,
     /// Requests started so far.
-    begun: AtomicUsize,
+    started_requests: AtomicUsize,
     opened: Instant,
     /// When the last request ended, in milliseconds since `opened`.
     ended: AtomicU64,
@@ -57,7 +57,7 @@ impl Activity {
     pub(super) fn new(on_idle: Arc<Notify>) -> Self {
         Self {
             requests: AtomicUsize::new(0),
-            begun: AtomicUsize::new(0),
+            started_requests: AtomicUsize::new(0),
             opened: Instant::now(),
             ended: AtomicU64::new(0),
             closing: CancellationToken::new(),
@@ -71,7 +71,7 @@ impl Activity {
     /// Marks the start of a request.
     pub fn begin(self: &Arc<Self>) -> Active {
         self.requests.fetch_add(1, Ordering::Relaxed);
-        self.begun.fetch_add(1, Ordering::Relaxed);
+        self.started_requests.fetch_add(1, Ordering::Relaxed);
         Active(Arc::clone(self))
     }
 
@@ -168,11 +168,11 @@ pub struct ConnectionIo {
     inner: BoxStream,
     activity: Arc<Activity>,
     /// The idle timeout, measured from the end of the last request.
-    idling: Watchdog,
+    idle_timer: Watchdog,
     /// The header timeout, measured from the first byte of a request.
     head: Watchdog,
     /// The request count when these two timers were last disarmed.
-    begun: usize,
+    started_requests: usize,
     /// The matched bytes of the HTTP/2 preface. HTTP/2 has no header timeout.
     preface_matched: usize,
     writing: StallTimer,
@@ -186,9 +186,9 @@ impl ConnectionIo {
         Self {
             inner,
             activity,
-            idling: Watchdog::new(limits.idle),
+            idle_timer: Watchdog::new(limits.idle),
             head: Watchdog::new(limits.head),
-            begun: 0,
+            started_requests: 0,
             preface_matched: 0,
             writing: StallTimer::new(limits.stall),
             linger: Watchdog::new(LINGER),
@@ -199,7 +199,7 @@ impl ConnectionIo {
 
     /// Compares the first bytes with [`HTTP_2`].
     fn match_preface(&mut self, received: &[u8]) {
-        if self.begun == 0 && self.preface_matched < HTTP_2.len() {
+        if self.started_requests == 0 && self.preface_matched < HTTP_2.len() {
             let same =
                 received.iter().zip(&HTTP_2[self.preface_matched..]).take_while(|(a, b)| a == b).count();
             self.preface_matched += same;
@@ -231,7 +231,7 @@ impl ConnectionIo {
             }
             drop(interim);
             let written = ready!(self.watch_write(cx, result))?;
-            self.writing.moved(written);
+            self.writing.record_progress(written);
             if written == 0 {
                 return Poll::Ready(Err(io::ErrorKind::WriteZero.into()));
             }
@@ -242,10 +242,10 @@ impl ConnectionIo {
 impl AsyncRead for ConnectionIo {
     fn poll_read(self: Pin<&mut Self>, cx: &mut Context<'_>, buf: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
         let this = self.get_mut();
-        let begun = this.activity.begun.load(Ordering::Relaxed);
-        if begun != this.begun {
-            this.begun = begun;
-            this.idling.disarm();
+        let started_requests = this.activity.started_requests.load(Ordering::Relaxed);
+        if started_requests != this.started_requests {
+            this.started_requests = started_requests;
+            this.idle_timer.disarm();
             this.head.disarm();
         }
         let before = buf.filled().len();
@@ -266,7 +266,7 @@ impl AsyncRead for ConnectionIo {
             let text = "timed out waiting for the request headers";
             return Poll::Ready(Err(io::Error::new(io::ErrorKind::TimedOut, text)));
         }
-        if this.idling.poll(cx).is_ready() {
+        if this.idle_timer.poll(cx).is_ready() {
             this.activity.closing.cancel();
         }
         Poll::Pending
@@ -280,7 +280,7 @@ impl AsyncWrite for ConnectionIo {
         ready!(this.poll_interim(cx))?;
         let result = Pin::new(&mut this.inner).poll_write(cx, buf);
         let written = ready!(this.watch_write(cx, result))?;
-        this.writing.moved(written);
+        this.writing.record_progress(written);
         Poll::Ready(Ok(written))
     }
 
@@ -294,7 +294,7 @@ impl AsyncWrite for ConnectionIo {
         ready!(this.poll_interim(cx))?;
         let result = Pin::new(&mut this.inner).poll_write_vectored(cx, bufs);
         let written = ready!(this.watch_write(cx, result))?;
-        this.writing.moved(written);
+        this.writing.record_progress(written);
         Poll::Ready(Ok(written))
     }
 
@@ -345,15 +345,15 @@ mod tests {
     const STALL: Duration = Duration::from_secs(30);
 
     fn pair() -> (ConnectionIo, tokio::io::DuplexStream, Arc<Activity>) {
-        let (ours, theirs) = tokio::io::duplex(64);
+        let (server_stream, client_stream) = tokio::io::duplex(64);
         let activity = Arc::new(Activity::new(Arc::default()));
         let limits = Limits { idle: IDLE, head: HEAD, stall: STALL };
-        (ConnectionIo::new(Box::new(ours), Arc::clone(&activity), limits), theirs, activity)
+        (ConnectionIo::new(Box::new(server_stream), Arc::clone(&activity), limits), client_stream, activity)
     }
 
     #[tokio::test(start_paused = true)]
     async fn an_idle_connection_is_asked_to_close_but_a_busy_one_waits() {
-        let (mut io, mut theirs, activity) = pair();
+        let (mut io, mut client_stream, activity) = pair();
         let mut byte = [0];
         let busy = activity.begin();
         assert!(tokio::time::timeout(IDLE * 10, io.read(&mut byte)).await.is_err());
@@ -364,7 +364,7 @@ mod tests {
         assert!(!activity.closing.is_cancelled());
         assert!(tokio::time::timeout(IDLE, io.read(&mut byte)).await.is_err());
         assert!(activity.closing.is_cancelled());
-        theirs.write_all(b"G").await.unwrap();
+        client_stream.write_all(b"G").await.unwrap();
         io.read_exact(&mut byte).await.unwrap();
         assert_eq!(
             io.read(&mut byte).await.unwrap_err().kind(),
@@ -375,33 +375,33 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn http_2_pings_do_not_reset_the_idle_timeout() {
-        let (mut io, mut theirs, activity) = pair();
+        let (mut io, mut client_stream, activity) = pair();
         let mut bytes = [0; 4];
-        theirs.write_all(HTTP_2).await.unwrap();
+        client_stream.write_all(HTTP_2).await.unwrap();
         io.read_exact(&mut bytes).await.unwrap();
         while !activity.closing.is_cancelled() {
             assert!(tokio::time::timeout(IDLE / 3, io.read(&mut bytes)).await.is_err());
-            theirs.write_all(b"ping").await.unwrap();
+            client_stream.write_all(b"ping").await.unwrap();
             io.read_exact(&mut bytes).await.unwrap();
         }
     }
 
     #[tokio::test(start_paused = true)]
     async fn client_that_does_not_read_times_out() {
-        let (mut io, _theirs, _activity) = pair();
+        let (mut io, _client_stream, _activity) = pair();
         let error = io.write_all(&[0; 100]).await.unwrap_err();
         assert_eq!(error.kind(), io::ErrorKind::TimedOut);
     }
 
     #[tokio::test(start_paused = true)]
     async fn lingering_close_discards_incoming_data() {
-        let (mut io, mut theirs, _activity) = pair();
+        let (mut io, mut client_stream, _activity) = pair();
         let client = async {
             // This exceeds the pipe's capacity, so it completes only if the other side reads.
-            theirs.write_all(&[0; 1000]).await.unwrap();
+            client_stream.write_all(&[0; 1000]).await.unwrap();
             let mut rest = Vec::new();
-            theirs.read_to_end(&mut rest).await.unwrap();
-            drop(theirs);
+            client_stream.read_to_end(&mut rest).await.unwrap();
+            drop(client_stream);
             rest
         };
         let server = async {
@@ -414,7 +414,7 @@ mod tests {
 
     #[tokio::test]
     async fn continue_is_sent_only_between_responses() {
-        let (mut io, mut theirs, activity) = pair();
+        let (mut io, mut client_stream, activity) = pair();
         activity.send_continue();
         io.write_all(b"one").await.unwrap();
         // The next request arrived before this response was written.
@@ -425,7 +425,7 @@ mod tests {
         io.write_all(b"two").await.unwrap();
         drop(io);
         let mut seen = Vec::new();
-        theirs.read_to_end(&mut seen).await.unwrap();
+        client_stream.read_to_end(&mut seen).await.unwrap();
         assert_eq!(seen, [CONTINUE, b"one, ", CONTINUE, b"two"].concat());
     }
 }

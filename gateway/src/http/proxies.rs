@@ -21,7 +21,7 @@ pub(super) fn is_trusted_proxy(proxies: &[Network], peer: &str) -> bool {
 /// The entries of a header that is a list, last first; `None` for one that is not text.
 ///
 /// The header is split before it is decoded, so that invalid bytes from a client cannot hide the entries that a proxy appended.
-fn from_right<'a>(headers: &'a HeaderMap, name: &'static str) -> impl Iterator<Item = Option<&'a str>> {
+fn entries_reversed<'a>(headers: &'a HeaderMap, name: &'static str) -> impl Iterator<Item = Option<&'a str>> {
     let entries =
         headers.get_all(name).iter().rev().flat_map(|value| value.as_bytes().rsplit(|byte| *byte == b','));
     entries.map(|entry| std::str::from_utf8(entry).ok().filter(|text| text.is_ascii()).map(str::trim))
@@ -40,7 +40,7 @@ pub(super) fn apply_forwarded(proxies: &[Network], parts: &mut Parts, peer: &mut
     }
     let headers = &parts.headers;
     // Each proxy appends its peer's address. Entries before the last trusted proxy's can be forged.
-    for entry in from_right(headers, "x-forwarded-for") {
+    for entry in entries_reversed(headers, "x-forwarded-for") {
         let Some(client) = entry.and_then(address) else {
             // Do not fall back to the proxy's address, which would satisfy policy conditions meant for the internal network.
             UNKNOWN_PEER.clone_into(peer);
@@ -51,10 +51,10 @@ pub(super) fn apply_forwarded(proxies: &[Network], parts: &mut Parts, peer: &mut
             break;
         }
     }
-    if let Some(scheme) = from_right(headers, "x-forwarded-proto").next() {
+    if let Some(scheme) = entries_reversed(headers, "x-forwarded-proto").next() {
         *tls = scheme.is_some_and(|scheme| scheme.eq_ignore_ascii_case("https"));
     }
-    let host = from_right(headers, "x-forwarded-host").next().flatten().map(str::to_owned);
+    let host = entries_reversed(headers, "x-forwarded-host").next().flatten().map(str::to_owned);
     if let Some(host) = host {
         parts.extensions.insert(ForwardedHost(host));
     }
@@ -64,7 +64,7 @@ pub(super) fn apply_forwarded(proxies: &[Network], parts: &mut Parts, peer: &mut
 mod tests {
     use super::*;
 
-    fn seen(peer: &str, headers: &[(&'static str, &'static str)]) -> (String, bool, Option<String>) {
+    fn resolve_client(peer: &str, headers: &[(&'static str, &'static str)]) -> (String, bool, Option<String>) {
         let proxies = ["10.0.0.0/8", "::1"].map(|text| Network::parse(text).unwrap());
         let mut request = http::Request::builder();
         for (name, value) in headers {
@@ -84,10 +84,10 @@ mod tests {
             ("x-forwarded-proto", "https"),
             ("x-forwarded-host", "s3.example.org"),
         ];
-        assert_eq!(seen("192.0.2.1:5", &forwarded), ("192.0.2.1:5".into(), false, None));
+        assert_eq!(resolve_client("192.0.2.1:5", &forwarded), ("192.0.2.1:5".into(), false, None));
         let host = Some("s3.example.org".to_owned());
-        assert_eq!(seen("10.1.1.1:5", &forwarded), ("192.0.2.7:0".into(), true, host.clone()));
-        assert_eq!(seen("[::1]:5", &forwarded[2..]), ("[::1]:5".into(), true, host));
+        assert_eq!(resolve_client("10.1.1.1:5", &forwarded), ("192.0.2.7:0".into(), true, host.clone()));
+        assert_eq!(resolve_client("[::1]:5", &forwarded[2..]), ("[::1]:5".into(), true, host));
     }
 
     #[test]
@@ -101,8 +101,8 @@ mod tests {
             ("192.0.2.7, é, 10.3.3.3", UNKNOWN_PEER),
             ("", UNKNOWN_PEER),
         ] {
-            assert_eq!(seen("10.1.1.1:5", &[("x-forwarded-for", list)]).0, client, "{list}");
+            assert_eq!(resolve_client("10.1.1.1:5", &[("x-forwarded-for", list)]).0, client, "{list}");
         }
-        assert!(seen("10.1.1.1:5", &[("x-forwarded-proto", "é, https")]).1);
+        assert!(resolve_client("10.1.1.1:5", &[("x-forwarded-proto", "é, https")]).1);
     }
 }

@@ -141,7 +141,7 @@ pub trait Handler: Send + Sync + 'static {
     fn handle(&self, request: Request<RequestBody>, info: RequestInfo) -> ResponseFuture<'_>;
 
     /// The response to a request that the server refuses.
-    fn refuse(&self, request: &Parts, info: &RequestInfo, why: Refusal) -> Response<ResponseBody>;
+    fn refuse(&self, request: &Parts, info: &RequestInfo, reason: Refusal) -> Response<ResponseBody>;
 }
 
 /// A bound port.
@@ -278,9 +278,9 @@ async fn serve_connection(
                     return;
                 }
                 Ok(Ok(stream)) => {
-                    let is_latest =
+                    let is_tls_1_3 =
                         stream.get_ref().1.protocol_version() == Some(rustls::ProtocolVersion::TLSv1_3);
-                    tls_version = Some(if is_latest { "1.3" } else { "1.2" });
+                    tls_version = Some(if is_tls_1_3 { "1.3" } else { "1.2" });
                     Box::new(stream) as BoxStream
                 }
                 Ok(Err(error)) => return tracing::debug!(%peer, %error, "TLS handshake failed"),
@@ -370,9 +370,9 @@ async fn serve_request(
     let config = &shared.config;
     let (connection, accepts_interim) = (active.connection(), expects_continue(&request));
     let (mut parts, body) = request.into_parts();
-    let connected = info.tls_version.map(|_| info.peer.clone());
+    let tls_peer = info.tls_version.map(|_| info.peer.clone());
     proxies::apply_forwarded(&config.proxies, &mut parts, &mut info.peer, &mut info.tls);
-    if connected.is_some_and(|peer| peer != info.peer) {
+    if tls_peer.is_some_and(|peer| peer != info.peer) {
         // The TLS version describes the proxy's connection, not the client's.
         info.tls_version = None;
     }

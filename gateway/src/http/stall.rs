@@ -17,28 +17,28 @@ pub(super) struct StallTimer {
     since: Option<Instant>,
     /// Earlier waits since the last reset.
     waited: Duration,
-    moved: usize,
+    transferred: usize,
 }
 
 impl StallTimer {
     pub(super) fn new(limit: Duration) -> Self {
-        Self { limit, sleep: None, since: None, waited: Duration::ZERO, moved: 0 }
+        Self { limit, sleep: None, since: None, waited: Duration::ZERO, transferred: 0 }
     }
 
     /// Records transferred bytes.
-    pub(super) fn moved(&mut self, bytes: usize) {
+    pub(super) fn record_progress(&mut self, bytes: usize) {
         if let Some(since) = self.since.take() {
             self.waited += since.elapsed();
         }
-        self.moved += bytes;
-        if self.moved >= MIN_PROGRESS_BYTES {
+        self.transferred += bytes;
+        if self.transferred >= MIN_PROGRESS_BYTES {
             self.reset();
         }
     }
 
     /// Restarts the timeout.
     pub(super) fn reset(&mut self) {
-        (self.since, self.waited, self.moved) = (None, Duration::ZERO, 0);
+        (self.since, self.waited, self.transferred) = (None, Duration::ZERO, 0);
     }
 
     /// Poll this while the transfer is blocked. Ready when the timeout has expired.
@@ -67,21 +67,21 @@ mod tests {
         let mut bytes_sent = 0;
         // One byte every ten seconds.
         while timeout(LIMIT / 6, poll_fn(|cx| timer.poll(cx))).await.is_err() {
-            timer.moved(1);
+            timer.record_progress(1);
             bytes_sent += 1;
         }
         assert!((5..=6).contains(&bytes_sent), "{bytes_sent}");
 
         let mut timer = StallTimer::new(LIMIT);
         for _ in 0..10 {
-            timer.moved(1);
+            timer.record_progress(1);
             sleep(LIMIT).await;
         }
         assert!(
             timeout(LIMIT / 2, poll_fn(|cx| timer.poll(cx))).await.is_err(),
             "gateway delays do not count"
         );
-        timer.moved(MIN_PROGRESS_BYTES);
+        timer.record_progress(MIN_PROGRESS_BYTES);
         assert!(
             timeout(LIMIT / 3 * 2, poll_fn(|cx| timer.poll(cx))).await.is_err(),
             "progress resets the timer"

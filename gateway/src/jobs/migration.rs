@@ -37,7 +37,7 @@ const RETRY: BackOff = BackOff { first: Duration::from_secs(5), longest: Duratio
 /// Objects that a gateway fetches at once. Each reserves upload memory, so that clients have priority when it is scarce.
 const CONCURRENT_FETCHES: usize = 32;
 /// The limit on failures listed in the progress.
-const NAMED_FAILURES: usize = 20;
+const MAX_LISTED_FAILURES: usize = 20;
 
 /// When a gateway's lease expires, its keys are reassigned to the others.
 impl LeaseRecord for Progress {
@@ -54,7 +54,7 @@ impl LeaseRecord for Progress {
 }
 
 /// The settings record number of a gateway's [`Progress`]. Gateways whose numbers collide duplicate each other's work.
-fn number_of(gateway_name: &str) -> u16 {
+fn record_number(gateway_name: &str) -> u16 {
     let hash = Hash::of(gateway_name.as_bytes());
     MIGRATION_LEASES.start
         + u16::from_be_bytes([hash.as_bytes()[0], hash.as_bytes()[1]])
@@ -128,7 +128,7 @@ impl Worker<Gateway> for Migration {
 impl Migration {
     /// `name` is stable across restarts, so that a restarted gateway keeps its assigned keys.
     pub fn new(name: &str) -> Self {
-        Self { own_number: number_of(name), backoffs: Mutex::default() }
+        Self { own_number: record_number(name), backoffs: Mutex::default() }
     }
 
     async fn visit(&self, gateway: &Gateway, report: &Report, id: BucketId) -> DomainResult<Work> {
@@ -237,14 +237,14 @@ impl Round<'_> {
             state.stored
         };
         let Some(alive) = self.heartbeat().await? else { return Ok(Outcome::Done) };
-        if alive.values().all(|done| done.idle_with.as_ref().is_some_and(|with| with.iter().eq(alive.keys())))
+        if alive.values().all(|progress| progress.idle_with.as_ref().is_some_and(|members| members.iter().eq(alive.keys())))
         {
             let filled = setting::Origin { is_filled: true, ..self.setting.clone() };
             self.gateway.control.set_record(self.bucket.id(), setting::Origin::NUMBER, &filled).await?;
             tracing::info!(bucket = %self.bucket.id(), "all objects have been copied from the origin");
             return Ok(Outcome::Done);
         }
-        let has_failures = alive.values().any(|done| !done.failures.is_empty());
+        let has_failures = alive.values().any(|progress| !progress.failures.is_empty());
         Ok(if stored == 0 && has_failures { Outcome::Stuck } else { Outcome::Continues })
     }
 
@@ -336,11 +336,11 @@ impl Round<'_> {
 
     async fn copy_key(&self, key: String, history: Option<History>) {
         let (overlay, stored) = (&self.gateway.overlay, |bytes| self.count(bytes));
-        let done = match history {
+        let result = match history {
             Some(history) => overlay.import_history(&self.bucket, &self.origin, &key, history, &stored).await,
             None => overlay.fetch(&self.bucket, &self.origin, &key).await,
         };
-        match done {
+        match result {
             Ok(Fetched::Stored(bytes)) => self.count(bytes),
             Ok(Fetched::Shadowed) => {}
             Ok(Fetched::Conflict) => self.state.lock().unfinished += 1,
@@ -364,14 +364,14 @@ impl Round<'_> {
         state.progress.idle_with = None;
     }
 
-    fn fail(&self, what: &str, error: &DomainError) {
+    fn fail(&self, subject: &str, error: &DomainError) {
         let name = bucket_name(&self.bucket.row);
         self.report.error(self.gateway.env().now(), &format!("bucket {name}: {error}"));
         let state = &mut *self.state.lock();
         state.unfinished += 1;
         state.progress.idle_with = None;
-        if state.failures.len() < NAMED_FAILURES {
-            state.failures.push(format!("{what}: {error}"));
+        if state.failures.len() < MAX_LISTED_FAILURES {
+            state.failures.push(format!("{subject}: {error}"));
             state.progress.failures.clone_from(&state.failures);
         }
     }

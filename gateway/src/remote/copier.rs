@@ -38,7 +38,7 @@ pub(crate) enum Difference {
 enum Compared {
     Differs(Difference),
     /// The copy is equal, except that it lacks these attributes.
-    Lacks(Attributes),
+    MissingAttributes(Attributes),
 }
 
 /// What was changed in the other store.
@@ -52,41 +52,41 @@ pub(crate) enum Update {
 pub(crate) struct Copier {
     pub(crate) objects: Objects,
     pub(crate) bucket: Arc<Bucket>,
-    pub(crate) other: Arc<dyn RemoteBucket>,
+    pub(crate) remote: Arc<dyn RemoteBucket>,
     overlay: Overlay,
-    to: setting::Origin,
+    destination: setting::Origin,
     pub(crate) journal: Journal,
     /// A cache of the attributes that the journal records as refused or dropped by the store.
     unsupported: Mutex<Attributes>,
 }
 
 impl Copier {
-    /// `other` must be connected to `to`.
+    /// `remote` must be connected to `destination`.
     pub(crate) fn new(
         gateway: &Gateway,
         bucket: Arc<Bucket>,
-        to: setting::Origin,
-        other: Arc<dyn RemoteBucket>,
+        destination: setting::Origin,
+        remote: Arc<dyn RemoteBucket>,
     ) -> Self {
-        let journal = gateway.overlay.journal(bucket.id(), &to);
+        let journal = gateway.overlay.journal(bucket.id(), &destination);
         Self {
             objects: gateway.objects.clone(),
             overlay: gateway.overlay.clone(),
             bucket,
-            other,
-            to,
+            remote,
+            destination,
             journal,
             unsupported: Mutex::default(),
         }
     }
 
     pub(crate) fn scan(&self, page_size: usize) -> Scan<'_> {
-        Scan::new(&self.objects, &self.bucket, &*self.other, page_size)
+        Scan::new(&self.objects, &self.bucket, &*self.remote, page_size)
     }
 
     /// The bucket's origin, if it is also the copy destination. Newer writes to that store then exist nowhere else, and must be kept.
     async fn origin(&self) -> Result<Option<Origin>, DomainError> {
-        Ok(self.overlay.origin(&self.bucket).await?.filter(|origin| origin.is_at(&self.to)))
+        Ok(self.overlay.origin(&self.bucket).await?.filter(|origin| origin.is_at(&self.destination)))
     }
 
     /// The current object, read by quorum.
@@ -109,9 +109,9 @@ impl Copier {
         head.verified_key()?;
         let content = |range| self.content(key, &head.version, range);
         for attribute in
-            self.other.put_reporting(key, Upload { head, content: &content }, Some(&self.journal)).await?
+            self.remote.put_reporting(key, Upload { head, content: &content }, Some(&self.journal)).await?
         {
-            self.note_unsupported(attribute).await?;
+            self.record_unsupported(attribute).await?;
         }
         Ok(Update::Sent { bytes: head.version.size })
     }
@@ -121,10 +121,10 @@ impl Copier {
         head.verified_key()?;
         // A 404 from a proxy must not let an imported object bypass `check_overwrite`.
         let is_imported = head.metadata().import_mark().is_some();
-        let about =
-            if is_imported { self.other.head(key, None).await? } else { self.other.peek(key).await? };
-        let Some(about) = about else { return self.send(key, head).await };
-        self.update_copy(key, head, &about).await
+        let copy =
+            if is_imported { self.remote.head(key, None).await? } else { self.remote.peek(key).await? };
+        let Some(copy) = copy else { return self.send(key, head).await };
+        self.update_copy(key, head, &copy).await
     }
 
     /// As [`Copier::update`], for a copy that has just been looked up.
@@ -132,20 +132,20 @@ impl Copier {
         &self,
         key: &str,
         head: &ObjectHead,
-        about: &RemoteHead,
+        copy: &RemoteHead,
     ) -> Result<Update, DomainError> {
-        match self.compare(key, head, about).await? {
+        match self.compare(key, head, copy).await? {
             // Outdated tags that cannot be changed are replaced together with the object.
             Compared::Differs(Difference::Tags) if self.set_tags(key, head).await? => {
                 return Ok(Update::Sent { bytes: 0 });
             }
             Compared::Differs(_) => {}
-            Compared::Lacks(mut lacking) => {
-                let lacks_tags = lacking.remove(&Attribute::Tags);
-                if self.first_unexplained(&lacking).await?.is_none() {
+            Compared::MissingAttributes(mut missing) => {
+                let lacks_tags = missing.remove(&Attribute::Tags);
+                if self.first_unexplained(&missing).await?.is_none() {
                     let is_changed = lacks_tags && self.set_tags(key, head).await?;
                     if lacks_tags && !is_changed {
-                        self.note_unsupported(Attribute::Tags).await?;
+                        self.record_unsupported(Attribute::Tags).await?;
                     }
                     return Ok(if is_changed { Update::Sent { bytes: 0 } } else { Update::Nothing });
                 }
@@ -156,10 +156,10 @@ impl Copier {
     }
 
     async fn set_tags(&self, key: &str, head: &ObjectHead) -> Result<bool, DomainError> {
-        self.other.try_set_tags(key, &head.metadata().tags()).await
+        self.remote.try_set_tags(key, &head.metadata().tags()).await
     }
 
-    async fn note_unsupported(&self, attribute: Attribute) -> Result<(), DomainError> {
+    async fn record_unsupported(&self, attribute: Attribute) -> Result<(), DomainError> {
         if self.first_unexplained(&[attribute].into()).await?.is_some() {
             self.journal.add_unsupported(attribute).await?;
             if self.unsupported.lock().insert(attribute) {
@@ -170,12 +170,12 @@ impl Copier {
     }
 
     /// The first of these attributes that the store has never refused or dropped.
-    async fn first_unexplained(&self, lacking: &Attributes) -> Result<Option<Attribute>, DomainError> {
-        if !lacking.is_subset(&self.unsupported.lock()) {
+    async fn first_unexplained(&self, missing: &Attributes) -> Result<Option<Attribute>, DomainError> {
+        if !missing.is_subset(&self.unsupported.lock()) {
             let recorded = self.journal.unsupported().await?;
             self.unsupported.lock().extend(recorded);
         }
-        Ok(lacking.difference(&self.unsupported.lock()).next().copied())
+        Ok(missing.difference(&self.unsupported.lock()).next().copied())
     }
 
     /// Makes [`Copier::update`] resend the attributes that the store has refused or dropped so far.
@@ -207,7 +207,7 @@ impl Copier {
                 UploadState::AbortRefused => idle_ms > ABORT_RETRY_MS,
             };
             if is_stale {
-                result = result.and(discard_upload(&*self.other, &self.journal, upload, now_ms).await);
+                result = result.and(discard_upload(&*self.remote, &self.journal, upload, now_ms).await);
             }
         }
         result
@@ -239,17 +239,17 @@ impl Copier {
         &self,
         key: &str,
         head: &ObjectHead,
-        about: &RemoteHead,
+        copy: &RemoteHead,
     ) -> Result<Option<Difference>, DomainError> {
-        let mut lacking = match self.compare(key, head, about).await? {
+        let mut missing = match self.compare(key, head, copy).await? {
             Compared::Differs(difference) => return Ok(Some(difference)),
-            Compared::Lacks(lacking) if lacking.is_empty() => return Ok(None),
-            Compared::Lacks(lacking) => lacking,
+            Compared::MissingAttributes(missing) if missing.is_empty() => return Ok(None),
+            Compared::MissingAttributes(missing) => missing,
         };
-        let names = lacking.iter().map(ToString::to_string).collect::<Vec<_>>().join(" and ");
+        let names = missing.iter().map(ToString::to_string).collect::<Vec<_>>().join(" and ");
         // Release 0.3 does not record that a store has dropped a redirect, as MinIO does.
-        lacking.remove(&Attribute::Redirect);
-        Ok(Some(match self.first_unexplained(&lacking).await? {
+        missing.remove(&Attribute::Redirect);
+        Ok(Some(match self.first_unexplained(&missing).await? {
             Some(Attribute::Tags) => Difference::Tags,
             Some(attribute) => Difference::Header(attribute.header().into()),
             None => Difference::NotKept(format!("the copy is equal, but the store has not kept its {names}")),
@@ -260,41 +260,41 @@ impl Copier {
         &self,
         key: &str,
         head: &ObjectHead,
-        about: &RemoteHead,
+        copy: &RemoteHead,
     ) -> Result<Compared, DomainError> {
-        if !self.is_same(key, &head.version, &about.head.version).await? {
+        if !self.is_same(key, &head.version, &copy.head.version).await? {
             return Ok(Compared::Differs(Difference::Content));
         }
-        let (ours, mut theirs) = (head.metadata(), about.head.metadata().clone());
+        let (ours, mut theirs) = (head.metadata(), copy.head.metadata().clone());
         // Stores differ in the type that they give to an object without one.
         if ours.header("content-type").is_none() {
             theirs.set_header("content-type", None);
         }
-        let mut lacking = Attributes::new();
+        let mut missing = Attributes::new();
         for (name, _) in user_headers(ours).symmetric_difference(&user_headers(&theirs)) {
             let Some(attribute) = Attribute::of_header(name).filter(|_| theirs.header(name).is_none()) else {
                 return Ok(Compared::Differs(Difference::Header((*name).to_owned())));
             };
-            lacking.insert(attribute);
+            missing.insert(attribute);
         }
         // Not every store counts the tags in its response to HEAD.
-        if about.has_tags || !tags(ours).is_empty() {
-            match self.other.readable_tags(key, None).await? {
+        if copy.has_tags || !tags(ours).is_empty() {
+            match self.remote.readable_tags(key, None).await? {
                 Some(tags) => theirs.set_tags(&tags),
-                None => self.note_unsupported(Attribute::Tags).await?,
+                None => self.record_unsupported(Attribute::Tags).await?,
             }
         }
         if tags(ours) != tags(&theirs) {
             if !tags(&theirs).is_empty() {
                 // If a header is missing too, setting the tags is not enough.
-                let header = self.first_unexplained(&lacking).await?;
+                let header = self.first_unexplained(&missing).await?;
                 return Ok(Compared::Differs(
                     header.map_or(Difference::Tags, |name| Difference::Header(name.header().into())),
                 ));
             }
-            lacking.insert(Attribute::Tags);
+            missing.insert(Attribute::Tags);
         }
-        Ok(Compared::Lacks(lacking))
+        Ok(Compared::MissingAttributes(missing))
     }
 
     /// Whether two versions have the same content. Dates play no part: the other store's date is that of the upload, by its own clock.
@@ -310,14 +310,14 @@ impl Copier {
         // The content is hashed, because the ETag of a multipart or migrated object is not its MD5.
         Ok(ours.size == 0
             || ours.etag == theirs.etag
-            || self.other.is_copy_of(key, &ours.etag).await?
+            || self.remote.is_copy_of(key, &ours.etag).await?
             || hex::encode(digest::<Md5>(self.content(key, ours, 0..u64::MAX)).await?) == theirs.etag)
     }
 
     /// Downloads both sides, and compares their bytes.
     pub(crate) async fn has_same_bytes(&self, key: &str, ours: &ObjectVersion) -> Result<bool, DomainError> {
-        let Some(there) = self.other.open(key, None, None).await? else { return Ok(false) };
-        are_equal(self.content(key, ours, 0..u64::MAX), there.body).await
+        let Some(remote) = self.remote.open(key, None, None).await? else { return Ok(false) };
+        are_equal(self.content(key, ours, 0..u64::MAX), remote.body).await
     }
 
     /// Whether the remote object may be deleted. Call right before deleting: a client may have written the key since it was listed.
@@ -334,9 +334,9 @@ impl Copier {
     /// Deletes the remote object if it was deleted locally. Checks that it exists first, so that a versioned store gets only one
     /// delete marker however often this is called.
     pub(crate) async fn delete(&self, key: &str) -> Result<Update, DomainError> {
-        match self.other.head(key, None).await? {
-            Some(about) if self.is_deleted(key, &about.head.version).await? => {
-                self.other.delete(key).await.map(|()| Update::Deleted)
+        match self.remote.head(key, None).await? {
+            Some(copy) if self.is_deleted(key, &copy.head.version).await? => {
+                self.remote.delete(key).await.map(|()| Update::Deleted)
             }
             _ => Ok(Update::Nothing),
         }
@@ -374,9 +374,9 @@ async fn digest<D: Digest>(mut content: Content) -> Result<Vec<u8>, DomainError>
     Ok(hash.finalize().to_vec())
 }
 
-pub(super) async fn are_equal(here: Content, there: Content) -> Result<bool, DomainError> {
-    let (here, there) = tokio::try_join!(digest::<Sha256>(here), digest::<Sha256>(there))?;
-    Ok(here == there)
+pub(super) async fn are_equal(local: Content, remote: Content) -> Result<bool, DomainError> {
+    let (local, remote) = tokio::try_join!(digest::<Sha256>(local), digest::<Sha256>(remote))?;
+    Ok(local == remote)
 }
 
 /// Whether two reads of a key agree on its existence, version id, `ETag` and tags.
@@ -385,7 +385,7 @@ pub(crate) fn is_unchanged(before: Option<&ObjectHead>, after: Option<&ObjectHea
     before.map(identity) == after.map(identity)
 }
 
-fn conflict(event_here: &str) -> DomainError {
-    let reason = format!("it was written there after it was {event_here} here, and is left as it is");
+fn conflict(local_action: &str) -> DomainError {
+    let reason = format!("it was written there after it was {local_action} here, and is left as it is");
     DomainError::InvalidArgument { reason }
 }

@@ -14,7 +14,7 @@ use std::collections::BTreeMap;
 pub(crate) struct Scan<'a> {
     pub(crate) objects: &'a Objects,
     pub(crate) bucket: &'a Bucket,
-    pub(crate) other: &'a dyn RemoteBucket,
+    pub(crate) remote: &'a dyn RemoteBucket,
     pub(crate) page_size: usize,
     pub(crate) prefix: &'a str,
     /// Only keys after this one are listed.
@@ -31,10 +31,10 @@ impl<'a> Scan<'a> {
     pub(crate) fn new(
         objects: &'a Objects,
         bucket: &'a Bucket,
-        other: &'a dyn RemoteBucket,
+        remote: &'a dyn RemoteBucket,
         page_size: usize,
     ) -> Self {
-        Self { objects, bucket, other, page_size, prefix: "", from: "", overlay: None }
+        Self { objects, bucket, remote, page_size, prefix: "", from: "", overlay: None }
     }
 
     fn start(&self, after: Option<&str>) -> ListStart {
@@ -50,7 +50,7 @@ impl<'a> Scan<'a> {
         token: Option<String>,
     ) -> Result<Page<Vec<(ObjectEntry, Vec<VersionEntry>)>>, DomainError> {
         let start = token.map_or_else(|| self.start(None), ListStart::Token);
-        let page = self.other.page(self.prefix, &start, self.page_size).await?;
+        let page = self.remote.page(self.prefix, &start, self.page_size).await?;
         let keys = page.items().map(|entry| entry.key.clone()).collect();
         let local = versions_of(self.objects, self.bucket, keys).await?;
         let pairs =
@@ -86,7 +86,7 @@ impl<'a> Scan<'a> {
         &self,
         after: Option<&str>,
     ) -> Result<Page<BTreeMap<String, ObjectVersion>>, DomainError> {
-        let page = self.other.page(self.prefix, &self.start(after), self.page_size).await?;
+        let page = self.remote.page(self.prefix, &self.start(after), self.page_size).await?;
         Ok((page.items().map(|entry| (entry.key.clone(), entry.version.clone())).collect(), page.next))
     }
 
@@ -98,7 +98,7 @@ impl<'a> Scan<'a> {
     ) -> Result<Option<ObjectEntry>, DomainError> {
         let mut start = ListStart::Beginning;
         for _ in 0..max_pages {
-            let page = self.other.page(key.unwrap_or(self.prefix), &start, self.page_size).await?;
+            let page = self.remote.page(key.unwrap_or(self.prefix), &start, self.page_size).await?;
             if let Some(entry) = page.items().find(|entry| key.is_none_or(|key| entry.key == key)) {
                 return Ok(Some(entry.clone()));
             }

@@ -9,9 +9,9 @@ use crate::report::{Case, bytes_text};
 use crate::workload::together;
 use anyhow::{Context as _, Result};
 
-const SMALL: [u64; 2] = [1 << 10, 64 << 10];
+const SMALL_SIZES: [u64; 2] = [1 << 10, 64 << 10];
 /// The size of a typical photo.
-const PHOTO: u64 = 300_000;
+const PHOTO_SIZE: u64 = 300_000;
 /// Concurrent photo uploads: the default of copy tools, and a tuned value.
 const TRANSFERS: [usize; 2] = [4, 16];
 
@@ -39,7 +39,7 @@ pub(crate) enum Group {
 impl Group {
     /// All groups, in the order in which they run.
     pub(crate) fn all(scope: &Scope) -> Vec<Self> {
-        let small = SMALL
+        let small = SMALL_SIZES
             .into_iter()
             .flat_map(|size| scope.concurrency.iter().map(move |&clients| Self::Small { size, clients }));
         let streams = [
@@ -66,14 +66,14 @@ impl Group {
     }
 }
 
-/// Objects of one size under one prefix, made from their number alone.
+/// Objects of one size under one prefix, generated from their index.
 #[derive(Clone)]
-struct Set {
+struct ObjectSet {
     prefix: String,
     size: u64,
 }
 
-impl Set {
+impl ObjectSet {
     fn key(&self, index: u64) -> String {
         format!("{}{index:08}", self.prefix)
     }
@@ -112,18 +112,18 @@ impl Set {
         meter.run(name, clients, until, put).await
     }
 
-    /// Makes sure that objects `from..to` are there, without measuring.
+    /// Uploads objects `from..to`, without measuring.
     async fn fill(&self, meter: &Meter, from: u64, to: u64) -> Result<()> {
-        let lanes = (0..32u64).map(|lane| {
+        let workers = (0..32u64).map(|worker| {
             let (set, s3) = (self.clone(), meter.s3.clone());
             async move {
-                for index in (from + lane..to).step_by(32) {
+                for index in (from + worker..to).step_by(32) {
                     set.put(&s3, index).await?;
                 }
                 Ok::<_, Error>(())
             }
         });
-        for done in together(&meter.env, "fill", lanes).await {
+        for done in together(&meter.env, "fill", workers).await {
             done.context("a client of the benchmark panicked")??;
         }
         Ok(())
@@ -157,7 +157,7 @@ async fn small(
     let text = bytes_text(size);
     let name = |operation: &str| format!("{operation}/{text}/c{clients}");
     let wanted = |operation: &str| scope.wants(&name(operation));
-    let set = Set { prefix: format!("{base}{text}/c{clients}/"), size };
+    let set = ObjectSet { prefix: format!("{base}{text}/c{clients}/"), size };
     let mut written = 0;
     if wanted("put") {
         let (case, begun) = set.measure_puts(meter, &name("put"), clients, timed(scope)).await?;
@@ -169,25 +169,25 @@ async fn small(
         written = 1000;
     }
     if wanted("get") {
-        let (each, verify) = (set.clone(), scope.verify);
+        let (objects, verify) = (set.clone(), scope.verify);
         let get = move |s3: S3, index| {
-            let set = each.clone();
+            let set = objects.clone();
             async move { set.get(&s3, scattered(index, written), verify).await }
         };
         cases.push(meter.run(&name("get"), clients, timed(scope), get).await?.0);
     }
     if wanted("head") {
-        let each = set.clone();
+        let objects = set.clone();
         let head = move |s3: S3, index| {
-            let key = each.key(scattered(index, written));
+            let key = objects.key(scattered(index, written));
             async move { s3.head(&key).await.map(|_| 0) }
         };
         cases.push(meter.run(&name("head"), clients, timed(scope), head).await?.0);
     }
     if wanted("delete") {
-        let each = set.clone();
+        let objects = set.clone();
         let delete = move |s3: S3, index| {
-            let key = each.key(index);
+            let key = objects.key(index);
             async move { s3.delete(&key).await.map(|()| 0) }
         };
         // Each object is deleted exactly once, so the object count ends this case.
@@ -207,25 +207,25 @@ async fn stream(
     (size, clients, count): (u64, usize, Option<u64>),
 ) -> Result<()> {
     let text = bytes_text(size);
-    let (up, down) = (format!("upload/{text}/c{clients}"), format!("download/{text}/c{clients}"));
-    if count == Some(0) || !(scope.wants(&up) || scope.wants(&down)) {
+    let (upload_name, download_name) = (format!("upload/{text}/c{clients}"), format!("download/{text}/c{clients}"));
+    if count == Some(0) || !(scope.wants(&upload_name) || scope.wants(&download_name)) {
         return Ok(());
     }
-    let set = Set { prefix: format!("{base}{text}/"), size };
+    let set = ObjectSet { prefix: format!("{base}{text}/"), size };
     let until = count.map_or_else(|| timed(scope), Until::Ops);
     // There is nothing to download without an upload.
-    let (case, written) = set.measure_puts(meter, &up, clients, until).await?;
+    let (case, written) = set.measure_puts(meter, &upload_name, clients, until).await?;
     cases.push(case);
-    if scope.wants(&down) && written > 0 {
-        let (each, verify) = (set.clone(), scope.verify);
+    if scope.wants(&download_name) && written > 0 {
+        let (objects, verify) = (set.clone(), scope.verify);
         let get = move |s3: S3, index: u64| {
-            let set = each.clone();
+            let set = objects.clone();
             async move { set.get(&s3, index % written, verify).await }
         };
-        cases.push(meter.run(&down, clients, until, get.clone()).await?.0);
+        cases.push(meter.run(&download_name, clients, until, get.clone()).await?.0);
         if count.is_some() {
             // Stores differ in how much of an upload stays in the page cache. A second read is fully cached in all of them.
-            cases.push(meter.run(&format!("{down}/again"), clients, until, get).await?.0);
+            cases.push(meter.run(&format!("{download_name}/again"), clients, until, get).await?.0);
         }
     }
     if !scope.keep {
@@ -245,7 +245,7 @@ async fn photos(
     if scope.photos == 0 || !scope.wants(&name) {
         return Ok(());
     }
-    let set = Set { prefix: format!("{base}photos/"), size: PHOTO };
+    let set = ObjectSet { prefix: format!("{base}photos/"), size: PHOTO_SIZE };
     cases.push(set.measure_puts(meter, &name, transfers, Until::Ops(scope.photos)).await?.0);
     if !scope.keep {
         set.clear(meter, scope.photos).await?;
@@ -258,7 +258,7 @@ async fn listing(meter: &Meter, scope: &Scope, cases: &mut Vec<Case>, base: &str
     if scope.list_keys == 0 || !scope.wants(&name) {
         return Ok(());
     }
-    let set = Set { prefix: format!("{base}list/"), size: 16 };
+    let set = ObjectSet { prefix: format!("{base}list/"), size: 16 };
     println!("putting {} keys to list", scope.list_keys);
     set.fill(meter, 0, scope.list_keys).await?;
     let (prefix, count) = (set.prefix.clone(), scope.list_keys);

@@ -16,7 +16,7 @@ use std::path::Path;
 use std::sync::Arc;
 
 /// Bytes of a value.
-const VALUE: usize = 256;
+const VALUE_SIZE: usize = 256;
 /// The items in a batch, and the partition keys over which they are spread.
 const BATCH: u64 = 1000;
 const BATCH_KEYS: u64 = 10;
@@ -25,7 +25,7 @@ const ITEMS: u64 = 1000;
 /// Sort keys per partition key in the single-item cases.
 const PER_PARTITION: u64 = 100;
 
-/// An item.
+/// The partition key and sort key of an item.
 struct ItemKey {
     key: String,
     sort_key: String,
@@ -39,7 +39,7 @@ impl ItemKey {
     }
 
     async fn insert(&self, k2v: &K2v, token: Option<&str>) -> Result<u64, Error> {
-        k2v.insert(&self.key, &self.sort_key, token, value(self.index)).await.map(|()| VALUE as u64)
+        k2v.insert(&self.key, &self.sort_key, token, value(self.index)).await.map(|()| VALUE_SIZE as u64)
     }
 
     async fn read(&self, k2v: &K2v) -> Result<Item, Error> {
@@ -49,14 +49,14 @@ impl ItemKey {
 
 /// Bytes that differ from item to item.
 fn value(index: u64) -> Vec<u8> {
-    index.to_be_bytes().into_iter().cycle().take(VALUE).collect()
+    index.to_be_bytes().into_iter().cycle().take(VALUE_SIZE).collect()
 }
 
 /// URLs of the K2V ports of a cluster of `hayloft dev`.
 pub(crate) fn endpoints_of(cluster: &Path) -> Result<Vec<String>> {
     let text =
         std::fs::read_to_string(cluster).with_context(|| format!("cannot read {}", cluster.display()))?;
-    let file: Value = serde_json::from_str(&text).context("the cluster file is no JSON")?;
+    let file: Value = serde_json::from_str(&text).context("the cluster file is not valid JSON")?;
     let urls = file["k2v"]["endpoints"].as_array().cloned().unwrap_or_default();
     Ok(urls.iter().filter_map(|url| url.as_str()).map(str::to_owned).collect())
 }
@@ -88,8 +88,8 @@ pub(super) async fn all(meter: &Meter, args: &BenchArgs, cases: &mut Vec<Case>) 
 pub(crate) async fn run(meter: &Meter, k2v: &K2v, scope: &Scope, cases: &mut Vec<Case>) -> Result<()> {
     let base = format!("bench-{:x}", meter.env.random_u64());
     for &clients in &scope.concurrency {
-        let each = Cases { meter, scope, k2v: k2v.clone(), prefix: format!("{base}-c{clients}"), clients };
-        each.run(cases).await?;
+        let runner = Cases { meter, scope, k2v: k2v.clone(), prefix: format!("{base}-c{clients}"), clients };
+        runner.run(cases).await?;
     }
     Ok(())
 }
@@ -131,8 +131,8 @@ impl Cases<'_> {
                 ItemKey::new(&format!("{}-r", self.prefix), index).insert(&self.k2v, None).await?;
             }
             let read = |k2v: K2v, prefix: String, index: u64| async move {
-                let at = ItemKey::new(&format!("{prefix}-r"), scattered(index, ITEMS));
-                at.read(&k2v).await.map(|_| VALUE as u64)
+                let item_key = ItemKey::new(&format!("{prefix}-r"), scattered(index, ITEMS));
+                item_key.read(&k2v).await.map(|_| VALUE_SIZE as u64)
             };
             self.measure(cases, "read", read).await?;
         }
@@ -141,13 +141,13 @@ impl Cases<'_> {
             polled = self.clients as u64;
             let items = Polled::default();
             for index in 0..polled {
-                let at = ItemKey::new(&format!("{}-p", self.prefix), index);
-                at.insert(&self.k2v, None).await?;
-                let token = at.read(&self.k2v).await?.token.context("an item without a causality token")?;
-                items.lock().push((at, token));
+                let item_key = ItemKey::new(&format!("{}-p", self.prefix), index);
+                item_key.insert(&self.k2v, None).await?;
+                let token = item_key.read(&self.k2v).await?.token.context("an item without a causality token")?;
+                items.lock().push((item_key, token));
             }
-            let woken = move |k2v, _, _| woken(k2v, items.clone());
-            self.measure(cases, "poll", woken).await?;
+            let poll_and_write = move |k2v, _, _| poll_and_write(k2v, items.clone());
+            self.measure(cases, "poll", poll_and_write).await?;
         }
         let mut batches = 0;
         if wanted("batch-insert") {
@@ -164,8 +164,8 @@ impl Cases<'_> {
         if self.scope.keep {
             return Ok(());
         }
-        let keys = |mark: &str, count: u64| -> Vec<String> {
-            (0..count).map(|n| format!("{}{mark}-{n:06}", self.prefix)).collect()
+        let keys = |suffix: &str, count: u64| -> Vec<String> {
+            (0..count).map(|n| format!("{}{suffix}-{n:06}", self.prefix)).collect()
         };
         self.clear(keys("", partitions)).await?;
         self.clear(keys("-r", if wanted("read") { ITEMS / PER_PARTITION } else { 0 })).await?;
@@ -176,8 +176,8 @@ impl Cases<'_> {
 
     /// Deletes all items of these partition keys, without measuring.
     async fn clear(&self, keys: Vec<String>) -> Result<()> {
-        for some in keys.chunks(100) {
-            let ranges: Vec<_> = some.iter().map(|key| json!({ "partitionKey": key })).collect();
+        for chunk in keys.chunks(100) {
+            let ranges: Vec<_> = chunk.iter().map(|key| json!({ "partitionKey": key })).collect();
             let body = serde_json::to_vec(&ranges)?;
             self.k2v.send("POST", None, &[pair("delete", "")], None, body).await?;
         }
@@ -189,13 +189,13 @@ impl Cases<'_> {
 type Polled = Arc<Mutex<Vec<(ItemKey, String)>>>;
 
 /// Sends a poll and the write that wakes it concurrently. Returns when the poller has the value.
-async fn woken(k2v: K2v, items: Polled) -> Result<u64, Error> {
+async fn poll_and_write(k2v: K2v, items: Polled) -> Result<u64, Error> {
     let free = { items.lock().pop() };
-    let (at, token) = free.ok_or_else(|| Error::Request("more polls than clients".into()))?;
-    let poll = k2v.poll(&at.key, &at.sort_key, &token);
-    let next = futures::future::try_join(poll, at.insert(&k2v, Some(&token))).await.map(|(next, _)| next);
-    items.lock().push((at, next.as_ref().map_or(token, Clone::clone)));
-    next.map(|_| VALUE as u64)
+    let (item_key, token) = free.ok_or_else(|| Error::Request("more polls than clients".into()))?;
+    let poll = k2v.poll(&item_key.key, &item_key.sort_key, &token);
+    let next = futures::future::try_join(poll, item_key.insert(&k2v, Some(&token))).await.map(|(next, _)| next);
+    items.lock().push((item_key, next.as_ref().map_or(token, Clone::clone)));
+    next.map(|_| VALUE_SIZE as u64)
 }
 
 /// A thousand items over ten partition keys.
@@ -207,7 +207,7 @@ async fn insert_batch(k2v: K2v, prefix: String, index: u64) -> Result<u64, Error
     let items: Vec<Value> = (0..BATCH).map(item).collect();
     let body = serde_json::to_vec(&items).map_err(|error| Error::Request(error.to_string()))?;
     k2v.send("POST", None, &[], None, body).await?;
-    Ok(BATCH * VALUE as u64)
+    Ok(BATCH * VALUE_SIZE as u64)
 }
 
 /// Reads such a batch in ten searches.
@@ -215,13 +215,13 @@ async fn read_batch(k2v: K2v, prefix: String, index: u64) -> Result<u64, Error> 
     let search = |part| json!({ "partitionKey": format!("{prefix}-b{index}-{part}") });
     let searches: Vec<Value> = (0..BATCH_KEYS).map(search).collect();
     let body = serde_json::to_vec(&searches).map_err(|error| Error::Request(error.to_string()))?;
-    let answer = k2v.send("POST", None, &[pair("search", "")], None, body).await?;
+    let response = k2v.send("POST", None, &[pair("search", "")], None, body).await?;
     let found: Value =
-        serde_json::from_slice(&answer.body).map_err(|error| Error::Malformed(error.to_string()))?;
+        serde_json::from_slice(&response.body).map_err(|error| Error::Malformed(error.to_string()))?;
     let pages = found.as_array().map_or(&[][..], Vec::as_slice);
     let items: usize = pages.iter().map(|page| page["items"].as_array().map_or(0, Vec::len)).sum();
     if items as u64 == BATCH {
-        return Ok(BATCH * VALUE as u64);
+        return Ok(BATCH * VALUE_SIZE as u64);
     }
     Err(Error::WrongContent(format!("{items} of {BATCH} items were found")))
 }

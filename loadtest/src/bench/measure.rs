@@ -27,7 +27,7 @@ pub(super) enum Until {
     Time { warm_up: Duration, measured: Duration },
 }
 
-/// For the time asked for, after a warm-up.
+/// Ends a case after the configured warm-up and duration.
 pub(super) fn timed(scope: &Scope) -> Until {
     Until::Time {
         warm_up: Duration::from_secs_f64(scope.warm_up.max(0.0)),
@@ -53,7 +53,7 @@ impl Tally {
         Ok(Self { latency, bytes: 0, errors: BTreeMap::new() })
     }
 
-    fn note(&mut self, took: Duration, result: Result<u64, Error>) {
+    fn record(&mut self, took: Duration, result: Result<u64, Error>) {
         match result {
             Ok(bytes) => {
                 self.latency.saturating_record((took.as_micros() as u64).max(1));
@@ -110,7 +110,7 @@ impl Meter {
         let bar = progress(name, until);
         let next = Arc::new(AtomicU64::new(0));
         let begun = self.env.now();
-        let (measure_from, measure_until, at_most) = match until {
+        let (measure_from, measure_until, max_ops) = match until {
             Until::Ops(count) => (begun, Duration::MAX, count),
             Until::Time { warm_up, measured } => (begun + warm_up, begun + warm_up + measured, u64::MAX),
         };
@@ -126,13 +126,13 @@ impl Meter {
                         break;
                     }
                     let index = next.fetch_add(1, Ordering::Relaxed);
-                    if index >= at_most {
+                    if index >= max_ops {
                         break;
                     }
                     let result = operation(s3.clone(), index).await;
                     let end = env.now();
                     if start >= measure_from {
-                        tally.note(end.saturating_sub(start), result);
+                        tally.record(end.saturating_sub(start), result);
                     }
                     match until {
                         Until::Ops(_) => bar.inc(1),
@@ -160,7 +160,7 @@ impl Meter {
         let seconds = ended.saturating_sub(measure_from).as_secs_f64();
         let case = finish(name, concurrency, seconds, &total, &before, &after);
         println!("{}{}", self.label, line(&case));
-        Ok((case, next.load(Ordering::Relaxed).min(at_most)))
+        Ok((case, next.load(Ordering::Relaxed).min(max_ops)))
     }
 }
 
@@ -173,7 +173,7 @@ fn finish(
     after: &BTreeMap<String, Usage>,
 ) -> Case {
     let ops = total.latency.len();
-    let per = |amount: f64, of: f64| if of > 0.0 { amount / of } else { 0.0 };
+    let per = |amount: f64, divisor: f64| if divisor > 0.0 { amount / divisor } else { 0.0 };
     let usage = after.iter().map(|(role, after)| {
         let earlier = before.get(role).map_or(0.0, |usage| usage.cpu_seconds);
         let cpu_seconds = (after.cpu_seconds - earlier).max(0.0);
@@ -220,7 +220,7 @@ fn progress(name: &str, until: Until) -> ProgressBar {
         }
     };
     let bar = ProgressBar::new(length).with_message(name.to_owned());
-    // The templates are constants; were one wrong, the default style would do.
+    // An invalid template falls back to the default style.
     if let Ok(style) = ProgressStyle::with_template(template) {
         bar.set_style(style);
     }
@@ -237,9 +237,9 @@ mod tests {
         for half in [0..500u64, 500..1000] {
             let mut tally = Tally::new().unwrap();
             for millis in half {
-                tally.note(Duration::from_millis(millis + 1), Ok(10));
+                tally.record(Duration::from_millis(millis + 1), Ok(10));
             }
-            tally.note(Duration::ZERO, Err(Error::Malformed("x".into())));
+            tally.record(Duration::ZERO, Err(Error::Malformed("x".into())));
             total.merge(&tally).unwrap();
         }
         let latency = Latency::of(&total.latency);
@@ -252,10 +252,10 @@ mod tests {
     }
 
     #[test]
-    fn cpu_is_reckoned_for_each_operation_and_byte_of_the_measured_part() {
+    fn cpu_time_is_reported_per_operation_and_byte() {
         let mut total = Tally::new().unwrap();
         for _ in 0..100 {
-            total.note(Duration::from_millis(1), Ok(10_000_000));
+            total.record(Duration::from_millis(1), Ok(10_000_000));
         }
         let usage = |cpu_seconds| {
             BTreeMap::from([("gateway".to_owned(), Usage { cpu_seconds, rss_kib: 2048, peak_kib: 4096 })])

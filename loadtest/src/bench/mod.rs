@@ -44,7 +44,7 @@ pub async fn run(env: &Env, args: &BenchArgs) -> Result<()> {
     let (settings, pids) = args.settings()?;
     let s3 = S3::new(env.clone(), &settings)?;
     if s3.head_bucket().await.is_err() {
-        s3.create_bucket().await.context("the bucket is not there and cannot be created")?;
+        s3.create_bucket().await.context("the bucket does not exist and cannot be created")?;
     }
     let mut roles: BTreeMap<String, Vec<String>> = BTreeMap::new();
     roles.insert("client".into(), vec!["self".into()]);

@@ -44,10 +44,10 @@ impl Scope {
         self.only.is_empty() || self.only.iter().any(|text| name.contains(text.as_str()))
     }
 
-    /// Refuses what cannot be measured.
+    /// Rejects zero clients or a zero duration.
     pub(crate) fn check(&self) -> Result<()> {
-        let possible = !self.concurrency.contains(&0) && self.seconds > 0.0;
-        ensure!(possible, "the number of clients and --seconds must be above 0");
+        let is_valid = !self.concurrency.contains(&0) && self.seconds > 0.0;
+        ensure!(is_valid, "the number of clients and --seconds must be above 0");
         Ok(())
     }
 }

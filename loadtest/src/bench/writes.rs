@@ -17,7 +17,7 @@ const CASES: [(u64, u64); 3] = [(1 << 10, 400), (100 << 10, 300), (8 << 20, 10)]
 /// Not measured. A node preallocates its full amount only after 64 writes, and that happens once.
 const WARM_UP: (u64, u64) = (100 << 10, 80);
 /// Longer than a node takes to notice that it is idle, and than ext4's commit interval.
-const QUIET: Duration = Duration::from_secs(6);
+const QUIET_PERIOD: Duration = Duration::from_secs(6);
 const MAX_QUIET_PERIODS: u32 = 30;
 /// The unit of `/sys/class/block/*/stat`.
 const SECTOR: u64 = 512;
@@ -47,10 +47,10 @@ pub async fn run(env: &Env, args: &WritesArgs) -> Result<()> {
     let mut table =
         Table::new(["object size", "objects", "bytes stored", "bytes written", "ratio"].map(str::to_owned));
     upload(env, &s3, WARM_UP).await?;
-    let mut before = when_quiet(&written).await?;
+    let mut before = wait_until_stable(&written).await?;
     for (size, count) in CASES {
         upload(env, &s3, (size, count)).await?;
-        let after = when_quiet(&written).await?;
+        let after = wait_until_stable(&written).await?;
         let (stored, bytes) = (size * count, after.saturating_sub(before));
         let ratio = format!("{:.2}", bytes as f64 / stored as f64);
         table.row(vec![bytes_text(size), count.to_string(), stored.to_string(), bytes.to_string(), ratio]);
@@ -71,10 +71,10 @@ async fn upload(env: &Env, s3: &S3, (size, count): (u64, u64)) -> Result<()> {
 }
 
 /// The counter, once it has stopped rising.
-async fn when_quiet(written: &impl Fn() -> Result<u64>) -> Result<u64> {
+async fn wait_until_stable(written: &impl Fn() -> Result<u64>) -> Result<u64> {
     for _ in 0..MAX_QUIET_PERIODS {
         let before = written()?;
-        tokio::time::sleep(QUIET).await;
+        tokio::time::sleep(QUIET_PERIOD).await;
         if written()? == before {
             return Ok(before);
         }

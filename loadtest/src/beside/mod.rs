@@ -10,10 +10,10 @@ use crate::report::{Machine, save};
 use anyhow::{Context as _, Result, bail, ensure};
 use clap::Args;
 use hayloft_common::env::Env;
-use outcome::{DAEMONS, Measured, Outcome};
+use outcome::{DAEMONS, StoreResult, Outcome};
 use std::collections::BTreeMap;
 use std::path::PathBuf;
-use store::{Recipe, Store};
+use store::{StoreSpec, Store};
 
 /// Options of `beside`.
 #[derive(Debug, Args)]
@@ -23,8 +23,8 @@ use store::{Recipe, Store};
 pub struct BesideArgs {
     /// Another store, as NAME=PATH of its program: garage (its defaults), garage-synced, minio, seaweedfs, or another
     /// Hayloft as hayloft-NAME; may be repeated.
-    #[arg(long = "peer", value_name = "NAME=PATH", value_parser = Recipe::parse)]
-    peers: Vec<Recipe>,
+    #[arg(long = "peer", value_name = "NAME=PATH", value_parser = StoreSpec::parse)]
+    peers: Vec<StoreSpec>,
     /// Skip the Hayloft build in this program's directory.
     #[arg(long, requires = "peers")]
     without_hayloft: bool,
@@ -62,23 +62,23 @@ fn copies(text: &str) -> Result<usize, String> {
 pub async fn run(env: &Env, args: &BesideArgs) -> Result<()> {
     args.scope.check()?;
     ensure!(args.rounds > 0, "--rounds must be above 0");
-    let own = (!args.without_hayloft).then(|| Recipe::hayloft(false));
-    let unencrypted = args.unencrypted.then(|| Recipe::hayloft(true));
-    let recipes: Vec<_> = own.into_iter().chain(unencrypted).chain(args.peers.iter().cloned()).collect();
-    for (index, recipe) in recipes.iter().enumerate() {
-        let twice = recipes[..index].iter().any(|earlier| earlier.name == recipe.name);
-        ensure!(!twice, "--peer {} was given twice: each store needs a name of its own", recipe.name);
+    let own = (!args.without_hayloft).then(|| StoreSpec::hayloft(false));
+    let unencrypted = args.unencrypted.then(|| StoreSpec::hayloft(true));
+    let specs: Vec<_> = own.into_iter().chain(unencrypted).chain(args.peers.iter().cloned()).collect();
+    for (index, spec) in specs.iter().enumerate() {
+        let is_duplicate = specs[..index].iter().any(|earlier| earlier.name == spec.name);
+        ensure!(!is_duplicate, "--peer {} was given twice: each store needs a name of its own", spec.name);
     }
     let dir = args.dir.join(format!("hayloft-beside-{:x}", env.random_u64()));
     std::fs::create_dir_all(&dir)
-        .with_context(|| format!("cannot make {}: choose another --dir", dir.display()))?;
+        .with_context(|| format!("cannot create {}: choose another --dir", dir.display()))?;
     println!("data and logs are in {}", dir.display());
     let mut stores = Vec::new();
-    for recipe in &recipes {
-        println!("starting {}", recipe.name);
-        let store = recipe.start(env, &dir, args.copies).await;
+    for spec in &specs {
+        println!("starting {}", spec.name);
+        let store = spec.start(env, &dir, args.copies).await;
         stores.push(store.with_context(|| {
-            format!("{} does not start; its logs are in {}", recipe.name, dir.join(&recipe.name).display())
+            format!("{} does not start; its logs are in {}", spec.name, dir.join(&spec.name).display())
         })?);
     }
     let outcome = measure(env, args, &stores).await;
@@ -96,7 +96,7 @@ pub async fn run(env: &Env, args: &BesideArgs) -> Result<()> {
     save(args.json.as_deref(), &serde_json::to_string_pretty(&outcome)?)?;
     save(args.markdown.as_deref(), &outcome.markdown())?;
     let cases = || outcome.stores.iter().flat_map(|store| &store.cases);
-    ensure!(cases().next().is_some(), "no case was measured: look at --only");
+    ensure!(cases().next().is_some(), "no case was measured: check --only");
     if cases().any(|case| case.errors > 0) || outcome.stores.iter().any(|store| !store.failures.is_empty()) {
         bail!("something failed, see above; data and logs stay in {}", dir.display());
     }
@@ -121,11 +121,11 @@ async fn measure(env: &Env, args: &BesideArgs, stores: &[Store]) -> Result<Outco
             BTreeMap::from([("client".to_owned(), vec!["self".to_owned()]), (DAEMONS.to_owned(), pids)]);
         let label = format!("{:<14} ", store.name);
         meters.push(Meter::new(label, env.clone(), S3::new(env.clone(), &store.settings)?, roles));
-        outcome.stores.push(Measured {
+        outcome.stores.push(StoreResult {
             name: store.name.clone(),
             version: store.version.clone(),
             promise: store.promise.clone(),
-            ..Measured::default()
+            ..StoreResult::default()
         });
     }
     // `None` stands for the cases of K2V, which are run only if every store has it.

@@ -1,6 +1,6 @@
 //! The result of a comparison: a table of medians over the rounds, and each store's durability guarantee.
 
-use super::store::Promise;
+use super::store::Durability;
 use crate::load::median;
 use crate::report::{Case, Machine, Table, duration_text};
 use serde::{Deserialize, Serialize};
@@ -18,15 +18,15 @@ pub(super) struct Outcome {
     pub(super) machine: Machine,
     pub(super) copies: usize,
     pub(super) rounds: usize,
-    pub(super) stores: Vec<Measured>,
+    pub(super) stores: Vec<StoreResult>,
 }
 
 /// One store.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
-pub(super) struct Measured {
+pub(super) struct StoreResult {
     pub(super) name: String,
     pub(super) version: String,
-    pub(super) promise: Promise,
+    pub(super) promise: Durability,
     /// The cases of all rounds.
     pub(super) cases: Vec<Case>,
     /// The errors that aborted a group of cases.
@@ -66,7 +66,7 @@ fn cpu_per_operation(case: &Case) -> f64 {
     case.usage.get(DAEMONS).map_or(0.0, |usage| usage.cpu_us_per_op)
 }
 
-impl Measured {
+impl StoreResult {
     /// One value for each round.
     fn values(&self, name: &str, value: impl Fn(&Case) -> f64) -> Vec<f64> {
         self.cases.iter().filter(|case| case.name == name).map(value).collect()
@@ -93,7 +93,7 @@ impl Measured {
         if !self.cases.iter().any(|case| case.name == name) {
             return "–".into();
         }
-        let figure = if name.starts_with("photos/") {
+        let result = if name.starts_with("photos/") {
             format!("{:.1} s", self.median(name, |case| case.seconds))
         } else if name.starts_with("upload/") || name.starts_with("download/") {
             format!("{} MB/s", number(self.median(name, |case| case.mb_per_second)))
@@ -101,7 +101,7 @@ impl Measured {
             number(self.median(name, |case| case.ops_per_second))
         };
         let cpu = self.median(name, cpu_per_operation);
-        let mut text = format!("{figure} ({})", duration_text(Duration::from_secs_f64(cpu / 1e6)));
+        let mut text = format!("{result} ({})", duration_text(Duration::from_secs_f64(cpu / 1e6)));
         let failed: u64 = self.cases.iter().filter(|case| case.name == name).map(|case| case.errors).sum();
         if failed > 0 {
             // Writing to a string cannot fail.
@@ -127,7 +127,7 @@ impl Outcome {
         names
     }
 
-    /// The figures of the first store divided by those of the second, if there are just two.
+    /// The results of the first store divided by those of the second, if there are just two.
     pub(super) fn ratios(&self) -> Option<Table> {
         let [first, second] = &self.stores[..] else { return None };
         let head = format!("{} / {}: median (range)", first.name, second.name);
@@ -141,7 +141,7 @@ impl Outcome {
 
     /// Cases as rows, stores as columns.
     pub(super) fn table(&self) -> Table {
-        let row = |head: &str, cell: &dyn Fn(&Measured) -> String| {
+        let row = |head: &str, cell: &dyn Fn(&StoreResult) -> String| {
             std::iter::once(head.to_owned()).chain(self.stores.iter().map(cell)).collect::<Vec<_>>()
         };
         let mut table = Table::new(row("a second (CPU of all daemons for one)", &|store| store.name.clone()));
@@ -156,7 +156,7 @@ impl Outcome {
     /// The table's footnotes, one for each store.
     pub(super) fn notes(&self) -> Vec<String> {
         let mut notes = Vec::new();
-        for Measured { name, version, promise, failures, .. } in &self.stores {
+        for StoreResult { name, version, promise, failures, .. } in &self.stores {
             notes.push(format!("{name} ({version}): {}", promise.text));
             notes.extend(failures.iter().map(|failure| format!("{name} FAILED: {failure}")));
         }
@@ -203,17 +203,17 @@ mod tests {
     #[test]
     fn the_table_shows_medians_and_durability_guarantees() {
         let cases = [5.0, 5408.0, 9999.0].map(|rate| case("put/1KiB/c64", rate, 0));
-        let first = Measured {
+        let first = StoreResult {
             name: "one".into(),
             cases: cases.into_iter().chain([case("photos/c4", 1.0, 0)]).collect(),
-            promise: Promise { synced: "yes".into(), text: "synced to disk".into() },
-            ..Measured::default()
+            promise: Durability { synced: "yes".into(), text: "synced to disk".into() },
+            ..StoreResult::default()
         };
-        let second = Measured {
+        let second = StoreResult {
             name: "other".into(),
             cases: vec![case("put/1KiB/c64", 70.0, 2), case("upload/64MiB/c4", 1.0, 0)],
-            failures: vec!["photos: no room".into()],
-            ..Measured::default()
+            failures: vec!["photos: disk full".into()],
+            ..StoreResult::default()
         };
         let outcome = Outcome { stores: vec![first, second], rounds: 3, ..Outcome::default() };
         let text = outcome.markdown();
@@ -226,7 +226,7 @@ mod tests {
             "| put 1KiB, 64 clients | ×0.07 (0.07 to 0.07) | ×1.00 (1.00 to 1.00) |",
             "| photos, 4 clients | – | – |",
             "- one (): synced to disk",
-            "- other FAILED: photos: no room",
+            "- other FAILED: photos: disk full",
         ] {
             assert!(text.lines().any(|found| found == line), "{line} is not in\n{text}");
         }
@@ -234,9 +234,9 @@ mod tests {
 
     #[test]
     fn ratios_pair_the_rounds() {
-        let store = |rates: [f64; 4]| Measured {
+        let store = |rates: [f64; 4]| StoreResult {
             cases: rates.map(|rate| case("list", rate, 0)).into(),
-            ..Measured::default()
+            ..StoreResult::default()
         };
         let (first, second) = (store([10.0, 90.0, 20.0, 5.0]), store([20.0, 100.0, 10.0, 0.0]));
         assert_eq!(first.ratio_to(&second, "list", |case| case.ops_per_second), "×0.90 (0.50 to 2.00)");

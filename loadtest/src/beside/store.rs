@@ -24,7 +24,7 @@ enum Kind {
 
 /// A store to start, and the path of its program.
 #[derive(Clone, Debug)]
-pub(super) struct Recipe {
+pub(super) struct StoreSpec {
     pub(super) name: String,
     kind: Kind,
     program: PathBuf,
@@ -32,7 +32,7 @@ pub(super) struct Recipe {
 
 /// What is durable when a write is acknowledged.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) struct Promise {
+pub(super) struct Durability {
     /// `yes`, `no`, or the part that is synced.
     pub(super) synced: String,
     /// A description, with the configuration that it depends on.
@@ -40,7 +40,7 @@ pub(super) struct Promise {
 }
 
 impl Kind {
-    fn promise(self, copies: usize) -> Promise {
+    fn durability(self, copies: usize) -> Durability {
         let (synced, state, settings) = match self {
             Self::Hayloft { no_encryption: false } => ("yes", "synced to disk", "defaults"),
             Self::Hayloft { no_encryption: true } => {
@@ -62,11 +62,11 @@ impl Kind {
             Self::Minio => " on three of four nodes (any two of which have the whole object)",
             Self::Seaweedfs => " on three nodes, metadata on one",
         };
-        Promise { synced: synced.to_owned(), text: format!("{state}{nodes}; {settings}") }
+        Durability { synced: synced.to_owned(), text: format!("{state}{nodes}; {settings}") }
     }
 }
 
-impl Recipe {
+impl StoreSpec {
     /// Reads NAME=PATH.
     pub(super) fn parse(text: &str) -> Result<Self, String> {
         let (name, path) =
@@ -90,7 +90,7 @@ impl Recipe {
         Ok(Self { name: name.to_owned(), kind, program })
     }
 
-    /// The program `hayloft` beside this one.
+    /// The program `hayloft` in this executable's directory.
     pub(super) fn hayloft(no_encryption: bool) -> Self {
         let name = if no_encryption { "unencrypted" } else { "hayloft" };
         Self { name: name.into(), kind: Kind::Hayloft { no_encryption }, program: beside("hayloft") }
@@ -109,7 +109,7 @@ impl Recipe {
     pub(super) async fn start(&self, env: &Env, dir: &Path, copies: usize) -> Result<Store> {
         let version = self.version().await?;
         let dir = dir.join(&self.name);
-        std::fs::create_dir_all(&dir).with_context(|| format!("cannot make {}", dir.display()))?;
+        std::fs::create_dir_all(&dir).with_context(|| format!("cannot create {}", dir.display()))?;
         // Absolute paths do not depend on a daemon's working directory.
         let (dir, program) = (dir.canonicalize()?, self.program.as_path());
         let (process, settings, pids) = match self.kind {
@@ -136,7 +136,7 @@ impl Recipe {
             }
             Kind::Seaweedfs => Process::peer(start_seaweedfs(env, program, &dir, copies).await?),
         };
-        let promise = self.kind.promise(copies);
+        let promise = self.kind.durability(copies);
         Ok(Store { name: self.name.clone(), version, promise, settings, pids, process })
     }
 }
@@ -174,7 +174,7 @@ impl Process {
 pub(super) struct Store {
     pub(super) name: String,
     pub(super) version: String,
-    pub(super) promise: Promise,
+    pub(super) promise: Durability,
     pub(super) settings: Settings,
     /// All its daemons.
     pub(super) pids: Vec<u32>,

@@ -42,30 +42,30 @@ pub struct CausalRead {
 pub type CausalFault = (String, String);
 
 struct Writes<'a> {
-    of_key: BTreeMap<&'a str, Vec<&'a CausalWrite>>,
+    by_key: BTreeMap<&'a str, Vec<&'a CausalWrite>>,
 }
 
 impl<'a> Writes<'a> {
     fn new(writes: &'a [CausalWrite]) -> Self {
-        let mut of_key: BTreeMap<&str, Vec<&CausalWrite>> = BTreeMap::new();
+        let mut by_key: BTreeMap<&str, Vec<&CausalWrite>> = BTreeMap::new();
         for write in writes.iter().filter(|write| write.ended != Ended::Refused) {
-            of_key.entry(&write.key).or_default().push(write);
+            by_key.entry(&write.key).or_default().push(write);
         }
-        Self { of_key }
+        Self { by_key }
     }
 
     fn of(&self, key: &str) -> &[&'a CausalWrite] {
-        self.of_key.get(key).map_or(&[], Vec::as_slice)
+        self.by_key.get(key).map_or(&[], Vec::as_slice)
     }
 
     /// Whether a write that was acknowledged before `start` had seen the value.
-    fn is_gone(&self, key: &str, value: u64, start: Duration) -> bool {
+    fn must_be_superseded(&self, key: &str, value: u64, start: Duration) -> bool {
         let acked = |write: &CausalWrite| matches!(write.ended, Ended::Acked(at) if at < start);
         self.of(key).iter().any(|write| acked(write) && write.saw.contains(&value))
     }
 
     /// Whether a write that began before `end` had seen the value.
-    fn superseded(&self, key: &str, value: u64, end: Duration) -> bool {
+    fn may_be_superseded(&self, key: &str, value: u64, end: Duration) -> bool {
         self.of(key).iter().any(|write| write.begun <= end && write.saw.contains(&value))
     }
 }
@@ -77,40 +77,40 @@ pub fn causal(writes: &[CausalWrite], reads: &[CausalRead]) -> Vec<CausalFault> 
     for read in reads {
         for write in writes.of(&read.key) {
             let before = matches!(write.ended, Ended::Acked(at) if at < read.start);
-            let due = before && !write.deletes && !read.shown.contains(&write.value);
-            if due && !writes.superseded(&read.key, write.value, read.end) {
+            let is_missing = before && !write.deletes && !read.shown.contains(&write.value);
+            if is_missing && !writes.may_be_superseded(&read.key, write.value, read.end) {
                 let (key, value) = (read.key.clone(), write.value);
-                let what = format!("value {value}, acknowledged and not superseded, is lost to {read:?}");
-                faults.push((key, what));
+                let message = format!("value {value}, acknowledged and not superseded, is missing from {read:?}");
+                faults.push((key, message));
             }
         }
         for value in &read.shown {
-            let is_it =
+            let wrote_value =
                 |write: &&CausalWrite| write.value == *value && !write.deletes && write.begun <= read.end;
-            if !writes.of(&read.key).iter().any(is_it) {
+            if !writes.of(&read.key).iter().any(wrote_value) {
                 faults.push((read.key.clone(), format!("value {value} was never written, by {read:?}")));
             }
-            if writes.is_gone(&read.key, *value, read.start) {
-                faults.push((read.key.clone(), format!("value {value}, superseded, is back in {read:?}")));
+            if writes.must_be_superseded(&read.key, *value, read.start) {
+                faults.push((read.key.clone(), format!("value {value}, superseded, reappeared in {read:?}")));
             }
         }
     }
     faults
 }
 
-/// What a follower of a range missed: values that were acknowledged before `until`, never given to it, and not superseded.
+/// What a follower of a range missed: values that were acknowledged before `until`, never delivered to it, and not superseded.
 pub fn missed(
     writes: &[CausalWrite],
-    given: &BTreeMap<String, BTreeSet<u64>>,
+    delivered: &BTreeMap<String, BTreeSet<u64>>,
     until: Duration,
 ) -> Vec<CausalFault> {
     let all = Writes::new(writes);
     let mut faults = Vec::new();
     for write in writes.iter().filter(|write| !write.deletes) {
         let acked = matches!(write.ended, Ended::Acked(at) if at < until);
-        let was_given = given.get(&write.key).is_some_and(|given| given.contains(&write.value));
-        if acked && !was_given && !all.superseded(&write.key, write.value, until) {
-            faults.push((write.key.clone(), format!("value {} was never given to a poller", write.value)));
+        let was_delivered = delivered.get(&write.key).is_some_and(|delivered| delivered.contains(&write.value));
+        if acked && !was_delivered && !all.may_be_superseded(&write.key, write.value, until) {
+            faults.push((write.key.clone(), format!("value {} was never delivered to a poller", write.value)));
         }
     }
     faults
@@ -141,11 +141,11 @@ mod tests {
         assert_eq!(causal(&writes, &[read(&[1, 2], 4, 5), read(&[1], 1, 2), read(&[], 0, 1)]), []);
         assert_eq!(causal(&writes, &[read(&[2], 4, 5)]).len(), 1);
         // This also holds if the superseding write has an unknown outcome or is a deletion.
-        let seer = CausalWrite { deletes: true, ..write(3, &[1], 6, Ended::Unknown) };
-        let writes = [first.clone(), blind.clone(), seer.clone()];
+        let superseding = CausalWrite { deletes: true, ..write(3, &[1], 6, Ended::Unknown) };
+        let writes = [first.clone(), blind.clone(), superseding.clone()];
         assert_eq!(causal(&writes, &[read(&[2], 5, 7), read(&[1, 2], 5, 7)]), []);
         assert_eq!(causal(&writes, &[read(&[2], 4, 5)]).len(), 1);
-        let refused = CausalWrite { ended: Ended::Refused, ..seer };
+        let refused = CausalWrite { ended: Ended::Refused, ..superseding };
         assert_eq!(causal(&[first, blind, refused], &[read(&[2], 5, 7)]).len(), 1);
     }
 
@@ -157,7 +157,7 @@ mod tests {
     }
 
     #[test]
-    fn values_that_nobody_wrote_are_found() {
+    fn unwritten_values_are_detected() {
         let writes = [write(1, &[], 2, Ended::Unknown), write(2, &[], 0, Ended::Refused)];
         assert_eq!(causal(&writes, &[read(&[1], 1, 3)]), []);
         assert_eq!(causal(&writes, &[read(&[1], 0, 1), read(&[2], 5, 6), read(&[9], 5, 6)]).len(), 3);
@@ -170,10 +170,10 @@ mod tests {
             write(2, &[1], 2, Ended::Acked(at(3))),
             write(3, &[], 2, Ended::Unknown),
         ];
-        let given = |values: &[u64]| [("k".to_owned(), values.iter().copied().collect())].into();
-        assert_eq!(missed(&writes, &given(&[2]), at(9)), []);
-        assert_eq!(missed(&writes, &given(&[1]), at(9)).len(), 1);
-        assert_eq!(missed(&writes, &given(&[1]), at(2)), []);
+        let delivered = |values: &[u64]| [("k".to_owned(), values.iter().copied().collect())].into();
+        assert_eq!(missed(&writes, &delivered(&[2]), at(9)), []);
+        assert_eq!(missed(&writes, &delivered(&[1]), at(9)).len(), 1);
+        assert_eq!(missed(&writes, &delivered(&[1]), at(2)), []);
         assert_eq!(missed(&writes, &BTreeMap::new(), at(9)).len(), 1);
     }
 }

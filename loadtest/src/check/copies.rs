@@ -24,31 +24,31 @@ pub fn copies(view: &ClusterView) -> Vec<String> {
         let manifests = node.manifests.iter().filter(|(version, _)| wanted.contains(version));
         manifests.for_each(|(version, blocks)| need(*version, blocks));
     }
-    let mut found = Vec::new();
+    let mut violations = Vec::new();
     for (block, versions) in &needed {
         for holder in view.holders_of(block) {
             for version in versions {
                 if !holder.references.contains(&(*block, *version)) {
-                    found.push(format!(
+                    violations.push(format!(
                         "{} has no reference of version {version} to block {block}",
                         holder.name
                     ));
                 }
             }
-            found.extend(wrong_share(view, holder, block));
+            violations.extend(share_violation(view, holder, block));
         }
     }
-    found
+    violations
 }
 
-fn wrong_share(view: &ClusterView, holder: &NodeView, block: &Hash) -> Option<String> {
+fn share_violation(view: &ClusterView, holder: &NodeView, block: &Hash) -> Option<String> {
     let class = if holder.standard.contains(block) { StorageClass::Standard } else { StorageClass::Coded };
     let target = view.layout.target_share(holder.id, view.layout.partition_of_key(&block.0), class);
     let (name, held) = (&holder.name, holder.share(block));
     // A block stays whole if its fragment would save nothing.
     let stays_whole = held == Share::Whole && target != Share::Nothing && !holder.trimmable.contains(block);
     match holder.copies.get(block) {
-        Some(Some(wrong)) => Some(format!("{name} has a bad copy of block {block}: {wrong}")),
+        Some(Some(defect)) => Some(format!("{name} has a bad copy of block {block}: {defect}")),
         _ if held == target || stays_whole => None,
         None => Some(format!("{name} has no copy of block {block}, which is needed")),
         Some(None) => {
@@ -72,7 +72,7 @@ mod tests {
             node.copies.insert(block, None);
         }
         assert_eq!(copies(&view), Vec::<String>::new());
-        view.nodes[1].copies.insert(block, Some("rotten".into()));
+        view.nodes[1].copies.insert(block, Some("corrupt".into()));
         assert!(copies(&view)[0].contains("bad copy"));
         view.nodes[1].copies.remove(&block);
         assert!(copies(&view)[0].contains("no copy"));

@@ -10,47 +10,47 @@ use std::collections::BTreeSet;
 pub fn leaks(view: &ClusterView, uncommitted: bool) -> Vec<String> {
     let wanted: BTreeSet<VersionId> =
         view.nodes.iter().flat_map(|node| node.wanted.keys().copied()).collect();
-    let mut found = Vec::new();
+    let mut violations = Vec::new();
     for node in &view.nodes {
         let name = &node.name;
         for (row, state) in &node.rows {
             if !state.live && !state.stays {
-                found.push(format!("{name}: tombstone left: {}", show(row)));
+                violations.push(format!("{name}: tombstone left: {}", show(row)));
             }
         }
         if uncommitted {
             for (block, version) in node.references.iter().filter(|(_, version)| !wanted.contains(version)) {
-                found.push(format!("{name}: reference of unwanted version {version} to block {block}"));
+                violations.push(format!("{name}: reference of unwanted version {version} to block {block}"));
             }
             for version in node.manifests.keys().filter(|version| !wanted.contains(version)) {
-                found.push(format!("{name}: manifest of unwanted version {version}"));
+                violations.push(format!("{name}: manifest of unwanted version {version}"));
             }
         }
-        let referred: BTreeSet<Hash> = node.references.iter().map(|(block, _)| *block).collect();
-        for block in node.copies.keys().filter(|block| !referred.contains(block)) {
-            found.push(format!("{name}: block {block} without a reference"));
+        let referenced: BTreeSet<Hash> = node.references.iter().map(|(block, _)| *block).collect();
+        for block in node.copies.keys().filter(|block| !referenced.contains(block)) {
+            violations.push(format!("{name}: block {block} without a reference"));
         }
         if node.spool_used > 0 {
-            found.push(format!("{name}: {} bytes in the spool", node.spool_used));
+            violations.push(format!("{name}: {} bytes in the spool", node.spool_used));
         }
         for block in &node.strays {
-            found.push(format!("{name}: a file of block {block} that the index does not know"));
+            violations.push(format!("{name}: a file of block {block} that the index does not know"));
         }
         for block in &node.unchecked {
             // A block of uncommitted versions may exist on no node. It stays queued until those versions are dropped.
             let mut versions = node.references.iter().filter(|(other, _)| other == block).peekable();
-            let idle = versions.peek().is_some() && versions.all(|(_, version)| !wanted.contains(version));
-            if uncommitted || !idle {
-                found.push(format!("{name}: block {block} is queued to be looked at"));
+            let is_uncommitted = versions.peek().is_some() && versions.all(|(_, version)| !wanted.contains(version));
+            if uncommitted || !is_uncommitted {
+                violations.push(format!("{name}: block {block} is still queued for a check"));
             }
         }
         for (kind, number) in &node.queued {
             if uncommitted || kind != "CheckRef" {
-                found.push(format!("{name}: {number} entries of {kind} in the queue"));
+                violations.push(format!("{name}: {number} entries of {kind} in the queue"));
             }
         }
     }
-    found
+    violations
 }
 
 #[cfg(test)]

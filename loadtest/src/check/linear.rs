@@ -49,7 +49,7 @@ impl Saw {
         match self {
             Self::Nothing => value.is_none(),
             Self::Something => value.is_some(),
-            Self::Exactly(saw) => saw == value,
+            Self::Exactly(observed) => observed == value,
         }
     }
 }
@@ -78,7 +78,7 @@ impl Call {
     /// The value after applying this call to `value`. `None` if that contradicts its outcome.
     fn after(&self, value: Value) -> Option<Value> {
         match self.ended {
-            Ended::Failed(saw) => (!self.when.holds(value) && saw.matches(value)).then_some(value),
+            Ended::Failed(observed) => (!self.when.holds(value) && observed.matches(value)).then_some(value),
             // The search covers an unknown operation that had no effect by leaving it out.
             Ended::Done | Ended::Unknown => self.when.holds(value).then_some(self.new),
         }
@@ -117,12 +117,12 @@ impl Placed {
 
 /// A state of the search.
 #[derive(Clone, PartialEq, Eq, Hash)]
-struct Point {
+struct SearchState {
     placed: Placed,
     value: Value,
     /// The value before the last placed operation, if its outcome is unknown. The search skips a next operation that would have the same result on
     /// this value.
-    unless: Option<Value>,
+    before_unknown: Option<Value>,
 }
 
 /// Replaces all values that no condition names and no read returned, because they are interchangeable.
@@ -180,26 +180,26 @@ impl Search<'_> {
 
     /// Greedily places all reads and failed writes that match the current value, since deferring them never helps. Returns their number and the next
     /// candidates, the most promising last.
-    fn settle(&self, point: &mut Point) -> (usize, Vec<usize>) {
-        let mut answers = 0;
+    fn place_matching_reads(&self, state: &mut SearchState) -> (usize, Vec<usize>) {
+        let mut responses = 0;
         loop {
-            let mut next = self.candidates(&point.placed);
-            let before = answers;
+            let mut next = self.candidates(&state.placed);
+            let before = responses;
             next.retain(|n| {
                 let call = &self.calls[*n];
-                let stays = matches!(call.ended, Ended::Failed(_)) && call.after(point.value).is_some();
-                if stays {
-                    point.placed.add(*n);
-                    point.unless = None;
-                    answers += 1;
+                let is_match = matches!(call.ended, Ended::Failed(_)) && call.after(state.value).is_some();
+                if is_match {
+                    state.placed.add(*n);
+                    state.before_unknown = None;
+                    responses += 1;
                 }
-                !stays
+                !is_match
             });
-            if answers == before {
+            if responses == before {
                 next.sort_by_key(|n| {
                     std::cmp::Reverse((self.calls[*n].is_unknown(), self.calls[*n].end, *n))
                 });
-                return (answers, next);
+                return (responses, next);
             }
         }
     }
@@ -207,14 +207,14 @@ impl Search<'_> {
     fn run(&self, initial: Value) -> Verdict {
         let known = self.calls.iter().filter(|call| !call.is_unknown()).count();
         let words = vec![0; self.calls.len().div_ceil(64)].into_boxed_slice();
-        let mut start = Point { placed: Placed(words), value: initial, unless: None };
-        let mut seen: HashSet<Point> = HashSet::default();
-        let (answers, next) = self.settle(&mut start);
-        let mut path = vec![(next, start, answers)];
+        let mut start = SearchState { placed: Placed(words), value: initial, before_unknown: None };
+        let mut seen: HashSet<SearchState> = HashSet::default();
+        let (responses, next) = self.place_matching_reads(&mut start);
+        let mut path = vec![(next, start, responses)];
         let mut explained = 0;
-        while let Some((next, point, answers)) = path.last_mut() {
-            explained = explained.max(*answers);
-            if *answers == known {
+        while let Some((next, state, responses)) = path.last_mut() {
+            explained = explained.max(*responses);
+            if *responses == known {
                 return Verdict::Linearizable;
             }
             let Some(n) = next.pop() else {
@@ -222,22 +222,22 @@ impl Search<'_> {
                 continue;
             };
             let call = &self.calls[n];
-            let Some(after) = call.after(point.value) else { continue };
-            let is_redundant = point.unless.is_some_and(|before| call.after(before) == Some(after));
-            if is_redundant || (call.is_unknown() && after == point.value) {
+            let Some(after) = call.after(state.value) else { continue };
+            let is_redundant = state.before_unknown.is_some_and(|before| call.after(before) == Some(after));
+            if is_redundant || (call.is_unknown() && after == state.value) {
                 continue;
             }
-            let unless = call.is_unknown().then_some(point.value);
-            let mut answers = *answers + usize::from(!call.is_unknown());
-            let mut point = Point { placed: point.placed.clone(), value: after, unless };
-            point.placed.add(n);
-            let (more, next) = self.settle(&mut point);
-            answers += more;
+            let before_unknown = call.is_unknown().then_some(state.value);
+            let mut responses = *responses + usize::from(!call.is_unknown());
+            let mut state = SearchState { placed: state.placed.clone(), value: after, before_unknown };
+            state.placed.add(n);
+            let (newly_placed, next) = self.place_matching_reads(&mut state);
+            responses += newly_placed;
             if seen.len() >= self.max_states {
                 return Verdict::Undecided;
             }
-            if seen.insert(point.clone()) {
-                path.push((next, point, answers));
+            if seen.insert(state.clone()) {
+                path.push((next, state, responses));
             }
         }
         Verdict::Broken { explained }
@@ -280,8 +280,8 @@ mod tests {
         call(When::Always, None, a, b, Ended::Done)
     }
 
-    fn read(saw: Value, a: u64, b: u64) -> Call {
-        call(When::Never, None, a, b, Ended::Failed(Saw::Exactly(saw)))
+    fn read(observed: Value, a: u64, b: u64) -> Call {
+        call(When::Never, None, a, b, Ended::Failed(Saw::Exactly(observed)))
     }
 
     fn cas(old: u64, new: u64, a: u64, b: u64) -> Call {
@@ -292,12 +292,12 @@ mod tests {
         call(When::Absent, Some(v), a, b, Ended::Done)
     }
 
-    fn lost(when: When, v: u64, a: u64) -> Call {
+    fn unknown(when: When, v: u64, a: u64) -> Call {
         call(when, Some(v), a, a, Ended::Unknown)
     }
 
-    fn failed(when: When, saw: Saw, a: u64, b: u64) -> Call {
-        call(when, Some(99), a, b, Ended::Failed(saw))
+    fn failed(when: When, observed: Saw, a: u64, b: u64) -> Call {
+        call(when, Some(99), a, b, Ended::Failed(observed))
     }
 
     #[test]
@@ -308,8 +308,8 @@ mod tests {
             vec![put(1, 0, 5), read(None, 1, 2), read(Some(1), 3, 4)],
             vec![put(1, 0, 1), cas(1, 2, 2, 5), cas(2, 3, 3, 6), read(Some(3), 7, 8)],
             vec![create(1, 0, 9), delete(1, 8), create(2, 2, 7), read(Some(2), 10, 11)],
-            vec![lost(When::Always, 1, 0), read(None, 1, 2), read(Some(1), 3, 4)],
-            vec![lost(When::Absent, 1, 0), put(2, 1, 2), read(Some(2), 3, 4)],
+            vec![unknown(When::Always, 1, 0), read(None, 1, 2), read(Some(1), 3, 4)],
+            vec![unknown(When::Absent, 1, 0), put(2, 1, 2), read(Some(2), 3, 4)],
             vec![put(1, 0, 1), failed(When::Absent, Saw::Something, 2, 3), read(Some(1), 4, 5)],
             vec![create(1, 0, 4), failed(When::Is(7), Saw::Nothing, 1, 2), read(Some(1), 5, 6)],
             // Only the operation with an unknown outcome explains the failure and the create that follows.
@@ -334,8 +334,8 @@ mod tests {
             vec![put(1, 0, 1), cas(1, 2, 2, 5), cas(1, 3, 3, 6)],
             vec![create(1, 0, 9), create(2, 1, 8)],
             // A create that overwrites an existing value.
-            vec![put(2, 0, 1), lost(When::Absent, 1, 2), read(Some(1), 3, 4)],
-            vec![lost(When::Absent, 1, 0), put(2, 1, 2), read(Some(2), 3, 4), read(Some(1), 5, 6)],
+            vec![put(2, 0, 1), unknown(When::Absent, 1, 2), read(Some(1), 3, 4)],
+            vec![unknown(When::Absent, 1, 0), put(2, 1, 2), read(Some(2), 3, 4), read(Some(1), 5, 6)],
             // A delete that is done twice.
             vec![
                 delete(0, 9),
@@ -390,9 +390,9 @@ mod tests {
             (0..3u64).prop_map(When::Is),
             Just(When::Never)
         ];
-        let saw = prop_oneof![Just(Saw::Nothing), Just(Saw::Something), value().prop_map(Saw::Exactly)];
+        let observed = prop_oneof![Just(Saw::Nothing), Just(Saw::Something), value().prop_map(Saw::Exactly)];
         let ended =
-            prop_oneof![3 => Just(Ended::Done), 2 => saw.prop_map(Ended::Failed), 1 => Just(Ended::Unknown)];
+            prop_oneof![3 => Just(Ended::Done), 2 => observed.prop_map(Ended::Failed), 1 => Just(Ended::Unknown)];
         (when, value(), 0..12u64, 0..8u64, ended)
             .prop_map(|(when, new, start, took, ended)| call(when, new, start, start + took, ended))
     }
@@ -411,7 +411,7 @@ mod tests {
         ) {
             let mut value = None;
             let mut calls = Vec::new();
-            for (n, (plan, before, behind, answered)) in (0..).zip(plans) {
+            for (n, (plan, before, after, answered)) in (0..).zip(plans) {
                 let new = plan.new.map(|_| n);
                 let ended = if plan.when.holds(value) { Ended::Done } else { Ended::Failed(Saw::Exactly(value)) };
                 if ended == Ended::Done {
@@ -419,7 +419,7 @@ mod tests {
                 }
                 let ended = if answered || n % 5 > 0 { ended } else { Ended::Unknown };
                 let at = 20 + 3 * n;
-                calls.push(call(plan.when, new, at - before, at + behind, ended));
+                calls.push(call(plan.when, new, at - before, at + after, ended));
             }
             prop_assert_eq!(linearizable(&calls, None, MAX_STATES), Verdict::Linearizable);
         }

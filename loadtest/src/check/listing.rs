@@ -17,20 +17,20 @@ pub fn listing(
     start: Duration,
     end: Duration,
 ) -> Vec<Violation> {
-    let mut found = Vec::new();
+    let mut violations = Vec::new();
     for pair in listed.windows(2) {
         if let [(before, _), (after, _)] = pair
             && before.as_bytes() >= after.as_bytes()
         {
             let what = Fault::Content(format!("listed after {before:?}: not in order, or twice"));
-            found.push(Violation { key: after.clone(), what });
+            violations.push(Violation { key: after.clone(), what });
         }
     }
     let sizes: BTreeMap<_, _> = listed.iter().map(|(key, size)| (key.as_str(), *size)).collect();
     for (key, size) in &sizes {
         if !keys.contains_key(*key) {
             let what = Fault::Listed { size: *size, allowed: vec![State::Absent] };
-            found.push(Violation { key: (*key).to_owned(), what });
+            violations.push(Violation { key: (*key).to_owned(), what });
         }
     }
     for (key, history) in keys {
@@ -42,9 +42,9 @@ pub fn listing(
             }
             None => (!allowed.contains(&State::Absent)).then_some(Fault::NotListed { allowed }),
         };
-        found.extend(what.map(|what| Violation { key: key.clone(), what }));
+        violations.extend(what.map(|what| Violation { key: key.clone(), what }));
     }
-    found
+    violations
 }
 
 #[cfg(test)]
@@ -69,28 +69,28 @@ mod tests {
         history.snapshot()
     }
 
-    fn judge(listed: &[(&str, u64)]) -> Vec<String> {
+    fn violating_keys(listed: &[(&str, u64)]) -> Vec<String> {
         let listed: Vec<_> = listed.iter().map(|(key, size)| ((*key).to_owned(), *size)).collect();
         listing(&keys(), &listed, ms(8), ms(9)).into_iter().map(|violation| violation.key).collect()
     }
 
     #[test]
-    fn a_right_listing_with_or_without_the_unknown_key() {
-        assert!(judge(&[("a", 5)]).is_empty());
-        assert!(judge(&[("a", 5), ("c", 7)]).is_empty());
+    fn a_key_with_an_unknown_outcome_may_be_listed_or_not() {
+        assert!(violating_keys(&[("a", 5)]).is_empty());
+        assert!(violating_keys(&[("a", 5), ("c", 7)]).is_empty());
     }
 
     #[test]
     fn missing_deleted_foreign_and_resized_keys_are_found() {
-        assert_eq!(judge(&[]), ["a"]);
-        assert_eq!(judge(&[("a", 5), ("b", 6)]), ["b"]);
-        assert_eq!(judge(&[("a", 5), ("x", 1)]), ["x"]);
-        assert_eq!(judge(&[("a", 4)]), ["a"]);
+        assert_eq!(violating_keys(&[]), ["a"]);
+        assert_eq!(violating_keys(&[("a", 5), ("b", 6)]), ["b"]);
+        assert_eq!(violating_keys(&[("a", 5), ("x", 1)]), ["x"]);
+        assert_eq!(violating_keys(&[("a", 4)]), ["a"]);
     }
 
     #[test]
     fn disorder_and_repetition_are_found() {
-        assert_eq!(judge(&[("c", 7), ("a", 5)]), ["a"]);
-        assert_eq!(judge(&[("a", 5), ("a", 5)]), ["a"]);
+        assert_eq!(violating_keys(&[("c", 7), ("a", 5)]), ["a"]);
+        assert_eq!(violating_keys(&[("a", 5), ("a", 5)]), ["a"]);
     }
 }

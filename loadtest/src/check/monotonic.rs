@@ -65,21 +65,21 @@ fn zones(key: &KeyHistory) -> Vec<Zone> {
 /// Pairs of states of one key whose reads cannot be put in order.
 pub fn monotonic(name: &str, key: &KeyHistory) -> Vec<Violation> {
     let zones = zones(key);
-    let mut found = Vec::new();
+    let mut violations = Vec::new();
     for (index, zone) in zones.iter().enumerate() {
-        let rest = zones.iter().enumerate();
-        let others = rest.filter(|(_, candidate)| candidate.state != zone.state);
-        let clash = others.into_iter().find(|(other, candidate)| {
+        let indexed = zones.iter().enumerate();
+        let others = indexed.filter(|(_, candidate)| candidate.state != zone.state);
+        let conflict = others.into_iter().find(|(other, candidate)| {
             zone.conflicts(candidate) && (!candidate.is_forward() || *other > index)
         });
-        if let Some((_, other)) = clash {
+        if let Some((_, other)) = conflict {
             let (newer, older) =
                 if zone.last_start >= other.last_start { (other, zone) } else { (zone, other) };
-            let what = Fault::WentBack { newer: newer.state, older: older.state };
-            found.push(Violation { key: name.to_owned(), what });
+            let what = Fault::NonMonotonic { newer: newer.state, older: older.state };
+            violations.push(Violation { key: name.to_owned(), what });
         }
     }
-    found
+    violations
 }
 
 #[cfg(test)]
@@ -88,7 +88,7 @@ mod tests {
     use super::*;
     use crate::history::{Read, Write};
 
-    fn judge(writes: &[(u64, u64, u64)], reads: &[(u64, u64, u64)]) -> usize {
+    fn count_violations(writes: &[(u64, u64, u64)], reads: &[(u64, u64, u64)]) -> usize {
         let mut key = KeyHistory::default();
         for &(number, start, end) in writes {
             let state = generation(number);
@@ -102,28 +102,28 @@ mod tests {
 
     #[test]
     fn reads_in_order_are_fine() {
-        assert_eq!(judge(&[(1, 1, 2), (2, 3, 9)], &[(1, 3, 4), (1, 4, 5), (2, 6, 7), (2, 10, 11)]), 0);
+        assert_eq!(count_violations(&[(1, 1, 2), (2, 3, 9)], &[(1, 3, 4), (1, 4, 5), (2, 6, 7), (2, 10, 11)]), 0);
     }
 
     #[test]
     fn a_read_that_goes_back_during_a_write_is_found() {
-        assert_eq!(judge(&[(1, 1, 2), (2, 3, 20)], &[(2, 5, 6), (1, 8, 9)]), 1);
+        assert_eq!(count_violations(&[(1, 1, 2), (2, 3, 20)], &[(2, 5, 6), (1, 8, 9)]), 1);
     }
 
     #[test]
     fn readers_that_disagree_on_two_concurrent_writes_are_found() {
-        assert_eq!(judge(&[(1, 1, 5), (2, 1, 5)], &[(1, 6, 7), (2, 8, 9), (1, 10, 11)]), 1);
-        assert_eq!(judge(&[(1, 1, 5), (2, 1, 5)], &[(2, 6, 7), (2, 10, 11)]), 0);
+        assert_eq!(count_violations(&[(1, 1, 5), (2, 1, 5)], &[(1, 6, 7), (2, 8, 9), (1, 10, 11)]), 1);
+        assert_eq!(count_violations(&[(1, 1, 5), (2, 1, 5)], &[(2, 6, 7), (2, 10, 11)]), 0);
     }
 
     #[test]
     fn a_write_may_be_seen_again_until_it_is_acknowledged_and_not_after_that() {
-        assert_eq!(judge(&[(1, 1, 20), (2, 3, 6)], &[(1, 4, 5), (2, 7, 8), (2, 9, 10), (1, 21, 22)]), 0);
-        assert_eq!(judge(&[(1, 1, 20), (2, 3, 6)], &[(2, 7, 8), (1, 21, 22), (2, 23, 24), (1, 25, 26)]), 1);
+        assert_eq!(count_violations(&[(1, 1, 20), (2, 3, 6)], &[(1, 4, 5), (2, 7, 8), (2, 9, 10), (1, 21, 22)]), 0);
+        assert_eq!(count_violations(&[(1, 1, 20), (2, 3, 6)], &[(2, 7, 8), (1, 21, 22), (2, 23, 24), (1, 25, 26)]), 1);
     }
 
     #[test]
     fn overlapping_reads_may_disagree() {
-        assert_eq!(judge(&[(1, 1, 2), (2, 3, 20)], &[(2, 5, 9), (1, 4, 8)]), 0);
+        assert_eq!(count_violations(&[(1, 1, 2), (2, 3, 20)], &[(2, 5, 9), (1, 4, 8)]), 0);
     }
 }

@@ -42,8 +42,8 @@ pub fn allowed(key: &KeyHistory, read: &Read) -> bool {
 
 /// All reads of a key that do not agree with its writes.
 pub fn reads(name: &str, key: &KeyHistory) -> Vec<Violation> {
-    let wrong = key.reads.iter().filter(|read| !allowed(key, read));
-    wrong
+    let invalid = key.reads.iter().filter(|read| !allowed(key, read));
+    invalid
         .map(|read| Violation {
             key: name.to_owned(),
             what: Fault::Read { read: *read, allowed: states_at(key, read.start, read.end) },
@@ -54,10 +54,10 @@ pub fn reads(name: &str, key: &KeyHistory) -> Vec<Violation> {
 /// Prunes a history: drops all reads, and the writes that no read from `now` on may return.
 pub fn forget(key: &KeyHistory, now: Duration) -> KeyHistory {
     let acked = |write: &&Write| write.outcome == Outcome::Acked && write.end.is_some_and(|end| end < now);
-    let still_counts =
+    let is_readable =
         |write: &&Write| write.outcome != Outcome::Refused && !superseded(&key.writes, write.end, now);
     KeyHistory {
-        writes: key.writes.iter().filter(still_counts).copied().collect(),
+        writes: key.writes.iter().filter(is_readable).copied().collect(),
         reads: Vec::new(),
         absence_superseded: key.absence_superseded || key.writes.iter().any(|write| acked(&write)),
     }
@@ -77,7 +77,7 @@ mod tests {
         Write { state, start: ms(start), end: end.map(ms), outcome: Outcome::Unknown }
     }
 
-    fn judge(writes: &[Write], state: State, start: u64, end: u64) -> bool {
+    fn is_allowed(writes: &[Write], state: State, start: u64, end: u64) -> bool {
         let key = KeyHistory { writes: writes.to_vec(), ..KeyHistory::default() };
         allowed(&key, &Read { state, start: ms(start), end: ms(end) })
     }
@@ -85,11 +85,11 @@ mod tests {
     #[test]
     fn an_acknowledged_write_must_be_read() {
         let history = [acked(generation(1), 1, 2)];
-        assert!(judge(&history, generation(1), 3, 4));
-        assert!(!judge(&history, State::Absent, 3, 4), "lost write");
-        assert!(!judge(&history, generation(9), 3, 4), "nobody wrote this");
+        assert!(is_allowed(&history, generation(1), 3, 4));
+        assert!(!is_allowed(&history, State::Absent, 3, 4), "lost write");
+        assert!(!is_allowed(&history, generation(9), 3, 4), "value was never written");
         assert!(
-            !judge(&history, State::Present { generation: 1, len: 2 }, 3, 4),
+            !is_allowed(&history, State::Present { generation: 1, len: 2 }, 3, 4),
             "a torn write of another length"
         );
     }
@@ -97,46 +97,46 @@ mod tests {
     #[test]
     fn an_overwritten_value_is_stale() {
         let history = [acked(generation(1), 1, 2), acked(generation(2), 3, 4)];
-        assert!(judge(&history, generation(2), 5, 6));
-        assert!(!judge(&history, generation(1), 5, 6));
-        assert!(judge(&history, generation(1), 3, 6), "the read began before the overwrite ended");
+        assert!(is_allowed(&history, generation(2), 5, 6));
+        assert!(!is_allowed(&history, generation(1), 5, 6));
+        assert!(is_allowed(&history, generation(1), 3, 6), "the read began before the overwrite ended");
     }
 
     #[test]
     fn a_deleted_object_stays_deleted() {
         let history = [acked(generation(1), 1, 2), acked(State::Absent, 3, 4)];
-        assert!(judge(&history, State::Absent, 5, 6));
-        assert!(!judge(&history, generation(1), 5, 6), "resurrection");
+        assert!(is_allowed(&history, State::Absent, 5, 6));
+        assert!(!is_allowed(&history, generation(1), 5, 6), "resurrection");
     }
 
     #[test]
     fn concurrent_writes_may_win_in_either_order() {
         let history = [acked(generation(1), 1, 5), acked(generation(2), 2, 4)];
-        assert!(judge(&history, generation(1), 6, 7) && judge(&history, generation(2), 6, 7));
-        assert!(!judge(&history, State::Absent, 6, 7));
+        assert!(is_allowed(&history, generation(1), 6, 7) && is_allowed(&history, generation(2), 6, 7));
+        assert!(!is_allowed(&history, State::Absent, 6, 7));
     }
 
     #[test]
     fn an_unknown_write_may_be_there_or_not() {
         let history = [acked(generation(1), 1, 2), unknown(generation(2), 3, None)];
-        assert!(judge(&history, generation(1), 5, 6) && judge(&history, generation(2), 5, 6));
-        assert!(!judge(&history, State::Absent, 5, 6));
+        assert!(is_allowed(&history, generation(1), 5, 6) && is_allowed(&history, generation(2), 5, 6));
+        assert!(!is_allowed(&history, State::Absent, 5, 6));
     }
 
     #[test]
     fn an_open_unknown_write_may_surface_late_but_a_closed_one_may_not() {
         let later = acked(generation(3), 7, 8);
         let open = [acked(generation(1), 1, 2), unknown(generation(2), 3, None), later];
-        assert!(judge(&open, generation(2), 9, 10));
+        assert!(is_allowed(&open, generation(2), 9, 10));
         let closed = [acked(generation(1), 1, 2), unknown(generation(2), 3, Some(5)), later];
-        assert!(!judge(&closed, generation(2), 9, 10));
+        assert!(!is_allowed(&closed, generation(2), 9, 10));
     }
 
     #[test]
     fn a_refused_write_and_a_future_write_are_never_read() {
         let refused = Write { outcome: Outcome::Refused, ..acked(generation(1), 1, 2) };
-        assert!(!judge(&[refused], generation(1), 3, 4));
-        assert!(!judge(&[acked(generation(1), 5, 6)], generation(1), 3, 4));
+        assert!(!is_allowed(&[refused], generation(1), 3, 4));
+        assert!(!is_allowed(&[acked(generation(1), 5, 6)], generation(1), 3, 4));
     }
 
     #[test]
@@ -164,14 +164,14 @@ mod tests {
             }).collect();
             writes.sort_by_key(|write| write.start);
             let key = KeyHistory { writes, ..KeyHistory::default() };
-            let short = forget(&key, ms(28));
+            let pruned = forget(&key, ms(28));
             let sorted = |key: &KeyHistory| {
                 let mut states = states_at(key, ms(at), ms(at + 1));
                 states.sort();
                 states
             };
-            prop_assert_eq!(sorted(&key), sorted(&short));
-            prop_assert_eq!(&forget(&short, ms(28)), &short);
+            prop_assert_eq!(sorted(&key), sorted(&pruned));
+            prop_assert_eq!(&forget(&pruned, ms(28)), &pruned);
             prop_assert!(!sorted(&key).is_empty());
         }
     }

@@ -5,39 +5,39 @@ use std::collections::{BTreeMap, BTreeSet};
 
 /// Returns one line for each violation.
 pub fn replicas(view: &ClusterView) -> Vec<String> {
-    let mut found: Vec<String> = Vec::new();
+    let mut violations: Vec<String> = Vec::new();
     for node in &view.nodes {
-        found.extend(node.miscounts.iter().map(|what| format!("{}: {what}", node.name)));
+        violations.extend(node.miscounts.iter().map(|what| format!("{}: {what}", node.name)));
     }
     let mut holders: BTreeMap<&RowName, Vec<&NodeView>> = BTreeMap::new();
     for node in &view.nodes {
         node.rows.keys().for_each(|row| holders.entry(row).or_default().push(node));
     }
-    for (row, have) in holders {
-        let should: BTreeSet<_> = view.holders(partition_of(&row.1)).iter().map(|node| node.id).collect();
+    for (row, actual) in holders {
+        let expected: BTreeSet<_> = view.holders(partition_of(&row.1)).iter().map(|node| node.id).collect();
         let names = |wanted: &dyn Fn(&NodeView) -> bool| -> Vec<String> {
             view.nodes.iter().filter(|node| wanted(node)).map(|node| node.name.clone()).collect()
         };
         let missing =
-            names(&|node| should.contains(&node.id) && !have.iter().any(|other| other.id == node.id));
+            names(&|node| expected.contains(&node.id) && !actual.iter().any(|other| other.id == node.id));
         if !missing.is_empty() {
-            let with: Vec<&str> = have.iter().map(|node| node.name.as_str()).collect();
-            let kind = if have.iter().any(|node| node.rows[row].live) { "live" } else { "tombstone" };
-            found.push(format!("{} ({kind}) is on {with:?} and not on {missing:?}", show(row)));
+            let present: Vec<&str> = actual.iter().map(|node| node.name.as_str()).collect();
+            let kind = if actual.iter().any(|node| node.rows[row].live) { "live" } else { "tombstone" };
+            violations.push(format!("{} ({kind}) is on {present:?} and not on {missing:?}", show(row)));
         }
         let extra: Vec<&str> =
-            have.iter().filter(|node| !should.contains(&node.id)).map(|node| node.name.as_str()).collect();
+            actual.iter().filter(|node| !expected.contains(&node.id)).map(|node| node.name.as_str()).collect();
         if !extra.is_empty() {
-            found.push(format!("{} is on {extra:?}, which do not hold its partition", show(row)));
+            violations.push(format!("{} is on {extra:?}, which do not hold its partition", show(row)));
         }
-        let states: Vec<_> = have.iter().filter(|node| should.contains(&node.id)).collect();
+        let states: Vec<_> = actual.iter().filter(|node| expected.contains(&node.id)).collect();
         if states.windows(2).any(|pair| pair[0].rows[row] != pair[1].rows[row]) {
-            let each: Vec<String> =
+            let descriptions: Vec<String> =
                 states.iter().map(|node| format!("{} {:?}", node.name, node.rows[row])).collect();
-            found.push(format!("{} differs: {}", show(row), each.join(", ")));
+            violations.push(format!("{} differs: {}", show(row), descriptions.join(", ")));
         }
     }
-    found
+    violations
 }
 
 #[cfg(test)]
@@ -48,8 +48,8 @@ mod tests {
     #[test]
     fn equal_replicas_are_fine_missing_different_and_misplaced_rows_are_not() {
         let mut view = cluster(4);
-        let place = view.layout.current.nodes_of(partition_of(&[0, 0])).unwrap();
-        let holds = |view: &ClusterView, n: usize| place.contains(&view.nodes[n].id);
+        let replica_set = view.layout.current.nodes_of(partition_of(&[0, 0])).unwrap();
+        let holds = |view: &ClusterView, n: usize| replica_set.contains(&view.nodes[n].id);
         let inside: Vec<usize> = (0..4).filter(|n| holds(&view, *n)).collect();
         let outside = (0..4).find(|n| !holds(&view, *n)).unwrap();
         for n in &inside {

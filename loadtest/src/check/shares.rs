@@ -30,15 +30,15 @@ pub struct Holder {
 /// Describes how the members of a replica set break P3 for `block`. `acknowledged` names its acknowledged, live references.
 pub fn shares(block: &Hash, acknowledged: &BTreeSet<VersionId>, members: &[Holder]) -> Vec<String> {
     let unsafe_versions = acknowledged.iter().filter(|version| !is_safe(version, members));
-    let mut found: Vec<String> = unsafe_versions
+    let mut violations: Vec<String> = unsafe_versions
         .map(|version| {
             let held: Vec<String> = members.iter().map(|member| member.describe(version)).collect();
             format!("P3: the reference of version {version} to block {block} is at risk: {}", held.join("; "))
         })
         .collect();
     let is_unread = |member: &Holder| member.share != Share::Nothing && member.stored.is_none();
-    if !found.is_empty() || acknowledged.is_empty() || members.iter().any(is_unread) {
-        return found;
+    if !violations.is_empty() || acknowledged.is_empty() || members.iter().any(is_unread) {
+        return violations;
     }
     // After the allowed loss, the block need not survive another one.
     let has_loss = members.iter().any(|member| member.is_excused);
@@ -47,10 +47,10 @@ pub fn shares(block: &Hash, acknowledged: &BTreeSet<VersionId>, members: &[Holde
         let others = members.iter().filter(|member| member.zone != *zone);
         let stored: Vec<&Bytes> = others.filter_map(|member| member.stored.as_ref()).collect();
         if let Err(reason) = rebuild(block, &stored) {
-            found.push(format!("P3: block {block} cannot be rebuilt without zone {zone}: {reason}"));
+            violations.push(format!("P3: block {block} cannot be rebuilt without zone {zone}: {reason}"));
         }
     }
-    found
+    violations
 }
 
 fn is_safe(version: &VersionId, members: &[Holder]) -> bool {
@@ -89,8 +89,8 @@ mod tests {
     use super::*;
     use Share::{Fragment, Nothing, Whole};
 
-    const HALVES: [Share; 3] = [Fragment(0), Fragment(1), Fragment(2)];
-    const PAIR: [Share; 3] = [Whole, Whole, Nothing];
+    const CODED: [Share; 3] = [Fragment(0), Fragment(1), Fragment(2)];
+    const WITH_WITNESS: [Share; 3] = [Whole, Whole, Nothing];
 
     fn plain() -> Vec<u8> {
         let mut plain = vec![0; 2 * fragment::MIN_BLOCK];
@@ -117,57 +117,57 @@ mod tests {
         (0..3).map(member).collect()
     }
 
-    fn judge(members: &[Holder]) -> Vec<String> {
+    fn check(members: &[Holder]) -> Vec<String> {
         shares(&Hash::of(&plain()), &BTreeSet::from([VersionId::default()]), members)
     }
 
     #[test]
     fn a_write_quorum_of_whole_copies_needs_no_third_member() {
-        let mut members = members(HALVES, [Whole, Whole, Nothing]);
+        let mut members = members(CODED, [Whole, Whole, Nothing]);
         members[2].references.clear();
-        assert_eq!(judge(&members), Vec::<String>::new());
+        assert_eq!(check(&members), Vec::<String>::new());
         members[1].references.clear();
-        assert!(judge(&members)[0].contains("s1 lacks the reference"));
+        assert!(check(&members)[0].contains("s1 lacks the reference"));
     }
 
     #[test]
     fn after_a_trim_every_member_needs_the_reference_and_its_share() {
-        for (minimum, held) in [(HALVES, HALVES), (HALVES, [Whole, Fragment(1), Fragment(2)]), (PAIR, PAIR)] {
-            assert_eq!(judge(&members(minimum, held)), Vec::<String>::new());
+        for (minimum, held) in [(CODED, CODED), (CODED, [Whole, Fragment(1), Fragment(2)]), (WITH_WITNESS, WITH_WITNESS)] {
+            assert_eq!(check(&members(minimum, held)), Vec::<String>::new());
         }
-        let mut without_reference = members(HALVES, HALVES);
+        let mut without_reference = members(CODED, CODED);
         without_reference[2].references.clear();
-        assert!(judge(&without_reference)[0].contains("is at risk"));
+        assert!(check(&without_reference)[0].contains("is at risk"));
         for (minimum, held) in [
-            (HALVES, [Whole, Fragment(1), Nothing]),
-            (HALVES, [Fragment(0), Fragment(0), Fragment(2)]),
-            (PAIR, [Whole, Nothing, Nothing]),
+            (CODED, [Whole, Fragment(1), Nothing]),
+            (CODED, [Fragment(0), Fragment(0), Fragment(2)]),
+            (WITH_WITNESS, [Whole, Nothing, Nothing]),
         ] {
-            assert!(judge(&members(minimum, held))[0].contains("is at risk"), "{held:?}");
+            assert!(check(&members(minimum, held))[0].contains("is at risk"), "{held:?}");
         }
     }
 
     #[test]
     fn a_loss_excuses_only_the_member_that_suffered_it() {
-        let mut members = members(HALVES, [Nothing, Fragment(1), Fragment(2)]);
+        let mut members = members(CODED, [Nothing, Fragment(1), Fragment(2)]);
         members[0].is_excused = true;
-        assert_eq!(judge(&members), Vec::<String>::new());
+        assert_eq!(check(&members), Vec::<String>::new());
         members[1].references.clear();
-        assert!(judge(&members)[0].contains("s0 has lost data; s1 lacks"));
+        assert!(check(&members)[0].contains("s0 has lost data; s1 lacks"));
     }
 
     #[test]
     fn a_wrong_parity_is_found_without_either_half() {
-        let mut members = members(HALVES, HALVES);
+        let mut members = members(CODED, CODED);
         let mut parity = members[2].stored.take().unwrap().to_vec();
-        assert_eq!(judge(&members), Vec::<String>::new(), "a disk that does not answer proves nothing");
+        assert_eq!(check(&members), Vec::<String>::new(), "a disk that does not answer proves nothing");
         let middle = parity.len() / 2;
         parity[middle] ^= 1;
         members[2].stored = Some(parity.into());
-        let found = judge(&members);
+        let violations = check(&members);
         assert!(
-            found.len() == 2 && found[0].contains("zone z0") && found[1].contains("zone z1"),
-            "{found:?}"
+            violations.len() == 2 && violations[0].contains("zone z0") && violations[1].contains("zone z1"),
+            "{violations:?}"
         );
     }
 }

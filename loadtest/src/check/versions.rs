@@ -8,14 +8,14 @@ use std::fmt;
 use std::time::Duration;
 
 /// How long a request with an unknown outcome may still take effect.
-const ACTS_FOR: Duration = Duration::from_mins(3);
+const UNKNOWN_OUTCOME_WINDOW: Duration = Duration::from_mins(3);
 
 /// What a client did, or saw.
 #[derive(Clone, PartialEq, Eq)]
 pub enum VersionOp {
     /// Created a version or a delete marker. `version` is its id, if the response gave one.
     Made { version: Option<VersionId>, is_marker: bool },
-    /// Deleted a version for good.
+    /// Deleted a version permanently.
     Removed(VersionId),
     /// Began or ended a legal hold.
     Held(VersionId, bool),
@@ -30,14 +30,14 @@ pub enum VersionOp {
 impl fmt::Debug for VersionOp {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let name =
-            |version: &Option<VersionId>| version.map_or("nothing known".to_owned(), |v| v.to_string());
+            |version: &Option<VersionId>| version.map_or("(none)".to_owned(), |v| v.to_string());
         match self {
-            Self::Made { version, is_marker: false } => write!(f, "made version {}", name(version)),
-            Self::Made { version, is_marker: true } => write!(f, "made marker {}", name(version)),
+            Self::Made { version, is_marker: false } => write!(f, "created version {}", name(version)),
+            Self::Made { version, is_marker: true } => write!(f, "created marker {}", name(version)),
             Self::Removed(version) => write!(f, "removed {version}"),
             Self::Held(version, on) => write!(f, "hold on {version}: {on}"),
             Self::SawObject(version) => write!(f, "the object is {}", name(version)),
-            Self::SawVersion(version, found) => write!(f, "{version} is there: {found}"),
+            Self::SawVersion(version, found) => write!(f, "{version} exists: {found}"),
             Self::Listed(versions) => {
                 write!(f, "listed")?;
                 versions.iter().try_for_each(|version| write!(f, " {version}"))
@@ -56,13 +56,13 @@ pub struct Event {
 }
 
 impl Event {
-    fn may_act(&self) -> bool {
+    fn may_take_effect(&self) -> bool {
         self.outcome != Outcome::Refused
     }
 
     /// Until when it may have taken effect.
     fn until(&self) -> Duration {
-        if self.outcome == Outcome::Unknown { self.start.max(self.end) + ACTS_FOR } else { self.end }
+        if self.outcome == Outcome::Unknown { self.start.max(self.end) + UNKNOWN_OUTCOME_WINDOW } else { self.end }
     }
 }
 
@@ -73,7 +73,7 @@ impl Checker<'_> {
     fn is_held(&self, version: VersionId, removal: &Event) -> bool {
         let holds = self.0.iter().filter(|event| event.op == VersionOp::Held(version, true));
         holds.filter(|hold| hold.outcome == Outcome::Acked && hold.end <= removal.start).any(|hold| {
-            let ends = |event: &&Event| event.op == VersionOp::Held(version, false) && event.may_act();
+            let ends = |event: &&Event| event.op == VersionOp::Held(version, false) && event.may_take_effect();
             !self.0.iter().filter(ends).any(|end| end.until() >= hold.start && end.start <= removal.until())
         })
     }
@@ -82,7 +82,7 @@ impl Checker<'_> {
     /// (`common/docs/conditional-writes.md`), unless the version was under a hold from the start.
     fn may_be_gone(&self, version: VersionId, read: &Event) -> bool {
         self.0.iter().any(|event| {
-            let is_visible = event.start <= read.end && (event.may_act() || read.start < event.end);
+            let is_visible = event.start <= read.end && (event.may_take_effect() || read.start < event.end);
             let removes = event.op == VersionOp::Removed(version) && is_visible;
             removes && !self.is_held(version, event)
         })
@@ -90,8 +90,8 @@ impl Checker<'_> {
 
     /// Whether the version's id was returned to the client that created it.
     fn is_acked(&self, version: VersionId) -> bool {
-        let is_it = |event: &Event| matches!(event.op, VersionOp::Made { version: Some(made), .. } if made == version);
-        self.0.iter().any(is_it)
+        let creates_version = |event: &Event| matches!(event.op, VersionOp::Made { version: Some(created), .. } if created == version);
+        self.0.iter().any(creates_version)
     }
 
     fn is_gone(&self, version: VersionId, read: &Event) -> bool {
@@ -101,17 +101,17 @@ impl Checker<'_> {
 
     /// The versions that `read` must see, and whether each is a delete marker.
     fn required(&self, read: &Event) -> Vec<(VersionId, bool)> {
-        let made = self.0.iter().filter(|e| e.outcome == Outcome::Acked && e.end < read.start);
-        let made = made.filter_map(|event| match event.op {
+        let created = self.0.iter().filter(|e| e.outcome == Outcome::Acked && e.end < read.start);
+        let created = created.filter_map(|event| match event.op {
             VersionOp::Made { version: Some(version), is_marker } => Some((version, is_marker)),
             _ => None,
         });
-        made.filter(|(version, _)| !self.may_be_gone(*version, read)).collect()
+        created.filter(|(version, _)| !self.may_be_gone(*version, read)).collect()
     }
 
     /// Whether a delete marker newer than `version` may exist.
     fn may_be_deleted(&self, version: VersionId, read: &Event) -> bool {
-        self.0.iter().filter(|event| event.may_act() && event.start <= read.end).any(|event| match event.op {
+        self.0.iter().filter(|event| event.may_take_effect() && event.start <= read.end).any(|event| match event.op {
             VersionOp::Made { version: None, is_marker } => is_marker,
             VersionOp::Made { version: Some(marker), is_marker: true } => {
                 marker > version && !self.is_gone(marker, read)
@@ -120,7 +120,7 @@ impl Checker<'_> {
         })
     }
 
-    fn wrong(&self, event: &Event) -> Option<String> {
+    fn find_violation(&self, event: &Event) -> Option<String> {
         match &event.op {
             VersionOp::Removed(version)
                 if event.outcome == Outcome::Acked && self.is_held(*version, event) =>
@@ -137,14 +137,14 @@ impl Checker<'_> {
             VersionOp::SawObject(None) => {
                 let objects = self.required(event).into_iter().filter(|(_, is_marker)| !is_marker);
                 let lost = objects.map(|(version, _)| version).find(|v| !self.may_be_deleted(*v, event))?;
-                Some(format!("there is no object, though version {lost} is there and no marker above it"))
+                Some(format!("there is no object, though version {lost} exists and no delete marker is newer"))
             }
             VersionOp::SawVersion(version, true) => {
-                self.is_gone(*version, event).then(|| format!("version {version} is back"))
+                self.is_gone(*version, event).then(|| format!("version {version} reappeared after its deletion"))
             }
             VersionOp::SawVersion(version, false) => {
-                let is_there = self.required(event).iter().any(|(id, _)| id == version);
-                is_there.then(|| format!("version {version} is lost"))
+                let must_exist = self.required(event).iter().any(|(id, _)| id == version);
+                must_exist.then(|| format!("version {version} is lost"))
             }
             VersionOp::Listed(listed) => {
                 // Unacknowledged versions may still be rewritten under another id, or withdrawn.
@@ -153,8 +153,8 @@ impl Checker<'_> {
                 if let Some([one, other, ..]) = acked.windows(2).find(|pair| pair[0] <= pair[1]) {
                     return Some(format!("versions {one} and {other} are listed in the wrong order"));
                 }
-                if let Some(back) = listed.iter().find(|version| self.is_gone(**version, event)) {
-                    return Some(format!("version {back} was deleted, and is listed"));
+                if let Some(resurrected) = listed.iter().find(|version| self.is_gone(**version, event)) {
+                    return Some(format!("version {resurrected} was deleted, and is listed"));
                 }
                 let lost = self.required(event).into_iter().find(|(version, _)| !listed.contains(version))?;
                 Some(format!("version {} is not listed", lost.0))
@@ -166,12 +166,12 @@ impl Checker<'_> {
 
 /// Returns one line for each violation in the history of one key.
 pub fn versions(events: &[Event]) -> Vec<String> {
-    let judge = Checker(events);
-    let wrong = |event: &Event| {
+    let checker = Checker(events);
+    let describe = |event: &Event| {
         let (start, end) = (event.start.as_secs_f64(), event.end.as_secs_f64());
-        judge.wrong(event).map(|wrong| format!("from {start:.3} to {end:.3}: {wrong}"))
+        checker.find_violation(event).map(|violation| format!("from {start:.3} to {end:.3}: {violation}"))
     };
-    events.iter().filter_map(wrong).collect()
+    events.iter().filter_map(describe).collect()
 }
 
 #[cfg(test)]
@@ -187,14 +187,14 @@ mod tests {
         Event { op, start: Duration::from_secs(start), end: Duration::from_secs(start + 1), outcome }
     }
 
-    fn made(n: u64, is_marker: bool) -> VersionOp {
+    fn created(n: u64, is_marker: bool) -> VersionOp {
         VersionOp::Made { version: Some(id(n)), is_marker }
     }
 
-    /// The number of violations in a history of two versions followed by `more`.
-    fn wrong(more: &[(VersionOp, Outcome)]) -> usize {
-        let first = [(made(1, false), Outcome::Acked), (made(2, false), Outcome::Acked)];
-        let all = first.iter().chain(more).enumerate();
+    /// The number of violations in a history of two versions followed by `extra_ops`.
+    fn violation_count(extra_ops: &[(VersionOp, Outcome)]) -> usize {
+        let first = [(created(1, false), Outcome::Acked), (created(2, false), Outcome::Acked)];
+        let all = first.iter().chain(extra_ops).enumerate();
         let events: Vec<Event> =
             all.map(|(n, (op, outcome))| at(10 * n as u64, op.clone(), *outcome)).collect();
         versions(&events).len()
@@ -204,30 +204,30 @@ mod tests {
     fn versions_exist_exactly_until_they_are_deleted() {
         use Outcome::{Acked, Refused, Unknown};
         let seen = |found| (VersionOp::SawVersion(id(1), found), Acked);
-        assert_eq!(wrong(&[seen(true)]), 0);
-        assert_eq!(wrong(&[seen(false)]), 1);
+        assert_eq!(violation_count(&[seen(true)]), 0);
+        assert_eq!(violation_count(&[seen(false)]), 1);
         for (outcome, present, gone) in [(Acked, 1, 0), (Unknown, 0, 0), (Refused, 0, 1)] {
             let removed = (VersionOp::Removed(id(1)), outcome);
-            assert_eq!(wrong(&[removed.clone(), seen(true)]), present, "{outcome:?}");
-            assert_eq!(wrong(&[removed, seen(false)]), gone, "{outcome:?}");
+            assert_eq!(violation_count(&[removed.clone(), seen(true)]), present, "{outcome:?}");
+            assert_eq!(violation_count(&[removed, seen(false)]), gone, "{outcome:?}");
         }
         let listed = |ids: &[u64]| (VersionOp::Listed(ids.iter().map(|n| id(*n)).collect()), Acked);
-        assert_eq!(wrong(&[listed(&[2, 1])]), 0);
-        assert_eq!([wrong(&[listed(&[1, 2])]), wrong(&[listed(&[2])]), wrong(&[listed(&[2, 2, 1])])], [1; 3]);
+        assert_eq!(violation_count(&[listed(&[2, 1])]), 0);
+        assert_eq!([violation_count(&[listed(&[1, 2])]), violation_count(&[listed(&[2])]), violation_count(&[listed(&[2, 2, 1])])], [1; 3]);
     }
 
     #[test]
     fn the_object_is_the_newest_that_is_left() {
         use Outcome::{Acked, Unknown};
         let object = |n: Option<u64>| (VersionOp::SawObject(n.map(id)), Acked);
-        assert_eq!([wrong(&[object(Some(2))]), wrong(&[object(Some(1))]), wrong(&[object(None)])], [0, 1, 1]);
+        assert_eq!([violation_count(&[object(Some(2))]), violation_count(&[object(Some(1))]), violation_count(&[object(None)])], [0, 1, 1]);
         let removed = (VersionOp::Removed(id(2)), Acked);
-        assert_eq!(wrong(&[removed.clone(), object(Some(1))]), 0);
-        assert_eq!(wrong(&[removed, object(Some(2))]), 1);
-        assert_eq!(wrong(&[(made(3, true), Acked), object(None)]), 0);
-        assert_eq!(wrong(&[(made(3, true), Acked), object(Some(2))]), 1);
+        assert_eq!(violation_count(&[removed.clone(), object(Some(1))]), 0);
+        assert_eq!(violation_count(&[removed, object(Some(2))]), 1);
+        assert_eq!(violation_count(&[(created(3, true), Acked), object(None)]), 0);
+        assert_eq!(violation_count(&[(created(3, true), Acked), object(Some(2))]), 1);
         let marker = VersionOp::Made { version: None, is_marker: true };
-        assert_eq!(wrong(&[(marker, Unknown), object(None)]), 0);
+        assert_eq!(violation_count(&[(marker, Unknown), object(None)]), 0);
     }
 
     #[test]
@@ -235,7 +235,7 @@ mod tests {
         for (is_held, read_at, violations) in [(false, 20, 0), (false, 10, 1), (false, 21, 1), (true, 20, 1)]
         {
             let events = [
-                at(0, made(1, false), Outcome::Acked),
+                at(0, created(1, false), Outcome::Acked),
                 at(5, VersionOp::Held(id(1), is_held), Outcome::Acked),
                 at(20, VersionOp::Removed(id(1)), Outcome::Refused),
                 at(read_at, VersionOp::Listed(Vec::new()), Outcome::Acked),
@@ -249,9 +249,9 @@ mod tests {
         use Outcome::{Acked, Unknown};
         let hold = |on| (VersionOp::Held(id(1), on), Acked);
         let removed = |outcome| (VersionOp::Removed(id(1)), outcome);
-        assert_eq!(wrong(&[hold(true), removed(Acked)]), 1);
-        assert_eq!(wrong(&[hold(true), hold(false), removed(Acked)]), 0);
+        assert_eq!(violation_count(&[hold(true), removed(Acked)]), 1);
+        assert_eq!(violation_count(&[hold(true), hold(false), removed(Acked)]), 0);
         let lost = (VersionOp::SawVersion(id(1), false), Acked);
-        assert_eq!(wrong(&[hold(true), removed(Unknown), lost]), 1);
+        assert_eq!(violation_count(&[hold(true), removed(Unknown), lost]), 1);
     }
 }

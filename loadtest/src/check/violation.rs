@@ -16,7 +16,7 @@ pub enum Fault {
     /// A read returned a state that no write allows: stale, lost, from the future, or never written.
     Read { read: Read, allowed: Vec<State> },
     /// A later read gave an older write than an earlier read, though both agree with the writes.
-    WentBack { newer: State, older: State },
+    NonMonotonic { newer: State, older: State },
     /// A listing lacks a key that must be there.
     NotListed { allowed: Vec<State> },
     /// A listing holds a key that must not be there, or with a size that it never had.
@@ -35,7 +35,7 @@ impl fmt::Display for Violation {
                 let (start, end) = (read.start, read.end);
                 write!(f, "read {:?} between {start:?} and {end:?}, allowed were {allowed:?}", read.state)
             }
-            Fault::WentBack { newer, older } => {
+            Fault::NonMonotonic { newer, older } => {
                 write!(f, "a read gave {newer:?}, a later one {older:?} again")
             }
             Fault::NotListed { allowed } => write!(f, "missing from the listing, allowed were {allowed:?}"),

@@ -12,15 +12,15 @@ pub enum Error {
     /// The connection broke while the request was under way.
     #[error("connection to {endpoint} broke: {source}")]
     Transport { endpoint: String, source: hyper::Error },
-    /// No complete answer in time.
-    #[error("no complete answer from {endpoint} within {after:?}")]
+    /// No complete response in time.
+    #[error("no complete response from {endpoint} within {after:?}")]
     TimedOut { endpoint: String, after: Duration },
-    /// The service answered with an error. `code` is S3's (`NoSuchKey`…), or made of the status where the answer
+    /// The service answered with an error. `code` is S3's (`NoSuchKey`…), or made of the status where the response
     /// carries none (as for HEAD).
     #[error("{status} {code}: {message}")]
     Service { status: u16, code: String, message: String },
     /// The service answered, but not as S3 does.
-    #[error("malformed answer: {0}")]
+    #[error("malformed response: {0}")]
     Malformed(String),
     /// The body is not the expected content.
     #[error("wrong content: {0}")]

@@ -24,7 +24,7 @@ type Connection = SendRequest<Full<Bytes>>;
 #[derive(Clone)]
 pub struct K2v {
     shared: Arc<Shared>,
-    only: Option<usize>,
+    pinned_endpoint: Option<usize>,
 }
 
 struct Shared {
@@ -37,7 +37,7 @@ struct Shared {
     next: AtomicUsize,
 }
 
-/// An answer that was read to its end.
+/// A response that was read to its end.
 pub struct Item {
     pub status: u16,
     /// The causality token, where there is one.
@@ -68,12 +68,12 @@ impl K2v {
             timeout: settings.timeout,
             next: AtomicUsize::new(0),
         };
-        Ok(Self { shared: Arc::new(shared), only: None })
+        Ok(Self { shared: Arc::new(shared), pinned_endpoint: None })
     }
 
-    /// The same client, speaking only to endpoint `index` (modulo their number).
+    /// The same client, pinned to endpoint `index` (modulo their number).
     pub fn pinned(&self, index: usize) -> Self {
-        Self { only: Some(index % self.shared.endpoints.len()), ..self.clone() }
+        Self { pinned_endpoint: Some(index % self.shared.endpoints.len()), ..self.clone() }
     }
 
     async fn connect(&self, host: &str) -> Result<Connection, Error> {
@@ -100,7 +100,7 @@ impl K2v {
         body: Vec<u8>,
     ) -> Result<Item, Error> {
         let Shared { env, endpoints, credentials, bucket, timeout, next } = &*self.shared;
-        let index = self.only.unwrap_or_else(|| next.fetch_add(1, Ordering::Relaxed) % endpoints.len());
+        let index = self.pinned_endpoint.unwrap_or_else(|| next.fetch_add(1, Ordering::Relaxed) % endpoints.len());
         let (host, idle) = &endpoints[index];
         let path = match partition {
             Some(partition) => encode_path(&format!("/{bucket}/{partition}")),
@@ -127,23 +127,23 @@ impl K2v {
                 None => self.connect(host).await?,
             };
             let broken = |source| Error::Transport { endpoint: host.clone(), source };
-            let answer = connection.send_request(request).await.map_err(broken)?;
-            let status = answer.status().as_u16();
-            let token = answer.headers().get(TOKEN).and_then(|token| token.to_str().ok()).map(str::to_owned);
-            let body = answer.into_body().collect().await.map_err(broken)?.to_bytes();
+            let reply = connection.send_request(request).await.map_err(broken)?;
+            let status = reply.status().as_u16();
+            let token = reply.headers().get(TOKEN).and_then(|token| token.to_str().ok()).map(str::to_owned);
+            let body = reply.into_body().collect().await.map_err(broken)?.to_bytes();
             idle.lock().push(connection);
             Ok(Item { status, token, body })
         };
         let after = *timeout;
-        let answer = tokio::time::timeout(after, work)
+        let reply = tokio::time::timeout(after, work)
             .await
             .unwrap_or_else(|_| Err(Error::TimedOut { endpoint: host.clone(), after }))?;
-        if answer.status < 400 {
-            return Ok(answer);
+        if reply.status < 400 {
+            return Ok(reply);
         }
-        let error: Value = serde_json::from_slice(&answer.body).unwrap_or_default();
+        let error: Value = serde_json::from_slice(&reply.body).unwrap_or_default();
         let text = |field: &str| error[field].as_str().unwrap_or_default().to_owned();
-        Err(Error::Service { status: answer.status, code: text("code"), message: text("message") })
+        Err(Error::Service { status: reply.status, code: text("code"), message: text("message") })
     }
 
     /// Writes an item, superseding the values that `token` covers.
@@ -159,11 +159,11 @@ impl K2v {
 
     /// Reads an item that has a value.
     pub async fn read(&self, partition: &str, sort: &str) -> Result<Item, Error> {
-        let answer = self.send("GET", Some(partition), &[pair("sort_key", sort)], None, Vec::new()).await?;
-        if answer.status == 200 {
-            Ok(answer)
+        let reply = self.send("GET", Some(partition), &[pair("sort_key", sort)], None, Vec::new()).await?;
+        if reply.status == 200 {
+            Ok(reply)
         } else {
-            Err(Error::Malformed(format!("status {}", answer.status)))
+            Err(Error::Malformed(format!("status {}", reply.status)))
         }
     }
 
@@ -179,10 +179,10 @@ impl K2v {
     /// Reads the first `limit` items of a partition, and returns their number.
     pub async fn range(&self, partition: &str, limit: u32) -> Result<usize, Error> {
         let search = serde_json::json!([{ "partitionKey": partition, "limit": limit }]);
-        let answer =
+        let reply =
             self.send("POST", None, &[pair("search", "")], None, search.to_string().into_bytes()).await?;
         let found: Value =
-            serde_json::from_slice(&answer.body).map_err(|error| Error::Malformed(error.to_string()))?;
+            serde_json::from_slice(&reply.body).map_err(|error| Error::Malformed(error.to_string()))?;
         let items = found[0]["items"].as_array();
         items.map(Vec::len).ok_or_else(|| Error::Malformed("a search without items".into()))
     }

@@ -34,12 +34,12 @@ use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::time::Duration;
 
 /// Largest answer that is read into memory.
-const MAX_ANSWER: usize = 16 << 20;
+const MAX_RESPONSE_SIZE: usize = 16 << 20;
 
 /// The endpoints, credentials and bucket of a client.
 #[derive(Clone)]
 pub struct Settings {
-    /// `http[s]://host[:port]`, at least one; requests take turns.
+    /// `http[s]://host[:port]`, at least one; used round-robin.
     pub endpoints: Vec<String>,
     pub access_key: String,
     pub secret_key: String,
@@ -49,7 +49,7 @@ pub struct Settings {
     pub sign_payload: bool,
     /// More certificates to trust (PEM), besides the system's.
     pub ca_file: Option<PathBuf>,
-    /// Time that a request may take, besides one second for each MiB it moves.
+    /// Time that a request may take, plus one second per MiB transferred.
     pub timeout: Duration,
 }
 
@@ -68,7 +68,7 @@ pub struct S3 {
     credentials: Arc<Credentials>,
     bucket: Arc<str>,
     next: Arc<AtomicUsize>,
-    only: Option<usize>,
+    pinned_endpoint: Option<usize>,
     sign_payload: bool,
     timeout: Duration,
 }
@@ -95,23 +95,23 @@ impl Call {
     }
 }
 
-/// The head of an answer, its body still to be read.
-struct Answer {
+/// The head of a response, its body still to be read.
+struct PendingResponse {
     response: Response<Incoming>,
     connection: Connection,
     endpoint: Arc<Endpoint>,
 }
 
-impl Answer {
+impl PendingResponse {
     fn header(&self, name: &str) -> Option<String> {
         self.response.headers().get(name).and_then(|value| value.to_str().ok()).map(str::to_owned)
     }
 
     async fn collect(self) -> Result<Bytes, Error> {
-        let body = Limited::new(self.response.into_body(), MAX_ANSWER).collect().await;
+        let body = Limited::new(self.response.into_body(), MAX_RESPONSE_SIZE).collect().await;
         let bytes =
-            body.map_err(|error| Error::Malformed(format!("body of the answer: {error}")))?.to_bytes();
-        self.endpoint.give_back(self.connection);
+            body.map_err(|error| Error::Malformed(format!("body of the response: {error}")))?.to_bytes();
+        self.endpoint.release(self.connection);
         Ok(bytes)
     }
 }
@@ -144,7 +144,7 @@ impl S3 {
             credentials: Arc::new(settings.credentials("s3")),
             bucket: settings.bucket.as_str().into(),
             next: Arc::new(AtomicUsize::new(0)),
-            only: None,
+            pinned_endpoint: None,
             sign_payload: settings.sign_payload,
             timeout: settings.timeout,
         })
@@ -155,9 +155,9 @@ impl S3 {
         self.endpoints.len()
     }
 
-    /// The same client, speaking only to endpoint `index` (modulo their number).
+    /// The same client, pinned to endpoint `index` (modulo their number).
     pub fn pinned(&self, index: usize) -> Self {
-        Self { only: Some(index % self.endpoints.len()), ..self.clone() }
+        Self { pinned_endpoint: Some(index % self.endpoints.len()), ..self.clone() }
     }
 
     /// Returns the next round-robin index for choosing an endpoint.
@@ -167,7 +167,7 @@ impl S3 {
 
     /// As [`S3::pinned`]; a client that is pinned already stays so.
     pub fn preferring(&self, index: usize) -> Self {
-        if self.only.is_some() { self.clone() } else { self.pinned(index) }
+        if self.pinned_endpoint.is_some() { self.clone() } else { self.pinned(index) }
     }
 
     /// The same client with another time limit for a request.
@@ -181,7 +181,7 @@ impl S3 {
     }
 
     fn endpoint(&self) -> Arc<Endpoint> {
-        let index = self.only.unwrap_or_else(|| self.next.fetch_add(1, Ordering::Relaxed));
+        let index = self.pinned_endpoint.unwrap_or_else(|| self.next.fetch_add(1, Ordering::Relaxed));
         Arc::clone(&self.endpoints[index % self.endpoints.len()])
     }
 
@@ -226,17 +226,17 @@ impl S3 {
     }
 
     /// Sends a call and waits for a successful head; any other answer is read and becomes an error.
-    async fn start(&self, call: Call) -> Result<Answer, Error> {
+    async fn start(&self, call: Call) -> Result<PendingResponse, Error> {
         let endpoint = self.endpoint();
         let is_head = call.method == http::Method::HEAD;
         let request = self.build(&endpoint, call)?;
         let (response, connection) = endpoint.send(request).await?;
         let status = response.status();
-        let answer = Answer { response, connection, endpoint };
+        let reply = PendingResponse { response, connection, endpoint };
         if status.is_success() {
-            return Ok(answer);
+            return Ok(reply);
         }
-        let body = answer.collect().await?;
+        let body = reply.collect().await?;
         let parsed = if is_head { None } else { xml::error_in(&body) };
         let (code, message) = parsed.map_or_else(
             || {
@@ -249,9 +249,9 @@ impl S3 {
     }
 
     /// Runs `work` within the time limit for `bytes` moved.
-    async fn limited<T>(&self, bytes: u64, work: impl Future<Output = Result<T, Error>>) -> Result<T, Error> {
+    async fn with_deadline<T>(&self, bytes: u64, work: impl Future<Output = Result<T, Error>>) -> Result<T, Error> {
         let after = self.timeout + Duration::from_secs(bytes >> 20);
-        let endpoint = || match self.only {
+        let endpoint = || match self.pinned_endpoint {
             Some(index) => self.endpoints[index].url.clone(),
             None => self.endpoints.iter().map(|each| each.url.as_str()).collect::<Vec<_>>().join(" or "),
         };
@@ -263,12 +263,12 @@ impl S3 {
     /// Sends a call and reads its short answer.
     async fn run(&self, call: Call) -> Result<(Response<()>, Bytes), Error> {
         let bytes = call.payload.as_ref().map_or(0, Payload::len);
-        self.limited(bytes, async {
-            let answer = self.start(call).await?;
+        self.with_deadline(bytes, async {
+            let reply = self.start(call).await?;
             let mut head = Response::new(());
-            *head.status_mut() = answer.response.status();
-            *head.headers_mut() = answer.response.headers().clone();
-            let body = answer.collect().await?;
+            *head.status_mut() = reply.response.status();
+            *head.headers_mut() = reply.response.headers().clone();
+            let body = reply.collect().await?;
             if let Some(error) = xml::error_in(&body) {
                 // An error under status 200: the service was already answering when it failed.
                 return Err(Error::Service { status: 500, code: error.code, message: error.message });

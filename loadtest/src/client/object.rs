@@ -1,7 +1,7 @@
 //! The S3 operations of the client.
 
 use super::xml::{self, BucketsResult, DeleteResult, InitiateResult, ListPage, ListedObject};
-use super::{Answer, Call, Content, Error, Payload, S3, pair};
+use super::{PendingResponse, Call, Content, Error, Payload, S3, pair};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
@@ -44,7 +44,7 @@ pub struct Delivery {
     pub bytes: u64,
 }
 
-impl Answer {
+impl PendingResponse {
     fn head(&self) -> Result<Head, Error> {
         let len = self.header("content-length").and_then(|text| text.parse().ok());
         let metadata = self
@@ -88,15 +88,15 @@ impl Answer {
             bytes += data.len() as u64;
         }
         if bytes != head.len {
-            return Err(Error::WrongContent(format!("{bytes} bytes came, Content-Length said {}", head.len)));
+            return Err(Error::WrongContent(format!("{bytes} bytes received, but Content-Length is {}", head.len)));
         }
-        self.endpoint.give_back(self.connection);
+        self.endpoint.release(self.connection);
         Ok(Delivery { head, bytes })
     }
 }
 
 impl S3 {
-    /// Creates the bucket; one that is there already and is ours is fine.
+    /// Creates the bucket. Succeeds if this key already owns it.
     pub async fn create_bucket(&self) -> Result<(), Error> {
         match self.run(Call { method: Method::PUT, ..Call::default() }).await {
             Err(Error::Service { code, .. }) if code == "BucketAlreadyOwnedByYou" => Ok(()),
@@ -104,7 +104,7 @@ impl S3 {
         }
     }
 
-    /// Whether the bucket is there and may be used.
+    /// Whether the bucket exists and is accessible.
     pub async fn head_bucket(&self) -> Result<(), Error> {
         self.run(Call { method: Method::HEAD, ..Call::default() }).await.map(|_| ())
     }
@@ -123,24 +123,24 @@ impl S3 {
         etag(&self.run(call).await?.0)
     }
 
-    /// Reads a whole object without comparing it. Returns how long the first byte of its content took, and the rest.
+    /// Reads a whole object without comparing it. Returns how long the first byte of its content took, and the download's result.
     pub async fn get_timed(&self, key: &str) -> Result<(Duration, Delivery), Error> {
         let start = self.env.now();
-        let mut answer = self.limited(0, self.start(Call::object(Method::GET, key))).await?;
-        let head = answer.head()?;
-        self.limited(head.len, async {
+        let mut reply = self.with_deadline(0, self.start(Call::object(Method::GET, key))).await?;
+        let head = reply.head()?;
+        self.with_deadline(head.len, async {
             let (mut bytes, mut first) = (0, None);
-            while let Some(frame) = answer.response.body_mut().frame().await {
-                let failed = |source| Error::Transport { endpoint: answer.endpoint.url.clone(), source };
+            while let Some(frame) = reply.response.body_mut().frame().await {
+                let failed = |source| Error::Transport { endpoint: reply.endpoint.url.clone(), source };
                 let Ok(data) = frame.map_err(failed)?.into_data() else { continue };
                 first.get_or_insert_with(|| self.env.now().saturating_sub(start));
                 bytes += data.len() as u64;
             }
             if bytes != head.len {
-                let what = format!("{bytes} bytes came, Content-Length said {}", head.len);
+                let what = format!("{bytes} bytes received, but Content-Length is {}", head.len);
                 return Err(Error::WrongContent(what));
             }
-            answer.endpoint.give_back(answer.connection);
+            reply.endpoint.release(reply.connection);
             Ok((first.unwrap_or_else(|| self.env.now().saturating_sub(start)), Delivery { head, bytes }))
         })
         .await
@@ -189,21 +189,21 @@ impl S3 {
         expected: impl FnOnce(&Head) -> Result<Option<Content>, Error>,
     ) -> Result<Delivery, Error> {
         let call = Call::object(Method::GET, key);
-        // The size is not known before the answer's head: the time limit is set anew for the body.
-        let answer = self.limited(0, self.start(call)).await?;
-        let bytes = answer.head()?.len;
+        // The size is not known before the response's head: the time limit is set anew for the body.
+        let reply = self.with_deadline(0, self.start(call)).await?;
+        let bytes = reply.head()?.len;
         let expected = |head: &Head| {
             let content = expected(head)?;
             match content {
                 Some(content) if content.len() != head.len => Err(Error::WrongContent(format!(
-                    "{} bytes are there, {} were written",
+                    "the object has {} bytes, but {} were written",
                     head.len,
                     content.len()
                 ))),
                 other => Ok(other),
             }
         };
-        self.limited(bytes, answer.receive(0, expected)).await
+        self.with_deadline(bytes, reply.receive(0, expected)).await
     }
 
     /// Reads the bytes `range` of an object and compares them with `content`, if given.
@@ -222,16 +222,16 @@ impl S3 {
             }
             Ok(content)
         };
-        self.limited(wanted, async { self.start(call).await?.receive(range.start, expected).await }).await
+        self.with_deadline(wanted, async { self.start(call).await?.receive(range.start, expected).await }).await
     }
 
     /// An object's head.
     pub async fn head(&self, key: &str) -> Result<Head, Error> {
         let call = Call::object(Method::HEAD, key);
-        self.limited(0, async {
-            let answer = self.start(call).await?;
-            let head = answer.head()?;
-            answer.collect().await?;
+        self.with_deadline(0, async {
+            let reply = self.start(call).await?;
+            let head = reply.head()?;
+            reply.collect().await?;
             Ok(head)
         })
         .await

@@ -1,6 +1,6 @@
-//! Connections to one endpoint: http/1.1 with keep-alive, over TCP or TLS, dialled through the network seam.
+//! Connections to one endpoint: http/1.1 with keep-alive, over TCP or TLS, dialled through the network of `Env`.
 //!
-//! A connection carries one request at a time and returns to the pool when the answer was read to its end; an
+//! A connection carries one request at a time and returns to the pool when the response was read to its end; an
 //! answer dropped half-way closes its connection. Nothing is retried here but a request of which no byte was
 //! sent because the idle connection had been closed.
 
@@ -31,7 +31,7 @@ pub(super) struct Endpoint {
     env: Env,
 }
 
-/// A connection in use; give it back with [`Endpoint::give_back`] when the answer was read to its end.
+/// A connection in use; return it with [`Endpoint::release`] when the response was read to its end.
 pub(super) type Connection = SendRequest<SendBody>;
 
 impl Endpoint {
@@ -89,7 +89,7 @@ impl Endpoint {
         std::iter::from_fn(|| idle.pop()).find(SendRequest::is_ready)
     }
 
-    /// Sends a request, on an idle connection where there is one, and waits for the head of the answer.
+    /// Sends a request, on an idle connection where there is one, and waits for the head of the response.
     pub(super) async fn send(
         &self,
         mut request: Request<SendBody>,
@@ -111,7 +111,7 @@ impl Endpoint {
     }
 
     /// Keeps a connection for the next request.
-    pub(super) fn give_back(&self, connection: Connection) {
+    pub(super) fn release(&self, connection: Connection) {
         if !connection.is_closed() {
             self.idle.lock().push(connection);
         }

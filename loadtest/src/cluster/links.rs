@@ -23,15 +23,15 @@ use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _};
 use tokio::sync::mpsc;
 
 /// The maximum size of one forwarded chunk.
-const PIECE: usize = 64 << 10;
+const CHUNK_SIZE: usize = 64 << 10;
 /// Chunks in flight in one direction of a connection. This bounds memory, and the throughput of a high-latency link.
-const PIECES: usize = 256;
+const MAX_CHUNKS: usize = 256;
 
 /// An entry of `fronts.json`, as `hayloft dev` writes it.
 #[derive(Clone, Debug, Deserialize)]
 pub struct Front {
     pub name: String,
-    /// Where we listen.
+    /// The proxy's listen address.
     pub front: String,
     /// Where the node listens.
     pub addr: String,
@@ -76,8 +76,8 @@ pub struct Links {
 }
 
 impl Links {
-    /// Listens for every front. `dir` is the directory of the cluster's daemons.
-    pub async fn start(env: &Env, dir: &Path, fronts: &[Front]) -> Result<Self> {
+    /// Starts a proxy for each storage node. `dir` is the directory of the cluster's daemons.
+    pub async fn start(env: &Env, dir: &Path, proxies: &[Front]) -> Result<Self> {
         let dir = dir.canonicalize().with_context(|| format!("cannot use {}", dir.display()))?;
         // Every connection between two daemons takes two descriptors here.
         let limit = getrlimit(Resource::Nofile);
@@ -90,15 +90,15 @@ impl Links {
             rules: watch::Sender::new(BTreeMap::new()),
             traffic: Mutex::default(),
         });
-        for front in fronts {
+        for proxy in proxies {
             let listener = env
                 .net
-                .listen(&front.front)
+                .listen(&proxy.front)
                 .await
-                .with_context(|| format!("cannot listen on {} for {}", front.front, front.name))?;
-            env.spawn("front", shared.clone().serve(listener, front.clone()));
+                .with_context(|| format!("cannot listen on {} for {}", proxy.front, proxy.name))?;
+            env.spawn("front", shared.clone().serve(listener, proxy.clone()));
         }
-        let names = fronts.iter().map(|front| front.name.clone()).collect();
+        let names = proxies.iter().map(|proxy| proxy.name.clone()).collect();
         Ok(Self { shared, names: Arc::new(names) })
     }
 
@@ -125,7 +125,7 @@ impl Links {
 
     /// Bytes delivered from each daemon to each other, so far.
     pub fn bytes(&self) -> BTreeMap<(String, String), u64> {
-        self.shared.traffic.lock().iter().map(|(way, traffic)| (way.clone(), traffic.bytes)).collect()
+        self.shared.traffic.lock().iter().map(|(direction, traffic)| (direction.clone(), traffic.bytes)).collect()
     }
 
     /// The bytes that storage nodes have sent to each other so far, excluding gateway traffic.
@@ -149,8 +149,8 @@ impl Links {
 }
 
 impl Shared {
-    async fn serve(self: Arc<Self>, listener: Box<dyn Listener>, front: Front) {
-        let Some(port) = port_of(&front.front) else { return };
+    async fn serve(self: Arc<Self>, listener: Box<dyn Listener>, proxy: Front) {
+        let Some(port) = port_of(&proxy.front) else { return };
         loop {
             // Accept errors (too many open files, an aborted connection) are transient.
             let Ok(Accepted { stream, from: peer, .. }) = listener.accept().await else {
@@ -158,77 +158,77 @@ impl Shared {
                 continue;
             };
             let Some(from) = port_of(&peer) else { continue };
-            let (shared, front) = (self.clone(), front.clone());
+            let (shared, proxy) = (self.clone(), proxy.clone());
             self.env.spawn("link", async move {
                 // If no process owns the connection, the caller has died, and dropping `stream` closes it.
                 let caller = shared.owners.find(&shared.env, &shared.dir, from, port).await;
                 if let Some(caller) = caller {
-                    shared.join(stream, caller, front).await;
+                    shared.relay(stream, caller, proxy).await;
                 }
             });
         }
     }
 
-    /// Passes a connection of `caller` on, until either side ends it.
-    async fn join(self: Arc<Self>, stream: BoxStream, caller: String, front: Front) {
-        let there = (caller.clone(), front.name.clone());
-        let back = (front.name.clone(), caller);
+    /// Relays a connection from `caller` until either side closes it.
+    async fn relay(self: Arc<Self>, stream: BoxStream, caller: String, proxy: Front) {
+        let outbound = (caller.clone(), proxy.name.clone());
+        let inbound = (proxy.name.clone(), caller);
         // The TCP handshake also takes a round trip.
-        let round_trip = self.rule(&there).delay + self.rule(&back).delay;
-        self.clear(&there).await;
-        self.clear(&back).await;
+        let round_trip = self.rule(&outbound).delay + self.rule(&inbound).delay;
+        self.wait_until_healed(&outbound).await;
+        self.wait_until_healed(&inbound).await;
         tokio::time::sleep(round_trip).await;
-        let Ok(target) = self.env.net.dial(&front.addr).await else { return };
+        let Ok(target) = self.env.net.dial(&proxy.addr).await else { return };
         let (from_caller, to_caller) = tokio::io::split(stream);
         let (from_node, to_node) = tokio::io::split(target);
-        let forth = self.clone().pump(there, from_caller, to_node);
-        let return_way = self.clone().pump(back, from_node, to_caller);
-        futures::future::join(forth, return_way).await;
+        let forward = self.clone().pump(outbound, from_caller, to_node);
+        let reverse = self.clone().pump(inbound, from_node, to_caller);
+        futures::future::join(forward, reverse).await;
     }
 
-    fn rule(&self, way: &Direction) -> Rule {
-        self.rules.borrow().get(way).copied().unwrap_or_default()
+    fn rule(&self, direction: &Direction) -> Rule {
+        self.rules.borrow().get(direction).copied().unwrap_or_default()
     }
 
-    /// Waits while `way` is cut.
-    async fn clear(&self, way: &Direction) {
+    /// Waits while `direction` is cut.
+    async fn wait_until_healed(&self, direction: &Direction) {
         let mut rules = self.rules.subscribe();
         // This cannot fail, because `self` holds the sender.
-        let _ = rules.wait_for(|rules| !rules.get(way).is_some_and(|rule| rule.cut)).await;
+        let _ = rules.wait_for(|rules| !rules.get(direction).is_some_and(|rule| rule.cut)).await;
     }
 
     /// Carries bytes one way until they end.
     async fn pump(
         self: Arc<Self>,
-        way: Direction,
+        direction: Direction,
         mut from: impl AsyncRead + Unpin,
         mut to: impl AsyncWrite + Unpin,
     ) {
-        let (send, mut receive) = mpsc::channel::<(Duration, Vec<u8>)>(PIECES);
+        let (send, mut receive) = mpsc::channel::<(Duration, Vec<u8>)>(MAX_CHUNKS);
         let reader = async {
             let send = send;
-            let mut buffer = vec![0; PIECE];
+            let mut buffer = vec![0; CHUNK_SIZE];
             while let Ok(count @ 1..) = from.read(&mut buffer).await {
-                let due = self.due(&way, count as u64);
-                if send.send((due, buffer[..count].to_vec())).await.is_err() {
+                let arrival_time = self.arrival_time(&direction, count as u64);
+                if send.send((arrival_time, buffer[..count].to_vec())).await.is_err() {
                     return;
                 }
             }
         };
         let writer = async {
-            while let Some((due, piece)) = receive.recv().await {
-                let wait = due.saturating_sub(self.env.now());
+            while let Some((arrival_time, chunk)) = receive.recv().await {
+                let wait = arrival_time.saturating_sub(self.env.now());
                 if !wait.is_zero() {
                     tokio::time::sleep(wait).await;
                 }
-                self.clear(&way).await;
-                if to.write_all(&piece).await.is_err() {
+                self.wait_until_healed(&direction).await;
+                if to.write_all(&chunk).await.is_err() {
                     return;
                 }
-                self.traffic.lock().entry(way.clone()).or_default().bytes += piece.len() as u64;
+                self.traffic.lock().entry(direction.clone()).or_default().bytes += chunk.len() as u64;
             }
             // A cut also holds back the end of the stream.
-            self.clear(&way).await;
+            self.wait_until_healed(&direction).await;
             let _ = to.shutdown().await;
         };
         // A writer that fails ends the reader; a reader that ends lets the writer deliver the rest.
@@ -240,12 +240,12 @@ impl Shared {
         }
     }
 
-    /// When a piece of `size` bytes that is sent now arrives.
-    fn due(&self, way: &Direction, size: u64) -> Duration {
-        let (rule, now) = (self.rule(way), self.env.now());
+    /// When a chunk of `size` bytes that is sent now arrives.
+    fn arrival_time(&self, direction: &Direction, size: u64) -> Duration {
+        let (rule, now) = (self.rule(direction), self.env.now());
         let Some(rate) = rule.bytes_per_second else { return now + rule.delay };
         let mut traffic = self.traffic.lock();
-        let busy = &mut traffic.entry(way.clone()).or_default().busy_until;
+        let busy = &mut traffic.entry(direction.clone()).or_default().busy_until;
         *busy = (*busy).max(now) + Duration::from_secs_f64(size as f64 / rate.max(1) as f64);
         *busy + rule.delay
     }
@@ -274,25 +274,25 @@ mod tests {
         let links = Links::start(&env, dir.path(), &[]).await.unwrap();
         let links = Links { names: Arc::new(vec!["a".into(), "b".into()]), ..links };
         let (near, far) = tokio::io::duplex(1 << 20);
-        let front = Front { name: "b".into(), front: String::new(), addr };
-        env.spawn("join", links.shared.clone().join(Box::new(far), "a".into(), front));
+        let proxy = Front { name: "b".into(), front: String::new(), addr };
+        env.spawn("join", links.shared.clone().relay(Box::new(far), "a".into(), proxy));
         (links, Box::new(near))
     }
 
-    async fn answers(stream: &mut BoxStream, within: Duration) -> bool {
+    async fn echoes(stream: &mut BoxStream, within: Duration) -> bool {
         stream.write_all(b"hello").await.unwrap();
         let mut answer = [0; 5];
         tokio::time::timeout(within, stream.read_exact(&mut answer)).await.is_ok()
     }
 
     #[tokio::test]
-    async fn bytes_pass_are_held_while_either_way_is_cut_and_go_on_afterwards() {
+    async fn a_cut_in_either_direction_holds_bytes_until_healed() {
         let (links, mut stream) = echo().await;
-        assert!(answers(&mut stream, Duration::from_secs(10)).await);
+        assert!(echoes(&mut stream, Duration::from_secs(10)).await);
         assert_eq!(links.bytes_between_nodes(), 10);
         for (from, to) in [("a", "b"), ("b", "a")] {
             links.set(from, to, Rule { cut: true, ..Rule::default() });
-            assert!(!answers(&mut stream, Duration::from_millis(100)).await);
+            assert!(!echoes(&mut stream, Duration::from_millis(100)).await);
             links.heal();
             let mut held = [0; 5];
             stream.read_exact(&mut held).await.unwrap();
@@ -305,7 +305,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_connection_begun_over_a_cut_link_waits_and_its_end_is_passed_on() {
+    async fn data_and_close_are_forwarded_after_a_cut_heals() {
         let (links, mut stream) = echo().await;
         links.cut("a", "b", true);
         stream.write_all(b"hello").await.unwrap();
@@ -318,14 +318,14 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn throttled_pieces_queue_behind_one_another() {
+    async fn throttled_chunks_are_queued() {
         let (links, _stream) = echo().await;
-        let way = ("a".to_owned(), "b".to_owned());
+        let direction = ("a".to_owned(), "b".to_owned());
         let delay = Duration::from_millis(100);
         links.set("a", "b", Rule { cut: false, delay, bytes_per_second: Some(1000) });
         let before = links.shared.env.now();
-        assert!(links.shared.due(&way, 500) >= before + delay + Duration::from_millis(500));
-        assert!(links.shared.due(&way, 500) >= before + delay + Duration::from_secs(1));
-        assert_eq!(links.shared.due(&("b".into(), "a".into()), 500).saturating_sub(before).as_secs(), 0);
+        assert!(links.shared.arrival_time(&direction, 500) >= before + delay + Duration::from_millis(500));
+        assert!(links.shared.arrival_time(&direction, 500) >= before + delay + Duration::from_secs(1));
+        assert_eq!(links.shared.arrival_time(&("b".into(), "a".into()), 500).saturating_sub(before).as_secs(), 0);
     }
 }

@@ -1,4 +1,4 @@
-//! A running cluster as `hayloft dev --json FILE` describes it: where it is reached, whose processes it has.
+//! A running cluster as `hayloft dev --json FILE` describes it: its endpoints and processes.
 //!
 //! The format is that of `hayloft_deploy::cluster_file`. After restarting a daemon, this tool writes the new process id into the file for other
 //! tools, and leaves the rest unchanged.
@@ -199,10 +199,10 @@ pub fn write_pids(path: &Path, cluster: &Cluster) -> Result<()> {
         }
     }
     // Replace the file atomically. It holds secrets, so the temporary file must be private too.
-    let draft = path.with_extension("tmp");
-    std::fs::copy(path, &draft)?;
-    std::fs::write(&draft, serde_json::to_vec_pretty(&value)?)?;
-    std::fs::rename(&draft, path).with_context(|| format!("cannot replace {}", path.display()))
+    let temp_path = path.with_extension("tmp");
+    std::fs::copy(path, &temp_path)?;
+    std::fs::write(&temp_path, serde_json::to_vec_pretty(&value)?)?;
+    std::fs::rename(&temp_path, path).with_context(|| format!("cannot replace {}", path.display()))
 }
 
 #[cfg(test)]

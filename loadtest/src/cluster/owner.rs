@@ -70,8 +70,8 @@ fn daemon(command_line: &[u8], dir: &Path) -> Option<String> {
     command_line.split(|byte| *byte == 0).find_map(|word| {
         let config = Path::new(std::str::from_utf8(word).ok()?);
         let home = config.parent()?;
-        let ours = home.parent()? == dir && config.file_name()? == "config.toml";
-        Some(home.file_name().filter(|_| ours)?.to_str()?.to_owned())
+        let is_in_cluster = home.parent()? == dir && config.file_name()? == "config.toml";
+        Some(home.file_name().filter(|_| is_in_cluster)?.to_str()?.to_owned())
     })
 }
 

@@ -68,7 +68,7 @@ pub fn is_running(pid: u32) -> bool {
 }
 
 impl Processes {
-    /// Takes the cluster of `file`. Binaries that are not given are looked for beside this program, then in PATH.
+    /// Takes the cluster of `file`. Binaries that are not given are searched in this executable's directory, then in PATH.
     pub fn new(file: &Path, gateway_bin: Option<PathBuf>, storage_bin: Option<PathBuf>) -> Result<Self> {
         Ok(Self {
             cluster: Cluster::read(file)?,
@@ -109,8 +109,8 @@ impl Processes {
         for pid in &pids {
             kill_now(*pid)?;
         }
-        self.wait_gone(&pids, Duration::from_secs(30)).await?;
-        self.forget(daemons)
+        self.wait_for_exit(&pids, Duration::from_secs(30)).await?;
+        self.mark_stopped(daemons)
     }
 
     /// Asks a daemon to stop, if it runs, and waits until it is gone.
@@ -119,8 +119,8 @@ impl Processes {
         for pid in &pids {
             terminate(*pid)?;
         }
-        self.wait_gone(&pids, Duration::from_mins(1)).await?;
-        self.forget(&[daemon])
+        self.wait_for_exit(&pids, Duration::from_mins(1)).await?;
+        self.mark_stopped(&[daemon])
     }
 
     /// SIGSTOP or SIGCONT for a daemon, if it runs.
@@ -140,7 +140,7 @@ impl Processes {
         pids.filter(|pid| !matches!(pid, Ok(0))).collect()
     }
 
-    fn forget(&mut self, daemons: &[Daemon]) -> Result<()> {
+    fn mark_stopped(&mut self, daemons: &[Daemon]) -> Result<()> {
         for daemon in daemons {
             self.member(*daemon)?;
             self.members_mut(daemon.role)[daemon.index].pid = 0;
@@ -155,7 +155,7 @@ impl Processes {
         }
     }
 
-    async fn wait_gone(&mut self, pids: &[u32], limit: Duration) -> Result<()> {
+    async fn wait_for_exit(&mut self, pids: &[u32], limit: Duration) -> Result<()> {
         let step = Duration::from_millis(2);
         let mut waited = Duration::ZERO;
         loop {
@@ -228,7 +228,7 @@ impl Processes {
     pub fn check_running(&self) -> Result<()> {
         for Member { name, pid, log, .. } in self.cluster.gateways.iter().chain(&self.cluster.storage) {
             if *pid != 0 && !is_running(*pid) {
-                bail!("{name} (process {pid}) is not running: it ended by itself; see {}", log.display());
+                bail!("{name} (process {pid}) is not running: it exited unexpectedly; see {}", log.display());
             }
         }
         Ok(())
@@ -242,17 +242,17 @@ impl Drop for Processes {
             return;
         }
         for child in &mut self.children {
-            // One that ended by itself is fine.
+            // The child may have exited already.
             let _ = child.kill();
             let _ = child.wait();
         }
     }
 }
 
-/// The program of that name beside this one, else the one in PATH.
+/// Finds a program in this executable's directory, falling back to PATH.
 pub fn beside(name: &str) -> PathBuf {
-    let here = std::env::current_exe().ok().and_then(|path| Some(path.parent()?.join(name)));
-    here.filter(|path| path.exists()).unwrap_or_else(|| name.into())
+    let sibling = std::env::current_exe().ok().and_then(|path| Some(path.parent()?.join(name)));
+    sibling.filter(|path| path.exists()).unwrap_or_else(|| name.into())
 }
 
 fn spawn(binary: &Path, member: &Member, clock_offset_ms: Option<i64>) -> Result<Child> {

@@ -16,20 +16,20 @@ pub(super) async fn run(setup: &mut Testbed, args: &CrashArgs) -> Result<String>
     setup.gateways(2).await?;
     let (site, prefix) = setup.site("clock");
     let keys = Keys::new(&prefix, args.keys.clamp(4, 40));
-    let right = site.through(setup.s3.pinned(0));
+    let unskewed = site.through(setup.s3.pinned(0));
     let offsets = [HOUR_MS, -HOUR_MS, TEN_YEARS_MS, -TEN_YEARS_MS, 0];
     for offset in offsets {
         Fault::ClockSkew(Daemon::gateway(1), offset).inject(setup).await?;
-        let other = site.through(setup.s3.pinned(1));
-        setup.healthy_through(&other.s3).await.with_context(|| format!("offset {offset} ms"))?;
+        let skewed = site.through(setup.s3.pinned(1));
+        setup.healthy_through(&skewed.s3).await.with_context(|| format!("offset {offset} ms"))?;
         for (index, key) in keys.all().enumerate() {
             // Alternate between inline objects and objects with blocks.
             let len = if index % 2 == 0 { 1_000 } else { 200_000 };
-            exchange(&right, &other, &key, len).await;
-            exchange(&other, &right, &key, len).await;
+            alternate_writes(&unskewed, &skewed, &key, len).await;
+            alternate_writes(&skewed, &unskewed, &key, len).await;
         }
-        let dated = last_modified(setup, &other, &keys.name(0)).await;
-        let dated = dated.with_context(|| format!("offset {offset} ms"))?;
+        let modified = last_modified(setup, &skewed, &keys.name(0)).await;
+        let modified = modified.with_context(|| format!("offset {offset} ms"))?;
         no_failures(&site).with_context(|| format!("offset {offset} ms"))?;
         let mut violations = std::mem::take(&mut *site.violations.lock());
         for (name, key) in &site.history.snapshot() {
@@ -38,7 +38,7 @@ pub(super) async fn run(setup: &mut Testbed, args: &CrashArgs) -> Result<String>
         if let Some(first) = violations.first() {
             bail!("offset {offset} ms: {} violations, the first: {first}", violations.len());
         }
-        println!("  offset {offset} ms: {} keys right, dated {dated}", keys.count());
+        println!("  offset {offset} ms: {} keys verified, Last-Modified {modified}", keys.count());
     }
     let (writes, reads) = site.history.counts();
     Ok(format!("{} offsets, {writes} writes, {reads} reads, no violation", offsets.len()))
@@ -47,18 +47,18 @@ pub(super) async fn run(setup: &mut Testbed, args: &CrashArgs) -> Result<String>
 /// Checks that an object just written through `site` has about the current time as its `Last-Modified`.
 async fn last_modified(setup: &Testbed, site: &Site, key: &str) -> Result<String> {
     site.write(key, 10, None).await;
-    let dated = site.s3.head(key).await?.last_modified;
+    let modified = site.s3.head(key).await?.last_modified;
     let time =
-        DateTimeParser::new().parse_timestamp(&dated).with_context(|| format!("Last-Modified {dated:?}"))?;
+        DateTimeParser::new().parse_timestamp(&modified).with_context(|| format!("Last-Modified {modified:?}"))?;
     let now = i64::try_from(setup.env.wall_micros())? / 1000;
     if (time.as_millisecond() - now).abs() > MINUTE {
-        bail!("an object written now has Last-Modified {dated}");
+        bail!("an object written now has Last-Modified {modified}");
     }
-    Ok(dated)
+    Ok(modified)
 }
 
 /// `a` and `b` take turns writing and deleting; both read after each.
-async fn exchange(a: &Site, b: &Site, key: &str, len: u64) {
+async fn alternate_writes(a: &Site, b: &Site, key: &str, len: u64) {
     let read_both = async || {
         observe(a, key).await;
         observe(b, key).await;

@@ -1,5 +1,5 @@
 //! Block files of one node are damaged while it runs: every read still returns the right bytes, and the node repairs
-//! what was read. That it did is proven by taking the disks of all other nodes away: then every block must come
+//! what was read. To verify the repair, the disks of all other nodes are removed, so that every block must come
 //! from the damaged node. (Their disks are put back afterwards.)
 
 use super::args::CrashArgs;
@@ -22,11 +22,11 @@ pub(super) async fn run(setup: &mut Testbed, args: &CrashArgs) -> Result<String>
     let (site, prefix) = setup.site("damage");
     let keys = Keys::new(&prefix, args.keys.min(200));
     let mix = Mix::default();
-    let writers = (0..8u32).map(|lane| {
+    let writers = (0..8u32).map(|writer| {
         let (site, keys) = (site.clone(), keys.clone());
-        let mut random = SmallRng::seed_from_u64(setup.seed ^ u64::from(lane));
+        let mut random = SmallRng::seed_from_u64(setup.seed ^ u64::from(writer));
         async move {
-            for index in (lane..keys.count()).step_by(8) {
+            for index in (writer..keys.count()).step_by(8) {
                 site.write(&keys.name(index), mix.size(&mut random), None).await;
             }
         }
@@ -60,15 +60,15 @@ pub(super) async fn run(setup: &mut Testbed, args: &CrashArgs) -> Result<String>
     }
     no_failures(&site)?;
     tokio::time::sleep(REPAIR_TIME).await;
-    let alone = verify_from_node(setup, Daemon::storage(0), &site, &keys, args.monotonic).await;
-    let alone = alone.context("from the damaged node alone")?;
+    let verified = verify_from_node(setup, Daemon::storage(0), &site, &keys, args.monotonic).await;
+    let verified = verified.context("from the damaged node alone")?;
     no_failures(&site)?;
     verify(setup, &site, &keys, args.monotonic).await.context("with all disks again")?;
     Ok(format!(
-        "{} damaged files ({flipped} flipped, {truncated} truncated, {removed} removed), every read right; repaired: {} reads right from that \
+        "{} damaged files ({flipped} flipped, {truncated} truncated, {removed} removed), every read correct; repaired: {} reads verified from that \
          node alone",
         counts.iter().sum::<usize>(),
-        alone.reads
+        verified.reads
     ))
 }
 
@@ -98,7 +98,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn each_kind_of_harm_changes_the_file() {
+    fn each_kind_of_damage_changes_the_file() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("block");
         let mut random = SmallRng::seed_from_u64(1);

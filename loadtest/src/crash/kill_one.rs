@@ -11,7 +11,7 @@ use anyhow::{Context as _, Result, bail};
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-/// Clients, as the scenario is defined.
+/// The number of concurrent clients.
 const CLIENTS: u64 = 64;
 
 pub(super) async fn run(setup: &mut Testbed, args: &CrashArgs) -> Result<String> {
@@ -29,7 +29,7 @@ pub(super) async fn run(setup: &mut Testbed, args: &CrashArgs) -> Result<String>
     no_failures(&site)?;
     let verified = verify(setup, &site, &keys, args.monotonic).await?;
     Ok(format!(
-        "{nodes} nodes killed and restarted one by one, {} requests, none failed, {} reads right",
+        "{nodes} nodes killed and restarted one by one, {} requests, none failed, {} reads verified",
         site.done.load(Ordering::Relaxed),
         verified.reads
     ))

@@ -30,65 +30,65 @@ pub(super) async fn run(setup: &mut Testbed, args: &CrashArgs) -> Result<String>
     let site = site.through(setup.s3.pinned(0));
     let keys = Keys::new(&prefix, args.transfers as u32);
     tokio::time::sleep(IDLE_WAIT).await;
-    let idle = figures(setup, |usage| usage.rss_kib)?;
-    println!("  idle: {}", text(&idle));
+    let idle = max_by_role(setup, |usage| usage.rss_kib)?;
+    println!("  idle: {}", format_peaks(&idle));
     for (_, pid) in setup.processes.cluster.pids() {
         reset_peak(pid)?;
     }
-    let up = keys.all().map(|key| {
+    let uploads = keys.all().map(|key| {
         let site = site.clone();
         async move { site.write(&key, size, None).await }
     });
-    together(&setup.env, "upload", up).await;
+    together(&setup.env, "upload", uploads).await;
     no_failures(&site)?;
-    let up = figures(setup, |usage| usage.peak_kib)?;
-    println!("  {} uploads of {} MiB at once: {}", args.transfers, args.transfer_mib, text(&up));
+    let uploads = max_by_role(setup, |usage| usage.peak_kib)?;
+    println!("  {} uploads of {} MiB at once: {}", args.transfers, args.transfer_mib, format_peaks(&uploads));
 
     for (_, pid) in setup.processes.cluster.pids() {
         reset_peak(pid)?;
     }
-    let down = keys.all().map(|key| {
+    let downloads = keys.all().map(|key| {
         let site = site.clone();
         async move { observe(&site, &key).await }
     });
-    together(&setup.env, "download", down).await;
+    together(&setup.env, "download", downloads).await;
     no_failures(&site)?;
     if let Some(violation) = site.violations.lock().first() {
         bail!("{violation}");
     }
-    let down = figures(setup, |usage| usage.peak_kib)?;
-    println!("  {} downloads at once: {}", args.transfers, text(&down));
+    let downloads = max_by_role(setup, |usage| usage.peak_kib)?;
+    println!("  {} downloads at once: {}", args.transfers, format_peaks(&downloads));
     for key in keys.all() {
         site.delete(&key).await;
     }
     tokio::time::sleep(IDLE_WAIT).await;
-    let after = figures(setup, |usage| usage.rss_kib)?;
-    println!("  {} s after it: {}", IDLE_WAIT.as_secs(), text(&after));
+    let after = max_by_role(setup, |usage| usage.rss_kib)?;
+    println!("  {} s after it: {}", IDLE_WAIT.as_secs(), format_peaks(&after));
     for (role, limit) in IDLE_LIMITS_MIB {
         let used = idle.get(role.name()).copied().unwrap_or(0);
         if used > limit << 10 {
             bail!("an idle {} uses {} MiB, {limit} are allowed", role.name(), used >> 10);
         }
     }
-    let worst = up.get("gateway").max(down.get("gateway")).copied().unwrap_or(0);
+    let worst = uploads.get("gateway").max(downloads.get("gateway")).copied().unwrap_or(0);
     if worst > args.memory_limit_mib << 10 {
         bail!("the gateway used {} MiB, {} are allowed", worst >> 10, args.memory_limit_mib);
     }
-    let list = [("idle", idle), ("uploading", up), ("downloading", down), ("after", after)];
-    Ok(list.map(|(when, figures)| format!("{when} {}", text(&figures))).join("; "))
+    let list = [("idle", idle), ("uploading", uploads), ("downloading", downloads), ("after", after)];
+    Ok(list.map(|(phase, peaks)| format!("{phase} {}", format_peaks(&peaks))).join("; "))
 }
 
-/// For each role, the highest value of `figure` among its processes, in KiB.
-fn figures(setup: &Testbed, figure: impl Fn(Usage) -> u64) -> Result<BTreeMap<&'static str, u64>> {
+/// For each role, the highest value of `metric` among its processes, in KiB.
+fn max_by_role(setup: &Testbed, metric: impl Fn(Usage) -> u64) -> Result<BTreeMap<&'static str, u64>> {
     let mut peak_by_role = BTreeMap::new();
     for (role, pid) in setup.processes.cluster.pids() {
-        let of_role = peak_by_role.entry(Role::name(role)).or_insert(0);
-        *of_role = figure(usage_of(pid)?).max(*of_role);
+        let peak = peak_by_role.entry(Role::name(role)).or_insert(0);
+        *peak = metric(usage_of(pid)?).max(*peak);
     }
     Ok(peak_by_role)
 }
 
-fn text(peaks: &BTreeMap<&'static str, u64>) -> String {
-    let each = peaks.iter().map(|(role, kib)| format!("{role} {} MiB", kib >> 10));
-    each.collect::<Vec<_>>().join(", ")
+fn format_peaks(peaks: &BTreeMap<&'static str, u64>) -> String {
+    let entries = peaks.iter().map(|(role, kib)| format!("{role} {} MiB", kib >> 10));
+    entries.collect::<Vec<_>>().join(", ")
 }

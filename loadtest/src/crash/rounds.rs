@@ -50,7 +50,7 @@ pub(super) async fn run(setup: &mut Testbed, args: &CrashArgs) -> Result<String>
         writes_total += verified.writes;
         bar.inc(1);
         let line = format!(
-            "round {round:>3}: {} requests in {}, killed; {unknown} writes unknown; healthy after {}; {} reads right",
+            "round {round:>3}: {} requests in {}, killed; {unknown} writes unknown; healthy after {}; {} reads verified",
             site.done.load(Ordering::Relaxed) - done_before,
             duration_text(load),
             duration_text(recovery),

@@ -84,7 +84,7 @@ impl Membership {
                 (name, format!("layout config --replication-factor {}", after.factor))
             }
         };
-        (after != *self && after.is_possible()).then_some(Change { name, command, after })
+        (after != *self && after.is_valid()).then_some(Change { name, command, after })
     }
 
     fn replacement(&self, old: &str, new: &str, after: &mut Self) -> (&'static str, String) {
@@ -110,7 +110,7 @@ impl Membership {
         self.spares.push(node.to_owned());
     }
 
-    fn is_possible(&self) -> bool {
+    fn is_valid(&self) -> bool {
         let zones: std::collections::BTreeSet<_> = self.roles.values().collect();
         self.roles.len() >= MIN_NODES.max(self.factor) && zones.len() >= 3
     }
@@ -128,16 +128,16 @@ mod tests {
     }
 
     #[test]
-    fn whatever_is_drawn_leaves_enough_nodes_and_zones_and_every_kind_is_drawn() {
+    fn random_changes_cover_every_kind_and_keep_the_layout_valid() {
         let mut random = SmallRng::seed_from_u64(1);
-        let mut now = start();
+        let mut current = start();
         let mut seen = std::collections::BTreeSet::new();
         for _ in 0..2_000 {
-            let Some(change) = now.draw(&mut random) else { continue };
+            let Some(change) = current.draw(&mut random) else { continue };
             seen.insert(change.name);
-            now = change.after;
-            assert!(now.is_possible());
-            assert_eq!(now.roles.len() + now.spares.len(), 6, "no node is forgotten");
+            current = change.after;
+            assert!(current.is_valid());
+            assert_eq!(current.roles.len() + current.spares.len(), 6, "no node is forgotten");
         }
         assert_eq!(seen.len(), 6, "{seen:?}");
     }

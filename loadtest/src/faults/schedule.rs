@@ -43,7 +43,7 @@ pub(crate) struct Schedule<'a> {
     random: SmallRng,
     membership: Membership,
     /// The remaining victims of [`Kind::KillInTurn`].
-    turns: Vec<Daemon>,
+    pending_victims: Vec<Daemon>,
 }
 
 impl<'a> Schedule<'a> {
@@ -58,8 +58,8 @@ impl<'a> Schedule<'a> {
         let membership = Membership::initial(&bed.processes.cluster.storage)?;
         // The constant keeps faults independent of a workload with the same seed.
         let random = SmallRng::seed_from_u64(seed ^ 0xc4a0);
-        let (injected, turns) = (Vec::new(), Vec::new());
-        Ok(Self { bed, injected, is_degraded: false, preset, random, membership, turns })
+        let (injected, pending_victims) = (Vec::new(), Vec::new());
+        Ok(Self { bed, injected, is_degraded: false, preset, random, membership, pending_victims })
     }
 
     /// How often each fault was injected.
@@ -101,8 +101,8 @@ impl<'a> Schedule<'a> {
     pub(crate) async fn recover(&mut self, limit: Duration) -> Result<()> {
         heal_until_serving(self.bed).await?;
         self.bed.everyone_up(REJOIN_TIMEOUT).await?;
-        let took = self.bed.converged(false, limit).await.context("the cluster is not whole again")?;
-        println!("  whole again after {:.0} s", took.as_secs_f64());
+        let took = self.bed.converged(false, limit).await.context("the cluster did not recover")?;
+        println!("  recovered after {:.0} s", took.as_secs_f64());
         self.is_degraded = false;
         Ok(())
     }
@@ -126,11 +126,11 @@ impl<'a> Schedule<'a> {
         let mut daemons = self.bed.processes.all();
         let role = match kind {
             Kind::KillInTurn => {
-                if self.turns.is_empty() {
+                if self.pending_victims.is_empty() {
                     daemons.shuffle(&mut self.random);
-                    self.turns = daemons;
+                    self.pending_victims = daemons;
                 }
-                return self.turns.pop();
+                return self.pending_victims.pop();
             }
             Kind::Kill(role) | Kind::Pause(role) | Kind::ClockSkew(role) => role,
             _ => Role::Storage,

@@ -15,6 +15,6 @@ pub(crate) fn of_test(name: &str, seed: u64, result: Result<()>, claim: &str) ->
 /// Reports the result of several scenarios, given the names of those that failed.
 pub(crate) fn of_scenarios(failed: &[String], seed: u64) -> Result<()> {
     ensure!(failed.is_empty(), "FAIL: {} (seed {seed})", failed.join(", "));
-    println!("PASS: everything held (seed {seed})");
+    println!("PASS: all scenarios passed (seed {seed})");
     Ok(())
 }

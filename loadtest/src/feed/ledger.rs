@@ -32,7 +32,7 @@ impl KeyHistory {
     }
 
     /// The first event that no write explains.
-    fn first_invented(&self) -> Option<&Change> {
+    fn first_spurious(&self) -> Option<&Change> {
         let is_explained = |event: &Change| {
             self.writes.iter().any(|(change, outcome)| change == event && *outcome != Outcome::Refused)
         };
@@ -94,9 +94,9 @@ impl Ledger {
     }
 
     /// No event describes a write that was refused or never sent.
-    pub(super) fn check_none_invented(&self) -> Result<()> {
+    pub(super) fn check_no_spurious_events(&self) -> Result<()> {
         for (key, history) in &self.keys {
-            if let Some(change) = history.first_invented() {
+            if let Some(change) = history.first_spurious() {
                 bail!(
                     "the event {change:?} of {key} matches no write that may have succeeded: {:?}",
                     history.writes
@@ -127,8 +127,8 @@ mod tests {
             };
             ledger.record_write("k", change(name), outcome);
         }
-        for (place, name) in events.chars().enumerate() {
-            let (key, sequencer) = ("k".to_owned(), place.to_string());
+        for (index, name) in events.chars().enumerate() {
+            let (key, sequencer) = ("k".to_owned(), index.to_string());
             ledger.record_event(Delivery { key, change: change(name), sequencer, at: Duration::ZERO });
         }
         ledger
@@ -139,7 +139,7 @@ mod tests {
         for events in ["a-d", "ab-d", "aa-d"] {
             let ledger = with_events(events);
             ledger.check_complete().unwrap();
-            ledger.check_none_invented().unwrap();
+            ledger.check_no_spurious_events().unwrap();
             assert_eq!(ledger.objects(), [("k".to_owned(), "d".to_owned())].into());
         }
     }
@@ -154,7 +154,7 @@ mod tests {
     #[test]
     fn an_event_of_a_refused_or_unsent_write_is_found() {
         for events in ["a-cd", "a-dx"] {
-            assert!(with_events(events).check_none_invented().is_err(), "{events}");
+            assert!(with_events(events).check_no_spurious_events().is_err(), "{events}");
         }
     }
 }

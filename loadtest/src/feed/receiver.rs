@@ -81,7 +81,7 @@ struct State {
 }
 
 /// An error closes the connection without a response.
-async fn answer(
+async fn handle_request(
     env: &Env,
     state: &Mutex<State>,
     request: Request<Incoming>,
@@ -103,7 +103,7 @@ async fn answer(
 pub(super) struct Receiver {
     pub(super) url: String,
     state: Arc<Mutex<State>>,
-    accepting: TaskHandle,
+    accept_task: TaskHandle,
 }
 
 impl Receiver {
@@ -112,7 +112,7 @@ impl Receiver {
         let url = format!("http://{}/events", listener.local_addr());
         let state = Arc::new(Mutex::new(State::default()));
         let (spawner, shared) = (env.clone(), Arc::clone(&state));
-        let accepting = env.spawn("webhook receiver", async move {
+        let accept_task = env.spawn("webhook receiver", async move {
             loop {
                 let Ok(accepted) = listener.accept().await else {
                     tokio::time::sleep(POLL_INTERVAL).await;
@@ -120,14 +120,14 @@ impl Receiver {
                 };
                 let (env, state) = (spawner.clone(), Arc::clone(&shared));
                 spawner.spawn("webhook connection", async move {
-                    let service = service_fn(|request| answer(&env, &state, request));
+                    let service = service_fn(|request| handle_request(&env, &state, request));
                     // Connections break whenever a gateway is killed or the receiver is down.
                     let _ =
                         http1::Builder::new().serve_connection(TokioIo::new(accepted.stream), service).await;
                 });
             }
         });
-        Ok(Self { url, state, accepting })
+        Ok(Self { url, state, accept_task })
     }
 
     /// While it is down, it closes connections without a response. The port stays bound, so that nothing else takes it.
@@ -163,6 +163,6 @@ impl Receiver {
 
 impl Drop for Receiver {
     fn drop(&mut self) {
-        self.accepting.abort();
+        self.accept_task.abort();
     }
 }

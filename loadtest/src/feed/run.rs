@@ -116,7 +116,7 @@ async fn write_and_check(bed: &mut Testbed, replica: &Replica, args: &FeedArgs) 
     progress("`verify --deep` finds them equal".into());
 
     receiver.take()?.into_iter().for_each(|delivery| ledger.record_event(delivery));
-    ledger.check_none_invented()
+    ledger.check_no_spurious_events()
 }
 
 /// Whether a check has passed. A failed check is an error after the deadline, and causes a pause before it.

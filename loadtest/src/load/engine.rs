@@ -16,11 +16,11 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 /// Concurrent requests while the initial objects are written.
-const FILLERS: u64 = 32;
+const PRELOAD_CONCURRENCY: u64 = 32;
 /// The maximum bytes in flight meanwhile, so that requests do not time out on slow links.
-const FILLED_AT_ONCE: u64 = 8 << 20;
+const MAX_PRELOAD_BYTES: u64 = 8 << 20;
 /// The maximum concurrent requests in an open loop. Further ones queue, which counts towards their latency.
-const OPEN_LANES: usize = 512;
+const OPEN_LOOP_WORKERS: usize = 512;
 
 /// When requests are sent.
 #[derive(Clone, Copy, Debug, PartialEq)]
@@ -50,7 +50,7 @@ pub struct Plan {
     pub seed: u64,
 }
 
-/// What all lanes share.
+/// The state shared by all workers.
 struct Shared {
     target: Target,
     work: Work,
@@ -59,13 +59,13 @@ struct Shared {
     next: AtomicU64,
 }
 
-/// Writes what the workload needs.
+/// Preloads the workload's data.
 pub async fn fill(target: &Target, work: &Work) -> Result<()> {
     let needed = Arc::new(work.needed());
     let next = Arc::new(AtomicU64::new(0));
     let largest = work.objects().iter().map(|(_, size)| *size).max().unwrap_or(0);
-    let lanes = (FILLED_AT_ONCE / largest.max(1)).clamp(1, FILLERS);
-    let lanes = (0..lanes).map(|_| {
+    let workers = (MAX_PRELOAD_BYTES / largest.max(1)).clamp(1, PRELOAD_CONCURRENCY);
+    let workers = (0..workers).map(|_| {
         let (target, needed, next) = (target.clone(), Arc::clone(&needed), Arc::clone(&next));
         async move {
             while let Some(put) = needed.get(next.fetch_add(1, Ordering::Relaxed) as usize) {
@@ -77,8 +77,8 @@ pub async fn fill(target: &Target, work: &Work) -> Result<()> {
             Ok::<_, Error>(())
         }
     });
-    for done in together(&target.env, "fill", lanes.collect::<Vec<_>>()).await {
-        done.context("a client panicked")?.context("writing what the workload needs")?;
+    for done in together(&target.env, "fill", workers.collect::<Vec<_>>()).await {
+        done.context("a client panicked")?.context("preloading the workload's data")?;
     }
     Ok(())
 }
@@ -87,11 +87,11 @@ pub async fn fill(target: &Target, work: &Work) -> Result<()> {
 /// the first endpoint of `target`, and retries to the others.
 pub async fn run(target: &Target, work: &Work, plan: Plan) -> Result<(Vec<Sample>, BTreeMap<String, u64>)> {
     if let Pace::Open(rate) = plan.pace {
-        ensure!(rate > 0.0 && rate <= 1e6, "a rate of {rate} requests a second cannot be kept");
+        ensure!(rate > 0.0 && rate <= 1e6, "a rate of {rate} requests per second is out of range");
     }
-    let lanes = match plan.pace {
+    let workers = match plan.pace {
         Pace::Closed(clients) => clients,
-        Pace::Open(_) => OPEN_LANES,
+        Pace::Open(_) => OPEN_LOOP_WORKERS,
     };
     let shared = Arc::new(Shared {
         target: target.clone(),
@@ -100,12 +100,12 @@ pub async fn run(target: &Target, work: &Work, plan: Plan) -> Result<(Vec<Sample
         begun: target.env.now(),
         next: AtomicU64::new(0),
     });
-    let ended =
-        together(&target.env, "load", (0..lanes).map(|lane| client(Arc::clone(&shared), lane as u64))).await;
+    let results =
+        together(&target.env, "load", (0..workers).map(|worker| client(Arc::clone(&shared), worker as u64))).await;
     let (mut samples, mut errors) = (Vec::new(), BTreeMap::new());
-    for lane in ended {
-        let (some, failures) = lane.context("a client of the load panicked")?;
-        samples.extend(some);
+    for worker in results {
+        let (worker_samples, failures) = worker.context("a client of the load panicked")?;
+        samples.extend(worker_samples);
         for (kind, count) in failures {
             *errors.entry(kind).or_default() += count;
         }
@@ -114,11 +114,11 @@ pub async fn run(target: &Target, work: &Work, plan: Plan) -> Result<(Vec<Sample
     Ok((samples, errors))
 }
 
-/// One client; in an open loop a lane that takes the next request that is due.
-async fn client(shared: Arc<Shared>, lane: u64) -> (Vec<Sample>, BTreeMap<String, u64>) {
+/// One client; in an open loop a worker that takes the next request that is due.
+async fn client(shared: Arc<Shared>, worker: u64) -> (Vec<Sample>, BTreeMap<String, u64>) {
     let Shared { target, work, plan, begun, next } = &*shared;
     let env = &target.env;
-    let mut client = Client::new(SmallRng::seed_from_u64(plan.seed ^ (lane << 32)), lane);
+    let mut client = Client::new(SmallRng::seed_from_u64(plan.seed ^ (worker << 32)), worker);
     let end = plan.warm_up + plan.measured;
     let (mut samples, mut errors) = (Vec::new(), BTreeMap::new());
     loop {
@@ -142,7 +142,7 @@ async fn client(shared: Arc<Shared>, lane: u64) -> (Vec<Sample>, BTreeMap<String
                 *errors.entry(format!("{}: {}", op.name(), error.kind())).or_default() += 1;
             }
             samples.push(Sample {
-                operation: result.as_ref().ok().and_then(|done| done.what).unwrap_or_else(|| op.name()),
+                operation: result.as_ref().ok().and_then(|done| done.label).unwrap_or_else(|| op.name()),
                 at: due.saturating_sub(plan.warm_up),
                 took,
                 bytes: result.as_ref().map_or(0, |done| done.bytes),

@@ -3,7 +3,7 @@
 //! Stores alternate call by call, so that machine noise affects them equally. A few unmeasured calls first warm up connections and caches. Latency is
 //! measured at the client, from the request to the last byte of the response (or its first byte, where the name says so).
 
-use super::op::wake;
+use super::op::measure_poll_wakeup;
 use super::target::Target;
 use crate::client::{Content, Error, K2v, Payload, S3};
 use crate::report::{Bars, Operation};
@@ -14,19 +14,19 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 /// Unmeasured warm-up calls.
-const WARM: u64 = 3;
+const WARM_UP_CALLS: u64 = 3;
 /// An object size that both stores keep inline in their metadata.
-const SMALL: u64 = 1 << 10;
-/// An object in blocks.
-const BLOCKS: u64 = 64 << 10;
+const INLINE_SIZE: u64 = 1 << 10;
+/// An object size that is stored in blocks.
+const BLOCK_OBJECT_SIZE: u64 = 64 << 10;
 /// Keys in a listing and in a batch deletion.
-const MANY: u64 = 100;
+const BATCH_KEYS: u64 = 100;
 /// Objects written at a time before an operation is measured.
-const AT_ONCE: usize = 16;
+const PRELOAD_CONCURRENCY: usize = 16;
 /// The pause between preparing and measuring, for background work to finish.
-pub(super) const SETTLE: Duration = Duration::from_secs(1);
+pub(super) const SETTLE_TIME: Duration = Duration::from_secs(1);
 /// Bytes of an item's value.
-const VALUE: usize = 256;
+const VALUE_SIZE: usize = 256;
 /// The histogram's upper bound, in microseconds.
 const MAX_LATENCY_US: u64 = 600_000_000;
 
@@ -60,13 +60,13 @@ impl Kind {
 const CHART: [(&str, Kind, u64, f64); 21] = [
     ("ListBuckets", Kind::ListBuckets, 100, 1.0),
     ("ListObjects", Kind::ListObjects, 100, 1.0),
-    ("PutObject", Kind::Put(SMALL), 100, 1.0),
-    ("GetObject", Kind::Get(SMALL), 100, 1.0),
+    ("PutObject", Kind::Put(INLINE_SIZE), 100, 1.0),
+    ("GetObject", Kind::Get(INLINE_SIZE), 100, 1.0),
     ("HeadObject", Kind::Head, 100, 1.0),
     ("RemoveObject", Kind::Remove, 100, 1.0),
     ("PutObject 16 KiB", Kind::Put(16 << 10), 30, 1.0),
-    ("PutObject 64 KiB", Kind::Put(BLOCKS), 30, 1.0),
-    ("GetObject 64 KiB", Kind::Get(BLOCKS), 30, 1.0),
+    ("PutObject 64 KiB", Kind::Put(BLOCK_OBJECT_SIZE), 30, 1.0),
+    ("GetObject 64 KiB", Kind::Get(BLOCK_OBJECT_SIZE), 30, 1.0),
     ("PutObject 1 MiB", Kind::Put(1 << 20), 30, 1.0),
     ("GetObject 1 MiB", Kind::Get(1 << 20), 30, 1.0),
     ("CopyObject", Kind::Copy, 30, 2.0),
@@ -101,8 +101,8 @@ pub struct Chart<'a> {
     pub pause: Duration,
 }
 
-/// A subject with what one operation needs.
-pub(super) struct Turn<'a> {
+/// Runs one operation against one store.
+pub(super) struct OperationRunner<'a> {
     pub(super) env: &'a Env,
     pub(super) s3: &'a S3,
     pub(super) k2v: Option<&'a K2v>,
@@ -110,7 +110,7 @@ pub(super) struct Turn<'a> {
     pub(super) prefix: &'a str,
 }
 
-impl Turn<'_> {
+impl OperationRunner<'_> {
     fn key(&self, index: u64) -> String {
         format!("{}{index:06}", self.prefix)
     }
@@ -122,13 +122,13 @@ impl Turn<'_> {
 
     async fn part(&self, index: u64, upload: &str) -> Result<String, Error> {
         let key = self.key(index);
-        let payload = Payload::whole(Content::of(&key, 1, BLOCKS));
+        let payload = Payload::whole(Content::of(&key, 1, BLOCK_OBJECT_SIZE));
         self.s3.upload_part(&key, upload, 1, payload).await
     }
 
-    fn many(&self, index: u64) -> impl Iterator<Item = String> + use<> {
+    fn batch_keys(&self, index: u64) -> impl Iterator<Item = String> + use<> {
         let key = self.key(index);
-        (0..MANY).map(move |each| format!("{key}-{each}"))
+        (0..BATCH_KEYS).map(move |number| format!("{key}-{number}"))
     }
 
     fn k2v(&self) -> Result<&K2v, Error> {
@@ -143,23 +143,23 @@ impl Turn<'_> {
     /// Creates the data that `count` calls need, without measuring.
     pub(super) async fn prepare(&self, count: u64) -> Result<(), Error> {
         let puts: Vec<(String, u64)> = match self.kind {
-            Kind::ListObjects => (0..MANY).map(|index| (self.key(index), 16)).collect(),
+            Kind::ListObjects => (0..BATCH_KEYS).map(|index| (self.key(index), 16)).collect(),
             Kind::FirstByte(size) => vec![(self.key(0), size)],
             Kind::Get(size) => (0..count).map(|index| (self.key(index), size)).collect(),
             Kind::Head | Kind::Remove | Kind::Copy => {
-                (0..count).map(|index| (self.key(index), SMALL)).collect()
+                (0..count).map(|index| (self.key(index), INLINE_SIZE)).collect()
             }
-            Kind::DeleteMany => (0..count).flat_map(|index| self.many(index)).map(|key| (key, 16)).collect(),
+            Kind::DeleteMany => (0..count).flat_map(|index| self.batch_keys(index)).map(|key| (key, 16)).collect(),
             _ => Vec::new(),
         };
         if matches!(self.kind, Kind::ItemGet | Kind::ItemPoll) {
             for index in 0..count {
                 let (partition, sort) = self.item(index);
-                self.k2v()?.insert(&partition, &sort, None, vec![7; VALUE]).await?;
+                self.k2v()?.insert(&partition, &sort, None, vec![7; VALUE_SIZE]).await?;
             }
         }
-        for some in puts.chunks(AT_ONCE) {
-            let puts = some.iter().map(|(key, size)| async move {
+        for batch in puts.chunks(PRELOAD_CONCURRENCY) {
+            let puts = batch.iter().map(|(key, size)| async move {
                 self.s3.put(key, Payload::whole(Content::of(key, 1, *size)), &[]).await
             });
             futures::future::try_join_all(puts).await?;
@@ -173,8 +173,8 @@ impl Turn<'_> {
         // Per-call setup is not measured.
         let mut upload = String::new();
         let mut parts = Vec::new();
-        let many: Vec<String> =
-            if self.kind == Kind::DeleteMany { self.many(index).collect() } else { Vec::new() };
+        let batch_keys: Vec<String> =
+            if self.kind == Kind::DeleteMany { self.batch_keys(index).collect() } else { Vec::new() };
         match self.kind {
             Kind::UploadPart => upload = s3.create_upload(&key, &[]).await?,
             Kind::CompleteUpload => {
@@ -188,8 +188,8 @@ impl Turn<'_> {
             Kind::ListBuckets => s3.list_buckets().await.map(|_| ())?,
             Kind::ListObjects => {
                 let listed = s3.list_page(self.prefix, None, None, 1000).await?.contents.len() as u64;
-                if listed != MANY {
-                    return Err(Error::WrongContent(format!("{listed} of {MANY} keys listed")));
+                if listed != BATCH_KEYS {
+                    return Err(Error::WrongContent(format!("{listed} of {BATCH_KEYS} keys listed")));
                 }
             }
             Kind::Put(size) => self.put(index, size).await?,
@@ -199,15 +199,15 @@ impl Turn<'_> {
             }
             Kind::Head => s3.head(&key).await.map(|_| ())?,
             Kind::Remove => s3.delete(&key).await?,
-            Kind::DeleteMany => s3.delete_objects(&many).await?,
+            Kind::DeleteMany => s3.delete_objects(&batch_keys).await?,
             Kind::Copy => s3.copy(&key, &format!("{key}-copy")).await?,
             Kind::CreateUpload => s3.create_upload(&key, &[]).await.map(|_| ())?,
             Kind::UploadPart => self.part(index, &upload).await.map(|_| ())?,
             Kind::CompleteUpload => s3.complete_upload(&key, &upload, &parts).await?,
             Kind::FirstByte(_) => return Ok(s3.get_timed(&self.key(0)).await?.0),
-            Kind::ItemPut => self.k2v()?.insert(&partition, &sort, None, vec![7; VALUE]).await?,
+            Kind::ItemPut => self.k2v()?.insert(&partition, &sort, None, vec![7; VALUE_SIZE]).await?,
             Kind::ItemGet => self.k2v()?.read(&partition, &sort).await.map(|_| ())?,
-            Kind::ItemPoll => return wake(self.env, self.k2v()?, &partition, &sort).await,
+            Kind::ItemPoll => return measure_poll_wakeup(self.env, self.k2v()?, &partition, &sort).await,
         }
         Ok(self.env.now().saturating_sub(start))
     }
@@ -229,28 +229,28 @@ pub async fn measure(env: &Env, subjects: &[Subject], chart: &Chart<'_>) -> Resu
             continue;
         }
         let prefix = format!("{base}{number}/");
-        let turns: Vec<_> = subjects
+        let runners: Vec<_> = subjects
             .iter()
             .map(|subject| {
                 let Target { s3, k2v, .. } = &subject.target;
-                Turn { env, s3, k2v: k2v.as_ref(), kind: *kind, prefix: &prefix }
+                OperationRunner { env, s3, k2v: k2v.as_ref(), kind: *kind, prefix: &prefix }
             })
             .collect();
         let count = (calls * percent / 100).max(1);
-        let warm = WARM.min(count);
-        for (turn, subject) in turns.iter().zip(&subjects) {
-            turn.prepare(warm + count)
+        let warm = WARM_UP_CALLS.min(count);
+        for (runner, subject) in runners.iter().zip(&subjects) {
+            runner.prepare(warm + count)
                 .await
                 .with_context(|| format!("{}: preparing {name}", subject.name))?;
         }
-        tokio::time::sleep(SETTLE).await;
+        tokio::time::sleep(SETTLE_TIME).await;
         let mut tallies = subjects.iter().map(|_| Tally::new()).collect::<Result<Vec<_>>>()?;
         for index in 0..warm + count {
-            for (turn, tally) in turns.iter().zip(&mut tallies) {
+            for (runner, tally) in runners.iter().zip(&mut tallies) {
                 tokio::time::sleep(pause).await;
-                let result = turn.call(index).await;
+                let result = runner.call(index).await;
                 if index >= warm {
-                    tally.note(result);
+                    tally.record(result);
                 }
             }
         }
@@ -276,7 +276,7 @@ impl Tally {
         Ok(Self { histogram, sum: Duration::ZERO, errors: BTreeMap::new() })
     }
 
-    fn note(&mut self, result: Result<Duration, Error>) {
+    fn record(&mut self, result: Result<Duration, Error>) {
         match result {
             Ok(took) => {
                 self.histogram.saturating_record((took.as_micros() as u64).max(1));

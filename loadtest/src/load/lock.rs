@@ -24,10 +24,10 @@ fn parse(bytes: &[u8]) -> Option<(&str, u64)> {
 }
 
 /// Creates, renews or takes over the lock, unless another client holds it. Returns the name of the outcome.
-pub(super) async fn beat(target: &Target, key: &str, lease: &Lease) -> Result<&'static str, Error> {
+pub(super) async fn acquire_or_renew(target: &Target, key: &str, lease: &Lease) -> Result<&'static str, Error> {
     let now = target.env.wall_millis();
-    let mine = || Bytes::from(format!("{} {}", lease.holder, now + LEASE.as_millis() as u64));
-    let (condition, what) = match target.s3.fetch(key).await {
+    let lock_body = || Bytes::from(format!("{} {}", lease.holder, now + LEASE.as_millis() as u64));
+    let (condition, outcome) = match target.s3.fetch(key).await {
         Err(error) if error.is_not_found() => (None, "lock-created"),
         Err(error) => return Err(error),
         Ok((etag, content)) => match parse(&content) {
@@ -37,8 +37,8 @@ pub(super) async fn beat(target: &Target, key: &str, lease: &Lease) -> Result<&'
         },
     };
     let condition = condition.as_deref().map_or(If::Absent, If::Etag);
-    match target.s3.put_if(key, mine(), condition).await {
-        Ok(_) => Ok(what),
+    match target.s3.put_if(key, lock_body(), condition).await {
+        Ok(_) => Ok(outcome),
         // Another client won the race.
         Err(Error::Service { status: 412 | 409, .. }) => Ok("lock-held"),
         // This store has no conditional writes, so nothing is guarded; the load can be measured all the same.

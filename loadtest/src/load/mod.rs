@@ -12,7 +12,7 @@ mod lock;
 mod op;
 mod series;
 mod target;
-mod weigh;
+mod traffic;
 mod work;
 mod zipf;
 
@@ -23,6 +23,6 @@ pub use latency::{Chart, Subject, measure};
 pub use op::{Done, Op, is_retryable};
 pub use series::{Sample, judge, seconds_of, summary};
 pub use target::Target;
-pub use weigh::{Weight, weigh};
+pub use traffic::{Weight, weigh};
 pub use work::{Client, Kind, Scale, Work};
 pub use zipf::Zipf;

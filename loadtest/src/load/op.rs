@@ -1,6 +1,6 @@
 //! One request of a load, decided before it is sent, so that it can be sent again.
 
-use super::lock::{Lease, beat};
+use super::lock::{Lease, acquire_or_renew};
 use super::target::Target;
 use crate::client::{Content, Effect, Error, K2v, Payload};
 use hayloft_common::env::Env;
@@ -9,7 +9,7 @@ use std::time::Duration;
 /// Items that one listing of a partition gives.
 const PAGE: u32 = 100;
 /// How long a poll waits before the change that wakes it up is made: so that it has reached all nodes.
-const BEFORE_CHANGE: Duration = Duration::from_millis(700);
+const POLL_SETUP_DELAY: Duration = Duration::from_millis(700);
 
 /// What a request did.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -17,7 +17,7 @@ pub struct Done {
     /// Bytes of objects and values that were moved.
     pub bytes: u64,
     /// Its name in reports, where that depends on the answer.
-    pub what: Option<&'static str>,
+    pub label: Option<&'static str>,
 }
 
 /// A request of a workload.
@@ -52,7 +52,7 @@ pub enum Op {
         keys: u64,
     },
     /// Reads and rewrites a whole object, as when recently written sectors are merged into a volume's chunk.
-    Fold {
+    MergeChunk {
         key: String,
         size: u64,
     },
@@ -93,7 +93,7 @@ impl Op {
             Self::Delete { .. } => "delete",
             Self::List { .. } => "list",
             Self::ListAll { .. } => "list-all",
-            Self::Fold { .. } => "fold",
+            Self::MergeChunk { .. } => "fold",
             Self::Lock { .. } => "lock",
             Self::ItemPut { .. } => "item-put",
             Self::ItemGet { .. } => "item-get",
@@ -105,14 +105,14 @@ impl Op {
     /// Sends the request. A missing object is not an error, because another client may have deleted it.
     pub async fn run(&self, target: &Target) -> Result<Done, Error> {
         let s3 = &target.s3;
-        let absent_is_fine = |result: Result<u64, Error>| match result {
+        let ignore_not_found = |result: Result<u64, Error>| match result {
             Err(error) if error.is_not_found() => Ok(0),
             other => other,
         };
         let bytes = match self {
             Self::Lock { key, lease } => {
-                let what = beat(target, key, lease).await?;
-                return Ok(Done { bytes: 0, what: Some(what) });
+                let label = acquire_or_renew(target, key, lease).await?;
+                return Ok(Done { bytes: 0, label: Some(label) });
             }
             Self::ItemPut { partition, sort, size } => {
                 let value = sort.bytes().cycle().take(*size).collect();
@@ -123,16 +123,16 @@ impl Op {
             }
             Self::ItemList { partition } => target.k2v()?.range(partition, PAGE).await.map(|_| 0),
             Self::ItemPoll { partition, sort } => {
-                wake(&target.env, target.k2v()?, partition, sort).await.map(|_| 0)
+                measure_poll_wakeup(&target.env, target.k2v()?, partition, sort).await.map(|_| 0)
             }
             Self::Put { key, size } => {
                 s3.put(key, Payload::whole(Content::of(key, 1, *size)), &[]).await.map(|_| *size)
             }
-            Self::Get { key } => absent_is_fine(s3.get(key, |_| Ok(None)).await.map(|got| got.bytes)),
+            Self::Get { key } => ignore_not_found(s3.get(key, |_| Ok(None)).await.map(|got| got.bytes)),
             Self::GetRange { key, from, len } => {
-                absent_is_fine(s3.get_range(key, *from..from + len, None).await.map(|got| got.bytes))
+                ignore_not_found(s3.get_range(key, *from..from + len, None).await.map(|got| got.bytes))
             }
-            Self::Head { key } => absent_is_fine(s3.head(key).await.map(|_| 0)),
+            Self::Head { key } => ignore_not_found(s3.head(key).await.map(|_| 0)),
             Self::Delete { key } => s3.delete(key).await.map(|()| 0),
             Self::List { prefix, delimiter } => {
                 s3.list_page(prefix, delimiter.then_some("/"), None, 1000).await.map(|_| 0)
@@ -145,22 +145,22 @@ impl Op {
                     Err(Error::WrongContent(format!("{listed} of {keys} keys listed")))
                 }
             }
-            Self::Fold { key, size } => {
+            Self::MergeChunk { key, size } => {
                 let read = s3.get(key, |_| Ok(None)).await?.bytes;
                 s3.put(key, Payload::whole(Content::of(key, 1, *size)), &[]).await.map(|_| read + size)
             }
         };
-        Ok(Done { bytes: bytes?, what: None })
+        Ok(Done { bytes: bytes?, label: None })
     }
 }
 
 /// Polls an item and changes it. Returns the time from sending the change until the poll returns.
-pub(super) async fn wake(env: &Env, k2v: &K2v, partition: &str, sort: &str) -> Result<Duration, Error> {
+pub(super) async fn measure_poll_wakeup(env: &Env, k2v: &K2v, partition: &str, sort: &str) -> Result<Duration, Error> {
     let token = k2v.read(partition, sort).await?.token;
     let token = token.ok_or_else(|| Error::Malformed("an item without a causality token".into()))?;
     let poll = async { k2v.poll(partition, sort, &token).await.map(|_| env.now()) };
     let change = async {
-        tokio::time::sleep(BEFORE_CHANGE).await;
+        tokio::time::sleep(POLL_SETUP_DELAY).await;
         let start = env.now();
         k2v.insert(partition, sort, Some(&token), b"changed".to_vec()).await.map(|()| start)
     };

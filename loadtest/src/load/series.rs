@@ -9,9 +9,9 @@ use std::time::Duration;
 /// The histogram's upper bound, in microseconds.
 const MAX_LATENCY_US: u64 = 3_600_000_000;
 /// Time after a fault, or its end, within which latency must be back to normal.
-const RECOVERY: f64 = 5.0;
+const RECOVERY_SECS: f64 = 5.0;
 /// The highest latency that counts as normal, as a multiple of the 99th percentile before the first fault.
-const NORMAL: f64 = 1.5;
+const MAX_LATENCY_FACTOR: f64 = 1.5;
 
 /// One request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -91,20 +91,20 @@ pub fn summary(samples: &[Sample], measured: Duration) -> Result<Run> {
     })
 }
 
-/// Judges a load with faults: no request may fail after one retry, and from five seconds after each event on, until the
+/// Evaluates a load with faults: no request may fail after one retry, and from five seconds after each event on, until the
 /// next, the 99th percentile must be at most 1.5 times what it was before the first. Returns report lines, and whether the run passed.
 pub fn judge(samples: &[Sample], marks: &[Mark], measured: Duration) -> Result<(Vec<String>, bool)> {
     let Some(first) = marks.first() else { return Ok((Vec::new(), true)) };
     let within = |from: f64, to: f64| {
         samples.iter().filter(move |sample| (from..to).contains(&sample.at.as_secs_f64()))
     };
-    let word = |good: bool| if good { "PASS" } else { "FAIL" };
+    let verdict = |good: bool| if good { "PASS" } else { "FAIL" };
     let failed = samples.iter().filter(|sample| sample.failed).count();
     let retried = samples.iter().filter(|sample| sample.retried && !sample.failed).count();
     let mut passed = failed == 0;
     let mut lines = vec![format!(
         "{}: {failed} of {} requests failed after one retry; {retried} needed the retry",
-        word(passed),
+        verdict(passed),
         samples.len()
     )];
     let before = histogram(within(0.0, first.at_s))?;
@@ -113,19 +113,19 @@ pub fn judge(samples: &[Sample], marks: &[Mark], measured: Duration) -> Result<(
     let ends = marks.iter().skip(1).map(|mark| mark.at_s).chain([measured.as_secs_f64()]);
     let seconds = seconds_of(samples, measured)?;
     for (mark, end) in marks.iter().zip(ends) {
-        if end - mark.at_s <= RECOVERY {
-            lines.push(format!("{}: less than {RECOVERY} s until the next event, not judged", mark.text));
+        if end - mark.at_s <= RECOVERY_SECS {
+            lines.push(format!("{}: less than {RECOVERY_SECS} s until the next event, not evaluated", mark.text));
             continue;
         }
-        let during = histogram(within(mark.at_s, mark.at_s + RECOVERY))?;
-        let after = histogram(within(mark.at_s + RECOVERY, end))?;
+        let during = histogram(within(mark.at_s, mark.at_s + RECOVERY_SECS))?;
+        let after = histogram(within(mark.at_s + RECOVERY_SECS, end))?;
         let p99 = ms(&after, 0.99);
-        let good = !after.is_empty() && p99 <= NORMAL * normal;
+        let good = !after.is_empty() && p99 <= MAX_LATENCY_FACTOR * normal;
         passed &= good;
-        let recovered = recovery(&seconds, mark.at_s, end, NORMAL * normal);
+        let recovered = recovery(&seconds, mark.at_s, end, MAX_LATENCY_FACTOR * normal);
         lines.push(format!(
-            "{}: {} at {:.0} s: p99 {:.1} ms in the first {RECOVERY} s (max {:.1}), {p99:.1} ms after it; {}",
-            word(good),
+            "{}: {} at {:.0} s: p99 {:.1} ms in the first {RECOVERY_SECS} s (max {:.1}), {p99:.1} ms after it; {}",
+            verdict(good),
             mark.text,
             mark.at_s,
             ms(&during, 0.99),
@@ -139,8 +139,8 @@ pub fn judge(samples: &[Sample], marks: &[Mark], measured: Duration) -> Result<(
 /// Seconds from an event until three seconds in a row are normal.
 fn recovery(seconds: &[Second], from: f64, to: f64, normal: f64) -> Option<usize> {
     let (from, to) = (from.floor() as usize, (to.floor() as usize).min(seconds.len()));
-    let calm = |second: &Second| second.failed == 0 && second.ops > 0 && second.p99_ms <= normal;
-    (from..to.saturating_sub(2)).find(|at| seconds[*at..at + 3].iter().all(calm)).map(|at| at - from)
+    let is_normal = |second: &Second| second.failed == 0 && second.ops > 0 && second.p99_ms <= normal;
+    (from..to.saturating_sub(2)).find(|at| seconds[*at..at + 3].iter().all(is_normal)).map(|at| at - from)
 }
 
 #[cfg(test)]
@@ -200,9 +200,9 @@ mod tests {
     }
 
     #[test]
-    fn without_events_there_is_nothing_to_judge() {
+    fn runs_without_events_are_not_evaluated() {
         assert_eq!(judge(&load(0, 0), &[], MEASURED).unwrap(), (Vec::new(), true));
         let (lines, _) = judge(&load(0, 0), &marks(&[10.0, 12.0]), MEASURED).unwrap();
-        assert!(lines[2].contains("not judged"), "{lines:?}");
+        assert!(lines[2].contains("not evaluated"), "{lines:?}");
     }
 }

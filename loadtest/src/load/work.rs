@@ -14,13 +14,13 @@ const SECTOR: u64 = 4 << 10;
 /// Chunks of each volume.
 const CHUNKS: u32 = 4;
 /// A volume client's requests between two lock renewals, and between two merges of written sectors into a chunk.
-const RENEW: u64 = 64;
-const FOLD: u64 = 1024;
+const STEPS_PER_RENEWAL: u64 = 64;
+const STEPS_PER_MERGE: u64 = 1024;
 /// Lock renewals after which the holder dies and the standby takes over.
-const LIFE: u64 = 4;
+const RENEWALS_PER_TERM: u64 = 4;
 /// Items of a partition of `k2v`, and bytes of a value.
-const PARTITION: u32 = 100;
-const VALUE: usize = 256;
+const ITEMS_PER_PARTITION: u32 = 100;
+const VALUE_SIZE: usize = 256;
 /// Mailboxes, and messages that each has at the beginning.
 const MAILBOXES: u64 = 64;
 const MESSAGES: u64 = 8;
@@ -73,14 +73,14 @@ pub struct Work {
 #[derive(Clone, Debug)]
 pub struct Client {
     random: SmallRng,
-    lane: u64,
+    client_id: u64,
     step: u64,
 }
 
 impl Client {
-    /// A client whose requests are determined by `random` and `lane`.
-    pub fn new(random: SmallRng, lane: u64) -> Self {
-        Self { random, lane, step: 0 }
+    /// A client whose requests are determined by `random` and `client_id`.
+    pub fn new(random: SmallRng, client_id: u64) -> Self {
+        Self { random, client_id, step: 0 }
     }
 }
 
@@ -122,7 +122,7 @@ impl Work {
 
     /// The item of that number.
     fn item(&self, number: u32) -> (String, String) {
-        (self.partition(&format!("p{}", number / PARTITION)), format!("{number:08}"))
+        (self.partition(&format!("p{}", number / ITEMS_PER_PARTITION)), format!("{number:08}"))
     }
 
     /// A partition key of this workload. It has no slashes, because it is part of a URL path.
@@ -171,7 +171,7 @@ impl Work {
         let items: Vec<Op> = match self.kind {
             Kind::K2v => (0..self.scale.objects)
                 .map(|number| self.item(number))
-                .map(|(partition, sort)| Op::ItemPut { partition, sort, size: VALUE })
+                .map(|(partition, sort)| Op::ItemPut { partition, sort, size: VALUE_SIZE })
                 .collect(),
             Kind::Mail => old_mail()
                 .map(|(mailbox, sort)| {
@@ -188,7 +188,7 @@ impl Work {
     pub fn next(&self, client: &mut Client) -> Op {
         let step = client.step;
         client.step += 1;
-        let lane = client.lane;
+        let client_id = client.client_id;
         let random = &mut client.random;
         match self.kind {
             Kind::Mixed => self.mixed(random),
@@ -196,36 +196,36 @@ impl Work {
                 let key = self.object(self.zipf.draw(random));
                 if random.random_bool(0.05) { Op::Head { key } } else { Op::Get { key } }
             }
-            Kind::Backup => self.backup(random, lane, step),
+            Kind::Backup => self.backup(random, client_id, step),
             Kind::Listing => self.listing(random, step),
             Kind::Large => {
                 let prefix = &self.prefix;
                 if step.is_multiple_of(2) {
-                    Op::Put { key: format!("{prefix}large/new-{lane}-{}", step % 8), size: 64 << 20 }
+                    Op::Put { key: format!("{prefix}large/new-{client_id}-{}", step % 8), size: 64 << 20 }
                 } else {
                     Op::Get { key: format!("{prefix}large/{}", random.random_range(0..2)) }
                 }
             }
-            Kind::Volumes => self.volumes(random, lane, step),
+            Kind::Volumes => self.volumes(random, client_id, step),
             Kind::K2v => {
                 let (partition, sort) = self.item(self.zipf.draw(random));
                 match random.random_range(0..100) {
                     0..50 => Op::ItemGet { partition, sort },
-                    50..85 => Op::ItemPut { partition, sort, size: VALUE },
+                    50..85 => Op::ItemPut { partition, sort, size: VALUE_SIZE },
                     85..95 => Op::ItemList { partition },
                     _ => Op::ItemPoll { partition, sort },
                 }
             }
-            Kind::Mail => self.mail(random, lane, step),
+            Kind::Mail => self.mail(random, client_id, step),
         }
     }
 
     /// A message is delivered (object, then its entry in the index); the mailbox is opened, three messages are read, one
     /// is marked, and the client waits for the next.
-    fn mail(&self, random: &mut impl Rng, lane: u64, step: u64) -> Op {
-        let mailbox = lane % MAILBOXES;
+    fn mail(&self, random: &mut impl Rng, client_id: u64, step: u64) -> Op {
+        let mailbox = client_id % MAILBOXES;
         let partition = self.partition(&format!("box{mailbox}"));
-        let new = format!("new-{lane:05}-{:06}", step / 8);
+        let new = format!("new-{client_id:05}-{:06}", step / 8);
         let old = old_message(random.random_range(0..MESSAGES));
         match step % 8 {
             0 => Op::Put { key: self.message(mailbox, &new), size: mail_size(random.random()) },
@@ -250,15 +250,15 @@ impl Work {
     }
 
     /// Eight packs, an index and a snapshot; then the packs are listed and two pieces are read back.
-    fn backup(&self, random: &mut impl Rng, lane: u64, step: u64) -> Op {
+    fn backup(&self, random: &mut impl Rng, client_id: u64, step: u64) -> Op {
         let prefix = &self.prefix;
         let round = step / 12;
         match step % 12 {
             pack @ 0..8 => {
-                Op::Put { key: format!("{prefix}data/{pack:02}/{lane}-{round}-{pack}"), size: CHUNK }
+                Op::Put { key: format!("{prefix}data/{pack:02}/{client_id}-{round}-{pack}"), size: CHUNK }
             }
-            8 => Op::Put { key: format!("{prefix}index/{lane}-{round}"), size: 100 << 10 },
-            9 => Op::Put { key: format!("{prefix}snapshots/{lane}-{round}"), size: 1 << 10 },
+            8 => Op::Put { key: format!("{prefix}index/{client_id}-{round}"), size: 100 << 10 },
+            9 => Op::Put { key: format!("{prefix}snapshots/{client_id}-{round}"), size: 1 << 10 },
             10 => Op::List { prefix: format!("{prefix}data/"), delimiter: false },
             _ => {
                 let pack = random.random_range(0..16);
@@ -284,17 +284,17 @@ impl Work {
 
     /// Reads a sector from its chunk, or writes it as a separate overlay object. Overlays are periodically merged by rewriting the chunk. A volume's
     /// first two clients alternate as the holder of its lock.
-    fn volumes(&self, random: &mut impl Rng, lane: u64, step: u64) -> Op {
+    fn volumes(&self, random: &mut impl Rng, client_id: u64, step: u64) -> Op {
         let volumes = u64::from(self.scale.volumes.max(1));
-        let (volume, machine) = ((lane % volumes) as u32, lane / volumes);
-        let life = step / RENEW / LIFE;
+        let (volume, machine) = ((client_id % volumes) as u32, client_id / volumes);
+        let term = step / STEPS_PER_RENEWAL / RENEWALS_PER_TERM;
         // A restarted machine has a new holder name, so it does not recognize its old lock.
-        if step.is_multiple_of(RENEW) && life % 2 == machine {
+        if step.is_multiple_of(STEPS_PER_RENEWAL) && term % 2 == machine {
             let key = format!("{}vol-{volume:03}/lock", self.prefix);
-            return Op::Lock { key, lease: Lease { holder: format!("machine-{machine}-{life}") } };
+            return Op::Lock { key, lease: Lease { holder: format!("machine-{machine}-{term}") } };
         }
-        if step % FOLD == FOLD - 1 {
-            return Op::Fold { key: self.chunk(volume, random.random_range(0..CHUNKS)), size: CHUNK };
+        if step % STEPS_PER_MERGE == STEPS_PER_MERGE - 1 {
+            return Op::MergeChunk { key: self.chunk(volume, random.random_range(0..CHUNKS)), size: CHUNK };
         }
         let chunk = self.chunk(volume, random.random_range(0..CHUNKS));
         let from = random.random_range(0..CHUNK / SECTOR) * SECTOR;
@@ -314,9 +314,9 @@ mod tests {
 
     const SCALE: Scale = Scale { objects: 200, keys: 2500, volumes: 3 };
 
-    fn draw(kind: Kind, lane: u64, count: usize) -> Vec<Op> {
+    fn draw(kind: Kind, client_id: u64, count: usize) -> Vec<Op> {
         let work = Work::new(kind, SCALE, "p/");
-        let mut client = Client::new(SmallRng::seed_from_u64(lane), lane);
+        let mut client = Client::new(SmallRng::seed_from_u64(client_id), client_id);
         (0..count).map(|_| work.next(&mut client)).collect()
     }
 
@@ -329,7 +329,7 @@ mod tests {
     }
 
     #[test]
-    fn a_seed_repeats_a_client_and_lanes_differ() {
+    fn requests_are_deterministic_and_differ_between_clients() {
         for kind in Kind::value_variants() {
             assert_eq!(draw(*kind, 1, 100), draw(*kind, 1, 100));
             assert_ne!(draw(*kind, 1, 100), draw(*kind, 2, 100), "{kind:?}");
@@ -344,12 +344,12 @@ mod tests {
                 (work.objects().into_iter().collect(), work.needed());
             for op in draw(*kind, 5, 2000) {
                 match op {
-                    Op::Get { key } | Op::Head { key } | Op::Fold { key, .. } => {
+                    Op::Get { key } | Op::Head { key } | Op::MergeChunk { key, .. } => {
                         assert!(objects.contains_key(&key), "{kind:?} {key}");
                     }
                     Op::ItemGet { partition, sort } | Op::ItemPoll { partition, sort } => {
-                        let is_it = |op: &Op| matches!(op, Op::ItemPut { partition: p, sort: s, .. } if (p, s) == (&partition, &sort));
-                        assert!(needed.iter().any(is_it), "{kind:?} {partition} {sort}");
+                        let writes_item = |op: &Op| matches!(op, Op::ItemPut { partition: p, sort: s, .. } if (p, s) == (&partition, &sort));
+                        assert!(needed.iter().any(writes_item), "{kind:?} {partition} {sort}");
                     }
                     Op::GetRange { key, from, len } => assert!(from + len <= objects[&key], "{kind:?} {key}"),
                     Op::ListAll { prefix, keys } => {
@@ -377,18 +377,18 @@ mod tests {
 
     #[test]
     fn one_machine_at_a_time_renews_a_volume_lock() {
-        let locks = |lane| -> Vec<(usize, String)> {
-            let ops = draw(Kind::Volumes, lane, (4 * LIFE * RENEW) as usize).into_iter().enumerate();
+        let locks = |client_id| -> Vec<(usize, String)> {
+            let ops = draw(Kind::Volumes, client_id, (4 * RENEWALS_PER_TERM * STEPS_PER_RENEWAL) as usize).into_iter().enumerate();
             ops.filter_map(|(step, op)| match op {
-                Op::Lock { lease, .. } => Some((step / (LIFE * RENEW) as usize, lease.holder)),
+                Op::Lock { lease, .. } => Some((step / (RENEWALS_PER_TERM * STEPS_PER_RENEWAL) as usize, lease.holder)),
                 _ => None,
             })
             .collect()
         };
         let volumes = u64::from(SCALE.volumes);
         let (first, second, other) = (locks(0), locks(volumes), locks(2 * volumes));
-        let lives = |looks: &[(usize, String)]| looks.iter().map(|(life, _)| *life).collect::<BTreeSet<_>>();
-        assert_eq!((lives(&first), lives(&second)), (BTreeSet::from([0, 2]), BTreeSet::from([1, 3])));
+        let terms = |renewals: &[(usize, String)]| renewals.iter().map(|(term, _)| *term).collect::<BTreeSet<_>>();
+        assert_eq!((terms(&first), terms(&second)), (BTreeSet::from([0, 2]), BTreeSet::from([1, 3])));
         assert!(other.is_empty(), "the other clients only read and write");
     }
 }

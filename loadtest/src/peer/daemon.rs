@@ -19,7 +19,7 @@ pub(crate) struct Daemon {
     /// The number of its host, where there are several.
     pub(crate) host: usize,
     /// The command prefix that runs a program on that host.
-    enter: Vec<String>,
+    command_prefix: Vec<String>,
     pub(crate) program: PathBuf,
     arguments: Vec<String>,
     variables: Vec<(&'static str, String)>,
@@ -33,7 +33,7 @@ impl Daemon {
         Self {
             name: name.into(),
             host: 0,
-            enter: Vec::new(),
+            command_prefix: Vec::new(),
             program: program.to_owned(),
             arguments,
             variables: Vec::new(),
@@ -42,9 +42,9 @@ impl Daemon {
         }
     }
 
-    /// Places the daemon on another host, whose command prefix is `enter`.
-    pub(crate) fn on(mut self, host: usize, enter: Vec<String>) -> Self {
-        (self.host, self.enter) = (host, enter);
+    /// Places the daemon on another host, whose command prefix is `command_prefix`.
+    pub(crate) fn on(mut self, host: usize, command_prefix: Vec<String>) -> Self {
+        (self.host, self.command_prefix) = (host, command_prefix);
         self
     }
 
@@ -61,7 +61,7 @@ impl Daemon {
         }
         let log = std::fs::OpenOptions::new().create(true).append(true).open(&self.log);
         let log = log.with_context(|| format!("cannot open {}", self.log.display()))?;
-        let mut command = command(&self.enter, &self.program);
+        let mut command = command(&self.command_prefix, &self.program);
         command.args(&self.arguments).envs(self.variables.iter().map(|(name, value)| (name, value)));
         let child = command.stdout(log.try_clone()?).stderr(log).spawn();
         self.child = Some(child.with_context(|| format!("cannot start {}", self.program.display()))?);
@@ -72,7 +72,7 @@ impl Daemon {
         self.child.as_ref().map(Child::id)
     }
 
-    /// Fails if it has ended by itself.
+    /// Fails if the daemon has exited unexpectedly.
     pub(crate) fn check(&mut self) -> Result<()> {
         if let Some(child) = &mut self.child
             && let Some(status) = child.try_wait()?
@@ -93,7 +93,7 @@ impl Daemon {
             Ok::<_, std::io::Error>(())
         };
         let ended = tokio::time::timeout(START_LIMIT, ended).await;
-        ended.with_context(|| format!("{} was told to end and does not", self.name))??;
+        ended.with_context(|| format!("{} did not exit after SIGTERM", self.name))??;
         self.child = None;
         Ok(())
     }
@@ -157,9 +157,9 @@ pub(crate) async fn wait(
     Err(error.context(format!("waited {START_LIMIT:?} for {what}")))
 }
 
-/// A command that runs `program` with the host's command prefix `enter`.
-pub(crate) fn command(enter: &[String], program: &Path) -> Command {
-    let mut command = match enter {
+/// A command that runs `program` with the host's command prefix `command_prefix`.
+pub(crate) fn command(command_prefix: &[String], program: &Path) -> Command {
+    let mut command = match command_prefix {
         [] => Command::new(program),
         [first, rest @ ..] => {
             let mut command = Command::new(first);

@@ -15,7 +15,7 @@ const CAPACITY: &str = "20G";
 pub(crate) struct Garage<'a> {
     pub(crate) program: &'a Path,
     pub(crate) dir: &'a Path,
-    /// Clients speak to them in this order.
+    /// Clients use them in this order.
     pub(crate) nodes: Vec<Node>,
     pub(crate) replication: usize,
     /// Sync metadata and data before an answer, which is not its default.
@@ -77,22 +77,22 @@ impl Garage<'_> {
         let mut daemons = Vec::new();
         for node in &self.nodes {
             let home = self.home(node);
-            std::fs::create_dir_all(&home).with_context(|| format!("cannot make {}", home.display()))?;
+            std::fs::create_dir_all(&home).with_context(|| format!("cannot create {}", home.display()))?;
             write_private(&self.file(node), &self.config(node, &secret))?;
             let arguments =
                 vec!["-c".into(), self.file(node).to_string_lossy().into_owned(), "server".to_owned()];
-            let (host, enter) = node.host.clone();
+            let (host, command_prefix) = node.host.clone();
             let daemon =
                 Daemon::new(format!("garage {}", node.name), self.program, arguments, home.join("log"));
-            daemons.push(daemon.on(host, enter));
+            daemons.push(daemon.on(host, command_prefix));
         }
         daemons.iter_mut().try_for_each(Daemon::start)?;
         let mut ids = Vec::new();
         for node in &self.nodes {
-            wait(&mut daemons, "a node to tell its id", async || {
+            wait(&mut daemons, "a node to report its id", async || {
                 let text = self.run(node, &["node", "id", "-q"]).await?;
                 let id = text.split_whitespace().find(|word| word.contains('@'));
-                ids.push(id.context("`garage node id` told none")?.to_owned());
+                ids.push(id.context("`garage node id` printed no id")?.to_owned());
                 Ok(())
             })
             .await?;
@@ -130,7 +130,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn syncs_are_asked_for_only_if_wanted() {
+    fn fsync_is_enabled_only_on_request() {
         let node = Node {
             name: "node 1".into(),
             zone: "a".into(),

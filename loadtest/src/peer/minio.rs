@@ -2,7 +2,7 @@
 //! twice its size.
 
 use super::daemon::{Daemon, usable};
-use super::{Running, access, free_addresses, make_bucket};
+use super::{Running, access, free_addresses, create_bucket};
 use anyhow::{Context as _, Result};
 use hayloft_common::env::Env;
 use std::path::Path;
@@ -21,7 +21,7 @@ pub(crate) async fn start(env: &Env, program: &Path, dir: &Path, nodes: usize) -
     let mut daemons = Vec::new();
     for (address, home) in addresses.iter().zip(&homes) {
         std::fs::create_dir_all(home.join("disk"))
-            .with_context(|| format!("cannot make {}", home.display()))?;
+            .with_context(|| format!("cannot create {}", home.display()))?;
         let mut arguments = vec!["server".to_owned(), "--address".to_owned(), address.clone()];
         arguments.extend(disks.iter().cloned());
         let variables = vec![
@@ -38,7 +38,7 @@ pub(crate) async fn start(env: &Env, program: &Path, dir: &Path, nodes: usize) -
         daemons.push(Daemon::new("minio", program, arguments, home.join("log")).with(variables));
     }
     daemons.iter_mut().try_for_each(Daemon::start)?;
-    make_bucket(env, &mut daemons, &settings).await?;
+    create_bucket(env, &mut daemons, &settings).await?;
     usable(env, &mut daemons, &settings).await?;
     Ok(Running { daemons, settings })
 }

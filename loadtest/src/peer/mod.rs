@@ -55,9 +55,9 @@ pub(crate) fn free_addresses(count: usize) -> Result<Vec<String>> {
 }
 
 /// Creates the bucket through S3, retrying until the store is ready.
-async fn make_bucket(env: &Env, daemons: &mut [Daemon], settings: &Settings) -> Result<()> {
+async fn create_bucket(env: &Env, daemons: &mut [Daemon], settings: &Settings) -> Result<()> {
     let s3 = S3::new(env.clone(), settings)?.with_timeout(Duration::from_secs(10));
-    wait(daemons, "the bucket to be made", async || {
+    wait(daemons, "the bucket to be created", async || {
         if s3.head_bucket().await.is_err() {
             s3.create_bucket().await?;
         }

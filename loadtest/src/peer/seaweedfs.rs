@@ -2,7 +2,7 @@
 //! is not replicated.
 
 use super::daemon::{Daemon, usable, write_private};
-use super::{BUCKET, Running, access, free_ports, make_bucket};
+use super::{BUCKET, Running, access, free_ports, create_bucket};
 use anyhow::{Context as _, Result};
 use hayloft_common::env::Env;
 use std::path::Path;
@@ -28,10 +28,10 @@ fn arguments(number: usize, ports: &[u16]) -> String {
     }
     // The last digit of the replication setting counts extra copies in the same rack. The default volume size of 30 GB is too large for the disks of
     // test machines.
-    let further = (ports.len() - 6) / 2 - 1;
+    let extra_copies = (ports.len() - 6) / 2 - 1;
     format!(
         "server -ip=127.0.0.1 -volume.max=0 -volume.port={} -volume.port.grpc={} \
-         -master.port={} -master.port.grpc={} -master.defaultReplication=00{further} -master.volumeSizeLimitMB=1024 -master.telemetry=false \
+         -master.port={} -master.port.grpc={} -master.defaultReplication=00{extra_copies} -master.volumeSizeLimitMB=1024 -master.telemetry=false \
          -filer.port={} -filer.port.grpc={} \
          -s3 -s3.port={} -s3.port.grpc={}",
         volume[0], volume[1], master[0], master[1], filer[0], filer[1], s3[0], s3[1]
@@ -56,7 +56,7 @@ pub(crate) async fn start(env: &Env, program: &Path, dir: &Path, copies: usize) 
     let mut daemons = Vec::new();
     for number in 0..copies {
         let home = dir.join(format!("volume{number}"));
-        std::fs::create_dir_all(&home).with_context(|| format!("cannot make {}", home.display()))?;
+        std::fs::create_dir_all(&home).with_context(|| format!("cannot create {}", home.display()))?;
         let mut arguments: Vec<_> = arguments(number, &ports).split(' ').map(str::to_owned).collect();
         arguments.push(format!("-dir={}", home.display()));
         if number == 0 {
@@ -66,7 +66,7 @@ pub(crate) async fn start(env: &Env, program: &Path, dir: &Path, copies: usize) 
         daemons.push(Daemon::new("seaweedfs", program, arguments, home.join("log")));
     }
     daemons.iter_mut().try_for_each(Daemon::start)?;
-    make_bucket(env, &mut daemons, &settings).await?;
+    create_bucket(env, &mut daemons, &settings).await?;
     usable(env, &mut daemons, &settings).await?;
     Ok(Running { daemons, settings })
 }
@@ -76,7 +76,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_part_has_ports_of_its_own_and_nothing_is_reported_outside() {
+    fn services_have_distinct_ports_and_telemetry_is_off() {
         let ports: Vec<u16> = (40_001..=40_012).collect();
         let words = (0..3).map(|number| arguments(number, &ports)).collect::<Vec<_>>().join(" ");
         for port in &ports {
@@ -92,7 +92,7 @@ mod tests {
     }
 
     #[test]
-    fn the_key_may_do_everything() {
+    fn the_key_has_admin_rights() {
         let text = identities("id", "secret");
         let file: serde_json::Value = serde_json::from_str(&text).unwrap();
         let identity = &file["identities"][0];

@@ -30,9 +30,9 @@ struct State {
 
 impl State {
     fn parse(bytes: &[u8]) -> Result<Self> {
-        let state: Self = serde_json::from_slice(bytes).context("the counter holds something else")?;
+        let state: Self = serde_json::from_slice(bytes).context("the counter is not valid JSON")?;
         let sum: u64 = state.by.values().sum();
-        ensure!(sum == state.counter, "the counter says {}, its parts {sum}", state.counter);
+        ensure!(sum == state.counter, "the counter is {}, but the per-client counts sum to {sum}", state.counter);
         Ok(state)
     }
 
@@ -56,15 +56,15 @@ pub(super) struct CounterResult {
 /// What was measured on the hot key.
 pub(super) struct HotKeyResult {
     /// Increments of each client.
-    pub(super) each: Vec<u64>,
-    tries: u64,
+    pub(super) per_client: Vec<u64>,
+    attempts: u64,
     took: Duration,
     pub(super) longest_gap: Duration,
 }
 
 impl HotKeyResult {
     fn total(&self) -> u64 {
-        self.each.iter().sum()
+        self.per_client.iter().sum()
     }
 
     pub(super) fn per_second(&self) -> f64 {
@@ -72,34 +72,34 @@ impl HotKeyResult {
     }
 
     pub(super) fn mean_attempts(&self) -> f64 {
-        self.tries as f64 / self.total().max(1) as f64
+        self.attempts as f64 / self.total().max(1) as f64
     }
 
     /// Smallest, median and largest number of increments of a client.
     pub(super) fn spread(&self) -> (u64, u64, u64) {
-        let mut sorted = self.each.clone();
+        let mut sorted = self.per_client.clone();
         sorted.sort_unstable();
         let at = |n: usize| sorted.get(n).copied().unwrap_or(0);
         (at(0), at(sorted.len() / 2), at(sorted.len().saturating_sub(1)))
     }
 
     /// Fails on a livelock.
-    pub(super) fn judge(&self) -> Result<()> {
+    pub(super) fn check_progress(&self) -> Result<()> {
         ensure!(
             self.total() > 0 && self.longest_gap < LIVELOCK,
-            "livelock: nothing for {:?}",
+            "livelock: no increment for {:?}",
             self.longest_gap
         );
         Ok(())
     }
 }
 
-/// One client and what it knows.
+/// A client and its statistics.
 struct Client {
     shared: Shared,
     key: String,
     number: u32,
-    tries: u64,
+    attempts: u64,
     resolved: u64,
 }
 
@@ -107,41 +107,41 @@ impl Client {
     /// Performs this client's increment number `sequence`. Returns false if `stop` was set before it took effect.
     async fn increment(&mut self, sequence: u64, stop: &AtomicBool) -> Result<bool> {
         let start = self.shared.env.now();
-        // `doubt`: an attempt had an unknown outcome. `turn` selects another gateway after each failure.
-        let (mut doubt, mut turn) = (false, 0);
+        // `is_in_doubt`: an attempt had an unknown outcome. `gateway_offset` selects another gateway after each failure.
+        let (mut is_in_doubt, mut gateway_offset) = (false, 0);
         loop {
-            if stop.load(Ordering::Relaxed) && !doubt {
+            if stop.load(Ordering::Relaxed) && !is_in_doubt {
                 return Ok(false);
             }
             ensure!(
                 self.shared.env.now().saturating_sub(start) < RETRY_TIMEOUT,
-                "client {} could not count for {RETRY_TIMEOUT:?}",
+                "client {} could not increment within {RETRY_TIMEOUT:?}",
                 self.number
             );
-            let s3 = self.shared.client(self.number, turn);
+            let s3 = self.shared.client(self.number, gateway_offset);
             let Ok((etag, body)) = s3.fetch(&self.key).await else {
-                turn += 1;
+                gateway_offset += 1;
                 self.shared.pause(Duration::from_millis(300)).await;
                 continue;
             };
             let mut state = State::parse(&body)?;
             let is_done = state.of(self.number) >= sequence;
-            ensure!(!is_done || doubt, "client {}: an increment is there that it never tried", self.number);
+            ensure!(!is_done || is_in_doubt, "client {}: found an increment that it never attempted", self.number);
             if !is_done {
                 state.counter += 1;
                 state.by.insert(self.number, sequence);
             }
             state.write = self.shared.env.random_u64();
-            self.tries += 1;
-            match self.shared.note(s3.put_if(&self.key, state.bytes()?, If::Etag(&etag)).await) {
+            self.attempts += 1;
+            match self.shared.record(s3.put_if(&self.key, state.bytes()?, If::Etag(&etag)).await) {
                 Outcome::Written => {
                     self.resolved += u64::from(is_done);
                     return Ok(true);
                 }
                 Outcome::Refused => {}
-                outcome @ (Outcome::Again | Outcome::Unknown) => {
-                    doubt |= matches!(outcome, Outcome::Unknown);
-                    turn += 1;
+                outcome @ (Outcome::Retryable | Outcome::Unknown) => {
+                    is_in_doubt |= matches!(outcome, Outcome::Unknown);
+                    gateway_offset += 1;
                     self.shared.pause(Duration::from_millis(300)).await;
                 }
             }
@@ -157,7 +157,7 @@ pub(super) async fn run(shared: &Shared, prefix: &str, args: &RaceArgs) -> Resul
     let work = (0..args.counters).map(|number| {
         let (shared, key) = (shared.clone(), key.clone());
         async move {
-            let mut client = Client { shared, key, number, tries: 0, resolved: 0 };
+            let mut client = Client { shared, key, number, attempts: 0, resolved: 0 };
             for sequence in 1..=increments {
                 client.increment(sequence, &AtomicBool::new(false)).await?;
             }
@@ -172,7 +172,7 @@ pub(super) async fn run(shared: &Shared, prefix: &str, args: &RaceArgs) -> Resul
     let acknowledged = u64::from(args.counters) * increments;
     ensure!(
         state.counter == acknowledged,
-        "{acknowledged} increments were acknowledged, the counter says {}",
+        "{acknowledged} increments were acknowledged, but the counter is {}",
         state.counter
     );
     Ok(CounterResult { acknowledged, counter: state.counter, resolved })
@@ -186,7 +186,7 @@ struct Gaps {
 }
 
 impl Gaps {
-    fn note(&mut self, now: Duration) {
+    fn record(&mut self, now: Duration) {
         self.longest = self.longest.max(now.saturating_sub(self.last));
         self.last = self.last.max(now);
     }
@@ -202,34 +202,34 @@ pub(super) async fn hot(shared: &Shared, prefix: &str, args: &RaceArgs) -> Resul
     let work = (0..args.hot_clients).map(|number| {
         let (shared, key, gaps, stop) = (shared.clone(), key.clone(), gaps.clone(), stop.clone());
         async move {
-            let mut client = Client { shared, key, number, tries: 0, resolved: 0 };
+            let mut client = Client { shared, key, number, attempts: 0, resolved: 0 };
             let mut done = 0;
             while client.increment(done + 1, &stop).await? {
                 done += 1;
-                gaps.lock().note(client.shared.env.now());
+                gaps.lock().record(client.shared.env.now());
             }
-            Ok::<_, anyhow::Error>((done, client.tries))
+            Ok::<_, anyhow::Error>((done, client.attempts))
         }
     });
     let time = Duration::from_secs(args.hot_seconds);
     let timer = async {
         tokio::time::sleep(time).await;
         stop.store(true, Ordering::Relaxed);
-        gaps.lock().note(shared.env.now());
+        gaps.lock().record(shared.env.now());
         shared.env.now().saturating_sub(start)
     };
     let work = together(&shared.env, "hot client", work.collect::<Vec<_>>());
     let (clients, took) = tokio::join!(work, timer);
-    let mut hot = HotKeyResult { each: Vec::new(), tries: 0, took, longest_gap: gaps.lock().longest };
+    let mut hot = HotKeyResult { per_client: Vec::new(), attempts: 0, took, longest_gap: gaps.lock().longest };
     for client in clients {
-        let (done, tries) = client.context("a client panicked")??;
-        hot.each.push(done);
-        hot.tries += tries;
+        let (done, attempts) = client.context("a client panicked")??;
+        hot.per_client.push(done);
+        hot.attempts += attempts;
     }
     let state = State::parse(&shared.read(&key, 0).await?)?;
     ensure!(
         state.counter == hot.total(),
-        "{} increments of the hot key were acknowledged, it says {}",
+        "{} increments of the hot key were acknowledged, but the counter is {}",
         hot.total(),
         state.counter
     );
@@ -251,21 +251,21 @@ mod tests {
     }
 
     #[test]
-    fn a_hot_key_is_judged_by_its_longest_gap() {
+    fn a_long_gap_counts_as_livelock() {
         let mut gaps = Gaps { last: Duration::from_secs(5), longest: Duration::ZERO };
         for second in [6, 9, 10] {
-            gaps.note(Duration::from_secs(second));
+            gaps.record(Duration::from_secs(second));
         }
         assert_eq!(gaps.longest, Duration::from_secs(3));
-        let hot = |each: &[u64], longest_gap| HotKeyResult {
-            each: each.to_vec(),
-            tries: 12,
+        let hot = |per_client: &[u64], longest_gap| HotKeyResult {
+            per_client: per_client.to_vec(),
+            attempts: 12,
             took: Duration::from_secs(2),
             longest_gap,
         };
         let fine = hot(&[3, 1, 2], gaps.longest);
         assert_eq!((fine.spread(), fine.per_second(), fine.mean_attempts()), ((1, 2, 3), 3.0, 2.0));
-        assert!(fine.judge().is_ok());
-        assert!(hot(&[1], LIVELOCK).judge().is_err() && hot(&[0, 0], Duration::ZERO).judge().is_err());
+        assert!(fine.check_progress().is_ok());
+        assert!(hot(&[1], LIVELOCK).check_progress().is_err() && hot(&[0, 0], Duration::ZERO).check_progress().is_err());
     }
 }

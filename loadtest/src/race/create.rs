@@ -1,6 +1,6 @@
 //! Rounds in which many clients create one object.
 
-use super::shared::{Answer, RaceArgs, Shared};
+use super::shared::{CreateResult, RaceArgs, Shared};
 use crate::workload::together;
 use anyhow::{Context as _, Result, bail, ensure};
 use std::collections::BTreeMap;
@@ -28,7 +28,7 @@ fn name_of(client: u32) -> String {
 async fn winner(shared: &Shared, key: &str, first: u32) -> Result<u32> {
     let text = String::from_utf8_lossy(&shared.read(key, first).await?).into_owned();
     let client = text.strip_prefix("client ").and_then(|n| n.parse().ok());
-    client.with_context(|| format!("{key} holds {text:?}, which nobody wrote"))
+    client.with_context(|| format!("{key} holds {text:?}, which no client wrote"))
 }
 
 /// Runs one round. Returns the winner, and whether it received a success response.
@@ -36,42 +36,42 @@ async fn round(shared: &Shared, key: &str, clients: u32) -> Result<(u32, bool)> 
     let race: Vec<_> = (0..clients)
         .map(|client| shared.clone().create(key.to_owned(), client, name_of(client).into()))
         .collect();
-    let answers = together(&shared.env, "racer", race).await;
-    let answers: Vec<Answer> = answers
+    let responses = together(&shared.env, "racer", race).await;
+    let responses: Vec<CreateResult> = responses
         .into_iter()
-        .map(|answer| answer.context("a client panicked").and_then(|answer| answer))
+        .map(|response| response.context("a client panicked").and_then(|response| response))
         .collect::<Result<_>>()?;
     let winner = winner(shared, key, clients).await?;
-    let won: Vec<usize> = (0..answers.len()).filter(|n| answers[*n].won).collect();
+    let won: Vec<usize> = (0..responses.len()).filter(|n| responses[*n].won).collect();
     match won[..] {
         [] => {
-            let unknown = answers.get(winner as usize).is_some_and(|answer| answer.unknown);
-            ensure!(unknown, "{key}: client {winner} won, but was told for sure that it had not");
+            let unknown = responses.get(winner as usize).is_some_and(|response| response.unknown);
+            ensure!(unknown, "{key}: client {winner} won, but received a definite failure");
             Ok((winner, false))
         }
         [one] => {
-            ensure!(one == winner as usize, "{key}: client {one} was told that it won, {winner} is there");
+            ensure!(one == winner as usize, "{key}: client {one} received a success, but the object names {winner}");
             Ok((winner, true))
         }
-        _ => bail!("{key}: clients {won:?} were all told that they won"),
+        _ => bail!("{key}: clients {won:?} all received a success"),
     }
 }
 
-/// All rounds, some at a time.
+/// Runs all rounds, several concurrently.
 pub(super) async fn run(shared: &Shared, prefix: &str, args: &RaceArgs) -> Result<Created> {
     let next = Arc::new(AtomicU32::new(0));
     let (rounds, clients) = (args.rounds, args.clients);
     let lanes = (0..args.lanes.max(1)).map(|_| {
         let (shared, prefix, next) = (shared.clone(), prefix.to_owned(), next.clone());
         async move {
-            let mut mine = Vec::new();
+            let mut results = Vec::new();
             loop {
                 let number = next.fetch_add(1, Ordering::Relaxed);
                 if number >= rounds {
-                    return Ok::<_, anyhow::Error>(mine);
+                    return Ok::<_, anyhow::Error>(results);
                 }
                 let (winner, acked) = round(&shared, &key_of(&prefix, number), clients).await?;
-                mine.push((number, winner, acked));
+                results.push((number, winner, acked));
                 if number % 50 == 49 {
                     println!("round {} of {rounds}", number + 1);
                 }
@@ -93,7 +93,7 @@ pub(super) async fn verify(shared: &Shared, prefix: &str, created: &Created) -> 
     for (round, expected) in &created.winners {
         for gateway in 0..u32::try_from(shared.s3.endpoints())? {
             let found = winner(shared, &key_of(prefix, *round), gateway).await?;
-            ensure!(found == *expected, "round {round}: client {expected} won, now {found} is there");
+            ensure!(found == *expected, "round {round}: client {expected} won, but the object now names {found}");
         }
     }
     Ok(())

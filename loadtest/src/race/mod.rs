@@ -23,7 +23,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 /// Time limit of one request.
-const REQUEST: Duration = Duration::from_secs(15);
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(15);
 /// Runs the test. The last line of output is the verdict.
 pub async fn run(env: &Env, args: &RaceArgs) -> Result<()> {
     let seed = args.testbed.pick_seed(env);
@@ -45,37 +45,37 @@ pub async fn run(env: &Env, args: &RaceArgs) -> Result<()> {
 
 async fn all(bed: &mut Testbed, args: &RaceArgs, seed: u64) -> Result<()> {
     let (site, prefix) = bed.site("race");
-    let (answers, first) = Default::default();
-    let shared = Shared { env: site.env, s3: site.s3.with_timeout(REQUEST), answers, first };
-    let over = AtomicBool::new(args.no_faults);
+    let (responses, first_errors) = Default::default();
+    let shared = Shared { env: site.env, s3: site.s3.with_timeout(REQUEST_TIMEOUT), responses, first_errors };
+    let is_over = AtomicBool::new(args.no_faults);
     let mut faults = Schedule::new(bed, Preset::race(), seed).await?;
     let work = async {
         let created = create::run(&shared, &prefix, args).await;
         let counted = counter::run(&shared, &prefix, args).await;
-        over.store(true, Ordering::Relaxed);
+        is_over.store(true, Ordering::Relaxed);
         (created, counted)
     };
-    let ((created, counted), disturbed) = tokio::join!(work, faults.run(|| over.load(Ordering::Relaxed)));
+    let ((created, counted), fault_result) = tokio::join!(work, faults.run(|| is_over.load(Ordering::Relaxed)));
     let injected = faults.counts();
     let healed = heal(bed).await;
     println!("faults: {}", list(&injected));
-    println!("answers: {}", list(&*shared.answers.lock()));
-    if let Err(error) = &disturbed {
-        println!("the faults broke off: {error:#}");
+    println!("answers: {}", list(&*shared.responses.lock()));
+    if let Err(error) = &fault_result {
+        println!("fault injection failed: {error:#}");
     }
     let (created, counted) = (created?, counted?);
-    disturbed?;
+    fault_result?;
     healed?;
     bed.healthy().await?;
     create::verify(&shared, &prefix, &created).await?;
-    shared.answers.lock().clear();
+    shared.responses.lock().clear();
     let hot = counter::hot(&shared, &prefix, args).await?;
-    println!("answers on the hot key: {}", list(&*shared.answers.lock()));
-    for (kind, text) in &*shared.first.lock() {
+    println!("answers on the hot key: {}", list(&*shared.responses.lock()));
+    for (kind, text) in &*shared.first_errors.lock() {
         println!("first {kind}: {text}");
     }
     report(&created, &counted, &hot);
-    hot.judge()
+    hot.check_progress()
 }
 
 fn list<N: std::fmt::Display, C: std::fmt::Display>(counts: &BTreeMap<N, C>) -> String {
@@ -83,17 +83,17 @@ fn list<N: std::fmt::Display, C: std::fmt::Display>(counts: &BTreeMap<N, C>) -> 
 }
 
 fn report(created: &create::Created, counted: &counter::CounterResult, hot: &counter::HotKeyResult) {
-    let mut table = Table::new(["what", "figure"].map(str::to_owned));
-    let mut row = |what: &str, figure: String| table.row(vec![what.to_owned(), figure]);
+    let mut table = Table::new(["measurement", "result"].map(str::to_owned));
+    let mut row = |label: &str, value: String| table.row(vec![label.to_owned(), value]);
     row("rounds with exactly one winner", created.winners.len().to_string());
-    row("  whose winner was told", created.acked.to_string());
+    row("  whose winner was acknowledged", created.acked.to_string());
     row("  whose winner's answer was lost", (created.winners.len() - created.acked).to_string());
     row("increments acknowledged", counted.acknowledged.to_string());
-    row("  the counter says", counted.counter.to_string());
-    row("  found out after a lost answer", counted.resolved.to_string());
-    row("hot key: clients", hot.each.len().to_string());
+    row("  final counter value", counted.counter.to_string());
+    row("  resolved after a lost response", counted.resolved.to_string());
+    row("hot key: clients", hot.per_client.len().to_string());
     row("  increments/s", format!("{:.1}", hot.per_second()));
-    row("  tries for each", format!("{:.2}", hot.mean_attempts()));
+    row("  attempts per increment", format!("{:.2}", hot.mean_attempts()));
     let (min, median, max) = hot.spread();
     row("  increments of a client: min, median, max", format!("{min}, {median}, {max}"));
     row("  longest time without one", duration_text(hot.longest_gap));

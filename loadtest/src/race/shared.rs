@@ -51,13 +51,13 @@ pub(super) enum Outcome {
     /// The precondition failed, and nothing was written.
     Refused,
     /// Nothing was written; it may be tried again.
-    Again,
+    Retryable,
     /// It may have been written, or may still be.
     Unknown,
 }
 
 /// The final answer to a client that tried to create an object.
-pub(super) struct Answer {
+pub(super) struct CreateResult {
     pub(super) won: bool,
     /// An earlier attempt has an unknown outcome.
     pub(super) unknown: bool,
@@ -69,9 +69,9 @@ pub(super) struct Shared {
     pub(super) env: Env,
     pub(super) s3: S3,
     /// Answers by kind.
-    pub(super) answers: Arc<Mutex<BTreeMap<String, u64>>>,
+    pub(super) responses: Arc<Mutex<BTreeMap<String, u64>>>,
     /// The first error message of each kind of failure with an unknown outcome.
-    pub(super) first: Arc<Mutex<BTreeMap<String, String>>>,
+    pub(super) first_errors: Arc<Mutex<BTreeMap<String, String>>>,
 }
 
 impl Shared {
@@ -81,30 +81,30 @@ impl Shared {
     }
 
     /// Counts the response to a conditional write, and classifies it.
-    pub(super) fn note<T>(&self, result: Result<T, Error>) -> Outcome {
+    pub(super) fn record<T>(&self, result: Result<T, Error>) -> Outcome {
         let kind = result.as_ref().map_or_else(Error::kind, |_| "200".to_owned());
-        *self.answers.lock().entry(kind).or_default() += 1;
+        *self.responses.lock().entry(kind).or_default() += 1;
         let Err(error) = result else { return Outcome::Written };
         match (error.code(), error.effect()) {
             (Some("PreconditionFailed" | "NoSuchKey"), _) => Outcome::Refused,
-            (_, Effect::None) => Outcome::Again,
+            (_, Effect::None) => Outcome::Retryable,
             (_, Effect::Unknown) => {
-                self.first.lock().entry(error.kind()).or_insert_with(|| error.to_string());
+                self.first_errors.lock().entry(error.kind()).or_insert_with(|| error.to_string());
                 Outcome::Unknown
             }
         }
     }
 
     /// Creates an object unless it exists. Retries until the answer is definite.
-    pub(super) async fn create(self, key: String, client: u32, body: Bytes) -> Result<Answer> {
+    pub(super) async fn create(self, key: String, client: u32, body: Bytes) -> Result<CreateResult> {
         let deadline = self.env.now() + RETRY_TIMEOUT;
         let (mut attempt, mut unknown) = (0, false);
         loop {
             let put = self.client(client, attempt).put_if(&key, body.clone(), If::Absent).await;
-            match self.note(put) {
-                Outcome::Written => return Ok(Answer { won: true, unknown }),
-                Outcome::Refused => return Ok(Answer { won: false, unknown }),
-                Outcome::Again => {}
+            match self.record(put) {
+                Outcome::Written => return Ok(CreateResult { won: true, unknown }),
+                Outcome::Refused => return Ok(CreateResult { won: false, unknown }),
+                Outcome::Retryable => {}
                 Outcome::Unknown => unknown = true,
             }
             ensure!(

@@ -108,9 +108,9 @@ pub fn bars(groups: &[Group], top: f64, unit: &str, guides: &[(f64, String)]) ->
                 let (at, y1, y2) = (x(end), centre - 4.0, centre + 4.0);
                 let _ = write!(svg, "<line class=whisker x1={at:.1} x2={at:.1} y1={y1:.1} y2={y2:.1} />");
             }
-            let beyond = if bar.max > top { format!(" (max {} →)", short(bar.max)) } else { String::new() };
+            let overflow_label = if bar.max > top { format!(" (max {} →)", short(bar.max)) } else { String::new() };
             let (label_x, label_y, label) = (to + 6.0, centre + 4.0, short(bar.mean));
-            let _ = write!(svg, "<text class=value x={label_x:.1} y={label_y:.1}>{label}{beyond}</text>");
+            let _ = write!(svg, "<text class=value x={label_x:.1} y={label_y:.1}>{label}{overflow_label}</text>");
             y += line;
         }
         y += gap;
@@ -148,9 +148,9 @@ pub fn lines(frame: &Frame, lines: &[Line]) -> String {
     let end = points().map(|point| point.0).fold(0.0, f64::max).max(1e-9);
     let highest = points().map(|point| point.1).fold(0.0, f64::max);
     let top = frame.top.unwrap_or(highest * 1.05).max(1e-9);
-    let (wide, high) = (frame.width - left - right, frame.height - above - below);
-    let x = |value: f64| left + value / end * wide;
-    let y = |value: f64| above + high - (value / top).min(1.0) * high;
+    let (plot_width, plot_height) = (frame.width - left - right, frame.height - above - below);
+    let x = |value: f64| left + value / end * plot_width;
+    let y = |value: f64| above + plot_height - (value / top).min(1.0) * plot_height;
     let mut svg = open(frame.width, frame.height);
     let _ = write!(svg, "<text class=title x={left} y=14>{}</text>", escape(&frame.title));
     for tick in ticks(top, 4.0) {
@@ -158,7 +158,7 @@ pub fn lines(frame: &Frame, lines: &[Line]) -> String {
             svg,
             "<line class=grid x1={left} x2={0:.1} y1={1:.1} y2={1:.1} /><text class=tick x={2:.1} y={3:.1} \
              text-anchor=end>{4}</text>",
-            left + wide,
+            left + plot_width,
             y(tick),
             left - 5.0,
             y(tick) + 4.0,
@@ -170,7 +170,7 @@ pub fn lines(frame: &Frame, lines: &[Line]) -> String {
         let _ = write!(svg, "<text class=tick x={at:.1} y={baseline:.1} text-anchor=middle>{label}</text>");
     }
     let units = format!("{}, over {}", escape(&frame.y_unit), escape(&frame.x_unit));
-    let (units_x, units_y) = (left + wide, frame.height - 2.0);
+    let (units_x, units_y) = (left + plot_width, frame.height - 2.0);
     let _ = write!(svg, "<text class=tick x={units_x:.1} y={units_y:.1} text-anchor=end>{units}</text>");
     for (number, (at, name)) in frame.marks.iter().enumerate() {
         let _ = write!(
@@ -179,7 +179,7 @@ pub fn lines(frame: &Frame, lines: &[Line]) -> String {
              y={4:.1}>{5}</text>",
             x(*at),
             above,
-            above + high,
+            above + plot_height,
             x(*at) + 3.0,
             26.0 + 12.0 * (number % 2) as f64,
             escape(name)

@@ -1,4 +1,4 @@
-//! Latencies and rates of loads: what workloads find, in JSON form.
+//! The JSON format of a workload's latencies and rates.
 
 use hdrhistogram::Histogram;
 use serde::{Deserialize, Serialize};

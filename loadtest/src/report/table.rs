@@ -3,7 +3,7 @@
 use std::fmt;
 use std::time::Duration;
 
-/// Rows of equal length under heads; the first column is aligned to the left.
+/// Rows of equal length under a header row; the first column is aligned to the left.
 #[derive(Clone, Debug)]
 pub struct Table {
     rows: Vec<Vec<String>>,
@@ -11,8 +11,8 @@ pub struct Table {
 
 impl Table {
     /// An empty table.
-    pub fn new(heads: impl IntoIterator<Item = String>) -> Self {
-        Self { rows: vec![heads.into_iter().collect()] }
+    pub fn new(headers: impl IntoIterator<Item = String>) -> Self {
+        Self { rows: vec![headers.into_iter().collect()] }
     }
 
     /// Adds a row.
@@ -23,8 +23,8 @@ impl Table {
     /// Renders the table as Markdown.
     pub fn markdown(&self) -> String {
         let mut lines: Vec<_> = self.rows.iter().map(|row| format!("| {} |", row.join(" | "))).collect();
-        let numbers = self.rows.first().map_or(0, |heads| heads.len().saturating_sub(1));
-        lines.insert(lines.len().min(1), format!("| --- |{}", " ---: |".repeat(numbers)));
+        let numeric_columns = self.rows.first().map_or(0, |headers| headers.len().saturating_sub(1));
+        lines.insert(lines.len().min(1), format!("| --- |{}", " ---: |".repeat(numeric_columns)));
         lines.join("\n") + "\n"
     }
 }

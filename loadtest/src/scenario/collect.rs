@@ -21,7 +21,7 @@ fn usage(bed: &Testbed) -> Result<(u64, u64)> {
         written += disk_usage(&metadata);
         sum.1 += data_dirs(&node.config)?.iter().map(|dir| disk_usage(dir)).sum::<u64>();
     }
-    println!("  written of the metadata: {} KiB of {} KiB", written >> 10, sum.0 >> 10);
+    println!("  metadata written: {} KiB of {} KiB", written >> 10, sum.0 >> 10);
     Ok(sum)
 }
 
@@ -67,7 +67,7 @@ pub(super) async fn run(cx: &mut Context<'_>, bed: &Testbed) -> Result<()> {
         }
         if waited > cx.args.limit() {
             bail!(
-                "after {waited:?} {} KiB of metadata and {} KiB of blocks are left; empty were {} and {}",
+                "after {waited:?} {} KiB of metadata and {} KiB of blocks are left; the empty cluster had {} and {}",
                 now.0 >> 10,
                 now.1 >> 10,
                 empty.0 >> 10,

@@ -114,7 +114,7 @@ pub(super) struct Context<'a> {
 }
 
 /// Short delays of background work, safe as long as no message is late: nothing here holds messages back.
-const QUICK: &str = "[workers]
+const SHORT_DELAYS: &str = "[workers]
 anti_entropy_interval = \"20s\"
 drop_delay = \"1s\"
 takeover_delay = \"10s\"
@@ -128,7 +128,7 @@ down_after = \"10s\"
 impl Context<'_> {
     /// Starts the cluster of a scenario. Each has three gateways and metered links.
     pub(super) async fn cluster(&self, name: Name) -> Result<Testbed> {
-        let base = Shape { gateways: 3, links: true, storage_toml: QUICK.into(), ..Shape::default() };
+        let base = Shape { gateways: 3, links: true, storage_toml: SHORT_DELAYS.into(), ..Shape::default() };
         let zoned = |nodes, spares| Shape { storage: Some(nodes), spares, zones: Some(3), ..base.clone() };
         let shape = match name {
             Name::Layout => zoned(3, 3),
@@ -141,7 +141,7 @@ impl Context<'_> {
             Name::LostMetadata => Shape { storage: Some(3), ..base },
             Name::Collect => {
                 // No message is delayed here, so uncommitted writes can be collected early.
-                let storage_toml = QUICK.replace("uncommitted_age = \"1m\"", "uncommitted_age = \"10s\"");
+                let storage_toml = SHORT_DELAYS.replace("uncommitted_age = \"1m\"", "uncommitted_age = \"10s\"");
                 Shape { storage_toml, ..base }
             }
             Name::Offline | Name::PowerCut | Name::All => base,

@@ -15,50 +15,50 @@ use anyhow::{Context as _, Result, ensure};
 use std::time::Duration;
 
 /// How long clients work before and after the event.
-const WORK: Duration = Duration::from_secs(4);
+const LOAD_DURATION: Duration = Duration::from_secs(4);
 
 /// Objects that do not change, and the keys of the background load.
 struct Data {
     site: Site,
-    resting: Keys,
-    busy: Keys,
+    static_keys: Keys,
+    active_keys: Keys,
     bytes: u64,
 }
 
 async fn data(cx: &mut Context<'_>, bed: &Testbed) -> Result<Data> {
     let (site, prefix) = bed.site("disaster");
-    let (resting, bytes, _) = fill_mib(&site, &format!("{prefix}resting/"), cx.args.mib(256)).await?;
+    let (static_keys, bytes, _) = fill_mib(&site, &format!("{prefix}resting/"), cx.args.mib(256)).await?;
     cx.figures.mib("data", bytes);
-    Ok(Data { site, resting, busy: Keys::new(&format!("{prefix}busy/"), 200), bytes })
+    Ok(Data { site, static_keys, active_keys: Keys::new(&format!("{prefix}busy/"), 200), bytes })
 }
 
 /// Starts the clients, and lets them run for a while.
 async fn load(cx: &Context<'_>, data: &Data) -> Load {
     let mix = Mix { max_size: 256 << 10, multipart: 0, ..Mix::default() };
-    let load = Load::start(&data.site, &data.busy, mix, cx.args.clients, cx.seed);
-    tokio::time::sleep(WORK).await;
+    let load = Load::start(&data.site, &data.active_keys, mix, cx.args.clients, cx.seed);
+    tokio::time::sleep(LOAD_DURATION).await;
     load
 }
 
 /// Ends a scenario: waits for full recovery, checks the history, and reads everything.
-async fn whole(cx: &mut Context<'_>, bed: &Testbed, data: &Data, load: Load) -> Result<()> {
-    tokio::time::sleep(WORK).await;
+async fn verify_recovery(cx: &mut Context<'_>, bed: &Testbed, data: &Data, load: Load) -> Result<()> {
+    tokio::time::sleep(LOAD_DURATION).await;
     load.stop().await?;
     let took = bed.converged(false, cx.args.limit()).await?;
     cx.figures.seconds("whole again", took);
     judge(&data.site, false)?;
-    no_failures(&data.site).context("clients noticed")?;
-    verify(bed, &data.site, &data.busy, false).await?;
-    verify(bed, &data.site, &data.resting, false).await?;
+    no_failures(&data.site).context("client requests failed")?;
+    verify(bed, &data.site, &data.active_keys, false).await?;
+    verify(bed, &data.site, &data.static_keys, false).await?;
     Ok(())
 }
 
-/// A node is lost for good: `hayloft node replace OLD NEW`.
+/// A node is lost permanently: `hayloft node replace OLD NEW`.
 pub(super) async fn dead_node(cx: &mut Context<'_>, bed: &mut Testbed) -> Result<()> {
     destroy_and_replace(cx, bed, &[Daemon::storage(1)]).await
 }
 
-/// Both nodes of a zone are lost for good.
+/// Both nodes of a zone are lost permanently.
 pub(super) async fn lost_zone(cx: &mut Context<'_>, bed: &mut Testbed) -> Result<()> {
     let zone = &bed.processes.member(Daemon::storage(0))?.zone;
     let lost =
@@ -76,9 +76,9 @@ async fn destroy_and_replace(cx: &mut Context<'_>, bed: &mut Testbed, lost: &[Da
     let data = data(cx, bed).await?;
     let clients = load(cx, &data).await;
     Fault::Destroy(lost.to_vec()).inject(bed).await?;
-    tokio::time::sleep(WORK).await;
+    tokio::time::sleep(LOAD_DURATION).await;
     replace(cx, bed, &pairs, data.bytes).await?;
-    whole(cx, bed, &data, clients).await
+    verify_recovery(cx, bed, &data, clients).await
 }
 
 /// Replaces dead nodes in one layout change, and waits until it is complete.
@@ -106,7 +106,7 @@ pub(super) async fn power_cut(cx: &mut Context<'_>, bed: &mut Testbed) -> Result
     let took = heal_until_serving(bed).await?;
     cx.figures.seconds("serving again after", took);
     let clients = load(cx, &data).await;
-    whole(cx, bed, &data, clients).await
+    verify_recovery(cx, bed, &data, clients).await
 }
 
 /// A node loses its metadata and keeps its key and blocks: it is just started, and restores its mirror. Then one loses its key as well: it is a
@@ -114,34 +114,34 @@ pub(super) async fn power_cut(cx: &mut Context<'_>, bed: &mut Testbed) -> Result
 pub(super) async fn lost_metadata(cx: &mut Context<'_>, bed: &mut Testbed) -> Result<()> {
     let data = data(cx, bed).await?;
     let links = bed.links()?;
-    for (victim, key_too) in [(Daemon::storage(1), false), (Daemon::storage(2), true)] {
+    for (victim, loses_key) in [(Daemon::storage(1), false), (Daemon::storage(2), true)] {
         let clients = load(cx, &data).await;
         let old = bed.node_id(victim)?;
         let name = bed.name(victim)?;
         Fault::Kill(victim).inject(bed).await?;
         let config = bed.processes.member(victim)?.config.clone();
         let metadata = metadata_dir(&config)?;
-        delete_dir(&if key_too { metadata } else { metadata.join("db") })?;
+        delete_dir(&if loses_key { metadata } else { metadata.join("db") })?;
         let blocks: u64 = data_dirs(&config)?.iter().map(|dir| block_usage(dir)).sum();
         cx.figures.mib(format!("{name}: blocks kept on its disks"), blocks);
-        tokio::time::sleep(WORK).await;
+        tokio::time::sleep(LOAD_DURATION).await;
         let sent = links.bytes_of_node(&name);
         let new = bed.processes.identify(&bed.env, victim)?;
-        ensure!((new == old) != key_too, "{name} is {new} now and was {old}");
-        if key_too {
+        ensure!((new == old) != loses_key, "{name} is {new} now and was {old}");
+        if loses_key {
             for dir in data_dirs(&config)? {
                 bed.processes.run_storage(victim, &["accept-disk", &dir.to_string_lossy()])?;
             }
         }
         heal(bed).await?;
         bed.everyone_up(RETRY_TIMEOUT).await?;
-        if key_too {
+        if loses_key {
             replace(cx, bed, &[(old, new)], data.bytes).await?;
         }
-        whole(cx, bed, &data, clients).await.with_context(|| name.clone())?;
+        verify_recovery(cx, bed, &data, clients).await.with_context(|| name.clone())?;
         cx.figures.mib(format!("{name}: exchanged with other nodes"), links.bytes_of_node(&name) - sent);
     }
-    let proof = verify_from_node(bed, Daemon::storage(1), &data.site, &data.resting, false).await;
-    proof.context("from the node that lost its metadata alone")?;
+    let verified = verify_from_node(bed, Daemon::storage(1), &data.site, &data.static_keys, false).await;
+    verified.context("from the node that lost its metadata alone")?;
     Ok(())
 }

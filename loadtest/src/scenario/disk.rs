@@ -13,36 +13,36 @@ use std::time::Duration;
 const VICTIM: Daemon = Daemon::storage(0);
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
 /// The bytes written to measure the disk's speed.
-const PROBE: u64 = 256 << 20;
+const PROBE_BYTES: u64 = 256 << 20;
 
-/// Deletes a data directory. With `taken_out`, the node is restarted without it; otherwise it keeps running.
-pub(super) async fn run(cx: &mut Context<'_>, bed: &mut Testbed, taken_out: bool) -> Result<()> {
+/// Deletes a data directory. With `remove_from_config`, the node is restarted without it; otherwise it keeps running.
+pub(super) async fn run(cx: &mut Context<'_>, bed: &mut Testbed, remove_from_config: bool) -> Result<()> {
     let (site, prefix) = bed.site("disk");
     let mib = cx.args.mib(2048);
     let dirs = data_dirs(&bed.processes.member(VICTIM)?.config)?;
-    let needed = (mib << 20) * 4 + PROBE;
+    let needed = (mib << 20) * 4 + PROBE_BYTES;
     ensure!(machine_disk_free(&dirs[0])? > needed, "needs {} MiB of free disk", needed >> 20);
     cx.figures.add("sequential write of the disk", disk_speed(&dirs[0], &cx.env.clone())?, "MB/s");
     let (keys, bytes, took) = fill_mib(&site, &prefix, mib).await.context("filling")?;
     cx.figures.mib("data", bytes);
     cx.figures.add("written at", bytes as f64 / 1e6 / took.as_secs_f64(), "MB/s");
-    bed.converged(false, cx.args.limit()).await.context("before the disk went")?;
+    bed.converged(false, cx.args.limit()).await.context("before the disk loss")?;
 
     let usage = |dirs: &[PathBuf]| dirs.iter().map(|dir| block_usage(dir)).sum::<u64>();
-    let (before, gone) = (usage(&dirs), block_usage(&dirs[1]));
-    ensure!(gone > bytes / 10, "the second disk holds only {gone} bytes: nothing to lose");
+    let (before, lost_bytes) = (usage(&dirs), block_usage(&dirs[1]));
+    ensure!(lost_bytes > bytes / 10, "the second disk holds only {lost_bytes} bytes: nothing to lose");
     let links = bed.links()?;
     let reader = Load::readers(&site, &keys, cx.args.clients, cx.seed);
     tokio::time::sleep(Duration::from_secs(2)).await;
     let name = bed.name(VICTIM)?;
     let sent = links.bytes_of_node(&name);
-    println!("  deleting {} ({} MiB)", dirs[1].display(), gone >> 20);
+    println!("  deleting {} ({} MiB)", dirs[1].display(), lost_bytes >> 20);
     let start = bed.env.now();
-    if taken_out {
+    if remove_from_config {
         Fault::Kill(VICTIM).inject(bed).await?;
     }
     Fault::LoseDisk(VICTIM).inject(bed).await?;
-    if taken_out {
+    if remove_from_config {
         keep_only_dir(&bed.processes.member(VICTIM)?.config.clone(), &dirs[0])?;
         heal(bed).await?;
     }
@@ -54,20 +54,20 @@ pub(super) async fn run(cx: &mut Context<'_>, bed: &mut Testbed, taken_out: bool
         Ok(waited)
     })
     .await?;
-    let whole = bed.converged(false, cx.args.limit()).await?;
+    let convergence_time = bed.converged(false, cx.args.limit()).await?;
     let moved = links.bytes_of_node(&name) - sent;
     let reads = reader.stop().await?;
     no_failures(&site).context("while the disk was gone")?;
-    cx.figures.mib("lost with the disk", gone);
+    cx.figures.mib("lost with the disk", lost_bytes);
     cx.figures.seconds("full redundancy after", refilled);
-    cx.figures.add("restored at", gone as f64 / 1e6 / refilled.as_secs_f64(), "MB/s");
+    cx.figures.add("restored at", lost_bytes as f64 / 1e6 / refilled.as_secs_f64(), "MB/s");
     cx.figures.mib("fetched from other nodes", moved);
-    cx.figures.seconds("found whole by verify after another", whole);
+    cx.figures.seconds("found whole by verify after another", convergence_time);
     cx.figures.add("reads meanwhile, none failed", reads as f64, "");
     verify(bed, &site, &keys, false).await.context("after the repair")?;
-    let proof =
+    let verified =
         verify_from_node(bed, VICTIM, &site, &keys, false).await.context("from the repaired node alone")?;
-    println!("  {} reads right from the repaired node alone", proof.reads);
+    println!("  {} reads verified from the repaired node alone", verified.reads);
     no_failures(&site)
 }
 
@@ -88,13 +88,13 @@ fn disk_speed(dir: &Path, env: &hayloft_common::env::Env) -> Result<f64> {
     let piece = vec![0x5a; 4 << 20];
     let start = env.now();
     let mut file = std::fs::OpenOptions::new().create(true).write(true).truncate(true).open(&path)?;
-    for _ in 0..PROBE / piece.len() as u64 {
+    for _ in 0..PROBE_BYTES / piece.len() as u64 {
         file.write_all(&piece)?;
     }
     file.sync_all()?;
     let took = env.now().saturating_sub(start);
     std::fs::remove_file(&path)?;
-    Ok(PROBE as f64 / 1e6 / took.as_secs_f64())
+    Ok(PROBE_BYTES as f64 / 1e6 / took.as_secs_f64())
 }
 
 #[cfg(test)]

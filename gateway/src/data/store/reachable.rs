@@ -35,12 +35,12 @@ use std::time::Duration;
 pub(crate) struct ReachableStore {
     cluster: Arc<Cluster>,
     /// Blocks never change and need no quorum, so they are read through the regular store.
-    ordinary: Arc<ClusterStore>,
+    quorum_store: Arc<ClusterStore>,
 }
 
 impl ReachableStore {
-    pub(crate) fn new(cluster: Arc<Cluster>, ordinary: Arc<ClusterStore>) -> Self {
-        Self { cluster, ordinary }
+    pub(crate) fn new(cluster: Arc<Cluster>, quorum_store: Arc<ClusterStore>) -> Self {
+        Self { cluster, quorum_store }
     }
 }
 
@@ -85,7 +85,7 @@ impl EarlyRow for RowRead {
     }
 }
 
-fn block_failed(error: StoreError) -> StoreError {
+fn map_block_error(error: StoreError) -> StoreError {
     match error {
         StoreError::Unavailable(detail) => StoreError::NoReachableCopy(detail),
         error => error,
@@ -95,39 +95,39 @@ fn block_failed(error: StoreError) -> StoreError {
 #[async_trait]
 impl Store for ReachableStore {
     fn partition_of(&self, place: &Hash) -> u16 {
-        self.ordinary.partition_of(place)
+        self.quorum_store.partition_of(place)
     }
 
     fn layout(&self) -> Option<Arc<ActiveLayout>> {
-        self.ordinary.layout()
+        self.quorum_store.layout()
     }
 
     fn is_encrypted(&self) -> bool {
-        self.ordinary.is_encrypted()
+        self.quorum_store.is_encrypted()
     }
 
     fn trust(&self) -> Option<&Trust> {
-        self.ordinary.trust()
+        self.quorum_store.trust()
     }
 
     fn has_keys(&self) -> bool {
-        self.ordinary.has_keys()
+        self.quorum_store.has_keys()
     }
 
     fn accepts_plaintext(&self) -> bool {
-        self.ordinary.accepts_plaintext()
+        self.quorum_store.accepts_plaintext()
     }
 
     fn round_trip(&self, block: &Hash, direction: Direction) -> Option<Duration> {
-        self.ordinary.round_trip(block, direction)
+        self.quorum_store.round_trip(block, direction)
     }
 
     fn flow(&self) -> Arc<Flow> {
-        self.ordinary.flow()
+        self.quorum_store.flow()
     }
 
     fn has_coding(&self) -> bool {
-        self.ordinary.has_coding()
+        self.quorum_store.has_coding()
     }
 
     async fn read_row(&self, request: ReadRow) -> Result<Replies<StoredRow>, StoreError> {
@@ -147,15 +147,15 @@ impl Store for ReachableStore {
     }
 
     async fn get_block(&self, block: Hash, max: usize) -> Result<Bytes, StoreError> {
-        self.ordinary.get_block(block, max).await.map_err(block_failed)
+        self.quorum_store.get_block(block, max).await.map_err(map_block_error)
     }
 
     async fn get_decrypted(&self, block: Hash, key: BlockKey, len: usize) -> Result<Bytes, StoreError> {
-        self.ordinary.get_decrypted(block, key, len).await.map_err(block_failed)
+        self.quorum_store.get_decrypted(block, key, len).await.map_err(map_block_error)
     }
 
     async fn get_slice(&self, block: BlockEntry, range: Range<usize>) -> Result<Bytes, StoreError> {
-        self.ordinary.get_slice(block, range).await.map_err(block_failed)
+        self.quorum_store.get_slice(block, range).await.map_err(map_block_error)
     }
 
     async fn read_counters(&self, _: Vec<u8>) -> Result<Vec<IndexCounters>, StoreError> {

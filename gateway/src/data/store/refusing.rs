@@ -30,7 +30,7 @@ fn not_written() -> ConditionalError {
     ConditionalError { error: no_quorum(), maybe_written: false }
 }
 
-fn no_k2v() -> K2vError {
+fn k2v_unavailable() -> K2vError {
     K2vError::Unavailable(QuorumError::NoQuorum { wanted: 1, answered: 0, errors: Vec::new() })
 }
 
@@ -113,23 +113,23 @@ impl Watch for Refusing {
 #[async_trait]
 impl K2vStore for Refusing {
     async fn insert(&self, _: BucketId, _: Vec<Insert>) -> Result<(), K2vError> {
-        Err(no_k2v())
+        Err(k2v_unavailable())
     }
 
     async fn read(&self, _: BucketId, _: &str, _: &[String], _: bool) -> Result<Vec<Option<Item>>, K2vError> {
-        Err(no_k2v())
+        Err(k2v_unavailable())
     }
 
     async fn range(&self, _: BucketId, _: &RangeQuery, _: bool) -> Result<RangePage, K2vError> {
-        Err(no_k2v())
+        Err(k2v_unavailable())
     }
 
     async fn index(&self, _: BucketId, _: &IndexQuery) -> Result<IndexPage, K2vError> {
-        Err(no_k2v())
+        Err(k2v_unavailable())
     }
 
     async fn totals(&self, _: BucketId) -> Result<K2vCounts, K2vError> {
-        Err(no_k2v())
+        Err(k2v_unavailable())
     }
 
     async fn poll_item(
@@ -141,7 +141,7 @@ impl K2vStore for Refusing {
         _: Duration,
         _: bool,
     ) -> Result<Option<Item>, K2vError> {
-        Err(no_k2v())
+        Err(k2v_unavailable())
     }
 
     async fn poll_range(
@@ -153,6 +153,6 @@ impl K2vStore for Refusing {
         _: Duration,
         _: bool,
     ) -> Result<Option<RangeChanges>, K2vError> {
-        Err(no_k2v())
+        Err(k2v_unavailable())
     }
 }

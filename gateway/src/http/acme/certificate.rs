@@ -33,7 +33,7 @@ pub(super) struct Certificate {
     pub(super) record: Record,
     pub(super) key: Arc<CertifiedKey>,
     /// In seconds since the epoch.
-    pub(super) ends: u64,
+    pub(super) expires_at: u64,
 }
 
 #[derive(Debug, thiserror::Error)]
@@ -63,8 +63,8 @@ impl TryFrom<Record> for Certificate {
         if let Some(name) = record.subject.names.iter().find(|name| !is_covered(name)) {
             return Err(InvalidCertificate::Name(name.clone()));
         }
-        let ends = expiry_of(leaf).ok_or(InvalidCertificate::Expiry)?;
-        Ok(Self { record, key, ends })
+        let expires_at = expiry_of(leaf).ok_or(InvalidCertificate::Expiry)?;
+        Ok(Self { record, key, expires_at })
     }
 }
 
@@ -73,12 +73,12 @@ mod tests {
     use super::*;
 
     fn record() -> Record {
-        let made = rcgen::generate_simple_self_signed(["a.example".to_owned()]).unwrap();
+        let generated = rcgen::generate_simple_self_signed(["a.example".to_owned()]).unwrap();
         Record {
             subject: Subject { directory: String::new(), names: ["a.example".to_owned()].into() },
             obtained: 0,
-            chain_pem: made.cert.pem(),
-            key_pem: made.signing_key.serialize_pem(),
+            chain_pem: generated.cert.pem(),
+            key_pem: generated.signing_key.serialize_pem(),
         }
     }
 
@@ -91,8 +91,8 @@ mod tests {
             Some(InvalidCertificate::Pair(_))
         ));
         assert!(error(Record { chain_pem: "<html>".into(), ..record() }).is_some());
-        let mut wider = record();
-        wider.subject.names.insert("b.example".into());
-        assert!(matches!(error(wider), Some(InvalidCertificate::Name(name)) if name == "b.example"));
+        let mut with_extra_name = record();
+        with_extra_name.subject.names.insert("b.example".into());
+        assert!(matches!(error(with_extra_name), Some(InvalidCertificate::Name(name)) if name == "b.example"));
     }
 }

@@ -23,7 +23,7 @@ use hayloft_common::env::Env;
 use order::{Attempt, Setup};
 use renewal_info::RenewalInfo;
 use resolver::Resolver;
-use schedule::{Retries, RetryPace};
+use schedule::{Retries, RetryPolicy};
 use state::StateDir;
 use std::sync::Arc;
 use std::time::Duration;
@@ -49,14 +49,14 @@ pub struct Acme {
 /// A failed attempt, and what decides when the next one is due.
 struct Failure {
     error: AcmeError,
-    pace: RetryPace,
+    policy: RetryPolicy,
     /// The CA's `Retry-After` delay.
     retry_after: Option<Duration>,
 }
 
 impl From<AcmeError> for Failure {
     fn from(error: AcmeError) -> Self {
-        Self { error, pace: RetryPace::Fast, retry_after: None }
+        Self { error, policy: RetryPolicy::Fast, retry_after: None }
     }
 }
 
@@ -110,8 +110,8 @@ impl Acme {
                     Duration::from_secs(self.renew_at.saturating_sub(self.setup.now_secs()).max(1))
                         .min(CLOCK_CHECK_INTERVAL)
                 }
-                Err(Failure { error, pace, retry_after }) => {
-                    let wait = retries.next_wait(pace, retry_after, self.setup.env.random_u64());
+                Err(Failure { error, policy, retry_after }) => {
+                    let wait = retries.next_wait(policy, retry_after, self.setup.env.random_u64());
                     tracing::warn!(%error, retry_in = human_duration(wait), "ACME failed");
                     let next = date::http((self.setup.now_secs() + wait.as_secs()) * 1000);
                     let failure =
@@ -134,7 +134,7 @@ impl Acme {
         if self.setup.now_secs() >= self.renew_at.min(suggested.unwrap_or(u64::MAX)) {
             let certificate = self.order().await?;
             self.install(&certificate, self.setup.now_secs() + renewal_info::INTERVAL.as_secs());
-            let (expires, renewal) = (date::http(certificate.ends * 1000), date::http(self.renew_at * 1000));
+            let (expires, renewal) = (date::http(certificate.expires_at * 1000), date::http(self.renew_at * 1000));
             tracing::info!(expires, renewal, "obtained a certificate by ACME");
             self.unsaved = Some(certificate);
         }
@@ -155,9 +155,9 @@ impl Acme {
         let result = attempt.run().await;
         self.setup.resolver.clear_challenges();
         result.map_err(|error| {
-            let is_free = matches!(error, AcmeError::Unavailable(_)) && !attempt.has_ordered();
-            let pace = if is_free { RetryPace::Fast } else { RetryPace::Slow };
-            Failure { error, pace, retry_after: self.setup.transport.take_retry_after() }
+            let failed_before_order = matches!(error, AcmeError::Unavailable(_)) && !attempt.has_ordered();
+            let policy = if failed_before_order { RetryPolicy::Fast } else { RetryPolicy::Slow };
+            Failure { error, policy, retry_after: self.setup.transport.take_retry_after() }
         })
     }
 
@@ -165,10 +165,10 @@ impl Acme {
     fn install(&mut self, certificate: &Certificate, check_at: u64) {
         self.renewal_info = RenewalInfo::new(certificate, check_at, self.setup.env.random_u64());
         self.setup.resolver.set_certificate(certificate.key.clone());
-        self.tls.set_expires_secs(certificate.ends);
+        self.tls.set_expires_secs(certificate.expires_at);
         let record = &certificate.record;
         self.renew_at = if record.subject == self.setup.subject {
-            schedule::renew_at(record.obtained, certificate.ends)
+            schedule::renew_at(record.obtained, certificate.expires_at)
         } else {
             0
         };

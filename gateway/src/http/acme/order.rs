@@ -82,21 +82,21 @@ impl<'a> Attempt<'a> {
         let record = Record { subject, obtained, chain_pem, key_pem: self.certificate_key.serialize_pem() };
         let certificate = Certificate::try_from(record)
             .map_err(|error| AcmeError::Protocol(printable(&error.to_string())))?;
-        if certificate.ends <= obtained {
+        if certificate.expires_at <= obtained {
             return Err(AcmeError::AlreadyExpired);
         }
         Ok(certificate)
     }
 
     async fn poll(&mut self) -> Result<String, AcmeError> {
-        let (mut polls, mut repeats) = (0, 0);
+        let (mut polls, mut retries) = (0, 0);
         loop {
             match self.step().await {
                 Ok(Some(chain)) => return Ok(chain),
                 Ok(None) => polls += 1,
-                Err(AcmeError::BadNonce) if repeats < MAX_RETRIES => repeats += 1,
-                Err(AcmeError::Unavailable(_)) if self.has_ordered() && repeats < MAX_RETRIES => {
-                    (polls, repeats) = (polls + 1, repeats + 1);
+                Err(AcmeError::BadNonce) if retries < MAX_RETRIES => retries += 1,
+                Err(AcmeError::Unavailable(_)) if self.has_ordered() && retries < MAX_RETRIES => {
+                    (polls, retries) = (polls + 1, retries + 1);
                 }
                 Err(error) => return Err(error),
             }
@@ -124,7 +124,7 @@ impl<'a> Attempt<'a> {
             }
             OrderStatus::Processing => {}
             OrderStatus::Valid => return Ok(order.certificate().await?),
-            OrderStatus::Invalid => return Err(why_invalid(order).await?),
+            OrderStatus::Invalid => return Err(failure_reason(order).await?),
         }
         Ok(None)
     }
@@ -186,7 +186,7 @@ async fn answer_challenges(
 }
 
 /// Finds the reason of a failed order, which is usually in one of its challenges.
-async fn why_invalid(order: &mut Order) -> Result<AcmeError, AcmeError> {
+async fn failure_reason(order: &mut Order) -> Result<AcmeError, AcmeError> {
     let mut authorizations = order.authorizations();
     while let Some(authorization) = authorizations.next().await {
         let mut authorization = authorization?;

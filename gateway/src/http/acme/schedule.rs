@@ -22,7 +22,7 @@ pub(super) fn renew_at(obtained: u64, expires: u64) -> u64 {
 
 /// How soon a failure is retried.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum RetryPace {
+pub(super) enum RetryPolicy {
     /// The failure was local, or the CA was unavailable before it took an order.
     Fast,
     /// The attempt may have counted towards a rate limit.
@@ -40,13 +40,13 @@ impl Retries {
     /// Counts a failure and returns the wait before the next attempt.
     pub(super) fn next_wait(
         &mut self,
-        pace: RetryPace,
+        policy: RetryPolicy,
         retry_after: Option<Duration>,
         random: u64,
     ) -> Duration {
-        let (back_off, failures) = match pace {
-            RetryPace::Fast => (FAST, &mut self.fast),
-            RetryPace::Slow => (SLOW, &mut self.slow),
+        let (back_off, failures) = match policy {
+            RetryPolicy::Fast => (FAST, &mut self.fast),
+            RetryPolicy::Slow => (SLOW, &mut self.slow),
         };
         *failures = failures.saturating_add(1);
         back_off.spread(*failures, random).max(retry_after.unwrap_or_default().min(MAX_RETRY_AFTER))
@@ -75,8 +75,8 @@ mod tests {
         // A jitter value of 255 gives the shortest waits. Outages between orders do not reset the failure count.
         let (mut retries, mut elapsed) = (Retries::default(), Duration::ZERO);
         for _ in 0..5 {
-            elapsed += retries.next_wait(RetryPace::Slow, None, 255);
-            retries.next_wait(RetryPace::Fast, None, 255);
+            elapsed += retries.next_wait(RetryPolicy::Slow, None, 255);
+            retries.next_wait(RetryPolicy::Fast, None, 255);
         }
         assert!(elapsed > Duration::from_hours(1));
     }
@@ -84,14 +84,14 @@ mod tests {
     #[test]
     fn a_long_outage_does_not_delay_the_retry_of_an_order() {
         let mut retries = Retries::default();
-        let longest = (0..1000).map(|_| retries.next_wait(RetryPace::Fast, None, 0)).max();
+        let longest = (0..1000).map(|_| retries.next_wait(RetryPolicy::Fast, None, 0)).max();
         assert_eq!(longest, Some(FAST.longest));
-        assert_eq!(retries.next_wait(RetryPace::Slow, None, 0), SLOW.first);
+        assert_eq!(retries.next_wait(RetryPolicy::Slow, None, 0), SLOW.first);
     }
 
     #[test]
     fn retry_after_only_lengthens_the_wait_and_has_a_limit() {
-        let wait = |requested| Retries::default().next_wait(RetryPace::Slow, Some(requested), 0);
+        let wait = |requested| Retries::default().next_wait(RetryPolicy::Slow, Some(requested), 0);
         assert_eq!(wait(Duration::ZERO), SLOW.first);
         assert_eq!(wait(Duration::from_hours(30)), Duration::from_hours(30));
         assert_eq!(wait(Duration::MAX), MAX_RETRY_AFTER);

@@ -40,7 +40,7 @@ pub(super) struct Transport {
 
 impl Transport {
     pub(super) async fn open(env: &Env, config: &S3ApiConfig) -> Result<Self, AcmeError> {
-        if config.acme_directory.parse().ok().as_ref().and_then(locate).is_none() {
+        if config.acme_directory.parse().ok().as_ref().and_then(split_url).is_none() {
             let reason = format!("{:?} is not a valid HTTPS URL", config.acme_directory);
             return Err(AcmeError::Config { key: "acme_directory", reason });
         }
@@ -101,7 +101,7 @@ impl Transport {
         let (mut head, body) = request.into_parts();
         let url = printable(&head.uri.to_string());
         let (remote, path) =
-            locate(&head.uri).ok_or_else(|| AcmeError::Protocol(format!("{url} is not an HTTPS URL")))?;
+            split_url(&head.uri).ok_or_else(|| AcmeError::Protocol(format!("{url} is not an HTTPS URL")))?;
         head.uri = path;
         let response = self.client.send(&remote, Request::from_parts(head, body)).await;
         let response = response.map_err(|error| AcmeError::Unavailable(printable(&error.to_string())))?;
@@ -129,7 +129,7 @@ impl HttpClient for Transport {
 }
 
 /// Splits an HTTPS URL into server and path.
-fn locate(url: &Uri) -> Option<(Remote, Uri)> {
+fn split_url(url: &Uri) -> Option<(Remote, Uri)> {
     let authority = url.authority().filter(|_| url.scheme() == Some(&Scheme::HTTPS))?;
     Some((Remote::parse(&format!("https://{authority}"))?, url.path_and_query()?.clone().into()))
 }
@@ -163,12 +163,12 @@ mod tests {
 
     #[test]
     fn only_https_urls_are_followed() {
-        let located =
-            |url: &str| locate(&url.parse().unwrap()).map(|(remote, path)| format!("{} {path}", remote.host));
-        assert_eq!(located("https://ca.example:14000/dir/?a=b").unwrap(), "ca.example:14000 /dir/?a=b");
-        assert_eq!(located("https://ca.example").unwrap(), "ca.example /");
+        let split =
+            |url: &str| split_url(&url.parse().unwrap()).map(|(remote, path)| format!("{} {path}", remote.host));
+        assert_eq!(split("https://ca.example:14000/dir/?a=b").unwrap(), "ca.example:14000 /dir/?a=b");
+        assert_eq!(split("https://ca.example").unwrap(), "ca.example /");
         for url in ["http://ca.example/dir", "/dir", "https://user@ca.example/dir"] {
-            assert_eq!(located(url), None, "{url}");
+            assert_eq!(split(url), None, "{url}");
         }
     }
 

@@ -101,7 +101,7 @@ impl Worker<Gateway> for Manager {
 
     /// While settings cannot be read, the known subscriptions continue.
     async fn step(&self, gateway: &Arc<Gateway>, report: &Report) -> Result<Next, DomainError> {
-        let found = find(gateway, &self.options, &self.delivery.throttles).await;
+        let found = find_subscriptions(gateway, &self.options, &self.delivery.throttles).await;
         if let Some(wanted) = unless_unavailable(report, found)? {
             reconcile(&self.delivery, &mut self.running.lock(), wanted);
         }
@@ -150,7 +150,7 @@ fn supervise(delivery: &Delivery, subscription: Subscription, replaced: Option<R
 }
 
 /// The subscriptions whose targets allow them.
-async fn find(
+async fn find_subscriptions(
     gateway: &Arc<Gateway>,
     options: &Arc<Options>,
     throttles: &Throttles,

@@ -2,7 +2,7 @@
 
 use super::queue::{CONCURRENCY, Failure, Id, Position, Queue};
 use super::subscription::{Stop, Subscription};
-use super::throttle::{Throttle, Turn};
+use super::throttle::{Throttle, SendPermit};
 use super::webhook::{WebhookClient, WebhookError};
 use super::{digest, rejected, waiting_alerts};
 use crate::api::s3::event_record::{self, Message, Source};
@@ -193,13 +193,13 @@ impl<'a> Notifier<'a> {
         let subscription = self.subscription;
         // A chat shows messages in the order of their arrival.
         let concurrency = if client.is_chat() { 1 } else { CONCURRENCY };
-        // `turns` holds at most one future. It persists across iterations to keep this worker's place in the rate limiter's queue.
-        let (mut requests, mut turns) = (FuturesUnordered::new(), FuturesUnordered::new());
+        // `permits` holds at most one future. It persists across iterations to keep this worker's place in the rate limiter's queue.
+        let (mut requests, mut permits) = (FuturesUnordered::new(), FuturesUnordered::new());
         loop {
-            let due = self.queue.next_due().filter(|_| requests.len() < concurrency && turns.is_empty());
+            let due = self.queue.next_due().filter(|_| requests.len() < concurrency && permits.is_empty());
             let mut wait = due.map(|due| due.saturating_sub(subscription.env.now()));
             if wait.take_if(|wait| wait.is_zero()).is_some() {
-                turns.push(turn(subscription, throttle));
+                permits.push(acquire_permit(subscription, throttle));
             }
             tokio::select! { biased;
                 Some(stored) = cursors.recv(), if self.queue.cursor().is_some() => {
@@ -214,11 +214,11 @@ impl<'a> Notifier<'a> {
                 }
                 Some(batch) = batches.recv(), if self.queue.has_capacity() => self.add(batch),
                 Some((attempt, result)) = requests.next() => self.finish(attempt, result).await?,
-                Some(turn) = turns.next() => {
-                    if let Some(attempt) = self.take(client, &turn) {
+                Some(permit) = permits.next() => {
+                    if let Some(attempt) = self.take(client, &permit) {
                         requests.push(async move {
                             let result = post(subscription, client, &attempt).await;
-                            drop(turn);
+                            drop(permit);
                             (attempt, result)
                         });
                     }
@@ -228,12 +228,12 @@ impl<'a> Notifier<'a> {
         }
     }
 
-    fn take(&mut self, client: &WebhookClient, turn: &Turn) -> Option<Attempt<'a>> {
+    fn take(&mut self, client: &WebhookClient, permit: &SendPermit) -> Option<Attempt<'a>> {
         let env = &self.subscription.env;
         let id = self.queue.take(env.now())?;
         let item = self.queue.get(id)?.clone();
         let is_old = matches!(&item, Item::Event(event, ..) if env.wall_millis().saturating_sub(event.time_ms) > BACKLOG_AGE_MS);
-        let is_behind = is_old || turn.is_limited() || self.queue.is_failing();
+        let is_behind = is_old || permit.is_limited() || self.queue.is_failing();
         let backlog = (client.is_chat() && is_behind && !self.was_rejected).then(|| self.queue.backlog(id));
         let digest = backlog.filter(|ids| ids.len() > 1).map(|ids| {
             let items = ids.iter().filter_map(|id| self.queue.get(*id));
@@ -336,13 +336,13 @@ impl<'a> Notifier<'a> {
     }
 }
 
-async fn turn(subscription: &Subscription, throttle: &Throttle) -> Turn {
-    let turn = throttle.turn().await;
-    if turn.is_limited() {
+async fn acquire_permit(subscription: &Subscription, throttle: &Throttle) -> SendPermit {
+    let permit = throttle.acquire().await;
+    if permit.is_limited() {
         Box::pin(waiting_alerts::yield_to_alerts(&subscription.gateway, &subscription.destination)).await;
         throttle.until_resumed().await;
     }
-    turn
+    permit
 }
 
 async fn post(

@@ -143,7 +143,7 @@ pub async fn skip(
     gateway: &Gateway,
     bucket: &BucketRow,
     target: &str,
-    what: Skip,
+    scope: Skip,
 ) -> Result<Skipped, DomainError> {
     let subscriber = Subscriber { kind: SubscriberKind::Notification, target: target.to_owned() };
     let settings = gateway.control.read_settings(bucket.id).await?;
@@ -157,7 +157,7 @@ pub async fn skip(
     let name = subscriber.name();
     let failure = oldest_failure(gateway, bucket, &name).await?;
     let event = event_at(gateway, failure).await;
-    if what == Skip::All {
+    if scope == Skip::All {
         let count = subscriber_state(gateway, bucket, subscriber, &Targets::default(), 0).await?.backlog;
         gateway.control.start_at_end(bucket.id, &[name]).await?;
         return Ok(Skipped { count, event });

@@ -18,7 +18,7 @@ const MAX_PAUSE: Duration = Duration::from_hours(1);
 /// Unthrottled requests needed after a pause before concurrency resumes. One is not enough: an active limiter still admits some.
 const SERIAL_REQUESTS: u32 = 16;
 /// How long an alert's reservation lasts unless renewed. It expires because the alert may have become obsolete.
-const ALERT_PRIORITY: Duration = Duration::from_secs(15);
+const ALERT_RESERVATION_TTL: Duration = Duration::from_secs(15);
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The rate-limited webhooks of one gateway, by URL. Clones share them.
@@ -32,7 +32,7 @@ struct Limit {
     paused_until: Duration,
     /// The step of [`PAUSE`].
     level: u32,
-    passed: u32,
+    unthrottled_requests: u32,
     alert_until: Duration,
     /// Serializes requests. Waiters are served in order, so a busy bucket does not starve the others.
     serial: Arc<tokio::sync::Mutex<()>>,
@@ -48,9 +48,9 @@ pub struct Throttle {
 }
 
 /// Permission for one request, held until its response.
-pub(super) struct Turn(Option<OwnedMutexGuard<()>>);
+pub(super) struct SendPermit(Option<OwnedMutexGuard<()>>);
 
-impl Turn {
+impl SendPermit {
     pub(super) fn is_limited(&self) -> bool {
         self.0.is_some()
     }
@@ -65,12 +65,12 @@ impl Throttles {
 
 impl Throttle {
     /// Waits until an event may be sent.
-    pub(super) async fn turn(&self) -> Turn {
+    pub(super) async fn acquire(&self) -> SendPermit {
         let serial = self.all.0.lock().get(&self.url).map(|limit| limit.serial.clone());
-        let Some(serial) = serial else { return Turn(None) };
+        let Some(serial) = serial else { return SendPermit(None) };
         let guard = serial.lock_owned().await;
         self.until_resumed().await;
-        Turn(Some(guard))
+        SendPermit(Some(guard))
     }
 
     pub(super) async fn until_resumed(&self) {
@@ -91,8 +91,8 @@ impl Throttle {
     pub fn reserve_for_alert(&self) -> bool {
         let now = self.env.now();
         self.all.0.lock().get_mut(&self.url).is_none_or(|limit| {
-            if limit.paused_until < now + ALERT_PRIORITY {
-                limit.alert_until = now + ALERT_PRIORITY;
+            if limit.paused_until < now + ALERT_RESERVATION_TTL {
+                limit.alert_until = now + ALERT_RESERVATION_TTL;
             }
             limit.paused_until <= now
         })
@@ -123,16 +123,16 @@ impl Throttle {
         let pause =
             requested.map_or(PAUSE.wait(limit.level), |requested| requested.clamp(MIN_PAUSE, MAX_PAUSE));
         limit.paused_until = limit.paused_until.max(now + pause);
-        limit.passed = 0;
+        limit.unthrottled_requests = 0;
     }
 
     /// Records a response that asks for no pause.
-    pub(super) fn passed(&self) {
+    pub(super) fn record_unthrottled(&self) {
         let (now, mut all) = (self.env.now(), self.all.0.lock());
         let Some(limit) = all.get_mut(&self.url).filter(|limit| limit.paused_until <= now) else { return };
         limit.level = limit.level.saturating_sub(1);
-        limit.passed += 1;
-        if limit.passed >= SERIAL_REQUESTS {
+        limit.unthrottled_requests += 1;
+        if limit.unthrottled_requests >= SERIAL_REQUESTS {
             all.remove(&self.url);
         }
     }
@@ -155,7 +155,7 @@ mod tests {
     }
 
     fn may_send(throttle: &Throttle) -> bool {
-        throttle.turn().now_or_never().is_some()
+        throttle.acquire().now_or_never().is_some()
     }
 
     #[tokio::test]
@@ -163,20 +163,20 @@ mod tests {
         let [first, second, other] = throttles(["http://a/1", "http://a/1", "http://a/2"]);
         first.pause(Some(Duration::MAX));
         for _ in 0..SERIAL_REQUESTS {
-            second.passed();
+            second.record_unthrottled();
         }
         assert!(!may_send(&second) && may_send(&other) && second.wait() <= MAX_PAUSE);
         end_pauses(&first);
         for _ in 0..SERIAL_REQUESTS {
-            let _turn = first.turn().await;
+            let _permit = first.acquire().await;
             assert!(!may_send(&second));
-            first.passed();
+            first.record_unthrottled();
         }
-        assert!(!second.turn().await.is_limited());
+        assert!(!second.acquire().await.is_limited());
     }
 
     #[tokio::test]
-    async fn an_alert_goes_before_the_limited_events_of_its_server() {
+    async fn alerts_have_priority_over_throttled_events_to_the_same_server() {
         let all = throttles(["http://a/alerts", "http://a/events", "http://b/events"]);
         for throttle in &all {
             throttle.pause(Some(Duration::from_secs(10)));

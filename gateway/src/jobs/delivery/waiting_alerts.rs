@@ -11,7 +11,7 @@ use serde::{Deserialize, Serialize};
 use std::time::Duration;
 use tokio::time::{sleep, timeout};
 
-const VALID_MS: u64 = 6000;
+const ANNOUNCEMENT_TTL_MS: u64 = 6000;
 const TIMEOUT: Duration = Duration::from_secs(2);
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
@@ -36,7 +36,7 @@ pub async fn announce(gateway: &Gateway, targets: Vec<String>) {
 /// Returns when no alert waits for the server of `destination`.
 pub(super) async fn yield_to_alerts(gateway: &Gateway, destination: &Destination) {
     while let Ok(Ok(waiting)) = timeout(TIMEOUT, lease(gateway).status::<Waiting>()).await
-        && waiting.announced_ms.abs_diff(gateway.env().wall_millis()) < VALID_MS
+        && waiting.announced_ms.abs_diff(gateway.env().wall_millis()) < ANNOUNCEMENT_TTL_MS
     {
         let known = gateway.control.last_known_targets();
         let is_same_server = |name: &String| {

@@ -193,8 +193,8 @@ impl WebhookClient {
         let response = response.map_err(|_| WebhookError::Timeout)??;
         let status = response.status();
         match requested_pause(status, response.headers(), self.env.wall_millis() / 1000) {
-            None if status != StatusCode::TOO_MANY_REQUESTS => self.throttle.passed(),
-            asked => self.throttle.pause(asked),
+            None if status != StatusCode::TOO_MANY_REQUESTS => self.throttle.record_unthrottled(),
+            requested => self.throttle.pause(requested),
         }
         let (mut chunks, mut body) = (response.into_body(), Vec::new());
         let drain = async {

@@ -1,11 +1,11 @@
 //! Converts the existing versions of a bucket to the coded class (`hayloft bucket set-class BUCKET coded --existing`).
 //!
-//! The worker processes the buckets round-robin, in turns of a few seconds. Each turn starts from the record in the
+//! The worker processes the buckets round-robin, in time slices of a few seconds. Each starts from the record in the
 //! bucket's settings and stores it again, which renews the lease, publishes the progress, and lets any gateway resume.
 //! Transitions are idempotent, so two workers on one bucket
 //! only waste effort.
 
-use super::pace::{RequestCount, Throttle};
+use super::throttle::{RequestCount, Throttle};
 use super::transition::{can_transition, transition_all};
 use crate::data::control::known::Settings;
 use crate::data::{
@@ -65,9 +65,9 @@ impl Worker<Gateway> for Converter {
         gateway.control.job_setting_changed()
     }
 
-    /// Gives a turn to each unfinished conversion that no other worker holds.
+    /// Gives a time slice to each unfinished conversion that no other worker holds.
     async fn step(&self, gateway: &Arc<Gateway>, report: &Report) -> Result<Next, JobError> {
-        let visit = |row: SettingsRow| self.take_turn(gateway, row.into());
+        let visit = |row: SettingsRow| self.run_slice(gateway, row.into());
         let is_pending = gateway.control.has_coding()
             && buckets::for_each(gateway, report, DefaultClass::NUMBER, visit).await? == Work::Pending;
         Ok(if is_pending { Next::Again } else { Next::After(POLL_INTERVAL) })
@@ -80,7 +80,7 @@ impl Converter {
     }
 
     /// Continues the bucket's conversion, unless it is done or another worker holds its lease.
-    async fn take_turn(&self, gateway: &Gateway, settings: Settings) -> Result<Work, DomainError> {
+    async fn run_slice(&self, gateway: &Gateway, settings: Settings) -> Result<Work, DomainError> {
         let Some(record) = settings.class_conversion()?.filter(|record| !record.is_done) else {
             return Ok(Work::Done);
         };
@@ -98,33 +98,33 @@ impl Converter {
             // Other gateways may write standard objects until they have seen the new default.
             tokio::time::sleep(CONTROL_PROPAGATION).await;
         }
-        let mut turn = Turn {
+        let mut slice = TimeSlice {
             gateway,
             bucket: &bucket,
             throttle: Throttle::new(gateway.env(), &self.request_count),
             deadline: gateway.env().now() + ClassConversion::RENEW_INTERVAL,
             progress: &mut lease.record,
         };
-        let worked = turn.run().await;
+        let result = slice.run().await;
         lease.renew(gateway).await?;
         if let ClassConversion { is_done: true, converted, failed, .. } = lease.record {
             tracing::info!(bucket = %bucket.id(), converted, failed, "existing objects converted to the coded class");
         }
-        worked.map(|()| Work::Pending)
+        result.map(|()| Work::Pending)
     }
 }
 
 /// A few seconds of work on one bucket.
-struct Turn<'a> {
+struct TimeSlice<'a> {
     gateway: &'a Gateway,
     bucket: &'a Bucket,
     throttle: Throttle,
-    /// The end of the turn, on the `Env::now` clock.
+    /// The end of the time slice, on the `Env::now` clock.
     deadline: Duration,
     progress: &'a mut ClassConversion,
 }
 
-impl Turn<'_> {
+impl TimeSlice<'_> {
     async fn run(&mut self) -> Result<(), DomainError> {
         while !self.progress.is_done && self.gateway.env().now() < self.deadline {
             self.convert_page().await?;
@@ -132,7 +132,7 @@ impl Turn<'_> {
         Ok(())
     }
 
-    /// Converts the next page of versions, or as much of it as the turn allows.
+    /// Converts the next page of versions, or as much of it as the time slice allows.
     async fn convert_page(&mut self) -> Result<(), DomainError> {
         let start = match &self.progress.after {
             Some((key, name)) => VersionStart::After(key.clone(), name.parse()?),

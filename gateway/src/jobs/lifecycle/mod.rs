@@ -7,14 +7,14 @@
 //!
 //! A version that replication has not sent does not expire. The round is then repeated, at growing intervals.
 
-mod ages;
+mod classify;
 mod conversion;
-mod pace;
+mod throttle;
 mod transition;
 
 pub use conversion::Converter;
-pub use pace::RequestCount;
-pub(crate) use pace::Throttle;
+pub use throttle::RequestCount;
+pub(crate) use throttle::Throttle;
 
 use crate::data::control::confirmations::Item;
 use crate::data::{
@@ -24,7 +24,7 @@ use crate::data::{
 use crate::jobs::buckets::{self, JobError, Work};
 use crate::jobs::delivery::replicate::ExpiryGuard;
 use crate::jobs::lease::{Lease, LeaseRecord};
-use ages::{Position, VersionClassifier};
+use classify::{Position, VersionClassifier};
 use futures::stream::{self, StreamExt as _, TryStreamExt as _};
 use hayloft_common::env::{BackOff, Env};
 use hayloft_common::hash::Hash;
@@ -156,8 +156,8 @@ impl LifecycleRules {
             tracing::info!(bucket = %settings.bucket, ?totals, "lifecycle rules applied");
         }
         // The regular poll interval is short enough to cover the longer pauses.
-        let is_soon = repeat_pause(repeats.unwrap_or(0)) < POLL_INTERVAL;
-        Ok(if deferred > Some(0) && is_soon { Work::Pending } else { Work::Done })
+        let repeats_before_next_poll = repeat_pause(repeats.unwrap_or(0)) < POLL_INTERVAL;
+        Ok(if deferred > Some(0) && repeats_before_next_poll { Work::Pending } else { Work::Done })
     }
 }
 
@@ -195,13 +195,13 @@ struct Round<'a> {
     rules: Lifecycle,
     replication: Option<ExpiryGuard>,
     lease: Lease<RoundRecord>,
-    pace: Throttle,
+    throttle: Throttle,
     totals: Totals,
 }
 
 async fn run(
     gateway: &Arc<Gateway>,
-    pace: Throttle,
+    throttle: Throttle,
     settings: &SettingsRow,
     record: RoundRecord,
 ) -> Result<Totals, DomainError> {
@@ -216,7 +216,7 @@ async fn run(
     let lease = Lease::new(bucket.id(), LIFECYCLE_LEASE, record);
     let replication = ExpiryGuard::new(gateway, &bucket).await?;
     let mut round =
-        Round { gateway, env, bucket, rules, replication, lease, pace, totals: Totals::default() };
+        Round { gateway, env, bucket, rules, replication, lease, throttle, totals: Totals::default() };
     let result = round.run().await;
     if result.is_err()
         && let Err(error) = round.lease.release(gateway).await
@@ -241,7 +241,7 @@ impl Round<'_> {
     }
 
     async fn pause(&mut self) -> Result<(), DomainError> {
-        self.pace.pause().await;
+        self.throttle.pause().await;
         if self.lease.needs_renewal(self.env.wall_millis()) {
             self.lease.renew(self.gateway).await?;
         }
@@ -249,22 +249,22 @@ impl Round<'_> {
     }
 
     async fn versions(&mut self) -> Result<(), DomainError> {
-        let (mut ages, mut start) = (VersionClassifier::default(), VersionStart::Beginning);
+        let (mut classifier, mut start) = (VersionClassifier::default(), VersionStart::Beginning);
         loop {
             let list = ListVersions { start, max: MAX_LIST_PAGE, ..ListVersions::default() };
             let page = self.gateway.objects.list_versions(&self.bucket, list).await?;
-            let (mut seen, mut last) = (Vec::new(), None);
+            let (mut candidates, mut last) = (Vec::new(), None);
             for listed in page.entries {
                 if let Listed::Entry(entry) = listed {
                     last = Some((entry.key.clone(), entry.name));
-                    seen.extend(ages.observe(entry));
+                    candidates.extend(classifier.observe(entry));
                 }
             }
             let next = last.filter(|_| page.next.is_some());
             if next.is_none() {
-                seen.extend(ages.end());
+                candidates.extend(classifier.end());
             }
-            self.apply_due(seen).await?;
+            self.apply_due(candidates).await?;
             match next {
                 Some((key, name)) => start = VersionStart::After(key, name),
                 None => return Ok(()),
@@ -273,9 +273,9 @@ impl Round<'_> {
         }
     }
 
-    async fn apply_due(&mut self, seen: Vec<Candidate>) -> Result<(), DomainError> {
+    async fn apply_due(&mut self, candidates: Vec<Candidate>) -> Result<(), DomainError> {
         let now_ms = self.env.expiry_millis();
-        let mut due = seen;
+        let mut due = candidates;
         due.retain(|(entry, position)| self.due(entry, *position, None, now_ms) != Due::default());
         while !due.is_empty() {
             let batch = due.drain(..due.len().min(BATCH_SIZE)).collect();
@@ -290,26 +290,26 @@ impl Round<'_> {
         if self.gateway.control.awaits_review(Item::Lifecycle(self.bucket.id())).await? {
             return Err(DomainError::BucketState { reason: PAUSED });
         }
-        let (round, concurrency) = (&*self, self.pace.concurrency());
-        let confirmed = batch.into_iter().map(|seen| round.confirm(seen, now_ms));
+        let (round, concurrency) = (&*self, self.throttle.concurrency());
+        let confirmed = batch.into_iter().map(|candidate| round.confirm(candidate, now_ms));
         let batch: Vec<(Candidate, Due)> =
             stream::iter(confirmed).buffered(concurrency).try_collect().await?;
         let deferred = batch.iter().filter(|(_, due)| due.is_deferred).count() as u64;
-        let (mut latest, mut old, mut to_transition) = (Vec::new(), Vec::new(), Vec::new());
+        let (mut latest, mut noncurrent, mut to_transition) = (Vec::new(), Vec::new(), Vec::new());
         for ((entry, position), due) in batch {
             match due {
                 Due { expiration: true, .. } if position == Position::Latest => latest.push(entry),
-                Due { expiration: true, .. } => old.push(((entry, position), due)),
+                Due { expiration: true, .. } => noncurrent.push(((entry, position), due)),
                 Due { transition: true, .. } => to_transition.push(entry),
                 Due { .. } => {}
             }
         }
         let objects = self.gateway.objects.expire(&self.bucket, latest, concurrency).await?;
-        let removals: Vec<_> = old.iter().map(|(seen, _)| round.remove_old(seen.clone())).collect();
+        let removals: Vec<_> = noncurrent.iter().map(|(candidate, _)| round.remove_version(candidate.clone())).collect();
         let removed: Vec<bool> = stream::iter(removals).buffered(concurrency).try_collect().await?;
         self.totals.objects += objects;
         self.totals.deferred += deferred;
-        for (((entry, _), due), is_removed) in old.into_iter().zip(removed) {
+        for (((entry, _), due), is_removed) in noncurrent.into_iter().zip(removed) {
             self.totals.versions += u64::from(is_removed);
             to_transition.extend((due.transition && !is_removed).then_some(entry));
         }
@@ -320,13 +320,13 @@ impl Round<'_> {
     }
 
     /// Returns false if the version is locked.
-    async fn remove_old(&self, (entry, position): Candidate) -> Result<bool, DomainError> {
-        let only = if position == Position::LoneMarker {
+    async fn remove_version(&self, (entry, position): Candidate) -> Result<bool, DomainError> {
+        let kind = if position == Position::ExpiredDeleteMarker {
             VersionKind::DeleteMarker
         } else {
             VersionKind::Noncurrent
         };
-        match self.gateway.overlay.expire_version(&self.bucket, &entry.key, entry.name, only).await {
+        match self.gateway.overlay.expire_version(&self.bucket, &entry.key, entry.name, kind).await {
             Err(DomainError::Locked { .. }) => Ok(false),
             done => done.map(|()| true),
         }
@@ -356,18 +356,18 @@ impl Round<'_> {
     }
 
     fn due(&self, entry: &VersionEntry, position: Position, tags: Option<&[Tag]>, now_ms: u64) -> Due {
-        let aged = |since_ms| LifecycleItem { key: &entry.key, size: entry.version.size, tags, since_ms };
-        let (rules, written) = (&self.rules, aged(entry.version.modified_ms));
+        let item_since = |since_ms| LifecycleItem { key: &entry.key, size: entry.version.size, tags, since_ms };
+        let (rules, written) = (&self.rules, item_since(entry.version.modified_ms));
         let (expiration, transition) = match position {
             Position::Latest => (rules.expires(&written, now_ms), rules.transitions(&written, now_ms)),
-            Position::Old { since_ms, newer } => {
-                let old = aged(since_ms);
+            Position::Noncurrent { since_ms, newer } => {
+                let noncurrent = item_since(since_ms);
                 (
-                    rules.expires_noncurrent(&old, newer, now_ms),
-                    rules.transitions_noncurrent(&old, newer, now_ms),
+                    rules.expires_noncurrent(&noncurrent, newer, now_ms),
+                    rules.transitions_noncurrent(&noncurrent, newer, now_ms),
                 )
             }
-            Position::LoneMarker => (rules.expires_marker(&written, now_ms), false),
+            Position::ExpiredDeleteMarker => (rules.expires_marker(&written, now_ms), false),
         };
         Due {
             expiration,
@@ -386,8 +386,8 @@ impl Round<'_> {
             for listed in page.entries {
                 let Listed::Entry(UploadEntry { key, upload, created_ms, .. }) = listed else { continue };
                 last = Some((key.clone(), upload));
-                let aged = LifecycleItem { key: &key, size: 0, tags: None, since_ms: created_ms };
-                if self.rules.aborts(&aged, now_ms) {
+                let item_since = LifecycleItem { key: &key, size: 0, tags: None, since_ms: created_ms };
+                if self.rules.aborts(&item_since, now_ms) {
                     let upload = UploadRef { bucket: self.bucket.clone(), key, upload };
                     match self.gateway.objects.abort_upload(&upload).await {
                         Ok(()) => self.totals.uploads += 1,

@@ -56,8 +56,8 @@ impl Job<'_> {
         change(&mut self.progress.lock());
     }
 
-    pub(super) fn log_event(&self, what: String) {
-        self.gateway.events.seen(EventKind::News, what);
+    pub(super) fn log_event(&self, message: String) {
+        self.gateway.events.seen(EventKind::News, message);
     }
 
     pub(super) fn stage(&self) -> Stage {

@@ -54,7 +54,7 @@ impl LeaseRecord for Record {
 
 /// Why a gateway stops waiting for the lease holder.
 #[derive(PartialEq, Eq)]
-enum Turn {
+enum FollowOutcome {
     Work,
     /// Another gateway has finished the conversion.
     Finished,
@@ -70,7 +70,7 @@ struct Holder<'a> {
 pub(super) async fn run(job: &Job<'_>) {
     let number = if job.goal.stage == Stage::Rows { RESEAL_LEASE } else { CONVERSION_LEASE };
     let (holder, mut worker) = (Holder { job, id: job.env.random_u64(), number }, StageRunner::new(job));
-    while holder.follow().await == Turn::Work {
+    while holder.follow().await == FollowOutcome::Work {
         let next = tokio::select! { biased;
             () = holder.hold() => continue,
             next = worker.step() => next,
@@ -92,7 +92,7 @@ pub(super) async fn run(job: &Job<'_>) {
 
 impl Holder<'_> {
     /// The lease of another gateway for the same goal, live or expired.
-    async fn other(&self) -> DomainResult<Option<Lease<Record>>> {
+    async fn peer_lease(&self) -> DomainResult<Option<Lease<Record>>> {
         let settings = self.job.gateway.control.read_settings(BUCKET).await?;
         let is_other_holder =
             |record: &Record| record.generation == self.job.goal.generation && record.holder != self.id;
@@ -100,7 +100,7 @@ impl Holder<'_> {
     }
 
     /// Copies the progress of the gateway that holds the lease, for as long as one does.
-    async fn follow(&self) -> Turn {
+    async fn follow(&self) -> FollowOutcome {
         let (job, env) = (self.job, self.job.env);
         let (mut last, mut changed_at, mut is_requested) = (None, env.now(), false);
         loop {
@@ -110,7 +110,7 @@ impl Holder<'_> {
                 tokio::time::sleep(POLL_INTERVAL).await;
                 continue;
             }
-            let lease = match self.other().await {
+            let lease = match self.peer_lease().await {
                 Ok(Some(lease)) => lease,
                 Err(error) if error.is_retryable() => {
                     job.update(|progress| progress.last_error = Some(error.to_string()));
@@ -118,7 +118,7 @@ impl Holder<'_> {
                     continue;
                 }
                 // A forged record must not stop the work.
-                Ok(None) | Err(_) => return Turn::Work,
+                Ok(None) | Err(_) => return FollowOutcome::Work,
             };
             let record = &lease.record;
             if job.goal.stage == Stage::Blocks && record.progress.stage == Stage::Idle {
@@ -126,7 +126,7 @@ impl Holder<'_> {
                     let skipped = if last.is_some() { &record.progress.skipped } else { &progress.skipped };
                     *progress = Progress { skipped: skipped.clone(), ..Progress::default() };
                 });
-                return Turn::Finished;
+                return FollowOutcome::Finished;
             }
             if last.as_ref() != Some(record) {
                 (last, changed_at, is_requested) = (Some(record.clone()), env.now(), false);
@@ -134,9 +134,9 @@ impl Holder<'_> {
             job.update(|progress| progress.clone_from(&record.progress));
             // By the wall clock alone, the lease of a gateway whose clock was years ahead would never expire.
             let pause = Duration::from_millis(record.pause_ms);
-            let is_silent = env.now().saturating_sub(changed_at) > pause.saturating_add(Record::TTL);
-            if is_requested || is_silent || record.has_expired(env.wall_millis()) {
-                return Turn::Work;
+            let is_stale = env.now().saturating_sub(changed_at) > pause.saturating_add(Record::TTL);
+            if is_requested || is_stale || record.has_expired(env.wall_millis()) {
+                return FollowOutcome::Work;
             }
             let left = Duration::from_millis(record.renewed_ms().saturating_sub(env.wall_millis()));
             is_requested = self.sleep(left.min(pause).max(POLL_INTERVAL)).await;
@@ -148,7 +148,7 @@ impl Holder<'_> {
         loop {
             self.publish(Duration::ZERO).await;
             tokio::time::sleep(Record::RENEW_INTERVAL).await;
-            if matches!(self.other().await, Ok(Some(lease)) if !lease.record.has_expired(self.job.env.wall_millis()))
+            if matches!(self.peer_lease().await, Ok(Some(lease)) if !lease.record.has_expired(self.job.env.wall_millis()))
             {
                 return;
             }
@@ -170,7 +170,7 @@ impl Holder<'_> {
     async fn sleep(&self, pause: Duration) -> bool {
         let fixed = if self.job.stage() == Stage::Blocks { pause.min(MIN_PAUSE) } else { pause };
         tokio::time::sleep(fixed).await;
-        let rest = pause.saturating_sub(fixed);
-        !rest.is_zero() && tokio::time::timeout(rest, self.job.check_requested.notified()).await.is_ok()
+        let interruptible = pause.saturating_sub(fixed);
+        !interruptible.is_zero() && tokio::time::timeout(interruptible, self.job.check_requested.notified()).await.is_ok()
     }
 }

@@ -98,7 +98,7 @@ impl Resealer {
         }
         for (node, result) in self.membership.sync_roster_everywhere().await {
             if let Err(error) = result {
-                tracing::debug!(node = %node.short(), %error, "cannot deliver the retirement; gossip will");
+                tracing::debug!(node = %node.short(), %error, "cannot deliver the retirement; gossip will propagate it");
             }
         }
         Ok(())

@@ -31,14 +31,14 @@ pub struct Amount {
 }
 
 impl Amount {
-    pub(super) fn add(&mut self, more: Self) {
-        self.count = self.count.saturating_add(more.count);
-        self.bytes = self.bytes.saturating_add(more.bytes);
+    pub(super) fn add(&mut self, other: Self) {
+        self.count = self.count.saturating_add(other.count);
+        self.bytes = self.bytes.saturating_add(other.bytes);
     }
 
-    pub(super) fn subtract(&mut self, less: Self) {
-        self.count = self.count.saturating_sub(less.count);
-        self.bytes = self.bytes.saturating_sub(less.bytes);
+    pub(super) fn subtract(&mut self, other: Self) {
+        self.count = self.count.saturating_sub(other.count);
+        self.bytes = self.bytes.saturating_sub(other.bytes);
     }
 }
 

@@ -57,7 +57,7 @@ struct Round<'a> {
     job: &'a Job<'a>,
     epoch: u64,
     throttle: Throttle,
-    found: Findings,
+    findings: Findings,
     /// The failed versions and the parts that were counted already.
     counted: BTreeSet<VersionId>,
     space: SpaceBudget,
@@ -70,7 +70,7 @@ pub(super) async fn run(job: &Job<'_>, layout: &ActiveLayout, nodes: &[NodeId]) 
         job,
         epoch: layout.epoch,
         throttle,
-        found: Findings::default(),
+        findings: Findings::default(),
         counted: BTreeSet::new(),
         space: SpaceBudget::default(),
     };
@@ -87,10 +87,10 @@ pub(super) async fn run(job: &Job<'_>, layout: &ActiveLayout, nodes: &[NodeId]) 
     }
     for node in nodes {
         if let Err(error) = round.scan(*node, false).await {
-            round.found.unscanned.insert(*node, error.to_string());
+            round.findings.unscanned.insert(*node, error.to_string());
         }
     }
-    round.found
+    round.findings
 }
 
 impl Round<'_> {
@@ -133,7 +133,7 @@ impl Round<'_> {
     async fn process(&mut self, node: NodeId, read_at: Moment, page: ScanRowsReply) {
         if page.incomplete > 0 {
             let reason = format!("it is resynchronizing {} partitions", page.incomplete);
-            self.found.unscanned.insert(node, reason);
+            self.findings.unscanned.insert(node, reason);
         }
         // Skip forged or corrupt rows: no key decrypts them, so retiring a key loses nothing. Intact copies on other nodes are resealed.
         for problem in page.rejected.iter().map(ToString::to_string).chain(page.corrupt) {
@@ -153,7 +153,7 @@ impl Round<'_> {
         if rows.is_empty() {
             return Ok(());
         }
-        self.found.reporting.insert(node);
+        self.findings.reporting.insert(node);
         let bytes = rows.iter().map(|row| row.bytes.len() as u64).sum();
         let amount = Amount { count: rows.len() as u64, bytes };
         self.job.gateway.objects.reseal(read_at, rows).await?;
@@ -184,7 +184,7 @@ impl Round<'_> {
             for row in due.drain(..concurrency) {
                 match self.space.take(self.job.cluster, row.live().map_or(0, |version| version.size)).await {
                     Ok(()) => batch.push(row),
-                    Err((full, reason)) => drop(self.found.unscanned.insert(full, reason)),
+                    Err((full, reason)) => drop(self.findings.unscanned.insert(full, reason)),
                 }
             }
             let calls: Vec<_> = batch
@@ -215,15 +215,15 @@ impl Round<'_> {
             if last_upload != Some(row.upload) {
                 last_upload = Some(row.upload);
                 is_open = objects.is_upload_open(&row).await?;
-                if is_open && self.found.uploads.len() < MAX_EXAMPLES {
+                if is_open && self.findings.uploads.len() < MAX_EXAMPLES {
                     let bucket = self.job.gateway.control.bucket_name(row.bucket).await;
                     let (upload, key) = (row.upload, &row.key);
                     let name = shortened(&format!("{upload} in bucket {bucket}, key {key:?}"));
-                    self.found.uploads.insert(upload, name);
+                    self.findings.uploads.insert(upload, name);
                 }
             }
             if is_open {
-                self.found.parts.add(Amount { count: 1, bytes: part.size });
+                self.findings.parts.add(Amount { count: 1, bytes: part.size });
             }
         }
         Ok(())
@@ -241,12 +241,12 @@ impl Round<'_> {
                 let (key, id) = (&row.key, version.id);
                 tracing::warn!(%bucket, ?key, version = %id, %error, "cannot encrypt a version; restore or delete it");
                 self.mark_counted(id);
-                self.found.failed.add(amount);
+                self.findings.failed.add(amount);
                 self.skip(&format!("object {key:?} of bucket {bucket}, version {id}: {error}"));
                 return;
             }
         }
-        self.found.reporting.insert(node);
+        self.findings.reporting.insert(node);
     }
 
     fn count_done(&self, amount: Amount) {
@@ -265,7 +265,7 @@ impl Round<'_> {
     }
 
     fn skip(&mut self, problem: &impl Display) {
-        let skipped = &mut self.found.skipped;
+        let skipped = &mut self.findings.skipped;
         skipped.count += 1;
         if skipped.examples.len() < MAX_EXAMPLES {
             skipped.examples.push(shortened(problem));
@@ -274,7 +274,7 @@ impl Round<'_> {
 
     fn fail(&mut self, error: &DomainError) {
         tracing::debug!(%error, "the encryption pass will retry");
-        self.found.error = Some(shortened(error));
-        self.job.update(|progress| progress.last_error.clone_from(&self.found.error));
+        self.findings.error = Some(shortened(error));
+        self.job.update(|progress| progress.last_error.clone_from(&self.findings.error));
     }
 }

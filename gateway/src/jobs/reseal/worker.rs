@@ -33,7 +33,7 @@ pub(super) enum Next {
 pub(super) struct StageRunner<'a> {
     job: &'a Job<'a>,
     /// When each node confirmed that it has saved the newest generation.
-    learned: BTreeMap<NodeId, Duration>,
+    confirmed_at: BTreeMap<NodeId, Duration>,
     /// The number of steps so far, and of rechecks that waited for an operator.
     steps: u32,
     rechecks: u32,
@@ -56,7 +56,7 @@ impl<'a> StageRunner<'a> {
     pub(super) fn new(job: &'a Job<'a>) -> Self {
         Self {
             job,
-            learned: BTreeMap::new(),
+            confirmed_at: BTreeMap::new(),
             steps: 0,
             rechecks: 0,
             failures: 0,
@@ -77,12 +77,12 @@ impl<'a> StageRunner<'a> {
             return Next::After(self.retry_pause());
         }
         job.update(|progress| progress.waiting.clone_from(&waiting));
-        let nodes: Vec<NodeId> = self.learned.keys().copied().collect();
-        let settled_at = self.learned.values().max().map_or(Duration::ZERO, |last| *last + CALL_DEADLINE);
+        let nodes: Vec<NodeId> = self.confirmed_at.keys().copied().collect();
+        let settled_at = self.confirmed_at.values().max().map_or(Duration::ZERO, |last| *last + CALL_DEADLINE);
         let began = job.env.now();
-        let found = round::run(job, &layout, &nodes).await;
+        let findings = round::run(job, &layout, &nodes).await;
         let took = job.env.now().saturating_sub(began);
-        self.record(&found, &mut waiting);
+        self.record(&findings, &mut waiting);
         if job.cluster.layout().epoch != layout.epoch && !waiting.contains(&Wait::LayoutChange) {
             waiting.push(Wait::LayoutChange);
         }
@@ -97,7 +97,7 @@ impl<'a> StageRunner<'a> {
             job.update(|progress| progress.waiting = waiting);
             return Next::After(pause.min(RECHECK.longest));
         }
-        if job.goal.stage == Stage::Rows { Next::Done } else { self.finish_blocks(&found, &nodes).await }
+        if job.goal.stage == Stage::Rows { Next::Done } else { self.finish_blocks(&findings, &nodes).await }
     }
 
     fn retry_pause(&self) -> Duration {
@@ -107,15 +107,15 @@ impl<'a> StageRunner<'a> {
     /// Makes the nodes of the layout save the roster, after which they refuse earlier generations. Returns those that did not.
     async fn announce(&mut self, layout: &ActiveLayout) -> Vec<Wait> {
         let (cluster, mut nodes) = (self.job.cluster, layout.storage_nodes());
-        self.learned.retain(|node, _| nodes.contains(node));
-        nodes.retain(|node| !self.learned.contains_key(node));
+        self.confirmed_at.retain(|node, _| nodes.contains(node));
+        nodes.retain(|node| !self.confirmed_at.contains_key(node));
         let calls: Vec<_> = nodes.iter().map(|node| cluster.sync_roster(*node)).collect();
         let results = join_all(calls).await;
         let mut waiting = Vec::new();
         for (node, result) in nodes.into_iter().zip(results) {
             match result {
                 Ok(()) => {
-                    self.learned.insert(node, self.job.env.now());
+                    self.confirmed_at.insert(node, self.job.env.now());
                 }
                 Err(error) => waiting.push(round::wait_for(node, &error)),
             }
@@ -124,49 +124,49 @@ impl<'a> StageRunner<'a> {
     }
 
     /// Adds a round's result to the progress, and its missing nodes to `waiting`.
-    fn record(&mut self, found: &Findings, waiting: &mut Vec<Wait>) {
-        for (node, reason) in &found.unscanned {
+    fn record(&mut self, findings: &Findings, waiting: &mut Vec<Wait>) {
+        for (node, reason) in &findings.unscanned {
             // Send the roster again: the node may have been restored from a backup with an older one.
-            self.learned.remove(node);
+            self.confirmed_at.remove(node);
             waiting.push(round::wait_for(*node, reason));
         }
         // A lagging replica can make a second round necessary. Report nodes that still have work after that.
         if self.steps > 2 && !self.was_empty {
             let reason = "it reports old rows in one round after another; check its log and its free space";
-            let nodes = found.reporting.iter().filter(|_| found.error.is_none());
+            let nodes = findings.reporting.iter().filter(|_| findings.error.is_none());
             waiting.extend(nodes.map(|node| round::wait_for(*node, &reason)));
         }
-        if let Some(error) = &found.error {
+        if let Some(error) = &findings.error {
             self.job.report.error(self.job.env.now(), error);
         }
-        self.failures = if found.error.is_some() { self.failures.saturating_add(1) } else { 0 };
+        self.failures = if findings.error.is_some() { self.failures.saturating_add(1) } else { 0 };
         self.job.report.failed_retries(self.failures);
-        self.was_empty = found.reporting.is_empty() && found.error.is_none();
-        self.has_skipped |= found.skipped.count > 0;
-        let is_complete = found.error.is_none() && found.unscanned.is_empty();
+        self.was_empty = findings.reporting.is_empty() && findings.error.is_none();
+        self.has_skipped |= findings.skipped.count > 0;
+        let is_complete = findings.error.is_none() && findings.unscanned.is_empty();
         self.job.update(|progress| {
-            progress.last_error.clone_from(&found.error);
+            progress.last_error.clone_from(&findings.error);
             if self.has_skipped {
-                progress.skipped.clone_from(&found.skipped);
+                progress.skipped.clone_from(&findings.skipped);
             }
             if is_complete {
-                progress.remaining = Some(found.failed);
+                progress.remaining = Some(findings.failed);
             }
-            if !found.reporting.is_empty() {
+            if !findings.reporting.is_empty() {
                 progress.stage = self.job.goal.stage;
             }
         });
     }
 
     /// Continues after a complete round that had no version to encrypt.
-    async fn finish_blocks(&mut self, found: &Findings, nodes: &[NodeId]) -> Next {
+    async fn finish_blocks(&mut self, findings: &Findings, nodes: &[NodeId]) -> Next {
         let mut waiting = Vec::new();
-        if found.parts != Amount::default() {
-            let examples = found.uploads.values().cloned().collect();
-            waiting.push(Wait::Uploads { parts: found.parts, examples });
+        if findings.parts != Amount::default() {
+            let examples = findings.uploads.values().cloned().collect();
+            waiting.push(Wait::Uploads { parts: findings.parts, examples });
         }
-        if found.failed.count > 0 {
-            waiting.push(Wait::Objects { count: found.failed.count });
+        if findings.failed.count > 0 {
+            waiting.push(Wait::Objects { count: findings.failed.count });
         }
         if !waiting.is_empty() {
             self.rechecks = self.rechecks.saturating_add(1);

@@ -26,7 +26,7 @@ pub enum Depth {
 pub(super) enum Verdict {
     Same,
     /// A client has overwritten, changed or deleted it here.
-    ChangedHere,
+    ChangedLocally,
     Missing,
     Different(String),
 }
@@ -42,24 +42,24 @@ pub(super) struct Comparer<'a> {
 
 /// Lists the differences. The local lock may be stronger, because the bucket's default retention applies to imported versions.
 fn differences(ours: &ObjectMetadata, theirs: &ObjectMetadata, now_ms: u64) -> Vec<String> {
-    let (here, there) = (user_headers(ours), user_headers(theirs));
-    let names: BTreeSet<&str> = here.symmetric_difference(&there).map(|(name, _)| *name).collect();
-    let mut found: Vec<String> = names.into_iter().map(|name| format!("the header {name} differs")).collect();
+    let (local, remote) = (user_headers(ours), user_headers(theirs));
+    let names: BTreeSet<&str> = local.symmetric_difference(&remote).map(|(name, _)| *name).collect();
+    let mut mismatches: Vec<String> = names.into_iter().map(|name| format!("the header {name} differs")).collect();
     if tags(ours) != tags(theirs) {
-        found.push("the tags differ".into());
+        mismatches.push("the tags differ".into());
     }
-    let (here, there) = (ours.lock(), theirs.lock());
-    if !there.allows_retention(here.retention, now_ms, false) {
-        found.push("its retention here is missing, shorter or of another mode".into());
+    let (local, remote) = (ours.lock(), theirs.lock());
+    if !remote.allows_retention(local.retention, now_ms, false) {
+        mismatches.push("its retention here is missing, shorter or of another mode".into());
     }
-    if there.legal_hold == Some(true) && here.legal_hold != Some(true) {
-        found.push("its legal hold is missing here".into());
+    if remote.legal_hold == Some(true) && local.legal_hold != Some(true) {
+        mismatches.push("its legal hold is missing here".into());
     }
-    let (here, there) = (ours.acl(), theirs.acl());
-    if here != there {
-        found.push(format!("its ACL is {here} here and {there} there"));
+    let (local, remote) = (ours.acl(), theirs.acl());
+    if local != remote {
+        mismatches.push(format!("its ACL is {local} here and {remote} there"));
     }
-    found
+    mismatches
 }
 
 impl Comparer<'_> {
@@ -74,12 +74,12 @@ impl Comparer<'_> {
 
     /// Whether a local version was copied from this origin, and not written by a client.
     pub(super) async fn is_imported(&self, entry: &VersionEntry) -> Result<bool, DomainError> {
-        Ok(self.local_metadata(entry).await?.is_some_and(|here| self.origin.mark_in(&here).is_some()))
+        Ok(self.local_metadata(entry).await?.is_some_and(|local| self.origin.mark_in(&local).is_some()))
     }
 
     /// Whether a client wrote `ours` after the origin's version.
-    pub(super) fn is_later(&self, ours: &VersionEntry, their_date_ms: u64) -> bool {
-        !self.gateway.overlay.is_newer_in_origin(their_date_ms, ours.version.modified_ms)
+    pub(super) fn is_later(&self, ours: &VersionEntry, remote_date_ms: u64) -> bool {
+        !self.gateway.overlay.is_newer_in_origin(remote_date_ms, ours.version.modified_ms)
     }
 
     /// Compares a version in the origin with a local one that has the same size and ETag.
@@ -91,48 +91,48 @@ impl Comparer<'_> {
         if self.depth == Depth::Listings {
             return Ok(Verdict::Same);
         }
-        let (key, remote) = (&ours.key, &self.origin.remote);
-        let Some(here) = self.local_metadata(ours).await? else { return Ok(Verdict::ChangedHere) };
-        let Some(about) = remote.head(key, version).await? else {
+        let (key, store) = (&ours.key, &self.origin.remote);
+        let Some(local) = self.local_metadata(ours).await? else { return Ok(Verdict::ChangedLocally) };
+        let Some(remote_head) = store.head(key, version).await? else {
             return Ok(Verdict::Different("the old store lists it, but says that it does not exist".into()));
         };
-        let mut there = about.head.metadata().clone();
+        let mut remote = remote_head.head.metadata().clone();
         let tags =
-            if about.has_tags { remote.readable_tags(key, version).await? } else { Some(TagSet::default()) };
+            if remote_head.has_tags { store.readable_tags(key, version).await? } else { Some(TagSet::default()) };
         if let Some(tags) = &tags {
-            there.set_tags(tags);
+            remote.set_tags(tags);
         }
-        let acl = remote.acl(key, version).await?;
-        let mut found = Vec::new();
+        let acl = store.acl(key, version).await?;
+        let mut mismatches = Vec::new();
         if let Some(acl) = &acl {
-            there.set_acl(&acl.list);
-            found.extend(
+            remote.set_acl(&acl.list);
+            mismatches.extend(
                 acl.untranslated.iter().map(|grant| format!("the ACL grant {grant} has no counterpart here")),
             );
         } else {
             self.warnings.lock().insert(ACL_DENIED.to_owned());
         }
-        let changed_here = match self.origin.mark_in(&here) {
+        let changed_locally = match self.origin.mark_in(&local) {
             // If the origin is unchanged since the import, any difference is a later local change.
-            Some(mark) => mark == self.origin.mark(&there),
-            None => self.is_later(ours, about.head.version.modified_ms),
+            Some(mark) => mark == self.origin.mark(&remote),
+            None => self.is_later(ours, remote_head.head.version.modified_ms),
         };
         if tags.is_none() {
-            there.set_tags(&here.tags());
+            remote.set_tags(&local.tags());
             self.warnings.lock().insert(TAGS_UNREADABLE.to_owned());
         }
         if acl.is_none() {
-            there.set_acl(&here.acl());
+            remote.set_acl(&local.acl());
         }
-        let attributes = differences(&here, &there, self.now_ms);
-        let verdict = if attributes.is_empty() { Verdict::Same } else { Verdict::ChangedHere };
-        if !changed_here {
-            found.extend(attributes);
+        let attributes = differences(&local, &remote, self.now_ms);
+        let verdict = if attributes.is_empty() { Verdict::Same } else { Verdict::ChangedLocally };
+        if !changed_locally {
+            mismatches.extend(attributes);
         }
         if self.depth == Depth::Contents && !self.has_same_content(ours, version).await? {
-            found.push(CONTENTS_DIFFER.into());
+            mismatches.push(CONTENTS_DIFFER.into());
         }
-        Ok(if found.is_empty() { verdict } else { Verdict::Different(found.join(", ")) })
+        Ok(if mismatches.is_empty() { verdict } else { Verdict::Different(mismatches.join(", ")) })
     }
 
     /// Compares the local and remote bytes. Also returns true if the local version has been replaced since it was listed.
@@ -141,15 +141,15 @@ impl Comparer<'_> {
         ours: &VersionEntry,
         version: Option<&str>,
     ) -> Result<bool, DomainError> {
-        let here = match self.gateway.objects.open_version(self.bucket, &ours.key, ours.name, None).await {
-            Ok(here) if here.head.version.id == ours.version.id => here,
+        let local = match self.gateway.objects.open_version(self.bucket, &ours.key, ours.name, None).await {
+            Ok(local) if local.head.version.id == ours.version.id => local,
             Ok(_) | Err(DomainError::NoSuchVersion { .. } | DomainError::DeleteMarker { .. }) => {
                 return Ok(true);
             }
             Err(error) => return Err(error),
         };
-        let Some(there) = self.origin.remote.open(&ours.key, version, None).await? else { return Ok(false) };
-        are_equal(here.read(0..u64::MAX), there.body).await
+        let Some(remote) = self.origin.remote.open(&ours.key, version, None).await? else { return Ok(false) };
+        are_equal(local.read(0..u64::MAX), remote.body).await
     }
 }
 

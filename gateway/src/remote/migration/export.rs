@@ -1,4 +1,4 @@
-//! Makes a bucket of another store equal to one here: first uploads what differs, then deletes what was deleted here.
+//! Makes a bucket of another store equal to a local bucket: first uploads the objects that differ, then propagates local deletions.
 //!
 //! After such a round, `--follow` exports only the keys that the change feed names.
 
@@ -25,9 +25,9 @@ const PAGE_BYTES: u64 = 1 << 30;
 /// Pages that are read to find one key in the other store. If it is not in them, the object is uploaded.
 const LOOKUP_PAGES: usize = 4;
 
-const NAMED_FAILURES: usize = 20;
+const MAX_LISTED_FAILURES: usize = 20;
 /// After this many consecutive failures, assume that the store is down or the access key is wrong.
-const MAX_FAILURES_IN_A_ROW: usize = 50;
+const MAX_CONSECUTIVE_FAILURES: usize = 50;
 
 #[derive(Serialize, Deserialize)]
 enum Phase {
@@ -57,16 +57,16 @@ struct Failures {
 impl Failures {
     fn add(&mut self, key: &str, error: &DomainError) {
         self.count += 1;
-        if self.named.len() < NAMED_FAILURES {
-            let why =
+        if self.named.len() < MAX_LISTED_FAILURES {
+            let cause =
                 if let DomainError::Origin { reason } = error { reason.clone() } else { error.to_string() };
-            self.named.push(format!("{key}: {why}"));
+            self.named.push(format!("{key}: {cause}"));
         }
     }
 
-    fn error(&self, ending: &str) -> DomainError {
+    fn error(&self, conclusion: &str) -> DomainError {
         unexpected(format!(
-            "keys that were not exported: {}. {ending}. {}",
+            "keys that were not exported: {}. {conclusion}. {}",
             self.count,
             self.named.join("; ")
         ))
@@ -81,29 +81,29 @@ type Outcome = Result<Option<Update>, DomainError>;
 async fn run_all<'a>(
     work: Vec<impl Future<Output = (&'a String, Outcome)>>,
     failures: &mut Failures,
-    max_failures_in_a_row: usize,
+    max_consecutive_failures: usize,
 ) -> Result<(ExportedObjects, Option<&'a String>), DomainError> {
-    let (mut done, mut first_sent, mut in_a_row) = (ExportedObjects::default(), None, 0);
+    let (mut exported, mut first_sent, mut consecutive_failures) = (ExportedObjects::default(), None, 0);
     let mut work = stream::iter(work).buffer_unordered(FAN_OUT);
     while let Some((key, outcome)) = work.next().await {
-        in_a_row =
-            if matches!(outcome, Ok(_) | Err(DomainError::CustomerKeyMissing)) { 0 } else { in_a_row + 1 };
+        consecutive_failures =
+            if matches!(outcome, Ok(_) | Err(DomainError::CustomerKeyMissing)) { 0 } else { consecutive_failures + 1 };
         match outcome {
             Ok(Some(Update::Sent { bytes })) => {
-                done.copied += 1;
-                done.bytes += bytes;
+                exported.copied += 1;
+                exported.bytes += bytes;
                 first_sent = Some(key.min(first_sent.unwrap_or(key)));
             }
-            Ok(Some(Update::Deleted)) => done.deleted += 1,
-            Ok(Some(Update::Nothing)) => done.same += 1,
+            Ok(Some(Update::Deleted)) => exported.deleted += 1,
+            Ok(Some(Update::Nothing)) => exported.same += 1,
             Ok(None) => {}
             Err(error) => failures.add(key, &error),
         }
-        if in_a_row == max_failures_in_a_row {
+        if consecutive_failures == max_consecutive_failures {
             return Err(failures.error("The export was stopped"));
         }
     }
-    Ok((done, first_sent))
+    Ok((exported, first_sent))
 }
 
 /// Exports one page. `request.after` is the `next` of the previous page.
@@ -117,14 +117,14 @@ pub async fn step(
         return Err(DomainError::InvalidArgument { reason: "a dry run cannot follow changes".into() });
     }
     let to = setting_of(to)?;
-    let other = gateway.overlay.connect(&to)?;
-    let copier = Copier::new(gateway, bucket.clone(), to, other);
+    let remote = gateway.overlay.connect(&to)?;
+    let copier = Copier::new(gateway, bucket.clone(), to, remote);
     let export = Export { gateway, bucket, copier, delete, dry_run, warnings: Mutex::default() };
     // This read also refreshes the cache from which the copier takes the bucket's origin.
     if gateway.control.read_settings(bucket.id()).await?.versioning_mode()? == VersioningMode::Enabled {
         export.warnings.lock().insert("Only current objects are exported, not their earlier versions.");
     }
-    let done = if let Some(position) = changes_after {
+    let exported = if let Some(position) = changes_after {
         export.changes(&position).await
     } else {
         // The position is taken before the listing, so that every write appears in the listing or in the feed.
@@ -136,9 +136,9 @@ pub async fn step(
     if !dry_run && let Err(error) = export.copier.abort_stale_uploads(&|_| false).await {
         warnings.push(format!("An unfinished upload could not be aborted: {error}. Run the export again."));
     }
-    let done = done?;
+    let exported = exported?;
     warnings.extend(export.copier.warnings().await?);
-    Ok(ExportedObjects { warnings, ..done })
+    Ok(ExportedObjects { warnings, ..exported })
 }
 
 struct Export<'a> {
@@ -154,19 +154,19 @@ impl Export<'_> {
     async fn page(&self, cursor: Cursor<State>) -> Result<ExportedObjects, DomainError> {
         let Cursor { from, state: State { phase, mut failures } } = cursor;
         let scan = Scan { from: &from, ..self.copier.scan(PAGE) };
-        let (done, next) = match phase {
+        let (exported, next) = match phase {
             Phase::Upload { after } => match self.upload_page(scan, after.as_deref(), &mut failures).await? {
-                (done, None) => (done, self.delete.then_some(Phase::Delete { token: None })),
-                (done, after) => (done, Some(Phase::Upload { after })),
+                (exported, None) => (exported, self.delete.then_some(Phase::Delete { token: None })),
+                (exported, after) => (exported, Some(Phase::Upload { after })),
             },
             Phase::Delete { token } => {
-                let (there, token) = scan.only_remote(token).await?;
+                let (remote_objects, token) = scan.only_remote(token).await?;
                 let mut work = Vec::new();
-                for theirs in &there {
+                for theirs in &remote_objects {
                     work.push(async move { (&theirs.key, self.delete_key(theirs).await) });
                 }
-                let (done, _) = run_all(work, &mut failures, usize::MAX).await?;
-                (done, token.is_some().then_some(Phase::Delete { token }))
+                let (exported, _) = run_all(work, &mut failures, usize::MAX).await?;
+                (exported, token.is_some().then_some(Phase::Delete { token }))
             }
         };
         if next.is_none() && failures.count > 0 {
@@ -174,7 +174,7 @@ impl Export<'_> {
         }
         Ok(ExportedObjects {
             next: Cursor::write(from, next.map(|phase| State { phase, failures }))?,
-            ..done
+            ..exported
         })
     }
 
@@ -187,18 +187,18 @@ impl Export<'_> {
         for key in &changes.keys {
             work.push(async move { (key, self.export_change(key).await.map(Some)) });
         }
-        let (done, _) = run_all(work, &mut failures, MAX_FAILURES_IN_A_ROW).await?;
+        let (exported, _) = run_all(work, &mut failures, MAX_CONSECUTIVE_FAILURES).await?;
         if failures.count > 0 {
             return Err(failures.error("The export was stopped"));
         }
-        Ok(ExportedObjects { feed_position: Some(changes.position), ..done })
+        Ok(ExportedObjects { feed_position: Some(changes.position), ..exported })
     }
 
     async fn export_change(&self, key: &str) -> Result<Update, DomainError> {
         let Some(head) = self.head(key).await? else {
             return if self.delete { self.copier.delete(key).await } else { Ok(Update::Nothing) };
         };
-        self.note_omissions(&head);
+        self.warn_about_omissions(&head);
         let update = self.copier.update(key, &head).await;
         // A client's concurrent write is not an export failure, and has its own event.
         if update.is_err() && !is_unchanged(Some(&head), self.head(key).await?.as_ref()) {
@@ -216,27 +216,27 @@ impl Export<'_> {
     ) -> Result<(ExportedObjects, Option<String>), DomainError> {
         let origin = self.gateway.control.read_settings(self.bucket.id()).await?.get::<setting::Origin>()?;
         let overlay = origin.is_some_and(|origin| !origin.is_filled).then_some(&self.gateway.overlay);
-        let (mut here, mut next) = Scan { overlay, ..scan }.local(after).await?;
+        let (mut local_objects, mut next) = Scan { overlay, ..scan }.local(after).await?;
         let mut bytes = 0;
-        let last = here.iter().position(|entry| {
+        let last = local_objects.iter().position(|entry| {
             bytes += entry.version.size;
             bytes >= PAGE_BYTES
         });
-        if let Some(last) = last.filter(|last| last + 1 < here.len()) {
-            here.truncate(last + 1);
-            next = Some(here[last].key.clone());
+        if let Some(last) = last.filter(|last| last + 1 < local_objects.len()) {
+            local_objects.truncate(last + 1);
+            next = Some(local_objects[last].key.clone());
         }
-        let (mut there, more_remote) = scan.counterparts(after).await?;
-        let is_complete = after.unwrap_or(scan.from).is_empty() && more_remote.is_none();
+        let (mut remote_objects, next_remote_page) = scan.counterparts(after).await?;
+        let is_complete = after.unwrap_or(scan.from).is_empty() && next_remote_page.is_none();
         let mut work = Vec::new();
-        for ours in &here {
-            let theirs = there.remove(&ours.key);
+        for ours in &local_objects {
+            let theirs = remote_objects.remove(&ours.key);
             work.push(async move { (&ours.key, self.update(ours, theirs, is_complete).await) });
         }
-        let (mut done, first_sent) = run_all(work, failures, MAX_FAILURES_IN_A_ROW).await?;
-        let first_sent = here.iter().find(|ours| Some(&ours.key) == first_sent).cloned();
-        done.first_sent = first_sent.map(|ours| SentObject { key: ours.key, etag: ours.version.etag });
-        Ok((done, next))
+        let (mut exported, first_sent) = run_all(work, failures, MAX_CONSECUTIVE_FAILURES).await?;
+        let first_sent = local_objects.iter().find(|ours| Some(&ours.key) == first_sent).cloned();
+        exported.first_sent = first_sent.map(|ours| SentObject { key: ours.key, etag: ours.version.etag });
+        Ok((exported, next))
     }
 
     /// Uploads an object unless the other store has the same content.
@@ -259,14 +259,14 @@ impl Export<'_> {
             if theirs.is_some() {
                 self.copier.check_overwrite(&head).await?;
             }
-            self.note_omissions(&head);
+            self.warn_about_omissions(&head);
             if !self.dry_run {
                 self.copier.send(&ours.key, &head).await?;
             }
             Ok(Some(Update::Sent { bytes: ours.version.size }))
         };
-        let done: Outcome = update.await;
-        let Err(error) = done else { return done };
+        let exported: Outcome = update.await;
+        let Err(error) = exported else { return exported };
         // A client's concurrent write or deletion is not an export failure.
         match self.head(&ours.key).await? {
             None => Ok(None),
@@ -279,7 +279,7 @@ impl Export<'_> {
         if self.dry_run { self.copier.head(key).await } else { self.copier.fetch(key).await }
     }
 
-    fn note_omissions(&self, head: &ObjectHead) {
+    fn warn_about_omissions(&self, head: &ObjectHead) {
         let lock = head.metadata().lock();
         if lock.retention.is_some() || lock.legal_hold == Some(true) {
             self.warnings
@@ -294,7 +294,7 @@ impl Export<'_> {
     async fn delete_key(&self, theirs: &ObjectEntry) -> Outcome {
         let is_deleted = self.copier.is_deleted(&theirs.key, &theirs.version).await?;
         if is_deleted && !self.dry_run {
-            self.copier.other.delete(&theirs.key).await?;
+            self.copier.remote.delete(&theirs.key).await?;
         }
         Ok(is_deleted.then_some(Update::Deleted))
     }

@@ -15,7 +15,7 @@ use hayloft_proto::admin::{BucketOrigin, OtherStore};
 /// After a verification that passed within this time, removing the origin only compares the listings again.
 const VERIFICATION_VALID_MS: u64 = 60 * 60 * 1000;
 /// The maximum number of differences listed in an error message.
-const NAMED_DIFFERENCES: usize = 3;
+const MAX_LISTED_DIFFERENCES: usize = 3;
 
 /// Converts another store's address and key to the stored setting.
 pub fn setting_of(store: OtherStore) -> Result<Origin, DomainError> {
@@ -79,9 +79,9 @@ pub async fn set(
     }
     // Results for the previous origin do not apply to this one.
     let settings = gateway.control.read_settings(bucket.id()).await?;
-    for (number, mut done) in progress::of_gateways(&settings.row) {
-        (done.idle_with, done.failures) = (None, Vec::new());
-        gateway.control.set_record(bucket.id(), number, &done).await?;
+    for (number, mut record) in progress::of_gateways(&settings.row) {
+        (record.idle_with, record.failures) = (None, Vec::new());
+        gateway.control.set_record(bucket.id(), number, &record).await?;
     }
     let findings = Findings { warnings, verified_ms: None, ..progress::findings(&settings.row) };
     gateway.control.set_record(bucket.id(), FINDINGS, &findings).await?;
@@ -100,14 +100,14 @@ pub async fn status(gateway: &Gateway, bucket: BucketId) -> Result<BucketOrigin,
     let settings = gateway.control.read_settings(bucket).await?;
     let origin = settings.active_origin()?.cloned().ok_or(MigrationError::NoOrigin)?;
     let (gateways, findings) = (progress::of_gateways(&settings.row), progress::findings(&settings.row));
-    let mut failures: Vec<String> = gateways.values().flat_map(|done| done.failures.clone()).collect();
+    let mut failures: Vec<String> = gateways.values().flat_map(|record| record.failures.clone()).collect();
     // Hide failures once the copy is complete: a stopped gateway's record may still list stale ones.
     failures.retain(|_| !origin.is_filled);
     failures.sort_unstable();
     failures.dedup();
     Ok(BucketOrigin {
-        objects: gateways.values().map(|done| done.objects).sum(),
-        bytes: gateways.values().map(|done| done.bytes).sum(),
+        objects: gateways.values().map(|record| record.objects).sum(),
+        bytes: gateways.values().map(|record| record.bytes).sum(),
         gateways: gateways.len(),
         failures,
         verified_at: findings.verified_ms.map(write_iso),
@@ -126,13 +126,13 @@ pub async fn remove(gateway: &Gateway, bucket: &Bucket, force: bool) -> Result<B
         if !origin.is_filled && !is_recent {
             return Err(MigrationError::NotFilled);
         }
-        let found =
+        let comparison =
             verify::run(gateway, bucket, if is_recent { Depth::Listings } else { Depth::Attributes }).await?;
-        if found.passed != Some(true) {
-            let missing = found.missing.iter().map(|key| format!("{key} is missing here"));
+        if comparison.passed != Some(true) {
+            let missing = comparison.missing.iter().map(|key| format!("{key} is missing here"));
             let examples: Vec<String> =
-                missing.chain(found.different.clone()).take(NAMED_DIFFERENCES).collect();
-            let count = found.missing.len() + found.different.len();
+                missing.chain(comparison.different.clone()).take(MAX_LISTED_DIFFERENCES).collect();
+            let count = comparison.missing.len() + comparison.different.len();
             return Err(MigrationError::NotVerified { count, examples: examples.join("; ") });
         }
     }

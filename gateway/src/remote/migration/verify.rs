@@ -1,4 +1,4 @@
-//! Verifies that everything in the origin is here, or was changed or deleted here.
+//! Verifies that every object in the origin was copied, or was changed or deleted locally.
 //!
 //! It follows the origin's listings and looks each key up, so key order does not matter. It runs one page for each call, and records its
 //! verdict after the last, for [`super::origin::remove`].
@@ -51,7 +51,7 @@ pub async fn step(
     let settings = gateway.control.read_settings(bucket.id()).await?;
     let origin = gateway.overlay.origin_in(&settings)?.ok_or(MigrationError::NoOrigin)?;
     let Cursor { from, state: State { phase, has_failed, warnings } } = Cursor::read(after);
-    let is_whole = from.is_empty();
+    let covers_all_keys = from.is_empty();
     let mut recorded = progress::findings(&settings.row);
     let depth = if recorded.contents_differed { Depth::Contents } else { depth };
     let now_ms = gateway.overlay.env.wall_millis();
@@ -66,24 +66,24 @@ pub async fn step(
     let phase = phase.unwrap_or(Phase::Objects { token: None, shared: 0 });
     let page =
         Page { comparer, from: &from, is_versioned: settings.versioning_mode()? == VersioningMode::Enabled };
-    let mut found = Comparison::default();
-    let next = page.run(phase, &mut found).await?;
-    let has_failed = has_failed || !found.missing.is_empty() || !found.different.is_empty();
+    let mut comparison = Comparison::default();
+    let next = page.run(phase, &mut comparison).await?;
+    let has_failed = has_failed || !comparison.missing.is_empty() || !comparison.different.is_empty();
     let warnings = page.comparer.warnings.into_inner();
-    found.warnings = warnings.iter().cloned().collect();
-    found.passed = next.is_none().then_some(!has_failed);
-    let has_passed = is_whole && found.passed == Some(true);
-    let contents_differ = found.different.iter().any(|how| how.ends_with(CONTENTS_DIFFER));
+    comparison.warnings = warnings.iter().cloned().collect();
+    comparison.passed = next.is_none().then_some(!has_failed);
+    let has_passed = covers_all_keys && comparison.passed == Some(true);
+    let contents_differ = comparison.different.iter().any(|detail| detail.ends_with(CONTENTS_DIFFER));
     if next.is_none() || contents_differ {
         let findings = Findings {
-            warnings: found.warnings.clone(),
+            warnings: comparison.warnings.clone(),
             verified_ms: has_passed.then(|| gateway.overlay.env.wall_millis()),
             contents_differed: contents_differ || (recorded.contents_differed && !has_passed),
         };
         gateway.control.set_record(bucket.id(), FINDINGS, &findings).await?;
     }
-    found.next = Cursor::write(from, next.map(|phase| State { phase: Some(phase), has_failed, warnings }))?;
-    Ok(found)
+    comparison.next = Cursor::write(from, next.map(|phase| State { phase: Some(phase), has_failed, warnings }))?;
+    Ok(comparison)
 }
 
 /// Runs all pages.
@@ -121,11 +121,11 @@ fn refusal_as_difference(verdict: Result<Verdict, DomainError>) -> Result<Verdic
     }
 }
 
-fn note_failure(found: &mut Comparison, name: String, verdict: Verdict) {
+fn record_failure(comparison: &mut Comparison, name: String, verdict: Verdict) {
     match verdict {
-        Verdict::Missing => found.missing.push(name),
-        Verdict::Different(how) => found.different.push(format!("{name}: {how}")),
-        Verdict::Same | Verdict::ChangedHere => {}
+        Verdict::Missing => comparison.missing.push(name),
+        Verdict::Different(detail) => comparison.different.push(format!("{name}: {detail}")),
+        Verdict::Same | Verdict::ChangedLocally => {}
     }
 }
 
@@ -138,7 +138,7 @@ struct Page<'a> {
 
 impl Page<'_> {
     /// Returns the phase of the next page.
-    async fn run(&self, phase: Phase, found: &mut Comparison) -> Result<Option<Phase>, DomainError> {
+    async fn run(&self, phase: Phase, comparison: &mut Comparison) -> Result<Option<Phase>, DomainError> {
         let Comparer { gateway, bucket, origin, .. } = &self.comparer;
         let scan = Scan { from: self.from, ..Scan::new(&gateway.objects, bucket, &*origin.remote, PAGE) };
         Ok(match phase {
@@ -150,9 +150,9 @@ impl Page<'_> {
                     work.push(async move { refusal_as_difference(self.object(theirs, versions).await) });
                 }
                 for ((theirs, _), verdict) in pairs.iter().zip(all(work).await?) {
-                    found.same += u64::from(verdict == Verdict::Same);
-                    found.newer += u64::from(verdict == Verdict::ChangedHere);
-                    note_failure(found, theirs.key.clone(), verdict);
+                    comparison.same += u64::from(verdict == Verdict::Same);
+                    comparison.newer += u64::from(verdict == Verdict::ChangedLocally);
+                    record_failure(comparison, theirs.key.clone(), verdict);
                 }
                 Some(match next {
                     None => Phase::Local { after: None, shared },
@@ -161,13 +161,13 @@ impl Page<'_> {
             }
             Phase::Local { after, shared } => {
                 let scan = Scan { page_size: MAX_LIST_PAGE, ..scan };
-                let (here, next) = scan.local(after.as_deref()).await?;
-                let (there, _) = scan.counterparts(after.as_deref()).await?;
-                let count = here.len() as u64;
-                found.only_here = count.saturating_sub(shared);
+                let (local_objects, next) = scan.local(after.as_deref()).await?;
+                let (remote_objects, _) = scan.counterparts(after.as_deref()).await?;
+                let count = local_objects.len() as u64;
+                comparison.only_here = count.saturating_sub(shared);
                 let unlisted =
-                    here.into_iter().map(|ours| ours.key).filter(|key| !there.contains_key(key)).collect();
-                found.different.extend(self.vanished(unlisted).await?);
+                    local_objects.into_iter().map(|ours| ours.key).filter(|key| !remote_objects.contains_key(key)).collect();
+                comparison.different.extend(self.vanished(unlisted).await?);
                 match next {
                     None if self.is_versioned && origin.remote.keeps_versions().await? => {
                         Some(Phase::Versions { cursor: None })
@@ -185,7 +185,7 @@ impl Page<'_> {
                     work.push(self.history(history, local.get(key).map_or(&[][..], Vec::as_slice)));
                 }
                 for (name, verdict) in all(work).await?.into_iter().flatten() {
-                    note_failure(found, name, verdict);
+                    record_failure(comparison, name, verdict);
                 }
                 cursor.is_some().then_some(Phase::Versions { cursor })
             }
@@ -209,7 +209,7 @@ impl Page<'_> {
     async fn object(&self, entry: &ObjectEntry, versions: &[VersionEntry]) -> Result<Verdict, DomainError> {
         let (ObjectEntry { key, version: theirs }, comparer) = (entry, &self.comparer);
         if let Some(ours) = current(versions) {
-            // An exported object may have another ETag there.
+            // An exported object may have another ETag in the origin.
             if has_content(ours, theirs)
                 || (ours.version.size == theirs.size
                     && comparer.origin.remote.is_copy_of(key, &ours.version.etag).await?)
@@ -217,11 +217,11 @@ impl Page<'_> {
                 return comparer.compare(ours, None).await;
             }
             // With versioning nothing is lost by a local write, whichever side wrote last.
-            let hides_theirs = !self.is_versioned && !comparer.is_later(ours, theirs.modified_ms);
-            if hides_theirs || (comparer.is_imported(ours).await? && !self.was_promoted(ours).await?) {
-                let describe = |one: &ObjectVersion| format!("{} bytes with ETag {}", one.size, one.etag);
-                let how = format!("{} here, {} there", describe(&ours.version), describe(theirs));
-                return Ok(Verdict::Different(how));
+            let shadows_remote = !self.is_versioned && !comparer.is_later(ours, theirs.modified_ms);
+            if shadows_remote || (comparer.is_imported(ours).await? && !self.was_promoted(ours).await?) {
+                let describe = |version: &ObjectVersion| format!("{} bytes with ETag {}", version.size, version.etag);
+                let detail = format!("{} here, {} there", describe(&ours.version), describe(theirs));
+                return Ok(Verdict::Different(detail));
             }
         }
         // With versioning, an object that was overwritten or deleted must still be here as an earlier version.
@@ -229,24 +229,24 @@ impl Page<'_> {
             && let Some(copy) = take_copy(&mut versions.iter().collect(), theirs)
         {
             let verdict = comparer.compare(copy, None).await?;
-            return Ok(if verdict == Verdict::Same { Verdict::ChangedHere } else { verdict });
+            return Ok(if verdict == Verdict::Same { Verdict::ChangedLocally } else { verdict });
         }
         if self.is_versioned {
             return Ok(if self.was_deleted(key, theirs).await? {
-                Verdict::ChangedHere
+                Verdict::ChangedLocally
             } else {
                 Verdict::Missing
             });
         }
         if current(versions).is_some() {
-            return Ok(Verdict::ChangedHere);
+            return Ok(Verdict::ChangedLocally);
         }
         let overlay = &comparer.gateway.overlay;
         Ok(match overlay.deletion_date(comparer.bucket, key).await? {
             Some(date) if overlay.is_newer_in_origin(theirs.modified_ms, date) => {
                 Verdict::Different("it was written in the old store after it was deleted here".into())
             }
-            Some(_) => Verdict::ChangedHere,
+            Some(_) => Verdict::ChangedLocally,
             None => Verdict::Missing,
         })
     }

@@ -21,7 +21,7 @@ fn is_ordered(entries: &[Listed<ObjectEntry>], after: &str) -> bool {
 
 impl S3Bucket {
     fn is_unordered(&self) -> bool {
-        self.http.learned.lock().is_unordered
+        self.http.behavior.lock().is_unordered
     }
 
     pub(super) async fn list_page(
@@ -44,12 +44,12 @@ impl S3Bucket {
             ListStart::Token(token) => query.push(("continuation-token", token)),
             ListStart::Beginning | ListStart::After(_) => {}
         }
-        let page = reply::list(&self.http.success(self.http.ask(&Call::get("", &query)).await?)?.body)?;
+        let page = reply::list(&self.http.success(self.http.request(&Call::get("", &query)).await?)?.body)?;
         if matches!(start, ListStart::Token(token) if page.next.as_ref() == Some(token)) {
             return Err(repeated_token());
         }
         if !is_ordered(&page.entries, after) {
-            self.http.learned.lock().is_unordered = true;
+            self.http.behavior.lock().is_unordered = true;
         }
         Ok(page)
     }

@@ -52,7 +52,7 @@ pub struct S3Connector {
     part_size: u64,
     /// Keyed by trusted CA certificates; `None` for the system's.
     clients: Mutex<BTreeMap<Option<String>, Client>>,
-    learned: Mutex<Buckets>,
+    behavior: Mutex<Buckets>,
 }
 
 impl S3Connector {
@@ -62,7 +62,7 @@ impl S3Connector {
     }
 
     pub fn with_part_size(env: Env, part_size: u64) -> Self {
-        Self { env, flow: Arc::default(), part_size, clients: Mutex::default(), learned: Mutex::default() }
+        Self { env, flow: Arc::default(), part_size, clients: Mutex::default(), behavior: Mutex::default() }
     }
 
     /// Charges all transfers to the bandwidth limits of `flow`.
@@ -70,11 +70,11 @@ impl S3Connector {
         Self { flow, ..self }
     }
 
-    fn bucket(&self, to: &setting::Origin, http: Transport) -> Arc<dyn RemoteBucket> {
+    fn bucket(&self, store: &setting::Origin, http: Transport) -> Arc<dyn RemoteBucket> {
         let storage = [
-            (ENCRYPTION, &to.encryption),
-            ("x-amz-server-side-encryption-aws-kms-key-id", &to.kms_key_id),
-            (STORAGE_CLASS, &to.storage_class),
+            (ENCRYPTION, &store.encryption),
+            ("x-amz-server-side-encryption-aws-kms-key-id", &store.kms_key_id),
+            (STORAGE_CLASS, &store.storage_class),
         ];
         let storage = storage.into_iter().filter_map(|(name, value)| Some((name, value.clone()?))).collect();
         Arc::new(S3Bucket { http, part_size: self.part_size, storage })
@@ -94,44 +94,44 @@ impl S3Connector {
         Ok(clients.entry(key).or_insert(client).clone())
     }
 
-    fn transport(&self, to: &setting::Origin) -> Result<Transport, DomainError> {
+    fn transport(&self, store: &setting::Origin) -> Result<Transport, DomainError> {
         let invalid = |reason| DomainError::InvalidArgument { reason };
-        let endpoint = Remote::parse(&to.endpoint)
-            .ok_or_else(|| invalid(format!("`{}` is not an HTTP(S) URL", to.endpoint)))?;
-        if to.virtual_host
-            && !to.bucket.bytes().all(|byte| byte.is_ascii_alphanumeric() || b".-".contains(&byte))
+        let endpoint = Remote::parse(&store.endpoint)
+            .ok_or_else(|| invalid(format!("`{}` is not an HTTP(S) URL", store.endpoint)))?;
+        if store.virtual_host
+            && !store.bucket.bytes().all(|byte| byte.is_ascii_alphanumeric() || b".-".contains(&byte))
         {
-            return Err(invalid(format!("the bucket name `{}` cannot be part of a host name", to.bucket)));
+            return Err(invalid(format!("the bucket name `{}` cannot be part of a host name", store.bucket)));
         }
-        let learned = self
-            .learned
+        let behavior = self
+            .behavior
             .lock()
-            .entry((endpoint.clone(), to.bucket.clone(), to.access_key_id.clone()))
+            .entry((endpoint.clone(), store.bucket.clone(), store.access_key_id.clone()))
             .or_default()
             .clone();
         Ok(Transport {
-            client: self.client(to.ca_certificates.as_ref())?,
+            client: self.client(store.ca_certificates.as_ref())?,
             env: self.env.clone(),
             flow: self.flow.clone(),
             endpoint,
-            bucket: to.bucket.clone(),
-            virtual_host: to.virtual_host,
-            credentials: Credentials::new(&to.region, &to.access_key_id, &to.secret_access_key),
-            session_token: to.session_token.clone(),
+            bucket: store.bucket.clone(),
+            virtual_host: store.virtual_host,
+            credentials: Credentials::new(&store.region, &store.access_key_id, &store.secret_access_key),
+            session_token: store.session_token.clone(),
             is_replica: false,
-            learned,
+            behavior,
         })
     }
 }
 
 impl Connector for S3Connector {
-    fn connect(&self, to: &setting::Origin) -> Result<Arc<dyn RemoteBucket>, DomainError> {
-        Ok(self.bucket(to, self.transport(to)?))
+    fn connect(&self, store: &setting::Origin) -> Result<Arc<dyn RemoteBucket>, DomainError> {
+        Ok(self.bucket(store, self.transport(store)?))
     }
 
-    fn connect_replica(&self, to: &setting::Origin) -> Result<Arc<dyn RemoteBucket>, DomainError> {
-        let http = Transport { is_replica: true, ..self.transport(to)? };
-        Ok(self.bucket(to, http))
+    fn connect_replica(&self, store: &setting::Origin) -> Result<Arc<dyn RemoteBucket>, DomainError> {
+        let http = Transport { is_replica: true, ..self.transport(store)? };
+        Ok(self.bucket(store, http))
     }
 }
 
@@ -170,7 +170,7 @@ impl S3Bucket {
         }
         // Replication looks up keys that the store has never accepted. A migration reads keys that the store has listed, and
         // must not mistake a refusal for a deletion.
-        if self.http.is_replica && reply.status == StatusCode::BAD_REQUEST && reply.is_about_object() {
+        if self.http.is_replica && reply.status == StatusCode::BAD_REQUEST && reply.is_object_error() {
             return if reply.is_invalid_name() { Ok(None) } else { Err(self.http.object_refusal(reply)) };
         }
         if reply.is_missing() { Ok(None) } else { Err(self.http.refusal(reply)) }
@@ -196,10 +196,10 @@ impl S3Bucket {
 
     /// Probes the bucket's ACL for ACL support. A store without it rejects or ignores the subresource.
     async fn acls(&self) -> Result<Acls, DomainError> {
-        if let Some(known) = self.http.learned.lock().acls {
+        if let Some(known) = self.http.behavior.lock().acls {
             return Ok(known);
         }
-        let reply = self.http.ask(&Call::get("", &[("acl", "")])).await?;
+        let reply = self.http.request(&Call::get("", &[("acl", "")])).await?;
         let acls = if reply.is_not_implemented() || reply.is_missing() {
             Acls::Absent
         } else if reply.is_unsupported() {
@@ -209,16 +209,16 @@ impl S3Bucket {
         } else {
             Acls::Absent
         };
-        Ok(*self.http.learned.lock().acls.insert(acls))
+        Ok(*self.http.behavior.lock().acls.insert(acls))
     }
 
     /// Deletes an object, a version or an upload, which need not exist.
     async fn remove(&self, key: &str, query: Pairs<'_>) -> Result<(), DomainError> {
-        let reply = self.http.ask(&Call { method: Method::DELETE, ..Call::get(key, query) }).await?;
+        let reply = self.http.request(&Call { method: Method::DELETE, ..Call::get(key, query) }).await?;
         if reply.is_missing() || reply.has_code("NoSuchUpload") {
             Ok(())
         } else {
-            self.http.written(reply).map(drop)
+            self.http.write_result(reply).map(drop)
         }
     }
 }
@@ -284,7 +284,7 @@ impl RemoteBucket for S3Bucket {
             Acls::Disabled => return Ok(None),
             Acls::Supported => {}
         }
-        let reply = self.http.ask(&Call::get(key, &query(Some("acl"), version))).await?;
+        let reply = self.http.request(&Call::get(key, &query(Some("acl"), version))).await?;
         // MinIO ignores the version here, and so finds no key whose latest version is a delete marker.
         if reply.is_not_implemented() || (version.is_some() && reply.has_code("NoSuchKey")) {
             return Ok(Some(RemoteAcl::default()));
@@ -296,7 +296,7 @@ impl RemoteBucket for S3Bucket {
         let subresource = match permission {
             ObjectPermission::Acl => return Ok(self.acl(key, None).await?.is_none()),
             ObjectPermission::Content => {
-                let reply = self.http.ask(&Call::head(key)).await?;
+                let reply = self.http.request(&Call::head(key)).await?;
                 return if reply.status == StatusCode::FORBIDDEN {
                     Ok(true)
                 } else {
@@ -317,12 +317,12 @@ impl RemoteBucket for S3Bucket {
     }
 
     async fn hayloft_bucket_id(&self) -> Result<Option<String>, DomainError> {
-        let reply = self.http.ask(&Call::head("")).await?;
+        let reply = self.http.request(&Call::head("")).await?;
         Ok(reply.headers.get(BUCKET_ID).and_then(|id| id.to_str().ok()).map(str::to_owned))
     }
 
     async fn has_object_lock(&self) -> Result<Option<bool>, DomainError> {
-        let reply = self.http.ask(&Call::get("", &[("object-lock", "")])).await?;
+        let reply = self.http.request(&Call::get("", &[("object-lock", "")])).await?;
         if reply.is_denied() {
             return Ok(None);
         }
@@ -336,7 +336,7 @@ impl RemoteBucket for S3Bucket {
     }
 
     async fn keeps_versions(&self) -> Result<bool, DomainError> {
-        let reply = self.http.ask(&Call::get("", &[("versioning", "")])).await?;
+        let reply = self.http.request(&Call::get("", &[("versioning", "")])).await?;
         // A store that does not implement versioning has no versions. Any other error is inconclusive.
         if reply.is_not_implemented() {
             return Ok(false);
@@ -362,7 +362,7 @@ impl RemoteBucket for S3Bucket {
             query.push(("key-marker", key));
             query.extend(version.as_deref().map(|version| ("version-id-marker", version)));
         }
-        let reply = self.http.ask(&Call { headers: &[S3_VERSION_FORMAT], ..Call::get("", &query) }).await?;
+        let reply = self.http.request(&Call { headers: &[S3_VERSION_FORMAT], ..Call::get("", &query) }).await?;
         if reply.is_denied() {
             return Err(unexpected("the key may not list versions: it needs s3:ListBucketVersions"));
         }
@@ -407,7 +407,7 @@ impl RemoteBucket for S3Bucket {
     }
 
     fn forget_support(&self) {
-        self.http.learned.lock().support.since = None;
+        self.http.behavior.lock().support.since = None;
     }
 
     async fn ignored_options(&self, key: &str) -> Result<Vec<&'static str>, DomainError> {
@@ -437,7 +437,7 @@ impl RemoteBucket for S3Bucket {
     }
 
     async fn set_tags(&self, key: &str, tags: &TagSet) -> Result<(), DomainError> {
-        self.http.written(self.upload_tags(key, tags).await?).map(drop)
+        self.http.write_result(self.upload_tags(key, tags).await?).map(drop)
     }
 
     async fn try_set_tags(&self, key: &str, tags: &TagSet) -> Result<bool, DomainError> {
@@ -448,7 +448,7 @@ impl RemoteBucket for S3Bucket {
         if reply.is_refused() {
             return Ok(false);
         }
-        self.http.written(reply)?;
+        self.http.write_result(reply)?;
         self.has_kept_tags(key, tags).await
     }
 

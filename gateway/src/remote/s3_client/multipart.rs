@@ -88,22 +88,22 @@ impl Multipart<'_> {
 
     /// Uploads the object in parts. Adds [`SOURCE`] metadata unless the remote ETag matches the local one.
     pub(super) async fn send(&self, prepared: &Prepared<'_>) -> Result<Completion, DomainError> {
-        let (marked, keeps_etag) =
-            (prepared.marked_headers(), multipart_etag(&prepared.parts) == prepared.etag());
-        let fingerprint = marked.as_ref().map(|headers| self.fingerprint(prepared, headers));
-        let was_marked =
+        let (source_headers, keeps_etag) =
+            (prepared.headers_with_source(), multipart_etag(&prepared.parts) == prepared.etag());
+        let fingerprint = source_headers.as_ref().map(|headers| self.fingerprint(prepared, headers));
+        let had_source_header =
             self.unfinished().await?.iter().any(|upload| Some(&upload.fingerprint) == fingerprint.as_ref());
-        let learned = &self.store.http.learned;
-        let has_other_etags = self.store.has_opaque_etags() || learned.lock().has_own_multipart_etags;
-        if marked.is_none() || (keeps_etag && !has_other_etags && !was_marked) {
+        let behavior = &self.store.http.behavior;
+        let has_other_etags = self.store.has_opaque_etags() || behavior.lock().has_nonstandard_multipart_etags;
+        if source_headers.is_none() || (keeps_etag && !has_other_etags && !had_source_header) {
             match self.send_with(prepared, &prepared.plain_headers()).await? {
                 Completion::Done { etag, .. } if etag.as_deref() != Some(prepared.etag()) => {
-                    learned.lock().has_own_multipart_etags |= keeps_etag;
+                    behavior.lock().has_nonstandard_multipart_etags |= keeps_etag;
                 }
                 completion => return Ok(completion),
             }
         }
-        self.send_with(prepared, &marked.ok_or_else(|| not_comparable(self.key))?).await
+        self.send_with(prepared, &source_headers.ok_or_else(|| not_comparable(self.key))?).await
     }
 
     async fn send_with(
@@ -124,7 +124,7 @@ impl Multipart<'_> {
             }
             let upload = OpenUpload {
                 key: self.key.to_owned(),
-                id: reply::upload_id(&http.written(created)?.body)?,
+                id: reply::upload_id(&http.write_result(created)?.body)?,
                 version: self.version(),
                 etag: prepared.etag().to_owned(),
                 fingerprint,
@@ -139,7 +139,7 @@ impl Multipart<'_> {
             }
             (upload, Sent::new())
         };
-        let done = self.fill(&mut upload, prepared, sent).await;
+        let done = self.upload_missing_parts(&mut upload, prepared, sent).await;
         match (&done, self.journal) {
             (Ok(Completion::Done { .. }), Some(journal)) => {
                 journal.remove_upload(&upload).await?;
@@ -202,7 +202,7 @@ impl Multipart<'_> {
             let marker = after.to_string();
             let mut query = vec![("uploadId", id)];
             query.extend((after > 0).then_some(("part-number-marker", marker.as_str())));
-            let reply = http.ask(&Call::get(self.key, &query)).await?;
+            let reply = http.request(&Call::get(self.key, &query)).await?;
             if reply.has_code("NoSuchUpload") || reply.is_missing() {
                 return Ok(None);
             }
@@ -222,7 +222,7 @@ impl Multipart<'_> {
     }
 
     /// Sends the missing parts, and completes the upload.
-    async fn fill(
+    async fn upload_missing_parts(
         &self,
         upload: &mut OpenUpload,
         prepared: &Prepared<'_>,
@@ -270,7 +270,7 @@ impl Multipart<'_> {
             }
         }
         let has_wrong_parts = reply.has_code("InvalidPart") || reply.has_code("EntityTooSmall");
-        match http.written(reply) {
+        match http.write_result(reply) {
             Ok(reply) => Ok(Completion::Done { etag: reply::completed_etag(&reply.body)?, omitted }),
             Err(error) if has_wrong_parts => Ok(Completion::PartsRefused(error)),
             Err(error) => Err(error),

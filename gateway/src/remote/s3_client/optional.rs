@@ -86,7 +86,7 @@ impl Variant {
 
 impl S3Bucket {
     fn support<T>(&self, access: impl FnOnce(&mut Support) -> T) -> T {
-        let support = &mut self.http.learned.lock().support;
+        let support = &mut self.http.behavior.lock().support;
         if support.since.is_none_or(|since| since.elapsed() > SUPPORT_TTL) {
             let needs_equal_parts = support.needs_equal_parts;
             *support = Support { since: Some(Instant::now()), needs_equal_parts, ..Support::default() };
@@ -109,7 +109,7 @@ impl S3Bucket {
         let may_encrypt = !has(call.headers, ENCRYPTION) && !has(call.query, "uploadId");
         let optional = call.headers.iter().filter_map(|(name, _)| Attribute::of_header(name));
         let refused = optional
-            .filter(|one| matches!(self.handling(*one), Some(Handling::Unsupported | Handling::Denied)));
+            .filter(|attribute| matches!(self.handling(*attribute), Some(Handling::Unsupported | Handling::Denied)));
         let first = Variant {
             omitted: refused.map(|attribute| (attribute, None)).collect(),
             adds_encryption: may_encrypt && self.support(|support| support.needs_encryption),
@@ -198,13 +198,13 @@ impl S3Bucket {
             omitted.extend((!is_kept).then_some(attribute));
             // Stores drop an `Expires` that they cannot parse, so one object says nothing about the next.
             if attribute != Attribute::Expires {
-                self.note_read_back(attribute, is_kept);
+                self.record_read_back(attribute, is_kept);
             }
         }
         Ok(omitted)
     }
 
-    fn note_read_back(&self, attribute: Attribute, is_kept: bool) {
+    fn record_read_back(&self, attribute: Attribute, is_kept: bool) {
         let handling = if is_kept { Handling::Kept } else { Handling::Dropped };
         self.support(|support| support.attributes.insert(attribute, handling));
     }
@@ -216,8 +216,8 @@ impl S3Bucket {
             Some(Handling::Kept) => Ok(true),
             Some(Handling::Dropped) => Ok(false),
             _ => {
-                let is_kept = self.read_tags(key, None).await?.is_some_and(|there| !there.tags.is_empty());
-                self.note_read_back(Attribute::Tags, is_kept);
+                let is_kept = self.read_tags(key, None).await?.is_some_and(|stored| !stored.tags.is_empty());
+                self.record_read_back(Attribute::Tags, is_kept);
                 Ok(is_kept)
             }
         }

@@ -10,7 +10,7 @@ use md5::{Digest as _, Md5};
 use std::ops::Range;
 
 const METADATA: &str = "x-amz-meta-";
-/// Metadata on an exported object whose ETag there differs from ours: `MD5:ETAG`.
+/// Metadata on an exported object whose remote ETag differs from the local one: `MD5:ETAG`.
 pub(crate) const SOURCE: &str = "x-amz-meta-hayloft-source";
 
 /// Objects up to this size are read once and sent from memory.
@@ -36,7 +36,7 @@ pub(super) fn are_uniform(ranges: &[Range<u64>]) -> bool {
 }
 
 /// The ranges of the parts that a version was uploaded in, if they can reproduce its `ETag`. Those of a migrated object cannot.
-pub(super) fn own_parts(version: &ObjectVersion) -> Option<Vec<Range<u64>>> {
+pub(super) fn original_parts(version: &ObjectVersion) -> Option<Vec<Range<u64>>> {
     let (parts, mut end) = (&version.detail.as_ref()?.parts, 0);
     let ranges = parts.iter().map(|part| {
         end += part.size;
@@ -80,14 +80,14 @@ impl<'a> Prepared<'a> {
         object: Upload<'a>,
         ranges: Vec<Range<u64>>,
     ) -> Result<Self, DomainError> {
-        let (mut whole, mut parts, has_several) = (Md5::new(), Vec::new(), ranges.len() > 1);
+        let (mut object_md5, mut parts, is_multipart) = (Md5::new(), Vec::new(), ranges.len() > 1);
         for range in ranges {
             let (mut content, mut md5) = ((object.content)(range.clone()), Md5::new());
             let mut buffered = (object.head.version.size <= MAX_BUFFERED).then(Vec::new);
             while let Some(piece) = content.try_next().await? {
                 md5.update(&piece);
-                if has_several {
-                    whole.update(&piece);
+                if is_multipart {
+                    object_md5.update(&piece);
                 }
                 if let Some(bytes) = &mut buffered {
                     bytes.extend_from_slice(&piece);
@@ -95,13 +95,13 @@ impl<'a> Prepared<'a> {
             }
             parts.push(Part { range, md5: md5.finalize().into(), buffered: buffered.map(Bytes::from) });
         }
-        let md5 = if let [only] = &parts[..] { hex::encode(only.md5) } else { hex::encode(whole.finalize()) };
+        let md5 = if let [only] = &parts[..] { hex::encode(only.md5) } else { hex::encode(object_md5.finalize()) };
         let source = format!("{md5}:{}", object.head.version.etag);
         Ok(Self { object, parts, md5, tags: object.head.metadata().tags().to_header(), storage, source })
     }
 
     pub(super) fn has_original_parts(&self) -> bool {
-        own_parts(&self.object.head.version)
+        original_parts(&self.object.head.version)
             .is_some_and(|own| own.iter().eq(self.parts.iter().map(|part| &part.range)))
     }
 
@@ -118,7 +118,7 @@ impl<'a> Prepared<'a> {
     }
 
     /// The plain headers plus [`SOURCE`]. `None` if that would exceed the user metadata limit.
-    pub(super) fn marked_headers(&self) -> Option<Vec<(&str, &str)>> {
+    pub(super) fn headers_with_source(&self) -> Option<Vec<(&str, &str)>> {
         let mut headers = self.plain_headers();
         headers.push((SOURCE, &self.source));
         let sizes =

@@ -420,13 +420,13 @@ mod tests {
             <DeleteMarker><Key>a%20b</Key><VersionId>3</VersionId><LastModified>2026-01-02T00:00:00.000Z</LastModified></DeleteMarker>\
             <Version><Key>a%20b</Key><VersionId>2</VersionId><Size>5</Size><ETag>&quot;e&quot;</ETag></Version>\
             <NextKeyMarker>a%20b</NextKeyMarker></ListVersionsResult>";
-        let (versions, more) = versions(text).unwrap();
+        let (versions, next_marker) = versions(text).unwrap();
         let seen: Vec<_> = versions
             .iter()
             .map(|v| (v.key.as_str(), v.id.as_deref().unwrap(), v.version.is_marker()))
             .collect();
         assert_eq!(seen, [("a b", "3", true), ("a b", "2", false)]);
-        assert_eq!(more, Some(VersionMarker { key: "a b".into(), version: None }));
+        assert_eq!(next_marker, Some(VersionMarker { key: "a b".into(), version: None }));
         let suspended = b"<VersioningConfiguration><Status>Suspended</Status></VersioningConfiguration>";
         assert!(keeps_versions(suspended).unwrap());
         assert!(!keeps_versions(b"<VersioningConfiguration/>").unwrap());

@@ -137,7 +137,7 @@ impl Reply {
         NAME_CODES.iter().any(|code| self.has_code(code))
     }
 
-    pub(super) fn is_about_object(&self) -> bool {
+    pub(super) fn is_object_error(&self) -> bool {
         self.status == StatusCode::PAYLOAD_TOO_LARGE
             || self.is_invalid_name()
             || OBJECT_CODES.iter().any(|code| self.has_code(code))
@@ -202,7 +202,7 @@ pub(super) struct RemoteBehavior {
     /// An upload got an ETag that is not its MD5, as with SSE-KMS.
     pub(super) has_opaque_etags: bool,
     /// A multipart upload's ETag differed from the one S3 computes.
-    pub(super) has_own_multipart_etags: bool,
+    pub(super) has_nonstandard_multipart_etags: bool,
     pub(super) acls: Option<Acls>,
     pub(super) support: Support,
     /// The end of the pause that the store requested, and its error message.
@@ -227,7 +227,7 @@ pub(super) struct Transport {
     pub(super) credentials: Credentials,
     pub(super) session_token: Option<String>,
     pub(super) is_replica: bool,
-    pub(super) learned: Arc<Mutex<RemoteBehavior>>,
+    pub(super) behavior: Arc<Mutex<RemoteBehavior>>,
 }
 
 /// The host that serves `region`. It is derived from the configured host, never taken from a response: a store must not be able to
@@ -241,7 +241,7 @@ fn host_in_region(host: &str, region: &str) -> String {
 }
 
 impl Transport {
-    fn paced(&self, body: ResponseBody) -> ResponseBody {
+    fn throttled(&self, body: ResponseBody) -> ResponseBody {
         let left = body.len();
         let stream = match body {
             ResponseBody::Empty => return body,
@@ -255,7 +255,7 @@ impl Transport {
     async fn wait_for_pause(&self, budget: &mut Duration) -> Result<(), DomainError> {
         loop {
             let now = Instant::now();
-            let pause = self.learned.lock().pause.clone();
+            let pause = self.behavior.lock().pause.clone();
             let Some((until, refusal)) = pause.filter(|(until, _)| *until > now) else { return Ok(()) };
             let wait = until - now + Duration::from_millis(self.env.random_u64() % RESUME_SPREAD_MS);
             let too_long = || unexpected(format!("requests are paused, as the store has asked: {refusal}"));
@@ -265,10 +265,10 @@ impl Transport {
     }
 
     /// Pauses all requests to the bucket if a refusal asks for that.
-    fn note_pause(&self, reply: &Reply, backoff: Duration) {
+    fn record_pause(&self, reply: &Reply, backoff: Duration) {
         let requested = reply.retry_after(self.env.wall_millis() / 1000).filter(|_| reply.is_transient());
         if let Some(wait) = requested.or(reply.is_throttled().then_some(backoff)) {
-            let pause = &mut self.learned.lock().pause;
+            let pause = &mut self.behavior.lock().pause;
             *pause = pause.take().max(Some((Instant::now() + wait, self.describe(reply))));
         }
     }
@@ -280,7 +280,7 @@ impl Transport {
         form: CanonicalForm,
     ) -> Result<Response<Received>, DomainError> {
         let (mut remote, mut credentials) = (self.endpoint.clone(), self.credentials.clone());
-        if let Some(region) = self.learned.lock().region.clone() {
+        if let Some(region) = self.behavior.lock().region.clone() {
             remote.host = host_in_region(&remote.host, &region);
             credentials.region = region;
         }
@@ -295,7 +295,7 @@ impl Transport {
             let separator = if n == 0 { '?' } else { '&' };
             uri = format!("{uri}{separator}{name}={}", percent::encode(value, true));
         }
-        let mut request = Request::new(self.paced(body));
+        let mut request = Request::new(self.throttled(body));
         *request.method_mut() = call.method.clone();
         *request.uri_mut() = uri.parse().map_err(unexpected)?;
         let token = self.session_token.as_deref().map(|token| ("x-amz-security-token", token));
@@ -323,7 +323,7 @@ impl Transport {
         let Some(region) = reply::region(&reply.headers, &reply.body).filter(|_| is_redirect) else {
             return false;
         };
-        *self.learned.lock().region.insert(region) != used.unwrap_or(&self.credentials.region)
+        *self.behavior.lock().region.insert(region) != used.unwrap_or(&self.credentials.region)
     }
 
     /// Sends a request, and repeats it with backoff after a connection failure or a transient error. A response for which `streams`
@@ -338,7 +338,7 @@ impl Transport {
         let (mut attempt, mut pause, mut form) = (1, BACKOFF, CanonicalForm::Encoded);
         loop {
             self.wait_for_pause(&mut retries.max_wait).await?;
-            let region = self.learned.lock().region.clone();
+            let region = self.behavior.lock().region.clone();
             let reply = match self.send_once(call, body(), form).await {
                 Ok(response) if streams(&response) => return Ok(Ok(response)),
                 Ok(response) => Reply::read(response).await,
@@ -355,7 +355,7 @@ impl Transport {
                 reply.as_ref().is_ok_and(|reply| self.follow_redirect(reply, region.as_deref()));
             let is_final = reply.as_ref().is_ok_and(|reply| !reply.is_transient() && !is_redirected);
             if let Ok(reply) = &reply {
-                self.note_pause(reply, pause);
+                self.record_pause(reply, pause);
             }
             let is_throttled = reply.as_ref().is_ok_and(Reply::is_throttled);
             let attempts = if is_throttled { retries.throttled_attempts } else { retries.attempts };
@@ -395,7 +395,7 @@ impl Transport {
         }
     }
 
-    pub(super) async fn ask(&self, call: &Call<'_>) -> Result<Reply, DomainError> {
+    pub(super) async fn request(&self, call: &Call<'_>) -> Result<Reply, DomainError> {
         self.exchange(call, || ResponseBody::Empty).await
     }
 
@@ -414,8 +414,8 @@ impl Transport {
     }
 
     /// As [`Transport::success`] for a write, with the errors that [`crate::data::RemoteBucket::put`] specifies.
-    pub(super) fn written(&self, reply: Reply) -> Result<Reply, DomainError> {
-        if reply.is_about_object() { Err(self.object_refusal(&reply)) } else { self.success(reply) }
+    pub(super) fn write_result(&self, reply: Reply) -> Result<Reply, DomainError> {
+        if reply.is_object_error() { Err(self.object_refusal(&reply)) } else { self.success(reply) }
     }
 
     pub(super) fn object_refusal(&self, reply: &Reply) -> DomainError {

@@ -3,7 +3,7 @@
 use super::multipart::{Completion, Multipart};
 use super::optional::CHECKSUM;
 use super::prepared::{
-    Part, Prepared, SOURCE, are_uniform, equal_parts, not_comparable, own_parts, source_etag,
+    Part, Prepared, SOURCE, are_uniform, equal_parts, not_comparable, original_parts, source_etag,
 };
 use super::transport::{Call, Pairs, Reply};
 use super::{ENCRYPTION, S3Bucket, reply};
@@ -32,12 +32,12 @@ impl S3Bucket {
     ) -> Result<Attributes, DomainError> {
         let (multipart, version) =
             (Multipart { store: self, key, head: object.head, journal }, &object.head.version);
-        if let Some(ranges) = own_parts(version) {
+        if let Some(ranges) = original_parts(version) {
             let (is_uniform, unfinished) = (are_uniform(&ranges), multipart.unfinished().await?);
             // An interrupted upload continues with the parts that it began with.
             let keeps_parts = match unfinished.iter().find(|upload| upload.etag == version.etag) {
                 Some(upload) => upload.has_original_parts,
-                None => is_uniform || !self.http.learned.lock().support.needs_equal_parts,
+                None => is_uniform || !self.http.behavior.lock().support.needs_equal_parts,
             };
             if keeps_parts {
                 if let Completion::Done { omitted, .. } =
@@ -45,13 +45,13 @@ impl S3Bucket {
                 {
                     return Ok(omitted);
                 }
-                self.http.learned.lock().support.needs_equal_parts |= !is_uniform;
+                self.http.behavior.lock().support.needs_equal_parts |= !is_uniform;
             }
         }
         let prepared =
             Prepared::read(&self.storage, object, equal_parts(version.size, self.part_size)).await?;
-        if let [whole] = &prepared.parts[..] {
-            return self.upload_whole(key, &prepared, whole).await;
+        if let [part] = &prepared.parts[..] {
+            return self.upload_single_part(key, &prepared, part).await;
         }
         match multipart.send(&prepared).await? {
             Completion::Done { omitted, .. } => Ok(omitted),
@@ -61,33 +61,33 @@ impl S3Bucket {
 
     pub(super) fn has_opaque_etags(&self) -> bool {
         self.storage.iter().any(|(name, value)| *name == ENCRYPTION && value != "AES256")
-            || self.http.learned.lock().has_opaque_etags
+            || self.http.behavior.lock().has_opaque_etags
     }
 
-    async fn upload_whole(
+    async fn upload_single_part(
         &self,
         key: &str,
         prepared: &Prepared<'_>,
-        whole: &Part,
+        part: &Part,
     ) -> Result<Attributes, DomainError> {
         // Empty objects are equal whatever their ETags.
-        let (marked, is_empty) = (prepared.marked_headers(), whole.range.is_empty());
-        if is_empty || marked.is_none() || (prepared.etag() == prepared.md5 && !self.has_opaque_etags()) {
+        let (source_headers, is_empty) = (prepared.headers_with_source(), part.range.is_empty());
+        if is_empty || source_headers.is_none() || (prepared.etag() == prepared.md5 && !self.has_opaque_etags()) {
             let (headers, omitted) =
-                self.send_part(key, &[], &prepared.plain_headers(), prepared.object, whole).await?;
+                self.send_part(key, &[], &prepared.plain_headers(), prepared.object, part).await?;
             if is_empty || reply::reported_md5(&headers).is_some() {
                 return Ok(omitted);
             }
-            self.http.learned.lock().has_opaque_etags = true;
+            self.http.behavior.lock().has_opaque_etags = true;
         }
-        let marked = marked.ok_or_else(|| not_comparable(key))?;
-        Ok(self.send_part(key, &[], &marked, prepared.object, whole).await?.1)
+        let source_headers = source_headers.ok_or_else(|| not_comparable(key))?;
+        Ok(self.send_part(key, &[], &source_headers, prepared.object, part).await?.1)
     }
 
     pub(super) async fn upload_tags(&self, key: &str, tags: &TagSet) -> Result<Reply, DomainError> {
         let call = Call::get(key, &[("tagging", "")]);
         if tags.tags.is_empty() {
-            return self.http.ask(&Call { method: Method::DELETE, ..call }).await;
+            return self.http.request(&Call { method: Method::DELETE, ..call }).await;
         }
         let mut xml = XmlWriter::with_root("Tagging");
         xml.open("TagSet");
@@ -121,7 +121,7 @@ impl S3Bucket {
         };
         let call = Call { method: Method::PUT, key, query, headers: &headers };
         let (response, omitted) = self.send_adapted(&call, body).await?;
-        let headers = self.http.written(response)?.headers;
+        let headers = self.http.write_result(response)?.headers;
         match reply::reported_md5(&headers) {
             Some(md5) if md5 != part.md5 && size > 0 => {
                 Err(unexpected("the ETag of the uploaded object is not the MD5 of what was sent"))

@@ -3,7 +3,7 @@
 //! Events of one object key are sent one at a time, in the order of their sequencers. A failing event is retried, and holds back
 //! its key and the cursor while other keys continue. This file does no I/O and reads no clock.
 //!
-//! An HTTP status cannot distinguish a bad event from a misconfigured receiver. An event is therefore *singled out* as bad only if the receiver
+//! An HTTP status cannot distinguish a bad event from a misconfigured receiver. An event is therefore a *poison event* only if the receiver
 //! accepted another event between two of its rejections. Only such an event stops blocking its key, and is eventually dropped.
 
 use hayloft_common::env::BackOff;
@@ -21,11 +21,11 @@ const RETRY: BackOff = BackOff { first: Duration::from_secs(1), longest: Duratio
 /// All sending pauses after each [`CONCURRENCY`] failures in a row, so that a whole backlog is not sent to a target that is down.
 const PAUSE: BackOff = BackOff { first: Duration::from_secs(1), longest: Duration::from_secs(8) };
 
-/// After this many rejections, an event that is singled out no longer holds back its key.
+/// After this many rejections, a poison event no longer holds back its key.
 const DETACH_REJECTIONS: u32 = 5;
 /// Rejections required before a drop. High enough that a receiver which fails at random does not cause one.
 const DROP_REJECTIONS: u32 = 20;
-/// How long an operator has to fix the receiver before an event that is singled out is dropped.
+/// How long an operator has to fix the receiver before a poison event is dropped.
 const DROP_AFTER: Duration = Duration::from_hours(24);
 /// Replaces [`DROP_AFTER`] once a [`WINDOW`] of events has followed the rejected one, because a restart would resend them all.
 const DROP_AFTER_IF_BUSY: Duration = Duration::from_hours(1);
@@ -73,7 +73,7 @@ struct Rejections {
     /// The value of [`Queue::requests`] at the last rejection.
     requests: u64,
     /// The receiver accepted another event just before the entry's latest attempt.
-    is_singled_out: bool,
+    is_poison: bool,
 }
 
 /// The entries of one key. `current` is ready, in flight or waiting for a retry.
@@ -91,7 +91,7 @@ pub(super) struct Queue<T> {
     next_id: Id,
     /// Entries that have failed at least once.
     failing: usize,
-    failures_in_a_row: usize,
+    consecutive_failures: usize,
     paused_until: Duration,
     /// How many requests were made, and the highest number of an accepted one.
     requests: u64,
@@ -110,7 +110,7 @@ impl<T> Queue<T> {
             retries: BTreeSet::new(),
             next_id: 0,
             failing: 0,
-            failures_in_a_row: 0,
+            consecutive_failures: 0,
             paused_until: Duration::ZERO,
             requests: 0,
             last_accepted: 0,
@@ -201,7 +201,7 @@ impl<T> Queue<T> {
         let is_due = self.retries.first().is_some_and(|(at, _)| *at <= now);
         let id = if self.probe.is_some() {
             self.probe.take()
-        } else if self.failures_in_a_row >= CONCURRENCY && !self.ready.is_empty() {
+        } else if self.consecutive_failures >= CONCURRENCY && !self.ready.is_empty() {
             // The target is down, or it rejects a run of events. The newest event is the least likely to be part of that run.
             self.ready.pop_last()
         } else if is_due {
@@ -213,7 +213,7 @@ impl<T> Queue<T> {
         self.requests += 1;
         entry.request = Some(self.requests);
         if let Some(rejections) = &mut entry.rejections {
-            rejections.is_singled_out = self.last_accepted > rejections.requests;
+            rejections.is_poison = self.last_accepted > rejections.requests;
         }
         Some(id)
     }
@@ -240,7 +240,7 @@ impl<T> Queue<T> {
         }
         self.remove(id);
         self.paused_until = Duration::ZERO;
-        if std::mem::take(&mut self.failures_in_a_row) >= 2 * CONCURRENCY {
+        if std::mem::take(&mut self.consecutive_failures) >= 2 * CONCURRENCY {
             // An outage has ended, so its events need not wait for their long backoffs.
             for (_, id) in std::mem::take(&mut self.retries) {
                 self.schedule(id, Duration::ZERO);
@@ -269,9 +269,9 @@ impl<T> Queue<T> {
         if failure == Failure::Rejected {
             self.rejected(id, now);
         }
-        self.failures_in_a_row += 1;
-        if self.failures_in_a_row.is_multiple_of(CONCURRENCY) {
-            let rounds = u32::try_from(self.failures_in_a_row / CONCURRENCY).unwrap_or(u32::MAX);
+        self.consecutive_failures += 1;
+        if self.consecutive_failures.is_multiple_of(CONCURRENCY) {
+            let rounds = u32::try_from(self.consecutive_failures / CONCURRENCY).unwrap_or(u32::MAX);
             self.paused_until = now + PAUSE.wait(rounds);
         }
         if now < self.paused_until {
@@ -285,7 +285,7 @@ impl<T> Queue<T> {
             count: 0,
             since: now,
             requests: 0,
-            is_singled_out: false,
+            is_poison: false,
         });
         rejections.count = rejections.count.saturating_add(1);
         rejections.requests = self.requests;
@@ -293,7 +293,7 @@ impl<T> Queue<T> {
             return;
         }
         let key = entry.position.key.clone();
-        if rejections.is_singled_out {
+        if rejections.is_poison {
             entry.is_detached = true;
             self.advance_lane(&key);
         } else if let Some(lane) = self.lanes.get(&key) {
@@ -309,7 +309,7 @@ impl<T> Queue<T> {
         let limit = if self.next_id - id < WINDOW { DROP_AFTER } else { DROP_AFTER_IF_BUSY };
         let rejections = self.entries.get(&id).and_then(|entry| entry.rejections.as_ref());
         rejections
-            .is_some_and(|all| all.is_singled_out && all.count >= DROP_REJECTIONS && all.since + limit <= now)
+            .is_some_and(|all| all.is_poison && all.count >= DROP_REJECTIONS && all.since + limit <= now)
     }
 
     /// The entry of the same key that blocks entry `id`, if any.

@@ -23,7 +23,7 @@ const CHECKPOINT_INTERVAL: Duration = Duration::from_secs(10);
 const MAX_TOKEN_FAILURES: u32 = 5;
 
 /// A comparison in memory.
-struct Pass {
+struct ComparisonPass {
     /// The progress up to the last queued page.
     progress: Comparison,
     next: Option<Position>,
@@ -57,7 +57,7 @@ impl Replicator<'_> {
         let first = if self.replica.rules.has_deletions() { Position::REPLICA } else { Position::LOCAL };
         let next = Some(progress.position.clone().unwrap_or(first));
         let mut pass =
-            Pass { progress, next, checkpoints: VecDeque::new(), tokens: Tokens::new(), failures: 0 };
+            ComparisonPass { progress, next, checkpoints: VecDeque::new(), tokens: Tokens::new(), failures: 0 };
         let mut saved_at = env.now();
         loop {
             let has_capacity = {
@@ -93,7 +93,7 @@ impl Replicator<'_> {
         }
     }
 
-    async fn queue_page(&self, pass: &mut Pass, position: &Position, number: u64) -> Result<(), DomainError> {
+    async fn queue_page(&self, pass: &mut ComparisonPass, position: &Position, number: u64) -> Result<(), DomainError> {
         let (replica, prefixes) = (&self.replica, self.replica.rules.prefixes());
         let scan = position.scan(&self.replica.copier, &prefixes)?;
         let (before, mut jobs) = (pass.progress.clone(), Vec::new());
@@ -117,7 +117,7 @@ impl Replicator<'_> {
             }
             Position::Local { after, .. } => {
                 let (objects, last) = scan.local(after.as_deref()).await?;
-                let (listed, more_remote) = scan.counterparts(after.as_deref()).await?;
+                let (listed, next_remote_page) = scan.counterparts(after.as_deref()).await?;
                 pass.progress.objects += objects.len() as u64;
                 let mut differing = Vec::new();
                 for ours in objects {
@@ -133,7 +133,7 @@ impl Replicator<'_> {
                         // MinIO leaves some keys out of a listing, so only a first copy relies on it.
                         let is_first =
                             matches!(pass.progress.reason, Reason::FirstCopy | Reason::ReplicaLost);
-                        let is_new = is_first && theirs.is_none() && more_remote.is_none();
+                        let is_new = is_first && theirs.is_none() && next_remote_page.is_none();
                         jobs.push((ours.key, Job { is_new, ..Job::default() }));
                     }
                 }

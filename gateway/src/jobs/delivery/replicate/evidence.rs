@@ -19,7 +19,7 @@ const CLOCK_TOLERANCE_MS: u64 = 60_000;
 
 /// When an event happened.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-struct When {
+struct EventTime {
     time_ms: u64,
     is_replay: bool,
 }
@@ -28,11 +28,11 @@ struct When {
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct Evidence {
     /// The last write with its `ETag`, or the last deletion.
-    last: Option<(Stamp, Option<String>, When)>,
+    last: Option<(Stamp, Option<String>, EventTime)>,
     /// The newest version that was deleted by its id, as its creation time in microseconds. The version `null` has 0.
-    removed: Option<(u64, When)>,
+    removed: Option<(u64, EventTime)>,
     /// The last deletion of the version `null` while it was the current object, with its stamp in microseconds.
-    removed_current_null: Option<(u64, When)>,
+    removed_current_null: Option<(u64, EventTime)>,
     /// `ETag`s that the key has had.
     etags: BTreeMap<String, Stamp>,
     pub(super) has_new_tags: bool,
@@ -55,27 +55,27 @@ pub(super) struct LocalKey<'a> {
 
 impl Evidence {
     pub(super) fn of(event: &Event, is_replay: bool) -> Self {
-        let (change, when) = (&event.change, When { time_ms: event.time_ms, is_replay });
+        let (change, time) = (&event.change, EventTime { time_ms: event.time_ms, is_replay });
         let mut evidence = Self { has_replay: is_replay, ..Self::default() };
         match (change.kind, change.version.as_deref().and_then(|name| name.parse().ok())) {
             (ChangeKind::Put | ChangeKind::Copy | ChangeKind::CompleteUpload, _) => {
-                evidence.last = Some((event.stamp, Some(change.etag.clone()), when));
+                evidence.last = Some((event.stamp, Some(change.etag.clone()), time));
                 evidence.add_etag(&change.etag, event.stamp);
             }
             (ChangeKind::Import, _) => {}
             (ChangeKind::Metadata, _) => evidence.has_new_tags = true,
             (ChangeKind::Delete, None) | (ChangeKind::DeleteMarker, _) => {
-                evidence.last = Some((event.stamp, None, when));
+                evidence.last = Some((event.stamp, None, time));
             }
             // A lifecycle rule deletes only versions that are not the current object.
             (ChangeKind::Delete, _) if event.cause.operation == Cause::LIFECYCLE => {}
             (ChangeKind::Delete, Some(VersionName::Null)) => {
-                evidence.removed = Some((0, when));
+                evidence.removed = Some((0, time));
                 evidence.removed_current_null =
-                    (!change.etag.is_empty()).then_some((event.stamp.micros, when));
+                    (!change.etag.is_empty()).then_some((event.stamp.micros, time));
             }
             (ChangeKind::Delete, Some(VersionName::Kept(id))) => {
-                evidence.removed = id.created_micros().zip(Some(when));
+                evidence.removed = id.created_micros().zip(Some(time));
             }
         }
         evidence
@@ -109,13 +109,13 @@ impl Evidence {
     }
 
     /// The last write or deletion, if it leaves the key with this `ETag`.
-    fn cause_of(&self, etag: Option<&str>) -> Option<When> {
-        self.last.as_ref().filter(|(_, last, _)| last.as_deref() == etag).map(|(.., when)| *when)
+    fn cause_of(&self, etag: Option<&str>) -> Option<EventTime> {
+        self.last.as_ref().filter(|(_, last, _)| last.as_deref() == etag).map(|(.., time)| *time)
     }
 
     /// Whether a write or deletion seen while this worker ran left the key with this `ETag` (rule 1 above). Needs no lookup in the replica.
     pub(super) fn explains(&self, etag: Option<&str>) -> bool {
-        self.cause_of(etag).is_some_and(|when| !when.is_replay)
+        self.cause_of(etag).is_some_and(|time| !time.is_replay)
     }
 
     /// Whether a client has superseded the copy with this `ETag` and date.
@@ -127,16 +127,16 @@ impl Evidence {
     ) -> bool {
         // A purge may have removed a later version, so nothing from before it explains the present state.
         let is_after_purge = |micros: u64| ours.last_purge.is_none_or(|purge| purge.micros < micros);
-        let was_newest = |(micros, _): &(u64, When)| Some(*micros) > ours.newest_version;
-        let dated = self.removed.filter(was_newest).filter(|(created, _)| is_after_purge(*created));
+        let was_newest = |(micros, _): &(u64, EventTime)| Some(*micros) > ours.newest_version;
+        let removed_version = self.removed.filter(was_newest).filter(|(created, _)| is_after_purge(*created));
         let null = self.removed_current_null.filter(was_newest).filter(|_| ours.last_purge.is_none());
-        let removal = dated.max(null);
-        let events = [self.cause_of(ours.etag), removal.map(|(_, when)| when)].into_iter().flatten();
+        let removal = removed_version.max(null);
+        let events = [self.cause_of(ours.etag), removal.map(|(_, time)| time)].into_iter().flatten();
         let is_replaced = |written: &Stamp| Some(*written) < ours.stamp && is_after_purge(written.micros);
         // Round down to seconds, the precision of HEAD, so that dates from HEAD and from listings lead to the same decision.
         let after_upload = uploaded_ms / 1000 * 1000..=now_ms + CLOCK_TOLERANCE_MS;
-        let mut dates = events.clone().map(|when| when.time_ms).chain(ours.changed_ms);
-        events.clone().any(|when| !when.is_replay)
+        let mut dates = events.clone().map(|time| time.time_ms).chain(ours.changed_ms);
+        events.clone().any(|time| !time.is_replay)
             || self.etags.get(etag).is_some_and(is_replaced)
             || dates.any(|ms| after_upload.contains(&ms) && is_after_purge(ms * 1000))
     }
@@ -165,7 +165,7 @@ mod tests {
 
     fn event(etag: Option<&str>, time_ms: u64, is_replay: bool) -> Evidence {
         Evidence {
-            last: Some((stamp(time_ms), etag.map(str::to_owned), When { time_ms, is_replay })),
+            last: Some((stamp(time_ms), etag.map(str::to_owned), EventTime { time_ms, is_replay })),
             ..Evidence::default()
         }
     }
@@ -207,7 +207,7 @@ mod tests {
     #[test]
     fn deleting_a_version_counts_only_if_it_was_the_current_one() {
         let removed = |ms: u64| Evidence {
-            removed: Some((ms * 1000, When { time_ms: NOW_MS, is_replay: false })),
+            removed: Some((ms * 1000, EventTime { time_ms: NOW_MS, is_replay: false })),
             ..Evidence::default()
         };
         assert!(removed(45_000).supersedes(&written(40_000), COPY, NOW_MS));

@@ -68,7 +68,7 @@ impl ExpiryGuard {
         let Some(replica) = self.replica.as_ref().filter(|_| !self.has_failed.load(Ordering::Relaxed)) else {
             return false;
         };
-        is_settled(replica, entry).await.unwrap_or_else(|error| {
+        is_replicated_or_exempt(replica, entry).await.unwrap_or_else(|error| {
             tracing::warn!(bucket = replica.copier.bucket.name, %error, "cannot look up an object in the replica, so it does not expire yet");
             self.has_failed.fetch_or(matches!(error, DomainError::Origin { .. }), Ordering::Relaxed);
             false
@@ -77,7 +77,7 @@ impl ExpiryGuard {
 }
 
 /// Whether the replica has a current object, or replication will never send it.
-async fn is_settled(
+async fn is_replicated_or_exempt(
     replica: &Replica,
     VersionEntry { key, version, .. }: &VersionEntry,
 ) -> Result<bool, DomainError> {
@@ -85,12 +85,12 @@ async fn is_settled(
     if copier.head(key).await?.is_some_and(|head| head.verified_key().is_err()) {
         return Ok(true);
     }
-    let Some(theirs) = copier.other.head(key, None).await? else { return Ok(false) };
+    let Some(theirs) = copier.remote.head(key, None).await? else { return Ok(false) };
     // A restore finds only listed keys, and MinIO hides `a/b` while it has an object `a`.
     for (end, _) in key.match_indices('/').filter(|(end, _)| *end > 0) {
         let (parent, folder) = (&key[..end], &key[..=end]);
-        if replica.rules.for_key(parent).is_some() && copier.other.peek(parent).await?.is_some() {
-            let page = copier.other.page(folder, &ListStart::Beginning, 2).await?;
+        if replica.rules.for_key(parent).is_some() && copier.remote.peek(parent).await?.is_some() {
+            let page = copier.remote.page(folder, &ListStart::Beginning, 2).await?;
             if page.entries.is_empty() && page.next.is_none() {
                 return Ok(false);
             }

@@ -30,7 +30,7 @@ use crate::remote::copier::Copier;
 use hayloft_common::hash::Hash;
 use hayloft_common::schema::setting::Replication;
 use hayloft_common::schema::setting::number::REPLICATION_STATE;
-use probe::{Found, probe};
+use probe::{ProbeResult, probe};
 use replica::Replica;
 use state::{Reason, State, rules_id};
 use std::time::Duration;
@@ -71,19 +71,19 @@ async fn start(subscription: &Subscription) -> Result<Option<Replicator<'_>>, St
         .get::<Replication>()?
         .filter(|rules| rules.is_enabled() && rules.target() == subscriber.target);
     let Some(rules) = rules else { return Ok(None) };
-    let to = store.bucket(rules.destination());
-    let other = gateway.overlay.connect_replica(&to)?;
-    let found = probe(subscription, &*other, &rules).await?;
-    if found == Found::Itself {
+    let destination = store.bucket(rules.destination());
+    let remote = gateway.overlay.connect_replica(&destination)?;
+    let found = probe(subscription, &*remote, &rules).await?;
+    if found == ProbeResult::SameBucket {
         return Err(Stop::Failed(SAME_BUCKET_ERROR.into()));
     }
     let (rules_id, store_id) =
-        (rules_id(&settings), hex::encode(&Hash::of(to.endpoint.as_bytes()).as_bytes()[..8]));
-    let copier = Copier::new(gateway, bucket.clone(), to, other);
+        (rules_id(&settings), hex::encode(&Hash::of(destination.endpoint.as_bytes()).as_bytes()[..8]));
+    let copier = Copier::new(gateway, bucket.clone(), destination, remote);
     let state = match State::stored(&settings) {
         Some(mut state) if state.rules == rules_id && state.store == store_id => {
             // The store may have been reinstalled while it was unreachable.
-            if found == Found::Empty && state.is_used {
+            if found == ProbeResult::Empty && state.is_used {
                 state.start_over(subscription.env.wall_millis());
                 gateway.control.set_record(bucket.id(), REPLICATION_STATE, &state).await?;
             }
@@ -91,7 +91,7 @@ async fn start(subscription: &Subscription) -> Result<Option<Replicator<'_>>, St
         }
         previous => {
             copier.forget_unsupported().await?;
-            let is_empty = found == Found::Empty;
+            let is_empty = found == ProbeResult::Empty;
             let mut state = State::new(rules_id, store_id);
             let reason =
                 if is_empty || previous.is_none() { Reason::FirstCopy } else { Reason::RulesChanged };

@@ -9,31 +9,31 @@ use hayloft_common::schema::setting::number::REPLICATION_STATE;
 
 /// The result of probing the destination bucket.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(super) enum Found {
+pub(super) enum ProbeResult {
     /// The bucket that is being replicated.
-    Itself,
+    SameBucket,
     /// It has nothing under the rules' prefixes.
     Empty,
-    Used,
+    NonEmpty,
 }
 
 /// Publishes the error if the store does not answer, or refuses to list the bucket.
 pub(super) async fn probe(
     subscription: &Subscription,
-    other: &dyn RemoteBucket,
+    remote: &dyn RemoteBucket,
     rules: &Replication,
-) -> Result<Found, Stop> {
+) -> Result<ProbeResult, Stop> {
     let request = async {
-        if other.hayloft_bucket_id().await? == Some(subscription.bucket.id().to_string()) {
-            return Ok(Found::Itself);
+        if remote.hayloft_bucket_id().await? == Some(subscription.bucket.id().to_string()) {
+            return Ok(ProbeResult::SameBucket);
         }
         for prefix in rules.prefixes() {
-            let page = other.page(prefix, &ListStart::Beginning, 2).await?;
+            let page = remote.page(prefix, &ListStart::Beginning, 2).await?;
             if page.items().any(|entry| !entry.key.ends_with(PROBE_NAME)) || page.next.is_some() {
-                return Ok(Found::Used);
+                return Ok(ProbeResult::NonEmpty);
             }
         }
-        Ok::<_, DomainError>(Found::Empty)
+        Ok::<_, DomainError>(ProbeResult::Empty)
     };
     let error = match request.await {
         Ok(found) => return Ok(found),

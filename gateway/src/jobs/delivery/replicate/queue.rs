@@ -58,7 +58,7 @@ struct Entry {
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum Retry {
     Later,
-    GivenUp,
+    Abandoned,
 }
 
 #[derive(Default)]
@@ -69,7 +69,7 @@ pub(super) struct Queue {
     running: usize,
     /// Jobs that have changed the replica.
     writes: u64,
-    failures_in_a_row: usize,
+    consecutive_failures: usize,
     paused_until: Duration,
 }
 
@@ -108,7 +108,7 @@ impl Queue {
         self.running -= 1;
         if has_written {
             self.writes += 1;
-            (self.failures_in_a_row, self.paused_until) = (0, Duration::ZERO);
+            (self.consecutive_failures, self.paused_until) = (0, Duration::ZERO);
         }
         if let Some(Entry { running, waiting: waiting @ Some(_), .. }) = self.entries.remove(key) {
             let previous = running.and_then(|job| job.event).filter(|_| has_written);
@@ -117,24 +117,24 @@ impl Queue {
         }
     }
 
-    /// Records the failure of a running job. `rest` is its unfinished work.
-    pub(super) fn fail(&mut self, key: &str, rest: Job, error: String, now: Duration) -> Retry {
+    /// Records the failure of a running job. `remaining` is its unfinished work.
+    pub(super) fn fail(&mut self, key: &str, remaining: Job, error: String, now: Duration) -> Retry {
         let entry = self.entries.entry(key.to_owned()).or_default();
         let before = entry.writes_at_failure.replace(self.writes);
         entry.strikes += u32::from(before.is_some_and(|before| before < self.writes));
         if entry.strikes == MAX_STRIKES {
             self.finish(key, false, now);
-            return Retry::GivenUp;
+            return Retry::Abandoned;
         }
         entry.failures = entry.failures.saturating_add(1);
         (entry.running, entry.error) = (None, Some(error));
-        entry.waiting.get_or_insert_default().merge(rest);
+        entry.waiting.get_or_insert_default().merge(remaining);
         self.due.insert((now + backoff(entry.failures), key.to_owned()));
         self.running -= 1;
         // A store that is down gets one round of attempts for each pause, however many keys wait.
-        self.failures_in_a_row += 1;
-        if self.failures_in_a_row >= CONCURRENCY {
-            let rounds = u32::try_from(self.failures_in_a_row / CONCURRENCY).unwrap_or(u32::MAX);
+        self.consecutive_failures += 1;
+        if self.consecutive_failures >= CONCURRENCY {
+            let rounds = u32::try_from(self.consecutive_failures / CONCURRENCY).unwrap_or(u32::MAX);
             self.paused_until = now + backoff(rounds);
         }
         Retry::Later
@@ -239,7 +239,7 @@ mod tests {
         for round in 0..=MAX_STRIKES {
             let now = MAX_RETRY * round;
             let (key, job) = queue.start(now).unwrap();
-            let expected = if round == MAX_STRIKES { Retry::GivenUp } else { Retry::Later };
+            let expected = if round == MAX_STRIKES { Retry::Abandoned } else { Retry::Later };
             assert_eq!(queue.fail(&key, job, "no".into(), now), expected);
             queue.add("good".into(), event(2), now);
             assert_eq!(queue.start(now).unwrap().0, "good");

@@ -53,7 +53,7 @@ async fn restore_content(copier: &Copier, key: &str, name: VersionName) -> Resul
     let own_md5 =
         hex::decode(&head.version.etag).ok().and_then(|md5| md5.try_into().ok()).filter(|_| has_own_etag);
     let checks = body_checks(head.version.size, own_md5.or(about.md5));
-    let body = checked(body, MultipartEtag::of(&head).filter(|_| has_own_etag));
+    let body = with_etag_check(body, MultipartEtag::of(&head).filter(|_| has_own_etag));
     copier.objects.replace_blocks(&copier.bucket, key, &head.version, &checks, body).await?;
     Ok(head.version.size)
 }
@@ -63,13 +63,13 @@ async fn open_copy(copier: &Copier, key: &str, ours: &ObjectHead) -> Result<Down
     let is_copy = |Download { about, .. }: &Download| {
         about.head.version.etag == ours.version.etag || original_etag(about) == ours.version.etag
     };
-    if let Some(current) = copier.other.open(key, None, None).await?.filter(is_copy) {
+    if let Some(current) = copier.remote.open(key, None, None).await?.filter(is_copy) {
         return Ok(current);
     }
-    for theirs in history_of(&*copier.other, key).await? {
+    for theirs in history_of(&*copier.remote, key).await? {
         if !theirs.is_latest
             && theirs.version.size == ours.version.size
-            && let Some(old) = copier.other.open(key, theirs.id.as_deref(), None).await?.filter(is_copy)
+            && let Some(old) = copier.remote.open(key, theirs.id.as_deref(), None).await?.filter(is_copy)
         {
             return Ok(old);
         }
@@ -92,7 +92,7 @@ async fn restore_object(replica: &Replica, key: &str) -> Result<u64, DomainError
     let Replica { gateway, copier, .. } = replica;
     let ours = copier.head(key).await?;
     let Download { about, body, .. } =
-        copier.other.open(key, None, None).await?.ok_or_else(|| DomainError::invalid_argument(NO_COPY))?;
+        copier.remote.open(key, None, None).await?.ok_or_else(|| DomainError::invalid_argument(NO_COPY))?;
     let theirs = &about.head.version;
     if replica.rules.for_key(key).is_none() {
         return Err(DomainError::invalid_argument("the bucket's rules do not replicate this key"));
@@ -104,7 +104,7 @@ async fn restore_object(replica: &Replica, key: &str) -> Result<u64, DomainError
     let etag = original_etag(&about).to_owned();
     metadata.set_header(SOURCE, None);
     if about.has_tags {
-        metadata.set_tags(&copier.other.tags(key, None).await?);
+        metadata.set_tags(&copier.remote.tags(key, None).await?);
     }
     let object_lock = gateway.control.setting::<ObjectLock>(&copier.bucket).await?;
     let retention = object_lock.and_then(|setting| setting.retention(gateway.env().wall_millis()));
@@ -127,7 +127,7 @@ fn body_checks(size: u64, md5: Option<[u8; 16]>) -> BodyChecks {
 }
 
 /// The body fails at its last piece if it does not have the expected `ETag`.
-fn checked(content: Content, mut etag: Option<MultipartEtag>) -> Body {
+fn with_etag_check(content: Content, mut etag: Option<MultipartEtag>) -> Body {
     let pieces = body_of(content).map(move |piece| {
         let piece = piece?;
         if etag.as_mut().is_none_or(|etag| etag.update(&piece)) {
@@ -145,7 +145,7 @@ struct MultipartEtag {
     /// The bytes that each unfinished part still lacks.
     remaining: VecDeque<u64>,
     part: Md5,
-    whole: Md5,
+    combined: Md5,
 }
 
 impl MultipartEtag {
@@ -156,7 +156,7 @@ impl MultipartEtag {
             expected,
             remaining: parts.iter().map(|part| part.size).collect(),
             part: Md5::new(),
-            whole: Md5::new(),
+            combined: Md5::new(),
         })
     }
 
@@ -169,9 +169,9 @@ impl MultipartEtag {
             if *remaining > 0 {
                 return true;
             }
-            self.whole.update(std::mem::take(&mut self.part).finalize());
+            self.combined.update(std::mem::take(&mut self.part).finalize());
             self.remaining.pop_front();
         }
-        hex::encode(self.whole.clone().finalize()) == self.expected
+        hex::encode(self.combined.clone().finalize()) == self.expected
     }
 }

@@ -43,9 +43,9 @@ impl Replica {
         if let Some(pause) = gateway.control.target_pause(name).await? {
             return Err(pause);
         }
-        let to = store.bucket(rules.destination());
-        let other = gateway.overlay.connect_replica(&to)?;
-        let copier = Copier::new(gateway, bucket, to, other);
+        let destination = store.bucket(rules.destination());
+        let remote = gateway.overlay.connect_replica(&destination)?;
+        let copier = Copier::new(gateway, bucket, destination, remote);
         Ok(Self { gateway: gateway.clone(), copier, rules, planted: PlantedBugs::default() })
     }
 

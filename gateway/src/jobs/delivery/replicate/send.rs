@@ -54,7 +54,7 @@ pub(super) struct Progress {
 }
 
 /// Whether an error is specific to one object, so that an immediate retry would fail too.
-pub(super) fn is_about_object(error: &DomainError) -> bool {
+pub(super) fn is_object_error(error: &DomainError) -> bool {
     matches!(
         error,
         DomainError::CustomerKeyMissing
@@ -66,12 +66,12 @@ pub(super) fn is_about_object(error: &DomainError) -> bool {
 }
 
 /// Whether the store may confuse this key with another. MinIO drops a leading slash, so `/a` would overwrite or delete `a`.
-pub(super) async fn is_ambiguous(other: &dyn RemoteBucket, key: &str) -> Result<bool, DomainError> {
-    if !key.starts_with('/') || other.hayloft_bucket_id().await?.is_some() {
+pub(super) async fn is_ambiguous(remote: &dyn RemoteBucket, key: &str) -> Result<bool, DomainError> {
+    if !key.starts_with('/') || remote.hayloft_bucket_id().await?.is_some() {
         return Ok(false);
     }
     // Verify access with a listing, because a Hayloft cluster that rejects all requests also returns no bucket id.
-    other.page("", &ListStart::Beginning, 1).await.map(|_| true)
+    remote.page("", &ListStart::Beginning, 1).await.map(|_| true)
 }
 
 impl Replica {
@@ -83,7 +83,7 @@ impl Replica {
         progress: &mut Progress,
         worker: &impl WorkerHandle,
     ) -> Result<(), DomainError> {
-        if is_ambiguous(&*self.copier.other, key).await? {
+        if is_ambiguous(&*self.copier.remote, key).await? {
             let refusal = DomainError::invalid_argument(LEADING_SLASH);
             return if self.read(key, false).await?.is_some() { Err(refusal) } else { Ok(()) };
         }
@@ -101,7 +101,7 @@ impl Replica {
             // The current object is tried once more below, and reported under its key.
             progress.skipped.retain(|name| *name != VersionName::of(head.version.id));
         } else if !has_versions && (is_new || job.evidence.last_etag().is_some()) {
-            let theirs = self.copier.other.head(key, None).await?;
+            let theirs = self.copier.remote.head(key, None).await?;
             let was_sent = theirs
                 .is_some_and(|theirs| Some(theirs.head.version.etag.as_str()) == job.evidence.last_etag());
             progress.vanished += u64::from(!was_sent);
@@ -119,7 +119,7 @@ impl Replica {
 
     /// Whether the replica holds the only copy of an object that was lost locally. Resending older versions would overwrite that copy.
     async fn has_only_copy(&self, key: &str, evidence: &Evidence) -> Result<bool, DomainError> {
-        let Some(theirs) = self.copier.other.head(key, None).await? else { return Ok(false) };
+        let Some(theirs) = self.copier.remote.head(key, None).await? else { return Ok(false) };
         let (ours, theirs) = (self.read(key, false).await?, theirs.head.version);
         if let Some(head) = &ours
             && self.copier.is_same(key, &head.version, &theirs).await?
@@ -218,7 +218,7 @@ impl Replica {
                 Ok(Some(head)) => (last, progress.has_written) = (Some(head), true),
                 Ok(None) => break,
                 Err(DomainError::NoSuchVersion { .. }) => progress.vanished += 1,
-                Err(error) if is_about_object(&error) => {
+                Err(error) if is_object_error(&error) => {
                     tracing::warn!(bucket = self.copier.bucket.name, key, version = %name, %error, "cannot replicate a version");
                     progress.skipped.push(name);
                 }
@@ -240,7 +240,7 @@ impl Replica {
         let copier = &self.copier;
         let is_explained = evidence.explains(current.map(|head| head.version.etag.as_str()));
         let may_delete = || async {
-            let Some(theirs) = copier.other.head(key, None).await? else { return Ok(true) };
+            let Some(theirs) = copier.remote.head(key, None).await? else { return Ok(true) };
             self.is_superseded(key, current, &theirs.head.version, evidence).await
         };
         let update = match current {
@@ -268,7 +268,7 @@ impl Replica {
         evidence: &Evidence,
     ) -> Result<Option<Update>, DomainError> {
         let copier = &self.copier;
-        let Some(copy) = copier.other.head(key, None).await? else {
+        let Some(copy) = copier.remote.head(key, None).await? else {
             return copier.send(key, ours).await.map(Some);
         };
         let theirs = &copy.head.version;

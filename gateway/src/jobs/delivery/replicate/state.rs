@@ -12,8 +12,8 @@ const MINUTE_MS: u64 = 60 * 1000;
 const DAY_MS: u64 = 24 * 60 * MINUTE_MS;
 const WEEK_MS: u64 = 7 * DAY_MS;
 /// Limits on the failures listed in the record, which every gateway reads once a second while the bucket is in use.
-const MAX_NAMED: usize = 20;
-const MAX_NAMED_BYTES: usize = 8 << 10;
+const MAX_LISTED_FAILURES: usize = 20;
+const MAX_LISTED_BYTES: usize = 8 << 10;
 const MAX_REASON: usize = 250;
 
 /// Why both sides are compared in full.
@@ -131,7 +131,7 @@ impl State {
             return;
         }
         let bytes: usize = self.failed.iter().map(|(key, reason)| key.len() + reason.len()).sum();
-        if self.failed.len() < MAX_NAMED && bytes < MAX_NAMED_BYTES {
+        if self.failed.len() < MAX_LISTED_FAILURES && bytes < MAX_LISTED_BYTES {
             self.failed.insert(key.to_owned(), reason.chars().take(MAX_REASON).collect());
         } else {
             self.unnamed += 1;
@@ -216,15 +216,15 @@ mod tests {
     #[test]
     fn failures_that_cannot_be_named_are_retried_by_a_comparison() {
         let mut state = compared();
-        for number in 0..MAX_NAMED {
+        for number in 0..MAX_LISTED_FAILURES {
             state.add_failure(&format!("{number}"), "403");
         }
-        assert_eq!((state.due(WEEK_MS), state.keys_to_retry().len()), (None, MAX_NAMED));
+        assert_eq!((state.due(WEEK_MS), state.keys_to_retry().len()), (None, MAX_LISTED_FAILURES));
         state.add_failure("refused", "403");
         assert_eq!((state.due(0), state.due(MINUTE_MS)), (None, Some(Reason::Retry)));
         state.clear_failure("0");
         let status = state.status("copy");
-        assert_eq!((status.failed_objects, status.failures.len()), (MAX_NAMED as u64, MAX_NAMED - 1));
+        assert_eq!((status.failed_objects, status.failures.len()), (MAX_LISTED_FAILURES as u64, MAX_LISTED_FAILURES - 1));
     }
 
     #[test]

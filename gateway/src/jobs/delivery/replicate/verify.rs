@@ -89,40 +89,40 @@ impl Verifier {
                 unlisted(&scan, after.clone(), copied.map(|(entry, _)| entry.key.clone()).collect()).await?;
             for (ObjectEntry { key, .. }, verdict) in objects.iter().zip(&mut verdicts) {
                 // The copy may have been deleted since it was compared.
-                if unlisted.contains(key) && scan.other.head(key, None).await?.is_some() {
+                if unlisted.contains(key) && scan.remote.head(key, None).await?.is_some() {
                     *verdict = Verdict::Different(UNLISTED.into());
                 }
             }
         }
         let next = position.advance(next, &prefixes).as_ref().map(serde_json::to_string).transpose();
         let next = next.map_err(|error| DomainError::Internal(error.to_string()))?;
-        let mut found = ReplicaComparison { next, ..ReplicaComparison::default() };
+        let mut comparison = ReplicaComparison { next, ..ReplicaComparison::default() };
         for (ObjectEntry { key, .. }, verdict) in objects.into_iter().zip(verdicts) {
             match verdict {
-                Verdict::Same => found.same += 1,
-                Verdict::Changed => found.changed += 1,
-                Verdict::Deleted => found.extra += 1,
+                Verdict::Same => comparison.same += 1,
+                Verdict::Changed => comparison.changed += 1,
+                Verdict::Deleted => comparison.extra += 1,
                 Verdict::Extra => {
-                    found.extra += 1;
-                    found.restorable.push(key);
+                    comparison.extra += 1;
+                    comparison.restorable.push(key);
                 }
-                Verdict::Newer(how) => {
-                    found.different.push(format!("{key}: {how}; {NEWER_COPY}"));
-                    found.restorable.push(key);
+                Verdict::Newer(detail) => {
+                    comparison.different.push(format!("{key}: {detail}; {NEWER_COPY}"));
+                    comparison.restorable.push(key);
                 }
                 Verdict::CustomerKey => {
-                    found.warnings.push(format!("{key}: SSE-C objects are not replicated"));
+                    comparison.warnings.push(format!("{key}: SSE-C objects are not replicated"));
                 }
                 Verdict::NotDeleted => {
-                    found.extra += 1;
-                    found.different.push(format!("{key}: it should have been deleted in the replica"));
+                    comparison.extra += 1;
+                    comparison.different.push(format!("{key}: it should have been deleted in the replica"));
                 }
-                Verdict::Warning(what) => found.warnings.push(format!("{key}: {what}")),
-                Verdict::Missing => found.missing.push(key),
-                Verdict::Different(how) => found.different.push(format!("{key}: {how}")),
+                Verdict::Warning(warning) => comparison.warnings.push(format!("{key}: {warning}")),
+                Verdict::Missing => comparison.missing.push(key),
+                Verdict::Different(detail) => comparison.different.push(format!("{key}: {detail}")),
             }
         }
-        Ok(found)
+        Ok(comparison)
     }
 
     async fn only_in_replica(
@@ -143,11 +143,11 @@ impl Verifier {
         key: &str,
         ours: &ObjectHead,
         theirs: &RemoteHead,
-        how: String,
+        detail: String,
     ) -> Result<Verdict, DomainError> {
         let is_older =
             self.replica.is_superseded(key, Some(ours), &theirs.head.version, &Evidence::default()).await?;
-        Ok(if is_older { Verdict::Different(how) } else { Verdict::Newer(how) })
+        Ok(if is_older { Verdict::Different(detail) } else { Verdict::Newer(detail) })
     }
 
     async fn object(&self, key: &str) -> Result<Verdict, DomainError> {
@@ -155,11 +155,11 @@ impl Verifier {
         if matches!(head.verified_key(), Err(DomainError::CustomerKeyMissing)) {
             return Ok(Verdict::CustomerKey);
         }
-        if is_ambiguous(&*self.replica.copier.other, key).await? {
+        if is_ambiguous(&*self.replica.copier.remote, key).await? {
             return Ok(Verdict::Different(format!("it is not sent, because {LEADING_SLASH}")));
         }
         let compare = async {
-            let Some(copy) = self.replica.copier.other.head(key, None).await? else {
+            let Some(copy) = self.replica.copier.remote.head(key, None).await? else {
                 return Ok(Verdict::Missing);
             };
             Ok::<_, DomainError>(match self.replica.copier.difference(key, &head, &copy).await? {
@@ -169,7 +169,7 @@ impl Verifier {
                     Verdict::Different(CONTENTS_DIFFER.into())
                 }
                 None => Verdict::Same,
-                Some(Difference::NotKept(what)) => Verdict::Warning(what),
+                Some(Difference::NotKept(warning)) => Verdict::Warning(warning),
                 Some(Difference::Content) => {
                     self.different(key, &head, &copy, "the size or the ETag differs".into()).await?
                 }
@@ -199,11 +199,11 @@ async fn unlisted(
     mut keys: BTreeSet<String>,
 ) -> Result<BTreeSet<String>, DomainError> {
     for first in after.map(ListStart::After).into_iter().chain([ListStart::Beginning]) {
-        let is_whole = matches!(first, ListStart::Beginning);
+        let is_full_listing = matches!(first, ListStart::Beginning);
         let (mut start, mut tokens) = (first, Tokens::new());
         while let Some(last) = keys.last().cloned() {
-            let page = scan.other.page(scan.prefix, &start, MAX_LIST_PAGE).await?;
-            let is_past = !is_whole && page.items().next().is_some_and(|entry| entry.key > last);
+            let page = scan.remote.page(scan.prefix, &start, MAX_LIST_PAGE).await?;
+            let is_past = !is_full_listing && page.items().next().is_some_and(|entry| entry.key > last);
             for entry in page.items() {
                 keys.remove(&entry.key);
             }

@@ -6,7 +6,7 @@ use super::evidence::Evidence;
 use super::probe::{describe, is_bucket_missing, probe};
 use super::queue::{Job, Queue, Retry, backoff};
 use super::replica::Replica;
-use super::send::{Progress, WorkerHandle, is_about_object};
+use super::send::{Progress, WorkerHandle, is_object_error};
 use super::state::{Reason, State, deferred_expirations, rules_id};
 use crate::data::objects::purge::PURGE;
 use crate::data::{DomainError, Shard, VersionName};
@@ -90,7 +90,7 @@ enum Freshness {
 }
 
 struct Finished {
-    rest: Job,
+    remaining: Job,
     progress: Progress,
     result: Result<(), DomainError>,
     /// Releases the job's task, if that waits to repair an outdated object.
@@ -182,7 +182,7 @@ impl<'a> Replicator<'a> {
                 Ok(value) => return Some(value),
                 Err(error) => error,
             };
-            self.note_missing_bucket(state, &error);
+            self.restart_if_bucket_missing(state, &error);
             errors.insert(activity, (before.saturating_add(1), describe(self.subscription, &error)));
             before.saturating_add(1)
         };
@@ -191,7 +191,7 @@ impl<'a> Replicator<'a> {
     }
 
     /// Restarts the full copy if the destination bucket is missing, because it will be empty once recreated. The comparison retries until then.
-    fn note_missing_bucket(&self, state: &mut State, error: &DomainError) {
+    fn restart_if_bucket_missing(&self, state: &mut State, error: &DomainError) {
         if is_bucket_missing(error) {
             state.start_over(self.subscription.env.wall_millis());
         }
@@ -247,7 +247,7 @@ impl<'a> Replicator<'a> {
             tokio::select! { biased;
                 Some((key, job, finished)) = running.next() => {
                     let finished = finished.unwrap_or_else(|_| Finished {
-                        rest: job,
+                        remaining: job,
                         progress: Progress::default(),
                         result: Err(DomainError::Internal("a replication task ended without a result".into())),
                         release: None,
@@ -271,7 +271,7 @@ impl<'a> Replicator<'a> {
             let (is_outdated, sent) = (progress.is_outdated, progress.sent.clone());
             let release = is_outdated.then_some(release);
             // If the worker is gone, its successor repeats the job.
-            drop(sender.send(Finished { rest: job, progress, result, release }));
+            drop(sender.send(Finished { remaining: job, progress, result, release }));
             // Repair a stale write here: the next worker may already have finished this key, and would not notice the write.
             if is_outdated
                 && released.await.is_err()
@@ -284,7 +284,7 @@ impl<'a> Replicator<'a> {
         receiver
     }
 
-    fn finish_job(&self, key: &str, Finished { mut rest, progress, result, release }: Finished) {
+    fn finish_job(&self, key: &str, Finished { mut remaining, progress, result, release }: Finished) {
         let (now, bucket) = (self.subscription.env.now(), &self.subscription.bucket.name);
         let Shared { queue, state, outdated, .. } = &mut *self.shared.lock();
         state.skipped_versions += progress.skipped.len() as u64;
@@ -295,7 +295,7 @@ impl<'a> Replicator<'a> {
         if queue.has_successor(key) {
             queue.add(key.to_owned(), Job { evidence: progress.sent.clone(), ..Job::default() }, now);
         }
-        rest.evidence.merge(progress.sent);
+        remaining.evidence.merge(progress.sent);
         let replaced = match release {
             Some(release) => outdated.insert(key.to_owned(), release),
             None if result.is_ok() => outdated.remove(key),
@@ -317,12 +317,12 @@ impl<'a> Replicator<'a> {
             state.skipped_encrypted += 1;
             return;
         }
-        self.note_missing_bucket(state, &error);
-        if is_about_object(&error) {
+        self.restart_if_bucket_missing(state, &error);
+        if is_object_error(&error) {
             queue.finish(key, false, now);
         } else {
-            let versions = rest.versions.len() as u64;
-            if queue.fail(key, rest, describe(self.subscription, &error), now) == Retry::Later {
+            let versions = remaining.versions.len() as u64;
+            if queue.fail(key, remaining, describe(self.subscription, &error), now) == Retry::Later {
                 tracing::debug!(bucket, key, %error, "cannot replicate an object; will retry");
                 return;
             }
@@ -374,7 +374,7 @@ impl<'a> Replicator<'a> {
                 state.is_written |= deferred_expirations(&settings) > 0;
             }
             if self.error().is_some() {
-                probe(self.subscription, &*self.replica.copier.other, &self.replica.rules).await?;
+                probe(self.subscription, &*self.replica.copier.remote, &self.replica.rules).await?;
             }
         }
     }

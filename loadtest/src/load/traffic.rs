@@ -1,6 +1,6 @@
 //! Measures the cross-site traffic of each operation, compared with the necessary minimum.
 
-use super::latency::{Kind, SETTLE, Subject, Turn};
+use super::latency::{Kind, SETTLE_TIME, Subject, OperationRunner};
 use anyhow::{Context as _, Result};
 use hayloft_common::env::Env;
 use serde::{Deserialize, Serialize};
@@ -12,7 +12,7 @@ const IDLE: Duration = Duration::from_secs(4);
 const REMOTE_COPIES: u64 = 2;
 
 /// The operations: name, kind, and the payload bytes that must cross sites.
-const WEIGHED: [(&str, Kind, u64); 11] = [
+const OPERATIONS: [(&str, Kind, u64); 11] = [
     ("PutObject 1 KiB", Kind::Put(1 << 10), REMOTE_COPIES << 10),
     ("PutObject 16 KiB", Kind::Put(16 << 10), REMOTE_COPIES * (16 << 10)),
     ("PutObject 64 KiB", Kind::Put(64 << 10), REMOTE_COPIES * (64 << 10)),
@@ -51,28 +51,28 @@ pub async fn weigh(
     calls: u64,
     sent: impl Fn() -> u64,
 ) -> Result<Vec<Weight>> {
-    let mut weights = Vec::new();
+    let mut results = Vec::new();
     let (before, began) = (sent(), env.now());
     tokio::time::sleep(IDLE).await;
     let idle = (sent() - before) as f64 / env.now().saturating_sub(began).as_secs_f64();
-    println!("{idle:.0} bytes a second while nothing is asked for, which are left out below");
+    println!("{idle:.0} bytes per second of idle traffic are subtracted below");
     for subject in subjects {
-        for (number, (name, kind, needed)) in WEIGHED.iter().enumerate() {
+        for (number, (name, kind, needed)) in OPERATIONS.iter().enumerate() {
             let prefix = format!("weigh-{:x}/{number}/", env.random_u64());
-            let turn = Turn { env, s3: &subject.target.s3, k2v: None, kind: *kind, prefix: &prefix };
-            turn.prepare(calls).await.with_context(|| format!("{}: preparing {name}", subject.name))?;
-            tokio::time::sleep(SETTLE).await;
+            let runner = OperationRunner { env, s3: &subject.target.s3, k2v: None, kind: *kind, prefix: &prefix };
+            runner.prepare(calls).await.with_context(|| format!("{}: preparing {name}", subject.name))?;
+            tokio::time::sleep(SETTLE_TIME).await;
             let (before, began) = (sent(), env.now());
             for index in 0..calls {
-                turn.call(index).await.with_context(|| format!("{}: {name}", subject.name))?;
+                runner.call(index).await.with_context(|| format!("{}: {name}", subject.name))?;
             }
             // Copies beyond the write quorum may still be in flight.
-            tokio::time::sleep(SETTLE).await;
-            let others = idle * env.now().saturating_sub(began).as_secs_f64();
-            let bytes = ((sent() - before) as f64 - others).max(0.0) / calls as f64;
+            tokio::time::sleep(SETTLE_TIME).await;
+            let background = idle * env.now().saturating_sub(began).as_secs_f64();
+            let bytes = ((sent() - before) as f64 - background).max(0.0) / calls as f64;
             let (store, operation) = (subject.name.clone(), (*name).to_owned());
-            weights.push(Weight { store, operation, bytes, needed: *needed });
+            results.push(Weight { store, operation, bytes, needed: *needed });
         }
     }
-    Ok(weights)
+    Ok(results)
 }

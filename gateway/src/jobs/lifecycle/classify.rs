@@ -7,16 +7,16 @@ pub(super) enum Position {
     /// The current version.
     Latest,
     /// A noncurrent version: when it was replaced, and how many noncurrent versions are newer.
-    Old { since_ms: u64, newer: u32 },
+    Noncurrent { since_ms: u64, newer: u32 },
     /// A delete marker with no older versions.
-    LoneMarker,
+    ExpiredDeleteMarker,
 }
 
 #[derive(Default)]
 pub(super) struct VersionClassifier {
     /// The current key, and the write time of its last listed version.
     last: Option<(String, u64)>,
-    old: u32,
+    noncurrent: u32,
     /// A delete marker that may still turn out to have older versions.
     marker: Option<VersionEntry>,
 }
@@ -27,24 +27,24 @@ impl VersionClassifier {
         let written = entry.version.modified_ms;
         let replaced = self.last.replace((entry.key.clone(), written)).filter(|(key, _)| *key == entry.key);
         let Some((_, since_ms)) = replaced else {
-            self.old = 0;
-            let lone = self.end();
+            self.noncurrent = 0;
+            let expired_marker = self.end();
             if entry.version.is_marker() {
                 self.marker = Some(entry);
-                return lone.into_iter().collect();
+                return expired_marker.into_iter().collect();
             }
             // A version replaced between two pages has no newer one in this listing, so it waits for the next round.
             let latest = entry.is_latest.then_some((entry, Position::Latest));
-            return lone.into_iter().chain(latest).collect();
+            return expired_marker.into_iter().chain(latest).collect();
         };
         self.marker = None;
-        self.old += 1;
-        vec![(entry, Position::Old { since_ms, newer: self.old - 1 })]
+        self.noncurrent += 1;
+        vec![(entry, Position::Noncurrent { since_ms, newer: self.noncurrent - 1 })]
     }
 
     /// Returns the pending delete marker, once its key has no more entries.
     pub(super) fn end(&mut self) -> Option<(VersionEntry, Position)> {
-        self.marker.take().filter(|marker| marker.is_latest).map(|marker| (marker, Position::LoneMarker))
+        self.marker.take().filter(|marker| marker.is_latest).map(|marker| (marker, Position::ExpiredDeleteMarker))
     }
 }
 
@@ -74,7 +74,7 @@ mod tests {
                 extension: VersionExtension::default(),
             },
         };
-        let mut ages = VersionClassifier::default();
+        let mut classifier = VersionClassifier::default();
         let mut found = Vec::new();
         for (key, written, is_latest, is_marker) in [
             ("a", 9, true, false),
@@ -85,20 +85,20 @@ mod tests {
             ("c", 4, false, false),
             ("d", 1, true, true),
         ] {
-            found.extend(ages.observe(entry(key, written, is_latest, is_marker)));
+            found.extend(classifier.observe(entry(key, written, is_latest, is_marker)));
         }
-        found.extend(ages.end());
+        found.extend(classifier.end());
         let found: Vec<_> = found.iter().map(|(entry, position)| (entry.key.as_str(), *position)).collect();
-        let old = |since_ms, newer| Position::Old { since_ms, newer };
+        let noncurrent = |since_ms, newer| Position::Noncurrent { since_ms, newer };
         assert_eq!(
             found,
             [
                 ("a", Position::Latest),
-                ("a", old(9, 0)),
-                ("a", old(7, 1)),
-                ("b", Position::LoneMarker),
-                ("c", old(6, 0)),
-                ("d", Position::LoneMarker),
+                ("a", noncurrent(9, 0)),
+                ("a", noncurrent(7, 1)),
+                ("b", Position::ExpiredDeleteMarker),
+                ("c", noncurrent(6, 0)),
+                ("d", Position::ExpiredDeleteMarker),
             ]
         );
     }

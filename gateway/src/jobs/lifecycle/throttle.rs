@@ -22,11 +22,11 @@ pub(crate) struct Throttle {
     env: Env,
     request_count: RequestCount,
     /// The start of the current window, and the request count at that time.
-    counted: (Duration, u64),
+    window_start: (Duration, u64),
     /// Whether the gateway was idle in the last window.
     is_idle: bool,
     /// When the last sleep ended.
-    began: Duration,
+    resumed_at: Duration,
 }
 
 impl Throttle {
@@ -35,9 +35,9 @@ impl Throttle {
         Self {
             env: env.clone(),
             request_count: request_count.clone(),
-            counted: (now, request_count()),
+            window_start: (now, request_count()),
             is_idle: false,
-            began: now,
+            resumed_at: now,
         }
     }
 
@@ -47,15 +47,15 @@ impl Throttle {
 
     /// Sleeps in proportion to the time spent working since the last sleep.
     pub(crate) async fn pause(&mut self) {
-        let (now, (since, before)) = (self.env.now(), self.counted);
+        let (now, (since, before)) = (self.env.now(), self.window_start);
         let elapsed = now.saturating_sub(since);
         if elapsed >= LOAD_WINDOW {
             let request_count = (self.request_count)();
             self.is_idle = request_count.saturating_sub(before) <= elapsed.as_secs();
-            self.counted = (now, request_count);
+            self.window_start = (now, request_count);
         }
         let cycle = if self.is_idle { WHILE_IDLE } else { WHILE_ACTIVE };
-        tokio::time::sleep(cycle.pause_after(now.saturating_sub(self.began))).await;
-        self.began = self.env.now();
+        tokio::time::sleep(cycle.pause_after(now.saturating_sub(self.resumed_at))).await;
+        self.resumed_at = self.env.now();
     }
 }
