@@ -42,8 +42,8 @@ pub struct Arguments {
 fn raise_open_file_limit() {
     use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
     let limit = getrlimit(Resource::Nofile);
-    let all = Rlimit { current: limit.maximum, maximum: limit.maximum };
-    if let Err(error) = setrlimit(Resource::Nofile, all) {
+    let raised = Rlimit { current: limit.maximum, maximum: limit.maximum };
+    if let Err(error) = setrlimit(Resource::Nofile, raised) {
         eprintln!("{NAME}: cannot raise the open file limit from {:?}: {error}", limit.current);
     }
 }
@@ -89,7 +89,7 @@ pub fn run(arguments: &Arguments) -> anyhow::Result<()> {
         let telemetry = telemetry::init(&loaded.config.log, &loaded.config.trace, NAME)?;
         let lines = telemetry.log_lines();
         let env = Env::real_with_clock_offset(arguments.clock_offset_ms);
-        let newest = loaded.follow(&env, move |log| lines.change(log));
+        let reloads = loaded.follow(&env, move |log| lines.change(log));
         let supervisor = arguments
             .hold
             .then(|| Receiver::from_owned_fd(std::io::stdin().as_fd().try_clone_to_owned()?))
@@ -100,7 +100,7 @@ pub fn run(arguments: &Arguments) -> anyhow::Result<()> {
                 let _ = pipe.read_to_end(&mut Vec::new()).await;
             }
         };
-        let result = daemon::run(newest, bandwidth_file, env.clone(), release, stop_signal()).await;
+        let result = daemon::run(reloads, bandwidth_file, env.clone(), release, stop_signal()).await;
         telemetry.shutdown(&env).await;
         result
     })

@@ -106,13 +106,13 @@ pub fn start(parts: Parts) -> Core {
     let membership = Membership::new(cluster.clone(), None, storage_peers, StagedChanges::default());
     membership.start();
     // Writes are ordered by the local clock, because the cluster's time can step.
-    let order = HybridClock::new(env.clone());
+    let hybrid_clock = HybridClock::new(env.clone());
     env.spawn("usage report", hayloft_proto::membership::usage_report::run(cluster.clone()));
     let store = Arc::new(ClusterStore::new(cluster.clone(), &domain));
     let env = with_cluster_time(env, membership.clone());
     let (planted, traffic) = (domain.planted, Arc::<Traffic>::default());
     let reachable = Arc::new(ReachableStore::new(cluster.clone(), store.clone()));
-    let gateway = Gateway::with_clock(env.clone(), order, store, domain.clone());
+    let gateway = Gateway::with_clock(env.clone(), hybrid_clock, store, domain.clone());
     let stale = gateway.for_offline_reads(env.clone(), reachable, domain);
     let offline = Offline::new(cluster, gateway.clone(), stale);
     worker::start(&gateway, LayoutDriver::new(membership.clone(), planted));
@@ -127,20 +127,20 @@ fn request_count(traffic: &Arc<Traffic>) -> lifecycle::RequestCount {
 
 /// `env` with the wall clock that the storage nodes agree on.
 pub fn with_cluster_time(env: Env, membership: Arc<Membership>) -> Env {
-    Env { clock: Arc::new(ClusterClock { own: env.clock.clone(), membership }), ..env }
+    Env { clock: Arc::new(ClusterClock { local: env.clock.clone(), membership }), ..env }
 }
 
 /// The cluster's time. A stateless gateway can run anywhere, so its clock is the most likely to be wrong. Signatures, expiry and
 /// `Last-Modified` use the median of the storage nodes' clocks, or the local clock until one of them has responded.
 struct ClusterClock {
-    own: Arc<dyn Clock>,
+    local: Arc<dyn Clock>,
     membership: Arc<Membership>,
 }
 
 impl Clock for ClusterClock {
     fn wall_micros(&self) -> u64 {
         let offset = self.membership.clock_offset_ms().saturating_mul(1000);
-        self.own.wall_micros().saturating_add_signed(offset)
+        self.local.wall_micros().saturating_add_signed(offset)
     }
 
     fn confirmed_wall_micros(&self) -> Option<u64> {
@@ -152,7 +152,7 @@ impl Clock for ClusterClock {
     }
 
     fn monotonic(&self) -> Duration {
-        self.own.monotonic()
+        self.local.monotonic()
     }
 }
 
@@ -206,7 +206,7 @@ impl Ports {
         addr: &str,
         tls: Option<Arc<Tls>>,
         handler: Arc<dyn Handler>,
-        more_connections: usize,
+        extra_connections: usize,
     ) -> anyhow::Result<String> {
         let metrics = ApiMetrics::new(&self.metrics, api)?;
         if !OPERATOR_PORTS.contains(&api) {
@@ -215,9 +215,9 @@ impl Ports {
         let observer = Arc::new(MetricsObserver(metrics, self.traffic.clone()));
         let mut config = server_config(api, &self.limits, &self.proxies);
         config.access_log.clone_from(&self.access_log);
-        config.max_connections += more_connections;
+        config.max_connections += extra_connections;
         // Long polls are numerous, and often come from one application.
-        config.max_per_address += more_connections;
+        config.max_per_address += extra_connections;
         let server = Server::bind(self.env.clone(), addr, config, tls, handler, observer);
         let server =
             server.await.with_context(|| format!("cannot listen on {addr} ({api} api_bind_addr)"))?;
@@ -436,8 +436,8 @@ async fn operator_ports(
         traffic: ports.traffic.clone(),
     }));
     if let Some(addr) = admin_addr {
-        let both = AdminWithConsole { admin: admin.clone(), console: console.clone() };
-        let addr = ports.open("admin", addr, None, Arc::new(both), 0).await?;
+        let handler = AdminWithConsole { admin: admin.clone(), console: console.clone() };
+        let addr = ports.open("admin", addr, None, Arc::new(handler), 0).await?;
         tracing::info!(addr, "admin port is open, with the console");
     }
     if let Some(addr) = console_addr {

@@ -56,11 +56,13 @@ impl Admin {
     ) -> AdminResult<PerNode<T>> {
         let mut nodes = self.nodes(call)?;
         nodes.retain(|node| self.trust().role_of(*node) != Ok(Some(MemberRole::Bridge)));
-        Ok(self.call_each(nodes, message, deadline, |reply| reply.map(&convert).map_err(explain)).await)
+        Ok(self
+            .call_each(nodes, message, deadline, |reply| reply.map(&convert).map_err(describe_rpc_error))
+            .await)
     }
 }
 
-fn explain(error: RpcError) -> String {
+fn describe_rpc_error(error: RpcError) -> String {
     match error {
         RpcError::Remote { code: RemoteCode::Unsupported, .. } => {
             "it runs release 0.3 or earlier, which has no recovery points: upgrade it".to_owned()

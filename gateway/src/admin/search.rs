@@ -35,8 +35,8 @@ pub(super) fn ambiguous(kind: &str, text: &str, found: Vec<(String, String)>) ->
     let count = found.len();
     let label = |(id, name): (String, String)| if name.is_empty() { id } else { format!("{id} ({name})") };
     let listed = found.into_iter().take(MAX_LISTED).map(label).collect::<Vec<_>>().join(", ");
-    let more = if count > MAX_LISTED { ", …" } else { "" };
+    let ellipsis = if count > MAX_LISTED { ", …" } else { "" };
     AdminError::bad(format!(
-        "`{text}` is ambiguous: it matches {count} {kind}. Use one of these ids: {listed}{more}"
+        "`{text}` is ambiguous: it matches {count} {kind}. Use one of these ids: {listed}{ellipsis}"
     ))
 }

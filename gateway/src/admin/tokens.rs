@@ -31,7 +31,7 @@ pub(super) fn expiration(text: Option<&str>, never: bool) -> AdminResult<Option<
     }
 }
 
-fn change(settings: AdminTokenSettings) -> AdminResult<TokenChange> {
+fn parse_change(settings: AdminTokenSettings) -> AdminResult<TokenChange> {
     let AdminTokenSettings { name, expiration: text, never_expires, scope } = settings;
     let is_unknown = |name: &&String| {
         Endpoint::from_name(name).is_none() && !["*", METRICS, KEY_SECRETS].contains(&name.as_str())
@@ -47,12 +47,12 @@ fn change(settings: AdminTokenSettings) -> AdminResult<TokenChange> {
 impl Admin {
     /// Authenticates a bearer token.
     pub(crate) async fn holder(&self, bearer_token: Option<&str>) -> AdminResult<AdminCaller> {
-        let wrong = || AdminError::forbidden("the admin token is missing or wrong");
-        let bearer_token = bearer_token.ok_or_else(wrong)?;
+        let invalid_token = || AdminError::forbidden("the admin token is missing or wrong");
+        let bearer_token = bearer_token.ok_or_else(invalid_token)?;
         if self.access.load().admin_token.as_ref().is_some_and(|token| token.matches(bearer_token)) {
             return Ok(AdminCaller::Master);
         }
-        let row = self.gateway.control.find_admin_token(bearer_token).await?.ok_or_else(wrong)?;
+        let row = self.gateway.control.find_admin_token(bearer_token).await?.ok_or_else(invalid_token)?;
         if self.gateway.control.is_paused_for_clients(|| Item::Token(row.id.clone())).await? {
             return Err(AdminError::unconfirmed_token());
         }
@@ -80,8 +80,8 @@ impl Admin {
         }
     }
 
-    pub(super) fn holder_to_api(&self, holder: &AdminCaller) -> AdminToken {
-        match holder {
+    pub(super) fn holder_to_api(&self, caller: &AdminCaller) -> AdminToken {
+        match caller {
             AdminCaller::Master => Self::configured("admin_token", "*"),
             AdminCaller::Token(row) => self.token_to_api(row),
             AdminCaller::Person(name) => AdminToken { name: name.clone(), ..Self::configured("", "*") },
@@ -116,22 +116,22 @@ impl Admin {
 
     pub(super) async fn create_token(
         &self,
-        holder: &AdminCaller,
+        caller: &AdminCaller,
         settings: AdminTokenSettings,
     ) -> AdminResult<AdminToken> {
-        let new = holder.authorize_new_token(change(settings)?)?;
+        let new = caller.authorize_new_token(parse_change(settings)?)?;
         let (row, text) = self.gateway.control.create_admin_token(new).await?;
         Ok(AdminToken { secret_token: Some(text), ..self.token_to_api(&row) })
     }
 
     pub(super) async fn update_token(
         &self,
-        holder: &AdminCaller,
+        caller: &AdminCaller,
         id: &str,
         settings: AdminTokenSettings,
     ) -> AdminResult<AdminToken> {
-        let (row, change) = (self.token_row(id).await?, change(settings)?);
-        holder.authorize_token_change(&row, &change)?;
+        let (row, change) = (self.token_row(id).await?, parse_change(settings)?);
+        caller.authorize_token_change(&row, &change)?;
         Ok(self.token_to_api(&self.gateway.control.update_admin_token(&row, change).await?))
     }
 

@@ -8,7 +8,7 @@ use std::time::Duration;
 /// The poll interval, unless the cluster is idle.
 const INTERVAL: Duration = Duration::from_secs(4);
 /// How many recent events are searched for unresolved problems.
-const KNOWN_EVENTS: usize = 500;
+const RECENT_EVENTS: usize = 500;
 
 impl Admin {
     /// Runs until the admin interface is dropped.
@@ -32,7 +32,7 @@ impl Admin {
         }
         let tracker = match tracker {
             Some(tracker) => tracker,
-            None => match self.gateway.events.list(&self.gateway.items, None, KNOWN_EVENTS).await {
+            None => match self.gateway.events.list(&self.gateway.items, None, RECENT_EVENTS).await {
                 Ok(events) => {
                     // The cluster has answered for the first time. Count now, so that the first scrape has a value.
                     self.monitor.count_for_metrics();
@@ -42,8 +42,8 @@ impl Admin {
             },
         };
         let problems = self.monitor.last_health().problems;
-        for (kind, what) in tracker.observe(&problems, (layout.current.version, layout.phase)) {
-            self.gateway.events.seen(kind, what);
+        for (kind, description) in tracker.observe(&problems, (layout.current.version, layout.phase)) {
+            self.gateway.events.seen(kind, description);
         }
     }
 }

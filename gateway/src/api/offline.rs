@@ -35,32 +35,33 @@ pub(crate) trait BucketHandler: Handler {
 /// The offline-read state common to a gateway's ports.
 pub(crate) struct Offline {
     cluster: Arc<Cluster>,
-    ordinary: Arc<Gateway>,
+    normal: Arc<Gateway>,
     /// Reads from the reachable replicas.
     stale: Arc<Gateway>,
     /// The time and result of the last quorum check.
-    last: Mutex<Option<(Duration, Outage)>>,
+    last_check: Mutex<Option<(Duration, Outage)>>,
 }
 
 impl Offline {
-    pub(crate) fn new(cluster: Arc<Cluster>, ordinary: Arc<Gateway>, stale: Arc<Gateway>) -> Arc<Self> {
-        Arc::new(Self { cluster, ordinary, stale, last: Mutex::default() })
+    pub(crate) fn new(cluster: Arc<Cluster>, normal: Arc<Gateway>, stale: Arc<Gateway>) -> Arc<Self> {
+        Arc::new(Self { cluster, normal, stale, last_check: Mutex::default() })
     }
 
     /// Builds a port's handler by calling `handler` for each of the two gateways.
     pub(crate) fn port<H>(self: &Arc<Self>, handler: impl Fn(Arc<Gateway>) -> H) -> WithOfflineReads<H> {
-        let (ordinary, stale) = (handler(self.ordinary.clone()), handler(self.stale.clone()));
-        WithOfflineReads { ordinary, stale, offline: self.clone() }
+        let (normal, stale) = (handler(self.normal.clone()), handler(self.stale.clone()));
+        WithOfflineReads { normal, stale, offline: self.clone() }
     }
 
     fn outage(&self) -> Outage {
-        let (now, mut last) = (self.cluster.env().now(), self.last.lock());
-        if let Some((_, outage)) = last.filter(|(at, _)| now.saturating_sub(*at) < CHECK_INTERVAL) {
+        let (now, mut last_check) = (self.cluster.env().now(), self.last_check.lock());
+        if let Some((_, outage)) = last_check.filter(|(at, _)| now.saturating_sub(*at) < CHECK_INTERVAL) {
             return outage;
         }
         let outage = Outage::of(&self.cluster);
-        let had_stopped = last.replace((now, outage)).is_some_and(|(_, before)| before.stops_some_reads());
-        match (had_stopped, outage.stops_some_reads()) {
+        let was_unavailable =
+            last_check.replace((now, outage)).is_some_and(|(_, before)| before.stops_some_reads());
+        match (was_unavailable, outage.stops_some_reads()) {
             (false, true) => tracing::warn!(
                 partitions = outage.without_read_quorum,
                 "no read quorum is reachable; buckets with offline reads are served from the reachable replicas, and may be stale"
@@ -90,7 +91,7 @@ impl Offline {
 
 /// The handler of a port with offline reads.
 pub(crate) struct WithOfflineReads<H> {
-    ordinary: H,
+    normal: H,
     stale: H,
     offline: Arc<Offline>,
 }
@@ -115,10 +116,10 @@ impl<H: BucketHandler> WithOfflineReads<H> {
         body: RequestBody,
         info: RequestInfo,
     ) -> Response<ResponseBody> {
-        let ordinary = self.ordinary.handle(Request::from_parts(head.clone(), body), info.clone());
+        let normal = self.normal.handle(Request::from_parts(head.clone(), body), info.clone());
         let failure = tokio::select! { biased;
             () = self.offline.read_quorum_lost() => None,
-            response = ordinary => {
+            response = normal => {
                 if response.status() != StatusCode::SERVICE_UNAVAILABLE {
                     return response;
                 }
@@ -131,7 +132,7 @@ impl<H: BucketHandler> WithOfflineReads<H> {
         };
         match self.read_stale(&bucket, &head, &info).await.or(failure) {
             Some(response) => response,
-            None => self.ordinary.handle(without_body(&head), info).await,
+            None => self.normal.handle(without_body(&head), info).await,
         }
     }
 
@@ -169,29 +170,29 @@ impl<H: BucketHandler> WithOfflineReads<H> {
         info: RequestInfo,
     ) -> Response<ResponseBody> {
         if self.offline.refuses_writes(&bucket).await
-            && let Some(refusal) = self.ordinary.refuse_write(&head, &info)
+            && let Some(refusal) = self.normal.refuse_write(&head, &info)
         {
             return refusal;
         }
-        self.ordinary.handle(Request::from_parts(head, body), info).await
+        self.normal.handle(Request::from_parts(head, body), info).await
     }
 }
 
 impl<H: BucketHandler> Handler for WithOfflineReads<H> {
     fn handle(&self, request: Request<RequestBody>, info: RequestInfo) -> ResponseFuture<'_> {
         let (head, body) = request.into_parts();
-        let control = &self.offline.ordinary.control;
-        let bucket = self.ordinary.bucket_name(&head);
+        let control = &self.offline.normal.control;
+        let bucket = self.normal.bucket_name(&head);
         match bucket.filter(|name| !control.is_known_without_offline_reads(name)) {
             Some(bucket) if ![Method::GET, Method::HEAD, Method::OPTIONS].contains(&head.method) => {
                 Box::pin(self.write(bucket, head, body, info))
             }
             Some(bucket) if !awaits_changes(&head) => Box::pin(self.read(bucket, head, body, info)),
-            _ => self.ordinary.handle(Request::from_parts(head, body), info),
+            _ => self.normal.handle(Request::from_parts(head, body), info),
         }
     }
 
     fn refuse(&self, request: &Parts, info: &RequestInfo, why: Refusal) -> Response<ResponseBody> {
-        self.ordinary.refuse(request, info, why)
+        self.normal.refuse(request, info, why)
     }
 }

@@ -193,10 +193,10 @@ impl StsRequest<'_> {
         (allowed, default_secs): &(RangeInclusive<u64>, u64),
         policy: String,
     ) -> S3Result<(Credentials, u64)> {
-        let wanted = self.form.get("DurationSeconds").map(str::parse).transpose();
-        let seconds = wanted
+        let requested = self.form.get("DurationSeconds").map(str::parse).transpose();
+        let seconds = requested
             .ok()
-            .map(|wanted| wanted.unwrap_or(*default_secs))
+            .map(|requested| requested.unwrap_or(*default_secs))
             .filter(|seconds| allowed.contains(seconds));
         let seconds = seconds.ok_or_else(|| {
             let text = format!("DurationSeconds must be {} to {}.", allowed.start(), allowed.end());

@@ -139,7 +139,7 @@ impl WebRequest<'_> {
             Ok(open) => open,
             // Unlike the S3 port, a website says that a page is missing if the page would be public.
             Err(error @ DomainError::NoSuchKey { .. })
-                if !permit.awaits_object() || permit.reveals_absence() =>
+                if !permit.needs_object_check() || permit.reveals_absence() =>
             {
                 return Err(error.into());
             }
@@ -170,8 +170,14 @@ impl WebRequest<'_> {
     }
 
     /// The response with an object. The query is ignored: visitors must not choose its headers by `response-*`.
-    async fn response(&self, sent: &HeaderMap, open: OpenObject, permit: &Permit) -> S3Result<S3Response> {
-        let mut response = read_response(&self.parts.method, sent, &Query::default(), open).await?;
+    async fn response(
+        &self,
+        request_headers: &HeaderMap,
+        open: OpenObject,
+        permit: &Permit,
+    ) -> S3Result<S3Response> {
+        let mut response =
+            read_response(&self.parts.method, request_headers, &Query::default(), open).await?;
         conceal::headers(permit, &mut response);
         Ok(response)
     }

@@ -40,23 +40,23 @@ pub struct Rules {
     block: PublicAccessBlock,
     acl: AccessList,
     /// Whether the ACLs of the bucket and its objects are disabled.
-    without_acls: bool,
+    acls_disabled: bool,
 }
 
 /// The authorization decision for one action.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Answer {
-    Yes,
-    No,
+pub enum AccessDecision {
+    Allow,
+    Deny,
     /// Allowed if the object's own ACL grants it ([`Rules::acl_grants`]).
     CheckObjectAcl,
     /// Allowed if it overwrites nothing, as with `If-None-Match: *`.
-    IfNew,
+    AllowCreateOnly,
 }
 
 /// What allows a request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Basis {
+pub enum GrantSource {
     KeyRights,
     Policy,
     BucketAcl,
@@ -84,7 +84,7 @@ impl Rules {
             policy: policy.map_err(|error| format!("the bucket's policy: {error}"))?,
             block: read(settings)?.unwrap_or_default(),
             acl: read::<Acl>(settings)?.map(|acl| acl.canned).unwrap_or_default(),
-            without_acls: ownership.is_some_and(enforced),
+            acls_disabled: ownership.is_some_and(enforced),
         })
     }
 
@@ -95,31 +95,31 @@ impl Rules {
         given: Permissions,
         has_right: bool,
         request: &Evaluation<'_>,
-    ) -> (Answer, Option<Basis>) {
-        let allowed = |basis| (Answer::Yes, Some(basis));
+    ) -> (AccessDecision, Option<GrantSource>) {
+        let allowed = |basis| (AccessDecision::Allow, Some(basis));
         if given.owner && POLICY_ACTIONS.contains(&query.action) {
-            return allowed(Basis::KeyRights);
+            return allowed(GrantSource::KeyRights);
         }
         let verdict = self.policy.as_ref().map(|policy| policy.evaluate(policy.bucket(), query, request));
         match verdict.unwrap_or(Verdict::NoMatch) {
-            Verdict::Denied => return (Answer::No, None),
-            _ if has_right => return allowed(Basis::KeyRights),
-            Verdict::Allowed if !self.is_restricted(given) => return allowed(Basis::Policy),
+            Verdict::Denied => return (AccessDecision::Deny, None),
+            _ if has_right => return allowed(GrantSource::KeyRights),
+            Verdict::Allowed if !self.is_restricted(given) => return allowed(GrantSource::Policy),
             Verdict::Allowed | Verdict::NoMatch => {}
         }
         let bucket_acl_entry = BUCKET_ACL_ACTIONS.iter().find(|(action, _)| *action == query.action);
-        if self.without_acls {
-            (Answer::No, None)
+        if self.acls_disabled {
+            (AccessDecision::Deny, None)
         } else if bucket_acl_entry
             .is_some_and(|(_, permission)| self.acl_grants(&self.acl, *permission, query.key))
         {
-            allowed(Basis::BucketAcl)
+            allowed(GrantSource::BucketAcl)
         } else if OBJECT_ACL_ACTIONS.contains(&query.action)
             && (query.key.is_some() || !self.block.ignore_public_acls)
         {
-            (Answer::CheckObjectAcl, None)
+            (AccessDecision::CheckObjectAcl, None)
         } else {
-            (Answer::No, None)
+            (AccessDecision::Deny, None)
         }
     }
 
@@ -135,7 +135,7 @@ impl Rules {
         };
         self.policy_could_allow(query)
             || BUCKET_ACL_ACTIONS.iter().any(by_acl)
-            || (!self.without_acls && OBJECT_ACL_ACTIONS.contains(&query.action))
+            || (!self.acls_disabled && OBJECT_ACL_ACTIONS.contains(&query.action))
     }
 
     pub fn acl_allows_writes(&self, key: Option<&str>) -> bool {
@@ -160,7 +160,7 @@ impl Rules {
 
     /// Whether `acl` grants `permission` to `key`, which is `None` for an anonymous caller.
     pub fn acl_grants(&self, acl: &AccessList, permission: Permission, key: Option<&str>) -> bool {
-        !self.without_acls
+        !self.acls_disabled
             && if self.block.ignore_public_acls {
                 acl.without_public().allows(permission, key)
             } else {
@@ -170,7 +170,7 @@ impl Rules {
 
     /// Whether an ACL may be put on the bucket or on something in it.
     pub fn check_acl(&self, acl: &AccessList) -> Result<(), AclRefusal> {
-        if self.without_acls {
+        if self.acls_disabled {
             Err(AclRefusal::Disabled)
         } else if self.block.block_public_acls && acl.is_public() {
             Err(AclRefusal::Public)
@@ -186,7 +186,7 @@ impl Rules {
 
     /// Whether the bucket's policy, or an ACL that is in effect, grants access to the public.
     pub fn is_public(&self) -> bool {
-        let acl_applies = !self.without_acls && !self.block.ignore_public_acls;
+        let acl_applies = !self.acls_disabled && !self.block.ignore_public_acls;
         self.policy.as_ref().is_some_and(Policy::is_public) || acl_applies && self.acl.is_public()
     }
 }
@@ -202,9 +202,9 @@ mod tests {
     use hayloft_common::policy::{ConditionKey, MAX_STEPS, PolicyContext};
     use hayloft_common::schema::setting::CannedAcl;
 
-    struct Nothing;
+    struct EmptyContext;
 
-    impl PolicyContext for Nothing {
+    impl PolicyContext for EmptyContext {
         fn values(&self, _: &ConditionKey) -> Vec<String> {
             Vec::new()
         }
@@ -218,9 +218,9 @@ mod tests {
         given: Permissions,
         action: &str,
         object: Option<&str>,
-    ) -> Answer {
+    ) -> AccessDecision {
         let has_right = given.read && matches!(action, "s3:GetObject" | "s3:ListBucket");
-        let evaluation = Evaluation::new(&Nothing, MAX_STEPS);
+        let evaluation = Evaluation::new(&EmptyContext, MAX_STEPS);
         rules.evaluate(&PolicyQuery { key, action, object }, given, has_right, &evaluation).0
     }
 
@@ -236,10 +236,10 @@ mod tests {
     fn without_settings_only_rights_count() {
         let rules = Rules::default();
         let reader = Permissions { read: true, ..NONE };
-        assert_eq!(evaluate(&rules, Some("k"), reader, "s3:GetObject", Some("a")), Answer::Yes);
-        assert_eq!(evaluate(&rules, Some("k"), NONE, "s3:ListBucket", None), Answer::No);
-        assert_eq!(evaluate(&rules, None, NONE, "s3:PutObject", Some("a")), Answer::No);
-        assert_eq!(evaluate(&rules, None, NONE, "s3:GetObject", Some("a")), Answer::CheckObjectAcl);
+        assert_eq!(evaluate(&rules, Some("k"), reader, "s3:GetObject", Some("a")), AccessDecision::Allow);
+        assert_eq!(evaluate(&rules, Some("k"), NONE, "s3:ListBucket", None), AccessDecision::Deny);
+        assert_eq!(evaluate(&rules, None, NONE, "s3:PutObject", Some("a")), AccessDecision::Deny);
+        assert_eq!(evaluate(&rules, None, NONE, "s3:GetObject", Some("a")), AccessDecision::CheckObjectAcl);
         let acl_grants = |acl, key| rules.acl_grants(&AccessList::Canned(acl), Permission::Read, key);
         assert!(!acl_grants(CannedAcl::Private, Some("k")));
         assert!(acl_grants(CannedAcl::PublicRead, None));
@@ -248,10 +248,16 @@ mod tests {
     #[test]
     fn explicit_deny_applies_to_all_but_owner_can_still_delete_the_policy() {
         let rules = Rules { policy: Some(policy("Deny", "s3:*")), ..Rules::default() };
-        assert_eq!(evaluate(&rules, Some("k"), Permissions::ALL, "s3:GetObject", Some("a")), Answer::No);
-        assert_eq!(evaluate(&rules, Some("k"), Permissions::ALL, "s3:DeleteBucketPolicy", None), Answer::Yes);
+        assert_eq!(
+            evaluate(&rules, Some("k"), Permissions::ALL, "s3:GetObject", Some("a")),
+            AccessDecision::Deny
+        );
+        assert_eq!(
+            evaluate(&rules, Some("k"), Permissions::ALL, "s3:DeleteBucketPolicy", None),
+            AccessDecision::Allow
+        );
         let writer = Permissions { owner: false, ..Permissions::ALL };
-        assert_eq!(evaluate(&rules, Some("k"), writer, "s3:DeleteBucketPolicy", None), Answer::No);
+        assert_eq!(evaluate(&rules, Some("k"), writer, "s3:DeleteBucketPolicy", None), AccessDecision::Deny);
     }
 
     #[test]
@@ -261,10 +267,10 @@ mod tests {
             acl: AccessList::Canned(CannedAcl::PublicReadWrite),
             ..Rules::default()
         };
-        assert_eq!(evaluate(&open(), None, NONE, "s3:GetObject", Some("a")), Answer::Yes);
-        assert_eq!(evaluate(&open(), None, NONE, "s3:ListBucket", None), Answer::Yes);
-        assert_eq!(evaluate(&open(), None, NONE, "s3:DeleteObject", Some("a")), Answer::Yes);
-        assert_eq!(evaluate(&open(), None, NONE, "s3:DeleteBucket", None), Answer::No);
+        assert_eq!(evaluate(&open(), None, NONE, "s3:GetObject", Some("a")), AccessDecision::Allow);
+        assert_eq!(evaluate(&open(), None, NONE, "s3:ListBucket", None), AccessDecision::Allow);
+        assert_eq!(evaluate(&open(), None, NONE, "s3:DeleteObject", Some("a")), AccessDecision::Allow);
+        assert_eq!(evaluate(&open(), None, NONE, "s3:DeleteBucket", None), AccessDecision::Deny);
         let all = PublicAccessBlock {
             block_public_acls: true,
             ignore_public_acls: true,
@@ -272,23 +278,23 @@ mod tests {
             restrict_public_buckets: true,
         };
         let closed = Rules { block: all, ..open() };
-        assert_eq!(evaluate(&closed, None, NONE, "s3:GetObject", Some("a")), Answer::No);
-        assert_eq!(evaluate(&closed, None, NONE, "s3:ListBucket", None), Answer::No);
+        assert_eq!(evaluate(&closed, None, NONE, "s3:GetObject", Some("a")), AccessDecision::Deny);
+        assert_eq!(evaluate(&closed, None, NONE, "s3:ListBucket", None), AccessDecision::Deny);
         let writer = Permissions { write: true, ..NONE };
-        assert_eq!(evaluate(&closed, Some("k"), writer, "s3:GetObject", Some("a")), Answer::Yes);
+        assert_eq!(evaluate(&closed, Some("k"), writer, "s3:GetObject", Some("a")), AccessDecision::Allow);
         let public = AccessList::Canned(CannedAcl::PublicRead);
         assert!(!closed.acl_grants(&public, Permission::Read, None));
         assert_eq!(closed.check_acl(&public), Err(AclRefusal::Public));
         assert_eq!(closed.check_acl(&AccessList::PRIVATE), Ok(()));
-        let chosen: AccessList = "grants:READ=k".parse().unwrap();
+        let key_grant: AccessList = "grants:READ=k".parse().unwrap();
         assert!(
-            closed.acl_grants(&chosen, Permission::Read, Some("k")),
+            closed.acl_grants(&key_grant, Permission::Read, Some("k")),
             "a grant to a specific key is not public"
         );
-        assert_eq!(closed.check_acl(&chosen), Ok(()));
+        assert_eq!(closed.check_acl(&key_grant), Ok(()));
         assert!(!closed.permits_policy(&policy("Allow", "s3:GetObject")));
-        let enforced = Rules { without_acls: true, ..open() };
-        assert_eq!(evaluate(&enforced, None, NONE, "s3:ListBucket", None), Answer::No);
+        let enforced = Rules { acls_disabled: true, ..open() };
+        assert_eq!(evaluate(&enforced, None, NONE, "s3:ListBucket", None), AccessDecision::Deny);
         assert_eq!(enforced.check_acl(&AccessList::PRIVATE), Err(AclRefusal::Disabled));
     }
 }

@@ -38,7 +38,7 @@ pub use feed::{
     caused_by,
 };
 pub use items::Items;
-pub use items::answer::Claimed;
+pub use items::claimed::Claimed;
 pub use items::error::ItemError;
 pub use items::types::*;
 pub use objects::Objects;

@@ -18,16 +18,16 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 /// The existing buckets, and the targets that their settings name.
-struct Usage {
+struct TargetUsage {
     names: BTreeMap<BucketId, String>,
     users: BTreeMap<String, BTreeSet<BucketId>>,
     /// Set while a review is open.
     confirmed: Option<Arc<Confirmations>>,
 }
 
-impl Usage {
+impl TargetUsage {
     /// Deleted buckets are left out.
-    fn shown<'a>(&self, ids: impl IntoIterator<Item = &'a BucketId>) -> Vec<TargetBucket> {
+    fn named_buckets<'a>(&self, ids: impl IntoIterator<Item = &'a BucketId>) -> Vec<TargetBucket> {
         let named = ids
             .into_iter()
             .filter_map(|id| Some(TargetBucket { id: *id, name: self.names.get(id)?.clone() }));
@@ -37,7 +37,7 @@ impl Usage {
     }
 
     fn users_of(&self, target: &str) -> Vec<TargetBucket> {
-        self.shown(self.users.get(target).into_iter().flatten())
+        self.named_buckets(self.users.get(target).into_iter().flatten())
     }
 
     fn info(&self, name: &str, target: &Target) -> TargetInfo {
@@ -74,7 +74,7 @@ impl Usage {
             storage_class: store.and_then(|store| store.storage_class.clone()),
             has_ca_certificates: certificates.is_some(),
             all_buckets: target.all_buckets,
-            buckets: self.shown(&target.buckets),
+            buckets: self.named_buckets(&target.buckets),
             used_by: self.users_of(name),
             paused: self
                 .confirmed
@@ -86,16 +86,16 @@ impl Usage {
     /// Refuses to withdraw the target from buckets that use it, unless the request sets `force`. `new` is `None` for a deletion.
     fn check_users(&self, call: &Call, old: &Target, new: Option<&Target>) -> Result<(), AdminError> {
         let name = call.need("name")?;
-        let is_cut_off =
+        let loses_access =
             |bucket: &TargetBucket| old.allows(bucket.id) && !new.is_some_and(|new| new.allows(bucket.id));
         let buckets: Vec<String> =
-            self.users_of(name).into_iter().filter(is_cut_off).map(|bucket| bucket.name).collect();
+            self.users_of(name).into_iter().filter(loses_access).map(|bucket| bucket.name).collect();
         if buckets.is_empty() || call.flag("force") {
             return Ok(());
         }
-        let done = if new.is_some() { "changed" } else { "removed" };
+        let verb = if new.is_some() { "changed" } else { "removed" };
         let text = format!(
-            "target `{name}` was not {done}, because deliveries from these buckets would stop: {}. Turn their notifications or \
+            "target `{name}` was not {verb}, because deliveries from these buckets would stop: {}. Turn their notifications or \
              replication off first, or use --force",
             buckets.join(", ")
         );
@@ -104,7 +104,7 @@ impl Usage {
 }
 
 impl Admin {
-    async fn usage(&self) -> Result<Usage, DomainError> {
+    async fn usage(&self) -> Result<TargetUsage, DomainError> {
         let control = &self.gateway.control;
         let (buckets, settings) = tokio::try_join!(control.list_buckets(), control.all_settings())?;
         let mut users: BTreeMap<String, BTreeSet<BucketId>> = BTreeMap::new();
@@ -115,7 +115,11 @@ impl Admin {
             }
         }
         let confirmed = control.open_review().await?.map(|(_, confirmed)| confirmed);
-        Ok(Usage { names: buckets.iter().map(|row| (row.id, bucket_name(row))).collect(), users, confirmed })
+        Ok(TargetUsage {
+            names: buckets.iter().map(|row| (row.id, bucket_name(row))).collect(),
+            users,
+            confirmed,
+        })
     }
 
     async fn target(&self, name: &str) -> Result<Target, AdminError> {
@@ -285,16 +289,16 @@ mod tests {
 
     #[test]
     fn a_target_is_shown_without_its_secrets_and_without_deleted_buckets() {
-        let (kept, deleted) = (BucketId([1; 16]), BucketId([2; 16]));
-        let usage = Usage {
-            names: [(kept, "photos".into())].into(),
-            users: [("t".into(), [kept, deleted].into())].into(),
+        let (live, deleted) = (BucketId([1; 16]), BucketId([2; 16]));
+        let usage = TargetUsage {
+            names: [(live, "photos".into())].into(),
+            users: [("t".into(), [live, deleted].into())].into(),
             confirmed: None,
         };
         for settings in [
-            json!({"webhook": "https://a.example/SECRET", "token": "SECRET", "buckets": [kept, deleted]}),
-            json!({"webhook": "https://a.example?SECRET", "buckets": [kept]}),
-            json!({"endpoint": "https://a.example", "accessKeyId": "k", "secretAccessKey": "SECRET", "buckets": [kept]}),
+            json!({"webhook": "https://a.example/SECRET", "token": "SECRET", "buckets": [live, deleted]}),
+            json!({"webhook": "https://a.example?SECRET", "buckets": [live]}),
+            json!({"endpoint": "https://a.example", "accessKeyId": "k", "secretAccessKey": "SECRET", "buckets": [live]}),
         ] {
             let info = usage.info("t", &new_target(serde_json::from_value(settings).unwrap()).unwrap());
             assert!(

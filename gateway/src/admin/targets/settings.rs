@@ -15,7 +15,7 @@ const FORMATS: [(WebhookFormat, setting::WebhookFormat); 5] = [
 ];
 
 pub(super) fn format_to_api(format: setting::WebhookFormat) -> Option<WebhookFormat> {
-    FORMATS.into_iter().find(|(_, stored)| *stored == format).map(|(shown, _)| shown)
+    FORMATS.into_iter().find(|(_, stored)| *stored == format).map(|(api_format, _)| api_format)
 }
 
 pub(super) fn new_target(settings: TargetSettings) -> Result<Target, AdminError> {
@@ -63,14 +63,14 @@ pub(super) fn changed_target(old: &Target, settings: TargetSettings) -> Result<T
 }
 
 /// An empty text removes the value.
-fn set_optional(field: &mut Option<String>, given: Option<&String>) {
-    if let Some(text) = given {
+fn set_optional(field: &mut Option<String>, requested: Option<&String>) {
+    if let Some(text) = requested {
         *field = Some(text.clone()).filter(|text| !text.is_empty());
     }
 }
 
-fn set<T: Clone>(field: &mut T, given: Option<&T>) {
-    if let Some(value) = given {
+fn set<T: Clone>(field: &mut T, requested: Option<&T>) {
+    if let Some(value) = requested {
         field.clone_from(value);
     }
 }
@@ -90,7 +90,9 @@ fn change_webhook(webhook: &mut Webhook, settings: &TargetSettings) -> Result<()
     set(&mut webhook.url, settings.webhook.as_ref());
     set_optional(&mut webhook.token, settings.token.as_ref());
     set_optional(&mut webhook.ca_certificates, settings.ca_certificates.as_ref());
-    if let Some((_, format)) = FORMATS.into_iter().find(|(shown, _)| Some(*shown) == settings.format) {
+    if let Some((_, format)) =
+        FORMATS.into_iter().find(|(api_format, _)| Some(*api_format) == settings.format)
+    {
         webhook.format = format;
     }
     Ok(())
@@ -158,14 +160,14 @@ mod tests {
 
     #[test]
     fn settings_of_the_other_kind_are_refused() {
-        for wrong in [
+        for invalid in [
             json!({}),
             json!({"webhook": "https://a.example", "endpoint": "https://a.example"}),
             json!({"webhook": "https://a.example", "region": "eu"}),
             json!({"endpoint": "https://a.example", "accessKeyId": "k", "secretAccessKey": "s", "format": "text"}),
             json!({"endpoint": "https://a.example", "accessKeyId": "k", "secretAccessKey": "s", "alerts": true}),
         ] {
-            assert!(new_target(settings(wrong.clone())).is_err(), "{wrong}");
+            assert!(new_target(settings(invalid.clone())).is_err(), "{invalid}");
         }
     }
 }

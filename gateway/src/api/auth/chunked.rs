@@ -255,8 +255,8 @@ impl ChunkDecoder {
             self.trailer_signature = Some(signature);
             return Ok(());
         }
-        let declared_trailers = self.declared_trailers.as_ref().is_some_and(|a| a.contains(&name));
-        if !declared_trailers
+        let is_declared = self.declared_trailers.as_ref().is_some_and(|a| a.contains(&name));
+        if !is_declared
             || self.trailers.len() >= MAX_TRAILERS
             || self.trailers.iter().any(|(n, _)| *n == name)
         {
@@ -465,10 +465,10 @@ mod tests {
                 write!(wire, "{:x}\r\n{chunk}\r\n", chunk.len()).unwrap();
             }
             wire.push_str("0\r\nx-amz-checksum-crc32c:AAAAAA==\r\n\r\n");
-            let whole = chunks.concat();
-            let decoder = ChunkDecoder::new(None, Some(crc32c()), whole.len() as u64);
+            let payload = chunks.concat();
+            let decoder = ChunkDecoder::new(None, Some(crc32c()), payload.len() as u64);
             let (data, _) = decode(decoder, wire.as_bytes(), piece).unwrap();
-            prop_assert_eq!(data, whole.into_bytes());
+            prop_assert_eq!(data, payload.into_bytes());
         }
     }
 }

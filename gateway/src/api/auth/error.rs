@@ -53,7 +53,7 @@ pub enum AuthError {
     #[error(
         "The request signature we calculated does not match the signature you provided. Check your key and signing method."
     )]
-    BadSignature2 { access_key: String },
+    BadSignatureWithoutDetails { access_key: String },
     /// The key couldn't be looked up.
     #[error("the access key could not be looked up: {0}")]
     Lookup(crate::data::DomainError),

@@ -96,7 +96,7 @@ impl<'a> Signed<'a> {
         }
         let (key, session, secret) = credentials_of(now_secs, &self.access_key, self.token, keys).await?;
         if !self.is_signed_by(secret.as_deref().unwrap_or(&key.secret)) {
-            return Err(AuthError::BadSignature2 { access_key: self.access_key.clone() });
+            return Err(AuthError::BadSignatureWithoutDetails { access_key: self.access_key.clone() });
         }
         let version =
             if matches!(self.kind, Kind::Version2) { SignatureVersion::V2 } else { SignatureVersion::V4 };
@@ -110,11 +110,11 @@ impl<'a> Signed<'a> {
     }
 
     fn is_signed_by(&self, secret: &str) -> bool {
-        let ours = match &self.kind {
+        let expected = match &self.kind {
             Kind::Version2 => sigv2::sign(secret, self.policy),
             Kind::Version4(credential) => SigningKey::derive(secret, credential).sign(self.policy),
         };
-        equal(&ours, &self.signature)
+        equal(&expected, &self.signature)
     }
 }
 
@@ -213,11 +213,11 @@ mod tests {
             ["starts-with", "$Content-Type", "image/"], ["content-length-range", 1, "100"]"#;
         let fields = [("key", "user/a"), ("acl", "public-read"), ("content-type", "image/png")];
         assert_eq!(evaluate(conditions, &fields), Ok(1..=100));
-        let other = |name: &str, value: &'static str| {
+        let evaluate_with = |name: &str, value: &'static str| {
             evaluate(conditions, &fields.map(|(n, v)| if n == name { (n, value) } else { (n, v) }))
         };
         for (name, value) in [("key", "other/a"), ("acl", "private"), ("content-type", "text/html")] {
-            assert!(matches!(other(name, value), Err(FormError::Failed(_))), "{name}");
+            assert!(matches!(evaluate_with(name, value), Err(FormError::Failed(_))), "{name}");
         }
         assert_eq!(
             evaluate(r#"{"key": "a"}"#, &[("key", "a"), ("x-amz-meta-a", "1")]),

@@ -51,8 +51,8 @@ pub fn verified(raw: RequestBody, payload: Payload, length: u64, trailer: Option
         Payload::Unsigned => Check::None,
         Payload::Hashed(expected) => Check::Hash(Box::default(), expected),
         Payload::Chunked { signer, trailers } => {
-            let announced = trailers.then(|| trailer.iter().map(|t| t.name.to_owned()).collect());
-            Check::Chunks(Box::new(ChunkDecoder::new(signer, announced, length)))
+            let declared = trailers.then(|| trailer.iter().map(|t| t.name.to_owned()).collect());
+            Check::Chunks(Box::new(ChunkDecoder::new(signer, declared, length)))
         }
     };
     Box::pin(Verified { raw, check, pending: Bytes::new(), trailer, is_finished: false })
@@ -188,9 +188,9 @@ mod tests {
 
     #[tokio::test]
     async fn a_signed_hash_is_verified_at_the_end() {
-        let right = Payload::Hashed(Sha256::digest(b"abc").into());
-        assert_eq!(read(&["ab", "c"], right.clone(), 3, None).await.unwrap(), b"abc");
-        assert_eq!(read(&["ab", "d"], right, 3, None).await, Err(BodyFault::BadPayloadHash));
+        let hashed = Payload::Hashed(Sha256::digest(b"abc").into());
+        assert_eq!(read(&["ab", "c"], hashed.clone(), 3, None).await.unwrap(), b"abc");
+        assert_eq!(read(&["ab", "d"], hashed, 3, None).await, Err(BodyFault::BadPayloadHash));
         assert_eq!(read(&["x"], Payload::Unsigned, 1, None).await.unwrap(), b"x");
     }
 

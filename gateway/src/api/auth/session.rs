@@ -112,11 +112,11 @@ mod tests {
     fn session_secret_requires_the_parent_secret_and_an_intact_token() {
         let session = Session { key: "k".into(), until_secs: 7, policy: String::new() };
         let issued = session.credentials("secret");
-        let claimed = UnverifiedToken::parse(&issued.token).unwrap();
-        assert_eq!(claimed.session, session);
-        assert_eq!(claimed.secret("secret", &issued.id), Some(issued.secret.clone()));
-        assert_eq!(claimed.secret("other", &issued.id), None);
-        assert_eq!(claimed.secret("secret", "ASIA0000000000000000"), None);
+        let unverified = UnverifiedToken::parse(&issued.token).unwrap();
+        assert_eq!(unverified.session, session);
+        assert_eq!(unverified.secret("secret", &issued.id), Some(issued.secret.clone()));
+        assert_eq!(unverified.secret("other", &issued.id), None);
+        assert_eq!(unverified.secret("secret", "ASIA0000000000000000"), None);
         let longer = Session { until_secs: 8, ..session }.credentials("?").token;
         let mac = issued.token.rsplit_once('.').unwrap().1;
         let forged = format!("{}.{mac}", longer.rsplit_once('.').unwrap().0);

@@ -56,14 +56,14 @@ pub const PARAMETERS: [&str; 3] = ["AWSAccessKeyId", "Expires", "Signature"];
 
 /// A signature of version 2.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Claim {
+pub struct SignatureFields {
     pub access_key: String,
     pub signature: String,
     /// The URL's expiry in seconds since the epoch. `None` for a header signature.
     pub expires: Option<u64>,
 }
 
-impl Claim {
+impl SignatureFields {
     /// Parses `AWS AKID:signature`.
     pub fn of_header(header: &str) -> Result<Self, AuthError> {
         let malformed =
@@ -233,7 +233,7 @@ mod tests {
             headers.iter().map(|(n, v)| (HeaderName::from_static(n), HeaderValue::from_static(v))).collect();
         let query = Query::default();
         let request = Signable { method, raw_path: path, path, query: &query, headers: &headers, host: "" };
-        Claim::of_header(header).unwrap().is_signed_by(SECRET, request, bucket)
+        SignatureFields::of_header(header).unwrap().is_signed_by(SECRET, request, bucket)
     }
 
     /// AWS, "Signing and authenticating REST requests".
@@ -253,8 +253,8 @@ mod tests {
             ("x-amz-meta-filechecksum", "0x02661779"),
             ("x-amz-meta-checksumalgorithm", "crc32"),
         ];
-        let by = "AWS AKIAIOSFODNN7EXAMPLE:ilyl83RwaSoYIEdixDQcA4OnAnc=";
-        assert!(is_signed_by("PUT", "/db-backup.dat.gz", Some("static.johnsmith.net"), &put, by));
+        let authorization = "AWS AKIAIOSFODNN7EXAMPLE:ilyl83RwaSoYIEdixDQcA4OnAnc=";
+        assert!(is_signed_by("PUT", "/db-backup.dat.gz", Some("static.johnsmith.net"), &put, authorization));
     }
 
     #[test]

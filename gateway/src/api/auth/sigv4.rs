@@ -97,9 +97,9 @@ impl SigningKeys {
 }
 
 /// Constant-time comparison.
-pub fn equal(ours: &str, theirs: &str) -> bool {
-    ours.len() == theirs.len()
-        && ours.bytes().zip(theirs.bytes()).fold(0, |differ, (a, b)| differ | (a ^ b)) == 0
+pub fn equal(expected: &str, provided: &str) -> bool {
+    expected.len() == provided.len()
+        && expected.bytes().zip(provided.bytes()).fold(0, |differ, (a, b)| differ | (a ^ b)) == 0
 }
 
 #[cfg(test)]
@@ -120,9 +120,10 @@ mod tests {
 
     #[test]
     fn signing_keys_are_cached_by_secret_and_scope() {
-        let (keys, ours) = (SigningKeys::default(), Authorization::parse(HEADER).unwrap().credential);
-        let tomorrow = Credential { date: "20130525".into(), ..ours.clone() };
-        for (secret, credential) in [("a", &ours), ("a", &ours), ("b", &ours), ("a", &ours), ("a", &tomorrow)]
+        let (keys, today) = (SigningKeys::default(), Authorization::parse(HEADER).unwrap().credential);
+        let tomorrow = Credential { date: "20130525".into(), ..today.clone() };
+        for (secret, credential) in
+            [("a", &today), ("a", &today), ("b", &today), ("a", &today), ("a", &tomorrow)]
         {
             assert!(keys.derive(secret, credential) == SigningKey::derive(secret, credential));
         }
@@ -151,7 +152,7 @@ mod tests {
     }
 
     #[test]
-    fn signatures_are_compared_whole() {
+    fn signature_comparison_checks_every_byte_and_the_length() {
         assert!(equal("ab", "ab"));
         assert!(!equal("ab", "ac"));
         assert!(!equal("ab", "abc"));

@@ -154,7 +154,7 @@ pub enum Proof {
 }
 
 /// The fields common to header and query signatures.
-struct Claim {
+struct SignatureFields {
     credential: Credential,
     signed_headers: Vec<String>,
     signature: String,
@@ -180,27 +180,27 @@ pub async fn authenticate(
     }
     if config.version_2
         && !in_query
-        && let Some(claim) = version_2_claim(request)?
+        && let Some(fields) = parse_v2_signature(request)?
     {
-        return Box::pin(authenticate_v2(config, now_secs, request, claim, keys)).await;
+        return Box::pin(authenticate_v2(config, now_secs, request, fields, keys)).await;
     }
-    let claim = match (in_header, in_query) {
+    let fields = match (in_header, in_query) {
         (true, true) => return Err(AuthError::TwoMechanisms),
-        (true, false) => header_claim(config, now_secs, request)?,
-        (false, true) => query_claim(config, now_secs, request)?,
+        (true, false) => parse_header_signature(config, now_secs, request)?,
+        (false, true) => parse_query_signature(config, now_secs, request)?,
         (false, false) if presigned::is_version_2(request.query) => {
             return Err(AuthError::UnsupportedMechanism);
         }
         (false, false) => return anonymous(request.headers),
     };
-    check_headers_signed(request.headers, &claim)?;
-    let payload = Kind::parse(&claim.payload_hash)?;
-    let (key, session, secret) = credentials(now_secs, request, &claim.credential.access_key, keys).await?;
-    let signing_key = config.keys.derive(secret.as_deref().unwrap_or(&key.secret), &claim.credential);
-    check_signature(config, request, &claim, &signing_key)?;
-    let payload = payload.with_signer(&claim, signing_key);
-    let proof = match claim.expires_secs {
-        Some(expires_secs) => Proof::Query { signed_secs: claim.date_secs, expires_secs },
+    check_headers_signed(request.headers, &fields)?;
+    let payload = PayloadKind::parse(&fields.payload_hash)?;
+    let (key, session, secret) = credentials(now_secs, request, &fields.credential.access_key, keys).await?;
+    let signing_key = config.keys.derive(secret.as_deref().unwrap_or(&key.secret), &fields.credential);
+    check_signature(config, request, &fields, &signing_key)?;
+    let payload = payload.with_signer(&fields, signing_key);
+    let proof = match fields.expires_secs {
+        Some(expires_secs) => Proof::Query { signed_secs: fields.date_secs, expires_secs },
         None => Proof::Header,
     };
     Ok(Caller { key: Some(key), session, payload, proof, signature: Some(SignatureVersion::V4) })
@@ -216,8 +216,8 @@ async fn credentials(
     id: &str,
     keys: &dyn KeyLookup,
 ) -> Result<Credentials, AuthError> {
-    let token =
-        unique(request.headers, "x-amz-security-token").or_else(|| request.query.get("X-Amz-Security-Token"));
+    let token = single_header(request.headers, "x-amz-security-token")
+        .or_else(|| request.query.get("X-Amz-Security-Token"));
     credentials_of(now_secs, id, token, keys).await
 }
 
@@ -227,26 +227,28 @@ pub(super) async fn credentials_of(
     token: Option<&str>,
     keys: &dyn KeyLookup,
 ) -> Result<Credentials, AuthError> {
-    let claimed = match token {
+    let unverified = match token {
         None => None,
         Some(token) => Some(UnverifiedToken::parse(token).ok_or(AuthError::SecurityToken)?),
     };
-    let owner = claimed.as_ref().map_or(id, |claimed| claimed.session.key.as_str());
+    let owner = unverified.as_ref().map_or(id, |unverified| unverified.session.key.as_str());
     let key = keys.find(owner).await.map_err(AuthError::Lookup)?;
     let key = key.ok_or_else(|| AuthError::UnknownKey { id: id.to_owned() })?;
-    let Some(claimed) = claimed else { return Ok((key, None, None)) };
-    let secret = claimed.secret(&key.secret, id).ok_or(AuthError::SecurityToken)?;
-    if claimed.session.until_secs < now_secs {
+    let Some(unverified) = unverified else { return Ok((key, None, None)) };
+    let secret = unverified.secret(&key.secret, id).ok_or(AuthError::SecurityToken)?;
+    if unverified.session.until_secs < now_secs {
         return Err(AuthError::SessionExpired);
     }
-    let scope = claimed.session.parse_scope().map_err(|_| AuthError::SecurityToken)?;
+    let scope = unverified.session.parse_scope().map_err(|_| AuthError::SecurityToken)?;
     Ok((key, Some(Arc::new(scope)), Some(secret)))
 }
 
-fn version_2_claim(request: RequestHead<'_>) -> Result<Option<sigv2::Claim>, AuthError> {
-    match unique(request.headers, AUTHORIZATION.as_str()) {
-        Some(header) if header.starts_with("AWS ") => sigv2::Claim::of_header(header).map(Some),
-        None if presigned::is_version_2(request.query) => sigv2::Claim::of_query(request.query).map(Some),
+fn parse_v2_signature(request: RequestHead<'_>) -> Result<Option<sigv2::SignatureFields>, AuthError> {
+    match single_header(request.headers, AUTHORIZATION.as_str()) {
+        Some(header) if header.starts_with("AWS ") => sigv2::SignatureFields::of_header(header).map(Some),
+        None if presigned::is_version_2(request.query) => {
+            sigv2::SignatureFields::of_query(request.query).map(Some)
+        }
         _ => Ok(None),
     }
 }
@@ -255,11 +257,11 @@ async fn authenticate_v2(
     config: &AuthConfig,
     now_secs: u64,
     request: RequestHead<'_>,
-    claim: sigv2::Claim,
+    fields: sigv2::SignatureFields,
     keys: &dyn KeyLookup,
 ) -> Result<Caller, AuthError> {
     let url_headers;
-    let (request, proof) = match claim.expires {
+    let (request, proof) = match fields.expires {
         Some(expires_secs) if expires_secs < now_secs => {
             return Err(AuthError::Expired { expires_secs, server_secs: now_secs });
         }
@@ -277,17 +279,17 @@ async fn authenticate_v2(
         }
     };
     let payload = plain_payload(request.headers)?.ok_or(AuthError::UnsupportedMechanism)?;
-    let (key, session, secret) = credentials(now_secs, request, &claim.access_key, keys).await?;
+    let (key, session, secret) = credentials(now_secs, request, &fields.access_key, keys).await?;
     let is_signed_by = |request: RequestHead<'_>| {
         let bucket = vhost::bucket_of_host(request.host, config.root_domain.as_deref());
-        claim.is_signed_by(secret.as_deref().unwrap_or(&key.secret), request, bucket.as_deref())
+        fields.is_signed_by(secret.as_deref().unwrap_or(&key.secret), request, bucket.as_deref())
     };
     // Clients sign the public path, including the prefix that a proxy strips.
     let is_signed_for_public_url = |PublicUrl { path, .. }: &PublicUrl| {
         is_signed_by(Signable { raw_path: &format!("{path}{}", request.raw_path), ..request })
     };
     if !is_signed_by(request) && !config.public.as_ref().is_some_and(is_signed_for_public_url) {
-        return Err(AuthError::BadSignature2 { access_key: claim.access_key });
+        return Err(AuthError::BadSignatureWithoutDetails { access_key: fields.access_key });
     }
     Ok(Caller { key: Some(key), session, payload, proof, signature: Some(SignatureVersion::V2) })
 }
@@ -312,15 +314,19 @@ fn plain_payload(headers: &HeaderMap) -> Result<Option<Payload>, AuthError> {
     if !headers.contains_key(name) {
         return Ok(Some(Payload::Unsigned));
     }
-    Ok(match Kind::parse(unique(headers, name).ok_or(AuthError::InvalidContentSha256)?)? {
-        Kind::Plain(payload) => Some(payload),
-        Kind::SignedChunks { .. } => None,
+    Ok(match PayloadKind::parse(single_header(headers, name).ok_or(AuthError::InvalidContentSha256)?)? {
+        PayloadKind::Plain(payload) => Some(payload),
+        PayloadKind::SignedChunks { .. } => None,
     })
 }
 
-fn header_claim(config: &AuthConfig, now_secs: u64, request: RequestHead<'_>) -> Result<Claim, AuthError> {
+fn parse_header_signature(
+    config: &AuthConfig,
+    now_secs: u64,
+    request: RequestHead<'_>,
+) -> Result<SignatureFields, AuthError> {
     let malformed = |text: &str| AuthError::MalformedHeader(text.to_owned());
-    let header = unique(request.headers, AUTHORIZATION.as_str())
+    let header = single_header(request.headers, AUTHORIZATION.as_str())
         .ok_or_else(|| malformed("it is repeated or contains invalid characters."))?;
     let parsed = Authorization::parse(header)?;
     check_scope(config, &parsed.credential, false)?;
@@ -329,9 +335,10 @@ fn header_claim(config: &AuthConfig, now_secs: u64, request: RequestHead<'_>) ->
         return Err(malformed("the date in the Credential does not match the date of the request."));
     }
     check_skew(config, now_secs, date_secs)?;
-    let payload_hash =
-        unique(request.headers, "x-amz-content-sha256").ok_or(AuthError::MissingContentSha256)?.to_owned();
-    Ok(Claim {
+    let payload_hash = single_header(request.headers, "x-amz-content-sha256")
+        .ok_or(AuthError::MissingContentSha256)?
+        .to_owned();
+    Ok(SignatureFields {
         credential: parsed.credential,
         signed_headers: parsed.signed_headers,
         signature: parsed.signature,
@@ -341,7 +348,11 @@ fn header_claim(config: &AuthConfig, now_secs: u64, request: RequestHead<'_>) ->
     })
 }
 
-fn query_claim(config: &AuthConfig, now_secs: u64, request: RequestHead<'_>) -> Result<Claim, AuthError> {
+fn parse_query_signature(
+    config: &AuthConfig,
+    now_secs: u64,
+    request: RequestHead<'_>,
+) -> Result<SignatureFields, AuthError> {
     let parsed = Presigned::parse(request.query)?;
     check_scope(config, &parsed.credential, true)?;
     if date::amz(parsed.date_secs)[..8] != parsed.credential.date {
@@ -352,7 +363,7 @@ fn query_claim(config: &AuthConfig, now_secs: u64, request: RequestHead<'_>) -> 
     parsed.check_time(now_secs, config.max_skew_secs)?;
     // The body is usually unknown when the URL is signed. If a hash is sent anyway, it is verified.
     let (in_header, in_query) =
-        (unique(request.headers, "x-amz-content-sha256"), request.query.get("X-Amz-Content-Sha256"));
+        (single_header(request.headers, "x-amz-content-sha256"), request.query.get("X-Amz-Content-Sha256"));
     let is_signed = parsed.signed_headers.iter().any(|name| name == "x-amz-content-sha256");
     if !is_signed && in_query.is_some() && in_header.is_some_and(|header| Some(header) != in_query) {
         // A URL that was presigned for one body must not accept another.
@@ -361,7 +372,7 @@ fn query_claim(config: &AuthConfig, now_secs: u64, request: RequestHead<'_>) -> 
         return Err(AuthError::MalformedQuery(text.to_owned()));
     }
     let payload_hash = in_header.or(in_query).unwrap_or("UNSIGNED-PAYLOAD").to_owned();
-    Ok(Claim {
+    Ok(SignatureFields {
         credential: parsed.credential,
         signed_headers: parsed.signed_headers,
         signature: parsed.signature,
@@ -372,7 +383,7 @@ fn query_claim(config: &AuthConfig, now_secs: u64, request: RequestHead<'_>) -> 
 }
 
 /// A header's value, if it is given once and is text.
-fn unique<'a>(headers: &'a HeaderMap, name: &str) -> Option<&'a str> {
+fn single_header<'a>(headers: &'a HeaderMap, name: &str) -> Option<&'a str> {
     let mut values = headers.get_all(name).iter();
     let value = values.next()?;
     if values.next().is_some() {
@@ -383,9 +394,9 @@ fn unique<'a>(headers: &'a HeaderMap, name: &str) -> Option<&'a str> {
 
 fn request_date(headers: &HeaderMap) -> Option<u64> {
     if headers.contains_key("x-amz-date") {
-        return unique(headers, "x-amz-date").and_then(date::parse_amz);
+        return single_header(headers, "x-amz-date").and_then(date::parse_amz);
     }
-    let date = unique(headers, DATE.as_str())?;
+    let date = single_header(headers, DATE.as_str())?;
     date::parse_amz(date).or_else(|| date::parse_http(date))
 }
 
@@ -407,13 +418,13 @@ fn check_scope(config: &AuthConfig, credential: &Credential, presigned: bool) ->
 }
 
 /// Every `x-amz-*` header must be signed, or a third party could alter the request.
-fn check_headers_signed(headers: &HeaderMap, claim: &Claim) -> Result<(), AuthError> {
+fn check_headers_signed(headers: &HeaderMap, fields: &SignatureFields) -> Result<(), AuthError> {
     let mut unsigned: Vec<&str> = headers
         .keys()
         .map(http::HeaderName::as_str)
         .filter(|n| n.starts_with("x-amz-") && !MAY_BE_UNSIGNED.contains(n))
-        .filter(|n| !(claim.expires_secs.is_some() && MAY_BE_ADDED_TO_URL.contains(n)))
-        .filter(|n| !claim.signed_headers.iter().any(|s| s == n))
+        .filter(|n| !(fields.expires_secs.is_some() && MAY_BE_ADDED_TO_URL.contains(n)))
+        .filter(|n| !fields.signed_headers.iter().any(|s| s == n))
         .collect();
     if unsigned.is_empty() {
         return Ok(());
@@ -425,32 +436,32 @@ fn check_headers_signed(headers: &HeaderMap, claim: &Claim) -> Result<(), AuthEr
 fn check_signature(
     config: &AuthConfig,
     request: RequestHead<'_>,
-    claim: &Claim,
+    fields: &SignatureFields,
     key: &SigningKey,
 ) -> Result<(), AuthError> {
-    let signed_headers: Vec<&str> = claim.signed_headers.iter().map(String::as_str).collect();
+    let signed_headers: Vec<&str> = fields.signed_headers.iter().map(String::as_str).collect();
     let hash_is_signed = signed_headers.contains(&"x-amz-content-sha256");
-    let stated_hash: &str = match request.query.get("X-Amz-Content-Sha256") {
-        _ if claim.expires_secs.is_none() || hash_is_signed => &claim.payload_hash,
+    let declared_hash: &str = match request.query.get("X-Amz-Content-Sha256") {
+        _ if fields.expires_secs.is_none() || hash_is_signed => &fields.payload_hash,
         Some(in_query) => in_query,
         None => "UNSIGNED-PAYLOAD",
     };
     let sign_as = |request: Signable<'_>, form| -> Result<Signed, AuthError> {
-        let canonical = canonical::canonical_request(request, form, &signed_headers, stated_hash)
+        let canonical = canonical::canonical_request(request, form, &signed_headers, declared_hash)
             .map_err(|missing| AuthError::SignedHeaderMissing(missing.0))?;
-        Ok(Signed::new(canonical, claim.date_secs, &claim.credential))
+        Ok(Signed::new(canonical, fields.date_secs, &fields.credential))
     };
-    let is_valid = |signed: &Signed| sigv4::equal(&key.sign(&signed.string_to_sign), &claim.signature);
+    let is_valid = |signed: &Signed| sigv4::equal(&key.sign(&signed.string_to_sign), &fields.signature);
     let signed = sign_as(request, CanonicalForm::Encoded)?;
     if is_valid(&signed) {
         return Ok(());
     }
-    let others: &[CanonicalForm] = if claim.credential.service == "s3" {
+    let fallback_forms: &[CanonicalForm] = if fields.credential.service == "s3" {
         &[CanonicalForm::Raw, CanonicalForm::ValuesAsSent]
     } else {
         &[CanonicalForm::Raw, CanonicalForm::DoubleEncoded]
     };
-    for form in others {
+    for form in fallback_forms {
         if is_valid(&sign_as(request, *form)?) {
             return Ok(());
         }
@@ -469,19 +480,19 @@ fn check_signature(
         }
     }
     Err(AuthError::BadSignature(Box::new(SignatureMismatch {
-        access_key: claim.credential.access_key.clone(),
-        provided: claim.signature.clone(),
+        access_key: fields.credential.access_key.clone(),
+        provided: fields.signature.clone(),
         signed,
     })))
 }
 
 /// `x-amz-content-sha256`, before the key is known.
-enum Kind {
+enum PayloadKind {
     Plain(Payload),
     SignedChunks { trailers: bool },
 }
 
-impl Kind {
+impl PayloadKind {
     fn parse(text: &str) -> Result<Self, AuthError> {
         Ok(match text {
             "UNSIGNED-PAYLOAD" => Self::Plain(Payload::Unsigned),
@@ -501,12 +512,12 @@ impl Kind {
         })
     }
 
-    fn with_signer(self, claim: &Claim, key: SigningKey) -> Payload {
+    fn with_signer(self, fields: &SignatureFields, key: SigningKey) -> Payload {
         match self {
             Self::Plain(payload) => payload,
             Self::SignedChunks { trailers } => {
-                let (date, scope) = (date::amz(claim.date_secs), claim.credential.scope());
-                let signer = ChunkSigner::new(key, &date, &scope, &claim.signature);
+                let (date, scope) = (date::amz(fields.date_secs), fields.credential.scope());
+                let signer = ChunkSigner::new(key, &date, &scope, &fields.signature);
                 Payload::Chunked { signer: Some(signer), trailers }
             }
         }

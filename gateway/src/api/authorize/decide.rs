@@ -1,30 +1,33 @@
 //! Evaluates a request against the session policy and the bucket's rules. No I/O.
 
-use super::request::{AccessRequest, Action, Values};
+use super::request::{AccessRequest, Action, ConditionValues};
 use crate::api::auth::session::SessionScope;
 use crate::data::CallerAccess;
-use crate::data::access::{Answer, Basis};
+use crate::data::access::{AccessDecision, GrantSource};
 use hayloft_common::policy::{ConditionKey, Evaluation, PolicyQuery, Verdict};
 
 /// Decides all actions of a request. The error is the first action that is denied.
-pub(super) fn all_actions(access: &CallerAccess, values: Values<'_>) -> Result<Answer, Action> {
+pub(super) fn all_actions(
+    access: &CallerAccess,
+    values: ConditionValues<'_>,
+) -> Result<AccessDecision, Action> {
     let request = values.request;
-    let decide = |values: Values<'_>| {
+    let decide = |values: ConditionValues<'_>| {
         let evaluation = Evaluation::new(&values, request.max_steps);
-        let mut combined = Answer::Yes;
-        for action in std::iter::once(&request.action).chain(&request.further_actions) {
-            match action_within(access, request, *action, request.object.as_deref(), &evaluation).0 {
-                Answer::No => return Err(*action),
-                Answer::Yes => {}
-                answer => combined = answer,
+        let mut combined = AccessDecision::Allow;
+        for action in std::iter::once(&request.action).chain(&request.extra_actions) {
+            match evaluate_action(access, request, *action, request.object.as_deref(), &evaluation).0 {
+                AccessDecision::Deny => return Err(*action),
+                AccessDecision::Allow => {}
+                outcome => combined = outcome,
             }
         }
         Ok(combined)
     };
-    let if_new = Values { assumed: Some((&ConditionKey::Header("if-none-match"), "*")), ..values };
+    let if_new = ConditionValues { assumed: Some((&ConditionKey::Header("if-none-match"), "*")), ..values };
     match decide(values) {
         // For a caller who may only create objects, `If-None-Match: *` is added, so that any program works with such a key.
-        Err(_) if request.overwrites() => decide(if_new).map(|_| Answer::IfNew),
+        Err(_) if request.overwrites() => decide(if_new).map(|_| AccessDecision::AllowCreateOnly),
         decided => decided,
     }
 }
@@ -32,12 +35,12 @@ pub(super) fn all_actions(access: &CallerAccess, values: Values<'_>) -> Result<A
 /// Whether one more action would be allowed, on an object or on the bucket.
 pub(super) fn allows(
     access: &CallerAccess,
-    values: Values<'_>,
+    values: ConditionValues<'_>,
     action: Action,
     object: Option<&str>,
 ) -> bool {
     let evaluation = Evaluation::new(&values, values.request.max_steps);
-    action_within(access, values.request, action, object, &evaluation).0 == Answer::Yes
+    evaluate_action(access, values.request, action, object, &evaluation).0 == AccessDecision::Allow
 }
 
 /// Whether anything could allow the action, whatever the object and the condition values are.
@@ -52,15 +55,15 @@ pub(super) fn session(request: &AccessRequest) -> Option<&hayloft_common::policy
     request.requester.caller.session.as_deref().and_then(SessionScope::policy)
 }
 
-pub(super) fn action_within(
+pub(super) fn evaluate_action(
     access: &CallerAccess,
     request: &AccessRequest,
     action: Action,
     object: Option<&str>,
     evaluation: &Evaluation<'_>,
-) -> (Answer, Option<Basis>) {
+) -> (AccessDecision, Option<GrantSource>) {
     if request.requester.is_operator() {
-        return (Answer::Yes, None);
+        return (AccessDecision::Allow, None);
     }
     let query = PolicyQuery { key: request.requester.key_id(), action: action.name, object };
     if let Some(policy) = session(request) {
@@ -72,7 +75,7 @@ pub(super) fn action_within(
         if policy.evaluate(requested_name, &query, evaluation) != Verdict::Allowed
             || names(access, request).any(is_denied)
         {
-            return (Answer::No, None);
+            return (AccessDecision::Deny, None);
         }
     }
     let is_upload = request.action.name == "s3:PutObject";
@@ -83,8 +86,8 @@ pub(super) fn action_within(
     let has_right = action.right.is_in(access.given) || is_part_of_write;
     match access.rules.evaluate(&query, access.given, has_right, evaluation) {
         // The ACL of the object that an upload replaces does not apply to the new one.
-        (Answer::CheckObjectAcl, _) if is_upload => (Answer::No, None),
-        answer => answer,
+        (AccessDecision::CheckObjectAcl, _) if is_upload => (AccessDecision::Deny, None),
+        outcome => outcome,
     }
 }
 

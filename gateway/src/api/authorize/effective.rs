@@ -3,9 +3,9 @@
 //! One request is simulated for each set of objects that the policy distinguishes. Values that only a real request has, such as its address,
 //! are evaluated for both the best and the worst case; if the results differ, the access is conditional.
 
-use super::decide::action_within;
-use super::request::{AccessRequest, Action, Requester, Values};
-use crate::data::access::{Answer, Basis};
+use super::decide::evaluate_action;
+use super::request::{AccessRequest, Action, ConditionValues, Requester};
+use crate::data::access::{AccessDecision, GrantSource};
 use crate::data::{CallerAccess, Right};
 use hayloft_common::policy::{
     Assumption, ConditionKey, Evaluation, PolicyContext, PolicyQuery, Region, is_listing,
@@ -47,9 +47,9 @@ pub fn grants(access: &CallerAccess, key: Option<&Arc<KeyRow>>) -> Vec<AccessGra
     for group in OPERATIONS {
         let mut per_action = group.iter().map(|(name, action)| Probe::new(access, key, *action).grants(name));
         let main = per_action.next().unwrap_or_default();
-        let further: Vec<_> =
+        let additional: Vec<_> =
             per_action.flatten().filter(|grant| !main.iter().any(|it| covers(it, grant))).collect();
-        all.extend(main.into_iter().chain(further));
+        all.extend(main.into_iter().chain(additional));
     }
     all
 }
@@ -63,8 +63,8 @@ pub fn could_delete_versions(access: &CallerAccess, key: &Arc<KeyRow>) -> bool {
 pub fn object_acls_can_publish(access: &CallerAccess) -> bool {
     let probe = Probe::new(access, None, GET);
     let region = Region::everything(GET.name);
-    let facts = probe.facts(region.sample.as_deref(), false);
-    probe.evaluate(&facts, Assumption::BestCase).0 == Answer::CheckObjectAcl
+    let simulated_values = probe.simulated_values(region.sample.as_deref(), false);
+    probe.evaluate(&simulated_values, Assumption::BestCase).0 == AccessDecision::CheckObjectAcl
 }
 
 fn covers(wide: &AccessGrant, narrow: &AccessGrant) -> bool {
@@ -102,13 +102,13 @@ impl<'a> Probe<'a> {
         PolicyQuery { key: self.request.requester.key_id(), action: self.request.action.name, object }
     }
 
-    fn facts<'f>(&'f self, sample: Option<&'f str>, if_new: bool) -> SimulatedValues<'f> {
+    fn simulated_values<'f>(&'f self, sample: Option<&'f str>, if_new: bool) -> SimulatedValues<'f> {
         SimulatedValues { request: &self.request, sample, if_new, unknown: RefCell::default() }
     }
 
     fn grants(&self, operation: &str) -> Vec<AccessGrant> {
-        let facts = self.facts(None, false);
-        let evaluation = Evaluation::assuming(&facts, Assumption::BestCase);
+        let simulated_values = self.simulated_values(None, false);
+        let evaluation = Evaluation::assuming(&simulated_values, Assumption::BestCase);
         let regions = self.access.rules.regions(&self.query(None), &evaluation, MAX_REGIONS);
         let everything = Region::everything(self.request.action.name);
         let mut base = self.outcome(&everything);
@@ -146,30 +146,40 @@ impl<'a> Probe<'a> {
 
     fn outcome(&self, region: &Region) -> Option<Outcome> {
         let attempt = |create_only: bool| {
-            let facts = self.facts(region.sample.as_deref(), create_only);
-            let allowed = |assumption| match self.evaluate(&facts, assumption) {
-                (Answer::Yes, basis) => basis,
+            let simulated_values = self.simulated_values(region.sample.as_deref(), create_only);
+            let allowed = |assumption| match self.evaluate(&simulated_values, assumption) {
+                (AccessDecision::Allow, basis) => basis,
                 _ => None,
             };
             let best = allowed(Assumption::BestCase)?;
             let (basis, conditions) = match allowed(Assumption::WorstCase) {
                 Some(basis) => (basis, Vec::new()),
-                None => (best, facts.unknown.take().into_iter().collect()),
+                None => (best, simulated_values.unknown.take().into_iter().collect()),
             };
             let source = match basis {
-                Basis::KeyRights => AccessSource::KeyRights,
-                Basis::Policy => AccessSource::Policy,
-                Basis::BucketAcl => AccessSource::Acl,
+                GrantSource::KeyRights => AccessSource::KeyRights,
+                GrantSource::Policy => AccessSource::Policy,
+                GrantSource::BucketAcl => AccessSource::Acl,
             };
             Some(Outcome { conditions, create_only, source })
         };
         attempt(false).or_else(|| (self.request.action == PUT).then(|| attempt(true)).flatten())
     }
 
-    fn evaluate(&self, facts: &SimulatedValues<'_>, assumption: Assumption) -> (Answer, Option<Basis>) {
+    fn evaluate(
+        &self,
+        simulated_values: &SimulatedValues<'_>,
+        assumption: Assumption,
+    ) -> (AccessDecision, Option<GrantSource>) {
         let action = self.request.action;
-        let object = facts.sample.filter(|_| !is_listing(action.name));
-        action_within(self.access, &self.request, action, object, &Evaluation::assuming(facts, assumption))
+        let object = simulated_values.sample.filter(|_| !is_listing(action.name));
+        evaluate_action(
+            self.access,
+            &self.request,
+            action,
+            object,
+            &Evaluation::assuming(simulated_values, assumption),
+        )
     }
 }
 
@@ -186,16 +196,21 @@ struct SimulatedValues<'a> {
 impl PolicyContext for SimulatedValues<'_> {
     fn values(&self, condition_key: &ConditionKey) -> Vec<String> {
         let action = self.request.action;
-        let own = match condition_key {
+        let value = match condition_key {
             ConditionKey::Prefix => self.sample.filter(|_| is_listing(action.name)),
             ConditionKey::ObjectCreationOperation => (action == PUT).then_some("true"),
             ConditionKey::Header("if-none-match") => self.if_new.then_some("*"),
             _ => {
-                return Values { request: self.request, version: None, existing_tags: &[], assumed: None }
-                    .values(condition_key);
+                return ConditionValues {
+                    request: self.request,
+                    version: None,
+                    existing_tags: &[],
+                    assumed: None,
+                }
+                .values(condition_key);
             }
         };
-        own.map(str::to_owned).into_iter().collect()
+        value.map(str::to_owned).into_iter().collect()
     }
 
     fn is_unknown(&self, condition_key: &ConditionKey) -> bool {

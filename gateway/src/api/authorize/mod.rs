@@ -13,14 +13,14 @@ mod request;
 
 pub use request::{AccessRequest, Action, Requester};
 
-use crate::data::access::Answer;
+use crate::data::access::AccessDecision;
 use crate::data::control::confirmations::Item;
 use crate::data::{Bucket, CallerAccess, DomainError, DomainResult, Gateway, Right, VersionName};
 use crate::limits::CONTROL_REFRESH;
 use hayloft_common::policy::{ConditionKey, Evaluation, Policy, PolicyQuery, Verdict};
 use hayloft_common::schema::setting::{Permission, Snapshot, Snapshots, Tag};
 use hayloft_common::schema::{ObjectMetadata, Permissions};
-use request::Values;
+use request::ConditionValues;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use tokio::time::Instant;
@@ -64,7 +64,7 @@ pub struct Permit {
 #[derive(Debug)]
 struct Decision {
     access: CallerAccess,
-    answer: Answer,
+    outcome: AccessDecision,
     /// The snapshot's time, in milliseconds since the epoch.
     snapshot_ms: Option<u64>,
     version: Option<VersionName>,
@@ -125,7 +125,7 @@ pub async fn authorize_in(
 
 /// Authorizes ListBuckets or CreateBucket. No bucket policy applies: only a session policy can deny them.
 pub fn authorize_without_bucket(request: &AccessRequest) -> Result<(), NotAuthorized> {
-    let values = Values { request, version: None, existing_tags: &[], assumed: None };
+    let values = ConditionValues { request, version: None, existing_tags: &[], assumed: None };
     let evaluation = Evaluation::new(&values, request.max_steps);
     let is_allowed = |action: &&Action| {
         let query = PolicyQuery { key: request.requester.key_id(), action: action.name, object: None };
@@ -133,7 +133,7 @@ pub fn authorize_without_bucket(request: &AccessRequest) -> Result<(), NotAuthor
             |policy: &Policy| policy.evaluate(&request.bucket, &query, &evaluation) == Verdict::Allowed;
         query.key.is_some() && decide::session(request).is_none_or(allows)
     };
-    let mut actions = std::iter::once(&request.action).chain(&request.further_actions);
+    let mut actions = std::iter::once(&request.action).chain(&request.extra_actions);
     actions.find(|action| !is_allowed(action)).map_or(Ok(()), |action| Err(request.denied(*action)))
 }
 
@@ -201,7 +201,7 @@ async fn decide_current(gateway: &Gateway, request: &AccessRequest) -> Result<De
             Err(error) => Err(error),
         };
         let may_be_stale = match &decided {
-            Ok(decision) => decision.answer == Answer::CheckObjectAcl,
+            Ok(decision) => decision.outcome == AccessDecision::CheckObjectAcl,
             Err(NotAuthorized::Denied { .. }) => true,
             Err(NotAuthorized::Failed(error)) => {
                 matches!(error, DomainError::NoSuchBucket { .. } | DomainError::NoSuchKeyId { .. })
@@ -221,7 +221,7 @@ async fn decide(
 ) -> Result<Decision, NotAuthorized> {
     let mut decision = Decision {
         access,
-        answer: Answer::No,
+        outcome: AccessDecision::Deny,
         snapshot_ms: None,
         version: request.version,
         existing_tags: Vec::new(),
@@ -236,9 +236,9 @@ async fn decide(
         found = Box::pin(decision.read_stored_values(gateway, request)).await;
     }
     let values = decision.values(request);
-    decision.answer =
+    decision.outcome =
         decide::all_actions(&decision.access, values).map_err(|action| request.denied(action))?;
-    if decision.answer == Answer::CheckObjectAcl {
+    if decision.outcome == AccessDecision::CheckObjectAcl {
         *decision.awaits_acl.get_mut() = true;
         if found.is_ok() {
             found = Box::pin(decision.read_acl(gateway, request)).await;
@@ -252,8 +252,8 @@ async fn decide(
 }
 
 impl Decision {
-    fn values<'a>(&'a self, request: &'a AccessRequest) -> Values<'a> {
-        Values { request, version: self.version, existing_tags: &self.existing_tags, assumed: None }
+    fn values<'a>(&'a self, request: &'a AccessRequest) -> ConditionValues<'a> {
+        ConditionValues { request, version: self.version, existing_tags: &self.existing_tags, assumed: None }
     }
 
     /// Whether a policy asks for the object's tags. As in S3, they don't count for a write that replaces the object.
@@ -310,23 +310,23 @@ impl Decision {
     }
 
     fn allows_object(&self, request: &AccessRequest, metadata: &ObjectMetadata) -> bool {
-        let answer = if self.needs_tags(request) {
+        let outcome = if self.needs_tags(request) {
             let existing_tags = &metadata.tags().tags;
-            decide::all_actions(&self.access, Values { existing_tags, ..self.values(request) })
-                .unwrap_or(Answer::No)
+            decide::all_actions(&self.access, ConditionValues { existing_tags, ..self.values(request) })
+                .unwrap_or(AccessDecision::Deny)
         } else {
-            self.answer
+            self.outcome
         };
         let permission = match request.action.name {
             "s3:GetObjectAcl" | "s3:GetObjectVersionAcl" => Permission::ReadAcp,
             "s3:PutObjectAcl" | "s3:PutObjectVersionAcl" => Permission::WriteAcp,
             _ => Permission::Read,
         };
-        let is_allowed = match answer {
-            Answer::CheckObjectAcl => {
+        let is_allowed = match outcome {
+            AccessDecision::CheckObjectAcl => {
                 self.access.rules.acl_grants(&metadata.acl(), permission, request.requester.key_id())
             }
-            answer => answer != Answer::No,
+            outcome => outcome != AccessDecision::Deny,
         };
         self.awaits_acl.store(!is_allowed, Ordering::Relaxed);
         is_allowed
@@ -335,7 +335,8 @@ impl Decision {
     /// Whether the caller may learn that an object is missing: as in S3, only callers who may list it.
     fn reveals_absence(&self, request: &AccessRequest) -> bool {
         let prefix = request.object.as_deref().unwrap_or_default();
-        let values = Values { assumed: Some((&ConditionKey::Prefix, prefix)), ..self.values(request) };
+        let values =
+            ConditionValues { assumed: Some((&ConditionKey::Prefix, prefix)), ..self.values(request) };
         decide::allows(&self.access, values, LIST, None)
     }
 
@@ -343,9 +344,9 @@ impl Decision {
         match error {
             DomainError::NoSuchKey { .. } => !self.reveals_absence(request),
             error if is_missing(error) => {
-                self.answer == Answer::CheckObjectAcl || !self.reveals_absence(request)
+                self.outcome == AccessDecision::CheckObjectAcl || !self.reveals_absence(request)
             }
-            DomainError::NoSuchBucket { .. } => self.answer == Answer::CheckObjectAcl,
+            DomainError::NoSuchBucket { .. } => self.outcome == AccessDecision::CheckObjectAcl,
             DomainError::AccessDenied { .. } => true,
             _ => false,
         }
@@ -384,7 +385,7 @@ impl Permit {
 
     /// Whether the write is allowed only if no object exists under its key.
     pub fn is_create_only(&self) -> bool {
-        self.decision.answer == Answer::IfNew
+        self.decision.outcome == AccessDecision::AllowCreateOnly
     }
 
     /// Whether the caller may also perform `action` on the same resource. For optional parts of an operation.
@@ -400,7 +401,7 @@ impl Permit {
     }
 
     /// Whether the permit still depends on [`Permit::check_object`]. While it does, no result may reach the caller.
-    pub fn awaits_object(&self) -> bool {
+    pub fn needs_object_check(&self) -> bool {
         self.decision.awaits_acl.load(Ordering::Relaxed)
     }
 
@@ -420,12 +421,12 @@ impl Permit {
         if self.issued.elapsed() < CONTROL_REFRESH {
             return Ok(());
         }
-        let now = match Box::pin(decide_current(gateway, &self.request)).await {
+        let current = match Box::pin(decide_current(gateway, &self.request)).await {
             Err(NotAuthorized::Failed(DomainError::NoSuchKeyId { .. })) => return Err(self.denied()),
             decided => decided?,
         };
-        let is_same_bucket = now.access.bucket.id() == self.bucket().id();
-        if is_same_bucket && (now.answer != Answer::IfNew || self.is_create_only()) {
+        let is_same_bucket = current.access.bucket.id() == self.bucket().id();
+        if is_same_bucket && (current.outcome != AccessDecision::AllowCreateOnly || self.is_create_only()) {
             Ok(())
         } else {
             Err(self.denied())

@@ -133,7 +133,7 @@ pub struct AccessRequest {
     /// The operation's own action.
     pub action: Action,
     /// Actions that headers or the body add. All must be allowed.
-    pub further_actions: Vec<Action>,
+    pub extra_actions: Vec<Action>,
     /// The operation's condition values. A key may occur several times.
     pub values: Vec<(ConditionKey, String)>,
     /// The bucket and key that a copy reads.
@@ -160,7 +160,7 @@ impl AccessRequest {
             object: None,
             version: None,
             action,
-            further_actions: Vec::new(),
+            extra_actions: Vec::new(),
             values: Vec::new(),
             copy_source: None,
             checks_object: false,
@@ -171,7 +171,7 @@ impl AccessRequest {
 
     /// Whether the request creates an object regardless of what exists under the key.
     pub(super) fn overwrites(&self) -> bool {
-        let has = |wanted: ConditionKey| self.values.iter().any(|(condition, _)| *condition == wanted);
+        let has = |key: ConditionKey| self.values.iter().any(|(condition, _)| *condition == key);
         self.values
             .iter()
             .any(|(condition, value)| *condition == ConditionKey::ObjectCreationOperation && value == "true")
@@ -182,7 +182,7 @@ impl AccessRequest {
 
 /// The condition values of a request, with those that come from stored state.
 #[derive(Clone, Copy)]
-pub(super) struct Values<'a> {
+pub(super) struct ConditionValues<'a> {
     pub(super) request: &'a AccessRequest,
     /// The version that the operation works on: the one named, or the snapshot's.
     pub(super) version: Option<VersionName>,
@@ -191,7 +191,7 @@ pub(super) struct Values<'a> {
     pub(super) assumed: Option<(&'a ConditionKey, &'a str)>,
 }
 
-impl PolicyContext for Values<'_> {
+impl PolicyContext for ConditionValues<'_> {
     fn values(&self, condition: &ConditionKey) -> Vec<String> {
         match (condition, self.assumed) {
             (_, Some((assumed, value))) if assumed == condition => vec![value.to_owned()],
@@ -201,8 +201,11 @@ impl PolicyContext for Values<'_> {
                 tags.map(|tag| tag.value.clone()).collect()
             }
             _ => {
-                let own = self.request.values.iter().filter(|(other, _)| other == condition);
-                own.map(|(_, value)| value.clone()).chain(self.request.requester.value(condition)).collect()
+                let from_operation = self.request.values.iter().filter(|(other, _)| other == condition);
+                from_operation
+                    .map(|(_, value)| value.clone())
+                    .chain(self.request.requester.value(condition))
+                    .collect()
             }
         }
     }

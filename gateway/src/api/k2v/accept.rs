@@ -14,7 +14,7 @@ pub enum Format {
 }
 
 /// `None` if neither is acceptable (406). The default is JSON. Media ranges such as `*/*` are honoured (RFC 9110, 12.5.1).
-pub fn form(headers: &HeaderMap) -> Option<Format> {
+pub fn negotiate(headers: &HeaderMap) -> Option<Format> {
     let mut values = headers.get_all(header::ACCEPT).iter().peekable();
     if values.peek().is_none() {
         return Some(Format::Json);
@@ -51,7 +51,7 @@ mod tests {
 
     #[test]
     fn format_follows_the_accept_header() {
-        for (accept, wanted) in [
+        for (accept, expected) in [
             ("application/json", Some(Format::Json)),
             ("application/octet-stream", Some(Format::Raw)),
             ("application/json, application/octet-stream", Some(Format::Either)),
@@ -64,12 +64,12 @@ mod tests {
         ] {
             let mut headers = HeaderMap::new();
             headers.insert("accept", HeaderValue::from_static(accept));
-            assert_eq!(form(&headers), wanted, "{accept}");
+            assert_eq!(negotiate(&headers), expected, "{accept}");
         }
-        assert_eq!(form(&HeaderMap::new()), Some(Format::Json));
+        assert_eq!(negotiate(&HeaderMap::new()), Some(Format::Json));
         let mut two = HeaderMap::new();
         two.append("accept", HeaderValue::from_static("application/json"));
         two.append("accept", HeaderValue::from_static("application/octet-stream"));
-        assert_eq!(form(&two), Some(Format::Either));
+        assert_eq!(negotiate(&two), Some(Format::Either));
     }
 }

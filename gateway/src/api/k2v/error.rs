@@ -124,10 +124,10 @@ mod tests {
         );
         let body = response.into_body().collect().await.unwrap().to_bytes();
         let json: serde_json::Value = serde_json::from_slice(&body).unwrap();
-        let wanted = serde_json::json!({
+        let expected = serde_json::json!({
             "code": "NoSuchKey", "message": "the item does not exist", "region": "hayloft", "path": "/b/p"
         });
-        assert_eq!(json, wanted);
+        assert_eq!(json, expected);
     }
 
     #[test]

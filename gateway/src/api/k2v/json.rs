@@ -1,7 +1,7 @@
 //! K2V's JSON bodies. Unknown fields are rejected. Values are base64, converted without an extra copy.
 
 use super::error::{K2vFailure, K2vResult};
-use crate::data::{K2vDelete, K2vSearch, RangePoll, RangeSeen};
+use crate::data::{K2vDelete, K2vSearch, RangePoll, RangePollResult};
 use base64::Engine as _;
 use base64::display::Base64Display;
 use base64::engine::general_purpose::STANDARD;
@@ -75,14 +75,14 @@ impl BatchItem {
 
     /// `index` is the item's position in the batch, for errors.
     pub fn into_insert(self, index: usize) -> K2vResult<Insert> {
-        let seen = match &self.ct {
+        let context = match &self.ct {
             None => Context::new(),
             Some(token) => Context::from_token(token).map_err(|error| {
                 let error = K2vFailure::from(error);
                 K2vFailure { message: format!("item {index} (counted from 0): {}", error.message), ..error }
             })?,
         };
-        Ok(insert_of(&self.pk, &self.sk, seen, self.v))
+        Ok(insert_of(&self.pk, &self.sk, context, self.v))
     }
 }
 
@@ -243,8 +243,8 @@ pub struct PollRangeResponse<'a> {
 }
 
 impl<'a> PollRangeResponse<'a> {
-    pub fn new(seen: &'a RangeSeen) -> Self {
-        Self { seen_marker: &seen.marker, items: Entries(&seen.items) }
+    pub fn new(result: &'a RangePollResult) -> Self {
+        Self { seen_marker: &result.marker, items: Entries(&result.items) }
     }
 }
 
@@ -328,12 +328,12 @@ mod tests {
     fn response_echoes_searches_with_defaults() {
         let searches: Vec<Search> = parse(br#"[{"partitionKey": "p", "limit": 3}]"#).unwrap();
         let text = write(&ReadBatchResponse(&searches, &[RangePage::default()]), 0);
-        let wanted = json!([{
+        let expected = json!([{
             "partitionKey": "p", "prefix": null, "start": null, "end": null, "limit": 3, "reverse": false,
             "singleItem": false, "conflictsOnly": false, "tombstones": false,
             "items": [], "more": false, "nextStart": null,
         }]);
-        assert_eq!(serde_json::from_slice::<serde_json::Value>(&text).unwrap(), wanted);
+        assert_eq!(serde_json::from_slice::<serde_json::Value>(&text).unwrap(), expected);
         assert!(parse::<Vec<Search>>(br#"[{"partitionKey": "p", "offset": 3}]"#).is_err());
         assert!(parse::<Vec<Search>>(br#"[{"prefix": "p"}]"#).is_err());
     }

@@ -58,7 +58,7 @@ impl K2vRequest {
     }
 
     fn format(&self) -> K2vResult<Format> {
-        accept::form(&self.headers).ok_or_else(|| {
+        accept::negotiate(&self.headers).ok_or_else(|| {
             let text = "the Accept header must allow application/json or application/octet-stream";
             K2vFailure::new(406, "NotAcceptable", text)
         })
@@ -145,11 +145,11 @@ impl Call<'_> {
 
     async fn poll_item(&self, request: &K2vRequest) -> OpResult {
         let format = request.format()?;
-        let seen = Context::from_token(request.query.get("causality_token").unwrap_or_default())?;
+        let context = Context::from_token(request.query.get("causality_token").unwrap_or_default())?;
         let timeout = poll_timeout(request.number("timeout")?);
         let sort_key = request.sort_key()?;
         let poll =
-            self.gateway.items.poll_item(self.bucket, request.partition_key(), sort_key, seen, timeout);
+            self.gateway.items.poll_item(self.bucket, request.partition_key(), sort_key, context, timeout);
         match self.run_poll(request, true, poll).await? {
             Some(item) => item_response(item, format),
             None => Ok(empty(StatusCode::NOT_MODIFIED)),
@@ -157,22 +157,25 @@ impl Call<'_> {
     }
 
     async fn insert_item(&self, mut request: K2vRequest) -> OpResult {
-        let seen = request.token()?.unwrap_or_default();
+        let context = request.token()?.unwrap_or_default();
         let sort_key = request.sort_key()?.to_owned();
         let value = request.receive(self.gateway, self.gateway.items.limits().max_value_size, 1).await?;
         let value = value.into_bytes(|data| data);
-        self.gateway.items.insert(self.bucket, request.partition_key(), &sort_key, seen, Some(value)).await?;
+        self.gateway
+            .items
+            .insert(self.bucket, request.partition_key(), &sort_key, context, Some(value))
+            .await?;
         Ok(empty(StatusCode::NO_CONTENT))
     }
 
     async fn delete_item(&self, request: &K2vRequest) -> OpResult {
         let sort_key = request.sort_key()?;
-        let seen = request.token()?.filter(|seen| !seen.is_empty()).ok_or_else(|| {
+        let context = request.token()?.filter(|context| !context.is_empty()).ok_or_else(|| {
             K2vFailure::invalid(format!(
                 "a deletion needs the header `{TOKEN}` from a previous read, to identify the values to delete"
             ))
         })?;
-        self.gateway.items.insert(self.bucket, request.partition_key(), sort_key, seen, None).await?;
+        self.gateway.items.insert(self.bucket, request.partition_key(), sort_key, context, None).await?;
         Ok(empty(StatusCode::NO_CONTENT))
     }
 
@@ -214,28 +217,28 @@ impl Call<'_> {
             .map(|(index, item)| item.into_insert(index))
             .collect::<K2vResult<Vec<_>>>()?;
         // Drop the text, but keep its memory reserved for the parsed items.
-        let claimed = body.map(drop);
+        let reservation = body.map(drop);
         self.gateway.items.insert_batch(self.bucket, inserts).await?;
-        drop(claimed);
+        drop(reservation);
         Ok(empty(StatusCode::NO_CONTENT))
     }
 
     async fn read_batch(&self, mut request: K2vRequest) -> OpResult {
         let body = request.receive(self.gateway, self.max_batch(), JSON_MEMORY_FACTOR).await?;
         let searches: Vec<json::Search> = json::parse(body.get())?;
-        let claimed = body.map(drop);
+        let reservation = body.map(drop);
         let queries: Vec<K2vSearch> = searches.iter().map(Into::into).collect();
         let found = self.gateway.items.read_batch(self.bucket, &queries).await?;
         drop(queries);
         let body = found.into_bytes(|pages| json::write(&json::ReadBatchResponse(&searches, &pages), 4096));
-        drop(claimed);
+        drop(reservation);
         Ok(json_response(body))
     }
 
     async fn delete_batch(&self, mut request: K2vRequest) -> OpResult {
         let body = request.receive(self.gateway, self.max_batch(), JSON_MEMORY_FACTOR).await?;
         let ranges: Vec<json::Delete> = json::parse(body.get())?;
-        let claimed = body.map(drop);
+        let reservation = body.map(drop);
         let queries: Vec<K2vDelete> = ranges.iter().map(Into::into).collect();
         let counts = self.gateway.items.delete_batch(self.bucket, &queries).await?;
         let deleted: Vec<json::Deleted> = ranges
@@ -243,7 +246,7 @@ impl Call<'_> {
             .zip(counts)
             .map(|(range, deleted_items)| json::Deleted { range, deleted_items })
             .collect();
-        drop(claimed);
+        drop(reservation);
         Ok(json_response(json::write(&deleted, 256).into()))
     }
 
@@ -257,10 +260,12 @@ impl Call<'_> {
         // Without a marker it is a read of the whole range: an ordinary request.
         let waits = poll.marker.is_some();
         let polled = self.gateway.items.poll_range(self.bucket, &poll, timeout);
-        let Some(seen) = self.run_poll(&request, waits, polled).await? else {
+        let Some(result) = self.run_poll(&request, waits, polled).await? else {
             return Ok(empty(StatusCode::NOT_MODIFIED));
         };
-        Ok(json_response(seen.into_bytes(|seen| json::write(&json::PollRangeResponse::new(&seen), 4096))))
+        Ok(json_response(
+            result.into_bytes(|result| json::write(&json::PollRangeResponse::new(&result), 4096)),
+        ))
     }
 }
 
@@ -270,7 +275,7 @@ mod tests {
 
     #[test]
     fn poll_timeout_defaults_to_five_minutes_and_is_capped_at_ten() {
-        let times = [None, Some(0), Some(600), Some(601), Some(u64::MAX)];
-        assert_eq!(times.map(|seconds| poll_timeout(seconds).as_secs()), [300, 0, 600, 600, 600]);
+        let timeouts = [None, Some(0), Some(600), Some(601), Some(u64::MAX)];
+        assert_eq!(timeouts.map(|seconds| poll_timeout(seconds).as_secs()), [300, 0, 600, 600, 600]);
     }
 }

@@ -41,7 +41,7 @@ pub(super) fn header_text<'a>(headers: &'a HeaderMap, name: &str) -> K2vResult<O
 }
 
 impl K2vRequest {
-    fn announced_length(&self) -> K2vResult<Option<u64>> {
+    fn declared_length(&self) -> K2vResult<Option<u64>> {
         let name = if self.payload.is_chunked() { "x-amz-decoded-content-length" } else { "content-length" };
         let Some(text) = header_text(&self.headers, name)? else {
             if self.payload.is_chunked() {
@@ -63,7 +63,7 @@ impl K2vRequest {
         max: usize,
         memory_factor: usize,
     ) -> K2vResult<Claimed<Vec<u8>>> {
-        let length = self.announced_length()?;
+        let length = self.declared_length()?;
         let md5 = header_text(&self.headers, "content-md5")?.map(|text| STANDARD.decode(text)).transpose();
         let md5 = md5.map_err(|_| K2vFailure::new(400, "InvalidDigest", "the Content-MD5 is not base64"))?;
         let raw: RequestBody = std::mem::replace(self.body.get_mut(), Box::pin(futures::stream::empty()));

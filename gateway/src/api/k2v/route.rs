@@ -73,8 +73,8 @@ impl Target {
             Some((bucket, key)) => (bucket, Some(key)),
             None => (rest, None),
         };
-        let names_items = query.has("sort_key") || query.has("poll_range");
-        let partition_key = key.filter(|key| !key.is_empty() || names_items).map(decode).transpose()?;
+        let addresses_items = query.has("sort_key") || query.has("poll_range");
+        let partition_key = key.filter(|key| !key.is_empty() || addresses_items).map(decode).transpose()?;
         let bucket = decode(bucket)?;
         if bucket.is_empty() {
             let text = "the path has no bucket: use /BUCKET/PARTITION-KEY";

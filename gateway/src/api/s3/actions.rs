@@ -31,7 +31,7 @@ const GRANTS: [&str; 5] = [
 /// Canned ACLs that grant no access. Many clients send one with every write, so they need no action of their own.
 const PRIVATE_ACLS: [&str; 3] = ["private", "bucket-owner-full-control", "bucket-owner-read"];
 /// Headers that say how a new object is stored.
-const STORAGE: [&str; 5] = [
+const STORAGE_HEADERS: [&str; 5] = [
     "x-amz-server-side-encryption",
     "x-amz-server-side-encryption-aws-kms-key-id",
     "x-amz-server-side-encryption-customer-algorithm",
@@ -55,8 +55,8 @@ pub struct Call<'a> {
 impl<'a> Call<'a> {
     /// A call without a version, parameters, headers or a body.
     pub fn plain(operation: &'static Operation, bucket: &'a str, object: &'a str) -> Self {
-        static NOTHING: LazyLock<(Query, HeaderMap)> = LazyLock::new(Default::default);
-        let (query, headers) = &*NOTHING;
+        static EMPTY: LazyLock<(Query, HeaderMap)> = LazyLock::new(Default::default);
+        let (query, headers) = &*EMPTY;
         Self { operation, bucket, object, version: None, query, headers, document: &Document::None }
     }
 }
@@ -122,7 +122,7 @@ pub fn access_request(requester: Requester, call: Call<'_>) -> S3Result<AccessRe
     }
     let mut request = builder.request;
     if request.version.is_some() || request.snapshot.is_some() {
-        for action in std::iter::once(&mut request.action).chain(&mut request.further_actions) {
+        for action in std::iter::once(&mut request.action).chain(&mut request.extra_actions) {
             *action = on_version(*action);
         }
     }
@@ -154,7 +154,7 @@ struct RequestBuilder<'a> {
 
 impl RequestBuilder<'_> {
     fn require(&mut self, name: &'static str, right: Right) {
-        self.request.further_actions.push(Action { name, right });
+        self.request.extra_actions.push(Action { name, right });
     }
 
     fn value(&mut self, condition: ConditionKey, value: impl Into<String>) {
@@ -187,15 +187,15 @@ impl RequestBuilder<'_> {
 
     /// Requires read permission for an `ETag` condition, because the result can confirm a guess of the object's content.
     fn etag_conditions(&mut self) -> S3Result<()> {
-        let names_etag = |name: HeaderName| self.headers.get_all(name).iter().any(|value| value != "*");
-        if names_etag(header::IF_MATCH) || names_etag(header::IF_NONE_MATCH) {
+        let has_etag = |name: HeaderName| self.headers.get_all(name).iter().any(|value| value != "*");
+        if has_etag(header::IF_MATCH) || has_etag(header::IF_NONE_MATCH) {
             self.require("s3:GetObject", Right::Read);
         }
         self.header("if-match")
     }
 
     fn new_object(&mut self, call: Call<'_>) -> S3Result<()> {
-        for name in STORAGE {
+        for name in STORAGE_HEADERS {
             self.header(name)?;
         }
         if self.acl()? {
@@ -214,12 +214,13 @@ impl RequestBuilder<'_> {
             self.copy_source()?;
             self.header("x-amz-metadata-directive")?;
         }
-        let own = if is_copy && text_of(self.headers, "x-amz-tagging-directive")? != Some("REPLACE") {
+        let request_tags = if is_copy && text_of(self.headers, "x-amz-tagging-directive")? != Some("REPLACE")
+        {
             TagSet::default()
         } else {
             tags::of_request(self.headers)?
         };
-        let tags = if let Document::Tags(copied) = call.document { copied } else { &own };
+        let tags = if let Document::Tags(copied) = call.document { copied } else { &request_tags };
         if !tags.tags.is_empty() {
             self.require("s3:PutObjectTagging", Right::Write);
         }

@@ -101,10 +101,10 @@ pub struct BodyChecksum {
 /// Reads `x-amz-checksum-*`, `x-amz-trailer` and `x-amz-sdk-checksum-algorithm` of a request with a body.
 /// `trailers`: whether its encoding has trailers.
 pub fn of_body(headers: &HeaderMap, trailers: bool) -> S3Result<BodyChecksum> {
-    let stated = stated_algorithm(headers)?;
+    let sdk_choice = sdk_algorithm(headers)?;
     let in_header = header_value(headers)?;
-    let announced = announced_trailer(headers, trailers)?;
-    let found = match (in_header, announced) {
+    let in_trailer = declared_trailer(headers, trailers)?;
+    let found = match (in_header, in_trailer) {
         (Some(_), Some(_)) => {
             return Err(S3Error::invalid_request(
                 "Expecting a single x-amz-checksum- header or trailer, not both.",
@@ -128,18 +128,18 @@ pub fn of_body(headers: &HeaderMap, trailers: bool) -> S3Result<BodyChecksum> {
         (None, None) => BodyChecksum::default(),
     };
     let actual = found.request.as_ref().map(|r| r.algorithm);
-    match stated {
+    match sdk_choice {
         Some(_) if actual.is_none() => Err(S3Error::invalid_request(
             "x-amz-sdk-checksum-algorithm specified, but no corresponding x-amz-checksum-* or x-amz-trailer headers were found.",
         )),
-        Some(stated) if Some(stated) != actual => Err(S3Error::invalid_request(
+        Some(sdk_choice) if Some(sdk_choice) != actual => Err(S3Error::invalid_request(
             "Value for x-amz-sdk-checksum-algorithm header is invalid: the checksum sent is of another algorithm.",
         )),
         _ => Ok(found),
     }
 }
 
-fn stated_algorithm(headers: &HeaderMap) -> S3Result<Option<ChecksumAlgorithm>> {
+fn sdk_algorithm(headers: &HeaderMap) -> S3Result<Option<ChecksumAlgorithm>> {
     let Some(value) = headers.get("x-amz-sdk-checksum-algorithm") else { return Ok(None) };
     parse_algorithm(value.to_str().unwrap_or_default()).map(Some)
 }
@@ -176,7 +176,7 @@ pub fn header_value(headers: &HeaderMap) -> S3Result<Option<(ChecksumAlgorithm, 
     Ok(found)
 }
 
-fn announced_trailer(headers: &HeaderMap, trailers: bool) -> S3Result<Option<ChecksumAlgorithm>> {
+fn declared_trailer(headers: &HeaderMap, trailers: bool) -> S3Result<Option<ChecksumAlgorithm>> {
     let mut values = headers.get_all("x-amz-trailer").iter();
     let Some(value) = values.next() else {
         // The encoding allows trailers, but none is declared.
@@ -287,23 +287,25 @@ mod tests {
 
     #[test]
     fn uploads_get_the_default_type_of_their_algorithm() {
-        let of = |pairs: &[(&'static str, &'static str)]| of_upload(&headers(pairs));
-        assert_eq!(of(&[]).unwrap(), None);
+        let parse = |pairs: &[(&'static str, &'static str)]| of_upload(&headers(pairs));
+        assert_eq!(parse(&[]).unwrap(), None);
         assert_eq!(
-            of(&[("x-amz-checksum-algorithm", "crc32")]).unwrap(),
+            parse(&[("x-amz-checksum-algorithm", "crc32")]).unwrap(),
             Some((ChecksumAlgorithm::Crc32, ChecksumKind::Composite))
         );
         assert_eq!(
-            of(&[("x-amz-checksum-algorithm", "CRC64NVME")]).unwrap(),
+            parse(&[("x-amz-checksum-algorithm", "CRC64NVME")]).unwrap(),
             Some((ChecksumAlgorithm::Crc64Nvme, ChecksumKind::FullObject))
         );
         assert_eq!(
-            of(&[("x-amz-checksum-algorithm", "CRC32"), ("x-amz-checksum-type", "full_object")]).unwrap(),
+            parse(&[("x-amz-checksum-algorithm", "CRC32"), ("x-amz-checksum-type", "full_object")]).unwrap(),
             Some((ChecksumAlgorithm::Crc32, ChecksumKind::FullObject))
         );
         for (algorithm, kind) in [("SHA1", "FULL_OBJECT"), ("CRC64NVME", "COMPOSITE"), ("CRC32", "X")] {
-            assert!(of(&[("x-amz-checksum-algorithm", algorithm), ("x-amz-checksum-type", kind)]).is_err());
+            assert!(
+                parse(&[("x-amz-checksum-algorithm", algorithm), ("x-amz-checksum-type", kind)]).is_err()
+            );
         }
-        assert!(of(&[("x-amz-checksum-type", "COMPOSITE")]).is_err());
+        assert!(parse(&[("x-amz-checksum-type", "COMPOSITE")]).is_err());
     }
 }

@@ -1,9 +1,9 @@
 //! Redacts response headers and error details that the caller is not authorized to see.
 
 use super::actions::on_version;
-use super::answer::S3Response;
 use super::error::{Code, S3Error, S3Result};
 use super::headers::{LOCK_HOLD, LOCK_MODE, LOCK_UNTIL, has};
+use super::response::S3Response;
 use crate::api::auth::AuthError;
 use crate::api::authorize::{Action, NotAuthorized, Permit, Requester};
 use crate::data::Right;
@@ -30,7 +30,7 @@ pub fn refusal(requester: &Requester, error: NotAuthorized) -> S3Error {
 /// Redacts an operation's result according to the caller's permit.
 pub(super) fn result(permit: &Permit, outcome: S3Result<S3Response>) -> S3Result<S3Response> {
     let mut response = outcome.map_err(|failure| error(permit, failure))?;
-    if permit.awaits_object() {
+    if permit.needs_object_check() {
         return Err(refusal(&permit.request().requester, permit.denied()));
     }
     headers(permit, &mut response);
@@ -42,8 +42,8 @@ pub fn error(permit: &Permit, error: S3Error) -> S3Error {
     let request = permit.request();
     let is_hidden = match error.code {
         Code::NoSuchKey => request.object.is_some() && !permit.reveals_absence(),
-        Code::NoSuchVersion => permit.awaits_object() || !permit.reveals_absence(),
-        code => permit.awaits_object() && code.status() < 500,
+        Code::NoSuchVersion => permit.needs_object_check() || !permit.reveals_absence(),
+        code => permit.needs_object_check() && code.status() < 500,
     };
     if is_hidden {
         refusal(&request.requester, permit.denied())

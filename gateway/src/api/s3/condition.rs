@@ -28,13 +28,13 @@ pub fn of_entry(
     size: Option<&str>,
     modified: Option<&str>,
 ) -> S3Result<Option<Precondition>> {
-    let all = Compound {
+    let compound = Compound {
         if_match: etag.map(|text| parse_etags("ETag", text, Comparison::Strong)).transpose()?,
         if_none_match: None,
         size: size.map(|text| parse_size("Size", text)).transpose()?,
         modified_secs: modified.map(|text| parse_time("LastModifiedTime", text)).transpose()?,
     };
-    Ok(all.simplified())
+    Ok(compound.simplified())
 }
 
 fn etag_conditions(headers: &HeaderMap) -> S3Result<Compound> {
@@ -109,10 +109,10 @@ mod tests {
     #[test]
     fn lists_and_combinations_are_compound() {
         let list = |etags: &[&str]| Some(Etags::OneOf(etags.iter().map(|etag| (*etag).to_owned()).collect()));
-        let all =
+        let compound =
             Compound { if_match: list(&["a", "b"]), if_none_match: list(&["c"]), ..Compound::default() };
         let found = parse(&[("if-match", "\"a\", b"), ("if-none-match", "W/\"c\"")]);
-        assert_eq!(found, Ok(Some(Precondition::Compound(Box::new(all)))));
+        assert_eq!(found, Ok(Some(Precondition::Compound(Box::new(compound)))));
     }
 
     #[test]

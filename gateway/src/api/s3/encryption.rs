@@ -50,7 +50,7 @@ pub(super) fn is_known(header: &str) -> bool {
 
 /// An SSE-C key, with the digest that responses repeat.
 #[derive(Clone)]
-struct SentKey {
+struct ProvidedKey {
     key: CustomerKey,
     md5: String,
 }
@@ -61,8 +61,8 @@ pub(super) struct Requested {
     method: Option<DefaultEncryption>,
     context: Option<String>,
     bucket_key: Option<bool>,
-    customer: Option<SentKey>,
-    source: Option<SentKey>,
+    customer: Option<ProvidedKey>,
+    source: Option<ProvidedKey>,
 }
 
 impl Requested {
@@ -87,9 +87,9 @@ impl Requested {
             _ if operation.creates().is_some() => {}
             _ => return Ok(requested),
         }
-        requested.customer = sent_key(headers, CUSTOMER)?;
+        requested.customer = parse_customer_key(headers, CUSTOMER)?;
         if matches!(operation.name, "CopyObject" | "UploadPartCopy") {
-            requested.source = sent_key(headers, SOURCE)?;
+            requested.source = parse_customer_key(headers, SOURCE)?;
         }
         if let (Some(method), Some(_)) = (&requested.method, &requested.customer) {
             let text = "A customer-provided key cannot be combined with another encryption method.";
@@ -111,12 +111,12 @@ impl Requested {
 
     /// The SSE-C key of the object that is read or written.
     pub(super) fn customer_key(&self) -> Option<&CustomerKey> {
-        self.customer.as_ref().map(|sent| &sent.key)
+        self.customer.as_ref().map(|provided| &provided.key)
     }
 
     /// The SSE-C key of a copy's source.
     pub(super) fn source_key(&self) -> Option<&CustomerKey> {
-        self.source.as_ref().map(|sent| &sent.key)
+        self.source.as_ref().map(|provided| &provided.key)
     }
 
     /// The encryption mode of a new object; the bucket's `rule` supplies defaults. `None` if no mode is set, or for SSE-C.
@@ -168,8 +168,9 @@ impl Requested {
         match &status.mode {
             Some(Encryption::Customer(check)) => {
                 set(CUSTOMER[0], AES256);
-                if let Some(sent) = self.customer.as_ref().filter(|sent| sent.key.matches(check)) {
-                    set(CUSTOMER[2], &sent.md5);
+                if let Some(provided) = self.customer.as_ref().filter(|provided| provided.key.matches(check))
+                {
+                    set(CUSTOMER[2], &provided.md5);
                 }
             }
             Some(Encryption::Kms(label)) if status.is_encrypted => {
@@ -207,7 +208,7 @@ pub(super) fn upload_error(error: DomainError) -> S3Error {
 }
 
 /// An invalid-header error. The message includes the header name, because most clients show only the message.
-fn must_be(header: &str, value: &str, expected: &str) -> S3Error {
+fn invalid_header(header: &str, value: &str, expected: &str) -> S3Error {
     S3Error::argument(header, value, format!("The header {header} must be {expected}."))
 }
 
@@ -233,7 +234,7 @@ fn context(headers: &HeaderMap) -> S3Result<Option<String>> {
     if text.len() <= MAX_CONTEXT && BASE64.decode(text).is_ok_and(is_object) {
         return Ok(Some(text.to_owned()));
     }
-    Err(must_be(
+    Err(invalid_header(
         CONTEXT,
         "",
         &format!("a JSON object of strings in base64, at most {MAX_CONTEXT} characters"),
@@ -242,11 +243,11 @@ fn context(headers: &HeaderMap) -> S3Result<Option<String>> {
 
 fn bucket_key(headers: &HeaderMap) -> S3Result<Option<bool>> {
     let Some(text) = text_of(headers, BUCKET_KEY)? else { return Ok(None) };
-    let invalid = |_| must_be(BUCKET_KEY, text, "true or false");
+    let invalid = |_| invalid_header(BUCKET_KEY, text, "true or false");
     text.to_ascii_lowercase().parse().map(Some).map_err(invalid)
 }
 
-fn sent_key(headers: &HeaderMap, names: KeyHeaders) -> S3Result<Option<SentKey>> {
+fn parse_customer_key(headers: &HeaderMap, names: KeyHeaders) -> S3Result<Option<ProvidedKey>> {
     if !names.iter().any(|name| headers.contains_key(*name)) {
         return Ok(None);
     }
@@ -262,13 +263,13 @@ fn sent_key(headers: &HeaderMap, names: KeyHeaders) -> S3Result<Option<SentKey>>
     }
     let key = text_of(headers, key_header)?.and_then(|key| BASE64.decode(key).ok());
     let Some(key) = key.and_then(|key| <[u8; 32]>::try_from(key).ok()) else {
-        return Err(must_be(key_header, "", "a 256-bit key in base64"));
+        return Err(invalid_header(key_header, "", "a 256-bit key in base64"));
     };
     let md5 = BASE64.encode(Md5::digest(key));
     if text_of(headers, md5_header)? != Some(md5.as_str()) {
-        return Err(must_be(md5_header, "", "the MD5 digest of the key in base64"));
+        return Err(invalid_header(md5_header, "", "the MD5 digest of the key in base64"));
     }
-    Ok(Some(SentKey { key: CustomerKey::new(key), md5 }))
+    Ok(Some(ProvidedKey { key: CustomerKey::new(key), md5 }))
 }
 
 #[cfg(test)]

@@ -435,7 +435,7 @@ impl From<AuthError> for S3Error {
             A::SignedHeaderMissing(_) => Self::new(Code::SignatureDoesNotMatch, text),
             A::SecurityToken => Self::new(Code::InvalidToken, text),
             A::SessionExpired => Self::new(Code::ExpiredToken, text),
-            A::BadSignature2 { access_key } => {
+            A::BadSignatureWithoutDetails { access_key } => {
                 Self::new(Code::SignatureDoesNotMatch, text).with("AWSAccessKeyId", access_key)
             }
             A::UnknownKey { id } => Self::new(Code::InvalidAccessKeyId, text).with("AWSAccessKeyId", id),

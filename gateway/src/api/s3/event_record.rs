@@ -134,8 +134,8 @@ impl Record {
             Dialect::Minio => ("2.0", "minio:s3"),
         };
         let is_minio = source.dialect == Dialect::Minio;
-        let or_service = |known: &str| {
-            if !is_minio && known.is_empty() && cause.address.is_empty() { AWS_SERVICE } else { known }
+        let or_service = |value: &str| {
+            if !is_minio && value.is_empty() && cause.address.is_empty() { AWS_SERVICE } else { value }
                 .to_owned()
         };
         let principal_id = is_minio.then(|| cause.access_key.clone());
@@ -197,9 +197,9 @@ pub fn gap(source: &Source<'_>, gap: &Gap, now_ms: u64) -> Message {
 }
 
 /// As [`event`], but with the key not encoded. MinIO's listen call sends it so, and `mc` does not decode it.
-pub fn listen_event(source: &Source<'_>, name: EventName, listened: &Event) -> Message {
-    let mut message = event(source, name, listened);
-    message.records[0].s3.object.key.clone_from(&listened.change.key);
+pub fn listen_event(source: &Source<'_>, name: EventName, feed_event: &Event) -> Message {
+    let mut message = event(source, name, feed_event);
+    message.records[0].s3.object.key.clone_from(&feed_event.change.key);
     message
 }
 

@@ -29,12 +29,12 @@ const RETRY: BackOff = BackOff { first: Duration::from_millis(250), longest: Dur
 pub(super) struct FeedReaders {
     env: Env,
     shared: Mutex<BTreeMap<Shard, Weak<SharedReader>>>,
-    kept_batches: Arc<Semaphore>,
+    held_batch_permits: Arc<Semaphore>,
 }
 
 impl FeedReaders {
     pub(super) fn new(env: Env) -> Self {
-        Self { env, shared: Mutex::default(), kept_batches: Arc::new(Semaphore::new(MAX_HELD_BATCHES)) }
+        Self { env, shared: Mutex::default(), held_batch_permits: Arc::new(Semaphore::new(MAX_HELD_BATCHES)) }
     }
 
     /// Streams a shard's events that match `filter`, resuming from the cursor `after`, in small batches. `opened` is the cursor that
@@ -56,8 +56,8 @@ impl FeedReaders {
             shared,
             rewind,
             is_ahead: after > opened,
-            kept: None,
-            kept_batches: self.kept_batches.clone(),
+            held_batch: None,
+            held_batch_permits: self.held_batch_permits.clone(),
         };
         stream::unfold(follower, |mut follower| async move { Some((follower.next().await, follower)) })
             .boxed()
@@ -138,7 +138,7 @@ impl Recent {
             return;
         }
         let mut events =
-            batch.events.len() + self.batches.iter().map(|kept| kept.events.len()).sum::<usize>();
+            batch.events.len() + self.batches.iter().map(|buffered| buffered.events.len()).sum::<usize>();
         while (events > RECENT_EVENTS || self.batches.len() >= RECENT_BATCHES)
             && let Some(oldest) = self.batches.pop_front()
         {
@@ -169,22 +169,22 @@ struct Follower {
     /// The client's cursor lies beyond the end of the feed. The listener then uses a private reader, which reports this as a gap.
     is_ahead: bool,
     /// A partly delivered batch from the listener's own reader.
-    kept: Option<(Batch, OwnedSemaphorePermit)>,
-    kept_batches: Arc<Semaphore>,
+    held_batch: Option<(Batch, OwnedSemaphorePermit)>,
+    held_batch_permits: Arc<Semaphore>,
 }
 
 impl Follower {
     async fn next(&mut self) -> Batch {
-        let (batch, permit) = if let Some((batch, permit)) = self.kept.take() {
+        let (batch, permit) = if let Some((batch, permit)) = self.held_batch.take() {
             (batch, Some(permit))
         } else if let Some(batch) = self.next_shared().await {
             return self.advance(&batch);
         } else {
             let batch = read(&mut self.feed.reader(self.shard, self.cursor)).await;
-            (batch, self.kept_batches.clone().try_acquire_owned().ok())
+            (batch, self.held_batch_permits.clone().try_acquire_owned().ok())
         };
         let chunk = self.advance(&batch);
-        self.kept = permit.filter(|_| self.cursor != batch.cursor).map(|permit| (batch, permit));
+        self.held_batch = permit.filter(|_| self.cursor != batch.cursor).map(|permit| (batch, permit));
         chunk
     }
 
@@ -273,16 +273,17 @@ mod tests {
     #[test]
     fn chunks_cover_a_batch_once_and_never_split_a_timestamp() {
         let all = EventFilter { events: EventSet::ALL, ..EventFilter::default() };
-        let whole = Batch { gap: Some(Gap { from: 1, to: 9 }), ..batch((0..300).map(|n| 10 + n / 3), 500) };
+        let full_batch =
+            Batch { gap: Some(Gap { from: 1, to: 9 }), ..batch((0..300).map(|n| 10 + n / 3), 500) };
         let (mut cursor, mut seen, mut gaps) = (at(1), Vec::new(), 0);
-        while cursor != whole.cursor {
-            let chunk = chunk_of(&whole, cursor, &all);
+        while cursor != full_batch.cursor {
+            let chunk = chunk_of(&full_batch, cursor, &all);
             assert!(chunk.events.len() < CHUNK_EVENTS + 3);
             gaps += usize::from(chunk.gap.is_some());
             seen.extend(dates(&chunk));
             cursor = chunk.cursor;
         }
-        assert_eq!((seen, gaps), (dates(&whole), 1));
+        assert_eq!((seen, gaps), (dates(&full_batch), 1));
     }
 
     #[test]
@@ -303,7 +304,7 @@ mod tests {
     }
 
     #[test]
-    fn a_cursor_before_the_kept_batches_needs_its_own_reader() {
+    fn a_cursor_before_the_buffered_batches_needs_its_own_reader() {
         let mut recent = Recent::new(at(0));
         assert!(matches!(recent.after(at(0)), Lookup::NotYet));
         for end in [1000, 2000, 3000] {

@@ -3,11 +3,11 @@
 //! The fields before the file become the headers of that request and the file becomes its body. From there on it is
 //! authorized and run like any other PutObject; only the response differs.
 
-use super::answer::S3Response;
 use super::config::S3Config;
 use super::error::{Code, S3Error, S3Result};
 use super::headers::{ACL, TAGS};
 use super::request::S3Request;
+use super::response::S3Response;
 use super::tags;
 use super::xml::{self, XmlWriter};
 use crate::api::auth::form::{self, Fields, FormError, Signed, field};
@@ -42,7 +42,7 @@ const HEADERS: [&str; 9] = [
     "if-none-match",
 ];
 /// `x-amz-` fields that belong to the signature, or would describe a body that a form doesn't have.
-const NOT_HEADERS: [&str; 8] = [
+const NON_HEADER_FIELDS: [&str; 8] = [
     "x-amz-algorithm",
     "x-amz-content-sha256",
     "x-amz-credential",
@@ -128,8 +128,8 @@ async fn read_preamble(body: RequestBody, boundary: String) -> S3Result<(Fields,
 fn limit_reads(mut body: RequestBody, allowance: Arc<AtomicUsize>) -> RequestBody {
     let mut rest = Bytes::new();
     let next = move |task: &mut std::task::Context<'_>| {
-        let left = allowance.load(Ordering::Relaxed);
-        if left == 0 {
+        let remaining = allowance.load(Ordering::Relaxed);
+        if remaining == 0 {
             return Poll::Pending;
         }
         if rest.is_empty() {
@@ -138,8 +138,8 @@ fn limit_reads(mut body: RequestBody, allowance: Arc<AtomicUsize>) -> RequestBod
                 end => return Poll::Ready(end),
             }
         }
-        let piece = rest.split_to(rest.len().min(left));
-        allowance.store(left - piece.len(), Ordering::Relaxed);
+        let piece = rest.split_to(rest.len().min(remaining));
+        allowance.store(remaining - piece.len(), Ordering::Relaxed);
         Poll::Ready(Some(Ok(piece)))
     };
     stream::poll_fn(next).boxed()
@@ -190,7 +190,7 @@ fn headers_of(fields: &Fields, post_headers: &HeaderMap) -> S3Result<HeaderMap> 
                 None => continue,
             },
             name if HEADERS.contains(&name) => (name, value.clone()),
-            name if name.starts_with("x-amz-") && !NOT_HEADERS.contains(&name) => (name, value.clone()),
+            name if name.starts_with("x-amz-") && !NON_HEADER_FIELDS.contains(&name) => (name, value.clone()),
             _ => continue,
         };
         let invalid = || S3Error::argument(name, &value, "The field is not a valid header.");
@@ -244,14 +244,14 @@ mod tests {
 
     /// `start`, then `piece` forever, and a count of the bytes read.
     fn endless(start: &'static str, piece: Vec<u8>) -> (RequestBody, Arc<AtomicUsize>) {
-        let taken = Arc::new(AtomicUsize::new(0));
-        let counter = taken.clone();
+        let bytes_read = Arc::new(AtomicUsize::new(0));
+        let counter = bytes_read.clone();
         let pieces = stream::iter([Bytes::from(start)]).chain(stream::repeat(Bytes::from(piece)));
         let count = move |piece: Bytes| {
             counter.fetch_add(piece.len(), Ordering::Relaxed);
             Ok(piece)
         };
-        (pieces.map(count).boxed(), taken)
+        (pieces.map(count).boxed(), bytes_read)
     }
 
     #[tokio::test]
@@ -263,10 +263,10 @@ mod tests {
             ("--B\r\nContent-Disposition: form-data; name=\"a\"\r\n\r\n", vec![b'a'; 1000]),
             ("", ignored),
         ] {
-            let (body, taken) = endless(start, piece);
+            let (body, bytes_read) = endless(start, piece);
             let error = read_preamble(body, "B".into()).await.err().unwrap();
             assert_eq!(error.code, Code::MaxPostPreDataLengthExceeded, "{start}");
-            assert!(taken.load(Ordering::Relaxed) <= MAX_PREAMBLE + 1000, "{start}");
+            assert!(bytes_read.load(Ordering::Relaxed) <= MAX_PREAMBLE + 1000, "{start}");
         }
     }
 }

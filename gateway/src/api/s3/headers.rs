@@ -98,12 +98,12 @@ fn without_aws_chunked(value: &str) -> String {
     if !value.to_ascii_lowercase().contains("aws-chunked") {
         return value.to_owned();
     }
-    let left: Vec<&str> = value
+    let encodings: Vec<&str> = value
         .split(',')
         .map(str::trim)
         .filter(|c| !c.eq_ignore_ascii_case("aws-chunked") && !c.is_empty())
         .collect();
-    left.join(",")
+    encodings.join(",")
 }
 
 /// Sets the stored headers on a response, then applies `response-*` overrides.
@@ -117,8 +117,8 @@ pub fn set_on_response(metadata: &ObjectMetadata, query: &Query, out: &mut Heade
         }
     }
     for name in CONTENT {
-        let given = query.iter().find(|(parameter, _)| parameter.strip_prefix("response-") == Some(name));
-        let Some((parameter, text)) = given else { continue };
+        let requested = query.iter().find(|(parameter, _)| parameter.strip_prefix("response-") == Some(name));
+        let Some((parameter, text)) = requested else { continue };
         let value = HeaderValue::from_bytes(text.as_bytes())
             .map_err(|_| S3Error::argument(parameter, text, "The value is not valid in an HTTP header."))?;
         out.insert(HeaderName::from_static(name), value);

@@ -3,8 +3,8 @@
 //! Clients and proxies time out if the response headers take too long. After a delay, the gateway therefore does what S3 does: it sends
 //! status 200, then whitespace at intervals, and finally the result document, which may be an error.
 
-use super::answer::{Running, S3Response};
 use super::error::S3Result;
+use super::response::{OperationFuture, S3Response};
 use crate::api::pipeline::ErrorContext;
 use crate::http::body::ResponseBody;
 use crate::http::response::typed_response;
@@ -43,7 +43,7 @@ impl RequestDetails {
 }
 
 /// Awaits an operation, and switches to a keep-alive response if it takes long.
-pub(super) async fn respond(mut running: Running, context: RequestDetails) -> S3Result<S3Response> {
+pub(super) async fn respond(mut running: OperationFuture, context: RequestDetails) -> S3Result<S3Response> {
     if let Ok(result) = tokio::time::timeout(KEEP_ALIVE_DELAY, &mut running).await {
         return result;
     }
@@ -66,7 +66,7 @@ mod tests {
     use crate::api::s3::xml::XmlWriter;
     use http_body_util::BodyExt as _;
 
-    async fn after(pause: Duration, result: S3Result<S3Response>) -> (S3Result<()>, String) {
+    async fn respond_after(pause: Duration, result: S3Result<S3Response>) -> (S3Result<()>, String) {
         let running = Box::pin(async move {
             tokio::time::sleep(pause).await;
             result
@@ -89,13 +89,16 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn a_slow_operation_sends_keep_alive_bytes() {
-        assert!(after(KEEP_ALIVE_INTERVAL, Ok(document())).await.1.ends_with("?>\n<Done></Done>"));
-        let (_, late) =
-            after(KEEP_ALIVE_DELAY + 2 * KEEP_ALIVE_INTERVAL + KEEP_ALIVE_INTERVAL / 2, Ok(document())).await;
-        assert!(late.ends_with("?>\n  <Done></Done>"), "{late:?}");
+        assert!(respond_after(KEEP_ALIVE_INTERVAL, Ok(document())).await.1.ends_with("?>\n<Done></Done>"));
+        let (_, slow_body) = respond_after(
+            KEEP_ALIVE_DELAY + 2 * KEEP_ALIVE_INTERVAL + KEEP_ALIVE_INTERVAL / 2,
+            Ok(document()),
+        )
+        .await;
+        assert!(slow_body.ends_with("?>\n  <Done></Done>"), "{slow_body:?}");
         let failed = || Err(S3Error::new(Code::SlowDown, "busy"));
-        assert!(after(KEEP_ALIVE_INTERVAL, failed()).await.0.is_err());
-        let (result, late) = after(KEEP_ALIVE_DELAY + KEEP_ALIVE_INTERVAL / 2, failed()).await;
-        assert!(result.is_ok() && late.contains("?>\n<Error><Code>SlowDown</Code>"), "{late:?}");
+        assert!(respond_after(KEEP_ALIVE_INTERVAL, failed()).await.0.is_err());
+        let (result, slow_body) = respond_after(KEEP_ALIVE_DELAY + KEEP_ALIVE_INTERVAL / 2, failed()).await;
+        assert!(result.is_ok() && slow_body.contains("?>\n<Error><Code>SlowDown</Code>"), "{slow_body:?}");
     }
 }

@@ -9,7 +9,6 @@
 
 pub mod actions;
 mod addressing;
-mod answer;
 mod cause;
 pub mod checksum;
 pub mod conceal;
@@ -31,6 +30,7 @@ pub mod operation;
 pub mod operations;
 mod polls;
 pub mod request;
+mod response;
 pub mod route;
 mod storage_class;
 pub mod strict;
@@ -38,9 +38,9 @@ mod tags;
 pub mod unknown;
 pub mod xml;
 
-pub use answer::S3Response;
 pub use config::S3Config;
 pub use polls::Polls;
+pub use response::S3Response;
 
 use crate::api::auth::{Payload, PublicUrl};
 use crate::api::authorize::Requester;
@@ -324,9 +324,10 @@ mod tests {
         assert!(hoist(&[("x-amz-meta-ü".into(), "1".into())], &mut headers).is_err());
         assert!(hoist(&[("x-amz-meta-a".into(), "1".into())], &mut headers).is_ok());
         assert_eq!(headers["x-amz-meta-a"], "1");
-        let of_body = [("x-amz-checksum-crc32", "AAAAAA=="), ("x-amz-sdk-checksum-algorithm", "CRC32")];
+        let body_parameters =
+            [("x-amz-checksum-crc32", "AAAAAA=="), ("x-amz-sdk-checksum-algorithm", "CRC32")];
         headers.insert("x-amz-checksum-crc32", HeaderValue::from_static("y/Q5Jg=="));
-        assert!(hoist(&of_body.map(|(n, v)| (n.to_owned(), v.to_owned())), &mut headers).is_ok());
+        assert!(hoist(&body_parameters.map(|(n, v)| (n.to_owned(), v.to_owned())), &mut headers).is_ok());
         assert_eq!(headers["x-amz-checksum-crc32"], "y/Q5Jg==", "the header checksum is kept");
         assert!(!headers.contains_key("x-amz-sdk-checksum-algorithm"));
         assert!(hoist(&[("x-amz-checksum-algorithm".into(), "CRC32".into())], &mut headers).is_ok());

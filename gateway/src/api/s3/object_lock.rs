@@ -28,7 +28,7 @@ enum Hold {
     Off,
 }
 
-fn until(text: &str, now_ms: u64) -> S3Result<u64> {
+fn parse_retain_until(text: &str, now_ms: u64) -> S3Result<u64> {
     let date = read_iso(text).ok_or_else(|| {
         S3Error::argument(LOCK_UNTIL, text, "The retain until date must be provided in ISO 8601 format")
     })?;
@@ -46,7 +46,7 @@ pub(super) fn of_request(headers: &HeaderMap, now_ms: u64) -> S3Result<Lock> {
                 "COMPLIANCE" => RetentionMode::Compliance,
                 other => return Err(S3Error::argument(LOCK_MODE, other, "Unknown wormMode directive.")),
             };
-            Some(Retention { mode, until_ms: until(date, now_ms)? })
+            Some(Retention { mode, until_ms: parse_retain_until(date, now_ms)? })
         }
         _ => {
             let text = "x-amz-object-lock-retain-until-date and x-amz-object-lock-mode must both be supplied";
@@ -69,7 +69,7 @@ pub(super) fn read_retention(bytes: &[u8], now_ms: u64) -> S3Result<Lock> {
     let body: RetentionBody = xml::read_document(bytes, "Retention")?;
     let retention = match (body.mode, body.retain_until_date) {
         (None, None) => None,
-        (Some(mode), Some(date)) => Some(Retention { mode, until_ms: until(&date, now_ms)? }),
+        (Some(mode), Some(date)) => Some(Retention { mode, until_ms: parse_retain_until(&date, now_ms)? }),
         _ => {
             return Err(S3Error::malformed_xml(
                 "Retention must have both Mode and RetainUntilDate, or neither",

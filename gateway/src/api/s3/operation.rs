@@ -30,11 +30,11 @@ pub struct Operation {
     /// The query parameters (`name`, or `name=value`) that select this operation. One match is enough.
     pub selected_by: &'static [&'static str],
     /// Required headers (`name`, or `name=value prefix`).
-    pub with: &'static [&'static str],
+    pub required_headers: &'static [&'static str],
     /// The other query parameters that it takes.
-    pub takes: &'static [&'static str],
+    pub params: &'static [&'static str],
     /// The request headers that this operation rejects as unsupported.
-    pub lacks: &'static [&'static [UnsupportedHeader]],
+    pub rejects: &'static [&'static [UnsupportedHeader]],
     /// The policy action that the caller needs.
     pub action: &'static str,
     pub caller: RequiredAuth,
@@ -52,7 +52,17 @@ impl Operation {
     /// An operation that is only authorized, never routed.
     const fn implied(name: &'static str, level: Level, action: &'static str, right: Right) -> Self {
         let caller = RequiredAuth::Right(right);
-        Self { name, method: "", level, selected_by: &[], with: &[], takes: &[], lacks: &[], action, caller }
+        Self {
+            name,
+            method: "",
+            level,
+            selected_by: &[],
+            required_headers: &[],
+            params: &[],
+            rejects: &[],
+            action,
+            caller,
+        }
     }
 
     /// The key right that allows it. `None` if any key may, or a form identifies the caller.
@@ -93,14 +103,14 @@ impl Operation {
     }
 
     /// Whether it may take longer than clients wait for response headers.
-    pub fn may_take_long(&self) -> bool {
+    pub fn is_long_running(&self) -> bool {
         ["CopyObject", "UploadPartCopy", "CompleteMultipartUpload"].contains(&self.name)
     }
 
     /// Whether it takes the query parameter `name`.
     pub fn has_param(&self, name: &str) -> bool {
         let selects = |selector: &&str| selector.split('=').next() == Some(name);
-        self.takes.contains(&name) || self.selected_by.iter().any(selects)
+        self.params.contains(&name) || self.selected_by.iter().any(selects)
     }
 }
 
@@ -116,5 +126,5 @@ pub struct UnsupportedHeader {
     /// In lower case. A trailing `*` is a wildcard, so that headers S3 adds to the family later are rejected too.
     pub header: &'static str,
     /// Values without effect, case-insensitive.
-    pub harmless: &'static [&'static str],
+    pub no_op_values: &'static [&'static str],
 }

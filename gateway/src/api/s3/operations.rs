@@ -22,11 +22,14 @@ pub(super) struct Row {
 }
 
 const fn unsupported(header: &'static str) -> UnsupportedHeader {
-    UnsupportedHeader { header, harmless: &[] }
+    UnsupportedHeader { header, no_op_values: &[] }
 }
 
-const fn unsupported_except(header: &'static str, harmless: &'static [&'static str]) -> UnsupportedHeader {
-    UnsupportedHeader { header, harmless }
+const fn unsupported_except(
+    header: &'static str,
+    no_op_values: &'static [&'static str],
+) -> UnsupportedHeader {
+    UnsupportedHeader { header, no_op_values }
 }
 
 /// Storage options. `strict` exempts the supported storage classes, and the encryption headers that exist today.
@@ -36,15 +39,17 @@ const STORAGE_OPTIONS: &[UnsupportedHeader] = &[
     unsupported_except("x-amz-storage-class", &[]),
 ];
 const CUSTOMER_KEY: &[UnsupportedHeader] = &[unsupported("x-amz-server-side-encryption-customer-*")];
-const SOURCE: &[UnsupportedHeader] = &[unsupported("x-amz-copy-source-server-side-encryption-customer-*")];
+const SOURCE_CUSTOMER_KEY: &[UnsupportedHeader] =
+    &[unsupported("x-amz-copy-source-server-side-encryption-customer-*")];
 /// Ignoring `Content-Range` on a write would replace the whole object with a fragment.
 const RANGE: &[UnsupportedHeader] = &[unsupported("content-range")];
 const OFFSET: &[UnsupportedHeader] = &[unsupported("x-amz-write-offset-bytes")];
-const DATES: &[UnsupportedHeader] = &[unsupported("if-modified-since"), unsupported("if-unmodified-since")];
-const ETAGS: &[UnsupportedHeader] = &[unsupported("if-match"), unsupported("if-none-match")];
-const ABSENCE: &[UnsupportedHeader] = &[unsupported("if-none-match")];
+const DATE_CONDITIONS: &[UnsupportedHeader] =
+    &[unsupported("if-modified-since"), unsupported("if-unmodified-since")];
+const ETAG_CONDITIONS: &[UnsupportedHeader] = &[unsupported("if-match"), unsupported("if-none-match")];
+const IF_NONE_MATCH: &[UnsupportedHeader] = &[unsupported("if-none-match")];
 /// Preconditions that S3 defines for directory buckets.
-const OTHER_CONDITIONS: &[UnsupportedHeader] = &[unsupported("x-amz-if-match-*")];
+const DIRECTORY_BUCKET_CONDITIONS: &[UnsupportedHeader] = &[unsupported("x-amz-if-match-*")];
 /// Objects are never archived, so none has a restore status.
 const ATTRIBUTES: &[UnsupportedHeader] =
     &[unsupported_except("x-amz-optional-object-attributes", &["RestoreStatus"])];
@@ -85,7 +90,7 @@ macro_rules! caller {
     };
 }
 
-const fn or_none(lists: &'static [&'static [&'static str]]) -> &'static [&'static str] {
+const fn first_or_empty(lists: &'static [&'static [&'static str]]) -> &'static [&'static str] {
     if let [list, ..] = lists { list } else { &[] }
 }
 
@@ -93,7 +98,7 @@ const fn or_none(lists: &'static [&'static [&'static str]]) -> &'static [&'stati
 macro_rules! operations {
     ($(
         $method:ident $level:ident $name:ident
-            $(by [$($by:literal),+])? $(with $with:literal)? $(takes $takes:expr,)? $(lacks [$($lacks:ident),+])?
+            $(by [$($by:literal),+])? $(with $with:literal)? $(params $params:expr,)? $(rejects [$($rejects:ident),+])?
             ($action:literal, $right:ident) => $($path:ident)::+;
     )*) => {
         &[$(Row {
@@ -102,9 +107,9 @@ macro_rules! operations {
                 method: stringify!($method),
                 level: Level::$level,
                 selected_by: &[$($($by),+)?],
-                with: &[$($with)?],
-                takes: or_none(&[$(&$takes)?]),
-                lacks: &[$($($lacks),+)?],
+                required_headers: &[$($with)?],
+                params: first_or_empty(&[$(&$params)?]),
+                rejects: &[$($($rejects),+)?],
                 action: $action,
                 caller: caller!($right),
             },
@@ -116,7 +121,7 @@ macro_rules! operations {
 /// All operations except generic bucket settings.
 pub(super) static OPERATIONS: &[Row] = operations! {
     GET Service ListBuckets
-        takes ["max-buckets", "prefix", "continuation-token", "bucket-region"],
+        params ["max-buckets", "prefix", "continuation-token", "bucket-region"],
         ("s3:ListAllMyBuckets", Key) => bucket::list;
 
     PUT Bucket PutBucketAcl by ["acl"] ("s3:PutBucketAcl", Owner) => acl::put_bucket;
@@ -142,103 +147,103 @@ pub(super) static OPERATIONS: &[Row] = operations! {
     DELETE Bucket DeleteBucketLifecycle by ["lifecycle"]
         ("s3:PutLifecycleConfiguration", Owner) => lifecycle::delete;
     GET Bucket ListenBucketNotification by ["events"]
-        takes ["prefix", "suffix", "ping", "hayloft-after"],
+        params ["prefix", "suffix", "ping", "hayloft-after"],
         ("s3:ListenBucketNotification", Read) => listen::listen;
 
     PUT Bucket CreateBucket
-        lacks [ETAGS, DATES, NEW_BUCKET]
+        rejects [ETAG_CONDITIONS, DATE_CONDITIONS, NEW_BUCKET]
         ("s3:CreateBucket", Key) => bucket::create;
     HEAD Bucket HeadBucket ("s3:ListBucket", Read) => bucket::head;
-    DELETE Bucket DeleteBucket lacks [ETAGS, DATES] ("s3:DeleteBucket", Owner) => bucket::delete;
+    DELETE Bucket DeleteBucket rejects [ETAG_CONDITIONS, DATE_CONDITIONS] ("s3:DeleteBucket", Owner) => bucket::delete;
     GET Bucket ListMultipartUploads by ["uploads"]
-        takes ["prefix", "delimiter", "key-marker", "upload-id-marker", "max-uploads", "encoding-type"],
+        params ["prefix", "delimiter", "key-marker", "upload-id-marker", "max-uploads", "encoding-type"],
         ("s3:ListBucketMultipartUploads", Read) => list::uploads;
     GET Bucket GetBucketLocation by ["location"] ("s3:GetBucketLocation", Read) => bucket::location;
     GET Bucket ListObjectVersions by ["versions"]
-        takes ["prefix", "delimiter", "key-marker", "version-id-marker", "max-keys", "encoding-type"],
-        lacks [ATTRIBUTES]
+        params ["prefix", "delimiter", "key-marker", "version-id-marker", "max-keys", "encoding-type"],
+        rejects [ATTRIBUTES]
         ("s3:ListBucketVersions", Read) => list::versions;
     GET Bucket GetBucketAcl by ["acl"] ("s3:GetBucketAcl", Read) => acl::get_bucket;
     GET Bucket ListObjectsV2 by ["list-type=2"]
-        takes [
+        params [
             "prefix", "delimiter", "start-after", "continuation-token", "max-keys", "encoding-type", "fetch-owner"
         ],
-        lacks [ATTRIBUTES]
+        rejects [ATTRIBUTES]
         ("s3:ListBucket", Read) => list::objects_v2;
     GET Bucket ListObjects
-        takes ["prefix", "delimiter", "marker", "max-keys", "encoding-type"],
-        lacks [ATTRIBUTES]
+        params ["prefix", "delimiter", "marker", "max-keys", "encoding-type"],
+        rejects [ATTRIBUTES]
         ("s3:ListBucket", Read) => list::objects_v1;
     POST Bucket DeleteObjects by ["delete"]
-        lacks [ETAGS, DATES]
+        rejects [ETAG_CONDITIONS, DATE_CONDITIONS]
         ("s3:DeleteObject", Write) => delete::many;
 
     POST Bucket PostObject with "content-type=multipart/form-data" ("s3:PutObject", Form) => put::object;
 
     GET Object ListParts by ["uploadId"]
-        takes ["max-parts", "part-number-marker", "encoding-type"],
-        lacks [CUSTOMER_KEY]
+        params ["max-parts", "part-number-marker", "encoding-type"],
+        rejects [CUSTOMER_KEY]
         ("s3:ListMultipartUploadParts", Read) => multipart::list_parts;
-    GET Object GetObjectAcl by ["acl"] takes ["versionId"], ("s3:GetObjectAcl", Read) => acl::get_object;
+    GET Object GetObjectAcl by ["acl"] params ["versionId"], ("s3:GetObjectAcl", Read) => acl::get_object;
     PUT Object PutObjectAcl by ["acl"]
-        takes ["versionId"],
+        params ["versionId"],
         ("s3:PutObjectAcl", Write) => acl::put_object;
     GET Object GetObjectTagging by ["tagging"]
-        takes ["versionId"],
+        params ["versionId"],
         ("s3:GetObjectTagging", Read) => tags::get;
     PUT Object PutObjectTagging by ["tagging"]
-        takes ["versionId"],
+        params ["versionId"],
         ("s3:PutObjectTagging", Write) => tags::put;
     DELETE Object DeleteObjectTagging by ["tagging"]
-        takes ["versionId"],
+        params ["versionId"],
         ("s3:DeleteObjectTagging", Write) => tags::delete;
     GET Object GetObjectRetention by ["retention"]
-        takes ["versionId"],
+        params ["versionId"],
         ("s3:GetObjectRetention", Read) => lock::get_retention;
     PUT Object PutObjectRetention by ["retention"]
-        takes ["versionId"],
+        params ["versionId"],
         ("s3:PutObjectRetention", Write) => lock::put_retention;
     GET Object GetObjectLegalHold by ["legal-hold"]
-        takes ["versionId"],
+        params ["versionId"],
         ("s3:GetObjectLegalHold", Read) => lock::get_hold;
     PUT Object PutObjectLegalHold by ["legal-hold"]
-        takes ["versionId"],
+        params ["versionId"],
         ("s3:PutObjectLegalHold", Write) => lock::put_hold;
     GET Object GetObjectAttributes by ["attributes"]
-        takes ["versionId"],
-        lacks [CUSTOMER_KEY, ETAGS, DATES]
+        params ["versionId"],
+        rejects [CUSTOMER_KEY, ETAG_CONDITIONS, DATE_CONDITIONS]
         ("s3:GetObjectAttributes", Read) => attributes::get;
-    GET Object GetObject takes READ_PARAMS, lacks [CUSTOMER_KEY] ("s3:GetObject", Read) => get::get;
-    HEAD Object HeadObject takes READ_PARAMS, lacks [CUSTOMER_KEY] ("s3:GetObject", Read) => get::head;
+    GET Object GetObject params READ_PARAMS, rejects [CUSTOMER_KEY] ("s3:GetObject", Read) => get::get;
+    HEAD Object HeadObject params READ_PARAMS, rejects [CUSTOMER_KEY] ("s3:GetObject", Read) => get::head;
     PUT Object UploadPartCopy by ["partNumber", "uploadId"] with "x-amz-copy-source"
-        lacks [CUSTOMER_KEY, SOURCE, ETAGS, DATES]
+        rejects [CUSTOMER_KEY, SOURCE_CUSTOMER_KEY, ETAG_CONDITIONS, DATE_CONDITIONS]
         ("s3:PutObject", Write) => copy::part;
     PUT Object UploadPart by ["partNumber", "uploadId"]
-        lacks [CUSTOMER_KEY, RANGE, ETAGS, DATES]
+        rejects [CUSTOMER_KEY, RANGE, ETAG_CONDITIONS, DATE_CONDITIONS]
         ("s3:PutObject", Write) => multipart::put_part;
     PUT Object CopyObject with "x-amz-copy-source"
-        lacks [STORAGE_OPTIONS, SOURCE, DATES]
+        rejects [STORAGE_OPTIONS, SOURCE_CUSTOMER_KEY, DATE_CONDITIONS]
         ("s3:PutObject", Write) => copy::object;
     PUT Object PutObject
-        lacks [STORAGE_OPTIONS, RANGE, OFFSET, DATES]
+        rejects [STORAGE_OPTIONS, RANGE, OFFSET, DATE_CONDITIONS]
         ("s3:PutObject", Write) => put::object;
     POST Object CreateMultipartUpload by ["uploads"]
-        lacks [STORAGE_OPTIONS, ETAGS, DATES]
+        rejects [STORAGE_OPTIONS, ETAG_CONDITIONS, DATE_CONDITIONS]
         ("s3:PutObject", Write) => multipart::create;
     POST Object CompleteMultipartUpload by ["uploadId"]
-        lacks [CUSTOMER_KEY, DATES]
+        rejects [CUSTOMER_KEY, DATE_CONDITIONS]
         ("s3:PutObject", Write) => multipart::complete;
     DELETE Object AbortMultipartUpload by ["uploadId"]
-        lacks [ETAGS, DATES, OTHER_CONDITIONS]
+        rejects [ETAG_CONDITIONS, DATE_CONDITIONS, DIRECTORY_BUCKET_CONDITIONS]
         ("s3:AbortMultipartUpload", Write) => multipart::abort;
     DELETE Object DeleteObject
-        takes ["versionId"],
-        lacks [ABSENCE, DATES]
+        params ["versionId"],
+        rejects [IF_NONE_MATCH, DATE_CONDITIONS]
         ("s3:DeleteObject", Write) => delete::one;
 };
 
 /// An operation on a bucket setting.
-const fn of_setting(
+const fn setting_row(
     (name, method): (&'static str, &'static str),
     selected_by: &'static [&'static str],
     (action, right): (&'static str, Right),
@@ -249,9 +254,9 @@ const fn of_setting(
         method,
         level: Level::Bucket,
         selected_by,
-        with: &[],
-        takes: &[],
-        lacks: &[],
+        required_headers: &[],
+        params: &[],
+        rejects: &[],
         action,
         caller: RequiredAuth::Right(right),
     };
@@ -259,7 +264,7 @@ const fn of_setting(
 }
 
 /// The policy action needed to delete a setting: the same as to put it, except for the website configuration.
-const fn to_delete(put: &'static str) -> &'static str {
+const fn delete_action(put: &'static str) -> &'static str {
     if matches!(put.as_bytes(), b"s3:PutBucketWebsite") { "s3:DeleteBucketWebsite" } else { put }
 }
 
@@ -268,11 +273,11 @@ const fn to_delete(put: &'static str) -> &'static str {
 macro_rules! settings {
     ($($setting:ident: $get:ident $put:ident $($delete:ident)? ($action:literal) $unset:expr;)*) => {
         &[$(&[
-            of_setting((stringify!($get), "GET"), &[$setting::NAME], (concat!("s3:Get", $action), Right::Read),
+            setting_row((stringify!($get), "GET"), &[$setting::NAME], (concat!("s3:Get", $action), Right::Read),
                 Function::OnBucket(|cx, bucket| Box::pin(setting::get::<$setting>(cx, bucket, $unset)))),
-            of_setting((stringify!($put), "PUT"), &[$setting::NAME], (concat!("s3:Put", $action), Right::Owner),
+            setting_row((stringify!($put), "PUT"), &[$setting::NAME], (concat!("s3:Put", $action), Right::Owner),
                 Function::OnBucket(|cx, bucket| Box::pin(setting::put::<$setting>(cx, bucket)))),
-            $(of_setting((stringify!($delete), "DELETE"), &[$setting::NAME], (to_delete(concat!("s3:Put", $action)), Right::Owner),
+            $(setting_row((stringify!($delete), "DELETE"), &[$setting::NAME], (delete_action(concat!("s3:Put", $action)), Right::Owner),
                 Function::OnBucket(|cx, bucket| Box::pin(setting::delete::<$setting>(cx, bucket)))),)?
         ],)*]
     };
@@ -300,7 +305,7 @@ pub(super) static SETTINGS: &[&[Row]] = settings! {
 };
 
 /// Unsupported settings. They are reported as unset, as in S3, so that programs that read all settings keep working.
-pub(super) static NEVER_SET: &[&[Row]] = &[&[of_setting(
+pub(super) static UNSUPPORTED_SETTINGS: &[&[Row]] = &[&[setting_row(
     ("GetBucketLogging", "GET"),
     &["logging"],
     ("s3:GetBucketLogging", Right::Read),
@@ -310,7 +315,7 @@ pub(super) static NEVER_SET: &[&[Row]] = &[&[of_setting(
 )]];
 
 pub(super) fn rows() -> impl Iterator<Item = &'static Row> {
-    SETTINGS.iter().chain(NEVER_SET).copied().flatten().chain(OPERATIONS)
+    SETTINGS.iter().chain(UNSUPPORTED_SETTINGS).copied().flatten().chain(OPERATIONS)
 }
 
 /// Every operation.
@@ -383,12 +388,12 @@ mod tests {
         };
         let listed: BTreeSet<&str> =
             section.split(|c: char| !c.is_ascii_alphanumeric()).filter(is_operation).collect();
-        let ours: BTreeSet<&str> = all().map(|operation| operation.name).collect();
-        let (lacks, extra): (Vec<_>, Vec<_>) =
-            (ours.difference(&listed).collect(), listed.difference(&ours).collect());
+        let implemented: BTreeSet<&str> = all().map(|operation| operation.name).collect();
+        let (missing, extra): (Vec<_>, Vec<_>) =
+            (implemented.difference(&listed).collect(), listed.difference(&implemented).collect());
         assert!(
-            lacks.is_empty() && extra.is_empty(),
-            "deploy/docs/s3.md lacks {lacks:?} and lists unknown {extra:?}"
+            missing.is_empty() && extra.is_empty(),
+            "deploy/docs/s3.md lacks {missing:?} and lists unknown {extra:?}"
         );
     }
 

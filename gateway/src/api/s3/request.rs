@@ -62,11 +62,11 @@ impl S3Request {
 
     /// Attaches the request's idempotency token to a precondition.
     pub fn with_token(&self, precondition: Precondition) -> Condition {
-        let call = self.headers.get("amz-sdk-invocation-id").zip(self.requester.caller.key.as_ref());
-        let token = |(call, key): (&HeaderValue, &Arc<KeyRow>)| {
-            IdempotencyToken::of(&[key.id.0.as_bytes(), b"\n", call.as_bytes()].concat())
+        let invocation = self.headers.get("amz-sdk-invocation-id").zip(self.requester.caller.key.as_ref());
+        let token = |(invocation_id, key): (&HeaderValue, &Arc<KeyRow>)| {
+            IdempotencyToken::of(&[key.id.0.as_bytes(), b"\n", invocation_id.as_bytes()].concat())
         };
-        Condition { precondition, call: call.map(token) }
+        Condition { precondition, call: invocation.map(token) }
     }
 
     /// A header as text.
@@ -86,12 +86,12 @@ impl S3Request {
 
     /// The page size from the query parameter `name`, capped at 1,000.
     pub fn page(&self, name: &str) -> S3Result<usize> {
-        let wanted = self.number(name)?.unwrap_or(MAX_LIST_PAGE as u64);
-        if wanted > u64::from(i32::MAX as u32) {
+        let requested = self.number(name)?.unwrap_or(MAX_LIST_PAGE as u64);
+        if requested > u64::from(i32::MAX as u32) {
             let text = self.query.get(name).unwrap_or_default();
             return Err(S3Error::argument(name, text, format!("Argument {name} must be at most 2147483647")));
         }
-        Ok(usize::try_from(wanted).unwrap_or(MAX_LIST_PAGE).min(MAX_LIST_PAGE))
+        Ok(usize::try_from(requested).unwrap_or(MAX_LIST_PAGE).min(MAX_LIST_PAGE))
     }
 
     /// Whether `encoding-type=url` is asked for.
@@ -137,7 +137,7 @@ impl S3Request {
     }
 
     /// The payload's declared length, if any.
-    fn announced_length(&self) -> S3Result<Option<u64>> {
+    fn declared_length(&self) -> S3Result<Option<u64>> {
         let name = if self.payload.is_chunked() { "x-amz-decoded-content-length" } else { "content-length" };
         let Some(text) = self.header(name)? else { return Ok(None) };
         let number = text.bytes().all(|b| b.is_ascii_digit()).then(|| text.parse().ok()).flatten();
@@ -160,7 +160,7 @@ impl S3Request {
 
     /// The checks for an object's or part's data. Does not read the body.
     pub fn checks(&self) -> S3Result<(BodyChecks, Option<TrailerSink>)> {
-        let length = self.announced_length()?;
+        let length = self.declared_length()?;
         // With HTTP chunked encoding, the length is known only at the end.
         let is_streamed = self.headers.contains_key("transfer-encoding") && !self.payload.is_chunked();
         if length.is_none() && !is_streamed {
@@ -199,7 +199,7 @@ impl S3Request {
             let text = "Missing required header for this request: Content-MD5 OR x-amz-checksum-*";
             return Err(S3Error::invalid_request(text));
         }
-        let length = self.announced_length()?;
+        let length = self.declared_length()?;
         if length.is_some_and(|l| l > limit as u64) {
             return Err(too_large(limit));
         }
@@ -241,7 +241,7 @@ impl S3Request {
 /// Wraps the body so that it fails as soon as it is too long, or at its end if it is too short.
 fn limit_size(mut body: Body, sizes: RangeInclusive<u64>) -> Body {
     let (mut received, mut has_ended) = (0, false);
-    let wrong = |fault, reason: &str| Some(Err(BodyError { fault, reason: reason.to_owned() }));
+    let size_error = |fault, reason: &str| Some(Err(BodyError { fault, reason: reason.to_owned() }));
     let next = move |task: &mut std::task::Context<'_>| {
         if has_ended {
             return std::task::Poll::Ready(None);
@@ -250,9 +250,9 @@ fn limit_size(mut body: Body, sizes: RangeInclusive<u64>) -> Body {
             received += piece.iter().flatten().map(|piece| piece.len() as u64).sum::<u64>();
             match piece {
                 _ if received > *sizes.end() => {
-                    wrong(BodyFault::AboveLimit, "Your proposed upload exceeds the maximum allowed size")
+                    size_error(BodyFault::AboveLimit, "Your proposed upload exceeds the maximum allowed size")
                 }
-                None if received < *sizes.start() => wrong(
+                None if received < *sizes.start() => size_error(
                     BodyFault::BelowLimit,
                     "Your proposed upload is smaller than the minimum allowed size",
                 ),

@@ -61,7 +61,7 @@ fn is_selected(operation: &Operation, query: &Query, headers: &HeaderMap) -> boo
         headers.get(name).is_some_and(|value| value.as_bytes().starts_with(start.as_bytes()))
     };
     (operation.selected_by.is_empty() || operation.selected_by.iter().any(selects))
-        && operation.with.iter().all(has)
+        && operation.required_headers.iter().all(has)
 }
 
 fn wrong_method(method: &Method, level: Level) -> S3Error {
@@ -81,7 +81,7 @@ fn unknown(method: &Method, query: &Query) -> S3Error {
 mod tests {
     use super::*;
     use crate::api::s3::error::Code;
-    use crate::api::s3::operations::{NEVER_SET, OPERATIONS, SETTINGS};
+    use crate::api::s3::operations::{OPERATIONS, SETTINGS, UNSUPPORTED_SETTINGS};
     use http::{HeaderName, HeaderValue};
 
     const COPY: &str = "x-amz-copy-source";
@@ -185,7 +185,7 @@ mod tests {
 
     #[test]
     fn settings_are_found_by_their_names() {
-        for row in SETTINGS.iter().chain(NEVER_SET).copied().flatten() {
+        for row in SETTINGS.iter().chain(UNSUPPORTED_SETTINGS).copied().flatten() {
             let Operation { name, method, selected_by, .. } = &row.operation;
             let method = Method::from_bytes(method.as_bytes()).unwrap();
             assert_eq!(find(&method, Level::Bucket, selected_by[0], ""), Ok(*name));
@@ -208,7 +208,8 @@ mod tests {
                 let is_candidate = |o: &&Operation| {
                     (o.level, o.method) == (level, method.as_str()) && o.selected_by.contains(name)
                 };
-                let wanted = operations::all().find(is_candidate).map(|o| o.name).ok_or(Code::NotImplemented);
+                let expected =
+                    operations::all().find(is_candidate).map(|o| o.name).ok_or(Code::NotImplemented);
                 for query in [
                     name.to_string(),
                     format!("{name}="),
@@ -216,7 +217,7 @@ mod tests {
                     format!("{name}=2&id=1"),
                 ] {
                     let found = find(method, level, &query, "");
-                    assert_eq!(found, wanted, "{method} {level:?} ?{query}");
+                    assert_eq!(found, expected, "{method} {level:?} ?{query}");
                 }
             }
         }
@@ -247,9 +248,9 @@ mod tests {
                 assert_eq!(find(&method, level, query, ""), Ok(operation), "{method} {level:?} ?{query}");
             }
             let reads = [Method::GET, Method::HEAD].contains(&method);
-            let wanted = if reads { Ok(operation) } else { Err(Code::NotImplemented) };
+            let expected = if reads { Ok(operation) } else { Err(Code::NotImplemented) };
             for query in ["garbage", "12345", "Uploads="] {
-                assert_eq!(find(&method, level, query, ""), wanted, "{method} {level:?} ?{query}");
+                assert_eq!(find(&method, level, query, ""), expected, "{method} {level:?} ?{query}");
             }
         }
     }

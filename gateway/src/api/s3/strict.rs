@@ -31,8 +31,10 @@ impl UnsupportedHeader {
         }
     }
 
-    fn is_harmless(&self, value: &HeaderValue) -> bool {
-        self.harmless.iter().any(|harmless| value.as_bytes().eq_ignore_ascii_case(harmless.as_bytes()))
+    fn is_no_op(&self, value: &HeaderValue) -> bool {
+        self.no_op_values
+            .iter()
+            .any(|no_op_values| value.as_bytes().eq_ignore_ascii_case(no_op_values.as_bytes()))
     }
 }
 
@@ -40,11 +42,12 @@ impl UnsupportedHeader {
 pub fn check(operation: &Operation, headers: &HeaderMap) -> S3Result<()> {
     for (name, value) in headers {
         let header = name.as_str();
-        if let Some((.., instead)) =
-            MINIO_EXTENSIONS.iter().find(|(name, of, _)| *name == header && of.contains(&operation.name))
+        if let Some((.., alternative)) = MINIO_EXTENSIONS
+            .iter()
+            .find(|(name, affected, _)| *name == header && affected.contains(&operation.name))
             && value.as_bytes().eq_ignore_ascii_case(b"true")
         {
-            let text = format_args!("MinIO's header `{header}` ({instead} instead)");
+            let text = format_args!("MinIO's header `{header}` ({alternative} instead)");
             return Err(S3Error::not_implemented(text).with("Header", header));
         }
         let may_affect_result =
@@ -52,13 +55,13 @@ pub fn check(operation: &Operation, headers: &HeaderMap) -> S3Result<()> {
         if !may_affect_result || encryption::is_known(header) {
             continue;
         }
-        let mut unsupported = operation.lacks.iter().copied().flatten();
+        let mut unsupported = operation.rejects.iter().copied().flatten();
         match unsupported.find(|unsupported| unsupported.matches(header)) {
             None => {}
             Some(_) if header == storage_class::HEADER => storage_class::parse(value).map(drop)?,
-            Some(unsupported) if unsupported.is_harmless(value) => {}
+            Some(unsupported) if unsupported.is_no_op(value) => {}
             Some(unsupported) => {
-                let what = if unsupported.harmless.is_empty() { "" } else { "this value of " };
+                let what = if unsupported.no_op_values.is_empty() { "" } else { "this value of " };
                 let text = format_args!("{what}the header `{header}` for {}", operation.name);
                 return Err(S3Error::not_implemented(text).with("Header", header));
             }
@@ -87,7 +90,7 @@ mod tests {
             ("if-modified-since", "x"),
             ("if-unmodified-since", "x"),
             ("x-amz-storage-class", "GLACIER"),
-            ("x-amz-server-side-encryption-of-later-years", "1"),
+            ("x-amz-server-side-encryption-future-option", "1"),
         ];
         for operation in ["PutObject", "CopyObject", "CreateMultipartUpload"] {
             for (name, value) in refused {
@@ -105,7 +108,7 @@ mod tests {
             assert_eq!(run("PutObject", name, value), Err(Code::NotImplemented), "{name}");
         }
         for operation in ["GetObject", "UploadPart", "ListParts"] {
-            let name = "x-amz-server-side-encryption-customer-of-later-years";
+            let name = "x-amz-server-side-encryption-customer-future-option";
             assert_eq!(run(operation, name, "1"), Err(Code::NotImplemented), "{operation:?}");
         }
         assert_eq!(run("PutObject", "x-amz-storage-class", "FAST"), Err(Code::InvalidStorageClass));
@@ -156,7 +159,7 @@ mod tests {
                 ("x-amz-user-agent", "aws-sdk-js/3"),
                 ("x-amz-cf-id", "a"),
                 ("x-amzn-trace-id", "Root=1-67891233-abcdef012345678912345678"),
-                ("x-amz-of-later-years", "1"),
+                ("x-amz-future-option", "1"),
                 ("amz-sdk-invocation-id", "a"),
                 ("range", "bytes=0-"),
                 ("if-range", "x"),

@@ -137,14 +137,14 @@ mod tests {
         for (name, query) in known {
             assert!(is_accepted(UnknownNames::Refuse, name, query), "{name} {query}");
         }
-        for (name, query) in [("x-amz-of-later-years", ""), ("range", "utm_source=a")] {
+        for (name, query) in [("x-amz-future-option", ""), ("range", "utm_source=a")] {
             assert!(
                 !is_accepted(UnknownNames::Refuse, name, query)
                     && is_accepted(UnknownNames::Ignore, name, query)
             );
         }
         let text = metrics.render().unwrap();
-        for name in ["x-amz-of-later-years", "utm_source"] {
+        for name in ["x-amz-future-option", "utm_source"] {
             assert!(text.contains(&format!("hayloft_s3_ignored_total{{name=\"{name}\"}} 1")), "{text}");
         }
         assert!(!text.contains("x-amz-date"), "{text}");

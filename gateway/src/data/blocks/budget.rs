@@ -50,7 +50,7 @@ pub(crate) struct Budget {
     waiter_added: Notify,
     /// Counts the waits that succeeded.
     served: AtomicUsize,
-    what: &'static str,
+    overload_message: &'static str,
 }
 
 /// Counts as one waiter for memory until it is dropped.
@@ -66,7 +66,7 @@ impl Drop for Waiting<'_> {
 pub(crate) struct Claim(OwnedSemaphorePermit);
 
 impl Budget {
-    pub(crate) fn new(bytes: usize, what: &'static str) -> Self {
+    pub(crate) fn new(bytes: usize, overload_message: &'static str) -> Self {
         let total = (bytes / PAGE).clamp(1, u32::MAX as usize);
         Self {
             pages: Arc::new(Semaphore::new(total)),
@@ -74,7 +74,7 @@ impl Budget {
             waiting: AtomicUsize::new(0),
             waiter_added: Notify::new(),
             served: AtomicUsize::new(0),
-            what,
+            overload_message,
         }
     }
 
@@ -100,7 +100,7 @@ impl Budget {
                     return Ok(Claim(permit));
                 }
                 Err(_) if self.served.load(Ordering::Relaxed) != served => {}
-                Ok(Err(_)) | Err(_) => return Err(DomainError::Overloaded { what: self.what }),
+                Ok(Err(_)) | Err(_) => return Err(DomainError::Overloaded { what: self.overload_message }),
             }
         }
     }
@@ -119,11 +119,11 @@ impl Budget {
     /// Returns once a request is waiting for memory.
     pub(crate) async fn contended(&self) {
         loop {
-            let more = self.waiter_added.notified();
+            let notified = self.waiter_added.notified();
             if self.has_waiters() {
                 return;
             }
-            more.await;
+            notified.await;
         }
     }
 

@@ -21,7 +21,7 @@ use xxhash_rust::xxh3::Xxh3Default;
 use xxhash_rust::xxh64::Xxh64;
 
 /// One of S3's extra checksums, being computed.
-pub(crate) enum Sum {
+pub(crate) enum ChecksumHasher {
     Crc(CrcAlgorithm, Box<crc_fast::Digest>),
     Sha1(Box<Sha1>),
     Sha256(Box<Sha256>),
@@ -49,7 +49,7 @@ fn crc_bytes(algorithm: CrcAlgorithm, value: u64) -> Vec<u8> {
     }
 }
 
-impl Sum {
+impl ChecksumHasher {
     pub(crate) fn new(algorithm: ChecksumAlgorithm) -> Self {
         let crc = |crc| Self::Crc(crc, Box::new(crc_fast::Digest::new(crc)));
         match algorithm {
@@ -94,7 +94,7 @@ impl Sum {
 
 /// The digest of data that is in memory.
 pub(crate) fn digest(algorithm: ChecksumAlgorithm, data: &[u8]) -> Vec<u8> {
-    let mut sum = Sum::new(algorithm);
+    let mut sum = ChecksumHasher::new(algorithm);
     sum.update(data);
     sum.finish()
 }
@@ -119,7 +119,7 @@ pub(crate) fn combine(algorithm: ChecksumAlgorithm, parts: &[(Vec<u8>, u64)]) ->
 
 /// The checksum over the checksums of the parts.
 pub(crate) fn composite<'a>(algorithm: ChecksumAlgorithm, parts: impl Iterator<Item = &'a [u8]>) -> Vec<u8> {
-    let mut sum = Sum::new(algorithm);
+    let mut sum = ChecksumHasher::new(algorithm);
     parts.for_each(|raw| sum.update(raw));
     sum.finish()
 }
@@ -142,12 +142,12 @@ pub(crate) struct Digests {
 /// Digests being computed.
 pub(crate) struct Digester {
     md5: Md5,
-    sum: Option<(ChecksumAlgorithm, Sum)>,
+    sum: Option<(ChecksumAlgorithm, ChecksumHasher)>,
 }
 
 impl Digester {
     pub(crate) fn new(algorithm: Option<ChecksumAlgorithm>) -> Self {
-        Self { md5: Md5::default(), sum: algorithm.map(|a| (a, Sum::new(a))) }
+        Self { md5: Md5::default(), sum: algorithm.map(|a| (a, ChecksumHasher::new(a))) }
     }
 
     pub(crate) fn update(&mut self, data: &[u8]) {
@@ -207,14 +207,15 @@ impl DigestTask {
         let (env, batcher) = (blocks.rows.env.clone(), blocks.md5.clone());
         let (due, mut due_updates) = watch::channel(0);
         blocks.rows.env.spawn("digest", async move {
-            let mut taken = 0;
+            let mut received = 0;
             while let Some(block) = queue.recv().await {
-                taken += 1;
+                received += 1;
                 if block.len() <= IN_LINE_BYTES {
                     state.update(&block);
                     continue;
                 }
-                let is_due = tokio::time::timeout(DIGEST_GATHER, due_updates.wait_for(|due| *due >= taken));
+                let is_due =
+                    tokio::time::timeout(DIGEST_GATHER, due_updates.wait_for(|due| *due >= received));
                 match state.update_in_pool(&env, &batcher, block, async { drop(is_due.await) }).await {
                     Ok(next) => state = next,
                     Err(_) => return,

@@ -34,7 +34,7 @@ impl Blocks {
     }
 
     /// Registers an upload or download with the link's flow control.
-    fn use_link(&self, direction: Direction, min_blocks: usize) -> Transfer {
+    fn start_transfer(&self, direction: Direction, min_blocks: usize) -> Transfer {
         Transfer::new(self.flow.window(direction), min_blocks)
     }
 }

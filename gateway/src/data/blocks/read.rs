@@ -53,9 +53,9 @@ impl Fetch {
     /// `claim` must cover [`Piece::memory`].
     pub(crate) fn start(blocks: &Arc<Blocks>, piece: Piece, claim: Claim) -> Self {
         let (done, result) = oneshot::channel();
-        let (fetcher, wanted) = (blocks.clone(), piece.clone());
+        let (fetcher, requested) = (blocks.clone(), piece.clone());
         let task = blocks.rows.env.spawn("block fetch", async move {
-            let fetched = fetcher.fetch(wanted, claim).await;
+            let fetched = fetcher.fetch(requested, claim).await;
             // The receiver is gone if the client has disconnected.
             let _ = done.send(fetched);
         });
@@ -80,10 +80,10 @@ impl Blocks {
     /// The plain bytes of a piece, or its stored bytes if its key is masked, with the memory that they take.
     async fn fetch(&self, piece: Piece, mut claim: Claim) -> DomainResult<(Bytes, Claim)> {
         let stored = piece.stored();
-        let wanted = if piece.is_masked() { &stored } else { &piece };
+        let requested = if piece.is_masked() { &stored } else { &piece };
         if stored.is_small() {
             match self.rows.store.get_slice(stored.entry, stored.from..stored.to).await {
-                Ok(slice) => return Ok((wanted.decrypt(slice)?, claim)),
+                Ok(slice) => return Ok((requested.decrypt(slice)?, claim)),
                 // Older nodes do not support slices.
                 Err(error) => {
                     tracing::debug!(block = %piece.entry.hash, %error, "fetching a whole block instead of a slice");
@@ -91,8 +91,8 @@ impl Blocks {
             }
             claim = self.memory.downloads.claim(piece.block_memory()).await?;
         }
-        let block = self.fetch_block(wanted.entry).await?;
-        Ok((block.slice(wanted.from..wanted.to), claim))
+        let block = self.fetch_block(requested.entry).await?;
+        Ok((block.slice(requested.from..requested.to), claim))
     }
 
     /// Fetches a block's plain bytes. Retries while nodes are briefly unreachable.
@@ -293,7 +293,7 @@ struct Download {
     blocks: Arc<Blocks>,
     plan: Plan,
     /// Fetches in flight, in order.
-    ahead: VecDeque<Fetch>,
+    fetches: VecDeque<Fetch>,
     transfer: Transfer,
     read_ahead: ReadAhead,
     /// When the client was last given a piece, and its length.
@@ -311,7 +311,7 @@ impl Download {
         if let Some(piece) = self.deferred.take().or_else(|| self.plan.pop()) {
             return Ok(Some(piece));
         }
-        if self.ahead.is_empty() || self.ahead.len() > MIN_GET_WINDOW {
+        if self.fetches.is_empty() || self.fetches.len() > MIN_GET_WINDOW {
             self.plan.next(&self.blocks).await
         } else {
             Ok(None)
@@ -320,7 +320,7 @@ impl Download {
 
     /// Whether the client's speed, the memory and the link all allow one more piece of `bytes`.
     fn has_capacity(&self, bytes: usize) -> bool {
-        let in_flight = self.ahead.len();
+        let in_flight = self.fetches.len();
         self.blocks.memory.downloads.can_spare(bytes)
             && (in_flight + 1).saturating_sub(MIN_GET_WINDOW) * bytes <= self.read_ahead.bytes()
             && self.transfer.admits(in_flight, bytes)
@@ -332,11 +332,11 @@ impl Download {
             let customer_key = self.customer_key.as_ref();
             let piece = planned.unmasked(customer_key);
             if let Some(fetch) = self.prefetched.take().filter(|f| f.piece.unmasked(customer_key) == piece) {
-                self.ahead.push_back(fetch);
+                self.fetches.push_back(fetch);
                 continue;
             }
             let bytes = piece.memory();
-            let claim = if self.ahead.is_empty() {
+            let claim = if self.fetches.is_empty() {
                 self.blocks.memory.downloads.claim(bytes).await?
             } else if self.has_capacity(bytes)
                 && let Some(claim) = self.blocks.memory.downloads.try_claim(bytes)
@@ -348,7 +348,7 @@ impl Download {
             };
             self.transfer
                 .record_round_trip(self.blocks.rows.store.round_trip(&piece.entry.hash, Direction::Download));
-            self.ahead.push_back(Fetch::start(&self.blocks, piece, claim));
+            self.fetches.push_back(Fetch::start(&self.blocks, piece, claim));
         }
         Ok(())
     }
@@ -358,7 +358,7 @@ impl Download {
             self.read_ahead.consumed(&self.transfer, bytes, self.blocks.rows.env.now().saturating_sub(sent));
         }
         self.fill().await?;
-        let Some(fetch) = self.ahead.pop_front() else { return Ok(None) };
+        let Some(fetch) = self.fetches.pop_front() else { return Ok(None) };
         let plain = fetch.wait(self.customer_key.as_ref()).await?;
         self.last_delivery = Some((self.blocks.rows.env.now(), plain.len()));
         Ok(Some(plain))
@@ -386,11 +386,11 @@ pub(crate) fn read(
         });
         return stream::once(async move { piece }).boxed();
     }
-    let transfer = blocks.use_link(Direction::Download, MIN_GET_WINDOW);
+    let transfer = blocks.start_transfer(Direction::Download, MIN_GET_WINDOW);
     let download = Download {
         blocks,
         plan: Plan::new(version, data, range),
-        ahead: VecDeque::new(),
+        fetches: VecDeque::new(),
         transfer,
         read_ahead: ReadAhead::default(),
         last_delivery: None,
@@ -412,7 +412,7 @@ pub(crate) fn read(
 /// Encodes a block list for an object's row. Any manifest rows must be written already.
 pub(crate) fn data_of(blocks: Vec<BlockEntry>) -> ObjectData {
     /// Blocks repeated in the row: enough to start a download while the first manifest row is read.
-    const FIRST: usize = 16;
+    const ROW_PREFIX_BLOCKS: usize = 16;
     if blocks.len() <= hayloft_common::limits::MAX_ROW_BLOCKS {
         return ObjectData::Blocks(blocks);
     }
@@ -426,7 +426,7 @@ pub(crate) fn data_of(blocks: Vec<BlockEntry>) -> ObjectData {
         })
         .collect();
     let digests = blocks.chunks(MANIFEST_CHUNK).filter_map(ManifestRow::digest).collect();
-    ObjectData::Manifest { chunk_offsets, first: blocks[..FIRST].to_vec(), digests }
+    ObjectData::Manifest { chunk_offsets, first: blocks[..ROW_PREFIX_BLOCKS].to_vec(), digests }
 }
 
 #[cfg(test)]

@@ -47,7 +47,7 @@ pub(crate) enum Content {
     /// In the row, in its stored encoding.
     Inline(ObjectData),
     Blocks(ReferencedBlocks),
-    /// In a single block that is not sent yet: see [`Target::holds_back_block`].
+    /// In a single block that is not sent yet: see [`Target::defers_single_block`].
     SingleBlock(EncodedBlock),
 }
 
@@ -73,7 +73,7 @@ pub(crate) struct Target {
     /// Bodies up to this many bytes are stored inline.
     pub(crate) inline_max: usize,
     /// The caller stores a single-block body together with its row.
-    pub(crate) holds_back_block: bool,
+    pub(crate) defers_single_block: bool,
     /// Extra checksum to compute.
     pub(crate) algorithm: Option<ChecksumAlgorithm>,
 }
@@ -131,8 +131,8 @@ impl StallGuard {
             let piece = tokio::select! { biased;
                 piece = body.next() => Some(piece),
                 () = contended => {
-                    let left = UPLOAD_STALL_TIMEOUT.saturating_sub(self.waited + began.elapsed());
-                    tokio::time::timeout(left, body.next()).await.ok()
+                    let remaining = UPLOAD_STALL_TIMEOUT.saturating_sub(self.waited + began.elapsed());
+                    tokio::time::timeout(remaining, body.next()).await.ok()
                 }
             };
             self.waited += began.elapsed();
@@ -220,7 +220,7 @@ pub(crate) async fn receive(
         target,
         customer_key: checks.customer_key.as_ref(),
         sends: Sends::default(),
-        window: blocks.use_link(Upload, MIN_PUT_WINDOW),
+        window: blocks.start_transfer(Upload, MIN_PUT_WINDOW),
         digests: None,
         entries: Vec::new(),
         since: Moment::now(&blocks.rows.env),
@@ -228,38 +228,38 @@ pub(crate) async fn receive(
         stall_guard: StallGuard::default(),
     };
     let mut size = 0u64;
-    let mut filling: Option<BlockBuffer<'_>> = None;
+    let mut buffer: Option<BlockBuffer<'_>> = None;
     while let Some(mut piece) =
-        receiver.next_piece(&mut body, filling.as_ref().map(|block| block.memory)).await?
+        receiver.next_piece(&mut body, buffer.as_ref().map(|block| block.memory)).await?
     {
         size += piece.len() as u64;
         check_length(size, checks.length)?;
         while !piece.is_empty() {
-            if filling.as_ref().is_some_and(BlockBuffer::is_full) {
-                Box::pin(receiver.send(filling.take(), false)).await?;
+            if buffer.as_ref().is_some_and(BlockBuffer::is_full) {
+                Box::pin(receiver.send(buffer.take(), false)).await?;
             }
-            let mut block = match filling.take() {
+            let mut block = match buffer.take() {
                 Some(block) => block,
                 None => receiver.begin(checks.length.map(|l| l - (size - piece.len() as u64))).await?,
             };
             block.take(&mut piece);
-            filling = Some(block);
+            buffer = Some(block);
         }
     }
     if let Some(want) = checks.length.filter(|want| *want != size) {
         return Err(DomainError::IncompleteBody { got: size, want });
     }
-    let (digests, content) = receiver.finish(size, filling).await?;
+    let (digests, content) = receiver.finish(size, buffer).await?;
     check_digests(checks, &digests)?;
     Ok(Received { size, digests, content })
 }
 
-fn check_length(size: u64, announced: Option<u64>) -> DomainResult<()> {
-    if let Some(length) = announced.filter(|length| size > *length) {
+fn check_length(size: u64, declared: Option<u64>) -> DomainResult<()> {
+    if let Some(length) = declared.filter(|length| size > *length) {
         let reason = format!("the body is longer than the declared {length} bytes");
         return Err(BodyError { fault: BodyFault::TooLarge, reason }.into());
     }
-    if announced.is_none() && size > MAX_PUT_SIZE {
+    if declared.is_none() && size > MAX_PUT_SIZE {
         return Err(DomainError::EntityTooLarge { size, max: MAX_PUT_SIZE });
     }
     Ok(())
@@ -296,10 +296,10 @@ impl<'a> Receiver<'a> {
         held_budget: Option<&Budget>,
     ) -> DomainResult<Option<Bytes>> {
         loop {
-            let left = self.renew_at.saturating_sub(self.blocks.rows.env.now());
+            let remaining = self.renew_at.saturating_sub(self.blocks.rows.env.now());
             // An expired timeout still polls the body first, so an always-ready body would postpone the renewal.
-            if !left.is_zero() {
-                let next = tokio::time::timeout(left, self.stall_guard.next(body, held_budget));
+            if !remaining.is_zero() {
+                let next = tokio::time::timeout(remaining, self.stall_guard.next(body, held_budget));
                 if let Ok(piece) = while_sending(&mut self.sends, next).await? {
                     return piece;
                 }
@@ -326,14 +326,14 @@ impl<'a> Receiver<'a> {
         Ok(())
     }
 
-    /// Claims memory for the next block. `left`: bytes still to come, if known.
-    async fn begin(&mut self, left: Option<u64>) -> DomainResult<BlockBuffer<'a>> {
+    /// Claims memory for the next block. `remaining`: bytes still to come, if known.
+    async fn begin(&mut self, remaining: Option<u64>) -> DomainResult<BlockBuffer<'a>> {
         let config = &self.blocks.config;
         let encrypts = self.blocks.encrypts(self.customer_key);
         let max_len = if encrypts { config.block_size.min(MAX_PLAIN_BLOCK) } else { config.block_size };
-        let plain = left.map_or(max_len, |left| left.clamp(1, max_len as u64) as usize);
-        let memory = match left {
-            Some(left) if left <= config.inline_max as u64 => &self.blocks.memory.small,
+        let plain = remaining.map_or(max_len, |remaining| remaining.clamp(1, max_len as u64) as usize);
+        let memory = match remaining {
+            Some(remaining) if remaining <= config.inline_max as u64 => &self.blocks.memory.small,
             _ => &self.blocks.memory.uploads,
         };
         let claim =
@@ -342,15 +342,15 @@ impl<'a> Receiver<'a> {
         let capacity = plain + block::OVERHEAD;
         // Most bodies of unknown length are small, so start small.
         let mut envelope =
-            Vec::with_capacity(if left.is_some() { capacity } else { capacity.min(IN_LINE_BYTES) });
+            Vec::with_capacity(if remaining.is_some() { capacity } else { capacity.min(IN_LINE_BYTES) });
         envelope.push(block::RAW);
         Ok(BlockBuffer { envelope, capacity, memory, claim })
     }
 
     /// Encodes and sends a block.
-    async fn send(&mut self, filling: Option<BlockBuffer<'_>>, is_last: bool) -> DomainResult<()> {
-        let Some(filling) = filling else { return Ok(()) };
-        let EncodedBlock { entry, envelope } = self.encode(filling, is_last).await?;
+    async fn send(&mut self, buffer: Option<BlockBuffer<'_>>, is_last: bool) -> DomainResult<()> {
+        let Some(buffer) = buffer else { return Ok(()) };
+        let EncodedBlock { entry, envelope } = self.encode(buffer, is_last).await?;
         self.entries.push(entry);
         if !self.sends.sent.contains_key(&entry.hash) {
             self.put(entry.hash, envelope).await?;
@@ -359,8 +359,8 @@ impl<'a> Receiver<'a> {
     }
 
     /// Compresses, encrypts and hashes a block.
-    async fn encode(&mut self, filling: BlockBuffer<'_>, is_last: bool) -> DomainResult<EncodedBlock> {
-        let BlockBuffer { envelope, mut claim, .. } = filling;
+    async fn encode(&mut self, buffer: BlockBuffer<'_>, is_last: bool) -> DomainResult<EncodedBlock> {
+        let BlockBuffer { envelope, mut claim, .. } = buffer;
         let len = envelope.len() - block::OVERHEAD;
         let raw = match claim.split(envelope.len().min(self.blocks.config.block_size)) {
             Some(part) => hold(envelope, part),
@@ -383,15 +383,15 @@ impl<'a> Receiver<'a> {
             let entry = BlockEntry { hash: Hash::of(&plain), len: len as u32, key: None };
             (entry, level.and_then(|level| block::compressed(&plain, level)))
         };
-        let (entry, packed) = if len <= IN_LINE_BYTES {
+        let (entry, encoded) = if len <= IN_LINE_BYTES {
             encode()
         } else {
             while_sending(&mut self.sends, self.blocks.rows.env.run_blocking(encode)).await??
         };
-        let envelope = match packed {
-            Some(packed) => {
-                let part = claim.split(packed.len());
-                hold(packed, part.unwrap_or(claim))
+        let envelope = match encoded {
+            Some(encoded) => {
+                let part = claim.split(encoded.len());
+                hold(encoded, part.unwrap_or(claim))
             }
             None => raw,
         };
@@ -400,8 +400,9 @@ impl<'a> Receiver<'a> {
 
     /// Whether the window admits a block of `bytes`, whose memory is claimed already. True if nothing is in flight.
     fn has_capacity(&self, bytes: usize) -> bool {
-        let held = self.sends.calls.len();
-        (held < MIN_PUT_WINDOW || self.blocks.memory.uploads.can_spare(0)) && self.window.admits(held, bytes)
+        let in_flight = self.sends.calls.len();
+        (in_flight < MIN_PUT_WINDOW || self.blocks.memory.uploads.can_spare(0))
+            && self.window.admits(in_flight, bytes)
     }
 
     async fn put(&mut self, hash: Hash, envelope: Bytes) -> DomainResult<()> {
@@ -424,7 +425,7 @@ impl<'a> Receiver<'a> {
     /// Ends the body: returns it inline if it is small, and otherwise sends the rest and waits until all blocks are durable.
     async fn finish(self, size: u64, last: Option<BlockBuffer<'_>>) -> DomainResult<(Digests, Content)> {
         if self.entries.is_empty() && size <= self.target.inline_max as u64 {
-            let mut envelope = last.map_or_else(|| vec![block::RAW], |filling| filling.envelope);
+            let mut envelope = last.map_or_else(|| vec![block::RAW], |buffer| buffer.envelope);
             envelope.drain(..block::OVERHEAD);
             let mut digester = Digester::new(self.target.algorithm);
             digester.update(&envelope);
@@ -436,11 +437,11 @@ impl<'a> Receiver<'a> {
     }
 
     async fn finish_blocks(mut self, last: Option<BlockBuffer<'_>>) -> DomainResult<(Digests, Content)> {
-        if self.target.holds_back_block
+        if self.target.defers_single_block
             && self.entries.is_empty()
-            && let Some(filling) = last
+            && let Some(buffer) = last
         {
-            let encoded = self.encode(filling, true).await?;
+            let encoded = self.encode(buffer, true).await?;
             return Ok((self.finish_digests().await?, Content::SingleBlock(encoded)));
         }
         self.send(last, true).await?;

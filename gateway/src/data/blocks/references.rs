@@ -48,14 +48,14 @@ impl ReferencedBlocks {
 }
 
 /// The error for references that were not renewed in time.
-pub(crate) fn not_fresh() -> DomainError {
+pub(crate) fn stale_references_error() -> DomainError {
     let detail = "the upload's block references could not be renewed in time; restart the upload";
     DomainError::unavailable(detail)
 }
 
 fn renewal_failed(error: &DomainError) -> DomainError {
     tracing::warn!(%error, "cannot renew the block references of an upload; aborting the upload");
-    not_fresh()
+    stale_references_error()
 }
 
 impl Blocks {
@@ -66,7 +66,7 @@ impl Blocks {
         row_bytes(&BlockRefRow { block, version, created_ms, owner: owner.clone(), deleted: false, class })
     }
 
-    /// Adds references to stored blocks, and returns the blocks that must go through [`Blocks::put_again`] before the version is committed. One
+    /// Adds references to stored blocks, and returns the blocks that must go through [`Blocks::re_replicate`] before the version is committed. One
     /// round trip for any number of blocks.
     pub(crate) async fn add_references(
         &self,
@@ -107,23 +107,24 @@ impl Blocks {
                 calls.push(self.rows.store.refer_blocks(place, batch.to_vec(), purpose));
             }
         }
-        let mut lacking: HashSet<Hash> = all(calls).await?.into_iter().flatten().collect();
-        Ok(blocks.iter().filter(|entry| lacking.remove(&entry.hash)).copied().collect())
+        let mut under_replicated: HashSet<Hash> = all(calls).await?.into_iter().flatten().collect();
+        Ok(blocks.iter().filter(|entry| under_replicated.remove(&entry.hash)).copied().collect())
     }
 
-    /// Reads blocks that have too few shares (`lacking`) and stores full copies on a write quorum, renewing all references meanwhile.
+    /// Reads blocks that have too few shares (`under_replicated`) and stores full copies on a write quorum, renewing all references meanwhile.
     /// `Damaged` if a block is lost.
-    pub(crate) async fn put_again(
+    pub(crate) async fn re_replicate(
         &self,
         referrer: Referrer<'_>,
         referenced: &mut ReferencedBlocks,
-        lacking: Vec<BlockEntry>,
+        under_replicated: Vec<BlockEntry>,
     ) -> DomainResult<()> {
-        if lacking.is_empty() {
+        if under_replicated.is_empty() {
             return Ok(());
         }
         // Boxed, to keep the futures of all writes small.
-        Box::pin(self.while_renewing(referrer, referenced, self.transfer_all(referrer, lacking))).await
+        Box::pin(self.while_renewing(referrer, referenced, self.transfer_all(referrer, under_replicated)))
+            .await
     }
 
     async fn transfer_all(&self, referrer: Referrer<'_>, blocks: Vec<BlockEntry>) -> DomainResult<()> {
@@ -153,14 +154,14 @@ impl Blocks {
     ) -> DomainResult<Option<Moment>> {
         let began = Moment::now(&self.rows.env);
         let renewed = match self.write_references(referrer, blocks, RefPurpose::Renewal).await {
-            Ok(lacking) => self.transfer_all(referrer, lacking).await,
+            Ok(under_replicated) => self.transfer_all(referrer, under_replicated).await,
             Err(error @ StoreError::Unavailable(_)) => Err(error.into()),
             Err(error) => return Err(renewal_failed(&error.into())),
         };
         let age = since.age(&self.rows.env);
         match renewed {
             // A renewal this late may meet nodes that have begun to delete the references.
-            Ok(()) if age > COMMIT_MAX_AGE => Err(not_fresh()),
+            Ok(()) if age > COMMIT_MAX_AGE => Err(stale_references_error()),
             Ok(()) => Ok(Some(began)),
             Err(error) if age > RENEWAL_MAX_AGE || !error.is_retryable() => Err(renewal_failed(&error)),
             Err(error) => {
@@ -257,9 +258,9 @@ impl Blocks {
     ) -> DomainResult<ReferencedBlocks> {
         let since = Moment::now(&self.rows.env);
         let manifest = self.write_manifest_if_long(referrer.version, &blocks);
-        let (lacking, ()) = tokio::try_join!(self.add_references(referrer, &blocks), manifest)?;
+        let (under_replicated, ()) = tokio::try_join!(self.add_references(referrer, &blocks), manifest)?;
         let mut referenced = ReferencedBlocks { blocks, since };
-        self.put_again(referrer, &mut referenced, lacking).await?;
+        self.re_replicate(referrer, &mut referenced, under_replicated).await?;
         Ok(referenced)
     }
 
@@ -279,12 +280,12 @@ impl Blocks {
     }
 
     /// As [`Blocks::adopt`], for a version about to be committed instead of another one.
-    pub(crate) async fn adopt_again(
+    pub(crate) async fn readopt(
         &self,
         referrer: Referrer<'_>,
         referenced: &mut ReferencedBlocks,
     ) -> DomainResult<()> {
         *referenced = self.adopt(referrer, referenced.blocks.clone()).await?;
-        if referenced.is_fresh(&self.rows.env) { Ok(()) } else { Err(not_fresh()) }
+        if referenced.is_fresh(&self.rows.env) { Ok(()) } else { Err(stale_references_error()) }
     }
 }

@@ -95,15 +95,15 @@ impl Blocks {
         let gaps: Vec<Piece> = gaps.into_iter().map(|piece| piece.unmasked(source_key)).collect();
         let shared: Vec<BlockEntry> = list.iter().flatten().copied().collect();
         let began = Moment::now(&self.rows.env);
-        let refer = self.add_references(to.referrer, &shared);
-        let (lacking, stored) =
-            tokio::try_join!(refer, self.rewrite_pieces(to, encrypt, &gaps, &shared, began))?;
+        let references = self.add_references(to.referrer, &shared);
+        let (under_replicated, stored) =
+            tokio::try_join!(references, self.rewrite_pieces(to, encrypt, &gaps, &shared, began))?;
         let mut new = stored.blocks.into_iter();
         let blocks: Vec<BlockEntry> =
             list.into_iter().filter_map(|shared| shared.or_else(|| new.next())).collect();
         self.write_manifest_if_long(to.referrer.version, &blocks).await?;
         let mut referenced = ReferencedBlocks { blocks, since: stored.since };
-        self.put_again(to.referrer, &mut referenced, lacking).await?;
+        self.re_replicate(to.referrer, &mut referenced, under_replicated).await?;
         Ok(referenced)
     }
 
@@ -132,7 +132,7 @@ impl Blocks {
         let env = &self.rows.env;
         let mut blocks: Vec<BlockEntry> = Vec::with_capacity(pieces.len());
         let mut renew_at = env.now() + HEARTBEAT;
-        let mut window = self.use_link(Upload, MIN_PUT_WINDOW);
+        let mut window = self.start_transfer(Upload, MIN_PUT_WINDOW);
         let mut calls = FuturesOrdered::new();
         while blocks.len() < pieces.len() {
             // Renew only with no transfers in flight: the renewal must cover every started block, and may need the transfers' memory.

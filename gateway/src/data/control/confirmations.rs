@@ -37,7 +37,7 @@ impl Confirmations {
 #[derive(Default)]
 pub(super) struct ReviewState {
     /// A confirmation is never withdrawn, so this does not expire.
-    pub(super) known: parking_lot::Mutex<Option<(Review, Arc<Confirmations>)>>,
+    pub(super) cached: parking_lot::Mutex<Option<(Review, Arc<Confirmations>)>>,
     /// Held while this gateway changes the record.
     pub(super) changes: tokio::sync::Mutex<()>,
 }

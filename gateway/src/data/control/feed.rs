@@ -48,22 +48,22 @@ impl Control {
         subscribers: &[Subscriber],
     ) -> Result<bool, DomainError> {
         let feed = &self.rows.feed;
-        let behind = |(shard, name): (Shard, String)| async move {
+        let lagging_cursor = |(shard, name): (Shard, String)| async move {
             let cursor = feed.cursor(shard, &name).await?.unwrap_or_default();
             Ok::<_, DomainError>((feed.backlog(shard, cursor, 1).await?.events > 0).then_some(cursor))
         };
-        let (mut last, mut moved_at) = (Vec::new(), Instant::now());
-        while moved_at.elapsed() < STALL_TIME {
+        let (mut last, mut last_progress) = (Vec::new(), Instant::now());
+        while last_progress.elapsed() < STALL_TIME {
             let mut reads = Vec::new();
             for subscriber in subscribers {
-                reads.extend(Shard::all(bucket).map(|shard| behind((shard, subscriber.name()))));
+                reads.extend(Shard::all(bucket).map(|shard| lagging_cursor((shard, subscriber.name()))));
             }
             let cursors = all(reads).await?;
             if cursors.iter().all(Option::is_none) {
                 return Ok(true);
             }
             if cursors != last {
-                (last, moved_at) = (cursors, Instant::now());
+                (last, last_progress) = (cursors, Instant::now());
             }
             sleep(DRAIN_INTERVAL).await;
         }

@@ -71,14 +71,14 @@ impl Settings {
     }
 
     /// Whether versioning is enabled and every object has its own version row, so no `null` version needs preserving.
-    pub(crate) fn has_no_null(&self) -> bool {
+    pub(crate) fn has_no_null_versions(&self) -> bool {
         self.row
             .document(NO_NULL)
             .is_some_and(|recorded| self.versioning_period().as_deref() == Some(recorded))
     }
 
     /// Rejects a change to `next` that would undermine Object Lock or snapshots.
-    pub(super) fn check_next(&self, next: &Self) -> DomainResult<()> {
+    pub(super) fn check_change(&self, next: &Self) -> DomainResult<()> {
         let refuse = |reason| Err(DomainError::BucketState { reason });
         let is_locked = |settings: &Self| settings.row.document(ObjectLock::NUMBER).is_some();
         if is_locked(self) && !is_locked(next) {

@@ -3,7 +3,7 @@
 use super::Control;
 use super::buckets::no_such_bucket;
 use crate::data::error::{DomainError, DomainResult};
-use crate::data::rows::compare_and_set::Ended;
+use crate::data::rows::compare_and_set::CasOutcome;
 use crate::data::store::row_bytes;
 use hayloft_common::cas::{CasRow, Wanted};
 use hayloft_common::crdt::Lww;
@@ -14,25 +14,25 @@ use hayloft_proto::message::table::ReadRow;
 
 /// S3's rules for bucket names, as far as they keep DNS and other tools working.
 pub(crate) fn check_name(name: &str) -> DomainResult<()> {
-    let bad = |rule| Err(DomainError::InvalidBucketName { name: name.chars().take(100).collect(), rule });
-    let edge = |c: Option<char>| c.is_some_and(|c| c.is_ascii_lowercase() || c.is_ascii_digit());
+    let invalid = |rule| Err(DomainError::InvalidBucketName { name: name.chars().take(100).collect(), rule });
+    let is_valid_edge = |c: Option<char>| c.is_some_and(|c| c.is_ascii_lowercase() || c.is_ascii_digit());
     if !(3..=63).contains(&name.len()) {
-        return bad("it must have 3 to 63 characters");
+        return invalid("it must have 3 to 63 characters");
     }
     if !name.chars().all(|c| c.is_ascii_lowercase() || c.is_ascii_digit() || c == '-' || c == '.') {
-        return bad("it may contain only lower-case letters, digits, dots and hyphens");
+        return invalid("it may contain only lower-case letters, digits, dots and hyphens");
     }
-    if !edge(name.chars().next()) || !edge(name.chars().last()) {
-        return bad("it must begin and end with a letter or digit");
+    if !is_valid_edge(name.chars().next()) || !is_valid_edge(name.chars().last()) {
+        return invalid("it must begin and end with a letter or digit");
     }
     if name.contains("..") || name.contains(".-") || name.contains("-.") {
-        return bad("a dot must be between letters or digits");
+        return invalid("a dot must be between letters or digits");
     }
     if name.split('.').count() == 4 && name.split('.').all(|p| p.parse::<u8>().is_ok()) {
-        return bad("it must not look like an IP address");
+        return invalid("it must not look like an IP address");
     }
     if name.starts_with("xn--") || name.ends_with("-s3alias") || name.ends_with("--ol-s3") {
-        return bad("xn--, -s3alias and --ol-s3 are reserved");
+        return invalid("xn--, -s3alias and --ol-s3 are reserved");
     }
     Ok(())
 }
@@ -90,12 +90,12 @@ impl Control {
         };
         let wanted = if from.is_none() { Wanted::Nothing } else { Wanted::Something };
         let condition = |row: Option<&CasRow>| target_of(row) == from;
-        let ended =
+        let outcome =
             self.rows.compare_and_set(read, wanted, condition, |stamp| vec![row_bytes(&row(stamp))]).await;
         self.names.remove(&name.to_owned());
-        match ended? {
-            Ended::Written => Ok(None),
-            Ended::Failed(row) => Ok(target_of(row.as_ref()).filter(|current| Some(*current) != target)),
+        match outcome? {
+            CasOutcome::Written => Ok(None),
+            CasOutcome::Failed(row) => Ok(target_of(row.as_ref()).filter(|current| Some(*current) != target)),
         }
     }
 
@@ -178,10 +178,10 @@ mod tests {
             assert!(check_name(good).is_ok(), "{good}");
         }
         let long = "a".repeat(64);
-        for bad in
+        for invalid in
             ["ab", &long, "Abc", "a_b", "-ab", "ab-", "a..b", "a.-b", "10.0.0.1", "xn--abc", "x-s3alias"]
         {
-            assert!(check_name(bad).is_err(), "{bad}");
+            assert!(check_name(invalid).is_err(), "{invalid}");
         }
     }
 }

@@ -15,7 +15,7 @@
 
 use super::Control;
 use super::types::Bucket;
-use super::usage::{Admitted, Amount, Limits, QuotaCheck, Usage};
+use super::usage::{Admitted, Limits, QuotaCheck, Usage, UsageCounts};
 use crate::data::error::{DomainError, DomainResult};
 use crate::limits::QUOTA_WAIT_TIMEOUT;
 use futures::future::BoxFuture;
@@ -24,9 +24,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 /// The first pause between counts during concurrent writes; it doubles.
-const PAUSE: Duration = Duration::from_millis(20);
+const RECOUNT_DELAY: Duration = Duration::from_millis(20);
 
-const NAMES: [&str; 3] = ["objects", "bytes", "bytes of unfinished uploads"];
+const COUNTER_NAMES: [&str; 3] = ["objects", "bytes", "bytes of unfinished uploads"];
 
 fn limits_of(quotas: &Quotas) -> Limits {
     let signed = |limit: Option<u64>| limit.map(|limit| i64::try_from(limit).unwrap_or(i64::MAX));
@@ -35,42 +35,42 @@ fn limits_of(quotas: &Quotas) -> Limits {
 }
 
 impl Control {
-    /// Admits a write or refuses it with `QuotaExceeded`. `more` is its size if it replaces nothing, and `growth` computes its
+    /// Admits a write or refuses it with `QuotaExceeded`. `added` is its size if it replaces nothing, and `growth` computes its
     /// net size. Keep the result until the write has ended. Needs no round trip without quotas, or far from the limit.
     pub(crate) async fn admit<'a>(
         &self,
         bucket: &Bucket,
-        more: Amount,
-        growth: impl FnOnce() -> BoxFuture<'a, DomainResult<Amount>> + Send,
+        added: UsageCounts,
+        growth: impl FnOnce() -> BoxFuture<'a, DomainResult<UsageCounts>> + Send,
     ) -> DomainResult<Option<Admitted>> {
         let limits = limits_of(&bucket.row.quotas.value);
-        if (0..more.len()).all(|n| more[n] <= 0 || limits[n].is_none()) {
+        if (0..added.len()).all(|n| added[n] <= 0 || limits[n].is_none()) {
             return Ok(None);
         }
         let (usage, arrived) = (self.usages.of(bucket.id()), self.rows.env.now());
-        if let Some((admitted, is_due)) = usage.admit_within_headroom(arrived, &limits, more) {
+        if let Some((admitted, is_due)) = usage.admit_within_headroom(arrived, &limits, added) {
             if is_due {
                 self.count_in_background(&usage, &bucket.row);
             }
             return Ok(Some(admitted));
         }
         self.count_now(&usage, &bucket.row, arrived).await?;
-        if let QuotaCheck::Fits(admitted) = usage.admit_by_count(&limits, more) {
+        if let QuotaCheck::Fits(admitted) = usage.admit_by_count(&limits, added) {
             return Ok(Some(admitted));
         }
         // Quotas may have been raised, and the write may replace something.
-        let (row, more) = tokio::try_join!(self.bucket_row(bucket.id()), growth())?;
-        let (limits, mut pause) = (limits_of(&row.quotas.value), PAUSE);
+        let (row, added) = tokio::try_join!(self.bucket_row(bucket.id()), growth())?;
+        let (limits, mut pause) = (limits_of(&row.quotas.value), RECOUNT_DELAY);
         loop {
-            let (may_change, n, used) = match usage.admit_by_count(&limits, more) {
+            let (should_recount, n, used) = match usage.admit_by_count(&limits, added) {
                 QuotaCheck::Fits(admitted) => return Ok(Some(admitted)),
                 QuotaCheck::Undecided(n, used) => {
                     (self.rows.env.now().saturating_sub(arrived) < QUOTA_WAIT_TIMEOUT, n, used)
                 }
                 // Retry briefly, because a lagging node may still count data that was just deleted.
-                QuotaCheck::Exceeded(n, used) => (pause < 4 * PAUSE, n, used),
+                QuotaCheck::Exceeded(n, used) => (pause < 4 * RECOUNT_DELAY, n, used),
             };
-            if may_change {
+            if should_recount {
                 tokio::time::sleep(pause).await;
                 pause = (2 * pause).min(QUOTA_WAIT_TIMEOUT);
                 self.count_now(&usage, &row, self.rows.env.now()).await?;
@@ -78,10 +78,10 @@ impl Control {
             }
             return Err(DomainError::QuotaExceeded {
                 bucket: bucket.name.clone(),
-                what: NAMES[n],
+                what: COUNTER_NAMES[n],
                 used: used.unsigned_abs(),
                 most: limits[n].unwrap_or_default().unsigned_abs(),
-                more: more[n].unsigned_abs(),
+                more: added[n].unsigned_abs(),
             });
         }
     }

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 /// Records unused for this long are not refreshed, because each costs a cross-site call per second.
-const ACTIVE: Duration = Duration::from_secs(30);
+const ACTIVE_WINDOW: Duration = Duration::from_secs(30);
 
 impl Control {
     /// Starts the refresh task. It ends with the gateway.
@@ -24,7 +24,7 @@ impl Control {
 
     async fn refresh(&self) {
         let now = self.rows.env.now();
-        let due = (CONTROL_REFRESH / 2, ACTIVE, CONTROL_REFRESH_BATCH);
+        let due = (CONTROL_REFRESH / 2, ACTIVE_WINDOW, CONTROL_REFRESH_BATCH);
         // An entry that cannot be read stays until it expires. The reads evict deleted ones.
         let keys = self.keys.to_refresh(now, due.0, due.1, due.2);
         join_all(keys.iter().map(|id| self.key_info(id))).await;

@@ -26,22 +26,22 @@ impl Control {
 
     /// Completes when a review begins after this call, even if it is first polled later.
     pub(crate) fn next_review(&self) -> impl Future<Output = ()> + Send {
-        let known = self.review();
+        let cached = self.review();
         async move {
             match self.rows.store.trust() {
-                Some(trust) => trust.review_changed(known).await,
+                Some(trust) => trust.review_changed(cached).await,
                 None => std::future::pending().await,
             }
         }
     }
 
-    fn known_confirmations(&self, review: Review) -> Option<Arc<Confirmations>> {
+    fn cached_confirmations(&self, review: Review) -> Option<Arc<Confirmations>> {
         self.review_state
-            .known
+            .cached
             .lock()
             .as_ref()
-            .filter(|(of, _)| *of == review)
-            .map(|(_, known)| known.clone())
+            .filter(|(cached_review, _)| *cached_review == review)
+            .map(|(_, cached)| cached.clone())
     }
 
     /// Authenticates confirmations. A colluding member can leak the nonce to the removed gateway, but not the next key generation's secret.
@@ -59,24 +59,24 @@ impl Control {
     /// The unfinished review and its confirmations. One round trip, unless it is known to be finished.
     pub(crate) async fn open_review(&self) -> DomainResult<Option<(Review, Arc<Confirmations>)>> {
         let Some(review) = self.review() else { return Ok(None) };
-        let known = self.known_confirmations(review);
-        if known.as_ref().is_some_and(|known| known.is_finished) {
+        let cached = self.cached_confirmations(review);
+        if cached.as_ref().is_some_and(|cached| cached.is_finished) {
             return Ok(None);
         }
         let settings = self.read_settings(Targets::BUCKET).await?;
-        let proof = known.map_or_else(|| self.proof(review), |known| Ok(known.proof))?;
+        let proof = cached.map_or_else(|| self.proof(review), |cached| Ok(cached.proof))?;
         let stored =
             read_record::<Confirmations>(&settings.row, REVIEW).filter(|stored| stored.proof == proof);
         let stored =
             Arc::new(stored.unwrap_or(Confirmations { proof, items: BTreeSet::new(), is_finished: false }));
-        *self.review_state.known.lock() = Some((review, stored.clone()));
+        *self.review_state.cached.lock() = Some((review, stored.clone()));
         Ok((!stored.is_finished).then_some((review, stored)))
     }
 
     /// The inverse of [`Control::awaits_review`], using only the cache. Returns false on a cache miss.
     pub(super) fn is_known_confirmed(&self, item: &Item) -> bool {
         self.review()
-            .is_none_or(|review| self.known_confirmations(review).is_some_and(|known| known.covers(item)))
+            .is_none_or(|review| self.cached_confirmations(review).is_some_and(|cached| cached.covers(item)))
     }
 
     /// Whether the operator has yet to confirm an item. One round trip, unless it is known to be confirmed.
@@ -100,7 +100,7 @@ impl Control {
     ///
     /// Concurrent confirmations through two gateways can overwrite each other. The lost items are then listed again.
     pub(crate) async fn confirm(&self, review: Review, items: Option<Vec<Item>>) -> DomainResult<()> {
-        let _turn = self.review_state.changes.lock().await;
+        let _guard = self.review_state.changes.lock().await;
         let Some((current, stored)) = self.open_review().await? else { return Ok(()) };
         if current != review {
             return Err(DomainError::Contention);

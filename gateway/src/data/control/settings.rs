@@ -46,7 +46,7 @@ impl Control {
         let row = row.unwrap_or_else(|| SettingsRow { bucket, ..SettingsRow::default() });
         let settings = match self.settings.peek(&bucket) {
             // Keeps the values already parsed.
-            Some(known) if known.row == row => known,
+            Some(current) if current.row == row => current,
             _ => Arc::new(Settings::from(row)),
         };
         self.settings.put(read_at, bucket, settings.clone());
@@ -107,10 +107,10 @@ impl Control {
     ) -> DomainResult<()> {
         self.require(Capability::BucketSettings)?;
         let document = document.filter(|json| !is_empty_notification(number, json));
-        let known = self.read_settings(bucket).await?;
+        let current = self.read_settings(bucket).await?;
         let needed = document.as_deref().and_then(|json| setting::requirement(number, json));
-        self.require_to_replace(&known.row, number, needed)?;
-        let mut settings = known.row.clone();
+        self.require_to_replace(&current.row, number, needed)?;
+        let mut settings = current.row.clone();
         let document = document.map(Into::into);
         let register = settings.documents.entry(number).or_default();
         if register.value == document {
@@ -118,7 +118,7 @@ impl Control {
         }
         self.overwrite(register, document);
         let mut next = Settings::from(settings);
-        known.check_next(&next)?;
+        current.check_change(&next)?;
         if number == BucketEncryption::NUMBER
             && let Some(setting) = next.get::<BucketEncryption>()?
         {
@@ -126,12 +126,12 @@ impl Control {
         }
         let subscribers = SubscriberKind::of_setting(number);
         if let Some(kind) = subscribers {
-            self.subscribe(kind, &known, &mut next).await?;
+            self.subscribe(kind, &current, &mut next).await?;
         }
         self.rows.write_merge(&next.row).await?;
         self.settings.put(self.rows.env.now(), bucket, Arc::new(next));
         // Only a new setting is exempt from review. An update may contain suspect rules that the client read and wrote back.
-        match (number, known.row.document(number)) {
+        match (number, current.row.document(number)) {
             (Lifecycle::NUMBER, None) => self.confirm_new(Item::Lifecycle(bucket)).await,
             (Origin::NUMBER, None) => self.confirm_new(Item::Origin(bucket)).await,
             _ => {}

@@ -9,7 +9,7 @@ use std::time::Duration;
 
 /// A snapshot is dated this far ahead, so that it includes every write acknowledged before the request despite clock skew between gateways. The
 /// response waits until that time has passed.
-const AHEAD_MS: u64 = 200;
+const CLOCK_SKEW_MARGIN_MS: u64 = 200;
 /// The pause before checking whether another gateway has overwritten a change.
 const READ_BACK_DELAY: Duration = Duration::from_millis(50);
 const MAX_ATTEMPTS: usize = 10;
@@ -27,7 +27,7 @@ impl Control {
         name: Option<String>,
         at_ms: Option<u64>,
     ) -> DomainResult<Snapshot> {
-        let at_ms = at_ms.unwrap_or_else(|| self.rows.env.wall_millis() + AHEAD_MS);
+        let at_ms = at_ms.unwrap_or_else(|| self.rows.env.wall_millis() + CLOCK_SKEW_MARGIN_MS);
         let name = match name {
             Some(name) => name,
             None => self.unused_name(bucket, at_ms).await?,
@@ -45,8 +45,9 @@ impl Control {
         };
         self.change_snapshots(bucket, take).await?;
         // Wait out the snapshot's millisecond, because writes in it belong to the snapshot.
-        let left = at_ms.saturating_add(1).saturating_sub(self.rows.env.wall_millis()).min(AHEAD_MS + 1);
-        tokio::time::sleep(Duration::from_millis(left)).await;
+        let remaining_ms =
+            at_ms.saturating_add(1).saturating_sub(self.rows.env.wall_millis()).min(CLOCK_SKEW_MARGIN_MS + 1);
+        tokio::time::sleep(Duration::from_millis(remaining_ms)).await;
         Ok(snapshot)
     }
 

@@ -127,24 +127,24 @@ impl Control {
         next: &'a mut Settings,
     ) -> BoxFuture<'a, Result<(), DomainError>> {
         Box::pin(async move {
-            let (bucket, wanted) = (next.row.bucket, kind.subscribers(next)?);
+            let (bucket, desired) = (next.row.bucket, kind.subscribers(next)?);
             // An unreadable setting has no running subscribers, and must remain replaceable.
             let existing = kind.subscribers(stored).unwrap_or_default();
             if kind == SubscriberKind::Replication
-                && wanted != existing
+                && desired != existing
                 && let Some(state) = next.row.documents.get_mut(&REPLICATION_STATE)
             {
                 // A new subscriber has missed changes, so it must not inherit the result of an earlier comparison with the replica.
                 self.overwrite(state, None);
             }
-            if wanted.is_empty() {
+            if desired.is_empty() {
                 return Ok(());
             }
             let targets = self.targets().await?;
-            for subscriber in &wanted {
+            for subscriber in &desired {
                 subscriber.resolve(&targets, bucket)?;
             }
-            let new: Vec<String> = wanted.difference(&existing).map(Subscriber::name).collect();
+            let new: Vec<String> = desired.difference(&existing).map(Subscriber::name).collect();
             if new.is_empty() { Ok(()) } else { self.start_at_end(bucket, &new).await }
         })
     }

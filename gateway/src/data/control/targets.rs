@@ -62,7 +62,7 @@ impl Control {
         if let Some(target) = &target {
             self.require(target.capability())?;
         }
-        let _turn = self.target_changes.lock().await;
+        let _guard = self.target_changes.lock().await;
         for _ in 0..MAX_ATTEMPTS {
             let mut targets = self.targets().await?;
             if targets.0.get(name) == target.as_ref() {

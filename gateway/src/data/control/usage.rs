@@ -20,21 +20,21 @@ use tokio::sync::{Mutex as AsyncMutex, OwnedMutexGuard};
 /// The gateway admits up to `1 / HEADROOM_DIVISOR` of the remaining quota before it needs a new count.
 const HEADROOM_DIVISOR: i64 = 8;
 /// Usage as three counters: the number of objects and K2V items, their bytes, and the bytes of unfinished multipart uploads.
-pub(crate) type Amount = [i64; 3];
+pub(crate) type UsageCounts = [i64; 3];
 
-/// The quota, if any, for each counter of an `Amount`.
+/// The quota, if any, for each counter of an `UsageCounts`.
 pub(super) type Limits = [Option<i64>; 3];
 
-pub(crate) fn plus(a: Amount, b: Amount) -> Amount {
+pub(crate) fn plus(a: UsageCounts, b: UsageCounts) -> UsageCounts {
     from_fn(|n| a[n].saturating_add(b[n]))
 }
 
-pub(crate) fn minus(a: Amount, b: Amount) -> Amount {
+pub(crate) fn minus(a: UsageCounts, b: UsageCounts) -> UsageCounts {
     from_fn(|n| a[n].saturating_sub(b[n]))
 }
 
 /// The index of the first limit that adding `added` to `used` would exceed.
-fn first_exceeded(limit: &Limits, used: Amount, added: Amount) -> Option<usize> {
+fn first_exceeded(limit: &Limits, used: UsageCounts, added: UsageCounts) -> Option<usize> {
     (0..added.len())
         .find(|n| added[*n] > 0 && limit[*n].is_some_and(|limit| used[*n].saturating_add(added[*n]) > limit))
 }
@@ -42,11 +42,11 @@ fn first_exceeded(limit: &Limits, used: Amount, added: Amount) -> Option<usize> 
 #[derive(Default)]
 struct UsageState {
     /// The start time and result of the last count.
-    counted: Option<(Duration, Amount)>,
+    counted: Option<(Duration, UsageCounts)>,
     /// Writes admitted since the last count began, or in progress at that time.
-    since: Amount,
+    admitted_since_count: UsageCounts,
     /// Admitted and still in progress.
-    in_flight: Amount,
+    in_flight: UsageCounts,
 }
 
 /// This gateway's estimate of one bucket's usage.
@@ -59,7 +59,7 @@ pub(super) struct Usage {
 /// A write's reservation of quota, held until the write has ended.
 pub(crate) struct Admitted {
     usage: Arc<Usage>,
-    added: Amount,
+    added: UsageCounts,
 }
 
 impl Drop for Admitted {
@@ -78,8 +78,8 @@ pub(super) enum QuotaCheck {
 }
 
 impl Usage {
-    fn admit(self: &Arc<Self>, state: &mut UsageState, added: Amount) -> Admitted {
-        state.since = plus(state.since, added);
+    fn admit(self: &Arc<Self>, state: &mut UsageState, added: UsageCounts) -> Admitted {
+        state.admitted_since_count = plus(state.admitted_since_count, added);
         state.in_flight = plus(state.in_flight, added);
         Admitted { usage: self.clone(), added }
     }
@@ -89,28 +89,29 @@ impl Usage {
         self: &Arc<Self>,
         now: Duration,
         limit: &Limits,
-        added: Amount,
+        added: UsageCounts,
     ) -> Option<(Admitted, bool)> {
         let mut state = self.state.lock();
         let (began, counted) = state.counted?;
-        let since = plus(state.since, added);
+        let admitted_since_count = plus(state.admitted_since_count, added);
         let is_within = |divisor: i64| {
             let remaining = minus(from_fn(|n| limit[n].unwrap_or(i64::MAX)), counted);
-            (0..added.len()).all(|n| added[n] <= 0 || since[n].saturating_mul(divisor) <= remaining[n])
+            (0..added.len())
+                .all(|n| added[n] <= 0 || admitted_since_count[n].saturating_mul(divisor) <= remaining[n])
         };
         let is_due = now.saturating_sub(began) > QUOTA_COUNT_AGE || !is_within(2 * HEADROOM_DIVISOR);
         is_within(HEADROOM_DIVISOR).then(|| (self.admit(&mut state, added), is_due))
     }
 
     /// Checks a write against a count that was just made.
-    pub(super) fn admit_by_count(self: &Arc<Self>, limit: &Limits, added: Amount) -> QuotaCheck {
+    pub(super) fn admit_by_count(self: &Arc<Self>, limit: &Limits, added: UsageCounts) -> QuotaCheck {
         let mut state = self.state.lock();
         let counted = state.counted.map(|(_, counted)| counted).unwrap_or_default();
-        let with_others = plus(counted, state.since);
+        let with_pending = plus(counted, state.admitted_since_count);
         if let Some(n) = first_exceeded(limit, counted, added) {
             QuotaCheck::Exceeded(n, counted[n])
-        } else if let Some(n) = first_exceeded(limit, with_others, added) {
-            QuotaCheck::Undecided(n, with_others[n])
+        } else if let Some(n) = first_exceeded(limit, with_pending, added) {
+            QuotaCheck::Undecided(n, with_pending[n])
         } else {
             QuotaCheck::Fits(self.admit(&mut state, added))
         }
@@ -130,12 +131,12 @@ impl Usage {
             if state.counted.is_some_and(|(began, _)| began > arrived) {
                 return Ok(());
             }
-            minus(state.since, state.in_flight)
+            minus(state.admitted_since_count, state.in_flight)
         };
         let counted = count(store, row).await?;
         let mut state = self.state.lock();
         state.counted = Some((began, counted));
-        state.since = minus(state.since, ended);
+        state.admitted_since_count = minus(state.admitted_since_count, ended);
         Ok(())
     }
 }
@@ -158,7 +159,7 @@ pub(super) async fn count_objects(store: &dyn Store, row: &BucketRow) -> DomainR
 }
 
 /// Counts the bucket's usage. One round trip to the farthest node.
-async fn count(store: &dyn Store, row: &BucketRow) -> DomainResult<Amount> {
+async fn count(store: &dyn Store, row: &BucketRow) -> DomainResult<UsageCounts> {
     let items = async { Ok(store.k2v().totals(row.id).await?) };
     let (objects, items) = tokio::try_join!(count_objects(store, row), items)?;
     let sum = |a: u64, b: u64| i64::try_from(a.saturating_add(b)).unwrap_or(i64::MAX);
@@ -170,9 +171,9 @@ pub(super) struct Usages(Mutex<LruCache<BucketId, Arc<Usage>>>);
 
 impl Usages {
     pub(crate) fn new(buckets: usize) -> Self {
-        let mut known = LruCache::unbounded();
-        known.resize(NonZeroUsize::new(buckets).unwrap_or(NonZeroUsize::MIN));
-        Self(Mutex::new(known))
+        let mut cache = LruCache::unbounded();
+        cache.resize(NonZeroUsize::new(buckets).unwrap_or(NonZeroUsize::MIN));
+        Self(Mutex::new(cache))
     }
 
     pub(super) fn of(&self, bucket: BucketId) -> Arc<Usage> {

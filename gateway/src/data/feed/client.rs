@@ -1,6 +1,6 @@
 //! The change feed client: watermarks (`Marks`), subscriber cursors, leases, and the state shared by this gateway's writers.
 
-use super::dates::Dates;
+use super::dates::TimestampAllocator;
 use crate::data::error::DomainError;
 use crate::data::store::feed::Pages;
 use crate::data::store::{Store, row_bytes};
@@ -27,7 +27,7 @@ pub struct Feed {
     pub(super) store: Arc<dyn Store>,
     pub(super) planted: PlantedBugs,
     /// The shards whose feed was open at this gateway's last write.
-    pub(super) dates: Mutex<BTreeMap<Shard, Dates>>,
+    pub(super) dates: Mutex<BTreeMap<Shard, TimestampAllocator>>,
     /// The state of each feed when this gateway last trimmed it.
     pub(super) trimmed: Mutex<BTreeMap<Shard, TrimInputs>>,
     pub(super) fence_delay: Mutex<Duration>,
@@ -45,7 +45,7 @@ pub(super) struct TrimInputs {
 }
 
 /// The merged marks of all replies, and the newest date in any.
-pub(super) fn highest(pages: &Pages) -> (Marks, u64) {
+pub(super) fn merged_watermarks(pages: &Pages) -> (Marks, u64) {
     pages.pages.iter().fold((Marks::default(), 0), |(marks, newest), (_, page)| {
         (marks.merged(page.marks), newest.max(page.newest))
     })
@@ -128,7 +128,7 @@ impl Feed {
     /// Advances the watermarks on a write quorum. Returns the highest watermarks and the newest event timestamp on those nodes.
     pub(super) async fn raise(&self, shard: Shard, raise: Marks) -> Result<(Marks, u64), DomainError> {
         let read = ReadEvents { shard, raise, after: raise.fence, limit: 1 };
-        Ok(highest(&self.store.feeds().read_events(read).await?))
+        Ok(merged_watermarks(&self.store.feeds().read_events(read).await?))
     }
 
     /// The marks of each node of a read quorum. Nodes that are too old for feeds count as having none.

@@ -7,7 +7,7 @@ use std::time::Duration;
 const LEAD_TIME: Duration = Duration::from_mins(1);
 
 #[derive(Debug, Default)]
-pub(super) struct Dates {
+pub(super) struct TimestampAllocator {
     /// The highest date that was issued, or reported as a fence.
     last: u64,
     /// Microseconds by which dates are ahead of the clock, until `lead_until` by the monotonic clock.
@@ -15,7 +15,7 @@ pub(super) struct Dates {
     lead_until: Duration,
 }
 
-impl Dates {
+impl TimestampAllocator {
     /// Issues `count` consecutive dates, and returns the first. Each event has a unique date so that a page can end between any two.
     pub(super) fn issue(&mut self, count: usize, wall_micros: u64, now: Duration) -> u64 {
         let lead = if now < self.lead_until { self.lead } else { 0 };
@@ -24,12 +24,12 @@ impl Dates {
         first
     }
 
-    pub(super) fn note_fence(&mut self, fence: u64) {
+    pub(super) fn record_fence(&mut self, fence: u64) {
         self.last = self.last.max(fence);
     }
 
     /// After a late event: dates the next ones `margin` above the fence, which may itself be far ahead of this gateway's clock.
-    pub(super) fn lead_by(&mut self, margin: Duration, fence: u64, wall_micros: u64, now: Duration) {
+    pub(super) fn postdate_by(&mut self, margin: Duration, fence: u64, wall_micros: u64, now: Duration) {
         self.lead = fence.saturating_sub(wall_micros).saturating_add(margin.as_micros() as u64);
         self.lead_until = now + LEAD_TIME;
     }
@@ -41,16 +41,16 @@ mod tests {
 
     #[test]
     fn dates_are_unique_and_above_the_fence_despite_clock_skew() {
-        let (mut dates, now) = (Dates::default(), Duration::ZERO);
+        let (mut dates, now) = (TimestampAllocator::default(), Duration::ZERO);
         assert_eq!([dates.issue(3, 100, now), dates.issue(1, 50, now)], [100, 103]);
-        dates.note_fence(900);
+        dates.record_fence(900);
         assert_eq!(dates.issue(1, 200, now), 901);
     }
 
     #[test]
     fn late_writer_postdates_events_temporarily() {
-        let mut dates = Dates::default();
-        dates.lead_by(Duration::from_micros(30), 1000, 400, Duration::ZERO);
+        let mut dates = TimestampAllocator::default();
+        dates.postdate_by(Duration::from_micros(30), 1000, 400, Duration::ZERO);
         assert_eq!(dates.issue(1, 500, LEAD_TIME / 2), 1130);
         assert_eq!(dates.issue(1, 5000, LEAD_TIME), 5000);
     }

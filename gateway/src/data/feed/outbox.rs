@@ -16,7 +16,7 @@ use std::time::Duration;
 
 /// How many times events are sent separately from their write, each time postdated further, before the write is
 /// reported as having an unknown outcome.
-const MAX_ANNOUNCEMENTS: u32 = 8;
+const MAX_SEPARATE_SENDS: u32 = 8;
 /// The minimum by which a gateway postdates events after one arrived late. It exceeds the step by which readers advance the fence.
 const MIN_LEAD: Duration = Duration::from_millis(500);
 
@@ -94,15 +94,15 @@ impl Feed {
     fn record_receipt(&self, shard: Shard, receipt: &Receipt) {
         let mut dates = self.dates.lock();
         if receipt.is_open() {
-            dates.entry(shard).or_default().note_fence(receipt.marks.fence);
+            dates.entry(shard).or_default().record_fence(receipt.marks.fence);
         } else {
             dates.remove(&shard);
         }
     }
 
-    fn note_late(&self, shard: Shard, receipt: &Receipt, margin: Duration) {
+    fn record_late_event(&self, shard: Shard, receipt: &Receipt, margin: Duration) {
         if let Some(dates) = self.dates.lock().get_mut(&shard) {
-            dates.lead_by(margin, receipt.marks.fence, self.env.clock.wall_micros(), self.env.now());
+            dates.postdate_by(margin, receipt.marks.fence, self.env.clock.wall_micros(), self.env.now());
         }
     }
 }
@@ -143,20 +143,27 @@ impl Outbox {
 
     /// The id of the last attempt that changes this version.
     pub(crate) fn attempt_of(&self, version: &str) -> Option<Stamp> {
-        let names = |(_, change): &(Stamp, Change)| change.version.as_deref() == Some(version);
-        self.attempts.iter().rfind(|attempt| attempt.changes.iter().any(names)).map(|attempt| attempt.id)
+        let has_version = |(_, change): &(Stamp, Change)| change.version.as_deref() == Some(version);
+        self.attempts
+            .iter()
+            .rfind(|attempt| attempt.changes.iter().any(has_version))
+            .map(|attempt| attempt.id)
     }
 
     /// An outbox with only change `n` of each attempt, for a batch whose rows are retried as separate writes. The stamp of that change's row becomes
     /// the attempt's id.
-    pub(crate) fn of_one_change(&self, n: usize) -> Self {
-        let one = |attempt: &Attempt| Attempt {
+    pub(crate) fn for_change(&self, n: usize) -> Self {
+        let select_change = |attempt: &Attempt| Attempt {
             id: attempt.changes.get(n).map_or(attempt.id, |(stamp, _)| *stamp),
             changes: attempt.changes.get(n).cloned().into_iter().collect(),
             date: attempt.date.map(|first| first + n as u64),
             ..*attempt
         };
-        Self { feed: self.feed.clone(), shard: self.shard, attempts: self.attempts.iter().map(one).collect() }
+        Self {
+            feed: self.feed.clone(),
+            shard: self.shard,
+            attempts: self.attempts.iter().map(select_change).collect(),
+        }
     }
 
     /// Ends a write of which attempt `id` took effect. `receipt` comes from the last round that a write quorum stored, with the id of that
@@ -177,7 +184,7 @@ impl Outbox {
             let is_in_time = |date| date > receipt.marks.fence || feed.planted.has(PlantedBug::LateCounts);
             is_done |= !receipt.is_open() || *round == id && attempt.date.is_some_and(is_in_time);
             if !is_done && *round == id && attempt.date.is_some() {
-                feed.note_late(
+                feed.record_late_event(
                     self.shard,
                     receipt,
                     MIN_LEAD + feed.env.now().saturating_sub(attempt.sent_at),
@@ -212,7 +219,7 @@ impl Outbox {
         if !receipt.is_open() {
             return Ok(());
         }
-        for round in 1..=MAX_ANNOUNCEMENTS {
+        for round in 1..=MAX_SEPARATE_SENDS {
             let began = feed.env.now();
             let (date, mut events) = feed.events(shard, changes, EventState::Committed);
             events.extend(self.withdrawals());
@@ -222,7 +229,11 @@ impl Outbox {
             if date > receipt.marks.fence {
                 return Ok(());
             }
-            feed.note_late(shard, &receipt, (MIN_LEAD + feed.env.now().saturating_sub(began)) * round);
+            feed.record_late_event(
+                shard,
+                &receipt,
+                (MIN_LEAD + feed.env.now().saturating_sub(began)) * round,
+            );
         }
         Err(DomainError::unavailable("readers of the change feed kept overtaking it"))
     }

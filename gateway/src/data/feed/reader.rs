@@ -2,7 +2,7 @@
 //!
 //! A reader never uses the wall clock. It records when it first observed each date, and fences that date after a delay.
 
-use super::client::{Feed, highest, read_object};
+use super::client::{Feed, merged_watermarks, read_object};
 use super::page::{self, Merged};
 use crate::data::error::DomainError;
 use crate::data::store::feed::{Wake, Watch};
@@ -29,7 +29,7 @@ const RESOLVE_DELAY: Duration = Duration::from_secs(20);
 const MIN_BACKOFF: Duration = Duration::from_secs(1);
 const MAX_BACKOFF: Duration = Duration::from_secs(8);
 const BACKOFF_LIFETIME: Duration = Duration::from_mins(1);
-const REMEMBERED_CHANGES: usize = 256;
+const MAX_RECENT_CHANGES: usize = 256;
 /// An idle reader reads after this many waits without a change, to notice a feed that was closed.
 const MAX_IDLE_WAITS: usize = 2;
 
@@ -55,7 +55,7 @@ pub struct Batch {
 struct ObservedDates(VecDeque<(Duration, u64)>);
 
 impl ObservedDates {
-    fn note(&mut self, now: Duration, date: u64) {
+    fn record(&mut self, now: Duration, date: u64) {
         if date > self.newest() {
             self.0.push_back((now, date));
         }
@@ -84,7 +84,7 @@ struct Backoff {
 }
 
 impl Backoff {
-    fn note(&mut self, now: Duration, stamp: Stamp, key: &str) {
+    fn record(&mut self, now: Duration, stamp: Stamp, key: &str) {
         let change = (stamp, Hash::of(key.as_bytes()));
         let repeats = self.recent.iter().filter(|seen| **seen == change).count();
         // One repetition is normal: it follows any late event.
@@ -92,15 +92,15 @@ impl Backoff {
             let doubled = 2 * self.extra(now);
             (self.extra, self.until) = (doubled.clamp(MIN_BACKOFF, MAX_BACKOFF), now + BACKOFF_LIFETIME);
         }
-        if self.recent.len() == REMEMBERED_CHANGES {
+        if self.recent.len() == MAX_RECENT_CHANGES {
             self.recent.pop_front();
         }
         self.recent.push_back(change);
     }
 
     /// The reader has fenced an event that had reached only a node outside its quorum. Its change is unknown, so all such events count as one.
-    fn note_unseen(&mut self, now: Duration) {
-        self.note(now, Stamp::ZERO, "");
+    fn record_unseen(&mut self, now: Duration) {
+        self.record(now, Stamp::ZERO, "");
     }
 
     fn extra(&self, now: Duration) -> Duration {
@@ -163,7 +163,7 @@ impl Reader {
                 break;
             }
             match self.watch.wait(Stamp { micros: self.cursor.date, writer: u64::MAX }).await {
-                Wake::Changed(newest) => self.observed.note(self.feed.env.now(), newest.micros),
+                Wake::Changed(newest) => self.observed.record(self.feed.env.now(), newest.micros),
                 Wake::Quiet => {}
                 Wake::Unknown => break,
             }
@@ -186,9 +186,9 @@ impl Reader {
         let began = self.feed.env.now();
         let request = self.request(began);
         let pages = self.feed.store.feeds().read_events(request.clone()).await?;
-        let (marks, newest) = highest(&pages);
+        let (marks, newest) = merged_watermarks(&pages);
         self.marks = self.marks.merged(marks);
-        self.observed.note(self.feed.env.now(), newest);
+        self.observed.record(self.feed.env.now(), newest);
         if let Some(batch) = self.gap().await? {
             self.read_at = None;
             return Ok(Some(batch));
@@ -198,10 +198,10 @@ impl Reader {
             self.repair_row(&key, node).await?;
         }
         for event in &events {
-            self.backoff.note(began, event.stamp, &event.change.key);
+            self.backoff.record(began, event.stamp, &event.change.key);
         }
         if end > self.cursor.date && end > newest && end <= self.observed.newest() {
-            self.backoff.note_unseen(began);
+            self.backoff.record_unseen(began);
         }
         self.is_blocked = is_blocked;
         let has_backlog =
@@ -252,8 +252,8 @@ mod tests {
     fn observed_dates_keep_a_bounded_history() {
         let (mut observed, seconds) = (ObservedDates::default(), Duration::from_secs);
         for second in 1..=100 {
-            observed.note(seconds(second), 10 * second);
-            observed.note(seconds(second), 5);
+            observed.record(seconds(second), 10 * second);
+            observed.record(seconds(second), 5);
         }
         let known = [0, 1, RESOLVE_DELAY.as_secs()].map(|age| observed.as_of(seconds(100), seconds(age)));
         assert_eq!((known, observed.0.len()), ([1000, 990, 800], 21));

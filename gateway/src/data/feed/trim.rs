@@ -54,9 +54,9 @@ impl Feed {
             return Ok(Trimmed::Open);
         }
         // Capped at the wall clock, so that one event dated in the future does not make all others look old.
-        let present = newest.min(self.env.clock.wall_micros());
+        let now_micros = newest.min(self.env.clock.wall_micros());
         let before =
-            |age: Duration| present.saturating_sub(u64::try_from(age.as_micros()).unwrap_or(u64::MAX));
+            |age: Duration| now_micros.saturating_sub(u64::try_from(age.as_micros()).unwrap_or(u64::MAX));
         if subscribers.is_empty()
             && self.count(shard, read, before(retention.keep_read), 0).await?.oldest.is_some()
         {

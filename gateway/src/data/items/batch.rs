@@ -3,7 +3,7 @@
 //! No batch is atomic. Single-item searches in one partition key are sent together.
 
 use super::Items;
-use super::answer::{Claimed, cost, cost_of};
+use super::claimed::{Claimed, cost, cost_of};
 use super::error::{ItemError, ItemResult, check_key};
 use super::single::with_batch_size;
 use super::types::{K2vDelete, K2vSearch};

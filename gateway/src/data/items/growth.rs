@@ -2,7 +2,7 @@
 
 use super::Items;
 use crate::data::control::types::Bucket;
-use crate::data::control::usage::{Admitted, Amount, minus, plus};
+use crate::data::control::usage::{Admitted, UsageCounts, minus, plus};
 use crate::data::error::{DomainError, DomainResult};
 use crate::limits::{K2V_RANGE_CONCURRENCY, K2V_READ_BATCH};
 use futures::FutureExt as _;
@@ -15,23 +15,23 @@ use std::collections::BTreeMap;
 const WRITER: WriterId = WriterId(0);
 
 /// An item's usage.
-fn amount(item: &Item) -> Amount {
+fn usage_of(item: &Item) -> UsageCounts {
     let (values, bytes) = item.size();
     [i64::from(values > 0), bytes as i64, 0]
 }
 
 /// The change in an item's usage after `inserts`.
-fn usage_delta(mut item: Item, inserts: &[&Insert]) -> Amount {
-    let before = amount(&item);
+fn usage_delta(mut item: Item, inserts: &[&Insert]) -> UsageCounts {
+    let before = usage_of(&item);
     for insert in inserts {
         let time = item.latest(WRITER).max(insert.seen.get(WRITER)) + 1;
         item.insert(WRITER, time, &insert.seen, insert.value.clone());
     }
-    minus(amount(&item), before)
+    minus(usage_of(&item), before)
 }
 
 /// Writes of one item, by its partition key and sort key.
-type Written<'a> = ((&'a str, &'a str), Vec<&'a Insert>);
+type ItemWrites<'a> = ((&'a str, &'a str), Vec<&'a Insert>);
 
 impl Items {
     /// See [`Control::admit`](crate::data::control::Control::admit).
@@ -42,12 +42,12 @@ impl Items {
     }
 
     /// Reads the affected items, [`K2V_READ_BATCH`] of a partition key at a time.
-    async fn growth(&self, bucket: &Bucket, inserts: &[Insert]) -> DomainResult<Amount> {
+    async fn growth(&self, bucket: &Bucket, inserts: &[Insert]) -> DomainResult<UsageCounts> {
         let mut written: BTreeMap<(&str, &str), Vec<&Insert>> = BTreeMap::new();
         for insert in inserts {
             written.entry((&insert.partition_key, &insert.sort_key)).or_default().push(insert);
         }
-        let written: Vec<Written<'_>> = written.into_iter().collect();
+        let written: Vec<ItemWrites<'_>> = written.into_iter().collect();
         let groups = written.chunk_by(|a, b| a.0.0 == b.0.0).flat_map(|group| group.chunks(K2V_READ_BATCH));
         let reads: Vec<_> = groups.map(|group| self.group_growth(bucket, group)).collect();
         let mut reads = stream::iter(reads).buffer_unordered(K2V_RANGE_CONCURRENCY);
@@ -59,7 +59,7 @@ impl Items {
     }
 
     /// The growth of some items of one partition key.
-    async fn group_growth(&self, bucket: &Bucket, group: &[Written<'_>]) -> DomainResult<Amount> {
+    async fn group_growth(&self, bucket: &Bucket, group: &[ItemWrites<'_>]) -> DomainResult<UsageCounts> {
         let partition_key = group.first().map_or("", |((partition_key, _), _)| partition_key);
         let keys: Vec<String> = group.iter().map(|((_, sort_key), _)| (*sort_key).to_owned()).collect();
         let (mut sum, mut done) = ([0; 3], 0);

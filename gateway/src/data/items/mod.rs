@@ -6,8 +6,8 @@
 //! Memory is claimed before a request is read ([`Items::receive`]) and once a response's size is known, and is held until the last byte is used
 //! ([`Claimed`]). Beyond [`MAX_K2V_RESPONSE`], searches are truncated and return a continuation key.
 
-pub(crate) mod answer;
 mod batch;
+pub(crate) mod claimed;
 pub(crate) mod error;
 mod growth;
 pub(crate) mod poll;
@@ -22,7 +22,7 @@ use crate::data::error::DomainError;
 use crate::data::rows::Rows;
 use crate::data::store::items::K2vStore;
 use crate::limits::{DomainConfig, MAX_K2V_RESPONSE};
-use answer::Claimed;
+use claimed::Claimed;
 use error::{ItemError, ItemResult};
 use futures::StreamExt as _;
 use hayloft_common::config::K2vApiConfig;
@@ -59,22 +59,22 @@ impl Items {
         self.rows.store.k2v()
     }
 
-    /// Reads a whole body of at most `max` bytes. First claims `memory_factor` times its `announced` length, to cover what is parsed from it.
+    /// Reads a whole body of at most `max` bytes. First claims `memory_factor` times its `declared` length, to cover what is parsed from it.
     pub async fn receive(
         &self,
         mut body: Body,
-        announced: Option<u64>,
+        declared: Option<u64>,
         max: usize,
         memory_factor: usize,
     ) -> ItemResult<Claimed<Vec<u8>>> {
         let too_large = ItemError::BodyTooLarge { max };
-        let expected = announced.map_or(max, |n| usize::try_from(n).unwrap_or(usize::MAX));
+        let expected = declared.map_or(max, |n| usize::try_from(n).unwrap_or(usize::MAX));
         if expected > max {
             return Err(too_large);
         }
         let budget = if expected <= self.inline_max { &self.memory.small } else { &self.memory.uploads };
         let claim = budget.claim(expected.saturating_mul(memory_factor)).await?;
-        let mut data = Vec::with_capacity(announced.map_or(0, |_| expected));
+        let mut data = Vec::with_capacity(declared.map_or(0, |_| expected));
         while let Some(piece) = body.next().await {
             let piece = piece.map_err(DomainError::Body)?;
             if data.len() + piece.len() > expected {

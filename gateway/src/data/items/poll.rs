@@ -5,11 +5,11 @@
 //! sent.
 
 use super::Items;
-use super::answer::{Claimed, cost, cost_of};
 use super::batch::check_bounds;
+use super::claimed::{Claimed, cost, cost_of};
 use super::error::{ItemResult, check_key, check_keys};
-use super::shared::{Counted, WAIT, Wait, WatchedItem, WatchedRange};
-use super::types::{RangePoll, RangeSeen};
+use super::shared::{SHARED_WAIT_TIMEOUT, Wait, WaitingPollGuard, WatchedItem, WatchedRange};
+use super::types::{RangePoll, RangePollResult};
 use crate::data::blocks::budget::{Budget, Claim};
 use crate::data::control::types::Bucket;
 use crate::data::error::{DomainError, DomainResult};
@@ -24,7 +24,7 @@ use std::time::Duration;
 pub struct PollPermit {
     _memory: Claim,
     _anonymous_memory: Option<Claim>,
-    _counted: Counted,
+    _poll_guard: WaitingPollGuard,
 }
 
 impl Items {
@@ -37,7 +37,7 @@ impl Items {
         Ok(PollPermit {
             _anonymous_memory: is_anonymous.then(|| claim(&self.polls.anonymous_memory)).transpose()?,
             _memory: claim(&self.polls.memory)?,
-            _counted: self.polls.count(),
+            _poll_guard: self.polls.count(),
         })
     }
 
@@ -71,7 +71,7 @@ impl Items {
             Ok(Some(item)) => Some(item),
             // Nodes may recover before the timeout, so poll separately, which repeats the read.
             Err(K2vError::Unavailable(_)) => {
-                let _counted = self.polls.count();
+                let _poll_guard = self.polls.count();
                 self.store().poll_item(bucket.id(), partition_key, sort_key, seen, timeout, monotonic).await?
             }
             Err(error) => return Err(error.into()),
@@ -83,7 +83,7 @@ impl Items {
                     seen: seen.to_token(),
                     monotonic,
                 };
-                let _counted = self.polls.count();
+                let _poll_guard = self.polls.count();
                 self.polls.items.wait(&watched, timeout, || self.item_wait(&watched, &seen)).await?
             }
         };
@@ -100,7 +100,7 @@ impl Items {
         bucket: &Bucket,
         poll: &RangePoll,
         timeout: Duration,
-    ) -> ItemResult<Option<Claimed<RangeSeen>>> {
+    ) -> ItemResult<Option<Claimed<RangePollResult>>> {
         check_key("partition", &poll.partition_key)?;
         check_bounds([&poll.prefix, &poll.start, &poll.end])?;
         let (prefix, start, end) = (poll.prefix.as_deref(), poll.start.as_deref(), poll.end.as_deref());
@@ -112,16 +112,23 @@ impl Items {
         let polled = self.range_changes(bucket, poll, range, marker, timeout).await?;
         drop(waiting);
         let Some(RangeChanges { marker, items }) = polled else { return Ok(None) };
-        let seen = RangeSeen { marker: marker.to_text(), items };
-        let cost = seen.marker.len() + cost_of(&seen.items);
-        Ok(Some(self.claim_response(seen, cost).await?))
+        let result = RangePollResult { marker: marker.to_text(), items };
+        let cost = result.marker.len() + cost_of(&result.items);
+        Ok(Some(self.claim_response(result, cost).await?))
     }
 
     fn item_wait(&self, watched: &WatchedItem, seen: &Context) -> Wait<Item> {
         let (store, watched, seen) = (self.rows.store.clone(), watched.clone(), seen.clone());
         async move {
             let WatchedItem { bucket, partition_key, sort_key, monotonic, .. } = watched;
-            let polled = store.k2v().poll_item(bucket, &partition_key, &sort_key, seen, WAIT, monotonic);
+            let polled = store.k2v().poll_item(
+                bucket,
+                &partition_key,
+                &sort_key,
+                seen,
+                SHARED_WAIT_TIMEOUT,
+                monotonic,
+            );
             Ok(polled.await?)
         }
         .boxed()
@@ -146,7 +153,7 @@ impl Items {
         match poll_store(Some(marker.clone()), Duration::ZERO).await {
             Ok(Some(changes)) => Ok(Some(changes)),
             Err(K2vError::Unavailable(_)) => {
-                let _counted = self.polls.count();
+                let _poll_guard = self.polls.count();
                 Ok(poll_store(Some(marker), timeout).await?)
             }
             Err(error) => Err(error.into()),
@@ -160,7 +167,7 @@ impl Items {
                     monotonic,
                 };
                 let begin = || self.range_wait(&watched, &range, &marker);
-                let _counted = self.polls.count();
+                let _poll_guard = self.polls.count();
                 self.polls.ranges.wait(&watched, timeout, begin).await
             }
         }
@@ -171,7 +178,8 @@ impl Items {
         let (range, marker) = (range.clone(), Some(marker.clone()));
         async move {
             let WatchedRange { bucket, partition_key, monotonic, .. } = watched;
-            let polled = store.k2v().poll_range(bucket, &partition_key, range, marker, WAIT, monotonic);
+            let polled =
+                store.k2v().poll_range(bucket, &partition_key, range, marker, SHARED_WAIT_TIMEOUT, monotonic);
             Ok(polled.await?)
         }
         .boxed()

@@ -20,7 +20,7 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 /// How long one wait lasts. It is restarted if polls remain.
-pub(crate) const WAIT: Duration = Duration::from_mins(10);
+pub(crate) const SHARED_WAIT_TIMEOUT: Duration = Duration::from_mins(10);
 
 /// The key that coalesces item polls.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
@@ -69,9 +69,9 @@ impl Polls {
     }
 
     /// Counts a poll as waiting, coalesced or not, until the result is dropped.
-    pub(super) fn count(&self) -> Counted {
+    pub(super) fn count(&self) -> WaitingPollGuard {
         self.waiting.fetch_add(1, Ordering::Relaxed);
-        Counted(self.waiting.clone())
+        WaitingPollGuard(self.waiting.clone())
     }
 
     pub(super) fn waiting(&self) -> usize {
@@ -79,15 +79,15 @@ impl Polls {
     }
 }
 
-pub(super) struct Counted(Arc<AtomicUsize>);
+pub(super) struct WaitingPollGuard(Arc<AtomicUsize>);
 
-impl Drop for Counted {
+impl Drop for WaitingPollGuard {
     fn drop(&mut self) {
         self.0.fetch_sub(1, Ordering::Relaxed);
     }
 }
 
-/// Waits up to [`WAIT`] for a change. `None` on timeout.
+/// Waits up to [`SHARED_WAIT_TIMEOUT`] for a change. `None` on timeout.
 pub(crate) type Wait<T> = BoxFuture<'static, Result<Option<T>, ItemError>>;
 
 /// The waits in progress.
@@ -178,7 +178,8 @@ mod tests {
             self.1.fetch_add(1, Ordering::Relaxed);
             let mut changes = self.0.subscribe();
             async move {
-                let waited = tokio::time::timeout(WAIT, changes.wait_for(Option::is_some)).await;
+                let waited =
+                    tokio::time::timeout(SHARED_WAIT_TIMEOUT, changes.wait_for(Option::is_some)).await;
                 Ok(waited.ok().and_then(Result::ok).and_then(|number| *number))
             }
             .boxed()
@@ -202,7 +203,7 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn poll_that_outlasts_the_shared_wait_restarts_it() {
         let (source, polls) = (Source::new(), SharedPolls::default());
-        let (began, time) = (Instant::now(), 2 * WAIT + Duration::from_secs(1));
+        let (began, time) = (Instant::now(), 2 * SHARED_WAIT_TIMEOUT + Duration::from_secs(1));
         assert_eq!(polls.wait(&"item", time, || source.begin()).await.unwrap(), None);
         assert_eq!((began.elapsed(), source.1.load(Ordering::Relaxed)), (time, 3));
         assert_eq!(polls.len(), 0);

@@ -1,7 +1,7 @@
 //! Single items: read, insert, delete.
 
 use super::Items;
-use super::answer::{Claimed, cost};
+use super::claimed::{Claimed, cost};
 use super::error::{ItemError, ItemResult, check_keys};
 use crate::data::control::types::Bucket;
 use bytes::Bytes;

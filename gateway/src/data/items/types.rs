@@ -39,7 +39,7 @@ pub struct RangePoll {
 }
 
 /// The result of a range poll.
-pub struct RangeSeen {
+pub struct RangePollResult {
     /// For the next poll.
     pub marker: String,
     pub items: Vec<(String, Item)>,

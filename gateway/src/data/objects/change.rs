@@ -12,8 +12,8 @@ pub(super) fn written(
     version: &ObjectVersion,
     versioning: VersioningMode,
 ) -> Change {
-    let is_named = versioning != VersioningMode::Unversioned || version.id.is_versioned();
-    let name = is_named.then(|| VersionName::of(version.id).to_string());
+    let has_version_id = versioning != VersioningMode::Unversioned || version.id.is_versioned();
+    let name = has_version_id.then(|| VersionName::of(version.id).to_string());
     Change { kind, key: key.to_owned(), version: name, size: version.size, etag: version.etag.clone() }
 }
 
@@ -23,6 +23,6 @@ pub(super) fn deleted(key: &str, version: Option<VersionName>) -> Change {
     Change { kind: ChangeKind::Delete, key: key.to_owned(), version, size: 0, etag: String::new() }
 }
 
-pub(super) fn marked(key: &str, marker: VersionName) -> Change {
+pub(super) fn delete_marker_created(key: &str, marker: VersionName) -> Change {
     Change { kind: ChangeKind::DeleteMarker, ..deleted(key, Some(marker)) }
 }

@@ -110,25 +110,25 @@ mod tests {
         for algorithm in ChecksumAlgorithm::ALL {
             // The digest consists of spaces, to test a value that contains the field separator.
             let value = vec![b' '; algorithm.digest_len()];
-            let whole = Checksum { algorithm, kind: ChecksumKind::FullObject, value };
+            let full_object = Checksum { algorithm, kind: ChecksumKind::FullObject, value };
             let part = PartVersion {
                 id: VersionId::default(),
                 modified_ms: 0,
                 size: 0,
                 md5: [0; 16],
-                checksum: Some(store_in_part(&whole)),
+                checksum: Some(store_in_part(&full_object)),
                 blocks: Vec::new(),
                 manifest_chunks: 0,
                 sealed: None,
             };
-            assert_eq!(of_part(&part).as_ref(), Some(&whole));
+            assert_eq!(of_part(&part).as_ref(), Some(&full_object));
 
             let (mut metadata, method) =
                 (ObjectMetadata::default(), Some((algorithm, ChecksumKind::Composite)));
             let stored = store_in_upload(method, &mut metadata);
             assert_eq!(of_upload(stored, &metadata), method);
 
-            let checksum = store_in_object(Some(&whole), &mut metadata);
+            let checksum = store_in_object(Some(&full_object), &mut metadata);
             assert_eq!(metadata.raw_entries().len(), usize::from(checksum.is_none()));
             assert!(metadata.raw_entries().iter().all(|(name, _)| http::HeaderName::try_from(name).is_err()));
             let detail = ObjectDetail {
@@ -138,7 +138,7 @@ mod tests {
                 data: ObjectData::Inline(Vec::new()),
                 sealed: None,
             };
-            assert_eq!(of_object(&detail), Some(whole));
+            assert_eq!(of_object(&detail), Some(full_object));
         }
     }
 }

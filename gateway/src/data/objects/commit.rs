@@ -11,7 +11,7 @@
 //!    holds a row newer than the one that was checked. The PUT is committed once a quorum has stored them.
 //! 4. If the accept is refused, the driver prepares again and finds out whether the attempt took effect regardless,
 //!    because another writer built on it. If not, it checks the condition on the new row, and retries or fails.
-//! 5. `committed` determines which attempt took effect, and deletes any versions that the others created.
+//! 5. `finish_commit` determines which attempt took effect, and deletes any versions that the others created.
 //!
 //! In two cases a version gets a new id and new block references before it is sent. References that are no longer fresh
 //! may be garbage collected at any moment (`common/docs/garbage-collection.md`, "References of uncommitted versions"). And without
@@ -20,7 +20,7 @@
 //! A version also gets a new id if its plain blocks must be replaced by encrypted ones, for example because the cluster was encrypted
 //! during the upload. Under the old id, the references to the plain blocks would never be deleted.
 
-use super::displace::{id_written, is_in_order, new_version_row};
+use super::displace::{committed_version_id, is_in_order, new_version_row};
 use super::encryption::VerifiedKey;
 use super::import::{Import, ImportGuard};
 use super::row::{object_row, owner, shard_of};
@@ -79,12 +79,12 @@ pub(crate) enum Write {
     /// The version's id is made from the write's stamp.
     AddVersion,
     /// A conditional write that has been started already.
-    If(Box<ConditionalWrite>),
+    Conditional(Box<ConditionalWrite>),
 }
 
 impl From<Option<ConditionalWrite>> for Write {
     fn from(write: Option<ConditionalWrite>) -> Self {
-        write.map_or(Self::Plain(Stamp::ZERO), |write| Self::If(Box::new(write)))
+        write.map_or(Self::Plain(Stamp::ZERO), |write| Self::Conditional(Box::new(write)))
     }
 }
 
@@ -126,14 +126,13 @@ impl Prepared<'_> {
 
     /// Whether `stored` has the same content. With a customer key, each request conceals the ETag under a salt of its own.
     fn has_content_of(&self, stored: &ObjectVersion) -> bool {
-        let theirs = self
-            .customer_key
-            .as_ref()
-            .zip(stored.detail.as_ref())
-            .and_then(|(ours, detail)| VerifiedKey::of(&detail.metadata, Some(&ours.key)).ok().flatten());
-        match (&self.customer_key, theirs) {
-            (Some(ours), Some(theirs)) => {
-                ours.reveal_etag(&self.version.etag) == theirs.reveal_etag(&stored.etag)
+        let stored_key =
+            self.customer_key.as_ref().zip(stored.detail.as_ref()).and_then(|(request_key, detail)| {
+                VerifiedKey::of(&detail.metadata, Some(&request_key.key)).ok().flatten()
+            });
+        match (&self.customer_key, stored_key) {
+            (Some(request_key), Some(stored_key)) => {
+                request_key.reveal_etag(&self.version.etag) == stored_key.reveal_etag(&stored.etag)
             }
             _ => self.version.etag == stored.etag,
         }
@@ -172,16 +171,16 @@ impl Objects {
                 Some(self.blocks.store_encoded(referrer(&prepared.version, &prepared.owner), block).await?);
         }
         match write {
-            Write::If(write) => {
+            Write::Conditional(write) => {
                 Box::pin(self.commit_if(&mut prepared, *write, Vec::new(), &new_id, &extra_rows)).await?;
             }
             Write::AddVersion => Box::pin(self.add_version(&mut prepared, &new_id, &extra_rows)).await?,
             Write::Plain(_) | Write::WithBlock | Write::SingleNode => {
-                let mut repeats = RetryBudget::new(&self.rows);
+                let mut retries = RetryBudget::new(&self.rows);
                 while let Err(error) =
                     self.commit_plain(&mut prepared, unsent.take(), floor, &new_id, &extra_rows).await
                 {
-                    repeats.allow_after(error)?;
+                    retries.allow_after(error)?;
                     // Some node may have stored the previous attempt, seen it replaced, and begun to delete its
                     // references.
                     self.make_committable(&mut prepared, true, &new_id).await?;
@@ -244,7 +243,12 @@ impl Objects {
         let (rows, events) =
             (prepared.rows(stamp, extra_rows(stamp)), outbox.attempt(stamp, prepared.changes()));
         let write = WriteRows { mode: WriteMode::Put, rows, events };
-        match self.rows.store.put_whole(place, write, entry.hash, reference, envelope.clone()).await? {
+        match self
+            .rows
+            .store
+            .put_single_block_object(place, write, entry.hash, reference, envelope.clone())
+            .await?
+        {
             Some(Put::Done(receipt)) => {
                 return outbox.commit(stamp, Some((stamp, receipt))).await.map(|()| true);
             }
@@ -254,21 +258,21 @@ impl Objects {
         Ok(false)
     }
 
-    /// Gives the version a new id and new block references if its id cannot be reused (`is_spent`) or its references are not
+    /// Gives the version a new id and new block references if its id cannot be reused (`needs_new_id`) or its references are not
     /// fresh, and encrypts its blocks if they must not stay plain.
     async fn make_committable(
         &self,
         prepared: &mut Prepared<'_>,
-        is_spent: bool,
+        needs_new_id: bool,
         new_id: &(impl Fn() -> VersionId + Send + Sync),
     ) -> DomainResult<()> {
-        if is_spent || prepared.referenced.as_ref().is_some_and(|r| !r.is_fresh(&self.rows.env)) {
+        if needs_new_id || prepared.referenced.as_ref().is_some_and(|r| !r.is_fresh(&self.rows.env)) {
             prepared.version.id = new_id();
             if let Some(referenced) = &mut prepared.referenced {
-                let adopt = self.blocks.adopt_again(referrer(&prepared.version, &prepared.owner), referenced);
+                let adopt = self.blocks.readopt(referrer(&prepared.version, &prepared.owner), referenced);
                 match Box::pin(adopt).await {
                     // An earlier attempt was replaced, and its blocks have been collected. Nothing is damaged.
-                    Err(DomainError::Damaged { .. }) if is_spent => return Err(DomainError::Overtaken),
+                    Err(DomainError::Damaged { .. }) if needs_new_id => return Err(DomainError::Overtaken),
                     result => result?,
                 }
             }
@@ -299,14 +303,14 @@ impl Objects {
     ) -> DomainResult<()> {
         let mut outbox = self.rows.feed.outbox(shard_of(prepared.bucket, prepared.key));
         let mut attempts = self.rows.plain_attempts(floor);
-        let mut is_spent = false;
+        let mut needs_new_id = false;
         loop {
-            self.make_committable(prepared, is_spent, new_id).await?;
+            self.make_committable(prepared, needs_new_id, new_id).await?;
             let stamp = attempts.stamp();
             let (rows, events) =
                 (prepared.rows(stamp, extra_rows(stamp)), outbox.attempt(stamp, prepared.changes()));
             // A node that refuses rows which came with their block may still apply them after a crash.
-            is_spent = unsent.is_some();
+            needs_new_id = unsent.is_some();
             let refused = match unsent.take() {
                 Some(encoded) => {
                     let write = WriteRows { mode: WriteMode::Put, rows, events };
@@ -323,7 +327,7 @@ impl Objects {
                             return Ok(());
                         };
                         // The conditional write replaces the id itself if it knows of an earlier attempt.
-                        self.make_committable(prepared, is_spent && !write.has_sent_attempt(), new_id)
+                        self.make_committable(prepared, needs_new_id && !write.has_sent_attempt(), new_id)
                             .await?;
                         self.commit_if(prepared, write, Vec::new(), new_id, extra_rows).await
                     };
@@ -369,15 +373,15 @@ impl Objects {
         if prepared.versioning == VersioningMode::Enabled && !is_in_order(prepared.version.id, write) {
             prepared.version.id = VersionId::kept(write.stamp());
             if let Some(referenced) = &mut prepared.referenced {
-                self.blocks.adopt_again(referrer(&prepared.version, &prepared.owner), referenced).await?;
+                self.blocks.readopt(referrer(&prepared.version, &prepared.owner), referenced).await?;
             }
         }
-        self.displaced(prepared.bucket, prepared.key, prepared.versioning, write.row()).await
+        self.null_version_row(prepared.bucket, prepared.key, prepared.versioning, write.row()).await
     }
 
     /// Finishes a write that took effect, possibly through an earlier attempt: adopts the version id of that attempt,
     /// and deletes the versions that the other attempts created.
-    async fn committed(
+    async fn finish_commit(
         &self,
         prepared: &mut Prepared<'_>,
         write: &ConditionalWrite,
@@ -392,7 +396,7 @@ impl Objects {
             }
             prepared.version.etag.clone_from(&stored.etag);
         }
-        prepared.version.id = id_written(write, attempts).unwrap_or(prepared.version.id);
+        prepared.version.id = committed_version_id(write, attempts).unwrap_or(prepared.version.id);
         self.delete_other_attempts(prepared.bucket, prepared.key, attempts, prepared.version.id).await
     }
 
@@ -426,7 +430,7 @@ impl Objects {
     ) -> DomainResult<()> {
         let mut plan = CommitVersion { objects: self, prepared, attempts, new_id, extra_rows };
         match write.run(&mut plan).await? {
-            Outcome::Committed(_) => self.committed(plan.prepared, &write, &plan.attempts).await,
+            Outcome::Committed(_) => self.finish_commit(plan.prepared, &write, &plan.attempts).await,
             Outcome::Aborted(error) => Err(error),
         }
     }
@@ -453,8 +457,8 @@ where
     async fn before_attempt(&mut self, write: &ConditionalWrite) -> DomainResult<()> {
         // Without versioning, a node that saw an attempt replaced has begun to delete its block references, so the id is unusable. A
         // versioned id has a row of its own and stays valid; replacing it could delete an attempt that took effect after all.
-        let is_spent = write.has_sent_attempt() && !self.prepared.version.id.is_versioned();
-        self.objects.make_committable(self.prepared, is_spent, self.new_id).await
+        let needs_new_id = write.has_sent_attempt() && !self.prepared.version.id.is_versioned();
+        self.objects.make_committable(self.prepared, needs_new_id, self.new_id).await
     }
 
     async fn decide(&mut self, write: &mut ConditionalWrite) -> DomainResult<Step<DomainError>> {
@@ -467,10 +471,10 @@ where
                 Err(error) => return Ok(Step::Abort(error)),
             }
         }
-        let displaced = self.objects.ensure_id_order(self.prepared, write).await?;
+        let null_version_row = self.objects.ensure_id_order(self.prepared, write).await?;
         let (stamp, Prepared { bucket, key, version, .. }) = (write.stamp(), &*self.prepared);
         let mut companions = (self.extra_rows)(stamp);
-        companions.extend(displaced.map(|row| row_bytes(&ObjectRow { stamp, ..row })));
+        companions.extend(null_version_row.map(|row| row_bytes(&ObjectRow { stamp, ..row })));
         // If no node can hold an earlier attempt, there is nothing of it to clean up.
         if !write.has_sent_attempt() {
             self.attempts.clear();
@@ -487,7 +491,7 @@ where
         Ok(Step::Commit { rows, etag: Some(version.etag.clone()), changes })
     }
 
-    fn repeated(&self, write: &ConditionalWrite, stamp: Stamp) -> Option<Change> {
+    fn replayed_change(&self, write: &ConditionalWrite, stamp: Stamp) -> Option<Change> {
         match write.row().filter(|row| row.stamp == stamp).and_then(ObjectRow::live) {
             Some(stored) => self.prepared.has_content_of(stored).then(|| self.prepared.change_to(stored)),
             None => Some(self.prepared.change_to(&self.prepared.version)),

@@ -27,22 +27,22 @@ pub(super) enum Payload {
 
 /// What the route depends on.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct PutFacts {
+pub(super) struct RouteInputs {
     pub(super) has_condition: bool,
     pub(super) versioning: VersioningMode,
     /// Whether versioning is enabled, and no current object is a `null` version that the write would have to preserve.
-    pub(super) has_no_null: bool,
+    pub(super) has_no_null_versions: bool,
     pub(super) payload: Payload,
-    pub(super) is_one_node: bool,
+    pub(super) is_single_node: bool,
 }
 
-pub(super) fn choose(put: PutFacts) -> Route {
+pub(super) fn choose(put: RouteInputs) -> Route {
     match put.payload {
         _ if put.has_condition => Route::Conditional,
         // Only inline objects skip the prepare phase. For larger ones, it overlaps with the block transfer and adds no latency.
-        Payload::Inline if put.has_no_null => Route::AddVersion,
+        Payload::Inline if put.has_no_null_versions => Route::AddVersion,
         _ if put.versioning != VersioningMode::Unversioned => Route::Conditional,
-        Payload::SingleBlock if put.is_one_node => Route::SingleNode,
+        Payload::SingleBlock if put.is_single_node => Route::SingleNode,
         Payload::SingleBlock => Route::WithBlock,
         Payload::Inline | Payload::Other => Route::Plain,
     }
@@ -54,25 +54,28 @@ mod tests {
     use Payload::{Inline, Other, SingleBlock};
     use Route::{AddVersion, Conditional, Plain, SingleNode, WithBlock};
 
-    const UNVERSIONED: PutFacts = PutFacts {
+    const UNVERSIONED: RouteInputs = RouteInputs {
         has_condition: false,
         versioning: VersioningMode::Unversioned,
-        has_no_null: false,
+        has_no_null_versions: false,
         payload: Other,
-        is_one_node: false,
+        is_single_node: false,
     };
 
     #[test]
     fn only_writes_that_depend_on_the_current_object_are_conditional() {
-        let routes = |put| [Inline, SingleBlock, Other].map(|payload| choose(PutFacts { payload, ..put }));
-        let versioned = PutFacts { versioning: VersioningMode::Enabled, ..UNVERSIONED };
-        let without_null = PutFacts { has_no_null: true, ..versioned };
+        let routes = |put| [Inline, SingleBlock, Other].map(|payload| choose(RouteInputs { payload, ..put }));
+        let versioned = RouteInputs { versioning: VersioningMode::Enabled, ..UNVERSIONED };
+        let without_null = RouteInputs { has_no_null_versions: true, ..versioned };
         assert_eq!(routes(UNVERSIONED), [Plain, WithBlock, Plain]);
-        assert_eq!(routes(PutFacts { is_one_node: true, ..UNVERSIONED }), [Plain, SingleNode, Plain]);
+        assert_eq!(routes(RouteInputs { is_single_node: true, ..UNVERSIONED }), [Plain, SingleNode, Plain]);
         assert_eq!(routes(versioned), [Conditional; 3]);
         assert_eq!(routes(without_null), [AddVersion, Conditional, Conditional]);
         for put in [UNVERSIONED, without_null] {
-            assert_eq!(routes(PutFacts { has_condition: true, is_one_node: true, ..put }), [Conditional; 3]);
+            assert_eq!(
+                routes(RouteInputs { has_condition: true, is_single_node: true, ..put }),
+                [Conditional; 3]
+            );
         }
     }
 }

@@ -20,7 +20,7 @@
 
 use super::commit::{NewVersion, Write};
 use super::import::Import;
-use super::known_parts::CachedPart;
+use super::part_cache::CachedPart;
 use super::parts::{DEFAULT_CHECKSUM, part_number};
 use super::row::{check_key, owner, shard_of};
 use super::types::{CompleteUpload, ExpectedChecksum, NamedPart, PutDone, UploadRef, VersionName};
@@ -70,11 +70,11 @@ fn completed_result(
     row: Option<&ObjectRow>,
 ) -> DomainResult<Option<PutDone>> {
     let upload = complete.target.upload;
-    let names_upload = |version: &ObjectVersion| {
+    let is_from_upload = |version: &ObjectVersion| {
         version.detail.as_ref().is_some_and(|detail| detail.metadata.completed_upload() == Some(upload))
     };
     let version = row.and_then(ObjectRow::live);
-    let Some(version) = version.filter(|version| completes(upload, version.id) || names_upload(version))
+    let Some(version) = version.filter(|version| completes(upload, version.id) || is_from_upload(version))
     else {
         return Ok(None);
     };
@@ -97,14 +97,14 @@ struct SpeculativeRefs {
     version: VersionId,
     parts: BTreeMap<u16, CachedPart>,
     /// The blocks of these parts that are under-replicated and must be stored again.
-    lacking: Vec<BlockEntry>,
+    under_replicated: Vec<BlockEntry>,
     since: Moment,
 }
 
 impl SpeculativeRefs {
     /// Whether all these parts belong to the object. If not, `version` must not be committed: it has references to
     /// blocks that the object does not contain, and nothing would ever delete them.
-    fn are_in(&self, chosen: &[(u16, &PartVersion)]) -> bool {
+    fn is_subset_of(&self, chosen: &[(u16, &PartVersion)]) -> bool {
         let same =
             |(number, part): &&(u16, &PartVersion)| self.parts.get(number).is_some_and(|k| k.id == part.id);
         chosen.iter().filter(same).count() == self.parts.len()
@@ -181,13 +181,13 @@ fn verify(expected: &ExpectedChecksum, found: Option<&Checksum>, parts: &[PartEn
     let Some(found) = found.filter(|found| found.algorithm == expected.algorithm) else {
         return Err(DomainError::UnverifiableChecksum { algorithm: expected.algorithm });
     };
-    let of_all_bytes = || checksums::combine_parts(found.algorithm, parts);
+    let full_object_crc = || checksums::combine_parts(found.algorithm, parts);
     let matches = match (expected.parts, found.kind) {
         (Some(count), _) => count == parts.len() && expected.value == found.value,
         (None, ChecksumKind::FullObject) => expected.value == found.value,
         // Without `-N`, clients mean either the composite checksum or the CRC of all bytes.
         (None, ChecksumKind::Composite) => {
-            expected.value == found.value || of_all_bytes().as_ref() == Some(&expected.value)
+            expected.value == found.value || full_object_crc().as_ref() == Some(&expected.value)
         }
     };
     if matches {
@@ -214,7 +214,7 @@ fn assemble(
         return Err(DomainError::WrongObjectSize { expected, found: size });
     }
     let checksum = match open.checksum {
-        Some(wanted) => Some(checksum_of(wanted, parts)?),
+        Some(method) => Some(checksum_of(method, parts)?),
         // The upload requested no checksum, but all parts may have the default one.
         None => checksum_of((DEFAULT_CHECKSUM, ChecksumKind::FullObject), parts).ok(),
     };
@@ -268,12 +268,12 @@ impl Objects {
         let is_plain = condition.is_none() && versioning == VersioningMode::Unversioned;
         let floor = async {
             // A plain write reads the stamp that it must exceed. A conditional write learns it from its prepare.
-            let present = if is_plain {
+            let current = if is_plain {
                 self.row(Consistency::Plain, &target.bucket, &target.key).await?
             } else {
                 None
             };
-            Ok(present.map_or(Stamp::ZERO, |row| row.stamp))
+            Ok(current.map_or(Stamp::ZERO, |row| row.stamp))
         };
         let (stored, upload, floor, conditional, speculative) = tokio::try_join!(
             self.stored_parts(target, &numbers),
@@ -284,13 +284,13 @@ impl Objects {
         )?;
         let open = match upload {
             Some(row) if row.is_live() => self.opened(target, row)?,
-            closed => return self.completed_before(complete, closed).await,
+            closed => return self.complete_closed_upload(complete, closed).await,
         };
         let chosen = match_parts(&complete.parts, &numbers, &stored)?;
         let assembly = assemble(complete, &open, &chosen)?;
         let _reservation = self.admit_object(&target.bucket, &target.key, assembly.size).await?;
         let speculative =
-            if speculative.are_in(&chosen) { speculative } else { self.no_speculative_refs(target) };
+            if speculative.is_subset_of(&chosen) { speculative } else { self.no_speculative_refs(target) };
         let version = speculative.version;
         let referenced = self.reference_blocks(target, open.class, &chosen, speculative).await?;
         let mut metadata = open.metadata;
@@ -315,9 +315,9 @@ impl Objects {
             import,
             kind: ChangeKind::CompleteUpload,
         };
-        let write = conditional.map_or(Write::Plain(floor), |write| Write::If(Box::new(write)));
-        let fresh = || version_of(target.upload, self.rows.env.random_u64());
-        self.commit(new, write, fresh, |stamp| vec![closed(&open.row, Some(stamp))]).await
+        let write = conditional.map_or(Write::Plain(floor), |write| Write::Conditional(Box::new(write)));
+        let new_id = || version_of(target.upload, self.rows.env.random_u64());
+        self.commit(new, write, new_id, |stamp| vec![closed(&open.row, Some(stamp))]).await
     }
 
     /// The current object, if completing this upload created it. The monotonic read makes sure that it is on a write
@@ -351,7 +351,7 @@ impl Objects {
     /// the closed upload row, directly or through repair, but not the object's row, which will still win once it
     /// spreads. The closed row records the stamp of that object's row. While the current row is older, the outcome is
     /// unknown.
-    async fn completed_before(
+    async fn complete_closed_upload(
         &self,
         complete: &CompleteUpload,
         closed: Option<UploadRow>,
@@ -399,15 +399,15 @@ impl Objects {
         let Some(class) = parts.values().next().map(|part| part.class) else { return Ok(speculative) };
         let referrer =
             Referrer { version: speculative.version, owner: &owner(&target.bucket, &target.key), class };
-        let lacking = self.blocks.add_references(referrer, &blocks).await?;
-        Ok(SpeculativeRefs { parts, lacking, ..speculative })
+        let under_replicated = self.blocks.add_references(referrer, &blocks).await?;
+        Ok(SpeculativeRefs { parts, under_replicated, ..speculative })
     }
 
     /// A new version id without any speculative references.
     fn no_speculative_refs(&self, target: &UploadRef) -> SpeculativeRefs {
         let version = version_of(target.upload, self.rows.env.random_u64());
         let since = Moment::now(&self.rows.env);
-        SpeculativeRefs { version, parts: BTreeMap::new(), lacking: Vec::new(), since }
+        SpeculativeRefs { version, parts: BTreeMap::new(), under_replicated: Vec::new(), since }
     }
 
     /// Lists the object's blocks in order, adds the references that `speculative` lacks, and writes manifest rows if the list
@@ -438,13 +438,20 @@ impl Objects {
             .flat_map(|part| part.blocks.iter().map(|b| b.hash))
             .collect();
         let blocks = lists.concat();
-        let rest: Vec<BlockEntry> =
+        let unreferenced: Vec<BlockEntry> =
             blocks.iter().filter(|b| !already_referenced.contains(&b.hash)).copied().collect();
         let referrer = Referrer { version, owner: &owner(&target.bucket, &target.key), class };
         let manifest = self.blocks.write_manifest_if_long(version, &blocks);
-        let (lacking, ()) = tokio::try_join!(self.blocks.add_references(referrer, &rest), manifest)?;
+        let (under_replicated, ()) =
+            tokio::try_join!(self.blocks.add_references(referrer, &unreferenced), manifest)?;
         let mut referenced = ReferencedBlocks { blocks, since: speculative.since };
-        self.blocks.put_again(referrer, &mut referenced, [speculative.lacking, lacking].concat()).await?;
+        self.blocks
+            .re_replicate(
+                referrer,
+                &mut referenced,
+                [speculative.under_replicated, under_replicated].concat(),
+            )
+            .await?;
         Ok(referenced)
     }
 }

@@ -76,7 +76,7 @@ impl Plan for SwapBlocks<'_> {
         if self.is_id_used || !self.referenced.is_fresh(&self.objects.rows.env) {
             (self.blocks_id, self.is_id_used) = (self.objects.new_version(), false);
             let referrer = Referrer { version: self.blocks_id, owner: &self.owner, class: self.class };
-            self.objects.blocks.adopt_again(referrer, &mut self.referenced).await?;
+            self.objects.blocks.readopt(referrer, &mut self.referenced).await?;
         }
         Ok(())
     }
@@ -156,7 +156,7 @@ impl Objects {
             },
             class: source.class(),
             inline_max: 0,
-            holds_back_block: false,
+            defers_single_block: false,
             algorithm: None,
         };
         // An empty object has no blocks to lose.

@@ -178,14 +178,14 @@ impl Objects {
     }
 
     pub(super) async fn all_blocks(&self, version: &ObjectVersion) -> DomainResult<Vec<BlockEntry>> {
-        let whole = match &detail_of(version)?.data {
+        let all_pieces = match &detail_of(version)?.data {
             ObjectData::Manifest { chunk_offsets, digests, .. } => {
                 let read = |chunk| self.blocks.read_object_manifest(version.blocks_id(), chunk, digests);
                 return Ok(all((0..chunk_offsets.len() as u32).map(read).collect()).await?.concat());
             }
             data => pieces(&self.blocks, version.blocks_id(), data, 0..version.size).await?,
         };
-        Ok(whole.into_iter().map(|piece| piece.entry).collect())
+        Ok(all_pieces.into_iter().map(|piece| piece.entry).collect())
     }
 
     pub(crate) fn read_source(

@@ -5,7 +5,7 @@
 //! may be a `null` version.
 
 use super::delete_batch::Entry;
-use super::displace::{id_written, is_in_order, new_version_row};
+use super::displace::{committed_version_id, is_in_order, new_version_row};
 use super::row::{check_key, empty_version, object_row, shard_of};
 use super::types::{DeleteOutcome, Deleted, Deletion, VersionKind, VersionName};
 use super::{Objects, change};
@@ -46,7 +46,7 @@ struct AddMarker<'a> {
     key: &'a str,
     versioning: VersioningMode,
     /// Aborts unless this version is still the current object.
-    only: Option<VersionId>,
+    expected_version: Option<VersionId>,
     /// The stamp and marker id of each attempt that some node may hold.
     attempts: Vec<(Stamp, VersionId)>,
 }
@@ -62,12 +62,14 @@ impl Plan for AddMarker<'_> {
     type Abort = ();
 
     async fn decide(&mut self, write: &mut ConditionalWrite) -> DomainResult<Step<()>> {
-        let Self { objects, bucket, key, versioning, only, .. } = *self;
+        let Self { objects, bucket, key, versioning, expected_version, .. } = *self;
         let (stamp, current) = (write.stamp(), write.row());
-        if only.is_some() && only != current.and_then(ObjectRow::live).map(|version| version.id) {
+        if expected_version.is_some()
+            && expected_version != current.and_then(ObjectRow::live).map(|version| version.id)
+        {
             return Ok(Step::Abort(()));
         }
-        let displaced = objects.displaced(bucket, key, versioning, current).await?;
+        let null_version_row = objects.null_version_row(bucket, key, versioning, current).await?;
         // A retry keeps the marker's id for as long as that id sorts above everything else.
         let id = match (versioning, self.attempts.last()) {
             (VersioningMode::Enabled, Some((_, id))) if is_in_order(*id, write) => *id,
@@ -85,16 +87,20 @@ impl Plan for AddMarker<'_> {
         );
         let mut rows = vec![tombstone(bucket, key, stamp)];
         if versioning == VersioningMode::Enabled {
-            rows.extend(displaced.map(|row| row_bytes(&ObjectRow { stamp, ..row })));
+            rows.extend(null_version_row.map(|row| row_bytes(&ObjectRow { stamp, ..row })));
         }
         rows.push(self.marker(id, stamp));
-        Ok(Step::Commit { rows, etag: None, changes: vec![change::marked(key, VersionName::of(id))] })
+        Ok(Step::Commit {
+            rows,
+            etag: None,
+            changes: vec![change::delete_marker_created(key, VersionName::of(id))],
+        })
     }
 
-    fn repeated(&self, _: &ConditionalWrite, stamp: Stamp) -> Option<Change> {
+    fn replayed_change(&self, _: &ConditionalWrite, stamp: Stamp) -> Option<Change> {
         let is_enabled = self.versioning == VersioningMode::Enabled;
         let id = if is_enabled { VersionId::kept(stamp) } else { VersionId::kept_null(stamp) };
-        Some(change::marked(self.key, VersionName::of(id)))
+        Some(change::delete_marker_created(self.key, VersionName::of(id)))
     }
 }
 
@@ -140,28 +146,31 @@ impl Objects {
                 }
                 Ok(Deleted::default())
             }
-            _ => self.mark_deleted(bucket, &key, condition, versioning, None).await,
+            _ => self.add_delete_marker(bucket, &key, condition, versioning, None).await,
         }
     }
 
-    /// Adds a delete marker as the latest version. With `only`, does nothing unless that version is still the current
+    /// Adds a delete marker as the latest version. With `expected_version`, does nothing unless that version is still the current
     /// object.
-    pub(super) async fn mark_deleted(
+    pub(super) async fn add_delete_marker(
         &self,
         bucket: &Bucket,
         key: &str,
         condition: Option<Condition>,
         versioning: VersioningMode,
-        only: Option<VersionId>,
+        expected_version: Option<VersionId>,
     ) -> DomainResult<Deleted> {
         let shard = shard_of(bucket, key);
-        let mut plan = AddMarker { objects: self, bucket, key, versioning, only, attempts: Vec::new() };
+        let mut plan =
+            AddMarker { objects: self, bucket, key, versioning, expected_version, attempts: Vec::new() };
         let mut write = if let Some(condition) = condition {
             self.rows.begin_write_if(shard, key, condition).await?
-        } else if only.is_none() && self.control.settings(bucket.id()).await?.has_no_null() {
+        } else if expected_version.is_none()
+            && self.control.settings(bucket.id()).await?.has_no_null_versions()
+        {
             let rows = |stamp| PlainWrite {
                 rows: vec![tombstone(bucket, key, stamp), plan.marker(VersionId::kept(stamp), stamp)],
-                changes: vec![change::marked(key, VersionName::of(VersionId::kept(stamp)))],
+                changes: vec![change::delete_marker_created(key, VersionName::of(VersionId::kept(stamp)))],
             };
             let (stamp, write) = self.rows.write_optimistically(shard, key, rows).await?;
             let id = VersionId::kept(stamp);
@@ -172,7 +181,7 @@ impl Objects {
             self.rows.begin_write(shard, key).await?
         };
         let Outcome::Committed(_) = write.run(&mut plan).await? else { return Ok(Deleted::default()) };
-        let marker = id_written(&write, &plan.attempts);
+        let marker = committed_version_id(&write, &plan.attempts);
         if let Some(id) = marker {
             self.delete_other_attempts(bucket, key, &plan.attempts, id).await?;
         }
@@ -215,7 +224,7 @@ impl Objects {
             (shard, self.delete_keys(bucket, shard, &keys).await)
         });
         let per_key: Vec<_> =
-            by_key.into_iter().map(|(key, entries)| self.remove_of_key(bucket, key, entries)).collect();
+            by_key.into_iter().map(|(key, entries)| self.remove_key_entries(bucket, key, entries)).collect();
         let per_key = stream::iter(per_key).buffer_unordered(FAN_OUT).concat();
         let (plain, per_key) = tokio::join!(join_all(calls), per_key);
         let mut per_key: BTreeMap<_, _> = per_key.into_iter().collect();

@@ -3,7 +3,7 @@
 //! Every change of a key is a conditional write of the object's row, so concurrent entries would only invalidate each other. They
 //! run in sequence instead, and noncurrent versions that need no further checks are deleted in batches.
 
-use super::displace::{if_locked, new_version_row, unchanged_row};
+use super::displace::{lock_row, new_version_row, unchanged_row};
 use super::row::{check_key, shard_of};
 use super::types::{Deleted, Deletion, VersionName};
 use super::version::{created_at, is_named};
@@ -58,7 +58,7 @@ impl Plan for RemoveNoncurrent<'_> {
 
 impl Objects {
     /// Runs the deletions of one key. Returns the result of each with its position.
-    pub(super) async fn remove_of_key(
+    pub(super) async fn remove_key_entries(
         &self,
         bucket: &Bucket,
         key: &str,
@@ -149,7 +149,7 @@ impl Objects {
         };
         let is_noncurrent =
             |version: &ObjectVersion| latest.is_some_and(|latest| created_at(version) < latest);
-        stored.retain(|row| row.live().is_some_and(is_noncurrent) && if_locked(row).is_none());
+        stored.retain(|row| row.live().is_some_and(is_noncurrent) && lock_row(row).is_none());
         Ok(stored)
     }
 }

@@ -1,6 +1,6 @@
 //! Permanently deleting one version of an object, unless Object Lock or a snapshot protects it.
 
-use super::displace::{if_locked, new_version_row};
+use super::displace::{lock_row, new_version_row};
 use super::row::{object_row, shard_of};
 use super::types::{Deleted, Deletion, VersionKind, VersionName};
 use super::version::{created_at, is_named, slot_of};
@@ -28,7 +28,7 @@ struct Removal {
 }
 
 impl Removal {
-    fn is_of(&self, kind: VersionKind) -> bool {
+    fn matches_kind(&self, kind: VersionKind) -> bool {
         match kind {
             VersionKind::Any => true,
             VersionKind::Noncurrent => !self.is_latest,
@@ -52,7 +52,7 @@ struct RemoveVersion<'a> {
     bucket: &'a Bucket,
     name: VersionName,
     deletion: &'a Deletion,
-    only: VersionKind,
+    required_kind: VersionKind,
     /// The result to return if the last attempt sent takes effect.
     deleted: Deleted,
 }
@@ -61,7 +61,7 @@ impl Plan for RemoveVersion<'_> {
     type Abort = NotRemoved;
 
     async fn decide(&mut self, write: &mut ConditionalWrite) -> DomainResult<Step<NotRemoved>> {
-        let Self { objects, bucket, name, deletion, only, .. } = *self;
+        let Self { objects, bucket, name, deletion, required_kind, .. } = *self;
         let stored = match objects.read_version_row(bucket, &deletion.key, name, write.row()).await {
             Ok(stored) => stored,
             // An abort would restore the row that an earlier attempt read, whose blocks may have been released since.
@@ -87,7 +87,7 @@ impl Plan for RemoveVersion<'_> {
         Ok(match objects.removal(bucket, name, deletion, write, version).await {
             Err(error) => Step::Abort(NotRemoved::Refused(error)),
             Ok(removal) if removal.is_retained => Step::Abort(NotRemoved::Retained),
-            Ok(removal) if !removal.is_of(only) => Step::Abort(NotRemoved::OtherKind),
+            Ok(removal) if !removal.matches_kind(required_kind) => Step::Abort(NotRemoved::OtherKind),
             Ok(removal) => {
                 self.deleted.marker = removal.is_marker.then_some(name);
                 Step::commit_changes(&removal.rows, changes)
@@ -118,7 +118,7 @@ impl Objects {
     }
 
     /// Permanently deletes a version or a delete marker, unless it is locked. If it was the latest, the previous
-    /// version takes its place. Does nothing if it is not of the kind `only`. Three or four round trips.
+    /// version takes its place. Does nothing if it is not of the kind `required_kind`. Three or four round trips.
     ///
     /// Garbage collection also writes the key's row, once per deleted version and in fewer round trips. Every attempt can therefore hit a write
     /// conflict even without other clients, so the whole deletion is retried.
@@ -127,11 +127,17 @@ impl Objects {
         bucket: &Bucket,
         name: VersionName,
         deletion: &Deletion,
-        only: VersionKind,
+        required_kind: VersionKind,
     ) -> DomainResult<Deleted> {
-        let mut plan =
-            RemoveVersion { objects: self, bucket, name, deletion, only, deleted: Deleted::default() };
-        let (began, mut repeats, mut may_be_deleted) = (Instant::now(), RetryBudget::new(&self.rows), false);
+        let mut plan = RemoveVersion {
+            objects: self,
+            bucket,
+            name,
+            deletion,
+            required_kind,
+            deleted: Deleted::default(),
+        };
+        let (began, mut retries, mut may_be_deleted) = (Instant::now(), RetryBudget::new(&self.rows), false);
         loop {
             let error = match self.try_remove_version(&mut plan).await {
                 Ok(deleted) => return Ok(deleted),
@@ -139,7 +145,7 @@ impl Objects {
             };
             may_be_deleted |= matches!(error, DomainError::Overtaken);
             let is_conflict = matches!(error, DomainError::Overtaken | DomainError::Contention);
-            if !(is_conflict && began.elapsed() < RETRY_TIMEOUT && repeats.take()) {
+            if !(is_conflict && began.elapsed() < RETRY_TIMEOUT && retries.take()) {
                 // If an earlier write may have taken effect, report an unknown outcome instead of a definite failure.
                 return Err(if may_be_deleted { DomainError::Overtaken } else { error });
             }
@@ -243,7 +249,7 @@ impl Objects {
             }
         };
         let mut rows = vec![object_row(bucket, key, stamp, state)];
-        rows.extend(if_locked(&version));
+        rows.extend(lock_row(&version));
         rows.push(new_version_row(bucket, key, slot, stamp, ObjectState::Tombstone));
         let is_retained =
             enforces_locks && check_lock(&version, self.rows.env.expiry_millis(), false).is_err();

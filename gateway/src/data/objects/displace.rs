@@ -8,7 +8,7 @@ use crate::data::blocks::read::data_of;
 use crate::data::blocks::references::Referrer;
 use crate::data::control::types::{Bucket, VersioningMode};
 use crate::data::error::{DomainError, DomainResult};
-use crate::data::rows::conditional::{Always, ConditionalWrite, Step};
+use crate::data::rows::conditional::{AlwaysCommit, ConditionalWrite, Step};
 use hayloft_common::id::VersionId;
 use hayloft_common::planted::PlantedBug;
 use hayloft_common::schema::setting::number::NO_NULL;
@@ -36,7 +36,7 @@ pub(super) fn unchanged_row(bucket: &Bucket, key: &str, write: &ConditionalWrite
 
 /// The version's own row, if it has Object Lock settings. It is sent with the write that deletes the version, so that a
 /// node that missed the lock can still enforce it.
-pub(super) fn if_locked(row: &ObjectRow) -> Option<ObjectRow> {
+pub(super) fn lock_row(row: &ObjectRow) -> Option<ObjectRow> {
     let detail = row.live().and_then(|version| version.detail.as_ref());
     let is_locked = detail.is_some_and(|detail| detail.metadata.lock() != Lock::default());
     is_locked.then(|| row.kept().unwrap_or_else(|| row.clone()))
@@ -51,16 +51,19 @@ pub(super) fn is_in_order(id: VersionId, write: &ConditionalWrite) -> bool {
 }
 
 /// The version id under which a write took effect. `attempts` has the stamp and id of each of its attempts.
-pub(super) fn id_written(write: &ConditionalWrite, attempts: &[(Stamp, VersionId)]) -> Option<VersionId> {
+pub(super) fn committed_version_id(
+    write: &ConditionalWrite,
+    attempts: &[(Stamp, VersionId)],
+) -> Option<VersionId> {
     let Some(stamp) = write.written() else {
         // No accept is known to have succeeded, but the version of one attempt was found as the current object.
         let object = write.row()?.live()?.id;
         return attempts.iter().any(|(_, id)| *id == object).then_some(object);
     };
-    let of_attempt = attempts.iter().find(|(of, _)| *of == stamp).map(|(_, id)| *id);
+    let from_attempt = attempts.iter().find(|(attempt_stamp, _)| *attempt_stamp == stamp).map(|(_, id)| *id);
     // An earlier request with the same idempotency token may have written the row, possibly through another gateway.
-    let before = write.row().filter(|row| row.stamp == stamp).and_then(ObjectRow::live);
-    of_attempt.or(before.map(|version| version.id))
+    let earlier_version = write.row().filter(|row| row.stamp == stamp).and_then(ObjectRow::live);
+    from_attempt.or(earlier_version.map(|version| version.id))
 }
 
 impl Objects {
@@ -86,14 +89,17 @@ impl Objects {
         attempts: &[(Stamp, VersionId)],
         id: VersionId,
     ) -> DomainResult<()> {
-        let mut slots: Vec<Slot> =
-            attempts.iter().filter(|(_, of)| *of != id).filter_map(|(_, id)| id.slot()).collect();
+        let mut slots: Vec<Slot> = attempts
+            .iter()
+            .filter(|(_, attempt_id)| *attempt_id != id)
+            .filter_map(|(_, id)| id.slot())
+            .collect();
         slots.retain(|slot| *slot != Slot::KEPT_NULL);
         slots.dedup();
         if slots.is_empty() || self.blocks.config.planted.has(PlantedBug::LeakAttempts) {
             return Ok(());
         }
-        let mut plan = Always(|write: &ConditionalWrite| {
+        let mut plan = AlwaysCommit(|write: &ConditionalWrite| {
             let tombstone =
                 |slot: &Slot| new_version_row(bucket, key, *slot, write.stamp(), ObjectState::Tombstone);
             let mut rows = vec![unchanged_row(bucket, key, write)];
@@ -110,7 +116,7 @@ impl Objects {
 
     /// The row for the `null` version that must accompany a write which replaces `current`, if any. The caller sets its
     /// stamp.
-    pub(super) async fn displaced(
+    pub(super) async fn null_version_row(
         &self,
         bucket: &Bucket,
         key: &str,

@@ -58,7 +58,7 @@ impl Plan for DeleteIfCurrent<'_> {
 }
 
 /// The part of a refused batch that concerns row `n`. Its outcome is looked up by its own stamp, not by that of the batch.
-fn tried_row(batch: &RefusedWrite, n: usize, stamp: Stamp) -> RefusedWrite {
+fn refused_row(batch: &RefusedWrite, n: usize, stamp: Stamp) -> RefusedWrite {
     let what = batch.of_one_row(n).what.into_iter().map(|row| row.restamped(stamp)).collect();
     RefusedWrite { stamp, what, companions: Vec::new() }
 }
@@ -69,41 +69,41 @@ impl Objects {
     pub async fn expire(
         &self,
         bucket: &Bucket,
-        found: Vec<VersionEntry>,
+        entries: Vec<VersionEntry>,
         concurrency: usize,
     ) -> Result<u64, DomainError> {
         let versioning = self.control.versioning_mode(bucket.id()).await?;
         if versioning != VersioningMode::Unversioned {
-            let mark = |entry: VersionEntry| async move {
-                self.mark_deleted(bucket, &entry.key, None, versioning, Some(entry.version.id)).await
+            let add_marker = |entry: VersionEntry| async move {
+                self.add_delete_marker(bucket, &entry.key, None, versioning, Some(entry.version.id)).await
             };
-            let marked = stream::iter(found.into_iter().map(mark))
+            let results = stream::iter(entries.into_iter().map(add_marker))
                 .buffered(concurrency)
                 .try_collect::<Vec<_>>()
                 .await?;
-            return Ok(marked.into_iter().filter(|deleted| deleted.marker.is_some()).count() as u64);
+            return Ok(results.into_iter().filter(|deleted| deleted.marker.is_some()).count() as u64);
         }
         let mut shards: BTreeMap<u16, Vec<VersionEntry>> = BTreeMap::new();
-        for entry in found {
+        for entry in entries {
             shards.entry(bucket.shard_of(&entry.key)).or_default().push(entry);
         }
         let shards = shards
             .into_iter()
-            .map(|(index, found)| self.expire_shard(Shard { bucket: bucket.id(), index }, found));
+            .map(|(index, entries)| self.expire_shard(Shard { bucket: bucket.id(), index }, entries));
         Ok(all(shards.collect()).await?.into_iter().sum())
     }
 
     /// Expires objects of an unversioned bucket, in one round trip for all. Each tombstone gets the stamp immediately
     /// above that of the listed row, so any write since the listing has a higher stamp and survives.
-    async fn expire_shard(&self, shard: Shard, found: Vec<VersionEntry>) -> Result<u64, DomainError> {
+    async fn expire_shard(&self, shard: Shard, entries: Vec<VersionEntry>) -> Result<u64, DomainError> {
         let tombstone = |entry: &VersionEntry| {
             let (key, state) = (entry.key.clone(), ObjectState::Tombstone);
             Some(ObjectRow::current(shard.bucket, shard.index, key, entry.stamp.successor()?, state))
         };
-        let rows: Vec<ObjectRow> = found.iter().filter_map(tombstone).collect();
+        let rows: Vec<ObjectRow> = entries.iter().filter_map(tombstone).collect();
         let newest = rows.iter().map(|row| row.stamp).max();
         let (mut outbox, mut tried) = (self.rows.feed.outbox(shard), None);
-        if let Some(newest) = newest.filter(|_| rows.len() == found.len()) {
+        if let Some(newest) = newest.filter(|_| rows.len() == entries.len()) {
             let changes = rows.iter().map(|row| (row.stamp, change::deleted(&row.key, None))).collect();
             let (encoded, events) =
                 (rows.iter().map(row_bytes).collect(), outbox.attempt_stamped(newest, changes));
@@ -114,29 +114,29 @@ impl Objects {
         }
         // At least one row may have changed, so each object continues as a conditional write of its own. A tombstone that one node has
         // stored can still take effect, so that write first resolves it, and then commits or withdraws its event.
-        let one = |(n, entry): (usize, VersionEntry)| {
-            let tried = tried.as_ref().zip(rows.get(n)).map(|(batch, row)| tried_row(batch, n, row.stamp));
-            let (refused, outbox) = (Refused { newest: Stamp::ZERO, tried }, outbox.of_one_change(n));
+        let expire_one = |(n, entry): (usize, VersionEntry)| {
+            let tried = tried.as_ref().zip(rows.get(n)).map(|(batch, row)| refused_row(batch, n, row.stamp));
+            let (refused, outbox) = (Refused { newest: Stamp::ZERO, tried }, outbox.for_change(n));
             async move {
                 let (key, version) = (entry.key.as_str(), entry.version.id);
                 let plan = DeleteIfCurrent { shard, key, version, now_ms: self.rows.env.expiry_millis() };
                 plan.run(self.rows.begin_write_after(key, refused, outbox).await?).await
             }
         };
-        let deleted = all(found.into_iter().enumerate().map(one).collect()).await?;
+        let deleted = all(entries.into_iter().enumerate().map(expire_one).collect()).await?;
         Ok(deleted.into_iter().filter(|deleted| *deleted).count() as u64)
     }
 
-    /// Permanently deletes a version if it is still of the kind `only`. Three or four round trips.
+    /// Permanently deletes a version if it is still of the kind `required_kind`. Three or four round trips.
     pub async fn expire_version(
         &self,
         bucket: &Bucket,
         key: &str,
         name: VersionName,
-        only: VersionKind,
+        required_kind: VersionKind,
     ) -> Result<(), DomainError> {
         let deletion = Deletion { key: key.to_owned(), version: Some(name), ..Deletion::default() };
-        self.remove_version(bucket, name, &deletion, only).await.map(drop)
+        self.remove_version(bucket, name, &deletion, required_kind).await.map(drop)
     }
 
     /// Replaces an unversioned object with a tombstone if `version` is still current, and returns whether it did. Fails

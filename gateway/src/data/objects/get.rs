@@ -95,24 +95,25 @@ impl Objects {
     }
 
     /// Opens an object for GET. It reads the row from a quorum, and uses the first reply to prefetch the first block of
-    /// `wanted`. That range is relative to the part if one is requested, and may extend past the end. If it is `None`,
+    /// `requested`. That range is relative to the part if one is requested, and may extend past the end. If it is `None`,
     /// nothing is prefetched.
     pub async fn open_at(
         &self,
         bucket: &Bucket,
         key: &str,
         part: Option<u16>,
-        wanted: Option<Range<u64>>,
+        requested: Option<Range<u64>>,
     ) -> DomainResult<OpenObject> {
         check_key(key)?;
         let read_at = Moment::now(&self.rows.env);
         let mut pending = self.rows.store.read_row_early(read_object(bucket, key));
         let first = pending.first().await?;
         let first_row: Option<ObjectRow> = first.as_deref().and_then(|row| decode(row).ok());
-        let prefetched = wanted.clone().and_then(|wanted| self.prefetch(first_row.as_ref()?, part, wanted));
+        let prefetched =
+            requested.clone().and_then(|requested| self.prefetch(first_row.as_ref()?, part, requested));
         let replies = pending.quorum().await?;
         let consistency = Consistency::of(&bucket.row);
-        let row = if self.rows.is_late(consistency, read_at) {
+        let row = if self.rows.is_too_old_for_write_back(consistency, read_at) {
             // Too much time has passed to write these replies back, so read again.
             Box::pin(self.row(consistency, bucket, key)).await?
         } else if first_row.is_some()
@@ -122,7 +123,7 @@ impl Objects {
             // A write quorum has exactly this row, so it needs no merge and no repair.
             first_row
         } else {
-            Box::pin(self.rows.repaired(consistency, read_at, &replies)).await?
+            Box::pin(self.rows.merge_and_repair(consistency, read_at, &replies)).await?
         };
         let head = self.head_of(row, key, part)?;
         // The first reply may have been stale. That is safe: the prefetched block is used only if its hash is the
@@ -130,16 +131,16 @@ impl Objects {
         Ok(OpenObject { head, source: Source::Stored { blocks: self.blocks.clone(), prefetched } })
     }
 
-    fn prefetch(&self, row: &ObjectRow, part: Option<u16>, wanted: Range<u64>) -> Option<Fetch> {
+    fn prefetch(&self, row: &ObjectRow, part: Option<u16>, requested: Range<u64>) -> Option<Fetch> {
         let version = row.live()?;
-        let whole = match part {
+        let bounds = match part {
             Some(number) => {
                 part_view(version, number).map(|part| part.offset..part.offset + part.size).ok()?
             }
             None => 0..version.size,
         };
-        let range =
-            whole.start.checked_add(wanted.start)?..whole.start.saturating_add(wanted.end).min(whole.end);
+        let range = bounds.start.checked_add(requested.start)?
+            ..bounds.start.saturating_add(requested.end).min(bounds.end);
         let piece = read::first_piece(&version.detail.as_ref()?.data, range)?;
         let claim = self.blocks.memory.downloads.try_claim(piece.memory())?;
         Some(Fetch::start(&self.blocks, piece, claim))

@@ -8,7 +8,7 @@ use super::types::{CompleteUpload, PutObject};
 use crate::data::blocks::body::Body;
 use crate::data::blocks::read::data_of;
 use crate::data::blocks::receive::{Content, Target, receive};
-use crate::data::blocks::references::{ReferencedBlocks, not_fresh};
+use crate::data::blocks::references::{ReferencedBlocks, stale_references_error};
 use crate::data::control::types::Bucket;
 use crate::data::error::{DomainError, DomainResult};
 use crate::data::rows::conditional::{ConditionalWrite, Outcome, Plan, Step};
@@ -20,7 +20,7 @@ use hayloft_common::stamp::Stamp;
 use std::sync::Arc;
 
 /// The number of rows to scan for another import of the same version, since rows of abandoned attempts may be adjacent to it.
-const NEIGHBOURS: usize = 16;
+const DUPLICATE_SCAN_ROWS: usize = 16;
 
 /// Decides whether a key may still receive an imported version.
 ///
@@ -54,7 +54,7 @@ struct AddNoncurrent<'a, 'g> {
     key: &'a str,
     version: ObjectVersion,
     referenced: Option<ReferencedBlocks>,
-    at: Noncurrent<'g>,
+    placement: Noncurrent<'g>,
 }
 
 impl Plan for AddNoncurrent<'_, '_> {
@@ -64,11 +64,11 @@ impl Plan for AddNoncurrent<'_, '_> {
         let Self { objects, bucket, key, .. } = *self;
         let (slot, stamp) = (self.version.id.slot().unwrap_or(Slot::KEPT_NULL), write.stamp());
         write.restore_on_abort(vec![new_version_row(bucket, key, slot, stamp, ObjectState::Tombstone)]);
-        Ok(match objects.may_import(bucket, key, self.version.id, &self.at).await {
+        Ok(match objects.may_import(bucket, key, self.version.id, &self.placement).await {
             Err(error) => Step::Abort(error),
             Ok(false) => Step::Abort(DomainError::PreconditionFailed { condition: "If-None-Match" }),
             Ok(true) if self.referenced.as_ref().is_some_and(|r| !r.is_fresh(&objects.rows.env)) => {
-                Step::Abort(not_fresh())
+                Step::Abort(stale_references_error())
             }
             Ok(true) => {
                 let state = ObjectState::Live(Box::new(self.version.clone()));
@@ -95,11 +95,11 @@ impl Objects {
         &self,
         bucket: &Bucket,
         key: &str,
-        at: Noncurrent<'_>,
+        placement: Noncurrent<'_>,
     ) -> DomainResult<()> {
         check_key(key)?;
-        let marker = delete_marker(self.id_at(at.position), at.modified_ms);
-        self.write_noncurrent(bucket, key, marker, None, at).await
+        let marker = delete_marker(self.id_at(placement.position), placement.modified_ms);
+        self.write_noncurrent(bucket, key, marker, None, placement).await
     }
 
     /// As [`Objects::import_marker`], for a version with content.
@@ -107,20 +107,20 @@ impl Objects {
         &self,
         put: PutObject,
         etag: String,
-        at: Noncurrent<'_>,
+        placement: Noncurrent<'_>,
         body: Body,
     ) -> DomainResult<()> {
         let PutObject { bucket, key, metadata, checks, class } = put;
         check_key(&key)?;
         let class = self.control.class_of_new(bucket.id(), class).await?;
-        let (mut id, size) = (self.id_at(at.position), checks.length.unwrap_or_default());
+        let (mut id, size) = (self.id_at(placement.position), checks.length.unwrap_or_default());
         let _admitted = self.admit_object(&bucket, &key, size).await?;
         let target = Target {
             version: id,
             owner: owner(&bucket, &key),
             class,
             inline_max: self.blocks.config.inline_max.min(self.blocks.config.block_size),
-            holds_back_block: false,
+            defers_single_block: false,
             algorithm: None,
         };
         let (mut data, mut referenced) = match receive(&self.blocks, &target, &checks, body).await?.content {
@@ -133,15 +133,15 @@ impl Objects {
         if let Some(referenced) = &mut referenced
             && self.blocks.must_encrypt(&referenced.blocks)
         {
-            id = self.id_at(at.position);
+            id = self.id_at(placement.position);
             Box::pin(self.blocks.encrypt_uncommitted(target.referrer(), id, referenced)).await?;
             data = data_of(referenced.blocks.clone());
         }
         let detail =
             Some(Box::new(ObjectDetail { metadata, checksum: None, parts: Vec::new(), data, sealed: None }));
-        let (modified_ms, extension) = (at.modified_ms, VersionExtension::of_class(class));
+        let (modified_ms, extension) = (placement.modified_ms, VersionExtension::of_class(class));
         let version = ObjectVersion { id, modified_ms, size, etag, checksum: None, detail, extension };
-        self.write_noncurrent(&bucket, &key, version, referenced, at).await
+        self.write_noncurrent(&bucket, &key, version, referenced, placement).await
     }
 
     /// Each attempt needs its own id, because the block references of a failed one are deleted permanently.
@@ -156,9 +156,9 @@ impl Objects {
         key: &str,
         version: ObjectVersion,
         referenced: Option<ReferencedBlocks>,
-        at: Noncurrent<'_>,
+        placement: Noncurrent<'_>,
     ) -> DomainResult<()> {
-        let mut plan = AddNoncurrent { objects: self, bucket, key, version, referenced, at };
+        let mut plan = AddNoncurrent { objects: self, bucket, key, version, referenced, placement };
         match self.rows.run_write(shard_of(bucket, key), key, &mut plan).await? {
             Outcome::Committed(_) => Ok(()),
             Outcome::Aborted(error) => Err(error),
@@ -171,13 +171,13 @@ impl Objects {
         bucket: &Bucket,
         key: &str,
         id: VersionId,
-        at: &Noncurrent<'_>,
+        placement: &Noncurrent<'_>,
     ) -> DomainResult<bool> {
-        let stamp = Stamp { micros: at.position, writer: u64::MAX };
+        let stamp = Stamp { micros: placement.position, writer: u64::MAX };
         let from = ObjectRow::sort_key_of(key, Slot::Named { stamp, version: VersionId::default() });
-        let (rows, _) = self.version_page(bucket, key, Some(from), NEIGHBOURS).await?;
+        let (rows, _) = self.version_page(bucket, key, Some(from), DUPLICATE_SCAN_ROWS).await?;
         let mut others = rows.iter().filter_map(ObjectRow::live).filter(|version| version.id != id);
-        Ok(!others.any(|version| version.id.created_micros() == Some(at.position))
-            && at.guard.allows().await?)
+        Ok(!others.any(|version| version.id.created_micros() == Some(placement.position))
+            && placement.guard.allows().await?)
     }
 }

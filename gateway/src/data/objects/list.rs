@@ -317,8 +317,8 @@ impl Objects {
         loop {
             // One extra entry shows whether the listing is truncated. Very small reads are no cheaper, hence the
             // minimum.
-            let want = (max + 1 - out.entries.len()).max(LIST_MIN_READ);
-            self.fill(query, Consistency::of(&bucket.row), &mut cursors, reads.next_round(want)).await?;
+            let needed = (max + 1 - out.entries.len()).max(LIST_MIN_READ);
+            self.fill(query, Consistency::of(&bucket.row), &mut cursors, reads.next_round(needed)).await?;
             rounds += 1;
             while let Some(cursor) = next_cursor(&mut cursors) {
                 let Some((position, item)) = cursor.buffer.pop_front() else { break };
@@ -359,10 +359,10 @@ impl Objects {
         cursors: &mut [Cursor<R>],
         round: Round,
     ) -> DomainResult<()> {
-        let low: Vec<_> =
+        let to_refill: Vec<_> =
             cursors.iter_mut().filter(|c| c.buffer.len() < round.refill_below && !c.done).collect();
-        let readers = low.len();
-        let pages = low.into_iter().map(|cursor| async move {
+        let readers = to_refill.len();
+        let pages = to_refill.into_iter().map(|cursor| async move {
             let size = cursor.reads.size(round, &cursor.from, readers);
             let page = self.page(query, consistency, cursor, size).await?;
             cursor.buffer.extend(page.items);
@@ -436,7 +436,7 @@ impl Objects {
     ) -> DomainResult<BTreeMap<Vec<u8>, R>> {
         let is_confirmed = |merged: &MergedRow<R>| {
             consistency == Consistency::Plain
-                || (replies.from_write_quorum && merged.is_agreed(replies.all.len()))
+                || (replies.from_write_quorum && merged.is_identical_in_all(replies.all.len()))
         };
         let (mut out, mut unconfirmed) = (BTreeMap::new(), Vec::new());
         for (at, merged) in rows {

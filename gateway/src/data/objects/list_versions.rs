@@ -62,9 +62,9 @@ impl Shard {
     }
 }
 
-/// Sorts the versions of one key, newest first. `is_whole` means that `rows` start at the key's first row; only then
+/// Sorts the versions of one key, newest first. `starts_at_first_row` means that `rows` start at the key's first row; only then
 /// can one of them be marked as the latest.
-fn in_order(rows: Vec<ObjectRow>, is_whole: bool) -> Vec<VersionEntry> {
+fn sorted_versions(rows: Vec<ObjectRow>, starts_at_first_row: bool) -> Vec<VersionEntry> {
     let entry = |row: &ObjectRow, version: &ObjectVersion| VersionEntry {
         key: row.key.clone(),
         name: VersionName::of(version.id),
@@ -76,7 +76,7 @@ fn in_order(rows: Vec<ObjectRow>, is_whole: bool) -> Vec<VersionEntry> {
         rows.iter().find(|row| row.is_current()).and_then(ObjectRow::live).map(|version| version.id);
     let mut entries: Vec<VersionEntry> =
         ObjectRow::history(rows).iter().filter_map(|row| Some(entry(row, row.live()?))).collect();
-    if let Some(first) = entries.first_mut().filter(|_| is_whole) {
+    if let Some(first) = entries.first_mut().filter(|_| starts_at_first_row) {
         first.is_latest = Some(first.version.id) == current || current.is_none() && first.version.is_marker();
     }
     entries
@@ -131,7 +131,8 @@ impl Objects {
             let group = first.take_group();
             let key = group[0].key.clone();
             let resume_after = resumed.take_if(|(at, _)| *at == key).map(|(_, name)| name);
-            let entries = in_order(group, key != last && !matches!(resume_after, Some(VersionName::Kept(_))));
+            let entries =
+                sorted_versions(group, key != last && !matches!(resume_after, Some(VersionName::Kept(_))));
             last.clone_from(&key);
             if let Some(prefix) = query.group_of(&key) {
                 if entries.is_empty() {
@@ -183,7 +184,7 @@ impl Objects {
                     self.rows.read_page(consistency, &shard.partition_key, &shard.from, to, size).await?;
                 shard.reads.record(&shard.from, &page, 0)?;
                 let is_full = page.rows.len() >= size.limit;
-                shard.rows.extend(page.rows.into_values().map(|seen| seen.row));
+                shard.rows.extend(page.rows.into_values().map(|merged| merged.row));
                 shard.is_exhausted = page.next.is_none();
                 shard.from = page.next.unwrap_or_default();
                 if shard.has_group() {
@@ -235,7 +236,8 @@ mod tests {
         let all = [(9, 1), (8, 3), (8, 2), (8, 1), (7, 9)].map(|(micros, writer)| object(micros, writer));
         for (index, current) in all.iter().enumerate() {
             let rows = std::iter::once(current.clone()).chain(all.iter().filter_map(ObjectRow::kept));
-            let listed: Vec<Stamp> = in_order(rows.collect(), true).iter().map(|entry| entry.stamp).collect();
+            let listed: Vec<Stamp> =
+                sorted_versions(rows.collect(), true).iter().map(|entry| entry.stamp).collect();
             assert_eq!(listed, all[index..].iter().map(|row| row.stamp).collect::<Vec<_>>());
         }
     }

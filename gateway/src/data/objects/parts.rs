@@ -15,8 +15,8 @@
 //! - A listing takes one per 1,000 parts.
 
 use super::encryption::VerifiedKey;
-use super::known_parts::CachedPart;
 use super::list::upload_entry;
+use super::part_cache::CachedPart;
 use super::types::{EncryptionStatus, ObjectHead, PartDone, PartInfo, PartListing, UploadRef};
 use super::uploads::OpenUpload;
 use super::{Objects, checksums};
@@ -140,7 +140,7 @@ impl Objects {
             owner: part_owner(&upload, number),
             class: StorageClass::Standard,
             inline_max: 0,
-            holds_back_block: false,
+            defers_single_block: false,
             algorithm: Some(algorithm),
         };
         let check_upload = async {
@@ -192,7 +192,7 @@ impl Objects {
                 // As for objects, the part needs a new id if a node may have seen an earlier attempt replaced, or if
                 // its references are old enough to be garbage collected.
                 part.id = self.new_version();
-                self.blocks.adopt_again(part_referrer(part.id, &owner), &mut part.referenced).await?;
+                self.blocks.readopt(part_referrer(part.id, &owner), &mut part.referenced).await?;
             }
             if self.blocks.must_encrypt(&part.referenced.blocks) {
                 let old = part_referrer(part.id, &owner);
@@ -306,9 +306,9 @@ impl Objects {
         let read = self.read_parts(consistency, upload, after.saturating_add(1)..u16::MAX, max + 1);
         let (open, rows) = tokio::try_join!(self.open_upload_as(consistency, upload), read)?;
         let mut parts: Vec<PartInfo> = rows.iter().filter_map(part_info).collect();
-        let more = parts.len() > max;
+        let is_truncated = parts.len() > max;
         parts.truncate(max);
-        let next = parts.last().filter(|_| more).map(|p| p.number);
+        let next = parts.last().filter(|_| is_truncated).map(|p| p.number);
         let upload = upload_entry(&open.row).ok_or_else(|| upload.missing())?;
         Ok(PartListing { parts, next, upload, metadata: open.metadata })
     }
@@ -328,10 +328,10 @@ impl Objects {
         };
         let (mut from, mut out) = (key(numbers.start), Vec::new());
         loop {
-            let want = min_count.saturating_sub(out.len()).max(1);
+            let needed = min_count.saturating_sub(out.len()).max(1);
             let (rows, next) = self
                 .rows
-                .read_range::<PartRow>(consistency, &upload.partition_key(), from, end.clone(), want)
+                .read_range::<PartRow>(consistency, &upload.partition_key(), from, end.clone(), needed)
                 .await?;
             out.extend(rows.into_iter().filter(hayloft_common::schema::Row::is_live));
             match next {

@@ -89,10 +89,10 @@ impl Objects {
             BlockOwner::Part { key, upload, .. } => {
                 let (partition_key, (_, sort_key)) = (owner.partition_key(), owner.row(version));
                 let part: Option<PartRow> = self.rows.read(partition_key.clone(), sort_key).await?;
-                let has = part.is_some_and(|row| row.live().is_some_and(|live| live.id == version));
+                let has_version = part.is_some_and(|row| row.live().is_some_and(|live| live.id == version));
                 let upload = UploadRow::sort_key_of(key, upload);
                 let row: Option<UploadRow> = self.rows.read(partition_key, upload).await?;
-                let Some(row) = row.filter(|row| has && row.is_live()) else {
+                let Some(row) = row.filter(|row| has_version && row.is_live()) else {
                     return Ok(PurgedVersion::Gone);
                 };
                 self.rows.write_merge(&UploadRow { state: UploadState::Closed, ..row }).await?;

@@ -12,7 +12,7 @@
 
 use super::Objects;
 use super::commit::{NewVersion, Write};
-use super::commit_route::{self, Payload, PutFacts, Route};
+use super::commit_route::{self, Payload, Route, RouteInputs};
 use super::encryption::VerifiedKey;
 use super::import::Import;
 use super::row::{check_key, owner};
@@ -33,16 +33,16 @@ impl Objects {
     }
 
     /// As [`Objects::put`], if `condition` holds for the current object. The condition is checked while the body
-    /// arrives, and a failure stops the upload. With `checks_first` it is checked before any of the body is read. Either
+    /// arrives, and a failure stops the upload. With `check_before_body` it is checked before any of the body is read. Either
     /// way, the commit replaces only a state for which the condition holds.
     pub async fn put_if(
         &self,
         put: PutObject,
         condition: Option<impl Into<Condition> + Send>,
-        checks_first: bool,
+        check_before_body: bool,
         body: Body,
     ) -> DomainResult<PutDone> {
-        self.put_as(put, None, condition.map(Into::into), checks_first, body).await
+        self.put_as(put, None, condition.map(Into::into), check_before_body, body).await
     }
 
     pub(crate) async fn put_as(
@@ -50,7 +50,7 @@ impl Objects {
         put: PutObject,
         import: Option<Import>,
         condition: Option<Condition>,
-        checks_first: bool,
+        check_before_body: bool,
         body: Body,
     ) -> DomainResult<PutDone> {
         check_key(&put.key)?;
@@ -58,22 +58,22 @@ impl Objects {
         let settings = self.control.settings(put.bucket.id()).await?;
         let versioning = settings.versioning_mode()?;
         let class = self.control.class_for_settings(&settings, put.class)?;
-        let announced = put.checks.length;
+        let declared = put.checks.length;
         // If the length is known, the quota is checked before the body is read. The reservation lasts until the put
         // ends.
-        let mut _reservation = match announced {
+        let mut _reservation = match declared {
             Some(size) => self.admit_object(&put.bucket, &put.key, size).await?,
             None => None,
         };
         let inline_max = self.blocks.config.inline_max.min(self.blocks.config.block_size);
-        let is_inline = announced.is_some_and(|size| size <= inline_max as u64);
+        let is_inline = declared.is_some_and(|size| size <= inline_max as u64);
         // Assume that a body which is not inline is a single block. The route is chosen again once the body has arrived.
-        let expected = PutFacts {
+        let expected = RouteInputs {
             has_condition: condition.is_some(),
             versioning,
-            has_no_null: settings.has_no_null(),
+            has_no_null_versions: settings.has_no_null_versions(),
             payload: if is_inline { Payload::Inline } else { Payload::SingleBlock },
-            is_one_node: !is_inline && self.rows.store.is_one_node(),
+            is_single_node: !is_inline && self.rows.store.is_single_node(),
         };
         let route = commit_route::choose(expected);
         let target = Target {
@@ -81,7 +81,7 @@ impl Objects {
             owner: owner(&put.bucket, &put.key),
             class,
             inline_max,
-            holds_back_block: matches!(route, Route::WithBlock | Route::SingleNode),
+            defers_single_block: matches!(route, Route::WithBlock | Route::SingleNode),
             algorithm: put.checks.checksum.as_ref().map(|c| c.algorithm),
         };
         let condition = async {
@@ -92,12 +92,12 @@ impl Objects {
             }
         };
         let receive = receive(&self.blocks, &target, &put.checks, body);
-        let (write, received) = if checks_first {
+        let (write, received) = if check_before_body {
             (condition.await?, receive.await?)
         } else {
             tokio::try_join!(condition, receive)?
         };
-        if announced.is_none() {
+        if declared.is_none() {
             _reservation = self.admit_object(&put.bucket, &put.key, received.size).await?;
         }
         // A body may take hours to arrive. If versioning was enabled meanwhile, the object that it replaces must be
@@ -110,9 +110,14 @@ impl Objects {
             _ if is_inline => Payload::Inline,
             _ => Payload::Other,
         };
-        let facts = PutFacts { versioning, has_no_null: settings.has_no_null(), payload, ..expected };
-        let write = match (write, commit_route::choose(facts)) {
-            (Some(begun), _) => Write::If(Box::new(begun)),
+        let inputs = RouteInputs {
+            versioning,
+            has_no_null_versions: settings.has_no_null_versions(),
+            payload,
+            ..expected
+        };
+        let write = match (write, commit_route::choose(inputs)) {
+            (Some(begun), _) => Write::Conditional(Box::new(begun)),
             (None, Route::Conditional) => {
                 self.begin_if(&put.bucket, &put.key, None, versioning).await?.into()
             }

@@ -18,10 +18,10 @@ use hayloft_common::schema::{Lock, ObjectMetadata, Quotas};
 use std::sync::Arc;
 
 /// A key's latest version, and the version that was the latest at the requested time.
-pub(super) struct Key {
+pub(super) struct KeyVersions {
     pub(super) key: String,
-    now: VersionEntry,
-    pub(super) then: Option<VersionEntry>,
+    latest: VersionEntry,
+    pub(super) historical: Option<VersionEntry>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -47,21 +47,21 @@ fn restorable(head: &ObjectHead) -> ObjectMetadata {
     metadata
 }
 
-impl Key {
+impl KeyVersions {
     /// Consumes the next entry of a version listing, which has each key's versions newest first. When the entry starts
     /// a new key, returns the previous key, which is then complete.
-    fn observe(open: &mut Option<Self>, entry: VersionEntry, at_ms: u64) -> Option<Self> {
+    fn observe(pending: &mut Option<Self>, entry: VersionEntry, at_ms: u64) -> Option<Self> {
         let existed = entry.version.modified_ms <= at_ms;
-        match open {
-            Some(open) if open.key == entry.key => {
-                if existed && open.then.is_none() {
-                    open.then = Some(entry);
+        match pending {
+            Some(pending) if pending.key == entry.key => {
+                if existed && pending.historical.is_none() {
+                    pending.historical = Some(entry);
                 }
                 None
             }
             _ => {
-                let (key, then) = (entry.key.clone(), existed.then(|| entry.clone()));
-                open.replace(Self { key, now: entry, then })
+                let (key, historical) = (entry.key.clone(), existed.then(|| entry.clone()));
+                pending.replace(Self { key, latest: entry, historical })
             }
         }
     }
@@ -69,16 +69,19 @@ impl Key {
     /// What a restore has to do to this key. With `exact`, an object that did not exist at the requested time is
     /// deleted.
     fn change(&self, exact: bool) -> Option<Change> {
-        let then = self.then.as_ref().filter(|then| !then.version.is_marker());
-        match then {
-            Some(then) => {
-                let (old, new) = (&then.version, &self.now.version);
+        let historical = self.historical.as_ref().filter(|historical| !historical.version.is_marker());
+        match historical {
+            Some(historical) => {
+                let (old, new) = (&historical.version, &self.latest.version);
                 if (&old.etag, old.size) != (&new.etag, new.size) {
-                    return Some(Change::Revert(then.name));
+                    return Some(Change::Revert(historical.name));
                 }
-                (then.name != self.now.name).then_some(Change::RevertIfMetadataDiffers(then.name))
+                (historical.name != self.latest.name)
+                    .then_some(Change::RevertIfMetadataDiffers(historical.name))
             }
-            None => (exact && !self.now.version.is_marker()).then_some(Change::Remove(self.now.version.id)),
+            None => {
+                (exact && !self.latest.version.is_marker()).then_some(Change::Remove(self.latest.version.id))
+            }
         }
     }
 }
@@ -102,8 +105,8 @@ impl Objects {
         let mut changes = Vec::new();
         for key in keys {
             let Some(change) = key.change(restore.exact) else {
-                let now = &key.now.version;
-                restored.still_deleted_ms.extend(now.is_marker().then_some(now.modified_ms));
+                let latest = &key.latest.version;
+                restored.still_deleted_ms.extend(latest.is_marker().then_some(latest.modified_ms));
                 continue;
             };
             changes.push(self.restore_key(bucket, key, change, restore.dry_run));
@@ -127,8 +130,8 @@ impl Objects {
         prefix: &str,
         mut start: VersionStart,
         at_ms: u64,
-    ) -> DomainResult<(Vec<Key>, Option<String>)> {
-        let (mut keys, mut open) = (Vec::new(), None);
+    ) -> DomainResult<(Vec<KeyVersions>, Option<String>)> {
+        let (mut keys, mut pending) = (Vec::new(), None);
         loop {
             let list = ListVersions { prefix: prefix.to_owned(), start, delimiter: None, max: MAX_LIST_PAGE };
             let page = self.list_versions(bucket, list).await?;
@@ -136,17 +139,17 @@ impl Objects {
             for listed in page.entries {
                 if let Listed::Entry(entry) = listed {
                     last = Some((entry.key.clone(), entry.name));
-                    keys.extend(Key::observe(&mut open, entry, at_ms));
+                    keys.extend(KeyVersions::observe(&mut pending, entry, at_ms));
                 }
             }
             match last.filter(|_| page.next.is_some()) {
                 None => {
-                    keys.extend(open);
+                    keys.extend(pending);
                     return Ok((keys, None));
                 }
                 // The last key may continue on the next page, so it is left for the next batch to read from its start.
                 Some(_) if !keys.is_empty() => {
-                    let last = keys.last().map(|key: &Key| key.key.clone());
+                    let last = keys.last().map(|key: &KeyVersions| key.key.clone());
                     return Ok((keys, last));
                 }
                 Some((key, name)) => start = VersionStart::After(key, name),
@@ -157,7 +160,7 @@ impl Objects {
     async fn restore_key(
         &self,
         bucket: &Arc<Bucket>,
-        Key { key, now, .. }: Key,
+        KeyVersions { key, latest, .. }: KeyVersions,
         change: Change,
         dry_run: bool,
     ) -> DomainResult<Outcome> {
@@ -165,7 +168,7 @@ impl Objects {
             Change::Remove(_) if dry_run => return Ok(Outcome::Removed),
             Change::Remove(version) => {
                 let versioning = self.control.versioning_mode(bucket.id()).await?;
-                let deleted = self.mark_deleted(bucket, &key, None, versioning, Some(version)).await?;
+                let deleted = self.add_delete_marker(bucket, &key, None, versioning, Some(version)).await?;
                 // No marker is written if the object was replaced or deleted after it was listed.
                 return Ok(if deleted.marker.is_some() { Outcome::Removed } else { Outcome::Unchanged });
             }
@@ -177,7 +180,7 @@ impl Objects {
         };
         let metadata = restorable(&source);
         if matches!(change, Change::RevertIfMetadataDiffers(_))
-            && let Some(current) = self.listed_version(bucket, &key, now.name).await?
+            && let Some(current) = self.listed_version(bucket, &key, latest.name).await?
             && metadata.is_equivalent(&restorable(&current))
         {
             return Ok(Outcome::Unchanged);

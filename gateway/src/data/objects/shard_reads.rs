@@ -55,8 +55,8 @@ impl ShardReads {
         let mean = wanted.div_ceil(self.shards);
         // The margin is four standard deviations, and four entries more for small means, whose distribution has a longer tail.
         let share = mean + (16 * mean).isqrt() + 4;
-        let least = if self.shards <= FEW_SHARDS { SMALL_READ } else { 1 };
-        let limit = share.saturating_mul(self.scale).max(least).min(wanted);
+        let min_limit = if self.shards <= FEW_SHARDS { SMALL_READ } else { 1 };
+        let limit = share.saturating_mul(self.scale).max(min_limit).min(wanted);
         self.scale = self.scale.saturating_mul(GROWTH);
         Round { limit, refill_below: share }
     }
@@ -88,8 +88,8 @@ impl TombstoneReads {
     /// The next read, which starts at `from`, and shares the link and the nodes with `readers - 1` others.
     pub(super) fn size(&self, round: Round, from: &[u8], readers: usize) -> ReadSize {
         let readers = readers.max(1);
-        let fitting = ROUND_BYTES / readers / (from.len() + ROW_BYTES);
-        let limit = round.limit.max(self.limit).min(fitting.max(round.refill_below));
+        let max_rows = ROUND_BYTES / readers / (from.len() + ROW_BYTES);
+        let limit = round.limit.max(self.limit).min(max_rows.max(round.refill_below));
         let omit = if self.full_reads > 0 { 0 } else { self.omit.min(MAX_OMITTED / readers as u32) };
         ReadSize { limit, omit }
     }
@@ -113,7 +113,7 @@ impl TombstoneReads {
             ));
         }
         if std::mem::replace(&mut self.has_read, true) {
-            let live = page.rows.values().filter(|seen| seen.row.is_live()).count();
+            let live = page.rows.values().filter(|merged| merged.row.is_live()).count();
             self.limit = (page.rows.len() - live + rolled_up).saturating_sub(live) * GROWTH;
         }
         if self.full_reads > 0 {

@@ -5,7 +5,7 @@
 
 use super::Objects;
 use super::list::{Query, position_of, token_of};
-use super::restore::Key;
+use super::restore::KeyVersions;
 use super::types::{ListRequest, ListStart, Listed, Listing, ObjectEntry, VersionName, VersionStart};
 use super::version::created_at;
 use crate::data::control::types::Bucket;
@@ -61,8 +61,10 @@ impl Objects {
         }
         'pages: loop {
             let (keys, next) = self.keys_at(bucket, query.prefix(), start, at_ms).await?;
-            for Key { key, then, .. } in keys {
-                let Some(then) = then.filter(|then| !then.version.is_marker()) else { continue };
+            for KeyVersions { key, historical, .. } in keys {
+                let Some(historical) = historical.filter(|historical| !historical.version.is_marker()) else {
+                    continue;
+                };
                 if out.entries.len() == max {
                     out.next = Some(token_of(last.as_bytes()));
                     return Ok(out);
@@ -74,7 +76,7 @@ impl Objects {
                     continue 'pages;
                 }
                 last.clone_from(&key);
-                out.entries.push(Listed::Entry(ObjectEntry { key, version: then.version }));
+                out.entries.push(Listed::Entry(ObjectEntry { key, version: historical.version }));
             }
             match next {
                 Some(key) => start = VersionStart::AfterKey(key),
@@ -120,11 +122,11 @@ impl Objects {
         current.into_iter().for_each(&mut consider);
         let mut from = None;
         loop {
-            let (rows, more) = self.version_page(bucket, key, from, PAGE).await?;
+            let (rows, next_page) = self.version_page(bucket, key, from, PAGE).await?;
             rows.iter().for_each(&mut consider);
-            match more {
+            match next_page {
                 None => return Ok(next.map(|(_, modified_ms)| modified_ms)),
-                more => from = more,
+                next_page => from = next_page,
             }
         }
     }

@@ -59,7 +59,7 @@ impl Objects {
         check_key(key)?;
         self.control.require_coding()?;
         let shard = shard_of(bucket, key);
-        let mut if_coded = Transition::AlreadyCoded;
+        let mut result_if_coded = Transition::AlreadyCoded;
         let mut failed: Option<(VersionId, DomainError)> = None;
         for _ in 0..MAX_WRITE_ATTEMPTS {
             let current = self.row(Consistency::Monotonic, bucket, key).await?;
@@ -70,7 +70,7 @@ impl Objects {
                 return Ok(Transition::Gone);
             };
             if source.class() == StorageClass::Coded {
-                return Ok(if_coded);
+                return Ok(result_if_coded);
             }
             if let Some((_, error)) = failed.take().filter(|(blocks_id, _)| *blocks_id == source.blocks_id())
             {
@@ -85,7 +85,7 @@ impl Objects {
             match self.rows.run_write(shard, key, &mut plan).await? {
                 Outcome::Committed(Committed::Last) => return Ok(Transition::Coded),
                 // Other writers have built on the attempt, perhaps without seeing the version's row that came with it.
-                Outcome::Committed(Committed::Earlier) => if_coded = Transition::Coded,
+                Outcome::Committed(Committed::Earlier) => result_if_coded = Transition::Coded,
                 Outcome::Aborted(()) => {}
             }
         }

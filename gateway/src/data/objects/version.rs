@@ -220,9 +220,9 @@ impl Objects {
         let (consistency, shard) = (Consistency::of(&bucket.row), shard_of(bucket, key));
         let null =
             self.read_slot(consistency, shard, key, Slot::KEPT_NULL).await?.filter(|row| qualifies(&row));
-        let age = |row: &ObjectRow| row.live().map_or(Stamp::ZERO, created_at);
+        let creation_stamp = |row: &ObjectRow| row.live().map_or(Stamp::ZERO, created_at);
         match (newest, null) {
-            (Some(newest), Some(null)) if age(&null) > age(&newest) => Ok(Some(null)),
+            (Some(newest), Some(null)) if creation_stamp(&null) > creation_stamp(&newest) => Ok(Some(null)),
             (Some(newest), _) => self.read_slot(consistency, shard, key, newest.slot).await,
             (None, null) => Ok(null),
         }

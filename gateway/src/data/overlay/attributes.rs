@@ -30,13 +30,14 @@ impl Overlay {
         origin: &Origin,
         key: &str,
         version: Option<&str>,
-        about: &RemoteHead,
+        remote_head: &RemoteHead,
     ) -> Result<ObjectMetadata, DomainError> {
-        let tags =
-            async { if about.has_tags { origin.remote.readable_tags(key, version).await } else { Ok(None) } };
+        let tags = async {
+            if remote_head.has_tags { origin.remote.readable_tags(key, version).await } else { Ok(None) }
+        };
         let (tags, acl) = tokio::try_join!(tags, origin.remote.acl(key, version))?;
         let settings = self.control.settings(bucket.id()).await?;
-        let mut metadata = about.head.metadata().clone();
+        let mut metadata = remote_head.head.metadata().clone();
         metadata.set_tags(&tags.unwrap_or_default());
         let acl = acl.unwrap_or_default().list;
         if acl != AccessList::PRIVATE && settings.rules()?.check_acl(&acl).is_ok() {

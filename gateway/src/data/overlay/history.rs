@@ -46,11 +46,11 @@ pub(crate) async fn histories(
         found.entry(version.key.clone()).or_default().push(version);
     }
     if let Some(key) = split_key {
-        let whole = listed_history(remote, &key).await?;
-        if whole.is_empty() {
+        let full_history = listed_history(remote, &key).await?;
+        if full_history.is_empty() {
             return Err(unexpected(format!("it lists versions of {key}, but none when asked for that key")));
         }
-        found.insert(key.clone(), whole);
+        found.insert(key.clone(), full_history);
         done = Some(key);
     }
     Ok((found, next.map(|marker| HistoryCursor { marker, done })))
@@ -85,11 +85,11 @@ pub(crate) fn sole_version(key: &str, version: ObjectVersion) -> History {
 /// The local copy of each remote version, if any. Dates may be truncated or rounded to the second.
 fn copies<'a>(history: &[RemoteVersion], local: &'a [VersionEntry]) -> Vec<Option<&'a VersionEntry>> {
     let mut unmatched: Vec<&VersionEntry> = local.iter().rev().collect();
-    let copy_of = |theirs: &RemoteVersion| {
-        let ObjectVersion { etag, size, modified_ms, .. } = &theirs.version;
-        let is_copy = |ours: &&VersionEntry| {
-            (&ours.version.etag, ours.version.size) == (etag, *size)
-                && (ours.version.modified_ms / 1000).abs_diff(modified_ms / 1000) <= 1
+    let copy_of = |remote_version: &RemoteVersion| {
+        let ObjectVersion { etag, size, modified_ms, .. } = &remote_version.version;
+        let is_copy = |local_entry: &&VersionEntry| {
+            (&local_entry.version.etag, local_entry.version.size) == (etag, *size)
+                && (local_entry.version.modified_ms / 1000).abs_diff(modified_ms / 1000) <= 1
         };
         unmatched.iter().rposition(is_copy).map(|index| unmatched.remove(index))
     };
@@ -115,15 +115,16 @@ fn plan<'a>(
     let copies = copies(history, local);
     let position_of = |entry: &VersionEntry| created_at(&entry.version).micros;
     let copied: BTreeSet<_> = copies.iter().flatten().map(|copy| copy.version.id).collect();
-    let written_here = local.iter().filter(|entry| !copied.contains(&entry.version.id));
-    let mut above = written_here.map(position_of).fold(ceiling, u64::min);
+    let local_writes = local.iter().filter(|entry| !copied.contains(&entry.version.id));
+    let mut upper_bound = local_writes.map(position_of).fold(ceiling, u64::min);
     let mut missing = Vec::new();
-    for (theirs, copy) in history.iter().zip(copies) {
+    for (remote_version, copy) in history.iter().zip(copies) {
         if let Some(copy) = copy {
-            above = above.min(position_of(copy));
+            upper_bound = upper_bound.min(position_of(copy));
         } else {
-            above = theirs.version.modified_ms.saturating_mul(1000).min(above.saturating_sub(1));
-            missing.push((theirs, above));
+            upper_bound =
+                remote_version.version.modified_ms.saturating_mul(1000).min(upper_bound.saturating_sub(1));
+            missing.push((remote_version, upper_bound));
         }
     }
     missing
@@ -176,14 +177,14 @@ impl Overlay {
             };
             history[0].version = about.head.version;
         }
-        for (theirs, position) in plan(&history, local, origin.since) {
-            let at = Noncurrent { position, modified_ms: theirs.version.modified_ms, guard: &guard };
-            if fits_as_noncurrent(&theirs.version) {
-                match self.import_version(bucket, origin, theirs, at).await? {
+        for (remote_version, position) in plan(&history, local, origin.since) {
+            let at = Noncurrent { position, modified_ms: remote_version.version.modified_ms, guard: &guard };
+            if fits_as_noncurrent(&remote_version.version) {
+                match self.import_version(bucket, origin, remote_version, at).await? {
                     Fetched::Stored(size) => stored(size),
                     // Another gateway is importing this key too, so the plan is out of date.
                     Fetched::Shadowed if guard.allows().await? => return Ok(Fetched::Conflict),
-                    ended => return Ok(ended),
+                    result => return Ok(result),
                 }
             }
         }
@@ -194,10 +195,10 @@ impl Overlay {
         &self,
         bucket: &Arc<Bucket>,
         origin: &Origin,
-        theirs: &RemoteVersion,
+        remote_version: &RemoteVersion,
         at: Noncurrent<'_>,
     ) -> DomainResult<Fetched> {
-        let RemoteVersion { key, id, version, .. } = theirs;
+        let RemoteVersion { key, id, version, .. } = remote_version;
         if version.is_marker() {
             return outcome(self.objects.import_marker(bucket, key, at).await, 0);
         }
@@ -239,15 +240,15 @@ mod tests {
         let dates = [("future", 9000), ("twin", 7000), ("twin", 7000), ("old", 3000)];
         let history: History =
             dates.iter().flat_map(|(etag, ms)| sole_version("k", version(etag, *ms, 0))).collect();
-        let mut local = vec![entry(version("written here", 7500, 7_500_000))];
+        let mut local = vec![entry(version("local write", 7500, 7_500_000))];
         let expected = [7_499_999, 7_000_000, 6_999_999, 3_000_000];
         for done in 0..=expected.len() {
             let planned = plan(&history, &local, 8_000_000);
             assert!(planned.iter().map(|(_, position)| position).eq(&expected[done..]), "{planned:?}");
             assert_eq!(is_complete(&history, &local), planned.is_empty());
-            let next = planned
-                .first()
-                .map(|(theirs, at)| version(&theirs.version.etag, theirs.version.modified_ms, *at));
+            let next = planned.first().map(|(remote_version, at)| {
+                version(&remote_version.version.etag, remote_version.version.modified_ms, *at)
+            });
             local.extend(next.map(entry));
         }
     }

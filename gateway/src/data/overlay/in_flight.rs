@@ -25,7 +25,7 @@ pub(super) struct InFlight(Mutex<BTreeMap<Key, Arc<Fetch>>>);
 
 /// The exclusive right to fetch a key, until it is dropped.
 pub(super) struct FetchClaim {
-    all: Arc<InFlight>,
+    registry: Arc<InFlight>,
     key: Key,
     fetch: Arc<Fetch>,
 }
@@ -39,7 +39,7 @@ impl FetchClaim {
 
 impl Drop for FetchClaim {
     fn drop(&mut self) {
-        self.all.0.lock().remove(&self.key);
+        self.registry.0.lock().remove(&self.key);
         self.fetch.ended.cancel();
     }
 }
@@ -55,7 +55,7 @@ impl InFlight {
         let (started, ended) = (Instant::now(), CancellationToken::new());
         let fetch = Arc::new(Fetch { started, ended, is_paced_by_client: AtomicBool::new(false) });
         fetches.insert(key.clone(), fetch.clone());
-        Ok(FetchClaim { all: self.clone(), key, fetch })
+        Ok(FetchClaim { registry: self.clone(), key, fetch })
     }
 
     /// Claims a key unless it is being fetched.

@@ -64,7 +64,7 @@ pub struct Journal {
     partition: String,
 }
 
-fn domain(error: ItemError) -> DomainError {
+fn to_domain_error(error: ItemError) -> DomainError {
     match error {
         ItemError::Domain(error) => error,
         other => {
@@ -147,8 +147,11 @@ impl Journal {
         };
         let mut records = Vec::new();
         while search.start.is_some() {
-            let pages =
-                self.items.read_batch(&self.system_bucket, &[search.clone()]).await.map_err(domain)?;
+            let pages = self
+                .items
+                .read_batch(&self.system_bucket, &[search.clone()])
+                .await
+                .map_err(to_domain_error)?;
             let Some(page) = pages.get().first() else { break };
             for (_, item) in &page.items {
                 // Concurrent values describe the same thing. Formats of later releases are skipped.
@@ -169,17 +172,17 @@ impl Journal {
         let replaced = match self.items.read(&self.system_bucket, &self.partition, key).await {
             Ok(item) => item.get().context(),
             Err(ItemError::NoSuchItem) => Context::new(),
-            Err(error) => return Err(domain(error)),
+            Err(error) => return Err(to_domain_error(error)),
         };
         self.items
             .insert(&self.system_bucket, &self.partition, key, replaced, Some(json.into()))
             .await
-            .map_err(domain)
+            .map_err(to_domain_error)
     }
 
     async fn remove(&self, prefix: String) -> Result<(), DomainError> {
         let range =
             K2vDelete { partition_key: self.partition.clone(), prefix: Some(prefix), ..K2vDelete::default() };
-        self.items.delete_batch(&self.system_bucket, &[range]).await.map(drop).map_err(domain)
+        self.items.delete_batch(&self.system_bucket, &[range]).await.map(drop).map_err(to_domain_error)
     }
 }

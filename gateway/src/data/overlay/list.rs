@@ -1,4 +1,4 @@
-//! Listings of a bucket that has an origin: the local objects merged with those of the origin that were not deleted here.
+//! Listings of a bucket that has an origin: the local objects merged with those of the origin that were not deleted locally.
 
 use super::Overlay;
 use super::remote::RemoteBucket;
@@ -83,15 +83,15 @@ impl Overlay {
             let request =
                 ListRequest { start, max, prefix: list.prefix.clone(), delimiter: list.delimiter.clone() };
             let start_after = start_after(&after, &list.prefix, list.delimiter.as_deref());
-            let (local_page, (origin_page, more_remote)) = tokio::try_join!(
+            let (local_page, (origin_page, origin_has_more)) = tokio::try_join!(
                 self.objects.list(bucket, request),
                 origin.list(&list.prefix, list.delimiter.as_deref(), &start_after, max)
             )?;
-            let more_local = local_page.next.is_some();
-            let last = |entries: &[Listed<ObjectEntry>], more: bool| {
-                entries.last().filter(|_| more).map(|entry| entry.name().to_owned())
+            let local_has_more = local_page.next.is_some();
+            let last = |entries: &[Listed<ObjectEntry>], is_partial: bool| {
+                entries.last().filter(|_| is_partial).map(|entry| entry.name().to_owned())
             };
-            let ends = [last(&local_page.entries, more_local), last(&origin_page, more_remote)];
+            let ends = [last(&local_page.entries, local_has_more), last(&origin_page, origin_has_more)];
             let end = ends.into_iter().flatten().min();
             let merged = merge(local_page.entries, origin_page, end.as_deref());
             let last_remote = merged.iter().rfind(|(_, is_local)| !is_local).map(|(entry, _)| entry.name());
@@ -119,7 +119,7 @@ impl Overlay {
         }
     }
 
-    /// The keys up to `last` that were deleted here, and the common prefixes that may hold such keys.
+    /// The keys up to `last` that were deleted locally, and the common prefixes that may hold such keys.
     async fn deleted_names(
         &self,
         bucket: &Bucket,
@@ -181,7 +181,7 @@ impl Overlay {
         match entry {
             Listed::Entry(entry) => Ok(!deleted.contains(&entry.key)),
             Listed::Prefix(prefix) if !deleted.contains(prefix) => Ok(true),
-            // Keys under the prefix were deleted here, perhaps all of them.
+            // Keys under the prefix were deleted locally, perhaps all of them.
             Listed::Prefix(prefix) => {
                 let below = ListRequest { prefix: prefix.clone(), max: 1, ..ListRequest::default() };
                 Ok(!Box::pin(self.list(bucket, below)).await?.entries.is_empty())

@@ -1,4 +1,4 @@
-//! A bucket as clients see it during a migration: the objects stored here, laid over those of its origin.
+//! A bucket as clients see it during a migration: the objects stored locally, laid over those of its origin.
 //!
 //! The terms are those of overlay file systems. A key is *shadowed* once it has an object, a delete marker or a whiteout here; from
 //! then on the origin is not asked for it. Reads of other keys go to the origin (`read`, `list`). An operation that depends on the
@@ -48,7 +48,7 @@ const CLOCK_TOLERANCE_MS: u64 = 5 * 60 * 1000;
 pub enum Fetched {
     /// It was stored, with this many bytes.
     Stored(u64),
-    /// It is here already, or was deleted here.
+    /// It is already stored locally, or was deleted locally.
     Shadowed,
     /// A concurrent write interfered, and may itself have failed.
     Conflict,
@@ -160,15 +160,15 @@ impl Overlay {
             || self.whiteouts.contains(bucket.id(), key).await?)
     }
 
-    /// When the key was last deleted here, in milliseconds, as far as that is recorded.
+    /// When the key was last deleted locally, in milliseconds, as far as that is recorded.
     pub(crate) async fn deletion_date(&self, bucket: &Bucket, key: &str) -> DomainResult<Option<u64>> {
         let marker = self.objects.latest_marker(bucket, key).await?;
         Ok(marker.map(|marker| marker.modified_ms).max(self.whiteouts.date(bucket.id(), key).await?))
     }
 
     /// Whether the origin's timestamp is later than the local one. A timestamp far in the future is treated as a clock error, and gives false.
-    pub(crate) fn is_newer_in_origin(&self, their_ms: u64, our_ms: u64) -> bool {
-        our_ms < their_ms && their_ms <= self.env.wall_millis() + CLOCK_TOLERANCE_MS
+    pub(crate) fn is_newer_in_origin(&self, origin_ms: u64, local_ms: u64) -> bool {
+        local_ms < origin_ms && origin_ms <= self.env.wall_millis() + CLOCK_TOLERANCE_MS
     }
 
     async fn is_shadowed(&self, bucket: &Bucket, key: &str) -> DomainResult<bool> {
@@ -183,7 +183,7 @@ impl Overlay {
         Ok(self.origin(bucket).await?.is_some() && !self.is_shadowed(bucket, key).await?)
     }
 
-    /// Whether an export may delete a key from another store: no object is stored here under it. While the bucket has an origin, the
+    /// Whether an export may delete a key from another store: no object is stored locally under it. While the bucket has an origin, the
     /// object may just not have arrived, so a recorded deletion is required too. Nothing is taken from a cache.
     pub async fn is_deleted(&self, bucket: &Bucket, key: &str) -> DomainResult<bool> {
         let settings = self.control.read_settings(bucket.id()).await?;

@@ -19,7 +19,7 @@ use tokio::sync::mpsc;
 
 /// Chunks of a download that are buffered for the client, and for the store.
 const BUFFERED_PIECES: usize = 4;
-const EVERYTHING: Range<u64> = 0..u64::MAX;
+const FULL_RANGE: Range<u64> = 0..u64::MAX;
 
 impl Overlay {
     /// As [`crate::data::objects::Objects::open_at`].
@@ -28,11 +28,11 @@ impl Overlay {
         bucket: &Bucket,
         key: &str,
         part: Option<u16>,
-        wanted: Option<Range<u64>>,
+        requested: Option<Range<u64>>,
     ) -> DomainResult<OpenObject> {
-        match self.objects.open_at(bucket, key, part, wanted.clone()).await {
+        match self.objects.open_at(bucket, key, part, requested.clone()).await {
             Err(error @ DomainError::NoSuchKey { .. }) => {
-                Box::pin(self.open_in_origin(bucket, key, part, wanted)).await?.ok_or(error)
+                Box::pin(self.open_in_origin(bucket, key, part, requested)).await?.ok_or(error)
             }
             open => open,
         }
@@ -62,7 +62,7 @@ impl Overlay {
     ) -> DomainResult<Option<ObjectHead>> {
         let Some(origin) = self.origin(bucket).await? else { return Ok(None) };
         if self.is_shadowed(bucket, key).await? {
-            // The object was imported since the first read, or was deleted here.
+            // The object was imported since the first read, or was deleted locally.
             return self.objects.head(bucket, key, part).await.map(Some);
         }
         Ok(origin.remote.head(key, None).await?.map(|about| about.head))
@@ -73,7 +73,7 @@ impl Overlay {
         bucket: &Bucket,
         key: &str,
         part: Option<u16>,
-        wanted: Option<Range<u64>>,
+        requested: Option<Range<u64>>,
     ) -> DomainResult<Option<OpenObject>> {
         let Some(origin) = self.origin(bucket).await? else { return Ok(None) };
         let bucket = Arc::new(bucket.clone());
@@ -81,7 +81,7 @@ impl Overlay {
         if part.is_some() {
             // Part boundaries are known only for objects stored locally.
             self.copy_up(&bucket, key).await?;
-        } else if wanted == Some(EVERYTHING) {
+        } else if requested == Some(FULL_RANGE) {
             claim = self.in_flight.try_claim(bucket.id(), key);
         } else {
             self.fetch_in_background(&bucket, &origin, key, None);
@@ -90,9 +90,9 @@ impl Overlay {
             self.in_flight.wait_briefly(bucket.id(), key).await;
         }
         if part.is_some() || self.is_shadowed(&bucket, key).await? {
-            return self.objects.open_at(&bucket, key, part, wanted).await.map(Some);
+            return self.objects.open_at(&bucket, key, part, requested).await.map(Some);
         }
-        let range = wanted.filter(|range| *range != EVERYTHING);
+        let range = requested.filter(|range| *range != FULL_RANGE);
         let Some(download) = origin.remote.open(key, None, range).await? else { return Ok(None) };
         let head = download.about.head.clone();
         let read =

@@ -75,7 +75,7 @@ impl Whiteouts {
         self.read(&bucket.to_string(), key).await
     }
 
-    /// Whether this version of the key was deleted here.
+    /// Whether this version of the key was deleted locally.
     pub(crate) async fn has_version(
         &self,
         bucket: BucketId,
@@ -122,13 +122,13 @@ impl Whiteouts {
             .map_err(to_domain_error)
     }
 
-    /// The whiteouts under `prefix` from `first` on, in order, for as long as `wanted` holds.
+    /// The whiteouts under `prefix` from `first` on, in order, for as long as `predicate` holds.
     pub(super) async fn list(
         &self,
         bucket: BucketId,
         prefix: &str,
         first: &str,
-        wanted: impl Fn(&str) -> bool,
+        predicate: impl Fn(&str) -> bool,
     ) -> DomainResult<Vec<String>> {
         let mut search = K2vSearch {
             partition_key: bucket.to_string(),
@@ -146,7 +146,7 @@ impl Whiteouts {
                 .map_err(to_domain_error)?;
             let Some(page) = pages.get().first() else { break };
             for (key, _) in &page.items {
-                if !wanted(key) {
+                if !predicate(key) {
                     return Ok(keys);
                 }
                 keys.push(key.clone());

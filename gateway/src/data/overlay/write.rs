@@ -27,13 +27,13 @@ impl Overlay {
         &self,
         put: PutObject,
         condition: Option<Condition>,
-        checks_first: bool,
+        check_before_body: bool,
         body: Body,
     ) -> DomainResult<PutDone> {
         if condition.is_some() {
             self.copy_up(&put.bucket, &put.key).await?;
         }
-        self.objects.put_if(put, condition, checks_first, body).await
+        self.objects.put_if(put, condition, check_before_body, body).await
     }
 
     pub async fn copy_if(
@@ -97,12 +97,12 @@ impl Overlay {
         bucket: &Bucket,
         key: &str,
         name: VersionName,
-        only: VersionKind,
+        required_kind: VersionKind,
     ) -> DomainResult<()> {
         if let Some(origin) = self.origin(bucket).await? {
             Box::pin(self.record_deletions(bucket, &origin, key, &[name])).await?;
         }
-        self.objects.expire_version(bucket, key, name, only).await
+        self.objects.expire_version(bucket, key, name, required_kind).await
     }
 
     pub async fn purge_version(&self, version: VersionId, owner: &BlockOwner) -> DomainResult<PurgedVersion> {

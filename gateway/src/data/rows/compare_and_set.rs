@@ -44,7 +44,7 @@ impl RetryBudget {
 }
 
 /// How [`Rows::compare_and_set`] ended.
-pub(crate) enum Ended {
+pub(crate) enum CasOutcome {
     Written,
     /// The condition failed on this row.
     Failed(Option<CasRow>),
@@ -72,10 +72,10 @@ impl Rows {
         condition: Condition,
     ) -> DomainResult<ConditionalWrite> {
         let read = read_object(shard, key);
-        let turn = self.turns.join(&read);
+        let row_lock = self.row_locks.join(&read);
         let operation =
             self.store.conditional(&self.clock, read, condition.precondition.wanted(), Stamp::ZERO, None);
-        ConditionalWrite::begin(operation, Some(condition), key, turn, self.feed.outbox(shard)).await
+        ConditionalWrite::begin(operation, Some(condition), key, row_lock, self.feed.outbox(shard)).await
     }
 
     /// Starts a write of an object's row that has no condition, but depends on what the row holds. One round trip.
@@ -132,13 +132,13 @@ impl Rows {
         key: &str,
         make: impl FnOnce(Stamp) -> PlainWrite + Send,
     ) -> DomainResult<(Stamp, Option<ConditionalWrite>)> {
-        let turn = self.turns.join(&read_object(shard, key));
-        let turn_guard = turn.wait().await;
+        let row_lock = self.row_locks.join(&read_object(shard, key));
+        let lock_guard = row_lock.wait().await;
         let (stamp, mut outbox) = (self.clock.next(), self.feed.outbox(shard));
         let PlainWrite { rows, changes } = make(stamp);
         let events = outbox.attempt(stamp, changes);
         let refused = self.send_plain(&mut outbox, stamp, rows, events).await?;
-        drop(turn_guard);
+        drop(lock_guard);
         let Some(refused) = refused else { return Ok((stamp, None)) };
         Ok((stamp, Some(self.begin_write_after(key, refused, outbox).await?)))
     }
@@ -151,12 +151,12 @@ impl Rows {
         outbox: Outbox,
     ) -> DomainResult<ConditionalWrite> {
         let read = read_object(outbox.shard(), key);
-        let turn = self.turns.join(&read);
+        let row_lock = self.row_locks.join(&read);
         let mut operation = self.store.conditional(&self.clock, read, Wanted::Anything, newest, tried);
         if !self.planted.has(PlantedBug::NeverRepeat) {
             operation.allow_reapply();
         }
-        ConditionalWrite::begin(operation, None, key, turn, outbox).await
+        ConditionalWrite::begin(operation, None, key, row_lock, outbox).await
     }
 
     /// Continues a refused plain write that some node may have stored. Returns `None` if it took effect after all.
@@ -167,9 +167,9 @@ impl Rows {
         outbox: Outbox,
     ) -> DomainResult<Option<ConditionalWrite>> {
         let read = read_object(outbox.shard(), key);
-        let turn = self.turns.join(&read);
+        let row_lock = self.row_locks.join(&read);
         let operation = self.store.conditional(&self.clock, read, Wanted::Anything, newest, tried);
-        ConditionalWrite::begin(operation, None, key, turn, outbox).await?.unless_committed().await
+        ConditionalWrite::begin(operation, None, key, row_lock, outbox).await?.unless_committed().await
     }
 
     /// Runs a conditional write of an alias. For each attempt, `condition` checks
@@ -180,17 +180,19 @@ impl Rows {
         wanted: Wanted,
         condition: impl Fn(Option<&CasRow>) -> bool + Send + Sync,
         make: impl Fn(Stamp) -> Vec<RowBytes> + Send + Sync,
-    ) -> DomainResult<Ended> {
+    ) -> DomainResult<CasOutcome> {
         let mut operation = self.store.conditional(&self.clock, read, wanted, Stamp::ZERO, None);
-        let mut found = operation.prepare().await?;
+        let mut step_outcome = operation.prepare().await?;
         loop {
-            found = match found {
+            step_outcome = match step_outcome {
                 StepOutcome::Row if condition(operation.row()) => {
                     operation.write(make(operation.stamp()), Vec::new()).await?
                 }
                 StepOutcome::Row => operation.fail().await?,
-                StepOutcome::Finished(End::Written(_)) => return Ok(Ended::Written),
-                StepOutcome::Finished(End::Failed) => return Ok(Ended::Failed(operation.row().cloned())),
+                StepOutcome::Finished(End::Written(_)) => return Ok(CasOutcome::Written),
+                StepOutcome::Finished(End::Failed) => {
+                    return Ok(CasOutcome::Failed(operation.row().cloned()));
+                }
                 StepOutcome::Finished(End::Unknown) => return Err(DomainError::Overtaken),
             };
         }
@@ -204,9 +206,9 @@ impl Rows {
         changes: &[Change],
         tombstone: impl Fn(&str, Stamp) -> RowBytes + Send + Sync,
     ) -> DomainResult<()> {
-        let mut repeats = RetryBudget::new(self);
+        let mut retries = RetryBudget::new(self);
         while let Err(error) = self.try_delete(shard, changes, &tombstone).await {
-            repeats.allow_after(error)?;
+            retries.allow_after(error)?;
         }
         Ok(())
     }
@@ -227,8 +229,8 @@ impl Rows {
                 Some(Refused { newest, tried: Some(tried) }) => {
                     // Some node may hold the rows. Each row is a consensus register of its own, so each is resumed
                     // separately.
-                    let one = |n: usize| {
-                        let (change, outbox) = (&changes[n], outbox.of_one_change(n));
+                    let resume_row = |n: usize| {
+                        let (change, outbox) = (&changes[n], outbox.for_change(n));
                         let refused = Refused { newest, tried: Some(tried.of_one_row(n)) };
                         async move {
                             match self.resume_plain_write(&change.key, refused, outbox).await? {
@@ -241,7 +243,7 @@ impl Rows {
                             }
                         }
                     };
-                    return all((0..changes.len()).map(one).collect()).await.map(|_: Vec<()>| ());
+                    return all((0..changes.len()).map(resume_row).collect()).await.map(|_: Vec<()>| ());
                 }
                 Some(Refused { newest, tried: None }) => attempts.retry_above(newest).await?,
             }

@@ -16,7 +16,7 @@
 //! The protocol and its proof are in `common/docs/conditional-writes.md`.
 
 use super::precondition::{Condition, Precondition};
-use super::turns::{self, Turn, TurnGuard};
+use super::row_locks::{self, RowLock, RowLockGuard};
 use crate::data::error::{DomainError, DomainResult};
 use crate::data::feed::{Change, Outbox};
 use crate::data::store::{Conditional, ConditionalError, StoreError, row_bytes};
@@ -55,7 +55,7 @@ impl<A> Step<A> {
 pub(crate) trait Plan: Send {
     type Abort: Send;
 
-    /// Work that may take long, and so is done before the attempt waits for its turn.
+    /// Work that may take long, and so is done before the attempt takes the row lock.
     fn before_attempt(&mut self, _write: &ConditionalWrite) -> impl Future<Output = DomainResult<()>> + Send {
         async { Ok(()) }
     }
@@ -68,15 +68,15 @@ pub(crate) trait Plan: Send {
     ) -> impl Future<Output = DomainResult<Step<Self::Abort>>> + Send;
 
     /// The change made by an earlier request with the same idempotency token, which wrote the row with `stamp`.
-    fn repeated(&self, _write: &ConditionalWrite, _stamp: Stamp) -> Option<Change> {
+    fn replayed_change(&self, _write: &ConditionalWrite, _stamp: Stamp) -> Option<Change> {
         None
     }
 }
 
 /// A plan that always commits, and whose rows follow from the current row and the stamp alone.
-pub(crate) struct Always<F>(pub(crate) F);
+pub(crate) struct AlwaysCommit<F>(pub(crate) F);
 
-impl<F: Fn(&ConditionalWrite) -> Step<Infallible> + Send> Plan for Always<F> {
+impl<F: Fn(&ConditionalWrite) -> Step<Infallible> + Send> Plan for AlwaysCommit<F> {
     type Abort = Infallible;
 
     async fn decide(&mut self, write: &mut ConditionalWrite) -> DomainResult<Step<Infallible>> {
@@ -98,7 +98,7 @@ impl<F: Fn(Stamp) -> RowBytes + Send> Plan for Remove<F> {
         Ok(Step::Commit { rows, etag: None, changes: vec![self.change.clone()] })
     }
 
-    fn repeated(&self, _: &ConditionalWrite, _: Stamp) -> Option<Change> {
+    fn replayed_change(&self, _: &ConditionalWrite, _: Stamp) -> Option<Change> {
         Some(self.change.clone())
     }
 }
@@ -132,16 +132,16 @@ pub(crate) struct ConditionalWrite {
     /// The client's condition, if it has one.
     condition: Option<Precondition>,
     key: String,
-    /// Held during this write's turn, in which the gateway's other writes of the row wait.
-    turn_guard: Option<TurnGuard>,
-    turn: Turn,
+    /// While this is held, the gateway's other writes of the row wait.
+    lock_guard: Option<RowLockGuard>,
+    row_lock: RowLock,
     is_prepared: bool,
     /// The idempotency token of the client's request.
     call: Option<IdempotencyToken>,
     status: Status,
     /// The stamp of the attempt that took effect.
     written: Option<Stamp>,
-    /// When the first attempt was sent, by the counter of [`Turn::now`].
+    /// When the first attempt was sent, by the counter of [`RowLock::now`].
     first_sent: Option<u64>,
     /// Tombstones for the versions that the attempts so far have created.
     created: Box<[ObjectRow]>,
@@ -198,7 +198,7 @@ impl ConditionalWrite {
         mut operation: Box<dyn Conditional>,
         condition: Option<Condition>,
         key: &str,
-        turn: Turn,
+        row_lock: RowLock,
         outbox: Outbox,
     ) -> DomainResult<Self> {
         let call = condition.as_ref().and_then(|condition| condition.call);
@@ -209,8 +209,8 @@ impl ConditionalWrite {
             operation,
             condition: condition.map(|condition| condition.precondition),
             key: key.to_owned(),
-            turn_guard: turn.wait().await,
-            turn,
+            lock_guard: row_lock.wait().await,
+            row_lock,
             is_prepared: false,
             call,
             status: Status::Open,
@@ -219,16 +219,16 @@ impl ConditionalWrite {
             created: Box::default(),
             outbox,
         };
-        write.check_known()?;
+        write.check_observed_state()?;
         // If another write has just read the row, preparing now would only invalidate its ballot.
-        if write.condition.is_none() || write.turn.seen(write.turn_guard.as_ref()).is_none() {
+        if write.condition.is_none() || write.row_lock.observed(write.lock_guard.as_ref()).is_none() {
             write.status = match write.prepare().await {
                 Ok(status) => status,
                 Err(error) => return Err(write.outbox.fail(error).await),
             };
         }
-        // Release the turn, because the caller may receive a large body before it runs the write.
-        write.turn_guard = None;
+        // Release the row lock, because the caller may receive a large body before it runs the write.
+        write.lock_guard = None;
         Ok(write)
     }
 
@@ -245,15 +245,15 @@ impl ConditionalWrite {
     /// Runs attempts until one commits or the plan aborts.
     pub(crate) async fn run<P: Plan>(&mut self, plan: &mut P) -> DomainResult<Outcome<P::Abort>> {
         let outcome = self.run_attempts(plan).await;
-        self.turn_guard = None;
+        self.lock_guard = None;
         match outcome {
-            Ok(Outcome::Committed(by)) => {
+            Ok(Outcome::Committed(attempt)) => {
                 let id = self.effective_attempt();
                 if !self.outbox.has(id) {
-                    let change = plan.repeated(self, id);
+                    let change = plan.replayed_change(self, id);
                     self.outbox.add_unsent(id, change.into_iter().collect());
                 }
-                self.commit_events().await.map(|()| Outcome::Committed(by))
+                self.commit_events().await.map(|()| Outcome::Committed(attempt))
             }
             Ok(aborted) => self.outbox.abort().await.map(|()| aborted),
             Err(error) => Err(self.outbox.fail(error).await),
@@ -269,7 +269,7 @@ impl ConditionalWrite {
     async fn run_attempts<P: Plan>(&mut self, plan: &mut P) -> DomainResult<Outcome<P::Abort>> {
         for _ in 0..MAX_WRITE_ATTEMPTS {
             plan.before_attempt(self).await?;
-            if self.take_turn().await? == Status::Committed {
+            if self.lock_and_prepare().await? == Status::Committed {
                 return Ok(Outcome::Committed(Committed::Earlier));
             }
             match plan.decide(self).await? {
@@ -277,18 +277,18 @@ impl ConditionalWrite {
                     let events = self.outbox.attempt(self.stamp(), changes);
                     if self.accept(rows, events, etag.as_deref()).await? == Status::Committed {
                         let is_last = self.written == Some(self.stamp());
-                        let by = if is_last { Committed::Last } else { Committed::Earlier };
-                        return Ok(Outcome::Committed(by));
+                        let attempt = if is_last { Committed::Last } else { Committed::Earlier };
+                        return Ok(Outcome::Committed(attempt));
                     }
                 }
                 Step::Abort(value) => {
-                    let since = self.turn.now();
-                    let found = self.operation.fail().await.map_err(|e| self.failed(e))?;
-                    if found == StepOutcome::Finished(End::Failed) {
+                    let since = self.row_lock.now();
+                    let step_outcome = self.operation.fail().await.map_err(|e| self.to_domain_error(e))?;
+                    if step_outcome == StepOutcome::Finished(End::Failed) {
                         return Ok(Outcome::Aborted(value));
                     }
                     // The row that the plan saw was replaced, or an earlier attempt took effect after all.
-                    self.status = self.evaluate(found, since, None).await?;
+                    self.status = self.evaluate(step_outcome, since, None).await?;
                 }
             }
         }
@@ -307,46 +307,46 @@ impl ConditionalWrite {
     /// The error for a write that has used up its attempts on conflicts with other writers.
     pub(crate) fn contention(&self) -> DomainError {
         let maybe_written = self.operation.has_sent_attempt();
-        self.failed(ConditionalError { error: StoreError::Contended, maybe_written })
+        self.to_domain_error(ConditionalError { error: StoreError::Contended, maybe_written })
     }
 
-    /// Waits until no other write of the row has its turn in this gateway, and prepares if that has not been done.
-    async fn take_turn(&mut self) -> DomainResult<Status> {
-        if self.status == Status::Open && self.turn_guard.is_none() {
-            self.turn_guard = self.turn.wait().await;
-            self.check_known()?;
+    /// Takes this gateway's lock on the row, and prepares if that has not been done.
+    async fn lock_and_prepare(&mut self) -> DomainResult<Status> {
+        if self.status == Status::Open && self.lock_guard.is_none() {
+            self.lock_guard = self.row_lock.wait().await;
+            self.check_observed_state()?;
         }
         if self.status == Status::Open && !self.is_prepared {
             self.status = self.prepare().await?;
         }
         if self.status == Status::Committed {
-            // The caller may continue with another write of the row, which would wait for this one's turn.
-            self.turn_guard = None;
+            // The caller may continue with another write of the row, which would wait for this lock.
+            self.lock_guard = None;
         }
         Ok(self.status)
     }
 
     /// Fails without contacting any node if another write through this gateway has confirmed a state in which the condition is false.
-    fn check_known(&mut self) -> DomainResult<()> {
+    fn check_observed_state(&mut self) -> DomainResult<()> {
         let Some(condition) = &self.condition else { return Ok(()) };
         if self.call.is_some() {
             // The known state may be the effect of an earlier attempt of the same request.
             return Ok(());
         }
-        let known =
-            self.turn.confirmed(self.turn_guard.as_ref()).filter(|_| !self.operation.has_sent_attempt());
-        let verdict = known.map_or(Ok(()), |known| condition.check_etag(known.etag.as_deref(), &self.key));
+        let state =
+            self.row_lock.confirmed(self.lock_guard.as_ref()).filter(|_| !self.operation.has_sent_attempt());
+        let verdict = state.map_or(Ok(()), |state| condition.check_etag(state.etag.as_deref(), &self.key));
         if verdict.is_err() {
-            self.turn_guard = None;
+            self.lock_guard = None;
         }
         verdict
     }
 
     async fn prepare(&mut self) -> DomainResult<Status> {
-        let since = self.turn.now();
+        let since = self.row_lock.now();
         self.is_prepared = true;
-        let found = self.operation.prepare().await.map_err(|e| self.failed(e))?;
-        self.evaluate(found, since, None).await
+        let step_outcome = self.operation.prepare().await.map_err(|e| self.to_domain_error(e))?;
+        self.evaluate(step_outcome, since, None).await
     }
 
     /// Sends an attempt's rows. Returns `Open` if the attempt did not commit and the next one has been prepared. If there is no quorum, a
@@ -357,7 +357,7 @@ impl ConditionalWrite {
         events: Vec<RowBytes>,
         etag: Option<&str>,
     ) -> DomainResult<Status> {
-        let since = self.turn.now();
+        let since = self.row_lock.now();
         self.first_sent.get_or_insert(since);
         let mut result = self.operation.write(rows, events).await;
         let deadline = Instant::now() + OUTCOME_TIMEOUT;
@@ -369,30 +369,30 @@ impl ConditionalWrite {
             tokio::time::sleep(OUTCOME_POLL_INTERVAL).await;
             result = self.operation.prepare().await;
         }
-        let found = result.map_err(|e| self.failed(e))?;
-        let status = self.evaluate(found, since, etag).await;
-        // A write that must retry keeps its turn. Otherwise two writes could livelock by invalidating each other's ballots.
+        let step_outcome = result.map_err(|e| self.to_domain_error(e))?;
+        let status = self.evaluate(step_outcome, since, etag).await;
+        // A write that must retry keeps the row lock. Otherwise two writes could livelock by invalidating each other's ballots.
         if !matches!(status, Ok(Status::Open)) {
-            self.turn_guard = None;
+            self.lock_guard = None;
         }
         status
     }
 
     /// Interprets the result of a step, and checks the client's condition on the row. A failed condition is returned only once it is
-    /// certain that no attempt took effect. `since` is the value of `Turn::now` before the step, and `etag` is that of the object that its
+    /// certain that no attempt took effect. `since` is the value of `RowLock::now` before the step, and `etag` is that of the object that its
     /// attempt wrote.
     async fn evaluate(
         &mut self,
-        mut found: StepOutcome,
+        mut step_outcome: StepOutcome,
         since: u64,
         etag: Option<&str>,
     ) -> DomainResult<Status> {
         loop {
-            if found == StepOutcome::Row
+            if step_outcome == StepOutcome::Row
                 && let Some(slot) = self.own_current_version()
             {
-                found = self.abort_except(slot).await?;
-                if found == StepOutcome::Finished(End::Failed) {
+                step_outcome = self.abort_except(slot).await?;
+                if step_outcome == StepOutcome::Finished(End::Failed) {
                     return Ok(Status::Committed);
                 }
                 continue;
@@ -402,21 +402,21 @@ impl ConditionalWrite {
             let object = self.row().and_then(ObjectRow::live);
             let refusal =
                 self.condition.as_ref().and_then(|condition| condition.check(object, &self.key).err());
-            found = match (found, &self.condition) {
+            step_outcome = match (step_outcome, &self.condition) {
                 (StepOutcome::Row, _) if refusal.is_none() => {
-                    turns::record(self.turn_guard.as_mut(), since, current.as_deref(), false);
+                    row_locks::record(self.lock_guard.as_mut(), since, current.as_deref(), false);
                     return Ok(Status::Open);
                 }
-                (StepOutcome::Row, _) => self.operation.fail().await.map_err(|e| self.failed(e))?,
+                (StepOutcome::Row, _) => self.operation.fail().await.map_err(|e| self.to_domain_error(e))?,
                 (StepOutcome::Finished(End::Written(stamp)), _) => {
                     self.written = Some(stamp);
                     if let Some(first_sent) = self.first_sent {
-                        turns::record(self.turn_guard.as_mut(), first_sent, etag, true);
+                        row_locks::record(self.lock_guard.as_mut(), first_sent, etag, true);
                     }
                     return Ok(Status::Committed);
                 }
                 (StepOutcome::Finished(End::Failed), Some(_)) => {
-                    turns::record(self.turn_guard.as_mut(), since, current.as_deref(), true);
+                    row_locks::record(self.lock_guard.as_mut(), since, current.as_deref(), true);
                     return Err(refusal.unwrap_or(DomainError::Conflict));
                 }
                 (StepOutcome::Finished(End::Failed), None) => {
@@ -439,12 +439,12 @@ impl ConditionalWrite {
     /// Aborts all attempts but the one whose version is in `slot`.
     async fn abort_except(&mut self, slot: Slot) -> DomainResult<StepOutcome> {
         self.operation.withdraw(self.created.iter().filter(|row| row.slot != slot).cloned().collect());
-        let found = self.operation.fail().await.map_err(|e| self.failed(e))?;
+        let step_outcome = self.operation.fail().await.map_err(|e| self.to_domain_error(e))?;
         self.operation.withdraw(self.created.to_vec());
-        Ok(found)
+        Ok(step_outcome)
     }
 
-    fn failed(&self, error: ConditionalError) -> DomainError {
+    fn to_domain_error(&self, error: ConditionalError) -> DomainError {
         match (DomainError::from(error), &self.condition) {
             // Nothing was written. A client with a condition should read the object again before it retries.
             (DomainError::Contention, Some(_)) => DomainError::Conflict,

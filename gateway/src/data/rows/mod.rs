@@ -13,7 +13,7 @@ pub(crate) mod precondition;
 mod range;
 pub(crate) mod read;
 mod repair;
-mod turns;
+mod row_locks;
 mod write;
 
 use crate::data::error::{DomainError, DomainResult};
@@ -27,9 +27,9 @@ use hayloft_common::limits::MAX_INDEX_SHARDS;
 use hayloft_common::planted::PlantedBugs;
 use hayloft_common::schema::Row;
 use hayloft_common::stamp::HybridClock;
+use row_locks::RowLocks;
 use std::sync::Arc;
 use tokio::sync::Semaphore;
-use turns::Turns;
 
 /// Access to the rows of all tables. A gateway has one instance.
 pub(crate) struct Rows {
@@ -39,7 +39,7 @@ pub(crate) struct Rows {
     pub(crate) clock: HybridClock,
     pub(crate) feed: Arc<Feed>,
     repairs: Arc<Semaphore>,
-    turns: Arc<Turns>,
+    row_locks: Arc<RowLocks>,
     planted: PlantedBugs,
 }
 
@@ -47,7 +47,7 @@ impl Rows {
     pub(crate) fn new(env: Env, clock: HybridClock, store: Arc<dyn Store>, planted: PlantedBugs) -> Self {
         let repairs = Arc::new(Semaphore::new(MAX_REPAIRS));
         let feed = Arc::new(Feed::new(env.clone(), store.clone(), planted));
-        Self { env, store, clock, feed, repairs, turns: Arc::default(), planted }
+        Self { env, store, clock, feed, repairs, row_locks: Arc::default(), planted }
     }
 }
 

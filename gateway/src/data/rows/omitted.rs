@@ -43,13 +43,14 @@ impl<R: Row> MergedRange<R> {
         if runs.iter().all(|runs| runs.is_empty()) {
             return;
         }
-        let lacking = self.rows.iter().find(|(_, seen)| seen.row.is_live() && !seen.is_in_all(runs.len()));
+        let first_missing =
+            self.rows.iter().find(|(_, merged)| merged.row.is_live() && !merged.is_in_all(runs.len()));
         let unconfirmed = match consistency {
             Consistency::Plain => None,
             Consistency::Monotonic if replies.from_write_quorum => first_difference(&runs),
             Consistency::Monotonic => Some(Vec::new()),
         };
-        let first = lacking.map(|(at, _)| at.clone()).into_iter().chain(unconfirmed).min();
+        let first = first_missing.map(|(at, _)| at.clone()).into_iter().chain(unconfirmed).min();
         if let Some(end) = first.filter(|end| self.next.as_ref().is_none_or(|next| end < next)) {
             self.end_at(end.max(from.to_vec()));
             self.is_truncated = true;

@@ -52,12 +52,12 @@ impl Compound {
     /// The simplest equivalent precondition, or `None` if there is no condition. Storage nodes evaluate the simple ones
     /// themselves, which saves a write when they fail.
     pub fn simplified(self) -> Option<Precondition> {
-        let is_about_etags = self.size.is_none() && self.modified_secs.is_none();
+        let is_etag_only = self.size.is_none() && self.modified_secs.is_none();
         Some(match (&self.if_match, &self.if_none_match) {
-            (None, None) if is_about_etags => return None,
-            (None, Some(Etags::Any)) if is_about_etags => Precondition::Absent,
-            (Some(Etags::Any), None) if is_about_etags => Precondition::Present,
-            (Some(Etags::OneOf(etags)), None) if is_about_etags && etags.len() == 1 => {
+            (None, None) if is_etag_only => return None,
+            (None, Some(Etags::Any)) if is_etag_only => Precondition::Absent,
+            (Some(Etags::Any), None) if is_etag_only => Precondition::Present,
+            (Some(Etags::OneOf(etags)), None) if is_etag_only && etags.len() == 1 => {
                 Precondition::Etag(etags.concat())
             }
             _ => Precondition::Compound(Box::new(self)),
@@ -87,7 +87,7 @@ impl Precondition {
             Self::Absent => Wanted::Nothing,
             Self::Present => Wanted::Something,
             Self::Etag(etag) => Wanted::Etag(etag.clone()),
-            Self::Compound(all) if all.if_match.is_some() => Wanted::Something,
+            Self::Compound(compound) if compound.if_match.is_some() => Wanted::Something,
             Self::Compound(_) => Wanted::Anything,
         }
     }
@@ -98,9 +98,9 @@ impl Precondition {
             Self::Absent => (true, etag.is_some()),
             Self::Present => (etag.is_some(), false),
             Self::Etag(wanted) => (etag == Some(wanted), false),
-            Self::Compound(all) => (
-                all.if_match.as_ref().is_none_or(|etags| etags.contain(etag)),
-                all.if_none_match.as_ref().is_some_and(|etags| etags.contain(etag)),
+            Self::Compound(compound) => (
+                compound.if_match.as_ref().is_none_or(|etags| etags.contain(etag)),
+                compound.if_none_match.as_ref().is_some_and(|etags| etags.contain(etag)),
             ),
         };
         match etag {
@@ -114,11 +114,11 @@ impl Precondition {
     /// Checks the whole condition. `object` is `None` if there is no object.
     pub(crate) fn check(&self, object: Option<&ObjectVersion>, key: &str) -> DomainResult<()> {
         self.check_etag(object.map(|object| object.etag.as_str()), key)?;
-        let (Self::Compound(all), Some(object)) = (self, object) else { return Ok(()) };
-        if all.size.is_some_and(|size| size != object.size) {
+        let (Self::Compound(compound), Some(object)) = (self, object) else { return Ok(()) };
+        if compound.size.is_some_and(|size| size != object.size) {
             return Err(DomainError::PreconditionFailed { condition: "x-amz-if-match-size" });
         }
-        if all.modified_secs.is_some_and(|secs| secs != object.modified_ms / 1000) {
+        if compound.modified_secs.is_some_and(|secs| secs != object.modified_ms / 1000) {
             return Err(DomainError::PreconditionFailed { condition: "x-amz-if-match-last-modified-time" });
         }
         Ok(())

@@ -25,7 +25,7 @@ impl Rows {
         loop {
             let size = ReadSize { limit: (limit - rows.len()).clamp(1, 1000), omit: 0 };
             let page = self.read_page::<R>(consistency, partition_key, &from, to.as_deref(), size).await?;
-            rows.extend(page.rows.into_values().map(|seen| seen.row));
+            rows.extend(page.rows.into_values().map(|merged| merged.row));
             match page.next {
                 Some(next) if rows.len() < limit && next > from => from = next,
                 next => return Ok((rows, next)),
@@ -52,7 +52,7 @@ impl Rows {
         };
         let mut read_at = Moment::now(&self.env);
         let mut replies = self.store.read_range(request()).await?;
-        if self.is_late(consistency, read_at) {
+        if self.is_too_old_for_write_back(consistency, read_at) {
             read_at = Moment::now(&self.env);
             replies = self.store.read_range(request()).await?;
         }
@@ -69,20 +69,21 @@ impl Rows {
             }
         }
         if consistency == Consistency::Monotonic {
-            let is_unconfirmed =
-                |seen: &&MergedRow<R>| !(replies.from_write_quorum && seen.is_agreed(replies.all.len()));
+            let is_unconfirmed = |merged: &&MergedRow<R>| {
+                !(replies.from_write_quorum && merged.is_identical_in_all(replies.all.len()))
+            };
             if R::TABLE == TableId::Object {
                 // These rows lack their details and so cannot be written back. They are read again in full.
                 let unconfirmed =
-                    page.rows.iter().filter(|(_, seen)| is_unconfirmed(seen)).map(|(key, _)| key.clone());
+                    page.rows.iter().filter(|(_, merged)| is_unconfirmed(merged)).map(|(key, _)| key.clone());
                 let unconfirmed: Vec<Vec<u8>> = unconfirmed.collect();
                 for mut row in self.read_monotonic::<R>(partition_key, &unconfirmed).await? {
                     row.detach();
-                    page.rows.entry(row.sort_key()).and_modify(|seen| seen.row = row);
+                    page.rows.entry(row.sort_key()).and_modify(|merged| merged.row = row);
                 }
             } else {
                 let unconfirmed =
-                    page.rows.values().filter(is_unconfirmed).map(|seen| row_bytes(&seen.row)).collect();
+                    page.rows.values().filter(is_unconfirmed).map(|merged| row_bytes(&merged.row)).collect();
                 self.write_back(read_at, place_of(partition_key), unconfirmed).await?;
             }
         }

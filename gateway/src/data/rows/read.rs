@@ -13,7 +13,7 @@
 //!
 //! A merged row may be written back only within [`REPAIR_MAX_AGE`] of the read. A gateway that was paused for longer
 //! could resurrect a row whose tombstone has been written and garbage collected in the meantime. Late read repairs are
-//! dropped. A monotonic read that is late, after a clock jump or a suspend, is retried once ([`Rows::is_late`]).
+//! dropped. A monotonic read that is late, after a clock jump or a suspend, is retried once ([`Rows::is_too_old_for_write_back`]).
 
 use super::moment::Moment;
 use super::{Rows, all, decode};
@@ -46,7 +46,7 @@ pub(crate) struct MergedRow<R> {
     pub(crate) row: R,
     first: Vec<u8>,
     /// The number of replies whose encoding of the row equals `first`.
-    same: usize,
+    identical: usize,
     /// The number of replies that contain the row.
     replies: usize,
 }
@@ -54,12 +54,12 @@ pub(crate) struct MergedRow<R> {
 impl<R: Row> MergedRow<R> {
     /// Adds one reply's `row`, which was decoded from `bytes`, to the rows of a page.
     pub(crate) fn merge_into(rows: &mut BTreeMap<Vec<u8>, Self>, sort_key: Vec<u8>, row: R, bytes: &[u8]) {
-        if let Some(seen) = rows.get_mut(&sort_key) {
-            seen.same += usize::from(seen.first == bytes);
-            seen.replies += 1;
-            seen.row.merge(&row);
+        if let Some(merged) = rows.get_mut(&sort_key) {
+            merged.identical += usize::from(merged.first == bytes);
+            merged.replies += 1;
+            merged.row.merge(&row);
         } else {
-            rows.insert(sort_key, Self { row, first: bytes.to_vec(), same: 1, replies: 1 });
+            rows.insert(sort_key, Self { row, first: bytes.to_vec(), identical: 1, replies: 1 });
         }
     }
 
@@ -68,8 +68,8 @@ impl<R: Row> MergedRow<R> {
     }
 
     /// Whether all `replies` contain the row, byte for byte the same.
-    pub(crate) fn is_agreed(&self, replies: usize) -> bool {
-        self.same == replies
+    pub(crate) fn is_identical_in_all(&self, replies: usize) -> bool {
+        self.identical == replies
     }
 }
 
@@ -111,21 +111,21 @@ impl Rows {
         let request = ReadRow { table: R::TABLE, partition_key, sort_key };
         let mut read_at = Moment::now(&self.env);
         let mut replies = self.store.read_row(request.clone()).await?;
-        if self.is_late(consistency, read_at) {
+        if self.is_too_old_for_write_back(consistency, read_at) {
             read_at = Moment::now(&self.env);
             replies = self.store.read_row(request).await?;
         }
-        self.repaired(consistency, read_at, &replies).await
+        self.merge_and_repair(consistency, read_at, &replies).await
     }
 
     /// Whether a monotonic read that began at `read_at` is too old to be written back, and so has to be repeated.
-    pub(crate) fn is_late(&self, consistency: Consistency, read_at: Moment) -> bool {
+    pub(crate) fn is_too_old_for_write_back(&self, consistency: Consistency, read_at: Moment) -> bool {
         consistency == Consistency::Monotonic && read_at.age(&self.env) >= REPAIR_MAX_AGE
     }
 
     /// Merges the replies to a read that began at `read_at`. A monotonic read waits for any write-back that it needs; a
     /// plain read starts a repair in the background.
-    pub(crate) async fn repaired<R: Row>(
+    pub(crate) async fn merge_and_repair<R: Row>(
         &self,
         consistency: Consistency,
         read_at: Moment,
@@ -176,7 +176,7 @@ impl Rows {
         };
         let mut read_at = Moment::now(&self.env);
         let mut found = all(keys.iter().map(read).collect()).await?;
-        if self.is_late(Consistency::Monotonic, read_at) {
+        if self.is_too_old_for_write_back(Consistency::Monotonic, read_at) {
             read_at = Moment::now(&self.env);
             found = all(keys.iter().map(read).collect()).await?;
         }

@@ -18,13 +18,13 @@ impl Rows {
         let (env, store) = (self.env.clone(), self.store.clone());
         let (place, row) = (place_of(&row.partition_key()), row_bytes(row));
         self.env.spawn("read repair", async move {
-            let left = REPAIR_MAX_AGE.saturating_sub(read_at.age(&env));
-            if left.is_zero() {
+            let remaining = REPAIR_MAX_AGE.saturating_sub(read_at.age(&env));
+            if remaining.is_zero() {
                 tracing::debug!("read repair skipped: the read is too old");
                 return;
             }
             let write = store.write_rows(place, WriteMode::Merge, vec![row]);
-            if let Ok(Err(error)) = tokio::time::timeout(left, write).await {
+            if let Ok(Err(error)) = tokio::time::timeout(remaining, write).await {
                 tracing::debug!(%error, "read repair failed; anti-entropy will repair the row");
             }
             drop(permit);
@@ -45,11 +45,12 @@ impl Rows {
             ))
         };
         let write = |batch| async move {
-            let left = REPAIR_MAX_AGE.saturating_sub(read_at.age(&self.env));
-            if left.is_zero() {
+            let remaining = REPAIR_MAX_AGE.saturating_sub(read_at.age(&self.env));
+            if remaining.is_zero() {
                 return Err(failed("the read took too long".into()));
             }
-            match tokio::time::timeout(left, self.store.write_rows(place, WriteMode::Merge, batch)).await {
+            match tokio::time::timeout(remaining, self.store.write_rows(place, WriteMode::Merge, batch)).await
+            {
                 Ok(Ok(WriteOutcome::Done)) => Ok(()),
                 Ok(Ok(WriteOutcome::Outdated(_))) => {
                     Err(failed("the nodes rejected the write-back as outdated".into()))

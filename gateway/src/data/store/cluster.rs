@@ -60,8 +60,8 @@ pub struct ClusterStore {
     feeds: ClusterFeeds,
     local_reader: LocalBlockReader,
     key_exposure: KeyExposure,
-    /// When to try `put_whole` again, in seconds. A node of release 0.1 does not support it.
-    put_whole_retry_at: AtomicU64,
+    /// When to try `put_single_block_object` again, in seconds. A node of release 0.1 does not support it.
+    single_block_retry_at: AtomicU64,
 }
 
 impl ClusterStore {
@@ -78,7 +78,7 @@ impl ClusterStore {
             feeds,
             local_reader,
             key_exposure: KeyExposure::default(),
-            put_whole_retry_at: AtomicU64::new(0),
+            single_block_retry_at: AtomicU64::new(0),
         }
     }
 
@@ -176,13 +176,13 @@ impl EarlyRow for PendingRow {
     }
 }
 
-fn conditional_failed(failed_with: CasError) -> ConditionalError {
-    let error = match failed_with.why {
+fn conditional_failed(cas_error: CasError) -> ConditionalError {
+    let error = match cas_error.why {
         CasCause::Nodes(error) => failed(error),
         CasCause::Contended => StoreError::Contended,
         why @ CasCause::Row(_) => StoreError::Damaged(why.to_string()),
     };
-    ConditionalError { error, maybe_written: failed_with.maybe_written }
+    ConditionalError { error, maybe_written: cas_error.maybe_written }
 }
 
 struct ConditionalCalls(Operation);
@@ -363,13 +363,13 @@ impl Store for ClusterStore {
         put.map_err(|error| put_failed(&self.cluster.layout(), error))
     }
 
-    fn is_one_node(&self) -> bool {
+    fn is_single_node(&self) -> bool {
         let now = self.cluster.env().now().as_secs();
         self.cluster.layout().current.storage_nodes().len() == 1
-            && now >= self.put_whole_retry_at.load(Ordering::Relaxed)
+            && now >= self.single_block_retry_at.load(Ordering::Relaxed)
     }
 
-    async fn put_whole(
+    async fn put_single_block_object(
         &self,
         place: Hash,
         write: WriteRows,
@@ -402,8 +402,8 @@ impl Store for ClusterStore {
             Err(error) if error.maybe_executed() => Err(StoreError::Unavailable(error.to_string())),
             Err(error) => {
                 if matches!(error, RpcError::Remote { code: RemoteCode::Unsupported, .. }) {
-                    let again = self.cluster.env().now() + UNSUPPORTED_RETRY;
-                    self.put_whole_retry_at.store(again.as_secs(), Ordering::Relaxed);
+                    let retry_at = self.cluster.env().now() + UNSUPPORTED_RETRY;
+                    self.single_block_retry_at.store(retry_at.as_secs(), Ordering::Relaxed);
                 }
                 Ok(None)
             }
@@ -426,9 +426,9 @@ impl Store for ClusterStore {
         &self,
         place: Hash,
         references: Vec<RowBytes>,
-        refer: RefPurpose,
+        purpose: RefPurpose,
     ) -> Result<Vec<Hash>, StoreError> {
-        references::write(&self.cluster, place, references, refer).await.map_err(failed)
+        references::write(&self.cluster, place, references, purpose).await.map_err(failed)
     }
 
     async fn get_block(&self, block: Hash, max: usize) -> Result<Bytes, StoreError> {

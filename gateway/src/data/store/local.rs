@@ -28,7 +28,7 @@ const MIN_BLOCK_BYTES: usize = 128 << 10;
 /// The limit on concurrent reads, which bounds how many a hung disk can block.
 const MAX_READS: usize = 32;
 /// How long RPC is used after a failed read. The file may be in another container.
-const PAUSE: Duration = Duration::from_secs(10);
+const RPC_FALLBACK_TIME: Duration = Duration::from_secs(10);
 
 pub(crate) struct LocalBlockReader {
     reads: Arc<Semaphore>,
@@ -79,7 +79,7 @@ impl LocalBlockReader {
             Err(_) => "the read timed out".into(),
         };
         tracing::debug!(%block, error, "cannot read a block directly from the local node's disk; falling back to RPC");
-        self.paused_until.store(now + PAUSE.as_millis() as u64, Ordering::Relaxed);
+        self.paused_until.store(now + RPC_FALLBACK_TIME.as_millis() as u64, Ordering::Relaxed);
         None
     }
 }
@@ -117,12 +117,12 @@ mod tests {
             FoundBlock { file: path.to_str().unwrap().into(), at: 4, len: envelope.len() as u32, crc };
         let expected = ExpectedBlock { hash: None, key: None, len: 1000 };
         assert_eq!(read(&found, expected).unwrap(), vec![7; 1000]);
-        let wrong = [
+        let invalid = [
             FoundBlock { at: 5, ..found.clone() },
             FoundBlock { at: 9, ..found.clone() },
             FoundBlock { file: "/nowhere".into(), ..found.clone() },
         ];
-        assert!(wrong.iter().all(|wrong| read(wrong, expected).is_err()));
+        assert!(invalid.iter().all(|invalid| read(invalid, expected).is_err()));
         assert!(read(&found, ExpectedBlock { len: 900, ..expected }).is_err());
     }
 

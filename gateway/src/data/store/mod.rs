@@ -232,14 +232,14 @@ pub trait Store: Send + Sync + 'static {
         self.put_rows(rows.place, rows.stamp, rows.write.rows, rows.write.events).await
     }
 
-    /// Whether one node stores everything, so that [`Store::put_whole`] is worth trying.
-    fn is_one_node(&self) -> bool {
+    /// Whether one node stores everything, so that [`Store::put_single_block_object`] is worth trying.
+    fn is_single_node(&self) -> bool {
         false
     }
 
     /// Atomically stores an envelope, its reference row and rows of the partition at `place`. One round trip. Returns `None` if the operation is
     /// unsupported. Nothing is written in that case, or if the rows are outdated.
-    async fn put_whole(
+    async fn put_single_block_object(
         &self,
         _place: Hash,
         _write: WriteRows,
@@ -271,7 +271,7 @@ pub trait Store: Send + Sync + 'static {
         &self,
         place: Hash,
         references: Vec<RowBytes>,
-        refer: RefPurpose,
+        purpose: RefPurpose,
     ) -> Result<Vec<Hash>, StoreError>;
 
     /// The bytes that `block` is the hash of, from the nearest node that has a good copy; at most `max`. For an encrypted block, they

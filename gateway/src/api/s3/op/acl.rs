@@ -352,34 +352,34 @@ mod tests {
     use super::*;
     use http::{HeaderName, HeaderValue};
 
-    type Read = Result<Option<String>, Code>;
+    type ParseResult = Result<Option<String>, Code>;
 
-    fn parse(pairs: &[(&'static str, &'static str)]) -> Read {
+    fn parse(pairs: &[(&'static str, &'static str)]) -> ParseResult {
         let pairs = pairs.iter().map(|(n, v)| (HeaderName::from_static(n), HeaderValue::from_static(v)));
         let acl = of_request(&pairs.collect(), "me").map_err(|error| error.code)?;
         Ok(acl.map(|acl| acl.to_string()))
     }
 
     /// Whether the parsed ACL equals `acl`.
-    fn is(read: Read, acl: &str) -> bool {
+    fn parsed_as(read: ParseResult, acl: &str) -> bool {
         read == Ok(Some(acl.to_owned()))
     }
 
     #[test]
     fn headers() {
         assert_eq!(parse(&[]), Ok(None));
-        assert!(is(parse(&[("x-amz-acl", "public-read")]), "public-read"));
-        assert!(is(parse(&[("x-amz-acl", "bucket-owner-full-control")]), "private"));
+        assert!(parsed_as(parse(&[("x-amz-acl", "public-read")]), "public-read"));
+        assert!(parsed_as(parse(&[("x-amz-acl", "bucket-owner-full-control")]), "private"));
         assert_eq!(parse(&[("x-amz-acl", "open")]), Err(Code::InvalidArgument));
         assert_eq!(parse(&[("x-amz-acl", "log-delivery-write")]), Err(Code::NotImplemented));
         let all = "uri=\"http://acs.amazonaws.com/groups/global/AllUsers\"";
         let both = "uri=http://acs.amazonaws.com/groups/global/AllUsers, id=\"you\"";
-        assert!(is(parse(&[("x-amz-grant-read", all)]), "grants:READ=*"));
-        assert!(is(
+        assert!(parsed_as(parse(&[("x-amz-grant-read", all)]), "grants:READ=*"));
+        assert!(parsed_as(
             parse(&[("x-amz-grant-read", all), ("x-amz-grant-full-control", "id=me")]),
             "public-read"
         ));
-        assert!(is(parse(&[("x-amz-grant-write-acp", both)]), "grants:WRITE_ACP=*,WRITE_ACP=you"));
+        assert!(parsed_as(parse(&[("x-amz-grant-write-acp", both)]), "grants:WRITE_ACP=*,WRITE_ACP=you"));
         assert_eq!(parse(&[("x-amz-grant-read", "id=a,b")]), Err(Code::InvalidArgument));
         assert_eq!(parse(&[("x-amz-grant-read", "id=\"a=b\"")]), Err(Code::InvalidArgument));
         let address = "emailAddress=\"a@example.org\"";
@@ -396,13 +396,14 @@ mod tests {
             let acl = of_document(text.as_bytes(), "me").map_err(|error| error.code)?;
             Ok(Some(acl.to_string()))
         };
-        let mine = "<Grant><Grantee><ID>me</ID></Grantee><Permission>FULL_CONTROL</Permission></Grant>";
+        let owner_grant =
+            "<Grant><Grantee><ID>me</ID></Grantee><Permission>FULL_CONTROL</Permission></Grant>";
         let keys = "<Grant><Grantee><URI>http://acs.amazonaws.com/groups/global/AuthenticatedUsers</URI></Grantee><Permission>READ</Permission></Grant>";
-        assert!(is(list(mine), "private"));
-        assert!(is(list(&format!("{mine}{keys}")), "authenticated-read"));
-        assert!(is(list(&mine.replace("me", "you")), "grants:FULL_CONTROL=you"));
-        assert!(is(list(""), "grants:"));
-        assert_eq!(list(&mine.replace("FULL_CONTROL", "ALL")), Err(Code::MalformedACLError));
+        assert!(parsed_as(list(owner_grant), "private"));
+        assert!(parsed_as(list(&format!("{owner_grant}{keys}")), "authenticated-read"));
+        assert!(parsed_as(list(&owner_grant.replace("me", "you")), "grants:FULL_CONTROL=you"));
+        assert!(parsed_as(list(""), "grants:"));
+        assert_eq!(list(&owner_grant.replace("FULL_CONTROL", "ALL")), Err(Code::MalformedACLError));
         assert_eq!(list(&keys.repeat(MAX_GRANTS + 1)), Err(Code::MalformedACLError));
         assert_eq!(of_document(b"<a/>", "me").unwrap_err().code, Code::MalformedACLError);
     }

@@ -151,7 +151,7 @@ impl Context {
         let permit = self.permit()?;
         if permit.bucket().id() == before.id() {
             Ok(())
-        } else if permit.awaits_object() {
+        } else if permit.needs_object_check() {
             Err(self.refusal(permit.denied()))
         } else {
             // The name now belongs to another bucket.

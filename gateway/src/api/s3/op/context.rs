@@ -2,9 +2,9 @@
 
 use super::authorized::Context;
 use crate::api::auth::AuthError;
-use crate::api::s3::answer::Running;
 use crate::api::s3::error::{Code, DELETE_MARKER, S3Error, S3Result, VERSION_ID};
 use crate::api::s3::request::S3Request;
+use crate::api::s3::response::OperationFuture;
 use crate::api::s3::xml::XmlWriter;
 use crate::api::s3::{S3Response, checksum};
 use crate::data::{Bucket, Checksum, DomainError, DomainResult, ObjectHead, VersionName, VersioningMode};
@@ -120,7 +120,7 @@ pub(super) fn set_expiry(headers: &mut HeaderMap, expiry: Option<&str>) {
 }
 
 /// Reports a failed precondition as a denial, for a create-only caller.
-pub(super) fn deny_overwrite(running: Running) -> Running {
+pub(super) fn deny_overwrite(running: OperationFuture) -> OperationFuture {
     let deny = |error: S3Error| match error.code {
         Code::PreconditionFailed => S3Error::access_denied(
             "Access Denied: you may only create new objects, and this key already exists.",
@@ -141,7 +141,7 @@ fn denied(request: &S3Request) -> S3Error {
 /// Denies a request whose expected bucket owner does not match.
 pub(super) fn check_owner(request: &S3Request, header: &'static str) -> S3Result<()> {
     match request.header(header)? {
-        Some(wanted) if wanted != ACCOUNT && wanted != owner(request).0 => Err(denied(request)),
+        Some(expected) if expected != ACCOUNT && expected != owner(request).0 => Err(denied(request)),
         _ => Ok(()),
     }
 }

@@ -66,7 +66,8 @@ pub(in crate::api::s3) async fn object(cx: Context, bucket: Arc<Bucket>) -> S3Re
     let replace = replaces(&cx, "x-amz-metadata-directive")?;
     let replace_tags = replaces(&cx, "x-amz-tagging-directive")?;
     let request = &cx.request;
-    let wanted = request.header("x-amz-checksum-algorithm")?.map(checksum::parse_algorithm).transpose()?;
+    let requested_algorithm =
+        request.header("x-amz-checksum-algorithm")?.map(checksum::parse_algorithm).transpose()?;
     let redirect = headers::redirect(&request.headers)?;
     // S3 enforces the limits on metadata even when the directive leaves it unused.
     let replaced = Some(headers::to_store(&request.headers)?).filter(|_| replace);
@@ -74,10 +75,10 @@ pub(in crate::api::s3) async fn object(cx: Context, bucket: Arc<Bucket>) -> S3Re
     let mode = cx.encryption_mode(&bucket).await?;
     let (source_permit, source, head) = open_source(&cx).await?;
     let (source_bucket, is_latest) = (source_permit.bucket(), source_permit.version().is_none());
-    let to_itself = source_bucket.id() == bucket.id() && source.key == key && is_latest;
+    let is_self_copy = source_bucket.id() == bucket.id() && source.key == key && is_latest;
     let class = storage_class::requested(&request.headers)?;
     let changes_storage = class.is_some() || changes_encryption(&cx, &head, mode.as_ref());
-    if to_itself && !replace && redirect.is_none() && !changes_storage {
+    if is_self_copy && !replace && redirect.is_none() && !changes_storage {
         return Err(S3Error::invalid_request(
             "This copy request is illegal because it is trying to copy an object to itself without changing the object's metadata, storage class, website redirect location or encryption attributes.",
         ));
@@ -87,7 +88,7 @@ pub(in crate::api::s3) async fn object(cx: Context, bucket: Arc<Bucket>) -> S3Re
     tags::copy(&cx, replace_tags, (&source_permit, head.metadata()), &mut stored).await?;
     lock::add(&cx, &bucket, &mut stored).await?;
     // A copy has a full-object checksum, even if the source's is composite.
-    let algorithm = wanted.or_else(|| head.checksum().map(|sum| sum.algorithm));
+    let algorithm = requested_algorithm.or_else(|| head.checksum().map(|sum| sum.algorithm));
     let rules = lifecycle::of(&cx.gateway, &bucket).await?.map(|rules| (rules, key.clone(), stored.clone()));
     let encryption = RequestedEncryption { mode, customer_key: cx.encryption.customer_key().cloned() };
     let copy = CopyObject { bucket, key, metadata: Some(stored), checksum: algorithm, encryption, class };

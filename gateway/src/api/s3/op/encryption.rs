@@ -35,10 +35,10 @@ pub(in crate::api::s3) async fn get(cx: Context, bucket: Arc<Bucket>) -> S3Resul
 }
 
 pub(in crate::api::s3) async fn put(mut cx: Context, bucket: Arc<Bucket>) -> S3Result<S3Response> {
-    let wanted = xml::read_setting::<BucketEncryption>(&cx.read_xml(MAX_BODY, false).await?)?;
-    let document = encode(&wanted)?;
+    let configuration = xml::read_setting::<BucketEncryption>(&cx.read_xml(MAX_BODY, false).await?)?;
+    let document = encode(&configuration)?;
     // `set_setting` checks this too, but its error is a 400.
-    cx.gateway.control.check_default_encryption(&wanted)?;
+    cx.gateway.control.check_default_encryption(&configuration)?;
     cx.gateway.control.set_setting(bucket.id(), BucketEncryption::NUMBER, Some(document)).await?;
     Ok(empty(StatusCode::OK))
 }

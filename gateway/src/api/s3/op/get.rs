@@ -156,8 +156,8 @@ fn response_head(
     set_on_response(head.metadata(), query, &mut headers)?;
     set(&mut headers, "accept-ranges", "bytes");
     storage_class::report(&mut headers, version.class());
-    let chosen = select_range(request_headers, head, modified_secs)?;
-    let (status, bytes) = match chosen {
+    let selected_range = select_range(request_headers, head, modified_secs)?;
+    let (status, bytes) = match selected_range {
         None => (StatusCode::OK, 0..version.size),
         Some(range) => {
             let text = format!("bytes {}-{}/{}", range.first, range.last, version.size);
@@ -170,7 +170,7 @@ fn response_head(
         set(&mut headers, "x-amz-mp-parts-count", &part.count.to_string());
     }
     if request_headers.contains_key("x-amz-checksum-mode") {
-        set_checksums(&mut headers, head, chosen);
+        set_checksums(&mut headers, head, selected_range);
     }
     let mut response = empty(status);
     *response.headers_mut() = headers;
@@ -214,8 +214,8 @@ fn select_range(
 /// Sets the checksum of the object or the requested part. Other ranges have none.
 fn set_checksums(headers: &mut HeaderMap, head: &ObjectHead, range: Option<ByteRange>) {
     let Some(detail) = &head.version.detail else { return };
-    let whole = range.is_none_or(|r| r.len() == head.version.size);
-    if whole && head.part.is_none_or(|p| p.count == 0) {
+    let is_full_object = range.is_none_or(|r| r.len() == head.version.size);
+    if is_full_object && head.part.is_none_or(|p| p.count == 0) {
         return set_checksum(headers, head.checksum().as_ref(), detail.parts.len());
     }
     let Some(view) = head.part else { return };

@@ -39,7 +39,7 @@ pub(in crate::api::s3) async fn put(cx: Context, bucket: Arc<Bucket>) -> S3Resul
         }
     };
     let (gateway, id) = (cx.gateway.clone(), bucket.id());
-    let mut response = setting::put_completed(cx, bucket, Lifecycle::assign_rule_ids).await?;
+    let mut response = setting::put_with_defaults(cx, bucket, Lifecycle::assign_rule_ids).await?;
     gateway.control.set_setting(id, TRANSITION_MINIMUM, record).await?;
     set(response.headers_mut(), MINIMUM, minimum);
     Ok(response)

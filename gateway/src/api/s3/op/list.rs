@@ -18,7 +18,7 @@ struct Page {
     prefix: String,
     delimiter: Option<String>,
     max: usize,
-    url: bool,
+    url_encode: bool,
 }
 
 impl Page {
@@ -28,13 +28,13 @@ impl Page {
             prefix: get("prefix"),
             delimiter: Some(get("delimiter")).filter(|d| !d.is_empty()),
             max: request.page(max)?,
-            url: request.url_encoding()?,
+            url_encode: request.url_encoding()?,
         })
     }
 
     /// A key or prefix, URL-encoded if requested.
     fn name(&self, text: &str) -> String {
-        if self.url { percent::encode(text, false) } else { text.to_owned() }
+        if self.url_encode { percent::encode(text, false) } else { text.to_owned() }
     }
 
     fn list(&self, start: ListStart) -> ListRequest {
@@ -47,7 +47,7 @@ impl Page {
             xml.text("Delimiter", &self.name(delimiter));
         }
         xml.value(max, self.max);
-        if self.url {
+        if self.url_encode {
             xml.text("EncodingType", "url");
         }
     }
@@ -284,8 +284,8 @@ mod tests {
         Listed::Entry(ObjectEntry { key: key.into(), version })
     }
 
-    fn written(url: bool) -> String {
-        let page = Page { prefix: String::new(), delimiter: None, max: 10, url };
+    fn written(url_encode: bool) -> String {
+        let page = Page { prefix: String::new(), delimiter: None, max: 10, url_encode };
         let listing =
             Listing { entries: vec![entry("a <\u{1}\r+é/b"), Listed::Prefix("p\u{7}/".into())], next: None };
         let mut xml = XmlWriter::document();

@@ -1,7 +1,7 @@
 //! ListenBucketNotification, MinIO's extension: a response that has a line of JSON for each event of a bucket.
 //!
 //! Each line carries the position from which a later request resumes. The response ends without an error when the gateway stops
-//! or the caller can no longer be authorized; the client's next request is then told why.
+//! or the caller can no longer be authorized; the client's next request then gets the error.
 
 use super::{Context, set};
 use crate::api::auth::SignatureVersion;
@@ -236,7 +236,7 @@ async fn message(cx: &Context, filter: &EventFilter, event: &Event) -> Option<Me
     let version = change.version.as_deref().and_then(|name| name.parse().ok());
     let object = CopySource { bucket: cx.request.bucket.clone(), key: change.key.clone(), version };
     if let Ok(permit) = Box::pin(cx.authorize_source(&object)).await
-        && !permit.awaits_object()
+        && !permit.needs_object_check()
         && let Err(error) = Box::pin(message.add_metadata(&cx.gateway, permit.bucket(), event)).await
     {
         // Send the event anyway: MinIO's clients cannot resume, so they would miss it if the response ended.

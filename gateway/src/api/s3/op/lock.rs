@@ -20,7 +20,7 @@ use hayloft_common::worker::Host as _;
 use http::StatusCode;
 use std::sync::Arc;
 
-const IN_NEW_BUCKET: &str = "x-amz-bucket-object-lock-enabled";
+const LOCK_ENABLED_HEADER: &str = "x-amz-bucket-object-lock-enabled";
 
 pub(in crate::api::s3) async fn get_configuration(cx: Context, bucket: Arc<Bucket>) -> S3Result<S3Response> {
     let text = "Object Lock configuration does not exist for this bucket";
@@ -34,7 +34,8 @@ pub(in crate::api::s3) async fn put_configuration(cx: Context, bucket: Arc<Bucke
 
 /// Whether CreateBucket requests Object Lock. Fails if the cluster cannot store it.
 pub(super) fn is_requested(cx: &Context) -> S3Result<bool> {
-    let requested = cx.request.header(IN_NEW_BUCKET)?.is_some_and(|value| value.eq_ignore_ascii_case("true"));
+    let requested =
+        cx.request.header(LOCK_ENABLED_HEADER)?.is_some_and(|value| value.eq_ignore_ascii_case("true"));
     if requested {
         cx.gateway.control.require(Capability::BucketSettings)?;
     }

@@ -29,13 +29,13 @@ use context::{
 };
 pub use get::read_response;
 
-use super::answer::{Running, S3Response};
 use super::config::S3Config;
 use super::encryption::Requested;
 use super::error::{Code, S3Result};
 use super::keep_alive::{self, RequestDetails};
 use super::operation::Operation;
 use super::request::S3Request;
+use super::response::{OperationFuture, S3Response};
 use super::strict;
 use super::{cause, conceal};
 use crate::api::auth::AuthError;
@@ -46,20 +46,20 @@ use std::sync::Arc;
 /// An operation's handler.
 pub(super) enum Function {
     /// For operations that need no existing bucket.
-    NoBucket(fn(Context) -> Running),
-    OnBucket(fn(Context, Arc<Bucket>) -> Running),
+    NoBucket(fn(Context) -> OperationFuture),
+    OnBucket(fn(Context, Arc<Bucket>) -> OperationFuture),
 }
 
-/// Authorizes a request and runs its operation. For a form, `sent` is PostObject and `request` the PutObject that it stands for.
+/// Authorizes a request and runs its operation. For a form, `client_operation` is PostObject and `request` the PutObject that it stands for.
 pub(super) async fn run(
     gateway: Arc<Gateway>,
     config: Arc<S3Config>,
     request: S3Request,
-    sent: &'static Operation,
+    client_operation: &'static Operation,
     function: &'static Function,
 ) -> S3Result<S3Response> {
     let operation = request.operation;
-    let details = operation.may_take_long().then(|| RequestDetails {
+    let details = operation.is_long_running().then(|| RequestDetails {
         path: format!("/{}/{}", request.bucket, request.object),
         id: request.id.clone(),
         region: config.auth.region.clone(),
@@ -78,7 +78,10 @@ pub(super) async fn run(
         }
     };
     let permit = cx.permit().ok().cloned();
-    let cause = sent.changes_objects().then(|| cause::of(sent.name, &cx.request)).transpose()?;
+    let cause = client_operation
+        .changes_objects()
+        .then(|| cause::of(client_operation.name, &cx.request))
+        .transpose()?;
     let mut running = match (function, cx.access.as_ref().map(|access| access.bucket.clone())) {
         (Function::NoBucket(function), _) => function(cx),
         (Function::OnBucket(function), Some(bucket)) => {

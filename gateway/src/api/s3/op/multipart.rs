@@ -230,7 +230,7 @@ async fn check_upload(
     // with the part's stored one.
     if found
         .zip(parts_algorithm)
-        .is_some_and(|((of_upload, _), parts_algorithm)| of_upload != parts_algorithm)
+        .is_some_and(|((upload_algorithm, _), parts_algorithm)| upload_algorithm != parts_algorithm)
     {
         return mismatch(Code::InvalidRequest, "algorithm");
     }

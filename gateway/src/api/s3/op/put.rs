@@ -42,12 +42,12 @@ pub(in crate::api::s3) async fn object(cx: Context, bucket: Arc<Bucket>) -> S3Re
         checks.checksum.get_or_insert(ChecksumRequest { algorithm, expected: Expected::Unknown });
     }
     // The body is still unread, so all errors up to here are returned before it is received.
-    let (waits, length) = (expects_continue(&cx.request), checks.length.unwrap_or(u64::MAX));
+    let (awaits_continue, length) = (expects_continue(&cx.request), checks.length.unwrap_or(u64::MAX));
     let rules = lifecycle::of(&cx.gateway, &bucket).await?.map(|rules| (rules, key.clone(), stored.clone()));
     let class = storage_class::requested(&cx.request.headers)?;
     let put = PutObject { bucket, key, metadata: stored, checks, class };
     let (gateway, report_encryption) = (cx.gateway.clone(), cx.encryption_reporter());
-    let store = |body| gateway.overlay.put_if(put, condition, waits, body);
+    let store = |body| gateway.overlay.put_if(put, condition, awaits_continue, body);
     let done = with_body(cx, length, trailer, store, S3Error::from).await?;
     let mut response = empty(StatusCode::OK);
     set_etag(response.headers_mut(), &done.etag);
@@ -68,11 +68,13 @@ pub(super) async fn with_body<T, F: Future<Output = DomainResult<T>>>(
     store: impl FnOnce(Body) -> F,
     to_s3_error: fn(DomainError) -> S3Error,
 ) -> S3Result<T> {
-    let (waits, permit) = (expects_continue(&cx.request), cx.permit()?.clone());
-    let (body, rest) = with_drain_handle(cx.request.into_body(length, trailer));
+    let (awaits_continue, permit) = (expects_continue(&cx.request), cx.permit()?.clone());
+    let (body, drain_handle) = with_drain_handle(cx.request.into_body(length, trailer));
     let done = store(reauthorize_at_end(body, cx.gateway, permit)).await;
-    if done.as_ref().is_err_and(is_refusal) && !waits && length <= MAX_DRAINED {
-        while let Some(Ok(_)) = stream::poll_fn(|task| rest.lock().poll_next_unpin(task)).next().await {}
+    if done.as_ref().is_err_and(is_refusal) && !awaits_continue && length <= MAX_DRAINED {
+        while let Some(Ok(_)) = stream::poll_fn(|task| drain_handle.lock().poll_next_unpin(task)).next().await
+        {
+        }
     }
     done.map_err(to_s3_error)
 }
@@ -115,7 +117,7 @@ fn is_refusal(error: &DomainError) -> bool {
 
 /// Returns the body, and a second handle for draining what remains of it.
 fn with_drain_handle(body: Body) -> (impl Stream<Item = Result<Bytes, BodyError>>, Arc<Mutex<Body>>) {
-    let rest = Arc::new(Mutex::new(body));
-    let body = rest.clone();
-    (stream::poll_fn(move |task| body.lock().poll_next_unpin(task)), rest)
+    let drain_handle = Arc::new(Mutex::new(body));
+    let body = drain_handle.clone();
+    (stream::poll_fn(move |task| body.lock().poll_next_unpin(task)), drain_handle)
 }

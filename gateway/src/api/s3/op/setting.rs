@@ -54,18 +54,18 @@ pub(in crate::api::s3) async fn get<S: Setting>(
 }
 
 pub(in crate::api::s3) async fn put<S: Setting>(cx: Context, bucket: Arc<Bucket>) -> S3Result<S3Response> {
-    put_completed(cx, bucket, |_: &mut S| {}).await
+    put_with_defaults(cx, bucket, |_: &mut S| {}).await
 }
 
-/// As `put`, but `complete` fills in omitted values.
-pub(super) async fn put_completed<S: Setting>(
+/// As `put`, but `fill_defaults` fills in omitted values.
+pub(super) async fn put_with_defaults<S: Setting>(
     mut cx: Context,
     bucket: Arc<Bucket>,
-    complete: fn(&mut S),
+    fill_defaults: fn(&mut S),
 ) -> S3Result<S3Response> {
     let body = cx.read_xml(MAX_BODY, false).await?;
     let mut setting = xml::read_setting::<S>(&body)?;
-    complete(&mut setting);
+    fill_defaults(&mut setting);
     let document = setting::encode(&setting)?;
     let controls = (&setting as &dyn Any).downcast_ref::<OwnershipControls>();
     if let Some(controls) = controls

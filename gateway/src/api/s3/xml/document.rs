@@ -119,8 +119,8 @@ macro_rules! parsed {
     ($($method:ident $visit:ident $type:ty, $what:literal;)*) => {$(
         fn $method<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Error> {
             let text = self.text()?.trim();
-            let wrong = |_| Error::custom(format_args!("`{text}` is not a valid {}", $what));
-            visitor.$visit(text.parse::<$type>().map_err(wrong)?)
+            let invalid = |_| Error::custom(format_args!("`{text}` is not a valid {}", $what));
+            visitor.$visit(text.parse::<$type>().map_err(invalid)?)
         }
     )*};
 }
@@ -153,7 +153,8 @@ impl<'de> Deserializer<'de> for Siblings<'de> {
         if !element.text.trim().is_empty() {
             return Err(Error::custom(format_args!("unexpected text in {}", element.name)));
         }
-        visitor.visit_map(Fields { left: element.children.iter().collect(), value: Siblings(Vec::new()) })
+        visitor
+            .visit_map(Fields { remaining: element.children.iter().collect(), value: Siblings(Vec::new()) })
     }
 
     fn deserialize_struct<V: Visitor<'de>>(
@@ -201,7 +202,7 @@ impl<'de> SeqAccess<'de> for Items<'de> {
 }
 
 struct Fields<'a> {
-    left: Vec<&'a Element>,
+    remaining: Vec<&'a Element>,
     /// The elements for the last key returned.
     value: Siblings<'a>,
 }
@@ -210,9 +211,10 @@ impl<'de> MapAccess<'de> for Fields<'de> {
     type Error = Error;
 
     fn next_key_seed<K: DeserializeSeed<'de>>(&mut self, seed: K) -> Result<Option<K::Value>, Error> {
-        let Some(first) = self.left.first().copied() else { return Ok(None) };
-        let (same, left) = std::mem::take(&mut self.left).into_iter().partition(|e| e.name == first.name);
-        (self.value, self.left) = (Siblings(same), left);
+        let Some(first) = self.remaining.first().copied() else { return Ok(None) };
+        let (same, remaining) =
+            std::mem::take(&mut self.remaining).into_iter().partition(|e| e.name == first.name);
+        (self.value, self.remaining) = (Siblings(same), remaining);
         let name: StrDeserializer<'_, Error> = first.name.as_str().into_deserializer();
         seed.deserialize(name).map(Some)
     }
@@ -253,12 +255,12 @@ mod tests {
         let xml = "<r xmlns='x'><Rule><Days>1</Days><Name> a&#x1;&lt; </Name><Days> 2 </Days></Rule><On>true</On><Rule><Name/></Rule></r>";
         let read = rules(xml).unwrap();
         let rule = |name: &str, days: &[u32]| Rule { name: name.into(), days: days.into() };
-        let wanted = Rules { rule: vec![rule(" a\u{1}< ", &[1, 2]), rule("", &[])], on: Some(true) };
-        assert_eq!(read, wanted);
+        let expected = Rules { rule: vec![rule(" a\u{1}< ", &[1, 2]), rule("", &[])], on: Some(true) };
+        assert_eq!(read, expected);
         let mut written = XmlWriter::with_root("r");
         write_fields(&mut written, &serde_json::to_value(&read).unwrap());
         written.close("r");
-        assert_eq!(rules(&written.finish()), Ok(wanted));
+        assert_eq!(rules(&written.finish()), Ok(expected));
         assert_eq!(rules("<r/>"), Ok(Rules { rule: vec![], on: None }));
     }
 

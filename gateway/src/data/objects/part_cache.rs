@@ -67,7 +67,7 @@ mod tests {
 
     #[test]
     fn evicts_the_oldest_part_when_full() {
-        let memory = PartCache::new(10);
+        let cache = PartCache::new(10);
         let part = |n: u8| CachedPart {
             id: VersionId([n; 16]),
             blocks: vec![BlockEntry { hash: hayloft_common::hash::Hash::default(), len: 1, key: None }; 4]
@@ -75,9 +75,9 @@ mod tests {
             class: StorageClass::Standard,
         };
         for n in 0..3 {
-            memory.put(UploadId([1; 16]), u16::from(n), part(n));
+            cache.put(UploadId([1; 16]), u16::from(n), part(n));
         }
-        assert!(memory.take(UploadId([1; 16]), 0).is_none());
-        assert_eq!(memory.take(UploadId([1; 16]), 2).map(|p| p.id), Some(VersionId([2; 16])));
+        assert!(cache.take(UploadId([1; 16]), 0).is_none());
+        assert_eq!(cache.take(UploadId([1; 16]), 2).map(|p| p.id), Some(VersionId([2; 16])));
     }
 }

@@ -1,6 +1,6 @@
-//! A queue per row that serializes this gateway's conditional writes, and lets them share what they learn.
+//! A FIFO lock per row that serializes this gateway's conditional writes, and lets them share what they learn.
 //!
-//! Concurrent proposers invalidate each other's ballots. Within a gateway, only the write whose *turn* it is sends
+//! Concurrent proposers invalidate each other's ballots. Within a gateway, only the write that holds the lock sends
 //! messages for a row, so contention grows with the number of gateways and not with the number of clients.
 //!
 //! Each write leaves what it learned about the row for those behind it. A *confirmed* state, which was committed or on
@@ -9,7 +9,7 @@
 //! state. A state that was only read in a prepare cannot fail a condition; it only lets the next write skip its early
 //! prepare, which saves a round trip.
 //!
-//! Turns are an optimization and correctness does not depend on them. After [`ROW_LOCK_TIMEOUT`] a write proceeds without one.
+//! Row locks are an optimization and correctness does not depend on them. After [`ROW_LOCK_TIMEOUT`] a write proceeds without one.
 
 use crate::limits::ROW_LOCK_TIMEOUT;
 use hayloft_common::map::HashMap;
@@ -34,29 +34,29 @@ pub(crate) struct ObservedRow {
 
 /// The queues of the rows that have conditional writes in progress.
 #[derive(Default)]
-pub(crate) struct Turns {
+pub(crate) struct RowLocks {
     rows: Mutex<HashMap<RowKey, Arc<Queue<Option<ObservedRow>>>>>,
     /// A logical clock that orders arrivals and observations.
     events: AtomicU64,
 }
 
-/// One write's membership in a row's queue. It must be dropped after its [`TurnGuard`], or the queue is not removed.
-pub(crate) struct Turn {
-    turns: Arc<Turns>,
+/// One write's membership in a row's queue. It must be dropped after its [`RowLockGuard`], or the queue is not removed.
+pub(crate) struct RowLock {
+    row_locks: Arc<RowLocks>,
     key: RowKey,
     queue: Arc<Queue<Option<ObservedRow>>>,
     arrived: u64,
 }
 
-/// The lock that a write holds during its turn. It guards what is known about the row.
-pub(crate) type TurnGuard = OwnedMutexGuard<Option<ObservedRow>>;
+/// A held row lock. It guards what is known about the row.
+pub(crate) type RowLockGuard = OwnedMutexGuard<Option<ObservedRow>>;
 
-impl Turns {
+impl RowLocks {
     /// Joins the queue of a row, without waiting.
-    pub(crate) fn join(self: &Arc<Self>, read: &ReadRow) -> Turn {
+    pub(crate) fn join(self: &Arc<Self>, read: &ReadRow) -> RowLock {
         let key = (read.partition_key.clone(), read.sort_key.clone());
         let queue = self.rows.lock().entry(key.clone()).or_default().clone();
-        Turn { turns: self.clone(), key, queue, arrived: self.now() }
+        RowLock { row_locks: self.clone(), key, queue, arrived: self.now() }
     }
 
     fn now(&self) -> u64 {
@@ -69,38 +69,38 @@ impl Turns {
     }
 }
 
-impl Turn {
-    /// Waits for this write's turn. Returns `None` on timeout.
-    pub(crate) async fn wait(&self) -> Option<TurnGuard> {
+impl RowLock {
+    /// Waits for the lock. Returns `None` on timeout.
+    pub(crate) async fn wait(&self) -> Option<RowLockGuard> {
         tokio::time::timeout(ROW_LOCK_TIMEOUT, self.queue.clone().lock_owned()).await.ok()
     }
 
     /// The current value of the logical clock, for the `since` argument of `record`.
     pub(crate) fn now(&self) -> u64 {
-        self.turns.now()
+        self.row_locks.now()
     }
 
     /// The row's state, if another write confirmed it after this one arrived.
-    pub(crate) fn confirmed<'a>(&self, turn_guard: Option<&'a TurnGuard>) -> Option<&'a ObservedRow> {
-        self.seen(turn_guard).filter(|known| known.confirmed)
+    pub(crate) fn confirmed<'a>(&self, lock_guard: Option<&'a RowLockGuard>) -> Option<&'a ObservedRow> {
+        self.observed(lock_guard).filter(|state| state.confirmed)
     }
 
     /// The row's state, confirmed or not, if another write observed it after this one arrived.
-    pub(crate) fn seen<'a>(&self, turn_guard: Option<&'a TurnGuard>) -> Option<&'a ObservedRow> {
-        turn_guard?.as_ref().filter(|known| known.since > self.arrived)
+    pub(crate) fn observed<'a>(&self, lock_guard: Option<&'a RowLockGuard>) -> Option<&'a ObservedRow> {
+        lock_guard?.as_ref().filter(|state| state.since > self.arrived)
     }
 }
 
 /// Records the row's state for the next writes in the queue. `since` is from before the messages that revealed it.
-pub(crate) fn record(turn_guard: Option<&mut TurnGuard>, since: u64, etag: Option<&str>, confirmed: bool) {
-    if let Some(turn_guard) = turn_guard {
-        **turn_guard = Some(ObservedRow { since, etag: etag.map(str::to_owned), confirmed });
+pub(crate) fn record(lock_guard: Option<&mut RowLockGuard>, since: u64, etag: Option<&str>, confirmed: bool) {
+    if let Some(lock_guard) = lock_guard {
+        **lock_guard = Some(ObservedRow { since, etag: etag.map(str::to_owned), confirmed });
     }
 }
 
-impl Drop for Turn {
+impl Drop for RowLock {
     fn drop(&mut self) {
-        let mut rows = self.turns.rows.lock();
+        let mut rows = self.row_locks.rows.lock();
         drop(std::mem::take(&mut self.queue));
         // Only the map still refers to the queue.
         if rows.get(&self.key).is_some_and(|queue| Arc::strong_count(queue) == 1) {
@@ -119,32 +119,35 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn turn_is_exclusive_and_waiting_times_out() {
-        let turns = Arc::new(Turns::default());
-        let (one, two, other) = (turns.join(&read(1)), turns.join(&read(1)), turns.join(&read(2)));
-        let turn_guard = one.wait().await;
-        assert!(turn_guard.is_some() && other.wait().await.is_some());
-        assert!(two.wait().await.is_none(), "times out while the turn is held");
-        drop(turn_guard);
+    async fn lock_is_exclusive_and_waiting_times_out() {
+        let row_locks = Arc::new(RowLocks::default());
+        let (one, two, other) =
+            (row_locks.join(&read(1)), row_locks.join(&read(1)), row_locks.join(&read(2)));
+        let lock_guard = one.wait().await;
+        assert!(lock_guard.is_some() && other.wait().await.is_some());
+        assert!(two.wait().await.is_none(), "times out while the lock is held");
+        drop(lock_guard);
         assert!(two.wait().await.is_some());
         drop((one, other));
-        assert_eq!(turns.len(), 1);
+        assert_eq!(row_locks.len(), 1);
         drop(two);
-        assert_eq!(turns.len(), 0);
+        assert_eq!(row_locks.len(), 0);
     }
 
     #[tokio::test]
     async fn only_state_confirmed_after_arrival_can_fail_a_condition() {
-        let turns = Arc::new(Turns::default());
-        let (one, early) = (turns.join(&read(1)), turns.join(&read(1)));
-        let mut turn_guard = one.wait().await;
+        let row_locks = Arc::new(RowLocks::default());
+        let (one, early) = (row_locks.join(&read(1)), row_locks.join(&read(1)));
+        let mut lock_guard = one.wait().await;
         let since = one.now();
-        let late = turns.join(&read(1));
-        record(turn_guard.as_mut(), since, Some("e"), false);
-        assert_eq!(early.seen(turn_guard.as_ref()).map(|known| known.etag.as_deref()), Some(Some("e")));
-        assert!(early.confirmed(turn_guard.as_ref()).is_none() && late.seen(turn_guard.as_ref()).is_none());
-        record(turn_guard.as_mut(), since, None, true);
-        assert_eq!(early.confirmed(turn_guard.as_ref()).map(|known| known.etag.as_deref()), Some(None));
-        assert!(late.confirmed(turn_guard.as_ref()).is_none() && late.confirmed(None).is_none());
+        let late = row_locks.join(&read(1));
+        record(lock_guard.as_mut(), since, Some("e"), false);
+        assert_eq!(early.observed(lock_guard.as_ref()).map(|state| state.etag.as_deref()), Some(Some("e")));
+        assert!(
+            early.confirmed(lock_guard.as_ref()).is_none() && late.observed(lock_guard.as_ref()).is_none()
+        );
+        record(lock_guard.as_mut(), since, None, true);
+        assert_eq!(early.confirmed(lock_guard.as_ref()).map(|state| state.etag.as_deref()), Some(None));
+        assert!(late.confirmed(lock_guard.as_ref()).is_none() && late.confirmed(None).is_none());
     }
 }

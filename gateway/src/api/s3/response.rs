@@ -8,4 +8,4 @@ use http::Response;
 pub type S3Response = Response<ResponseBody>;
 
 /// A running operation. Each is boxed separately, so that a small future does not take the size of the largest.
-pub(super) type Running = BoxFuture<'static, S3Result<S3Response>>;
+pub(super) type OperationFuture = BoxFuture<'static, S3Result<S3Response>>;
