@@ -35,7 +35,7 @@ pub enum PlantedBug {
     /// A registrar confirms a second machine for an invitation that was used.
     InvitationTwice,
     /// A member does not save its roster, and returns to an older one when it restarts.
-    RosterGoesBack,
+    RosterNotDurable,
     /// A member keeps its open connections with a machine that was removed.
     RemovalKeepsConnections,
     /// A gateway of an encrypted cluster accepts rows that are not authenticated.
@@ -49,15 +49,15 @@ pub enum PlantedBug {
     /// A gateway retires the old keys without re-encrypting all rows.
     RetireEarly,
     /// A gateway acknowledges a write whose event arrived below the fence.
-    LateCounts,
+    LateEventAcknowledged,
     /// A node loses the fences of its feeds when it restarts.
     FenceNotDurable,
     /// During a layout change, a reader fences only the replica set that it reads from.
     FenceOldSetOnly,
     /// A gateway lets nodes drop events without first marking them as trimmed.
-    DropBeforeGone,
+    DropBeforeTrimmed,
     /// A gateway sends no event if an earlier attempt of a write turns out to have taken effect.
-    EarlierTryNoEvent,
+    NoEventForEarlierAttempt,
     /// A gateway does not withdraw the events of attempts that took no effect.
     NotWithdrawn,
     /// A gateway advances a webhook's cursor before it has delivered the events.
@@ -81,7 +81,7 @@ pub enum PlantedBug {
     /// During a layout change, a node replaces its old fragment with the new one.
     FetchReplacesFragment,
     /// A node encodes fragments from a block's compressed bytes, and does not check them.
-    CodeTheEnvelope,
+    FragmentsFromCompressedBytes,
     /// A node does not check a fragment after writing it.
     ParityUnchecked,
     /// A node flips a bit in some parity fragments before it writes them. Harmless alone, because it checks them.
@@ -93,7 +93,7 @@ pub enum PlantedBug {
     /// Tombstones are collected without a new collection round.
     NoCollectionRounds,
     /// A member confirms the time from the peer clocks it has sampled, even if there are too few.
-    HeardClocksDecide,
+    TooFewClockSamples,
     /// Skipping a node and dropping a former partition consider only rows, not blocks and fragments.
     OnlyRowsCount,
     /// A node does not look for missing blocks after `force-new-cluster`.
@@ -101,7 +101,7 @@ pub enum PlantedBug {
     /// A gateway sends the row of a single-block object without waiting for the block.
     RowBeforeBlock,
     /// After a crash, a node applies staged rows without copying their blocks to a quorum.
-    ReplayAlone,
+    ReplayWithoutQuorum,
     /// After a restart, a node assumes that its metadata mirror is up to date.
     MirrorSkipsComparison,
     /// A node frees released blocks that a recovery point needs.
@@ -117,7 +117,7 @@ pub enum PlantedBug {
     /// A restarted gateway adopts any signed layout, however old.
     LayoutReplayed,
     /// A member accepts a node's addresses and progress without that node's signature.
-    HearsayBelieved,
+    GossipUnsigned,
     /// A member merges staged changes without checking their signatures.
     StagedUnsigned,
 }

@@ -52,8 +52,10 @@ const fn sum_fits_within(parts: &[Duration], limit: Duration) -> bool {
     sum <= limit.as_millis()
 }
 
-const _: () =
-    assert!(sum_fits_within(&[CALL_DEADLINE], MESSAGE_LIFETIME) && sum_fits_within(&[PULL_DEADLINE], MESSAGE_LIFETIME));
+const _: () = assert!(
+    sum_fits_within(&[CALL_DEADLINE], MESSAGE_LIFETIME)
+        && sum_fits_within(&[PULL_DEADLINE], MESSAGE_LIFETIME)
+);
 const _: () = assert!(sum_fits_within(&[PULLED_MAX_AGE], MESSAGE_LIFETIME));
 // Read repair starts its last write attempt one `CALL_DEADLINE` after the first, and that attempt can take a second `CALL_DEADLINE`.
 const _: () = assert!(sum_fits_within(&[REPAIR_MAX_AGE, CALL_DEADLINE, CALL_DEADLINE], MIN_TOMBSTONE_SETTLE));

@@ -280,7 +280,10 @@ fn infeasible_layouts_are_rejected_with_advice() {
     let refused = |roles: &Roles, parameters: Parameters| compute(None, roles, &parameters, 8).unwrap_err();
     let at_least = |n| parameters(3, ZoneRedundancy::AtLeast(n));
     assert_eq!(refused(&two_zones, at_least(3)), E::TooFewZones { found: 2, needed: 3 });
-    assert_eq!(refused(&two_zones, at_least(4)), E::ZoneRedundancyRange { asked: 4, replication_factor: 3 });
+    assert_eq!(
+        refused(&two_zones, at_least(4)),
+        E::ZoneRedundancyRange { requested: 4, replication_factor: 3 }
+    );
     assert_eq!(
         refused(&two_zones, parameters(5, ZoneRedundancy::Maximum)),
         E::TooFewNodes { found: 3, needed: 5 }
@@ -301,7 +304,7 @@ fn infeasible_layouts_are_rejected_with_advice() {
     let (layout, _) = compute(None, &two_zones, &MAXIMUM_3, 8).unwrap();
     assert_eq!(
         compute(Some(&layout), &two_zones, &MAXIMUM_3, 9).unwrap_err(),
-        E::PartitionBitsChanged { fixed: 8, asked: 9 }
+        E::PartitionBitsChanged { fixed: 8, requested: 9 }
     );
     let text = E::TooFewZones { found: 2, needed: 3 }.to_string();
     assert!(text.contains("add nodes in 1 more zone(s)"), "{text}");

@@ -69,7 +69,7 @@ pub struct Process {
 
 /// An entry of `fronts.json`: a proxy must listen on `front` and forward to `addr`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Front {
+pub struct ProxyEndpoint {
     /// The storage node's name.
     pub name: String,
     /// `host:port` that the node advertises.

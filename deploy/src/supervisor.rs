@@ -76,7 +76,7 @@ pub(crate) fn command(program: &str, config: &Path) -> anyhow::Result<Command> {
 }
 
 /// Makes a daemon that was started with `HAYLOFT_SUPERVISED` stop when its supervisor is killed.
-pub fn follow_supervisor() -> std::io::Result<()> {
+pub fn exit_with_supervisor() -> std::io::Result<()> {
     if std::env::var_os(SUPERVISED).is_some() {
         set_parent_process_death_signal(Some(Signal::TERM))?;
     }

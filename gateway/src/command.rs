@@ -87,7 +87,7 @@ pub fn run(arguments: &Arguments) -> anyhow::Result<()> {
     }
     runtime.block_on(async {
         let telemetry = telemetry::init(&loaded.config.log, &loaded.config.trace, NAME)?;
-        let lines = telemetry.log_lines();
+        let lines = telemetry.log_filter_handle();
         let env = Env::real_with_clock_offset(arguments.clock_offset_ms);
         let reloads = loaded.follow(&env, move |log| lines.change(log));
         let supervisor = arguments

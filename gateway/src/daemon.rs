@@ -285,14 +285,14 @@ pub async fn run(
         Monitor::new(core.membership.clone(), core.gateway.clone(), tls.clone(), Some(core.resealer.clone()));
     monitor.watch_recovery_key(config.recovery_key_file.clone());
     monitor.watch_gateways(ports.announcer.clone());
-    monitor.set_held(true);
+    monitor.set_s3_gated(true);
     let root_domain = config.s3_api.root_domain.clone();
     let s3 = WithMinioPaths { s3, gateway: core.gateway.clone(), monitor: monitor.clone(), root_domain };
     let delivery = start_background_work(config, &core, &ports, monitor.clone());
     operator_ports(config, &core, &ports, tls.clone(), setup, monitor.clone(), reloads).await?;
     let released = async {
         release.await;
-        monitor.set_held(false);
+        monitor.set_s3_gated(false);
         ready_to_serve(&core).await;
     };
     tokio::pin!(stop);
@@ -556,7 +556,7 @@ fn sample_cluster(metrics: &Metrics, admin: &Arc<Admin>, config: &GatewayConfig)
     metrics.on_scrape(move || {
         set_gauges(&gauges, &admin.monitor.health());
         workers.update(admin.gateway.workers());
-        admin.monitor.count_for_metrics();
+        admin.monitor.refresh_for_metrics();
         let layout = admin.membership.cluster().layout();
         gauges.set_replication_factor(layout.current.parameters.replication_factor);
         let (uploads, downloads) = admin.gateway.free_memory();

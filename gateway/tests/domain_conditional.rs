@@ -114,7 +114,9 @@ async fn a_counter_counts_what_was_acknowledged() {
                 match put_if(&gateway, &bucket, "n", &data, etag(&old)).await {
                     Ok(_) => done.push(entry),
                     Err(DomainError::PreconditionFailed { .. }) => refused.push(entry),
-                    Err(DomainError::Unavailable { .. } | DomainError::Overtaken) => unknown.push(entry),
+                    Err(DomainError::Unavailable { .. } | DomainError::AmbiguousConflict) => {
+                        unknown.push(entry)
+                    }
                     Err(other) => panic!("{other}"),
                 }
             }
@@ -369,7 +371,7 @@ async fn a_call_that_took_effect_succeeds_again() {
     let (one, two, bucket) = (&gateways[0], &gateways[1], bucket(1));
     let call = |name: &str, precondition| Condition {
         precondition,
-        call: Some(IdempotencyToken::of(name.as_bytes())),
+        token: Some(IdempotencyToken::of(name.as_bytes())),
     };
     let put = async |gateway: &Gateway, data: &[u8], condition| {
         let put = put_of(&bucket, "lock", Some(data.len() as u64));
@@ -415,7 +417,7 @@ async fn deletions_of_versions_outlast_a_faster_writer() {
         }
         store.rivals.store(u64::MAX, Ordering::SeqCst);
         let error = gateway.objects.remove(&bucket, latest).await.unwrap_err();
-        assert!(matches!(error, DomainError::Contention | DomainError::Overtaken), "{error}");
+        assert!(matches!(error, DomainError::Contention | DomainError::AmbiguousConflict), "{error}");
         assert_eq!(list(&gateway, &bucket, 100).await.len(), 1);
         assert_eq!(get(&gateway, &bucket, "k").await.unwrap(), [3]);
     }

@@ -21,7 +21,7 @@ async fn a_bucket_is_made_once_used_and_deleted_when_empty() {
     assert!(matches!(bad, Err(DomainError::InvalidBucketName { .. })));
     let unprivileged = create_key(&gateway, false).await;
     let refused = gateway.control.create_bucket_as(&unprivileged, "poor").await;
-    assert!(matches!(refused, Err(DomainError::MayNotCreateBucket)));
+    assert!(matches!(refused, Err(DomainError::CreateBucketDenied)));
 
     let bucket = authorize(&gateway, &mine, "photos", Right::Write).await.unwrap();
     assert_eq!(bucket.id(), created.id());

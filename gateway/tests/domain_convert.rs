@@ -64,8 +64,8 @@ impl Converting {
     /// Converts every row that may hold the version, and returns how many needed it.
     async fn convert(&self) -> Result<usize, DomainError> {
         let kept = match self.name {
-            VersionName::Null => Slot::KEPT_NULL,
-            VersionName::Kept(id) => id.slot().unwrap(),
+            VersionName::Null => Slot::NULL_VERSION,
+            VersionName::Id(id) => id.slot().unwrap(),
         };
         let mut converted = 0;
         for slot in [kept, Slot::Null] {

@@ -228,7 +228,7 @@ async fn a_retried_conditional_put_recognizes_its_own_object() {
     let world = World::new(false, 1000);
     let send = async |data: &[u8]| {
         let condition =
-            Condition { precondition: Precondition::Absent, call: Some(IdempotencyToken::of(b"call")) };
+            Condition { precondition: Precondition::Absent, token: Some(IdempotencyToken::of(b"call")) };
         let put = world.request("k", data.len(), Some(1));
         world.gateway.objects.put_if(put, Some(condition), false, body_of(data, 700)).await
     };

@@ -53,7 +53,7 @@ impl World {
 #[track_caller]
 fn refused<T: std::fmt::Debug>(result: Result<T, DomainError>) -> (u64, u64, u64) {
     match result {
-        Err(DomainError::QuotaExceeded { used, most, more, .. }) => (used, most, more),
+        Err(DomainError::QuotaExceeded { used, limit, added, .. }) => (used, limit, added),
         other => panic!("{other:?}"),
     }
 }

@@ -80,7 +80,7 @@ async fn a_version_whose_blocks_are_gone_is_not_committed() {
         store.collect_all();
     });
     let result = put(&world.gateway, &world.bucket, "k", &noise(1000, 2)).await;
-    assert!(matches!(result, Err(DomainError::Overtaken)), "{result:?}");
+    assert!(matches!(result, Err(DomainError::AmbiguousConflict)), "{result:?}");
     world.check(&old).await;
 }
 

@@ -247,7 +247,7 @@ async fn the_release_of_a_hold_is_not_refused_if_its_attempt_has_let_a_deletion_
     let other = race.finish(race.put(None), &[1, 2]).await.unwrap();
     race.finish(race.delete(old), &[0, 1]).await.unwrap();
     let result = race.finish(release, &[0, 2]).await;
-    assert!(matches!(result, Err(DomainError::Overtaken)), "{result:?}");
+    assert!(matches!(result, Err(DomainError::AmbiguousConflict)), "{result:?}");
     race.assert_listed(&[other, current]).await;
 }
 
@@ -283,5 +283,5 @@ async fn a_retried_put_whose_blocks_were_collected_reports_an_unknown_outcome() 
         race.store.damage_blocks(replica, true);
     }
     let result = race.finish(large, &ALL).await;
-    assert!(matches!(result, Err(DomainError::Overtaken)), "{result:?}");
+    assert!(matches!(result, Err(DomainError::AmbiguousConflict)), "{result:?}");
 }

@@ -19,7 +19,7 @@ use std::time::Duration;
 pub(crate) async fn keep(gateway: &Gateway, bucket: &Bucket, status: VersioningStatus) {
     let document = setting::encode(&Versioning { status, mfa_delete: None }).unwrap();
     gateway.control.set_setting(bucket.id(), Versioning::NUMBER, Some(document)).await.unwrap();
-    gateway.objects.versioning_began(bucket).await.unwrap();
+    gateway.objects.on_versioning_enabled(bucket).await.unwrap();
 }
 
 pub(crate) async fn list(gateway: &Gateway, bucket: &Bucket, max: usize) -> Vec<VersionEntry> {

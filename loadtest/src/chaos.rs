@@ -7,7 +7,7 @@
 //! The test runs in rounds. Clients stop at the end of each, and the history so far is checked and discarded.
 
 use crate::faults::{Preset, Schedule, verdict};
-use crate::testbed::{Load, Shape, Testbed, TestbedArgs, check_listing, judge, read_keys, verify};
+use crate::testbed::{Load, Shape, Testbed, TestbedArgs, check_history, check_listing, read_keys, verify};
 use crate::workload::{Keys, Mix, Site};
 use anyhow::{Context as _, Result, bail};
 use clap::Args;
@@ -137,7 +137,7 @@ async fn all_rounds(
         let faults = schedule.run(|| env.now() >= end).await;
         load.stop().await?;
         faults.with_context(|| format!("round {round}"))?;
-        let checked = judge(site, args.monotonic).with_context(|| format!("round {round}"))?;
+        let checked = check_history(site, args.monotonic).with_context(|| format!("round {round}"))?;
         tally.rounds += 1;
         tally.writes += checked.writes;
         tally.reads += checked.reads;
@@ -150,7 +150,8 @@ async fn all_rounds(
         if schedule.is_degraded || tally.rounds.is_multiple_of(RECOVER_EVERY) {
             schedule.recover(Duration::from_mins(args.limit_minutes)).await?;
             read_keys(site, &keys).await?;
-            judge(site, args.monotonic).with_context(|| format!("after recovery in round {round}"))?;
+            check_history(site, args.monotonic)
+                .with_context(|| format!("after recovery in round {round}"))?;
         }
     }
     println!("faults are over; waiting until the cluster has recovered");

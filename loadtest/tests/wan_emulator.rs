@@ -1,7 +1,7 @@
 //! The emulated network with real packets. Needs root, `/dev/net/tun` and `ip`; says so where they are missing.
 
 use hayloft_common::env::Env;
-use hayloft_loadtest::wan::{Emulator, Topology, missing, parse_events, round_trips};
+use hayloft_loadtest::wan::{Emulator, Topology, parse_events, round_trips, unsupported_reason};
 use std::process::Command;
 use std::time::Duration;
 
@@ -39,7 +39,7 @@ async fn start(env: &Env, topology: &Topology) -> Emulator {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn packets_are_delayed_counted_and_can_be_cut() {
-    if let Some(why) = missing() {
+    if let Some(why) = unsupported_reason() {
         println!("SKIPPED, the emulated network is not tested: {why}");
         return;
     }
@@ -57,7 +57,7 @@ async fn packets_are_delayed_counted_and_can_be_cut() {
     assert_eq!((counted.packets, counted.bytes), (5, 5 * 36));
 
     // A process on a host sees that host's device and nothing of this machine.
-    let enter = emulator.enter(1);
+    let enter = emulator.command_prefix(1);
     let output = Command::new(&enter[0]).args(&enter[1..]).args(["ip", "-o", "link"]).output().unwrap();
     let links = String::from_utf8(output.stdout).unwrap();
     assert!(links.contains("hlw1") && links.lines().count() < 12 && !links.contains("eth0"), "{links}");

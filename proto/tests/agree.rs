@@ -30,7 +30,7 @@ struct Register(Mutex<LayoutRegister>);
 
 #[async_trait]
 impl LayoutStore for Register {
-    async fn keep(&self, layout: &ActiveLayout) -> Result<(), String> {
+    async fn persist(&self, layout: &ActiveLayout) -> Result<(), String> {
         self.0.lock().unwrap().learn(layout).map(|_| ()).map_err(|e| e.to_string())
     }
 }
@@ -49,7 +49,7 @@ impl Handler for Node {
             std::future::pending::<()>().await;
         }
         let reply = match call.method {
-            Exchange::METHOD => encode(&self.membership.answer(&message_of::<Exchange>(&call)?)),
+            Exchange::METHOD => encode(&self.membership.handle_exchange(&message_of::<Exchange>(&call)?)),
             PrepareLayout::METHOD => {
                 let request = message_of::<PrepareLayout>(&call)?;
                 encode(&self.register.0.lock().unwrap().prepare(request.epoch, request.ballot))
@@ -185,12 +185,16 @@ async fn a_node_with_a_role_cannot_be_forgotten() {
 async fn gossip_omits_entries_when_digests_match() {
     let (_env, nodes, first) = with_first_layout().await;
     let request = |known| Exchange { known, ..exchange_at(first.epoch) };
-    let response = nodes[0].membership.answer(&request(Vec::new()));
+    let response = nodes[0].membership.handle_exchange(&request(Vec::new()));
     assert_eq!((response.peers.len(), response.progress.len()), (3, 3));
-    let again = nodes[0].membership.answer(&request(response.known.clone()));
+    let again = nodes[0].membership.handle_exchange(&request(response.known.clone()));
     assert!(again.peers.is_empty() && again.progress.is_empty() && again.known == response.known);
     nodes[0].membership.set_progress(1, 0, 0);
-    assert_eq!(nodes[0].membership.answer(&request(response.known)).progress.len(), 3, "new progress");
+    assert_eq!(
+        nodes[0].membership.handle_exchange(&request(response.known)).progress.len(),
+        3,
+        "new progress"
+    );
 }
 
 #[tokio::test(start_paused = true)]
@@ -202,14 +206,14 @@ async fn a_rolled_back_node_detects_it_and_rejoins_with_a_higher_incarnation() {
     let again = start(&env, 1, 1).await;
     again.membership.cluster().pool().set_addresses(nodes[1].id, vec!["n2".into()]);
     let exchange = Exchange { progress: nodes[1].membership.progress(), ..exchange_at(1) };
-    again.membership.answer(&exchange);
+    again.membership.handle_exchange(&exchange);
     assert_eq!(again.membership.newer_incarnation(), Some(1));
     again.membership.renew(2);
     assert_eq!(again.membership.newer_incarnation(), None);
-    let response = again.membership.answer(&exchange);
+    let response = again.membership.handle_exchange(&exchange);
     assert_eq!(again.membership.newer_incarnation(), None, "an older incarnation is ignored");
     let back = Exchange { peers: response.peers, progress: response.progress, ..exchange };
-    nodes[1].membership.answer(&back);
+    nodes[1].membership.handle_exchange(&back);
     let now = nodes[1].membership.progress()[&again.id];
     assert_eq!((now.incarnation, now.synced), (2, 0));
 }

@@ -123,7 +123,10 @@ impl Handler for Node {
                     let WriteRows { mode, rows, .. } = read(&call, state)?;
                     assert_eq!(mode, WriteMode::Put);
                     let outcomes = rows.iter().map(|row| state.put(row)).collect();
-                    encode(&WriteRowsReply { outcomes, feed: hayloft_common::schema::feed::Marks::default() })
+                    encode(&WriteRowsReply {
+                        outcomes,
+                        feed: hayloft_common::schema::feed::Watermarks::default(),
+                    })
                 }
                 ReleasePromises::METHOD => {
                     let ReleasePromises { ballots, .. } = decode_request(&call.head)?.message;
@@ -303,7 +306,7 @@ async fn a_plain_write_below_a_promise_is_refused_and_resumed_if_partly_stored()
     drop(operation);
     let mut again =
         Operation::new(&world.cluster, &world.clock, request("name"), Wanted::Anything, Some(tried));
-    again.above(newest);
+    again.raise_floor(newest);
     let make = |stamp| vec![bytes(&alias("name", stamp, 7))];
     let done = cas::compare_and_set(again, |_| Condition::Holds, make).await.unwrap();
     assert!(matches!(done.end, End::Written(_)), "{done:?}");
@@ -323,13 +326,7 @@ async fn each_row_of_a_refused_batch_is_tracked_separately() {
     // The mock nodes hold a single row: the first of the batch, which they accepted.
     until(|| world.holders(&alias("new", stamp, 1)) == [1, 2, 3]).await;
     let resume = |n| {
-        Operation::new(
-            &world.cluster,
-            &world.clock,
-            request("new"),
-            Wanted::Anything,
-            Some(tried.of_one_row(n)),
-        )
+        Operation::new(&world.cluster, &world.clock, request("new"), Wanted::Anything, Some(tried.for_row(n)))
     };
     assert!(resume(0).has_sent_attempt() && !resume(1).has_sent_attempt());
     let mut first = resume(0);

@@ -185,9 +185,9 @@ impl Handler for Home {
     async fn handle(&self, call: Incoming) -> Result<(Bytes, Body), RpcError> {
         let bridge = self.pool.bridge();
         let reply = match call.method {
-            Exchange::METHOD => encode(&self.membership.answer(&message_of::<Exchange>(&call)?)),
+            Exchange::METHOD => encode(&self.membership.handle_exchange(&message_of::<Exchange>(&call)?)),
             SyncRoster::METHOD => {
-                encode(&self.membership.answer_roster(&message_of::<SyncRoster>(&call)?).await?)
+                encode(&self.membership.handle_sync_roster(&message_of::<SyncRoster>(&call)?).await?)
             }
             AwaitCallers::METHOD => encode(&bridge.await_callers(call.peer).await),
             OpenBridge::METHOD => encode(&bridge.open(call.peer, &message_of::<OpenBridge>(&call)?)?),

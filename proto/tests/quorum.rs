@@ -10,7 +10,7 @@ use hayloft_common::hash::Hash;
 use hayloft_common::id::NodeId;
 use hayloft_common::layout::ActiveLayout;
 use hayloft_common::schema::TableId;
-use hayloft_common::schema::feed::Marks;
+use hayloft_common::schema::feed::Watermarks;
 use hayloft_common::stamp::Stamp;
 use hayloft_common::times::CALL_DEADLINE;
 use hayloft_proto::cluster::Cluster;
@@ -152,7 +152,7 @@ impl Handler for Node {
             }
         }
         let reply = if write {
-            encode(&WriteRowsReply { outcomes: vec![outcome], feed: Marks::default() })
+            encode(&WriteRowsReply { outcomes: vec![outcome], feed: Watermarks::default() })
         } else {
             encode(&ReadRowReply { row: None })
         };

@@ -68,7 +68,7 @@ impl Node {
         }
         let outcomes = vec![RowOutcome::Written; write.rows.len()];
         self.hold(write.rows.into_iter().map(|row| row.bytes).collect());
-        Ok(WriteRowsReply { outcomes, feed: hayloft_common::schema::feed::Marks::default() })
+        Ok(WriteRowsReply { outcomes, feed: hayloft_common::schema::feed::Watermarks::default() })
     }
 }
 

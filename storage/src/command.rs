@@ -109,7 +109,7 @@ pub fn run(arguments: &Arguments) -> anyhow::Result<()> {
         let env = Env::real_with_clock_offset(arguments.clock_offset_ms);
         let result = match &arguments.command {
             None => {
-                let lines = telemetry.log_lines();
+                let lines = telemetry.log_filter_handle();
                 let newest = loaded.follow(&env, move |log| lines.change(log));
                 process::run(newest, bandwidth_file, hosting_file, env.clone(), stop_signal()).await
             }

@@ -220,10 +220,10 @@ pub(crate) fn known_at(engine: &dyn Engine, path: &Path) -> Result<Vec<(Vec<u8>,
     Ok(known)
 }
 
-/// Sets each disk's `known_as` to the id recorded for its path, so that an unmounted disk is not mistaken for a new one.
+/// Sets each disk's `known_id` to the id recorded for its path, so that an unmounted disk is not mistaken for a new one.
 pub fn load_known_ids(engine: &dyn Engine, mut disks: Vec<DiskConfig>) -> Result<Vec<DiskConfig>, MetaError> {
     for disk in &mut disks {
-        disk.known_as = known_at(engine, Path::new(&disk.disk.name()))?.first().map(|(_, id)| *id);
+        disk.known_id = known_at(engine, Path::new(&disk.disk.name()))?.first().map(|(_, id)| *id);
     }
     Ok(disks)
 }

@@ -12,7 +12,7 @@ pub mod data_disks;
 pub mod disk;
 pub mod extract;
 #[cfg(test)]
-mod forms;
+mod golden;
 pub mod hosting;
 pub mod k2v;
 pub mod layout_store;

@@ -52,7 +52,7 @@ pub(crate) fn round_key(name: &str) -> Vec<u8> {
 
 impl Round {
     /// Requests a round that starts no earlier than `from_ms`.
-    pub fn ask(&mut self, from_ms: u64) {
+    pub fn request(&mut self, from_ms: u64) {
         self.wanted = Some(self.wanted.map_or(from_ms, |before| before.min(from_ms)));
     }
 
@@ -91,7 +91,7 @@ pub(crate) fn stored(view: &dyn View, name: &str) -> Result<Round, MetaError> {
 /// Requests a round before the node has started.
 pub fn request_at_start(engine: &dyn Engine, name: &str, from_ms: u64) -> Result<(), MetaError> {
     let mut round = stored(engine, name)?;
-    round.ask(from_ms);
+    round.request(from_ms);
     engine.commit(Batch::of_put(Space::Node, round_key(name), codec::encode(&round)), true)
 }
 
@@ -99,6 +99,6 @@ pub fn request_at_start(engine: &dyn Engine, name: &str, from_ms: u64) -> Result
 mod tests {
     #[test]
     fn round_encoding_is_stable() {
-        crate::forms::check::<super::Round>();
+        crate::golden::check::<super::Round>();
     }
 }

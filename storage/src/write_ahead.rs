@@ -348,6 +348,6 @@ impl Recovery {
 mod tests {
     #[test]
     fn redo_record_encoding_is_stable() {
-        crate::forms::check::<super::RedoRecord>();
+        crate::golden::check::<super::RedoRecord>();
     }
 }

@@ -134,7 +134,7 @@ async fn a_lost_disk_loses_only_its_own_blocks() {
     work(&store, &index, &mut live, 0).await;
     let kept = store.stats().await.unwrap()[0].path.clone();
     let kept = disks.iter().find(|disk| hayloft_storage::disk::Disk::name(*disk) == kept).unwrap();
-    let gone = DiskConfig { known_as: ids[1], ..memory(&MemoryDisk::new("new and empty")) };
+    let gone = DiskConfig { known_id: ids[1], ..memory(&MemoryDisk::new("new and empty")) };
     let store = try_open(vec![memory(kept), gone], &index).unwrap();
     let mut lost = 0;
     for hash in live.keys() {

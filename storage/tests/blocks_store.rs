@@ -143,7 +143,7 @@ async fn corruption_returns_an_error_and_never_wrong_data() {
     for (path, hash) in files.iter().rev().zip(&hashes) {
         let len = disk.open(path, Access::Read).unwrap().len().unwrap();
         for cut in (0..len - 64).rev().step_by(97) {
-            assert!(disk.cut(path, cut));
+            assert!(disk.truncate_file(path, cut));
             lost(hash).await;
         }
         disk.remove(path).unwrap();
@@ -259,7 +259,7 @@ async fn read_only_and_failing_disks_are_quarantined_not_fatal() {
     b.set_read_only(true);
     assert!(store.put(new, envelope).await.is_err());
     let stats = store.stats().await.unwrap();
-    assert!(stats.iter().all(|disk| disk.health.word() == "read-only"));
+    assert!(stats.iter().all(|disk| disk.health.label() == "read-only"));
     a.fail_reads(true);
     for _ in 0..16 {
         assert!(matches!(store.get(&hash, &location).await, Err(BlockError::Io { .. })));
@@ -319,7 +319,7 @@ async fn foreign_and_mixed_up_directories_are_refused_with_the_reason() {
     let id = store.stats().await.unwrap()[0].id;
     let health = try_open(vec![memory(&disk)], &index).unwrap().stats().await.unwrap()[0].health.to_string();
     assert!(health.contains("corrupt"), "{health}");
-    let known = DiskConfig { known_as: id, ..memory(&disk) };
+    let known = DiskConfig { known_id: id, ..memory(&disk) };
     assert_eq!(try_open(vec![known], &index).unwrap().stats().await.unwrap()[0].health, Health::Healthy);
     assert_eq!(try_open(vec![memory(&disk)], &index).unwrap().stats().await.unwrap()[0].id, id);
     disk.remove(MARKER).unwrap();
@@ -337,14 +337,14 @@ async fn an_unmounted_disk_is_not_mistaken_for_a_new_one() {
     let disk = MemoryDisk::new("/mnt/a");
     let id = open(&[&disk], &index).stats().await.unwrap()[0].id;
     let empty = MemoryDisk::new("/mnt/a");
-    let known = DiskConfig { known_as: id, ..memory(&empty) };
+    let known = DiskConfig { known_id: id, ..memory(&empty) };
     let store = try_open(vec![known], &index).unwrap();
     let stats = store.stats().await.unwrap();
     assert_eq!(stats[0].id, id);
     assert!(stats[0].health.to_string().contains("is it mounted?"));
     assert_eq!(empty.files(), Vec::<String>::new());
     // The same disk at another path is the same disk.
-    let store = try_open(vec![DiskConfig { known_as: None, ..memory(&disk) }], &index).unwrap();
+    let store = try_open(vec![DiskConfig { known_id: None, ..memory(&disk) }], &index).unwrap();
     assert_eq!(store.stats().await.unwrap()[0].id, id);
 }
 

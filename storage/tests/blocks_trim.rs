@@ -9,7 +9,7 @@ use hayloft_common::hash::Hash;
 use hayloft_common::id::VersionId;
 use hayloft_common::layout::Share;
 use hayloft_common::planted::{PlantedBug, PlantedBugs};
-use hayloft_common::schema::{BlockRefRow, StorageClass, place_of_block};
+use hayloft_common::schema::{BlockRefRow, StorageClass, placement_hash_of_block};
 use hayloft_proto::message::block::{PutBlock, ShowShares};
 use hayloft_proto::message::table::{RowBytes, WriteMode, WriteRows};
 use hayloft_proto::quorum::fetch;
@@ -65,7 +65,7 @@ async fn held(node: &Node, hash: Hash) -> Share {
 
 fn minimum(node: &Node, hash: Hash) -> Share {
     let layout = node.control.cluster.layout();
-    layout.minimum_share(node.id, layout.partition_of(&place_of_block(&hash)))
+    layout.minimum_share(node.id, layout.partition_of(&placement_hash_of_block(&hash)))
 }
 
 async fn until_trimmed(running: &[Running], hash: Hash) {

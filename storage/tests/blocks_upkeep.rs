@@ -199,7 +199,7 @@ async fn a_block_written_over_unindexed_bytes_is_counted_once() {
         let (hash, envelope) = block(seed, len_of(seed));
         let store = &single.node().blocks.store;
         for disk in store.disks() {
-            store.put_to(disk.disk, Purpose::Keep, hash, envelope.clone()).await.unwrap();
+            store.put_to(disk.disk, Purpose::Store, hash, envelope.clone()).await.unwrap();
         }
     }
     single.crash(0).await;
@@ -233,7 +233,7 @@ async fn only_indexed_bytes_count_as_live() {
             commit.submit(Job::entries(index_entry(hash, &location))).await.unwrap();
             assert_eq!(store.stats().await.unwrap()[0].blocks, 1);
         }
-        commit.submit(Job::release_regardless(hash)).await.unwrap();
+        commit.submit(Job::release_ignoring_references(hash)).await.unwrap();
         assert_eq!(store.live_bytes(), 0);
     }
 }
@@ -332,7 +332,7 @@ async fn read_ahead_is_throttled_by_clients_but_not_by_resync() {
         put_on(node, hash, envelope).await;
     }
     assert!(put(node, 0).await);
-    let batch = async || read_ahead::answer(node, DiskPosition::before(0)).await.unwrap().blocks.len();
+    let batch = async || read_ahead::respond(node, DiskPosition::before(0)).await.unwrap().blocks.len();
     assert_eq!(batch().await, 4);
     tokio::time::sleep(Duration::from_secs(3)).await;
     assert!(read(node, 0).await);

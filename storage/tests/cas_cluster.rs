@@ -78,7 +78,7 @@ async fn put(cluster: &Arc<Cluster>, n: Option<u64>, clock: &HybridClock) {
             Put::Outdated { newest, tried: None } => floor = newest,
             Put::Outdated { newest, tried } => {
                 let mut operation = Operation::new(cluster, clock, row_key(), Wanted::Anything, tried);
-                operation.above(newest);
+                operation.raise_floor(newest);
                 let done = cas::compare_and_set(operation, |_| Condition::Holds, rows).await.unwrap();
                 assert!(matches!(done.end, End::Written(_)), "{:?}", done.end);
                 return;
@@ -256,7 +256,7 @@ async fn a_node_adopts_the_promises_of_another_replica() {
     let members: Vec<_> = cluster.up().cloned().collect();
     let partition = node.layout().partition_of_key(&row_key().partition_key);
     // As when a partition is dropped and filled again.
-    let forget = hayloft_storage::commit::Job::forget(partition.0, 100);
+    let forget = hayloft_storage::commit::Job::drop_partition(partition.0, 100);
     members[2].rows.plane().unwrap().commit.submit(forget).await.unwrap();
     assert_eq!(promises(&cluster), [1, 1, 0]);
     let epoch = node.layout().epoch;

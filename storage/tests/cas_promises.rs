@@ -206,7 +206,7 @@ async fn promises_are_handed_over_by_partition_in_pages() {
     other.job(Job::release_promises(ReleasePromises { row: row_key(), ballots: vec![stamp_at(9)] })).await;
     assert_eq!(other.write(WriteMode::Put, 8).await, RowOutcome::Outdated(stamp_at(9)));
     // Dropping the partition drops its promises.
-    other.job(Job::forget(partition, 100)).await;
+    other.job(Job::drop_partition(partition, 100)).await;
     assert!(other.promises().is_empty());
     assert_eq!(Space::Promise.name(), "promise");
 }

@@ -109,7 +109,7 @@ async fn finished_work_is_dequeued_unless_it_was_queued_again() {
     assert_eq!(queue.commit.submit(Job::done(read.clone())).await.unwrap().done, [false]);
     // Redating must not hide a renewal either.
     let dated = |entries: &[(Bytes, Entry)], at| {
-        Job::redate(entries.iter().map(|(key, entry)| (key.clone(), entry.clone(), at)).collect())
+        Job::reschedule(entries.iter().map(|(key, entry)| (key.clone(), entry.clone(), at)).collect())
     };
     assert_eq!(queue.commit.submit(dated(&read, 500)).await.unwrap().done, [false]);
     assert_eq!(queue.queued(Kind::CheckRef), again);

@@ -65,12 +65,12 @@ fn journals_of_emptied_keyspaces_are_deleted() {
             batch.put(Space::Queue, n.to_be_bytes().to_vec(), random_bytes(n + round, 2000));
         });
         commit(&engine, 2000, |batch, n| batch.delete(Space::Queue, n.to_be_bytes().to_vec()));
-        engine.tidy().unwrap();
+        engine.remove_obsolete_files().unwrap();
     }
     engine.compact(Space::Queue).unwrap();
     let journals = || engine.stats().journal_bytes;
     for _ in 0..200 {
-        engine.tidy().unwrap();
+        engine.remove_obsolete_files().unwrap();
         if journals() <= 256 << 20 {
             break;
         }
@@ -164,7 +164,7 @@ fn files_held_by_a_reader_are_deleted_by_the_next_tidy() {
     engine.compact(Space::Detail).unwrap();
     drop(reader);
     assert_eq!(taken(), 4);
-    engine.tidy().unwrap();
+    engine.remove_obsolete_files().unwrap();
     assert_eq!(taken(), 2);
 }
 
@@ -288,7 +288,7 @@ fn space_of_data_that_were_overwritten_three_times() {
     for round in 0..4 {
         for first in (0..count).step_by(100_000) {
             put_details(&engine, first..count.min(first + 100_000), 1, round);
-            engine.tidy().unwrap();
+            engine.remove_obsolete_files().unwrap();
         }
         let before = ratio();
         // Compact as a node does, although a node would not let this much accumulate.
@@ -296,7 +296,7 @@ fn space_of_data_that_were_overwritten_three_times() {
             if should_compact(&details(&engine), false) {
                 engine.compact(Space::Detail).unwrap();
             }
-            engine.tidy().unwrap();
+            engine.remove_obsolete_files().unwrap();
         });
         let (after, journals) = (ratio(), engine.stats().journal_bytes >> 20);
         println!(

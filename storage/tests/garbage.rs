@@ -112,7 +112,7 @@ async fn a_version_that_only_one_node_has_keeps_its_references() {
 #[tokio::test]
 async fn a_retained_version_is_not_collected_during_a_change() {
     let cluster = TestCluster::start(isolated()).await;
-    let id = VersionId::kept(stamp_at(10));
+    let id = VersionId::versioned(stamp_at(10));
     let blocks = cluster.put_blocks(id, &owner("k"), &[b"one"]).await;
     let kept = |row: ObjectRow, stamp| ObjectRow { slot: id.slot().unwrap(), stamp, ..row };
     let live = |stamp| kept(object("k", 0, id, blocks.clone()), stamp);

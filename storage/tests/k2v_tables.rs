@@ -158,7 +158,7 @@ proptest! {
             run(&engine, &queue, &more).await;
             check(&engine);
             for partition in 0..2 {
-                while queue.submit(Job::forget(partition, 7)).await.unwrap().more {}
+                while queue.submit(Job::drop_partition(partition, 7)).await.unwrap().more {}
             }
             let view = engine.snapshot();
             for space in [Space::Table(TableId::K2vItem), Space::K2v, Space::Counters, Space::Fingerprint] {

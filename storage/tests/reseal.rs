@@ -158,7 +158,7 @@ async fn a_scan_names_corrupt_rows_and_leaves_out_other_partitions() {
 async fn a_current_version_with_plain_blocks_is_reported_twice_and_counted_once() {
     let cluster = TestCluster::start(isolated()).await;
     encrypt(&cluster);
-    let id = VersionId::kept(Stamp { micros: 10, writer: 1 });
+    let id = VersionId::versioned(Stamp { micros: 10, writer: 1 });
     let blocks = vec![BlockEntry { hash: Hash::of(b"one"), len: 3, key: None }];
     merge(&cluster, 1, &[sealed(object("k", 10, id, blocks), 1)]).await.unwrap();
     let found = pages(&cluster, 1, request(Selection::PlainBlocks, false)).await.remove(0).rows;
@@ -192,7 +192,7 @@ fn has_only(node: &Arc<Node>, content: &[u8]) -> bool {
 
 #[test]
 fn a_conversion_releases_the_old_blocks_and_those_of_failed_attempts() {
-    for id in [version(1), VersionId::kept(Stamp { micros: 10, writer: 1 })] {
+    for id in [version(1), VersionId::versioned(Stamp { micros: 10, writer: 1 })] {
         block_on(async {
             let cluster = TestCluster::start(short_delays()).await;
             let plain = cluster.put_blocks(id, &owner("k"), &[b"old"]).await;
@@ -204,7 +204,8 @@ fn a_conversion_releases_the_old_blocks_and_those_of_failed_attempts() {
 
             let stamp = Stamp { micros: Env::real().wall_micros(), writer: 2 };
             let gone = |row: ObjectRow| ObjectRow { stamp, state: ObjectState::Tombstone, ..row };
-            let tombstones: Vec<ObjectRow> = row.kept().into_iter().chain([row]).map(gone).collect();
+            let tombstones: Vec<ObjectRow> =
+                row.to_version_row().into_iter().chain([row]).map(gone).collect();
             merge_everywhere(&cluster, &tombstones).await;
             cluster.until_all("no block is left", |node| keys(node, Space::BlockIndex).is_empty()).await;
         });
@@ -215,10 +216,10 @@ fn a_conversion_releases_the_old_blocks_and_those_of_failed_attempts() {
 #[tokio::test]
 async fn the_blocks_of_the_current_object_survive_a_failed_conversion() {
     let cluster = TestCluster::start(short_delays()).await;
-    let id = VersionId::kept(Stamp { micros: 10, writer: 1 });
+    let id = VersionId::versioned(Stamp { micros: 10, writer: 1 });
     let plain = cluster.put_blocks(id, &owner("k"), &[b"old"]).await;
     merge_everywhere(&cluster, &[object("k", 10, id, plain)]).await;
-    let attempt = converted(&cluster, 20, id, 2, b"new").await.kept().unwrap();
+    let attempt = converted(&cluster, 20, id, 2, b"new").await.to_version_row().unwrap();
     merge_everywhere(&cluster, &[attempt]).await;
     cluster.until_all("only the old block is left", |node| has_only(node, b"old")).await;
 }

@@ -132,7 +132,7 @@ impl Replica {
             let ours = Counting { view: self.engine.snapshot(), reads: &pulled.requester_reads };
             let theirs = Counting { view: source.engine.snapshot(), reads: &pulled.source_reads };
             let request = walk.next_request(&ours).unwrap();
-            let answered = compare::answer(source.tables.leaf_index(), &theirs, &request).unwrap();
+            let answered = compare::respond(source.tables.leaf_index(), &theirs, &request).unwrap();
             pulled.requests += 1;
             pulled.found_stale |= answered.is_index_stale || walk.is_index_stale();
             pulled.rows.extend(answered.reply.rows.iter().map(|row| row[..].to_owned()));

@@ -66,7 +66,7 @@ fn pull_table(
     store: &mut dyn FnMut(Vec<RowBytes>),
 ) -> PullStats {
     let leaves = LeavesReply { leaves: compare::leaves(from, table, partition).unwrap() };
-    let wanted = compare::wanted(&compare::leaves(to, table, partition).unwrap(), &leaves.leaves);
+    let wanted = compare::leaves_to_pull(&compare::leaves(to, table, partition).unwrap(), &leaves.leaves);
     let mut stats = PullStats { bytes: message::encode(&leaves).len(), ..PullStats::default() };
     if wanted.is_empty() {
         return stats;

@@ -105,7 +105,7 @@ proptest! {
         }
         let start = match &from {
             None => Vec::new(),
-            Some((key, true)) => sort_key::whole(key.as_bytes()),
+            Some((key, true)) => sort_key::encode(key.as_bytes()),
             Some((key, false)) => sort_key::after_prefix(&sort_key::prefix(key.as_bytes())).unwrap(),
         };
         let expected = naive(&model, &prefix, delimiter, &start, tombstones);
@@ -134,8 +134,8 @@ proptest! {
     ) {
         let rows: Vec<_> = keys.iter().map(|k| row(k, Slot::Null, true)).collect();
         let (tables, engine) = store(&rows);
-        let from = bounds.0.map(|k| sort_key::whole(k.as_bytes())).unwrap_or_default();
-        let to = bounds.1.map(|k| sort_key::whole(k.as_bytes()));
+        let from = bounds.0.map(|k| sort_key::encode(k.as_bytes())).unwrap_or_default();
+        let to = bounds.1.map(|k| sort_key::encode(k.as_bytes()));
         let mut expected: Vec<_> = rows
             .iter()
             .filter(|r| r.sort_key() >= from && to.as_ref().is_none_or(|to| r.sort_key() < *to))

@@ -106,7 +106,13 @@ impl Acceptor {
     ///
     /// `row_stamp` is this replica's state of the row, `direct` says that the row was not stored as a copy, and `condition_fails` says that it
     /// fails the proposer's condition.
-    pub fn prepare(&mut self, ballot: Stamp, row_stamp: RowStamp, direct: bool, condition_fails: bool) -> Prepared {
+    pub fn prepare(
+        &mut self,
+        ballot: Stamp,
+        row_stamp: RowStamp,
+        direct: bool,
+        condition_fails: bool,
+    ) -> Prepared {
         let settled = direct || matches!(row_stamp, RowStamp::Absent { .. });
         if condition_fails {
             return Prepared::Declined { settled };

@@ -111,7 +111,9 @@ impl Lineage {
                 return AttemptOutcome::Unknown;
             }
             (top, is_row) = match step.base {
-                RowStamp::Row(base) if base == attempt && crossed_plain_write => return AttemptOutcome::Unknown,
+                RowStamp::Row(base) if base == attempt && crossed_plain_write => {
+                    return AttemptOutcome::Unknown;
+                }
                 RowStamp::Row(base) if base == attempt => return AttemptOutcome::TookEffect,
                 RowStamp::Row(base) => (base, true),
                 RowStamp::Absent { floor } if floor >= attempt => return AttemptOutcome::Unknown,

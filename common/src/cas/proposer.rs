@@ -124,7 +124,7 @@ impl UnackedWrite {
         self.possible_holders.extend(new);
     }
 
-    pub fn may_be_at(&self, node: NodeId) -> bool {
+    pub fn may_be_stored_on(&self, node: NodeId) -> bool {
         self.possible_holders.contains(&node)
     }
 
@@ -194,7 +194,8 @@ const NO_ROW: RowStamp = RowStamp::Absent { floor: Stamp::ZERO };
 impl<V: Stamped> Proposer<V> {
     /// Creates a proposer. `unacked` is the refused plain write that this operation continues, which some node may hold.
     pub fn new(unacked: Option<UnackedWrite>) -> Self {
-        let unacked: Vec<UnackedWrite> = unacked.into_iter().filter(|unacked| !unacked.all_refused()).collect();
+        let unacked: Vec<UnackedWrite> =
+            unacked.into_iter().filter(|unacked| !unacked.all_refused()).collect();
         let sets = ReplicaSets { sets: Vec::new(), version: 0 };
         Self {
             token: None,
@@ -433,7 +434,8 @@ impl<V: Stamped> Proposer<V> {
     fn applied_by_other(&self) -> Option<Stamp> {
         let token = self.token?;
         let row = matches!(self.row_stamp, RowStamp::Row(_)).then(|| self.row_stamp.stamp());
-        let is_other = |stamp: &Stamp| token.is_embedded_in(*stamp) && self.unacked.iter().all(|t| t.stamp != *stamp);
+        let is_other =
+            |stamp: &Stamp| token.is_embedded_in(*stamp) && self.unacked.iter().all(|t| t.stamp != *stamp);
         let took_effect =
             |stamp: &Stamp| self.lineage.outcome_of(*stamp, self.row_stamp) == AttemptOutcome::TookEffect;
         self.lineage.stamps().chain(row).find(|stamp| is_other(stamp) && took_effect(stamp))

@@ -45,7 +45,11 @@ mod tests {
         let (token, other) = (IdempotencyToken::of(b"key, call"), IdempotencyToken::of(b"key, other call"));
         let at = ballot(Stamp { micros: 7, writer: 0x1234_5678_9abc_def0 });
         let with_token = token.embed_in(at);
-        assert!(token.is_embedded_in(with_token) && !other.is_embedded_in(with_token) && !token.is_embedded_in(at));
+        assert!(
+            token.is_embedded_in(with_token)
+                && !other.is_embedded_in(with_token)
+                && !token.is_embedded_in(at)
+        );
         assert_eq!((with_token.micros, with_token.writer & 0xffff), (7, 0xdef1));
         assert!(
             !token.is_embedded_in(Stamp { writer: with_token.writer & !1, ..with_token }),

@@ -65,7 +65,9 @@ impl Check<'_> {
     /// path is usable.
     pub(super) fn path(&mut self, key: &str, path: &Path) -> bool {
         let text = path.to_string_lossy();
-        let Some(symbol) = text.chars().next().filter(|first| ['~', '$'].contains(first)) else { return true };
+        let Some(symbol) = text.chars().next().filter(|first| ['~', '$'].contains(first)) else {
+            return true;
+        };
         let mut problem =
             format!("`{text}` begins with `{symbol}`, which only a shell expands: use the absolute path");
         if path.exists() {

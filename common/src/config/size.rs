@@ -290,7 +290,8 @@ mod tests {
     #[test]
     fn default_unit_applies_only_to_bare_numbers() {
         for (unit, secs) in [(TimeUnit::Seconds, 1), (TimeUnit::Hours, 3600), (TimeUnit::Days, 86_400)] {
-            for (text, expected) in [("2", 2 * secs), ("+2", 2 * secs), ("4w", 2_419_200), ("1h 30min", 5400)] {
+            for (text, expected) in [("2", 2 * secs), ("+2", 2 * secs), ("4w", 2_419_200), ("1h 30min", 5400)]
+            {
                 assert_eq!(parse_duration_in(text, unit), Ok(Duration::from_secs(expected)), "{text}");
             }
         }

@@ -65,29 +65,50 @@ fn unknown_keys_are_refused_with_line_and_nearest_key() {
     let text = minimal_storage() + "replication_factor = 3\n";
     assert!(single_problem(storage(&text)).contains("hayloft layout config"));
     let text = "metadata_dir = '/m'\ndata_dir = [\n{ path = '/a', capacty = 1 }]\n";
-    assert_eq!(single_problem(storage(text)), "3: unknown key `data_dir.capacty`: did you mean `data_dir.capacity`?");
+    assert_eq!(
+        single_problem(storage(text)),
+        "3: unknown key `data_dir.capacty`: did you mean `data_dir.capacity`?"
+    );
 }
 
 #[test]
 fn every_section_refuses_unknown_keys() {
     for section in ["s3_api", "s3_web", "k2v_api", "admin", "limits", "cache", "log", "trace"] {
         let text = format!("{}[{section}]\nbogus = 1\n", minimal_gateway());
-        assert!(single_problem(gateway(&text)).starts_with(&format!("3: unknown key `{section}.bogus`")), "{section}");
+        assert!(
+            single_problem(gateway(&text)).starts_with(&format!("3: unknown key `{section}.bogus`")),
+            "{section}"
+        );
     }
     for section in ["admin", "log", "trace"] {
         let text = format!("{}[{section}]\nbogus = 1\n", minimal_storage());
-        assert!(single_problem(storage(&text)).starts_with(&format!("4: unknown key `{section}.bogus`")), "{section}");
+        assert!(
+            single_problem(storage(&text)).starts_with(&format!("4: unknown key `{section}.bogus`")),
+            "{section}"
+        );
     }
 }
 
 #[test]
 fn type_errors_are_reported_with_their_line() {
     let text = minimal_storage() + "meta_cache_size = 'lots'\n";
-    assert!(single_problem(storage(&text)).starts_with("3: `lots` is not a size"), "{}", single_problem(storage(&text)));
+    assert!(
+        single_problem(storage(&text)).starts_with("3: `lots` is not a size"),
+        "{}",
+        single_problem(storage(&text))
+    );
     let text = minimal_gateway() + "[log]\nformat = 'xml'\n";
-    assert!(single_problem(gateway(&text)).contains("expected `text` or `json`"), "{}", single_problem(gateway(&text)));
+    assert!(
+        single_problem(gateway(&text)).contains("expected `text` or `json`"),
+        "{}",
+        single_problem(gateway(&text))
+    );
     let text = minimal_gateway() + "compression_level = 23\n";
-    assert!(single_problem(gateway(&text)).contains("a level from -99 to 22"), "{}", single_problem(gateway(&text)));
+    assert!(
+        single_problem(gateway(&text)).contains("a level from -99 to 22"),
+        "{}",
+        single_problem(gateway(&text))
+    );
     assert!(single_problem(storage("data_dir = '/d'\n")).contains("missing field `metadata_dir`"));
     assert!(single_problem(storage("metadata_dir = ")).starts_with("1: "));
 }
@@ -118,7 +139,11 @@ fn data_directories_are_checked() {
         ("'/m'", "also `metadata_dir`"),
     ] {
         let text = format!("metadata_dir = '/m'\ndata_dir = {dirs}\n");
-        assert!(single_problem(storage(&text)).contains(expected), "{dirs}: {}", single_problem(storage(&text)));
+        assert!(
+            single_problem(storage(&text)).contains(expected),
+            "{dirs}: {}",
+            single_problem(storage(&text))
+        );
     }
     let text = "metadata_dir = '/m'\ndata_dir = [{ path = '/a', capacity = '2T' }, { path = '/b', read_only = true }]\n";
     assert_eq!(storage(text).unwrap().data_dir[0].capacity, Some(2_000_000_000_000));
@@ -175,7 +200,10 @@ fn two_listeners_cannot_share_an_address() {
     let text = |addr: &str| {
         format!("{}s3_api.api_bind_addr = '{addr}'\nk2v_api.api_bind_addr = '{addr}'", minimal_gateway())
     };
-    assert!(single_problem(gateway(&text("[::]:3900"))).contains("`s3_api.api_bind_addr` also listens on [::]:3900"));
+    assert!(
+        single_problem(gateway(&text("[::]:3900")))
+            .contains("`s3_api.api_bind_addr` also listens on [::]:3900")
+    );
     gateway(&text("127.0.0.1:0")).unwrap();
 }
 

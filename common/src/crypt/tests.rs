@@ -154,7 +154,8 @@ fn a_masked_key_needs_its_customer_key_and_its_block() {
     assert_eq!([customer.mask(&name, masked), customer.unmask(&name, key)], [masked, key]);
     assert_eq!(customer.unmask(&name, masked), key);
     let other_customer = CustomerKey::new([6; 32]);
-    for wrong_key in [masked, other_customer.unmask(&name, masked), customer.unmask(&Hash::of(b"other"), masked)]
+    for wrong_key in
+        [masked, other_customer.unmask(&name, masked), customer.unmask(&Hash::of(b"other"), masked)]
     {
         assert_eq!(wrong_key.decrypt(&stored[..], VALUE.len()), Err(Undecryptable));
     }

@@ -17,7 +17,7 @@ impl BackOff {
     }
 
     /// The delay, randomly shortened by up to a quarter, so that simultaneous retries spread out.
-    pub fn spread(self, failures: u32, random: u64) -> Duration {
+    pub fn jittered(self, failures: u32, random: u64) -> Duration {
         self.wait(failures).mul_f64(1.0 - (random % 256) as f64 / 1024.0)
     }
 
@@ -38,11 +38,11 @@ mod tests {
         assert_eq!([0, 1, 2, 3, 99].map(|n| back_off.wait(n).as_millis()), [100, 100, 200, 400, 10_000]);
         for failures in 1..100 {
             for random in [0, 255, u64::MAX] {
-                let wait = back_off.spread(failures, random);
+                let wait = back_off.jittered(failures, random);
                 assert!(wait >= back_off.first * 3 / 4 && wait <= back_off.longest);
                 assert!(back_off.random(failures, random) < back_off.longest);
             }
         }
-        assert!(back_off.spread(3, 0) > back_off.spread(2, 0));
+        assert!(back_off.jittered(3, 0) > back_off.jittered(2, 0));
     }
 }

@@ -26,7 +26,7 @@ pub fn compute(
     let version = previous.map_or(0, |layout| layout.version);
     let previous = previous.filter(|layout| !layout.is_empty());
     if let Some(previous) = previous.filter(|previous| previous.bits != bits) {
-        return Err(LayoutError::PartitionBitsChanged { fixed: previous.bits, asked: bits });
+        return Err(LayoutError::PartitionBitsChanged { fixed: previous.bits, requested: bits });
     }
     let mut problem = Problem::new(roles, parameters, bits);
     // A change that only switches coding on moves no rows.
@@ -78,10 +78,10 @@ fn check(roles: &BTreeMap<NodeId, Role>, parameters: &Parameters, bits: u8) -> R
     if !REPLICATION_FACTORS.contains(&copies) {
         return Err(LayoutError::ReplicationFactor { found: copies });
     }
-    if let ZoneRedundancy::AtLeast(asked) = parameters.zone_redundancy
-        && !(1..=copies).contains(&asked)
+    if let ZoneRedundancy::AtLeast(requested) = parameters.zone_redundancy
+        && !(1..=copies).contains(&requested)
     {
-        return Err(LayoutError::ZoneRedundancyRange { asked, replication_factor: copies });
+        return Err(LayoutError::ZoneRedundancyRange { requested, replication_factor: copies });
     }
     share_rules::check(roles, parameters)?;
     if roles.len() < copies {

@@ -7,13 +7,15 @@ pub enum LayoutError {
     ReplicationFactor { found: usize },
     #[error("2^{bits} partitions is not supported: at most 2^16")]
     PartitionBits { bits: u8 },
-    #[error("the number of partitions is fixed when the cluster is created: it is 2^{fixed}, not 2^{asked}")]
-    PartitionBitsChanged { fixed: u8, asked: u8 },
     #[error(
-        "zone redundancy {asked} is out of range: with {replication_factor} copies choose 1 to \
+        "the number of partitions is fixed when the cluster is created: it is 2^{fixed}, not 2^{requested}"
+    )]
+    PartitionBitsChanged { fixed: u8, requested: u8 },
+    #[error(
+        "zone redundancy {requested} is out of range: with {replication_factor} copies choose 1 to \
          {replication_factor}, or `maximum`"
     )]
-    ZoneRedundancyRange { asked: usize, replication_factor: usize },
+    ZoneRedundancyRange { requested: usize, replication_factor: usize },
     #[error(
         "{found} storage node(s) with a role, but the replication factor is {needed}: assign a \
          role to at least {} more node(s)", needed - found

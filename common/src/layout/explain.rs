@@ -195,7 +195,8 @@ fn changed_shares(previous: &Layout, layout: &Layout) -> usize {
 /// Output lines that explain how erasure coding or a witness affects space, safety and upgrades.
 fn share_lines(layout: &Layout, previous: Option<&Layout>, statistics: &Statistics) -> Vec<String> {
     let mut lines = Vec::new();
-    if let Some((coded, limiting_zones_line)) = statistics.coded_capacity.zip(statistics.coded_capacity_bound) {
+    if let Some((coded, limiting_zones_line)) = statistics.coded_capacity.zip(statistics.coded_capacity_bound)
+    {
         let pairs = layout.shares.iter().filter(|shares| shares.contains(&Share::Nothing)).count();
         lines.push(format!(
             "Erasure coding: {} of coded data fit (upper bound: {}), or {} of standard data, or a mix in proportion. Coded \

@@ -164,7 +164,8 @@ impl Network {
                 let to = self.arcs[arc].to as usize;
                 level[to] == level[vertex] + 1 && self.is_tight(arc, potential)
             };
-            let next_admissible = outgoing.of(vertex)[next[vertex]..].iter().position(|&arc| is_admissible(arc as usize));
+            let next_admissible =
+                outgoing.of(vertex)[next[vertex]..].iter().position(|&arc| is_admissible(arc as usize));
             if let Some(skip) = next_admissible {
                 next[vertex] += skip;
                 path.push(outgoing.of(vertex)[next[vertex]] as usize);

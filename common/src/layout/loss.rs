@@ -43,7 +43,8 @@ impl Loss {
             if replicas.iter().all(|(_, surviving)| *surviving != SurvivingData::Abandoned) {
                 continue;
             }
-            let without_rows = replicas.iter().filter(|(_, surviving)| *surviving < SurvivingData::Rows).count();
+            let without_rows =
+                replicas.iter().filter(|(_, surviving)| *surviving < SurvivingData::Rows).count();
             let complete = replicas.iter().filter(|(_, surviving)| *surviving == SurvivingData::Everything);
             let shares: Vec<Share> =
                 complete.map(|(node, _)| layout.share(*node, partition, StorageClass::Coded)).collect();

@@ -153,7 +153,8 @@ pub fn risk(active: &ActiveLayout, acks: &Acks, nodes: &BTreeSet<NodeId>) -> usi
     let at_risk = |partition: &Partition| {
         let lost = |layout: &Layout, is_behind: &dyn Fn(NodeId) -> bool| {
             let set = layout.nodes_of(*partition).unwrap_or_default();
-            set.iter().filter(|node| is_abandoned(node) && is_behind(**node)).count() >= consistent_read_quorum(set.len())
+            set.iter().filter(|node| is_abandoned(node) && is_behind(**node)).count()
+                >= consistent_read_quorum(set.len())
         };
         // Until the new replicas are synced, the old nodes are also needed as their sources.
         let old_set_lost = lost(old, &|node| introduced || !has_acked(acks, node, active.epoch));

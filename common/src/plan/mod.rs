@@ -108,7 +108,8 @@ fn network_caveat(PlanRequest { sites, off_site, .. }: &PlanRequest) -> String {
                 that site is down, and repairs between the other sites share its uplink."
             .to_owned();
     }
-    let off_site_suffix = |count: usize| if count == 0 { String::new() } else { format!(" (and {count} off site)") };
+    let off_site_suffix =
+        |count: usize| if count == 0 { String::new() } else { format!(" (and {count} off site)") };
     format!(
         "The figures count a gateway at {gateways} of {} sites{}, and an open port at {open}{}. Requests need one of each, and \
          traffic between closed sites also uses the uplink of an open one.",

@@ -129,8 +129,10 @@ pub(super) fn block_loss_rate(placement: &Placement, failures: &Failures) -> f64
     for (node, disks) in failures.disks.iter().enumerate() {
         // A bad sector counts only while the node has the block, so exclude the time in which its disk or site has failed.
         let own = [Part::Node(node), Part::Site(placement.nodes[node].site)];
-        let present: f64 =
-            own.iter().map(|&part| 1.0 - given_block_missing(placement, failures, part).probability).product();
+        let present: f64 = own
+            .iter()
+            .map(|&part| 1.0 - given_block_missing(placement, failures, part).probability)
+            .product();
         for (group, index, weight) in placement.contents(node) {
             let frequency = failures.bad_sector_rate * disks.len() as f64 * weight * present;
             let sector = State { frequency, probability: frequency * failures.scrub_interval / 2.0 };
@@ -194,7 +196,8 @@ fn downtime(
 /// The fraction of the time in which no gateway reaches a write quorum of some partition.
 pub(super) fn write_downtime(placement: &Placement, failures: &Failures) -> f64 {
     let fails = |group: &Group, failed| lacks_quorum(group, failed, write_quorum);
-    let probability = |cut: &Cut| cut.iter().map(|&part| offline_probability(failures, part)).product::<f64>();
+    let probability =
+        |cut: &Cut| cut.iter().map(|&part| offline_probability(failures, part)).product::<f64>();
     downtime(all_cuts(placement, fails), &needed_providers(placement, fails), failures, probability)
 }
 

@@ -67,7 +67,8 @@ fn schemes_that_do_not_apply_have_a_reason() {
 #[test]
 fn losses_match_the_formula() {
     // A site fails 0.03 times a year. It then lacks data until the disk or site has been replaced and refilled.
-    let degraded_fraction = |refill_days: f64| (0.02 * (7.0 + refill_days) + 0.01 * (30.0 + refill_days)) / 365.25;
+    let degraded_fraction =
+        |refill_days: f64| (0.02 * (7.0 + refill_days) + 0.01 * (30.0 + refill_days)) / 365.25;
     let (slow, fast) = (degraded_fraction(29.63), degraded_fraction(14.81));
     let pair = request(&[&[8], &[8], &[]]);
     assert_near(estimated(&pair, Scheme::Witness).yearly_loss, 2.0 * 0.03 * slow, 0.01);
@@ -176,7 +177,10 @@ fn invalid_requests_get_specific_errors() {
         (error_after(|it| it.assumptions.disk_failure_rate = f64::NAN), "disk failure rate"),
         (error_after(|it| it.assumptions.site_downtime = -0.1), "site downtime"),
         (error_after(|it| it.assumptions.repair_share = 0.0), "for repair"),
-        (error_after(|it| it.sites[0] = PlanSite { name: "\u{1b}[2J".into(), ..PlanSite::default() }), "\\u{1b}"),
+        (
+            error_after(|it| it.sites[0] = PlanSite { name: "\u{1b}[2J".into(), ..PlanSite::default() }),
+            "\\u{1b}",
+        ),
     ] {
         assert!(message.contains(expected), "{message}");
     }
@@ -271,7 +275,10 @@ fn downtime_counts_gateways_and_bridges() {
 #[test]
 fn a_site_that_serves_by_itself_needs_no_bridge() {
     let (single_site, pair) = (request(&[&[8]]), request(&[&[8], &[8]]));
-    assert_eq!(estimated(&single_site, Scheme::OneCopy), estimated(&connected(single_site, &[0], &[]), Scheme::OneCopy));
+    assert_eq!(
+        estimated(&single_site, Scheme::OneCopy),
+        estimated(&connected(single_site, &[0], &[]), Scheme::OneCopy)
+    );
     assert_eq!(
         estimated(&pair, Scheme::TwoCopies),
         estimated(&connected(pair, &[0, 1], &[0]), Scheme::TwoCopies)

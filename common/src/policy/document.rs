@@ -141,7 +141,9 @@ impl Policy {
                 if request.was_checked(condition.key()) {
                     return !is_denial;
                 }
-                request.assumed(is_denial, condition.condition_keys()).unwrap_or_else(|| condition.holds(request))
+                request
+                    .assumed(is_denial, condition.condition_keys())
+                    .unwrap_or_else(|| condition.holds(request))
             };
             // Conditions are evaluated last, because they can be the most expensive check.
             let applies = (is_denial || verdict == Verdict::NoMatch)
@@ -305,7 +307,8 @@ impl PatternList {
                 return Err(PolicyError::new(&at, format!("cannot be combined with `Not{name}`")));
             }
         };
-        let patterns = string_list(json, &at)?.iter().map(|text| read(text, &at)).collect::<Result<Vec<_>, _>>()?;
+        let patterns =
+            string_list(json, &at)?.iter().map(|text| read(text, &at)).collect::<Result<Vec<_>, _>>()?;
         if patterns.is_empty() {
             Err(PolicyError::new(&at, "is empty"))
         } else {

@@ -104,9 +104,9 @@ impl fmt::Display for ConditionKey {
             Self::Header(name) => write!(f, "s3:{name}"),
             Self::ExistingObjectTag(tag) => write!(f, "s3:ExistingObjectTag/{tag}"),
             Self::RequestObjectTag(tag) => write!(f, "s3:RequestObjectTag/{tag}"),
-            other => f.write_str(
-                CONDITION_KEYS.iter().find(|(_, key)| key == other).map_or("", |(name, _)| name),
-            ),
+            other => {
+                f.write_str(CONDITION_KEYS.iter().find(|(_, key)| key == other).map_or("", |(name, _)| name))
+            }
         }
     }
 }

@@ -250,7 +250,9 @@ mod tests {
         }
         assert!(!Pattern::exact("a*").matches("ab", &Evaluation::new(&UserContext(""), MAX_STEPS)));
         let many = "a*".repeat(500);
-        assert!(!Pattern::plain(&many).matches(&"a".repeat(499), &Evaluation::new(&UserContext(""), MAX_STEPS)));
+        assert!(
+            !Pattern::plain(&many).matches(&"a".repeat(499), &Evaluation::new(&UserContext(""), MAX_STEPS))
+        );
     }
 
     #[test]
@@ -269,7 +271,9 @@ mod tests {
             "a missing variable is not an empty string"
         );
         assert!(
-            parse("a${aws:userid, 'b c'}").unwrap().matches("ab c", &Evaluation::new(&UserContext(""), MAX_STEPS))
+            parse("a${aws:userid, 'b c'}")
+                .unwrap()
+                .matches("ab c", &Evaluation::new(&UserContext(""), MAX_STEPS))
         );
         for (text, error) in [
             ("${aws:username", "`${aws:username` has no closing bracket"),

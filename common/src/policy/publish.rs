@@ -152,7 +152,10 @@ mod tests {
     fn create_only_allows_new_objects_and_parts_but_not_overwrites() {
         let evaluate = |policy: &BucketPolicy, key, action, entries: &'static [(ConditionKey, &str)]| {
             let context = FixedContext(entries);
-            policy.read().unwrap().decide(&PolicyQuery { key: Some(key), action, object: Some("a") }, &context)
+            policy
+                .read()
+                .unwrap()
+                .decide(&PolicyQuery { key: Some(key), action, object: Some("a") }, &context)
         };
         const NEW: &[(ConditionKey, &str)] =
             &[(ConditionKey::Header("if-none-match"), "*"), (ConditionKey::ObjectCreationOperation, "true")];

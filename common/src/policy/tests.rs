@@ -139,7 +139,8 @@ fn ambiguous_or_invalid_policies_are_rejected_with_their_path() {
     for (part, error) in in_statement {
         let name = part.split(':').next().unwrap();
         let other_fields: Vec<&str> = good.split(", ").filter(|other| !other.starts_with(name)).collect();
-        let text = format!(r#"{{"Version": "2012-10-17", "Statement": [{{{}, {part}}}]}}"#, other_fields.join(", "));
+        let text =
+            format!(r#"{{"Version": "2012-10-17", "Statement": [{{{}, {part}}}]}}"#, other_fields.join(", "));
         let found = Policy::parse(text.as_bytes(), "photos").unwrap_err().to_string();
         assert!(found.contains(error), "{part}: {found}");
     }

@@ -57,7 +57,8 @@ impl Row for AdminTokenRow {
     fn merge(&mut self, other: &Self) {
         // These fields are authenticated together, so all of them are taken from one side.
         let authenticated_fields = |row: &Self| (row.deleted, row.tag, row.secret, row.created_ms);
-        (self.deleted, self.tag, self.secret, self.created_ms) = authenticated_fields(self).max(authenticated_fields(other));
+        (self.deleted, self.tag, self.secret, self.created_ms) =
+            authenticated_fields(self).max(authenticated_fields(other));
         self.name.merge(&other.name);
         self.expires_ms.merge(&other.expires_ms);
         self.scope.merge(&other.scope);

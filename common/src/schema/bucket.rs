@@ -65,7 +65,8 @@ impl Row for BucketRow {
     fn merge(&mut self, other: &Self) {
         // These fields are authenticated together, so all of them are taken from one side.
         let authenticated_fields = |row: &Self| (row.deleted, row.tag, row.created_ms, row.index_shards);
-        (self.deleted, self.tag, self.created_ms, self.index_shards) = authenticated_fields(self).max(authenticated_fields(other));
+        (self.deleted, self.tag, self.created_ms, self.index_shards) =
+            authenticated_fields(self).max(authenticated_fields(other));
         Crdt::merge(&mut self.aliases, &other.aliases);
         self.monotonic_reads.merge(&other.monotonic_reads);
         self.quotas.merge(&other.quotas);

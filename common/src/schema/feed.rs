@@ -78,7 +78,7 @@ impl Event {
 /// A position in a feed: every event up to `date` has been seen.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct Cursor {
-    /// See [`Marks::generation`].
+    /// See [`Watermarks::generation`].
     pub generation: u64,
     pub date: u64,
 }
@@ -105,7 +105,7 @@ impl FromStr for Cursor {
 
 /// The watermarks of a feed. Every field only increases, and all but `generation` are feed positions ([`Event::date`]).
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Marks {
+pub struct Watermarks {
     /// Rises by one when the feed is opened or closed, so it is odd while the feed is open.
     pub generation: u64,
     /// Readers may already have read up to this position. An event that arrives at or below it is late, and must be sent again.
@@ -118,7 +118,7 @@ pub struct Marks {
     pub dropped: u64,
 }
 
-impl Marks {
+impl Watermarks {
     pub fn is_open(&self) -> bool {
         self.generation % 2 == 1
     }
@@ -168,7 +168,7 @@ impl EventState {
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum FeedEntry {
-    Marks(Marks),
+    Marks(Watermarks),
     Cursor { subscriber: String, cursor: Cursor },
     Event { date: u64, stamp: Stamp, state: EventState },
 }
@@ -182,7 +182,7 @@ pub struct FeedRow {
 
 impl FeedRow {
     /// The sort key of the watermarks row.
-    pub const MARKS_KEY: &[u8] = &[0];
+    pub const WATERMARKS_KEY: &[u8] = &[0];
     const CURSOR_PREFIX: u8 = 1;
     const EVENT_PREFIX: u8 = 2;
 
@@ -201,7 +201,7 @@ impl FeedRow {
         Some(u64::from_be_bytes(*date))
     }
 
-    pub fn marks(&self) -> Option<Marks> {
+    pub fn marks(&self) -> Option<Watermarks> {
         match self.entry {
             FeedEntry::Marks(marks) => Some(marks),
             _ => None,
@@ -223,7 +223,7 @@ impl Row for FeedRow {
 
     fn sort_key(&self) -> Vec<u8> {
         match &self.entry {
-            FeedEntry::Marks(_) => Self::MARKS_KEY.to_vec(),
+            FeedEntry::Marks(_) => Self::WATERMARKS_KEY.to_vec(),
             FeedEntry::Cursor { subscriber, .. } => Self::cursor_key(subscriber),
             FeedEntry::Event { date, stamp, .. } => {
                 [&Self::date_key(*date)[..], &stamp.micros.to_be_bytes(), &stamp.writer.to_be_bytes()]
@@ -252,14 +252,14 @@ impl Row for FeedRow {
         None
     }
 
-    /// Events are deleted by date ([`Marks::dropped`]) and leave no tombstones.
+    /// Events are deleted by date ([`Watermarks::dropped`]) and leave no tombstones.
     fn is_live(&self) -> bool {
         true
     }
 
     fn validate(&self) -> Result<(), RowError> {
         let highest = match &self.entry {
-            FeedEntry::Marks(Marks { generation, fence, resolved, trimmed, dropped }) => {
+            FeedEntry::Marks(Watermarks { generation, fence, resolved, trimmed, dropped }) => {
                 *generation.max(fence).max(resolved).max(trimmed).max(dropped)
             }
             FeedEntry::Cursor { subscriber, cursor } => {
@@ -311,9 +311,9 @@ mod tests {
 
     #[test]
     fn watermarks_and_cursors_only_advance() {
-        let a = Marks { generation: 1, fence: 9, resolved: 2, trimmed: 4, dropped: 0 };
-        let b = Marks { generation: 2, fence: 5, resolved: 3, trimmed: 1, dropped: 1 };
-        let both = Marks { generation: 2, fence: 9, resolved: 3, trimmed: 4, dropped: 1 };
+        let a = Watermarks { generation: 1, fence: 9, resolved: 2, trimmed: 4, dropped: 0 };
+        let b = Watermarks { generation: 2, fence: 5, resolved: 3, trimmed: 1, dropped: 1 };
+        let both = Watermarks { generation: 2, fence: 9, resolved: 3, trimmed: 4, dropped: 1 };
         assert_eq!(merged(&row(FeedEntry::Marks(a)), &row(FeedEntry::Marks(b))).marks(), Some(both));
         let cursor = |generation, date| {
             row(FeedEntry::Cursor { subscriber: "s".into(), cursor: Cursor { generation, date } })
@@ -325,7 +325,7 @@ mod tests {
     fn events_sort_by_date_after_all_other_rows() {
         let cursor = FeedRow::cursor_key("\u{10ffff}");
         let [early, late] = [255, 256].map(|date| event(date, EventState::Withdrawn).sort_key());
-        assert!(FeedRow::MARKS_KEY < &cursor[..] && cursor < early && early < late);
+        assert!(FeedRow::WATERMARKS_KEY < &cursor[..] && cursor < early && early < late);
         assert_eq!([&cursor, &late].map(|key| FeedRow::date_in(key)), [None, Some(256)]);
     }
 

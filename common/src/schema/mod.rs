@@ -185,13 +185,13 @@ pub trait Row: Format + Clone + PartialEq + Send + Sync + 'static {
 }
 
 /// The hash by which the layout places the rows of a partition key.
-pub fn place_of(partition_key: &[u8]) -> Hash {
+pub fn placement_hash_of(partition_key: &[u8]) -> Hash {
     Hash::of(partition_key)
 }
 
 /// The hash by which the layout places a block. It is the placement hash of the block's reference rows, not the block's own hash.
-pub fn place_of_block(block: &Hash) -> Hash {
-    place_of(block.as_bytes())
+pub fn placement_hash_of_block(block: &Hash) -> Hash {
+    placement_hash_of(block.as_bytes())
 }
 
 /// The partition key of the tables that hold control records: their own name, so that each can be listed.

@@ -217,7 +217,7 @@ impl ObjectRow {
 
     /// The sort key of `key`'s version in `slot`.
     pub fn sort_key_of(key: &str, slot: Slot) -> Vec<u8> {
-        let mut out = sort_key::whole(key.as_bytes());
+        let mut out = sort_key::encode(key.as_bytes());
         match slot {
             Slot::Null => out.push(0),
             Slot::Named { stamp, version } => {

@@ -18,13 +18,13 @@ pub fn prefix(text: &[u8]) -> Vec<u8> {
 }
 
 /// Escapes a complete key and adds the terminator. Callers append a suffix to order the rows of the same key.
-pub fn whole(text: &[u8]) -> Vec<u8> {
+pub fn encode(text: &[u8]) -> Vec<u8> {
     let mut out = prefix(text);
     out.extend_from_slice(&END);
     out
 }
 
-/// Splits a sort key into the plain key and the rest. `None` if it was not made by [`whole`].
+/// Splits a sort key into the plain key and the rest. `None` if it was not made by [`encode`].
 pub fn split(sort_key: &[u8]) -> Option<(Vec<u8>, &[u8])> {
     let mut out = Vec::with_capacity(sort_key.len());
     let mut bytes = sort_key.iter();

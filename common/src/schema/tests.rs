@@ -231,7 +231,7 @@ proptest! {
 
     #[test]
     fn sort_keys_keep_the_order_of_keys(a in "[\\x00-\\x02ab/]{0,6}", b in "[\\x00-\\x02ab/]{0,6}") {
-        let (ka, kb) = (sort_key::whole(a.as_bytes()), sort_key::whole(b.as_bytes()));
+        let (ka, kb) = (sort_key::encode(a.as_bytes()), sort_key::encode(b.as_bytes()));
         prop_assert_eq!(a.as_bytes().cmp(b.as_bytes()), ka.cmp(&kb));
         prop_assert_eq!(sort_key::split(&ka), Some((a.clone().into_bytes(), &[][..])));
         prop_assert_eq!(a.starts_with(&b), ka.starts_with(&sort_key::prefix(b.as_bytes())));
@@ -267,5 +267,5 @@ fn block_and_its_references_have_the_same_placement_hash() {
         deleted: false,
         class: StorageClass::Standard,
     };
-    assert_eq!(place_of_block(&block), place_of(&row.partition_key()));
+    assert_eq!(placement_hash_of_block(&block), placement_hash_of(&row.partition_key()));
 }

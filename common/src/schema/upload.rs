@@ -52,7 +52,7 @@ impl Format for UploadRow {
 impl UploadRow {
     /// The sort key of an upload; part rows of the upload begin with it.
     pub fn sort_key_of(key: &str, upload: &UploadId) -> Vec<u8> {
-        let mut out = sort_key::whole(key.as_bytes());
+        let mut out = sort_key::encode(key.as_bytes());
         out.extend_from_slice(&upload.0);
         out
     }

@@ -34,12 +34,12 @@ fn id_of(prefix: [u8; 4], created_at: Stamp) -> VersionId {
 
 impl VersionId {
     /// The id of a retained version that is written with this stamp or soon after.
-    pub fn kept(created_at: Stamp) -> Self {
+    pub fn versioned(created_at: Stamp) -> Self {
         id_of(VERSIONED_PREFIX, created_at)
     }
 
-    /// As [`VersionId::kept`], for the `null` version.
-    pub fn kept_null(created_at: Stamp) -> Self {
+    /// As [`VersionId::versioned`], for the `null` version.
+    pub fn null_version(created_at: Stamp) -> Self {
         id_of(NULL_PREFIX, created_at)
     }
 
@@ -65,13 +65,13 @@ impl VersionId {
     /// The slot of a retained version's row. `None` if the version exists only in the current row.
     pub fn slot(self) -> Option<Slot> {
         let stamp = self.created_at()?;
-        Some(if self.is_versioned() { Slot::Named { stamp, version: self } } else { Slot::KEPT_NULL })
+        Some(if self.is_versioned() { Slot::Named { stamp, version: self } } else { Slot::NULL_VERSION })
     }
 }
 
 impl Slot {
     /// The slot of the retained `null` version. It sorts after all others.
-    pub const KEPT_NULL: Self = Self::Named { stamp: Stamp::ZERO, version: VersionId([0; 16]) };
+    pub const NULL_VERSION: Self = Self::Named { stamp: Stamp::ZERO, version: VersionId([0; 16]) };
 }
 
 impl ObjectVersion {
@@ -83,7 +83,7 @@ impl ObjectVersion {
 
 impl ObjectRow {
     /// Derives the version's own row from a current row. `None` if this row is not current or the version is not retained.
-    pub fn kept(&self) -> Option<Self> {
+    pub fn to_version_row(&self) -> Option<Self> {
         let slot = self.live().filter(|_| self.is_current())?.id.slot()?;
         Some(Self { slot, ..self.clone() })
     }
@@ -123,14 +123,15 @@ mod tests {
     #[test]
     fn version_ids_encode_creation_time_and_sort_order() {
         let at = |micros, writer| Stamp { micros, writer };
-        let (old, new) = (VersionId::kept(at(7, u64::MAX)), VersionId::kept(at(1_800_000_000_000_000, 3)));
+        let (old, new) =
+            (VersionId::versioned(at(7, u64::MAX)), VersionId::versioned(at(1_800_000_000_000_000, 3)));
         assert_eq!((old.created_micros(), new.created_micros()), (Some(7), Some(1_800_000_000_000_000)));
         let key = |id: VersionId| ObjectRow::sort_key_of("k", id.slot().unwrap());
-        let null = VersionId::kept_null(at(1_900_000_000_000_000, 9));
+        let null = VersionId::null_version(at(1_900_000_000_000_000, 9));
         assert!(ObjectRow::current_key("k") < key(new) && key(new) < key(old) && key(old) < key(null));
         assert!(key(null) < ObjectRow::current_key("k\0"));
         // Two gateways may write in the same microsecond.
-        let [first, second] = [1, 2].map(|n| VersionId::kept(at(9, n << 32)));
+        let [first, second] = [1, 2].map(|n| VersionId::versioned(at(9, n << 32)));
         assert!(first < second && key(second) < key(first) && first.created_at() < second.created_at());
         assert_eq!(second.created_at(), Some(at(9, 2 << 32)));
         assert_eq!(VersionId([7; 16]).slot(), None);

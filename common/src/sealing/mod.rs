@@ -17,7 +17,7 @@ use crate::id::BucketId;
 use crate::planted::PlantedBug;
 use crate::schema::{
     AdminTokenRow, AliasRow, BlockRefRow, BucketRow, FeedRow, FloorRow, K2vItemRow, KeyRow, ManifestRow,
-    ObjectRow, PartRow, Row, SettingsRow, TableId, UploadRow, place_of,
+    ObjectRow, PartRow, Row, SettingsRow, TableId, UploadRow, placement_hash_of,
 };
 use serde::Serialize;
 
@@ -170,8 +170,8 @@ pub fn open_row(keys: &Keys, requested: &Requested<'_>, bytes: &mut Vec<u8>) -> 
 }
 
 /// The hash by which the layout places an encoded row.
-pub fn place_of_row(table: TableId, row: &[u8]) -> Result<Hash, CodecError> {
-    with_row!(table, R => Ok(place_of(&codec::decode::<R>(row)?.partition_key())))
+pub fn placement_hash_of_row(table: TableId, row: &[u8]) -> Result<Hash, CodecError> {
+    with_row!(table, R => Ok(placement_hash_of(&codec::decode::<R>(row)?.partition_key())))
 }
 
 /// Verifies and decrypts the rows of one reply.

@@ -8,7 +8,7 @@ use crate::k2v::sealed_value;
 use crate::limits::{MAX_INLINE, MAX_K2V_VALUE, MAX_SETTING};
 use crate::sample::Golden;
 use crate::schema::{ObjectData, StorageClass, UploadState};
-use examples::{BUCKET, Example, CANARY, OTHER_BUCKET, at, item, object, version_mut};
+use examples::{BUCKET, CANARY, Example, OTHER_BUCKET, at, item, object, version_mut};
 
 /// The two test generations differ in both bytes, so that the merge tests detect a wrong byte order.
 const OLD: Generation = 255;
@@ -253,8 +253,8 @@ fn a_register_belongs_to_one_field_of_one_row() {
 fn a_row_still_opens_after_a_node_has_restamped_it_or_derived_its_version() {
     assert_eq!(rejection(|row: &mut ObjectRow| row.stamp = at(9)), None);
     assert_eq!(rejection(|row: &mut AliasRow| row.target.stamp = at(9)), None);
-    let version_row = opened(&keys(NEW, NEW), &genuine::<ObjectRow>().kept().unwrap());
-    assert_eq!(version_row, Ok(ObjectRow::states()[0].kept().unwrap()));
+    let version_row = opened(&keys(NEW, NEW), &genuine::<ObjectRow>().to_version_row().unwrap());
+    assert_eq!(version_row, Ok(ObjectRow::states()[0].to_version_row().unwrap()));
 }
 
 #[test]

@@ -72,7 +72,7 @@ impl LogFilterHandle {
 
 impl Telemetry {
     /// Returns a handle for changing the log level at runtime.
-    pub fn log_lines(&self) -> LogFilterHandle {
+    pub fn log_filter_handle(&self) -> LogFilterHandle {
         self.lines.clone()
     }
 

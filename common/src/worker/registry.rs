@@ -21,7 +21,7 @@ pub struct Status {
     pub items: u64,
     pub bytes: u64,
     /// When the present round began, by the daemon's monotonic clock; with `progress` it gives rate and ETA.
-    pub round_began: Option<Duration>,
+    pub round_started: Option<Duration>,
     /// Lines for the operator.
     pub notes: Vec<String>,
     pub errors: u64,
@@ -57,7 +57,7 @@ impl Report {
     pub fn begin(&self, now: Duration, total: u64) {
         let mut status = self.0.lock();
         status.progress = Some((0, total));
-        status.round_began = Some(now);
+        status.round_started = Some(now);
     }
 
     /// Adds to the items and bytes done.

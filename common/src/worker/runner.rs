@@ -181,7 +181,8 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn errors_back_off_and_a_wakeup_during_a_step_is_not_lost() {
         let (workers, changed, steps) = Default::default();
-        let (host, started) = (Arc::new(Daemon { env: Env::real(), workers, changed, steps }), Instant::now());
+        let (host, started) =
+            (Arc::new(Daemon { env: Env::real(), workers, changed, steps }), Instant::now());
         start(&host, Flaky);
         let errors = || {
             host.workers.get("flaky").map(|slot| slot.report.status()).map(|s| (s.errors, s.errors_in_a_row))

@@ -10,7 +10,10 @@ pub(crate) fn run() -> ExitCode {
     let program = match std::env::current_exe() {
         // The launcher would execute itself in an endless loop.
         Ok(launcher) if launcher.ends_with("hayloft") => {
-            eprintln!("{name}: this launcher has replaced the program {}: reinstall Hayloft", launcher.display());
+            eprintln!(
+                "{name}: this launcher has replaced the program {}: reinstall Hayloft",
+                launcher.display()
+            );
             return ExitCode::FAILURE;
         }
         Ok(launcher) => launcher.with_file_name("hayloft"),

@@ -135,7 +135,7 @@ fn main() -> ExitCode {
     {
         arguments.remove(0);
     }
-    if let Err(error) = supervisor::follow_supervisor() {
+    if let Err(error) = supervisor::exit_with_supervisor() {
         return exit("hayloft", Err(error.into()));
     }
     match program(arguments.first()) {
@@ -174,51 +174,47 @@ fn run(cli: &Cli) -> ExitCode {
     let exit = |name, result: anyhow::Result<()>| {
         exit(name, result.map_err(|error| anyhow::anyhow!(instance.qualify(&format!("{error:#}")))))
     };
-    let result = match &cli.command {
-        Command::Server(options) => block_on(Box::pin(server::run(options))),
-        Command::RecoveryKey(command) => server::key_file::run(command),
-        Command::Storage(arguments) => return exit(storage::NAME, storage::run(arguments)),
-        Command::Gateway(arguments) => return exit(gateway::NAME, gateway::run(arguments)),
-        Command::Lock(command) => return block_on(run_lock(&cli.connection, command)),
-        Command::Watch(options) => return block_on(run_watch(&cli.connection, options)),
-        Command::Extract(options) => match extract::run(options, &cli.connection) {
-            Ok(code) => return code,
-            Err(error) => Err(error),
-        },
-        Command::Completions { shell } => manual::completions(*shell),
-        Command::RotateSecret { file } => {
-            let file = file.clone().unwrap_or_else(|| instance.config_dir(Path::new("/")).join("rpc_secret"));
-            rotate_secret::run(&file).map(|instructions| print!("{instructions}"))
-        }
-        Command::Manual { dir } => manual::write_pages(dir),
-        Command::Reference { dir } => reference::write(dir),
-        Command::Setup(command) => {
-            block_on(setup::run(command, &cli.connection)).and_then(|output| report(&cli.connection, output))
-        }
-        Command::Plan(options) => {
-            block_on(ctl::plan::run(options, &cli.connection)).and_then(|output| report(&cli.connection, output))
-        }
-        Command::Bandwidth(options) => {
-            block_on(bandwidth::run(options, &cli.connection)).and_then(|output| report(&cli.connection, output))
-        }
-        Command::Dev(options) => block_on(dev::run(options)),
-        Command::Drill(options) => {
-            block_on(drill::run(options, &cli.connection)).and_then(|output| report(&cli.connection, output))
-        }
-        Command::K2v(options) => {
-            let (cluster, json) = (cli.connection.cluster.as_deref(), cli.connection.json.is_some());
-            block_on(k2v::run(options, cluster, cli.connection.ca_cert().as_deref(), json))
-        }
-        Command::Host(command) => {
-            block_on(host::run(command, &cli.connection)).and_then(|output| report(&cli.connection, output))
-        }
-        Command::Ctl(ctl::Command::Status(location)) => {
-            block_on(host::status(location, &cli.connection)).and_then(|output| report(&cli.connection, output))
-        }
-        Command::Ctl(command) => {
-            block_on(control(&cli.connection, command)).and_then(|output| report(&cli.connection, output))
-        }
-    };
+    let result =
+        match &cli.command {
+            Command::Server(options) => block_on(Box::pin(server::run(options))),
+            Command::RecoveryKey(command) => server::key_file::run(command),
+            Command::Storage(arguments) => return exit(storage::NAME, storage::run(arguments)),
+            Command::Gateway(arguments) => return exit(gateway::NAME, gateway::run(arguments)),
+            Command::Lock(command) => return block_on(run_lock(&cli.connection, command)),
+            Command::Watch(options) => return block_on(run_watch(&cli.connection, options)),
+            Command::Extract(options) => match extract::run(options, &cli.connection) {
+                Ok(code) => return code,
+                Err(error) => Err(error),
+            },
+            Command::Completions { shell } => manual::completions(*shell),
+            Command::RotateSecret { file } => {
+                let file =
+                    file.clone().unwrap_or_else(|| instance.config_dir(Path::new("/")).join("rpc_secret"));
+                rotate_secret::run(&file).map(|instructions| print!("{instructions}"))
+            }
+            Command::Manual { dir } => manual::write_pages(dir),
+            Command::Reference { dir } => reference::write(dir),
+            Command::Setup(command) => block_on(setup::run(command, &cli.connection))
+                .and_then(|output| report(&cli.connection, output)),
+            Command::Plan(options) => block_on(ctl::plan::run(options, &cli.connection))
+                .and_then(|output| report(&cli.connection, output)),
+            Command::Bandwidth(options) => block_on(bandwidth::run(options, &cli.connection))
+                .and_then(|output| report(&cli.connection, output)),
+            Command::Dev(options) => block_on(dev::run(options)),
+            Command::Drill(options) => block_on(drill::run(options, &cli.connection))
+                .and_then(|output| report(&cli.connection, output)),
+            Command::K2v(options) => {
+                let (cluster, json) = (cli.connection.cluster.as_deref(), cli.connection.json.is_some());
+                block_on(k2v::run(options, cluster, cli.connection.ca_cert().as_deref(), json))
+            }
+            Command::Host(command) => block_on(host::run(command, &cli.connection))
+                .and_then(|output| report(&cli.connection, output)),
+            Command::Ctl(ctl::Command::Status(location)) => block_on(host::status(location, &cli.connection))
+                .and_then(|output| report(&cli.connection, output)),
+            Command::Ctl(command) => {
+                block_on(control(&cli.connection, command)).and_then(|output| report(&cli.connection, output))
+            }
+        };
     exit("hayloft", result)
 }
 

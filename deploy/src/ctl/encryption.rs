@@ -202,7 +202,10 @@ async fn start_generation(
 ) -> anyhow::Result<String> {
     // With an older roster, a rotation would encrypt the cluster or accept retired keys again.
     let keys = signer.roster().key_state();
-    check_plan(keys.newest >= confirmed_state.newest && keys.oldest >= confirmed_state.oldest, "to go back to earlier keys")?;
+    check_plan(
+        keys.newest >= confirmed_state.newest && keys.oldest >= confirmed_state.oldest,
+        "to go back to earlier keys",
+    )?;
     signer.start_generation(oldest)?;
     for node in signer.import(client).await?.unconfirmed {
         warn(&format!(

@@ -63,14 +63,14 @@ fn keep_time(text: &str) -> Result<Duration, &'static str> {
 /// Maps a CLI shorthand such as `put` to its S3 event name. A valid S3 name is returned unchanged.
 fn event_name(text: &str) -> Result<String, String> {
     let text = text.trim();
-    match EventSet::WORDS.iter().find(|(word, _)| *word == text) {
+    match EventSet::SHORTHANDS.iter().find(|(word, _)| *word == text) {
         Some((_, name)) => Ok((*name).to_owned()),
         None if text.starts_with("s3:") => {
             EventSet::parse(text).map(|_| text.to_owned()).map_err(|error| error.to_string())
         }
         None => Err(format!(
             "use {}, or a name such as s3:ObjectCreated:Copy",
-            EventSet::WORDS.map(|(word, _)| word).join(", ")
+            EventSet::SHORTHANDS.map(|(word, _)| word).join(", ")
         )),
     }
 }
@@ -158,14 +158,17 @@ fn state(subscriber: &FeedSubscriber) -> String {
 
 /// A table of up to `max_rows` subscribers, with failing and lagging ones first. Empty if there are no subscribers.
 fn lag_table(feeds: &[BucketFeed], max_rows: usize) -> String {
-    let mut rows: Vec<_> =
-        feeds.iter().flat_map(|feed| feed.subscribers.iter().map(move |subscriber| (feed, subscriber))).collect();
+    let mut rows: Vec<_> = feeds
+        .iter()
+        .flat_map(|feed| feed.subscribers.iter().map(move |subscriber| (feed, subscriber)))
+        .collect();
     rows.sort_by_key(|(_, subscriber)| {
         std::cmp::Reverse((subscriber.lost_events, subscriber.failing_secs.is_some(), subscriber.oldest_secs))
     });
     let mut table = Table::new(&["Bucket", "Sends", "To", ">Backlog", ">Oldest", "State"]);
     for (feed, subscriber) in rows.iter().take(max_rows) {
-        let remote = subscriber.replication.as_ref().map(|replication| format!("/{}", replication.remote_bucket));
+        let remote =
+            subscriber.replication.as_ref().map(|replication| format!("/{}", replication.remote_bucket));
         table.row([
             feed.bucket.clone(),
             if subscriber.kind == SubscriberKind::Notification { "notifications" } else { "replicas" }.into(),

@@ -230,7 +230,8 @@ fn assignments(
         let old_capacity = old.as_ref().and_then(|role| role.capacity).filter(|_| witness == was_witness);
         let capacity = assign.witness.or(assign.capacity).or(old_capacity);
         let zone = zone.with_context(|| format!("node {node} has no role yet: give its zone (-z)"))?;
-        let disk_capacity = || status.nodes.iter().find(|known| known.id == *id).and_then(default_node_capacity);
+        let disk_capacity =
+            || status.nodes.iter().find(|known| known.id == *id).and_then(default_node_capacity);
         let capacity = capacity.or_else(disk_capacity).with_context(|| {
             format!("node {node} has no capacity yet and reports no free disk space: give its capacity (-c)")
         })?;

@@ -405,7 +405,11 @@ pub(super) async fn block(client: &Client, command: &BlockCommand) -> anyhow::Re
             let (json, responses) =
                 change::<Retried>(client, Endpoint::RetryBlockResync, on, &request).await?;
             let count: u64 = responses.success.values().map(|retried| retried.count).sum();
-            Ok(report(json, success_message(&format!("Retrying {count} blocks"), &responses), &responses.error))
+            Ok(report(
+                json,
+                success_message(&format!("Retrying {count} blocks"), &responses),
+                &responses.error,
+            ))
         }
         BlockCommand::Purge { hashes, yes } => {
             if !yes {
@@ -438,8 +442,11 @@ async fn purge_preview(client: &Client, hashes: &[Hash]) -> anyhow::Result<Strin
         let request = GetBlockInfo { block_hash: *hash };
         let responses: PerNode<BlockDetails> = client.post_as(Endpoint::GetBlockInfo, &[], &request).await?.1;
         unreachable.extend(responses.error.keys().map(NodeId::short));
-        for version in
-            responses.success.into_values().flat_map(|info| info.versions).filter(|reference| !reference.ref_deleted)
+        for version in responses
+            .success
+            .into_values()
+            .flat_map(|info| info.versions)
+            .filter(|reference| !reference.ref_deleted)
         {
             let (BlockOwner::Object { bucket, key, .. }
             | BlockOwner::Converted { bucket, key, .. }
@@ -548,7 +555,11 @@ pub(super) async fn meta(client: &Client, command: &MetaCommand) -> anyhow::Resu
             let request = LaunchRepairOperation { repair_type: RepairType::TrustLost };
             let (json, responses) =
                 change::<()>(client, Endpoint::LaunchRepairOperation, &on, &request).await?;
-            return Ok(report(json, success_message("Metadata marked as complete", &responses), &responses.error));
+            return Ok(report(
+                json,
+                success_message("Metadata marked as complete", &responses),
+                &responses.error,
+            ));
         }
     };
     let (json, responses) =

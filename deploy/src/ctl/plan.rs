@@ -84,7 +84,9 @@ pub async fn run(options: &Options, connection: &Connection) -> anyhow::Result<R
     };
     let request = options.request(sites, off_site).map_err(escape_error)?;
     let mut plan = Plan { current, ..plan::plan(&request)? };
-    for assumption in plan.stated_assumptions.iter_mut().filter(|assumption| options.is_explicit(&assumption.option)) {
+    for assumption in
+        plan.stated_assumptions.iter_mut().filter(|assumption| options.is_explicit(&assumption.option))
+    {
         "given".clone_into(&mut assumption.source);
     }
     let mut report = Report::new(serde_json::to_value(&plan)?, text::plan(&plan));

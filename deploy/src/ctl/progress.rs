@@ -117,7 +117,11 @@ fn remaining_work(node: &LayoutNodeProgress, history: &ClusterLayoutHistory) -> 
             Some(blocks) if blocks > 0 => format!(" and {blocks} blocks"),
             _ => String::new(),
         };
-        parts.push(format!("{} of {} partitions{blocks} left", partitions_left(node), node.partitions_to_sync));
+        parts.push(format!(
+            "{} of {} partitions{blocks} left",
+            partitions_left(node),
+            node.partitions_to_sync
+        ));
     }
     match (parts.is_empty(), node.waited_for, node.skipped) {
         (_, _, true) => parts.insert(0, "skipped".to_owned()),
@@ -367,7 +371,11 @@ mod tests {
         assert_eq!(time_left(10, 10, 100, elapsed), None);
         assert_eq!(time_left(10, 20, 100, Duration::from_secs(1)), None);
         assert_eq!(time_left(10, 20, 100, elapsed), Some(Duration::from_secs(80)));
-        assert_eq!(time_left(10, 100, 100, elapsed), None, "never \"0 s left\" while the change is in progress");
+        assert_eq!(
+            time_left(10, 100, 100, elapsed),
+            None,
+            "never \"0 s left\" while the change is in progress"
+        );
         assert_eq!(time_left(0, 999, 1000, elapsed), None);
         assert_eq!(time_left(30, 20, 100, elapsed), None, "a new version began");
         assert_eq!(human_duration(Duration::from_secs(150)), "2 min");

@@ -281,7 +281,11 @@ async fn release(client: &Client, names: &NodeNames, options: &Release) -> anyho
         "delete these recovery points, and with them all deleted or overwritten data that only they have";
     if let Err(refusal) = confirm(options.yes, what) {
         let text = format!("{preview}\n{NO_NEW_POINT}\n");
-        return Ok(Report { json: serde_json::to_value(&selected)?, text, refusal: Some(refusal.to_string()) });
+        return Ok(Report {
+            json: serde_json::to_value(&selected)?,
+            text,
+            refusal: Some(refusal.to_string()),
+        });
     }
     // Shown before the prompt for the key.
     eprintln!("{preview}");

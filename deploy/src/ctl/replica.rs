@@ -2,7 +2,7 @@
 
 use super::find::{confirm, find_bucket, find_exact_bucket};
 use super::operate::{self, Verify};
-use super::origin::{truncated_section, advance, differences};
+use super::origin::{advance, differences, truncated_section};
 use super::report::Report;
 use super::table::printable;
 use crate::client::Client;

@@ -110,7 +110,10 @@ async fn check_other_buckets(
         for user in target.used_by.iter().filter(|user| user.id != bucket.id) {
             let json = client.get(Endpoint::GetBucketInfo, &[("id", &user.id.to_string())]).await?;
             let other_rules = stored::<Replication>(&read::<BucketInfo>(Endpoint::GetBucketInfo, &json)?)?;
-            let Some(other_rules) = other_rules.filter(|other_rules| other_rules.target() == target.name) else { continue };
+            let Some(other_rules) = other_rules.filter(|other_rules| other_rules.target() == target.name)
+            else {
+                continue;
+            };
             anyhow::ensure!(
                 !conflict(rules, &other_rules),
                 "replication was not changed: the bucket `{}` is replicated to the same keys, and with deletions one bucket \
@@ -150,7 +153,8 @@ mod tests {
         let rules = |remote, prefix, deletes| Replication::new("offsite", remote, prefix, deletes);
         let own_rules = rules("copy", "a/", false);
         assert!(
-            !overlaps(&own_rules, &own_rules).is_empty() && overlaps(&own_rules, &rules("copy", "b/", false)).is_empty()
+            !overlaps(&own_rules, &own_rules).is_empty()
+                && overlaps(&own_rules, &rules("copy", "b/", false)).is_empty()
         );
         for (other_rules, expected) in [
             (rules("copy", "", true), true),

@@ -138,7 +138,8 @@ fn show(status: &ClusterStatus, health: &ClusterHealth, history: &ClusterLayoutH
             None => "",
         };
         pairs.push(("Copies", format!("{serving} of {replication_factor} serving{scope}")));
-        let (up, total, tolerated) = (redundancy.zones_up, redundancy.zones, redundancy.zone_failures_tolerated);
+        let (up, total, tolerated) =
+            (redundancy.zones_up, redundancy.zones, redundancy.zone_failures_tolerated);
         pairs.push(("Zones", format!("{up} of {total} up, {tolerated} more can fail")));
     }
     if health.partitions > 0 {
@@ -203,7 +204,9 @@ fn share_fields(health: &ClusterHealth) -> Vec<(&'static str, String)> {
         pairs.push(("Spare", format!("NONE; in {unreadable} of {total} partitions, {reason}")));
     } else if shares.partitions_without_spare > 0 {
         let (without_redundancy, total) = (shares.partitions_without_spare, health.partitions);
-        let text = format!("NONE in {without_redundancy} of {total} partitions, until every node is back and complete");
+        let text = format!(
+            "NONE in {without_redundancy} of {total} partitions, until every node is back and complete"
+        );
         pairs.push(("Spare", text));
     }
     pairs

@@ -333,7 +333,8 @@ async fn describe_skip(client: &Client, bucket: &str, request: &SkipFeedEvents) 
         (false, Some(event)) => format!("the notification {}", event_text(&event)),
         (false, None) => "the oldest failing notification".into(),
     };
-    Ok(printable(&format!("drop {selection} of bucket {bucket} for the target {}", request.target)).into_owned())
+    Ok(printable(&format!("drop {selection} of bucket {bucket} for the target {}", request.target))
+        .into_owned())
 }
 
 fn show_skipped(skipped: &SkippedEvents) -> String {

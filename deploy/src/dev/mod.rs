@@ -17,7 +17,7 @@ use files::write_if_missing;
 pub use options::Options;
 
 use crate::cluster_file::{
-    AdminAccess, ClusterFile, Front, K2vAccess, Process, S3Access, remove_if_exists, write_private,
+    AdminAccess, ClusterFile, K2vAccess, Process, ProxyEndpoint, S3Access, remove_if_exists, write_private,
 };
 use crate::supervisor::{self, Fleet, Stop};
 use anyhow::Context as _;
@@ -92,11 +92,11 @@ async fn serve(
 
 /// Announces the addresses on which proxies must listen, if the storage nodes are behind proxies (fronts).
 fn announce_proxies(state: &State, dir: &Path) -> anyhow::Result<()> {
-    let proxies: Vec<Front> = state
+    let proxies: Vec<ProxyEndpoint> = state
         .storage()
         .filter_map(|node| {
             let front = format!("127.0.0.1:{}", node.front?);
-            Some(Front { name: node.name.clone(), front, addr: format!("127.0.0.1:{}", node.port) })
+            Some(ProxyEndpoint { name: node.name.clone(), front, addr: format!("127.0.0.1:{}", node.port) })
         })
         .collect();
     let path = dir.join("fronts.json");

@@ -155,7 +155,8 @@ impl State {
         text.trim().clone_into(&mut state.admin_token);
         for node in &state.nodes {
             let node_dir = dir.join(&node.name);
-            std::fs::create_dir_all(&node_dir).with_context(|| format!("cannot create {}", node_dir.display()))?;
+            std::fs::create_dir_all(&node_dir)
+                .with_context(|| format!("cannot create {}", node_dir.display()))?;
             let extra_files = match node.role {
                 Role::Storage => &options.storage_toml,
                 Role::Gateway => &options.gateway_toml,
@@ -181,8 +182,10 @@ impl State {
         let disks = options.disks.unwrap_or(1);
         let zones = options.zones.unwrap_or_else(|| storage.min(3));
         let is_feasible = |factor: &&usize| **factor <= storage.min(3);
-        let replication =
-            options.replication.or_else(|| REPLICATION_FACTORS.iter().rfind(is_feasible).copied()).unwrap_or(1);
+        let replication = options
+            .replication
+            .or_else(|| REPLICATION_FACTORS.iter().rfind(is_feasible).copied())
+            .unwrap_or(1);
         anyhow::ensure!((1..=100).contains(&storage), "--storage must be 1 to 100");
         anyhow::ensure!((1..=100).contains(&gateways), "--gateways must be 1 to 100");
         anyhow::ensure!((0..=100).contains(&spares), "--spares must be at most 100");

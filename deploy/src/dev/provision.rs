@@ -65,9 +65,10 @@ pub(super) async fn make_ready(
     }
     let gateway = state.gateways().next().context("the cluster has no gateway")?;
     let client = Client::new(&admin_url(gateway), Some(&Secret::new(state.admin_token.as_str())), None)?;
-    let version =
-        wait(fleet, "all storage nodes to be seen by the gateway", async || check_all_nodes_up(&client, ids).await)
-            .await?;
+    let version = wait(fleet, "all storage nodes to be seen by the gateway", async || {
+        check_all_nodes_up(&client, ids).await
+    })
+    .await?;
     if version == 0 {
         wait(fleet, "the layout to be applied", async || apply_layout(&client, state, ids).await).await?;
     }

@@ -37,8 +37,9 @@ impl Probe {
             env.spawn("probe", async move {
                 loop {
                     let started = clock.now();
-                    let body = is_write
-                        .then(|| block.clone().unwrap_or_else(|| started.as_millis().to_string().into_bytes()));
+                    let body = is_write.then(|| {
+                        block.clone().unwrap_or_else(|| started.as_millis().to_string().into_bytes())
+                    });
                     let failure = object.put_or_get(body).await.err().map(|error| error.to_string());
                     let latency = clock.now().saturating_sub(started);
                     if let Ok(mut samples) = samples.lock() {

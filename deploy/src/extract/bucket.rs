@@ -257,7 +257,10 @@ mod tests {
     fn parts_are_kept_unless_one_is_too_large() {
         assert!(part_sizes(MAX_PRESERVED_PART_SIZE, [].into()).is_empty());
         assert_eq!(part_sizes(MIN_PART_SIZE + 1, [MIN_PART_SIZE, 1].into()), [MIN_PART_SIZE, 1]);
-        assert_eq!(part_sizes(4 * DEFAULT_PART_SIZE + 1, [].into()), [DEFAULT_PART_SIZE, DEFAULT_PART_SIZE, DEFAULT_PART_SIZE, DEFAULT_PART_SIZE, 1]);
+        assert_eq!(
+            part_sizes(4 * DEFAULT_PART_SIZE + 1, [].into()),
+            [DEFAULT_PART_SIZE, DEFAULT_PART_SIZE, DEFAULT_PART_SIZE, DEFAULT_PART_SIZE, 1]
+        );
         let largest = part_sizes(MAX_OBJECT_SIZE, [].into());
         assert_eq!((largest.len(), largest.iter().sum()), (usize::from(MAX_PARTS), MAX_OBJECT_SIZE));
     }

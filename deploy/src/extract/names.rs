@@ -171,7 +171,10 @@ mod tests {
             assert_eq!(files.len(), keys.len());
             for path in &files {
                 assert!(!files.contains(path.rsplit_once('/').unwrap().0), "{path}");
-                assert!(path.split('/').all(|name| rules.allows(&name.replace(ESCAPE_MARKER, "____"))), "{path}");
+                assert!(
+                    path.split('/').all(|name| rules.allows(&name.replace(ESCAPE_MARKER, "____"))),
+                    "{path}"
+                );
             }
         }
     }

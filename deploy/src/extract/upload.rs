@@ -74,8 +74,9 @@ impl Resource {
                 .http
                 .send(request, Limits { timeout, max_response_bytes: expected + MAX_DOCUMENT })
                 .await;
-            let is_retryable =
-                |response: &Response<Bytes>| is_transient(response.status()) || response.status() == StatusCode::CONFLICT;
+            let is_retryable = |response: &Response<Bytes>| {
+                is_transient(response.status()) || response.status() == StatusCode::CONFLICT
+            };
             attempt += 1;
             if attempt == ATTEMPTS || !result.as_ref().map_or_else(HttpError::is_transient, is_retryable) {
                 return result.map_err(|error| UploadError::Fatal(error.to_string()));
@@ -86,8 +87,10 @@ impl Resource {
 
     /// Fails unless this is a bucket that the key may read.
     pub(super) async fn check_bucket(&self) -> Result<(), UploadError> {
-        check_response(self.send("GET", &[("list-type", "2"), ("max-keys", "0")], &[], Bytes::new(), 0).await?)
-            .map(drop)
+        check_response(
+            self.send("GET", &[("list-type", "2"), ("max-keys", "0")], &[], Bytes::new(), 0).await?,
+        )
+        .map(drop)
     }
 
     /// The object's ETag and size, if it exists. Both are empty for an object that needs a customer's key.
@@ -117,7 +120,8 @@ impl Resource {
 
     /// Returns the upload's ID.
     pub(super) async fn create_upload(&self, headers: &[(String, String)]) -> Result<String, UploadError> {
-        let response = check_response(self.send("POST", &[("uploads", "")], headers, Bytes::new(), 0).await?)?;
+        let response =
+            check_response(self.send("POST", &[("uploads", "")], headers, Bytes::new(), 0).await?)?;
         element(response.body(), "UploadId")
             .ok_or_else(|| UploadError::Fatal("the response has no upload ID".into()))
     }
@@ -130,8 +134,9 @@ impl Resource {
         body: Bytes,
     ) -> Result<String, UploadError> {
         let number = number.to_string();
-        let response =
-            check_response(self.send("PUT", &[("partNumber", &number), ("uploadId", upload)], &[], body, 0).await?)?;
+        let response = check_response(
+            self.send("PUT", &[("partNumber", &number), ("uploadId", upload)], &[], body, 0).await?,
+        )?;
         http::header(&response, "etag").ok_or_else(|| UploadError::Fatal("the response has no ETag".into()))
     }
 

@@ -182,7 +182,8 @@ impl<O: Object> Lock<O> {
                         previous.returned_early(observed.as_ref(), now.saturating_sub(read_started));
                     if returned_early || end.saturating_sub(now).as_secs() == 0 {
                         // Jitter, so that waiting clients do not all retry when the lease expires.
-                        sleep = self.pause(&mut pauses).min(until.saturating_sub(now) + self.jitter(RETRY_DELAY));
+                        sleep =
+                            self.pause(&mut pauses).min(until.saturating_sub(now) + self.jitter(RETRY_DELAY));
                     }
                     let seconds = end.saturating_sub(now + sleep).as_secs().min(MAX_WAIT_SECS);
                     if let (Some(known), 1..) = (observed, seconds) {
@@ -215,7 +216,8 @@ impl<O: Object> Lock<O> {
     /// Reads the lock. Returns `None` unless it is held by `token`.
     pub async fn find(&self, token: &str) -> Result<Option<Held>, LockError> {
         let sent = self.env.now();
-        let observed = self.object.get().await?.filter(|observed| observed.state.token.as_deref() == Some(token));
+        let observed =
+            self.object.get().await?.filter(|observed| observed.state.token.as_deref() == Some(token));
         Ok(observed.map(|Observed { etag, state }| Held { etag, state, sent }))
     }
 
@@ -284,7 +286,9 @@ impl<O: Object> Lock<O> {
                     match self.object.put(&Precondition::Etag(etag), &free).await {
                         Ok(PutOutcome::Written(_)) => return Ok(true),
                         Ok(PutOutcome::Refused) => {}
-                        Ok(PutOutcome::Unknown(reason)) | Err(LockError::Unavailable(reason)) => last_error = reason,
+                        Ok(PutOutcome::Unknown(reason)) | Err(LockError::Unavailable(reason)) => {
+                            last_error = reason
+                        }
                         Err(error) => return Err(error),
                     }
                 }

@@ -117,7 +117,8 @@ impl Target {
         let env = Env::real();
         let timeout = lease.map_or(REQUEST_TIMEOUT, |lease| REQUEST_TIMEOUT.min(lease / 4));
         let location = (self.lock.0.as_str(), self.lock.1.as_str());
-        let object = S3Object::new(env.clone(), access, self.ca_file.as_deref().or(ca_cert), location, timeout)?;
+        let object =
+            S3Object::new(env.clone(), access, self.ca_file.as_deref().or(ca_cert), location, timeout)?;
         Ok(Lock { env, object })
     }
 }
@@ -165,7 +166,9 @@ pub async fn run(
             match lock.renew(&mut held).await? {
                 Renewed::Yes => println!("{}", report(&held, as_json)?),
                 Renewed::Lost => return Ok(Exit::lost()),
-                Renewed::Unknown(reason) => anyhow::bail!("it is not known whether the lock was renewed: {reason}"),
+                Renewed::Unknown(reason) => {
+                    anyhow::bail!("it is not known whether the lock was renewed: {reason}")
+                }
             }
             Ok(Exit::ok())
         }

@@ -100,7 +100,8 @@ mod tests {
         let serve = async move {
             let (mut stream, _) = listener.accept().await.unwrap();
             let mut received = String::new();
-            while !(received.ends_with('}') || received.starts_with("GET") && received.ends_with("\r\n\r\n")) {
+            while !(received.ends_with('}') || received.starts_with("GET") && received.ends_with("\r\n\r\n"))
+            {
                 let mut buffer = [0; 4096];
                 let n = stream.read(&mut buffer).await.unwrap();
                 received.push_str(&String::from_utf8_lossy(&buffer[..n]));
@@ -158,7 +159,8 @@ mod tests {
         let (outcome, request) = put(response("200 OK", "etag: \"n\"\r\n", ""), etag.clone()).await;
         assert_eq!(outcome.unwrap(), PutOutcome::Written("\"n\"".into()));
         assert!(request.contains("if-match: \"old\"\r\n"), "{request}");
-        let (outcome, request) = put(response("412 Precondition Failed", "", ""), Precondition::Nothing).await;
+        let (outcome, request) =
+            put(response("412 Precondition Failed", "", ""), Precondition::Nothing).await;
         assert_eq!(outcome.unwrap(), PutOutcome::Refused);
         assert!(request.contains("if-none-match: *\r\n"), "{request}");
         assert_eq!(put(response("409 Conflict", "", ""), etag.clone()).await.0.unwrap(), PutOutcome::Refused);
@@ -180,7 +182,8 @@ mod tests {
             ("http://h/x", false),
             ("ftp://h", false),
         ] {
-            let result = S3Object::new(Env::real(), access(endpoint), None, ("b", "k"), Duration::from_secs(1));
+            let result =
+                S3Object::new(Env::real(), access(endpoint), None, ("b", "k"), Duration::from_secs(1));
             assert_eq!(result.is_ok(), is_valid, "{endpoint}");
         }
     }

@@ -162,7 +162,10 @@ mod tests {
     #[test]
     fn missing_or_free_lock_is_acquired() {
         let mut watch = Watch::new("a");
-        assert_eq!(watch.observe(None, secs(0)), Step::Acquire { precondition: Precondition::Nothing, fence: 1 });
+        assert_eq!(
+            watch.observe(None, secs(0)),
+            Step::Acquire { precondition: Precondition::Nothing, fence: 1 }
+        );
         assert_eq!(watch.observe(Some(&observed("e", None, 7)), secs(0)), take("e", 8));
         // Our write succeeded without a response: it is confirmed, and the fence does not increase.
         assert_eq!(watch.observe(Some(&observed("e", Some("a"), 7)), secs(0)), take("e", 7));

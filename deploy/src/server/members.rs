@@ -46,7 +46,9 @@ impl Members {
         };
         let addresses = list.split(',').map(parse).collect::<anyhow::Result<Vec<Address>>>()?;
         let is_own = |address: &Address| {
-            own_address.is_some_and(|own_address| own_address.with_default_port(port) == address.with_default_port(port))
+            own_address.is_some_and(|own_address| {
+                own_address.with_default_port(port) == address.with_default_port(port)
+            })
         };
         let own_index = addresses
             .iter()

@@ -179,7 +179,10 @@ impl Server<'_> {
         }
         let key_file = options::variable("HAYLOFT_RECOVERY_KEY_FILE").map(std::path::PathBuf::from);
         let has_key = key_file.is_some() || options::variable(crate::recovery_key::VARIABLE).is_some();
-        if is_first_start && matches!(join_token, Ok(None)) && Box::pin(self.settings.recover(key_file)).await? {
+        if is_first_start
+            && matches!(join_token, Ok(None))
+            && Box::pin(self.settings.recover(key_file)).await?
+        {
             return Ok(false);
         }
         let token = match (join_token, &self.members) {
@@ -235,7 +238,8 @@ impl Server<'_> {
                 .envs(addresses.into_iter().filter_map(|(name, address)| Some((name, address?.to_string()))));
             let acme_state_dir = self.gateway_config()?.s3_api.acme_state_dir;
             if let Ok(relative) = acme_state_dir.strip_prefix(PACKAGE_GATEWAY_DIR) {
-                command.env("HAYLOFT_S3_API_ACME_STATE_DIR", dir.join(&PACKAGE_GATEWAY_DIR[1..]).join(relative));
+                command
+                    .env("HAYLOFT_S3_API_ACME_STATE_DIR", dir.join(&PACKAGE_GATEWAY_DIR[1..]).join(relative));
             }
             command.env("HAYLOFT_RECOVERY_KEY_FILE", dir.join(local::RECOVERY_KEY));
         } else {

@@ -55,9 +55,9 @@ pub(super) fn inspect(dir: &Path, earlier: &[UsedDisk]) -> anyhow::Result<Option
 }
 
 pub(super) fn refuse_for_new_cluster(disks: &[UsedDisk]) -> anyhow::Result<()> {
-    disks
-        .first()
-        .map_or(Ok(()), |disk| Err(AdoptError::ExistingCluster(shell_arg(&disk.path), disk.owner.cluster).into()))
+    disks.first().map_or(Ok(()), |disk| {
+        Err(AdoptError::ExistingCluster(shell_arg(&disk.path), disk.owner.cluster).into())
+    })
 }
 
 pub(super) fn check_cluster(disks: &[UsedDisk], expected: ClusterId) -> anyhow::Result<()> {

@@ -75,8 +75,11 @@ pub(super) async fn run(options: &JoinOptions) -> anyhow::Result<Outcome> {
         }
         None => error,
     };
-    let new_node =
-        if is_new { admit(options, &mut installer, token).await.map_err(add_instance_context)? } else { None };
+    let new_node = if is_new {
+        admit(options, &mut installer, token).await.map_err(add_instance_context)?
+    } else {
+        None
+    };
     if installer.start().await? == Started::Yes && is_new {
         await_contact(&mut installer).await?;
         await_confirmation(&mut installer).await;
@@ -145,7 +148,8 @@ async fn admit(
     let (address, bind) = (installer.address(), installer.ports.rpc);
     let keys = installer.make_keys(&plan)?;
     let observed = offer.observed.parse::<SocketAddr>().ok();
-    let observed = observed.map(|source| SocketAddr::new(source.ip().to_canonical(), bind.port()).to_string());
+    let observed =
+        observed.map(|source| SocketAddr::new(source.ip().to_canonical(), bind.port()).to_string());
     let test = match address.clone().or(observed).filter(|_| plan.capacity().is_some()) {
         Some(address) => Some(
             PortTest::listen(&env, bind, address)

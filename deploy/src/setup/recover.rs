@@ -229,10 +229,9 @@ fn is_only_machine(machine: &Machine) -> bool {
         machine.gateway.id() == Some(id)
             || nodes.iter().any(|node| redundant::node_id(node).is_ok_and(|own| own == id))
     };
-    machine
-        .roster
-        .as_ref()
-        .is_some_and(|roster| is_synced_from_nodes(roster) && roster.members().all(|member| is_own(member.id)))
+    machine.roster.as_ref().is_some_and(|roster| {
+        is_synced_from_nodes(roster) && roster.members().all(|member| is_own(member.id))
+    })
 }
 
 fn has_lost_gateway(machine: &Machine) -> bool {

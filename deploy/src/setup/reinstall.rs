@@ -76,7 +76,8 @@ impl RestorableNodes {
     pub(super) fn assign_disks(&self, plan: &mut Plan, outcome: &mut Outcome) -> anyhow::Result<()> {
         let Some(disks) = plan.disks.as_mut().filter(|_| self.keys.len() > 1) else { return Ok(()) };
         let has_disk = |key: &Identity| disks.used.iter().any(|disk| disk.owner.node == key.id());
-        let mut diskless_nodes = self.keys.iter().filter(|(_, key)| !has_disk(key)).map(|(number, _)| *number);
+        let mut diskless_nodes =
+            self.keys.iter().filter(|(_, key)| !has_disk(key)).map(|(number, _)| *number);
         for dir in &disks.dirs {
             let number = match disks.used.iter().find(|disk| disk.path == *dir) {
                 Some(disk) => {

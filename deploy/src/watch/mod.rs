@@ -43,7 +43,7 @@ pub struct Options {
     suffix: Option<String>,
     /// Only these kinds of events, separated by commas; by default, all
     #[arg(long, value_name = "KIND", value_delimiter = ',',
-        value_parser = PossibleValuesParser::new(EventSet::WORDS.map(|(word, _)| word)))]
+        value_parser = PossibleValuesParser::new(EventSet::SHORTHANDS.map(|(word, _)| word)))]
     event: Vec<String>,
     /// Save the position in this file, and continue from there if the file exists
     #[arg(long, value_name = "FILE")]
@@ -115,7 +115,7 @@ pub async fn run(
         if failures == 1 {
             eprintln!("hayloft: warning: {}; retrying", printable(&reason));
         }
-        tokio::time::sleep(RECONNECT.spread(failures, watcher.env.random_u64())).await;
+        tokio::time::sleep(RECONNECT.jittered(failures, watcher.env.random_u64())).await;
     }
 }
 
@@ -163,7 +163,10 @@ impl Watcher<'_> {
         let is_wanted = |word: &str| event.is_empty() || event.iter().any(|wanted| wanted == word);
         let mut query = vec![("prefix", prefix.as_str()), ("ping", PING_INTERVAL_SECS)];
         query.extend(
-            EventSet::WORDS.iter().filter(|(word, _)| is_wanted(word)).map(|(_, name)| ("events", *name)),
+            EventSet::SHORTHANDS
+                .iter()
+                .filter(|(word, _)| is_wanted(word))
+                .map(|(_, name)| ("events", *name)),
         );
         query.extend(suffix.as_deref().map(|suffix| ("suffix", suffix)));
         query.extend(self.cursor.as_deref().map(|cursor| ("hayloft-after", cursor)));

@@ -38,7 +38,7 @@ fn rights_of(key: &KeyRow, bucket: BucketId) -> Permissions {
 /// The bucket's access rules, for a caller with no key rights.
 fn caller_access(row: &BucketRow, settings: &Settings) -> Result<CallerAccess, DomainError> {
     let bucket = Arc::new(Bucket { name: row.id.to_string(), row: row.clone() });
-    Ok(CallerAccess { bucket, given: Permissions::default(), rules: settings.rules()? })
+    Ok(CallerAccess { bucket, permissions: Permissions::default(), rules: settings.rules()? })
 }
 
 /// Whether a caller has a name by which to address the bucket.
@@ -52,8 +52,8 @@ fn access_of(bucket: &CallerAccess, key: Option<&Arc<KeyRow>>) -> EffectiveAcces
     if !is_addressable(row, key) {
         return no_access("none (the bucket has no name for this caller)");
     }
-    let given = key.map(|key| rights_of(key, row.id)).unwrap_or_default();
-    let grants = effective::grants(&CallerAccess { given, ..bucket.clone() }, key);
+    let permissions = key.map(|key| rights_of(key, row.id)).unwrap_or_default();
+    let grants = effective::grants(&CallerAccess { permissions, ..bucket.clone() }, key);
     EffectiveAccess { summary: summary(&grants), grants }
 }
 
@@ -119,7 +119,7 @@ fn read_properties(row: &BucketRow, settings: &Settings) -> Result<BucketPropert
         (_, Some(_)) => FeatureState::Suspended,
         (_, None) => FeatureState::Off,
     };
-    let owner = CallerAccess { given: Permissions::ALL, ..bucket.clone() };
+    let owner = CallerAccess { permissions: Permissions::ALL, ..bucket.clone() };
     let protection = match (effective::could_delete_versions(&owner, &placeholder_key()), versioning) {
         (false, FeatureState::Enabled) => FeatureState::Enabled,
         (false, FeatureState::Suspended) => FeatureState::Suspended,

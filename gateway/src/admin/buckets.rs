@@ -88,7 +88,7 @@ impl Admin {
             (Some(id), None, None) => bucket_id(id)?,
             (None, Some(name), None) => self.bucket_named(name).await?,
             (None, None, Some(text)) => self.find_bucket(text).await?,
-            _ => return Err(AdminError::bad("give one of `id`, `globalAlias` and `search`")),
+            _ => return Err(AdminError::bad_request("give one of `id`, `globalAlias` and `search`")),
         };
         let mut info = self.bucket_to_api(id).await?;
         if call.flag("access") {
@@ -234,14 +234,14 @@ impl Admin {
             Some(kind) => kind,
             // An unknown setting is never set, so there is nothing to delete.
             None if value.is_null() => return Ok(()),
-            None => return Err(AdminError::bad(format!("there is no bucket setting `{name}`"))),
+            None => return Err(AdminError::bad_request(format!("there is no bucket setting `{name}`"))),
         };
-        let invalid = |e: Refusal| AdminError::bad(format!("`{name}`: {e}"));
+        let invalid = |e: Refusal| AdminError::bad_request(format!("`{name}`: {e}"));
         let document = match value {
             Value::Null => None,
             Value::String(xml) if xml.trim_start_matches('\u{feff}').trim_start().starts_with('<') => {
                 let document = encode_setting(xml.as_bytes(), kind);
-                Some(document.map_err(|e| AdminError::bad(format!("`{name}`: {}", e.message)))?)
+                Some(document.map_err(|e| AdminError::bad_request(format!("`{name}`: {}", e.message)))?)
             }
             value => {
                 let names = self.gateway.control.bucket_row(id).await?.names();
@@ -256,7 +256,7 @@ impl Admin {
             // Waits for all gateways to see the setting, so that every write after the response is versioned.
             tokio::time::sleep(CONTROL_PROPAGATION).await;
             let bucket = self.stored_bucket(id).await?;
-            self.gateway.objects.versioning_began(&bucket).await?;
+            self.gateway.objects.on_versioning_enabled(&bucket).await?;
         }
         Ok(())
     }
@@ -281,15 +281,15 @@ impl Admin {
         let Some(name) = name else {
             return match website {
                 None => Ok(()),
-                Some(_) => {
-                    Err(AdminError::bad("a website needs a global alias: add one to the bucket first"))
-                }
+                Some(_) => Err(AdminError::bad_request(
+                    "a website needs a global alias: add one to the bucket first",
+                )),
             };
         };
         let old = current.settings.get("policy");
         let requested = website.is_some().then_some(("", false));
         let policy = policy::publish(policy::WEBSITE, old, &name, requested)
-            .map_err(|e| AdminError::bad(format!("the bucket's policy cannot be read: {e}")))?;
+            .map_err(|e| AdminError::bad_request(format!("the bucket's policy cannot be read: {e}")))?;
         if website.as_ref() != current.settings.get("website") {
             self.set_setting(id, "website", &website.unwrap_or_default()).await?;
         }

@@ -13,8 +13,9 @@ impl Admin {
     /// Accepts a bucket under the S3 root domain, and a website bucket under the web root domain or by its bare name.
     pub(super) async fn check_domain(&self, query: &str) -> AdminResult<Response<ResponseBody>> {
         let query = Query::parse(query).unwrap_or_default();
-        let domain =
-            query.get("domain").ok_or_else(|| AdminError::bad("the query parameter `domain` is missing"))?;
+        let domain = query
+            .get("domain")
+            .ok_or_else(|| AdminError::bad_request("the query parameter `domain` is missing"))?;
         let domain = without_port(domain).trim_end_matches('.').to_ascii_lowercase();
         let is_served = if let Some(bucket) = bucket_of_host(&domain, self.domains.s3.as_deref()) {
             self.bucket_exists(&bucket, false).await?
@@ -26,7 +27,7 @@ impl Admin {
             let text = Bytes::from(format!("{domain} is served here\n"));
             return Ok(response(StatusCode::OK, "text/plain; charset=utf-8", text));
         }
-        Err(AdminError::bad(format!("no bucket is served as {domain}")))
+        Err(AdminError::bad_request(format!("no bucket is served as {domain}")))
     }
 
     async fn bucket_exists(&self, bucket: &str, as_website: bool) -> Result<bool, DomainError> {

@@ -28,7 +28,7 @@ fn expires_after(a: Option<u64>, b: Option<u64>) -> bool {
 impl AdminCaller {
     fn expires_ms(&self) -> Option<u64> {
         match self {
-            Self::Master | Self::Person(_) => None,
+            Self::Master | Self::SsoUser(_) => None,
             Self::Token(row) => row.expires_ms.value,
         }
     }

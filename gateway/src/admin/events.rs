@@ -57,7 +57,8 @@ impl HealthTracker {
 
     /// The events to log after a poll.
     pub(super) fn observe(&mut self, problems: &[String], layout: (u64, Phase)) -> Vec<(EventKind, String)> {
-        let current: BTreeMap<String, &String> = problems.iter().map(|text| (problem_key(text), text)).collect();
+        let current: BTreeMap<String, &String> =
+            problems.iter().map(|text| (problem_key(text), text)).collect();
         let mut to_log = Vec::new();
         let new = current.keys().filter(|problem_key| !self.logged.contains_key(*problem_key));
         let resolved = self.logged.keys().filter(|problem_key| !current.contains_key(*problem_key));
@@ -102,9 +103,9 @@ impl Admin {
         let (events, items) = (&self.gateway.events, &self.gateway.items);
         if is_export_poll(endpoint, call) {
             // Identical observations are stored once a minute, so export polls do not flood the event log.
-            return events.seen(EventKind::Change, format!("{} {what}", call.holder.name()));
+            return events.record_observation(EventKind::Change, format!("{} {what}", call.caller.name()));
         }
-        events.changed(&call.holder.name(), what);
+        events.record_change(&call.caller.name(), what);
         if matches!(endpoint, Endpoint::ImportRoster | Endpoint::RemoveMachine) {
             // An event that is not stored now stays queued.
             let _ = tokio::time::timeout(STORE_WAIT, Box::pin(events.write(items))).await;
@@ -113,7 +114,7 @@ impl Admin {
 
     pub(super) async fn list_events(&self, call: &Call) -> AdminResult<EventList> {
         let limit = call.query.get("limit").map_or(Ok(100), str::parse);
-        let limit: usize = limit.map_err(|_| AdminError::bad("`limit` must be a number"))?;
+        let limit: usize = limit.map_err(|_| AdminError::bad_request("`limit` must be a number"))?;
         let (events, items) = (&self.gateway.events, &self.gateway.items);
         let failed = |e: crate::data::ItemError| AdminError::unavailable(e.to_string());
         events.write(items).await.map_err(failed)?;

@@ -48,18 +48,20 @@ impl Admin {
     }
 
     pub(super) async fn feed_info(&self, call: &Call) -> Result<BucketFeed, AdminError> {
-        Ok(self.feed_with_failing_events(bucket_id(call.need("id")?)?).await?)
+        Ok(self.feed_with_failing_events(bucket_id(call.required_param("id")?)?).await?)
     }
 
     pub(super) async fn update_feed(&self, call: &Call) -> Result<BucketFeed, AdminError> {
-        let (id, control) = (bucket_id(call.need("id")?)?, &self.gateway.control);
+        let (id, control) = (bucket_id(call.required_param("id")?)?, &self.gateway.control);
         let UpdateBucketFeed { keep_secs, max_events } = call.json()?;
         if keep_secs.is_some_and(|secs| !KEEP_SECS.contains(&secs)) {
-            return Err(AdminError::bad("events must be kept for between 1 minute and 366 days"));
+            return Err(AdminError::bad_request("events must be kept for between 1 minute and 366 days"));
         }
         if max_events.is_some_and(|events| !MAX_EVENTS.contains(&events)) {
             let (min, max) = MAX_EVENTS.into_inner();
-            return Err(AdminError::bad(format!("the limit of events must be between {min} and {max}")));
+            return Err(AdminError::bad_request(format!(
+                "the limit of events must be between {min} and {max}"
+            )));
         }
         control.require(Capability::ChangeFeed)?;
         control.bucket_row(id).await?;

@@ -224,9 +224,15 @@ mod tests {
     fn stable_layout_waits_for_no_node() {
         let empty = ActiveLayout::empty(PARAMETERS, 4);
         let empty_history = history(&empty, &Acks::new(), &BTreeMap::new());
-        assert_eq!((empty_history.current_version, empty_history.versions.len(), empty_history.update_trackers), (0, 0, None));
+        assert_eq!(
+            (empty_history.current_version, empty_history.versions.len(), empty_history.update_trackers),
+            (0, 0, None)
+        );
         let stable = empty.introduce(layout(&empty.current, &[1, 2, 3])).unwrap();
         let stable_history = history(&stable, &Acks::new(), &BTreeMap::new());
-        assert_eq!((stable_history.min_ack, stable_history.versions.len(), stable_history.nodes.len()), (1, 1, 0));
+        assert_eq!(
+            (stable_history.min_ack, stable_history.versions.len(), stable_history.nodes.len()),
+            (1, 1, 0)
+        );
     }
 }

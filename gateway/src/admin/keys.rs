@@ -35,12 +35,12 @@ impl Admin {
     pub(super) async fn key_info(&self, call: &Call) -> AdminResult<KeyInfo> {
         let show = call.flag("showSecretKey");
         if show {
-            call.holder.require(KEY_SECRETS, "show secret keys")?;
+            call.caller.require(KEY_SECRETS, "show secret keys")?;
         }
         let id = match (call.query.get("id"), call.query.get("search")) {
             (Some(id), None) => KeyId(id.to_owned()),
             (None, Some(text)) => self.find_key(text).await?,
-            _ => return Err(AdminError::bad("give either `id` or `search`")),
+            _ => return Err(AdminError::bad_request("give either `id` or `search`")),
         };
         let row = self.gateway.control.key_info(&id).await?;
         let mut info = self.key_to_api(&row, show).await?;
@@ -59,7 +59,7 @@ impl Admin {
 
     pub(super) async fn create_key(
         &self,
-        holder: &AdminCaller,
+        caller: &AdminCaller,
         settings: KeySettings,
     ) -> AdminResult<KeyInfo> {
         let new = NewKey {
@@ -68,7 +68,7 @@ impl Admin {
             create_bucket: settings.allow.is_some_and(|allow| allow.create_bucket),
         };
         if new.create_bucket {
-            authorize_create_bucket(holder)?;
+            authorize_create_bucket(caller)?;
         }
         let row = self.gateway.control.create_key(new).await?;
         self.key_to_api(&row, true).await
@@ -80,7 +80,7 @@ impl Admin {
             ("secretAccessKey", KeyId::is_valid_secret(&import.secret_access_key)),
         ] {
             if !is_valid {
-                return Err(AdminError::bad(format!("`{what}` is not valid: {}", KeyId::RULES)));
+                return Err(AdminError::bad_request(format!("`{what}` is not valid: {}", KeyId::RULES)));
             }
         }
         let new = NewKey { name: import.name.unwrap_or_default(), ..NewKey::default() };
@@ -91,7 +91,7 @@ impl Admin {
 
     pub(super) async fn update_key(
         &self,
-        holder: &AdminCaller,
+        caller: &AdminCaller,
         id: &str,
         settings: KeySettings,
     ) -> AdminResult<KeyInfo> {
@@ -103,12 +103,12 @@ impl Admin {
         let id = KeyId(id.to_owned());
         let key = self.gateway.control.key_info(&id).await?;
         if create_bucket == Some(true) && !key.create_bucket.value {
-            authorize_create_bucket(holder)?;
+            authorize_create_bucket(caller)?;
         }
         // Single sign-on hands a key to the user whose e-mail address is its name.
         let is_new_address = |name: &str| name.contains('@') && !name.eq_ignore_ascii_case(&key.name.value);
         if settings.name.as_deref().is_some_and(is_new_address) {
-            holder.require(KEY_SECRETS, "rename a key to an e-mail address")?;
+            caller.require(KEY_SECRETS, "rename a key to an e-mail address")?;
         }
         let change = KeyChange {
             expires_ms: expiration(settings.expiration.as_deref(), settings.never_expires)?,
@@ -172,8 +172,8 @@ impl Admin {
     }
 }
 
-fn authorize_create_bucket(holder: &AdminCaller) -> AdminResult<()> {
-    Ok(holder.require(Endpoint::CreateBucket.name(), "allow a key to create buckets")?)
+fn authorize_create_bucket(caller: &AdminCaller) -> AdminResult<()> {
+    Ok(caller.require(Endpoint::CreateBucket.name(), "allow a key to create buckets")?)
 }
 
 pub(super) fn permissions(rights: Permissions) -> BucketPermissions {
@@ -184,7 +184,7 @@ pub(super) fn permissions(rights: Permissions) -> BucketPermissions {
 pub(super) fn paged<T>(call: &Call, items: Vec<T>) -> AdminResult<Vec<T>> {
     let number = |name: &str, default: usize| match call.query.get(name) {
         None => Ok(default),
-        Some(text) => text.parse().map_err(|_| AdminError::bad(format!("`{name}` is not a number"))),
+        Some(text) => text.parse().map_err(|_| AdminError::bad_request(format!("`{name}` is not a number"))),
     };
     let (offset, limit) = (number("offset", 0)?, number("limit", usize::MAX)?);
     Ok(items.into_iter().skip(offset).take(limit).collect())

@@ -70,7 +70,11 @@ impl<H: Handler> WithMinioPaths<H> {
             }
             Route::Live | Route::Ready => StatusCode::OK,
             Route::Maintenance
-                if self.monitor.health().redundancy.is_some_and(|redundancy| redundancy.zone_failures_tolerated > 0) =>
+                if self
+                    .monitor
+                    .health()
+                    .redundancy
+                    .is_some_and(|redundancy| redundancy.zone_failures_tolerated > 0) =>
             {
                 StatusCode::OK
             }

@@ -121,7 +121,7 @@ impl AdminError {
         Self { status, code, message: message.into(), location: None }
     }
 
-    fn bad(message: impl Into<String>) -> Self {
+    fn bad_request(message: impl Into<String>) -> Self {
         Self::new(StatusCode::BAD_REQUEST, "InvalidRequest", message)
     }
 
@@ -176,7 +176,7 @@ impl From<DomainError> for AdminError {
             | E::NoReachableCopy { .. }
             | E::Overloaded { .. }
             | E::Contention
-            | E::Overtaken => (StatusCode::SERVICE_UNAVAILABLE, "ServiceUnavailable"),
+            | E::AmbiguousConflict => (StatusCode::SERVICE_UNAVAILABLE, "ServiceUnavailable"),
             _ => (StatusCode::INTERNAL_SERVER_ERROR, "InternalError"),
         };
         Self::new(status, code, error.to_string())
@@ -224,12 +224,12 @@ impl From<ApplyError> for AdminError {
 struct Call {
     query: Query,
     body: Bytes,
-    holder: AdminCaller,
+    caller: AdminCaller,
 }
 
 impl Call {
     fn json<T: DeserializeOwned>(&self) -> AdminResult<T> {
-        strict::read(&self.body).map_err(AdminError::bad)
+        strict::read(&self.body).map_err(AdminError::bad_request)
     }
 
     /// The body as JSON, for endpoints at which it is optional.
@@ -243,10 +243,10 @@ impl Call {
     }
 
     /// A required query parameter.
-    fn need(&self, name: &str) -> AdminResult<&str> {
+    fn required_param(&self, name: &str) -> AdminResult<&str> {
         self.query
             .get(name)
-            .ok_or_else(|| AdminError::bad(format!("the query parameter `{name}` is missing")))
+            .ok_or_else(|| AdminError::bad_request(format!("the query parameter `{name}` is missing")))
     }
 }
 
@@ -290,30 +290,30 @@ impl Admin {
             }
             _ => {}
         }
-        let holder = self.holder(bearer(&request)).await?;
-        self.call(holder, path, request).await
+        let caller = self.authenticate_token(bearer(&request)).await?;
+        self.call(caller, path, request).await
     }
 
     /// Handles a request of a caller that is already authenticated, ignoring its `Authorization` header.
     pub(crate) async fn handle_as(
         &self,
-        holder: AdminCaller,
+        caller: AdminCaller,
         path: &str,
         request: Request<RequestBody>,
     ) -> Response<ResponseBody> {
-        self.call(holder, path, request).await.unwrap_or_else(|error| self.error(path, &error))
+        self.call(caller, path, request).await.unwrap_or_else(|error| self.error(path, &error))
     }
 
     async fn call(
         &self,
-        holder: AdminCaller,
+        caller: AdminCaller,
         path: &str,
         request: Request<RequestBody>,
     ) -> AdminResult<Response<ResponseBody>> {
         let Some(endpoint) = path.strip_prefix("/v2/").and_then(Endpoint::from_name) else {
-            return Err(AdminError::bad(format!("there is no endpoint {path}")));
+            return Err(AdminError::bad_request(format!("there is no endpoint {path}")));
         };
-        if !holder.covers(endpoint.name()) {
+        if !caller.covers(endpoint.name()) {
             let text = format!("the scope of this token does not include {}", endpoint.name());
             return Err(AdminError::forbidden(text));
         }
@@ -321,15 +321,17 @@ impl Admin {
             let text = format!("{path} takes {}, not {}", endpoint.method(), request.method());
             return Err(AdminError::new(StatusCode::METHOD_NOT_ALLOWED, "MethodNotAllowed", text));
         }
-        self.check_token_review(&holder, endpoint).await?;
+        self.check_token_review(&caller, endpoint).await?;
         let query = Query::parse(request.uri().query().unwrap_or_default())
-            .map_err(|_| AdminError::bad("the query string is malformed"))?;
+            .map_err(|_| AdminError::bad_request("the query string is malformed"))?;
         let omits_extensions = strict::omits_extensions(request.headers(), &query);
         let body = read_body(request.into_body()).await?;
-        let call = Call { query, body, holder };
+        let call = Call { query, body, caller };
         let change = self.change(endpoint, &call).await;
         let mut response = self.run(endpoint, &call).await?;
-        if let Some(description) = change.and_then(|description| self.with_outcome(endpoint, description, &call, &response)) {
+        if let Some(description) =
+            change.and_then(|description| self.with_outcome(endpoint, description, &call, &response))
+        {
             self.log_change(endpoint, &call, description).await;
         }
         if omits_extensions {
@@ -349,22 +351,22 @@ impl Admin {
             Endpoint::ConnectClusterNodes => json(&self.connect_nodes(call.json()?).await),
             Endpoint::ForgetClusterNode => json(&self.forget_node(call.json()?).await?),
             Endpoint::GetRoster => json(&self.roster_info().await),
-            Endpoint::ImportRoster => json(&self.import_roster(&call.holder, call.json()?).await?),
-            Endpoint::CreateInvitation => json(&self.create_invitation(&call.holder, call.json()?).await?),
-            Endpoint::RemoveMachine => json(&self.remove_machine(&call.holder, call.json()?).await?),
-            Endpoint::GetReview => json(&self.review_info(&call.holder).await?),
-            Endpoint::ConfirmReview => json(&self.confirm_review(&call.holder, call.json()?).await?),
+            Endpoint::ImportRoster => json(&self.import_roster(&call.caller, call.json()?).await?),
+            Endpoint::CreateInvitation => json(&self.create_invitation(&call.caller, call.json()?).await?),
+            Endpoint::RemoveMachine => json(&self.remove_machine(&call.caller, call.json()?).await?),
+            Endpoint::GetReview => json(&self.review_info(&call.caller).await?),
+            Endpoint::ConfirmReview => json(&self.confirm_review(&call.caller, call.json()?).await?),
             Endpoint::GetEncryption => json(&self.encryption_info(call).await?),
             Endpoint::GetNodeInfo => json(&self.node_info(call).await?),
             Endpoint::GetNodeStatistics => json(&self.node_statistics(call).await?),
             Endpoint::ListAdminTokens => json(&self.list_tokens().await?),
             Endpoint::GetAdminTokenInfo => json(&self.token_info(call).await?),
-            Endpoint::GetCurrentAdminTokenInfo => json(&self.holder_to_api(&call.holder)),
-            Endpoint::CreateAdminToken => json(&self.create_token(&call.holder, call.json()?).await?),
+            Endpoint::GetCurrentAdminTokenInfo => json(&self.caller_to_api(&call.caller)),
+            Endpoint::CreateAdminToken => json(&self.create_token(&call.caller, call.json()?).await?),
             Endpoint::UpdateAdminToken => {
-                json(&self.update_token(&call.holder, call.need("id")?, call.json()?).await?)
+                json(&self.update_token(&call.caller, call.required_param("id")?, call.json()?).await?)
             }
-            Endpoint::DeleteAdminToken => json(&self.delete_token(call.need("id")?).await?),
+            Endpoint::DeleteAdminToken => json(&self.delete_token(call.required_param("id")?).await?),
             Endpoint::ListKeysInfo => json(&self.list_keys_info(call).await?),
             Endpoint::ListBucketsInfo => json(&self.list_buckets_info(call).await?),
             Endpoint::CleanupIncompleteUploads => json(&self.cleanup_uploads(call.json()?).await?),
@@ -383,17 +385,19 @@ impl Admin {
             Endpoint::PlanCluster => json(&self.plan(call.json()?).await?),
             Endpoint::ListKeys => json(&self.list_keys(call).await?),
             Endpoint::GetKeyInfo => json(&self.key_info(call).await?),
-            Endpoint::CreateKey => json(&self.create_key(&call.holder, call.json()?).await?),
+            Endpoint::CreateKey => json(&self.create_key(&call.caller, call.json()?).await?),
             Endpoint::ImportKey => json(&self.import_key(call.json()?).await?),
             Endpoint::UpdateKey => {
-                json(&self.update_key(&call.holder, call.need("id")?, call.json()?).await?)
+                json(&self.update_key(&call.caller, call.required_param("id")?, call.json()?).await?)
             }
-            Endpoint::DeleteKey => json(&self.delete_key(call.need("id")?).await?),
+            Endpoint::DeleteKey => json(&self.delete_key(call.required_param("id")?).await?),
             Endpoint::ListBuckets => json(&self.list_buckets(call).await?),
             Endpoint::GetBucketInfo => json(&self.bucket_info(call).await?),
             Endpoint::CreateBucket => json(&self.create_bucket(call.json()?).await?),
-            Endpoint::UpdateBucket => json(&self.update_bucket(call.need("id")?, call.json()?).await?),
-            Endpoint::DeleteBucket => json(&self.delete_bucket(call.need("id")?).await?),
+            Endpoint::UpdateBucket => {
+                json(&self.update_bucket(call.required_param("id")?, call.json()?).await?)
+            }
+            Endpoint::DeleteBucket => json(&self.delete_bucket(call.required_param("id")?).await?),
             Endpoint::AddBucketAlias => json(&self.add_alias(call.json()?).await?),
             Endpoint::RemoveBucketAlias => json(&self.remove_alias(call.json()?).await?),
             Endpoint::AllowBucketKey => json(&self.allow(call.json()?, true).await?),
@@ -423,7 +427,7 @@ impl Admin {
             Endpoint::RepairObject => json(&self.repair_object(call.json()?).await?),
             Endpoint::VerifyReplica => json(&self.verify_replica(call.json()?).await?),
             Endpoint::ListTargets => json(&self.list_targets().await?),
-            Endpoint::GetTargetInfo => json(&self.target_info(call.need("name")?).await?),
+            Endpoint::GetTargetInfo => json(&self.target_info(call.required_param("name")?).await?),
             Endpoint::CreateTarget => json(&self.create_target(call).await?),
             Endpoint::UpdateTarget => json(&self.update_target(call).await?),
             Endpoint::DeleteTarget => json(&self.delete_target(call).await?),
@@ -444,7 +448,11 @@ impl Admin {
                 (None, _) => !access.metrics_require_token,
             }
         };
-        if !allowed && !self.holder(bearer_token).await.is_ok_and(|holder| holder.covers(delegation::METRICS))
+        if !allowed
+            && !self
+                .authenticate_token(bearer_token)
+                .await
+                .is_ok_and(|caller| caller.covers(delegation::METRICS))
         {
             return Err(AdminError::forbidden("the metrics token is missing or wrong"));
         }
@@ -457,7 +465,7 @@ impl Admin {
         use hayloft_proto::admin::HealthStatus::{Degraded, Healthy, Unavailable};
         let health = self.monitor.health();
         let (status, text) = match health.status {
-            Healthy | Degraded if self.monitor.is_held() => {
+            Healthy | Degraded if self.monitor.is_s3_gated() => {
                 (StatusCode::SERVICE_UNAVAILABLE, "unavailable: keys and buckets are being created\n")
             }
             Healthy => (StatusCode::OK, "healthy: every copy is serving\n"),
@@ -498,7 +506,7 @@ fn bearer<T>(request: &Request<T>) -> Option<&str> {
 async fn read_body(mut body: RequestBody) -> AdminResult<Bytes> {
     let mut all = Vec::new();
     while let Some(chunk) = body.next().await {
-        let chunk = chunk.map_err(|_| AdminError::bad("the body could not be read"))?;
+        let chunk = chunk.map_err(|_| AdminError::bad_request("the body could not be read"))?;
         if all.len() + chunk.len() > MAX_BODY {
             let text = format!("the body is longer than {MAX_BODY} bytes");
             return Err(AdminError::new(StatusCode::PAYLOAD_TOO_LARGE, "EntityTooLarge", text));

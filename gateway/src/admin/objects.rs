@@ -54,7 +54,7 @@ impl Admin {
         let ago = |ago: Duration| now_ms.saturating_sub(ago.as_millis() as u64);
         read_iso(text).or_else(|| parse_duration(text).ok().map(ago)).ok_or_else(|| {
             let examples = "such as 2030-01-31 or 2030-01-31T12:00:00Z, a duration such as 2h, or a snapshot of the bucket";
-            AdminError::bad(format!("`{text}` is not a date {examples}"))
+            AdminError::bad_request(format!("`{text}` is not a date {examples}"))
         })
     }
 
@@ -96,12 +96,14 @@ impl Admin {
             )
         })?;
         let before = now_ms.saturating_sub(request.older_than_secs.saturating_mul(1000));
-        Ok(CleanedUploads { uploads_deleted: self.gateway.objects.abort_older(&bucket, before).await? })
+        Ok(CleanedUploads {
+            uploads_deleted: self.gateway.objects.abort_uploads_before(&bucket, before).await?,
+        })
     }
 
     /// Describes how an object is stored, without revealing any key.
     pub(super) async fn inspect_object(&self, call: &Call) -> AdminResult<InspectedObject> {
-        let (id, key) = (bucket_id(call.need("bucketId")?)?, call.need("key")?);
+        let (id, key) = (bucket_id(call.required_param("bucketId")?)?, call.required_param("key")?);
         let bucket = self.stored_bucket(id).await?;
         let head = self.gateway.overlay.head(&bucket, key, None, None).await?;
         let (version, mut offset) = (&head.version, 0);

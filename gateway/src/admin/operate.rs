@@ -151,7 +151,10 @@ impl Admin {
         // Reconnect first: a node that has just restarted would otherwise miss the repair, and keep missing this gateway's writes.
         let (pool, mut disconnected) = (self.membership.cluster().pool(), self.nodes(call)?);
         disconnected.retain(|node| !pool.peer_stats(*node).connected);
-        futures::future::join_all(disconnected.chunks(1).map(|node| pool.reach(node, RECONNECT_TIMEOUT))).await;
+        futures::future::join_all(
+            disconnected.chunks(1).map(|node| pool.reconnect_any(node, RECONNECT_TIMEOUT)),
+        )
+        .await;
         self.call_nodes(call, wire::LaunchRepair { repair }, DEADLINE, |()| ()).await
     }
 
@@ -187,7 +190,8 @@ impl Admin {
 
     pub(super) async fn worker_info(&self, call: &Call) -> AdminResult<PerNode<Worker>> {
         let request: GetWorkerInfo = call.json()?;
-        let find_worker = |workers| workers_to_api(workers).into_iter().find(|worker| worker.id == request.id);
+        let find_worker =
+            |workers| workers_to_api(workers).into_iter().find(|worker| worker.id == request.id);
         let all = self.call_nodes(call, wire::ListWorkers {}, DEADLINE, find_worker).await?;
         let missing = || format!("there is no worker {}", request.id);
         let replied = all.success.into_iter().map(|(node, worker)| (node, worker.ok_or_else(missing)));
@@ -253,7 +257,9 @@ impl Admin {
     pub(super) async fn retry_blocks(&self, call: &Call) -> AdminResult<PerNode<Retried>> {
         let RetryBlockResync { all, block_hashes } = call.json()?;
         if !all && block_hashes.is_empty() {
-            return Err(AdminError::bad("no blocks were given: set `blockHashes`, or set `all` to true"));
+            return Err(AdminError::bad_request(
+                "no blocks were given: set `blockHashes`, or set `all` to true",
+            ));
         }
         let retry = wire::RetryBlocks { all, blocks: block_hashes };
         self.call_nodes(call, retry, DEADLINE, |count| Retried { count }).await
@@ -309,7 +315,7 @@ impl Admin {
         };
         let reason = match fetch::block_with_fallback(cluster, (hash, &others), length, None, open).await {
             Ok(_) => {
-                return Err(AdminError::bad(format!(
+                return Err(AdminError::bad_request(format!(
                     "nothing was purged, because block {hash} can be read. `hayloft block retry {hash}` repairs its other copies"
                 )));
             }

@@ -31,7 +31,7 @@ impl Admin {
     }
 
     pub(super) async fn bucket_origin(&self, call: &Call) -> AdminResult<BucketOrigin> {
-        Ok(origin::status(&self.gateway, bucket_id(call.need("id")?)?).await?)
+        Ok(origin::status(&self.gateway, bucket_id(call.required_param("id")?)?).await?)
     }
 
     pub(super) async fn set_bucket_origin(&self, request: SetBucketOrigin) -> AdminResult<BucketOrigin> {
@@ -61,7 +61,7 @@ impl Admin {
     pub(super) async fn repair_object(&self, request: RepairObject) -> AdminResult<RepairedObject> {
         let bucket = self.bucket(request.bucket_id).await?;
         let version = request.version.map(|name| name.parse()).transpose();
-        let version = version.ok().ok_or_else(|| AdminError::bad("`version` is not a version id"))?;
+        let version = version.ok().ok_or_else(|| AdminError::bad_request("`version` is not a version id"))?;
         let bytes = Box::pin(replicate::repair(&self.gateway, bucket, &request.key, version)).await?;
         Ok(RepairedObject { bytes })
     }

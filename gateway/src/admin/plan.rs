@@ -13,7 +13,7 @@ impl Admin {
             self.monitor.poll_nodes().await;
             let facts = self.monitor.facts();
             if facts.layout.newest().is_empty() {
-                return Err(AdminError::bad(
+                return Err(AdminError::bad_request(
                     "the cluster has no layout to plan from: apply one, or give the sites",
                 ));
             }
@@ -23,7 +23,7 @@ impl Admin {
         }
         let planned = self.membership.cluster().env().run_blocking(move || plan::plan(&request)).await;
         let planned = planned.map_err(|_| AdminError::unavailable("the gateway is stopping"))?;
-        let plan = planned.map_err(|error| AdminError::bad(error.to_string()))?;
+        let plan = planned.map_err(|error| AdminError::bad_request(error.to_string()))?;
         Ok(Plan { current, ..plan })
     }
 

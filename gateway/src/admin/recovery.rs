@@ -41,8 +41,9 @@ impl Admin {
             .decode(order)
             .ok()
             .and_then(|bytes| message::decode::<ReleasePoints>(ReleasePoints::NAME, &bytes).ok());
-        let order = order
-            .ok_or_else(|| AdminError::bad("`order` is malformed: use `hayloft recovery-points release`"))?;
+        let order = order.ok_or_else(|| {
+            AdminError::bad_request("`order` is malformed: use `hayloft recovery-points release`")
+        })?;
         self.call_recovery(call, order, SNAPSHOT_DEADLINE, |count| ReleasedRecoveryPoints { count }).await
     }
 

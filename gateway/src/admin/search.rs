@@ -14,7 +14,7 @@ pub(super) fn find_one<'a, T>(
     id_and_name: impl Fn(&T) -> (String, String),
 ) -> AdminResult<Option<&'a T>> {
     if text.is_empty() {
-        return Err(AdminError::bad("the search text is empty: give a name or an id"));
+        return Err(AdminError::bad_request("the search text is empty: give a name or an id"));
     }
     let rank = |(id, name): &(String, String)| {
         [id == text, name == text, id.starts_with(text) || name.contains(text)]
@@ -36,7 +36,7 @@ pub(super) fn ambiguous(kind: &str, text: &str, found: Vec<(String, String)>) ->
     let label = |(id, name): (String, String)| if name.is_empty() { id } else { format!("{id} ({name})") };
     let listed = found.into_iter().take(MAX_LISTED).map(label).collect::<Vec<_>>().join(", ");
     let ellipsis = if count > MAX_LISTED { ", …" } else { "" };
-    AdminError::bad(format!(
+    AdminError::bad_request(format!(
         "`{text}` is ambiguous: it matches {count} {kind}. Use one of these ids: {listed}{ellipsis}"
     ))
 }

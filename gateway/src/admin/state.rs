@@ -17,13 +17,13 @@ pub(crate) enum AdminCaller {
     Master,
     Token(Arc<AdminTokenRow>),
     /// An operator who used single sign-on, by e-mail address.
-    Person(String),
+    SsoUser(String),
 }
 
 impl AdminCaller {
     pub(crate) fn covers(&self, endpoint: &str) -> bool {
         match self {
-            Self::Master | Self::Person(_) => true,
+            Self::Master | Self::SsoUser(_) => true,
             Self::Token(row) => row.covers(endpoint),
         }
     }
@@ -34,7 +34,7 @@ impl AdminCaller {
             Self::Master => "admin_token".to_owned(),
             Self::Token(row) if row.name.value.is_empty() => row.id.clone(),
             Self::Token(row) => row.name.value.clone(),
-            Self::Person(name) => name.clone(),
+            Self::SsoUser(name) => name.clone(),
         }
     }
 }

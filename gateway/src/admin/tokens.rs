@@ -19,12 +19,14 @@ fn no_such_token(id: &str) -> AdminError {
 #[expect(clippy::option_option, reason = "leave it, remove it, or set it")]
 pub(super) fn expiration(text: Option<&str>, never: bool) -> AdminResult<Option<Option<u64>>> {
     match (text, never) {
-        (Some(_), true) => Err(AdminError::bad("`expiration` and `neverExpires` cannot be used together")),
+        (Some(_), true) => {
+            Err(AdminError::bad_request("`expiration` and `neverExpires` cannot be used together"))
+        }
         (None, true) => Ok(Some(None)),
         (None, false) => Ok(None),
         (Some(text), false) => {
             let at: jiff::Timestamp = text.parse().map_err(|_| {
-                AdminError::bad(format!("`{text}` is not a date such as 2027-01-31T00:00:00Z"))
+                AdminError::bad_request(format!("`{text}` is not a date such as 2027-01-31T00:00:00Z"))
             })?;
             Ok(Some(Some(u64::try_from(at.as_millisecond()).unwrap_or(0))))
         }
@@ -37,7 +39,7 @@ fn parse_change(settings: AdminTokenSettings) -> AdminResult<TokenChange> {
         Endpoint::from_name(name).is_none() && !["*", METRICS, KEY_SECRETS].contains(&name.as_str())
     };
     if let Some(unknown) = scope.iter().flatten().find(is_unknown) {
-        return Err(AdminError::bad(format!(
+        return Err(AdminError::bad_request(format!(
             "there is no endpoint `{unknown}`: write its name, `{METRICS}`, `{KEY_SECRETS}` or `*`"
         )));
     }
@@ -46,7 +48,7 @@ fn parse_change(settings: AdminTokenSettings) -> AdminResult<TokenChange> {
 
 impl Admin {
     /// Authenticates a bearer token.
-    pub(crate) async fn holder(&self, bearer_token: Option<&str>) -> AdminResult<AdminCaller> {
+    pub(crate) async fn authenticate_token(&self, bearer_token: Option<&str>) -> AdminResult<AdminCaller> {
         let invalid_token = || AdminError::forbidden("the admin token is missing or wrong");
         let bearer_token = bearer_token.ok_or_else(invalid_token)?;
         if self.access.load().admin_token.as_ref().is_some_and(|token| token.matches(bearer_token)) {
@@ -80,11 +82,11 @@ impl Admin {
         }
     }
 
-    pub(super) fn holder_to_api(&self, caller: &AdminCaller) -> AdminToken {
+    pub(super) fn caller_to_api(&self, caller: &AdminCaller) -> AdminToken {
         match caller {
             AdminCaller::Master => Self::configured("admin_token", "*"),
             AdminCaller::Token(row) => self.token_to_api(row),
-            AdminCaller::Person(name) => AdminToken { name: name.clone(), ..Self::configured("", "*") },
+            AdminCaller::SsoUser(name) => AdminToken { name: name.clone(), ..Self::configured("", "*") },
         }
     }
 
@@ -110,7 +112,7 @@ impl Admin {
                 let found = find_one("tokens", text, &rows, |row| (row.id.clone(), row.name.value.clone()))?;
                 found.map(|row| self.token_to_api(row)).ok_or_else(|| no_such_token(text))
             }
-            _ => Err(AdminError::bad("give either `id` or `search`")),
+            _ => Err(AdminError::bad_request("give either `id` or `search`")),
         }
     }
 

@@ -35,7 +35,7 @@ impl Admin {
             None => match self.gateway.events.list(&self.gateway.items, None, RECENT_EVENTS).await {
                 Ok(events) => {
                     // The cluster has answered for the first time. Count now, so that the first scrape has a value.
-                    self.monitor.count_for_metrics();
+                    self.monitor.refresh_for_metrics();
                     tracker.insert(HealthTracker::of(&events))
                 }
                 Err(_) => return,
@@ -43,7 +43,7 @@ impl Admin {
         };
         let problems = self.monitor.last_health().problems;
         for (kind, description) in tracker.observe(&problems, (layout.current.version, layout.phase)) {
-            self.gateway.events.seen(kind, description);
+            self.gateway.events.record_observation(kind, description);
         }
     }
 }

@@ -182,7 +182,9 @@ impl<A: Api> Pipeline<A> {
                 .await
                 .map_err(PipelineError::from)?,
         };
-        access_log::note(|request| request.access_key = caller.key.as_ref().map(|key| key.id.to_string()));
+        access_log::annotate(|request| {
+            request.access_key = caller.key.as_ref().map(|key| key.id.to_string())
+        });
         self.api.run(Accepted { operation, caller, now_secs, head, body, info }).await
     }
 

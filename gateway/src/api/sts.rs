@@ -4,7 +4,7 @@
 //! are no roles, and nothing is stored ([`crate::api::auth::session`]).
 
 use crate::api::auth::session::{self, Credentials, Session};
-use crate::api::auth::{self, AuthConfig, Caller, Proof, RequestHead};
+use crate::api::auth::{self, AuthConfig, AuthSource, Caller, RequestHead};
 use crate::api::pipeline::{PipelineError, host_of};
 use crate::api::s3::error::{Code, S3Error, S3Result};
 use crate::api::s3::xml::XmlWriter;
@@ -88,9 +88,9 @@ impl<H: Handler> WithSts<H> {
         let caller = auth::authenticate(&self.auth, now_secs, head, self.gateway.as_ref()).await;
         let Caller { key, session, proof, .. } = caller.map_err(PipelineError::from)?;
         let key = key.ok_or_else(|| S3Error::from(PipelineError::Auth(auth::AuthError::Anonymous)))?;
-        access_log::note(|request| request.access_key = Some(key.id.to_string()));
+        access_log::annotate(|request| request.access_key = Some(key.id.to_string()));
 
-        if proof != Proof::Header {
+        if proof != AuthSource::Header {
             let text = "A presigned URL does not sign the request's body. Use the Authorization header.";
             return Err(S3Error::access_denied(text));
         }

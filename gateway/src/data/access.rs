@@ -88,23 +88,23 @@ impl Rules {
         })
     }
 
-    /// Decides one action, and says what allows it. `given`: the rights of the key; `has_right`: whether they cover the action.
+    /// Decides one action, and says what allows it. `permissions`: the rights of the key; `has_right`: whether they cover the action.
     pub fn evaluate(
         &self,
         query: &PolicyQuery<'_>,
-        given: Permissions,
+        permissions: Permissions,
         has_right: bool,
         request: &Evaluation<'_>,
     ) -> (AccessDecision, Option<GrantSource>) {
         let allowed = |basis| (AccessDecision::Allow, Some(basis));
-        if given.owner && POLICY_ACTIONS.contains(&query.action) {
+        if permissions.owner && POLICY_ACTIONS.contains(&query.action) {
             return allowed(GrantSource::KeyRights);
         }
         let verdict = self.policy.as_ref().map(|policy| policy.evaluate(policy.bucket(), query, request));
         match verdict.unwrap_or(Verdict::NoMatch) {
             Verdict::Denied => return (AccessDecision::Deny, None),
             _ if has_right => return allowed(GrantSource::KeyRights),
-            Verdict::Allowed if !self.is_restricted(given) => return allowed(GrantSource::Policy),
+            Verdict::Allowed if !self.is_restricted(permissions) => return allowed(GrantSource::Policy),
             Verdict::Allowed | Verdict::NoMatch => {}
         }
         let bucket_acl_entry = BUCKET_ACL_ACTIONS.iter().find(|(action, _)| *action == query.action);
@@ -152,9 +152,9 @@ impl Rules {
     }
 
     /// Whether a public policy's grants are withheld from a caller without permissions of its own.
-    fn is_restricted(&self, given: Permissions) -> bool {
+    fn is_restricted(&self, permissions: Permissions) -> bool {
         self.block.restrict_public_buckets
-            && !given.any()
+            && !permissions.any()
             && self.policy.as_ref().is_some_and(Policy::is_public)
     }
 
@@ -215,13 +215,13 @@ mod tests {
     fn evaluate(
         rules: &Rules,
         key: Option<&str>,
-        given: Permissions,
+        permissions: Permissions,
         action: &str,
         object: Option<&str>,
     ) -> AccessDecision {
-        let has_right = given.read && matches!(action, "s3:GetObject" | "s3:ListBucket");
+        let has_right = permissions.read && matches!(action, "s3:GetObject" | "s3:ListBucket");
         let evaluation = Evaluation::new(&EmptyContext, MAX_STEPS);
-        rules.evaluate(&PolicyQuery { key, action, object }, given, has_right, &evaluation).0
+        rules.evaluate(&PolicyQuery { key, action, object }, permissions, has_right, &evaluation).0
     }
 
     fn policy(effect: &str, action: &str) -> Policy {

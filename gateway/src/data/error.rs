@@ -18,7 +18,7 @@ pub enum DomainError {
     )]
     AccessDenied { bucket: String, action: &'static str },
     #[error("the access key is not allowed to create buckets")]
-    MayNotCreateBucket,
+    CreateBucketDenied,
 
     #[error("bucket {name} does not exist")]
     NoSuchBucket { name: String },
@@ -35,9 +35,9 @@ pub enum DomainError {
     LastAlias { name: String },
 
     #[error(
-        "bucket {bucket} has a quota of {most} {what}; {used} are used, and this would add {more}. Delete data or raise the quota"
+        "bucket {bucket} has a quota of {limit} {what}; {used} are used, and this would add {added}. Delete data or raise the quota"
     )]
-    QuotaExceeded { bucket: String, what: &'static str, used: u64, most: u64, more: u64 },
+    QuotaExceeded { bucket: String, what: &'static str, used: u64, limit: u64, added: u64 },
 
     #[error("object {key} does not exist")]
     NoSuchKey { key: String },
@@ -152,7 +152,7 @@ pub enum DomainError {
         "write conflict: concurrent requests changed the same key, and it is not known whether this write took effect. Check \
          the current state before you retry"
     )]
-    Overtaken,
+    AmbiguousConflict,
     /// All copies of data that should be there are missing or damaged.
     #[error("data is damaged: {detail}")]
     Damaged { detail: String },
@@ -187,7 +187,7 @@ impl DomainError {
                 | Self::SpoolFull { .. }
                 | Self::Overloaded { .. }
                 | Self::Contention
-                | Self::Overtaken
+                | Self::AmbiguousConflict
         )
     }
 }

@@ -42,7 +42,7 @@ impl Events {
     }
 
     /// Records an administrative change.
-    pub fn changed(&self, who: &str, what: String) {
+    pub fn record_change(&self, who: &str, what: String) {
         let now_ms = self.env.wall_millis();
         let suffix = format!("{:08x}", self.env.random_u64() as u32);
         let event = Event { at: write_iso(now_ms), kind: EventKind::Change, who: Some(who.to_owned()), what };
@@ -50,7 +50,7 @@ impl Events {
     }
 
     /// Records an event that other gateways may observe too.
-    pub fn seen(&self, kind: EventKind, what: String) {
+    pub fn record_observation(&self, kind: EventKind, what: String) {
         let now_ms = self.env.wall_millis();
         let suffix = Hash::of(format!("{kind:?} {what}").as_bytes()).to_string();
         let window_start_ms = now_ms / DEDUP_WINDOW_MS * DEDUP_WINDOW_MS;
@@ -93,7 +93,7 @@ impl Events {
     /// Lists events, newest first, optionally from where an earlier page ended.
     ///
     /// An event's position is its time and a suffix. That is also its key, except for observations, which are all stored at the start of their
-    /// minute. Observations (recorded by `seen`) from the page's last minute are therefore read separately.
+    /// minute. Observations (recorded by `record_observation`) from the page's last minute are therefore read separately.
     pub async fn list(&self, items: &Items, before: Option<&str>, limit: usize) -> ItemResult<EventList> {
         let limit = limit.max(1);
         let all = K2vSearch { partition_key: PARTITION.into(), reverse: true, ..K2vSearch::default() };

@@ -128,7 +128,7 @@ async fn test(
         return Err(TrialError::Refused("the destination is this bucket itself: name another bucket".into()));
     }
     // Try all attributes again, because the operator may have changed the permissions since the last upload.
-    remote.forget_support();
+    remote.reset_attribute_support();
     let mut probes = Vec::new();
     for prefix in plan.prefixes.iter().take(MAX_PREFIXES) {
         remote.page(prefix, &ListStart::Beginning, 1).await.map_err(|error| {
@@ -168,7 +168,7 @@ async fn loses_versions(
 ) -> Result<bool, DomainError> {
     let Some(source) = plan.source else { return Ok(false) };
     let mode = control.read_settings(source).await?.versioning_mode()?;
-    Ok(mode == VersioningMode::Enabled && !remote.keeps_versions().await?)
+    Ok(mode == VersioningMode::Enabled && !remote.has_versioning().await?)
 }
 
 fn tags() -> TagSet {
@@ -276,12 +276,12 @@ impl Probe<'_> {
         }
         let mut warnings = Warnings::new();
         for (name, value, label) in HEADERS {
-            if download.about.head.metadata().header(name) != Some(value) {
+            if download.remote_head.head.metadata().header(name) != Some(value) {
                 warnings.insert(format!("{label} are not kept by this store."));
             }
         }
         // A restore asks for tags only if the object's headers announce some.
-        if !download.about.has_tags
+        if !download.remote_head.has_tags
             || !self.remote.tags(&self.key, None).await.is_ok_and(|stored| stored == tags())
         {
             warnings.insert(
@@ -307,7 +307,7 @@ impl Probe<'_> {
             return Some(format!("The probe {key} was not deleted: {}. {effect}.", reason(&error)));
         }
         // Replication itself needs no rights on versions, so their absence is not worth a warning.
-        if !self.remote.keeps_versions().await.is_ok_and(|keeps| keeps) {
+        if !self.remote.has_versioning().await.is_ok_and(|keeps| keeps) {
             return None;
         }
         let error = self.remove_versions().await.err()?;
@@ -318,8 +318,8 @@ impl Probe<'_> {
         let (mut listed, next) = self.remote.versions(&self.key, None, MAX_VERSIONS).await?;
         listed.retain(|entry| entry.key == self.key);
         // Delete markers are removed last, and only if that exposes no older version.
-        let has_only_probes =
-            next.is_none() && listed.iter().all(|entry| entry.version.is_marker() || entry.version.size == SIZE);
+        let has_only_probes = next.is_none()
+            && listed.iter().all(|entry| entry.version.is_marker() || entry.version.size == SIZE);
         listed.retain(|entry| has_only_probes || entry.version.size == SIZE);
         listed.sort_by_key(|entry| entry.version.is_marker());
         for entry in &listed {

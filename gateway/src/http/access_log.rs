@@ -75,7 +75,7 @@ pub fn current() -> Option<Record> {
 }
 
 /// Adds to [`current`].
-pub fn note(add: impl FnOnce(&mut Details)) {
+pub fn annotate(add: impl FnOnce(&mut Details)) {
     if let Some(record) = current() {
         add(&mut record.lock());
     }

@@ -64,7 +64,10 @@ pub(super) fn apply_forwarded(proxies: &[Network], parts: &mut Parts, peer: &mut
 mod tests {
     use super::*;
 
-    fn resolve_client(peer: &str, headers: &[(&'static str, &'static str)]) -> (String, bool, Option<String>) {
+    fn resolve_client(
+        peer: &str,
+        headers: &[(&'static str, &'static str)],
+    ) -> (String, bool, Option<String>) {
         let proxies = ["10.0.0.0/8", "::1"].map(|text| Network::parse(text).unwrap());
         let mut request = http::Request::builder();
         for (name, value) in headers {

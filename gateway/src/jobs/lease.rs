@@ -135,7 +135,7 @@ impl NodeLease<'_> {
         while !matches!(self.take().await, Ok(true)) {
             // Jittered, so that the same gateway is not always the first after a release.
             let retry = BackOff { first: Self::RENEW_INTERVAL, longest: Self::RENEW_INTERVAL };
-            sleep(retry.spread(1, self.gateway.env().random_u64())).await;
+            sleep(retry.jittered(1, self.gateway.env().random_u64())).await;
         }
         self.status().await.unwrap_or_default()
     }

@@ -237,8 +237,9 @@ impl Round<'_> {
             state.stored
         };
         let Some(alive) = self.heartbeat().await? else { return Ok(Outcome::Done) };
-        if alive.values().all(|progress| progress.idle_with.as_ref().is_some_and(|members| members.iter().eq(alive.keys())))
-        {
+        if alive.values().all(|progress| {
+            progress.idle_with.as_ref().is_some_and(|members| members.iter().eq(alive.keys()))
+        }) {
             let filled = setting::Origin { is_filled: true, ..self.setting.clone() };
             self.gateway.control.set_record(self.bucket.id(), setting::Origin::NUMBER, &filled).await?;
             tracing::info!(bucket = %self.bucket.id(), "all objects have been copied from the origin");
@@ -295,7 +296,7 @@ impl Round<'_> {
     /// Copies the current objects first, since clients may be waiting for them, and then the version histories.
     async fn copy_all(&self) -> DomainResult<()> {
         let remote = &*self.origin.remote;
-        let has_versions = if self.is_versioned { remote.keeps_versions().await } else { Ok(false) };
+        let has_versions = if self.is_versioned { remote.has_versioning().await } else { Ok(false) };
         // Versioning guarantees that an overwrite or deletion can be undone, even if the object was not migrated yet.
         let keeps_superseded = self.is_versioned && matches!(has_versions, Ok(false));
         let (mut start, mut tokens) = (ListStart::Beginning, Tokens::new());

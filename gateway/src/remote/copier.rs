@@ -349,7 +349,7 @@ impl Copier {
         let open = async move {
             let object = match name {
                 VersionName::Null => overlay.open(&bucket, &key, None, Some(range.clone())).await?,
-                VersionName::Kept(_) => objects.open_version(&bucket, &key, name, None).await?,
+                VersionName::Id(_) => objects.open_version(&bucket, &key, name, None).await?,
             };
             if object.head.version.etag == etag { Ok(object.read(range)) } else { Err(DomainError::Conflict) }
         };

@@ -11,7 +11,7 @@ use hayloft_common::id::BucketId;
 use hayloft_common::schema::setting::{self, Lifecycle, Setting as _};
 use hayloft_common::schema::{BucketRow, KeyId, ObjectMetadata};
 use hayloft_common::stamp::Stamp;
-use hayloft_gateway::api::auth::{Caller, Payload, Proof};
+use hayloft_gateway::api::auth::{AuthSource, Caller, Payload};
 use hayloft_gateway::api::authorize::{self, AccessRequest, Action, Requester};
 use hayloft_gateway::data::{
     Body, BodyChecks, Bucket, CompleteUpload, CopyObject, CreateUpload, DomainError, Gateway, NamedPart,
@@ -176,7 +176,7 @@ pub(crate) async fn authorize(
 ) -> Result<Arc<Bucket>, DomainError> {
     let key = Some(gateway.control.key(key).await?);
     let caller =
-        Caller { key, session: None, payload: Payload::Unsigned, proof: Proof::Header, signature: None };
+        Caller { key, session: None, payload: Payload::Unsigned, proof: AuthSource::Header, signature: None };
     let requester = Requester::new(caller, &http::HeaderMap::new(), &request_info(""), 0);
     let wanted = AccessRequest::new(requester, name, Action { name: "s3:DeleteBucket", right });
     Ok(authorize::authorize(gateway, wanted).await?.bucket().clone())

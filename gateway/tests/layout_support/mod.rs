@@ -60,7 +60,7 @@ struct Register(Mutex<LayoutRegister>);
 
 #[async_trait]
 impl LayoutStore for Register {
-    async fn keep(&self, layout: &ActiveLayout) -> Result<(), String> {
+    async fn persist(&self, layout: &ActiveLayout) -> Result<(), String> {
         self.0.lock().learn(layout).map(|_| ()).map_err(|error| error.to_string())
     }
 }
@@ -150,7 +150,7 @@ impl Handler for Node {
     async fn handle(&self, call: Incoming) -> Result<(Bytes, Body), RpcError> {
         let register = &self.register.0;
         let bytes = match call.method {
-            Exchange::METHOD => message::encode(&self.membership.answer(&read(&call)?)),
+            Exchange::METHOD => message::encode(&self.membership.handle_exchange(&read(&call)?)),
             StageChanges::METHOD => {
                 let StageChanges { staged } = read(&call)?;
                 message::encode(&self.membership.merge_staged(&staged))

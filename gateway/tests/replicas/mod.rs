@@ -21,7 +21,7 @@ use bytes::Bytes;
 use hayloft_common::cas::{ReplicaSets, UnackedWrite, Wanted};
 use hayloft_common::hash::Hash;
 use hayloft_common::id::{NodeId, VersionId};
-use hayloft_common::schema::{BlockRefRow, ObjectRow, Row as _, StorageClass, place_of_block};
+use hayloft_common::schema::{BlockRefRow, ObjectRow, Row as _, StorageClass, placement_hash_of_block};
 use hayloft_common::stamp::{HybridClock, Stamp};
 use hayloft_common::{block, codec};
 use hayloft_gateway::data::store::feed::FeedStore;
@@ -505,7 +505,7 @@ impl Store for Replicas {
         };
         let mut missing: Option<BTreeSet<Hash>> = None;
         for (i, referred) in state.refer("refer_blocks", references)? {
-            let partition = |block: &Hash| self.partition_of(&place_of_block(block));
+            let partition = |block: &Hash| self.partition_of(&placement_hash_of_block(block));
             assert!(referred.iter().all(|block| partition(block) == self.partition_of(&place)));
             let lacks = |block: &Hash| {
                 !state.replicas[i].blocks.contains_key(block) || needs_whole && state.trimmed.contains(block)

@@ -4,7 +4,7 @@
 use bytes::Bytes;
 use hayloft_common::cas::AcceptReply;
 use hayloft_common::hash::Hash;
-use hayloft_common::schema::feed::Marks;
+use hayloft_common::schema::feed::Watermarks;
 use hayloft_common::schema::{BlockRefRow, Row};
 use hayloft_common::stamp::Stamp;
 use hayloft_gateway::data::store::{StoreError, row_bytes};
@@ -108,7 +108,7 @@ impl Replica {
         self.commit(|overlay| self.tables.store_events(overlay, events, 0)).unwrap();
     }
 
-    pub(super) fn marks(&self, partition_key: &[u8]) -> Marks {
+    pub(super) fn marks(&self, partition_key: &[u8]) -> Watermarks {
         self.tables.feed_marks(&Overlay::new(&self.engine), partition_key).unwrap()
     }
 

@@ -6,7 +6,7 @@ use super::measure::{Meter, Until, scattered, timed};
 use super::scope::Scope;
 use crate::client::{Content, Error, Payload, S3};
 use crate::report::{Case, bytes_text};
-use crate::workload::together;
+use crate::workload::run_concurrently;
 use anyhow::{Context as _, Result};
 
 const SMALL_SIZES: [u64; 2] = [1 << 10, 64 << 10];
@@ -123,7 +123,7 @@ impl ObjectSet {
                 Ok::<_, Error>(())
             }
         });
-        for done in together(&meter.env, "fill", workers).await {
+        for done in run_concurrently(&meter.env, "fill", workers).await {
             done.context("a client of the benchmark panicked")??;
         }
         Ok(())
@@ -207,7 +207,8 @@ async fn stream(
     (size, clients, count): (u64, usize, Option<u64>),
 ) -> Result<()> {
     let text = bytes_text(size);
-    let (upload_name, download_name) = (format!("upload/{text}/c{clients}"), format!("download/{text}/c{clients}"));
+    let (upload_name, download_name) =
+        (format!("upload/{text}/c{clients}"), format!("download/{text}/c{clients}"));
     if count == Some(0) || !(scope.wants(&upload_name) || scope.wants(&download_name)) {
         return Ok(());
     }

@@ -143,7 +143,8 @@ impl Cases<'_> {
             for index in 0..polled {
                 let item_key = ItemKey::new(&format!("{}-p", self.prefix), index);
                 item_key.insert(&self.k2v, None).await?;
-                let token = item_key.read(&self.k2v).await?.token.context("an item without a causality token")?;
+                let token =
+                    item_key.read(&self.k2v).await?.token.context("an item without a causality token")?;
                 items.lock().push((item_key, token));
             }
             let poll_and_write = move |k2v, _, _| poll_and_write(k2v, items.clone());
@@ -193,7 +194,8 @@ async fn poll_and_write(k2v: K2v, items: Polled) -> Result<u64, Error> {
     let free = { items.lock().pop() };
     let (item_key, token) = free.ok_or_else(|| Error::Request("more polls than clients".into()))?;
     let poll = k2v.poll(&item_key.key, &item_key.sort_key, &token);
-    let next = futures::future::try_join(poll, item_key.insert(&k2v, Some(&token))).await.map(|(next, _)| next);
+    let next =
+        futures::future::try_join(poll, item_key.insert(&k2v, Some(&token))).await.map(|(next, _)| next);
     items.lock().push((item_key, next.as_ref().map_or(token, Clone::clone)));
     next.map(|_| VALUE_SIZE as u64)
 }

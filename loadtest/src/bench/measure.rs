@@ -4,7 +4,7 @@ use super::scope::Scope;
 use crate::client::{Error, S3};
 use crate::cluster::{Usage, usage_of};
 use crate::report::{Case, Latency, RoleUsage};
-use crate::workload::together;
+use crate::workload::run_concurrently;
 use anyhow::{Context as _, Result};
 use hayloft_common::env::Env;
 use hdrhistogram::Histogram;
@@ -144,7 +144,7 @@ impl Meter {
         }
         // CPU time is counted from the end of the warm-up, by the same clock as the clients use.
         let wait = measure_from.saturating_sub(self.env.now());
-        let clients = together(&self.env, "bench-client", work);
+        let clients = run_concurrently(&self.env, "bench-client", work);
         let (tallies, before) = futures::future::join(clients, async {
             tokio::time::sleep(wait).await;
             self.usage()

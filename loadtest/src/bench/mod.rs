@@ -52,7 +52,7 @@ pub async fn run(env: &Env, args: &BenchArgs) -> Result<()> {
         roles.entry(role).or_default().push(pid.to_string());
     }
     let now = i64::try_from(env.wall_micros()).context("clock out of range")?;
-    let machine = Machine::here();
+    let machine = Machine::detect();
     let Machine { cores, cpu, memory_mib, kernel } = &machine;
     let label = if args.label.is_empty() { "bench" } else { &args.label };
     println!("{label} {}: {cores} cores ({cpu}), {memory_mib} MiB, {kernel}", settings.endpoints.join(" "));

@@ -10,10 +10,10 @@ use crate::report::{Machine, save};
 use anyhow::{Context as _, Result, bail, ensure};
 use clap::Args;
 use hayloft_common::env::Env;
-use outcome::{DAEMONS, StoreResult, Outcome};
+use outcome::{DAEMONS, Outcome, StoreResult};
 use std::collections::BTreeMap;
 use std::path::PathBuf;
-use store::{StoreSpec, Store};
+use store::{Store, StoreSpec};
 
 /// Options of `beside`.
 #[derive(Debug, Args)]
@@ -107,7 +107,7 @@ async fn measure(env: &Env, args: &BesideArgs, stores: &[Store]) -> Result<Outco
     let now = i64::try_from(env.wall_micros()).context("clock out of range")?;
     let mut outcome = Outcome {
         date: jiff::Timestamp::from_microsecond(now)?.to_string(),
-        machine: Machine::here(),
+        machine: Machine::detect(),
         copies: args.copies,
         rounds: args.rounds,
         stores: Vec::new(),

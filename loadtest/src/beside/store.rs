@@ -2,7 +2,7 @@
 
 use crate::bench::k2v;
 use crate::client::Settings;
-use crate::cluster::{Cluster, beside};
+use crate::cluster::{Cluster, find_program};
 use crate::peer::{
     Daemon, Garage, GarageNode, Running, free_addresses, output, start_minio, start_seaweedfs, stop,
 };
@@ -93,7 +93,7 @@ impl StoreSpec {
     /// The program `hayloft` in this executable's directory.
     pub(super) fn hayloft(no_encryption: bool) -> Self {
         let name = if no_encryption { "unencrypted" } else { "hayloft" };
-        Self { name: name.into(), kind: Kind::Hayloft { no_encryption }, program: beside("hayloft") }
+        Self { name: name.into(), kind: Kind::Hayloft { no_encryption }, program: find_program("hayloft") }
     }
 
     /// The version that the program reports.

@@ -80,7 +80,8 @@ pub fn causal(writes: &[CausalWrite], reads: &[CausalRead]) -> Vec<CausalFault> 
             let is_missing = before && !write.deletes && !read.shown.contains(&write.value);
             if is_missing && !writes.may_be_superseded(&read.key, write.value, read.end) {
                 let (key, value) = (read.key.clone(), write.value);
-                let message = format!("value {value}, acknowledged and not superseded, is missing from {read:?}");
+                let message =
+                    format!("value {value}, acknowledged and not superseded, is missing from {read:?}");
                 faults.push((key, message));
             }
         }
@@ -108,9 +109,11 @@ pub fn missed(
     let mut faults = Vec::new();
     for write in writes.iter().filter(|write| !write.deletes) {
         let acked = matches!(write.ended, Ended::Acked(at) if at < until);
-        let was_delivered = delivered.get(&write.key).is_some_and(|delivered| delivered.contains(&write.value));
+        let was_delivered =
+            delivered.get(&write.key).is_some_and(|delivered| delivered.contains(&write.value));
         if acked && !was_delivered && !all.may_be_superseded(&write.key, write.value, until) {
-            faults.push((write.key.clone(), format!("value {} was never delivered to a poller", write.value)));
+            faults
+                .push((write.key.clone(), format!("value {} was never delivered to a poller", write.value)));
         }
     }
     faults

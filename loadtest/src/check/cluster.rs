@@ -17,7 +17,7 @@ pub struct RowState {
     /// False for a tombstone.
     pub live: bool,
     /// A tombstone that has to stay: its stamp lies in the future of some node's clock.
-    pub stays: bool,
+    pub is_retained: bool,
 }
 
 /// Everything one node holds.

@@ -14,7 +14,7 @@ pub fn leaks(view: &ClusterView, uncommitted: bool) -> Vec<String> {
     for node in &view.nodes {
         let name = &node.name;
         for (row, state) in &node.rows {
-            if !state.live && !state.stays {
+            if !state.live && !state.is_retained {
                 violations.push(format!("{name}: tombstone left: {}", show(row)));
             }
         }
@@ -39,7 +39,8 @@ pub fn leaks(view: &ClusterView, uncommitted: bool) -> Vec<String> {
         for block in &node.unchecked {
             // A block of uncommitted versions may exist on no node. It stays queued until those versions are dropped.
             let mut versions = node.references.iter().filter(|(other, _)| other == block).peekable();
-            let is_uncommitted = versions.peek().is_some() && versions.all(|(_, version)| !wanted.contains(version));
+            let is_uncommitted =
+                versions.peek().is_some() && versions.all(|(_, version)| !wanted.contains(version));
             if uncommitted || !is_uncommitted {
                 violations.push(format!("{name}: block {block} is still queued for a check"));
             }

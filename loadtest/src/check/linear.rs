@@ -14,7 +14,7 @@ pub type Value = Option<u64>;
 
 /// An operation's precondition on the current value.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum When {
+pub enum Predicate {
     Always,
     Absent,
     Present,
@@ -23,7 +23,7 @@ pub enum When {
     Never,
 }
 
-impl When {
+impl Predicate {
     /// Whether `value` satisfies the precondition.
     pub fn holds(self, value: Value) -> bool {
         match self {
@@ -38,13 +38,13 @@ impl When {
 
 /// What a failed precondition revealed about the current value.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Saw {
+pub enum Observation {
     Nothing,
     Something,
     Exactly(Value),
 }
 
-impl Saw {
+impl Observation {
     fn matches(self, value: Value) -> bool {
         match self {
             Self::Nothing => value.is_none(),
@@ -59,7 +59,7 @@ impl Saw {
 pub enum Ended {
     Done,
     /// The condition failed.
-    Failed(Saw),
+    Failed(Observation),
     /// The operation may or may not have taken effect.
     Unknown,
 }
@@ -67,7 +67,7 @@ pub enum Ended {
 /// Sets the value to `new` if the condition holds.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Call {
-    pub when: When,
+    pub when: Predicate,
     pub new: Value,
     pub start: Duration,
     pub end: Duration,
@@ -132,10 +132,10 @@ const UNOBSERVED: u64 = u64::MAX;
 fn prepared(calls: &[Call]) -> Vec<Call> {
     let mut seen: HashSet<u64> = HashSet::default();
     for call in calls {
-        if let When::Is(value) = call.when {
+        if let Predicate::Is(value) = call.when {
             seen.insert(value);
         }
-        if let Ended::Failed(Saw::Exactly(value)) = call.ended {
+        if let Ended::Failed(Observation::Exactly(value)) = call.ended {
             seen.extend(value);
         }
     }
@@ -268,35 +268,35 @@ mod tests {
 
     const MAX_STATES: usize = 100_000;
 
-    fn call(when: When, new: Value, start: u64, end: u64, ended: Ended) -> Call {
+    fn call(when: Predicate, new: Value, start: u64, end: u64, ended: Ended) -> Call {
         Call { when, new, start: Duration::from_millis(start), end: Duration::from_millis(end), ended }
     }
 
     fn put(v: u64, a: u64, b: u64) -> Call {
-        call(When::Always, Some(v), a, b, Ended::Done)
+        call(Predicate::Always, Some(v), a, b, Ended::Done)
     }
 
     fn delete(a: u64, b: u64) -> Call {
-        call(When::Always, None, a, b, Ended::Done)
+        call(Predicate::Always, None, a, b, Ended::Done)
     }
 
     fn read(observed: Value, a: u64, b: u64) -> Call {
-        call(When::Never, None, a, b, Ended::Failed(Saw::Exactly(observed)))
+        call(Predicate::Never, None, a, b, Ended::Failed(Observation::Exactly(observed)))
     }
 
     fn cas(old: u64, new: u64, a: u64, b: u64) -> Call {
-        call(When::Is(old), Some(new), a, b, Ended::Done)
+        call(Predicate::Is(old), Some(new), a, b, Ended::Done)
     }
 
     fn create(v: u64, a: u64, b: u64) -> Call {
-        call(When::Absent, Some(v), a, b, Ended::Done)
+        call(Predicate::Absent, Some(v), a, b, Ended::Done)
     }
 
-    fn unknown(when: When, v: u64, a: u64) -> Call {
+    fn unknown(when: Predicate, v: u64, a: u64) -> Call {
         call(when, Some(v), a, a, Ended::Unknown)
     }
 
-    fn failed(when: When, observed: Saw, a: u64, b: u64) -> Call {
+    fn failed(when: Predicate, observed: Observation, a: u64, b: u64) -> Call {
         call(when, Some(99), a, b, Ended::Failed(observed))
     }
 
@@ -308,15 +308,15 @@ mod tests {
             vec![put(1, 0, 5), read(None, 1, 2), read(Some(1), 3, 4)],
             vec![put(1, 0, 1), cas(1, 2, 2, 5), cas(2, 3, 3, 6), read(Some(3), 7, 8)],
             vec![create(1, 0, 9), delete(1, 8), create(2, 2, 7), read(Some(2), 10, 11)],
-            vec![unknown(When::Always, 1, 0), read(None, 1, 2), read(Some(1), 3, 4)],
-            vec![unknown(When::Absent, 1, 0), put(2, 1, 2), read(Some(2), 3, 4)],
-            vec![put(1, 0, 1), failed(When::Absent, Saw::Something, 2, 3), read(Some(1), 4, 5)],
-            vec![create(1, 0, 4), failed(When::Is(7), Saw::Nothing, 1, 2), read(Some(1), 5, 6)],
+            vec![unknown(Predicate::Always, 1, 0), read(None, 1, 2), read(Some(1), 3, 4)],
+            vec![unknown(Predicate::Absent, 1, 0), put(2, 1, 2), read(Some(2), 3, 4)],
+            vec![put(1, 0, 1), failed(Predicate::Absent, Observation::Something, 2, 3), read(Some(1), 4, 5)],
+            vec![create(1, 0, 4), failed(Predicate::Is(7), Observation::Nothing, 1, 2), read(Some(1), 5, 6)],
             // Only the operation with an unknown outcome explains the failure and the create that follows.
             vec![
                 put(1, 0, 1),
-                call(When::Is(1), None, 2, 2, Ended::Unknown),
-                failed(When::Is(1), Saw::Nothing, 3, 4),
+                call(Predicate::Is(1), None, 2, 2, Ended::Unknown),
+                failed(Predicate::Is(1), Observation::Nothing, 3, 4),
                 create(2, 5, 6),
             ],
             // Ends and begins at the same moment.
@@ -334,8 +334,8 @@ mod tests {
             vec![put(1, 0, 1), cas(1, 2, 2, 5), cas(1, 3, 3, 6)],
             vec![create(1, 0, 9), create(2, 1, 8)],
             // A create that overwrites an existing value.
-            vec![put(2, 0, 1), unknown(When::Absent, 1, 2), read(Some(1), 3, 4)],
-            vec![unknown(When::Absent, 1, 0), put(2, 1, 2), read(Some(2), 3, 4), read(Some(1), 5, 6)],
+            vec![put(2, 0, 1), unknown(Predicate::Absent, 1, 2), read(Some(1), 3, 4)],
+            vec![unknown(Predicate::Absent, 1, 0), put(2, 1, 2), read(Some(2), 3, 4), read(Some(1), 5, 6)],
             // A delete that is done twice.
             vec![
                 delete(0, 9),
@@ -346,11 +346,16 @@ mod tests {
                 read(None, 10, 11),
             ],
             // A write took effect although it was reported as failed.
-            vec![failed(When::Absent, Saw::Exactly(Some(2)), 0, 3), cas(99, 2, 1, 2)],
-            vec![failed(When::Absent, Saw::Something, 0, 1)],
-            vec![put(1, 0, 1), failed(When::Is(1), Saw::Something, 2, 3)],
-            vec![put(1, 0, 1), failed(When::Is(2), Saw::Nothing, 2, 3)],
-            vec![put(1, 0, 1), call(When::Present, None, 2, 3, Ended::Done), put(2, 4, 5), read(None, 6, 7)],
+            vec![failed(Predicate::Absent, Observation::Exactly(Some(2)), 0, 3), cas(99, 2, 1, 2)],
+            vec![failed(Predicate::Absent, Observation::Something, 0, 1)],
+            vec![put(1, 0, 1), failed(Predicate::Is(1), Observation::Something, 2, 3)],
+            vec![put(1, 0, 1), failed(Predicate::Is(2), Observation::Nothing, 2, 3)],
+            vec![
+                put(1, 0, 1),
+                call(Predicate::Present, None, 2, 3, Ended::Done),
+                put(2, 4, 5),
+                read(None, 6, 7),
+            ],
             // A lost update.
             vec![put(1, 0, 1), cas(1, 2, 2, 3), put(3, 4, 5), cas(2, 4, 6, 7)],
         ] {
@@ -384,15 +389,18 @@ mod tests {
     fn any_call() -> impl Strategy<Value = Call> {
         let value = || prop_oneof![Just(None), (0..3u64).prop_map(Some)];
         let when = prop_oneof![
-            Just(When::Always),
-            Just(When::Absent),
-            Just(When::Present),
-            (0..3u64).prop_map(When::Is),
-            Just(When::Never)
+            Just(Predicate::Always),
+            Just(Predicate::Absent),
+            Just(Predicate::Present),
+            (0..3u64).prop_map(Predicate::Is),
+            Just(Predicate::Never)
         ];
-        let observed = prop_oneof![Just(Saw::Nothing), Just(Saw::Something), value().prop_map(Saw::Exactly)];
-        let ended =
-            prop_oneof![3 => Just(Ended::Done), 2 => observed.prop_map(Ended::Failed), 1 => Just(Ended::Unknown)];
+        let observed = prop_oneof![
+            Just(Observation::Nothing),
+            Just(Observation::Something),
+            value().prop_map(Observation::Exactly)
+        ];
+        let ended = prop_oneof![3 => Just(Ended::Done), 2 => observed.prop_map(Ended::Failed), 1 => Just(Ended::Unknown)];
         (when, value(), 0..12u64, 0..8u64, ended)
             .prop_map(|(when, new, start, took, ended)| call(when, new, start, start + took, ended))
     }
@@ -413,7 +421,7 @@ mod tests {
             let mut calls = Vec::new();
             for (n, (plan, before, after, answered)) in (0..).zip(plans) {
                 let new = plan.new.map(|_| n);
-                let ended = if plan.when.holds(value) { Ended::Done } else { Ended::Failed(Saw::Exactly(value)) };
+                let ended = if plan.when.holds(value) { Ended::Done } else { Ended::Failed(Observation::Exactly(value)) };
                 if ended == Ended::Done {
                     value = new;
                 }

@@ -102,7 +102,10 @@ mod tests {
 
     #[test]
     fn reads_in_order_are_fine() {
-        assert_eq!(count_violations(&[(1, 1, 2), (2, 3, 9)], &[(1, 3, 4), (1, 4, 5), (2, 6, 7), (2, 10, 11)]), 0);
+        assert_eq!(
+            count_violations(&[(1, 1, 2), (2, 3, 9)], &[(1, 3, 4), (1, 4, 5), (2, 6, 7), (2, 10, 11)]),
+            0
+        );
     }
 
     #[test]
@@ -118,8 +121,14 @@ mod tests {
 
     #[test]
     fn a_write_may_be_seen_again_until_it_is_acknowledged_and_not_after_that() {
-        assert_eq!(count_violations(&[(1, 1, 20), (2, 3, 6)], &[(1, 4, 5), (2, 7, 8), (2, 9, 10), (1, 21, 22)]), 0);
-        assert_eq!(count_violations(&[(1, 1, 20), (2, 3, 6)], &[(2, 7, 8), (1, 21, 22), (2, 23, 24), (1, 25, 26)]), 1);
+        assert_eq!(
+            count_violations(&[(1, 1, 20), (2, 3, 6)], &[(1, 4, 5), (2, 7, 8), (2, 9, 10), (1, 21, 22)]),
+            0
+        );
+        assert_eq!(
+            count_violations(&[(1, 1, 20), (2, 3, 6)], &[(2, 7, 8), (1, 21, 22), (2, 23, 24), (1, 25, 26)]),
+            1
+        );
     }
 
     #[test]

@@ -25,8 +25,11 @@ pub fn replicas(view: &ClusterView) -> Vec<String> {
             let kind = if actual.iter().any(|node| node.rows[row].live) { "live" } else { "tombstone" };
             violations.push(format!("{} ({kind}) is on {present:?} and not on {missing:?}", show(row)));
         }
-        let extra: Vec<&str> =
-            actual.iter().filter(|node| !expected.contains(&node.id)).map(|node| node.name.as_str()).collect();
+        let extra: Vec<&str> = actual
+            .iter()
+            .filter(|node| !expected.contains(&node.id))
+            .map(|node| node.name.as_str())
+            .collect();
         if !extra.is_empty() {
             violations.push(format!("{} is on {extra:?}, which do not hold its partition", show(row)));
         }

@@ -132,7 +132,9 @@ mod tests {
 
     #[test]
     fn after_a_trim_every_member_needs_the_reference_and_its_share() {
-        for (minimum, held) in [(CODED, CODED), (CODED, [Whole, Fragment(1), Fragment(2)]), (WITH_WITNESS, WITH_WITNESS)] {
+        for (minimum, held) in
+            [(CODED, CODED), (CODED, [Whole, Fragment(1), Fragment(2)]), (WITH_WITNESS, WITH_WITNESS)]
+        {
             assert_eq!(check(&members(minimum, held)), Vec::<String>::new());
         }
         let mut without_reference = members(CODED, CODED);

@@ -24,7 +24,7 @@ pub(super) fn cluster(nodes: u8) -> ClusterView {
 /// Sets a row of partition 0.
 pub(super) fn row(node: &mut NodeView, key: &[u8], hash: u128, live: bool) {
     let key = [&[0, 0, 0, 1][..], key].concat();
-    node.rows.insert((TableId::Object, key), RowState { hash, live, stays: false });
+    node.rows.insert((TableId::Object, key), RowState { hash, live, is_retained: false });
 }
 
 pub(super) const fn ms(millis: u64) -> Duration {

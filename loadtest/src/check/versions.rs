@@ -14,30 +14,29 @@ const UNKNOWN_OUTCOME_WINDOW: Duration = Duration::from_mins(3);
 #[derive(Clone, PartialEq, Eq)]
 pub enum VersionOp {
     /// Created a version or a delete marker. `version` is its id, if the response gave one.
-    Made { version: Option<VersionId>, is_marker: bool },
+    Created { version: Option<VersionId>, is_marker: bool },
     /// Deleted a version permanently.
     Removed(VersionId),
     /// Began or ended a legal hold.
     Held(VersionId, bool),
     /// Read the object.
-    SawObject(Option<VersionId>),
+    ReadObject(Option<VersionId>),
     /// Read a version; whether it was there.
-    SawVersion(VersionId, bool),
+    ReadVersion(VersionId, bool),
     /// Listed all versions.
     Listed(Vec<VersionId>),
 }
 
 impl fmt::Debug for VersionOp {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let name =
-            |version: &Option<VersionId>| version.map_or("(none)".to_owned(), |v| v.to_string());
+        let name = |version: &Option<VersionId>| version.map_or("(none)".to_owned(), |v| v.to_string());
         match self {
-            Self::Made { version, is_marker: false } => write!(f, "created version {}", name(version)),
-            Self::Made { version, is_marker: true } => write!(f, "created marker {}", name(version)),
+            Self::Created { version, is_marker: false } => write!(f, "created version {}", name(version)),
+            Self::Created { version, is_marker: true } => write!(f, "created marker {}", name(version)),
             Self::Removed(version) => write!(f, "removed {version}"),
             Self::Held(version, on) => write!(f, "hold on {version}: {on}"),
-            Self::SawObject(version) => write!(f, "the object is {}", name(version)),
-            Self::SawVersion(version, found) => write!(f, "{version} exists: {found}"),
+            Self::ReadObject(version) => write!(f, "the object is {}", name(version)),
+            Self::ReadVersion(version, found) => write!(f, "{version} exists: {found}"),
             Self::Listed(versions) => {
                 write!(f, "listed")?;
                 versions.iter().try_for_each(|version| write!(f, " {version}"))
@@ -62,7 +61,11 @@ impl Event {
 
     /// Until when it may have taken effect.
     fn until(&self) -> Duration {
-        if self.outcome == Outcome::Unknown { self.start.max(self.end) + UNKNOWN_OUTCOME_WINDOW } else { self.end }
+        if self.outcome == Outcome::Unknown {
+            self.start.max(self.end) + UNKNOWN_OUTCOME_WINDOW
+        } else {
+            self.end
+        }
     }
 }
 
@@ -73,7 +76,8 @@ impl Checker<'_> {
     fn is_held(&self, version: VersionId, removal: &Event) -> bool {
         let holds = self.0.iter().filter(|event| event.op == VersionOp::Held(version, true));
         holds.filter(|hold| hold.outcome == Outcome::Acked && hold.end <= removal.start).any(|hold| {
-            let ends = |event: &&Event| event.op == VersionOp::Held(version, false) && event.may_take_effect();
+            let ends =
+                |event: &&Event| event.op == VersionOp::Held(version, false) && event.may_take_effect();
             !self.0.iter().filter(ends).any(|end| end.until() >= hold.start && end.start <= removal.until())
         })
     }
@@ -90,7 +94,7 @@ impl Checker<'_> {
 
     /// Whether the version's id was returned to the client that created it.
     fn is_acked(&self, version: VersionId) -> bool {
-        let creates_version = |event: &Event| matches!(event.op, VersionOp::Made { version: Some(created), .. } if created == version);
+        let creates_version = |event: &Event| matches!(event.op, VersionOp::Created { version: Some(created), .. } if created == version);
         self.0.iter().any(creates_version)
     }
 
@@ -103,7 +107,7 @@ impl Checker<'_> {
     fn required(&self, read: &Event) -> Vec<(VersionId, bool)> {
         let created = self.0.iter().filter(|e| e.outcome == Outcome::Acked && e.end < read.start);
         let created = created.filter_map(|event| match event.op {
-            VersionOp::Made { version: Some(version), is_marker } => Some((version, is_marker)),
+            VersionOp::Created { version: Some(version), is_marker } => Some((version, is_marker)),
             _ => None,
         });
         created.filter(|(version, _)| !self.may_be_gone(*version, read)).collect()
@@ -111,12 +115,14 @@ impl Checker<'_> {
 
     /// Whether a delete marker newer than `version` may exist.
     fn may_be_deleted(&self, version: VersionId, read: &Event) -> bool {
-        self.0.iter().filter(|event| event.may_take_effect() && event.start <= read.end).any(|event| match event.op {
-            VersionOp::Made { version: None, is_marker } => is_marker,
-            VersionOp::Made { version: Some(marker), is_marker: true } => {
-                marker > version && !self.is_gone(marker, read)
+        self.0.iter().filter(|event| event.may_take_effect() && event.start <= read.end).any(|event| {
+            match event.op {
+                VersionOp::Created { version: None, is_marker } => is_marker,
+                VersionOp::Created { version: Some(marker), is_marker: true } => {
+                    marker > version && !self.is_gone(marker, read)
+                }
+                _ => false,
             }
-            _ => false,
         })
     }
 
@@ -127,22 +133,24 @@ impl Checker<'_> {
             {
                 Some(format!("version {version} was deleted under a legal hold"))
             }
-            VersionOp::SawObject(Some(seen)) if self.is_gone(*seen, event) => {
+            VersionOp::ReadObject(Some(seen)) if self.is_gone(*seen, event) => {
                 Some(format!("the object is version {seen}, which was deleted"))
             }
-            VersionOp::SawObject(Some(seen)) => {
+            VersionOp::ReadObject(Some(seen)) => {
                 let newer = self.required(event).into_iter().find(|(version, _)| version > seen)?;
                 Some(format!("the object is version {seen}, though {} is newer", newer.0))
             }
-            VersionOp::SawObject(None) => {
+            VersionOp::ReadObject(None) => {
                 let objects = self.required(event).into_iter().filter(|(_, is_marker)| !is_marker);
                 let lost = objects.map(|(version, _)| version).find(|v| !self.may_be_deleted(*v, event))?;
-                Some(format!("there is no object, though version {lost} exists and no delete marker is newer"))
+                Some(format!(
+                    "there is no object, though version {lost} exists and no delete marker is newer"
+                ))
             }
-            VersionOp::SawVersion(version, true) => {
-                self.is_gone(*version, event).then(|| format!("version {version} reappeared after its deletion"))
-            }
-            VersionOp::SawVersion(version, false) => {
+            VersionOp::ReadVersion(version, true) => self
+                .is_gone(*version, event)
+                .then(|| format!("version {version} reappeared after its deletion")),
+            VersionOp::ReadVersion(version, false) => {
                 let must_exist = self.required(event).iter().any(|(id, _)| id == version);
                 must_exist.then(|| format!("version {version} is lost"))
             }
@@ -159,7 +167,7 @@ impl Checker<'_> {
                 let lost = self.required(event).into_iter().find(|(version, _)| !listed.contains(version))?;
                 Some(format!("version {} is not listed", lost.0))
             }
-            VersionOp::Made { .. } | VersionOp::Removed(_) | VersionOp::Held(..) => None,
+            VersionOp::Created { .. } | VersionOp::Removed(_) | VersionOp::Held(..) => None,
         }
     }
 }
@@ -180,7 +188,7 @@ mod tests {
     use hayloft_common::stamp::Stamp;
 
     fn id(n: u64) -> VersionId {
-        VersionId::kept(Stamp { micros: n, writer: 0 })
+        VersionId::versioned(Stamp { micros: n, writer: 0 })
     }
 
     fn at(start: u64, op: VersionOp, outcome: Outcome) -> Event {
@@ -188,7 +196,7 @@ mod tests {
     }
 
     fn created(n: u64, is_marker: bool) -> VersionOp {
-        VersionOp::Made { version: Some(id(n)), is_marker }
+        VersionOp::Created { version: Some(id(n)), is_marker }
     }
 
     /// The number of violations in a history of two versions followed by `extra_ops`.
@@ -203,7 +211,7 @@ mod tests {
     #[test]
     fn versions_exist_exactly_until_they_are_deleted() {
         use Outcome::{Acked, Refused, Unknown};
-        let seen = |found| (VersionOp::SawVersion(id(1), found), Acked);
+        let seen = |found| (VersionOp::ReadVersion(id(1), found), Acked);
         assert_eq!(violation_count(&[seen(true)]), 0);
         assert_eq!(violation_count(&[seen(false)]), 1);
         for (outcome, present, gone) in [(Acked, 1, 0), (Unknown, 0, 0), (Refused, 0, 1)] {
@@ -213,20 +221,34 @@ mod tests {
         }
         let listed = |ids: &[u64]| (VersionOp::Listed(ids.iter().map(|n| id(*n)).collect()), Acked);
         assert_eq!(violation_count(&[listed(&[2, 1])]), 0);
-        assert_eq!([violation_count(&[listed(&[1, 2])]), violation_count(&[listed(&[2])]), violation_count(&[listed(&[2, 2, 1])])], [1; 3]);
+        assert_eq!(
+            [
+                violation_count(&[listed(&[1, 2])]),
+                violation_count(&[listed(&[2])]),
+                violation_count(&[listed(&[2, 2, 1])])
+            ],
+            [1; 3]
+        );
     }
 
     #[test]
     fn the_object_is_the_newest_that_is_left() {
         use Outcome::{Acked, Unknown};
-        let object = |n: Option<u64>| (VersionOp::SawObject(n.map(id)), Acked);
-        assert_eq!([violation_count(&[object(Some(2))]), violation_count(&[object(Some(1))]), violation_count(&[object(None)])], [0, 1, 1]);
+        let object = |n: Option<u64>| (VersionOp::ReadObject(n.map(id)), Acked);
+        assert_eq!(
+            [
+                violation_count(&[object(Some(2))]),
+                violation_count(&[object(Some(1))]),
+                violation_count(&[object(None)])
+            ],
+            [0, 1, 1]
+        );
         let removed = (VersionOp::Removed(id(2)), Acked);
         assert_eq!(violation_count(&[removed.clone(), object(Some(1))]), 0);
         assert_eq!(violation_count(&[removed, object(Some(2))]), 1);
         assert_eq!(violation_count(&[(created(3, true), Acked), object(None)]), 0);
         assert_eq!(violation_count(&[(created(3, true), Acked), object(Some(2))]), 1);
-        let marker = VersionOp::Made { version: None, is_marker: true };
+        let marker = VersionOp::Created { version: None, is_marker: true };
         assert_eq!(violation_count(&[(marker, Unknown), object(None)]), 0);
     }
 
@@ -251,7 +273,7 @@ mod tests {
         let removed = |outcome| (VersionOp::Removed(id(1)), outcome);
         assert_eq!(violation_count(&[hold(true), removed(Acked)]), 1);
         assert_eq!(violation_count(&[hold(true), hold(false), removed(Acked)]), 0);
-        let lost = (VersionOp::SawVersion(id(1), false), Acked);
+        let lost = (VersionOp::ReadVersion(id(1), false), Acked);
         assert_eq!(violation_count(&[hold(true), removed(Unknown), lost]), 1);
     }
 }

@@ -100,7 +100,8 @@ impl K2v {
         body: Vec<u8>,
     ) -> Result<Item, Error> {
         let Shared { env, endpoints, credentials, bucket, timeout, next } = &*self.shared;
-        let index = self.pinned_endpoint.unwrap_or_else(|| next.fetch_add(1, Ordering::Relaxed) % endpoints.len());
+        let index =
+            self.pinned_endpoint.unwrap_or_else(|| next.fetch_add(1, Ordering::Relaxed) % endpoints.len());
         let (host, idle) = &endpoints[index];
         let path = match partition {
             Some(partition) => encode_path(&format!("/{bucket}/{partition}")),

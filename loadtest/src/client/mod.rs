@@ -161,7 +161,7 @@ impl S3 {
     }
 
     /// Returns the next round-robin index for choosing an endpoint.
-    pub fn take_turn(&self) -> usize {
+    pub fn next_endpoint_index(&self) -> usize {
         self.next.fetch_add(1, Ordering::Relaxed)
     }
 
@@ -249,7 +249,11 @@ impl S3 {
     }
 
     /// Runs `work` within the time limit for `bytes` moved.
-    async fn with_deadline<T>(&self, bytes: u64, work: impl Future<Output = Result<T, Error>>) -> Result<T, Error> {
+    async fn with_deadline<T>(
+        &self,
+        bytes: u64,
+        work: impl Future<Output = Result<T, Error>>,
+    ) -> Result<T, Error> {
         let after = self.timeout + Duration::from_secs(bytes >> 20);
         let endpoint = || match self.pinned_endpoint {
             Some(index) => self.endpoints[index].url.clone(),

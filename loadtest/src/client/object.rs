@@ -1,7 +1,7 @@
 //! The S3 operations of the client.
 
 use super::xml::{self, BucketsResult, DeleteResult, InitiateResult, ListPage, ListedObject};
-use super::{PendingResponse, Call, Content, Error, Payload, S3, pair};
+use super::{Call, Content, Error, Payload, PendingResponse, S3, pair};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
@@ -88,7 +88,10 @@ impl PendingResponse {
             bytes += data.len() as u64;
         }
         if bytes != head.len {
-            return Err(Error::WrongContent(format!("{bytes} bytes received, but Content-Length is {}", head.len)));
+            return Err(Error::WrongContent(format!(
+                "{bytes} bytes received, but Content-Length is {}",
+                head.len
+            )));
         }
         self.endpoint.release(self.connection);
         Ok(Delivery { head, bytes })
@@ -222,7 +225,8 @@ impl S3 {
             }
             Ok(content)
         };
-        self.with_deadline(wanted, async { self.start(call).await?.receive(range.start, expected).await }).await
+        self.with_deadline(wanted, async { self.start(call).await?.receive(range.start, expected).await })
+            .await
     }
 
     /// An object's head.

@@ -29,7 +29,7 @@ const MAX_CHUNKS: usize = 256;
 
 /// An entry of `fronts.json`, as `hayloft dev` writes it.
 #[derive(Clone, Debug, Deserialize)]
-pub struct Front {
+pub struct ProxyEndpoint {
     pub name: String,
     /// The proxy's listen address.
     pub front: String,
@@ -77,7 +77,7 @@ pub struct Links {
 
 impl Links {
     /// Starts a proxy for each storage node. `dir` is the directory of the cluster's daemons.
-    pub async fn start(env: &Env, dir: &Path, proxies: &[Front]) -> Result<Self> {
+    pub async fn start(env: &Env, dir: &Path, proxies: &[ProxyEndpoint]) -> Result<Self> {
         let dir = dir.canonicalize().with_context(|| format!("cannot use {}", dir.display()))?;
         // Every connection between two daemons takes two descriptors here.
         let limit = getrlimit(Resource::Nofile);
@@ -125,7 +125,12 @@ impl Links {
 
     /// Bytes delivered from each daemon to each other, so far.
     pub fn bytes(&self) -> BTreeMap<(String, String), u64> {
-        self.shared.traffic.lock().iter().map(|(direction, traffic)| (direction.clone(), traffic.bytes)).collect()
+        self.shared
+            .traffic
+            .lock()
+            .iter()
+            .map(|(direction, traffic)| (direction.clone(), traffic.bytes))
+            .collect()
     }
 
     /// The bytes that storage nodes have sent to each other so far, excluding gateway traffic.
@@ -149,7 +154,7 @@ impl Links {
 }
 
 impl Shared {
-    async fn serve(self: Arc<Self>, listener: Box<dyn Listener>, proxy: Front) {
+    async fn serve(self: Arc<Self>, listener: Box<dyn Listener>, proxy: ProxyEndpoint) {
         let Some(port) = port_of(&proxy.front) else { return };
         loop {
             // Accept errors (too many open files, an aborted connection) are transient.
@@ -170,7 +175,7 @@ impl Shared {
     }
 
     /// Relays a connection from `caller` until either side closes it.
-    async fn relay(self: Arc<Self>, stream: BoxStream, caller: String, proxy: Front) {
+    async fn relay(self: Arc<Self>, stream: BoxStream, caller: String, proxy: ProxyEndpoint) {
         let outbound = (caller.clone(), proxy.name.clone());
         let inbound = (proxy.name.clone(), caller);
         // The TCP handshake also takes a round trip.
@@ -274,7 +279,7 @@ mod tests {
         let links = Links::start(&env, dir.path(), &[]).await.unwrap();
         let links = Links { names: Arc::new(vec!["a".into(), "b".into()]), ..links };
         let (near, far) = tokio::io::duplex(1 << 20);
-        let proxy = Front { name: "b".into(), front: String::new(), addr };
+        let proxy = ProxyEndpoint { name: "b".into(), front: String::new(), addr };
         env.spawn("join", links.shared.clone().relay(Box::new(far), "a".into(), proxy));
         (links, Box::new(near))
     }
@@ -326,6 +331,9 @@ mod tests {
         let before = links.shared.env.now();
         assert!(links.shared.arrival_time(&direction, 500) >= before + delay + Duration::from_millis(500));
         assert!(links.shared.arrival_time(&direction, 500) >= before + delay + Duration::from_secs(1));
-        assert_eq!(links.shared.arrival_time(&("b".into(), "a".into()), 500).saturating_sub(before).as_secs(), 0);
+        assert_eq!(
+            links.shared.arrival_time(&("b".into(), "a".into()), 500).saturating_sub(before).as_secs(),
+            0
+        );
     }
 }

@@ -9,8 +9,8 @@ mod process;
 mod roster;
 mod usage;
 
-pub use links::{Front, Links, Rule};
-pub use process::{Daemon, Processes, beside, is_running, kill_now, terminate};
+pub use links::{Links, ProxyEndpoint, Rule};
+pub use process::{Daemon, Processes, find_program, is_running, kill_now, terminate};
 pub use roster::Enrolment;
 pub use usage::{Usage, block_usage, disk_usage, file_lengths, machine_disk_free, reset_peak, usage_of};
 

@@ -73,8 +73,8 @@ impl Processes {
         Ok(Self {
             cluster: Cluster::read(file)?,
             file: file.to_owned(),
-            gateway_bin: gateway_bin.unwrap_or_else(|| beside("hayloft-gateway")),
-            storage_bin: storage_bin.unwrap_or_else(|| beside("hayloft-storage")),
+            gateway_bin: gateway_bin.unwrap_or_else(|| find_program("hayloft-gateway")),
+            storage_bin: storage_bin.unwrap_or_else(|| find_program("hayloft-storage")),
             children: Vec::new(),
             owned: false,
         })
@@ -250,7 +250,7 @@ impl Drop for Processes {
 }
 
 /// Finds a program in this executable's directory, falling back to PATH.
-pub fn beside(name: &str) -> PathBuf {
+pub fn find_program(name: &str) -> PathBuf {
     let sibling = std::env::current_exe().ok().and_then(|path| Some(path.parent()?.join(name)));
     sibling.filter(|path| path.exists()).unwrap_or_else(|| name.into())
 }

@@ -34,7 +34,8 @@ pub fn usage_of(pid: impl std::fmt::Display) -> Result<Usage> {
         std::fs::read_to_string(&path).with_context(|| format!("cannot read {path}: process gone?"))
     };
     let ticks = rustix::param::clock_ticks_per_second();
-    parse(&read("stat")?, &read("status")?, ticks).with_context(|| format!("unexpected format of /proc/{pid}"))
+    parse(&read("stat")?, &read("status")?, ticks)
+        .with_context(|| format!("unexpected format of /proc/{pid}"))
 }
 
 fn parse(stat: &str, status: &str, ticks_per_second: u64) -> Option<Usage> {
@@ -61,8 +62,8 @@ pub fn reset_peak(pid: u32) -> Result<()> {
 
 /// Bytes free on the file system of `path`.
 pub fn machine_disk_free(path: &Path) -> Result<u64> {
-    let stat =
-        rustix::fs::statvfs(path).with_context(|| format!("cannot read the free space of {}", path.display()))?;
+    let stat = rustix::fs::statvfs(path)
+        .with_context(|| format!("cannot read the free space of {}", path.display()))?;
     Ok(stat.f_bavail * stat.f_frsize)
 }
 

@@ -16,11 +16,11 @@ pub(super) async fn run(setup: &mut Testbed, args: &CrashArgs) -> Result<String>
     setup.gateways(2).await?;
     let (site, prefix) = setup.site("clock");
     let keys = Keys::new(&prefix, args.keys.clamp(4, 40));
-    let unskewed = site.through(setup.s3.pinned(0));
+    let unskewed = site.with_client(setup.s3.pinned(0));
     let offsets = [HOUR_MS, -HOUR_MS, TEN_YEARS_MS, -TEN_YEARS_MS, 0];
     for offset in offsets {
         Fault::ClockSkew(Daemon::gateway(1), offset).inject(setup).await?;
-        let skewed = site.through(setup.s3.pinned(1));
+        let skewed = site.with_client(setup.s3.pinned(1));
         setup.healthy_through(&skewed.s3).await.with_context(|| format!("offset {offset} ms"))?;
         for (index, key) in keys.all().enumerate() {
             // Alternate between inline objects and objects with blocks.
@@ -48,8 +48,9 @@ pub(super) async fn run(setup: &mut Testbed, args: &CrashArgs) -> Result<String>
 async fn last_modified(setup: &Testbed, site: &Site, key: &str) -> Result<String> {
     site.write(key, 10, None).await;
     let modified = site.s3.head(key).await?.last_modified;
-    let time =
-        DateTimeParser::new().parse_timestamp(&modified).with_context(|| format!("Last-Modified {modified:?}"))?;
+    let time = DateTimeParser::new()
+        .parse_timestamp(&modified)
+        .with_context(|| format!("Last-Modified {modified:?}"))?;
     let now = i64::try_from(setup.env.wall_micros())? / 1000;
     if (time.as_millisecond() - now).abs() > MINUTE {
         bail!("an object written now has Last-Modified {modified}");

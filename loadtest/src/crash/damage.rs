@@ -5,7 +5,7 @@
 use super::args::CrashArgs;
 use crate::cluster::Daemon;
 use crate::testbed::{Testbed, collect_files, data_dirs, no_failures, verify, verify_from_node};
-use crate::workload::{Keys, Mix, together};
+use crate::workload::{Keys, Mix, run_concurrently};
 use anyhow::{Context as _, Result, bail};
 use rand::rngs::SmallRng;
 use rand::{RngExt as _, SeedableRng as _};
@@ -31,7 +31,7 @@ pub(super) async fn run(setup: &mut Testbed, args: &CrashArgs) -> Result<String>
             }
         }
     });
-    together(&setup.env, "writer", writers).await;
+    run_concurrently(&setup.env, "writer", writers).await;
     no_failures(&site)?;
     verify(setup, &site, &keys, args.monotonic).await.context("before the damage")?;
 

@@ -8,7 +8,7 @@ use crate::faults::{Fault, heal_until_serving};
 use crate::history::Outcome;
 use crate::report::duration_text;
 use crate::testbed::{Testbed, verify};
-use crate::workload::{Keys, Observed, observe, together};
+use crate::workload::{Keys, Observed, observe, run_concurrently};
 use anyhow::{Context as _, Result, bail};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -19,7 +19,7 @@ pub(super) async fn run(setup: &mut Testbed, args: &CrashArgs) -> Result<String>
     let (site, prefix) = setup.site("kill-gateway");
     let keys = Keys::new(&prefix, 1);
     let key = keys.name(0);
-    let through_second = site.through(setup.s3.pinned(1));
+    let through_second = site.with_client(setup.s3.pinned(1));
     let (old, outcome) = through_second.write(&key, 5_000_000, None).await;
     if outcome != Outcome::Acked {
         bail!("the old object could not be written: {:?}", site.failures.lock());
@@ -41,7 +41,7 @@ pub(super) async fn run(setup: &mut Testbed, args: &CrashArgs) -> Result<String>
         }
     };
     let env = setup.env.clone();
-    let uploading = together(&env, "upload", [upload]);
+    let uploading = run_concurrently(&env, "upload", [upload]);
     let killing = async {
         while sent.load(Ordering::Relaxed) < size / 2 {
             tokio::time::sleep(Duration::from_millis(1)).await;

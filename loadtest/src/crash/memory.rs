@@ -3,7 +3,7 @@
 use super::args::CrashArgs;
 use crate::cluster::{Role, Usage, machine_disk_free, reset_peak, usage_of};
 use crate::testbed::{Testbed, no_failures};
-use crate::workload::{Keys, observe, together};
+use crate::workload::{Keys, observe, run_concurrently};
 use anyhow::{Result, bail};
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -27,7 +27,7 @@ pub(super) async fn run(setup: &mut Testbed, args: &CrashArgs) -> Result<String>
         }
     }
     let (site, prefix) = setup.site("memory");
-    let site = site.through(setup.s3.pinned(0));
+    let site = site.with_client(setup.s3.pinned(0));
     let keys = Keys::new(&prefix, args.transfers as u32);
     tokio::time::sleep(IDLE_WAIT).await;
     let idle = max_by_role(setup, |usage| usage.rss_kib)?;
@@ -39,7 +39,7 @@ pub(super) async fn run(setup: &mut Testbed, args: &CrashArgs) -> Result<String>
         let site = site.clone();
         async move { site.write(&key, size, None).await }
     });
-    together(&setup.env, "upload", uploads).await;
+    run_concurrently(&setup.env, "upload", uploads).await;
     no_failures(&site)?;
     let uploads = max_by_role(setup, |usage| usage.peak_kib)?;
     println!("  {} uploads of {} MiB at once: {}", args.transfers, args.transfer_mib, format_peaks(&uploads));
@@ -51,7 +51,7 @@ pub(super) async fn run(setup: &mut Testbed, args: &CrashArgs) -> Result<String>
         let site = site.clone();
         async move { observe(&site, &key).await }
     });
-    together(&setup.env, "download", downloads).await;
+    run_concurrently(&setup.env, "download", downloads).await;
     no_failures(&site)?;
     if let Some(violation) = site.violations.lock().first() {
         bail!("{violation}");

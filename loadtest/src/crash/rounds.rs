@@ -4,7 +4,7 @@ use super::args::CrashArgs;
 use crate::faults::{Fault, heal_until_serving};
 use crate::history::Outcome;
 use crate::report::duration_text;
-use crate::testbed::{Load, Testbed, no_refusals, verify};
+use crate::testbed::{Load, Testbed, ensure_only_connection_errors, verify};
 use crate::workload::{Keys, Mix};
 use anyhow::{Context as _, Result};
 use indicatif::{ProgressBar, ProgressStyle};
@@ -32,7 +32,7 @@ pub(super) async fn run(setup: &mut Testbed, args: &CrashArgs) -> Result<String>
         let killed = Fault::KillAll.inject(setup).await;
         killed.and(clients.stop().await)?;
         // Gateways are killed first, so no error response can be due to dead storage nodes.
-        no_refusals(&site).with_context(|| format!("round {round}"))?;
+        ensure_only_connection_errors(&site).with_context(|| format!("round {round}"))?;
         // Every process is dead: what was not acknowledged by now has happened, or never will.
         site.history.close_unknown(site.env.now());
         let snapshot = site.history.snapshot();

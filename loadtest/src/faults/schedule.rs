@@ -90,7 +90,7 @@ impl<'a> Schedule<'a> {
             self.sleep(self.preset.fault_ms.clone()).await;
             heal(self.bed).await?;
             if self.preset.awaits_rejoin {
-                self.bed.everyone_up(REJOIN_TIMEOUT).await?;
+                self.bed.wait_until_all_up(REJOIN_TIMEOUT).await?;
             }
             self.sleep(self.preset.after_ms.clone()).await;
         }
@@ -100,7 +100,7 @@ impl<'a> Schedule<'a> {
     /// Waits until all nodes are up, the layout is stable, and `hayloft verify` finds nothing wrong.
     pub(crate) async fn recover(&mut self, limit: Duration) -> Result<()> {
         heal_until_serving(self.bed).await?;
-        self.bed.everyone_up(REJOIN_TIMEOUT).await?;
+        self.bed.wait_until_all_up(REJOIN_TIMEOUT).await?;
         let took = self.bed.converged(false, limit).await.context("the cluster did not recover")?;
         println!("  recovered after {:.0} s", took.as_secs_f64());
         self.is_degraded = false;

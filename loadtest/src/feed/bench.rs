@@ -62,7 +62,7 @@ pub async fn run_bench(env: &Env, args: &FeedBenchArgs) -> Result<()> {
     for (name, result) in rows? {
         table.row(vec![name, result]);
     }
-    let Machine { cores, cpu, .. } = Machine::here();
+    let Machine { cores, cpu, .. } = Machine::detect();
     println!("3 storage nodes, 2 gateways, the clients and the receiver on {cores} cores of {cpu}\n{table}");
     stopped
 }

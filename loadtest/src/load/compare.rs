@@ -3,7 +3,7 @@
 use super::latency::{Chart, Subject, measure};
 use super::target::Target;
 use super::work::{Kind, Scale, Work};
-use super::{Pace, Plan, engine, series};
+use super::{LoadMode, Plan, engine, series};
 use crate::client::{S3, Settings};
 use crate::report::{Operation, Run, Table, ratio};
 use anyhow::{Context as _, Result, bail};
@@ -102,7 +102,7 @@ pub async fn run(env: &Env, args: &SideBySide) -> Result<()> {
     let mut runs = Vec::new();
     let scale = Scale { objects: 500, keys: 1000, volumes: 1 };
     let plan = Plan {
-        pace: Pace::Closed(args.clients),
+        pace: LoadMode::Closed(args.clients),
         warm_up: Duration::from_secs_f64((args.seconds / 5.0).min(2.0)),
         measured: Duration::from_secs_f64(args.seconds),
         seed: 1,
@@ -168,7 +168,7 @@ fn rounds_table(runs: &[Run]) -> Table {
     row("MB/s", &|run| run.mb_per_second);
     for operation in ["get", "put", "list"] {
         row(&format!("{operation} p99, ms"), &|run| {
-            run.operations.get(operation).map_or(0.0, |bars| bars.p99_ms)
+            run.operations.get(operation).map_or(0.0, |stats| stats.p99_ms)
         });
     }
     row("failed requests", &|run| run.failed as f64);
@@ -178,13 +178,13 @@ fn rounds_table(runs: &[Run]) -> Table {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::report::Bars;
+    use crate::report::LatencyStats;
     use std::collections::BTreeMap;
 
     #[test]
     fn ratios_are_b_to_a() {
-        let bars = |mean_ms| Bars { calls: 1, mean_ms, ..Bars::default() };
-        let stores = BTreeMap::from([("A".to_owned(), bars(10.0)), ("B".to_owned(), bars(5.0))]);
+        let stats = |mean_ms| LatencyStats { calls: 1, mean_ms, ..LatencyStats::default() };
+        let stores = BTreeMap::from([("A".to_owned(), stats(10.0)), ("B".to_owned(), stats(5.0))]);
         let table = calls_table(&[Operation { name: "x".into(), budget: 1.0, stores }]).to_string();
         assert!(table.contains("×0.50"), "{table}");
         let run = |store: &str, ops_per_second| Run { store: store.into(), ops_per_second, ..Run::default() };

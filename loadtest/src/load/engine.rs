@@ -5,7 +5,7 @@ use super::series::Sample;
 use super::target::Target;
 use super::work::{Client, Work};
 use crate::client::Error;
-use crate::workload::together;
+use crate::workload::run_concurrently;
 use anyhow::{Context as _, Result, ensure};
 use rand::SeedableRng as _;
 use rand::rngs::SmallRng;
@@ -24,14 +24,14 @@ const OPEN_LOOP_WORKERS: usize = 512;
 
 /// When requests are sent.
 #[derive(Clone, Copy, Debug, PartialEq)]
-pub enum Pace {
+pub enum LoadMode {
     /// This many clients, each with one request in flight.
     Closed(usize),
     /// This many requests per second.
     Open(f64),
 }
 
-impl fmt::Display for Pace {
+impl fmt::Display for LoadMode {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Closed(clients) => write!(f, "closed, {clients} clients"),
@@ -43,7 +43,7 @@ impl fmt::Display for Pace {
 /// How a load is run.
 #[derive(Clone, Copy, Debug)]
 pub struct Plan {
-    pub pace: Pace,
+    pub pace: LoadMode,
     /// Not counted.
     pub warm_up: Duration,
     pub measured: Duration,
@@ -61,7 +61,7 @@ struct Shared {
 
 /// Preloads the workload's data.
 pub async fn fill(target: &Target, work: &Work) -> Result<()> {
-    let needed = Arc::new(work.needed());
+    let needed = Arc::new(work.preload_ops());
     let next = Arc::new(AtomicU64::new(0));
     let largest = work.objects().iter().map(|(_, size)| *size).max().unwrap_or(0);
     let workers = (MAX_PRELOAD_BYTES / largest.max(1)).clamp(1, PRELOAD_CONCURRENCY);
@@ -77,7 +77,7 @@ pub async fn fill(target: &Target, work: &Work) -> Result<()> {
             Ok::<_, Error>(())
         }
     });
-    for done in together(&target.env, "fill", workers.collect::<Vec<_>>()).await {
+    for done in run_concurrently(&target.env, "fill", workers.collect::<Vec<_>>()).await {
         done.context("a client panicked")?.context("preloading the workload's data")?;
     }
     Ok(())
@@ -86,12 +86,12 @@ pub async fn fill(target: &Target, work: &Work) -> Result<()> {
 /// Runs `work`. Returns a sample for every request that was due in the measured period, and the errors of those that finally failed. Requests go to
 /// the first endpoint of `target`, and retries to the others.
 pub async fn run(target: &Target, work: &Work, plan: Plan) -> Result<(Vec<Sample>, BTreeMap<String, u64>)> {
-    if let Pace::Open(rate) = plan.pace {
+    if let LoadMode::Open(rate) = plan.pace {
         ensure!(rate > 0.0 && rate <= 1e6, "a rate of {rate} requests per second is out of range");
     }
     let workers = match plan.pace {
-        Pace::Closed(clients) => clients,
-        Pace::Open(_) => OPEN_LOOP_WORKERS,
+        LoadMode::Closed(clients) => clients,
+        LoadMode::Open(_) => OPEN_LOOP_WORKERS,
     };
     let shared = Arc::new(Shared {
         target: target.clone(),
@@ -100,8 +100,12 @@ pub async fn run(target: &Target, work: &Work, plan: Plan) -> Result<(Vec<Sample
         begun: target.env.now(),
         next: AtomicU64::new(0),
     });
-    let results =
-        together(&target.env, "load", (0..workers).map(|worker| client(Arc::clone(&shared), worker as u64))).await;
+    let results = run_concurrently(
+        &target.env,
+        "load",
+        (0..workers).map(|worker| client(Arc::clone(&shared), worker as u64)),
+    )
+    .await;
     let (mut samples, mut errors) = (Vec::new(), BTreeMap::new());
     for worker in results {
         let (worker_samples, failures) = worker.context("a client of the load panicked")?;
@@ -124,8 +128,8 @@ async fn client(shared: Arc<Shared>, worker: u64) -> (Vec<Sample>, BTreeMap<Stri
     loop {
         let now = env.now().saturating_sub(*begun);
         let due = match plan.pace {
-            Pace::Closed(_) => now,
-            Pace::Open(rate) => {
+            LoadMode::Closed(_) => now,
+            LoadMode::Open(rate) => {
                 let number = next.fetch_add(1, Ordering::Relaxed);
                 Duration::from_secs_f64(number as f64 / rate)
             }

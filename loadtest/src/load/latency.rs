@@ -6,7 +6,7 @@
 use super::op::measure_poll_wakeup;
 use super::target::Target;
 use crate::client::{Content, Error, K2v, Payload, S3};
-use crate::report::{Bars, Operation};
+use crate::report::{LatencyStats, Operation};
 use anyhow::{Context as _, Result};
 use hayloft_common::env::Env;
 use hdrhistogram::Histogram;
@@ -149,7 +149,9 @@ impl OperationRunner<'_> {
             Kind::Head | Kind::Remove | Kind::Copy => {
                 (0..count).map(|index| (self.key(index), INLINE_SIZE)).collect()
             }
-            Kind::DeleteMany => (0..count).flat_map(|index| self.batch_keys(index)).map(|key| (key, 16)).collect(),
+            Kind::DeleteMany => {
+                (0..count).flat_map(|index| self.batch_keys(index)).map(|key| (key, 16)).collect()
+            }
             _ => Vec::new(),
         };
         if matches!(self.kind, Kind::ItemGet | Kind::ItemPoll) {
@@ -239,7 +241,8 @@ pub async fn measure(env: &Env, subjects: &[Subject], chart: &Chart<'_>) -> Resu
         let count = (calls * percent / 100).max(1);
         let warm = WARM_UP_CALLS.min(count);
         for (runner, subject) in runners.iter().zip(&subjects) {
-            runner.prepare(warm + count)
+            runner
+                .prepare(warm + count)
                 .await
                 .with_context(|| format!("{}: preparing {name}", subject.name))?;
         }
@@ -254,9 +257,13 @@ pub async fn measure(env: &Env, subjects: &[Subject], chart: &Chart<'_>) -> Resu
                 }
             }
         }
-        let bars = subjects.iter().zip(tallies).map(|(subject, tally)| (subject.name.clone(), tally.bars()));
-        let operation =
-            Operation { name: (*name).to_owned(), budget: *budget, stores: bars.collect::<BTreeMap<_, _>>() };
+        let stats =
+            subjects.iter().zip(tallies).map(|(subject, tally)| (subject.name.clone(), tally.stats()));
+        let operation = Operation {
+            name: (*name).to_owned(),
+            budget: *budget,
+            stores: stats.collect::<BTreeMap<_, _>>(),
+        };
         println!("{}", operation.line());
         operations.push(operation);
     }
@@ -286,11 +293,11 @@ impl Tally {
         }
     }
 
-    fn bars(self) -> Bars {
-        let mut bars = Bars::of(&self.histogram);
-        bars.mean_ms = self.sum.as_secs_f64() * 1000.0 / self.histogram.len().max(1) as f64;
-        bars.errors = self.errors.values().sum();
-        bars.error_kinds = self.errors;
-        bars
+    fn stats(self) -> LatencyStats {
+        let mut stats = LatencyStats::of(&self.histogram);
+        stats.mean_ms = self.sum.as_secs_f64() * 1000.0 / self.histogram.len().max(1) as f64;
+        stats.errors = self.errors.values().sum();
+        stats.error_kinds = self.errors;
+        stats
     }
 }

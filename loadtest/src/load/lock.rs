@@ -24,7 +24,11 @@ fn parse(bytes: &[u8]) -> Option<(&str, u64)> {
 }
 
 /// Creates, renews or takes over the lock, unless another client holds it. Returns the name of the outcome.
-pub(super) async fn acquire_or_renew(target: &Target, key: &str, lease: &Lease) -> Result<&'static str, Error> {
+pub(super) async fn acquire_or_renew(
+    target: &Target,
+    key: &str,
+    lease: &Lease,
+) -> Result<&'static str, Error> {
     let now = target.env.wall_millis();
     let lock_body = || Bytes::from(format!("{} {}", lease.holder, now + LEASE.as_millis() as u64));
     let (condition, outcome) = match target.s3.fetch(key).await {

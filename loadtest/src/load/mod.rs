@@ -18,11 +18,11 @@ mod zipf;
 
 pub(crate) use compare::median;
 pub use compare::{SideBySide, run as compare};
-pub use engine::{Pace, Plan, fill, run};
+pub use engine::{LoadMode, Plan, fill, run};
 pub use latency::{Chart, Subject, measure};
 pub use op::{Done, Op, is_retryable};
-pub use series::{Sample, judge, seconds_of, summary};
+pub use series::{Sample, evaluate, seconds_of, summary};
 pub use target::Target;
-pub use traffic::{Weight, weigh};
+pub use traffic::{OperationTraffic, measure_traffic};
 pub use work::{Client, Kind, Scale, Work};
 pub use zipf::Zipf;

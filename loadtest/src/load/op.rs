@@ -155,7 +155,12 @@ impl Op {
 }
 
 /// Polls an item and changes it. Returns the time from sending the change until the poll returns.
-pub(super) async fn measure_poll_wakeup(env: &Env, k2v: &K2v, partition: &str, sort: &str) -> Result<Duration, Error> {
+pub(super) async fn measure_poll_wakeup(
+    env: &Env,
+    k2v: &K2v,
+    partition: &str,
+    sort: &str,
+) -> Result<Duration, Error> {
     let token = k2v.read(partition, sort).await?.token;
     let token = token.ok_or_else(|| Error::Malformed("an item without a causality token".into()))?;
     let poll = async { k2v.poll(partition, sort, &token).await.map(|_| env.now()) };

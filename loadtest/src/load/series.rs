@@ -1,6 +1,6 @@
 //! Aggregates request samples into per-second series, percentiles and verdicts. Pure.
 
-use crate::report::{Bars, Mark, Run, Second};
+use crate::report::{LatencyStats, Mark, Run, Second};
 use anyhow::{Context as _, Result};
 use hdrhistogram::Histogram;
 use std::collections::BTreeMap;
@@ -73,9 +73,10 @@ pub fn summary(samples: &[Sample], measured: Duration) -> Result<Run> {
     }
     let mut operations = BTreeMap::new();
     for (name, samples) in by_operation {
-        let mut bars = Bars::of(&histogram(samples.iter().copied().filter(|sample| !sample.failed))?);
-        bars.errors = samples.iter().filter(|sample| sample.failed).count() as u64;
-        operations.insert(name.to_owned(), bars);
+        let mut stats =
+            LatencyStats::of(&histogram(samples.iter().copied().filter(|sample| !sample.failed))?);
+        stats.errors = samples.iter().filter(|sample| sample.failed).count() as u64;
+        operations.insert(name.to_owned(), stats);
     }
     let seconds = measured.as_secs_f64();
     let good = samples.iter().filter(|sample| !sample.failed);
@@ -93,7 +94,7 @@ pub fn summary(samples: &[Sample], measured: Duration) -> Result<Run> {
 
 /// Evaluates a load with faults: no request may fail after one retry, and from five seconds after each event on, until the
 /// next, the 99th percentile must be at most 1.5 times what it was before the first. Returns report lines, and whether the run passed.
-pub fn judge(samples: &[Sample], marks: &[Mark], measured: Duration) -> Result<(Vec<String>, bool)> {
+pub fn evaluate(samples: &[Sample], marks: &[Mark], measured: Duration) -> Result<(Vec<String>, bool)> {
     let Some(first) = marks.first() else { return Ok((Vec::new(), true)) };
     let within = |from: f64, to: f64| {
         samples.iter().filter(move |sample| (from..to).contains(&sample.at.as_secs_f64()))
@@ -114,7 +115,10 @@ pub fn judge(samples: &[Sample], marks: &[Mark], measured: Duration) -> Result<(
     let seconds = seconds_of(samples, measured)?;
     for (mark, end) in marks.iter().zip(ends) {
         if end - mark.at_s <= RECOVERY_SECS {
-            lines.push(format!("{}: less than {RECOVERY_SECS} s until the next event, not evaluated", mark.text));
+            lines.push(format!(
+                "{}: less than {RECOVERY_SECS} s until the next event, not evaluated",
+                mark.text
+            ));
             continue;
         }
         let during = histogram(within(mark.at_s, mark.at_s + RECOVERY_SECS))?;
@@ -181,11 +185,11 @@ mod tests {
 
     #[test]
     fn a_short_disturbance_passes_and_a_long_one_does_not() {
-        let (lines, passed) = judge(&load(10_000, 3), &marks(&[10.0]), MEASURED).unwrap();
+        let (lines, passed) = evaluate(&load(10_000, 3), &marks(&[10.0]), MEASURED).unwrap();
         assert!(passed && lines[2].contains("after 3 s"), "{lines:?}");
-        let (lines, passed) = judge(&load(10_000, 8), &marks(&[10.0]), MEASURED).unwrap();
+        let (lines, passed) = evaluate(&load(10_000, 8), &marks(&[10.0]), MEASURED).unwrap();
         assert!(!passed && lines[2].starts_with("FAIL") && lines[2].contains("after 8 s"), "{lines:?}");
-        let (lines, passed) = judge(&load(10_000, 20), &marks(&[10.0]), MEASURED).unwrap();
+        let (lines, passed) = evaluate(&load(10_000, 20), &marks(&[10.0]), MEASURED).unwrap();
         assert!(!passed && lines[2].contains("not back"), "{lines:?}");
     }
 
@@ -193,16 +197,16 @@ mod tests {
     fn a_failed_request_fails_the_run_and_a_retried_one_does_not() {
         let mut samples = load(0, 0);
         samples[1500].retried = true;
-        assert!(judge(&samples, &marks(&[10.0]), MEASURED).unwrap().1);
+        assert!(evaluate(&samples, &marks(&[10.0]), MEASURED).unwrap().1);
         samples[1500].failed = true;
-        let (lines, passed) = judge(&samples, &marks(&[10.0]), MEASURED).unwrap();
+        let (lines, passed) = evaluate(&samples, &marks(&[10.0]), MEASURED).unwrap();
         assert!(!passed && lines[0].starts_with("FAIL: 1 of 3000"), "{lines:?}");
     }
 
     #[test]
     fn runs_without_events_are_not_evaluated() {
-        assert_eq!(judge(&load(0, 0), &[], MEASURED).unwrap(), (Vec::new(), true));
-        let (lines, _) = judge(&load(0, 0), &marks(&[10.0, 12.0]), MEASURED).unwrap();
+        assert_eq!(evaluate(&load(0, 0), &[], MEASURED).unwrap(), (Vec::new(), true));
+        let (lines, _) = evaluate(&load(0, 0), &marks(&[10.0, 12.0]), MEASURED).unwrap();
         assert!(lines[2].contains("not evaluated"), "{lines:?}");
     }
 }

@@ -1,6 +1,6 @@
 //! Measures the cross-site traffic of each operation, compared with the necessary minimum.
 
-use super::latency::{Kind, SETTLE_TIME, Subject, OperationRunner};
+use super::latency::{Kind, OperationRunner, SETTLE_TIME, Subject};
 use anyhow::{Context as _, Result};
 use hayloft_common::env::Env;
 use serde::{Deserialize, Serialize};
@@ -28,7 +28,7 @@ const OPERATIONS: [(&str, Kind, u64); 11] = [
 
 /// The cross-site traffic of one operation on one store.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
-pub struct Weight {
+pub struct OperationTraffic {
     pub store: String,
     pub operation: String,
     /// Bytes between sites per call, including packet headers and acknowledgements.
@@ -37,7 +37,7 @@ pub struct Weight {
     pub needed: u64,
 }
 
-impl Weight {
+impl OperationTraffic {
     /// Bytes sent per necessary byte. `None` if none are necessary.
     pub fn ratio(&self) -> Option<f64> {
         (self.needed > 0).then(|| self.bytes / self.needed as f64)
@@ -45,12 +45,12 @@ impl Weight {
 }
 
 /// Measures the operations of each store in turn. `sent` returns the bytes that have crossed sites so far.
-pub async fn weigh(
+pub async fn measure_traffic(
     env: &Env,
     subjects: &[Subject],
     calls: u64,
     sent: impl Fn() -> u64,
-) -> Result<Vec<Weight>> {
+) -> Result<Vec<OperationTraffic>> {
     let mut results = Vec::new();
     let (before, began) = (sent(), env.now());
     tokio::time::sleep(IDLE).await;
@@ -59,7 +59,8 @@ pub async fn weigh(
     for subject in subjects {
         for (number, (name, kind, needed)) in OPERATIONS.iter().enumerate() {
             let prefix = format!("weigh-{:x}/{number}/", env.random_u64());
-            let runner = OperationRunner { env, s3: &subject.target.s3, k2v: None, kind: *kind, prefix: &prefix };
+            let runner =
+                OperationRunner { env, s3: &subject.target.s3, k2v: None, kind: *kind, prefix: &prefix };
             runner.prepare(calls).await.with_context(|| format!("{}: preparing {name}", subject.name))?;
             tokio::time::sleep(SETTLE_TIME).await;
             let (before, began) = (sent(), env.now());
@@ -71,7 +72,7 @@ pub async fn weigh(
             let background = idle * env.now().saturating_sub(began).as_secs_f64();
             let bytes = ((sent() - before) as f64 - background).max(0.0) / calls as f64;
             let (store, operation) = (subject.name.clone(), (*name).to_owned());
-            results.push(Weight { store, operation, bytes, needed: *needed });
+            results.push(OperationTraffic { store, operation, bytes, needed: *needed });
         }
     }
     Ok(results)

@@ -166,7 +166,7 @@ impl Work {
     }
 
     /// What to write before the load begins.
-    pub fn needed(&self) -> Vec<Op> {
+    pub fn preload_ops(&self) -> Vec<Op> {
         let objects = self.objects().into_iter().map(|(key, size)| Op::Put { key, size });
         let items: Vec<Op> = match self.kind {
             Kind::K2v => (0..self.scale.objects)
@@ -341,7 +341,7 @@ mod tests {
         for kind in Kind::value_variants() {
             let work = Work::new(*kind, SCALE, "p/");
             let (objects, needed): (BTreeMap<_, _>, _) =
-                (work.objects().into_iter().collect(), work.needed());
+                (work.objects().into_iter().collect(), work.preload_ops());
             for op in draw(*kind, 5, 2000) {
                 match op {
                     Op::Get { key } | Op::Head { key } | Op::MergeChunk { key, .. } => {
@@ -378,16 +378,21 @@ mod tests {
     #[test]
     fn one_machine_at_a_time_renews_a_volume_lock() {
         let locks = |client_id| -> Vec<(usize, String)> {
-            let ops = draw(Kind::Volumes, client_id, (4 * RENEWALS_PER_TERM * STEPS_PER_RENEWAL) as usize).into_iter().enumerate();
+            let ops = draw(Kind::Volumes, client_id, (4 * RENEWALS_PER_TERM * STEPS_PER_RENEWAL) as usize)
+                .into_iter()
+                .enumerate();
             ops.filter_map(|(step, op)| match op {
-                Op::Lock { lease, .. } => Some((step / (RENEWALS_PER_TERM * STEPS_PER_RENEWAL) as usize, lease.holder)),
+                Op::Lock { lease, .. } => {
+                    Some((step / (RENEWALS_PER_TERM * STEPS_PER_RENEWAL) as usize, lease.holder))
+                }
                 _ => None,
             })
             .collect()
         };
         let volumes = u64::from(SCALE.volumes);
         let (first, second, other) = (locks(0), locks(volumes), locks(2 * volumes));
-        let terms = |renewals: &[(usize, String)]| renewals.iter().map(|(term, _)| *term).collect::<BTreeSet<_>>();
+        let terms =
+            |renewals: &[(usize, String)]| renewals.iter().map(|(term, _)| *term).collect::<BTreeSet<_>>();
         assert_eq!((terms(&first), terms(&second)), (BTreeSet::from([0, 2]), BTreeSet::from([1, 3])));
         assert!(other.is_empty(), "the other clients only read and write");
     }

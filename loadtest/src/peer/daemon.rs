@@ -172,7 +172,7 @@ pub(crate) fn command(command_prefix: &[String], program: &Path) -> Command {
 }
 
 /// Waits until every endpoint of a store can write and read an object.
-pub(crate) async fn usable(env: &Env, daemons: &mut [Daemon], settings: &Settings) -> Result<()> {
+pub(crate) async fn wait_until_usable(env: &Env, daemons: &mut [Daemon], settings: &Settings) -> Result<()> {
     let s3 = S3::new(env.clone(), settings)?.with_timeout(Duration::from_secs(10));
     wait(daemons, "the store to be usable", async || {
         for endpoint in 0..s3.endpoints() {

@@ -1,7 +1,7 @@
 //! Starts Garage, following its configuration reference, quick start and layout documentation. Other settings keep their defaults. Each node also
 //! serves S3, as in a typical deployment.
 
-use super::daemon::{Daemon, command, output, usable, wait, write_private};
+use super::daemon::{Daemon, command, output, wait, wait_until_usable, write_private};
 use super::{BUCKET, Running, access};
 use anyhow::{Context as _, Result};
 use hayloft_common::env::Env;
@@ -120,7 +120,7 @@ impl Garage<'_> {
         .await?;
         self.run(first, &["bucket", "create", BUCKET]).await?;
         self.run(first, &["bucket", "allow", "--read", "--write", "--owner", BUCKET, "--key", id]).await?;
-        usable(env, &mut daemons, &settings).await?;
+        wait_until_usable(env, &mut daemons, &settings).await?;
         Ok(Running { daemons, settings })
     }
 }

@@ -1,8 +1,8 @@
 //! Starts MinIO with its documented defaults: one node or four, with one disk each. With four, half of an object's shards may be lost, so it takes
 //! twice its size.
 
-use super::daemon::{Daemon, usable};
-use super::{Running, access, free_addresses, create_bucket};
+use super::daemon::{Daemon, wait_until_usable};
+use super::{Running, access, create_bucket, free_addresses};
 use anyhow::{Context as _, Result};
 use hayloft_common::env::Env;
 use std::path::Path;
@@ -39,6 +39,6 @@ pub(crate) async fn start(env: &Env, program: &Path, dir: &Path, nodes: usize) -
     }
     daemons.iter_mut().try_for_each(Daemon::start)?;
     create_bucket(env, &mut daemons, &settings).await?;
-    usable(env, &mut daemons, &settings).await?;
+    wait_until_usable(env, &mut daemons, &settings).await?;
     Ok(Running { daemons, settings })
 }

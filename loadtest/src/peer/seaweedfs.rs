@@ -1,8 +1,8 @@
 //! Starts SeaweedFS with its documented defaults. One process runs all services, and extra volume servers hold further copies of the data. Metadata
 //! is not replicated.
 
-use super::daemon::{Daemon, usable, write_private};
-use super::{BUCKET, Running, access, free_ports, create_bucket};
+use super::daemon::{Daemon, wait_until_usable, write_private};
+use super::{BUCKET, Running, access, create_bucket, free_ports};
 use anyhow::{Context as _, Result};
 use hayloft_common::env::Env;
 use std::path::Path;
@@ -67,7 +67,7 @@ pub(crate) async fn start(env: &Env, program: &Path, dir: &Path, copies: usize) 
     }
     daemons.iter_mut().try_for_each(Daemon::start)?;
     create_bucket(env, &mut daemons, &settings).await?;
-    usable(env, &mut daemons, &settings).await?;
+    wait_until_usable(env, &mut daemons, &settings).await?;
     Ok(Running { daemons, settings })
 }
 

@@ -5,7 +5,7 @@
 
 use super::shared::{Outcome, RETRY_TIMEOUT, RaceArgs, Shared};
 use crate::client::If;
-use crate::workload::together;
+use crate::workload::run_concurrently;
 use anyhow::{Context as _, Result, ensure};
 use bytes::Bytes;
 use parking_lot::Mutex;
@@ -32,7 +32,11 @@ impl State {
     fn parse(bytes: &[u8]) -> Result<Self> {
         let state: Self = serde_json::from_slice(bytes).context("the counter is not valid JSON")?;
         let sum: u64 = state.by.values().sum();
-        ensure!(sum == state.counter, "the counter is {}, but the per-client counts sum to {sum}", state.counter);
+        ensure!(
+            sum == state.counter,
+            "the counter is {}, but the per-client counts sum to {sum}",
+            state.counter
+        );
         Ok(state)
     }
 
@@ -126,7 +130,11 @@ impl Client {
             };
             let mut state = State::parse(&body)?;
             let is_done = state.of(self.number) >= sequence;
-            ensure!(!is_done || is_in_doubt, "client {}: found an increment that it never attempted", self.number);
+            ensure!(
+                !is_done || is_in_doubt,
+                "client {}: found an increment that it never attempted",
+                self.number
+            );
             if !is_done {
                 state.counter += 1;
                 state.by.insert(self.number, sequence);
@@ -165,7 +173,7 @@ pub(super) async fn run(shared: &Shared, prefix: &str, args: &RaceArgs) -> Resul
         }
     });
     let mut resolved = 0;
-    for client in together(&shared.env, "counter", work.collect::<Vec<_>>()).await {
+    for client in run_concurrently(&shared.env, "counter", work.collect::<Vec<_>>()).await {
         resolved += client.context("a client panicked")??;
     }
     let state = State::parse(&shared.read(&key, 0).await?)?;
@@ -218,9 +226,10 @@ pub(super) async fn hot(shared: &Shared, prefix: &str, args: &RaceArgs) -> Resul
         gaps.lock().record(shared.env.now());
         shared.env.now().saturating_sub(start)
     };
-    let work = together(&shared.env, "hot client", work.collect::<Vec<_>>());
+    let work = run_concurrently(&shared.env, "hot client", work.collect::<Vec<_>>());
     let (clients, took) = tokio::join!(work, timer);
-    let mut hot = HotKeyResult { per_client: Vec::new(), attempts: 0, took, longest_gap: gaps.lock().longest };
+    let mut hot =
+        HotKeyResult { per_client: Vec::new(), attempts: 0, took, longest_gap: gaps.lock().longest };
     for client in clients {
         let (done, attempts) = client.context("a client panicked")??;
         hot.per_client.push(done);
@@ -266,6 +275,9 @@ mod tests {
         let fine = hot(&[3, 1, 2], gaps.longest);
         assert_eq!((fine.spread(), fine.per_second(), fine.mean_attempts()), ((1, 2, 3), 3.0, 2.0));
         assert!(fine.check_progress().is_ok());
-        assert!(hot(&[1], LIVELOCK).check_progress().is_err() && hot(&[0, 0], Duration::ZERO).check_progress().is_err());
+        assert!(
+            hot(&[1], LIVELOCK).check_progress().is_err()
+                && hot(&[0, 0], Duration::ZERO).check_progress().is_err()
+        );
     }
 }

@@ -1,7 +1,7 @@
 //! Rounds in which many clients create one object.
 
 use super::shared::{CreateResult, RaceArgs, Shared};
-use crate::workload::together;
+use crate::workload::run_concurrently;
 use anyhow::{Context as _, Result, bail, ensure};
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -36,7 +36,7 @@ async fn round(shared: &Shared, key: &str, clients: u32) -> Result<(u32, bool)> 
     let race: Vec<_> = (0..clients)
         .map(|client| shared.clone().create(key.to_owned(), client, name_of(client).into()))
         .collect();
-    let responses = together(&shared.env, "racer", race).await;
+    let responses = run_concurrently(&shared.env, "racer", race).await;
     let responses: Vec<CreateResult> = responses
         .into_iter()
         .map(|response| response.context("a client panicked").and_then(|response| response))
@@ -50,7 +50,10 @@ async fn round(shared: &Shared, key: &str, clients: u32) -> Result<(u32, bool)> 
             Ok((winner, false))
         }
         [one] => {
-            ensure!(one == winner as usize, "{key}: client {one} received a success, but the object names {winner}");
+            ensure!(
+                one == winner as usize,
+                "{key}: client {one} received a success, but the object names {winner}"
+            );
             Ok((winner, true))
         }
         _ => bail!("{key}: clients {won:?} all received a success"),
@@ -79,7 +82,7 @@ pub(super) async fn run(shared: &Shared, prefix: &str, args: &RaceArgs) -> Resul
         }
     });
     let mut created = Created::default();
-    for lane in together(&shared.env, "rounds", lanes.collect::<Vec<_>>()).await {
+    for lane in run_concurrently(&shared.env, "rounds", lanes.collect::<Vec<_>>()).await {
         for (round, winner, acked) in lane.context("a lane panicked")?? {
             created.winners.insert(round, winner);
             created.acked += usize::from(acked);
@@ -93,7 +96,10 @@ pub(super) async fn verify(shared: &Shared, prefix: &str, created: &Created) -> 
     for (round, expected) in &created.winners {
         for gateway in 0..u32::try_from(shared.s3.endpoints())? {
             let found = winner(shared, &key_of(prefix, *round), gateway).await?;
-            ensure!(found == *expected, "round {round}: client {expected} won, but the object now names {found}");
+            ensure!(
+                found == *expected,
+                "round {round}: client {expected} won, but the object now names {found}"
+            );
         }
     }
     Ok(())

@@ -55,7 +55,8 @@ async fn all(bed: &mut Testbed, args: &RaceArgs, seed: u64) -> Result<()> {
         is_over.store(true, Ordering::Relaxed);
         (created, counted)
     };
-    let ((created, counted), fault_result) = tokio::join!(work, faults.run(|| is_over.load(Ordering::Relaxed)));
+    let ((created, counted), fault_result) =
+        tokio::join!(work, faults.run(|| is_over.load(Ordering::Relaxed)));
     let injected = faults.counts();
     let healed = heal(bed).await;
     println!("faults: {}", list(&injected));

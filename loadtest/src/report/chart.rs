@@ -108,9 +108,11 @@ pub fn bars(groups: &[Group], top: f64, unit: &str, guides: &[(f64, String)]) ->
                 let (at, y1, y2) = (x(end), centre - 4.0, centre + 4.0);
                 let _ = write!(svg, "<line class=whisker x1={at:.1} x2={at:.1} y1={y1:.1} y2={y2:.1} />");
             }
-            let overflow_label = if bar.max > top { format!(" (max {} →)", short(bar.max)) } else { String::new() };
+            let overflow_label =
+                if bar.max > top { format!(" (max {} →)", short(bar.max)) } else { String::new() };
             let (label_x, label_y, label) = (to + 6.0, centre + 4.0, short(bar.mean));
-            let _ = write!(svg, "<text class=value x={label_x:.1} y={label_y:.1}>{label}{overflow_label}</text>");
+            let _ =
+                write!(svg, "<text class=value x={label_x:.1} y={label_y:.1}>{label}{overflow_label}</text>");
             y += line;
         }
         y += gap;

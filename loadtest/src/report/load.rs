@@ -11,12 +11,12 @@ pub struct Operation {
     pub name: String,
     /// Round trips that the design allows, transfer not included.
     pub budget: f64,
-    pub stores: BTreeMap<String, Bars>,
+    pub stores: BTreeMap<String, LatencyStats>,
 }
 
 /// Latencies in milliseconds.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
-pub struct Bars {
+pub struct LatencyStats {
     pub calls: u64,
     pub errors: u64,
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
@@ -31,7 +31,7 @@ pub struct Bars {
     pub curve_ms: Vec<f64>,
 }
 
-impl Bars {
+impl LatencyStats {
     /// Reads a histogram of microseconds.
     pub fn of(histogram: &Histogram<u64>) -> Self {
         let at = |quantile: f64| histogram.value_at_quantile(quantile) as f64 / 1000.0;
@@ -58,7 +58,7 @@ pub struct Run {
     /// `closed, 16 clients` or `open, 100/s`.
     pub pace: String,
     pub seconds: f64,
-    pub operations: BTreeMap<String, Bars>,
+    pub operations: BTreeMap<String, LatencyStats>,
     pub ops_per_second: f64,
     pub mb_per_second: f64,
     /// Requests that failed, were tried once more, and succeeded.
@@ -100,12 +100,12 @@ pub(crate) fn ms(value: f64) -> String {
 impl Operation {
     /// A progress line.
     pub fn line(&self) -> String {
-        let stores = self.stores.iter().map(|(store, bars)| {
-            let [min, mean, p99, max] = [bars.min_ms, bars.mean_ms, bars.p99_ms, bars.max_ms].map(ms);
+        let stores = self.stores.iter().map(|(store, stats)| {
+            let [min, mean, p99, max] = [stats.min_ms, stats.mean_ms, stats.p99_ms, stats.max_ms].map(ms);
             let mut text = format!("{store}: min {min} mean {mean} p99 {p99} max {max}");
-            if bars.errors > 0 {
+            if stats.errors > 0 {
                 // Writing to a string cannot fail.
-                let _ = write!(text, " ({} errors {:?})", bars.errors, bars.error_kinds);
+                let _ = write!(text, " ({} errors {:?})", stats.errors, stats.error_kinds);
             }
             text
         });

@@ -14,7 +14,7 @@ pub struct Machine {
 
 impl Machine {
     /// Reads them from the system; what cannot be read is left empty.
-    pub fn here() -> Self {
+    pub fn detect() -> Self {
         let read = |path: &str| std::fs::read_to_string(path).unwrap_or_default();
         let field = |text: &str, name: &str| {
             let line = text.lines().find_map(|line| line.strip_prefix(name));

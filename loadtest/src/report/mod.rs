@@ -6,7 +6,7 @@ mod machine;
 mod result;
 mod table;
 
-pub use load::{Bars, Mark, Operation, Run, Second};
+pub use load::{LatencyStats, Mark, Operation, Run, Second};
 pub use machine::Machine;
 pub use result::{Case, Latency, Report, RoleUsage, compare};
 pub(crate) use result::{HEADS, ratio};

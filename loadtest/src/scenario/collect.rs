@@ -30,8 +30,8 @@ pub(super) async fn run(cx: &mut Context<'_>, bed: &Testbed) -> Result<()> {
     let keys = Keys::new(&prefix, cx.args.objects());
     bed.converged(true, cx.args.limit()).await.context("while empty")?;
     let empty = usage(bed)?;
-    cx.figures.mib("empty: metadata", empty.0);
-    cx.figures.mib("empty: blocks", empty.1);
+    cx.measurements.mib("empty: metadata", empty.0);
+    cx.measurements.mib("empty: blocks", empty.1);
     // Some objects are inline, most have one block, and some have several.
     let size = |index: u32| match index % 10 {
         0..4 => 1 << 10,
@@ -39,20 +39,20 @@ pub(super) async fn run(cx: &mut Context<'_>, bed: &Testbed) -> Result<()> {
         _ => 150 << 10,
     };
     let (bytes, took) = fill(&site, &keys, size).await.context("filling")?;
-    cx.figures.mib("written", bytes);
-    cx.figures.add("written at", f64::from(keys.count()) / took.as_secs_f64(), "objects/s");
+    cx.measurements.mib("written", bytes);
+    cx.measurements.add("written at", f64::from(keys.count()) / took.as_secs_f64(), "objects/s");
     let full = usage(bed)?;
-    cx.figures.mib("full: metadata", full.0);
-    cx.figures.mib("full: blocks", full.1);
+    cx.measurements.mib("full: metadata", full.0);
+    cx.measurements.mib("full: blocks", full.1);
     ensure!(full.0 + full.1 > 2 * bytes, "the disks do not hold what was written");
     let start = bed.env.now();
     delete_keys(&site, &keys, |_| true).await?;
-    cx.figures.seconds("deleted in", bed.env.now().saturating_sub(start));
+    cx.measurements.seconds("deleted in", bed.env.now().saturating_sub(start));
     bed.converged(true, cx.args.limit()).await.context("collecting")?;
-    cx.figures.seconds("nothing left to collect after", bed.env.now().saturating_sub(start));
+    cx.measurements.seconds("nothing left to collect after", bed.env.now().saturating_sub(start));
     let before = usage(bed)?;
-    cx.figures.mib("collected: metadata", before.0);
-    cx.figures.mib("collected: blocks", before.1);
+    cx.measurements.mib("collected: metadata", before.0);
+    cx.measurements.mib("collected: blocks", before.1);
     // Only compaction frees the space of deleted rows and small blocks, and it normally waits for enough garbage.
     bed.operator.run(&["repair", "compact"]).await?;
     loop {
@@ -60,9 +60,9 @@ pub(super) async fn run(cx: &mut Context<'_>, bed: &Testbed) -> Result<()> {
         let (left, allowed) = (now.0 + now.1, (empty.0 + empty.1) * (100 + TOLERANCE) / 100);
         let waited = bed.env.now().saturating_sub(start);
         if left <= allowed {
-            cx.figures.seconds("space back after", waited);
-            cx.figures.mib("left: metadata", now.0);
-            cx.figures.mib("left: blocks", now.1);
+            cx.measurements.seconds("space back after", waited);
+            cx.measurements.mib("left: metadata", now.0);
+            cx.measurements.mib("left: blocks", now.1);
             break;
         }
         if waited > cx.args.limit() {

@@ -87,9 +87,9 @@ impl ScenarioArgs {
 
 /// What a scenario measured, in order: name, value, unit.
 #[derive(Clone, Debug, Default)]
-pub struct Figures(pub(super) Vec<(String, f64, &'static str)>);
+pub struct Measurements(pub(super) Vec<(String, f64, &'static str)>);
 
-impl Figures {
+impl Measurements {
     pub(super) fn add(&mut self, name: impl Into<String>, value: f64, unit: &'static str) {
         let name = name.into();
         println!("  {name}: {value:.2} {unit}");
@@ -110,7 +110,7 @@ pub(super) struct Context<'a> {
     pub(super) env: &'a Env,
     pub(super) args: &'a ScenarioArgs,
     pub(super) seed: u64,
-    pub(super) figures: Figures,
+    pub(super) measurements: Measurements,
 }
 
 /// Short delays of background work, safe as long as no message is late: nothing here holds messages back.
@@ -141,7 +141,8 @@ impl Context<'_> {
             Name::LostMetadata => Shape { storage: Some(3), ..base },
             Name::Collect => {
                 // No message is delayed here, so uncommitted writes can be collected early.
-                let storage_toml = SHORT_DELAYS.replace("uncommitted_age = \"1m\"", "uncommitted_age = \"10s\"");
+                let storage_toml =
+                    SHORT_DELAYS.replace("uncommitted_age = \"1m\"", "uncommitted_age = \"10s\"");
                 Shape { storage_toml, ..base }
             }
             Name::Offline | Name::PowerCut | Name::All => base,

@@ -7,8 +7,8 @@ use super::context::Context;
 use crate::cluster::{Daemon, block_usage};
 use crate::faults::{Fault, heal, heal_until_serving};
 use crate::testbed::{
-    Load, RETRY_TIMEOUT, Testbed, data_dirs, delete_dir, fill_mib, judge, metadata_dir, no_failures, verify,
-    verify_from_node,
+    Load, RETRY_TIMEOUT, Testbed, check_history, data_dirs, delete_dir, fill_mib, metadata_dir, no_failures,
+    verify, verify_from_node,
 };
 use crate::workload::{Keys, Mix, Site};
 use anyhow::{Context as _, Result, ensure};
@@ -28,7 +28,7 @@ struct Data {
 async fn data(cx: &mut Context<'_>, bed: &Testbed) -> Result<Data> {
     let (site, prefix) = bed.site("disaster");
     let (static_keys, bytes, _) = fill_mib(&site, &format!("{prefix}resting/"), cx.args.mib(256)).await?;
-    cx.figures.mib("data", bytes);
+    cx.measurements.mib("data", bytes);
     Ok(Data { site, static_keys, active_keys: Keys::new(&format!("{prefix}busy/"), 200), bytes })
 }
 
@@ -45,8 +45,8 @@ async fn verify_recovery(cx: &mut Context<'_>, bed: &Testbed, data: &Data, load:
     tokio::time::sleep(LOAD_DURATION).await;
     load.stop().await?;
     let took = bed.converged(false, cx.args.limit()).await?;
-    cx.figures.seconds("whole again", took);
-    judge(&data.site, false)?;
+    cx.measurements.seconds("whole again", took);
+    check_history(&data.site, false)?;
     no_failures(&data.site).context("client requests failed")?;
     verify(bed, &data.site, &data.active_keys, false).await?;
     verify(bed, &data.site, &data.static_keys, false).await?;
@@ -88,9 +88,9 @@ async fn replace(cx: &mut Context<'_>, bed: &Testbed, pairs: &[(String, String)]
     let staging: Vec<_> = pairs.iter().map(|(old, new)| format!("node replace {old} {new}")).collect();
     let applied = bed.operator.change_layout(&staging, RETRY_TIMEOUT).await?;
     bed.operator.layout_settled(applied.version, cx.args.limit()).await?;
-    cx.figures.seconds("replaced in", bed.env.now().saturating_sub(start));
-    cx.figures.mib("moved", links.bytes_between_nodes() - sent);
-    cx.figures.mib("objects at rest, one copy", bytes);
+    cx.measurements.seconds("replaced in", bed.env.now().saturating_sub(start));
+    cx.measurements.mib("moved", links.bytes_between_nodes() - sent);
+    cx.measurements.mib("objects at rest, one copy", bytes);
     Ok(())
 }
 
@@ -104,7 +104,7 @@ pub(super) async fn power_cut(cx: &mut Context<'_>, bed: &mut Testbed) -> Result
     // Requests are expected to fail during a power cut.
     data.site.failures.lock().clear();
     let took = heal_until_serving(bed).await?;
-    cx.figures.seconds("serving again after", took);
+    cx.measurements.seconds("serving again after", took);
     let clients = load(cx, &data).await;
     verify_recovery(cx, bed, &data, clients).await
 }
@@ -123,7 +123,7 @@ pub(super) async fn lost_metadata(cx: &mut Context<'_>, bed: &mut Testbed) -> Re
         let metadata = metadata_dir(&config)?;
         delete_dir(&if loses_key { metadata } else { metadata.join("db") })?;
         let blocks: u64 = data_dirs(&config)?.iter().map(|dir| block_usage(dir)).sum();
-        cx.figures.mib(format!("{name}: blocks kept on its disks"), blocks);
+        cx.measurements.mib(format!("{name}: blocks kept on its disks"), blocks);
         tokio::time::sleep(LOAD_DURATION).await;
         let sent = links.bytes_of_node(&name);
         let new = bed.processes.identify(&bed.env, victim)?;
@@ -134,12 +134,12 @@ pub(super) async fn lost_metadata(cx: &mut Context<'_>, bed: &mut Testbed) -> Re
             }
         }
         heal(bed).await?;
-        bed.everyone_up(RETRY_TIMEOUT).await?;
+        bed.wait_until_all_up(RETRY_TIMEOUT).await?;
         if loses_key {
             replace(cx, bed, &[(old, new)], data.bytes).await?;
         }
         verify_recovery(cx, bed, &data, clients).await.with_context(|| name.clone())?;
-        cx.figures.mib(format!("{name}: exchanged with other nodes"), links.bytes_of_node(&name) - sent);
+        cx.measurements.mib(format!("{name}: exchanged with other nodes"), links.bytes_of_node(&name) - sent);
     }
     let verified = verify_from_node(bed, Daemon::storage(1), &data.site, &data.static_keys, false).await;
     verified.context("from the node that lost its metadata alone")?;

@@ -22,10 +22,10 @@ pub(super) async fn run(cx: &mut Context<'_>, bed: &mut Testbed, remove_from_con
     let dirs = data_dirs(&bed.processes.member(VICTIM)?.config)?;
     let needed = (mib << 20) * 4 + PROBE_BYTES;
     ensure!(machine_disk_free(&dirs[0])? > needed, "needs {} MiB of free disk", needed >> 20);
-    cx.figures.add("sequential write of the disk", disk_speed(&dirs[0], &cx.env.clone())?, "MB/s");
+    cx.measurements.add("sequential write of the disk", disk_speed(&dirs[0], &cx.env.clone())?, "MB/s");
     let (keys, bytes, took) = fill_mib(&site, &prefix, mib).await.context("filling")?;
-    cx.figures.mib("data", bytes);
-    cx.figures.add("written at", bytes as f64 / 1e6 / took.as_secs_f64(), "MB/s");
+    cx.measurements.mib("data", bytes);
+    cx.measurements.add("written at", bytes as f64 / 1e6 / took.as_secs_f64(), "MB/s");
     bed.converged(false, cx.args.limit()).await.context("before the disk loss")?;
 
     let usage = |dirs: &[PathBuf]| dirs.iter().map(|dir| block_usage(dir)).sum::<u64>();
@@ -58,12 +58,12 @@ pub(super) async fn run(cx: &mut Context<'_>, bed: &mut Testbed, remove_from_con
     let moved = links.bytes_of_node(&name) - sent;
     let reads = reader.stop().await?;
     no_failures(&site).context("while the disk was gone")?;
-    cx.figures.mib("lost with the disk", lost_bytes);
-    cx.figures.seconds("full redundancy after", refilled);
-    cx.figures.add("restored at", lost_bytes as f64 / 1e6 / refilled.as_secs_f64(), "MB/s");
-    cx.figures.mib("fetched from other nodes", moved);
-    cx.figures.seconds("found whole by verify after another", convergence_time);
-    cx.figures.add("reads meanwhile, none failed", reads as f64, "");
+    cx.measurements.mib("lost with the disk", lost_bytes);
+    cx.measurements.seconds("full redundancy after", refilled);
+    cx.measurements.add("restored at", lost_bytes as f64 / 1e6 / refilled.as_secs_f64(), "MB/s");
+    cx.measurements.mib("fetched from other nodes", moved);
+    cx.measurements.seconds("found whole by verify after another", convergence_time);
+    cx.measurements.add("reads meanwhile, none failed", reads as f64, "");
     verify(bed, &site, &keys, false).await.context("after the repair")?;
     let verified =
         verify_from_node(bed, VICTIM, &site, &keys, false).await.context("from the repaired node alone")?;

@@ -39,11 +39,11 @@ pub(super) async fn run(cx: &mut Context<'_>, bed: &Testbed) -> Result<()> {
         connections += connections_of(node.pid)? as f64 / count;
         memory += usage_of(node.pid)?.rss_kib as f64 / 1024.0 / count;
     }
-    cx.figures.add("sent per node", sent, "B/s");
-    cx.figures.add("sent by the busiest node", max_sent, "B/s");
-    cx.figures.add("connections per node", connections, "");
-    cx.figures.add("CPU per node", cpu, "ms/s");
-    cx.figures.add("memory per node", memory, "MiB");
+    cx.measurements.add("sent per node", sent, "B/s");
+    cx.measurements.add("sent by the busiest node", max_sent, "B/s");
+    cx.measurements.add("connections per node", connections, "");
+    cx.measurements.add("CPU per node", cpu, "ms/s");
+    cx.measurements.add("memory per node", memory, "MiB");
     println!(
         "| {count} | Processes | {sent:.0} | {max_sent:.0} | | {connections:.0} | {cpu:.2} | {memory:.1} |"
     );

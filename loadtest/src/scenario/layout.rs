@@ -3,7 +3,7 @@
 
 use super::context::Context;
 use crate::faults::{Preset, Schedule, assign};
-use crate::testbed::{Load, RETRY_TIMEOUT, Testbed, fill_mib, judge, number, verify};
+use crate::testbed::{Load, RETRY_TIMEOUT, Testbed, check_history, fill_mib, number, verify};
 use crate::workload::{Keys, Mix, Site};
 use anyhow::{Context as _, Result, bail};
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -36,7 +36,7 @@ pub(super) async fn run(cx: &mut Context<'_>, bed: &mut Testbed) -> Result<()> {
     // Gateways are killed: clients go to the next one.
     site.read_retries = 4;
     let (preloaded, bytes, _) = fill_mib(&site, &format!("{prefix}resting/"), cx.args.mib(256)).await?;
-    cx.figures.mib("data at rest", bytes);
+    cx.measurements.mib("data at rest", bytes);
     let keys = Keys::new(&format!("{prefix}busy/"), 300);
     let daemons = bed.processes.storage();
     let ids: Vec<String> = daemons.iter().map(|daemon| bed.node_id(*daemon)).collect::<Result<_>>()?;
@@ -45,11 +45,11 @@ pub(super) async fn run(cx: &mut Context<'_>, bed: &mut Testbed) -> Result<()> {
         change(cx, bed, &site, &keys, &step, index as u64, bytes)
             .await
             .with_context(|| step.name.to_owned())?;
-        judge(&site, false).with_context(|| step.name.to_owned())?;
+        check_history(&site, false).with_context(|| step.name.to_owned())?;
         check_no_failed_reads(&site).with_context(|| step.name.to_owned())?;
     }
     let convergence_time = bed.converged(false, cx.args.limit()).await?;
-    cx.figures.seconds("whole after the last change", convergence_time);
+    cx.measurements.seconds("whole after the last change", convergence_time);
     verify(bed, &site, &keys, false).await?;
     verify(bed, &site, &preloaded, false).await?;
     print_failed_writes(&site);
@@ -105,12 +105,12 @@ async fn change(
     let active_bytes: u64 = site.history.live_bytes(keys.prefix());
     // Each copy that a node had to fetch is a partition's share of the data.
     let min_moved = (preloaded + active_bytes) * applied.moved_partitions / partitions.max(1);
-    cx.figures.seconds(format!("{name}: time"), took);
-    cx.figures.mib(format!("{name}: had to move"), min_moved);
-    cx.figures.mib(format!("{name}: moved"), sent);
+    cx.measurements.seconds(format!("{name}: time"), took);
+    cx.measurements.mib(format!("{name}: had to move"), min_moved);
+    cx.measurements.mib(format!("{name}: moved"), sent);
     let requests = site.done.load(Ordering::Relaxed) - done_before;
-    cx.figures.add(format!("{name}: requests"), requests as f64, "");
-    cx.figures.add(format!("{name}: kills"), kills as f64, "");
+    cx.measurements.add(format!("{name}: requests"), requests as f64, "");
+    cx.measurements.add(format!("{name}: kills"), kills as f64, "");
     Ok(())
 }
 

@@ -12,7 +12,7 @@ mod idle_cost;
 mod layout;
 mod offline;
 
-pub use context::{Figures, Name, ScenarioArgs};
+pub use context::{Measurements, Name, ScenarioArgs};
 
 use crate::faults::verdict;
 use crate::report::duration_text;
@@ -52,7 +52,7 @@ pub async fn run(env: &Env, args: &ScenarioArgs) -> Result<()> {
         let title = name.to_possible_value().map(|value| value.get_name().to_owned()).unwrap_or_default();
         println!("{title} (seed {seed})");
         let start = env.now();
-        let mut cx = Context { env, args, seed, figures: Figures::default() };
+        let mut cx = Context { env, args, seed, measurements: Measurements::default() };
         let result = run_one(name, &mut cx).await;
         let took = duration_text(env.now().saturating_sub(start));
         match result {
@@ -62,9 +62,13 @@ pub async fn run(env: &Env, args: &ScenarioArgs) -> Result<()> {
                 failed.push(title.clone());
             }
         }
-        let figures: BTreeMap<_, _> =
-            cx.figures.0.into_iter().map(|(name, value, unit)| (format!("{name} [{unit}]"), value)).collect();
-        all.insert(title, figures);
+        let measurements: BTreeMap<_, _> = cx
+            .measurements
+            .0
+            .into_iter()
+            .map(|(name, value, unit)| (format!("{name} [{unit}]"), value))
+            .collect();
+        all.insert(title, measurements);
     }
     if let Some(path) = &args.json {
         std::fs::write(path, serde_json::to_vec_pretty(&all)?)

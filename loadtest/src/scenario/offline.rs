@@ -22,8 +22,8 @@ pub(super) async fn run(cx: &mut Context<'_>, bed: &mut Testbed) -> Result<()> {
     let (site, prefix) = bed.site("offline");
     let keys = Keys::new(&prefix, cx.args.objects());
     let (_, took) = fill(&site, &keys, |_| SIZE).await.context("filling")?;
-    cx.figures.add("objects", f64::from(keys.count()), "");
-    cx.figures.add("written at", f64::from(keys.count()) / took.as_secs_f64(), "objects/s");
+    cx.measurements.add("objects", f64::from(keys.count()), "");
+    cx.measurements.add("written at", f64::from(keys.count()) / took.as_secs_f64(), "objects/s");
     bed.converged(false, cx.args.limit()).await.context("before the node was stopped")?;
 
     let name = bed.name(OFFLINE_NODE)?;
@@ -44,10 +44,10 @@ pub(super) async fn run(cx: &mut Context<'_>, bed: &mut Testbed) -> Result<()> {
     // What the node lacks: new rows with their content, and a small row for each deletion.
     let names: u64 = keys.all().map(|name| name.len() as u64).sum();
     let difference = u64::from(keys.count().div_ceil(2)) * (SIZE + 1) + names;
-    cx.figures.seconds("in step after", quiet);
-    cx.figures.seconds("found in step by verify after", verified);
-    cx.figures.mib("names and content of the difference", difference);
-    cx.figures.mib("exchanged with other nodes", exchanged);
+    cx.measurements.seconds("in step after", quiet);
+    cx.measurements.seconds("found in step by verify after", verified);
+    cx.measurements.mib("names and content of the difference", difference);
+    cx.measurements.mib("exchanged with other nodes", exchanged);
     ensure!(exchanged > difference, "less was exchanged than the node lacked: it cannot have caught up");
     verify(bed, &site, &keys, false).await?;
     Ok(())

@@ -11,7 +11,7 @@ use super::knobs::rng;
 use super::log::FAULT;
 use super::world::World;
 use crate::check::Violation;
-use crate::check::linear::{self, Call, Ended, Saw, Value, When};
+use crate::check::linear::{self, Call, Ended, Observation, Predicate, Value};
 use bytes::Bytes;
 use futures::StreamExt as _;
 use futures::future::Either;
@@ -66,7 +66,7 @@ pub(super) struct CasHistory {
 /// One write.
 struct Write {
     key: String,
-    when: When,
+    when: Predicate,
     condition: Option<Precondition>,
     /// The new content. `None` deletes the object.
     list: Option<Vec<u64>>,
@@ -97,9 +97,9 @@ impl CasHistory {
                         continue;
                     }
                 };
-                let observed = Saw::Exactly(found.as_ref().and_then(SeenObject::value));
+                let observed = Observation::Exactly(found.as_ref().and_then(SeenObject::value));
                 let (end, ended) = (site.world.log.now(), Ended::Failed(observed));
-                self.record(key, Call { when: When::Never, new: None, start, end, ended });
+                self.record(key, Call { when: Predicate::Never, new: None, start, end, ended });
                 if let Some(found) = found.filter(|_| kind_of(key) == Kind::List) {
                     self.check_list(site, key, &found.list);
                 }
@@ -214,8 +214,8 @@ async fn read_current(
 pub(super) fn ended<T>(result: &Result<T, Failure>) -> Option<Ended> {
     Some(match result {
         Ok(_) => Ended::Done,
-        Err(Failure::Domain(DomainError::PreconditionFailed { .. })) => Ended::Failed(Saw::Something),
-        Err(Failure::Domain(DomainError::NoSuchKey { .. })) => Ended::Failed(Saw::Nothing),
+        Err(Failure::Domain(DomainError::PreconditionFailed { .. })) => Ended::Failed(Observation::Something),
+        Err(Failure::Domain(DomainError::NoSuchKey { .. })) => Ended::Failed(Observation::Nothing),
         Err(Failure::Down | Failure::Domain(DomainError::Conflict | DomainError::Contention)) => return None,
         Err(_) => Ended::Unknown,
     })
@@ -270,8 +270,8 @@ async fn write(
     });
     let (result, end) = (site.journal.record(ticket, result).await, log.now());
     let operation = match (when, &list) {
-        (When::Always, Some(_)) => "plain put",
-        (When::Always, None) => "plain delete",
+        (Predicate::Always, Some(_)) => "plain put",
+        (Predicate::Always, None) => "plain delete",
         (_, Some(_)) => "conditional put",
         (_, None) => "conditional delete",
     };
@@ -297,13 +297,17 @@ fn draw(cas_history: &CasHistory, random: &mut StdRng, key: &str, known: Option<
     let number = cas_history.number();
     let key = key.to_owned();
     let fresh = Some(vec![number]);
-    let create =
-        |list| Write { key: key.clone(), when: When::Absent, condition: Some(Precondition::Absent), list };
+    let create = |list| Write {
+        key: key.clone(),
+        when: Predicate::Absent,
+        condition: Some(Precondition::Absent),
+        list,
+    };
     let swap = |known: &SeenObject, list| {
-        let when = known.value().map_or(When::Present, When::Is);
+        let when = known.value().map_or(Predicate::Present, Predicate::Is);
         Write { key: key.clone(), when, condition: Some(Precondition::Etag(known.etag.clone())), list }
     };
-    let plain = |list| Write { key: key.clone(), when: When::Always, condition: None, list };
+    let plain = |list| Write { key: key.clone(), when: Predicate::Always, condition: None, list };
     let append = |known: &SeenObject| {
         let mut list = known.list.clone();
         if kind_of(&key) != Kind::List || list.len() >= MAX_LIST {
@@ -323,7 +327,12 @@ fn draw(cas_history: &CasHistory, random: &mut StdRng, key: &str, known: Option<
             (4..8, Some(known)) => swap(known, append(known)),
             (8, _) => {
                 let list = random.random_bool(0.7).then(|| vec![number]);
-                Write { key: key.clone(), when: When::Present, condition: Some(Precondition::Present), list }
+                Write {
+                    key: key.clone(),
+                    when: Predicate::Present,
+                    condition: Some(Precondition::Present),
+                    list,
+                }
             }
             _ => create(fresh),
         },
@@ -393,9 +402,12 @@ mod tests {
         assert_eq!(ended(&Ok(())), Some(Ended::Done));
         assert_eq!(
             domain(DomainError::PreconditionFailed { condition: "If-Match" }),
-            Some(Ended::Failed(Saw::Something))
+            Some(Ended::Failed(Observation::Something))
         );
-        assert_eq!(domain(DomainError::NoSuchKey { key: "k".into() }), Some(Ended::Failed(Saw::Nothing)));
+        assert_eq!(
+            domain(DomainError::NoSuchKey { key: "k".into() }),
+            Some(Ended::Failed(Observation::Nothing))
+        );
         assert_eq!(domain(DomainError::Conflict), None);
         assert_eq!(ended::<()>(&Err(Failure::Down)), None);
         assert_eq!(ended::<()>(&Err(Failure::Lost)), Some(Ended::Unknown));

@@ -165,7 +165,7 @@ async fn inspect_node(
     reader.rows()?;
     let counts = std::mem::take(&mut reader.counts);
     if world.knobs.keeps_tombstones() {
-        view.rows.values_mut().for_each(|row| row.stays = !row.live);
+        view.rows.values_mut().for_each(|row| row.is_retained = !row.live);
     }
     let bits = node.control.cluster.layout().current.bits;
     fingerprints(&*engine, &mut view)?;
@@ -179,7 +179,7 @@ async fn inspect_node(
         // An entry waits for `tombstone_delay` even if its row has been written again since.
         if let Work::Collect { table, key } = &entry.work
             && (world.knobs.keeps_tombstones()
-                || view.rows.get(&(*table, key.clone())).is_some_and(|row| row.stays))
+                || view.rows.get(&(*table, key.clone())).is_some_and(|row| row.is_retained))
         {
             continue;
         }
@@ -323,7 +323,7 @@ impl Reader<'_> {
             let stored = Stored::parse(table, &key, &value)?;
             let is_permanent = table == TableId::Alias || (table == TableId::Bucket && self.keys.is_some());
             let state =
-                RowState { hash: stored.hash, live: stored.live, stays: is_permanent && !stored.live };
+                RowState { hash: stored.hash, live: stored.live, is_retained: is_permanent && !stored.live };
             self.out.rows.insert((table, key.to_vec()), state);
             visit(self, stored, key)?;
         }
@@ -341,7 +341,7 @@ impl Reader<'_> {
         if row.stamp().is_some_and(|stamp| stamp.micros > self.now_micros)
             && let Some(state) = self.out.rows.get_mut(&(R::TABLE, key.to_vec()))
         {
-            state.stays = !state.live;
+            state.is_retained = !state.live;
         }
         let (all, one) = (self.counts.entry(row.partition_key()).or_default(), row.counts());
         all.objects += one.objects;
@@ -404,7 +404,7 @@ impl Reader<'_> {
         self.each(TableId::K2vItem, |this, stored, key| {
             let row: K2vItemRow = this.row(&stored, &key)?;
             if let Some(state) = this.out.rows.get_mut(&(TableId::K2vItem, key.to_vec())) {
-                state.stays = keeps_tombstones && !state.live;
+                state.is_retained = keeps_tombstones && !state.live;
             }
             this.count(&row, &key);
             Ok(())

@@ -70,7 +70,7 @@ fn outcome<T>(result: &Result<T, Failure>) -> Outcome {
 
 fn id_of(name: VersionName) -> Option<VersionId> {
     match name {
-        VersionName::Kept(id) => Some(id),
+        VersionName::Id(id) => Some(id),
         VersionName::Null => None,
     }
 }
@@ -151,7 +151,7 @@ impl Actor<'_> {
             })
         };
         let version = |result: &Result<PutDone, _>| result.as_ref().ok().and_then(|done| id_of(done.version));
-        let op = |result: &_| Some(VersionOp::Made { version: version(result), is_marker: false });
+        let op = |result: &_| Some(VersionOp::Created { version: version(result), is_marker: false });
         let done = self.write(("keep", Intent::Create(ChangeKind::Put, len)), put, op).await;
         self.update_history(|key| {
             key.puts.insert(generation, (outcome(&done), version(&done)));
@@ -170,14 +170,14 @@ impl Actor<'_> {
         };
         let version =
             |result: &Result<Deleted, _>| result.as_ref().ok().and_then(|deleted| id_of(deleted.marker?));
-        let op = |result: &_| Some(VersionOp::Made { version: version(result), is_marker: true });
+        let op = |result: &_| Some(VersionOp::Created { version: version(result), is_marker: true });
         drop(self.write(("create delete marker", Intent::Delete), delete, op).await);
     }
 
     async fn remove(&self, version: VersionId) {
         let remove = move |gateway: Arc<Gateway>, bucket: Arc<Bucket>, key| -> Work<()> {
             Box::pin(async move {
-                let version = Some(VersionName::Kept(version));
+                let version = Some(VersionName::Id(version));
                 gateway
                     .objects
                     .remove(&bucket, Deletion { key, version, ..Deletion::default() })
@@ -185,14 +185,14 @@ impl Actor<'_> {
                     .map(drop)
             })
         };
-        let intent = Intent::RemoveVersion(VersionName::Kept(version));
+        let intent = Intent::RemoveVersion(VersionName::Id(version));
         drop(self.write(("remove version", intent), remove, |_| Some(VersionOp::Removed(version))).await);
     }
 
     /// Deletes several versions by one request, as DeleteObjects does. Each has its own outcome.
     async fn remove_batch(&self, versions: BTreeSet<VersionId>) {
         let (journal, wanted) = (&self.site.journal, versions.clone());
-        let intents = versions.iter().map(|id| Intent::RemoveVersion(VersionName::Kept(*id)));
+        let intents = versions.iter().map(|id| Intent::RemoveVersion(VersionName::Id(*id)));
         let tickets = journal.begin_batch(self.key, intents);
         let Some(request) = tickets.first().copied() else { return };
         let remove =
@@ -200,7 +200,7 @@ impl Actor<'_> {
                 request.tag(async move {
                     let deletion = |id| Deletion {
                         key: key.clone(),
-                        version: Some(VersionName::Kept(id)),
+                        version: Some(VersionName::Id(id)),
                         ..Deletion::default()
                     };
                     Ok(gateway.objects.remove_many(&bucket, wanted.into_iter().map(deletion).collect()).await)
@@ -237,11 +237,11 @@ impl Actor<'_> {
                     change(metadata);
                     Ok(())
                 };
-                let name = Some(VersionName::Kept(version));
+                let name = Some(VersionName::Id(version));
                 gateway.objects.update_metadata(&bucket, &key, name, change).await.map(drop)
             })
         };
-        let intent = Intent::ChangeMetadata(VersionName::Kept(version));
+        let intent = Intent::ChangeMetadata(VersionName::Id(version));
         outcome(&self.write((operation, intent), work, |_| op).await)
     }
 
@@ -299,7 +299,7 @@ impl Actor<'_> {
     async fn read_version(&self, version: Option<VersionId>) -> Result<Option<ObjectMetadata>, Failure> {
         let open = move |gateway: Arc<Gateway>, bucket: Arc<Bucket>, key: String| -> Work<_> {
             Box::pin(async move {
-                let opened = match version.map(VersionName::Kept) {
+                let opened = match version.map(VersionName::Id) {
                     None => gateway.objects.open(&bucket, &key, None).await,
                     Some(name) => gateway.objects.open_version(&bucket, &key, name, None).await,
                 };
@@ -316,10 +316,12 @@ impl Actor<'_> {
                 version, result,
             ) {
                 (None, Ok(object)) => {
-                    Some(VersionOp::SawObject(object.as_ref().map(|object| object.head.version.id)))
+                    Some(VersionOp::ReadObject(object.as_ref().map(|object| object.head.version.id)))
                 }
-                (Some(version), Ok(object)) => Some(VersionOp::SawVersion(version, object.is_some())),
-                (Some(version), Err(error)) if is_marker(error) => Some(VersionOp::SawVersion(version, true)),
+                (Some(version), Ok(object)) => Some(VersionOp::ReadVersion(version, object.is_some())),
+                (Some(version), Err(error)) if is_marker(error) => {
+                    Some(VersionOp::ReadVersion(version, true))
+                }
                 _ => None,
             });
         let object = match opened.await {
@@ -391,12 +393,12 @@ impl Actor<'_> {
             .events
             .iter()
             .filter_map(|event| match event.op {
-                VersionOp::Made { version, .. } => version,
+                VersionOp::Created { version, .. } => version,
                 _ => None,
             })
             .collect();
         let is_lost_marker = |event: &&Event| {
-            event.op == VersionOp::Made { version: None, is_marker: true }
+            event.op == VersionOp::Created { version: None, is_marker: true }
                 && event.outcome == Outcome::Unknown
         };
         // As with puts, a gateway that crashes may leave the results of several attempts.
@@ -457,7 +459,7 @@ impl VersionLog {
     fn draw(&self, key: &str, random: &mut StdRng) -> Option<VersionId> {
         let keys = self.keys.lock();
         let created = keys.get(key)?.events.iter().rev().filter_map(|event| match event.op {
-            VersionOp::Made { version, .. } => version,
+            VersionOp::Created { version, .. } => version,
             _ => None,
         });
         let recent: Vec<VersionId> = created.take(RECENT).collect();

@@ -55,7 +55,7 @@ pub(super) fn check_request(
         // Contention and overload are caused by other clients and by the run's small limits, not by faults.
         let is_load_error = matches!(
             error,
-            DomainError::Contention | DomainError::Overtaken | DomainError::Overloaded { .. }
+            DomainError::Contention | DomainError::AmbiguousConflict | DomainError::Overloaded { .. }
         );
         // Blocks of an object that was replaced while it was read are gone after their grace.
         let may_be_gone = operation == "get's body" && took > world.knobs.workers.block_grace;

@@ -153,7 +153,7 @@ pub(super) async fn enable_versioning(site: &Site) {
     let enable = site.call_on_bucket(0, |gateway, bucket| async move {
         let enabled = br#"{"Status":"Enabled"}"#.to_vec();
         gateway.control.set_setting(bucket.id(), Versioning::NUMBER, Some(enabled)).await?;
-        gateway.objects.versioning_began(&bucket).await
+        gateway.objects.on_versioning_enabled(&bucket).await
     });
     enable.await.unwrap();
 }

@@ -183,7 +183,7 @@ pub(super) async fn make_bucket(
         daemon.gateway.control.set_setting(bucket.id(), Versioning::NUMBER, Some(document)).await?;
         // The other seeds model a bucket that had objects before versioning was enabled.
         if !world.seed().is_multiple_of(4) {
-            daemon.gateway.objects.versioning_began(&bucket).await?;
+            daemon.gateway.objects.on_versioning_enabled(&bucket).await?;
         }
     }
     Ok(())
@@ -235,10 +235,10 @@ async fn rounds(
         let k2v_clients =
             (0..world.knobs.clients).filter_map(|n| Some(k2v::client(items.clone()?, n, until)));
         let (.., followed) = tokio::join!(biased;
-            crate::workload::together(&world.tester, "client", clients),
-            crate::workload::together(&world.tester, "CAS client", cas_clients),
-            crate::workload::together(&world.tester, "version client", version_clients),
-            crate::workload::together(&world.tester, "K2V client", k2v_clients),
+            crate::workload::run_concurrently(&world.tester, "client", clients),
+            crate::workload::run_concurrently(&world.tester, "CAS client", cas_clients),
+            crate::workload::run_concurrently(&world.tester, "version client", version_clients),
+            crate::workload::run_concurrently(&world.tester, "K2V client", k2v_clients),
             transfers::run(site),
             OptionFuture::from(archive.as_mut().map(|archive| archive.run(until))),
             following,

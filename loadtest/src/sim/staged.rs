@@ -6,7 +6,7 @@ use super::contend::ended;
 use super::knobs::Knobs;
 use super::options::Bug;
 use super::quiet::{GATEWAY, QuietCluster, SECOND, enable_versioning, put};
-use crate::check::linear::{Call, Ended, Saw, Verdict, When, linearizable};
+use crate::check::linear::{Call, Ended, Observation, Predicate, Verdict, linearizable};
 use hayloft_gateway::data::Precondition;
 use std::time::Duration;
 
@@ -23,13 +23,13 @@ async fn write(
     site: &Site,
     gateway: usize,
     (len, pause): (usize, Duration),
-    condition: Option<(When, Precondition)>,
+    condition: Option<(Predicate, Precondition)>,
 ) -> (Call, Option<String>) {
     let (when, condition) = condition.unzip();
     let start = site.world.log.now();
     let result = put(site, gateway, KEY, len, condition, pause).await;
     let call = Call {
-        when: when.unwrap_or(When::Always),
+        when: when.unwrap_or(Predicate::Always),
         new: Some(len as u64),
         start,
         end: site.world.log.now(),
@@ -45,8 +45,14 @@ async fn read(site: &Site) -> Call {
             Ok(gateway.objects.open(&bucket, KEY, None).await?.head.version.size)
         })
         .await;
-    let observed = Saw::Exactly(Some(found.unwrap()));
-    Call { when: When::Never, new: None, start, end: site.world.log.now(), ended: Ended::Failed(observed) }
+    let observed = Observation::Exactly(Some(found.unwrap()));
+    Call {
+        when: Predicate::Never,
+        new: None,
+        start,
+        end: site.world.log.now(),
+        ended: Ended::Failed(observed),
+    }
 }
 
 fn is_linearizable(calls: &[Call]) -> bool {
@@ -59,7 +65,7 @@ fn is_linearizable(calls: &[Call]) -> bool {
 /// third node after it.
 async fn restarts_before_the_write(site: Site) -> Vec<Call> {
     let (first, etag) = write(&site, 1, (10, Duration::ZERO), None).await;
-    let condition = (When::Is(10), Precondition::Etag(etag.unwrap()));
+    let condition = (Predicate::Is(10), Precondition::Etag(etag.unwrap()));
     let swap = write(&site, 0, (20, 25 * SECOND), Some(condition));
     let meanwhile = async {
         tokio::time::sleep(2 * SECOND).await;
@@ -94,13 +100,13 @@ async fn a_row_on_one_node(site: Site) -> Vec<Call> {
     network.reset(GATEWAY, 2);
     network.heal(&one);
     tokio::time::sleep(30 * SECOND).await;
-    let create = || Some((When::Absent, Precondition::Absent));
+    let create = || Some((Predicate::Absent, Precondition::Absent));
     let (refused, _) = write(&site, 0, (20, Duration::ZERO), create()).await;
     network.heal(&two);
     site.world.crash(0, true, 0);
     tokio::time::sleep(SECOND).await;
     let (second, _) = write(&site, 1, (30, Duration::ZERO), create()).await;
-    assert_eq!((lost.ended, refused.ended), (Ended::Unknown, Ended::Failed(Saw::Something)));
+    assert_eq!((lost.ended, refused.ended), (Ended::Unknown, Ended::Failed(Observation::Something)));
     vec![lost, refused, second]
 }
 

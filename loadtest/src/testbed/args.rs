@@ -1,6 +1,6 @@
 //! The options that commands with a testbed share.
 
-use crate::cluster::beside;
+use crate::cluster::find_program;
 use clap::Args;
 use hayloft_common::env::Env;
 use std::path::{Path, PathBuf};
@@ -31,7 +31,7 @@ impl Programs {
     }
 
     pub(super) fn hayloft(&self) -> PathBuf {
-        self.dev_bin.clone().unwrap_or_else(|| beside("hayloft"))
+        self.dev_bin.clone().unwrap_or_else(|| find_program("hayloft"))
     }
 }
 

@@ -83,12 +83,12 @@ fn all_up(status: &Value, ids: &[String]) -> bool {
 
 impl Testbed {
     /// Waits until every gateway says that all storage nodes are up.
-    pub async fn everyone_up(&self, timeout: Duration) -> Result<()> {
+    pub async fn wait_until_all_up(&self, timeout: Duration) -> Result<()> {
         let ids: Vec<String> =
             self.processes.cluster.storage.iter().filter_map(|node| node.node_id.clone()).collect();
         let up = retry(&self.env, timeout, Duration::from_millis(200), async |_| {
             for gateway in 0..self.processes.cluster.gateways.len() {
-                let status = self.operator.through(gateway).json(&["status"]).await?;
+                let status = self.operator.via_gateway(gateway).json(&["status"]).await?;
                 ensure!(all_up(&status, &ids), "{status}");
             }
             Ok(())

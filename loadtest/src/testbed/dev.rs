@@ -1,6 +1,6 @@
 //! Starts and stops a test cluster with `hayloft dev`.
 
-use crate::cluster::{Cluster, Front, Links, is_running, terminate};
+use crate::cluster::{Cluster, Links, ProxyEndpoint, is_running, terminate};
 use anyhow::{Context as _, Result, bail};
 use hayloft_common::env::Env;
 use std::path::{Path, PathBuf};
@@ -113,7 +113,7 @@ impl Dev {
         let mut dev = Self { child, dir, file, links: None, temporary, reaped: false };
         if shape.links {
             dev.wait("lists its proxy addresses", timeout, || fronts.exists()).await?;
-            let fronts: Vec<Front> = serde_json::from_slice(&std::fs::read(&fronts)?)?;
+            let fronts: Vec<ProxyEndpoint> = serde_json::from_slice(&std::fs::read(&fronts)?)?;
             dev.links = Some(Links::start(env, &data, &fronts).await?);
         }
         let file = dev.file.clone();
@@ -130,7 +130,10 @@ impl Dev {
                 bail!("`hayloft dev` ended with {status}; see {}", log.display());
             }
             if waited > timeout {
-                bail!("timed out after {timeout:?} waiting until `hayloft dev` {condition}; see {}", log.display());
+                bail!(
+                    "timed out after {timeout:?} waiting until `hayloft dev` {condition}; see {}",
+                    log.display()
+                );
             }
             tokio::time::sleep(POLL_INTERVAL).await;
             waited += POLL_INTERVAL;

@@ -45,7 +45,9 @@ pub fn delete_dir(dir: &Path) -> Result<()> {
     let mut attempts = 0;
     loop {
         match std::fs::remove_dir_all(dir) {
-            Err(error) if error.kind() == std::io::ErrorKind::DirectoryNotEmpty && attempts < 100 => attempts += 1,
+            Err(error) if error.kind() == std::io::ErrorKind::DirectoryNotEmpty && attempts < 100 => {
+                attempts += 1
+            }
             Err(error) if error.kind() == std::io::ErrorKind::NotFound => return Ok(()),
             other => return other.with_context(|| format!("cannot delete {}", dir.display())),
         }
@@ -108,7 +110,11 @@ pub async fn verify_from_node(
 }
 
 /// Stops all storage nodes except `target`, changes each of their data directories, and starts them again.
-async fn restart_others(bed: &mut Testbed, target: Daemon, change: impl Fn(&Path) -> Result<()>) -> Result<()> {
+async fn restart_others(
+    bed: &mut Testbed,
+    target: Daemon,
+    change: impl Fn(&Path) -> Result<()>,
+) -> Result<()> {
     let mut others = bed.processes.storage();
     others.retain(|node| *node != target);
     for node in &others {

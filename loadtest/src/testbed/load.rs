@@ -1,6 +1,6 @@
 //! Work for a cluster under test: a background load, writing many objects, reading them all.
 
-use crate::workload::{Keys, Mix, Observed, Site, mixed, observe, together};
+use crate::workload::{Keys, Mix, Observed, Site, mixed, observe, run_concurrently};
 use anyhow::{Context as _, Result, bail, ensure};
 use rand::rngs::SmallRng;
 use rand::{RngExt as _, SeedableRng as _};
@@ -33,14 +33,14 @@ impl Load<u64> {
         Self::spawn(site, |site| async move {
             let readers =
                 (0..clients).map(|client| read_at_random(site.clone(), keys.clone(), seed ^ client));
-            together(&site.env, "reader", readers).await.into_iter().flatten().sum()
+            run_concurrently(&site.env, "reader", readers).await.into_iter().flatten().sum()
         })
     }
 }
 
 impl<T: Send + 'static> Load<T> {
     fn spawn<F: Future<Output = T> + Send + 'static>(site: &Site, work: impl FnOnce(Site) -> F) -> Self {
-        let site = site.through(site.s3.clone());
+        let site = site.with_client(site.s3.clone());
         let (send, result_receiver) = oneshot::channel();
         let work = work(site.clone());
         site.env.spawn("load", async move {
@@ -85,7 +85,7 @@ async fn for_each_key<F: Future<Output = ()> + Send + 'static>(
             }
         }
     });
-    let results = together(&site.env, "bulk", workers.collect::<Vec<_>>()).await;
+    let results = run_concurrently(&site.env, "bulk", workers.collect::<Vec<_>>()).await;
     ensure!(results.iter().all(Option::is_some), "a task panicked");
     Ok(())
 }
@@ -146,7 +146,10 @@ pub async fn read_keys(site: &Site, keys: &Keys) -> Result<()> {
     for_each_key(site, keys, |site, name, _| async move {
         if observe(&site, &name).await == Observed::Failed {
             let failures = site.failures.lock().clone();
-            site.wrong_content(&name, format!("cannot be read after the workload has stopped; failures so far: {failures:?}"));
+            site.wrong_content(
+                &name,
+                format!("cannot be read after the workload has stopped; failures so far: {failures:?}"),
+            );
         }
     })
     .await

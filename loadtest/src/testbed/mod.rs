@@ -20,7 +20,7 @@ pub use disks::{collect_files, data_dirs, delete_dir, metadata_dir, verify_from_
 pub use load::{Load, delete_keys, fill, fill_mib, no_failures, read_keys, write_keys};
 pub use operator::{Applied, Operator, RETRY_TIMEOUT, number};
 pub(crate) use retry::retry;
-pub use verify::{Verified, check_listing, judge, no_refusals, verify};
+pub use verify::{Verified, check_history, check_listing, ensure_only_connection_errors, verify};
 
 use crate::client::{Payload, S3, Settings};
 use crate::cluster::{Daemon, Links, Processes};
@@ -53,7 +53,16 @@ impl Testbed {
         let s3 = S3::new(env.clone(), &processes.cluster.settings(Duration::from_mins(1)))?;
         let operator = Operator::new(env, &programs.hayloft(), file, &processes.cluster);
         let env = env.clone();
-        Ok(Self { env, processes, s3, seed, operator, recovery_timeout: timeout, dev: None, small_disk: None })
+        Ok(Self {
+            env,
+            processes,
+            s3,
+            seed,
+            operator,
+            recovery_timeout: timeout,
+            dev: None,
+            small_disk: None,
+        })
     }
 
     /// Starts a cluster of our own, in `dir` or in a temporary directory, and waits until it serves.

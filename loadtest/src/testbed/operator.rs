@@ -94,11 +94,14 @@ impl Operator {
 
     /// Retries a command for up to `timeout`, because a gateway may be down. The command must be idempotent.
     pub async fn run_retrying(&self, arguments: &[&str], timeout: Duration) -> Result<Value> {
-        retry(&self.env, timeout, RETRY_INTERVAL, async |gateway_index| self.through(gateway_index).json(arguments).await).await
+        retry(&self.env, timeout, RETRY_INTERVAL, async |gateway_index| {
+            self.via_gateway(gateway_index).json(arguments).await
+        })
+        .await
     }
 
     /// An operator that uses the gateway at `gateway_index`, modulo the number of gateways.
-    pub fn through(&self, gateway_index: usize) -> Self {
+    pub fn via_gateway(&self, gateway_index: usize) -> Self {
         Self { gateway_index, ..self.clone() }
     }
 
@@ -129,7 +132,7 @@ impl Operator {
     /// After `timeout`, fails with what the change is still waiting for.
     pub async fn layout_settled(&self, min_version: u64, timeout: Duration) -> Result<()> {
         let settled = retry(&self.env, timeout, RETRY_INTERVAL, async |gateway_index| {
-            let history = self.through(gateway_index).json(&["layout", "history"]).await?;
+            let history = self.via_gateway(gateway_index).json(&["layout", "history"]).await?;
             let has_version = number(&history, "/currentVersion")? >= min_version;
             let none_queued = history["queued"].as_array().is_none_or(Vec::is_empty);
             ensure!(has_version && history["phase"] == "stable" && none_queued, "{history}");

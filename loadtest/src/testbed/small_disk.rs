@@ -49,8 +49,11 @@ impl SmallDisk {
     /// Fills it to the last byte.
     pub(crate) fn fill(&self) -> Result<()> {
         let path = self.dir.join(BALLAST);
-        let mut file =
-            std::fs::OpenOptions::new().create(true).append(true).open(&path).context("cannot open the ballast file")?;
+        let mut file = std::fs::OpenOptions::new()
+            .create(true)
+            .append(true)
+            .open(&path)
+            .context("cannot open the ballast file")?;
         let chunk = vec![0; 1 << 20];
         // Writes until ENOSPC.
         while file.write_all(&chunk).is_ok() {}
@@ -60,7 +63,9 @@ impl SmallDisk {
     /// Frees the space that `fill` took.
     pub(crate) fn clear(&self) -> Result<()> {
         match std::fs::remove_file(self.dir.join(BALLAST)) {
-            Err(error) if error.kind() != std::io::ErrorKind::NotFound => Err(error).context("cannot delete the ballast file"),
+            Err(error) if error.kind() != std::io::ErrorKind::NotFound => {
+                Err(error).context("cannot delete the ballast file")
+            }
             _ => Ok(()),
         }
     }

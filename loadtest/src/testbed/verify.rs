@@ -17,16 +17,16 @@ pub struct Verified {
 /// prunes the history. Nothing may be writing meanwhile.
 pub async fn verify(setup: &Testbed, site: &Site, keys: &Keys, monotonic: bool) -> Result<Verified> {
     for gateway in 0..setup.s3.endpoints() {
-        let pinned = site.through(setup.s3.pinned(gateway));
+        let pinned = site.with_client(setup.s3.pinned(gateway));
         read_keys(&pinned, keys).await?;
         let violations = check_listing(&pinned, keys.prefix()).await?;
         site.violations.lock().extend(violations);
     }
-    judge(site, monotonic)
+    check_history(site, monotonic)
 }
 
 /// Checks all reads so far against the history, and prunes the history. Nothing may be running meanwhile.
-pub fn judge(site: &Site, monotonic: bool) -> Result<Verified> {
+pub fn check_history(site: &Site, monotonic: bool) -> Result<Verified> {
     let snapshot = site.history.snapshot();
     let mut violations = std::mem::take(&mut *site.violations.lock());
     for (name, key) in &snapshot {
@@ -57,8 +57,9 @@ pub async fn check_listing(site: &Site, prefix: &str) -> Result<Vec<check::Viola
 }
 
 /// Fails if any request had an error other than a connection error. Used with faults that break connections.
-pub fn no_refusals(site: &Site) -> Result<()> {
-    let is_connection_error = |kind: &str| ["connect", "transport"].iter().any(|cause| kind.ends_with(&format!(": {cause}")));
+pub fn ensure_only_connection_errors(site: &Site) -> Result<()> {
+    let is_connection_error =
+        |kind: &str| ["connect", "transport"].iter().any(|cause| kind.ends_with(&format!(": {cause}")));
     let refused: Vec<_> =
         site.failures.lock().clone().into_iter().filter(|(kind, _)| !is_connection_error(kind)).collect();
     if refused.is_empty() { Ok(()) } else { bail!("requests were refused: {refused:?}") }

@@ -88,7 +88,7 @@ pub async fn throughput(
 ) -> Result<f64> {
     let target = format!("{}:{SINK_PORT}", Topology::address(host));
     let program = std::env::current_exe().context("cannot find this program")?;
-    let child = command(&emulator.enter(host), &program).args(["wan-sink", &target]).spawn();
+    let child = command(&emulator.command_prefix(host), &program).args(["wan-sink", &target]).spawn();
     let _sink = KillOnDrop(child.context("cannot start the sink")?);
     let mut waited = Duration::ZERO;
     while env.net.dial(&target).await.is_err() {

@@ -60,7 +60,7 @@ impl Rates {
 
 /// Stores `mib` MiB on a new cluster in `dir`, downloads them, and replaces a home.
 pub(crate) async fn measure(env: &Env, dir: &Path, bin: Option<&Path>, mib: u64) -> Result<Table> {
-    if let Some(reason) = netns::missing() {
+    if let Some(reason) = netns::unsupported_reason() {
         bail!("cannot emulate the links, because {reason}; pass --only requests,space to skip them");
     }
     let mut topology = Topology::load(TOPOLOGY)?;

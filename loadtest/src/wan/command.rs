@@ -9,7 +9,7 @@ use super::store::Store;
 use super::topology::Topology;
 use super::{accuracy, loads, netns, precedence, probe, proxy, script, transfers};
 use crate::faults;
-use crate::load::{Kind, Subject, measure, weigh};
+use crate::load::{Kind, Subject, measure, measure_traffic};
 use anyhow::{Context as _, Result, bail, ensure};
 use clap::Args;
 use hayloft_common::env::Env;
@@ -34,8 +34,9 @@ pub async fn run(env: &Env, args: &WanArgs) -> Result<()> {
         topology.about = format!("{}; uplinks set to {mbit} Mbit/s", topology.about);
     }
     println!("topology {}: {}", topology.name, topology.about);
-    if args.proxy || netns::missing().is_some() {
-        let reason = netns::missing().map_or_else(|| "as asked".into(), |reason| format!("since {reason}"));
+    if args.proxy || netns::unsupported_reason().is_some() {
+        let reason =
+            netns::unsupported_reason().map_or_else(|| "as asked".into(), |reason| format!("since {reason}"));
         println!("TCP PROXY MODE, {reason}: streams are delayed, not packets");
         ensure!(
             args.workload == Workload::Latency && args.exec.is_none(),
@@ -78,7 +79,7 @@ fn subjects(env: &Env, session: &Session) -> Result<Vec<Subject>> {
 async fn bytes(env: &Env, args: &WanArgs, emulator: Emulator) -> Result<()> {
     let session = Session::start(env, args, emulator, "bytes").await?;
     let subjects = subjects(env, &session)?;
-    let weights = weigh(env, &subjects, args.calls, || session.emulator.cross_zone_bytes()).await;
+    let weights = measure_traffic(env, &subjects, args.calls, || session.emulator.cross_zone_bytes()).await;
     let report = session.stop(weights.is_ok()).await?;
     let report = WanReport { weights: weights?, ..report };
     println!("\n{}", report.traffic_table());
@@ -142,7 +143,7 @@ async fn execute(
     let host = topology.hosts.iter().position(|candidate| candidate.name == host);
     let host = host.with_context(|| format!("--exec: there is no such host in {}", topology.name))?;
     let [program, arguments @ ..] = command else { bail!("give the command after `--`") };
-    let command = crate::peer::command(&emulator.enter(host), std::path::Path::new(program));
+    let command = crate::peer::command(&emulator.command_prefix(host), std::path::Path::new(program));
     let mut command = tokio::process::Command::from(command);
     command.args(arguments).stdin(std::process::Stdio::inherit()).kill_on_drop(true);
     let mut child = command.spawn().with_context(|| format!("cannot start {program}"))?;

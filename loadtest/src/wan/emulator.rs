@@ -83,8 +83,8 @@ impl Emulator {
     }
 
     /// The command prefix that runs a program on `host`.
-    pub fn enter(&self, host: usize) -> Vec<String> {
-        self.namespaces.enter(host)
+    pub fn command_prefix(&self, host: usize) -> Vec<String> {
+        self.namespaces.command_prefix(host)
     }
 
     /// Applies an action to the network. Actions on processes are ignored.

@@ -1,7 +1,7 @@
 //! A Garage cluster on the same hosts, as the peer of a comparison. Each storage host runs one node.
 
 use super::emulator::Emulator;
-use super::hayloft::{socket_address, nearest_first};
+use super::hayloft::{nearest_first, socket_address};
 use super::store::Store;
 use super::topology::HostRole;
 use crate::peer::{Garage, GarageNode, Running};
@@ -19,7 +19,7 @@ pub(super) async fn start(env: &Env, emulator: &Emulator, dir: &Path, garage: &P
     let node = |host: usize| GarageNode {
         name: topology.hosts[host].name.clone(),
         zone: topology.hosts[host].zone.clone(),
-        host: (host, emulator.enter(host)),
+        host: (host, emulator.command_prefix(host)),
         rpc: socket_address(host, RPC_PORT),
         s3: socket_address(host, S3_PORT),
         admin: socket_address(host, ADMIN_PORT),

@@ -7,8 +7,8 @@ use super::emulator::Emulator;
 use super::operator::{Node, Operator};
 use super::store::Store;
 use super::topology::{HostRole, Topology};
-use crate::cluster::{Enrolment, Role, beside};
-use crate::peer::{BUCKET, Daemon, access, output, usable, wait, write_private};
+use crate::cluster::{Enrolment, Role, find_program};
+use crate::peer::{BUCKET, Daemon, access, output, wait, wait_until_usable, write_private};
 use anyhow::{Context as _, Result};
 use hayloft_common::env::Env;
 use hayloft_proto::roster::identity::Identity;
@@ -109,7 +109,13 @@ fn storage_config(topology: &Topology, host: usize, dir: &Path, is_encrypted: bo
 }
 
 /// The configuration of the gateway on `host`, sized for the number of concurrent clients.
-fn gateway_config(topology: &Topology, host: usize, dir: &Path, clients: usize, is_encrypted: bool) -> String {
+fn gateway_config(
+    topology: &Topology,
+    host: usize,
+    dir: &Path,
+    clients: usize,
+    is_encrypted: bool,
+) -> String {
     let home = dir.join(&topology.hosts[host].name);
     let peers = topology.with_role(HostRole::Storage).into_iter();
     let peers: Vec<_> = peers.map(|peer| format!("\"{}\"", socket_address(peer, RPC_PORT))).collect();
@@ -133,7 +139,7 @@ fn gateway_config(topology: &Topology, host: usize, dir: &Path, clients: usize, 
 /// Starts the cluster in `dir` and waits until a client can use it.
 pub(super) async fn start(env: &Env, emulator: &Emulator, dir: &Path, setup: &Setup<'_>) -> Result<Store> {
     let (topology, is_encrypted) = (emulator.topology(), setup.is_encrypted);
-    let program = |name: &str| setup.bin.map_or_else(|| beside(name), |bin| bin.join(name));
+    let program = |name: &str| setup.bin.map_or_else(|| find_program(name), |bin| bin.join(name));
     let (storage, gateway) = (program("hayloft-storage"), program("hayloft-gateway"));
     std::fs::create_dir_all(dir).with_context(|| format!("cannot create {}", dir.display()))?;
     for name in (!is_encrypted).then_some("rpc_secret").into_iter().chain(["admin_token"]) {
@@ -153,7 +159,7 @@ pub(super) async fn start(env: &Env, emulator: &Emulator, dir: &Path, setup: &Se
         nodes.insert(host, Node { id, zone: spec.zone.clone(), data: home.join("data") });
         let log = home.join("storage.log");
         let daemon = Daemon::new(format!("storage {}", spec.name), &storage, arguments, log);
-        daemons.push(daemon.on(host, emulator.enter(host)));
+        daemons.push(daemon.on(host, emulator.command_prefix(host)));
     }
     let gateways = nearest_first(topology, HostRole::Gateway);
     for &host in &gateways {
@@ -163,7 +169,7 @@ pub(super) async fn start(env: &Env, emulator: &Emulator, dir: &Path, setup: &Se
         write_private(&config, &gateway_config(topology, host, dir, setup.clients, is_encrypted))?;
         let arguments = vec!["--config".to_owned(), config.to_string_lossy().into_owned()];
         let (name, log) = (format!("gateway {}", topology.hosts[host].name), home.join("gateway.log"));
-        daemons.push(Daemon::new(name, &gateway, arguments, log).on(host, emulator.enter(host)));
+        daemons.push(Daemon::new(name, &gateway, arguments, log).on(host, emulator.command_prefix(host)));
     }
     if is_encrypted {
         write_rosters(env, topology, dir, &nodes)?;
@@ -184,7 +190,7 @@ pub(super) async fn start(env: &Env, emulator: &Emulator, dir: &Path, setup: &Se
         operator: None,
     };
     provision(&operator, &mut store, topology.replication, setup.spare).await?;
-    usable(env, &mut store.daemons, &store.settings).await?;
+    wait_until_usable(env, &mut store.daemons, &store.settings).await?;
     store.operator = Some(operator);
     Ok(store)
 }

@@ -5,7 +5,7 @@ use super::hayloft::CAPACITY;
 use super::script::{Action, Event};
 use super::session::Session;
 use crate::faults;
-use crate::load::{self, Kind, Pace, Plan, Sample, Scale, Target, Work};
+use crate::load::{self, Kind, LoadMode, Plan, Sample, Scale, Target, Work};
 use crate::report::Mark;
 use anyhow::Result;
 use hayloft_common::env::Env;
@@ -27,7 +27,7 @@ pub(super) async fn run(
     events: &[Event],
 ) -> Result<bool> {
     let scale = Scale { objects: args.objects, keys: args.keys, volumes: args.volumes };
-    let pace = args.rate.map_or(Pace::Closed(args.clients), Pace::Open);
+    let pace = args.rate.map_or(LoadMode::Closed(args.clients), LoadMode::Open);
     let plan = Plan {
         pace,
         warm_up: Duration::from_secs_f64(args.warm_up),
@@ -44,13 +44,13 @@ pub(super) async fn run(
         }
         for repeat in 0..args.repeats.max(1) {
             let work = Work::new(kind, scale, &format!("{kind:?}-{:x}/", env.random_u64()).to_lowercase());
-            println!("{name}: writing {} objects and items", work.needed().len());
+            println!("{name}: writing {} objects and items", work.preload_ops().len());
             load::fill(&target.preferring(0), &work).await?;
             println!("{name}: load for {} s ({pace})", args.seconds);
             let (samples, errors, marks) =
                 play(session, number, &target, &work, plan, (events, args.upgrade_to.as_deref())).await?;
             let mut run = load::summary(&samples, plan.measured)?;
-            let (verdicts, checks_passed) = load::judge(&samples, &marks, plan.measured)?;
+            let (verdicts, checks_passed) = load::evaluate(&samples, &marks, plan.measured)?;
             for line in &verdicts {
                 println!("{name}: {line}");
             }

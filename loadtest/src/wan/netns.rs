@@ -16,7 +16,7 @@ const LOCK: &str = "/run/hayloft-wan.lock";
 const PREFIX: &str = "hlw-";
 
 /// Why packets cannot be emulated here, if so.
-pub fn missing() -> Option<String> {
+pub fn unsupported_reason() -> Option<String> {
     if !rustix::process::geteuid().is_root() {
         return Some("this program does not run as root".into());
     }
@@ -49,13 +49,15 @@ pub(super) struct Namespaces {
 impl Namespaces {
     /// Removes leftovers, and creates the namespaces and devices. The devices are returned in host order.
     pub(super) fn build(topology: &Topology) -> Result<(Self, Vec<SyncDevice>)> {
-        if let Some(reason) = missing() {
+        if let Some(reason) = unsupported_reason() {
             bail!("packets cannot be emulated: {reason}");
         }
         let lock = OpenOptions::new().create(true).append(true).open(LOCK);
         let lock = lock.with_context(|| format!("cannot open {LOCK}"))?;
         if lock.try_lock().is_err() {
-            bail!("another emulated network is running on this machine ({LOCK} is locked): wait until it exits");
+            bail!(
+                "another emulated network is running on this machine ({LOCK} is locked): wait until it exits"
+            );
         }
         remove_namespaces()?;
         let names = topology
@@ -76,7 +78,8 @@ impl Namespaces {
         let device = DeviceBuilder::new().name(name.as_str()).offload(true).enable(false).build_sync();
         let device = device.with_context(|| format!("cannot create the TUN device {name}"))?;
         device.set_nonblocking(true).context("the TUN device cannot be made non-blocking")?;
-        let (mtu, max_offload_segments) = (topology.mtu.to_string(), topology.max_offload_segments(host).to_string());
+        let (mtu, max_offload_segments) =
+            (topology.mtu.to_string(), topology.max_offload_segments(host).to_string());
         let address = format!("{}/16", Topology::address(host));
         let mut netns_args: Vec<&str> = Vec::new();
         if let Some(namespace) = &self.names[host] {
@@ -91,7 +94,8 @@ impl Namespaces {
                 ip(&["netns", "exec", namespace, "sh", "-c", &write])?;
             }
         }
-        ip(&[&netns_args[..], &["link", "set", &name, "mtu", &mtu, "gso_max_segs", &max_offload_segments]].concat())?;
+        ip(&[&netns_args[..], &["link", "set", &name, "mtu", &mtu, "gso_max_segs", &max_offload_segments]]
+            .concat())?;
         // Long enough that a burst waits in the emulated queue and not in the device's.
         ip(&[&netns_args[..], &["link", "set", &name, "txqueuelen", "10000"]].concat())?;
         ip(&[&netns_args[..], &["address", "add", &address, "dev", &name]].concat())?;
@@ -100,7 +104,7 @@ impl Namespaces {
     }
 
     /// The command prefix that runs a program on `host`.
-    pub(super) fn enter(&self, host: usize) -> Vec<String> {
+    pub(super) fn command_prefix(&self, host: usize) -> Vec<String> {
         let enter = |namespace: &String| ["ip", "netns", "exec", namespace].map(str::to_owned).to_vec();
         self.names[host].as_ref().map(enter).unwrap_or_default()
     }
@@ -124,7 +128,8 @@ const ALLOWED_CONGESTION_PATH: &str = "/proc/sys/net/ipv4/tcp_allowed_congestion
 
 impl CongestionControlGuard {
     fn with(name: &str) -> Result<Self> {
-        let before = std::fs::read_to_string(ALLOWED_CONGESTION_PATH).with_context(|| format!("cannot read {ALLOWED_CONGESTION_PATH}"))?;
+        let before = std::fs::read_to_string(ALLOWED_CONGESTION_PATH)
+            .with_context(|| format!("cannot read {ALLOWED_CONGESTION_PATH}"))?;
         if before.split_whitespace().any(|allowed| allowed == name) {
             return Ok(Self { before: None });
         }

@@ -52,7 +52,9 @@ impl Operator {
                 tokio::time::sleep(POLL_INTERVAL).await;
             }
         };
-        tokio::time::timeout(START_LIMIT, up).await.context("timed out waiting for all storage nodes to be up")
+        tokio::time::timeout(START_LIMIT, up)
+            .await
+            .context("timed out waiting for all storage nodes to be up")
     }
 
     /// Stages a role for the nodes on these hosts.

@@ -165,7 +165,11 @@ mod tests {
         echo[0] = 0;
         packet.extend(echo);
         assert!(is_echo_reply(&packet, 7, 9));
-        assert!(!is_echo_reply(&packet, 7, 8) && !is_echo_reply(&packet, 8, 9) && !is_echo_reply(&packet[..25], 7, 9));
+        assert!(
+            !is_echo_reply(&packet, 7, 8)
+                && !is_echo_reply(&packet, 8, 9)
+                && !is_echo_reply(&packet[..25], 7, 9)
+        );
         assert!(!is_echo_reply(&[], 7, 9));
     }
 

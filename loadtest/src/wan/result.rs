@@ -3,7 +3,7 @@
 use super::accuracy::Path;
 use super::emulator::Lateness;
 use super::model::Counter;
-use crate::load::Weight;
+use crate::load::OperationTraffic;
 use crate::report::load::ms;
 use crate::report::{Machine, Operation, Run, Table};
 use serde::{Deserialize, Serialize};
@@ -37,7 +37,7 @@ pub struct WanReport {
     #[serde(default)]
     pub operations: Vec<Operation>,
     #[serde(default)]
-    pub weights: Vec<Weight>,
+    pub weights: Vec<OperationTraffic>,
     #[serde(default)]
     pub runs: Vec<Run>,
     #[serde(default)]
@@ -164,7 +164,7 @@ impl WanReport {
         let mut table = Table::new(headers.map(str::to_owned));
         for weight in &self.weights {
             let ratio = weight.ratio().map_or_else(|| "-".into(), |ratio| format!("{ratio:.2}"));
-            let Weight { store, operation, bytes, needed } = weight.clone();
+            let OperationTraffic { store, operation, bytes, needed } = weight.clone();
             table.row(vec![store, operation, format!("{bytes:.0}"), needed.to_string(), ratio]);
         }
         table
@@ -207,7 +207,7 @@ impl WanReport {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::report::Bars;
+    use crate::report::LatencyStats;
     use hdrhistogram::Histogram;
 
     #[test]
@@ -225,7 +225,7 @@ mod tests {
         for micros in [90_000, 100_000, 120_000] {
             histogram.record(micros).unwrap();
         }
-        let bars = Bars::of(&histogram);
+        let bars = LatencyStats::of(&histogram);
         assert_eq!(bars.calls, 3);
         let stores = BTreeMap::from([("a".to_owned(), bars.clone()), ("hayloft".to_owned(), bars)]);
         let operation = Operation { name: "GetObject".into(), budget: 1.0, stores };

@@ -129,7 +129,9 @@ pub(super) fn duration(text: &str) -> Result<Duration> {
         Some(number * seconds)
     });
     let seconds = seconds.filter(|seconds| (0.0..=1e6).contains(seconds));
-    seconds.map(Duration::from_secs_f64).with_context(|| format!("{text:?} is not a duration: write 10s or 300ms"))
+    seconds
+        .map(Duration::from_secs_f64)
+        .with_context(|| format!("{text:?} is not a duration: write 10s or 300ms"))
 }
 
 #[cfg(test)]

@@ -47,7 +47,7 @@ pub(super) fn report_header(
     Ok(WanReport {
         format: FORMAT,
         date: jiff::Timestamp::from_microsecond(now)?.to_string(),
-        machine: Machine::here(),
+        machine: Machine::detect(),
         load_average: [load_average(), 0.0],
         topology: topology.name.clone(),
         about: topology.about.clone(),
@@ -77,7 +77,8 @@ impl Session {
         let paths = accuracy::paths(env, topology, PING_COUNT).await?;
         println!("{}", accuracy::table(&paths));
         let client_zone = &topology.hosts[topology.client()].zone;
-        let remote_rtts = paths.iter().filter(|path| path.zone != *client_zone).map(|path| path.measured.mean_ms);
+        let remote_rtts =
+            paths.iter().filter(|path| path.zone != *client_zone).map(|path| path.measured.mean_ms);
         let nearest = remote_rtts.fold(f64::INFINITY, f64::min);
         let report = WanReport {
             network: "packets".into(),
@@ -87,7 +88,8 @@ impl Session {
             ..header
         };
         let (stores, baseline_counters, baseline_usage) = (Vec::new(), Vec::new(), BTreeMap::new());
-        let mut session = Self { emulator, stores, report, dir, temporary, baseline_counters, baseline_usage };
+        let mut session =
+            Self { emulator, stores, report, dir, temporary, baseline_counters, baseline_usage };
         println!("starting the stores; logs are in {}", session.dir.display());
         let (dir, emulator) = (&session.dir, &session.emulator);
         if !args.without_hayloft {

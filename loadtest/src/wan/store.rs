@@ -4,7 +4,7 @@ use super::operator::Operator;
 use crate::client::{K2v, S3, Settings};
 use crate::cluster::{Usage, usage_of};
 use crate::load::Target;
-use crate::peer::{Daemon, usable};
+use crate::peer::{Daemon, wait_until_usable};
 use anyhow::Result;
 use hayloft_common::env::Env;
 use std::collections::BTreeMap;
@@ -70,7 +70,7 @@ impl Store {
         if let Some(operator) = &self.operator {
             operator.wait_until_all_up().await?;
         }
-        usable(env, &mut self.daemons, &self.settings).await
+        wait_until_usable(env, &mut self.daemons, &self.settings).await
     }
 
     /// What each running daemon has used so far.

@@ -210,7 +210,10 @@ impl Topology {
         ensure!((2..=MAX_HOSTS).contains(&count), "{count} hosts: give 2 to {MAX_HOSTS}");
         let is_identifier =
             |text: &str| !text.is_empty() && text.chars().all(|c| c.is_ascii_alphanumeric() || c == '_');
-        ensure!(is_identifier(&self.congestion), "congestion is the name of a TCP congestion control, such as cubic");
+        ensure!(
+            is_identifier(&self.congestion),
+            "congestion is the name of a TCP congestion control, such as cubic"
+        );
         for (name, value) in &self.sysctl {
             check_sysctl(name, value)?;
         }
@@ -225,7 +228,11 @@ impl Topology {
                 host.name
             );
             for rate in [host.up_mbit, host.down_mbit].into_iter().flatten() {
-                ensure!((0.01..=1e6).contains(&rate), "host {}: {rate} Mbit/s is not a valid rate", host.name);
+                ensure!(
+                    (0.01..=1e6).contains(&rate),
+                    "host {}: {rate} Mbit/s is not a valid rate",
+                    host.name
+                );
             }
         }
         let clients = self.hosts.iter().filter(|host| host.is(HostRole::Client)).count();

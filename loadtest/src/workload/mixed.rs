@@ -2,7 +2,7 @@
 
 use super::Keys;
 use super::object::{Retries, observe, observe_head};
-use super::site::{Site, together};
+use super::site::{Site, run_concurrently};
 use crate::check;
 use crate::client::{Content, Payload};
 use rand::rngs::SmallRng;
@@ -73,7 +73,7 @@ pub async fn mixed(site: &Site, keys: &Keys, mix: Mix, clients: u64, seed: u64) 
             }
         }
     });
-    together(&site.env, "mixed-client", work).await;
+    run_concurrently(&site.env, "mixed-client", work).await;
 }
 
 async fn step(site: &Site, keys: &Keys, mix: Mix, random: &mut SmallRng) {

@@ -13,4 +13,4 @@ mod site;
 pub use keys::Keys;
 pub use mixed::{Mix, mixed};
 pub use object::{Observed, observe};
-pub use site::{Failure, Site, together};
+pub use site::{Failure, Site, run_concurrently};

@@ -94,7 +94,7 @@ pub(super) struct Retries<'a> {
 
 impl<'a> Retries<'a> {
     pub(super) fn new(site: &'a Site, operation: &'static str) -> Self {
-        Self { site, operation, remaining: site.read_retries, gateway_index: site.s3.take_turn() }
+        Self { site, operation, remaining: site.read_retries, gateway_index: site.s3.next_endpoint_index() }
     }
 
     /// The client for the next attempt: each goes to another gateway.

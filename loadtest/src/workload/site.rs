@@ -57,7 +57,7 @@ impl Site {
     }
 
     /// The same history and counts, seen through another client, with a stop signal of its own.
-    pub fn through(&self, s3: S3) -> Self {
+    pub fn with_client(&self, s3: S3) -> Self {
         Self { s3, stop: Arc::default(), ..self.clone() }
     }
 
@@ -101,7 +101,7 @@ impl Site {
 }
 
 /// Runs futures as concurrent tasks, and returns their results in order. `None` marks a task that panicked or whose node crashed.
-pub async fn together<T: Send + 'static, F: Future<Output = T> + Send + 'static>(
+pub async fn run_concurrently<T: Send + 'static, F: Future<Output = T> + Send + 'static>(
     env: &Env,
     name: &'static str,
     work: impl IntoIterator<Item = F>,

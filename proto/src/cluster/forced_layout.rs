@@ -25,7 +25,9 @@ pub(crate) fn is_contested(
         nodes.iter().filter(|node| is_excluded_and_up(node)).count()
             >= read_quorum(ConsistencyMode::Consistent, nodes.len())
     };
-    node_of_own_machine(pool).or(local_node).is_some_and(|node| layout.has_role(node) && is_excluded_and_up(&node))
+    node_of_own_machine(pool)
+        .or(local_node)
+        .is_some_and(|node| layout.has_role(node) && is_excluded_and_up(&node))
         || (0..layout.current.partitions()).any(has_quorum)
 }
 

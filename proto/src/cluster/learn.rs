@@ -78,7 +78,7 @@ impl Cluster {
             }
             return false;
         }
-        if let Err(error) = self.store.keep(&layout).await {
+        if let Err(error) = self.store.persist(&layout).await {
             tracing::error!(epoch = layout.epoch, %error, "cannot store a newer layout, so it is not used; check the metadata disk");
             return false;
         }

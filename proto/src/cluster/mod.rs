@@ -66,7 +66,7 @@ const BULK_HEDGE_MARGIN: Duration = Duration::from_millis(200);
 #[async_trait]
 pub trait LayoutStore: Send + Sync + 'static {
     /// Makes the layout durable, if this member stores layouts. After an error, the layout must not be used.
-    async fn keep(&self, layout: &ActiveLayout) -> Result<(), String>;
+    async fn persist(&self, layout: &ActiveLayout) -> Result<(), String>;
 
     /// Whether this member has rows, which a forced layout would make it drop.
     fn has_partitions(&self) -> bool {
@@ -79,7 +79,7 @@ pub struct NoLayoutStore;
 
 #[async_trait]
 impl LayoutStore for NoLayoutStore {
-    async fn keep(&self, _layout: &ActiveLayout) -> Result<(), String> {
+    async fn persist(&self, _layout: &ActiveLayout) -> Result<(), String> {
         Ok(())
     }
 }

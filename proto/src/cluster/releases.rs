@@ -58,7 +58,11 @@ impl Releases {
 
     /// Whether this gateway is connected to this storage node, and is too old for a capability.
     pub fn gateway_lacks(&self, id: NodeId, capability: Capability) -> bool {
-        self.0.lock().connected.values().any(|old| old.id == id && !protocol_implies_release(old.protocol, capability.since()))
+        self.0
+            .lock()
+            .connected
+            .values()
+            .any(|old| old.id == id && !protocol_implies_release(old.protocol, capability.since()))
     }
 
     /// The old gateways that are connected to this storage node, each once.

@@ -168,11 +168,13 @@ fn tls_failure(error: &io::Error, advice: &str) -> String {
             // rustls has no text for some reasons, and prints their fields instead.
             let cause = cause.to_string();
             let cause = cause.split_once(" {").map_or(cause.as_str(), |(name, _)| name);
-            let cause =
-                match cause.strip_prefix("Other(OtherError(").map_or(cause, |name| name.trim_end_matches(')')) {
-                    "CaUsedAsEndEntity" => "it is a CA certificate, which a server cannot use as its own",
-                    cause => cause,
-                };
+            let cause = match cause
+                .strip_prefix("Other(OtherError(")
+                .map_or(cause, |name| name.trim_end_matches(')'))
+            {
+                "CaUsedAsEndEntity" => "it is a CA certificate, which a server cannot use as its own",
+                cause => cause,
+            };
             format!("its certificate is not trusted ({cause}). {advice}")
         }
         Some(rustls::Error::InvalidMessage(_)) => {

@@ -60,7 +60,7 @@ impl Membership {
             if *node == own { Some(env.wall_millis()) } else { reported }
         };
         let times: Vec<u64> = voters.iter().filter_map(time).collect();
-        if self.cluster.pool().trust().has_bug(PlantedBug::HeardClocksDecide) {
+        if self.cluster.pool().trust().has_bug(PlantedBug::TooFewClockSamples) {
             return reached_by_majority(times.clone(), times.len().saturating_sub(1));
         }
         reached_by_majority(times, voters.len())
@@ -69,7 +69,11 @@ impl Membership {
     /// How far each storage node's clock is ahead of the cluster's time, in milliseconds.
     pub fn clocks(&self) -> BTreeMap<NodeId, i64> {
         let ahead = self.clock_offset_ms();
-        self.clocks.lock().iter().map(|(node, reading)| (*node, reading.ahead_ms.saturating_sub(ahead))).collect()
+        self.clocks
+            .lock()
+            .iter()
+            .map(|(node, reading)| (*node, reading.ahead_ms.saturating_sub(ahead)))
+            .collect()
     }
 }
 

@@ -20,7 +20,7 @@ const OWN_NODE_TIMEOUT: Duration = Duration::from_mins(1);
 
 impl Membership {
     /// Answers a peer's exchange.
-    pub fn answer(&self, request: &Exchange) -> ExchangeReply {
+    pub fn handle_exchange(&self, request: &Exchange) -> ExchangeReply {
         self.merge_peers(&request.peers);
         self.merge_progress(&request.progress);
         self.merge_forgotten(&request.forgotten);

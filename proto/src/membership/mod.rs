@@ -381,7 +381,9 @@ impl Membership {
         let trust = self.cluster.pool().trust();
         for info in infos {
             let is_authentic = || trust.is_own_claim(info.id, &Claim::peer(info), info.signature);
-            if let Some(local_state) = self.local_state.as_ref().filter(|local_state| local_state.lock().info.id == info.id) {
+            if let Some(local_state) =
+                self.local_state.as_ref().filter(|local_state| local_state.lock().info.id == info.id)
+            {
                 if local_state.lock().info.incarnation < info.incarnation && is_authentic() {
                     self.record_newer_incarnation(info.incarnation);
                 }
@@ -405,7 +407,11 @@ impl Membership {
     /// A node's advertised addresses, then its configured one. This node's own are excluded, because two sites may use the same private address.
     fn addresses(&self, node: NodeId, reported: &[String]) -> Vec<String> {
         let configured = self.configured.lock().get(&node).cloned();
-        let own = self.local_state.as_ref().map(|local_state| local_state.lock().info.addresses.clone()).unwrap_or_default();
+        let own = self
+            .local_state
+            .as_ref()
+            .map(|local_state| local_state.lock().info.addresses.clone())
+            .unwrap_or_default();
         let advertised = reported.iter().filter(|addr| !own.contains(addr)).cloned();
         advertised.chain(configured.filter(|addr| !reported.contains(addr))).collect()
     }
@@ -415,7 +421,9 @@ impl Membership {
         let trust = self.cluster.pool().trust();
         for (node, progress) in reported {
             let is_authentic = || trust.is_own_claim(*node, &Claim::progress(progress), progress.signature);
-            if let Some(local_state) = self.local_state.as_ref().filter(|local_state| local_state.lock().info.id == *node) {
+            if let Some(local_state) =
+                self.local_state.as_ref().filter(|local_state| local_state.lock().info.id == *node)
+            {
                 if progress.is_newer_than(&local_state.lock().progress) && is_authentic() {
                     self.record_newer_incarnation(progress.incarnation);
                 }
@@ -438,7 +446,9 @@ impl Membership {
 
     /// Stops this storage node from serving, because a peer has shown that its metadata was rolled back.
     pub fn record_rollback(&self) {
-        if let Some(incarnation) = self.local_state.as_ref().map(|local_state| local_state.lock().info.incarnation) {
+        if let Some(incarnation) =
+            self.local_state.as_ref().map(|local_state| local_state.lock().info.incarnation)
+        {
             self.record_newer_incarnation(incarnation);
         }
     }

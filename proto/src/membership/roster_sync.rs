@@ -81,7 +81,7 @@ impl Membership {
     }
 
     /// Answers a peer's [`SyncRoster`].
-    pub async fn answer_roster(&self, request: &SyncRoster) -> Result<Option<ByteBuf>, RpcError> {
+    pub async fn handle_sync_roster(&self, request: &SyncRoster) -> Result<Option<ByteBuf>, RpcError> {
         let trust = self.cluster.pool().trust();
         if let Some(theirs) = &request.roster {
             trust.learn(theirs)?;

@@ -59,7 +59,8 @@ impl Membership {
         }
         let (own, strides) = (pool.local_id(), pool.sparse().strides);
         let uses_substitutes = !pool.trust().has_bug(PlantedBug::NeighboursNotReplaced);
-        let partners = neighbours(own, &others, strides, |node| uses_substitutes && overlay.silent.contains(&node));
+        let partners =
+            neighbours(own, &others, strides, |node| uses_substitutes && overlay.silent.contains(&node));
         overlay.mutual = neighbours(own, &others, strides, |_| false);
         overlay.partners.clone_from(&partners);
         let is_sweep = now >= overlay.next_sweep;
@@ -77,7 +78,7 @@ impl Membership {
         if is_bridged {
             // Others can only call this node back over a connection that it has opened.
             for node in &others {
-                pool.hold(*node);
+                pool.keep_connected(*node);
             }
         }
         let mut round = partners;
@@ -111,7 +112,8 @@ impl Membership {
         };
         let mut overlay = self.overlay.lock();
         let is_due = overlay.published.is_none_or(|(last, at)| {
-            urgent_fields(&last) != urgent_fields(&local_state.progress) || now.saturating_sub(at) >= PROGRESS_INTERVAL
+            urgent_fields(&last) != urgent_fields(&local_state.progress)
+                || now.saturating_sub(at) >= PROGRESS_INTERVAL
         });
         if is_due {
             overlay.published = Some((local_state.progress, now));

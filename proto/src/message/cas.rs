@@ -11,7 +11,7 @@ use hayloft_common::crypt::Keys;
 use hayloft_common::layout::Partition;
 use hayloft_common::planted::PlantedBug;
 use hayloft_common::schema::TableId;
-use hayloft_common::schema::feed::Marks;
+use hayloft_common::schema::feed::Watermarks;
 use hayloft_common::sealing::{Opener, RejectedRow, Requested};
 use hayloft_common::stamp::Stamp;
 use serde::{Deserialize, Serialize};
@@ -61,11 +61,11 @@ pub struct AcceptRow {
 pub enum AcceptRowReply {
     Accepted,
     Refused { above: Stamp },
-    AcceptedWithFeed(Marks),
+    AcceptedWithFeed(Watermarks),
 }
 
 impl AcceptRowReply {
-    pub fn new(reply: AcceptReply, marks: Marks) -> Self {
+    pub fn new(reply: AcceptReply, marks: Watermarks) -> Self {
         match reply {
             AcceptReply::Accepted if marks.is_zero() => Self::Accepted,
             AcceptReply::Accepted => Self::AcceptedWithFeed(marks),
@@ -74,9 +74,9 @@ impl AcceptRowReply {
     }
 
     /// The reply, and the marks if it is an acceptance.
-    pub fn split(self) -> (AcceptReply, Option<Marks>) {
+    pub fn split(self) -> (AcceptReply, Option<Watermarks>) {
         match self {
-            Self::Accepted => (AcceptReply::Accepted, Some(Marks::default())),
+            Self::Accepted => (AcceptReply::Accepted, Some(Watermarks::default())),
             Self::AcceptedWithFeed(marks) => (AcceptReply::Accepted, Some(marks)),
             Self::Refused { above } => (AcceptReply::Refused { above }, None),
         }

@@ -4,7 +4,7 @@
 
 use super::message;
 use hayloft_common::id::BucketId;
-use hayloft_common::schema::feed::Marks;
+use hayloft_common::schema::feed::Watermarks;
 use hayloft_common::schema::{TableId, index_partition_key};
 use hayloft_common::sealing::{Opener, RejectedRow, Requested};
 use hayloft_common::stamp::Stamp;
@@ -41,7 +41,7 @@ impl Shard {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ReadEvents {
     pub shard: Shard,
-    pub raise: Marks,
+    pub raise: Watermarks,
     pub after: u64,
     /// The approximate maximum number of events. Events with the same timestamp are never split across pages.
     pub limit: u32,
@@ -62,7 +62,7 @@ pub struct EventPage {
     pub end: u64,
     /// The date of the node's newest event, even if it is beyond the fence. Zero if it has none.
     pub newest: u64,
-    pub marks: Marks,
+    pub marks: Watermarks,
 }
 
 /// Counts the events that are dated after `after`, up to `until`, starting with the newest.
@@ -82,7 +82,7 @@ pub struct EventCount {
     pub next: Option<u64>,
     /// The date of the oldest event in the range, counted or not.
     pub oldest: Option<u64>,
-    pub marks: Marks,
+    pub marks: Watermarks,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

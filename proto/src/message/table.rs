@@ -4,7 +4,7 @@ use super::message;
 use hayloft_common::codec::CodecError;
 use hayloft_common::crypt::{Keys, Rejection};
 use hayloft_common::hash::Hash;
-use hayloft_common::schema::feed::Marks;
+use hayloft_common::schema::feed::Watermarks;
 use hayloft_common::schema::{TableId, control_partition_key, sort_key};
 use hayloft_common::sealing::{End, Opener, RejectedRow, Requested, seal_row};
 use hayloft_common::stamp::Stamp;
@@ -65,8 +65,8 @@ pub struct WriteRowsReply {
     /// One for each row, in order.
     pub outcomes: Vec<RowOutcome>,
     /// The marks of the shard's change feed, if a gateway wrote objects or events.
-    #[serde(default, skip_serializing_if = "Marks::is_zero")]
-    pub feed: Marks,
+    #[serde(default, skip_serializing_if = "Watermarks::is_zero")]
+    pub feed: Watermarks,
 }
 
 /// One row with its detail.
@@ -249,7 +249,7 @@ fn open_list(list: &ListKeys, reply: &mut ListKeysReply, opener: &mut Opener<'_>
         ListEntry::Prefix { .. } => Err(RejectedRow::new(
             list.table,
             &list.partition_key,
-            &sort_key::whole(list.prefix.as_bytes()),
+            &sort_key::encode(list.prefix.as_bytes()),
             Rejection::Misplaced,
         )),
     })

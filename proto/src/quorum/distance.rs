@@ -7,7 +7,7 @@ use crate::transport::flow_control::Direction;
 use crate::transport::flow_control::window::InFlight;
 use hayloft_common::hash::Hash;
 use hayloft_common::id::NodeId;
-use hayloft_common::schema::place_of_block;
+use hayloft_common::schema::placement_hash_of_block;
 use std::time::Duration;
 use tokio::time::Instant;
 
@@ -24,7 +24,7 @@ pub(crate) const LAG_CHECK_INTERVAL: Duration = Duration::from_millis(500);
 
 /// The round trip for `block`, without queues; zero while it is unknown. `None` if nearby nodes of this zone are enough.
 pub fn round_trip(cluster: &Cluster, block: &Hash, direction: Direction) -> Option<Duration> {
-    round_trip_to(cluster, &place_of_block(block), direction)
+    round_trip_to(cluster, &placement_hash_of_block(block), direction)
 }
 
 fn round_trip_to(cluster: &Cluster, place: &Hash, direction: Direction) -> Option<Duration> {

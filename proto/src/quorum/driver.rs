@@ -102,7 +102,7 @@ impl Driver {
 
     async fn await_reconnect(&self, errors: &[(NodeId, RpcError)]) -> bool {
         let nodes = unreachable(errors);
-        !nodes.is_empty() && self.cluster.pool().reach(&nodes, RECONNECT_TIMEOUT).await
+        !nodes.is_empty() && self.cluster.pool().reconnect_any(&nodes, RECONNECT_TIMEOUT).await
     }
 }
 

@@ -11,8 +11,8 @@ use futures::stream::FuturesUnordered;
 use hayloft_common::id::NodeId;
 use hayloft_common::layout::{QuorumState, Tracker};
 use hayloft_common::planted::PlantedBug;
-use hayloft_common::schema::feed::Marks;
-use hayloft_common::schema::place_of;
+use hayloft_common::schema::feed::Watermarks;
+use hayloft_common::schema::placement_hash_of;
 use hayloft_common::stamp::Stamp;
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -30,12 +30,12 @@ const POLL_INTERVAL: Duration = Duration::from_secs(1);
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Receipt {
     /// The marks of all replies, merged.
-    pub marks: Marks,
+    pub marks: Watermarks,
     lowest_generation: Option<u64>,
 }
 
 impl Receipt {
-    pub fn add(&mut self, marks: Marks) {
+    pub fn add(&mut self, marks: Watermarks) {
         self.marks = self.marks.merged(marks);
         self.lowest_generation = Some(self.lowest_generation.unwrap_or(u64::MAX).min(marks.generation));
     }
@@ -47,8 +47,8 @@ impl Receipt {
     }
 }
 
-impl FromIterator<Marks> for Receipt {
-    fn from_iter<I: IntoIterator<Item = Marks>>(all: I) -> Self {
+impl FromIterator<Watermarks> for Receipt {
+    fn from_iter<I: IntoIterator<Item = Watermarks>>(all: I) -> Self {
         let mut receipt = Self::default();
         all.into_iter().for_each(|marks| receipt.add(marks));
         receipt
@@ -80,7 +80,7 @@ fn is_unanimous(pages: &[(NodeId, EventPage)]) -> bool {
 
 /// Sends `read` to every write set, as a write is sent. If the replies of the quorum differ, the other nodes get a short time to answer too.
 pub async fn read_events(cluster: &Arc<Cluster>, read: ReadEvents) -> Result<Pages, QuorumError> {
-    let (place, read) = (place_of(&read.shard.partition_key()), Arc::new(read));
+    let (place, read) = (placement_hash_of(&read.shard.partition_key()), Arc::new(read));
     // A late retry only fences the feed up to the same date again.
     let mut driver = Driver::for_read(cluster);
     loop {
@@ -227,8 +227,10 @@ mod tests {
     #[test]
     fn a_write_needs_no_event_only_if_its_quorum_agrees_that_the_feed_is_closed() {
         let is_open = |generations: [u64; 2]| {
-            Receipt::from_iter(generations.map(|generation| Marks { generation, ..Marks::default() }))
-                .is_open()
+            Receipt::from_iter(
+                generations.map(|generation| Watermarks { generation, ..Watermarks::default() }),
+            )
+            .is_open()
         };
         assert!(!is_open([0, 0]) && !is_open([2, 2]));
         assert!(is_open([0, 1]) && is_open([1, 1]) && is_open([2, 1]) && is_open([0, 2]));

@@ -21,7 +21,7 @@ use hayloft_common::fragment;
 use hayloft_common::hash::Hash;
 use hayloft_common::id::NodeId;
 use hayloft_common::layout::{ActiveLayout, Share};
-use hayloft_common::schema::place_of_block;
+use hayloft_common::schema::placement_hash_of_block;
 use hayloft_common::times::CALL_DEADLINE;
 use std::fmt::Display;
 use std::sync::Arc;
@@ -100,7 +100,8 @@ pub async fn block_with_fallback<T, E: Display>(
         }
         Ok(None)
     };
-    gather(cluster, (place_of_block(&block), fallback), GetBlock { block }, length.into(), check).await
+    gather(cluster, (placement_hash_of_block(&block), fallback), GetBlock { block }, length.into(), check)
+        .await
 }
 
 fn corrupt(error: impl Display) -> RpcError {

@@ -125,8 +125,11 @@ impl<M: Message> Request<M> {
 
     /// Counts the next result, or sends a hedged request if the hedge delay passes first.
     async fn advance(&self, round: &mut Round<M::Reply>) {
-        let wait =
-            if round.spare.is_empty() { Wait::UntilDeadline } else { Wait::For(round.attempt.hedge_delay(M::CLASS)) };
+        let wait = if round.spare.is_empty() {
+            Wait::UntilDeadline
+        } else {
+            Wait::For(round.attempt.hedge_delay(M::CLASS))
+        };
         match round.attempt.next(wait).await {
             Some((node, Ok(reply))) => {
                 round.tracker.ok(node);

@@ -47,7 +47,9 @@ pub async fn write(
         let layout = cluster.layout();
         layout.has_shares(layout.partition_of(&place))
     };
-    let RefPurpose::New(class) = purpose else { return write_to_quorum(cluster, place, message, purpose).await };
+    let RefPurpose::New(class) = purpose else {
+        return write_to_quorum(cluster, place, message, purpose).await;
+    };
     if cluster.has_bug(PlantedBug::ReferOnQuorum) {
         return write_to_quorum(cluster, place, message, RefPurpose::Renewal).await;
     }

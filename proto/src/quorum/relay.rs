@@ -36,7 +36,7 @@ use hayloft_common::config::BlockRelay;
 use hayloft_common::hash::Hash;
 use hayloft_common::id::NodeId;
 use hayloft_common::layout::Share;
-use hayloft_common::schema::{BlockRefRow, place_of_block};
+use hayloft_common::schema::{BlockRefRow, placement_hash_of_block};
 use hayloft_common::times::CALL_DEADLINE;
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
@@ -120,7 +120,7 @@ impl Relay {
     /// Waits until the link has space for a block.
     pub async fn admit(&self, block: &Hash, bytes: usize) -> Admission<'_> {
         let began = Instant::now();
-        let in_flight = distance::admit(&self.cluster, &place_of_block(block), Upload, bytes).await;
+        let in_flight = distance::admit(&self.cluster, &placement_hash_of_block(block), Upload, bytes).await;
         Admission { began, in_flight }
     }
 
@@ -133,7 +133,7 @@ impl Relay {
         let bytes = envelope.len();
         self.in_progress.fetch_add(bytes, Ordering::Relaxed);
         let _counted = InProgress(&self.in_progress, bytes);
-        let place = place_of_block(&put.block);
+        let place = placement_hash_of_block(&put.block);
         let put = PutBlock { reader: fetch::preferred_node(&self.cluster, place), ..put };
         loop {
             if let Some(plan) = self.plan(&put, bytes)
@@ -155,7 +155,7 @@ impl Relay {
     /// `None` if every node should get the block directly.
     fn plan(&self, put: &PutBlock, bytes: usize) -> Option<Plan> {
         let layout = self.cluster.layout();
-        let partition = layout.partition_of(&place_of_block(&put.block));
+        let partition = layout.partition_of(&placement_hash_of_block(&put.block));
         let sets = layout.write_sets(partition).ok()?;
         // A layout change needs two quorums. That is too rare to be worth optimizing.
         let [set] = &sets[..] else { return None };
@@ -184,8 +184,8 @@ impl Relay {
             BlockRelay::Auto => false,
         };
         let flow = self.cluster.pool().flow();
-        let is_slow_link =
-            flow.limits().upload.is_some() || flow.window(Upload).time_for(bytes) > Some(SLOW_UPLOAD_THRESHOLD);
+        let is_slow_link = flow.limits().upload.is_some()
+            || flow.window(Upload).time_for(bytes) > Some(SLOW_UPLOAD_THRESHOLD);
         // A single block does not saturate a fast link, and the faster of two remote nodes replies sooner than one chosen in advance.
         let is_only_upload = self.in_progress.load(Ordering::Relaxed) <= bytes;
         if !always && (bytes < MIN_RELAY_BYTES || is_only_upload && !is_slow_link) {
@@ -216,13 +216,15 @@ impl Relay {
     /// another site. The penalty is bounded because that site may be the bottleneck, and should get only as many blocks as it can accept without
     /// delaying the client.
     fn decline_penalty(&self, node: NodeId) -> usize {
-        let has_declined = self.declined.lock().get(&node).is_some_and(|at| at.elapsed() < DECLINE_PENALTY_TTL);
+        let has_declined =
+            self.declined.lock().get(&node).is_some_and(|at| at.elapsed() < DECLINE_PENALTY_TTL);
         if has_declined { self.in_progress.load(Ordering::Relaxed) } else { 0 }
     }
 
     /// Whether the block upload to `node` has stalled, or is far slower than an upload to another replica would be.
     fn is_overdue(&self, node: NodeId, all: &[NodeId], bytes: usize, began: Instant) -> bool {
-        let last_progress_at = self.cluster.pool().meter(node).progress.last().map_or(began, |at| at.max(began));
+        let last_progress_at =
+            self.cluster.pool().meter(node).progress.last().map_or(began, |at| at.max(began));
         last_progress_at.elapsed() >= stall_timeout(&self.cluster, node, Upload, bytes)
             || is_lagging(&self.cluster, node, all, Upload, bytes, began)
     }

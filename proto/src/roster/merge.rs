@@ -75,8 +75,11 @@ fn rejected_admissions(root: NodeId, held: &Evaluation, all: &[Parsed<'_>]) -> V
 
 /// Whether an admission could give a member another role, or turn a removed key into a gateway's, which only the root key can remove.
 fn reuses_key(held: &Evaluation, id: Hash, invitation: NodeId, keys: MachineKeys) -> bool {
-    let has_other_chain =
-        |key| held.trust_chain.get(&key).is_some_and(|trust_chain| Some(trust_chain) != held.trust_chain.get(&invitation));
+    let has_other_chain = |key| {
+        held.trust_chain
+            .get(&key)
+            .is_some_and(|trust_chain| Some(trust_chain) != held.trust_chain.get(&invitation))
+    };
     let is_removed = |key| held.removed.get(&key).is_some_and(|keep| !keep.contains(&id));
     keys.iter().any(has_other_chain) || keys.gateway.is_some_and(is_removed)
 }

@@ -138,7 +138,7 @@ impl Trust {
 
     /// Whether a claim about a node is accepted as that node's own. A signature is verified even if none is required yet.
     pub(crate) fn is_own_claim(&self, node: NodeId, claim: &Claim, signature: Option<Signature>) -> bool {
-        if self.has_bug(PlantedBug::HearsayBelieved) {
+        if self.has_bug(PlantedBug::GossipUnsigned) {
             return true;
         }
         let Some(signature) = signature else { return !self.requires_signatures() };

@@ -336,7 +336,7 @@ impl Trust {
         if !after.contains(&entry) {
             return Err(TrustError::from(RosterError::NotAuthorized).into());
         }
-        if !self.has_bug(PlantedBug::RosterGoesBack) {
+        if !self.has_bug(PlantedBug::RosterNotDurable) {
             self.write(&mut saved, State { roster: Some(Arc::new(after)), ..state }).await?;
         }
         Ok(self.add(&[entry])?)
@@ -345,7 +345,7 @@ impl Trust {
     /// Makes the current roster durable.
     pub async fn save(&self) -> Result<(), TrustError> {
         let mut saved = self.saved.lock().await;
-        if self.has_bug(PlantedBug::RosterGoesBack) {
+        if self.has_bug(PlantedBug::RosterNotDurable) {
             *saved = self.state.get();
         }
         self.write(&mut saved, self.state.get()).await

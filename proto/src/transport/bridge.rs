@@ -121,7 +121,11 @@ impl Bridge {
     }
 
     /// Asks `target` to dial this node.
-    pub(crate) fn call_back(self: &Arc<Self>, target: NodeId, bulk: bool) -> Result<ExpectedConnection, RpcError> {
+    pub(crate) fn call_back(
+        self: &Arc<Self>,
+        target: NodeId,
+        bulk: bool,
+    ) -> Result<ExpectedConnection, RpcError> {
         let mut nodes = self.nodes.lock();
         let is_recent = |at: Duration| self.env.now().saturating_sub(at) < self.limits.connect_timeout;
         let polling = nodes.get_mut(&target).filter(|polling| {
@@ -195,7 +199,8 @@ impl Bridge {
     async fn splice(&self, caller_side: BoxStream, target_side: BoxStream, buffer: usize) -> io::Result<()> {
         // Both ends detect failures themselves with pings. This timeout only frees a connection whose ends have both vanished.
         let stall_timeout = self.limits.dead_after * 3;
-        let ((caller_in, caller_out), (target_in, target_out)) = (tokio::io::split(caller_side), tokio::io::split(target_side));
+        let ((caller_in, caller_out), (target_in, target_out)) =
+            (tokio::io::split(caller_side), tokio::io::split(target_side));
         let both = futures::future::try_join(
             copy(caller_in, target_out, buffer, stall_timeout),
             copy(target_in, caller_out, buffer, stall_timeout),

@@ -18,7 +18,7 @@ pub struct DiskConfig {
     pub read_only: bool,
     /// The id of the disk previously seen at this path. If it is set and the directory has no marker, the disk is considered unmounted and
     /// taken offline, instead of being initialized as a new one.
-    pub known_as: Option<DiskId>,
+    pub known_id: Option<DiskId>,
 }
 
 impl DiskConfig {
@@ -29,7 +29,7 @@ impl DiskConfig {
 
     /// Any disk with the defaults.
     pub fn disk(disk: Arc<dyn Disk>) -> Self {
-        Self { disk, capacity: None, read_only: false, known_as: None }
+        Self { disk, capacity: None, read_only: false, known_id: None }
     }
 }
 
@@ -37,11 +37,11 @@ impl DiskConfig {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Purpose {
     /// Storage only: no read on this node is expected soon.
-    Keep,
+    Store,
     /// A read on this node is expected soon, so the data stays in the page cache.
     Read,
     /// The block is already on this disk and is being moved to reclaim space, so it may use the reserve.
-    Upkeep,
+    Maintenance,
 }
 
 /// Settings of the block store. Sizes are in bytes.

@@ -61,7 +61,7 @@ impl Health {
     }
 
     /// One word, for metrics and tables.
-    pub fn word(&self) -> &'static str {
+    pub fn label(&self) -> &'static str {
         match self {
             Self::Healthy => "healthy",
             Self::Full => "full",
@@ -151,7 +151,7 @@ impl Monitor {
 
     /// Applies an event. Returns the new state if it is a different variant.
     pub fn apply(&mut self, event: Event<'_>) -> Option<Health> {
-        let before = self.health().word();
+        let before = self.health().label();
         match event {
             Event::Hung => self.is_hung = true,
             Event::Responsive => self.is_hung = false,
@@ -164,7 +164,7 @@ impl Monitor {
             | (Some(next), Health::Healthy | Health::Full | Health::Hanging) => self.health = next,
             _ => {}
         }
-        (before != self.health().word()).then(|| self.health())
+        (before != self.health().label()).then(|| self.health())
     }
 
     fn next(&mut self, event: Event<'_>) -> Option<Health> {
@@ -225,13 +225,13 @@ mod tests {
         let mut monitor = Monitor::new(false);
         assert_eq!(monitor.apply(Event::Space { available: 10, reserve: 5 }), None);
         assert_eq!(
-            monitor.apply(Event::WriteFailed(&io::ErrorKind::StorageFull.into())).unwrap().word(),
+            monitor.apply(Event::WriteFailed(&io::ErrorKind::StorageFull.into())).unwrap().label(),
             "full"
         );
         assert!(monitor.health().accepts_deletions() && !monitor.health().accepts_writes());
         assert_eq!(monitor.apply(Event::Space { available: 10, reserve: 5 }), Some(Health::Healthy));
         let changed = monitor.apply(Event::SyncFailed(&io::ErrorKind::Other.into())).unwrap();
-        assert_eq!(changed.word(), "read-only");
+        assert_eq!(changed.label(), "read-only");
         assert_eq!(monitor.apply(Event::Space { available: 10, reserve: 5 }), None);
         assert!(!monitor.health().accepts_writes() && monitor.health().accepts_reads());
     }
@@ -246,12 +246,12 @@ mod tests {
         }
         monitor.apply(Event::WriteSucceeded);
         assert_eq!(monitor.apply(Event::WriteFailed(&too_many_files)), None);
-        assert_eq!(monitor.apply(Event::WriteFailed(&io_error)).unwrap().word(), "read-only");
+        assert_eq!(monitor.apply(Event::WriteFailed(&io_error)).unwrap().label(), "read-only");
         let mut monitor = Monitor::new(false);
         let last = (0..MAX_UNEXPLAINED_WRITE_ERRORS)
             .filter_map(|_| monitor.apply(Event::WriteFailed(&too_many_files)))
             .last();
-        assert_eq!(last.unwrap().word(), "read-only");
+        assert_eq!(last.unwrap().label(), "read-only");
     }
 
     #[test]
@@ -260,8 +260,8 @@ mod tests {
         assert_eq!(monitor.apply(Event::Hung), Some(Health::Hanging));
         assert_eq!(monitor.apply(Event::Hung), None);
         assert!(!monitor.health().accepts_reads());
-        assert_eq!(monitor.apply(Event::Responsive).unwrap().word(), "read-only");
-        assert_eq!(monitor.apply(Event::Missing("x".into())).unwrap().word(), "failed");
+        assert_eq!(monitor.apply(Event::Responsive).unwrap().label(), "read-only");
+        assert_eq!(monitor.apply(Event::Missing("x".into())).unwrap().label(), "failed");
         assert!(monitor.is_missing());
         assert_eq!(monitor.apply(Event::Hung), None);
         let mut failing = Monitor::new(false);
@@ -281,7 +281,7 @@ mod tests {
             assert_eq!(monitor.apply(Event::ReadFailed(&io::ErrorKind::Other.into())), None);
         }
         let changed = monitor.apply(Event::ReadFailed(&io::ErrorKind::Other.into())).unwrap();
-        assert_eq!(changed.word(), "failed");
+        assert_eq!(changed.label(), "failed");
         assert_eq!(monitor.apply(Event::SyncFailed(&io::ErrorKind::Other.into())), None);
         assert!(!monitor.health().accepts_reads());
     }

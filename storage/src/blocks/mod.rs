@@ -126,8 +126,8 @@ impl BlockStore {
         let config = Arc::new(config);
         let mut volumes = Volumes::new();
         let mut absent = Vec::new();
-        for DiskConfig { disk, capacity, read_only, known_as } in disks {
-            let may_create = match known_as {
+        for DiskConfig { disk, capacity, read_only, known_id } in disks {
+            let may_create = match known_id {
                 Some(id) => Err(format!(
                     "its `{MARKER}` file is missing, but this node knew it as disk {id}; is it mounted?"
                 )),
@@ -135,10 +135,10 @@ impl BlockStore {
                 None => Ok(new_disk_id(&env, &volumes)),
             };
             let path = disk.name();
-            match identify(&*disk, &identity, may_create, known_as)? {
+            match identify(&*disk, &identity, may_create, known_id)? {
                 DiskProbe::Failed(reason) => {
                     tracing::error!(disk = path, reason, "data disk is offline");
-                    absent.push(AbsentDisk { disk, capacity, read_only, id: known_as, path, reason });
+                    absent.push(AbsentDisk { disk, capacity, read_only, id: known_id, path, reason });
                 }
                 DiskProbe::Marked(id) => {
                     if let Some(first) = volumes.get(&id) {
@@ -208,7 +208,7 @@ impl BlockStore {
 
     /// Writes a block and returns its location once it is durable. If a disk fails or is full, the next one is tried.
     pub async fn put(&self, hash: Hash, envelope: Bytes) -> Result<Location, BlockError> {
-        self.put_with_redo(Purpose::Keep, hash, envelope, Bytes::new()).await
+        self.put_with_redo(Purpose::Store, hash, envelope, Bytes::new()).await
     }
 
     /// As [`BlockStore::put`]. A block with a non-empty redo record is packed, whatever its size, and followed by the record. Both are durable

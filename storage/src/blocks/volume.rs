@@ -242,7 +242,7 @@ impl Volume {
     fn ensure_writable(&self, purpose: Purpose) -> Result<(), BlockError> {
         match self.health() {
             Health::Healthy => Ok(()),
-            Health::Full if purpose == Purpose::Upkeep => Ok(()),
+            Health::Full if purpose == Purpose::Maintenance => Ok(()),
             Health::Full => Err(BlockError::NoSpace),
             other => Err(BlockError::DiskFailed { disk: self.name.clone(), reason: other.to_string() }),
         }
@@ -334,7 +334,7 @@ impl Volume {
 
     /// Fails if the disk was taken offline during a write. A disk that merely became full does not invalidate the write.
     fn ensure_write_valid(&self) -> Result<(), BlockError> {
-        self.ensure_writable(Purpose::Upkeep)
+        self.ensure_writable(Purpose::Maintenance)
     }
 
     /// Reads and verifies a block's envelope.
@@ -549,7 +549,7 @@ pub(super) fn identify(
     disk: &dyn Disk,
     identity: &Identity,
     may_create: Result<DiskId, String>,
-    known_as: Option<DiskId>,
+    known_id: Option<DiskId>,
 ) -> Result<DiskProbe, super::error::OpenError> {
     let marked = marker::read(disk, identity).and_then(|found| match (found, may_create) {
         (Some(id), _) => Ok(id),
@@ -560,7 +560,7 @@ pub(super) fn identify(
         Ok(id) => Ok(DiskProbe::Marked(id)),
         Err(MarkerFault::Damaged(reason)) => {
             // Assume that it is the disk last seen at this path. On any other disk, no record would pass verification.
-            if let Some(id) = known_as {
+            if let Some(id) = known_id {
                 log_corrupt_marker(&disk.name(), &reason);
                 if marker::write(disk, identity, id).is_ok() {
                     return Ok(DiskProbe::Marked(id));

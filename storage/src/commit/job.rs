@@ -10,7 +10,7 @@ use hayloft_common::cas::AcceptReply;
 use hayloft_common::hash::Hash;
 use hayloft_common::id::BucketId;
 use hayloft_common::schema::TableId;
-use hayloft_common::schema::feed::Marks;
+use hayloft_common::schema::feed::Watermarks;
 use hayloft_proto::message::cas::{AcceptRow, PrepareRow, PrepareRowReply, ReleasePromises};
 use hayloft_proto::message::k2v::K2vInsert;
 use hayloft_proto::message::table::{RowBytes, RowOutcome, WriteMode, WriteRows};
@@ -65,14 +65,14 @@ pub(super) enum Step {
         references: Hash,
     },
     /// Remove up to `limit` entries of a partition.
-    Forget {
+    DropPartition {
         partition: u16,
         limit: usize,
     },
     /// Remove entries from the work queue, unless they were queued again since they were read.
     Done(Vec<(Bytes, Entry)>),
     /// Change the timestamps of work queue entries, unless they were queued again since they were read.
-    Redate(Vec<(Bytes, Entry, u64)>),
+    Reschedule(Vec<(Bytes, Entry, u64)>),
     /// Apply the corrections from a recount.
     Correct(Correction),
     /// Make entries of the leaf index match their rows.
@@ -174,7 +174,7 @@ impl Job {
     }
 
     /// As [`Job::release`], but ignores references. This can lose data, and is used only by a planted bug and by tests.
-    pub fn release_regardless(block: Hash) -> Self {
+    pub fn release_ignoring_references(block: Hash) -> Self {
         Self::step(Step::Release { block, ignore_references: true })
     }
 
@@ -195,8 +195,8 @@ impl Job {
     }
 
     /// Removes up to `limit` entries of a partition. [`Outcome::more`] says whether more may remain.
-    pub fn forget(partition: u16, limit: usize) -> Self {
-        Self::step(Step::Forget { partition, limit })
+    pub fn drop_partition(partition: u16, limit: usize) -> Self {
+        Self::step(Step::DropPartition { partition, limit })
     }
 
     /// Removes finished entries from the work queue, except those that were queued again since they were read.
@@ -206,8 +206,8 @@ impl Job {
 
     /// Sets the timestamps (milliseconds) of work queue entries. Entries that were queued again since they were read are skipped, because
     /// they are newer than the caller assumes.
-    pub fn redate(entries: Vec<(Bytes, Entry, u64)>) -> Self {
-        Self::step(Step::Redate(entries))
+    pub fn reschedule(entries: Vec<(Bytes, Entry, u64)>) -> Self {
+        Self::step(Step::Reschedule(entries))
     }
 
     /// Corrects a partition's fingerprints and counters after a recount. The partition must not have been dropped since the recount.
@@ -261,9 +261,9 @@ impl Job {
         let step = match &self.step {
             Some(Step::Collect(tombstones)) => tombstones.iter().map(|(_, key, _)| key.len() + 32).sum(),
             Some(Step::Done(finished)) => finished.iter().map(|(key, _)| key.len() + 64).sum(),
-            Some(Step::Redate(entries)) => entries.iter().map(|(key, ..)| key.len() + 64).sum(),
+            Some(Step::Reschedule(entries)) => entries.iter().map(|(key, ..)| key.len() + 64).sum(),
             Some(Step::InsertK2v { writes, .. }) => writes.iter().map(write_bytes).sum(),
-            Some(Step::Forget { limit, .. }) => limit * 64,
+            Some(Step::DropPartition { limit, .. }) => limit * 64,
             Some(Step::Correct(correction)) => correction.len() * 64,
             Some(Step::Release { .. } | Step::Relocate { .. } | Step::Trim { .. }) => 128,
             Some(Step::Prepare(_) | Step::ReleasePromises(_)) => 1024,
@@ -297,17 +297,17 @@ pub struct Outcome {
     pub refused: Vec<Hash>,
     /// [`Job::release`]: the index entry that was removed.
     pub released: Option<Bytes>,
-    /// [`Job::collect`], [`Job::relocate`], [`Job::trim`], [`Job::done`], [`Job::redate`]: whether each item succeeded, in order.
+    /// [`Job::collect`], [`Job::relocate`], [`Job::trim`], [`Job::done`], [`Job::reschedule`]: whether each item succeeded, in order.
     pub done: Vec<bool>,
     /// [`Job::insert_k2v`]: the result of each write.
     pub inserted: Vec<Inserted>,
-    /// [`Job::forget`]: something was removed; there may be more.
+    /// [`Job::drop_partition`]: something was removed; there may be more.
     pub more: bool,
     /// The reply to [`Job::prepare`]. `accepted` holds the reply to [`Job::accept`].
     pub prepared: Option<PrepareRowReply>,
     pub accepted: Option<AcceptReply>,
     /// [`Job::with_feed`]: the feed's watermarks when the job ran.
-    pub feed: Marks,
+    pub feed: Watermarks,
 }
 
 impl Outcome {

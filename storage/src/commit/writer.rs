@@ -13,7 +13,7 @@ use hayloft_common::cas::AcceptReply;
 use hayloft_common::codec;
 use hayloft_common::hash::Hash;
 use hayloft_common::k2v::WriterId;
-use hayloft_common::schema::feed::Marks;
+use hayloft_common::schema::feed::Watermarks;
 use parking_lot::Mutex;
 use std::sync::Arc;
 use tokio::sync::{OwnedSemaphorePermit, oneshot};
@@ -126,13 +126,13 @@ impl Writer {
 
     /// Reads the feed's watermarks. An old gateway cannot decode them, and is refused while the feed is open, because it would acknowledge a write
     /// without an event.
-    fn feed_marks(&self, overlay: &Overlay<'_>, job: &Job) -> Result<Marks, TablesError> {
-        let Some(feed) = &job.feed else { return Ok(Marks::default()) };
+    fn feed_marks(&self, overlay: &Overlay<'_>, job: &Job) -> Result<Watermarks, TablesError> {
+        let Some(feed) = &job.feed else { return Ok(Watermarks::default()) };
         let marks = self.tables.feed_marks(overlay, &feed.partition_key)?;
         if feed.is_sender_old && marks.is_open() {
             return Err(TablesError::EventsMissing);
         }
-        Ok(if feed.is_sender_old { Marks::default() } else { marks })
+        Ok(if feed.is_sender_old { Watermarks::default() } else { marks })
     }
 
     /// Returns the referenced blocks that have no index entry, and queues them to be fetched. Also queues blocks that are stored as a fragment but
@@ -183,7 +183,7 @@ impl Writer {
                 let is_confirmed = self.tables.references(overlay, &block)?.digest == Some(references);
                 outcome.done.push(is_confirmed && relocate(overlay, block, &from, to)?);
             }
-            Step::Forget { partition, limit } => {
+            Step::DropPartition { partition, limit } => {
                 outcome.more = self.tables.forget(overlay, partition, limit, self.now_ms)?;
                 // Use a new K2V writer id, because this process's items in the partition may return without their latest dots.
                 self.k2v.new_writer();
@@ -204,7 +204,7 @@ impl Writer {
                     outcome.done.push(is_unchanged);
                 }
             }
-            Step::Redate(entries) => {
+            Step::Reschedule(entries) => {
                 for (key, entry, queued_ms) in entries {
                     let is_unchanged = is_queued(overlay, &key, &entry)?;
                     if is_unchanged {

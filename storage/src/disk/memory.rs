@@ -222,7 +222,7 @@ impl MemoryDisk {
     }
 
     /// Truncates a file at rest. Returns false if it does not exist.
-    pub fn cut(&self, path: &str, len: u64) -> bool {
+    pub fn truncate_file(&self, path: &str, len: u64) -> bool {
         let mut state = self.state.lock();
         let Some(inode) = state.file(path) else { return false };
         inode.current.truncate(len as usize);

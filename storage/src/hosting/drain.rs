@@ -7,7 +7,7 @@ use super::status::{ClusterState, LeaveProgress};
 use crate::meta::{Batch, Space};
 use crate::node::Node;
 use crate::workers::Background;
-use crate::workers::repair::former_members::complete_elsewhere;
+use crate::workers::repair::former_members::complete_on_replicas;
 use hayloft_common::layout::{ActiveLayout, Partition, may_drop};
 use hayloft_proto::error::RpcError;
 use std::sync::Arc;
@@ -32,7 +32,7 @@ pub(super) async fn watch(background: Arc<Background>) {
         };
         let is_bridge = node.control.cluster.pool().trust().is_bridge(node.id);
         let is_complete =
-            is_bridge || complete_elsewhere(node, &layout, &partitions).await.len() == partitions.len();
+            is_bridge || complete_on_replicas(node, &layout, &partitions).await.len() == partitions.len();
         if is_complete && let Err(error) = record(node, layout.epoch).await {
             tracing::warn!(%error, "cannot record that the other nodes hold all data; retrying");
         }

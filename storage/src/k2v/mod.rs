@@ -170,7 +170,7 @@ mod tests {
 
     #[test]
     fn log_record_encoding_is_stable() {
-        crate::forms::check::<Record>();
+        crate::golden::check::<Record>();
     }
 
     #[test]

@@ -33,7 +33,7 @@ fn engine() -> Arc<dyn Engine> {
 async fn store_with_layout(engine: &Arc<dyn Engine>) -> (LayoutStore, ActiveLayout) {
     let (store, first) = (open(engine), layout_on(&empty(), OWN_ID));
     store.accept(Ballot::ZERO.next(1), &first).await.unwrap();
-    store.keep(&first).await.unwrap();
+    store.persist(&first).await.unwrap();
     (store, first)
 }
 
@@ -45,7 +45,7 @@ async fn a_forced_cluster_overrides_a_layout_change_in_progress() {
     let roles = [(OWN_ID, role("a")), (OTHER, role("b"))].into();
     let both = compute(Some(first.newest()), &roles, &PARAMETERS, 0).unwrap().0;
     let in_transition = first.apply(both).unwrap();
-    store.keep(&in_transition).await.unwrap();
+    store.persist(&in_transition).await.unwrap();
     let version = store.force_single_node_layout(PlantedBugs::default()).await.unwrap();
     let (layout, _) = open(&engine).stored_layout().await;
     assert_eq!((layout.current.version, layout.phase), (version, Phase::Stable));
@@ -66,12 +66,12 @@ async fn states_follow_the_layout_and_outlive_a_restart() {
     assert_eq!((store.state(PARTITION), store.synced()), (PartitionState::Member, 1));
     let in_transition = layout_on(&first, OTHER);
     let moved = in_transition.next_phase().unwrap().next_phase().unwrap();
-    store.keep(&in_transition).await.unwrap();
+    store.persist(&in_transition).await.unwrap();
     assert_eq!(store.state(PARTITION), PartitionState::Member);
-    store.keep(&moved).await.unwrap();
+    store.persist(&moved).await.unwrap();
     let store = open(&engine);
     assert_eq!((store.stored_layout().await.0, store.leftovers()), (moved.clone(), vec![PARTITION]));
-    store.keep(&layout_on(&moved, OWN_ID)).await.unwrap();
+    store.persist(&layout_on(&moved, OWN_ID)).await.unwrap();
     assert_eq!(store.state(PARTITION), PartitionState::Leftover);
     assert!(matches!(store.set_synced(3).await, Err(SyncedError::NotSynced(_))));
     store.dropped(PARTITION).await.unwrap();
@@ -83,7 +83,7 @@ async fn states_follow_the_layout_and_outlive_a_restart() {
 #[tokio::test]
 async fn a_node_that_lost_its_metadata_is_not_complete() {
     let (store, first) = (open(&engine()), layout_on(&empty(), OWN_ID));
-    store.keep(&first).await.unwrap();
+    store.persist(&first).await.unwrap();
     assert_eq!(
         (store.state(PARTITION), store.synced(), store.lost()),
         (PartitionState::Lost, 0, vec![PARTITION])

@@ -118,7 +118,7 @@ pub struct FjallEngine {
     created: Vec<Space>,
     /// The corruption found when the directory was opened, if any.
     damage: Option<String>,
-    /// The configured journal limit. Above twice this size, `tidy` forces flushes to release journals.
+    /// The configured journal limit. Above twice this size, `remove_obsolete_files` forces flushes to release journals.
     journal_bytes: u64,
     /// A file that is created when a write fails, so that the next start marks the metadata as untrusted.
     failure_flag: PathBuf,
@@ -151,7 +151,7 @@ impl FjallEngine {
 
     fn claim(engine: Self, identity: &Identity) -> Result<Self, MetaError> {
         format::claim(&engine, identity)?;
-        for space in format::vanished(&engine, &engine.created)? {
+        for space in format::lost_keyspaces(&engine, &engine.created)? {
             format::mark_untrusted(&engine, &format!("the tables of `{}` are missing", space.name()))?;
             if space == Space::BlockIndex {
                 engine.commit(Batch::of_delete(Space::Node, format::INDEX_KEY), true)?;
@@ -321,7 +321,7 @@ impl Engine for FjallEngine {
         upkeep::replace_journal(&self.spaces, |batch| self.commit(batch, true))
     }
 
-    fn tidy(&self) -> Result<(), MetaError> {
+    fn remove_obsolete_files(&self) -> Result<(), MetaError> {
         self.release_files()?;
         if self.journal_bytes() <= 2 * self.journal_bytes {
             return Ok(());

@@ -101,7 +101,7 @@ const SPACES_KEY: &[u8] = b"keyspaces";
 
 /// Returns the keyspaces in `created` that had existed before, which happens when the engine drops one with corrupt files. Also records all current
 /// keyspaces.
-pub fn vanished(engine: &dyn Engine, created: &[Space]) -> Result<Vec<Space>, MetaError> {
+pub fn lost_keyspaces(engine: &dyn Engine, created: &[Space]) -> Result<Vec<Space>, MetaError> {
     let known = engine.get(Space::Node, SPACES_KEY)?.unwrap_or_default();
     let is_known =
         |space: &Space| known.split(|byte| *byte == b' ').any(|name| name == space.name().as_bytes());
@@ -162,7 +162,7 @@ mod tests {
 
     #[test]
     fn format_record_encoding_is_stable() {
-        crate::forms::check::<Record>();
+        crate::golden::check::<Record>();
     }
 
     #[test]

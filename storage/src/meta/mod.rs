@@ -123,7 +123,7 @@ pub trait Engine: View + 'static {
     }
 
     /// Deletes obsolete files, and journals whose contents are already in tables. Call it periodically.
-    fn tidy(&self) -> Result<(), MetaError> {
+    fn remove_obsolete_files(&self) -> Result<(), MetaError> {
         Ok(())
     }
 

@@ -9,7 +9,7 @@ use crate::tables::{Overlay, Tables, TablesError};
 use hayloft_common::hash::Hash;
 use hayloft_common::id::NodeId;
 use hayloft_common::layout::{ActiveLayout, Partition, Share};
-use hayloft_common::schema::{StorageClass, place_of_block};
+use hayloft_common::schema::{StorageClass, placement_hash_of_block};
 use hayloft_proto::error::{RemoteCode, RpcError};
 use hayloft_proto::message::block::Spool;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -54,7 +54,7 @@ impl Node {
         view: &dyn View,
         block: &Hash,
     ) -> Result<Holding, TablesError> {
-        let partition = layout.partition_of(&place_of_block(block));
+        let partition = layout.partition_of(&placement_hash_of_block(block));
         let [standard, coded] = [StorageClass::Standard, StorageClass::Coded]
             .map(|class| layout.target_share(self.id, partition, class));
         let is_coded = || {

@@ -122,8 +122,8 @@ impl Engine for RecordingEngine {
         self.inner.replace_journal()
     }
 
-    fn tidy(&self) -> Result<(), MetaError> {
-        self.inner.tidy()
+    fn remove_obsolete_files(&self) -> Result<(), MetaError> {
+        self.inner.remove_obsolete_files()
     }
 
     fn prepare_restart(&self) -> Result<(), MetaError> {

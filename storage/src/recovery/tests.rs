@@ -224,7 +224,8 @@ fn corruption_is_read_from_another_disk_or_reported_exactly_and_then_repaired() 
     }
     let run = state.runs[0];
     assert!(
-        model.disk.cut(&run_path(run.id), run.index_offset) && model.disk.flip_bit("recovery/catalog", 100)
+        model.disk.truncate_file(&run_path(run.id), run.index_offset)
+            && model.disk.flip_bit("recovery/catalog", 100)
     );
     model.check();
     assert!(model.disk.flip_bit(&run_path(run.id), 100));
@@ -272,6 +273,6 @@ fn unknown_points_and_foreign_states_are_kept_unless_they_were_released() {
 
 #[test]
 fn the_stored_formats_are_stable() {
-    crate::forms::check::<Catalog>();
-    crate::forms::check::<Schedule>();
+    crate::golden::check::<Catalog>();
+    crate::golden::check::<Schedule>();
 }

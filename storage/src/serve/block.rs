@@ -25,7 +25,7 @@ use hayloft_common::id::NodeId;
 use hayloft_common::layout::Share;
 use hayloft_common::limits::MAX_BLOCK_SIZE;
 use hayloft_common::planted::PlantedBug;
-use hayloft_common::schema::{BlockRefRow, TableId, place_of_block};
+use hayloft_common::schema::{BlockRefRow, TableId, placement_hash_of_block};
 use hayloft_common::times::CALL_DEADLINE;
 use hayloft_common::{block, codec, slice};
 use hayloft_proto::cluster::Cluster;
@@ -132,7 +132,7 @@ impl Service {
     }
 
     fn check_put(&self, put: &PutBlock) -> Result<(), RpcError> {
-        self.node.control.check_placement(&place_of_block(&put.block))?;
+        self.node.control.check_placement(&placement_hash_of_block(&put.block))?;
         check_reference(&put.reference, Some(put.block))?;
         self.node.rows.metadata_space.check()
     }
@@ -176,10 +176,11 @@ impl Service {
                 Job::block(write, Batch::new())
             }
             _ => {
-                let partition = self.node.control.cluster.layout().partition_of(&place_of_block(&block));
+                let partition =
+                    self.node.control.cluster.layout().partition_of(&placement_hash_of_block(&block));
                 spooled = self.node.claim_spool(partition, envelope.len() as u64)?;
                 let put_guard = put.insert(self.background.block_work.guard_put(&self.node.env, block));
-                let purpose = if reader == Some(self.node.id) { Purpose::Read } else { Purpose::Keep };
+                let purpose = if reader == Some(self.node.id) { Purpose::Read } else { Purpose::Store };
                 let redo = RedoRecord { epoch, write, staged };
                 let encoded = if writes_redo { codec::encode(&redo).into() } else { Bytes::new() };
                 let written = self.node.blocks.store.put_with_redo(purpose, block, envelope, encoded).await;
@@ -215,7 +216,7 @@ impl Service {
     /// The index entry of a new whole copy, plus a queued trim if this node's share may be smaller.
     fn entries_of_copy(&self, block: Hash, location: &Location) -> Batch {
         let layout = self.node.control.cluster.layout();
-        let partition = layout.partition_of(&place_of_block(&block));
+        let partition = layout.partition_of(&placement_hash_of_block(&block));
         let mut entries = index_entry(block, location);
         if layout.minimum_share(self.node.id, partition) != Share::Whole {
             let work = [(partition.0, Work::TrimBlock { block })];
@@ -244,7 +245,7 @@ impl Service {
         let mut references = Vec::with_capacity(request.references.len());
         for reference in &request.references {
             let reference = check_reference(reference, None)?;
-            self.node.control.check_placement(&place_of_block(&reference.block))?;
+            self.node.control.check_placement(&placement_hash_of_block(&reference.block))?;
             references.push(reference);
         }
         let outcome = self.node.rows.submit_at(epoch, Job::references(request.references)).await?;
@@ -259,7 +260,7 @@ impl Service {
                 Share::Fragment(index) => response.fragments.push((block, index)),
                 Share::Whole => {}
             }
-            let partition = layout.partition_of(&place_of_block(&block));
+            let partition = layout.partition_of(&placement_hash_of_block(&block));
             if !held.covers(layout.target_share(self.node.id, partition, class)) {
                 to_fetch.push(block);
             }
@@ -351,12 +352,12 @@ impl Service {
     }
 
     pub(super) async fn read_ahead(&self, request: Request<ReadAhead>) -> HandlerResult {
-        reply(&read_ahead::answer(&self.node, request.message.from).await?)
+        reply(&read_ahead::respond(&self.node, request.message.from).await?)
     }
 
     /// Queues a check of a block whose copy a gateway found missing or corrupt.
     pub(super) async fn report_block(&self, Request { message, .. }: Request<ReportBlock>) -> HandlerResult {
-        self.node.control.check_placement(&place_of_block(&message.block))?;
+        self.node.control.check_placement(&placement_hash_of_block(&message.block))?;
         self.background.check_blocks(&[message.block]).await?;
         reply(&())
     }

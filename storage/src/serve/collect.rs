@@ -11,7 +11,7 @@ use crate::workers::gc::tombstones::is_permanent;
 use bytes::Bytes;
 use hayloft_common::codec;
 use hayloft_common::hash::Hash;
-use hayloft_common::schema::{ObjectRow, Row, RowError, TableId, place_of_block};
+use hayloft_common::schema::{ObjectRow, Row, RowError, TableId, placement_hash_of_block};
 use hayloft_common::times::MESSAGE_LIFETIME;
 use hayloft_proto::error::{RemoteCode, RpcError};
 use hayloft_proto::message::sync::{
@@ -156,7 +156,7 @@ impl Service {
     ) -> HandlerResult {
         check_count(message.references.len(), MAX_REFERENCES, "references")?;
         for (block, _) in &message.references {
-            self.node.control.check_placement(&place_of_block(block))?;
+            self.node.control.check_placement(&placement_hash_of_block(block))?;
         }
         let timestamps = self.node.rows.read_tables(move |tables, view| {
             let mut timestamps = Vec::with_capacity(message.references.len());

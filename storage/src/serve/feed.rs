@@ -6,7 +6,7 @@ use crate::node::Rows;
 use hayloft_common::codec;
 use hayloft_common::limits::MAX_OBJECT_KEY;
 use hayloft_common::schema::feed::{FeedEntry, FeedRow, MAX_SUBSCRIBER};
-use hayloft_common::schema::{TableId, place_of};
+use hayloft_common::schema::{TableId, placement_hash_of};
 use hayloft_proto::error::RpcError;
 use hayloft_proto::message::feed::{
     AWAIT_TIME, AwaitChange, CountEvents, LeaseAction, MAX_LEASE_STATUS, ReadEvents, Shard, UseLease, Watched,
@@ -15,7 +15,7 @@ use hayloft_proto::message::table::{RowBytes, WriteMode, WriteRows};
 
 impl Service {
     fn check_shard(&self, shard: Shard) -> Result<(), RpcError> {
-        self.node.control.check_placement(&place_of(&shard.partition_key()))
+        self.node.control.check_placement(&placement_hash_of(&shard.partition_key()))
     }
 
     /// The read submits a commit job as a barrier, even if it advances no watermark (the job then writes nothing to disk). This ensures that every

@@ -12,7 +12,7 @@ use hayloft_common::hash::Hash;
 use hayloft_common::id::BucketId;
 use hayloft_common::layout::Partition;
 use hayloft_common::limits::{MAX_K2V_KEY, MAX_K2V_VALUE};
-use hayloft_common::schema::{K2vItemRow, TableId, place_of};
+use hayloft_common::schema::{K2vItemRow, TableId, placement_hash_of};
 use hayloft_common::times::CALL_DEADLINE;
 use hayloft_proto::error::{RemoteCode, RpcError};
 use hayloft_proto::message::k2v::{
@@ -21,7 +21,7 @@ use hayloft_proto::message::k2v::{
     WatchK2vReply,
 };
 use hayloft_proto::message::table::{RowBytes, WriteMode};
-use hayloft_proto::quorum::k2v::{SpreadRow, spread};
+use hayloft_proto::quorum::k2v::{PlacedRow, write_batch};
 use std::collections::BTreeSet;
 use std::time::Duration;
 
@@ -31,7 +31,7 @@ const POLL_TIME: Duration = Duration::from_secs(30);
 const MAX_INLINE_ITEMS: usize = 4;
 
 fn placement_of(bucket: &BucketId, partition_key: &str) -> Hash {
-    place_of(&K2vItemRow::partition_key_of(bucket, partition_key))
+    placement_hash_of(&K2vItemRow::partition_key_of(bucket, partition_key))
 }
 
 fn check_key(key: &str) -> Result<(), RpcError> {
@@ -85,12 +85,12 @@ impl Service {
         let (mut rows, mut refused) = (Vec::with_capacity(placements.len()), Vec::new());
         for ((index, place), inserted) in (0..).zip(placements).zip(outcome.inserted) {
             match inserted {
-                Ok(bytes) => rows.push(SpreadRow { place, row: RowBytes { table: TableId::K2vItem, bytes } }),
+                Ok(bytes) => rows.push(PlacedRow { place, row: RowBytes { table: TableId::K2vItem, bytes } }),
                 Err(reason) => refused.push((index, reason)),
             }
         }
         let held = Some((self.node.id, epoch));
-        spread(&self.node.control.cluster, rows, WriteMode::Merge, held, &self.k2v_stragglers)
+        write_batch(&self.node.control.cluster, rows, WriteMode::Merge, held, &self.k2v_stragglers)
             .await
             .map_err(|e| {
                 // The write is stored here and may still spread. The caller may retry once on another node, and must not report that

@@ -21,7 +21,7 @@ use std::collections::BTreeSet;
 impl Service {
     pub(super) async fn exchange(&self, Request { message, peer, .. }: Request<Exchange>) -> HandlerResult {
         let membership = &self.node.control.membership;
-        let response = membership.answer(&message);
+        let response = membership.handle_exchange(&message);
         membership.record_inbound(peer);
         membership.check_for_clone(peer, &message);
         reply(&response)

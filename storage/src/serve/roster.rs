@@ -63,7 +63,7 @@ impl Service {
     }
 
     pub(super) async fn sync_roster(&self, request: Request<SyncRoster>) -> HandlerResult {
-        reply(&self.node.control.membership.answer_roster(&request.message).await?)
+        reply(&self.node.control.membership.handle_sync_roster(&request.message).await?)
     }
 }
 

@@ -7,7 +7,7 @@ use hayloft_common::hash::Hash;
 use hayloft_common::layout::Share;
 use hayloft_common::limits::MAX_BLOCK_SIZE;
 use hayloft_common::planted::PlantedBug;
-use hayloft_common::schema::place_of_block;
+use hayloft_common::schema::placement_hash_of_block;
 use hayloft_common::{block, fragment};
 use hayloft_proto::error::{RemoteCode, RpcError};
 use hayloft_proto::message::block::{MAX_SHOW_SHARES, ShowShares, ShowSharesReply};
@@ -28,7 +28,7 @@ impl Service {
                 let is_equal =
                     tables.references(&overlay, &block).is_ok_and(|ours| ours.digest == Some(digest))
                         || node.control.planted.has(PlantedBug::TrimIgnoresReferences);
-                (block, is_equal && node.control.check_placement(&place_of_block(&block)).is_ok())
+                (block, is_equal && node.control.check_placement(&placement_hash_of_block(&block)).is_ok())
             };
             Ok(message.blocks.into_iter().map(compare).collect::<Vec<_>>())
         });
@@ -42,7 +42,8 @@ impl Service {
 
     async fn has_intact_share(&self, block: Hash) -> bool {
         let layout = self.node.control.cluster.layout();
-        let minimum = layout.minimum_share(self.node.id, layout.partition_of(&place_of_block(&block)));
+        let minimum =
+            layout.minimum_share(self.node.id, layout.partition_of(&placement_hash_of_block(&block)));
         if minimum == Share::Nothing {
             return true;
         }

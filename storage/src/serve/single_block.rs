@@ -9,7 +9,7 @@ use hayloft_common::capability::Capability;
 use hayloft_common::codec;
 use hayloft_common::hash::Hash;
 use hayloft_common::id::NodeId;
-use hayloft_common::schema::{ObjectRow, Row as _, TableId, place_of, place_of_block};
+use hayloft_common::schema::{ObjectRow, Row as _, TableId, placement_hash_of, placement_hash_of_block};
 use hayloft_proto::error::{RemoteCode, RpcError};
 use hayloft_proto::message::Senders;
 use hayloft_proto::message::block::{AwaitBlock, PutBlock, WriteAfterBlock};
@@ -54,12 +54,14 @@ impl Service {
             nodes.sort_unstable();
             Some(nodes)
         };
-        let Some(nodes) = shard_of(write).and_then(|shard| nodes_of(place_of(&shard))) else { return false };
+        let Some(nodes) = shard_of(write).and_then(|shard| nodes_of(placement_hash_of(&shard))) else {
+            return false;
+        };
         is_put_of_object(write)
             && write.events.is_empty()
             && cluster.read_quorum(nodes.len()) >= cluster.write_quorum(nodes.len())
             && nodes.iter().all(|node| *node == self.node.id || cluster.pool().peer_stats(*node).connected)
-            && nodes_of(place_of_block(block)) == Some(nodes)
+            && nodes_of(placement_hash_of_block(block)) == Some(nodes)
             && cluster.require(Capability::StagedRows).is_ok()
             && self.check_write(peer, &write.rows, &write.events).is_ok()
     }

@@ -1,7 +1,7 @@
 //! Reads that accept stale rows. They differ from ordinary reads only in ignoring undecided staged rows.
 
 use super::{HandlerResult, Request, Service, reply};
-use hayloft_common::schema::place_of;
+use hayloft_common::schema::placement_hash_of;
 use hayloft_proto::message::stale::{ListStaleKeys, ReadStaleRange, ReadStaleRow};
 
 impl Service {
@@ -9,7 +9,7 @@ impl Service {
         &self,
         Request { message, .. }: Request<ReadStaleRow>,
     ) -> HandlerResult {
-        self.node.control.check_placement(&place_of(&message.0.partition_key))?;
+        self.node.control.check_placement(&placement_hash_of(&message.0.partition_key))?;
         reply(&self.stored_row(message.0).await?)
     }
 
@@ -17,7 +17,7 @@ impl Service {
         &self,
         Request { message, .. }: Request<ReadStaleRange>,
     ) -> HandlerResult {
-        self.node.control.check_placement(&place_of(&message.0.partition_key))?;
+        self.node.control.check_placement(&placement_hash_of(&message.0.partition_key))?;
         reply(&self.stored_range(message.0).await?)
     }
 
@@ -25,7 +25,7 @@ impl Service {
         &self,
         Request { message, .. }: Request<ListStaleKeys>,
     ) -> HandlerResult {
-        self.node.control.check_placement(&place_of(&message.0.partition_key))?;
+        self.node.control.check_placement(&placement_hash_of(&message.0.partition_key))?;
         reply(&self.stored_keys(message.0).await?)
     }
 }

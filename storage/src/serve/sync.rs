@@ -54,7 +54,7 @@ impl Service {
         self.barrier().await?;
         let (table, partition) = (message.table, message.partition);
         let read =
-            move |rows: &Rows| Ok(compare::answer(rows.leaf_index(), &*rows.engine.snapshot(), &message)?);
+            move |rows: &Rows| Ok(compare::respond(rows.leaf_index(), &*rows.engine.snapshot(), &message)?);
         let response = self.node.rows.blocking(read).await?;
         if response.is_index_stale {
             self.background.rebuild_leaf_index(partition, table);

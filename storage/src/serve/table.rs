@@ -55,7 +55,7 @@ impl Service {
         let row =
             codec::decode::<ObjectRow>(&first.bytes).map_err(|e| RpcError::bad_request(e.to_string()))?;
         let Some(id) = row.live().map(|version| version.id) else { return Ok(true) };
-        let version_row = row.kept().unwrap_or(row);
+        let version_row = row.to_version_row().unwrap_or(row);
         let key = ReadRow {
             table: TableId::Object,
             partition_key: version_row.partition_key(),

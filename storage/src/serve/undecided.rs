@@ -6,7 +6,7 @@ use super::Service;
 use crate::node::StagedRow;
 use crate::tables::reaction::React as _;
 use hayloft_common::codec;
-use hayloft_common::schema::{ObjectRow, Row as _, TableId, place_of};
+use hayloft_common::schema::{ObjectRow, Row as _, TableId, placement_hash_of};
 use hayloft_proto::error::{RemoteCode, RpcError};
 use hayloft_proto::message::feed::Shard;
 use hayloft_proto::message::table::{ListEntry, ListKeysReply, ReadRow, RowBytes, WriteMode};
@@ -60,7 +60,7 @@ impl Service {
         partition_key: &[u8],
         is_requested: impl Fn(&ObjectRow) -> bool + Send,
     ) -> Result<Undecided, RpcError> {
-        self.node.control.check_placement(&place_of(partition_key))?;
+        self.node.control.check_placement(&placement_hash_of(partition_key))?;
         let mut found = self.node.control.staged.matching(|staged| {
             table == TableId::Object
                 && is_requested(&staged.row)

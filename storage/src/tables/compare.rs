@@ -55,7 +55,7 @@ pub fn leaves(
 }
 
 /// The leaves in which another replica, whose leaves are `remote`, may hold rows that this node lacks.
-pub fn wanted(local: &[(u16, RowSum)], remote: &[(u16, RowSum)]) -> Vec<u16> {
+pub fn leaves_to_pull(local: &[(u16, RowSum)], remote: &[(u16, RowSum)]) -> Vec<u16> {
     let local: BTreeMap<u16, RowSum> = local.iter().copied().collect();
     let differs = |(leaf, sum): &&(u16, RowSum)| sum.rows > 0 && local.get(leaf) != Some(sum);
     remote.iter().filter(differs).map(|(leaf, _)| *leaf).collect()
@@ -185,7 +185,7 @@ impl Walk {
         local: &[(u16, RowSum)],
         remote: &[(u16, RowSum)],
     ) -> Option<Self> {
-        let leaves = wanted(local, remote);
+        let leaves = leaves_to_pull(local, remote);
         if leaves.is_empty() {
             return None;
         }
@@ -282,7 +282,7 @@ pub struct SyncResponse {
 }
 
 /// The rows that the requester lacks, as many as fit in one reply: by the index if possible, otherwise by [`page`].
-pub fn answer(index: LeafIndex, view: &dyn View, request: &SyncRows) -> Result<SyncResponse, TablesError> {
+pub fn respond(index: LeafIndex, view: &dyn View, request: &SyncRows) -> Result<SyncResponse, TablesError> {
     let (from, to) = (request.from.as_deref().map(Vec::as_slice), request.to.as_deref().map(Vec::as_slice));
     let keys = keys_between(request.partition, from, to);
     let is_index_stale =

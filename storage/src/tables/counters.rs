@@ -120,6 +120,6 @@ pub(crate) fn read(view: &dyn View, base: &[u8]) -> Result<IndexCounters, Tables
 mod tests {
     #[test]
     fn counter_encoding_is_stable() {
-        crate::forms::check::<super::Counts>();
+        crate::golden::check::<super::Counts>();
     }
 }

@@ -7,7 +7,7 @@ use super::{Overlay, Tables, TablesError, key, read::PAGE_BYTES};
 use crate::meta::{Batch, Direction, Engine, KeyRange, MetaError, Space, Step, View};
 use bytes::Bytes;
 use hayloft_common::codec;
-use hayloft_common::schema::feed::{FeedEntry, FeedRow, Marks};
+use hayloft_common::schema::feed::{FeedEntry, FeedRow, Watermarks};
 use hayloft_common::schema::{ObjectRow, TableId};
 use hayloft_common::stamp::Stamp;
 use hayloft_proto::message::feed::{
@@ -25,12 +25,16 @@ fn timestamp_of(key: &[u8]) -> u64 {
 
 impl Tables {
     /// The watermarks of the feed with this partition key. They are zero if it has never been opened.
-    pub fn feed_marks(&self, overlay: &Overlay<'_>, partition_key: &[u8]) -> Result<Marks, TablesError> {
+    pub fn feed_marks(&self, overlay: &Overlay<'_>, partition_key: &[u8]) -> Result<Watermarks, TablesError> {
         self.marks_in(overlay, partition_key)
     }
 
-    fn marks_in(self, source: &(impl Source + ?Sized), partition_key: &[u8]) -> Result<Marks, TablesError> {
-        let key = self.key(partition_key, FeedRow::MARKS_KEY);
+    fn marks_in(
+        self,
+        source: &(impl Source + ?Sized),
+        partition_key: &[u8],
+    ) -> Result<Watermarks, TablesError> {
+        let key = self.key(partition_key, FeedRow::WATERMARKS_KEY);
         let row = stored::load::<FeedRow>(source, key.as_bytes())?;
         Ok(row.and_then(|(row, _)| row.marks()).unwrap_or_default())
     }
@@ -79,7 +83,12 @@ impl Tables {
         Ok(timestamp)
     }
 
-    fn newest_timestamp(self, view: &dyn View, partition_key: &[u8], marks: Marks) -> Result<u64, MetaError> {
+    fn newest_timestamp(
+        self,
+        view: &dyn View,
+        partition_key: &[u8],
+        marks: Watermarks,
+    ) -> Result<u64, MetaError> {
         let range = self.time_range(partition_key, marks.dropped, u64::MAX);
         Ok(Self::first_timestamp(view, &range, Direction::Reverse)?.unwrap_or_default())
     }

@@ -91,7 +91,7 @@ impl Lister<'_> {
                 Some(omitter) => omitter.count_seek(),
                 None => self.visits_left -= 1,
             }
-            let next_object = range::after_prefix(&[self.base, &sort_key::whole(&object_key)].concat());
+            let next_object = range::after_prefix(&[self.base, &sort_key::encode(&object_key)].concat());
             return Ok(next_object.map_or(Step::Stop, Step::Seek));
         }
         if let Some(omitter) = self.omitter.as_mut().filter(|_| !stored.live) {

@@ -41,7 +41,7 @@ pub(super) fn check(
         Some(_) => Some("its retention period can only be extended".to_owned()),
         // The version `null` moves to a row of its own when it is replaced.
         None if old.is_current()
-            && read(&ObjectRow::sort_key_of(&old.key, Slot::KEPT_NULL))?
+            && read(&ObjectRow::sort_key_of(&old.key, Slot::NULL_VERSION))?
                 .is_some_and(|row| preserves_version(&row)) =>
         {
             None
@@ -97,7 +97,7 @@ mod tests {
     #[test]
     fn no_write_removes_a_locked_version() {
         use RetentionMode::{Compliance, Governance};
-        let id = VersionId::kept(stamp_at(7));
+        let id = VersionId::versioned(stamp_at(7));
         let slot = id.slot().unwrap();
         let held = Lock { legal_hold: Some(true), retention: None };
         let is_allowed = |old: Lock, new: Option<Lock>, now_ms| {
@@ -121,12 +121,12 @@ mod tests {
 
     #[test]
     fn locked_null_version_may_move_to_its_own_row() {
-        let (null, other) = (VersionId([7; 16]), VersionId::kept(stamp_at(9)));
+        let (null, other) = (VersionId([7; 16]), VersionId::versioned(stamp_at(9)));
         let lock = retained(RetentionMode::Compliance, 10);
         let old = row(Slot::Null, null, Some(lock));
         let new = row(Slot::Null, other, Some(Lock::default()));
         let can_move = |lock: Option<Lock>| {
-            let version_row = row(Slot::KEPT_NULL, VersionId::kept_null(stamp_at(8)), lock);
+            let version_row = row(Slot::NULL_VERSION, VersionId::null_version(stamp_at(8)), lock);
             check(&old, &new, 1, &|_| Ok(Some(version_row.clone()))).is_ok()
         };
         assert!(can_move(Some(lock)) && !can_move(Some(Lock::default())) && !can_move(None));

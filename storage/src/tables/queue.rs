@@ -173,7 +173,7 @@ mod tests {
 
     #[test]
     fn entry_encoding_is_stable() {
-        crate::forms::check::<Entry>();
+        crate::golden::check::<Entry>();
     }
 
     #[test]

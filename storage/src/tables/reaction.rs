@@ -124,7 +124,7 @@ impl React for ObjectRow {
     }
 
     fn companion(&self) -> Option<Self> {
-        self.kept()
+        self.to_version_row()
     }
 
     fn companion_source(&self) -> Option<Vec<u8>> {

@@ -137,7 +137,7 @@ impl Background {
     /// Requests a round of a worker now, and wakes it.
     pub async fn request_round(&self, worker: &'static str) -> Result<(), WorkerError> {
         let now_ms = self.node.env.wall_millis();
-        self.block_work.change_round(&self.node, worker, |round| round.ask(now_ms)).await?;
+        self.block_work.change_round(&self.node, worker, |round| round.request(now_ms)).await?;
         self.workers.wake(worker);
         Ok(())
     }

@@ -122,7 +122,7 @@ impl TestCluster {
         let node = self.node(i);
         let block = Hash::of(&numbered_block(n));
         if node.blocks.locate(block).await.unwrap().is_some() {
-            node.rows.plane().unwrap().commit.submit(Job::release_regardless(block)).await.unwrap();
+            node.rows.plane().unwrap().commit.submit(Job::release_ignoring_references(block)).await.unwrap();
         }
     }
 

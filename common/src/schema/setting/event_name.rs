@@ -113,7 +113,7 @@ impl EventSet {
     pub const ALL: Self = Self((1 << EventName::ALL.len()) - 1);
 
     /// The command line's word for each family of events, with S3's name for it.
-    pub const WORDS: [(&str, &str); 5] = [
+    pub const SHORTHANDS: [(&str, &str); 5] = [
         ("put", "s3:ObjectCreated:*"),
         ("delete", "s3:ObjectRemoved:*"),
         ("expire", "s3:LifecycleExpiration:*"),
@@ -218,7 +218,7 @@ mod tests {
             assert_eq!(members(name.as_str()), [name]);
         }
         assert_eq!(members("s3:ObjectRemoved:*"), [EventName::Delete, EventName::DeleteMarker]);
-        let words = EventSet::WORDS.map(|(_, name)| EventSet::parse(name).unwrap());
+        let words = EventSet::SHORTHANDS.map(|(_, name)| EventSet::parse(name).unwrap());
         assert_eq!(words.into_iter().fold(EventSet::default(), EventSet::union), EventSet::ALL);
     }
 

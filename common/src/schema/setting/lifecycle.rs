@@ -223,11 +223,17 @@ impl LifecycleRule {
     fn check_transitions(&self) -> Result<(), Refusal> {
         let invalid = |text: &str| Err(Refusal::Argument(text.to_owned()));
         let (current, noncurrent) = (&self.transitions, &self.noncurrent_transitions);
-        if current.iter().filter_map(|transition| transition.date.as_deref()).any(|date| midnight(date).is_none()) {
+        if current
+            .iter()
+            .filter_map(|transition| transition.date.as_deref())
+            .any(|date| midnight(date).is_none())
+        {
             return invalid("'Date' must be at midnight GMT");
         }
-        let mut classes =
-            current.iter().map(|transition| &transition.storage_class).chain(noncurrent.iter().map(|transition| &transition.storage_class));
+        let mut classes = current
+            .iter()
+            .map(|transition| &transition.storage_class)
+            .chain(noncurrent.iter().map(|transition| &transition.storage_class));
         if classes.any(|class| class != StorageClass::Coded.s3_name()) {
             return Err(Refusal::NotSupported("a transition to a storage class other than STANDARD_IA"));
         }
@@ -249,7 +255,9 @@ impl LifecycleRule {
             let day = |date: &Option<String>, days: Option<u32>| {
                 date.as_deref().and_then(midnight).or(days.map(u64::from))
             };
-            if day(&expiration.date, expiration.days).is_some_and(|end| Some(end) <= day(&transition.date, transition.days)) {
+            if day(&expiration.date, expiration.days)
+                .is_some_and(|end| Some(end) <= day(&transition.date, transition.days))
+            {
                 return invalid("The Expiration of a rule must be later than its Transition");
             }
         }
@@ -259,7 +267,9 @@ impl LifecycleRule {
                     "'NewerNoncurrentVersions' for NoncurrentVersionTransition action must be between 1 and 100",
                 );
             }
-            if self.noncurrent_version_expiration.is_some_and(|end| end.noncurrent_days <= transition.noncurrent_days)
+            if self
+                .noncurrent_version_expiration
+                .is_some_and(|end| end.noncurrent_days <= transition.noncurrent_days)
             {
                 return invalid(
                     "The NoncurrentVersionExpiration of a rule must be later than its NoncurrentVersionTransition",

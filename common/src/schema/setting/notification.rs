@@ -115,8 +115,9 @@ impl Notification {
     /// The parsed configurations, in order. Fails only for a value that [`Setting::check`] refuses.
     pub fn rules(&self) -> Result<Vec<NotificationRule>, Refusal> {
         let lists = [("Queue", &self.queues), ("Topic", &self.topics), ("CloudFunction", &self.functions)];
-        let all =
-            lists.into_iter().flat_map(|(element, list)| list.iter().map(move |config| config.parse(element)));
+        let all = lists
+            .into_iter()
+            .flat_map(|(element, list)| list.iter().map(move |config| config.parse(element)));
         all.collect()
     }
 

@@ -142,7 +142,11 @@ mod tests {
             (3000, Some(5001), Some(5000)),
             (5001, None, None),
         ] {
-            assert_eq!(setting.containing(written, replaced).map(Snapshot::at_ms), at, "{written} {replaced:?}");
+            assert_eq!(
+                setting.containing(written, replaced).map(Snapshot::at_ms),
+                at,
+                "{written} {replaced:?}"
+            );
         }
     }
 

@@ -74,7 +74,7 @@ pub(super) fn object(micros: u64, size: u64, data: ObjectData) -> ObjectRow {
     let parts = vec![PartEntry { number: 1, size, checksum: Some(ByteBuf::from(CANARY)) }];
     let detail = ObjectDetail { metadata: metadata(), checksum: Some(checksum()), parts, data, sealed: None };
     let version = ObjectVersion {
-        id: VersionId::kept(at(micros)),
+        id: VersionId::versioned(at(micros)),
         modified_ms: 7,
         size,
         etag: CANARY.into(),

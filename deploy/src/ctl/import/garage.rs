@@ -115,7 +115,8 @@ impl GarageBucket {
     /// The name by which a key addresses this bucket in Garage. The key's local aliases for other buckets shadow global aliases.
     fn name_for<'a>(&'a self, key: &'a BucketKey, all_buckets: &[Self]) -> Option<&'a String> {
         let is_visible = |name: &&String| {
-            !all_buckets.iter()
+            !all_buckets
+                .iter()
                 .flat_map(Self::local_names)
                 .any(|(id, local)| *id == key.access_key_id && local == *name)
         };

@@ -74,7 +74,8 @@ impl Bucket {
         let mut shared: Vec<(&Value, Vec<&str>)> = Vec::new();
         for (principal, statements) in &self.statements {
             for statement in statements {
-                match shared.iter_mut().find(|(other, keys)| *other == statement && *keys != [ANY_PRINCIPAL]) {
+                match shared.iter_mut().find(|(other, keys)| *other == statement && *keys != [ANY_PRINCIPAL])
+                {
                     Some((_, keys)) => keys.push(principal),
                     None => shared.push((statement, vec![principal])),
                 }

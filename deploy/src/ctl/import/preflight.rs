@@ -102,7 +102,7 @@ pub(super) async fn probe<'a>(
         // A GET without an object key is a listing. `--ca-cert` does not apply, because the gateways will not have it.
         let listing = S3Object::new(Env::real(), access, None, (&reader.bucket, ""), PROBE_TIMEOUT)
             .map_err(|error| format!("{error:#}"))?;
-        match listing.touch(None).await {
+        match listing.put_or_get(None).await {
             Ok(()) => return Ok(reader),
             Err(S3Error::Http(HttpError::UntrustedCertificate { url })) => {
                 return Err(format!(

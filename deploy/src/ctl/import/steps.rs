@@ -1,6 +1,6 @@
 //! Shows a plan and carries it out. An import removes no key, right or bucket, so it can be repeated.
 
-use super::plan::{Bucket, ANY_PRINCIPAL, Key, Plan};
+use super::plan::{ANY_PRINCIPAL, Bucket, Key, Plan};
 use super::preflight::{self, NO_READER, Target};
 use crate::client::{Client, ClientError};
 use crate::ctl::report::{Report, rights};

@@ -95,7 +95,9 @@ pub(crate) async fn verify(client: &Client, verify: &Verify) -> anyhow::Result<R
             responses.success.remove(node);
             responses.error.insert(*node, error.clone());
         }
-        for (node, _) in responses.success.extract_if(.., |node, findings| findings.round <= previous_round(node)) {
+        for (node, _) in
+            responses.success.extract_if(.., |node, findings| findings.round <= previous_round(node))
+        {
             responses.error.insert(node, "it restarted during the verification; run it again".to_owned());
         }
         if responses.success.values().any(|findings| findings.running) {
@@ -115,7 +117,8 @@ pub(crate) async fn verify(client: &Client, verify: &Verify) -> anyhow::Result<R
         let problem_count = count_problems(&responses);
         let is_affected = |id: &str| lists[0].0.keys().any(|object| object.contains(id));
         let repair = if has_losses { replica_advice(client, is_affected).await } else { "" };
-        let text = format!("{}{listed}\n{repair}{}", findings_table(&responses), verdict(&responses, problem_count));
+        let text =
+            format!("{}{listed}\n{repair}{}", findings_table(&responses), verdict(&responses, problem_count));
         if let Some(json) = json.as_object_mut() {
             json.insert("error".into(), json!(responses.error));
             if let Some(Value::Object(success)) = json.get_mut("success") {
@@ -275,7 +278,8 @@ fn pending_items(findings: &Verification) -> u64 {
 fn verdict(responses: &PerNode<Verification>, problem_count: u64) -> String {
     let (nodes, unresponsive) = (responses.success.len(), responses.error.len());
     if problem_count > 0 {
-        let has_finding = |kind: &str| responses.success.values().any(|findings| findings.wrong.contains_key(kind));
+        let has_finding =
+            |kind: &str| responses.success.values().any(|findings| findings.wrong.contains_key(kind));
         let advice = ADVICE
             .iter()
             .filter(|(kind, _)| has_finding(kind))

@@ -27,7 +27,9 @@ pub(super) fn plan(plan: &Plan) -> String {
     }
     let mut assumptions = Table::new(&["Assumption", "Value", "Option", "Source"]);
     for assumption in &plan.stated_assumptions {
-        assumptions.row([&assumption.name, &assumption.value, &assumption.option, &assumption.source].map(String::clone));
+        assumptions.row(
+            [&assumption.name, &assumption.value, &assumption.option, &assumption.source].map(String::clone),
+        );
     }
     let _ = writeln!(text, "\n{assumptions}\n{}", plan.caveats.join("\n"));
     text
@@ -75,7 +77,8 @@ fn durability_table(plan: &Plan) -> Table {
 }
 
 fn availability_table(plan: &Plan) -> Table {
-    let headers = ["Scheme", ">No writes", ">No reads", ">Disk refill", ">Site refill", ">Repair", ">Download"];
+    let headers =
+        ["Scheme", ">No writes", ">No reads", ">Disk refill", ">Site refill", ">Repair", ">Download"];
     let mut table = Table::new(&headers);
     let refill = |secs: Option<f64>| secs.map_or_else(|| "-".to_owned(), duration);
     let yearly = |hours: f64| format!("{}/year", duration(hours * 3600.0));

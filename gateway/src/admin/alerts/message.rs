@@ -154,7 +154,10 @@ mod tests {
     #[test]
     fn an_outage_is_reported_and_makes_the_observation_partial() {
         let observed = observation(&health("unavailable", 0, &[]), Some(Vec::new()), "id", "pi");
-        assert!(observed.is_partial && observed.problems[0].what.starts_with("Requests fail"), "{observed:?}");
+        assert!(
+            observed.is_partial && observed.problems[0].what.starts_with("Requests fail"),
+            "{observed:?}"
+        );
         let observed = observation(&health("healthy", 256, &[]), Some(Vec::new()), "id", "pi");
         assert!(!observed.is_partial && observed.problems.is_empty(), "{observed:?}");
         assert!(observation(&health("healthy", 256, &[]), None, "id", "pi").is_partial);
@@ -200,7 +203,11 @@ mod tests {
         );
         assert_eq!(message.heading().ntfy_priority, "high");
         let resolved = Message::new(&Alert { began: vec![], ..alert }, &health("healthy", 256, &[]), "pi");
-        assert!(resolved.text.starts_with("Hayloft: resolved. Summary.\nResolved: Old."), "{}", resolved.text);
+        assert!(
+            resolved.text.starts_with("Hayloft: resolved. Summary.\nResolved: Old."),
+            "{}",
+            resolved.text
+        );
     }
 
     #[test]

@@ -49,8 +49,9 @@ impl From<DomainError> for ArchiveError {
 impl Console {
     pub(super) async fn archive(&self, caller: Caller, request: &Parts, info: &RequestInfo) -> HttpResult {
         let query = Query::parse(request.uri.query().unwrap_or_default()).unwrap_or_default();
-        let bucket =
-            query.get("bucket").ok_or_else(|| HttpError::bad("the query parameter `bucket` is missing"))?;
+        let bucket = query
+            .get("bucket")
+            .ok_or_else(|| HttpError::bad_request("the query parameter `bucket` is missing"))?;
         let prefix = query.get("prefix").unwrap_or_default().to_owned();
         let names = selection(&query);
         let requester = Requester::new(caller, &request.headers, info, self.now_secs());
@@ -59,7 +60,7 @@ impl Console {
         let list =
             access_request(&requester, Call { query: &listed, ..Call::plain(&LIST_OBJECTS, bucket, "") })?;
         if list.snapshot.is_some() {
-            return Err(HttpError::bad("a folder of a snapshot cannot be downloaded as an archive"));
+            return Err(HttpError::bad_request("a folder of a snapshot cannot be downloaded as an archive"));
         }
         let listing = authorize::authorize(&self.gateway, list).await.map_err(DomainError::from)?;
         let read = access_request(&requester, Call::plain(&GET_OBJECT, bucket, &prefix))?;

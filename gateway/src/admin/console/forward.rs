@@ -23,7 +23,7 @@ pub(super) async fn forward(
 ) -> HttpResult {
     let (mut parts, body) = request.into_parts();
     let target = target.and_then(|target| target.parse().ok());
-    parts.uri = target.ok_or_else(|| HttpError::bad("the URL is malformed"))?;
+    parts.uri = target.ok_or_else(|| HttpError::bad_request("the URL is malformed"))?;
     for name in [header::COOKIE, header::AUTHORIZATION, CSRF_HEADER, header::ORIGIN] {
         parts.headers.remove(name);
     }

@@ -43,7 +43,8 @@ impl IdentityRules {
     /// `sources`: the claims of the ID token and of UserInfo, about one subject.
     pub(super) fn identify(&self, sources: &[Value]) -> Identity {
         let email = self.verified_email(sources);
-        let is_listed = |email: &str| self.operator_emails.iter().any(|operator| operator.eq_ignore_ascii_case(email));
+        let is_listed =
+            |email: &str| self.operator_emails.iter().any(|operator| operator.eq_ignore_ascii_case(email));
         let is_operator =
             email.is_some_and(is_listed) || sources.iter().any(|claims| self.has_operator_group(claims));
         match (email, is_operator) {
@@ -79,7 +80,9 @@ impl IdentityRules {
         groups.iter().filter_map(Value::as_str).any(|group| {
             // Keycloak sends paths: `/admins` is the top-level group `admins`.
             let names = [group, group.strip_prefix('/').unwrap_or(group)];
-            self.operator_groups.iter().any(|operator| names.iter().any(|name| operator.eq_ignore_ascii_case(name)))
+            self.operator_groups
+                .iter()
+                .any(|operator| names.iter().any(|name| operator.eq_ignore_ascii_case(name)))
         })
     }
 }

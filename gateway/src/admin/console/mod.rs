@@ -80,12 +80,13 @@ pub struct Console {
 async fn read<T: serde::de::DeserializeOwned>(mut body: RequestBody) -> Result<T, HttpError> {
     let mut text = Vec::new();
     while let Some(chunk) = body.next().await {
-        text.extend_from_slice(&chunk.map_err(|e| HttpError::bad(e.to_string()))?);
+        text.extend_from_slice(&chunk.map_err(|e| HttpError::bad_request(e.to_string()))?);
         if text.len() > MAX_BODY {
-            return Err(HttpError::bad(format!("the request body is longer than {MAX_BODY} bytes")));
+            return Err(HttpError::bad_request(format!("the request body is longer than {MAX_BODY} bytes")));
         }
     }
-    serde_json::from_slice(&text).map_err(|e| HttpError::bad(format!("the request body is invalid: {e}")))
+    serde_json::from_slice(&text)
+        .map_err(|e| HttpError::bad_request(format!("the request body is invalid: {e}")))
 }
 
 impl Console {

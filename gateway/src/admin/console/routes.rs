@@ -96,10 +96,12 @@ impl Console {
         });
         let Some(user) = user else { return session };
         let (name, key, scope) = match user {
-            User::Operator(operator @ (AdminCaller::Master | AdminCaller::Person(_))) => {
+            User::Operator(operator @ (AdminCaller::Master | AdminCaller::SsoUser(_))) => {
                 (operator.name(), None, json!(["*"]))
             }
-            User::Operator(operator @ AdminCaller::Token(row)) => (operator.name(), None, json!(row.scope.value)),
+            User::Operator(operator @ AdminCaller::Token(row)) => {
+                (operator.name(), None, json!(row.scope.value))
+            }
             User::Key(key) => (key.name.value.clone(), Some(key.id.0.clone()), json!([])),
         };
         session["scope"] = scope;

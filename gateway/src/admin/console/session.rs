@@ -112,12 +112,16 @@ impl Sessions {
         HeaderValue::from_str(&cookie).unwrap_or_else(|_| expired_cookie())
     }
 
-    pub(super) fn is_valid(&self, unverified: &UnverifiedCookie<'_>, credential: &str, now_secs: u64) -> bool {
+    pub(super) fn is_valid(
+        &self,
+        unverified: &UnverifiedCookie<'_>,
+        credential: &str,
+        now_secs: u64,
+    ) -> bool {
         unverified.claims.until_secs > now_secs
-            && self
-                .0
-                .iter()
-                .any(|secret| equal(&Self::signature(secret, unverified.text, credential), unverified.signature))
+            && self.0.iter().any(|secret| {
+                equal(&Self::signature(secret, unverified.text, credential), unverified.signature)
+            })
     }
 }
 

@@ -42,7 +42,7 @@ impl Console {
         let (parts, body) = request.into_parts();
         let Share { bucket, object, version, seconds } = read(body).await?;
         if !(1..=MAX_SECONDS).contains(&seconds) {
-            return Err(HttpError::bad(format!(
+            return Err(HttpError::bad_request(format!(
                 "`seconds` must be between 1 and {MAX_SECONDS} (seven days)"
             )));
         }

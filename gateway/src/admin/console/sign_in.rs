@@ -33,7 +33,8 @@ enum SignIn {
 
 impl Console {
     pub(super) async fn sign_in(&self, request: Request<RequestBody>, info: &RequestInfo) -> HttpResult {
-        let client_ip = info.peer.parse::<SocketAddr>().map_or(info.peer.clone(), |peer| peer.ip().to_string());
+        let client_ip =
+            info.peer.parse::<SocketAddr>().map_or(info.peer.clone(), |peer| peer.ip().to_string());
         let now = self.env.now();
         if !self.attempts.is_allowed(&client_ip, now) {
             let text = "too many failed attempts from your address: wait a minute";
@@ -41,7 +42,7 @@ impl Console {
         }
         let (failure_message, subject) = match read(request.into_body()).await? {
             SignIn::Token { token } => {
-                let subject = match self.admin.holder(Some(token.trim())).await {
+                let subject = match self.admin.authenticate_token(Some(token.trim())).await {
                     Ok(AdminCaller::Token(row)) => {
                         Some((Subject::Token(row.id.clone()), row.secret.to_string()))
                     }

@@ -131,7 +131,7 @@ impl SignOn {
         let pending = pending
             .filter(|pending| query.get("state").is_some_and(|state| equal(&pending.state, state)))
             .ok_or_else(|| {
-                HttpError::bad("this sign-in has expired or began in another browser; sign in again")
+                HttpError::bad_request("this sign-in has expired or began in another browser; sign in again")
             })?;
         let Some(code) = query.get("code") else {
             let reason = query.get("error_description").or_else(|| query.get("error"));

@@ -4,7 +4,7 @@ use super::Console;
 use super::response::HttpError;
 use super::session::{self, Claims, Subject};
 use crate::admin::AdminCaller;
-use crate::api::auth::{Caller, Payload, Proof, SignatureVersion};
+use crate::api::auth::{AuthSource, Caller, Payload, SignatureVersion};
 use crate::data::DomainError;
 use crate::data::control::confirmations::Item;
 use crate::http::query::Query;
@@ -54,7 +54,7 @@ impl Console {
                 Err(error) => return Err(error.into()),
             },
             Subject::Person(name) => match &self.sign_on {
-                Some(sign_on) => (User::Operator(AdminCaller::Person(name.clone())), sign_on.proof()),
+                Some(sign_on) => (User::Operator(AdminCaller::SsoUser(name.clone())), sign_on.proof()),
                 None => return Ok(None),
             },
         };
@@ -97,11 +97,11 @@ pub(super) fn caller(user: &User) -> Result<Caller, HttpError> {
             key: Some(key.clone()),
             session: None,
             payload: Payload::Unsigned,
-            proof: Proof::Header,
+            proof: AuthSource::Header,
             signature: Some(SignatureVersion::V4),
         }),
         User::Operator(operator) if operator.covers("*") => {
-            Ok(Caller { proof: Proof::Operator, ..Caller::anonymous() })
+            Ok(Caller { proof: AuthSource::Operator, ..Caller::anonymous() })
         }
         User::Operator(_) => Err(HttpError::new(
             StatusCode::FORBIDDEN,

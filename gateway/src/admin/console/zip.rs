@@ -112,13 +112,22 @@ impl Zip {
         if is_zip64 {
             head = head.u16s(&[1, 16]).u64s(&[0, 0]);
         }
-        self.entries.push(Entry { name, dos_time, begin: self.offset, crc: 0, deflated: 0, size: 0, is_zip64 });
+        self.entries.push(Entry {
+            name,
+            dos_time,
+            begin: self.offset,
+            crc: 0,
+            deflated: 0,
+            size: 0,
+            is_zip64,
+        });
         self.advance(head.0)
     }
 
     /// The deflate block headers for the next `len` bytes, each with the offset at which its data ends.
     pub(super) fn frames(&mut self, len: usize) -> Vec<(Vec<u8>, usize)> {
-        let ends = (0..len.div_ceil(MAX_BLOCK_LEN)).map(|i| (i * MAX_BLOCK_LEN, ((i + 1) * MAX_BLOCK_LEN).min(len)));
+        let ends =
+            (0..len.div_ceil(MAX_BLOCK_LEN)).map(|i| (i * MAX_BLOCK_LEN, ((i + 1) * MAX_BLOCK_LEN).min(len)));
         let frames: Vec<(Vec<u8>, usize)> = ends
             .map(|(begin, end)| {
                 let len = (end - begin) as u16;

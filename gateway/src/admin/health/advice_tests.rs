@@ -32,7 +32,9 @@ fn a_former_node_is_needed_while_members_fetch_lost_blocks_from_it() {
 #[test]
 fn removing_a_node_that_refuses_a_forced_layout_is_reported_as_a_risk() {
     let mut facts = cluster(&[0], 1);
-    facts.nodes.insert(id(1), NodeFacts { connected: false, split: Some(Split::Abandoned), ..healthy_node(1) });
+    facts
+        .nodes
+        .insert(id(1), NodeFacts { connected: false, split: Some(Split::Abandoned), ..healthy_node(1) });
     assert!(removal_risks(&facts, id(1))[0].contains("only copy"));
 }
 

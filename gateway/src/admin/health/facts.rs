@@ -351,7 +351,8 @@ impl Facts {
             error: error.clone(),
             one_way,
         };
-        let from_gateway = node.dial_error.iter().filter(|_| !node.connected).map(|error| failed(None, error, false));
+        let from_gateway =
+            node.dial_error.iter().filter(|_| !node.connected).map(|error| failed(None, error, false));
         let reports = self.links_to(id).filter(|(from, _)| self.layout.is_empty() || self.is_member(*from));
         let from_peers = reports.filter(|(_, link)| !link.connected).filter_map(|(from, link)| {
             Some(failed(Some(from), link.dial_error.as_ref()?, link.inbound_only))
@@ -365,8 +366,9 @@ impl Facts {
         // A new node is expected to fetch blocks during a change of layout.
         let to_fetch = report.status.to_fetch.filter(|_| self.layout.phase == Phase::Stable);
         let has_bad_disk = report.status.disks.iter().any(|disk| !disk.healthy);
-        let lacks_blocks = to_fetch
-            .is_some_and(|backlog| has_bad_disk || report.allowed_bytes() == 0 || backlog.blocks >= BLOCK_BACKLOG);
+        let lacks_blocks = to_fetch.is_some_and(|backlog| {
+            has_bad_disk || report.allowed_bytes() == 0 || backlog.blocks >= BLOCK_BACKLOG
+        });
         read.roles.contains_key(&id)
             && (report.synced < read.version || lacks_blocks || stuck_blocks(report) > 0)
     }

@@ -11,7 +11,8 @@ const DAY_SECS: u64 = 86_400;
 const MANUAL: &str = "monitoring.md#notification-and-replication-lag";
 
 pub(crate) fn feed_problems(feeds: &[BucketFeed]) -> Vec<Problem> {
-    let subscribers = feeds.iter().flat_map(|feed| feed.subscribers.iter().map(move |subscriber| (feed, subscriber)));
+    let subscribers =
+        feeds.iter().flat_map(|feed| feed.subscribers.iter().map(move |subscriber| (feed, subscriber)));
     let checks = [lost_events, failing, failed_objects, rejected_events, deferred_expirations, excessive_lag];
     subscribers.flat_map(|(feed, subscriber)| checks.map(|check| check(feed, subscriber))).flatten().collect()
 }
@@ -20,7 +21,8 @@ pub(crate) fn feed_problems(feeds: &[BucketFeed]) -> Vec<Problem> {
 ///
 /// The start of a failure is kept in a storage node's memory. After a restart the timer resets, which is not a recovery.
 pub(crate) fn unresolved_failures(feeds: &[BucketFeed]) -> Vec<Problem> {
-    let subscribers = feeds.iter().flat_map(|feed| feed.subscribers.iter().map(move |subscriber| (feed, subscriber)));
+    let subscribers =
+        feeds.iter().flat_map(|feed| feed.subscribers.iter().map(move |subscriber| (feed, subscriber)));
     let check = |(feed, subscriber): (&BucketFeed, &FeedSubscriber)| {
         let secs = subscriber.failing_secs.max(subscriber.oldest_secs.filter(|secs| *secs >= GRACE_SECS))?;
         Some(failure(feed, subscriber, secs))

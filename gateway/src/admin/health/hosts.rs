@@ -47,5 +47,8 @@ fn advice(facts: &Facts, id: NodeId, is_drained: bool) -> String {
     } else {
         "move its data to the other nodes"
     };
-    format!("{replace} Or {alternative}: `hayloft layout remove {name}`, `{}`. {follow_up}", commands.join("`, `"))
+    format!(
+        "{replace} Or {alternative}: `hayloft layout remove {name}`, `{}`. {follow_up}",
+        commands.join("`, `")
+    )
 }

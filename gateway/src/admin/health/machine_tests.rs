@@ -291,7 +291,9 @@ fn a_lost_bridge_is_named_as_the_cause() {
 fn a_recovered_node_gets_the_zone_of_its_gateway() {
     let mut facts = open_cluster(3, 3);
     node(&mut facts, 0).is_colocated = false;
-    facts.nodes.insert(id(3), NodeFacts { machine: Some("m3".into()), is_colocated: true, ..healthy_node(3) });
+    facts
+        .nodes
+        .insert(id(3), NodeFacts { machine: Some("m3".into()), is_colocated: true, ..healthy_node(3) });
     facts.gateway_machines = [("m0".into(), "z0".into()), ("m3".into(), "l'Est".into())].into();
     assert!(commands(&facts).is_empty());
     disconnect(&mut facts, 0);

@@ -6,7 +6,7 @@
 
 use super::capacity::capacity;
 use super::encryption::{self, encryption_status};
-use super::facts::{Facts, is_writable, is_blocked_only_by_staged_rows};
+use super::facts::{Facts, is_blocked_only_by_staged_rows, is_writable};
 use super::problems::problems;
 use super::routes::critical_zone;
 use super::shares::{cluster_shares, node_shares, unreadable_summary};
@@ -129,7 +129,11 @@ fn replica(facts: &Facts, id: NodeId, state: NodeState) -> Option<Replica<'_>> {
 }
 
 /// `full_witness` is the witness, if its spool takes no more blocks.
-fn partition_stats(facts: &Facts, states: &BTreeMap<NodeId, NodeState>, full_witness: Option<NodeId>) -> PartitionStats {
+fn partition_stats(
+    facts: &Facts,
+    states: &BTreeMap<NodeId, NodeState>,
+    full_witness: Option<NodeId>,
+) -> PartitionStats {
     let layout = &facts.layout;
     let mut replicas: BTreeMap<NodeId, Replica<'_>> =
         states.iter().filter_map(|(id, state)| Some((*id, replica(facts, *id, *state)?))).collect();
@@ -138,7 +142,8 @@ fn partition_stats(facts: &Facts, states: &BTreeMap<NodeId, NodeState>, full_wit
     }
     let partitions = if layout.is_empty() { 0 } else { layout.current.partitions() };
     let mut stats = PartitionStats { partitions, ..PartitionStats::default() };
-    let update_min = |minimum: &mut Option<usize>, n: usize| *minimum = Some(minimum.map_or(n, |old| old.min(n)));
+    let update_min =
+        |minimum: &mut Option<usize>, n: usize| *minimum = Some(minimum.map_or(n, |old| old.min(n)));
     for partition in (0..partitions).map(|p| Partition(p as u16)) {
         let serving = |set: &[NodeId]| -> Vec<&Replica<'_>> {
             let connected = set.iter().filter_map(|id| replicas.get(id));
@@ -269,7 +274,9 @@ fn summary(
         _ if facts.failed_verifications().next().is_some() => {
             "Some data may be damaged: the last verification failed.".to_owned()
         }
-        _ if redundancy_warning.is_some() => format!("{data} is available, but {}", redundancy_warning.unwrap_or_default()),
+        _ if redundancy_warning.is_some() => {
+            format!("{data} is available, but {}", redundancy_warning.unwrap_or_default())
+        }
         0 if replication_factor == 1 => {
             format!("{data} is available, but it has only one copy: a disk failure would lose data.")
         }

@@ -65,7 +65,7 @@ struct State {
     announcer: Option<Arc<Announcer>>,
     stopped_gateways: BTreeSet<String>,
     secret_gateway_zones: BTreeSet<Option<String>>,
-    is_held: bool,
+    is_s3_gated: bool,
     cached_health: Option<(Duration, ClusterHealth)>,
     stored: Option<StoredData>,
     /// When the buckets may be counted again; `Duration::MAX` while they are being counted.
@@ -115,12 +115,12 @@ impl Monitor {
     }
 
     /// Whether the gateway's supervisor keeps the S3 port closed, because it is still creating keys and buckets.
-    pub fn is_held(&self) -> bool {
-        self.state.lock().is_held
+    pub fn is_s3_gated(&self) -> bool {
+        self.state.lock().is_s3_gated
     }
 
-    pub fn set_held(&self, is_held: bool) {
-        self.state.lock().is_held = is_held;
+    pub fn set_s3_gated(&self, is_s3_gated: bool) {
+        self.state.lock().is_s3_gated = is_s3_gated;
     }
 
     /// The health from the latest reports. It waits for no node, and keeps polling at the full rate for the next request.
@@ -355,7 +355,7 @@ impl Monitor {
     }
 
     /// Refreshes stale bucket usage totals and feed status in the background, for the next metrics scrape.
-    pub fn count_for_metrics(self: &Arc<Self>) {
+    pub fn refresh_for_metrics(self: &Arc<Self>) {
         self.survey_feeds(SCRAPED_SURVEY_LIFETIME);
         let counted_at = self.state.lock().counted_at;
         if counted_at.is_none_or(|at| self.now().saturating_sub(at) >= SCRAPED_COUNT_LIFETIME) {

@@ -3,7 +3,7 @@
 //! The event log identifies a problem by its text without the numbers, across gateways. So whatever varies between
 //! gateways or over time, such as a dial error, belongs in the advice.
 
-use super::facts::{Facts, Split, is_writable, stuck_blocks, is_blocked_only_by_staged_rows};
+use super::facts::{Facts, Split, is_blocked_only_by_staged_rows, is_writable, stuck_blocks};
 use super::next_steps::has_live_majority;
 use super::routes::lost_bridges;
 use super::shares::is_needed_for_rebuild;
@@ -340,7 +340,11 @@ fn host_limit(facts: &Facts, id: NodeId, report: &NodeReport) -> Option<Problem>
         human_size(limit),
         facts.release_advice(id)
     );
-    Some(problem(HOST_LIMIT, format!("The space that the host of {} offers {condition}.", facts.name(id)), advice))
+    Some(problem(
+        HOST_LIMIT,
+        format!("The space that the host of {} offers {condition}.", facts.name(id)),
+        advice,
+    ))
 }
 
 fn disk_problems(name: &str, report: &NodeReport, free_space: &str) -> Vec<Problem> {
@@ -349,7 +353,9 @@ fn disk_problems(name: &str, report: &NodeReport, free_space: &str) -> Vec<Probl
         let subject = format!("Disk {} on {name}", disk.path);
         if disk.healthy {
             let condition = low_space(disk.available, disk.total);
-            found.extend(condition.map(|condition| problem(DISK_FULL, format!("{subject} {condition}."), free_space)));
+            found.extend(
+                condition.map(|condition| problem(DISK_FULL, format!("{subject} {condition}."), free_space)),
+            );
         } else if disk.health.starts_with("full") {
             found.push(problem(DISK_FULL, format!("{subject} is full."), free_space));
         } else {

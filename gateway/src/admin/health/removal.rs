@@ -143,7 +143,10 @@ fn drain_advice(facts: &Facts, node: NodeId) -> String {
 
 fn bridge_risk(facts: &Facts, node: NodeId) -> Option<String> {
     if let Some(pairs) = sole_bridges(facts).get(&node) {
-        return Some(format!("It is the only bridge between {}. {ADD_A_BRIDGE}", endpoint_names(facts, pairs)));
+        return Some(format!(
+            "It is the only bridge between {}. {ADD_A_BRIDGE}",
+            endpoint_names(facts, pairs)
+        ));
     }
     // Fall back on addresses, because the reports do not show which nodes depend on a bridge that is down.
     let others = || facts.nodes.iter().filter(|(id, other)| **id != node && !other.removed);

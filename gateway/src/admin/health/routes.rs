@@ -45,14 +45,17 @@ fn alternative_bridges(facts: &Facts) -> Vec<(BridgedRoute, Vec<NodeId>)> {
     let is_bridge_only = |id: NodeId| facts.is_bridge_only(id);
     let mut found = Vec::new();
     for BridgedRoute { from, to, via } in routes {
-        let (Some(caller_peers), Some(callee_peers)) = (dialled.get(&from), dialled.get(&Some(to))) else { continue };
+        let (Some(caller_peers), Some(callee_peers)) = (dialled.get(&from), dialled.get(&Some(to))) else {
+            continue;
+        };
         let needs_no_bridge = from.is_some_and(|from| from == via || callee_peers.contains(&from));
         // This gateway fails together with a bridge on its own machine, and no member needs to reach a bridge-only node.
         let is_irrelevant = is_bridge_only(to)
             || from
                 .map_or_else(|| facts.nodes.get(&via).is_some_and(|node| node.is_colocated), is_bridge_only);
         if !needs_no_bridge && !is_irrelevant {
-            let others = caller_peers.intersection(callee_peers).copied().filter(|bridge| *bridge != via).collect();
+            let others =
+                caller_peers.intersection(callee_peers).copied().filter(|bridge| *bridge != via).collect();
             found.push((BridgedRoute { from, to, via }, others));
         }
     }

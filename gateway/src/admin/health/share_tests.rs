@@ -60,9 +60,12 @@ fn data_has_no_redundancy_while_a_zone_with_a_share_is_unavailable() {
             fault(&mut facts, failed_node);
             let health = assess(&facts);
             assert_eq!(verdict(&health), (HealthStatus::Degraded, 2, 0));
-            let expected = data_at_risk.map_or("a zone failure now could interrupt service.".to_owned(), |data| {
-                format!("All data is available, but {data} has no spare: another failure could lose data.")
-            });
+            let expected =
+                data_at_risk.map_or("a zone failure now could interrupt service.".to_owned(), |data| {
+                    format!(
+                        "All data is available, but {data} has no spare: another failure could lose data."
+                    )
+                });
             assert!(health.summary.ends_with(&expected), "{}", health.summary);
             assert_eq!(
                 health.shares.unwrap().partitions_without_spare,

@@ -43,8 +43,12 @@ pub(super) fn is_needed_for_rebuild(facts: &Facts, id: NodeId) -> bool {
 /// The health message for partitions with too few shares. Another node may have full copies of backlogged blocks, so only a stuck
 /// block shows that something cannot be read.
 pub(super) fn unreadable_summary(facts: &Facts, data: &str) -> String {
-    let needed: Vec<String> =
-        facts.nodes.keys().filter(|id| is_needed_for_rebuild(facts, **id)).map(|id| facts.name(*id)).collect();
+    let needed: Vec<String> = facts
+        .nodes
+        .keys()
+        .filter(|id| is_needed_for_rebuild(facts, **id))
+        .map(|id| facts.name(*id))
+        .collect();
     let is_certain = facts.reports().any(|report| stuck_blocks(report) > 0);
     let verb = if is_certain { "cannot be read" } else { "may be unreadable" };
     let has_removed = facts.layout.read_layout().roles.keys().any(|id| facts.is_removed(*id));

@@ -414,7 +414,9 @@ fn a_node_with_a_forced_layout_is_reported_and_not_counted_as_a_copy() {
 #[test]
 fn a_forced_cluster_is_degraded_while_an_abandoned_node_is_up() {
     let mut facts = cluster(&[0], 1);
-    facts.nodes.insert(id(1), NodeFacts { connected: false, split: Some(Split::Abandoned), ..healthy_node(1) });
+    facts
+        .nodes
+        .insert(id(1), NodeFacts { connected: false, split: Some(Split::Abandoned), ..healthy_node(1) });
     let health = assess(&facts);
     assert_eq!(health.status, HealthStatus::Degraded);
     assert!(health.problems[0].contains("refuses this cluster's forced layout"), "{health:?}");

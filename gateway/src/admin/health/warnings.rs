@@ -67,13 +67,15 @@ pub(super) fn warnings(facts: &Facts, states: &BTreeMap<NodeId, NodeState>) -> V
         ("installation.md#add-a-gateway", text)
     }));
     // The error itself is left out, because it can name an object.
-    all.extend(facts.workers.iter().filter(|worker| worker.errors_in_a_row >= WORKER_ERROR_THRESHOLD).map(|worker| {
-        let text = format!(
-            "The worker \"{}\" of this gateway keeps failing. `hayloft worker list --errors` shows why.",
-            worker.name
-        );
-        ("monitoring.md#background-workers", text)
-    }));
+    all.extend(facts.workers.iter().filter(|worker| worker.errors_in_a_row >= WORKER_ERROR_THRESHOLD).map(
+        |worker| {
+            let text = format!(
+                "The worker \"{}\" of this gateway keeps failing. `hayloft worker list --errors` shows why.",
+                worker.name
+            );
+            ("monitoring.md#background-workers", text)
+        },
+    ));
     let feeds = feed_problems(facts.feeds.as_deref().unwrap_or_default());
     all.extend(feeds.into_iter().map(to_warning));
     all.extend(facts.has_recovery_key.then(|| {
@@ -178,7 +180,10 @@ pub(crate) fn layout_warnings(
             raise_advice(roles.len().min(3))
         ));
     } else if replication_factor == 2 && zones > 2 {
-        all.push(format!("The layout keeps only 2 copies: writes fail while any zone is down. {}", raise_advice(3)));
+        all.push(format!(
+            "The layout keeps only 2 copies: writes fail while any zone is down. {}",
+            raise_advice(3)
+        ));
     }
     let leaving = facts.layout.read_layout().roles.keys().filter(|id| !roles.contains_key(id));
     all.extend(leaving.filter(|id| is_needed_for_rebuild(facts, **id)).map(|id| {

@@ -107,7 +107,11 @@ pub(super) fn overflow(
         let old = before.roles.get(&node).filter(|old| !old.witness).map_or(0, |old| old.capacity);
         let (blocks, capacity) = (sizes.bytes_on(node, &during), role.capacity.max(old));
         let peak = blocks.saturating_add(retained(node));
-        (peak > capacity && blocks > sizes.bytes_on(node, &current)).then_some(Overflow { node, peak, capacity })
+        (peak > capacity && blocks > sizes.bytes_on(node, &current)).then_some(Overflow {
+            node,
+            peak,
+            capacity,
+        })
     })
 }
 

@@ -100,7 +100,11 @@ fn target_item(name: &str, target: &Target, buckets: &Buckets) -> InventoryEntry
             });
         }
     }
-    InventoryEntry { item: Item::Target(name.to_owned()), name: name.to_owned(), description: parts.join("; ") }
+    InventoryEntry {
+        item: Item::Target(name.to_owned()),
+        name: name.to_owned(),
+        description: parts.join("; "),
+    }
 }
 
 fn bucket_items(row: &BucketRow, settings: &Settings) -> Vec<InventoryEntry> {
@@ -144,7 +148,8 @@ fn machine_items(roster: &Roster) -> Vec<InventoryEntry> {
     for sponsor in roster.removed_members().filter(|member| member.role.is_gateway()) {
         for member in roster.sponsored_by(sponsor.id) {
             let admission = if member.role.is_gateway() { "a gateway, confirmed" } else { "invited" };
-            let description = format!("{} in zone {}, {admission} by {}", member.name, member.zone, sponsor.name);
+            let description =
+                format!("{} in zone {}, {admission} by {}", member.name, member.zone, sponsor.name);
             all.push(InventoryEntry { item: Item::Machine(member.id), name: member.id.short(), description });
         }
     }

@@ -26,7 +26,7 @@ const MAX_ADDRESSES: usize = 4;
 /// Checks what does not depend on the cluster, and returns the grant and its lifetime.
 fn validate(request: &CreateInvitation) -> AdminResult<(Grant, Duration)> {
     if !is_plain_name(&request.name) || request.name.len() > MAX_NAME {
-        return Err(AdminError::bad(format!(
+        return Err(AdminError::bad_request(format!(
             "the machine's name is invalid: use up to {MAX_NAME} ASCII letters, digits, hyphens, underscores and dots, and start with a letter or digit"
         )));
     }
@@ -39,18 +39,18 @@ fn validate(request: &CreateInvitation) -> AdminResult<(Grant, Duration)> {
         witness: request.witness,
     };
     if request.witness && request.bridge_only {
-        return Err(AdminError::bad(
+        return Err(AdminError::bad_request(
             "a machine cannot be both a witness and only a bridge: a witness with an open port bridges too",
         ));
     }
     if !grant.is_valid() || grant.zone.trim() != grant.zone {
-        return Err(AdminError::bad(format!(
+        return Err(AdminError::bad_request(format!(
             "the zone is invalid: use 1 to {MAX_NAME} bytes, without control characters or spaces at either end"
         )));
     }
     let lifetime = request.expires_in_secs.map_or(DEFAULT_LIFETIME, Duration::from_secs);
     if lifetime.is_zero() || lifetime > MAX_LIFETIME {
-        return Err(AdminError::bad(format!(
+        return Err(AdminError::bad_request(format!(
             "an invitation must last between 1s and {}",
             format_duration(MAX_LIFETIME)
         )));
@@ -58,7 +58,7 @@ fn validate(request: &CreateInvitation) -> AdminResult<(Grant, Duration)> {
     if request.addresses.len() > MAX_ADDRESSES
         || request.addresses.iter().any(|address| AddressScope::of(address).is_none())
     {
-        return Err(AdminError::bad(format!(
+        return Err(AdminError::bad_request(format!(
             "the address is invalid: give up to {MAX_ADDRESSES} as HOST:PORT, such as paris.example.org:3901"
         )));
     }
@@ -97,7 +97,7 @@ fn check_witness(roles: &BTreeMap<NodeId, Role>, grant: &Grant) -> AdminResult<V
     let zones: BTreeSet<&String> =
         roles.values().filter(|role| !role.witness).map(|role| &role.zone).collect();
     if zones.contains(&grant.zone) {
-        return Err(AdminError::bad(format!(
+        return Err(AdminError::bad_request(format!(
             "zone {} has a storage node, which could fail together with the witness: put the witness at a third site, in a zone of its own",
             grant.zone
         )));
@@ -156,10 +156,10 @@ fn warnings(
 impl Admin {
     pub(in crate::admin) async fn create_invitation(
         &self,
-        holder: &AdminCaller,
+        caller: &AdminCaller,
         request: CreateInvitation,
     ) -> AdminResult<CreatedInvitation> {
-        holder.require(FULL_SCOPE, "invite a machine, which can store and delete data")?;
+        caller.require(FULL_SCOPE, "invite a machine, which can store and delete data")?;
         let (mut grant, lifetime) = validate(&request)?;
         let (roster, facts) = self.refresh().await;
         let roster = roster.ok_or(TrustError::NoRoster)?;

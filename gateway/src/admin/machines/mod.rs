@@ -49,7 +49,7 @@ impl From<TrustError> for AdminError {
 }
 
 fn decode_base64(text: &str) -> AdminResult<Vec<u8>> {
-    BASE64.decode(text).map_err(|_| AdminError::bad("`roster` is not standard base 64"))
+    BASE64.decode(text).map_err(|_| AdminError::bad_request("`roster` is not standard base 64"))
 }
 
 fn decode_roster(encoded: &str) -> Option<Roster> {
@@ -162,10 +162,10 @@ impl Admin {
 
     pub(super) async fn import_roster(
         &self,
-        holder: &AdminCaller,
+        caller: &AdminCaller,
         request: ImportRoster,
     ) -> AdminResult<RosterDelivery> {
-        holder.require(FULL_SCOPE, "import a roster")?;
+        caller.require(FULL_SCOPE, "import a roster")?;
         let bytes = decode_base64(&request.roster)?;
         // A node may hold a roster that this gateway has not seen, and two with different root keys never merge.
         let (before, facts) = self.refresh().await;
@@ -196,7 +196,7 @@ impl Admin {
             return Err(RosterError::OtherAuthority.into());
         }
         if roster.members().next().is_none() {
-            return Err(AdminError::bad("the first roster must have a member"));
+            return Err(AdminError::bad_request("the first roster must have a member"));
         }
         // Check nodes without a role too, unlike the usual capability check: an old node cannot parse a handshake with a credential.
         self.layout.require_on_all_nodes(Capability::Roster).map_err(DomainError::from)?;

@@ -16,7 +16,7 @@ impl From<FindError> for AdminError {
     fn from(error: FindError) -> Self {
         match error {
             FindError::Unknown => Self::not_found("NoSuchMachine", error.to_string()),
-            FindError::Ambiguous(_) => Self::bad(error.to_string()),
+            FindError::Ambiguous(_) => Self::bad_request(error.to_string()),
         }
     }
 }
@@ -29,7 +29,7 @@ fn is_or_invites_gateway(roster: &Roster, key: NodeId) -> bool {
 impl Admin {
     pub(in crate::admin) async fn remove_machine(
         &self,
-        holder: &AdminCaller,
+        caller: &AdminCaller,
         request: RemoveMachine,
     ) -> AdminResult<RemovedMachine> {
         // Refresh first: the removal invalidates any of the machine's roster entries that this gateway has not seen.
@@ -42,7 +42,7 @@ impl Admin {
         let (name, mut removed) = (target.name(), self.plan_removal(&roster, &facts, &target));
         if request.dry_run {
             if had_keys {
-                removed.review = self.review_for_removal(holder, false).await;
+                removed.review = self.review_for_removal(caller, false).await;
             }
             return Ok(removed);
         }
@@ -54,7 +54,7 @@ impl Admin {
             return Err(AdminError::conflict("RemovalUnsafe", text));
         }
         if !removed.risks.is_empty() {
-            holder.require(FULL_SCOPE, "force a removal that can lose data")?;
+            caller.require(FULL_SCOPE, "force a removal that can lose data")?;
         }
         let signed = request.roster.as_deref().map(decode_base64).transpose()?;
         let merged = signed.as_ref().map(|bytes| roster.merged(bytes)).transpose()?;
@@ -89,7 +89,7 @@ impl Admin {
             confirmed.is_empty() || had_keys && can_reach_quorum(&self.monitor.facts(), confirmed);
         if had_keys && !confirmed.is_empty() {
             self.layout.endorse().await;
-            removed.review = self.review_for_removal(holder, removed.delivery.unconfirmed.is_empty()).await;
+            removed.review = self.review_for_removal(caller, removed.delivery.unconfirmed.is_empty()).await;
         }
         if node.is_some_and(|node| facts.layout.has_role(node)) {
             // Refresh again: the removal cut the connections that this machine relayed, and those nodes appear down until they reconnect.
@@ -162,7 +162,8 @@ impl Admin {
         let is_removed = |id: &NodeId| {
             node == Some(*id) || self.trust().roster().is_some_and(|roster| roster.is_removed(*id))
         };
-        let removed_nodes: Vec<NodeId> = facts.staged.apply_to(newest).into_keys().filter(is_removed).collect();
+        let removed_nodes: Vec<NodeId> =
+            facts.staged.apply_to(newest).into_keys().filter(is_removed).collect();
         if removed_nodes.is_empty() {
             return Ok(());
         }

@@ -37,10 +37,10 @@ impl AdminError {
 impl Admin {
     pub(in crate::admin) async fn check_token_review(
         &self,
-        holder: &AdminCaller,
+        caller: &AdminCaller,
         endpoint: Endpoint,
     ) -> AdminResult<()> {
-        if let AdminCaller::Token(row) = holder
+        if let AdminCaller::Token(row) = caller
             && NEED_CONFIRMED_TOKEN.contains(&endpoint)
             && self.gateway.control.awaits_review(Item::Token(row.id.clone())).await?
         {
@@ -57,15 +57,16 @@ impl Admin {
         Ok(Some((review, all)))
     }
 
-    pub(in crate::admin) async fn review_info(&self, holder: &AdminCaller) -> AdminResult<ReviewInfo> {
-        holder.require(FULL_SCOPE, "list all keys, tokens and settings for a review")?;
+    pub(in crate::admin) async fn review_info(&self, caller: &AdminCaller) -> AdminResult<ReviewInfo> {
+        caller.require(FULL_SCOPE, "list all keys, tokens and settings for a review")?;
         let Some((review, all)) = self.unconfirmed().await? else { return Ok(ReviewInfo::default()) };
-        let upgrade_warning = self.membership.cluster().require(Capability::Signatures).err().map(|refusal| {
-            format!(
-                "Gateways of release 0.3 ignore the pause, so stop or upgrade them. Not upgraded: {}.",
-                list_members(&refusal.members)
-            )
-        });
+        let upgrade_warning =
+            self.membership.cluster().require(Capability::Signatures).err().map(|refusal| {
+                format!(
+                    "Gateways of release 0.3 ignore the pause, so stop or upgrade them. Not upgraded: {}.",
+                    list_members(&refusal.members)
+                )
+            });
         Ok(ReviewInfo {
             is_open: true,
             pauses_clients: review.pauses_clients,
@@ -76,10 +77,10 @@ impl Admin {
 
     pub(in crate::admin) async fn confirm_review(
         &self,
-        holder: &AdminCaller,
+        caller: &AdminCaller,
         request: ConfirmReview,
     ) -> AdminResult<ReviewInfo> {
-        holder.require(FULL_SCOPE, "confirm what a removed gateway could have left behind")?;
+        caller.require(FULL_SCOPE, "confirm what a removed gateway could have left behind")?;
         let delivery = self.deliver_roster().await;
         let Some((review, all)) = self.unconfirmed().await? else { return Ok(ReviewInfo::default()) };
         if can_reach_quorum(&self.monitor.facts(), &delivery.confirmed) {
@@ -97,14 +98,18 @@ impl Admin {
             all.into_iter().partition(|entry| request.all || request.items.contains(&entry.id()));
         let items = (!remaining.is_empty()).then(|| chosen.into_iter().map(|entry| entry.item).collect());
         self.gateway.control.confirm(review, items).await?;
-        self.review_info(holder).await
+        self.review_info(caller).await
     }
 
     /// The review to include in a removal's response; errors are only logged. If `close_if_empty` is set, an empty review is closed.
-    pub(super) async fn review_for_removal(&self, holder: &AdminCaller, close_if_empty: bool) -> Option<ReviewInfo> {
-        let info = match self.review_info(holder).await {
+    pub(super) async fn review_for_removal(
+        &self,
+        caller: &AdminCaller,
+        close_if_empty: bool,
+    ) -> Option<ReviewInfo> {
+        let info = match self.review_info(caller).await {
             Ok(info) if close_if_empty && info.is_open && info.items.is_empty() => {
-                self.confirm_review(holder, ConfirmReview::default()).await
+                self.confirm_review(caller, ConfirmReview::default()).await
             }
             info => info,
         };

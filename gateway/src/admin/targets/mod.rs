@@ -85,7 +85,7 @@ impl TargetUsage {
 
     /// Refuses to withdraw the target from buckets that use it, unless the request sets `force`. `new` is `None` for a deletion.
     fn check_users(&self, call: &Call, old: &Target, new: Option<&Target>) -> Result<(), AdminError> {
-        let name = call.need("name")?;
+        let name = call.required_param("name")?;
         let loses_access =
             |bucket: &TargetBucket| old.allows(bucket.id) && !new.is_some_and(|new| new.allows(bucket.id));
         let buckets: Vec<String> =
@@ -143,8 +143,8 @@ impl Admin {
     }
 
     pub(super) async fn create_target(&self, call: &Call) -> Result<TargetInfo, AdminError> {
-        let name = call.need("name")?;
-        Target::check_name(name).map_err(|refusal| AdminError::bad(refusal.to_string()))?;
+        let name = call.required_param("name")?;
+        Target::check_name(name).map_err(|refusal| AdminError::bad_request(refusal.to_string()))?;
         let target = new_target(call.json()?)?;
         if self.gateway.control.targets().await?.0.contains_key(name) {
             let text = format!("a target named `{name}` already exists: update it, or choose another name");
@@ -154,7 +154,7 @@ impl Admin {
     }
 
     pub(super) async fn update_target(&self, call: &Call) -> Result<TargetInfo, AdminError> {
-        let old = self.target(call.need("name")?).await?;
+        let old = self.target(call.required_param("name")?).await?;
         let target = changed_target(&old, call.json()?)?;
         self.store_target(call, Some(&old), target).await
     }
@@ -165,8 +165,8 @@ impl Admin {
         old: Option<&Target>,
         mut target: Target,
     ) -> Result<TargetInfo, AdminError> {
-        call.holder.authorize_target(&target)?;
-        let (name, usage) = (call.need("name")?, self.usage().await?);
+        call.caller.authorize_target(&target)?;
+        let (name, usage) = (call.required_param("name")?, self.usage().await?);
         let is_new = |id: &BucketId| old.is_none_or(|old| !old.buckets.contains(id));
         if let Some(id) = target.buckets.iter().find(|id| is_new(id) && !usage.names.contains_key(id)) {
             return Err(no_such_bucket(&id.to_string()));
@@ -186,18 +186,18 @@ impl Admin {
     }
 
     pub(super) async fn delete_target(&self, call: &Call) -> Result<(), AdminError> {
-        let name = call.need("name")?;
+        let name = call.required_param("name")?;
         let target = self.target(name).await?;
         self.usage().await?.check_users(call, &target, None)?;
         Ok(self.gateway.control.set_target(name, None).await?)
     }
 
     pub(super) async fn test_target(&self, call: &Call) -> Result<TargetTest, AdminError> {
-        let name = call.need("name")?;
+        let name = call.required_param("name")?;
         let request: TestTarget = call.json_or_default()?;
         match self.target(name).await?.destination {
             Destination::Webhook(_) if request.remote_bucket.is_some() => {
-                Err(AdminError::bad("this target is a webhook, so it has no buckets"))
+                Err(AdminError::bad_request("this target is a webhook, so it has no buckets"))
             }
             Destination::Webhook(webhook) => self.test_webhook(name, &webhook).await,
             Destination::Store(store) => Ok(self.test_store(&store, &self.plans(name, request).await?).await),
@@ -206,7 +206,7 @@ impl Admin {
 
     fn webhook_client(&self, webhook: &Webhook) -> Result<WebhookClient, AdminError> {
         WebhookClient::new(self.membership.cluster().env(), webhook)
-            .map_err(|error| AdminError::bad(error.to_string()))
+            .map_err(|error| AdminError::bad_request(error.to_string()))
     }
 
     async fn test_webhook(&self, name: &str, webhook: &Webhook) -> Result<TargetTest, AdminError> {
@@ -244,7 +244,7 @@ impl Admin {
             prefixes.push(String::new());
         }
         let remote_bucket = remote_bucket.ok_or_else(|| {
-            AdminError::bad(
+            AdminError::bad_request(
                 "no bucket is replicated to this store yet: name the bucket to test with --remote-bucket",
             )
         })?;
@@ -252,7 +252,7 @@ impl Admin {
         prefixes.dedup();
         for prefix in &prefixes {
             let rules = Replication::new(target, &remote_bucket, prefix, deletes);
-            rules.check().map_err(|refusal| AdminError::bad(refusal.to_string()))?;
+            rules.check().map_err(|refusal| AdminError::bad_request(refusal.to_string()))?;
         }
         Ok(vec![Plan { source, remote_bucket, prefixes, has_deletions: deletes }])
     }

@@ -25,7 +25,7 @@ pub(super) fn new_target(settings: TargetSettings) -> Result<Target, AdminError>
             Destination::Store(RemoteStore { region: DEFAULT_REGION.into(), ..RemoteStore::default() })
         }
         _ => {
-            return Err(AdminError::bad(
+            return Err(AdminError::bad_request(
                 "a target needs either the URL of a webhook or the endpoint of an S3 store",
             ));
         }
@@ -49,13 +49,13 @@ pub(super) fn changed_target(old: &Target, settings: TargetSettings) -> Result<T
     target.buckets = settings.buckets.map_or(target.buckets, |buckets| buckets.into_iter().collect());
     target.all_buckets = settings.all_buckets.unwrap_or(target.all_buckets);
     target.alerts = settings.alerts.unwrap_or(target.alerts);
-    target.check().map_err(|refusal| AdminError::bad(refusal.to_string()))?;
+    target.check().map_err(|refusal| AdminError::bad_request(refusal.to_string()))?;
     if keeps_secret && target.destination.address() != old.destination.address() {
         let (secret, options) = match target.destination {
             Destination::Webhook(_) => ("token", "--token-file, or remove it with --no-token"),
             Destination::Store(_) => ("secret key", "--secret-file"),
         };
-        return Err(AdminError::bad(format!(
+        return Err(AdminError::bad_request(format!(
             "the target was not changed, because its stored {secret} is never used with a new address: give it again with {options}"
         )));
     }
@@ -83,7 +83,7 @@ fn change_webhook(webhook: &mut Webhook, settings: &TargetSettings) -> Result<()
             .iter()
             .any(|field| field.is_some())
     {
-        return Err(AdminError::bad(
+        return Err(AdminError::bad_request(
             "this target is a webhook, so it takes no S3 endpoint, region, key, addressing style, encryption or storage class",
         ));
     }
@@ -100,13 +100,13 @@ fn change_webhook(webhook: &mut Webhook, settings: &TargetSettings) -> Result<()
 
 fn change_store(store: &mut RemoteStore, settings: &TargetSettings) -> Result<(), AdminError> {
     if settings.webhook.is_some() || settings.token.is_some() || settings.format.is_some() {
-        return Err(AdminError::bad(
+        return Err(AdminError::bad_request(
             "this target is an S3 store, so it takes no webhook URL, token or format",
         ));
     }
     let is_new_key = settings.access_key_id.as_ref().is_some_and(|id| *id != store.access_key_id);
     if is_new_key && settings.secret_access_key.is_none() {
-        return Err(AdminError::bad("a new access key id needs its secret key"));
+        return Err(AdminError::bad_request("a new access key id needs its secret key"));
     }
     set(&mut store.endpoint, settings.endpoint.as_ref());
     set(&mut store.region, settings.region.as_ref());

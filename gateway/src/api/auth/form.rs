@@ -4,7 +4,7 @@ use super::error::{AuthError, names_customer_key};
 use super::payload::Payload;
 use super::sigv2;
 use super::sigv4::{ALGORITHM, Credential, SigningKey, equal, parse_signature};
-use super::verify::{AuthConfig, Caller, KeyLookup, Proof, SignatureVersion, credentials_of};
+use super::verify::{AuthConfig, AuthSource, Caller, KeyLookup, SignatureVersion, credentials_of};
 use crate::http::date;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD as BASE64;
@@ -104,7 +104,7 @@ impl<'a> Signed<'a> {
             key: Some(key),
             session,
             payload: Payload::Unsigned,
-            proof: Proof::Form,
+            proof: AuthSource::Form,
             signature: Some(version),
         })
     }

@@ -20,4 +20,4 @@ pub use error::{AuthError, names_customer_key};
 pub use hayloft_proto::http::canonical;
 pub use payload::Payload;
 pub use public_url::PublicUrl;
-pub use verify::{AuthConfig, Caller, KeyLookup, Proof, RequestHead, SignatureVersion, authenticate};
+pub use verify::{AuthConfig, AuthSource, Caller, KeyLookup, RequestHead, SignatureVersion, authenticate};

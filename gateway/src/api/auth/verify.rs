@@ -92,7 +92,7 @@ pub struct Caller {
     /// The restrictions of temporary credentials on the key's permissions.
     pub session: Option<Arc<SessionScope>>,
     pub payload: Payload,
-    pub proof: Proof,
+    pub proof: AuthSource,
     /// `None`: the request has no signature.
     pub signature: Option<SignatureVersion>,
 }
@@ -116,12 +116,18 @@ impl SignatureVersion {
 
 impl Caller {
     pub fn anonymous() -> Self {
-        Self { key: None, session: None, payload: Payload::Unsigned, proof: Proof::None, signature: None }
+        Self {
+            key: None,
+            session: None,
+            payload: Payload::Unsigned,
+            proof: AuthSource::None,
+            signature: None,
+        }
     }
 
     /// Checks that the credentials of a long-running request are still valid, and loads the current state of its key.
     pub async fn refresh(&mut self, now_secs: u64, keys: &dyn KeyLookup) -> Result<(), AuthError> {
-        if let Proof::Query { expires_secs, .. } = self.proof
+        if let AuthSource::Query { expires_secs, .. } = self.proof
             && expires_secs < now_secs
         {
             return Err(AuthError::Expired { expires_secs, server_secs: now_secs });
@@ -139,7 +145,7 @@ impl Caller {
 
 /// Where the request carried its signature.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Proof {
+pub enum AuthSource {
     None,
     Header,
     Query {
@@ -200,8 +206,8 @@ pub async fn authenticate(
     check_signature(config, request, &fields, &signing_key)?;
     let payload = payload.with_signer(&fields, signing_key);
     let proof = match fields.expires_secs {
-        Some(expires_secs) => Proof::Query { signed_secs: fields.date_secs, expires_secs },
-        None => Proof::Header,
+        Some(expires_secs) => AuthSource::Query { signed_secs: fields.date_secs, expires_secs },
+        None => AuthSource::Header,
     };
     Ok(Caller { key: Some(key), session, payload, proof, signature: Some(SignatureVersion::V4) })
 }
@@ -267,7 +273,10 @@ async fn authenticate_v2(
         }
         Some(expires_secs) => {
             url_headers = sigv2::headers_of_url(request.query, request.headers)?;
-            (Signable { headers: &url_headers, ..request }, Proof::Query { signed_secs: 0, expires_secs })
+            (
+                Signable { headers: &url_headers, ..request },
+                AuthSource::Query { signed_secs: 0, expires_secs },
+            )
         }
         None => {
             check_skew(
@@ -275,7 +284,7 @@ async fn authenticate_v2(
                 now_secs,
                 sigv2::request_date(request.headers).ok_or(AuthError::MissingDate)?,
             )?;
-            (request, Proof::Header)
+            (request, AuthSource::Header)
         }
     };
     let payload = plain_payload(request.headers)?.ok_or(AuthError::UnsupportedMechanism)?;

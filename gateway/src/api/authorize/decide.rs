@@ -48,7 +48,7 @@ pub(super) fn could_allow(access: &CallerAccess, request: &AccessRequest, action
     let query = PolicyQuery { key: request.requester.key_id(), action: action.name, object: None };
     request.requester.is_operator()
         || (session(request).is_none_or(|policy| policy.could_allow(&query))
-            && (action.right.is_in(access.given) || access.rules.could_allow(&query)))
+            && (action.right.is_in(access.permissions) || access.rules.could_allow(&query)))
 }
 
 pub(super) fn session(request: &AccessRequest) -> Option<&hayloft_common::policy::Policy> {
@@ -83,8 +83,8 @@ pub(super) fn evaluate_action(
     let is_part_of_write = is_upload
         && matches!(action.name, "s3:PutObjectAcl" | "s3:PutObjectTagging")
         && access.rules.acl_allows_writes(query.key);
-    let has_right = action.right.is_in(access.given) || is_part_of_write;
-    match access.rules.evaluate(&query, access.given, has_right, evaluation) {
+    let has_right = action.right.is_in(access.permissions) || is_part_of_write;
+    match access.rules.evaluate(&query, access.permissions, has_right, evaluation) {
         // The ACL of the object that an upload replaces does not apply to the new one.
         (AccessDecision::CheckObjectAcl, _) if is_upload => (AccessDecision::Deny, None),
         outcome => outcome,

@@ -154,7 +154,7 @@ pub async fn admit(
     alternatives: &[Action],
 ) -> Result<Admitted, NotAuthorized> {
     let access = match access(gateway, request, Lookup::Cached).await {
-        Ok(access) if request.action.right.is_in(access.given) => access,
+        Ok(access) if request.action.right.is_in(access.permissions) => access,
         cached if request.requester.is_anonymous() => cached?,
         _ => access(gateway, request, Lookup::Fresh).await?,
     };
@@ -180,7 +180,7 @@ async fn access(
     let requester = &request.requester;
     let key = requester.caller.key.as_deref().map(|key| &key.id);
     match gateway.control.bucket_access(key, &request.bucket, lookup == Lookup::Fresh).await {
-        Ok(access) if requester.is_operator() => Ok(CallerAccess { given: Permissions::ALL, ..access }),
+        Ok(access) if requester.is_operator() => Ok(CallerAccess { permissions: Permissions::ALL, ..access }),
         Err(DomainError::NoSuchBucket { .. }) if requester.is_anonymous() => {
             Err(request.denied(request.action))
         }
@@ -282,7 +282,8 @@ impl Decision {
         // the object's ACL could authorize this caller.
         let query =
             PolicyQuery { key: request.requester.key_id(), action: request.action.name, object: None };
-        if request.action.right.is_in(self.access.given) || self.access.rules.policy_could_allow(&query) {
+        if request.action.right.is_in(self.access.permissions) || self.access.rules.policy_could_allow(&query)
+        {
             gateway.overlay.copy_up(&bucket, key).await?;
         } else if gateway.overlay.is_only_in_origin(&bucket, key).await? {
             return Ok(());

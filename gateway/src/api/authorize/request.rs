@@ -1,6 +1,6 @@
 //! The input of authorization: the requester, the actions, the resource and the condition values.
 
-use crate::api::auth::{Caller, Proof};
+use crate::api::auth::{AuthSource, Caller};
 use crate::data::{Right, VersionName};
 use crate::http::date;
 use crate::http::server::RequestInfo;
@@ -76,7 +76,7 @@ impl Requester {
     }
 
     pub fn is_operator(&self) -> bool {
-        self.caller.proof == Proof::Operator
+        self.caller.proof == AuthSource::Operator
     }
 
     pub fn is_anonymous(&self) -> bool {
@@ -103,14 +103,14 @@ impl Requester {
             ConditionKey::PrincipalType => Some(if key.is_some() { "User" } else { "Anonymous" }.to_owned()),
             ConditionKey::ResourceAccount | ConditionKey::S3ResourceAccount => Some(ACCOUNT.to_owned()),
             ConditionKey::AuthType => match self.caller.proof {
-                Proof::None | Proof::Operator => None,
-                Proof::Header => Some("REST-HEADER".to_owned()),
-                Proof::Form => Some("POST".to_owned()),
-                Proof::Query { .. } => Some("REST-QUERY-STRING".to_owned()),
+                AuthSource::None | AuthSource::Operator => None,
+                AuthSource::Header => Some("REST-HEADER".to_owned()),
+                AuthSource::Form => Some("POST".to_owned()),
+                AuthSource::Query { .. } => Some("REST-QUERY-STRING".to_owned()),
             },
             ConditionKey::SignatureVersion => self.caller.signature.map(|version| version.name().to_owned()),
             ConditionKey::SignatureAge => match self.caller.proof {
-                Proof::Query { signed_secs, .. } => {
+                AuthSource::Query { signed_secs, .. } => {
                     Some((self.now_secs.saturating_sub(signed_secs) * 1000).to_string())
                 }
                 _ => None,

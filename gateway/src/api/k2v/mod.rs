@@ -14,7 +14,7 @@ mod request;
 pub mod route;
 
 use crate::api::auth::payload::Payload;
-use crate::api::auth::{AuthConfig, AuthError, Proof};
+use crate::api::auth::{AuthConfig, AuthError, AuthSource};
 use crate::api::authorize::{self, AccessRequest, Requester};
 use crate::api::pipeline::{Accepted, Api, ErrorContext, Head, Pipeline, PipelineError};
 use crate::data::{DomainError, Gateway};
@@ -70,7 +70,7 @@ impl Api for K2v {
     ) -> BoxFuture<'_, K2vResult<Response<ResponseBody>>> {
         Box::pin(async move {
             let Accepted { operation: (operation, target), mut caller, now_secs, head, body, info } = request;
-            if caller.key.is_none() && caller.proof != Proof::Operator {
+            if caller.key.is_none() && caller.proof != AuthSource::Operator {
                 return Err(PipelineError::Auth(AuthError::Anonymous).into());
             }
             check_headers(&head.headers)?;

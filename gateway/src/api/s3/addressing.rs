@@ -78,7 +78,7 @@ pub(super) async fn hint(
         name.split_once('.').filter(|(label, _)| *label != addressed && name.parse::<Ipv4Addr>().is_err())?;
     let access = gateway.control.bucket_access(Some(&key?.id), label, false).await.ok()?;
     access
-        .given
+        .permissions
         .any()
         .then(|| format!("The host name begins with the bucket {label}. If you meant that bucket, {ADVICE}"))
 }

@@ -2,7 +2,7 @@
 
 use super::error::{S3Error, S3Result};
 use super::request::S3Request;
-use crate::api::auth::Proof;
+use crate::api::auth::AuthSource;
 use hayloft_common::schema::feed::Cause;
 
 /// Marks a write replicated from another cluster. Such writes are not replicated further, which prevents loops.
@@ -14,7 +14,7 @@ pub(super) fn of(operation: &str, request: &S3Request) -> S3Result<Cause> {
     let is_replica = match request.header(REPLICA)? {
         None => false,
         // The holder of a presigned URL can add headers that its signer never saw.
-        Some(value) if matches!(requester.caller.proof, Proof::Query { .. }) => {
+        Some(value) if matches!(requester.caller.proof, AuthSource::Query { .. }) => {
             let text = "This header cannot be used with a presigned URL.";
             return Err(S3Error::argument(REPLICA, value, text));
         }

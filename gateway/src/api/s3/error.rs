@@ -229,7 +229,7 @@ impl From<DomainError> for S3Error {
         let text = error.to_string();
         match error {
             D::NoSuchKeyId { id } => Self::new(Code::InvalidAccessKeyId, text).with("AWSAccessKeyId", id),
-            D::AccessDenied { .. } | D::MayNotCreateBucket | D::Locked { .. } => {
+            D::AccessDenied { .. } | D::CreateBucketDenied | D::Locked { .. } => {
                 Self::new(Code::AccessDenied, text)
             }
             D::QuotaExceeded { .. } => Self::new(Code::QuotaExceeded, text),
@@ -306,7 +306,7 @@ impl From<DomainError> for S3Error {
                 tracing::warn!(why, "request failed: the witness's spool is full");
                 Self::new(Code::InsufficientStorage, format!("A second copy cannot be stored: {why}."))
             }
-            D::Overtaken => Self::new(Code::ServiceUnavailable, text),
+            D::AmbiguousConflict => Self::new(Code::ServiceUnavailable, text),
             D::Origin { .. } => {
                 tracing::warn!(error = %text, "a request failed because of the bucket's origin");
                 let text = "The bucket is being migrated, and the old store cannot serve this request now. Please try again.";

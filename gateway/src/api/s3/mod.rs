@@ -102,7 +102,7 @@ impl S3 {
     /// Turns a PostObject request into the PutObject request that its form stands for.
     async fn unpack_form(&self, request: &mut S3Request) -> S3Result<form::Reply> {
         let reply = form::unpack(request, &self.config, self.gateway.as_ref()).await?;
-        access_log::note(|logged| {
+        access_log::annotate(|logged| {
             (logged.key, logged.access_key) =
                 (Some(request.object.clone()), request.requester.key_id().map(str::to_owned));
         });
@@ -127,7 +127,7 @@ impl Api for S3 {
 
     fn find(&self, head: &Head) -> S3Result<RoutedRequest> {
         let target = Target::of(&head.path, &head.host, self.config.root_domain.as_deref())?;
-        access_log::note(|request| {
+        access_log::annotate(|request| {
             let non_empty = |name: &String| Some(name.clone()).filter(|name| !name.is_empty());
             (request.bucket, request.key) = (non_empty(&target.bucket), non_empty(&target.object));
             request.version_id = head.query.get("versionId").map(str::to_owned);
@@ -222,14 +222,14 @@ impl Api for S3 {
             }
             let response = outcome?;
             if let Some((actor, description)) = change {
-                self.gateway.events.changed(&actor, description);
+                self.gateway.events.record_change(&actor, description);
             }
             Ok(response)
         })
     }
 
     fn error_response(&self, error: S3Error, context: ErrorContext<'_>) -> S3Response {
-        access_log::note(|request| request.result = Some(error.code.name()));
+        access_log::annotate(|request| request.result = Some(error.code.name()));
         error.response(context)
     }
 }

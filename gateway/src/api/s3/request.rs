@@ -66,7 +66,7 @@ impl S3Request {
         let token = |(invocation_id, key): (&HeaderValue, &Arc<KeyRow>)| {
             IdempotencyToken::of(&[key.id.0.as_bytes(), b"\n", invocation_id.as_bytes()].concat())
         };
-        Condition { precondition, call: invocation.map(token) }
+        Condition { precondition, token: invocation.map(token) }
     }
 
     /// A header as text.

@@ -19,7 +19,8 @@ use hayloft_common::id::VersionId;
 use hayloft_common::limits::{MANIFEST_CHUNK, MAX_ROW_BLOCKS};
 use hayloft_common::map::HashSet;
 use hayloft_common::schema::{
-    BlockEntry, BlockOwner, BlockRefRow, ManifestRow, StorageClass, place_of, place_of_block,
+    BlockEntry, BlockOwner, BlockRefRow, ManifestRow, StorageClass, placement_hash_of,
+    placement_hash_of_block,
 };
 use hayloft_common::times::{COMMIT_MAX_AGE, HEARTBEAT, HEARTBEAT_RETRY, RENEWAL_MAX_AGE};
 use hayloft_proto::message::table::{RowBytes, WriteMode};
@@ -96,7 +97,7 @@ impl Blocks {
         let mut partitions: BTreeMap<u16, (Hash, Vec<RowBytes>)> = BTreeMap::new();
         let mut seen = HashSet::default();
         for entry in blocks.iter().filter(|entry| seen.insert(entry.hash)) {
-            let place = place_of_block(&entry.hash);
+            let place = placement_hash_of_block(&entry.hash);
             let partition = self.rows.store.partition_of(&place);
             let (_, rows) = partitions.entry(partition).or_insert_with(|| (place, Vec::new()));
             rows.push(self.reference(referrer, entry.hash));
@@ -207,7 +208,7 @@ impl Blocks {
             .collect();
         // Eight chunks fit easily in a frame: each has 36 KiB, or 80 KiB with keys.
         let batches: Vec<Vec<RowBytes>> = rows.chunks(8).map(<[_]>::to_vec).collect();
-        let place = place_of(&version.0);
+        let place = placement_hash_of(&version.0);
         let write = |batch| self.rows.store.write_rows(place, WriteMode::Put, batch);
         all(batches.into_iter().map(write).collect()).await?;
         Ok(())

@@ -19,7 +19,7 @@ use crate::data::rows::all;
 use crate::data::store::row_bytes;
 use hayloft_common::id::BucketId;
 use hayloft_common::schema::{
-    BucketRow, KeyId, KeyRow, Permissions, Quotas, TableId, control_partition_key, place_of,
+    BucketRow, KeyId, KeyRow, Permissions, Quotas, TableId, control_partition_key, placement_hash_of,
 };
 use hayloft_common::stamp::Stamp;
 use std::collections::BTreeMap;
@@ -52,9 +52,12 @@ impl Control {
             None => self.alias_target(name, fresh).await?.ok_or_else(|| self.missing_bucket(name))?,
         };
         let bucket = self.bucket_of(id, name, fresh).await?;
-        let given =
-            row.as_ref().and_then(|row| row.buckets.get(&id)).map(|given| given.value).unwrap_or_default();
-        Ok(CallerAccess { bucket, given, rules: self.settings(id).await?.rules()? })
+        let permissions = row
+            .as_ref()
+            .and_then(|row| row.buckets.get(&id))
+            .map(|permissions| permissions.value)
+            .unwrap_or_default();
+        Ok(CallerAccess { bucket, permissions, rules: self.settings(id).await?.rules()? })
     }
 
     /// Resolves a global name. A name that is not cached is read from a quorum.
@@ -161,7 +164,7 @@ impl Control {
             return Err(name_taken(&*self.key_fresh(key).await?, id, name));
         }
         if !row.create_bucket.value {
-            return Err(DomainError::MayNotCreateBucket);
+            return Err(DomainError::CreateBucketDenied);
         }
         let new = NewBucket {
             global_alias: Some(name.to_owned()),
@@ -271,7 +274,7 @@ impl Control {
         // The only write of a bucket row that is a put rather than a merge. Nodes distinguish it from a replicated copy, and require it
         // as proof of the bucket's deletion before they delete objects that arrive late.
         let tombstone = row_bytes(&BucketRow { deleted: true, ..row.clone() });
-        let place = place_of(&control_partition_key(TableId::Bucket));
+        let place = placement_hash_of(&control_partition_key(TableId::Bucket));
         self.rows.write_put(place, Stamp::ZERO, |_| vec![tombstone.clone()]).await?;
         self.buckets.remove(&row.id);
         self.discard_settings(row.id).await;

@@ -80,8 +80,8 @@ impl Control {
                 bucket: bucket.name.clone(),
                 what: COUNTER_NAMES[n],
                 used: used.unsigned_abs(),
-                most: limits[n].unwrap_or_default().unsigned_abs(),
-                more: added[n].unsigned_abs(),
+                limit: limits[n].unwrap_or_default().unsigned_abs(),
+                added: added[n].unsigned_abs(),
             });
         }
     }

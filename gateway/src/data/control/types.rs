@@ -16,12 +16,12 @@ pub enum Right {
 }
 
 impl Right {
-    /// Whether `given` includes this permission.
-    pub fn is_in(self, given: Permissions) -> bool {
+    /// Whether `permissions` includes this permission.
+    pub fn is_in(self, permissions: Permissions) -> bool {
         match self {
-            Self::Read => given.read,
-            Self::Write => given.write,
-            Self::Owner => given.owner,
+            Self::Read => permissions.read,
+            Self::Write => permissions.write,
+            Self::Owner => permissions.owner,
         }
     }
 }
@@ -74,7 +74,7 @@ pub fn bucket_name(row: &BucketRow) -> String {
 pub struct CallerAccess {
     pub bucket: Arc<Bucket>,
     /// The permissions of the caller's key on the bucket.
-    pub given: Permissions,
+    pub permissions: Permissions,
     pub rules: Arc<Rules>,
 }
 

@@ -1,4 +1,4 @@
-//! The change feed client: watermarks (`Marks`), subscriber cursors, leases, and the state shared by this gateway's writers.
+//! The change feed client: watermarks, subscriber cursors, leases, and the state shared by this gateway's writers.
 
 use super::dates::TimestampAllocator;
 use crate::data::error::DomainError;
@@ -8,9 +8,9 @@ use hayloft_common::capability::Capability;
 use hayloft_common::codec;
 use hayloft_common::env::Env;
 use hayloft_common::planted::PlantedBugs;
-use hayloft_common::schema::feed::{Cursor, FeedEntry, FeedRow, Marks};
+use hayloft_common::schema::feed::{Cursor, FeedEntry, FeedRow, Watermarks};
 use hayloft_common::schema::setting::Retention;
-use hayloft_common::schema::{ObjectRow, TableId, place_of};
+use hayloft_common::schema::{ObjectRow, TableId, placement_hash_of};
 use hayloft_proto::message::feed::{LeaseAction, LeaseState, ReadEvents, Shard, UseLease};
 use hayloft_proto::message::table::{ReadRow, RowBytes, WriteMode};
 use parking_lot::Mutex;
@@ -45,8 +45,8 @@ pub(super) struct TrimInputs {
 }
 
 /// The merged marks of all replies, and the newest date in any.
-pub(super) fn merged_watermarks(pages: &Pages) -> (Marks, u64) {
-    pages.pages.iter().fold((Marks::default(), 0), |(marks, newest), (_, page)| {
+pub(super) fn merged_watermarks(pages: &Pages) -> (Watermarks, u64) {
+    pages.pages.iter().fold((Watermarks::default(), 0), |(marks, newest), (_, page)| {
         (marks.merged(page.marks), newest.max(page.newest))
     })
 }
@@ -81,18 +81,18 @@ impl Feed {
 
     /// Opens the feed if it is closed. Every write that begins after this returns has an event after the cursor. Two round trips.
     pub async fn open(&self, shard: Shard) -> Result<Cursor, DomainError> {
-        self.open_above(shard, Marks::default()).await
+        self.open_above(shard, Watermarks::default()).await
     }
 
     /// As [`Feed::open`], for a caller that has seen watermarks which may have reached only a minority of replicas.
-    pub(super) async fn open_above(&self, shard: Shard, seen: Marks) -> Result<Cursor, DomainError> {
+    pub(super) async fn open_above(&self, shard: Shard, seen: Watermarks) -> Result<Cursor, DomainError> {
         let current = self.raise(shard, seen).await;
         if !current.as_ref().is_ok_and(|(marks, _)| marks.is_open()) {
             self.store.require(Capability::ChangeFeed)?;
         }
         let (marks, newest) = current?;
         // Write the watermarks even if the feed appears open, because it may be open on only a minority of replicas.
-        let raised = Marks { generation: marks.generation | 1, fence: marks.fence.max(newest), ..marks };
+        let raised = Watermarks { generation: marks.generation | 1, fence: marks.fence.max(newest), ..marks };
         self.raise(shard, raised).await?;
         Ok(Cursor { generation: raised.generation, date: raised.fence })
     }
@@ -110,7 +110,7 @@ impl Feed {
     /// Raises a subscriber's stored cursor. One round trip.
     pub async fn advance(&self, shard: Shard, subscriber: &str, cursor: Cursor) -> Result<(), DomainError> {
         let row = feed_row(shard, FeedEntry::Cursor { subscriber: subscriber.to_owned(), cursor });
-        self.store.write_rows(place_of(&shard.partition_key()), WriteMode::Merge, vec![row]).await?;
+        self.store.write_rows(placement_hash_of(&shard.partition_key()), WriteMode::Merge, vec![row]).await?;
         Ok(())
     }
 
@@ -126,14 +126,18 @@ impl Feed {
     }
 
     /// Advances the watermarks on a write quorum. Returns the highest watermarks and the newest event timestamp on those nodes.
-    pub(super) async fn raise(&self, shard: Shard, raise: Marks) -> Result<(Marks, u64), DomainError> {
+    pub(super) async fn raise(
+        &self,
+        shard: Shard,
+        raise: Watermarks,
+    ) -> Result<(Watermarks, u64), DomainError> {
         let read = ReadEvents { shard, raise, after: raise.fence, limit: 1 };
         Ok(merged_watermarks(&self.store.feeds().read_events(read).await?))
     }
 
     /// The marks of each node of a read quorum. Nodes that are too old for feeds count as having none.
-    pub(super) async fn read_marks(&self, shard: Shard) -> Result<Vec<Marks>, DomainError> {
-        let rows = self.read_rows(shard, FeedRow::MARKS_KEY.to_vec()).await?;
+    pub(super) async fn read_marks(&self, shard: Shard) -> Result<Vec<Watermarks>, DomainError> {
+        let rows = self.read_rows(shard, FeedRow::WATERMARKS_KEY.to_vec()).await?;
         Ok(rows.iter().map(|row| row.as_ref().and_then(FeedRow::marks).unwrap_or_default()).collect())
     }
 

@@ -181,7 +181,8 @@ impl Outbox {
         let mut is_done = attempt.changes.is_empty();
         if let Some((round, receipt)) = &receipt {
             feed.record_receipt(self.shard, receipt);
-            let is_in_time = |date| date > receipt.marks.fence || feed.planted.has(PlantedBug::LateCounts);
+            let is_in_time =
+                |date| date > receipt.marks.fence || feed.planted.has(PlantedBug::LateEventAcknowledged);
             is_done |= !receipt.is_open() || *round == id && attempt.date.is_some_and(is_in_time);
             if !is_done && *round == id && attempt.date.is_some() {
                 feed.record_late_event(
@@ -192,7 +193,7 @@ impl Outbox {
             }
         }
         let is_earlier = receipt.is_none_or(|(round, _)| round != id);
-        if is_done || is_earlier && feed.planted.has(PlantedBug::EarlierTryNoEvent) {
+        if is_done || is_earlier && feed.planted.has(PlantedBug::NoEventForEarlierAttempt) {
             self.attempts.swap_remove(index);
             self.withdraw_others().await;
             return Ok(());
@@ -280,7 +281,7 @@ impl Outbox {
             | DomainError::Overloaded { .. }
             | DomainError::Internal(_) => error,
             // Other writes have replaced whatever this one did. Its undecided events would only hold up readers.
-            DomainError::Overtaken | DomainError::Contention => {
+            DomainError::AmbiguousConflict | DomainError::Contention => {
                 self.withdraw_others().await;
                 error
             }

@@ -80,7 +80,7 @@ mod tests {
     use super::*;
     use hayloft_common::id::BucketId;
     use hayloft_common::layout::Tracker;
-    use hayloft_common::schema::feed::{Cause, Change, ChangeKind, Marks};
+    use hayloft_common::schema::feed::{Cause, Change, ChangeKind, Watermarks};
     use hayloft_proto::message::feed::{EventPage, Shard, StoredEvent};
 
     const SHARD: Shard = Shard { bucket: BucketId([1; 16]), index: 0 };
@@ -106,7 +106,7 @@ mod tests {
             Some(StoredEvent { row, is_direct: letter != 'c' })
         };
         let events = (1..).zip(letters.chars()).filter_map(event).collect();
-        EventPage { events, end: letters.len() as u64, newest: 9, marks: Marks::default() }
+        EventPage { events, end: letters.len() as u64, newest: 9, marks: Watermarks::default() }
     }
 
     /// The dates delivered, the end, whether it is blocked, and the number of minority events.
@@ -114,7 +114,7 @@ mod tests {
         let nodes = [1, 2, 3].map(|n| NodeId([n; 32]));
         let pages = nodes.into_iter().zip(replies.iter().map(|letters| page(letters))).collect();
         let pages = Pages { pages, quorums: Tracker::new(&[nodes.to_vec()], |_| 2) };
-        let raise = Marks { fence: 9, resolved, ..Marks::default() };
+        let raise = Watermarks { fence: 9, resolved, ..Watermarks::default() };
         let merged = merge(&ReadEvents { shard: SHARD, raise, after: 0, limit: 9 }, &pages).unwrap();
         (
             merged.events.iter().map(|event| event.date).collect(),

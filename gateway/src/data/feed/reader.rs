@@ -8,8 +8,8 @@ use crate::data::error::DomainError;
 use crate::data::store::feed::{Wake, Watch};
 use hayloft_common::hash::Hash;
 use hayloft_common::id::NodeId;
-use hayloft_common::schema::feed::{Cursor, Event, Marks};
-use hayloft_common::schema::{TableId, place_of};
+use hayloft_common::schema::feed::{Cursor, Event, Watermarks};
+use hayloft_common::schema::{TableId, placement_hash_of};
 use hayloft_common::stamp::Stamp;
 use hayloft_common::times::REPAIR_MAX_AGE;
 use hayloft_proto::message::feed::{ReadEvents, Shard, Watched};
@@ -113,7 +113,7 @@ pub struct Reader {
     shard: Shard,
     cursor: Cursor,
     /// The highest watermarks that any node has reported.
-    marks: Marks,
+    marks: Watermarks,
     observed: ObservedDates,
     backoff: Backoff,
     is_blocked: bool,
@@ -136,7 +136,7 @@ impl Reader {
             feed,
             shard,
             cursor,
-            marks: Marks::default(),
+            marks: Watermarks::default(),
             observed,
             backoff: Backoff::default(),
             is_blocked: false,
@@ -176,7 +176,7 @@ impl Reader {
         let fence = self.marks.fence.max(self.observed.as_of(now, delay));
         // Advance the `resolved` watermark only when blocked, because a slow writer can then no longer report its write as rejected.
         let overdue = if self.is_blocked { self.observed.as_of(now, RESOLVE_DELAY) } else { 0 };
-        let raise = Marks { fence, resolved: self.marks.resolved.max(overdue), ..Marks::default() };
+        let raise = Watermarks { fence, resolved: self.marks.resolved.max(overdue), ..Watermarks::default() };
         let limit = if self.is_blocked { BLOCKED_PAGE_EVENTS } else { PAGE_EVENTS };
         ReadEvents { shard: self.shard, raise, after: self.cursor.date, limit }
     }
@@ -233,7 +233,7 @@ impl Reader {
     /// Copies an object's row from `node` to a write quorum, so that a subscriber that reads the key sees the write behind the event.
     async fn repair_row(&self, key: &str, node: NodeId) -> Result<(), DomainError> {
         let (store, read) = (&self.feed.store, read_object(self.shard, key));
-        let (place, began) = (place_of(&read.partition_key), self.feed.env.now());
+        let (place, began) = (placement_hash_of(&read.partition_key), self.feed.env.now());
         let row = store.feeds().read_row_at(node, &read).await;
         if let Some(bytes) = row.filter(|_| self.feed.env.now().saturating_sub(began) < REPAIR_MAX_AGE) {
             store

@@ -3,7 +3,7 @@
 use super::client::{Feed, TrimInputs};
 use crate::data::error::DomainError;
 use hayloft_common::planted::PlantedBug;
-use hayloft_common::schema::feed::{Cursor, Marks};
+use hayloft_common::schema::feed::{Cursor, Watermarks};
 use hayloft_common::schema::setting::Retention;
 use hayloft_proto::message::feed::{CountEvents, EventCount, Shard};
 use std::time::Duration;
@@ -38,7 +38,7 @@ impl Feed {
         subscribers: &[String],
         retention: Retention,
     ) -> Result<Trimmed, DomainError> {
-        let (marks, newest) = self.raise(shard, Marks::default()).await?;
+        let (marks, newest) = self.raise(shard, Watermarks::default()).await?;
         if !marks.is_open() {
             if !marks.is_zero() {
                 self.drop_until(shard, marks, newest).await?;
@@ -60,7 +60,7 @@ impl Feed {
         if subscribers.is_empty()
             && self.count(shard, read, before(retention.keep_read), 0).await?.oldest.is_some()
         {
-            self.drop_until(shard, Marks { generation: marks.generation + 1, ..marks }, newest).await?;
+            self.drop_until(shard, Watermarks { generation: marks.generation + 1, ..marks }, newest).await?;
             return Ok(Trimmed::Closed);
         }
         let horizon = read.min(before(retention.keep_read)).max(before(retention.keep_unread));
@@ -77,23 +77,27 @@ impl Feed {
 
     /// Closes the feed and deletes its events. One round trip if it has never been opened.
     pub async fn close(&self, shard: Shard) -> Result<(), DomainError> {
-        if self.read_marks(shard).await?.iter().all(Marks::is_zero) {
+        if self.read_marks(shard).await?.iter().all(Watermarks::is_zero) {
             return Ok(());
         }
-        let (marks, newest) = self.raise(shard, Marks::default()).await?;
+        let (marks, newest) = self.raise(shard, Watermarks::default()).await?;
         self.trimmed.lock().remove(&shard);
-        self.drop_until(shard, Marks { generation: marks.generation.next_multiple_of(2), ..marks }, newest)
-            .await
+        self.drop_until(
+            shard,
+            Watermarks { generation: marks.generation.next_multiple_of(2), ..marks },
+            newest,
+        )
+        .await
     }
 
     /// Writes `marks`, then deletes events up to `date`. The `trimmed` watermark is stored first, so that every reader reports the gap.
-    async fn drop_until(&self, shard: Shard, marks: Marks, date: u64) -> Result<(), DomainError> {
+    async fn drop_until(&self, shard: Shard, marks: Watermarks, date: u64) -> Result<(), DomainError> {
         let date = date.max(marks.trimmed);
-        let trimmed = if self.planted.has(PlantedBug::DropBeforeGone) { 0 } else { date };
-        let marks = Marks { fence: marks.fence.max(date), trimmed, ..marks };
+        let trimmed = if self.planted.has(PlantedBug::DropBeforeTrimmed) { 0 } else { date };
+        let marks = Watermarks { fence: marks.fence.max(date), trimmed, ..marks };
         self.raise(shard, marks).await?;
         // Send `trimmed` again, because this call may reach a node that the first one missed.
-        self.raise(shard, Marks { dropped: date, ..marks }).await.map(drop)
+        self.raise(shard, Watermarks { dropped: date, ..marks }).await.map(drop)
     }
 
     /// Counts up to `limit` events from `until` downwards. Uses the highest count in a read quorum.

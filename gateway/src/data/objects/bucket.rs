@@ -26,12 +26,12 @@ impl Objects {
             self.check_empty(&bucket).await?;
         }
         let bucket = Arc::new(bucket);
-        self.abort_older(&bucket, u64::MAX).await?;
+        self.abort_uploads_before(&bucket, u64::MAX).await?;
         // Close the feed first, because the trim job cannot find it once the bucket is removed.
         all(Shard::all(&bucket.row).map(|shard| self.rows.feed.close(shard)).collect()).await?;
         self.control.remove_bucket(&bucket.row).await?;
         // Abort the uploads that were created in the meantime.
-        self.abort_older(&bucket, u64::MAX).await?;
+        self.abort_uploads_before(&bucket, u64::MAX).await?;
         Ok(())
     }
 
@@ -54,7 +54,7 @@ impl Objects {
 
     /// Aborts the bucket's uploads that were created before `before_ms`, which frees the blocks of their parts. Returns
     /// their number.
-    pub async fn abort_older(&self, bucket: &Arc<Bucket>, before_ms: u64) -> DomainResult<usize> {
+    pub async fn abort_uploads_before(&self, bucket: &Arc<Bucket>, before_ms: u64) -> DomainResult<usize> {
         let mut aborted = 0;
         let mut start = UploadStart::Beginning;
         loop {

@@ -37,12 +37,12 @@ use crate::data::rows::Rows;
 use crate::data::rows::compare_and_set::{PlainWrite, Refused, RetryBudget};
 use crate::data::rows::conditional::{ConditionalWrite, Outcome, Plan, Step};
 use crate::data::rows::moment::Moment;
-use crate::data::store::{Put, RowsOfBlock, StoreError, row_bytes};
+use crate::data::store::{Put, SingleBlockWrite, StoreError, row_bytes};
 use hayloft_common::id::VersionId;
 use hayloft_common::planted::PlantedBug;
 use hayloft_common::schema::{
     BlockOwner, ObjectDetail, ObjectMetadata, ObjectRow, ObjectState, ObjectVersion, PartEntry, StorageClass,
-    VersionExtension, place_of,
+    VersionExtension, placement_hash_of,
 };
 use hayloft_common::stamp::Stamp;
 use hayloft_proto::message::block::PutBlock;
@@ -238,7 +238,7 @@ impl Objects {
     ) -> DomainResult<bool> {
         let stamp = self.rows.clock.above(*floor);
         let shard = shard_of(prepared.bucket, prepared.key);
-        let (place, mut outbox) = (place_of(&shard.partition_key()), self.rows.feed.outbox(shard));
+        let (place, mut outbox) = (placement_hash_of(&shard.partition_key()), self.rows.feed.outbox(shard));
         let reference = self.blocks.reference(referrer(&prepared.version, &prepared.owner), entry.hash);
         let (rows, events) =
             (prepared.rows(stamp, extra_rows(stamp)), outbox.attempt(stamp, prepared.changes()));
@@ -272,7 +272,9 @@ impl Objects {
                 let adopt = self.blocks.readopt(referrer(&prepared.version, &prepared.owner), referenced);
                 match Box::pin(adopt).await {
                     // An earlier attempt was replaced, and its blocks have been collected. Nothing is damaged.
-                    Err(DomainError::Damaged { .. }) if needs_new_id => return Err(DomainError::Overtaken),
+                    Err(DomainError::Damaged { .. }) if needs_new_id => {
+                        return Err(DomainError::AmbiguousConflict);
+                    }
                     result => result?,
                 }
             }
@@ -352,13 +354,13 @@ impl Objects {
         prepared.referenced = Some(ReferencedBlocks { blocks: vec![entry], ..referenced });
         let is_fresh = Arc::new(move || referenced.is_fresh(&env));
         let reference = self.blocks.reference(referrer(&prepared.version, &prepared.owner), entry.hash);
-        let place = place_of(&outbox.shard().partition_key());
-        let rows = RowsOfBlock { place, stamp, write, is_fresh: is_fresh.clone() };
+        let place = placement_hash_of(&outbox.shard().partition_key());
+        let rows = SingleBlockWrite { place, stamp, write, is_fresh: is_fresh.clone() };
         let outcome =
             self.rows.store.put_with_block(rows, PutBlock::new(entry.hash, reference), envelope).await;
         if matches!(outcome, Err(StoreError::Unavailable(_))) && !is_fresh() {
             // The write is repeated under a new id, like any whose outcome is unknown.
-            return Err(DomainError::Overtaken);
+            return Err(DomainError::AmbiguousConflict);
         }
         Rows::end_plain(outbox, stamp, outcome).await
     }
@@ -371,7 +373,7 @@ impl Objects {
         write: &ConditionalWrite,
     ) -> DomainResult<Option<ObjectRow>> {
         if prepared.versioning == VersioningMode::Enabled && !is_in_order(prepared.version.id, write) {
-            prepared.version.id = VersionId::kept(write.stamp());
+            prepared.version.id = VersionId::versioned(write.stamp());
             if let Some(referenced) = &mut prepared.referenced {
                 self.blocks.readopt(referrer(&prepared.version, &prepared.owner), referenced).await?;
             }
@@ -410,12 +412,12 @@ impl Objects {
     ) -> DomainResult<()> {
         let (bucket, key) = (prepared.bucket, prepared.key);
         let rows = |stamp| {
-            prepared.version.id = VersionId::kept(stamp);
+            prepared.version.id = VersionId::versioned(stamp);
             PlainWrite { rows: prepared.rows(stamp, extra_rows(stamp)), changes: prepared.changes() }
         };
         let (stamp, write) = self.rows.write_optimistically(shard_of(bucket, key), key, rows).await?;
         let Some(write) = write else { return Ok(()) };
-        self.commit_if(prepared, write, vec![(stamp, VersionId::kept(stamp))], new_id, extra_rows).await
+        self.commit_if(prepared, write, vec![(stamp, VersionId::versioned(stamp))], new_id, extra_rows).await
     }
 
     /// Commits through a conditional write, which checks the client's condition, if any, before each attempt. `attempts`

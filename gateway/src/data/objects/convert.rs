@@ -21,9 +21,9 @@ use hayloft_common::hash::Hash;
 use hayloft_common::id::{BucketId, VersionId};
 use hayloft_common::schema::{
     BlockEntry, BlockOwner, ObjectRow, ObjectState, ObjectVersion, PartRow, PartVersion, Row as _, Slot,
-    StorageClass, UploadRow, index_partition_key, place_of,
+    StorageClass, UploadRow, index_partition_key, placement_hash_of,
 };
-use hayloft_common::sealing::place_of_row;
+use hayloft_common::sealing::placement_hash_of_row;
 use hayloft_proto::message::table::RowBytes;
 use std::collections::BTreeMap;
 
@@ -111,7 +111,7 @@ impl Objects {
         let Some(row) = row else { return Ok(Conversion::NotNeeded) };
         let Some(source) = row.live().filter(|version| has_plain_blocks(version)) else {
             // Write the row back: the node that reported plaintext blocks is stale, and may not have been in the read quorum.
-            self.rows.write_back(read_at, place_of(&partition_key), vec![row_bytes(&row)]).await?;
+            self.rows.write_back(read_at, placement_hash_of(&partition_key), vec![row_bytes(&row)]).await?;
             return Ok(Conversion::NotNeeded);
         };
         let owner = BlockOwner::Converted { bucket, shard, key: key.to_owned(), version: source.id };
@@ -202,7 +202,7 @@ impl Objects {
     pub(crate) async fn reseal(&self, read_at: Moment, rows: Vec<RowBytes>) -> DomainResult<()> {
         let mut partitions: BTreeMap<u16, (Hash, Vec<RowBytes>)> = BTreeMap::new();
         for row in rows {
-            let place = place_of_row(row.table, &row.bytes);
+            let place = placement_hash_of_row(row.table, &row.bytes);
             let place = place.map_err(|error| DomainError::Damaged { detail: error.to_string() })?;
             let partition = self.rows.store.partition_of(&place);
             partitions.entry(partition).or_insert_with(|| (place, Vec::new())).1.push(row);

@@ -54,7 +54,13 @@ struct AddMarker<'a> {
 impl AddMarker<'_> {
     fn marker(&self, id: VersionId, stamp: Stamp) -> RowBytes {
         let state = ObjectState::Live(Box::new(delete_marker(id, self.objects.rows.env.wall_millis())));
-        row_bytes(&new_version_row(self.bucket, self.key, id.slot().unwrap_or(Slot::KEPT_NULL), stamp, state))
+        row_bytes(&new_version_row(
+            self.bucket,
+            self.key,
+            id.slot().unwrap_or(Slot::NULL_VERSION),
+            stamp,
+            state,
+        ))
     }
 }
 
@@ -73,15 +79,15 @@ impl Plan for AddMarker<'_> {
         // A retry keeps the marker's id for as long as that id sorts above everything else.
         let id = match (versioning, self.attempts.last()) {
             (VersioningMode::Enabled, Some((_, id))) if is_in_order(*id, write) => *id,
-            (VersioningMode::Enabled, _) => VersionId::kept(stamp),
-            _ => VersionId::kept_null(stamp),
+            (VersioningMode::Enabled, _) => VersionId::versioned(stamp),
+            _ => VersionId::null_version(stamp),
         };
         if !write.has_sent_attempt() {
             self.attempts.clear();
         }
         self.attempts.push((stamp, id));
         let created =
-            self.attempts.iter().filter_map(|(_, id)| id.slot()).filter(|slot| *slot != Slot::KEPT_NULL);
+            self.attempts.iter().filter_map(|(_, id)| id.slot()).filter(|slot| *slot != Slot::NULL_VERSION);
         write.restore_on_abort(
             created.map(|slot| new_version_row(bucket, key, slot, stamp, ObjectState::Tombstone)).collect(),
         );
@@ -99,7 +105,7 @@ impl Plan for AddMarker<'_> {
 
     fn replayed_change(&self, _: &ConditionalWrite, stamp: Stamp) -> Option<Change> {
         let is_enabled = self.versioning == VersioningMode::Enabled;
-        let id = if is_enabled { VersionId::kept(stamp) } else { VersionId::kept_null(stamp) };
+        let id = if is_enabled { VersionId::versioned(stamp) } else { VersionId::null_version(stamp) };
         Some(change::delete_marker_created(self.key, VersionName::of(id)))
     }
 }
@@ -134,7 +140,7 @@ impl Objects {
         }
         let Deletion { key, version, condition, .. } = deletion;
         match (versioning, version) {
-            (VersioningMode::Unversioned, Some(VersionName::Kept(_))) => Ok(Deleted::default()),
+            (VersioningMode::Unversioned, Some(VersionName::Id(_))) => Ok(Deleted::default()),
             (VersioningMode::Unversioned, _) => {
                 match self.begin_if(bucket, &key, condition, versioning).await? {
                     Some(write) => {
@@ -169,11 +175,14 @@ impl Objects {
             && self.control.settings(bucket.id()).await?.has_no_null_versions()
         {
             let rows = |stamp| PlainWrite {
-                rows: vec![tombstone(bucket, key, stamp), plan.marker(VersionId::kept(stamp), stamp)],
-                changes: vec![change::delete_marker_created(key, VersionName::of(VersionId::kept(stamp)))],
+                rows: vec![tombstone(bucket, key, stamp), plan.marker(VersionId::versioned(stamp), stamp)],
+                changes: vec![change::delete_marker_created(
+                    key,
+                    VersionName::of(VersionId::versioned(stamp)),
+                )],
             };
             let (stamp, write) = self.rows.write_optimistically(shard, key, rows).await?;
-            let id = VersionId::kept(stamp);
+            let id = VersionId::versioned(stamp);
             let Some(write) = write else { return Ok(Deleted { marker: Some(VersionName::of(id)) }) };
             plan.attempts.push((stamp, id));
             write
@@ -208,7 +217,7 @@ impl Objects {
         let is_plain = |deletion: &Deletion| {
             matches!(versioning, Ok(VersioningMode::Unversioned))
                 && deletion.condition.is_none()
-                && !matches!(deletion.version, Some(VersionName::Kept(_)))
+                && !matches!(deletion.version, Some(VersionName::Id(_)))
         };
         let mut shards: BTreeMap<u16, BTreeSet<&str>> = BTreeMap::new();
         let mut by_key: BTreeMap<&str, Vec<Entry<'_>>> = BTreeMap::new();

@@ -69,7 +69,7 @@ impl Objects {
         if may_reorder {
             // Oldest first: no version becomes current only to be deleted next.
             entries.sort_by_key(|(_, entry)| match entry.version {
-                Some(VersionName::Kept(id)) => Some(id),
+                Some(VersionName::Id(id)) => Some(id),
                 _ => None,
             });
         }
@@ -86,8 +86,10 @@ impl Objects {
                 let done = match (name, &removed) {
                     (None, _) | (_, Err(DomainError::Contention)) => None,
                     // The batched write may have taken effect, so a failed retry is reported as an unknown outcome.
-                    (Some(_), Err(DomainError::Overtaken)) => Some(
-                        Box::pin(self.remove(bucket, (*entry).clone())).await.or(Err(DomainError::Overtaken)),
+                    (Some(_), Err(DomainError::AmbiguousConflict)) => Some(
+                        Box::pin(self.remove(bucket, (*entry).clone()))
+                            .await
+                            .or(Err(DomainError::AmbiguousConflict)),
                     ),
                     (Some(_), Err(error)) => Some(Err(error.clone())),
                     (Some(name), Ok(rows)) => {

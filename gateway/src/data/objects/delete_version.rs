@@ -143,11 +143,11 @@ impl Objects {
                 Ok(deleted) => return Ok(deleted),
                 Err(error) => error,
             };
-            may_be_deleted |= matches!(error, DomainError::Overtaken);
-            let is_conflict = matches!(error, DomainError::Overtaken | DomainError::Contention);
+            may_be_deleted |= matches!(error, DomainError::AmbiguousConflict);
+            let is_conflict = matches!(error, DomainError::AmbiguousConflict | DomainError::Contention);
             if !(is_conflict && began.elapsed() < RETRY_TIMEOUT && retries.take()) {
                 // If an earlier write may have taken effect, report an unknown outcome instead of a definite failure.
-                return Err(if may_be_deleted { DomainError::Overtaken } else { error });
+                return Err(if may_be_deleted { DomainError::AmbiguousConflict } else { error });
             }
             tokio::time::sleep(RETRY_PAUSE).await;
         }

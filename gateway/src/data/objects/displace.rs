@@ -39,14 +39,14 @@ pub(super) fn unchanged_row(bucket: &Bucket, key: &str, write: &ConditionalWrite
 pub(super) fn lock_row(row: &ObjectRow) -> Option<ObjectRow> {
     let detail = row.live().and_then(|version| version.detail.as_ref());
     let is_locked = detail.is_some_and(|detail| detail.metadata.lock() != Lock::default());
-    is_locked.then(|| row.kept().unwrap_or_else(|| row.clone()))
+    is_locked.then(|| row.to_version_row().unwrap_or_else(|| row.clone()))
 }
 
 /// Whether `id` sorts above every earlier version of the key and not above this attempt's ballot, and so below all
 /// later ones.
 pub(super) fn is_in_order(id: VersionId, write: &ConditionalWrite) -> bool {
     // An id holds only part of a stamp, so the stamps are truncated in the same way for the comparison.
-    let truncated = |stamp| VersionId::kept(stamp);
+    let truncated = |stamp| VersionId::versioned(stamp);
     id.is_versioned() && truncated(write.row_stamp()) < id && id <= truncated(write.stamp())
 }
 
@@ -69,7 +69,7 @@ pub(super) fn committed_version_id(
 impl Objects {
     /// Records that a bucket has no `null` versions if it is empty, which lets later writes skip the check for one.
     /// Must be called only after all gateways know that versioning is enabled.
-    pub async fn versioning_began(&self, bucket: &Bucket) -> DomainResult<()> {
+    pub async fn on_versioning_enabled(&self, bucket: &Bucket) -> DomainResult<()> {
         let Some(period) = self.control.settings(bucket.id()).await?.versioning_period() else {
             return Ok(());
         };
@@ -94,7 +94,7 @@ impl Objects {
             .filter(|(_, attempt_id)| *attempt_id != id)
             .filter_map(|(_, id)| id.slot())
             .collect();
-        slots.retain(|slot| *slot != Slot::KEPT_NULL);
+        slots.retain(|slot| *slot != Slot::NULL_VERSION);
         slots.dedup();
         if slots.is_empty() || self.blocks.config.planted.has(PlantedBug::LeakAttempts) {
             return Ok(());
@@ -123,7 +123,7 @@ impl Objects {
         versioning: VersioningMode,
         current: Option<&ObjectRow>,
     ) -> DomainResult<Option<ObjectRow>> {
-        let row = |state| Some(new_version_row(bucket, key, Slot::KEPT_NULL, Stamp::ZERO, state));
+        let row = |state| Some(new_version_row(bucket, key, Slot::NULL_VERSION, Stamp::ZERO, state));
         match versioning {
             VersioningMode::Unversioned => Ok(None),
             // While versioning is suspended, the new object or delete marker replaces any noncurrent `null` version.
@@ -133,7 +133,7 @@ impl Objects {
                     |row: &&ObjectRow| row.live().is_some_and(|version| version.id.slot().is_none());
                 let Some(null) = current.filter(is_null) else { return Ok(None) };
                 let Some(version) = null.live() else { return Ok(None) };
-                let id = VersionId::kept_null(null.stamp);
+                let id = VersionId::null_version(null.stamp);
                 let version = self.preserve_null(bucket, key, version, id).await?;
                 Ok(row(ObjectState::Live(Box::new(version))))
             }

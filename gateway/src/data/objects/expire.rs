@@ -59,7 +59,7 @@ impl Plan for DeleteIfCurrent<'_> {
 
 /// The part of a refused batch that concerns row `n`. Its outcome is looked up by its own stamp, not by that of the batch.
 fn refused_row(batch: &RefusedWrite, n: usize, stamp: Stamp) -> RefusedWrite {
-    let what = batch.of_one_row(n).what.into_iter().map(|row| row.restamped(stamp)).collect();
+    let what = batch.for_row(n).what.into_iter().map(|row| row.restamped(stamp)).collect();
     RefusedWrite { stamp, what, companions: Vec::new() }
 }
 

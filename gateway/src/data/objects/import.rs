@@ -62,7 +62,7 @@ impl Plan for AddNoncurrent<'_, '_> {
 
     async fn decide(&mut self, write: &mut ConditionalWrite) -> DomainResult<Step<DomainError>> {
         let Self { objects, bucket, key, .. } = *self;
-        let (slot, stamp) = (self.version.id.slot().unwrap_or(Slot::KEPT_NULL), write.stamp());
+        let (slot, stamp) = (self.version.id.slot().unwrap_or(Slot::NULL_VERSION), write.stamp());
         write.restore_on_abort(vec![new_version_row(bucket, key, slot, stamp, ObjectState::Tombstone)]);
         Ok(match objects.may_import(bucket, key, self.version.id, &self.placement).await {
             Err(error) => Step::Abort(error),
@@ -146,7 +146,7 @@ impl Objects {
 
     /// Each attempt needs its own id, because the block references of a failed one are deleted permanently.
     fn id_at(&self, position: u64) -> VersionId {
-        VersionId::kept(Stamp { micros: position, writer: self.rows.env.random_u64() })
+        VersionId::versioned(Stamp { micros: position, writer: self.rows.env.random_u64() })
     }
 
     /// Writes the version's row under a conditional write of the key, which orders it against other imports and against deletions.

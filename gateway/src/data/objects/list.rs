@@ -108,7 +108,7 @@ impl Query {
     pub(super) fn position_after(&self, name: &str) -> Option<Vec<u8>> {
         match self.group_of(name) {
             Some(group) => sort_key::after_prefix(&sort_key::prefix(group.as_bytes())),
-            None => sort_key::after_prefix(&sort_key::whole(name.as_bytes())),
+            None => sort_key::after_prefix(&sort_key::encode(name.as_bytes())),
         }
     }
 }

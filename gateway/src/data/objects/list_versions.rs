@@ -103,8 +103,8 @@ impl Objects {
             }
             VersionStart::After(key, name) => {
                 let from = match name {
-                    VersionName::Null => sort_key::whole(key.as_bytes()),
-                    VersionName::Kept(id) => {
+                    VersionName::Null => sort_key::encode(key.as_bytes()),
+                    VersionName::Id(id) => {
                         successor(ObjectRow::sort_key_of(&key, id.slot().unwrap_or(Slot::Null)))
                     }
                 };
@@ -132,7 +132,7 @@ impl Objects {
             let key = group[0].key.clone();
             let resume_after = resumed.take_if(|(at, _)| *at == key).map(|(_, name)| name);
             let entries =
-                sorted_versions(group, key != last && !matches!(resume_after, Some(VersionName::Kept(_))));
+                sorted_versions(group, key != last && !matches!(resume_after, Some(VersionName::Id(_))));
             last.clone_from(&key);
             if let Some(prefix) = query.group_of(&key) {
                 if entries.is_empty() {
@@ -205,7 +205,7 @@ fn after_marker(entries: Vec<VersionEntry>, resume_after: Option<VersionName>) -
     match resume_after {
         None => entries,
         // Only older versions were read, except for `null`, which is stored last and may have been listed already.
-        Some(VersionName::Kept(id)) => {
+        Some(VersionName::Id(id)) => {
             let time = id.created_at().unwrap_or_default();
             entries.into_iter().filter(|entry| created_at(&entry.version) < time).collect()
         }
@@ -226,7 +226,7 @@ mod tests {
 
     fn object(micros: u64, writer: u64) -> ObjectRow {
         let stamp = Stamp { micros, writer: writer << 32 };
-        let version = ObjectVersion { etag: "etag".into(), ..empty_version(VersionId::kept(stamp)) };
+        let version = ObjectVersion { etag: "etag".into(), ..empty_version(VersionId::versioned(stamp)) };
         ObjectRow::current(BucketId::default(), 0, "key".into(), stamp, ObjectState::Live(version.into()))
     }
 
@@ -235,7 +235,8 @@ mod tests {
     fn a_listing_descends_from_the_current_version_even_within_one_microsecond() {
         let all = [(9, 1), (8, 3), (8, 2), (8, 1), (7, 9)].map(|(micros, writer)| object(micros, writer));
         for (index, current) in all.iter().enumerate() {
-            let rows = std::iter::once(current.clone()).chain(all.iter().filter_map(ObjectRow::kept));
+            let rows =
+                std::iter::once(current.clone()).chain(all.iter().filter_map(ObjectRow::to_version_row));
             let listed: Vec<Stamp> =
                 sorted_versions(rows.collect(), true).iter().map(|entry| entry.stamp).collect();
             assert_eq!(listed, all[index..].iter().map(|row| row.stamp).collect::<Vec<_>>());

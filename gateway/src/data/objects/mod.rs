@@ -1,7 +1,7 @@
 //! Operations on objects and multipart uploads: put, get, copy, list and delete.
 //!
 //! Each key has one row for its current object, called *the object's row*. With versioning, each version and delete
-//! marker also has a row of its own, in a *slot* that its id determines. Identifiers call these versions *kept*
+//! marker also has a row of its own, in a *slot* that its id determines. These versions are called *retained*
 //! (`common/docs/versions.md`). Small objects are stored inline in their row. Larger ones are stored as blocks, which
 //! are protected from garbage collection by *references* that name the version's id.
 //!
@@ -83,7 +83,7 @@ impl Objects {
     /// A new version id: ordered by time if versioning is enabled, otherwise random.
     pub(crate) fn new_version_in(&self, versioning: VersioningMode) -> VersionId {
         match versioning {
-            VersioningMode::Enabled => VersionId::kept(self.rows.clock.next()),
+            VersioningMode::Enabled => VersionId::versioned(self.rows.clock.next()),
             VersioningMode::Unversioned | VersioningMode::Suspended => self.new_version(),
         }
     }

@@ -37,8 +37,8 @@ use hayloft_common::crypt::CustomerKey;
 use hayloft_common::id::VersionId;
 use hayloft_common::limits::{MANIFEST_CHUNK, MAX_LIST_PAGE, MAX_PARTS, MAX_PUT_SIZE, MAX_ROW_BLOCKS};
 use hayloft_common::schema::{
-    BlockEntry, BlockOwner, ChecksumKind, PartRow, PartState, PartVersion, StorageClass, UploadRow, place_of,
-    sort_key,
+    BlockEntry, BlockOwner, ChecksumKind, PartRow, PartState, PartVersion, StorageClass, UploadRow,
+    placement_hash_of, sort_key,
 };
 use hayloft_common::stamp::Stamp;
 use hayloft_proto::message::table::WriteMode;
@@ -183,7 +183,7 @@ impl Objects {
         number: u16,
         mut part: NewPart,
     ) -> DomainResult<PartDone> {
-        let place = place_of(&upload.partition_key());
+        let place = placement_hash_of(&upload.partition_key());
         let modified_ms = self.rows.env.wall_millis();
         let owner = part_owner(upload, number);
         let mut attempts = self.rows.plain_attempts(Stamp::ZERO);

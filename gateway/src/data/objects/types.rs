@@ -33,12 +33,12 @@ pub struct PutObject {
 pub enum VersionName {
     /// The version written while versioning was off or suspended.
     Null,
-    Kept(VersionId),
+    Id(VersionId),
 }
 
 impl VersionName {
     pub fn of(id: VersionId) -> Self {
-        if id.is_versioned() { Self::Kept(id) } else { Self::Null }
+        if id.is_versioned() { Self::Id(id) } else { Self::Null }
     }
 }
 
@@ -46,7 +46,7 @@ impl fmt::Display for VersionName {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Null => f.write_str("null"),
-            Self::Kept(id) => id.fmt(f),
+            Self::Id(id) => id.fmt(f),
         }
     }
 }
@@ -58,7 +58,7 @@ impl FromStr for VersionName {
         let id = text.parse().ok().filter(|id: &VersionId| id.is_versioned());
         match (text, id) {
             ("null", _) => Ok(Self::Null),
-            (_, Some(id)) => Ok(Self::Kept(id)),
+            (_, Some(id)) => Ok(Self::Id(id)),
             _ => Err(DomainError::invalid_argument("Invalid version id specified")),
         }
     }

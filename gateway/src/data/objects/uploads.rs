@@ -15,7 +15,7 @@ use crate::data::store::row_bytes;
 use hayloft_common::id::UploadId;
 use hayloft_common::schema::{
     ChecksumKind, ObjectMetadata, Row as _, StorageClass, UploadRow, UploadState, index_partition_key,
-    place_of,
+    placement_hash_of,
 };
 use hayloft_common::stamp::Stamp;
 use hayloft_proto::message::table::RowBytes;
@@ -82,7 +82,9 @@ impl Objects {
             completed: None,
             sealed: None,
         };
-        self.rows.write_put(place_of(&row.partition_key()), Stamp::ZERO, |_| vec![row_bytes(&row)]).await?;
+        self.rows
+            .write_put(placement_hash_of(&row.partition_key()), Stamp::ZERO, |_| vec![row_bytes(&row)])
+            .await?;
         self.checksum_cache.put(self.rows.env.now(), upload, create.checksum);
         Ok(upload)
     }
@@ -126,7 +128,7 @@ impl Objects {
 
     pub async fn abort_upload(&self, upload: &UploadRef) -> DomainResult<()> {
         let open = self.open_upload(upload).await?;
-        let place = place_of(&upload.partition_key());
+        let place = placement_hash_of(&upload.partition_key());
         self.rows.write_put(place, Stamp::ZERO, |_| vec![closed(&open.row, None)]).await?;
         Ok(())
     }

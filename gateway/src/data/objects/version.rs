@@ -25,8 +25,8 @@ const PAGE: usize = 20;
 
 pub(super) fn slot_of(name: VersionName) -> Slot {
     match name {
-        VersionName::Null => Slot::KEPT_NULL,
-        VersionName::Kept(id) => id.slot().unwrap_or(Slot::KEPT_NULL),
+        VersionName::Null => Slot::NULL_VERSION,
+        VersionName::Id(id) => id.slot().unwrap_or(Slot::NULL_VERSION),
     }
 }
 
@@ -137,7 +137,7 @@ impl Objects {
     ) -> DomainResult<Option<ObjectRow>> {
         let is_requested = |row: &&ObjectRow| row.live().is_some_and(|version| is_named(version, name));
         match current.filter(is_requested) {
-            Some(row) => Ok(Some(row.kept().unwrap_or_else(|| row.clone()))),
+            Some(row) => Ok(Some(row.to_version_row().unwrap_or_else(|| row.clone()))),
             None => self.read_slot(Consistency::Monotonic, shard_of(bucket, key), key, slot_of(name)).await,
         }
     }
@@ -195,7 +195,7 @@ impl Objects {
     ) -> DomainResult<(Vec<ObjectRow>, Option<Vec<u8>>)> {
         let partition_key = shard_of(bucket, key).partition_key();
         let from = from.unwrap_or_else(|| successor(ObjectRow::current_key(key)));
-        let to = sort_key::after_prefix(&sort_key::whole(key.as_bytes()));
+        let to = sort_key::after_prefix(&sort_key::encode(key.as_bytes()));
         self.rows.read_range(Consistency::Plain, &partition_key, from, to, limit).await
     }
 
@@ -210,7 +210,7 @@ impl Objects {
         let mut from = None;
         let newest = loop {
             let (rows, next) = self.version_page(bucket, key, from, PAGE).await?;
-            let found = rows.iter().filter(qualifies).find(|row| row.slot != Slot::KEPT_NULL);
+            let found = rows.iter().filter(qualifies).find(|row| row.slot != Slot::NULL_VERSION);
             match (found, next) {
                 (Some(found), _) => break Some(found.clone()),
                 (None, None) => break None,
@@ -219,7 +219,7 @@ impl Objects {
         };
         let (consistency, shard) = (Consistency::of(&bucket.row), shard_of(bucket, key));
         let null =
-            self.read_slot(consistency, shard, key, Slot::KEPT_NULL).await?.filter(|row| qualifies(&row));
+            self.read_slot(consistency, shard, key, Slot::NULL_VERSION).await?.filter(|row| qualifies(&row));
         let creation_stamp = |row: &ObjectRow| row.live().map_or(Stamp::ZERO, created_at);
         match (newest, null) {
             (Some(newest), Some(null)) if creation_stamp(&null) > creation_stamp(&newest) => Ok(Some(null)),
@@ -270,7 +270,7 @@ impl Objects {
                 Outcome::Aborted(DomainError::NoSuchVersion { .. })
                     if round == 0 && has_changed_lock.load(Ordering::Relaxed) =>
                 {
-                    return Err(DomainError::Overtaken);
+                    return Err(DomainError::AmbiguousConflict);
                 }
                 Outcome::Aborted(error) => return plan.id.filter(|_| round > 0).ok_or(error),
             }

@@ -83,15 +83,15 @@ impl Overlay {
         if self.is_shadowed(bucket, key).await? {
             return Ok(Fetched::Shadowed);
         }
-        let Some(Download { about, body, .. }) = origin.remote.open(key, None, None).await? else {
+        let Some(Download { remote_head, body, .. }) = origin.remote.open(key, None, None).await? else {
             return Ok(Fetched::NotFound);
         };
-        let size = about.head.version.size;
+        let size = remote_head.head.version.size;
         let stored = if size > MAX_PUT_SIZE {
             drop(body);
-            self.store_in_parts(bucket, origin, key, &about).await
+            self.store_in_parts(bucket, origin, key, &remote_head).await
         } else {
-            self.store(bucket, origin, key, &about, body).await
+            self.store(bucket, origin, key, &remote_head, body).await
         };
         outcome(stored, size)
     }
@@ -107,12 +107,12 @@ impl Overlay {
         bucket: &Arc<Bucket>,
         origin: &Origin,
         key: &str,
-        about: &RemoteHead,
+        remote_head: &RemoteHead,
         content: Content,
     ) -> DomainResult<()> {
-        let metadata = self.metadata_for_import(bucket, origin, key, None, about).await?;
-        let version = &about.head.version;
-        let checks = BodyChecks { length: Some(version.size), md5: about.md5, ..BodyChecks::default() };
+        let metadata = self.metadata_for_import(bucket, origin, key, None, remote_head).await?;
+        let version = &remote_head.head.version;
+        let checks = BodyChecks { length: Some(version.size), md5: remote_head.md5, ..BodyChecks::default() };
         let put = PutObject { bucket: bucket.clone(), key: key.to_owned(), metadata, checks, class: None };
         self.objects.import(put, self.import_of(bucket, key, version), body_of(content)).await
     }
@@ -123,9 +123,9 @@ impl Overlay {
         bucket: &Arc<Bucket>,
         origin: &Origin,
         key: &str,
-        about: &RemoteHead,
+        remote_head: &RemoteHead,
     ) -> DomainResult<()> {
-        let metadata = self.metadata_for_import(bucket, origin, key, None, about).await?;
+        let metadata = self.metadata_for_import(bucket, origin, key, None, remote_head).await?;
         let create = CreateUpload {
             bucket: bucket.clone(),
             key: key.to_owned(),
@@ -135,7 +135,7 @@ impl Overlay {
         };
         let upload = self.objects.create_upload(create).await?;
         let target = UploadRef { bucket: bucket.clone(), key: key.to_owned(), upload };
-        let version = &about.head.version;
+        let version = &remote_head.head.version;
         let fetch = async {
             let mut parts = Vec::new();
             for (number, first) in (1_u32..).zip((0..version.size).step_by(PART_SIZE as usize)) {
@@ -167,7 +167,8 @@ pub(super) async fn open_range(
     range: std::ops::Range<u64>,
 ) -> DomainResult<Content> {
     let download = origin.remote.open(key, None, Some(range.clone())).await?;
-    let download = download.filter(|found| found.range == range && found.about.head.version.etag == etag);
+    let download =
+        download.filter(|found| found.range == range && found.remote_head.head.version.etag == etag);
     let changed =
         || unexpected(format!("{key} changed during its download, or the store returned the wrong range"));
     download.map(|download| download.body).ok_or_else(changed)

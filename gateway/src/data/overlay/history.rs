@@ -71,10 +71,14 @@ async fn listed_history(remote: &dyn RemoteBucket, key: &str) -> DomainResult<Hi
 
 /// The history of one key, whether or not the store keeps versions.
 pub(crate) async fn history_of(remote: &dyn RemoteBucket, key: &str) -> DomainResult<History> {
-    if remote.keeps_versions().await? {
+    if remote.has_versioning().await? {
         return listed_history(remote, key).await;
     }
-    Ok(remote.head(key, None).await?.map(|about| sole_version(key, about.head.version)).unwrap_or_default())
+    Ok(remote
+        .head(key, None)
+        .await?
+        .map(|remote_head| sole_version(key, remote_head.head.version))
+        .unwrap_or_default())
 }
 
 /// The history of an object in a store without versioning.
@@ -172,10 +176,10 @@ impl Overlay {
         let local = local.get(key).map_or(&[][..], Vec::as_slice);
         if has_object && !is_complete(&history[..1], local) {
             // Some stores report a different date or ETag in listings than in GET and HEAD. The current object was stored with the GET values.
-            let Some(about) = origin.remote.head(key, history[0].id.as_deref()).await? else {
+            let Some(remote_head) = origin.remote.head(key, history[0].id.as_deref()).await? else {
                 return Ok(Fetched::NotFound);
             };
-            history[0].version = about.head.version;
+            history[0].version = remote_head.head.version;
         }
         for (remote_version, position) in plan(&history, local, origin.since) {
             let at = Noncurrent { position, modified_ms: remote_version.version.modified_ms, guard: &guard };
@@ -202,15 +206,16 @@ impl Overlay {
         if version.is_marker() {
             return outcome(self.objects.import_marker(bucket, key, at).await, 0);
         }
-        let Some(Download { about, body, .. }) = origin.remote.open(key, id.as_deref(), None).await? else {
+        let Some(Download { remote_head, body, .. }) = origin.remote.open(key, id.as_deref(), None).await?
+        else {
             return Ok(Fetched::NotFound);
         };
-        if id.is_none() && about.head.version.etag != version.etag {
+        if id.is_none() && remote_head.head.version.etag != version.etag {
             // It was overwritten in the origin since the listing.
             return Ok(Fetched::Conflict);
         }
-        let metadata = self.metadata_for_import(bucket, origin, key, id.as_deref(), &about).await?;
-        let checks = BodyChecks { length: Some(version.size), md5: about.md5, ..BodyChecks::default() };
+        let metadata = self.metadata_for_import(bucket, origin, key, id.as_deref(), &remote_head).await?;
+        let checks = BodyChecks { length: Some(version.size), md5: remote_head.md5, ..BodyChecks::default() };
         let put = PutObject { bucket: bucket.clone(), key: key.clone(), metadata, checks, class: None };
         let stored = self.objects.import_noncurrent(put, version.etag.clone(), at, body_of(body)).await;
         outcome(stored, version.size)
@@ -226,7 +231,7 @@ mod tests {
     use hayloft_common::stamp::Stamp;
 
     fn version(etag: &str, modified_ms: u64, position: u64) -> ObjectVersion {
-        let id = VersionId::kept(Stamp { micros: position, writer: 0 });
+        let id = VersionId::versioned(Stamp { micros: position, writer: 0 });
         ObjectVersion { modified_ms, etag: etag.to_owned(), ..empty_version(id) }
     }
 

@@ -65,7 +65,7 @@ impl Overlay {
             // The object was imported since the first read, or was deleted locally.
             return self.objects.head(bucket, key, part).await.map(Some);
         }
-        Ok(origin.remote.head(key, None).await?.map(|about| about.head))
+        Ok(origin.remote.head(key, None).await?.map(|remote_head| remote_head.head))
     }
 
     async fn open_in_origin(
@@ -94,7 +94,7 @@ impl Overlay {
         }
         let range = requested.filter(|range| *range != FULL_RANGE);
         let Some(download) = origin.remote.open(key, None, range).await? else { return Ok(None) };
-        let head = download.about.head.clone();
+        let head = download.remote_head.head.clone();
         let read =
             ReadThrough { overlay: self.clone(), bucket, origin, key: key.to_owned(), download, claim };
         Ok(Some(OpenObject::external(head, Box::new(|range| read.content(range)))))
@@ -134,7 +134,7 @@ struct ReadThrough {
 
 impl ReadThrough {
     fn content(mut self, range: Range<u64>) -> Content {
-        let size = self.download.about.head.version.size;
+        let size = self.download.remote_head.head.version.size;
         if let Some(claim) = self.claim.take() {
             if range == (0..size) && self.download.range == range && size <= MAX_PUT_SIZE {
                 return self.tee_to_store(claim);
@@ -145,13 +145,14 @@ impl ReadThrough {
         if download.range == range {
             return download.body;
         }
-        let etag = download.about.head.version.etag;
+        let etag = download.remote_head.head.version.etag;
         stream::once(async move { open_range(&origin, &key, &etag, range).await }).try_flatten().boxed()
     }
 
     /// Sends each chunk to both the client and the store. Either continues if the other fails.
     fn tee_to_store(self, claim: FetchClaim) -> Content {
-        let Self { overlay, bucket, origin, key, download: Download { about, mut body, .. }, .. } = self;
+        let Self { overlay, bucket, origin, key, download: Download { remote_head, mut body, .. }, .. } =
+            self;
         let (to_client, mut for_client) = mpsc::channel(BUFFERED_PIECES);
         let (to_store, mut for_store) = mpsc::channel(BUFFERED_PIECES);
         let pump = async move {
@@ -165,7 +166,7 @@ impl ReadThrough {
         claim.pace_by_client();
         overlay.env.clone().spawn("read-through", async move {
             let content = stream::poll_fn(move |cx| for_store.poll_recv(cx)).boxed();
-            let (stored, ()) = tokio::join!(overlay.store(&bucket, &origin, &key, &about, content), pump);
+            let (stored, ()) = tokio::join!(overlay.store(&bucket, &origin, &key, &remote_head, content), pump);
             drop(claim);
             if let Err(error) = stored {
                 tracing::debug!(key, %error, "an object was served from the origin, but could not be stored locally");

@@ -29,7 +29,7 @@ pub struct RemoteHead {
 
 /// An object that is being downloaded.
 pub struct Download {
-    pub about: RemoteHead,
+    pub remote_head: RemoteHead,
     /// Which of its bytes the body holds.
     pub range: Range<u64>,
     pub body: Content,
@@ -101,7 +101,7 @@ pub trait RemoteBucket: Send + Sync {
     /// Whether the bucket has Object Lock. `None`: access is denied.
     async fn has_object_lock(&self) -> DomainResult<Option<bool>>;
     /// Whether versioning is enabled or suspended.
-    async fn keeps_versions(&self) -> DomainResult<bool>;
+    async fn has_versioning(&self) -> DomainResult<bool>;
     /// A page of versions, the latest of each key first, and where the listing continues. The page may be empty.
     async fn versions(
         &self,
@@ -161,7 +161,7 @@ pub trait RemoteBucket: Send + Sync {
     }
 
     /// Forgets which attributes the store has refused or dropped, so that the next upload tries all of them.
-    fn forget_support(&self) {}
+    fn reset_attribute_support(&self) {}
 
     /// Lists the target's upload options that are missing on an uploaded object. Some stores accept them and ignore them.
     async fn ignored_options(&self, _key: &str) -> DomainResult<Vec<&'static str>> {

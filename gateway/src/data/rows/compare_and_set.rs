@@ -14,7 +14,7 @@ use crate::data::store::{Put, RefusedWrite, StoreError};
 use crate::limits::MAX_WRITE_ATTEMPTS;
 use hayloft_common::cas::{CasRow, End, Wanted};
 use hayloft_common::planted::PlantedBug;
-use hayloft_common::schema::place_of;
+use hayloft_common::schema::placement_hash_of;
 use hayloft_common::stamp::Stamp;
 use hayloft_proto::message::table::{ReadRow, RowBytes};
 use hayloft_proto::quorum::cas::StepOutcome;
@@ -29,10 +29,10 @@ impl RetryBudget {
         Self(if rows.planted.has(PlantedBug::NeverRepeat) { 0 } else { MAX_WRITE_ATTEMPTS })
     }
 
-    /// Consumes one retry if `error` is `Overtaken`, which means that concurrent writes left the outcome unknown. Returns the error if it is of any
+    /// Consumes one retry if `error` is `AmbiguousConflict`, which means that concurrent writes left the outcome unknown. Returns the error if it is of any
     /// other kind, or if the budget is exhausted.
     pub(crate) fn allow_after(&mut self, error: DomainError) -> DomainResult<()> {
-        if matches!(error, DomainError::Overtaken) && self.take() { Ok(()) } else { Err(error) }
+        if matches!(error, DomainError::AmbiguousConflict) && self.take() { Ok(()) } else { Err(error) }
     }
 
     /// Consumes one retry. Returns false if the budget is exhausted.
@@ -102,7 +102,7 @@ impl Rows {
         rows: Vec<RowBytes>,
         events: Vec<RowBytes>,
     ) -> DomainResult<Option<Refused>> {
-        let place = place_of(&outbox.shard().partition_key());
+        let place = placement_hash_of(&outbox.shard().partition_key());
         Self::end_plain(outbox, stamp, self.store.put_rows(place, stamp, rows, events).await).await
     }
 
@@ -193,7 +193,7 @@ impl Rows {
                 StepOutcome::Finished(End::Failed) => {
                     return Ok(CasOutcome::Failed(operation.row().cloned()));
                 }
-                StepOutcome::Finished(End::Unknown) => return Err(DomainError::Overtaken),
+                StepOutcome::Finished(End::Unknown) => return Err(DomainError::AmbiguousConflict),
             };
         }
     }
@@ -231,7 +231,7 @@ impl Rows {
                     // separately.
                     let resume_row = |n: usize| {
                         let (change, outbox) = (&changes[n], outbox.for_change(n));
-                        let refused = Refused { newest, tried: Some(tried.of_one_row(n)) };
+                        let refused = Refused { newest, tried: Some(tried.for_row(n)) };
                         async move {
                             match self.resume_plain_write(&change.key, refused, outbox).await? {
                                 None => Ok(()),

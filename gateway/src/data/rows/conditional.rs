@@ -137,7 +137,7 @@ pub(crate) struct ConditionalWrite {
     row_lock: RowLock,
     is_prepared: bool,
     /// The idempotency token of the client's request.
-    call: Option<IdempotencyToken>,
+    token: Option<IdempotencyToken>,
     status: Status,
     /// The stamp of the attempt that took effect.
     written: Option<Stamp>,
@@ -201,9 +201,9 @@ impl ConditionalWrite {
         row_lock: RowLock,
         outbox: Outbox,
     ) -> DomainResult<Self> {
-        let call = condition.as_ref().and_then(|condition| condition.call);
-        if let Some(call) = call {
-            operation.set_token(call);
+        let token = condition.as_ref().and_then(|condition| condition.token);
+        if let Some(token) = token {
+            operation.set_token(token);
         }
         let mut write = Self {
             operation,
@@ -212,7 +212,7 @@ impl ConditionalWrite {
             lock_guard: row_lock.wait().await,
             row_lock,
             is_prepared: false,
-            call,
+            token,
             status: Status::Open,
             written: None,
             first_sent: None,
@@ -329,7 +329,7 @@ impl ConditionalWrite {
     /// Fails without contacting any node if another write through this gateway has confirmed a state in which the condition is false.
     fn check_observed_state(&mut self) -> DomainResult<()> {
         let Some(condition) = &self.condition else { return Ok(()) };
-        if self.call.is_some() {
+        if self.token.is_some() {
             // The known state may be the effect of an earlier attempt of the same request.
             return Ok(());
         }
@@ -424,7 +424,7 @@ impl ConditionalWrite {
                         "an unconditional write reported a failed condition".into(),
                     ));
                 }
-                (StepOutcome::Finished(End::Unknown), _) => return Err(DomainError::Overtaken),
+                (StepOutcome::Finished(End::Unknown), _) => return Err(DomainError::AmbiguousConflict),
             };
         }
     }

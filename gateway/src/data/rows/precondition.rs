@@ -71,12 +71,12 @@ pub struct Condition {
     pub precondition: Precondition,
     /// The request's idempotency token, if the client sent one. A retry of a request that took effect then succeeds,
     /// instead of failing its condition on the object that it wrote itself.
-    pub call: Option<IdempotencyToken>,
+    pub token: Option<IdempotencyToken>,
 }
 
 impl From<Precondition> for Condition {
     fn from(precondition: Precondition) -> Self {
-        Self { precondition, call: None }
+        Self { precondition, token: None }
     }
 }
 

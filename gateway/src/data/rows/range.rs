@@ -6,7 +6,7 @@ use super::read::{Consistency, MergedRow};
 use super::{Rows, decode};
 use crate::data::error::DomainResult;
 use crate::data::store::{Replies, row_bytes};
-use hayloft_common::schema::{Row, TableId, place_of, sort_key};
+use hayloft_common::schema::{Row, TableId, placement_hash_of, sort_key};
 use hayloft_proto::message::table::{ReadRange, ReadRangeReply};
 use std::collections::BTreeMap;
 
@@ -63,7 +63,7 @@ impl Rows {
             let object =
                 page.next.as_deref().filter(|_| R::TABLE == TableId::Object).and_then(sort_key::split);
             if let Some(start) =
-                object.map(|(key, _)| sort_key::whole(&key)).filter(|start| &start[..] > from)
+                object.map(|(key, _)| sort_key::encode(&key)).filter(|start| &start[..] > from)
             {
                 page.end_at(start);
             }
@@ -84,7 +84,7 @@ impl Rows {
             } else {
                 let unconfirmed =
                     page.rows.values().filter(is_unconfirmed).map(|merged| row_bytes(&merged.row)).collect();
-                self.write_back(read_at, place_of(partition_key), unconfirmed).await?;
+                self.write_back(read_at, placement_hash_of(partition_key), unconfirmed).await?;
             }
         }
         Ok(page)

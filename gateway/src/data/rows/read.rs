@@ -20,7 +20,7 @@ use super::{Rows, all, decode};
 use crate::data::error::{DomainError, DomainResult};
 use crate::data::store::{Replies, StoredRow, row_bytes};
 use crate::limits::FAN_OUT;
-use hayloft_common::schema::{BucketRow, Row, place_of};
+use hayloft_common::schema::{BucketRow, Row, placement_hash_of};
 use hayloft_common::times::REPAIR_MAX_AGE;
 use hayloft_proto::message::table::ReadRow;
 use std::collections::BTreeMap;
@@ -134,7 +134,8 @@ impl Rows {
         let (row, differ) = merge::<R>(&replies.all)?;
         match &row {
             Some(row) if consistency == Consistency::Monotonic && (differ || !replies.from_write_quorum) => {
-                self.write_back(read_at, place_of(&row.partition_key()), vec![row_bytes(row)]).await?;
+                self.write_back(read_at, placement_hash_of(&row.partition_key()), vec![row_bytes(row)])
+                    .await?;
             }
             Some(row) if differ => self.repair(read_at, row),
             _ => {}
@@ -182,7 +183,7 @@ impl Rows {
         }
         let unconfirmed =
             found.iter().flatten().filter(|(_, needs_repair)| *needs_repair).map(|(row, _)| row_bytes(row));
-        self.write_back(read_at, place_of(partition_key), unconfirmed.collect()).await?;
+        self.write_back(read_at, placement_hash_of(partition_key), unconfirmed.collect()).await?;
         Ok(found.into_iter().flatten().map(|(row, _)| row).collect())
     }
 }

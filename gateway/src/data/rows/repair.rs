@@ -6,7 +6,7 @@ use crate::data::rows::moment::Moment;
 use crate::data::store::{WriteOutcome, row_bytes};
 use crate::limits::{WRITE_BACK_BYTES, WRITE_BACK_ROWS};
 use hayloft_common::hash::Hash;
-use hayloft_common::schema::{Row, place_of};
+use hayloft_common::schema::{Row, placement_hash_of};
 use hayloft_common::times::REPAIR_MAX_AGE;
 use hayloft_proto::message::table::{RowBytes, WriteMode};
 
@@ -16,7 +16,7 @@ impl Rows {
     pub(super) fn repair<R: Row>(&self, read_at: Moment, row: &R) {
         let Ok(permit) = self.repairs.clone().try_acquire_owned() else { return };
         let (env, store) = (self.env.clone(), self.store.clone());
-        let (place, row) = (place_of(&row.partition_key()), row_bytes(row));
+        let (place, row) = (placement_hash_of(&row.partition_key()), row_bytes(row));
         self.env.spawn("read repair", async move {
             let remaining = REPAIR_MAX_AGE.saturating_sub(read_at.age(&env));
             if remaining.is_zero() {

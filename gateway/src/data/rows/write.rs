@@ -6,7 +6,7 @@ use crate::data::store::{WriteOutcome, row_bytes};
 use crate::limits::MAX_WRITE_ATTEMPTS;
 use hayloft_common::env::BackOff;
 use hayloft_common::hash::Hash;
-use hayloft_common::schema::{Row, place_of};
+use hayloft_common::schema::{Row, placement_hash_of};
 use hayloft_common::stamp::Stamp;
 use hayloft_proto::message::table::{RowBytes, WriteMode};
 use std::time::Duration;
@@ -17,7 +17,7 @@ const CONTENTION: BackOff = BackOff { first: Duration::from_millis(10), longest:
 impl Rows {
     /// Writes a row that replicas merge with their own, so it cannot be outdated. One round trip.
     pub(crate) async fn write_merge<R: Row>(&self, row: &R) -> DomainResult<()> {
-        let place = place_of(&row.partition_key());
+        let place = placement_hash_of(&row.partition_key());
         self.store.write_rows(place, WriteMode::Merge, vec![row_bytes(row)]).await?;
         Ok(())
     }

@@ -7,7 +7,7 @@ use super::items::K2vStore;
 use super::local::LocalBlockReader;
 use super::verify::{ExpectedBlock, KeyExposure};
 use super::{
-    Conditional, ConditionalError, EarlyRow, Put, RefusedWrite, Replies, RowsOfBlock, Store, StoreError,
+    Conditional, ConditionalError, EarlyRow, Put, RefusedWrite, Replies, SingleBlockWrite, Store, StoreError,
     StoredRow, WriteOutcome,
 };
 use crate::limits::DomainConfig;
@@ -19,7 +19,7 @@ use hayloft_common::crypt::{BlockKey, PLAINTEXT};
 use hayloft_common::hash::Hash;
 use hayloft_common::id::NodeId;
 use hayloft_common::layout::{ActiveLayout, ConsistencyMode, write_quorum};
-use hayloft_common::schema::{BlockEntry, ObjectRow, place_of, place_of_block};
+use hayloft_common::schema::{BlockEntry, ObjectRow, placement_hash_of, placement_hash_of_block};
 use hayloft_common::stamp::{HybridClock, Stamp};
 use hayloft_common::times::CALL_DEADLINE;
 use hayloft_common::{block, slice};
@@ -314,7 +314,7 @@ impl Store for ClusterStore {
         tried: Option<RefusedWrite>,
     ) -> Box<dyn Conditional> {
         let mut operation = Operation::new(&self.cluster, clock, read, wanted, tried);
-        operation.above(floor);
+        operation.raise_floor(floor);
         Box::new(ConditionalCalls(operation))
     }
 
@@ -323,7 +323,7 @@ impl Store for ClusterStore {
     }
 
     fn read_row_early(&self, request: ReadRow) -> Box<dyn EarlyRow> {
-        let place = place_of(&request.partition_key);
+        let place = placement_hash_of(&request.partition_key);
         let layout_at_read = LayoutAtRead::new(&self.cluster, place);
         let may_be_new = request.table.capability().is_some();
         let read = quorum::read_early(&self.cluster, place, request);
@@ -334,15 +334,15 @@ impl Store for ClusterStore {
     }
 
     async fn read_range(&self, request: ReadRange) -> Result<Replies<ReadRangeReply>, StoreError> {
-        read(&self.cluster, place_of(&request.partition_key), request).await
+        read(&self.cluster, placement_hash_of(&request.partition_key), request).await
     }
 
     async fn list_keys(&self, request: ListKeys) -> Result<Replies<ListKeysReply>, StoreError> {
-        read(&self.cluster, place_of(&request.partition_key), request).await
+        read(&self.cluster, placement_hash_of(&request.partition_key), request).await
     }
 
     async fn read_counters(&self, partition_key: Vec<u8>) -> Result<Vec<IndexCounters>, StoreError> {
-        let place = place_of(&partition_key);
+        let place = placement_hash_of(&partition_key);
         Ok(read(&self.cluster, place, ReadCounters { partition_key }).await?.all)
     }
 
@@ -355,7 +355,7 @@ impl Store for ClusterStore {
 
     async fn put_with_block(
         &self,
-        rows: RowsOfBlock,
+        rows: SingleBlockWrite,
         put: PutBlock,
         envelope: Bytes,
     ) -> Result<Put, StoreError> {
@@ -382,7 +382,8 @@ impl Store for ClusterStore {
             [set] if set.len() == 1 => set.first().copied(),
             _ => None,
         };
-        let Some(node) = node_of(&place).filter(|node| node_of(&place_of_block(&block)) == Some(*node))
+        let Some(node) =
+            node_of(&place).filter(|node| node_of(&placement_hash_of_block(&block)) == Some(*node))
         else {
             return Ok(None);
         };
@@ -457,8 +458,13 @@ impl Store for ClusterStore {
                 .map_err(|e| RpcError::remote(RemoteCode::Corrupt, e.to_string()))
         };
         let request = GetSlice { block: hash, from: range.start as u32, to: range.end as u32 };
-        let found =
-            fetch::any(&self.cluster, place_of_block(&hash), request, slice::max_size(&range), verify);
+        let found = fetch::any(
+            &self.cluster,
+            placement_hash_of_block(&hash),
+            request,
+            slice::max_size(&range),
+            verify,
+        );
         let found = found.await.map_err(failed)?;
         self.report(hash, found.bad);
         Ok(found.value.into())

@@ -4,7 +4,7 @@ use super::error::{StoreError, failed};
 use async_trait::async_trait;
 use bytes::Bytes;
 use hayloft_common::id::NodeId;
-use hayloft_common::schema::place_of;
+use hayloft_common::schema::placement_hash_of;
 use hayloft_common::stamp::Stamp;
 use hayloft_common::times::CALL_DEADLINE;
 use hayloft_proto::cluster::Cluster;
@@ -65,7 +65,8 @@ impl Watch for feed::Watch {
 impl FeedStore for ClusterFeeds {
     async fn write_events(&self, shard: Shard, events: Vec<RowBytes>) -> Result<Receipt, StoreError> {
         let write = WriteRows { mode: WriteMode::Merge, rows: Vec::new(), events };
-        let (place, accept) = (place_of(&shard.partition_key()), |_: &WriteRowsReply| Verdict::Accept);
+        let (place, accept) =
+            (placement_hash_of(&shard.partition_key()), |_: &WriteRowsReply| Verdict::Accept);
         let replies =
             quorum::write(&self.cluster, place, write, Bytes::new(), accept).await.map_err(failed)?;
         Ok(replies.iter().map(|reply| reply.feed).collect())
@@ -76,7 +77,7 @@ impl FeedStore for ClusterFeeds {
     }
 
     async fn count_events(&self, count: CountEvents) -> Result<Vec<EventCount>, StoreError> {
-        let place = place_of(&count.shard.partition_key());
+        let place = placement_hash_of(&count.shard.partition_key());
         let replies = quorum::read(&self.cluster, place, count).await.map_err(failed)?;
         Ok(replies.into_iter().map(|(_, count)| count).collect())
     }

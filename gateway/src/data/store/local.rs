@@ -10,7 +10,7 @@ use crc_fast::{CrcAlgorithm, checksum};
 use hayloft_common::block;
 use hayloft_common::file::read_range;
 use hayloft_common::hash::Hash;
-use hayloft_common::schema::place_of_block;
+use hayloft_common::schema::placement_hash_of_block;
 use hayloft_proto::cluster::Cluster;
 use hayloft_proto::message::Class;
 use hayloft_proto::message::block::{FindBlock, FoundBlock};
@@ -53,7 +53,7 @@ impl LocalBlockReader {
         if expected.len < MIN_BLOCK_BYTES {
             return None;
         }
-        let node = fetch::preferred_node(cluster, place_of_block(&block))?;
+        let node = fetch::preferred_node(cluster, placement_hash_of_block(&block))?;
         let now = cluster.env().now().as_millis() as u64;
         if !cluster.pool().peer_stats(node).is_colocated || now < self.paused_until.load(Ordering::Relaxed) {
             return None;

@@ -35,7 +35,7 @@ use hayloft_proto::message::table::{
     WriteRows,
 };
 use hayloft_proto::quorum::cas::StepOutcome;
-pub use hayloft_proto::quorum::cas::{Put, RefusedWrite, RowsOfBlock};
+pub use hayloft_proto::quorum::cas::{Put, RefusedWrite, SingleBlockWrite};
 pub use hayloft_proto::quorum::references::RefPurpose;
 use hayloft_proto::roster::trust::Trust;
 use hayloft_proto::transport::flow_control::{Direction, Flow};
@@ -65,7 +65,7 @@ pub struct ConditionalError {
 impl From<ConditionalError> for DomainError {
     fn from(failed: ConditionalError) -> Self {
         match failed {
-            ConditionalError { error: StoreError::Contended, maybe_written: true } => Self::Overtaken,
+            ConditionalError { error: StoreError::Contended, maybe_written: true } => Self::AmbiguousConflict,
             ConditionalError { error: error @ StoreError::Locked(_), .. } => error.into(),
             ConditionalError { error, maybe_written: true } => Self::outcome_unknown(error),
             ConditionalError { error, .. } => error.into(),
@@ -221,7 +221,7 @@ pub trait Store: Send + Sync + 'static {
     /// outdated, the block is stored, and a retry needs a new version id.
     async fn put_with_block(
         &self,
-        rows: RowsOfBlock,
+        rows: SingleBlockWrite,
         put: PutBlock,
         envelope: Bytes,
     ) -> Result<Put, StoreError> {

@@ -16,7 +16,7 @@ use hayloft_common::cas::Wanted;
 use hayloft_common::crypt::BlockKey;
 use hayloft_common::hash::Hash;
 use hayloft_common::layout::ActiveLayout;
-use hayloft_common::schema::{BlockEntry, place_of};
+use hayloft_common::schema::{BlockEntry, placement_hash_of};
 use hayloft_common::stamp::{HybridClock, Stamp};
 use hayloft_proto::cluster::Cluster;
 use hayloft_proto::message::Message;
@@ -55,7 +55,8 @@ where
 }
 
 async fn read_row(cluster: &Cluster, request: ReadRow) -> Result<Replies<StoredRow>, StoreError> {
-    let Replies { all, from_write_quorum } = read(cluster, place_of(&request.partition_key), request).await?;
+    let Replies { all, from_write_quorum } =
+        read(cluster, placement_hash_of(&request.partition_key), request).await?;
     Ok(Replies {
         all: all.into_iter().map(|reply| reply.row.map(ByteBuf::into_vec)).collect(),
         from_write_quorum,
@@ -139,11 +140,11 @@ impl Store for ReachableStore {
     }
 
     async fn read_range(&self, request: ReadRange) -> Result<Replies<ReadRangeReply>, StoreError> {
-        read(&self.cluster, place_of(&request.partition_key), request).await
+        read(&self.cluster, placement_hash_of(&request.partition_key), request).await
     }
 
     async fn list_keys(&self, request: ListKeys) -> Result<Replies<ListKeysReply>, StoreError> {
-        read(&self.cluster, place_of(&request.partition_key), request).await
+        read(&self.cluster, placement_hash_of(&request.partition_key), request).await
     }
 
     async fn get_block(&self, block: Hash, max: usize) -> Result<Bytes, StoreError> {

@@ -93,6 +93,8 @@ mod tests {
         assert!(error(Record { chain_pem: "<html>".into(), ..record() }).is_some());
         let mut with_extra_name = record();
         with_extra_name.subject.names.insert("b.example".into());
-        assert!(matches!(error(with_extra_name), Some(InvalidCertificate::Name(name)) if name == "b.example"));
+        assert!(
+            matches!(error(with_extra_name), Some(InvalidCertificate::Name(name)) if name == "b.example")
+        );
     }
 }

@@ -134,7 +134,8 @@ impl Acme {
         if self.setup.now_secs() >= self.renew_at.min(suggested.unwrap_or(u64::MAX)) {
             let certificate = self.order().await?;
             self.install(&certificate, self.setup.now_secs() + renewal_info::INTERVAL.as_secs());
-            let (expires, renewal) = (date::http(certificate.expires_at * 1000), date::http(self.renew_at * 1000));
+            let (expires, renewal) =
+                (date::http(certificate.expires_at * 1000), date::http(self.renew_at * 1000));
             tracing::info!(expires, renewal, "obtained a certificate by ACME");
             self.unsaved = Some(certificate);
         }

@@ -49,7 +49,7 @@ impl Retries {
             RetryPolicy::Slow => (SLOW, &mut self.slow),
         };
         *failures = failures.saturating_add(1);
-        back_off.spread(*failures, random).max(retry_after.unwrap_or_default().min(MAX_RETRY_AFTER))
+        back_off.jittered(*failures, random).max(retry_after.unwrap_or_default().min(MAX_RETRY_AFTER))
     }
 }
 

@@ -163,8 +163,9 @@ mod tests {
 
     #[test]
     fn only_https_urls_are_followed() {
-        let split =
-            |url: &str| split_url(&url.parse().unwrap()).map(|(remote, path)| format!("{} {path}", remote.host));
+        let split = |url: &str| {
+            split_url(&url.parse().unwrap()).map(|(remote, path)| format!("{} {path}", remote.host))
+        };
         assert_eq!(split("https://ca.example:14000/dir/?a=b").unwrap(), "ca.example:14000 /dir/?a=b");
         assert_eq!(split("https://ca.example").unwrap(), "ca.example /");
         for url in ["http://ca.example/dir", "/dir", "https://user@ca.example/dir"] {

@@ -2,7 +2,7 @@
 
 use super::queue::{CONCURRENCY, Failure, Id, Position, Queue};
 use super::subscription::{Stop, Subscription};
-use super::throttle::{Throttle, SendPermit};
+use super::throttle::{SendPermit, Throttle};
 use super::webhook::{WebhookClient, WebhookError};
 use super::{digest, rejected, waiting_alerts};
 use crate::api::s3::event_record::{self, Message, Source};
@@ -131,7 +131,7 @@ async fn read_batches(
             Err(error) if error.is_retryable() => {
                 tracing::debug!(%error, "cannot read a change feed; will retry");
                 failures = failures.saturating_add(1);
-                sleep(READ_RETRY.spread(failures, subscription.env.random_u64())).await;
+                sleep(READ_RETRY.jittered(failures, subscription.env.random_u64())).await;
             }
             Err(error) => return error,
         }
@@ -152,7 +152,7 @@ async fn confirm_setting(subscription: &Subscription) {
             Ok(_) => control.announce_subscriber_change(),
             Err(error) => tracing::debug!(%error, "cannot read a bucket's notification setting; will retry"),
         }
-        sleep(READ_RETRY.spread(failures, subscription.env.random_u64())).await;
+        sleep(READ_RETRY.jittered(failures, subscription.env.random_u64())).await;
     }
 }
 

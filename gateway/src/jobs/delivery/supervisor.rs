@@ -33,7 +33,7 @@ pub(super) async fn run(subscription: &Subscription, stop: &CancellationToken) {
             never = save_cursors(subscription) => match never {},
             () = work(subscription) => {
                 yields = if env.now().saturating_sub(began) < STABLE_PERIOD { yields + 1 } else { 1 };
-                YIELD_BACKOFF.spread(yields, env.random_u64())
+                YIELD_BACKOFF.jittered(yields, env.random_u64())
             }
         };
         if !matches!(timeout(HANDOVER_TIMEOUT, hand_over(subscription, lease)).await, Ok(Ok(()))) {
@@ -68,7 +68,7 @@ async fn work(subscription: &Subscription) {
         let Stop::Failed(reason) = stop else { return };
         subscription.set_error(Some(reason));
         failures = if env.now().saturating_sub(began) < STABLE_PERIOD { failures + 1 } else { 1 };
-        sleep(RESTART.spread(failures, env.random_u64())).await;
+        sleep(RESTART.jittered(failures, env.random_u64())).await;
     }
 }
 

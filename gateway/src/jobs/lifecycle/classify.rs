@@ -44,7 +44,10 @@ impl VersionClassifier {
 
     /// Returns the pending delete marker, once its key has no more entries.
     pub(super) fn end(&mut self) -> Option<(VersionEntry, Position)> {
-        self.marker.take().filter(|marker| marker.is_latest).map(|marker| (marker, Position::ExpiredDeleteMarker))
+        self.marker
+            .take()
+            .filter(|marker| marker.is_latest)
+            .map(|marker| (marker, Position::ExpiredDeleteMarker))
     }
 }
 

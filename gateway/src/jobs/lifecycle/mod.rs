@@ -305,7 +305,8 @@ impl Round<'_> {
             }
         }
         let objects = self.gateway.objects.expire(&self.bucket, latest, concurrency).await?;
-        let removals: Vec<_> = noncurrent.iter().map(|(candidate, _)| round.remove_version(candidate.clone())).collect();
+        let removals: Vec<_> =
+            noncurrent.iter().map(|(candidate, _)| round.remove_version(candidate.clone())).collect();
         let removed: Vec<bool> = stream::iter(removals).buffered(concurrency).try_collect().await?;
         self.totals.objects += objects;
         self.totals.deferred += deferred;
@@ -356,7 +357,8 @@ impl Round<'_> {
     }
 
     fn due(&self, entry: &VersionEntry, position: Position, tags: Option<&[Tag]>, now_ms: u64) -> Due {
-        let item_since = |since_ms| LifecycleItem { key: &entry.key, size: entry.version.size, tags, since_ms };
+        let item_since =
+            |since_ms| LifecycleItem { key: &entry.key, size: entry.version.size, tags, since_ms };
         let (rules, written) = (&self.rules, item_since(entry.version.modified_ms));
         let (expiration, transition) = match position {
             Position::Latest => (rules.expires(&written, now_ms), rules.transitions(&written, now_ms)),

@@ -25,7 +25,9 @@ async fn transition(
     entry: &VersionEntry,
 ) -> Result<Option<Transition>, DomainError> {
     match gateway.objects.transition(bucket, &entry.key, entry.version.id).await {
-        Err(error @ (DomainError::Damaged { .. } | DomainError::Contention | DomainError::Overtaken)) => {
+        Err(
+            error @ (DomainError::Damaged { .. } | DomainError::Contention | DomainError::AmbiguousConflict),
+        ) => {
             tracing::warn!(bucket = %bucket.id(), key = ?entry.key, %error, "cannot move a version to the coded class");
             Ok(None)
         }

@@ -57,7 +57,7 @@ impl Job<'_> {
     }
 
     pub(super) fn log_event(&self, message: String) {
-        self.gateway.events.seen(EventKind::News, message);
+        self.gateway.events.record_observation(EventKind::News, message);
     }
 
     pub(super) fn stage(&self) -> Stage {

@@ -171,6 +171,7 @@ impl Holder<'_> {
         let fixed = if self.job.stage() == Stage::Blocks { pause.min(MIN_PAUSE) } else { pause };
         tokio::time::sleep(fixed).await;
         let interruptible = pause.saturating_sub(fixed);
-        !interruptible.is_zero() && tokio::time::timeout(interruptible, self.job.check_requested.notified()).await.is_ok()
+        !interruptible.is_zero()
+            && tokio::time::timeout(interruptible, self.job.check_requested.notified()).await.is_ok()
     }
 }

@@ -78,7 +78,8 @@ impl<'a> StageRunner<'a> {
         }
         job.update(|progress| progress.waiting.clone_from(&waiting));
         let nodes: Vec<NodeId> = self.confirmed_at.keys().copied().collect();
-        let settled_at = self.confirmed_at.values().max().map_or(Duration::ZERO, |last| *last + CALL_DEADLINE);
+        let settled_at =
+            self.confirmed_at.values().max().map_or(Duration::ZERO, |last| *last + CALL_DEADLINE);
         let began = job.env.now();
         let findings = round::run(job, &layout, &nodes).await;
         let took = job.env.now().saturating_sub(began);

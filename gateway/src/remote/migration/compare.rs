@@ -44,7 +44,8 @@ pub(super) struct Comparer<'a> {
 fn differences(ours: &ObjectMetadata, theirs: &ObjectMetadata, now_ms: u64) -> Vec<String> {
     let (local, remote) = (user_headers(ours), user_headers(theirs));
     let names: BTreeSet<&str> = local.symmetric_difference(&remote).map(|(name, _)| *name).collect();
-    let mut mismatches: Vec<String> = names.into_iter().map(|name| format!("the header {name} differs")).collect();
+    let mut mismatches: Vec<String> =
+        names.into_iter().map(|name| format!("the header {name} differs")).collect();
     if tags(ours) != tags(theirs) {
         mismatches.push("the tags differ".into());
     }
@@ -97,8 +98,11 @@ impl Comparer<'_> {
             return Ok(Verdict::Different("the old store lists it, but says that it does not exist".into()));
         };
         let mut remote = remote_head.head.metadata().clone();
-        let tags =
-            if remote_head.has_tags { store.readable_tags(key, version).await? } else { Some(TagSet::default()) };
+        let tags = if remote_head.has_tags {
+            store.readable_tags(key, version).await?
+        } else {
+            Some(TagSet::default())
+        };
         if let Some(tags) = &tags {
             remote.set_tags(tags);
         }

@@ -86,8 +86,11 @@ async fn run_all<'a>(
     let (mut exported, mut first_sent, mut consecutive_failures) = (ExportedObjects::default(), None, 0);
     let mut work = stream::iter(work).buffer_unordered(FAN_OUT);
     while let Some((key, outcome)) = work.next().await {
-        consecutive_failures =
-            if matches!(outcome, Ok(_) | Err(DomainError::CustomerKeyMissing)) { 0 } else { consecutive_failures + 1 };
+        consecutive_failures = if matches!(outcome, Ok(_) | Err(DomainError::CustomerKeyMissing)) {
+            0
+        } else {
+            consecutive_failures + 1
+        };
         match outcome {
             Ok(Some(Update::Sent { bytes })) => {
                 exported.copied += 1;

@@ -23,7 +23,7 @@ pub(super) async fn warnings(
     };
     let when_denied = async |permission, text: &'static str| Ok(denies(permission).await?.then_some(text));
     let versions = async {
-        if !remote.keeps_versions().await? {
+        if !remote.has_versioning().await? {
             return Ok(None);
         }
         if !is_versioned {

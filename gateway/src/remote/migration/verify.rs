@@ -82,7 +82,8 @@ pub async fn step(
         };
         gateway.control.set_record(bucket.id(), FINDINGS, &findings).await?;
     }
-    comparison.next = Cursor::write(from, next.map(|phase| State { phase: Some(phase), has_failed, warnings }))?;
+    comparison.next =
+        Cursor::write(from, next.map(|phase| State { phase: Some(phase), has_failed, warnings }))?;
     Ok(comparison)
 }
 
@@ -165,11 +166,14 @@ impl Page<'_> {
                 let (remote_objects, _) = scan.counterparts(after.as_deref()).await?;
                 let count = local_objects.len() as u64;
                 comparison.only_here = count.saturating_sub(shared);
-                let unlisted =
-                    local_objects.into_iter().map(|ours| ours.key).filter(|key| !remote_objects.contains_key(key)).collect();
+                let unlisted = local_objects
+                    .into_iter()
+                    .map(|ours| ours.key)
+                    .filter(|key| !remote_objects.contains_key(key))
+                    .collect();
                 comparison.different.extend(self.vanished(unlisted).await?);
                 match next {
-                    None if self.is_versioned && origin.remote.keeps_versions().await? => {
+                    None if self.is_versioned && origin.remote.has_versioning().await? => {
                         Some(Phase::Versions { cursor: None })
                     }
                     None => None,
@@ -219,7 +223,8 @@ impl Page<'_> {
             // With versioning nothing is lost by a local write, whichever side wrote last.
             let shadows_remote = !self.is_versioned && !comparer.is_later(ours, theirs.modified_ms);
             if shadows_remote || (comparer.is_imported(ours).await? && !self.was_promoted(ours).await?) {
-                let describe = |version: &ObjectVersion| format!("{} bytes with ETag {}", version.size, version.etag);
+                let describe =
+                    |version: &ObjectVersion| format!("{} bytes with ETag {}", version.size, version.etag);
                 let detail = format!("{} here, {} there", describe(&ours.version), describe(theirs));
                 return Ok(Verdict::Different(detail));
             }

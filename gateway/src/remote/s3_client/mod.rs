@@ -243,12 +243,20 @@ impl RemoteBucket for S3Bucket {
             }
             Ok(response) => {
                 let (parts, body) = response.into_parts();
-                let (about, range) = reply::head(&parts.headers)?;
-                Ok(Some(Download { about, range, body: body.map(|piece| piece.map_err(unexpected)).boxed() }))
+                let (remote_head, range) = reply::head(&parts.headers)?;
+                Ok(Some(Download {
+                    remote_head,
+                    range,
+                    body: body.map(|piece| piece.map_err(unexpected)).boxed(),
+                }))
             }
             // The 416 response to our own client needs the object's size.
             Err(reply) if range.is_some() && reply.status == StatusCode::RANGE_NOT_SATISFIABLE => {
-                let empty = |about| Download { about, range: 0..0, body: futures::stream::empty().boxed() };
+                let empty = |remote_head| Download {
+                    remote_head,
+                    range: 0..0,
+                    body: futures::stream::empty().boxed(),
+                };
                 Ok(self.head(key, version).await?.map(empty))
             }
             Err(reply) => self.missing(key, &reply),
@@ -335,7 +343,7 @@ impl RemoteBucket for S3Bucket {
         reply::has_object_lock(&self.http.success(reply)?.body).map(Some)
     }
 
-    async fn keeps_versions(&self) -> Result<bool, DomainError> {
+    async fn has_versioning(&self) -> Result<bool, DomainError> {
         let reply = self.http.request(&Call::get("", &[("versioning", "")])).await?;
         // A store that does not implement versioning has no versions. Any other error is inconclusive.
         if reply.is_not_implemented() {
@@ -346,7 +354,7 @@ impl RemoteBucket for S3Bucket {
                 "the key may not read the bucket's versioning state: it needs s3:GetBucketVersioning",
             ));
         }
-        reply::keeps_versions(&self.http.success(reply)?.body)
+        reply::has_versioning(&self.http.success(reply)?.body)
     }
 
     async fn versions(
@@ -362,7 +370,8 @@ impl RemoteBucket for S3Bucket {
             query.push(("key-marker", key));
             query.extend(version.as_deref().map(|version| ("version-id-marker", version)));
         }
-        let reply = self.http.request(&Call { headers: &[S3_VERSION_FORMAT], ..Call::get("", &query) }).await?;
+        let reply =
+            self.http.request(&Call { headers: &[S3_VERSION_FORMAT], ..Call::get("", &query) }).await?;
         if reply.is_denied() {
             return Err(unexpected("the key may not list versions: it needs s3:ListBucketVersions"));
         }
@@ -406,7 +415,7 @@ impl RemoteBucket for S3Bucket {
         self.unsupported(key, object.head.metadata(), omitted).await
     }
 
-    fn forget_support(&self) {
+    fn reset_attribute_support(&self) {
         self.http.behavior.lock().support.since = None;
     }
 

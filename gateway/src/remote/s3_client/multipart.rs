@@ -94,7 +94,8 @@ impl Multipart<'_> {
         let had_source_header =
             self.unfinished().await?.iter().any(|upload| Some(&upload.fingerprint) == fingerprint.as_ref());
         let behavior = &self.store.http.behavior;
-        let has_other_etags = self.store.has_opaque_etags() || behavior.lock().has_nonstandard_multipart_etags;
+        let has_other_etags =
+            self.store.has_opaque_etags() || behavior.lock().has_nonstandard_multipart_etags;
         if source_headers.is_none() || (keeps_etag && !has_other_etags && !had_source_header) {
             match self.send_with(prepared, &prepared.plain_headers()).await? {
                 Completion::Done { etag, .. } if etag.as_deref() != Some(prepared.etag()) => {

@@ -108,8 +108,9 @@ impl S3Bucket {
         let has = |pairs: Pairs<'_>, wanted| pairs.iter().any(|(name, _)| *name == wanted);
         let may_encrypt = !has(call.headers, ENCRYPTION) && !has(call.query, "uploadId");
         let optional = call.headers.iter().filter_map(|(name, _)| Attribute::of_header(name));
-        let refused = optional
-            .filter(|attribute| matches!(self.handling(*attribute), Some(Handling::Unsupported | Handling::Denied)));
+        let refused = optional.filter(|attribute| {
+            matches!(self.handling(*attribute), Some(Handling::Unsupported | Handling::Denied))
+        });
         let first = Variant {
             omitted: refused.map(|attribute| (attribute, None)).collect(),
             adds_encryption: may_encrypt && self.support(|support| support.needs_encryption),

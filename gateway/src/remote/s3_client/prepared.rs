@@ -95,7 +95,8 @@ impl<'a> Prepared<'a> {
             }
             parts.push(Part { range, md5: md5.finalize().into(), buffered: buffered.map(Bytes::from) });
         }
-        let md5 = if let [only] = &parts[..] { hex::encode(only.md5) } else { hex::encode(object_md5.finalize()) };
+        let md5 =
+            if let [only] = &parts[..] { hex::encode(only.md5) } else { hex::encode(object_md5.finalize()) };
         let source = format!("{md5}:{}", object.head.version.etag);
         Ok(Self { object, parts, md5, tags: object.head.metadata().tags().to_header(), storage, source })
     }

@@ -202,7 +202,7 @@ fn is_truncated(root: &Element) -> Result<bool, DomainError> {
 }
 
 /// Whether versioning is enabled or suspended.
-pub(super) fn keeps_versions(xml: &[u8]) -> Result<bool, DomainError> {
+pub(super) fn has_versioning(xml: &[u8]) -> Result<bool, DomainError> {
     match document(xml, "VersioningConfiguration")?.child_text("Status").map(str::trim) {
         Some("Enabled" | "Suspended") => Ok(true),
         None | Some("" | "Disabled" | "Off") => Ok(false),
@@ -428,8 +428,8 @@ mod tests {
         assert_eq!(seen, [("a b", "3", true), ("a b", "2", false)]);
         assert_eq!(next_marker, Some(VersionMarker { key: "a b".into(), version: None }));
         let suspended = b"<VersioningConfiguration><Status>Suspended</Status></VersioningConfiguration>";
-        assert!(keeps_versions(suspended).unwrap());
-        assert!(!keeps_versions(b"<VersioningConfiguration/>").unwrap());
-        assert!(keeps_versions(b"what?").is_err());
+        assert!(has_versioning(suspended).unwrap());
+        assert!(!has_versioning(b"<VersioningConfiguration/>").unwrap());
+        assert!(has_versioning(b"what?").is_err());
     }
 }

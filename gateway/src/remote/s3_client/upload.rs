@@ -72,7 +72,10 @@ impl S3Bucket {
     ) -> Result<Attributes, DomainError> {
         // Empty objects are equal whatever their ETags.
         let (source_headers, is_empty) = (prepared.headers_with_source(), part.range.is_empty());
-        if is_empty || source_headers.is_none() || (prepared.etag() == prepared.md5 && !self.has_opaque_etags()) {
+        if is_empty
+            || source_headers.is_none()
+            || (prepared.etag() == prepared.md5 && !self.has_opaque_etags())
+        {
             let (headers, omitted) =
                 self.send_part(key, &[], &prepared.plain_headers(), prepared.object, part).await?;
             if is_empty || reply::reported_md5(&headers).is_some() {

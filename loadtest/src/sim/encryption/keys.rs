@@ -8,7 +8,7 @@ use crate::sim::faults::crash::crash;
 use crate::sim::faults::draw::any;
 use crate::sim::log::FAULT;
 use crate::sim::net::HostId;
-use crate::sim::world::{HostStatus, Moment, RunningGateway, World};
+use crate::sim::world::{HostStatus, RunningGateway, World, WritePhase};
 use crate::sim::{faults, inspect, operator};
 use hayloft_common::crypt::{Generation, KeyState};
 use hayloft_gateway::data::{DomainError, ListUploads, Listed, UploadEntry, UploadRef};
@@ -100,7 +100,7 @@ fn has_saved(world: &World, host: HostId, generation: Generation) -> bool {
 fn crash_at_retirement(world: &World, random: &mut StdRng, generation: Generation) {
     let with_nodes = random.random_bool(0.3);
     let Some(host) = any(random, &world.victims(with_nodes, true)) else { return };
-    let when = if random.random_bool(0.5) { Moment::BeforeWrite } else { Moment::AfterWrite };
+    let when = if random.random_bool(0.5) { WritePhase::BeforeWrite } else { WritePhase::AfterWrite };
     let (this, once) = (world.clone(), Mutex::new(Some(StdRng::from_rng(random))));
     world.roster_disk(host).observe(move |roster, moment| {
         if moment != when || roster.key_state().oldest < generation {

@@ -213,7 +213,7 @@ impl RemoteBucket for Connection {
         self.call(|_| None).await
     }
 
-    async fn keeps_versions(&self) -> Result<bool, DomainError> {
+    async fn has_versioning(&self) -> Result<bool, DomainError> {
         self.call(|_| false).await
     }
 

@@ -123,7 +123,7 @@ impl Targets {
         if knobs.has_webhook {
             let webhook = Destination::Webhook(Webhook { url: self.receiver.url(), ..Webhook::default() });
             let mut rules = Notification::default();
-            rules.add(WEBHOOK, EventSet::WORDS.map(|(_, name)| name.to_owned()).into(), "", "");
+            rules.add(WEBHOOK, EventSet::SHORTHANDS.map(|(_, name)| name.to_owned()).into(), "", "");
             configure(&daemon, bucket, (WEBHOOK, webhook), rules).await?;
         }
         if knobs.has_replication {

@@ -11,7 +11,7 @@ use crate::sim::knobs::{JoinPlan, Rival};
 use crate::sim::log::FAULT;
 use crate::sim::net::HostId;
 use crate::sim::secure::PlainSecure;
-use crate::sim::world::{HostStatus, Moment, Promise, World, address};
+use crate::sim::world::{HostStatus, Promise, World, WritePhase, address};
 use hayloft_common::crypt::KeyState;
 use hayloft_common::env::Env;
 use hayloft_proto::roster::{Invitation, InvitationState, Roster, Statement, Token};
@@ -40,14 +40,14 @@ pub(super) enum Step {
     /// Only the gateway's memory has the invitation.
     Signed,
     /// The registrar writes the invitation.
-    SavingInvitation(Moment),
+    SavingInvitation(WritePhase),
     /// The request to inspect the token, or its response, is in flight.
     Inspecting,
     Inspected,
     /// The application, or its answer, is on the way.
     Applying,
     /// The registrar writes the admission.
-    SavingAdmission(Moment),
+    SavingAdmission(WritePhase),
     /// The machine has the answer, but has not saved it.
     Admitted,
     /// The machine has saved its roster, but not started its daemon.
@@ -59,13 +59,13 @@ pub(super) enum Step {
 pub(super) const PARTIES: [Party; 3] = [Party::Applicant, Party::Registrar, Party::Gateway];
 pub(super) const STEPS: [Step; 11] = [
     Step::Signed,
-    Step::SavingInvitation(Moment::BeforeWrite),
-    Step::SavingInvitation(Moment::AfterWrite),
+    Step::SavingInvitation(WritePhase::BeforeWrite),
+    Step::SavingInvitation(WritePhase::AfterWrite),
     Step::Inspecting,
     Step::Inspected,
     Step::Applying,
-    Step::SavingAdmission(Moment::BeforeWrite),
-    Step::SavingAdmission(Moment::AfterWrite),
+    Step::SavingAdmission(WritePhase::BeforeWrite),
+    Step::SavingAdmission(WritePhase::AfterWrite),
     Step::Admitted,
     Step::Installed,
     Step::Starting,
@@ -284,7 +284,7 @@ impl Join {
         let mut state = self.state.lock();
         if !state.admitted.contains(&host) {
             state.admitted.push(host);
-            world.note_promise(world.knobs.members.anchor, Promise::Admitted(host));
+            world.record_promise(world.knobs.members.anchor, Promise::Admitted(host));
         }
     }
 

@@ -57,7 +57,7 @@ pub(super) async fn remove(world: &World, random: &mut StdRng, host: HostId) -> 
         sign(world, gateway, signer, |roster| roster.removal(vec![id]));
         let saved = push(world, gateway).await;
         for member in &saved {
-            world.note_promise(*member, Promise::Removed(host));
+            world.record_promise(*member, Promise::Removed(host));
         }
         if saved.len() > 1 {
             return saved;

@@ -82,7 +82,7 @@ async fn load(site: &Site) {
     let world = &site.world;
     let until = world.log.now() + LOAD_PERIOD;
     let clients = (0..world.knobs.clients).map(|client| workload::run(site.clone(), client, until));
-    crate::workload::together(&world.tester, "client", clients).await;
+    crate::workload::run_concurrently(&world.tester, "client", clients).await;
     // Otherwise the clients would draw the same requests again.
     world.next_round();
 }

@@ -74,7 +74,7 @@ async fn work(monitor: &Monitor, knobs: &ShareKnobs, loss: Option<Loss>) {
         }
     };
     tokio::join!(biased;
-        crate::workload::together(&world.tester, "client", clients),
+        crate::workload::run_concurrently(&world.tester, "client", clients),
         races::miss_references(Client::new(monitor, "race"), until),
         races::crash_during_trims(monitor, knobs.trim_crashes, until),
         changes_and_loss,

@@ -12,7 +12,7 @@ mod trust;
 
 pub(super) use commits::Commit;
 pub(super) use images::Image;
-pub(super) use roster_store::{Moment, RosterDisk, WriteFault};
+pub(super) use roster_store::{RosterDisk, WriteFault, WritePhase};
 
 use super::forge::Forger;
 use super::knobs::{Knobs, Shape, WITNESS_ZONE, ZONES, rng};
@@ -242,7 +242,7 @@ impl World {
             bug,
             state,
         };
-        world.found_cluster();
+        world.install_initial_roster();
         for spare in world.storage_hosts().filter(|host| world.knobs.is_spare(*host)) {
             world.set_host_status(spare, HostStatus::Spare);
         }

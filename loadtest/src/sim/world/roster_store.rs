@@ -23,12 +23,12 @@ pub(in crate::sim) enum WriteFault {
 
 /// The point in a write at which an observer is called.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(in crate::sim) enum Moment {
+pub(in crate::sim) enum WritePhase {
     BeforeWrite,
     AfterWrite,
 }
 
-type Observer = Arc<dyn Fn(&Roster, Moment) + Send + Sync>;
+type Observer = Arc<dyn Fn(&Roster, WritePhase) + Send + Sync>;
 
 #[derive(Default)]
 struct State {
@@ -59,7 +59,7 @@ impl RosterDisk {
     }
 
     /// The observer may crash the host, which ends the write at that moment.
-    pub(in crate::sim) fn observe(&self, observer: impl Fn(&Roster, Moment) + Send + Sync + 'static) {
+    pub(in crate::sim) fn observe(&self, observer: impl Fn(&Roster, WritePhase) + Send + Sync + 'static) {
         self.0.lock().observers.push(Arc::new(observer));
     }
 
@@ -79,7 +79,7 @@ impl RosterDisk {
         Arc::new(Store { disk: self.clone(), env })
     }
 
-    async fn notify(&self, roster: &Roster, moment: Moment) {
+    async fn notify(&self, roster: &Roster, moment: WritePhase) {
         let observers = self.0.lock().observers.clone();
         for observer in observers {
             observer(roster, moment);
@@ -95,14 +95,14 @@ impl RosterDisk {
         if fault == Some(WriteFault::FailsBefore) {
             return false;
         }
-        self.notify(&saved.roster, Moment::BeforeWrite).await;
+        self.notify(&saved.roster, WritePhase::BeforeWrite).await;
         {
             let mut state = self.0.lock();
             if state.written < sequence {
                 (state.written, state.content) = (sequence, Some(saved.encode()));
             }
         }
-        self.notify(&saved.roster, Moment::AfterWrite).await;
+        self.notify(&saved.roster, WritePhase::AfterWrite).await;
         fault != Some(WriteFault::FailsAfter)
     }
 }

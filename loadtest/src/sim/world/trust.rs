@@ -70,7 +70,7 @@ impl World {
     }
 
     /// Gives the first members their roster, unless the cluster starts with the secret.
-    pub(super) fn found_cluster(&self) {
+    pub(super) fn install_initial_roster(&self) {
         if !self.knobs.members.starts_with_roster() {
             return;
         }
@@ -108,7 +108,7 @@ impl World {
     }
 
     /// Records a roster change that a host has acknowledged. Every restart checks that it was persisted.
-    pub(in crate::sim) fn note_promise(&self, host: HostId, promise: Promise) {
+    pub(in crate::sim) fn record_promise(&self, host: HostId, promise: Promise) {
         self.state.lock().hosts[host].promises.push(promise);
     }
 
@@ -137,7 +137,9 @@ impl World {
             };
             if !is_persisted {
                 let (name, subject) = (self.name(host), self.name(subject));
-                self.fault(format!("{name} acknowledged the {change} of {subject}, and has lost it in a restart"));
+                self.fault(format!(
+                    "{name} acknowledged the {change} of {subject}, and has lost it in a restart"
+                ));
             }
         }
         let has_secret =

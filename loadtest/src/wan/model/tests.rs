@@ -46,7 +46,8 @@ fn links_limit_traffic_between_zones_but_not_on_the_lan() {
 
 #[test]
 fn downlinks_serve_in_the_order_of_arrival() {
-    let path = |from, _| PathProperties { delay: MS(if from == 0 { 50 } else { 1 }), ..PathProperties::default() };
+    let path =
+        |from, _| PathProperties { delay: MS(if from == 0 { 50 } else { 1 }), ..PathProperties::default() };
     let nodes = vec![node(0, None), node(1, Some(1_000_000)), node(2, None)];
     let mut network = Network::new(nodes, path, 1);
     network.send(MS(0), packet_info(0, 1, 0, 1000), 1);

@@ -47,13 +47,15 @@ impl CompanionRows {
         let row_companions =
             reported.into_iter().filter(|(stamp, _)| *stamp == row.stamp()).flat_map(|(_, rows)| rows);
         let version_row = match row {
-            CasRow::Object(object) => object.kept(),
+            CasRow::Object(object) => object.to_version_row(),
             CasRow::Alias(_) => None,
         };
         let stamps = [row.stamp(), row.stamp().before()];
-        self.inherited = restamp_latest(row_companions.chain(version_row.as_ref().map(bytes)), ballot.before(), |object| {
-            stamps.contains(&object.stamp)
-        });
+        self.inherited = restamp_latest(
+            row_companions.chain(version_row.as_ref().map(bytes)),
+            ballot.before(),
+            |object| stamps.contains(&object.stamp),
+        );
         self.inherited.clone()
     }
 
@@ -149,12 +151,12 @@ mod tests {
     #[test]
     fn next_write_does_not_resurrect_a_withdrawn_version() {
         let (found, ballot) = (Stamp { micros: 5, writer: 7 }, Stamp { micros: 9, writer: 1 });
-        let reported = [row(Slot::KEPT_NULL, found.before(), true), row(Slot::KEPT_NULL, found, false)];
+        let reported = [row(Slot::NULL_VERSION, found.before(), true), row(Slot::NULL_VERSION, found, false)];
         for rows in [reported.each_ref().map(bytes), [&reported[1], &reported[0]].map(bytes)] {
             let current = CasRow::Object(row(Slot::Null, found, false));
             let reported = vec![(found, rows.to_vec()), (found, rows.to_vec())];
             let built_on = CompanionRows::default().build_on(&current, reported, ballot);
-            assert_eq!(built_on, [bytes(&row(Slot::KEPT_NULL, ballot.before(), false))]);
+            assert_eq!(built_on, [bytes(&row(Slot::NULL_VERSION, ballot.before(), false))]);
         }
     }
 }

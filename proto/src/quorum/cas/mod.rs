@@ -25,7 +25,7 @@ mod with_block;
 
 pub use companions::CompanionRows;
 pub use put::{Put, put, put_with_block};
-pub use with_block::{RowsOfBlock, await_quorum};
+pub use with_block::{SingleBlockWrite, await_quorum};
 
 use crate::cluster::Cluster;
 use crate::error::RpcError;
@@ -44,14 +44,15 @@ use hayloft_common::env::BackOff;
 use hayloft_common::id::NodeId;
 use hayloft_common::layout::{ActiveLayout, Tracker};
 use hayloft_common::planted::PlantedBug;
-use hayloft_common::schema::{ObjectRow, place_of};
+use hayloft_common::schema::{ObjectRow, placement_hash_of};
 use hayloft_common::stamp::{HybridClock, Stamp};
 use hayloft_common::times::{CONDITIONAL_STEP, PROMISE_MAX_AGE};
 use std::sync::Arc;
 use std::time::Duration;
 
 /// Backoff after a conflict with another writer. The pause is random, below a bound that grows with each conflict.
-const CONTENTION_BACKOFF: BackOff = BackOff { first: Duration::from_millis(5), longest: Duration::from_millis(320) };
+const CONTENTION_BACKOFF: BackOff =
+    BackOff { first: Duration::from_millis(5), longest: Duration::from_millis(320) };
 /// The timeout of a call that releases unused promises.
 const RELEASE_DEADLINE: Duration = Duration::from_secs(5);
 
@@ -99,15 +100,16 @@ impl RefusedWrite {
     /// Describes a write of `rows` that was refused as outdated, with the nodes that may have stored each row. Returns `None` if there is
     /// nothing to resolve, because no node stored a row on which a conditional write could have built.
     pub fn new(stamp: Stamp, what: Vec<UnackedWrite>, rows: &[RowBytes]) -> Option<Self> {
-        let may_be_stored =
-            |(row, unacked): (&RowBytes, &UnackedWrite)| cas::supports_cas(row.table) && !unacked.all_refused();
+        let may_be_stored = |(row, unacked): (&RowBytes, &UnackedWrite)| {
+            cas::supports_cas(row.table) && !unacked.all_refused()
+        };
         let companions = || rows.get(1..).unwrap_or_default().to_vec();
         rows.iter().zip(&what).any(may_be_stored).then(|| Self { stamp, companions: companions(), what })
     }
 
     /// The part that concerns row `n`, for a batch whose rows are each retried by a separate [`Operation`].
     #[must_use]
-    pub fn of_one_row(&self, n: usize) -> Self {
+    pub fn for_row(&self, n: usize) -> Self {
         let what = self.what.get(n).into_iter().cloned().collect();
         Self { stamp: self.stamp, what, companions: Vec::new() }
     }
@@ -182,7 +184,7 @@ impl Operation {
     }
 
     /// Requires the new row's stamp to exceed `floor`. Call this before [`Operation::prepare`].
-    pub fn above(&mut self, floor: Stamp) {
+    pub fn raise_floor(&mut self, floor: Stamp) {
         self.proposer.raise(floor);
     }
 
@@ -403,7 +405,7 @@ impl Operation {
         self.proposer.use_ballot();
         let write = WriteRows::new(WriteMode::Merge, rows);
         let accept = |_: &WriteRowsReply| Verdict::Accept;
-        let place = place_of(&self.read.partition_key);
+        let place = placement_hash_of(&self.read.partition_key);
         let written = writes::write(&self.cluster, place, write, Bytes::new(), accept).await;
         written.map(drop).map_err(|error| self.failed(error.without_replies()))
     }

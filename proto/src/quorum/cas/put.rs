@@ -2,7 +2,7 @@
 //! can be retried without being applied twice.
 
 use super::RefusedWrite;
-use super::with_block::{self, DeferredRowSender, RowsOfBlock};
+use super::with_block::{self, DeferredRowSender, SingleBlockWrite};
 use crate::cluster::Cluster;
 use crate::message::block::PutBlock;
 use crate::message::table::{RowBytes, RowOutcome, WriteMode, WriteRows};
@@ -43,7 +43,7 @@ struct WriteHistory {
 impl WriteHistory {
     /// Records the start of a round in which the rows are sent to all nodes of `sets`.
     fn send(&mut self, sets: &ReplicaSets, nodes: &[NodeId], rows: usize) {
-        let may_hold_row = |node: &NodeId| self.rows.iter().any(|row| row.may_be_at(*node));
+        let may_hold_row = |node: &NodeId| self.rows.iter().any(|row| row.may_be_stored_on(*node));
         self.possible_holders = nodes.iter().copied().filter(may_hold_row).collect();
         if self.rows.is_empty() {
             self.rows = vec![UnackedWrite::new(self.stamp, sets.clone()); rows];
@@ -78,13 +78,13 @@ pub async fn put(
 /// A node may store the rows after a crash even if it has refused them, so a retry needs a new version id.
 pub async fn put_with_block(
     relay: &Relay,
-    rows: RowsOfBlock,
+    rows: SingleBlockWrite,
     put: PutBlock,
     envelope: Bytes,
 ) -> Result<Put, QuorumError> {
     let admission = relay.admit(&put.block, envelope.len()).await;
     let (store_block, deferred) = with_block::begin(relay, admission, &rows, put, envelope)?;
-    let RowsOfBlock { place, stamp, write, .. } = rows;
+    let SingleBlockWrite { place, stamp, write, .. } = rows;
     let ((), put) =
         tokio::try_join!(store_block, put_rounds(relay.cluster(), place, stamp, write, Some(deferred)))?;
     Ok(put)
@@ -118,7 +118,7 @@ async fn put_rounds(
         let (mut newest, mut receipt) = (None::<Stamp>, Receipt::default());
         // A refusal does not end the loop. The remaining nodes get a short time to reply, to show whether any stored the write.
         while let Some((node, result)) = attempt.next(Wait::until_deadline_if(newest.is_none())).await {
-            if deferred.as_ref().is_some_and(|deferred| deferred.may_be_at(node)) {
+            if deferred.as_ref().is_some_and(|deferred| deferred.may_be_stored_on(node)) {
                 history.possible_holders.push(node);
             }
             match result {

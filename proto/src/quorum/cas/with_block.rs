@@ -21,7 +21,7 @@ use hayloft_common::hash::Hash;
 use hayloft_common::id::NodeId;
 use hayloft_common::layout::{QuorumState, Tracker};
 use hayloft_common::planted::PlantedBug;
-use hayloft_common::schema::place_of_block;
+use hayloft_common::schema::placement_hash_of_block;
 use hayloft_common::stamp::Stamp;
 use hayloft_common::times::{CALL_DEADLINE, TRANSFER_LIFETIME};
 use parking_lot::Mutex;
@@ -41,7 +41,7 @@ const FULL_NODE_TTL: Duration = Duration::from_mins(10);
 const BLOCK_TIMEOUT: Duration = TRANSFER_LIFETIME;
 
 /// The plain write of an object's rows, which name a block that is not stored yet.
-pub struct RowsOfBlock {
+pub struct SingleBlockWrite {
     pub place: Hash,
     pub stamp: Stamp,
     pub write: WriteRows,
@@ -81,7 +81,7 @@ pub(super) struct DeferredRowSender {
 pub(super) fn begin<'a>(
     relay: &'a Relay,
     admission: Admission<'a>,
-    rows: &RowsOfBlock,
+    rows: &SingleBlockWrite,
     put: PutBlock,
     envelope: Bytes,
 ) -> Result<(impl Future<Output = Result<(), QuorumError>> + use<'a>, DeferredRowSender), QuorumError> {
@@ -121,16 +121,16 @@ pub(super) fn begin<'a>(
 /// their block to a quorum.
 fn has_full_replica(cluster: &Cluster, block: &Hash) -> bool {
     let layout = cluster.layout();
-    let nodes = layout.read_set(layout.partition_of(&place_of_block(block))).unwrap_or_default();
-    nodes
-        .into_iter()
-        .any(|node| cluster.pool().meter(node).last_no_space.last().is_some_and(|at| at.elapsed() < FULL_NODE_TTL))
+    let nodes = layout.read_set(layout.partition_of(&placement_hash_of_block(block))).unwrap_or_default();
+    nodes.into_iter().any(|node| {
+        cluster.pool().meter(node).last_no_space.last().is_some_and(|at| at.elapsed() < FULL_NODE_TTL)
+    })
 }
 
 /// Waits for the nearby copies of a block. Returns `Some` only if they all succeed and the quorum needs exactly one more, distant node.
 async fn near_copies(cluster: &Arc<Cluster>, block: Hash, write: Hash) -> Option<NearCopies> {
     let layout = cluster.layout();
-    let sets = layout.write_sets(layout.partition_of(&place_of_block(&block))).ok()?;
+    let sets = layout.write_sets(layout.partition_of(&placement_hash_of_block(&block))).ok()?;
     let [set] = &sets[..] else { return None };
     let mut nodes: Vec<(Duration, NodeId)> = set
         .iter()
@@ -162,7 +162,8 @@ pub async fn await_quorum(
     request: &WriteAfterBlock,
 ) -> Result<(), RpcError> {
     let layout = cluster.layout();
-    let sets = layout.write_sets(layout.partition_of(&place_of_block(&request.block))).unwrap_or_default();
+    let sets =
+        layout.write_sets(layout.partition_of(&placement_hash_of_block(&request.block))).unwrap_or_default();
     let mut tracker = Tracker::new(&sets, |size| cluster.write_quorum(size));
     let (known, others): (Vec<NodeId>, Vec<NodeId>) =
         tracker.nodes().partition(|node| request.stored_on.contains(node));
@@ -194,7 +195,7 @@ impl DeferredRowSender {
     }
 
     /// Whether `node` may hold the rows, whatever it answers to a later call.
-    pub(super) fn may_be_at(&self, node: NodeId) -> bool {
+    pub(super) fn may_be_stored_on(&self, node: NodeId) -> bool {
         self.unanswered.lock().contains(&node)
     }
 
@@ -230,7 +231,8 @@ impl DeferredRowSender {
         node: NodeId,
         write: &WriteRows,
     ) -> Option<(WriteRowsReply, Body)> {
-        let near = self.progress.wait_for(|state| state.stored_at.is_some() || state.near.is_some()).await.near?;
+        let near =
+            self.progress.wait_for(|state| state.stored_at.is_some() || state.near.is_some()).await.near?;
         let is_distant = self.cluster.preference(node).round_trip > near.radius;
         if near.epoch != epoch || !is_distant || !(self.is_fresh)() {
             return None;

@@ -144,7 +144,8 @@ impl State {
         let values = item.writers().get(&self.writer).map(|state| &state.values[..]).unwrap_or_default();
         let bytes = size(values);
         let before = self.recent.get(&key).map_or(0, Recent::bytes);
-        let fits = bytes <= MAX_RETAINED_PER_ITEM && self.retained_bytes - before + bytes <= MAX_RETAINED_BYTES;
+        let fits =
+            bytes <= MAX_RETAINED_PER_ITEM && self.retained_bytes - before + bytes <= MAX_RETAINED_BYTES;
         // Copied, because a small value could otherwise keep a large request buffer alive.
         let copy =
             |(time, value): &(u64, Option<Bytes>)| (*time, value.as_deref().map(Bytes::copy_from_slice));

@@ -3,7 +3,7 @@
 
 use super::K2v;
 use super::dots;
-use super::spread::{SpreadRow, spread};
+use super::spread::{PlacedRow, write_batch};
 use super::types::{Insert, K2vError};
 use crate::message::k2v::K2vRefusal;
 use crate::message::table::{RowBytes, WriteMode};
@@ -11,7 +11,7 @@ use hayloft_common::codec;
 use hayloft_common::id::BucketId;
 use hayloft_common::k2v::Item;
 use hayloft_common::limits::MAX_K2V_ITEM;
-use hayloft_common::schema::{K2vItemRow, TableId, place_of};
+use hayloft_common::schema::{K2vItemRow, TableId, placement_hash_of};
 use std::collections::BTreeMap;
 
 /// The writes of one item, with their indexes in the request.
@@ -52,14 +52,14 @@ impl K2v {
             }
             keys.push(writes.key);
             indexes.push(writes.indexes);
-            let place = place_of(&K2vItemRow::partition_key_of(&bucket, &partition_key));
+            let place = placement_hash_of(&K2vItemRow::partition_key_of(&bucket, &partition_key));
             let row = K2vItemRow { bucket, partition_key, sort_key, item: writes.item };
-            rows.push(SpreadRow {
+            rows.push(PlacedRow {
                 place,
                 row: RowBytes { table: TableId::K2vItem, bytes: codec::encode(&row) },
             });
         }
-        for row in spread(&self.cluster, rows, WriteMode::Put, None, &self.stragglers).await? {
+        for row in write_batch(&self.cluster, rows, WriteMode::Put, None, &self.stragglers).await? {
             self.dots.refused(&keys[row]);
             refused.extend(indexes[row].iter().map(|index| (*index, K2vRefusal::TooLarge)));
         }

@@ -29,7 +29,7 @@ pub use crate::message::k2v::{K2vCounts, K2vRefusal};
 pub use hayloft_common::k2v::Item;
 pub use poll::MAX_POLL_BYTES;
 pub use range::item_of;
-pub use spread::{SpreadRow, spread};
+pub use spread::{PlacedRow, write_batch};
 pub use types::{
     IndexPage, IndexQuery, Insert, Items, K2vError, MAX_PAGE_BYTES, RangeChanges, RangePage, RangeQuery,
     insert_of,

@@ -126,7 +126,8 @@ impl Reader {
             for entry in
                 reply.entries.iter().filter(|entry| is_before(range, &entry.sort_key, next.as_deref()))
             {
-                let key_entries = copies.entry(&entry.sort_key).or_insert_with(|| vec![None; replies.all.len()]);
+                let key_entries =
+                    copies.entry(&entry.sort_key).or_insert_with(|| vec![None; replies.all.len()]);
                 key_entries[index] = Some(entry);
             }
         }
@@ -174,7 +175,8 @@ impl Reader {
             let seen = delivered.is_some_and(|hash| hash == stored_hash(&self.cluster, &codec::encode(&row)));
             items.insert(row.sort_key, (row.item, false, seen));
         }
-        let merged = |(key, (item, replicas_agree, seen)): (String, _)| MergedItem { key, item, replicas_agree, seen };
+        let merged =
+            |(key, (item, replicas_agree, seen)): (String, _)| MergedItem { key, item, replicas_agree, seen };
         let mut items: Vec<_> = items.into_iter().map(merged).collect();
         if range.reverse {
             items.reverse();

@@ -1,7 +1,7 @@
 //! Reads items by key from a read quorum and merges them. If replicas differ, read repair runs in the background, or before the result is
 //! returned if reads are monotonic.
 
-use super::spread::{SpreadRow, spread};
+use super::spread::{PlacedRow, write_batch};
 use super::types::{K2vError, MAX_PAGE_BYTES};
 use crate::cluster::Cluster;
 use crate::message::Message;
@@ -15,7 +15,7 @@ use hayloft_common::hash::Hash;
 use hayloft_common::id::{BucketId, NodeId};
 use hayloft_common::k2v::Item;
 use hayloft_common::layout::{ActiveLayout, ConsistencyMode, write_quorum};
-use hayloft_common::schema::{K2vItemRow, Row as _, TableId, place_of};
+use hayloft_common::schema::{K2vItemRow, Row as _, TableId, placement_hash_of};
 use hayloft_common::times::{CALL_DEADLINE, REPAIR_MAX_AGE};
 use std::sync::Arc;
 use std::time::Duration;
@@ -70,7 +70,7 @@ pub(super) fn merge_rows<'a>(
 
 impl Reader {
     pub(super) fn place(&self) -> Hash {
-        place_of(&K2vItemRow::partition_key_of(&self.bucket, &self.partition_key))
+        placement_hash_of(&K2vItemRow::partition_key_of(&self.bucket, &self.partition_key))
     }
 
     /// The replies of a read quorum to `message`.
@@ -129,7 +129,8 @@ impl Reader {
             let mut differing = Vec::new();
             for index in 0..row_count.min(rest.len()) {
                 let rows: Vec<_> = replies.all.iter().map(|(_, reply)| &reply.rows[index]).collect();
-                let (merged, replicas_agree) = merge_rows(rows.iter().map(|row| row.as_ref().map(|r| &r[..])))?;
+                let (merged, replicas_agree) =
+                    merge_rows(rows.iter().map(|row| row.as_ref().map(|r| &r[..])))?;
                 if let Some(row) =
                     merged.as_ref().filter(|_| !replicas_agree || (self.monotonic && !replies.is_stable))
                 {
@@ -149,24 +150,24 @@ impl Reader {
         if rows.is_empty() {
             return Ok(());
         }
-        let row = |row: &K2vItemRow| SpreadRow {
+        let row = |row: &K2vItemRow| PlacedRow {
             place: self.place(),
             row: RowBytes { table: TableId::K2vItem, bytes: codec::encode(row) },
         };
-        let rows: Vec<SpreadRow> = rows.iter().map(row).collect();
+        let rows: Vec<PlacedRow> = rows.iter().map(row).collect();
         let (cluster, stragglers) = (self.cluster.clone(), self.stragglers.clone());
         let is_late = cluster.env().now().saturating_sub(began) > REPAIR_MAX_AGE;
         if self.monotonic {
             if is_late {
                 return Err(quorum::QuorumError::LayoutChanging.into());
             }
-            spread(&cluster, rows, WriteMode::Merge, None, &stragglers).await?;
+            write_batch(&cluster, rows, WriteMode::Merge, None, &stragglers).await?;
             return Ok(());
         }
         if !is_late {
             let env = cluster.env().clone();
             env.spawn("K2V read repair", async move {
-                if let Err(error) = spread(&cluster, rows, WriteMode::Merge, None, &stragglers).await {
+                if let Err(error) = write_batch(&cluster, rows, WriteMode::Merge, None, &stragglers).await {
                     tracing::debug!(%error, "read repair of K2V items failed");
                 }
             });

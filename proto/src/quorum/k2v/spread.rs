@@ -22,7 +22,7 @@ pub(super) const CALL_BYTES: usize = 1 << 20;
 
 /// A row and the placement hash of its partition key.
 #[derive(Clone, Debug)]
-pub struct SpreadRow {
+pub struct PlacedRow {
     pub place: Hash,
     pub row: RowBytes,
 }
@@ -39,7 +39,7 @@ struct Plan {
 }
 
 impl Plan {
-    fn new(cluster: &Cluster, layout: &ActiveLayout, rows: &[SpreadRow]) -> Option<Self> {
+    fn new(cluster: &Cluster, layout: &ActiveLayout, rows: &[PlacedRow]) -> Option<Self> {
         let mut by_node: BTreeMap<NodeId, Vec<usize>> = BTreeMap::new();
         let mut sets: BTreeSet<Vec<Vec<NodeId>>> = BTreeSet::new();
         for (index, row) in rows.iter().enumerate() {
@@ -70,9 +70,9 @@ impl Plan {
 /// the row too large.
 ///
 /// `stored_locally` gives this node's ID and the epoch at which it stored the rows durably. At that epoch, it counts without being called.
-pub async fn spread(
+pub async fn write_batch(
     cluster: &Arc<Cluster>,
-    rows: Vec<SpreadRow>,
+    rows: Vec<PlacedRow>,
     mode: WriteMode,
     stored_locally: Option<(NodeId, u64)>,
     stragglers: &Arc<Stragglers>,
@@ -113,7 +113,7 @@ fn deliver(
     epoch: u64,
     node: NodeId,
     mode: WriteMode,
-    rows: &Arc<Vec<SpreadRow>>,
+    rows: &Arc<Vec<PlacedRow>>,
     indexes: Vec<usize>,
 ) -> Call<Vec<usize>> {
     let (mut chunks, mut bytes) = (vec![Vec::new()], 0);
@@ -146,7 +146,7 @@ async fn write(
     epoch: u64,
     node: NodeId,
     mode: WriteMode,
-    rows: &[SpreadRow],
+    rows: &[PlacedRow],
     mut indexes: Vec<usize>,
 ) -> Result<Vec<usize>, RpcError> {
     let mut refused = Vec::new();

@@ -1,7 +1,12 @@
 //! What stolen gateways, tokens and registrars cannot do to a roster.
 
-use super::keys::{FixedEntropy, key_generation_of, with_old_keys_retired, with_rotated_keys, with_member_removed};
-use super::{GATEWAY, NODE, ROOT, admit, entry, grant, three_node_roster, id, invite, key, role, with_signatures_required, trust};
+use super::keys::{
+    FixedEntropy, key_generation_of, with_member_removed, with_old_keys_retired, with_rotated_keys,
+};
+use super::{
+    GATEWAY, NODE, ROOT, admit, entry, grant, id, invite, key, role, three_node_roster, trust,
+    with_signatures_required,
+};
 use crate::message::membership::MergeRoster;
 use crate::roster::merge::GATEWAY_QUOTA;
 use crate::roster::{Entry, Invitation, MachineKeys, MemberRole, NewKey, Roster, RosterError, Statement};
@@ -46,7 +51,8 @@ fn after_confirmation_by(roster: &Roster, member: u8, now_ms: u64) -> Roster {
 fn an_expired_token_yields_neither_a_gateway_nor_keys() {
     let unsigned = with_joined_gateway(&with_rotated_keys(&three_node_roster()));
     assert_eq!(
-        [EXPIRY - 1, EXPIRY].map(|now| key_generation_of(&after_confirmation_by(&unsigned, GATEWAY, now), 32)),
+        [EXPIRY - 1, EXPIRY]
+            .map(|now| key_generation_of(&after_confirmation_by(&unsigned, GATEWAY, now), 32)),
         [Some(1), None]
     );
 
@@ -78,8 +84,11 @@ fn a_used_token_neither_adds_nor_evicts_a_machine() {
 
 #[test]
 fn a_registrar_that_lost_an_admission_adopts_the_confirmed_one() {
-    let open = with_signatures_required(&three_node_roster()).signed(&invite(30, false, NODE), &key(GATEWAY)).unwrap();
-    let first = after_confirmation_by(&open.with_entries(vec![admit(30, 31, None, NODE)]).unwrap(), GATEWAY, 0);
+    let open = with_signatures_required(&three_node_roster())
+        .signed(&invite(30, false, NODE), &key(GATEWAY))
+        .unwrap();
+    let first =
+        after_confirmation_by(&open.with_entries(vec![admit(30, 31, None, NODE)]).unwrap(), GATEWAY, 0);
     let second = open.with_entries(vec![admit(30, 33, None, NODE)]).unwrap();
     assert_eq!(second.merged(&first.encode()).unwrap().digest(), first.digest());
     assert_eq!(first.merged(&second.encode()).unwrap().digest(), first.digest());
@@ -90,7 +99,8 @@ fn a_gateway_that_fills_its_quota_blocks_neither_others_nor_its_removal() {
     let before = with_signatures_required(&three_node_roster());
     let full = before.signed(&filler_statement(GATEWAY_QUOTA - 2000, 0), &key(12)).unwrap();
     assert!(matches!(full.signed(&filler_statement(2000, 1), &key(12)), Err(RosterError::QuotaExceeded)));
-    let mixed = vec![entry(&filler_statement(2000, 1), &[12]), entry(&full.removal(vec![id(21)]), &[GATEWAY])];
+    let mixed =
+        vec![entry(&filler_statement(2000, 1), &[12]), entry(&full.removal(vec![id(21)]), &[GATEWAY])];
     let full = full.with_entries(mixed).unwrap();
     assert!(full.is_removed(id(21)) && full.entries().len() == before.entries().len() + 2);
 

@@ -1,6 +1,6 @@
 //! Which gateways get the cluster's keys, and which key generations a roster accepts.
 
-use super::{GATEWAY, NODE, ROOT, admit, entry, initial_roster, grant, three_node_roster, id, key};
+use super::{GATEWAY, NODE, ROOT, admit, entry, grant, id, initial_roster, key, three_node_roster};
 use crate::roster::identity::Identity;
 use crate::roster::{
     Entry, Invitation, MachineKeys, NewKey, RecoveryKey, Roster, RosterError, RosterMember, Statement,
@@ -93,14 +93,21 @@ fn with_invited(roster: &Roster) -> Roster {
         keys,
         signed_nodes: None,
     };
-    let entries = vec![entry(&Statement::Invite(invitation), &[ROOT]), admit(30, 31, Some(THIRD_GATEWAY), NODE)];
+    let entries =
+        vec![entry(&Statement::Invite(invitation), &[ROOT]), admit(30, 31, Some(THIRD_GATEWAY), NODE)];
     roster.with_entries(entries).unwrap()
 }
 
 #[test]
 fn every_gateway_gets_the_key_and_no_node_does() {
-    assert_eq!((three_node_roster().key_state(), three_node_roster().gateways_without_key().count()), (state(0, 0), 0));
-    assert_eq!(three_node_roster().with_wrapped_keys(&recovery(), &FixedEntropy).unwrap().digest(), three_node_roster().digest());
+    assert_eq!(
+        (three_node_roster().key_state(), three_node_roster().gateways_without_key().count()),
+        (state(0, 0), 0)
+    );
+    assert_eq!(
+        three_node_roster().with_wrapped_keys(&recovery(), &FixedEntropy).unwrap().digest(),
+        three_node_roster().digest()
+    );
     let bytes = encrypted_roster().encode();
     let roster = Roster::decode(&bytes).unwrap();
     assert_eq!((roster.key_state(), roster.gateways_without_key().count()), (state(1, 1), 0));
@@ -114,7 +121,9 @@ fn every_gateway_gets_the_key_and_no_node_does() {
 fn a_generated_identity_unwraps_its_key_before_and_after_it_is_saved() {
     let generated = Identity::generate().unwrap();
     let loaded = Identity::from_pem(&generated.to_pem()).unwrap();
-    let roster = with_gateway(&encrypted_roster(), generated.id()).with_wrapped_keys(&recovery(), &FixedEntropy).unwrap();
+    let roster = with_gateway(&encrypted_roster(), generated.id())
+        .with_wrapped_keys(&recovery(), &FixedEntropy)
+        .unwrap();
     for identity in [generated, loaded] {
         assert_eq!(roster.ring_for(&identity.signing_key()).unwrap().secret(), ring(1).secret());
     }
@@ -144,7 +153,10 @@ fn a_gateway_that_joins_gets_the_key_from_another_gateway_or_from_the_recovery_k
     let joined = with_invited(&encrypted_roster());
     assert_eq!(ids(joined.gateways_without_key()), BTreeSet::from([id(THIRD_GATEWAY)]));
     assert_eq!(key_generation_of(&joined, THIRD_GATEWAY), None);
-    for roster in [with_keys_wrapped_by(&joined, SECOND_GATEWAY), joined.with_wrapped_keys(&recovery(), &FixedEntropy).unwrap()] {
+    for roster in [
+        with_keys_wrapped_by(&joined, SECOND_GATEWAY),
+        joined.with_wrapped_keys(&recovery(), &FixedEntropy).unwrap(),
+    ] {
         assert_eq!(key_generation_of(&roster, THIRD_GATEWAY), Some(1));
         assert!(roster.wrapping_statement(&ring(1), &FixedEntropy, |_| true).is_none());
     }
@@ -156,7 +168,10 @@ fn a_wrapped_key_with_another_secret_is_not_used() {
     let wrong = wrapped_key::wrap(&[1; 32], id(THIRD_GATEWAY), &FixedEntropy).unwrap();
     let statement =
         Statement::WrapKey { check: ring(1).check(), wrapped_keys: vec![(id(THIRD_GATEWAY), wrong.into())] };
-    assert_eq!(key_generation_of(&roster.signed(&statement, &key(SECOND_GATEWAY)).unwrap(), THIRD_GATEWAY), None);
+    assert_eq!(
+        key_generation_of(&roster.signed(&statement, &key(SECOND_GATEWAY)).unwrap(), THIRD_GATEWAY),
+        None
+    );
 }
 
 #[test]
@@ -201,7 +216,8 @@ fn a_removed_gateway_gets_no_later_key_even_from_one_that_missed_the_removal() {
     let roster = with_rotated_keys(&removed);
     assert_eq!(roster.removed_gateways_with_key().count(), 0);
     assert_eq!([GATEWAY, SECOND_GATEWAY].map(|member| key_generation_of(&roster, member)), [Some(2), None]);
-    let without_removals = without_statements(&roster, |statement| matches!(statement, Statement::Remove { .. }));
+    let without_removals =
+        without_statements(&roster, |statement| matches!(statement, Statement::Remove { .. }));
     assert!(without_removals.member(id(SECOND_GATEWAY)).is_some());
     assert!(without_removals.wrapping_statement(&ring(2), &FixedEntropy, |_| true).is_none());
 }
@@ -225,15 +241,25 @@ fn what_a_gateway_signed_before_its_removal_does_not_affect_the_next_generation(
 #[test]
 fn concurrent_rotations_start_one_generation_and_show_that_another_is_needed() {
     let base = with_keys_wrapped_by(&with_gateway(&encrypted_roster(), id(THIRD_GATEWAY)), GATEWAY);
-    let [a, b] = [SECOND_GATEWAY, THIRD_GATEWAY].map(|gateway| with_rotated_keys(&with_member_removed(&base, gateway)));
+    let [a, b] = [SECOND_GATEWAY, THIRD_GATEWAY]
+        .map(|gateway| with_rotated_keys(&with_member_removed(&base, gateway)));
     let roster = a.merged(&b.encode()).unwrap();
     assert_eq!(roster.digest(), b.merged(&a.encode()).unwrap().digest());
     assert_eq!(roster.key_state(), state(2, 1));
     // Each rotation gave the key to the gateway that the other removed.
-    assert_eq!([GATEWAY, SECOND_GATEWAY, THIRD_GATEWAY].map(|member| key_generation_of(&roster, member)), [Some(2); 3]);
-    assert_eq!(ids(roster.removed_gateways_with_key()), BTreeSet::from([id(SECOND_GATEWAY), id(THIRD_GATEWAY)]));
+    assert_eq!(
+        [GATEWAY, SECOND_GATEWAY, THIRD_GATEWAY].map(|member| key_generation_of(&roster, member)),
+        [Some(2); 3]
+    );
+    assert_eq!(
+        ids(roster.removed_gateways_with_key()),
+        BTreeSet::from([id(SECOND_GATEWAY), id(THIRD_GATEWAY)])
+    );
     let roster = with_rotated_keys(&roster);
-    assert_eq!([GATEWAY, SECOND_GATEWAY, THIRD_GATEWAY].map(|member| key_generation_of(&roster, member)), [Some(3), None, None]);
+    assert_eq!(
+        [GATEWAY, SECOND_GATEWAY, THIRD_GATEWAY].map(|member| key_generation_of(&roster, member)),
+        [Some(3), None, None]
+    );
     assert_eq!(roster.removed_gateways_with_key().count(), 0);
 }
 
@@ -256,14 +282,18 @@ fn a_retirement_ends_only_the_change_that_it_names() {
 
 #[test]
 fn a_registrar_cannot_hide_from_an_invited_gateway_that_the_cluster_is_encrypted() {
-    let roster = with_keys_wrapped_by(&with_invited(&with_old_keys_retired(&with_rotated_keys(&with_rotated_keys(&three_node_roster())))), GATEWAY);
+    let roster = with_keys_wrapped_by(
+        &with_invited(&with_old_keys_retired(&with_rotated_keys(&with_rotated_keys(&three_node_roster())))),
+        GATEWAY,
+    );
     let credential = Roster::decode(&roster.credential(id(THIRD_GATEWAY))).unwrap();
     let without_new_keys = without_statements(&roster, |statement| matches!(statement, Statement::NewKey(_)));
     for shown in [credential, without_new_keys] {
         assert_eq!((shown.key_state(), key_generation_of(&shown, THIRD_GATEWAY)), (state(2, 2), None));
         assert_eq!(key_generation_of(&shown.merged(&roster.encode()).unwrap(), THIRD_GATEWAY), Some(2));
     }
-    let unretired = without_statements(&roster, |statement| matches!(statement, Statement::RetireKeys { .. }));
+    let unretired =
+        without_statements(&roster, |statement| matches!(statement, Statement::RetireKeys { .. }));
     assert_eq!((unretired.key_state(), key_generation_of(&unretired, THIRD_GATEWAY)), (state(2, 2), Some(2)));
 }
 
@@ -278,13 +308,17 @@ fn only_the_invitation_of_a_gateway_sets_the_key_state() {
 
 /// A conversion, a new gateway, and the removal of another, with every statement about keys.
 fn roster_with_key_history() -> Roster {
-    let joined = with_keys_wrapped_by(&with_invited(&with_old_keys_retired(&with_rotated_keys(&three_node_roster()))), SECOND_GATEWAY);
+    let joined = with_keys_wrapped_by(
+        &with_invited(&with_old_keys_retired(&with_rotated_keys(&three_node_roster()))),
+        SECOND_GATEWAY,
+    );
     with_old_keys_retired(&with_rotated_keys(&with_member_removed(&joined, SECOND_GATEWAY)))
 }
 
 fn has_final_key_state(roster: &Roster) -> bool {
     roster.key_state() == state(2, 2)
-        && [GATEWAY, SECOND_GATEWAY, THIRD_GATEWAY].map(|member| key_generation_of(roster, member)) == [Some(2), None, Some(2)]
+        && [GATEWAY, SECOND_GATEWAY, THIRD_GATEWAY].map(|member| key_generation_of(roster, member))
+            == [Some(2), None, Some(2)]
 }
 
 #[test]

@@ -1,7 +1,7 @@
 //! Whose signatures count on layouts, staged changes and gossip.
 
 use super::keys::with_member_removed;
-use super::{GATEWAY, NODE, grant, three_node_roster, id, with_signatures_required, trust};
+use super::{GATEWAY, NODE, grant, id, three_node_roster, trust, with_signatures_required};
 use crate::message::{decode, encode};
 use crate::roster::signed::{Claim, Decision};
 use hayloft_common::crdt::Crdt as _;
@@ -11,7 +11,8 @@ use hayloft_common::stamp::Stamp;
 
 #[test]
 fn only_a_current_gateway_signs_a_layout() {
-    let (roster, layout) = (with_signatures_required(&three_node_roster()), samples::<ActiveLayout>().unwrap().remove(0));
+    let (roster, layout) =
+        (with_signatures_required(&three_node_roster()), samples::<ActiveLayout>().unwrap().remove(0));
     let signed = |signer, decision| trust(&roster, signer).sign_layout(layout.clone(), decision);
     let valid: ActiveLayout = decode("a layout", &encode(&signed(12, Decision::Committed))).unwrap();
     let node = trust(&roster, NODE);
@@ -64,16 +65,20 @@ fn a_node_stages_only_its_own_offer_and_any_gateway_overrides_it() {
 
     let mut from_removed_gateway = verified(12, assignment);
     assert!(!from_removed_gateway.is_empty());
-    trust(&with_member_removed(&roster, 12), NODE).retain_signed(&mut from_removed_gateway, &StagedChanges::default());
+    trust(&with_member_removed(&roster, 12), NODE)
+        .retain_signed(&mut from_removed_gateway, &StagedChanges::default());
     assert_eq!(from_removed_gateway, StagedChanges::default());
 }
 
 #[test]
 fn only_a_member_itself_signs_its_progress() {
-    let (roster, claim) = (with_signatures_required(&three_node_roster()), Claim::progress(&Progress::default()));
+    let (roster, claim) =
+        (with_signatures_required(&three_node_roster()), Claim::progress(&Progress::default()));
     let (node, signature_by) = (trust(&roster, NODE), |signer| trust(&roster, signer).sign_own(&claim));
     assert!(node.is_own_claim(id(11), &claim, signature_by(11)));
-    for (subject, signature) in [(11, None), (11, signature_by(21)), (11, signature_by(GATEWAY)), (99, signature_by(99))] {
+    for (subject, signature) in
+        [(11, None), (11, signature_by(21)), (11, signature_by(GATEWAY)), (99, signature_by(99))]
+    {
         assert!(!node.is_own_claim(id(subject), &claim, signature));
     }
     assert!(!node.is_own_claim(

@@ -17,7 +17,8 @@ pub(super) struct Zones {
 
 impl Zones {
     pub(super) fn set_nodes(&mut self, own_zone: Option<&str>, nodes: BTreeMap<NodeId, String>) {
-        self.single_zone = nodes.values().next().filter(|first| nodes.values().all(|zone| zone == *first)).cloned();
+        self.single_zone =
+            nodes.values().next().filter(|first| nodes.values().all(|zone| zone == *first)).cloned();
         self.own_zone = own_zone.map(str::to_owned).or_else(|| self.single_zone.clone());
         self.nodes = nodes;
     }

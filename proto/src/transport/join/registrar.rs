@@ -65,8 +65,9 @@ async fn handle_request(
     from: &str,
 ) -> Result<Reply, JoinRefusal> {
     let (roster, own_key) = trust.roster().zip(trust.key()).ok_or(JoinRefusal::Unknown)?;
-    let check =
-        |roster: &Roster| usable_invitation(roster, request.invitation, own_key.id(), registrar.now_ms()).cloned();
+    let check = |roster: &Roster| {
+        usable_invitation(roster, request.invitation, own_key.id(), registrar.now_ms()).cloned()
+    };
     let Invited { invitation: Invitation { grant, .. }, .. } = check(&roster)?;
     let observed = from.to_owned();
     let Some(Application { admission, capacity, probe, offer }) = request.application else {
@@ -112,7 +113,12 @@ async fn handle_request(
 }
 
 /// Returns the invitation if it is open, or already used, in which case the same machine may retry its request.
-fn usable_invitation(roster: &Roster, key: NodeId, registrar: NodeId, now_ms: u64) -> Result<&Invited, JoinRefusal> {
+fn usable_invitation(
+    roster: &Roster,
+    key: NodeId,
+    registrar: NodeId,
+    now_ms: u64,
+) -> Result<&Invited, JoinRefusal> {
     let invited = roster.invitation(key).ok_or(JoinRefusal::Unknown)?;
     match invited.state {
         _ if invited.invitation.registrar != registrar => Err(JoinRefusal::WrongRegistrar),

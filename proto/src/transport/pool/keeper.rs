@@ -80,7 +80,7 @@ impl ConnectionKeeper {
                     if self.peer.bridge().is_some() {
                         back_off.longest = back_off.longest.min(MAX_BRIDGED_BACKOFF);
                     }
-                    let wait = back_off.spread(failures, pool.env.random_u64());
+                    let wait = back_off.jittered(failures, pool.env.random_u64());
                     let min_wait = back_off.first.min(wait);
                     drop(pool);
                     // The minimum interval between attempts, however many retries are requested.
@@ -99,8 +99,10 @@ impl ConnectionKeeper {
         let (connection, end) =
             client::start(&pool.env, established, pool.limits.clone(), Some(self.peer.meter.clone()));
         if self.kind == Kind::Bulk && pool.warms_up() {
-            pool.env
-                .spawn("rpc warm-up", warm_up::run(pool.env.clone(), connection.clone(), pool.padding.clone()));
+            pool.env.spawn(
+                "rpc warm-up",
+                warm_up::run(pool.env.clone(), connection.clone(), pool.padding.clone()),
+            );
         }
         if self.kind == Kind::Small {
             self.record_route(&route);
@@ -202,7 +204,10 @@ impl ConnectionKeeper {
             // The peer stopped responding and may be down for long, so calls must fail at once instead of waiting for a reconnect.
             Ok(close_reason @ CloseReason::Unresponsive(_)) => {
                 tracing::warn!(peer = %self.peer.id, kind = ?self.kind, reason = %close_reason, "connection lost");
-                self.reconnect_as(State::Down(RpcError::Unreachable { sent: false, reason: close_reason.to_string() }))
+                self.reconnect_as(State::Down(RpcError::Unreachable {
+                    sent: false,
+                    reason: close_reason.to_string(),
+                }))
             }
             Ok(close_reason) => {
                 tracing::debug!(peer = %self.peer.id, kind = ?self.kind, reason = %close_reason, "connection ended");

@@ -209,9 +209,9 @@ impl Pool {
     }
 
     /// With connections on demand, dials a peer or keeps its connection open, as a call would. Otherwise it does nothing.
-    pub fn hold(&self, id: NodeId) {
+    pub fn keep_connected(&self, id: NodeId) {
         if let Some(peer) = self.peer(id).filter(|_| id != self.local_id()) {
-            self.inner.hold(&peer, Kind::Small);
+            self.inner.keep_connected(&peer, Kind::Small);
         }
     }
 
@@ -240,7 +240,7 @@ impl Pool {
     }
 
     /// Reconnects to `nodes` at once, skipping the back-off. Returns whether any is connected within `timeout`.
-    pub async fn reach(&self, nodes: &[NodeId], timeout: Duration) -> bool {
+    pub async fn reconnect_any(&self, nodes: &[NodeId], timeout: Duration) -> bool {
         let peers: Vec<Arc<Peer>> = nodes.iter().filter_map(|node| self.peer(*node)).collect();
         if peers.is_empty() {
             return false;
@@ -360,7 +360,7 @@ impl Pool {
     /// Returns the connection to a peer, opening it if necessary.
     async fn connection(&self, node: NodeId, kind: Kind) -> Result<ConnectionHandle, RpcError> {
         let peer = self.peer(node).ok_or_else(|| HandshakeError::NoAddress.to_rpc())?;
-        self.inner.hold(&peer, kind);
+        self.inner.keep_connected(&peer, kind);
         let slot = peer.slot(kind);
         match slot.state.get() {
             State::Up(connection) if connection.is_open() => return Ok(connection),
@@ -395,7 +395,7 @@ impl Inner {
     }
 
     /// Marks a connection as used. Bulk calls hold the small connection too, because its state tells whether the peer is down.
-    fn hold(self: &Arc<Self>, peer: &Arc<Peer>, kind: Kind) {
+    fn keep_connected(self: &Arc<Self>, peer: &Arc<Peer>, kind: Kind) {
         if self.on_demand.get() {
             peer.slot(kind).used.store(true, Ordering::SeqCst);
             peer.slot(Kind::Small).used.store(true, Ordering::SeqCst);

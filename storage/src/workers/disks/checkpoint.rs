@@ -9,7 +9,7 @@ use crate::node::{Node, index_entry};
 use crate::write_ahead::{self, CheckpointUpdate, Recovery, RedoRecord};
 use futures::stream::{self, StreamExt as _};
 use hayloft_common::codec;
-use hayloft_common::schema::place_of_block;
+use hayloft_common::schema::placement_hash_of_block;
 use hayloft_proto::error::RpcError;
 use std::sync::Arc;
 use std::time::Duration;
@@ -101,7 +101,7 @@ async fn replay_one(node: &Node, StoredRedo { block, location, redo }: StoredRed
             entries.put(Space::Node, key, redo);
             // Use the current epoch, so that a layout forced while the node was stopped does not lose acknowledged rows.
             let layout = node.control.cluster.layout();
-            if layout.holds(node.id, layout.partition_of(&place_of_block(&block))) {
+            if layout.holds(node.id, layout.partition_of(&placement_hash_of_block(&block))) {
                 epoch = layout.epoch;
             }
         }

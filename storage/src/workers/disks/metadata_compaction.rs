@@ -40,7 +40,7 @@ impl Worker<Background> for MetadataCompaction {
 
     async fn step(&self, background: &Arc<Background>, report: &Report) -> Result<Next, WorkerError> {
         let node = &background.node;
-        read_blocking(node, move |node| Ok(node.rows.engine.tidy()?)).await?;
+        read_blocking(node, move |node| Ok(node.rows.engine.remove_obsolete_files()?)).await?;
         let queue_len =
             |name| background.workers.get(name).and_then(|slot| slot.report.status().queue).unwrap_or(0);
         let is_removing = queue_len(tombstones::NAME) + queue_len(PARTITION_DROP) > 0;

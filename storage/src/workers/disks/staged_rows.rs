@@ -19,7 +19,9 @@ use hayloft_common::id::NodeId;
 use hayloft_common::layout::{Partition, PartitionState, Share};
 use hayloft_common::limits::MAX_BLOCK_SIZE;
 use hayloft_common::planted::PlantedBug;
-use hayloft_common::schema::{BlockRefRow, ObjectRow, Row as _, TableId, place_of, place_of_block};
+use hayloft_common::schema::{
+    BlockRefRow, ObjectRow, Row as _, TableId, placement_hash_of, placement_hash_of_block,
+};
 use hayloft_common::times::CALL_DEADLINE;
 use hayloft_common::{block, codec, fragment};
 use hayloft_proto::error::{RemoteCode, RpcError};
@@ -56,7 +58,7 @@ enum Assume {
 }
 
 fn assumption(node: &Node, failures: u32) -> Assume {
-    if node.control.planted.has(PlantedBug::ReplayAlone) {
+    if node.control.planted.has(PlantedBug::ReplayWithoutQuorum) {
         Assume::OtherNodesAreLost
     } else if failures < READ_ATTEMPTS {
         Assume::Nothing
@@ -190,7 +192,7 @@ async fn copy_from_peers(node: &Node, row: &ObjectRow) -> Option<WriteRows> {
     let is_as_new = |copy: ObjectRow| {
         copy.stamp >= row.stamp && staged::read_of(&copy) == read && copy.validate().is_ok()
     };
-    for other in other_replicas(node, &place_of(&read.partition_key)) {
+    for other in other_replicas(node, &placement_hash_of(&read.partition_key)) {
         let epoch = cluster.layout().epoch;
         if cluster.pool().peer_stats(other).connected
             && let Ok((reply, _)) = cluster.call_at(epoch, other, &read, Body::empty(), PEER_DEADLINE).await
@@ -208,7 +210,8 @@ async fn copy_from_peers(node: &Node, row: &ObjectRow) -> Option<WriteRows> {
 /// acknowledged. Such a write is dropped, because applying it would change the object long after the upload failed.
 async fn fence(node: &Node, row: &ObjectRow) -> bool {
     let Some(ballot) = row.stamp.successor().map(cas::ballot) else { return false };
-    let (cluster, others) = (&node.control.cluster, other_replicas(node, &place_of(&row.partition_key())));
+    let (cluster, others) =
+        (&node.control.cluster, other_replicas(node, &placement_hash_of(&row.partition_key())));
     let layout = cluster.layout();
     if others.is_empty()
         || layout.is_changing()
@@ -288,7 +291,7 @@ async fn replicate(node: &Node, reference: RowBytes, assume: Assume) -> Result<b
     }
     let put = PutBlock::new(block, reference);
     let Err(error) =
-        quorum::write(cluster, place_of_block(&block), put, envelope, |()| Verdict::Accept).await
+        quorum::write(cluster, placement_hash_of_block(&block), put, envelope, |()| Verdict::Accept).await
     else {
         return Ok(true);
     };
@@ -306,7 +309,7 @@ async fn replicate(node: &Node, reference: RowBytes, assume: Assume) -> Result<b
 /// Whether there are other replicas, and all answer that they lack the block.
 async fn is_stored_only_locally(node: &Node, block: Hash) -> bool {
     let cluster = &node.control.cluster;
-    let (layout, others) = (cluster.layout(), other_replicas(node, &place_of_block(&block)));
+    let (layout, others) = (cluster.layout(), other_replicas(node, &placement_hash_of_block(&block)));
     let request = HaveBlocks { blocks: vec![block] };
     let query_peer =
         |other: &NodeId| cluster.call_at(layout.epoch, *other, &request, Body::empty(), CALL_DEADLINE);

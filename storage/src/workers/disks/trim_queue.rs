@@ -9,7 +9,7 @@ use bytes::Bytes;
 use hayloft_common::codec;
 use hayloft_common::hash::Hash;
 use hayloft_common::layout::{ActiveLayout, Partition, Share};
-use hayloft_common::schema::place_of_block;
+use hayloft_common::schema::placement_hash_of_block;
 use std::time::Duration;
 
 /// Entries read in one step, which is the block limit of one `HaveBlocks` request.
@@ -67,7 +67,7 @@ pub(super) fn read_page(
     let now_ms = node.env.wall_millis();
     for (key, entry) in entries {
         let Work::TrimBlock { block } = entry.work else { continue };
-        let partition = layout.partition_of(&place_of_block(&block));
+        let partition = layout.partition_of(&placement_hash_of_block(&block));
         let holding = node.holding(layout, &*view, &block)?;
         // A block with a damaged reference is not trimmed.
         let references = tables.references(&overlay, &block).ok().filter(|references| references.is_live);

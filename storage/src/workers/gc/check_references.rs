@@ -13,9 +13,9 @@
 //! "References of uncommitted versions".
 
 use super::drop_versions::record_error;
-use super::kept_versions::{liveness_of_all, retained_key};
 use super::queue_reader::{BatchLimits, QueueReader, Schedule};
 use super::references::{drop_manifests, drop_references, finish};
+use super::retained_versions::{liveness_of_all, retained_key};
 use super::version_liveness::{Commit, Liveness, Subject, committed};
 use crate::commit::Job;
 use crate::node::Node;
@@ -26,7 +26,7 @@ use bytes::Bytes;
 use futures::stream::{self, StreamExt as _};
 use hayloft_common::hash::Hash;
 use hayloft_common::id::VersionId;
-use hayloft_common::schema::{BlockRefRow, place_of_block};
+use hayloft_common::schema::{BlockRefRow, placement_hash_of_block};
 use hayloft_proto::message::sync::{MAX_REFERENCES, ReadRenewals};
 use hayloft_proto::quorum;
 use std::collections::{BTreeMap, BTreeSet};
@@ -115,7 +115,7 @@ async fn check(
         let with_renewal_time =
             |(reference, age): (Reference, u64)| (reference.key, reference.entry, now_ms.saturating_sub(age));
         let rescheduled = renewed.into_iter().map(with_renewal_time).collect();
-        node.rows.plane()?.commit.submit(Job::redate(rescheduled)).await?;
+        node.rows.plane()?.commit.submit(Job::reschedule(rescheduled)).await?;
     }
     finished.extend(drop_abandoned(node, report, abandoned).await?);
     report.count(finished.len() as u64, 0);
@@ -189,7 +189,7 @@ async fn take_renewed(
     for group in groups.into_values() {
         for references in group.chunks(MAX_REFERENCES).map(<[_]>::to_vec) {
             calls.push(async move {
-                let placement = place_of_block(&references[0].0);
+                let placement = placement_hash_of_block(&references[0].0);
                 let request = ReadRenewals { references: references.clone() };
                 let replies = quorum::read(&node.control.cluster, placement, request).await;
                 (references, replies.map_err(WorkerError::other))

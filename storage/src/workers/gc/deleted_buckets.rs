@@ -9,7 +9,7 @@ use crate::workers::WorkerError;
 use crate::workers::support::pull;
 use hayloft_common::codec;
 use hayloft_common::id::NodeId;
-use hayloft_common::schema::{BucketRow, ObjectRow, ObjectState, Row as _, TableId, place_of};
+use hayloft_common::schema::{BucketRow, ObjectRow, ObjectState, Row as _, TableId, placement_hash_of};
 use hayloft_proto::error::RpcError;
 use hayloft_proto::message::feed::Shard;
 use hayloft_proto::message::table::{MAX_OMITTED, ReadRange, RowBytes};
@@ -32,7 +32,7 @@ pub(super) async fn sweep(node: &Arc<Node>, epoch: u64, key: Vec<u8>) -> Result<
     };
     let layout = node.control.cluster.layout();
     for shard in Shard::all(&bucket) {
-        let placement = place_of(&shard.partition_key());
+        let placement = placement_hash_of(&shard.partition_key());
         // A late row may be on any one replica.
         for replica in members(&layout, layout.partition_of(&placement)) {
             let mut next = Some(Vec::new());

@@ -1,14 +1,14 @@
 //! The "drop versions" worker: garbage collects the block references of replaced or deleted versions, and the parts of closed uploads.
 //!
 //! The replicas of a row queue this work in the row's own transaction. A version's references are deleted only once it can never become
-//! current again (`version_liveness::superseded`, `kept_versions`). Parts are deleted only once their upload is known to be closed and,
+//! current again (`version_liveness::superseded`, `retained_versions`). Parts are deleted only once their upload is known to be closed and,
 //! if it was completed, the object is on a write quorum. Every step is idempotent and can be interrupted. The safety argument is in
 //! `common/docs/garbage-collection.md`, "References of replaced versions".
 
-use super::kept_versions::liveness_of_all;
 use super::queue_reader::{BatchLimits, QueueReader, Schedule};
 use super::references::{drop_manifests, drop_references, finish, read_page};
 use super::replicas::{call_all, members};
+use super::retained_versions::liveness_of_all;
 use super::version_liveness::{Liveness, Subject, read_and_write_back, write_merge};
 use crate::node::Node;
 use crate::tables::queue::{Entry, Kind, Work};

@@ -8,19 +8,19 @@
 //! `deleted_buckets` deletes the objects that arrived in a bucket after its deletion.
 //!
 //! The other modules are shared by these workers: `queue_reader` selects queued work that is due, `replicas` decides which node acts,
-//! `version_liveness` and `kept_versions` decide whether a version is garbage,
+//! `version_liveness` and `retained_versions` decide whether a version is garbage,
 //! and `references` performs the deletions.
 
 pub mod check_references;
 mod deleted_buckets;
 pub mod drop_events;
 pub mod drop_versions;
-mod kept_versions;
 pub mod promises;
 mod queue_reader;
 pub mod reference_scan;
 mod references;
 mod replicas;
+mod retained_versions;
 pub(crate) mod rollback;
 pub mod tombstones;
 mod version_liveness;

@@ -16,7 +16,7 @@ use hayloft_common::codec;
 use hayloft_common::hash::Hash;
 use hayloft_common::id::NodeId;
 use hayloft_common::layout::Partition;
-use hayloft_common::schema::{BlockRefRow, ManifestRow, Row, StorageClass, TableId, place_of_block};
+use hayloft_common::schema::{BlockRefRow, ManifestRow, Row, StorageClass, TableId, placement_hash_of_block};
 use hayloft_proto::message::sync::{MAX_WORK_DONE, WorkDone};
 use hayloft_proto::message::table::{ReadRange, RowBytes};
 use hayloft_proto::quorum;
@@ -62,7 +62,7 @@ fn batches(partition_of: impl Fn(&Hash) -> u16, dropped: &[(Subject, Vec<Hash>)]
                 out.extend(batch.take().map(|(batch, _)| batch));
             }
             let empty = || {
-                let placement = place_of_block(&block);
+                let placement = placement_hash_of_block(&block);
                 (References { placement, rows: Vec::new(), version_indexes: BTreeSet::new() }, 0)
             };
             let (batch, len) = batch.get_or_insert_with(empty);
@@ -202,7 +202,7 @@ mod tests {
         let batches = batches(|block| u16::from(block.0[0]), &dropped);
         assert_eq!(batches.iter().map(|b| b.rows.len()).collect::<Vec<_>>(), [1000, 500, 1000, 500]);
         assert_eq!(batches[1].version_indexes, (1000..1500).collect());
-        assert_eq!(batches[2].placement, place_of_block(&block(2)));
+        assert_eq!(batches[2].placement, placement_hash_of_block(&block(2)));
         let row: BlockRefRow = codec::decode(&batches[0].rows[3].bytes).unwrap();
         assert_eq!((row.block, row.version, row.created_ms, row.deleted), (block(1), subject_id(3), 0, true));
     }

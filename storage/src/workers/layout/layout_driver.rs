@@ -174,14 +174,14 @@ fn watch_nodes(node: &Node, layout: &ActiveLayout) -> Duration {
     let mut reachable = 0;
     // Nearest in ID order first: they are gossip neighbours, and already connected.
     for predecessor in layout.storage_nodes().into_iter().rev().filter(|id| *id < node.id) {
-        pool.hold(predecessor);
+        pool.keep_connected(predecessor);
         reachable += usize::from(pool.peer_stats(predecessor).connected);
         if reachable == DRIVERS {
             return STANDBY_INTERVAL;
         }
     }
     for wait in waits_for(layout, &membership.progress()) {
-        pool.hold(wait.node);
+        pool.keep_connected(wait.node);
     }
     POLL_INTERVAL
 }

@@ -124,7 +124,7 @@ impl PartitionDrop {
         let confirmed = if let Some(cached) = cached {
             cached
         } else {
-            let partitions = former_members::complete_elsewhere(node, layout, &moved).await;
+            let partitions = former_members::complete_on_replicas(node, layout, &moved).await;
             let retained = moved.len() - partitions.len();
             let note = format!(
                 "keeping {retained} former partitions, because a present replica lacks blocks or is down"
@@ -153,7 +153,7 @@ impl PartitionDrop {
         // After the barrier, every write admitted while this node held the partition is committed or refused.
         commit.barrier().await?;
         loop {
-            let done = commit.submit(Job::forget(partition.0, ENTRIES_PER_JOB)).await?;
+            let done = commit.submit(Job::drop_partition(partition.0, ENTRIES_PER_JOB)).await?;
             report.count(ENTRIES_PER_JOB as u64, 0);
             if !done.more {
                 break;

@@ -11,7 +11,7 @@ use crate::workers::Background;
 use crate::workers::state::resync_progress::is_indexed;
 use hayloft_common::hash::Hash;
 use hayloft_common::layout::{ActiveLayout, Partition, Share};
-use hayloft_common::schema::place_of_block;
+use hayloft_common::schema::placement_hash_of_block;
 use hayloft_proto::message::membership::ToFetch;
 use std::cell::RefCell;
 use std::collections::BTreeSet;
@@ -30,7 +30,7 @@ pub fn to_fetch(
 ) -> Result<Option<ToFetch>, TablesError> {
     let (node, work) = (&background.node, &background.block_work);
     let layout = node.control.cluster.layout();
-    let has_shares = |block: &Hash| layout.has_shares(layout.partition_of(&place_of_block(block)));
+    let has_shares = |block: &Hash| layout.has_shares(layout.partition_of(&placement_hash_of_block(block)));
     let stuck = RefCell::new(BTreeSet::new());
     let remaining = work.fetched.estimate_remaining(view, now, |block| {
         if !has_shares(block) && !is_indexed(view, block)? {
@@ -70,7 +70,7 @@ pub fn incomplete_partitions(node: &Node, view: &dyn View) -> Result<BTreeSet<Pa
     let mut incomplete = BTreeSet::new();
     try_scan(view, Space::Queue, &Kind::CheckBlock.range(), Direction::Forward, |key, _| {
         let Some(block) = key.last_chunk::<32>().copied().map(Hash) else { return Ok(Step::Next) };
-        let partition = layout.partition_of(&place_of_block(&block));
+        let partition = layout.partition_of(&placement_hash_of_block(&block));
         if !incomplete.contains(&partition) && missing_reason(node, &layout, view, &block)?.is_some() {
             incomplete.insert(partition);
         }

@@ -18,7 +18,7 @@ use crate::workers::support::block_copies::{queue_for_resync, remove_unindexed};
 use crate::workers::support::pull::read_blocking;
 use crate::workers::{Background, Next, Report, Worker, WorkerError};
 use hayloft_common::hash::Hash;
-use hayloft_common::schema::{TableId, place_of_block};
+use hayloft_common::schema::{TableId, placement_hash_of_block};
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -287,7 +287,7 @@ fn read_references(node: &Node, from: Vec<u8>) -> Result<(Page, Vec<Hash>, Vec<H
     })?;
     let (mut missing, mut excess) = (Vec::new(), Vec::new());
     for block in blocks {
-        if !layout.holds(node.id, layout.partition_of(&place_of_block(&block))) {
+        if !layout.holds(node.id, layout.partition_of(&placement_hash_of_block(&block))) {
             continue;
         }
         let holding = node.holding(&layout, &*view, &block)?;

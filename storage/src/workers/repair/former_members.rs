@@ -21,7 +21,7 @@ use std::time::Duration;
 const DEADLINE: Duration = Duration::from_secs(10);
 
 /// The subset of `partitions` whose current replicas all report no missing blocks.
-pub(crate) async fn complete_elsewhere(
+pub(crate) async fn complete_on_replicas(
     node: &Node,
     layout: &ActiveLayout,
     partitions: &[Partition],
@@ -64,7 +64,7 @@ pub(super) async fn defer_needed_releases(node: &Node, tasks: &mut Vec<Task>) {
     if partitions.is_empty() || node.control.planted.has(PlantedBug::OnlyRowsCount) {
         return;
     }
-    let complete = complete_elsewhere(node, &layout, &Vec::from_iter(partitions)).await;
+    let complete = complete_on_replicas(node, &layout, &Vec::from_iter(partitions)).await;
     tasks.retain(|task| former_partition(task).is_none_or(|partition| complete.contains(&partition)));
 }
 

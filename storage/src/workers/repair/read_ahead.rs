@@ -16,7 +16,7 @@ use crate::workers::support::scan_batch::ScanBatch;
 use hayloft_common::codec;
 use hayloft_common::hash::Hash;
 use hayloft_common::id::NodeId;
-use hayloft_common::schema::place_of_block;
+use hayloft_common::schema::placement_hash_of_block;
 use hayloft_common::throttle::DutyCycle;
 use hayloft_proto::error::RpcError;
 use hayloft_proto::message::sync::{DiskPosition, ReadAhead, ReadAheadReply};
@@ -42,7 +42,7 @@ const BYTE_BUDGET: u64 = MIN_MISSING as u64 * SEEK_COST_BYTES;
 const BATCH_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Handles [`ReadAhead`], throttled while clients are active. Blocks at risk are fetched without read-ahead, so they are not delayed.
-pub async fn answer(node: &Arc<Node>, from: DiskPosition) -> Result<ReadAheadReply, RpcError> {
+pub async fn respond(node: &Arc<Node>, from: DiskPosition) -> Result<ReadAheadReply, RpcError> {
     let began = node.env.now();
     let is_throttled = node.last_client_use.is_recent(began);
     let bytes = if is_throttled { BATCH_BYTES_IN_USE } else { BATCH_BYTES };
@@ -83,7 +83,7 @@ pub(super) struct Source {
 }
 
 fn preferred_source(node: &Node, block: &Hash) -> Option<NodeId> {
-    fetch::preferred_peer(&node.control.cluster, place_of_block(block))
+    fetch::preferred_peer(&node.control.cluster, placement_hash_of_block(block))
 }
 
 impl Source {

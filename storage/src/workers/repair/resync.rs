@@ -33,7 +33,7 @@ use futures::stream::{self, BoxStream, StreamExt as _};
 use hayloft_common::hash::Hash;
 use hayloft_common::id::NodeId;
 use hayloft_common::limits::{DEFAULT_BLOCK_SIZE, MAX_BLOCK_SIZE};
-use hayloft_common::schema::{TableId, place_of_block};
+use hayloft_common::schema::{TableId, placement_hash_of_block};
 use hayloft_common::throttle::BandwidthLimiter;
 use hayloft_common::times::TRANSFER_LIFETIME;
 use hayloft_common::{block, fragment};
@@ -431,7 +431,7 @@ impl Resync {
 
 fn has_shares(node: &Node, block: &Hash) -> bool {
     let layout = node.control.cluster.layout();
-    layout.has_shares(layout.partition_of(&place_of_block(block)))
+    layout.has_shares(layout.partition_of(&placement_hash_of_block(block)))
 }
 
 /// This node's fragment of a block, if readable. It halves the transfer, and may be one of only two surviving fragments.

@@ -5,7 +5,7 @@ use crate::node::Node;
 use hayloft_common::hash::Hash;
 use hayloft_common::id::NodeId;
 use hayloft_common::layout::Share;
-use hayloft_common::schema::place_of_block;
+use hayloft_common::schema::placement_hash_of_block;
 use hayloft_proto::error::RpcError;
 use hayloft_proto::message::sync::HaveBlocks;
 use hayloft_proto::transport::body::Body;
@@ -17,7 +17,7 @@ pub(super) const QUERY_DEADLINE: Duration = Duration::from_secs(10);
 /// The other nodes that should hold a block.
 pub(super) fn holders(node: &Node, block: &Hash) -> BTreeSet<NodeId> {
     let layout = node.control.cluster.layout();
-    let sets = layout.write_sets(layout.partition_of(&place_of_block(block))).unwrap_or_default();
+    let sets = layout.write_sets(layout.partition_of(&placement_hash_of_block(block))).unwrap_or_default();
     sets.into_iter().flatten().filter(|holder| *holder != node.id).collect()
 }
 

@@ -11,7 +11,7 @@ use bytes::Bytes;
 use hayloft_common::codec::{self, CodecError};
 use hayloft_common::hash::Hash;
 use hayloft_common::planted::PlantedBug;
-use hayloft_common::schema::{TableId, place_of_block};
+use hayloft_common::schema::{TableId, placement_hash_of_block};
 use std::collections::BTreeMap;
 use std::time::Duration;
 
@@ -157,7 +157,7 @@ pub(super) fn evaluate(
         return Ok(Some(Action::Release { ignore_references: true }));
     }
     let layout = node.control.cluster.layout();
-    let partition = layout.partition_of(&place_of_block(block));
+    let partition = layout.partition_of(&placement_hash_of_block(block));
     let is_replica = layout.holds(node.id, partition);
     if !tables.is_referenced(overlay, block)? {
         if overlay.view().get(Space::Node, ADOPTING_KEY)?.is_some() {

@@ -400,7 +400,7 @@ mod tests {
 
     #[test]
     fn cursor_encoding_is_stable() {
-        crate::forms::check::<Cursor>();
+        crate::golden::check::<Cursor>();
     }
 
     #[test]

@@ -13,7 +13,7 @@ const MAX_LOST_BYTES: usize = 4 << 20;
 pub(crate) const LOST_BLOCK: &str = "block without a good copy on any node";
 /// A live version lacks a block reference. The object counts as lost, because nodes do not keep unreferenced blocks.
 pub(crate) const LOST_REFERENCE: &str = "version without its reference";
-pub(crate) const NEEDS_ABSENT: &str = "block that needs an unreachable node";
+pub(crate) const NEEDS_UNREACHABLE_NODE: &str = "block that needs an unreachable node";
 pub(crate) const MISSING_BLOCK: &str = "missing block";
 pub(crate) const NO_REDUNDANCY: &str = "block without a spare";
 pub(crate) const UNREFERENCED_BLOCK: &str = "block without reference";
@@ -79,7 +79,7 @@ impl ObjectList {
 pub(crate) enum Scope {
     Everything,
     /// Omits problems that the refill and block scan after a recovery will fix, because health would keep reporting them afterwards.
-    LastingDamage,
+    PersistentDamage,
 }
 
 /// The position of a verification.
@@ -95,7 +95,7 @@ pub(crate) struct Cursor {
     /// The stored key to continue from, within the partition and table.
     pub(crate) from: Option<Vec<u8>>,
     /// The peers that were reported as unreachable in this round.
-    pub(crate) silent: BTreeSet<NodeId>,
+    pub(crate) unreachable_peers: BTreeSet<NodeId>,
 }
 
 impl Verification {
@@ -152,8 +152,15 @@ impl Verification {
         let progress = (0, partitions.len() as u64 + 1);
         state.findings = Findings { round, running: true, progress, ..Findings::default() };
         (state.lost, state.acknowledged) = (ObjectList::default(), ObjectList::default());
-        state.cursor =
-            Some(Cursor { round, scope, partitions, at: 0, table: 0, from: None, silent: BTreeSet::new() });
+        state.cursor = Some(Cursor {
+            round,
+            scope,
+            partitions,
+            at: 0,
+            table: 0,
+            from: None,
+            unreachable_peers: BTreeSet::new(),
+        });
     }
 
     pub(crate) fn cursor(&self) -> Option<Cursor> {
@@ -171,9 +178,9 @@ impl Verification {
         findings.references += found.references;
         findings.blocks += found.blocks;
         findings.block_bytes += found.block_bytes;
-        for (kind, text) in found.wrong {
+        for (kind, text) in found.problems {
             *findings.wrong.entry(kind.into()).or_default() += 1;
-            if [LOST_BLOCK, LOST_REFERENCE, NEEDS_ABSENT].contains(&kind) {
+            if [LOST_BLOCK, LOST_REFERENCE, NEEDS_UNREACHABLE_NODE].contains(&kind) {
                 state.lost.add(kind, &text);
             } else if findings.samples.len() < SAMPLES {
                 findings.samples.push(format!("{kind}: {text}"));
@@ -191,12 +198,12 @@ impl Verification {
         findings.running = next.is_some();
         if next.is_none() {
             state.acknowledged_losses = state.acknowledged.samples.len() as u64;
-            let is_persistent = |kind: &str| ![UNREACHABLE, NEEDS_ABSENT, UNLISTED].contains(&kind);
+            let is_persistent = |kind: &str| ![UNREACHABLE, NEEDS_UNREACHABLE_NODE, UNLISTED].contains(&kind);
             state.problems =
                 findings.wrong.iter().filter(|(kind, _)| is_persistent(kind)).map(|(_, count)| count).sum();
         }
         findings.progress.0 = next.as_ref().map_or(findings.progress.1, |next| next.at as u64);
-        state.cursor = next.map(|next| Cursor { silent: found.silent, ..next });
+        state.cursor = next.map(|next| Cursor { unreachable_peers: found.unreachable_peers, ..next });
     }
 }
 
@@ -207,22 +214,22 @@ pub(crate) struct StepFindings {
     pub(crate) references: u64,
     pub(crate) blocks: u64,
     pub(crate) block_bytes: u64,
-    pub(crate) wrong: Vec<(&'static str, String)>,
+    pub(crate) problems: Vec<(&'static str, String)>,
     /// Lost blocks that are not counted as problems, because an operator has acknowledged them.
     pub(crate) acknowledged: Vec<String>,
     pub(crate) pending: BTreeMap<&'static str, u64>,
-    /// [`Cursor::silent`], and the peers that this step adds.
-    pub(crate) silent: BTreeSet<NodeId>,
+    /// [`Cursor::unreachable_peers`], and the peers that this step adds.
+    pub(crate) unreachable_peers: BTreeSet<NodeId>,
 }
 
 impl StepFindings {
-    pub(crate) fn wrong(&mut self, kind: &'static str, what: impl Into<String>) {
-        self.wrong.push((kind, what.into()));
+    pub(crate) fn add_problem(&mut self, kind: &'static str, what: impl Into<String>) {
+        self.problems.push((kind, what.into()));
     }
 
     pub(crate) fn unreachable(&mut self, peer: NodeId, partition: Partition, error: &str) {
-        self.silent.insert(peer);
-        self.wrong(UNREACHABLE, format!("partition {} on {}: {error}", partition.0, peer.short()));
+        self.unreachable_peers.insert(peer);
+        self.add_problem(UNREACHABLE, format!("partition {} on {}: {error}", partition.0, peer.short()));
     }
 
     pub(crate) fn pending(&mut self, kind: &'static str) {
@@ -258,7 +265,7 @@ mod tests {
             let (verification, mut found) = (Verification::default(), StepFindings::default());
             verification.begin(Vec::new(), true, Scope::Everything);
             for kind in [MISSING_BLOCK, LOST_BLOCK] {
-                (0..2 * objects).for_each(|n| found.wrong(kind, format!("{n}, of object {}", n / 2)));
+                (0..2 * objects).for_each(|n| found.add_problem(kind, format!("{n}, of object {}", n / 2)));
             }
             found.acknowledged = (0..2 * objects).map(|n| format!("{n}, of object {n}")).collect();
             found.unreachable(NodeId([1; 32]), Partition(0), "down");

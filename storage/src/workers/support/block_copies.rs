@@ -17,7 +17,7 @@ use bytes::Bytes;
 use hayloft_common::hash::Hash;
 use hayloft_common::layout::Share;
 use hayloft_common::planted::PlantedBug;
-use hayloft_common::schema::{StorageClass, place_of_block};
+use hayloft_common::schema::{StorageClass, placement_hash_of_block};
 use std::future::Future;
 use std::sync::Arc;
 use std::time::Duration;
@@ -80,7 +80,7 @@ pub(crate) async fn store(
     let mut put_guard = background.block_work.guard_put(&node.env, block);
     let stored = fragment.clone().unwrap_or_else(|| envelope.clone());
     let whole = fragment.map(|_| envelope);
-    let new = with_timeout(node.blocks.store.put_verified(Purpose::Keep, block, stored)).await?;
+    let new = with_timeout(node.blocks.store.put_verified(Purpose::Store, block, stored)).await?;
     put_guard.set_location(new);
     if let Some(whole) = whole {
         block_fragments::verify(node, block, &new, whole).await?;
@@ -97,7 +97,7 @@ pub(crate) async fn store(
 /// A block's index entry, and the share that a repair must store.
 async fn required_share(node: &Arc<Node>, block: Hash) -> Result<(Option<Location>, Share), WorkerError> {
     let layout = node.control.cluster.layout();
-    let partition = layout.partition_of(&place_of_block(&block));
+    let partition = layout.partition_of(&placement_hash_of_block(&block));
     if !layout.has_shares(partition) {
         return Ok((node.blocks.locate(block).await?, Share::Whole));
     }
@@ -139,11 +139,12 @@ pub(crate) async fn trim(
             return Ok(Trimmed::Freed(0));
         };
         let put_guard = put_guard.insert(background.block_work.guard_put(&node.env, block));
-        let put = node.blocks.store.put_verified(Purpose::Keep, block, fragment.clone());
+        let put = node.blocks.store.put_verified(Purpose::Store, block, fragment.clone());
         let location = match with_timeout(put).await {
             // Trimming is how a full disk gets space back, so it may use the reserve.
             Err(WorkerError::Block(BlockError::NoSpace)) => {
-                with_timeout(node.blocks.store.put_to(from.disk, Purpose::Upkeep, block, fragment)).await?
+                with_timeout(node.blocks.store.put_to(from.disk, Purpose::Maintenance, block, fragment))
+                    .await?
             }
             written => written?,
         };
@@ -239,7 +240,7 @@ pub(crate) async fn relocate(
     };
     let len = envelope.len() as u64;
     let mut put_guard = background.block_work.guard_put(&node.env, block);
-    let purpose = if to == from.disk { Purpose::Upkeep } else { Purpose::Keep };
+    let purpose = if to == from.disk { Purpose::Maintenance } else { Purpose::Store };
     let new = with_timeout(node.blocks.store.put_to(to, purpose, block, envelope)).await?;
     if new.same_address(from) {
         put_guard.committed();
@@ -350,7 +351,9 @@ async fn discard_locked(
     if node.blocks.locate(block).await?.as_ref() == Some(location) {
         tracing::warn!(%block, error = %cause, "this node's copy of a block is lost; fetching it from another node");
         let layout = node.control.cluster.layout();
-        if location.fragment.is_none() && layout.has_shares(layout.partition_of(&place_of_block(&block))) {
+        if location.fragment.is_none()
+            && layout.has_shares(layout.partition_of(&placement_hash_of_block(&block)))
+        {
             let mut lost = node.blocks.lost_whole_copies.lock();
             if lost.len() < MAX_LOST_WHOLE {
                 lost.insert(block);
@@ -377,7 +380,7 @@ pub(crate) async fn release(
 ) -> Result<bool, WorkerError> {
     let _guard = lock(node, &block).await?;
     let had_entry = node.blocks.has_entry(block).await?;
-    let job = if ignore_references { Job::release_regardless(block) } else { Job::release(block) };
+    let job = if ignore_references { Job::release_ignoring_references(block) } else { Job::release(block) };
     let Some(entry) = node.rows.plane()?.commit.submit(job).await?.released else { return Ok(!had_entry) };
     match Location::decode(&entry) {
         Ok(location) => free(node, &block, &location).await,

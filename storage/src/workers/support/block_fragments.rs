@@ -19,11 +19,12 @@ pub(crate) async fn make(
     index: u8,
 ) -> Result<Option<Bytes>, WorkerError> {
     let planted = node.control.planted;
-    let (block, whole) = if planted.has(PlantedBug::CodeTheEnvelope) && whole.first() == Some(&block::ZSTD) {
-        (Hash::of(whole), block::encode(whole, None))
-    } else {
-        (block, whole.clone())
-    };
+    let (block, whole) =
+        if planted.has(PlantedBug::FragmentsFromCompressedBytes) && whole.first() == Some(&block::ZSTD) {
+            (Hash::of(whole), block::encode(whole, None))
+        } else {
+            (block, whole.clone())
+        };
     let encoded = node.rows.blocking(move |_| Ok(fragment::cut(&whole, &block, index))).await??;
     if planted.has(PlantedBug::FlipFragmentBits) && index == PARITY && node.env.random_u64().is_multiple_of(3)
     {
@@ -43,7 +44,7 @@ pub(crate) async fn verify(
     whole: Bytes,
 ) -> Result<(), WorkerError> {
     let planted = node.control.planted;
-    if planted.has(PlantedBug::ParityUnchecked) || planted.has(PlantedBug::CodeTheEnvelope) {
+    if planted.has(PlantedBug::ParityUnchecked) || planted.has(PlantedBug::FragmentsFromCompressedBytes) {
         return Ok(());
     }
     let stored = node.blocks.store.get(&block, location).await?;

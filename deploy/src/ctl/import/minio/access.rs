@@ -79,7 +79,9 @@ impl Layers {
     pub(super) fn could_create_bucket(&self, exists: impl Fn(&str) -> bool) -> bool {
         let is_new = |pattern: &String| !exists(pattern.split('/').next().unwrap_or_default());
         let allows = |rule: &Rule| {
-            rule.effect == Effect::Allow && rule.matches_action("s3:CreateBucket") && rule.resources.iter().any(is_new)
+            rule.effect == Effect::Allow
+                && rule.matches_action("s3:CreateBucket")
+                && rule.resources.iter().any(is_new)
         };
         self.0.iter().all(|layer| layer.iter().any(allows))
     }
@@ -87,10 +89,14 @@ impl Layers {
     /// Translates a key's access to `bucket`. Anything that cannot be translated is reported in `warnings`.
     pub(super) fn access(&self, bucket: &str, warnings: &mut BTreeSet<String>) -> Access {
         let mut decisions = self.decisions(bucket, warnings);
-        let unrestricted =
-            decisions.iter().filter(|decision| decision.is_unrestricted()).map(|decision| decision.action.name).collect();
-        let has =
-            |right| decisions.iter().filter(|decision| decision.action.right == right).all(Decision::is_unrestricted);
+        let unrestricted = decisions
+            .iter()
+            .filter(|decision| decision.is_unrestricted())
+            .map(|decision| decision.action.name)
+            .collect();
+        let has = |right| {
+            decisions.iter().filter(|decision| decision.action.right == right).all(Decision::is_unrestricted)
+        };
         // Only owners get the write right: it includes setting ACLs, which can make objects public, and MinIO lets only owners publish.
         let is_owner = has(Right::Read) && has(Right::Write) && has(Right::Owner);
         let rights = BucketPermissions { read: has(Right::Read), write: is_owner, owner: is_owner };
@@ -161,8 +167,10 @@ fn key_patterns_in<'a>(resources: &'a [String], bucket: &str, level: Level) -> B
 }
 
 fn scopes(rule: &Rule, bucket: &str, level: Level, warnings: &mut BTreeSet<String>) -> Vec<Scope> {
-    let (included, excluded) =
-        (key_patterns_in(&rule.resources, bucket, level), key_patterns_in(&rule.not_resources, bucket, level));
+    let (included, excluded) = (
+        key_patterns_in(&rule.resources, bucket, level),
+        key_patterns_in(&rule.not_resources, bucket, level),
+    );
     if included.is_empty() || excluded.contains("*") {
         return Vec::new();
     }
@@ -177,7 +185,11 @@ fn scopes(rule: &Rule, bucket: &str, level: Level, warnings: &mut BTreeSet<Strin
     included.into_iter().map(scope).collect()
 }
 
-fn intersection(a: &BTreeSet<Scope>, b: &BTreeSet<Scope>, warnings: &mut BTreeSet<String>) -> BTreeSet<Scope> {
+fn intersection(
+    a: &BTreeSet<Scope>,
+    b: &BTreeSet<Scope>,
+    warnings: &mut BTreeSet<String>,
+) -> BTreeSet<Scope> {
     let mut both = BTreeSet::new();
     for (a, b) in a.iter().flat_map(|a| b.iter().map(move |b| (a, b))) {
         match (glob::overlap(&a.objects, &b.objects), conjunction(&a.conditions, &b.conditions)) {
@@ -217,7 +229,9 @@ fn conjunction(a: &Conditions, b: &Conditions) -> Option<Conditions> {
 /// One statement for all actions with the same effect, resources and conditions.
 fn statements(bucket: &str, decisions: &[Decision], warnings: &mut BTreeSet<String>) -> Vec<Value> {
     let mut grouped: BTreeMap<_, Vec<&str>> = BTreeMap::new();
-    for Decision { action, allowed, denied } in decisions.iter().filter(|decision| !decision.allowed.is_empty()) {
+    for Decision { action, allowed, denied } in
+        decisions.iter().filter(|decision| !decision.allowed.is_empty())
+    {
         if POLICY_CHANGES.contains(&action.name) {
             warnings.insert("changing the bucket policy is left out, because the key could use that to lift its own limits".to_owned());
             continue;

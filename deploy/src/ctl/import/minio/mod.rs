@@ -8,11 +8,11 @@ mod actions;
 mod glob;
 mod policy;
 
-use super::plan::{Bucket, ANY_PRINCIPAL, Key, Plan, Reader};
+use super::plan::{ANY_PRINCIPAL, Bucket, Key, Plan, Reader};
 use access::Layers;
 use anyhow::Context as _;
 use hayloft_proto::admin::Quotas;
-use policy::{Rule, Subject, ParseError};
+use policy::{ParseError, Rule, Subject};
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};

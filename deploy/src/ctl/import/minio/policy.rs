@@ -158,7 +158,9 @@ fn rule(
         "Deny" => Effect::Deny,
         _ => return Err(ParseError::Effect(statement.effect)),
     };
-    if matches!(subject, Subject::Anonymous) && !statement.principal.as_ref().is_some_and(is_wildcard_principal) {
+    if matches!(subject, Subject::Anonymous)
+        && !statement.principal.as_ref().is_some_and(is_wildcard_principal)
+    {
         warnings.insert("a statement for named principals is left out: it has no effect in MinIO".to_owned());
         return Ok(None);
     }

@@ -143,7 +143,7 @@ pub(super) async fn add(cx: &Context, metadata: &mut ObjectMetadata) -> S3Result
 
 /// The caller's key id and the bucket, if the caller is a guest: a key with no rights of its own on the bucket (cross-account in S3).
 fn guest(cx: &Context) -> Option<(&str, &Bucket)> {
-    let access = cx.access.as_ref().filter(|access| !access.given.any())?;
+    let access = cx.access.as_ref().filter(|access| !access.permissions.any())?;
     Some((cx.key()?, &access.bucket))
 }
 

@@ -50,7 +50,7 @@ pub(super) async fn enable_on_new_bucket(cx: &Context, bucket: &Bucket) -> S3Res
     for (number, document) in documents {
         cx.gateway.control.set_setting(bucket.id(), number, Some(document)).await?;
     }
-    Ok(cx.gateway.objects.versioning_began(bucket).await?)
+    Ok(cx.gateway.objects.on_versioning_enabled(bucket).await?)
 }
 
 async fn configuration(cx: &Context, bucket: &Bucket) -> S3Result<Option<ObjectLock>> {

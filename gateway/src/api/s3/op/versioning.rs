@@ -15,6 +15,6 @@ pub(in crate::api::s3) async fn get(cx: Context, bucket: Arc<Bucket>) -> S3Resul
 pub(in crate::api::s3) async fn put(cx: Context, bucket: Arc<Bucket>) -> S3Result<S3Response> {
     let gateway = cx.gateway.clone();
     let response = after_propagation(setting::put::<Versioning>(cx, bucket.clone()).await?).await?;
-    gateway.objects.versioning_began(&bucket).await?;
+    gateway.objects.on_versioning_enabled(&bucket).await?;
     Ok(response)
 }

@@ -264,7 +264,7 @@ impl<T> Queue<T> {
             return self.schedule(id, now);
         }
         entry.failures = entry.failures.saturating_add(1);
-        let retry_at = now + RETRY.spread(entry.failures, random);
+        let retry_at = now + RETRY.jittered(entry.failures, random);
         self.schedule(id, retry_at);
         if failure == Failure::Rejected {
             self.rejected(id, now);

@@ -56,8 +56,13 @@ impl Replicator<'_> {
         let env = &self.subscription.env;
         let first = if self.replica.rules.has_deletions() { Position::REPLICA } else { Position::LOCAL };
         let next = Some(progress.position.clone().unwrap_or(first));
-        let mut pass =
-            ComparisonPass { progress, next, checkpoints: VecDeque::new(), tokens: Tokens::new(), failures: 0 };
+        let mut pass = ComparisonPass {
+            progress,
+            next,
+            checkpoints: VecDeque::new(),
+            tokens: Tokens::new(),
+            failures: 0,
+        };
         let mut saved_at = env.now();
         loop {
             let has_capacity = {
@@ -93,7 +98,12 @@ impl Replicator<'_> {
         }
     }
 
-    async fn queue_page(&self, pass: &mut ComparisonPass, position: &Position, number: u64) -> Result<(), DomainError> {
+    async fn queue_page(
+        &self,
+        pass: &mut ComparisonPass,
+        position: &Position,
+        number: u64,
+    ) -> Result<(), DomainError> {
         let (replica, prefixes) = (&self.replica, self.replica.rules.prefixes());
         let scan = position.scan(&self.replica.copier, &prefixes)?;
         let (before, mut jobs) = (pass.progress.clone(), Vec::new());

@@ -74,7 +74,7 @@ impl Evidence {
                 evidence.removed_current_null =
                     (!change.etag.is_empty()).then_some((event.stamp.micros, time));
             }
-            (ChangeKind::Delete, Some(VersionName::Kept(id))) => {
+            (ChangeKind::Delete, Some(VersionName::Id(id))) => {
                 evidence.removed = id.created_micros().zip(Some(time));
             }
         }

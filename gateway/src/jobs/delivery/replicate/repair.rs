@@ -47,12 +47,12 @@ async fn restore_content(copier: &Copier, key: &str, name: VersionName) -> Resul
     if head.verified_key().is_err() {
         return Err(DomainError::invalid_argument("SSE-C objects are not replicated"));
     }
-    let Download { about, body, .. } = open_copy(copier, key, &head).await?;
+    let Download { remote_head, body, .. } = open_copy(copier, key, &head).await?;
     // The `ETag` of a migrated object is the old store's, and need not be a digest of the content.
     let has_own_etag = head.metadata().import_mark().is_none();
     let own_md5 =
         hex::decode(&head.version.etag).ok().and_then(|md5| md5.try_into().ok()).filter(|_| has_own_etag);
-    let checks = body_checks(head.version.size, own_md5.or(about.md5));
+    let checks = body_checks(head.version.size, own_md5.or(remote_head.md5));
     let body = with_etag_check(body, MultipartEtag::of(&head).filter(|_| has_own_etag));
     copier.objects.replace_blocks(&copier.bucket, key, &head.version, &checks, body).await?;
     Ok(head.version.size)
@@ -60,8 +60,8 @@ async fn restore_content(copier: &Copier, key: &str, name: VersionName) -> Resul
 
 /// Opens the replica's current object if it is a copy of `ours`, and otherwise an older version that is.
 async fn open_copy(copier: &Copier, key: &str, ours: &ObjectHead) -> Result<Download, DomainError> {
-    let is_copy = |Download { about, .. }: &Download| {
-        about.head.version.etag == ours.version.etag || original_etag(about) == ours.version.etag
+    let is_copy = |Download { remote_head, .. }: &Download| {
+        remote_head.head.version.etag == ours.version.etag || original_etag(remote_head) == ours.version.etag
     };
     if let Some(current) = copier.remote.open(key, None, None).await?.filter(is_copy) {
         return Ok(current);
@@ -91,25 +91,25 @@ impl ImportGuard for Unguarded {
 async fn restore_object(replica: &Replica, key: &str) -> Result<u64, DomainError> {
     let Replica { gateway, copier, .. } = replica;
     let ours = copier.head(key).await?;
-    let Download { about, body, .. } =
+    let Download { remote_head, body, .. } =
         copier.remote.open(key, None, None).await?.ok_or_else(|| DomainError::invalid_argument(NO_COPY))?;
-    let theirs = &about.head.version;
+    let theirs = &remote_head.head.version;
     if replica.rules.for_key(key).is_none() {
         return Err(DomainError::invalid_argument("the bucket's rules do not replicate this key"));
     }
     if replica.is_superseded(key, ours.as_ref(), theirs, &Evidence::default()).await? {
         return Err(DomainError::invalid_argument("a client has replaced or deleted it since it was copied"));
     }
-    let mut metadata = about.head.metadata().clone();
-    let etag = original_etag(&about).to_owned();
+    let mut metadata = remote_head.head.metadata().clone();
+    let etag = original_etag(&remote_head).to_owned();
     metadata.set_header(SOURCE, None);
-    if about.has_tags {
+    if remote_head.has_tags {
         metadata.set_tags(&copier.remote.tags(key, None).await?);
     }
     let object_lock = gateway.control.setting::<ObjectLock>(&copier.bucket).await?;
     let retention = object_lock.and_then(|setting| setting.retention(gateway.env().wall_millis()));
     metadata.set_lock(Lock { retention, legal_hold: None });
-    let checks = body_checks(theirs.size, about.md5);
+    let checks = body_checks(theirs.size, remote_head.md5);
     let put = PutObject { bucket: copier.bucket.clone(), key: key.to_owned(), metadata, checks, class: None };
     let import = Import { etag, modified_ms: theirs.modified_ms, guard: Arc::new(Unguarded) };
     let unchanged = ours.map_or(Precondition::Absent, |head| Precondition::Etag(head.version.etag));

@@ -224,7 +224,10 @@ mod tests {
         assert_eq!((state.due(0), state.due(MINUTE_MS)), (None, Some(Reason::Retry)));
         state.clear_failure("0");
         let status = state.status("copy");
-        assert_eq!((status.failed_objects, status.failures.len()), (MAX_LISTED_FAILURES as u64, MAX_LISTED_FAILURES - 1));
+        assert_eq!(
+            (status.failed_objects, status.failures.len()),
+            (MAX_LISTED_FAILURES as u64, MAX_LISTED_FAILURES - 1)
+        );
     }
 
     #[test]

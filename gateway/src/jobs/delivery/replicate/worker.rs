@@ -104,7 +104,7 @@ fn job_for(rules: &Replication, event: &Event) -> Option<Job> {
     match (event.change.kind, version) {
         (
             ChangeKind::Put | ChangeKind::Copy | ChangeKind::CompleteUpload,
-            Some(name @ VersionName::Kept(_)),
+            Some(name @ VersionName::Id(_)),
         ) => Some(Job { versions: [(event.stamp, name)].into(), ..Job::default() }),
         (ChangeKind::Put | ChangeKind::Copy | ChangeKind::CompleteUpload, _) => {
             Some(Job { is_new: true, ..Job::default() })

@@ -16,7 +16,7 @@ use hayloft_common::id::{NodeId, VersionId};
 use hayloft_common::layout::{Partition, Share};
 use hayloft_common::schema::{
     BlockOwner, BlockRefRow, ManifestRow, ObjectRow, PartRow, Row, StorageClass, TableId, UploadRow,
-    index_partition_key, place_of_block,
+    index_partition_key, placement_hash_of_block,
 };
 use hayloft_proto::message::sync::{AreQueued, ReadTotals, RowSum};
 use hayloft_proto::message::table::{ReadRow, RowBytes};
@@ -56,7 +56,7 @@ pub(super) async fn claims(
     *found.pending.entry("tombstone").or_default() += page.tombstones;
     found.pending.retain(|_, count| *count > 0);
     for damaged in page.damaged {
-        found.wrong("damaged row", damaged);
+        found.add_problem("damaged row", damaged);
     }
     found.references += page.claims.iter().filter_map(Claim::reference).count() as u64;
     let is_confirmed = |claim: &Claim| match claim {
@@ -73,7 +73,7 @@ pub(super) async fn claims(
         for (kind, what, verdict) in result? {
             match verdict {
                 Verdict::Problem if has_checked_shares && kind == LOST_BLOCK => {}
-                Verdict::Problem => found.wrong(kind, what),
+                Verdict::Problem => found.add_problem(kind, what),
                 Verdict::Pending => found.pending(kind),
             }
         }
@@ -83,7 +83,7 @@ pub(super) async fn claims(
 
 /// Whether a peer was reported as unreachable and has not connected since. Asking it about every partition would take minutes.
 pub(super) fn is_still_down(node: &Node, peer: NodeId, found: &StepFindings) -> bool {
-    found.silent.contains(&peer) && !node.control.cluster.pool().peer_stats(peer).connected
+    found.unreachable_peers.contains(&peer) && !node.control.cluster.pool().peer_stats(peer).connected
 }
 
 /// Whether this node runs the checks that involve several nodes.
@@ -233,7 +233,7 @@ async fn version_has_references(
             class: StorageClass::Standard,
         };
         let row = RowBytes { table: TableId::BlockRef, bytes: codec::encode(&reference) };
-        write_merge(node, place_of_block(&block), vec![row]).await?;
+        write_merge(node, placement_hash_of_block(&block), vec![row]).await?;
     }
     Ok(Some((LOST_REFERENCE, format!("{missing}, of {}", describe_object(owner, version)), Verdict::Problem)))
 }
@@ -362,7 +362,7 @@ pub(super) async fn replicas(
                 for table in tables {
                     let what =
                         format!("table {} partition {} on {}", table.name(), partition.0, peer.short());
-                    found.wrong("replicas differ", what);
+                    found.add_problem("replicas differ", what);
                 }
             }
             Err(error) => found.unreachable(peer, partition, &error.to_string()),

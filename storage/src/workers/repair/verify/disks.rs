@@ -30,7 +30,7 @@ pub(super) async fn index(
                 so_far.blocks += 1;
                 match Location::decode(value) {
                     Ok(location) => so_far.block_bytes += u64::from(location.len),
-                    Err(_) => so_far.wrong("damaged index entry", block.to_string()),
+                    Err(_) => so_far.add_problem("damaged index entry", block.to_string()),
                 }
                 unconfirmed.extend((!digests.confirms_block(&block)).then_some(block));
             })?;
@@ -40,7 +40,7 @@ pub(super) async fn index(
                 }
                 match view.get(Space::Queue, &Work::CheckBlock { block }.key(tables.partition(&block.0)))? {
                     Some(_) => so_far.pending("block to be released"),
-                    None => so_far.wrong(UNREFERENCED_BLOCK, block.to_string()),
+                    None => so_far.add_problem(UNREFERENCED_BLOCK, block.to_string()),
                 }
             }
             Ok((so_far, next))

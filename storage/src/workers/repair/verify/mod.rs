@@ -36,7 +36,7 @@ const COMPARE_POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// Durably requests a verification, which begins once the node has synced with its peers.
 pub(crate) async fn request(background: &Background) -> Result<(), WorkerError> {
     let ask = |round: &mut Round| {
-        round.ask(0);
+        round.request(0);
         background.verification.set_required(true);
     };
     background.block_work.change_round(&background.node, NAME, ask).await?;
@@ -110,13 +110,14 @@ impl Worker<Background> for Verify {
                 if node.control.synced() == 0 {
                     return Ok(Next::After(SYNC_POLL_INTERVAL));
                 }
-                begin(background, Scope::LastingDamage);
+                begin(background, Scope::PersistentDamage);
                 return Ok(Next::Again);
             }
             return Ok(Next::After(Duration::from_hours(1)));
         };
         let digests = self.digests(background, &cursor, report).await?;
-        let mut found = StepFindings { silent: cursor.silent.clone(), ..StepFindings::default() };
+        let mut found =
+            StepFindings { unreachable_peers: cursor.unreachable_peers.clone(), ..StepFindings::default() };
         let next = if let Some(&partition) = cursor.partitions.get(cursor.at) {
             let from = cursor.from.clone();
             let page = rows::page(node, partition, TableId::ALL[cursor.table], from).await?;
@@ -148,9 +149,9 @@ impl Worker<Background> for Verify {
             disks::queue(node, &mut found).await?;
             None
         };
-        if cursor.scope == Scope::LastingDamage {
+        if cursor.scope == Scope::PersistentDamage {
             found
-                .wrong
+                .problems
                 .retain(|(kind, _)| ![MISSING_BLOCK, NO_REDUNDANCY, UNREFERENCED_BLOCK].contains(kind));
         }
         let is_last = next.is_none();

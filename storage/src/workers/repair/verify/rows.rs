@@ -127,7 +127,7 @@ pub(super) async fn sums(
     });
     let (wrong, stale) = checked.await?;
     for (kind, what) in wrong {
-        found.wrong(kind, what);
+        found.add_problem(kind, what);
     }
     for _ in &stale {
         found.pending("leaf index to be rebuilt");

@@ -8,7 +8,7 @@ use super::digests::Digests;
 use super::rows::{Claim, Page};
 use crate::node::Node;
 use crate::workers::WorkerError;
-use crate::workers::state::findings::{LOST_BLOCK, NEEDS_ABSENT, NO_REDUNDANCY, StepFindings};
+use crate::workers::state::findings::{LOST_BLOCK, NEEDS_UNREACHABLE_NODE, NO_REDUNDANCY, StepFindings};
 use futures::future::try_join_all;
 use hayloft_common::hash::Hash;
 use hayloft_common::id::NodeId;
@@ -41,7 +41,7 @@ impl Survey {
             if self.has_all_members {
                 finding(shares)
             } else {
-                (!Share::can_rebuild(shares)).then_some(NEEDS_ABSENT)
+                (!Share::can_rebuild(shares)).then_some(NEEDS_UNREACHABLE_NODE)
             }
         })
     }
@@ -78,10 +78,10 @@ pub(super) async fn check(
     let second_survey = survey(node, partition, &suspects, found).await?;
     for (reference, finding) in suspects.into_iter().zip(second_survey.findings()) {
         match finding {
-            Some(LOST_BLOCK | NEEDS_ABSENT) if reference.is_loss_acknowledged() => {
+            Some(LOST_BLOCK | NEEDS_UNREACHABLE_NODE) if reference.is_loss_acknowledged() => {
                 found.acknowledged.push(describe(reference));
             }
-            Some(kind) if counts(kind) => found.wrong(kind, describe(reference)),
+            Some(kind) if counts(kind) => found.add_problem(kind, describe(reference)),
             _ => {}
         }
     }

@@ -86,7 +86,8 @@ async fn liveness(node: &Arc<Node>, subject: &Subject, key: &str) -> Result<Live
             Some(CasRow::Object(row)) => Some(row.clone()),
             _ => None,
         };
-        let derived_row = current.as_ref().and_then(ObjectRow::kept).filter(|row| row.sort_key() == sort_key);
+        let derived_row =
+            current.as_ref().and_then(ObjectRow::to_version_row).filter(|row| row.sort_key() == sort_key);
         let id = |row: &ObjectRow| row.live().map(ObjectVersion::blocks_id);
         let is_live = derived_row.as_ref().or(version_row.as_ref()).and_then(id) == Some(subject.version);
         let liveness = if is_live { Liveness::Live } else { Liveness::Dead };
