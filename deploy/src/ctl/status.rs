@@ -21,7 +21,7 @@ use std::path::PathBuf;
 pub struct ConfigLocation {
     /// Configuration file of the daemon [env: HAYLOFT_STORAGE_CONFIG, HAYLOFT_GATEWAY_CONFIG] [default: the files in
     /// /etc/hayloft]
-    #[arg(unreadable, long, value_name = "FILE", conflicts_with = "prefix")]
+    #[arg(short, long, value_name = "FILE", conflicts_with = "prefix")]
     pub(crate) config: Option<PathBuf>,
     /// The directory that was given to `hayloft init` or `hayloft join` as --prefix
     #[arg(long, value_name = "DIR")]
