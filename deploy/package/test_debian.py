@@ -174,6 +174,20 @@ def test_an_instance_outlives_upgrade_and_purge(machine: pathlib.Path) -> None:
         assert "photos" in run(*anna, "bucket", "list")
 
 
+def test_a_host_uses_its_commands_beside_the_unedited_gateway_file(machine: pathlib.Path) -> None:
+    run("dpkg", "--install", build(1))
+    anna = ["hayloft", "--instance", "anna"]
+    run(*anna, "init", "--address", "127.0.0.1", "--no-start", "--recovery-key-file", machine / "key")
+    with serving(machine, "@anna"):
+        run(*anna, "init", "--no-start")
+        token = json.loads(run(*anna, "--json", "invite", "lyon"))["token"]
+        run("hayloft", "join", token, "--capacity", "500M", "--no-start")
+        Service("storage", machine).wait(b"READY=1")
+        assert "of 500.0 MB offered" in run("hayloft", "status")
+        assert "of 1.0 GB offered" in run("hayloft", "capacity", "1G")
+        assert json.loads(run("hayloft", "--json", "leave"))["isLeaving"]
+
+
 def test_an_installation_with_one_user_keeps_running_and_can_be_separated(machine: pathlib.Path) -> None:
     run("dpkg", "--install", build(1))
     # Without the second user, `init` writes the files as 0.3 did.

@@ -102,6 +102,19 @@ def test_the_offer_is_a_limit_that_the_owner_sees_and_the_host_changes(homes: Ho
     assert "of 10.0 MB offered" in invalid.stdout and "hosting.toml:1" in invalid.stderr
 
 
+def test_a_running_node_catches_up_as_soon_as_it_has_space(homes: Homes) -> None:
+    paris, lyon, _ = homes
+    fill(client(paris), 10, 2 * MB)
+    wait_for(lambda: "offers is full" in paris.run("status").stdout)
+    assert not re.search(r"(?m)^lyon .*up to date", paris.run("status").stdout)
+    on(lyon, "capacity", "100M").check_returncode()
+    # Much sooner than the next periodic round of anti-entropy.
+    wait_for(lambda: local(lyon)["space"]["usedBytes"] > 20 * MB, 120)
+    assert "no request to withdraw" in on(lyon, "leave", "--cancel").stderr
+    paris.ctl("layout", "assign", "lyon", "--capacity", "11M")
+    wait_for(lambda: "more than its capacity" in paris.run("layout", "show").stdout)
+
+
 def test_small_objects_count_and_a_full_node_still_deletes(machines: Homes) -> None:
     paris, _, _ = machines
     paris.init("--capacity", "20M")

@@ -128,6 +128,7 @@ def test_stolen_credentials_read_nothing_once_clients_are_paused(paris: Machine,
         s3.get_object(Bucket="photos", Key="cat")
     assert (status_of(public), api(paris, "ListBuckets", token=token)[0]) == (403, 403)
     assert list(paused(paris).values()) == [True] * 3
+    assert "This key is PAUSED" in paris.run("key", "info", key["accessKeyId"]).stdout
     paris.s3(paris.ctl("key", "create", "replacement")).list_buckets()
 
     with signed_in(paris, browser, paris.admin_token.strip()) as context:

@@ -103,7 +103,10 @@ pub(super) async fn run(client: &Client, command: &KeyCommand) -> anyhow::Result
             let extra_query =
                 [("showSecretKey", if *show_secret { "true" } else { "false" }), ("access", "true")];
             let (json, key) = find_key(client, key, &extra_query).await?;
-            Ok(Report::new(json, show_with_access(&key)))
+            Ok(Report::new(
+                json,
+                show_with_access(&key) + &super::review::key_notice(client, &key.access_key_id).await,
+            ))
         }
         KeyCommand::Create { name, allow_create_bucket, expires_in } => {
             let allow = allow_create_bucket.then_some(KeyPermissions { create_bucket: true });

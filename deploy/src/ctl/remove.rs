@@ -197,7 +197,7 @@ fn show_removal(removed: &RemovedMachine, is_incomplete: bool) -> String {
         (true, false) => format!("The invitation for {name} is cancelled.\n"),
         (true, true) => format!("The invitation for {name} was already cancelled.\n"),
         (false, false) => format!(
-            "Machine {name} is removed. {} Its recovery points no longer expire: its host can delete them with \
+            "Machine {name} is removed. {} Any recovery points on it no longer expire: its host can delete them with \
              `hayloft storage release-points`.\n",
             describe_exposure(removed)
         ),

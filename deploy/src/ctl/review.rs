@@ -57,6 +57,21 @@ pub(super) async fn run(client: &Client, command: Option<&ReviewCommand>) -> any
     Ok(Report::new(json, show(&info)))
 }
 
+/// The line that says that a review has paused an access key. Empty if it has not.
+pub(super) async fn key_notice(client: &Client, key_id: &str) -> String {
+    let id = format!("key/{key_id}");
+    // A token may be allowed to read keys but not the review, and release 0.3 has none.
+    match client.get_as::<ReviewInfo>(Endpoint::GetReview, &[]).await {
+        Ok((_, review)) if review.items.iter().any(|item| item.is_paused && item.id == id) => {
+            format!(
+                "\nThis key is PAUSED: its requests are refused until you run `hayloft review confirm {}`.\n",
+                printable(&id)
+            )
+        }
+        _ => String::new(),
+    }
+}
+
 pub(super) fn show(info: &ReviewInfo) -> String {
     if !info.is_open {
         return "Nothing is paused or waiting for review.\n".to_owned();

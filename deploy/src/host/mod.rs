@@ -133,6 +133,11 @@ pub async fn run(command: &Command, connection: &Connection) -> anyhow::Result<R
             node.report(instance, show::changed_space).await.with_context(saved)?
         }
         Command::Leave { cancel, .. } => {
+            if cancel && !node.settings()?.leaving {
+                eprintln!(
+                    "There was no request to withdraw. For another cluster on this machine, add --instance NAME."
+                );
+            }
             node.change(|settings| HostSettings { leaving: !cancel, ..settings })?;
             node.report(instance, show::leave).await.with_context(saved)?
         }
@@ -168,13 +173,17 @@ fn node_without_gateway(location: &ConfigLocation, connection: &Connection) -> O
     let [_, gateway] = config_files(location, &connection.instance).ok()?;
     let is_remote = connection.instance.name().is_none()
         && std::env::var_os("HAYLOFT_ADMIN_URL").is_some_and(|url| !url.is_empty());
-    LocalNode::find(location, connection).ok().filter(|_| !is_remote && !is_gateway_set_up(&gateway))
+    LocalNode::find(location, connection)
+        .ok()
+        .filter(|node| !is_remote && !is_gateway_set_up(&gateway, &node.config))
 }
 
-/// The package installs a gateway's file on every machine. It is valid only where the secrets that it names exist.
-fn is_gateway_set_up(config: &Path) -> bool {
+/// The package installs a gateway's file on every machine. Unedited, it works only with a node that uses `rpc_secret`.
+fn is_gateway_set_up(config: &Path, node: &StorageConfig) -> bool {
     match std::fs::read_to_string(config) {
-        Ok(text) => text != PACKAGED_GATEWAY || GatewayConfig::load(config).is_ok(),
+        Ok(text) => {
+            text != PACKAGED_GATEWAY || node.rpc_secret().is_some() && GatewayConfig::load(config).is_ok()
+        }
         Err(error) => error.kind() != ErrorKind::NotFound,
     }
 }

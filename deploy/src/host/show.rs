@@ -26,7 +26,7 @@ pub(super) fn stopped(settings: HostSettings, instance: &Instance) -> Report {
     let mut lines =
         vec![("Storage node", state), ("Space limit", settings.capacity.map_or("none".into(), human_size))];
     if settings.leaving {
-        lines.push(("Leaving", "requested. Start the node: only then can it tell the owner, and find out whether its disks are still needed.".into()));
+        lines.push(("Leaving", "requested. Unless it has already said that the disks can be wiped, start the node: only then can it tell the owner, and find out whether its disks are still needed.".into()));
     }
     let json = json!({"state": "stopped", "space": {"limitBytes": settings.capacity}, "isLeaving": settings.leaving});
     Report { json, text: fields(&lines), refusal: None }

@@ -135,12 +135,7 @@ impl Admin {
         if let Some(risk) = facts.first_layout_risk() {
             return Err(ApplyError::BadRequest(risk));
         }
-        let usage = facts.nodes.iter().filter_map(|(id, node)| {
-            let report = node.report.as_deref()?;
-            let fragment_bytes = report.shares.as_ref().map_or(0, |shares| shares.fragment_bytes);
-            Some(peak::Usage { node: *id, bytes: report.current_bytes()?, fragment_bytes })
-        });
-        let sizes = peak::PartitionBytes::estimate(before.read_layout(), usage);
+        let sizes = self.partition_bytes(before);
         let retained = |id| facts.report(id).map_or(0, NodeReport::retained_bytes);
         match peak::overflow(before.newest(), next, sizes, retained) {
             Some(peak::Overflow { node, peak, capacity }) => {
@@ -148,6 +143,16 @@ impl Admin {
             }
             None => Ok(()),
         }
+    }
+
+    fn partition_bytes(&self, layout: &ActiveLayout) -> peak::PartitionBytes {
+        let facts = self.monitor.facts();
+        let usage = facts.nodes.iter().filter_map(|(id, node)| {
+            let report = node.report.as_deref()?;
+            let fragment_bytes = report.shares.as_ref().map_or(0, |shares| shares.fragment_bytes);
+            Some(peak::Usage { node: *id, bytes: report.current_bytes()?, fragment_bytes })
+        });
+        peak::PartitionBytes::estimate(layout.read_layout(), usage)
     }
 
     /// Rewords an unknown-node error for a roster member: its machine has joined, but its node has never connected.
@@ -219,6 +224,15 @@ impl Admin {
                 None
             };
             lines.extend(describe_moves(before, next, moved, stored));
+            let sizes = self.partition_bytes(&self.membership.cluster().layout());
+            lines.extend(peak::over_capacity(next, sizes).map(|peak::Overflow { node, peak, capacity }| {
+                format!(
+                    "Warning: {} must store about {}, more than its capacity of {}. If it runs out of space, the change waits for it.",
+                    self.name_of(node),
+                    human_size(peak),
+                    human_size(capacity)
+                )
+            }));
         }
         if before.parameters.coding && !next.parameters.coding {
             let facts = self.monitor.facts();

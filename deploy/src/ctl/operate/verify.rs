@@ -51,7 +51,12 @@ const ACKNOWLEDGED: LossList = LossList {
 };
 
 /// The kinds of finding that have advice of their own.
-const ADVICE: [(&str, &str); 5] = [
+const ADVICE: [(&str, &str); 6] = [
+    (
+        "replicas differ",
+        "Replicas also differ while a node is full or catching up, which is no damage. If `hayloft status` shows such a node, verify \
+         again when it is up to date.",
+    ),
     (
         LOST_REFERENCE,
         "Some objects had data in a partition that is lost. Restore them from a backup, or delete them. Objects whose own metadata \

@@ -90,6 +90,15 @@ pub(super) struct Overflow {
     pub(super) capacity: u64,
 }
 
+/// The nodes whose share of the stored data in `layout` exceeds their capacity.
+pub(super) fn over_capacity(layout: &Layout, sizes: PartitionBytes) -> impl Iterator<Item = Overflow> {
+    let halves = HalfBlockCounts::new(layout, None);
+    layout.roles.iter().filter_map(move |(&node, role)| {
+        let peak = sizes.bytes_on(node, &halves);
+        (peak > role.capacity).then_some(Overflow { node, peak, capacity: role.capacity })
+    })
+}
+
 /// The first node that has to fetch data and lacks the space for it. Changes between layouts without shares are not checked.
 /// `retained` gives the bytes that only a node's recovery points need.
 pub(super) fn overflow(

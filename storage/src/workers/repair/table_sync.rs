@@ -49,6 +49,8 @@ struct Peers {
     partners: Vec<NodeId>,
     chosen_for: Option<(u64, bool)>,
     interruptions: u64,
+    /// Whether the host's limit for space was reached in the last step.
+    was_full: bool,
 }
 
 /// When to compare with a peer, and the progress of the current comparison.
@@ -102,6 +104,15 @@ impl Peers {
                 peer.failures = 0;
             }
         }
+    }
+
+    /// Returns whether this node has space again. It has then missed writes, as after an outage.
+    fn has_regained_space(&mut self, is_full: bool) -> bool {
+        let has_regained = std::mem::replace(&mut self.was_full, is_full) && !is_full;
+        for peer in self.peers.values_mut().filter(|_| has_regained) {
+            peer.is_compared = false;
+        }
+        has_regained
     }
 
     /// Takes the rounds to work on: those in progress, then those that are due.
@@ -174,7 +185,8 @@ impl Worker<Background> for TableSync {
                 peers.partners.iter().map(|id| (*id, pool.peer_stats(*id).connected)).collect();
             let interruptions = if is_sparse { membership.interruptions(&peers.partners) } else { 0 };
             let was_interrupted = std::mem::replace(&mut peers.interruptions, interruptions) != interruptions;
-            let are_all_due = background.sync.take_compare_request() || was_interrupted;
+            let has_regained_space = peers.has_regained_space(node.blocks.store.space_limit().is_reached());
+            let are_all_due = background.sync.take_compare_request() || was_interrupted || has_regained_space;
             peers.refresh_peers(now, layout.epoch, &nodes, are_all_due);
             background.sync.set_catching_up(peers.is_catching_up());
             background.sync.set_comparing(peers.peers.values().any(|peer| peer.is_awaited));
