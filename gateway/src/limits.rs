@@ -13,7 +13,7 @@ pub const BLOCK_REWRITE_CONCURRENCY: usize = 4;
 /// Minimum read-ahead of a download in blocks, including the one being sent, unless the link is saturated. High latency raises it.
 pub const MIN_GET_WINDOW: usize = 4;
 /// Work on up to this many bytes runs inline, because a thread handoff would cost as much.
-pub const IN_LINE_BYTES: usize = 64 << 10;
+pub const OFFLOAD_BYTES: usize = 64 << 10;
 /// Blocks that may wait for one upload's digests.
 pub const DIGEST_QUEUE: usize = 2;
 /// How long a block waits at most to be digested together with those of other uploads. Its own upload continues meanwhile.

@@ -11,7 +11,7 @@ fn plain(operation: &Operation) -> TestRequest {
     let query = operation.selected_by.first().map(|selector| format!("?{selector}")).unwrap_or_default();
     let object = if operation.level == Level::Object { "/k" } else { "" };
     let request = ask(operation.method, &format!("/bucket{object}{query}"));
-    operation.with.iter().fold(request, |request, header| {
+    operation.required_headers.iter().fold(request, |request, header| {
         let (name, value) = header.split_once('=').unwrap_or((header, "bucket/k"));
         request.header(name, value)
     })
@@ -47,7 +47,7 @@ async fn each_operation_requires_its_permission() {
             let answer = client.send(plain(operation)).await;
             let is_denied = answer.status == 403;
             // Copies need a right on their source, too.
-            if operation.with.contains(&"x-amz-copy-source") {
+            if operation.required_headers.contains(&"x-amz-copy-source") {
                 continue;
             }
             assert_eq!(is_denied, has != Some(right), "{} by {has:?}: {}", operation.name, answer.text());

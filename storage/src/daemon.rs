@@ -161,10 +161,8 @@ pub async fn start_wrapped(
     let mut pending = std::mem::take(&mut recovery.missing_disk_checkpoints);
     if let Some(reason) = snapshot::restored(&*engine)? {
         let is_timestamp = reason.bytes().all(|b| b.is_ascii_digit());
-        if is_timestamp {
-            recovery.discard();
-        }
         let reason = if is_timestamp {
+            recovery.discard();
             format!("a snapshot taken at Unix time {reason} ms was restored")
         } else {
             reason

@@ -287,7 +287,7 @@ impl<O: Object> Lock<O> {
                         Ok(PutOutcome::Written(_)) => return Ok(true),
                         Ok(PutOutcome::Refused) => {}
                         Ok(PutOutcome::Unknown(reason)) | Err(LockError::Unavailable(reason)) => {
-                            last_error = reason
+                            last_error = reason;
                         }
                         Err(error) => return Err(error),
                     }

@@ -183,7 +183,7 @@ impl<A: Api> Pipeline<A> {
                 .map_err(PipelineError::from)?,
         };
         access_log::annotate(|request| {
-            request.access_key = caller.key.as_ref().map(|key| key.id.to_string())
+            request.access_key = caller.key.as_ref().map(|key| key.id.to_string());
         });
         self.api.run(Accepted { operation, caller, now_secs, head, body, info }).await
     }

@@ -62,7 +62,7 @@ use crate::data::blocks::budget::{Claim, Memory};
 use crate::data::control::Source;
 use crate::data::rows::Rows;
 use crate::data::store::Store;
-use crate::limits::{DomainConfig, IN_LINE_BYTES};
+use crate::limits::{DomainConfig, OFFLOAD_BYTES};
 pub use hayloft_common::cas::IdempotencyToken;
 use hayloft_common::env::Env;
 use hayloft_common::stamp::HybridClock;
@@ -162,12 +162,12 @@ impl Gateway {
         body_memory: &mut BodyMemory,
         received: usize,
     ) -> DomainResult<()> {
-        if received <= body_memory.bytes.max(IN_LINE_BYTES) {
+        if received <= body_memory.bytes.max(OFFLOAD_BYTES) {
             return Ok(());
         }
         let budget =
             if body_memory.is_anonymous { &self.memory.anonymous_documents } else { &self.memory.documents };
-        let bytes = received.next_multiple_of(IN_LINE_BYTES);
+        let bytes = received.next_multiple_of(OFFLOAD_BYTES);
         // The text, and the tree that is parsed from it.
         body_memory.claims.push(budget.claim(3 * (bytes - body_memory.bytes)).await?);
         body_memory.bytes = bytes;

@@ -108,7 +108,7 @@ impl Operation {
         let state = self.state.clone();
         let mut state = state.lock();
         let ballot = cas::ballot(self.clock.above(self.proposer.above()));
-        let ballot = self.mark.map_or(ballot, |mark| mark.on(ballot));
+        let ballot = self.mark.map_or(ballot, |mark| mark.embed_in(ballot));
         let sets = ReplicaSets { sets: vec![state.nodes()], version: 1 };
         self.proposer.start(ballot, sets);
         let wanted = if self.proposer.may_decline() { self.wanted.clone() } else { Wanted::Anything };

@@ -78,9 +78,9 @@ impl Replica {
             }
             applied
         });
-        let Applied { referred, refused: deleted, .. } = applied.map_err(|e| refused(&e))?;
+        let Applied { referenced, refused: deleted, .. } = applied.map_err(|e| refused(&e))?;
         if deleted.is_empty() {
-            Ok(referred)
+            Ok(referenced)
         } else {
             Err(StoreError::Conflict("a deleted reference".into()))
         }

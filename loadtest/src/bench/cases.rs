@@ -53,7 +53,7 @@ impl Group {
 
     /// Runs those of its cases that were asked for and appends them.
     pub(crate) async fn run(self, meter: &Meter, scope: &Scope, cases: &mut Vec<Case>) -> Result<()> {
-        // Objects of an earlier run with the same names would be overwritten, which is another operation.
+        // A new prefix for each run, so that the benchmark creates objects instead of overwriting them.
         let base = format!("bench-{:x}/", meter.env.random_u64());
         match self {
             Self::Small { size, clients } => small(meter, scope, cases, &base, (size, clients)).await,

@@ -463,7 +463,7 @@ impl Follower {
 pub(super) async fn check_quiescent(items: &Items) {
     let world = &items.world;
     let fault = |gateway: usize, what: String| {
-        world.fault(format!("gateway {gateway}: K2V on a quiescent cluster: {what}"))
+        world.fault(format!("gateway {gateway}: K2V on a quiescent cluster: {what}"));
     };
     for gateway in 0..world.knobs.gateways.len() {
         let mut known = SeenTokens::new();

@@ -46,7 +46,7 @@ pub fn delete_dir(dir: &Path) -> Result<()> {
     loop {
         match std::fs::remove_dir_all(dir) {
             Err(error) if error.kind() == std::io::ErrorKind::DirectoryNotEmpty && attempts < 100 => {
-                attempts += 1
+                attempts += 1;
             }
             Err(error) if error.kind() == std::io::ErrorKind::NotFound => return Ok(()),
             other => return other.with_context(|| format!("cannot delete {}", dir.display())),

@@ -74,9 +74,9 @@ fn fail_if_behind(proposer: &mut Proposer, node: NodeId, step: Step) -> Step {
     if matches!(step, Step::SendLearn(_)) { proposer.fail(node) } else { step }
 }
 
-/// Counts the promises whose accepted layout has no valid signature. Such a layout is either false, or was proposed by a gateway that is now
-/// removed or before signatures were required. It is real if two nodes report it. Otherwise it is ignored, unless it may have been chosen
-/// together with the `unknown` acceptors that gave no promise.
+/// Counts the promises whose accepted layout has no valid signature. Such a layout is forged, was proposed by a gateway that has since been
+/// removed, or predates required signatures. It is trusted if two nodes report it. Otherwise it is ignored, unless its reporter and the `unknown`
+/// acceptors, which gave no promise, could form a quorum that chose it.
 fn count_unverified(
     proposer: &mut Proposer,
     promises: &[(NodeId, Ballot, ActiveLayout)],

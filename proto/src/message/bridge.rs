@@ -1,4 +1,5 @@
-//! Connections to nodes that accept none (`common/docs/membership.md`, "Bridges"). Nodes before 0.3 know neither message.
+//! NAT traversal: relays a connection to a node that accepts no inbound connections (`common/docs/membership.md`, "Bridges").
+//! Nodes before 0.3 know neither message.
 
 use super::message;
 use hayloft_common::id::NodeId;

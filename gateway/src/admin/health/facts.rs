@@ -105,7 +105,7 @@ pub struct NodeFacts {
     pub spool_trend: Option<SpoolTrend>,
 }
 
-/// On which side of a forced layout a node is, if the gateway is on the other.
+/// A split brain after `force-new-cluster`: only the node uses the forced layout (`Forced`), or only this gateway does (`Abandoned`).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Split {
     Forced,
@@ -159,7 +159,7 @@ pub(crate) fn is_plain_name(name: &str) -> bool {
         && name.chars().all(|c| c.is_ascii_alphanumeric() || matches!(c, '-' | '_' | '.'))
 }
 
-/// Whether a node lists partitions as not served only because of undecided staged rows. It answers for all their other keys.
+/// Whether a node reports partitions as unavailable only because it withholds the keys of uploads that a crash interrupted. It serves all other keys.
 pub(super) fn is_blocked_only_by_staged_rows(report: &NodeReport) -> bool {
     // Excludes a node that has lost rows, which reports 0 as its synced layout version.
     report.has_staged_rows && report.synced > 0

@@ -7,7 +7,7 @@
 use super::Blocks;
 use super::checksum::{Checksum, ChecksumAlgorithm};
 use crate::data::error::{DomainError, DomainResult};
-use crate::limits::{DIGEST_GATHER, DIGEST_QUEUE, IN_LINE_BYTES};
+use crate::limits::{DIGEST_GATHER, DIGEST_QUEUE, OFFLOAD_BYTES};
 use bytes::Bytes;
 use crc_fast::CrcAlgorithm;
 use hayloft_common::env::{Dropped, Env};
@@ -210,7 +210,7 @@ impl DigestTask {
             let mut received = 0;
             while let Some(block) = queue.recv().await {
                 received += 1;
-                if block.len() <= IN_LINE_BYTES {
+                if block.len() <= OFFLOAD_BYTES {
                     state.update(&block);
                     continue;
                 }

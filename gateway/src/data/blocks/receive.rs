@@ -22,7 +22,7 @@ use super::digest::{DigestTask, Digester, Digests};
 use super::references::{ReferencedBlocks, Referrer};
 use crate::data::error::{DomainError, DomainResult};
 use crate::data::rows::moment::Moment;
-use crate::limits::{IN_LINE_BYTES, MIN_PROGRESS_BYTES, MIN_PUT_WINDOW, UPLOAD_STALL_TIMEOUT};
+use crate::limits::{MIN_PROGRESS_BYTES, MIN_PUT_WINDOW, OFFLOAD_BYTES, UPLOAD_STALL_TIMEOUT};
 use bytes::{Buf as _, Bytes};
 use futures::StreamExt as _;
 use futures::future::BoxFuture;
@@ -342,7 +342,7 @@ impl<'a> Receiver<'a> {
         let capacity = plain + block::OVERHEAD;
         // Most bodies of unknown length are small, so start small.
         let mut envelope =
-            Vec::with_capacity(if remaining.is_some() { capacity } else { capacity.min(IN_LINE_BYTES) });
+            Vec::with_capacity(if remaining.is_some() { capacity } else { capacity.min(OFFLOAD_BYTES) });
         envelope.push(block::RAW);
         Ok(BlockBuffer { envelope, capacity, memory, claim })
     }
@@ -383,7 +383,7 @@ impl<'a> Receiver<'a> {
             let entry = BlockEntry { hash: Hash::of(&plain), len: len as u32, key: None };
             (entry, level.and_then(|level| block::compressed(&plain, level)))
         };
-        let (entry, encoded) = if len <= IN_LINE_BYTES {
+        let (entry, encoded) = if len <= OFFLOAD_BYTES {
             encode()
         } else {
             while_sending(&mut self.sends, self.blocks.rows.env.run_blocking(encode)).await??

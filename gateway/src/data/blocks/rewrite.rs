@@ -11,7 +11,7 @@ use super::receive::EncodedBlock;
 use super::references::{ReferencedBlocks, Referrer};
 use crate::data::error::{DomainError, DomainResult};
 use crate::data::rows::moment::Moment;
-use crate::limits::{IN_LINE_BYTES, MIN_PUT_WINDOW};
+use crate::limits::{MIN_PUT_WINDOW, OFFLOAD_BYTES};
 use bytes::Bytes;
 use futures::StreamExt as _;
 use futures::stream::FuturesOrdered;
@@ -189,7 +189,7 @@ impl Blocks {
             },
         };
         let EncodedBlock { entry, envelope } =
-            if len <= IN_LINE_BYTES { encode() } else { self.rows.env.run_blocking(encode).await? };
+            if len <= OFFLOAD_BYTES { encode() } else { self.rows.env.run_blocking(encode).await? };
         Ok(EncodedBlock { entry, envelope: hold(envelope, claim) })
     }
 }

@@ -75,8 +75,8 @@ impl Control {
         self.require_to_replace(&stored.row, S::NUMBER, value.requirement())
     }
 
-    /// Checks the new value's capability, unless the stored value already needs it: old gateways are no worse off, and an origin must be
-    /// removable while one of them is connected.
+    /// Skips the capability check if the stored value needs the same capability, because older gateways already cannot use that value. An operator can
+    /// therefore remove a migration origin while an older gateway is connected.
     fn require_to_replace(
         &self,
         stored: &SettingsRow,
@@ -130,7 +130,8 @@ impl Control {
         }
         self.rows.write_merge(&next.row).await?;
         self.settings.put(self.rows.env.now(), bucket, Arc::new(next));
-        // Only a new setting is exempt from review. An update may contain suspect rules that the client read and wrote back.
+        // After a gateway's removal, `hayloft review` lists the settings that it could have altered. A new setting needs no review, but an update
+        // does, because the client may have written the altered rules back.
         match (number, current.row.document(number)) {
             (Lifecycle::NUMBER, None) => self.confirm_new(Item::Lifecycle(bucket)).await,
             (Origin::NUMBER, None) => self.confirm_new(Item::Origin(bucket)).await,

@@ -1,6 +1,6 @@
 //! The first pass of a verification: finds by ordered scans which blocks and versions need no lookups (`storage/docs/verify.md`).
 
-use super::ask::{DEADLINE, read};
+use super::remote::{DEADLINE, read};
 use crate::blocks::Location;
 use crate::meta::{KeyRange, Space};
 use crate::node::Node;

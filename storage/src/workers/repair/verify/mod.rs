@@ -6,12 +6,13 @@
 //! each one is checked again before it is counted. Checks that involve several nodes, such as whether replicas are equal, are run only
 //! by the first node of the partition's replica set, so that each finding is counted once.
 //!
-//! `digests` confirms most blocks and versions by ordered scans. `rows` then reads a page of a partition, `ask` looks up the rest on other nodes,
+//! `digests` confirms most blocks and versions by ordered scans. `rows` then reads a page of a partition, `lookups` checks the rest on other nodes,
 //! `shares` adds up what they hold of each block, and `disks` compares the index with the disks.
 
-mod ask;
 mod digests;
 mod disks;
+mod lookups;
+mod remote;
 mod rows;
 mod shares;
 
@@ -84,7 +85,7 @@ impl Verify {
             tokio::time::sleep(COMPARE_POLL_INTERVAL).await;
         }
         let is_alone = background.verification.is_required();
-        let checked = cursor.partitions.iter().filter(|p| is_alone || ask::is_first(node, **p)).count();
+        let checked = cursor.partitions.iter().filter(|p| is_alone || lookups::is_first(node, **p)).count();
         let digests = Arc::new(Digests::compute(node, &cursor.partitions, checked).await?);
         *self.0.lock() = Some((cursor.round, digests.clone()));
         report.begin(node.env.now(), cursor.partitions.len() as u64 + 1);
@@ -123,13 +124,13 @@ impl Worker<Background> for Verify {
             let page = rows::page(node, partition, TableId::ALL[cursor.table], from).await?;
             let next = page.next.clone();
             let is_alone = background.verification.is_required();
-            let checks_shares = is_alone || ask::is_first_connected(node, partition);
+            let checks_shares = is_alone || lookups::is_first_connected(node, partition);
             if checks_shares {
                 shares::check(node, &page, &digests, &mut found).await?;
             }
-            let is_first = is_alone || ask::is_first(node, partition);
+            let is_first = is_alone || lookups::is_first(node, partition);
             let lost = background.block_work.lost();
-            ask::claims(node, page, &digests, &lost, is_first, checks_shares, &mut found).await?;
+            lookups::claims(node, page, &digests, &lost, is_first, checks_shares, &mut found).await?;
             let table_done = next.is_none();
             let table = if table_done { cursor.table + 1 } else { cursor.table };
             if table == TableId::ALL.len() {
@@ -137,7 +138,7 @@ impl Worker<Background> for Verify {
                     background.rebuild_leaf_index(partition, stale);
                 }
                 if cursor.scope == Scope::Everything {
-                    ask::replicas(node, partition, &mut found).await?;
+                    lookups::replicas(node, partition, &mut found).await?;
                 }
                 Some(Cursor { at: cursor.at + 1, table: 0, from: None, ..cursor.clone() })
             } else {

@@ -3,8 +3,9 @@
 //! With whole copies, only the blocks that this node lacks are checked, and each node reports its own missing copies. With shares,
 //! a single node's state does not show whether a block is recoverable.
 
-use super::ask::{ATTEMPTS, DEADLINE, PAUSE, describe, is_still_down, is_wanted};
 use super::digests::Digests;
+use super::lookups::{ATTEMPTS, PAUSE, describe, is_still_down, is_wanted};
+use super::remote::DEADLINE;
 use super::rows::{Claim, Page};
 use crate::node::Node;
 use crate::workers::WorkerError;

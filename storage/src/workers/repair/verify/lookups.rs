@@ -1,13 +1,14 @@
 //! The checks that need other nodes: whether the rows that a row refers to exist, and whether replicas are equal.
 
 use super::digests::Digests;
+use super::remote::{DEADLINE, read};
 use super::rows::{Claim, Page};
 use crate::meta::Space;
 use crate::node::Node;
 use crate::tables::fingerprint::Leaves;
 use crate::tables::queue::Work;
 use crate::workers::WorkerError;
-use crate::workers::gc::{merge_copies, write_merge};
+use crate::workers::gc::write_merge;
 use crate::workers::state::findings::{LOST_BLOCK, LOST_REFERENCE, MISSING_BLOCK, StepFindings};
 use futures::stream::{self, StreamExt as _};
 use hayloft_common::codec;
@@ -19,8 +20,7 @@ use hayloft_common::schema::{
     index_partition_key, placement_hash_of_block,
 };
 use hayloft_proto::message::sync::{AreQueued, ReadTotals, RowSum};
-use hayloft_proto::message::table::{ReadRow, RowBytes};
-use hayloft_proto::quorum;
+use hayloft_proto::message::table::RowBytes;
 use hayloft_proto::transport::body::Body;
 use std::collections::BTreeMap;
 use std::collections::BTreeSet;
@@ -32,7 +32,6 @@ const PARALLEL: usize = 64;
 /// How often a replica is asked before it counts as different or unreachable, and the pause between attempts.
 pub(super) const ATTEMPTS: usize = 6;
 pub(super) const PAUSE: Duration = Duration::from_secs(1);
-pub(super) const DEADLINE: Duration = Duration::from_secs(20);
 
 type Problem = Option<(&'static str, String, Verdict)>;
 
@@ -127,19 +126,6 @@ async fn evaluate(
         Claim::Manifest { block: None, .. } => {}
     }
     Ok(wrong)
-}
-
-/// A row merged from a read quorum.
-pub(super) async fn read<R: Row>(
-    node: &Arc<Node>,
-    partition_key: Vec<u8>,
-    sort_key: Vec<u8>,
-) -> Result<Option<R>, WorkerError> {
-    let place = Hash::of(&partition_key);
-    let query = ReadRow { table: R::TABLE, partition_key, sort_key };
-    let replies = quorum::read(&node.control.cluster, place, query).await.map_err(WorkerError::other)?;
-    let copies = replies.into_iter().filter_map(|(_, reply)| reply.row).map(|row| codec::decode(&row));
-    Ok(merge_copies(copies.collect::<Result<_, _>>().map_err(WorkerError::other)?))
 }
 
 async fn has_reference(node: &Arc<Node>, block: Hash, version: VersionId) -> Result<bool, WorkerError> {
