@@ -115,7 +115,7 @@ async fn a_counter_counts_what_was_acknowledged() {
                     Ok(_) => done.push(entry),
                     Err(DomainError::PreconditionFailed { .. }) => refused.push(entry),
                     Err(DomainError::Unavailable { .. } | DomainError::AmbiguousConflict) => {
-                        unknown.push(entry)
+                        unknown.push(entry);
                     }
                     Err(other) => panic!("{other}"),
                 }
