@@ -57,8 +57,11 @@ def test_ten_thousand_pollers_wait_on_one_gateway_and_wake_up_for_one_write(own_
 
     async def run():
         before, turn = memory(), asyncio.Semaphore(200)
-        pollers = [asyncio.create_task(poll(turn)) for _ in range(POLLERS)]
-        await asyncio.to_thread(wait_for, lambda: waiting_polls(cluster) == POLLERS, 120)
+        pollers = []
+        # In waves: an unoptimised gateway on a busy machine takes so long over all at once that its RPC connections time out.
+        while len(pollers) < POLLERS:
+            pollers += [asyncio.create_task(poll(turn)) for _ in range(POLLERS // 5)]
+            await asyncio.to_thread(wait_for, lambda: waiting_polls(cluster) == len(pollers), 120)
         assert not any(poller.done() for poller in pollers)
         assert (memory() - before) / POLLERS < BYTES_EACH
         # Others are served as always, and one more poller is refused.
