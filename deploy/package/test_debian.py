@@ -118,8 +118,9 @@ def serving(directory: pathlib.Path, suffix: str = "") -> Iterator[tuple[Service
     storage.stop()
 
 
-def try_out(directory: pathlib.Path, version: str) -> None:
-    """`hayloft dev` and the AWS CLI in an empty directory, with nothing of ours but the package."""
+@contextlib.contextmanager
+def dev_cluster(directory: pathlib.Path) -> Iterator[pathlib.Path]:
+    """Runs `hayloft dev` in a new directory, and yields its cluster file."""
     directory.mkdir()
     with (directory.parent / "dev.log").open("wb") as log:
         dev = subprocess.Popen(["hayloft", "dev"], cwd=directory, stdout=log, stderr=log, env={"PATH": "/usr/bin:/bin"})
@@ -129,6 +130,15 @@ def try_out(directory: pathlib.Path, version: str) -> None:
         while not cluster.exists():
             assert dev.poll() is None and time.monotonic() < end, (directory.parent / "dev.log").read_text()
             time.sleep(0.1)
+        yield cluster
+    finally:
+        dev.terminate()
+        assert dev.wait(60) == 0
+
+
+def try_out(directory: pathlib.Path, version: str) -> None:
+    """`hayloft dev` and the AWS CLI in an empty directory, with nothing of ours but the package."""
+    with dev_cluster(directory) as cluster:
         s3 = json.loads(cluster.read_text())["s3"]
         env = {
             "AWS_ACCESS_KEY_ID": s3["access_key"],
@@ -141,9 +151,6 @@ def try_out(directory: pathlib.Path, version: str) -> None:
             aws = [sys.executable, "-m", "awscli", "s3", "cp", *copy]
             subprocess.run(aws, cwd=directory, env=env, check=True)
         assert (directory / "back").read_text() == version
-    finally:
-        dev.terminate()
-        assert dev.wait(60) == 0
 
 
 def build(revision: int) -> pathlib.Path:
@@ -176,11 +183,8 @@ def test_an_instance_outlives_upgrade_and_purge(machine: pathlib.Path) -> None:
 
 def test_a_host_uses_its_commands_beside_the_unedited_gateway_file(machine: pathlib.Path) -> None:
     run("dpkg", "--install", build(1))
-    anna = ["hayloft", "--instance", "anna"]
-    run(*anna, "init", "--address", "127.0.0.1", "--no-start", "--recovery-key-file", machine / "key")
-    with serving(machine, "@anna"):
-        run(*anna, "init", "--no-start")
-        token = json.loads(run(*anna, "--json", "invite", "lyon"))["token"]
+    with dev_cluster(machine / "owner") as cluster:
+        token = json.loads(run("hayloft", "--cluster", cluster, "--json", "invite", "lyon"))["token"]
         run("hayloft", "join", token, "--capacity", "500M", "--no-start")
         Service("storage", machine).wait(b"READY=1")
         assert "of 500.0 MB offered" in run("hayloft", "status")
