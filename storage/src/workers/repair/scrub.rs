@@ -161,8 +161,7 @@ impl Worker<Background> for Scrub {
         }
         let interval = background.settings.scrub_interval.as_millis() as u64;
         if round.began_ms.is_none() {
-            // A timestamp in the future was set by a clock that was wrong.
-            let due = round.last.is_none_or(|(began, _)| began + interval <= now || began > now + DAY_MS);
+            let due = round.last.is_none_or(|(began, _)| is_next_due(began, now, interval));
             if !due && !round.is_due(now) {
                 return Ok(Next::After(IDLE_INTERVAL));
             }
@@ -183,6 +182,11 @@ impl Worker<Background> for Scrub {
         self.advance(background, &round, report).await?;
         Ok(Next::Again)
     }
+}
+
+/// Whether the periodic round after the one of `began_ms` is due. A clock that is set back delays it by at most a day, or one interval if that is less.
+fn is_next_due(began_ms: u64, now_ms: u64, interval_ms: u64) -> bool {
+    began_ms + interval_ms <= now_ms || began_ms > now_ms + interval_ms.min(DAY_MS)
 }
 
 /// Paces a periodic scrub to finish within 90 % of its interval. Returns how long to pause if the round is ahead of schedule.
@@ -397,6 +401,19 @@ impl StepResult {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_clock_that_is_set_back_at_most_doubles_the_interval() {
+        let began = 1 << 40;
+        for interval in [60_000, DAY_MS, 30 * DAY_MS] {
+            assert!(!is_next_due(began, began - 1000, interval));
+            for now in (0..40).map(|bits| began - (1 << bits)) {
+                assert!(
+                    is_next_due(began, now, interval) || is_next_due(began, now + 2 * interval, interval)
+                );
+            }
+        }
+    }
 
     #[test]
     fn cursor_encoding_is_stable() {
