@@ -37,8 +37,8 @@ pub struct Arguments {
     clock_offset_ms: i64,
 }
 
-/// Raises the soft limit on open files to the hard one. Each connection needs a descriptor, and the usual 1,024 exists for programs that use
-/// `select`.
+/// Raises the soft limit on open files to the hard one. Each connection needs a descriptor, and the usual soft limit of 1,024 only
+/// protects programs that use `select`.
 fn raise_open_file_limit() {
     use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
     let limit = getrlimit(Resource::Nofile);

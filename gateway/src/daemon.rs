@@ -81,7 +81,7 @@ pub struct Parts {
 
 /// A gateway without its ports.
 pub struct Core {
-    /// Its wall clock is the cluster's time.
+    /// The environment, with the cluster's time as its wall clock.
     pub env: Env,
     pub gateway: Arc<Gateway>,
     pub membership: Arc<Membership>,
@@ -94,7 +94,8 @@ pub struct Core {
 /// How long a gateway that starts may wait for a layout and for the cluster's keys before it opens the S3 port.
 const START_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Starts the layers below the ports: transport, gossip, the data layer and the layout and reseal jobs.
+/// Starts the layers below the ports: transport, gossip, the data layer and the jobs that apply layout changes and re-encrypt
+/// metadata rows (resealing).
 pub fn start(parts: Parts) -> Core {
     let Parts { env, secure, trust, zone, mode, storage_peers, domain, rpc } = parts;
     let member = Member::with_trust(trust, Role::Gateway);
@@ -216,7 +217,7 @@ impl Ports {
         let mut config = server_config(api, &self.limits, &self.proxies);
         config.access_log.clone_from(&self.access_log);
         config.max_connections += extra_connections;
-        // Long polls are numerous, and often come from one application.
+        // Raise the per-address limit too, because one application often holds many long polls.
         config.max_per_address += extra_connections;
         let server = Server::bind(self.env.clone(), addr, config, tls, handler, observer);
         let server =
@@ -227,7 +228,8 @@ impl Ports {
     }
 }
 
-/// Runs a gateway until `stop`, and applies configuration reloads. Only the operators' ports open before `release` is ready.
+/// Runs a gateway until `stop`, and applies configuration reloads. The admin and console ports open at once; the client ports open
+/// only when `release` completes.
 pub async fn run(
     mut reloads: watch::Receiver<Arc<GatewayConfig>>,
     bandwidth_file: PathBuf,
@@ -468,8 +470,8 @@ fn is_local(addr: &str) -> bool {
     addr.parse::<SocketAddr>().is_ok_and(|addr| addr.ip().to_canonical().is_loopback())
 }
 
-/// Waits for the layout and the keys, so that a gateway that has just started refuses no request for lack of them. The wait
-/// is bounded: a new cluster has no layout, and clients should be told so.
+/// Waits for the layout and the keys, so that a gateway that has just started refuses no request for lack of them. The wait is
+/// bounded, because a new cluster has no layout yet and its clients should get an error that says so.
 async fn ready_to_serve(core: &Core) {
     let (cluster, deadline) = (core.membership.cluster(), tokio::time::Instant::now() + START_TIMEOUT);
     let mut epochs = cluster.epochs();

@@ -1,4 +1,5 @@
-//! The endpoints for recovery points. The gateway only relays: each node decides for itself.
+//! The admin endpoints for recovery points: states of a storage node that it retains, so that it can be restored to one of them.
+//! The gateway only relays each request; every node validates and executes it independently.
 
 use super::operate::{DEADLINE, SNAPSHOT_DEADLINE};
 use super::{Admin, AdminError, AdminResult, Call};
@@ -47,7 +48,8 @@ impl Admin {
         self.call_recovery(call, order, SNAPSHOT_DEADLINE, |count| ReleasedRecoveryPoints { count }).await
     }
 
-    /// Calls the selected nodes except bridges, which hold no data.
+    /// Sends `message` to the nodes that the request selects. Bridges (members that only relay traffic) are skipped, because they
+    /// hold no data.
     async fn call_recovery<M: Message, T>(
         &self,
         call: &Call,

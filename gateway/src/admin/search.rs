@@ -5,8 +5,8 @@ use super::{AdminError, AdminResult};
 /// The maximum number of candidates listed in an error.
 const MAX_LISTED: usize = 20;
 
-/// Finds an item by its id, else by its name, else by the start of its id or a part of its name. `kind` is a plural.
-/// Several matches of equal rank are an error, because the caller may be about to delete the result.
+/// Finds an item by its id, else by its name, else by the start of its id or a part of its name. `kind` names the items in errors,
+/// such as "tokens". Several matches of equal rank are an error, because the caller may be about to delete the result.
 pub(super) fn find_one<'a, T>(
     kind: &str,
     text: &str,
@@ -30,7 +30,7 @@ pub(super) fn find_one<'a, T>(
     Ok(found.first().copied())
 }
 
-/// Refuses `text`, listing the ids and names that it matches.
+/// Builds the error for an ambiguous search `text`, listing the ids and names that it matches.
 pub(super) fn ambiguous(kind: &str, text: &str, found: Vec<(String, String)>) -> AdminError {
     let count = found.len();
     let label = |(id, name): (String, String)| if name.is_empty() { id } else { format!("{id} ({name})") };

@@ -1,4 +1,4 @@
-//! The root domains of buckets, and the caller of a request.
+//! Types that the admin endpoints share: the root domains of virtual-hosted buckets, and the authenticated caller of a request.
 
 use hayloft_common::schema::AdminTokenRow;
 use std::sync::Arc;

@@ -1,5 +1,7 @@
-//! Rejects requests with unknown fields, listing them in the error.
-//! Omits extension fields from responses to generated clients, which may reject fields that they do not know.
+//! Strict JSON handling for the admin API. A request with unknown fields is rejected with an error that lists them.
+//!
+//! Extension fields are the response fields that Hayloft adds to Garage's admin API. They are omitted from responses to generated
+//! clients, which may reject fields that they do not know.
 
 use crate::http::body::ResponseBody;
 use crate::http::query::Query;

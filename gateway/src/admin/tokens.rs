@@ -73,8 +73,8 @@ impl Admin {
         }
     }
 
-    /// A token of the configuration.
-    fn configured(name: &str, scope: &str) -> AdminToken {
+    /// Builds the API's description of a token that is defined in the configuration file.
+    fn configured_token(name: &str, scope: &str) -> AdminToken {
         AdminToken {
             name: format!("{name} (from the configuration file)"),
             scope: vec![scope.to_owned()],
@@ -84,9 +84,11 @@ impl Admin {
 
     pub(super) fn caller_to_api(&self, caller: &AdminCaller) -> AdminToken {
         match caller {
-            AdminCaller::Master => Self::configured("admin_token", "*"),
+            AdminCaller::Master => Self::configured_token("admin_token", "*"),
             AdminCaller::Token(row) => self.token_to_api(row),
-            AdminCaller::SsoUser(name) => AdminToken { name: name.clone(), ..Self::configured("", "*") },
+            AdminCaller::SsoUser(name) => {
+                AdminToken { name: name.clone(), ..Self::configured_token("", "*") }
+            }
         }
     }
 
@@ -94,8 +96,8 @@ impl Admin {
         let rows = self.gateway.control.list_admin_tokens().await?;
         let access = self.access.load();
         let configured = [
-            access.admin_token.is_some().then(|| Self::configured("admin_token", "*")),
-            access.metrics_token.is_some().then(|| Self::configured("metrics_token", METRICS)),
+            access.admin_token.is_some().then(|| Self::configured_token("admin_token", "*")),
+            access.metrics_token.is_some().then(|| Self::configured_token("metrics_token", METRICS)),
         ];
         Ok(configured.into_iter().flatten().chain(rows.iter().map(|row| self.token_to_api(row))).collect())
     }

@@ -11,7 +11,7 @@ const INTERVAL: Duration = Duration::from_secs(4);
 const RECENT_EVENTS: usize = 500;
 
 impl Admin {
-    /// Runs until the admin interface is dropped.
+    /// Polls the nodes and logs health changes until the admin interface is dropped.
     pub async fn watch_nodes(self: Arc<Self>) {
         let (weak, mut epochs) = (Arc::downgrade(&self), self.membership.cluster().epochs());
         drop(self);
@@ -34,7 +34,7 @@ impl Admin {
             Some(tracker) => tracker,
             None => match self.gateway.events.list(&self.gateway.items, None, RECENT_EVENTS).await {
                 Ok(events) => {
-                    // The cluster has answered for the first time. Count now, so that the first scrape has a value.
+                    // The cluster has responded for the first time. Refresh the metrics now, so that the first scrape has values.
                     self.monitor.refresh_for_metrics();
                     tracker.insert(HealthTracker::of(&events))
                 }

@@ -1,4 +1,5 @@
-//! The interfaces for clients: S3, STS, K2V and websites, with their authentication and authorization. None of them calls a storage node.
+//! The interfaces for clients: S3, STS, K2V and websites, with their authentication and authorization. They reach the storage
+//! nodes only through the `data` layer.
 
 pub mod auth;
 pub mod authorize;

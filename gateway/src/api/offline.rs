@@ -123,7 +123,8 @@ impl<H: BucketHandler> WithOfflineReads<H> {
                 if response.status() != StatusCode::SERVICE_UNAVAILABLE {
                     return response;
                 }
-                // A monotonic read also needs a write quorum, and the cached check may predate the outage.
+                // Check the quorum afresh, because the cached result may predate the outage. Test the write quorum, because a
+                // monotonic read also fails without one.
                 if !Outage::of(&self.offline.cluster).stops_some_writes() {
                     return response;
                 }
@@ -136,7 +137,7 @@ impl<H: BucketHandler> WithOfflineReads<H> {
         }
     }
 
-    /// `None` if the bucket is not known to have offline reads.
+    /// Serves the read from the reachable replicas. Returns `None` if the bucket is not known to have offline reads enabled.
     async fn read_stale(
         &self,
         bucket: &str,
@@ -150,7 +151,8 @@ impl<H: BucketHandler> WithOfflineReads<H> {
             return None;
         }
         let mut response = self.stale.handle(without_body(head), info.clone()).await;
-        // Only the handler can resolve a key's local alias. If it refuses, the bucket may be one without offline reads.
+        // An unknown name may be an alias local to the access key, which only the handler can resolve. If the handler then refuses
+        // the request, the bucket may not have offline reads enabled, so fall back to the normal path.
         let is_refused =
             [StatusCode::FORBIDDEN, StatusCode::SERVICE_UNAVAILABLE].contains(&response.status());
         if setting == OfflineReads::UnknownName && is_refused {
@@ -160,8 +162,8 @@ impl<H: BucketHandler> WithOfflineReads<H> {
         Some(response)
     }
 
-    /// Refuses a write that cannot succeed before its body is read. A write under way is left to its own timeouts, because it may
-    /// survive a short interruption.
+    /// Handles a write. If no write quorum is reachable, the write is refused before its body is read. A write already in progress
+    /// is left to its own timeouts, because it may survive a short interruption.
     async fn write(
         &self,
         bucket: String,

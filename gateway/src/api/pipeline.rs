@@ -35,7 +35,7 @@ pub trait Api: Send + Sync + 'static {
     /// The name of the bucket that a request is about.
     fn bucket(&self, host: &str, path: &str) -> Option<String>;
 
-    /// Boxed by hand, for the reason given at [`Handler`].
+    /// Authorizes and runs the operation. The future is boxed by hand, for the reason given at [`Handler`].
     fn run(
         &self,
         request: Accepted<Self::Operation>,
@@ -144,7 +144,7 @@ impl<A: Api> Pipeline<A> {
             return Err(PipelineError::NoHost.into());
         }
         if presigned::is_version_2(&signed_query) && !self.auth.version_2 {
-            // Report this first, or its parameters would be rejected one by one.
+            // Report that version 2 is disabled before routing, which would otherwise reject the signature parameters as unknown.
             return Err(PipelineError::Auth(AuthError::UnsupportedMechanism).into());
         }
         if parts.method == Method::OPTIONS {

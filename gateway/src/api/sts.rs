@@ -166,7 +166,7 @@ impl StsRequest<'_> {
             return Err(S3Error::new(Code::InvalidArgument, text));
         }
         let (issued, until_secs) = self.credentials(&TOKEN_LIFETIME, String::new())?;
-        Ok(self.document("GetSessionToken", |xml| write(xml, &issued, until_secs)))
+        Ok(self.document("GetSessionToken", |xml| write_credentials(xml, &issued, until_secs)))
     }
 
     fn assume_role(&self) -> S3Result<XmlWriter> {
@@ -181,7 +181,7 @@ impl StsRequest<'_> {
         let (issued, until_secs) = self.credentials(&ROLE_LIFETIME, policy.to_owned())?;
         let name = self.form.get("RoleSessionName").unwrap_or("session");
         Ok(self.document("AssumeRole", |xml| {
-            write(xml, &issued, until_secs);
+            write_credentials(xml, &issued, until_secs);
             let arn = format!("arn:aws:sts::{ACCOUNT}:assumed-role/{}/{name}", self.key.id);
             xml.open("AssumedRoleUser").text("Arn", &arn);
             xml.text("AssumedRoleId", &format!("{}:{name}", self.key.id)).close("AssumedRoleUser");
@@ -208,7 +208,7 @@ impl StsRequest<'_> {
     }
 }
 
-fn write(xml: &mut XmlWriter, issued: &Credentials, until_secs: u64) {
+fn write_credentials(xml: &mut XmlWriter, issued: &Credentials, until_secs: u64) {
     xml.open("Credentials")
         .text("AccessKeyId", &issued.id)
         .text("SecretAccessKey", &issued.secret)

@@ -43,7 +43,7 @@ struct WebRequest<'a> {
     info: &'a RequestInfo,
     host: &'a str,
     bucket: &'a str,
-    site: Website,
+    website: Website,
     requester: Requester,
 }
 
@@ -58,18 +58,19 @@ impl Web {
         let bucket = self.bucket(&host);
         if parts.method == Method::OPTIONS {
             let result = cors::preflight(&self.gateway, Some(&bucket), &parts.headers).await;
-            return result.unwrap_or_else(|error| page(&PipelineError::from(error).into(), info));
+            return result
+                .unwrap_or_else(|error| default_error_page(&PipelineError::from(error).into(), info));
         }
         let web_request = match self.begin(parts, info, &host, &bucket).await {
             Ok(web_request) => web_request,
-            Err(error) => return page(&error, info),
+            Err(error) => return default_error_page(&error, info),
         };
         let path = parts.uri.path();
         let key = match percent::decode(path.strip_prefix('/').unwrap_or(path), false) {
             Ok(key) => key,
-            Err(error) => return page(&PipelineError::Uri(error).into(), info),
+            Err(error) => return default_error_page(&PipelineError::Uri(error).into(), info),
         };
-        match web_request.page(&key).await {
+        match web_request.serve_page(&key).await {
             Ok(response) => response,
             Err(error) => web_request.error_page(&key, error).await,
         }
@@ -87,26 +88,27 @@ impl Web {
         }
         let access = self.gateway.control.bucket_access(None, bucket, false).await?;
         let settings = self.gateway.control.settings(access.bucket.id()).await?;
-        let site = settings.get::<Website>()?.ok_or_else(|| {
+        let website = settings.get::<Website>()?.ok_or_else(|| {
             let text = "The specified bucket does not have a website configuration";
             S3Error::new(Code::NoSuchWebsiteConfiguration, text).with("BucketName", bucket)
         })?;
-        // Check for a review pause here, because redirects bypass authorization.
+        // After a gateway's removal, public access may be paused until the operator reviews it. Check that here, because redirects
+        // bypass authorization.
         if self.gateway.control.is_paused_for_clients(|| Item::Access(access.bucket.id())).await? {
             return Err(S3Error::new(Code::AccessDenied, "The operator has paused this website."));
         }
         let requester =
             Requester::new(Caller::anonymous(), &parts.headers, info, self.env.wall_millis() / 1000);
-        Ok(WebRequest { gateway: &self.gateway, parts, info, host, bucket, site, requester })
+        Ok(WebRequest { gateway: &self.gateway, parts, info, host, bucket, website, requester })
     }
 }
 
 impl WebRequest<'_> {
-    async fn page(&self, path: &str) -> S3Result<S3Response> {
-        if let Some(to) = self.site.redirect(path, None) {
+    async fn serve_page(&self, path: &str) -> S3Result<S3Response> {
+        if let Some(to) = self.website.redirect(path, None) {
             return Ok(redirect(self, &to));
         }
-        let key = self.site.key_of(path);
+        let key = self.website.key_of(path);
         match self.open(&key).await {
             Ok((open, permit)) => {
                 if let Some(to) = open.head.metadata().header(REDIRECT) {
@@ -117,7 +119,7 @@ impl WebRequest<'_> {
             Err(error) if [Code::NoSuchKey, Code::AccessDenied].contains(&error.code) && key == path => {
                 // The path may be a folder without its trailing slash.
                 let folder = format!("{path}/");
-                match self.open(&self.site.key_of(&folder)).await {
+                match self.open(&self.website.key_of(&folder)).await {
                     Ok(_) => Ok(redirect_to(StatusCode::FOUND, &folder_location(&folder))),
                     Err(_) => Err(error),
                 }
@@ -153,11 +155,11 @@ impl WebRequest<'_> {
 
     /// The error document, or a plain page.
     async fn error_page(&self, path: &str, error: S3Error) -> Response<ResponseBody> {
-        if let Some(to) = self.site.redirect(path, Some(error.code.status())) {
+        if let Some(to) = self.website.redirect(path, Some(error.code.status())) {
             return redirect(self, &to);
         }
-        let plain = page(&error, self.info);
-        let Some(document) = &self.site.error_document else { return plain };
+        let plain = default_error_page(&error, self.info);
+        let Some(document) = &self.website.error_document else { return plain };
         let Ok((open, permit)) = self.open(&document.key).await else { return plain };
         // Conditions and ranges apply only to the requested page.
         match self.response(&HeaderMap::new(), open, &permit).await {
@@ -217,7 +219,7 @@ fn redirect_to(status: StatusCode, to: &str) -> Response<ResponseBody> {
 }
 
 /// A minimal error page. Its text may come from visitors, so it is escaped.
-fn page(error: &S3Error, info: &RequestInfo) -> Response<ResponseBody> {
+fn default_error_page(error: &S3Error, info: &RequestInfo) -> Response<ResponseBody> {
     let status = StatusCode::from_u16(error.code.status()).unwrap_or(StatusCode::INTERNAL_SERVER_ERROR);
     let text = |text: &str| text.replace('&', "&amp;").replace('<', "&lt;").replace('>', "&gt;");
     let (code, message) = (error.code.name(), text(&error.message));
@@ -259,6 +261,6 @@ impl Handler for Web {
     }
 
     fn refuse(&self, _: &Parts, info: &RequestInfo, why: Refusal) -> Response<ResponseBody> {
-        page(&PipelineError::from(why).into(), info)
+        default_error_page(&PipelineError::from(why).into(), info)
     }
 }

@@ -72,7 +72,7 @@ pub enum AclRefusal {
 }
 
 impl Rules {
-    /// The error says which document is damaged.
+    /// Parses the rules from a bucket's settings. The error names the setting that is damaged.
     pub fn of(settings: &SettingsRow) -> Result<Self, String> {
         let policy = read::<BucketPolicy>(settings)?;
         let policy = policy.map(|policy| policy.read()).transpose();

@@ -138,7 +138,8 @@ pub enum DomainError {
     /// The storage nodes are out of disk space.
     #[error("the storage nodes have no space left: {detail}")]
     NoSpace { detail: String },
-    /// A zone is down, and the witness has no spool space to buffer writes for it. `why` is the witness's own message, which names no address.
+    /// A zone is down, and the witness (the tie-breaker node that buffers writes for an unreachable zone) has no spool space left.
+    /// `why` is the witness's own message, which names no address.
     #[error("the write needs the witness's spool, which has no space: {why}")]
     SpoolFull { why: String },
     /// This gateway is at a limit of its own: the client should slow down.

@@ -168,7 +168,7 @@ impl Gateway {
         let budget =
             if body_memory.is_anonymous { &self.memory.anonymous_documents } else { &self.memory.documents };
         let bytes = received.next_multiple_of(OFFLOAD_BYTES);
-        // The text, and the tree that is parsed from it.
+        // Claim three times the size, to cover both the text and the tree that is parsed from it.
         body_memory.claims.push(budget.claim(3 * (bytes - body_memory.bytes)).await?);
         body_memory.bytes = bytes;
         Ok(())

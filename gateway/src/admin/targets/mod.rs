@@ -1,4 +1,5 @@
-//! The endpoints of targets. No response contains a token, a secret key or the path of a webhook.
+//! The admin endpoints for targets: the named webhooks and remote S3 stores that receive event notifications and replicated
+//! objects. No response contains a token, a secret key or the path of a webhook.
 
 mod settings;
 
@@ -21,12 +22,12 @@ use std::sync::Arc;
 struct TargetUsage {
     names: BTreeMap<BucketId, String>,
     users: BTreeMap<String, BTreeSet<BucketId>>,
-    /// Set while a review is open.
+    /// The entries that an operator has confirmed in the review after a gateway's removal. `None` if no review is open.
     confirmed: Option<Arc<Confirmations>>,
 }
 
 impl TargetUsage {
-    /// Deleted buckets are left out.
+    /// Looks up the names of the given buckets and sorts by name. Deleted buckets are left out.
     fn named_buckets<'a>(&self, ids: impl IntoIterator<Item = &'a BucketId>) -> Vec<TargetBucket> {
         let named = ids
             .into_iter()
@@ -224,7 +225,8 @@ impl Admin {
         Ok(TargetTest { success, message, warnings: Vec::new() })
     }
 
-    /// Builds the test plans for a request. The rules of the buckets that use the target supply what it omits.
+    /// Decides which remote buckets and prefixes to test. If the request names no prefixes, they come from the replication rules
+    /// of the buckets that use the target.
     async fn plans(&self, target: &str, request: TestTarget) -> Result<Vec<Plan>, AdminError> {
         let TestTarget { remote_bucket, source_bucket_id: source, mut prefixes, deletes } = request;
         if prefixes.is_empty() {

@@ -1,4 +1,4 @@
-//! Turns a request's settings into a target, new or changed.
+//! Builds or updates a target (a webhook or a remote S3 store) from the settings in an admin request.
 
 use crate::admin::AdminError;
 use hayloft_common::schema::setting::{self, Destination, RemoteStore, Target, Webhook};
@@ -33,7 +33,8 @@ pub(super) fn new_target(settings: TargetSettings) -> Result<Target, AdminError>
     changed_target(&Target { destination, buckets: [].into(), all_buckets: false, alerts: false }, settings)
 }
 
-/// A stored secret is never reused for a new address, where the caller could read or use it.
+/// Applies `settings` to a copy of `old`. A change of address must supply the secret again, because the caller could otherwise
+/// have the stored secret sent to its own server.
 pub(super) fn changed_target(old: &Target, settings: TargetSettings) -> Result<Target, AdminError> {
     let mut target = old.clone();
     let keeps_secret = match &mut target.destination {
@@ -62,7 +63,7 @@ pub(super) fn changed_target(old: &Target, settings: TargetSettings) -> Result<T
     Ok(target)
 }
 
-/// An empty text removes the value.
+/// Updates `field` if the request sets it. An empty string clears the field.
 fn set_optional(field: &mut Option<String>, requested: Option<&String>) {
     if let Some(text) = requested {
         *field = Some(text.clone()).filter(|text| !text.is_empty());

@@ -17,7 +17,7 @@ use std::task::{Context, Poll, ready};
 /// How the payload was signed (`x-amz-content-sha256`).
 #[derive(Debug, Clone)]
 pub enum Payload {
-    /// Its SHA-256 is part of the signature.
+    /// The payload's SHA-256, which the signature covers.
     Hashed([u8; 32]),
     Unsigned,
     /// In the aws-chunked encoding; `signer` checks each chunk. `trailers` is true if trailing headers follow the last chunk.

@@ -1,6 +1,6 @@
-//! Presigned URLs: the signature in the query string. Pure.
+//! Parses and creates presigned URLs, which carry a version 4 signature in the query string. No I/O.
 //!
-//! Other `x-amz-…` parameters of a presigned URL stand for headers: see [`hoisted`].
+//! Any other `x-amz-…` parameter of a presigned URL is treated as a request header: see [`hoisted`].
 
 use super::AuthError;
 use super::canonical::{CanonicalForm, Signable, canonical_request};

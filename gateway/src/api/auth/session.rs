@@ -1,5 +1,5 @@
-//! Stateless temporary credentials. The session token holds the parent key, the expiry and the session policy, authenticated by
-//! a MAC under the key's secret. Pure.
+//! Stateless temporary credentials. The session token holds the parent key, the expiry and the session policy, authenticated by a
+//! MAC under the key's secret. No I/O.
 //!
 //! The credentials stop working when they expire or the key is deleted.
 
@@ -27,7 +27,7 @@ pub struct Session {
     pub policy: String,
 }
 
-/// What a client signs with.
+/// The temporary credentials that a client signs its requests with.
 #[derive(Clone)]
 pub struct Credentials {
     pub id: String,

@@ -1,7 +1,7 @@
-//! Signature version 2, in a header, a presigned URL or a form. Pure.
+//! Verifies AWS signature version 2 in a header, a presigned URL or a form. No I/O.
 //!
-//! It covers the method, the path, the sub-resources, `Content-Type`, `Content-MD5` and every `x-amz-*` header, but not the body.
-//! A presigned URL may carry those headers as query parameters: see [`headers_of_url`].
+//! The signature covers the method, the path, the sub-resources, `Content-Type`, `Content-MD5` and every `x-amz-*` header, but not
+//! the body. A presigned URL may carry those headers as query parameters: see [`headers_of_url`].
 
 use super::AuthError;
 use super::canonical::Signable;
@@ -117,8 +117,9 @@ fn is_header(parameter: &str) -> bool {
         || ["content-type", "content-md5"].iter().any(|name| parameter.eq_ignore_ascii_case(name))
 }
 
-/// Takes the signature and the parameters that stand for headers out of a presigned URL's query. Returns those that the request
-/// does not also send as headers, names in lower case: exactly the ones that [`headers_of_url`] adds to the signed headers.
+/// Removes the signature parameters and the header parameters from a presigned URL's query. Returns the header parameters that the
+/// request does not also send as real headers, with names in lower case. [`headers_of_url`] adds exactly these to the signed
+/// headers.
 pub fn hoisted(query: &mut Query, headers: &HeaderMap) -> Vec<(String, String)> {
     query.take(|name| PARAMETERS.contains(&name));
     let parameters =

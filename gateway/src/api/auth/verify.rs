@@ -23,7 +23,8 @@ use std::sync::Arc;
 
 /// `x-amz-*` headers that need not be signed: they have no effect, or are covered otherwise.
 const MAY_BE_UNSIGNED: [&str; 3] = ["x-amz-content-sha256", "x-amz-user-agent", "x-amz-cf-id"];
-/// Headers that the user of a presigned URL may add, as in S3. They are refused without the SSE-C algorithm, which is signed.
+/// SSE-C headers that the user of a presigned URL may add unsigned, as in S3. This is safe because they are refused without the
+/// SSE-C algorithm header, which must be signed.
 const MAY_BE_ADDED_TO_URL: [&str; 2] =
     ["x-amz-server-side-encryption-customer-key", "x-amz-server-side-encryption-customer-key-md5"];
 
@@ -31,13 +32,14 @@ const MAY_BE_ADDED_TO_URL: [&str; 2] =
 pub struct AuthConfig {
     /// `s3` or `k2v`.
     pub service: &'static str,
-    /// The region that responses report. A signature may use any: it is verified with the one in its scope.
+    /// The region that responses report. A client may sign for any region, because the region in its credential scope is used to
+    /// verify.
     pub region: String,
     /// The maximum clock skew, in seconds.
     pub max_skew_secs: u64,
     /// Whether version 2 signatures are accepted.
     pub version_2: bool,
-    /// The domain of virtual-hosted buckets, whose names version 2 signs.
+    /// The domain of virtual-hosted buckets. Version 2 signs the bucket name, which must therefore be extracted from the host.
     pub root_domain: Option<String>,
     /// The public URL, if a proxy rewrites the host or path.
     pub public: Option<PublicUrl>,
@@ -149,7 +151,8 @@ pub enum AuthSource {
     None,
     Header,
     Query {
-        /// 0 for version 2, which does not say when it was signed: a policy that limits the age must refuse it.
+        /// When the URL was signed. Version 2 URLs have no signing time and use 0, so a policy that limits the signature's age
+        /// denies them.
         signed_secs: u64,
         expires_secs: u64,
     },

@@ -26,7 +26,8 @@ pub(super) fn all_actions(
     };
     let if_new = ConditionValues { assumed: Some((&ConditionKey::Header("if-none-match"), "*")), ..values };
     match decide(values) {
-        // For a caller who may only create objects, `If-None-Match: *` is added, so that any program works with such a key.
+        // The caller may be allowed to create objects but not to overwrite them. Evaluate again as if the request had
+        // `If-None-Match: *`, so that clients that never send this header still work with such a key.
         Err(_) if request.overwrites() => decide(if_new).map(|_| AccessDecision::AllowCreateOnly),
         decided => decided,
     }

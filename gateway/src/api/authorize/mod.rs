@@ -32,7 +32,7 @@ const LIST: Action = Action { name: "s3:ListBucket", right: Right::Read };
 pub enum NotAuthorized {
     #[error("Access Denied: {} is not allowed", action.name)]
     Denied { bucket: String, action: Action },
-    /// The decision could not be made, or the caller may know that the bucket, snapshot or object is missing.
+    /// The decision could not be made, or the bucket, snapshot or object is missing and the caller is allowed to learn that.
     #[error(transparent)]
     Failed(#[from] DomainError),
 }
@@ -85,8 +85,8 @@ pub async fn authorize(gateway: &Gateway, mut request: AccessRequest) -> Result<
     Ok(Permit { request, decision, issued: Instant::now() })
 }
 
-/// The values of `s3:x-amz-copy-source`: the source under every name of its bucket, so that no alias gets around a denial,
-/// each with and without the leading slash, as policies are written both ways.
+/// Returns the values of the condition key `s3:x-amz-copy-source`. The source is listed under every alias of its bucket, so that
+/// an alias cannot bypass a denial. Each value appears with and without a leading slash, because policies use both spellings.
 async fn copy_source_values(
     gateway: &Gateway,
     request: &AccessRequest,
@@ -101,7 +101,7 @@ async fn copy_source_values(
     };
     let aliases = match &found {
         Ok(access) => decide::names(access, request).collect(),
-        // Reported when the source itself is authorized.
+        // Ignore these errors here. They are reported later, when the read of the source is authorized.
         Err(NotAuthorized::Denied { .. } | NotAuthorized::Failed(DomainError::NoSuchBucket { .. })) => {
             Vec::new()
         }
@@ -227,7 +227,7 @@ async fn decide(
         existing_tags: Vec::new(),
         awaits_acl: AtomicBool::new(false),
     };
-    // A missing resource is reported only after the decision, and only to callers who may know.
+    // A missing resource is reported only after the decision, and only to callers who are allowed to learn that it is missing.
     let mut found = Ok(());
     if request.snapshot.is_some() || decision.needs_tags(request) {
         if !decide::could_allow(&decision.access, request, request.action) {
@@ -296,7 +296,8 @@ impl Decision {
         Ok(())
     }
 
-    /// Checks the object's ACL, unless the operation will. The origin is never queried for a caller with no other right.
+    /// Checks the object's ACL, unless the operation does so itself. An object that exists only in the migration origin is denied,
+    /// so that a caller with no rights on the bucket cannot cause requests to the origin.
     async fn read_acl(&self, gateway: &Gateway, request: &AccessRequest) -> DomainResult<()> {
         let (bucket, key) = (&self.access.bucket, request.object.as_deref().unwrap_or_default());
         let denied = || request.denied(request.action).into();

@@ -210,7 +210,8 @@ impl PolicyContext for ConditionValues<'_> {
         }
     }
 
-    /// Only CreateMultipartUpload has these headers, so a policy that requires them would deny every part.
+    /// Whether the condition was already checked when the multipart upload was created. Only CreateMultipartUpload carries the
+    /// encryption headers, so a policy that requires them would otherwise deny every part.
     fn was_checked(&self, condition: &ConditionKey) -> bool {
         self.request.continues_upload
             && matches!(

@@ -13,7 +13,8 @@ pub enum Format {
     Either,
 }
 
-/// `None` if neither is acceptable (406). The default is JSON. Media ranges such as `*/*` are honoured (RFC 9110, 12.5.1).
+/// Picks the response format, JSON by default. Returns `None` if the client accepts neither JSON nor raw bytes (406). Media ranges
+/// such as `*/*` are honoured (RFC 9110, 12.5.1).
 pub fn negotiate(headers: &HeaderMap) -> Option<Format> {
     let mut values = headers.get_all(header::ACCEPT).iter().peekable();
     if values.peek().is_none() {

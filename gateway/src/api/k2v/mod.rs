@@ -1,10 +1,10 @@
-//! The K2V API: translates HTTP requests into `data` calls and back.
+//! The K2V API (Garage's key-value protocol): translates HTTP requests into `data` calls and back.
 //!
-//! The common steps ([`crate::api::pipeline`]) are followed by header validation, authorization and the operation. Only the operation reads
-//! the body. Every error is JSON ([`error`]).
+//! The common steps ([`crate::api::pipeline`]) are followed by header validation, authorization and the operation. Only the
+//! operation reads the body. Every error is JSON ([`error`]).
 //!
-//! A waiting poll releases its request slot. When the gateway stops, polls end early with 304, as on a timeout, and the client resumes with
-//! the same token or marker at another gateway.
+//! A waiting poll releases its request slot. When the gateway stops, polls end early with 304, as on a timeout, and the client
+//! resumes with the same token or marker at another gateway.
 
 pub mod accept;
 pub mod error;
@@ -49,7 +49,7 @@ impl Api for K2v {
     type Operation = (Operation, Target);
     type Failure = K2vFailure;
 
-    /// Headers hoisted from a presigned URL are ignored: K2V has no use for them.
+    /// Routes the request. Header parameters in a presigned URL are ignored, because K2V has no use for them.
     fn find(&self, head: &Head) -> K2vResult<(Operation, Target)> {
         let target = Target::of(&head.path, &head.query)?;
         Ok((route::route(&head.method, &target, &head.query)?, target))
@@ -90,7 +90,7 @@ impl Api for K2v {
             let call = op::Call { gateway: &self.gateway, bucket: permit.bucket(), stop: &self.stop };
             let response = call.run(request).await?;
             if !operation.writes() {
-                // A poll may have waited for minutes: its result is only for callers who may read it now.
+                // Authorize again: a poll may have waited for minutes, and the caller may have lost access meanwhile.
                 permit.confirm(&self.gateway).await.map_err(DomainError::from)?;
             }
             Ok(response)

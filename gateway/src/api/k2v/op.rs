@@ -19,7 +19,7 @@ use tokio_util::sync::CancellationToken;
 /// The default and maximum poll timeouts, in seconds.
 const POLL_SECS: u64 = 300;
 const MAX_POLL_SECS: u64 = 600;
-/// Longest body of a PollRange: three keys and a marker, each byte of the keys an escape such as `\u0001`.
+/// The maximum size of a PollRange body. It fits a marker and three keys, even if every key byte is escaped as in `\u0001`.
 const MAX_POLL_BODY: usize = 128 << 10;
 /// Copies of a JSON body in memory: the text, the parsed value, and the messages to nodes.
 const JSON_MEMORY_FACTOR: usize = 3;
@@ -44,7 +44,7 @@ impl K2vRequest {
             .ok_or_else(|| K2vFailure::invalid("the query parameter `sort_key` is missing"))
     }
 
-    /// The token in the header.
+    /// Parses the causality token header, if present.
     fn token(&self) -> K2vResult<Option<Context>> {
         let Some(text) = header_text(&self.headers, TOKEN.as_str())? else { return Ok(None) };
         Ok(Some(Context::from_token(text)?))
@@ -257,7 +257,7 @@ impl Call<'_> {
         drop(body);
         let timeout = poll_timeout(poll.timeout);
         let poll = poll.into_poll(request.partition_key().to_owned());
-        // Without a marker it is a read of the whole range: an ordinary request.
+        // A poll without a marker reads the whole range and returns at once, so it keeps its request slot.
         let waits = poll.marker.is_some();
         let polled = self.gateway.items.poll_range(self.bucket, &poll, timeout);
         let Some(result) = self.run_poll(&request, waits, polled).await? else {

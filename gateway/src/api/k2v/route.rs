@@ -14,18 +14,18 @@ macro_rules! operations {
         pub enum Operation { $($name,)* }
 
         impl Operation {
-            /// Its name, also in metrics.
+            /// The operation's name, which is also its label in metrics.
             pub fn name(self) -> &'static str {
                 match self { $(Self::$name => stringify!($name),)* }
             }
 
-            /// Its action in policies.
+            /// The policy action that the operation requires.
             pub fn action(self) -> Action {
                 let name = match self { $(Self::$name => concat!("k2v:", stringify!($name)),)* };
                 Action { name, right: if self.writes() { Right::Write } else { Right::Read } }
             }
 
-            /// The query parameters it takes.
+            /// The query parameters that the operation accepts.
             fn parameters(self) -> &'static [&'static str] {
                 match self { $(Self::$name => &[$($parameter),*],)* }
             }
@@ -46,17 +46,17 @@ operations! {
 }
 
 impl Operation {
-    /// Whether it changes something.
+    /// Whether the operation modifies items.
     pub fn writes(self) -> bool {
         matches!(self, Self::InsertItem | Self::DeleteItem | Self::InsertBatch | Self::DeleteBatch)
     }
 }
 
-/// What a path names.
+/// The bucket and partition key that a request path addresses.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Target {
     pub bucket: String,
-    /// `None`: the bucket.
+    /// `None` if the request addresses the bucket itself.
     pub partition_key: Option<String>,
 }
 

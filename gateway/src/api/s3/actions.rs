@@ -99,7 +99,7 @@ pub fn access_request(requester: Requester, call: Call<'_>) -> S3Result<AccessRe
             builder.listing(call.query);
         }
         "ListenBucketNotification" => {
-            // Events show keys, as a listing does.
+            // Events reveal object keys, so listening requires the permission to list.
             builder.require("s3:ListBucket", Right::Read);
             builder.value(ConditionKey::Prefix, call.query.get("prefix").unwrap_or_default());
         }
@@ -116,7 +116,7 @@ pub fn access_request(requester: Requester, call: Call<'_>) -> S3Result<AccessRe
         }
     }
     if operation.changes_objects() && has(headers, REPLICA) {
-        // The header keeps the write out of this bucket's own replication.
+        // The replica header excludes the write from this bucket's own replication, so it requires a separate permission.
         let is_delete = operation.action == "s3:DeleteObject";
         builder.require(if is_delete { "s3:ReplicateDelete" } else { "s3:ReplicateObject" }, Right::Write);
     }

@@ -29,8 +29,9 @@ const LISTING_PARAMETERS: [&str; 8] = [
 /// Headers that indicate an object write, where the request would otherwise create a bucket.
 const OBJECT_HEADERS: [&str; 2] = ["x-amz-copy-source", "x-amz-sdk-checksum-algorithm"];
 
-/// Refuses a request whose path lacks the bucket, because the client has put that into the host name. It would otherwise run as an
-/// operation one level up: a listing as ListBuckets, which looks like an empty bucket, or DeleteObject as DeleteBucket.
+/// Refuses a request whose path lacks the bucket, because the client has put the bucket into the host name. The request would
+/// otherwise run as an operation one level up: a listing as ListBuckets, which looks like an empty bucket, or DeleteObject as
+/// DeleteBucket.
 pub(super) fn check(method: &Method, level: Level, query: &Query, headers: &HeaderMap) -> S3Result<()> {
     let is_for_bucket = |name: &str| LISTING_PARAMETERS.contains(&name) || SUB_RESOURCES.contains(&name);
     let declared =
@@ -61,7 +62,8 @@ pub(super) fn may_be_misaddressed(error: &S3Error) -> bool {
     matches!(error.code, Code::NoSuchBucket | Code::InvalidBucketName | Code::MalformedXML)
 }
 
-/// Whether a CreateBucket request has the metadata of an object. That is no proof, since some clients add headers to every request.
+/// Whether a CreateBucket request has the metadata of an object. This suggests a misaddressed PutObject but does not prove it,
+/// because some clients add headers to every request.
 pub(super) fn has_object_metadata(headers: &HeaderMap) -> bool {
     headers.keys().any(|name| name.as_str().starts_with("x-amz-meta-"))
 }

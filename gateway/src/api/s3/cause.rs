@@ -1,4 +1,4 @@
-//! What the change feed records about the request behind a write.
+//! Builds the `Cause` of a write: the operation, access key and client address that the change feed records with each event.
 
 use super::error::{S3Error, S3Result};
 use super::request::S3Request;

@@ -37,7 +37,8 @@ pub(super) fn result(permit: &Permit, outcome: S3Result<S3Response>) -> S3Result
     Ok(response)
 }
 
-/// Replaces an operation's error if it would reveal whether an object exists to a caller who may not know.
+/// Replaces an operation's error with a denial if it would reveal whether an object exists, unless the caller is allowed to learn
+/// that.
 pub fn error(permit: &Permit, error: S3Error) -> S3Error {
     let request = permit.request();
     let is_hidden = match error.code {
@@ -52,7 +53,7 @@ pub fn error(permit: &Permit, error: S3Error) -> S3Error {
     }
 }
 
-/// Server errors name nodes, origins and their messages. Anonymous callers get the code only.
+/// Replaces the message of a server error for anonymous callers, because it may name storage nodes or quote a migration origin.
 fn without_internals(requester: &Requester, mut error: S3Error) -> S3Error {
     if requester.is_anonymous() && matches!(error.code.status(), 500 | 503) {
         tracing::info!(%error, "an anonymous request failed");

@@ -77,7 +77,8 @@ fn parse_size(name: &str, text: &str) -> S3Result<u64> {
     text.parse().map_err(|_| S3Error::argument(name, text, "Expecting a size in bytes."))
 }
 
-/// Seconds since the epoch. S3's model prescribes an HTTP date, but listings give ISO 8601 and some clients send that back.
+/// Parses a time into seconds since the epoch. S3's model prescribes an HTTP date, but listings give ISO 8601 and some clients
+/// send that back.
 fn parse_time(name: &str, text: &str) -> S3Result<u64> {
     date::parse_http(text).ok_or_else(|| S3Error::argument(name, text, "Expecting an HTTP date."))
 }

@@ -39,7 +39,7 @@ const DEFAULT_KMS_KEY: &str = "alias/aws/s3";
 /// Longest encryption context, in base64. It is stored with the object.
 const MAX_CONTEXT: usize = 2048;
 
-/// Whether [`Requested::of`] handles a header. Others of these families are refused as not implemented.
+/// Whether [`Requested::of`] handles a header. Other server-side encryption headers are refused as not implemented.
 pub(super) fn is_known(header: &str) -> bool {
     [METHOD, KMS_KEY, CONTEXT, BUCKET_KEY]
         .iter()
@@ -55,7 +55,7 @@ struct ProvidedKey {
     md5: String,
 }
 
-/// The validated encryption headers of a request. Those that its operation does not take are ignored, as in S3.
+/// The validated encryption headers of a request. Headers that do not apply to the operation are ignored, as in S3.
 #[derive(Clone, Default)]
 pub(super) struct Requested {
     method: Option<DefaultEncryption>,
@@ -66,7 +66,8 @@ pub(super) struct Requested {
 }
 
 impl Requested {
-    /// `is_confidential`: whether the connection protects a customer's key.
+    /// Parses and validates the headers. An SSE-C key is accepted only if `is_confidential` is true: the request came over TLS or
+    /// loopback.
     pub(super) fn of(operation: &Operation, headers: &HeaderMap, is_confidential: bool) -> S3Result<Self> {
         let mut requested = Self::default();
         let is_relevant = |name: &str| name.starts_with(METHOD) || SOURCE.contains(&name);

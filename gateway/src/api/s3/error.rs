@@ -315,7 +315,7 @@ impl From<DomainError> for S3Error {
             D::Archived { .. } => Self::new(Code::InvalidObjectState, text),
             D::PreconditionFailed { condition } => precondition_failed(condition),
             D::Conflict => Self::new(Code::ConditionalRequestConflict, text),
-            // Not AWS's OperationAborted: an unconditional write may simply be tried again, and SDKs do.
+            // Use SlowDown rather than AWS's OperationAborted: an unconditional write is safe to retry, and SDKs retry SlowDown.
             D::Contention => Self::new(Code::SlowDown, text),
             D::Damaged { .. } | D::Internal(_) | D::KeyExists { .. } | D::LastAlias { .. } => {
                 tracing::error!(error = %text, "a request failed with an internal error");

@@ -1,4 +1,5 @@
-//! The JSON of one event: S3's `Records` with a single record, inside MinIO's envelope. Consumers of either can parse it.
+//! Builds the JSON of an event notification: S3's `Records` list with a single record, inside MinIO's envelope. Consumers written
+//! for either S3 or MinIO can parse it.
 
 use super::headers::DEFAULT_TYPE;
 use crate::data::feed::Gap;
@@ -12,7 +13,7 @@ use std::collections::BTreeMap;
 
 /// The name of the record which says that events were dropped before delivery.
 pub const GAP: &str = "hayloft:Gap";
-/// The source address that AWS reports for its own actions. Its parsers accept only this or an IP address.
+/// The source address that AWS reports for its own actions. AWS's event parsers accept only this string or an IP address.
 const AWS_SERVICE: &str = "s3.amazonaws.com";
 
 /// A record's context: the fields that do not come from the event.
@@ -196,7 +197,7 @@ pub fn gap(source: &Source<'_>, gap: &Gap, now_ms: u64) -> Message {
     Message { event_name: GAP, key: source.bucket.to_owned(), records: [record] }
 }
 
-/// As [`event`], but with the key not encoded. MinIO's listen call sends it so, and `mc` does not decode it.
+/// As [`event`], but with the key not encoded. MinIO's ListenBucketNotification sends literal keys, and `mc` does not decode them.
 pub fn listen_event(source: &Source<'_>, name: EventName, feed_event: &Event) -> Message {
     let mut message = event(source, name, feed_event);
     message.records[0].s3.object.key.clone_from(&feed_event.change.key);
@@ -237,7 +238,8 @@ impl Message {
                 return Ok(());
             }
         };
-        // Retagging changes the object's stamp but not its modification time. Uploading the same content again changes both.
+        // Check that the object is still the one that the event describes. Retagging changes its write stamp but not its
+        // modification time, whereas uploading the same content again changes both.
         let is_same_write = head.stamp == event.stamp || head.version.modified_ms <= event.time_ms;
         if is_same_write && head.version.etag == change.etag {
             // HEAD shows the user metadata of an SSE-C object only to the holder of its key.

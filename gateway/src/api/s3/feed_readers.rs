@@ -1,7 +1,7 @@
-//! One reader of a shard's change feed serves all listeners of a gateway.
+//! Shares one change feed reader per index shard among all ListenBucketNotification clients (listeners) of a gateway.
 //!
-//! A task reads the feed independently of the listeners and buffers the latest batches. A resumed or slow listener whose cursor precedes the buffer
-//! uses a private reader until it has caught up.
+//! A task reads the feed independently of the listeners and buffers the latest batches. A resumed or slow listener whose cursor
+//! precedes the buffer uses a private reader until it has caught up.
 
 use crate::data::{Batch, Feed, Reader, Shard};
 use futures::StreamExt as _;

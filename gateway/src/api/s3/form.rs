@@ -52,7 +52,8 @@ const NON_HEADER_FIELDS: [&str; 8] = [
     "x-amz-signature",
     "x-amz-trailer",
 ];
-/// Headers of the POST request itself that are kept. No signature covers them, so only headers that can at most fail the write are listed.
+/// Headers of the POST request that are passed on to PutObject. No signature covers them, so the list holds only headers whose
+/// sole possible effect is to fail the write.
 const FORWARDED_HEADERS: [&str; 3] = ["if-match", "if-none-match", "x-amz-expected-bucket-owner"];
 
 /// The data for a form's response.

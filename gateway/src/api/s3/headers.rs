@@ -7,7 +7,7 @@ use hayloft_common::limits::MAX_USER_METADATA;
 use hayloft_common::schema::ObjectMetadata;
 use http::{HeaderMap, HeaderName, HeaderValue, header};
 
-/// Stored and returned verbatim.
+/// The content headers that are stored with an object and returned verbatim.
 const CONTENT: [&str; 6] = [
     "cache-control",
     "content-disposition",
@@ -110,7 +110,7 @@ fn without_aws_chunked(value: &str) -> String {
 pub fn set_on_response(metadata: &ObjectMetadata, query: &Query, out: &mut HeaderMap) -> S3Result<()> {
     out.insert(header::CONTENT_TYPE, HeaderValue::from_static(DEFAULT_TYPE));
     for (name, value) in metadata.response_headers() {
-        // Another version may have stored an invalid header. Skip it rather than fail the read.
+        // Another release may have stored an invalid header. Skip it rather than fail the read.
         if let (Ok(name), Ok(value)) = (HeaderName::try_from(name), HeaderValue::from_bytes(value.as_bytes()))
         {
             out.insert(name, value);
@@ -131,8 +131,8 @@ pub fn date_of(headers: &HeaderMap, name: &str) -> Option<u64> {
     headers.get(name).and_then(|v| v.to_str().ok()).and_then(date::parse_http)
 }
 
-/// Whether a header is present. Each request is checked for dozens of headers that it lacks, and comparing the few names that
-/// it has costs far less than parsing and hashing each wanted one.
+/// Whether a header is present. This scans the names instead of using the map: a request has few headers and is checked for dozens
+/// of absent ones, so a scan is much cheaper than parsing and hashing each name.
 pub fn has(headers: &HeaderMap, name: &str) -> bool {
     headers.keys().any(|sent| sent.as_str().eq_ignore_ascii_case(name))
 }

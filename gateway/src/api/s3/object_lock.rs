@@ -1,4 +1,4 @@
-//! Retention and legal hold as requests state them: in headers and in XML bodies.
+//! Parses Object Lock retention and legal holds from request headers and XML bodies.
 
 use super::error::{S3Error, S3Result};
 use super::headers::{LOCK_HOLD, LOCK_MODE, LOCK_UNTIL, text_of};

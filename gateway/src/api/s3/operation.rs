@@ -2,7 +2,7 @@
 
 use crate::data::Right;
 
-/// What a path names.
+/// The kind of resource that a request path addresses.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Level {
     Service,
@@ -23,7 +23,7 @@ pub enum RequiredAuth {
 
 /// An operation of S3.
 pub struct Operation {
-    /// Its name in AWS's documents, and in metrics.
+    /// The operation's name in AWS's documentation, and its label in metrics.
     pub name: &'static str,
     pub method: &'static str,
     pub level: Level,
@@ -31,7 +31,7 @@ pub struct Operation {
     pub selected_by: &'static [&'static str],
     /// Required headers (`name`, or `name=value prefix`).
     pub required_headers: &'static [&'static str],
-    /// The other query parameters that it takes.
+    /// The other query parameters that the operation accepts.
     pub params: &'static [&'static str],
     /// The request headers that this operation rejects as unsupported.
     pub rejects: &'static [&'static [UnsupportedHeader]],
@@ -65,7 +65,8 @@ impl Operation {
         }
     }
 
-    /// The key right that allows it. `None` if any key may, or a form identifies the caller.
+    /// The right that an access key needs on the bucket. `None` if any key may call the operation, or if a POST form identifies
+    /// the caller.
     pub fn right(&self) -> Option<Right> {
         match self.caller {
             RequiredAuth::Right(right) => Some(right),
@@ -73,7 +74,7 @@ impl Operation {
         }
     }
 
-    /// Whether it creates, changes or deletes a bucket, as opposed to its contents.
+    /// Whether the operation creates, changes or deletes a bucket, as opposed to its contents.
     pub fn changes_bucket(&self) -> bool {
         self.level == Level::Bucket && ["PUT", "DELETE"].contains(&self.method)
     }
@@ -95,19 +96,19 @@ impl Operation {
         (self.action == "s3:PutObject").then(|| !prepares.contains(&self.name))
     }
 
-    /// Whether it can create, change or delete an object, and so cause an event in the change feed.
+    /// Whether the operation can create, change or delete an object, and so cause an event in the change feed.
     pub fn changes_objects(&self) -> bool {
         matches!(self.caller, RequiredAuth::Form | RequiredAuth::Right(Right::Write))
             && self.creates() != Some(false)
             && self.name != "AbortMultipartUpload"
     }
 
-    /// Whether it may take longer than clients wait for response headers.
+    /// Whether the operation may take longer than clients wait for response headers.
     pub fn is_long_running(&self) -> bool {
         ["CopyObject", "UploadPartCopy", "CompleteMultipartUpload"].contains(&self.name)
     }
 
-    /// Whether it takes the query parameter `name`.
+    /// Whether the operation accepts the query parameter `name`.
     pub fn has_param(&self, name: &str) -> bool {
         let selects = |selector: &&str| selector.split('=').next() == Some(name);
         self.params.contains(&name) || self.selected_by.iter().any(selects)
@@ -123,8 +124,9 @@ impl std::fmt::Debug for Operation {
 /// An unsupported header that would change an operation's behaviour.
 #[derive(Debug)]
 pub struct UnsupportedHeader {
-    /// In lower case. A trailing `*` is a wildcard, so that headers S3 adds to the family later are rejected too.
+    /// The header's name, in lower case. A trailing `*` is a wildcard, so that headers S3 adds to the family later are rejected
+    /// too.
     pub header: &'static str,
-    /// Values without effect, case-insensitive.
+    /// Values that are accepted anyway, because they have no effect. Compared case-insensitively.
     pub no_op_values: &'static [&'static str],
 }

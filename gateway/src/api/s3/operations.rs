@@ -176,7 +176,7 @@ pub(super) static OPERATIONS: &[Row] = operations! {
         ("s3:ListBucket", Read) => list::objects_v1;
     POST Bucket DeleteObjects by ["delete"]
         rejects [ETAG_CONDITIONS, DATE_CONDITIONS]
-        ("s3:DeleteObject", Write) => delete::many;
+        ("s3:DeleteObject", Write) => delete::objects;
 
     POST Bucket PostObject with "content-type=multipart/form-data" ("s3:PutObject", Form) => put::object;
 
@@ -239,7 +239,7 @@ pub(super) static OPERATIONS: &[Row] = operations! {
     DELETE Object DeleteObject
         params ["versionId"],
         rejects [IF_NONE_MATCH, DATE_CONDITIONS]
-        ("s3:DeleteObject", Write) => delete::one;
+        ("s3:DeleteObject", Write) => delete::object;
 };
 
 /// An operation on a bucket setting.

@@ -1,11 +1,12 @@
-//! The common state of long-running S3 requests: listeners, and reads that wait for an object.
+//! State that long-running S3 requests share: event streams (ListenBucketNotification) and reads that wait for an object to
+//! change.
 
 use super::feed_readers::FeedReaders;
 use hayloft_common::env::Env;
 use std::sync::Arc;
 use tokio_util::sync::CancellationToken;
 
-/// One per gateway.
+/// The clock, the shutdown signal and the shared change feed readers. A gateway has one instance.
 pub struct Polls {
     pub(super) env: Env,
     pub(super) stop: CancellationToken,

@@ -55,7 +55,8 @@ impl S3Request {
         self.requester.caller.key.as_ref().ok_or_else(|| AuthError::Anonymous.into())
     }
 
-    /// A write's precondition, with an idempotency token from the SDK's invocation id, which retries keep.
+    /// Parses a write's precondition. Its idempotency token is derived from the SDK's invocation id, which stays the same across
+    /// retries.
     pub fn condition(&self) -> S3Result<Option<Condition>> {
         Ok(condition::of_write(&self.headers)?.map(|precondition| self.with_token(precondition)))
     }

@@ -1,4 +1,5 @@
-//! The `x-amz-storage-class` header.
+//! Maps the `x-amz-storage-class` header to and from Hayloft's storage classes: `STANDARD` is replicated, and `STANDARD_IA` is
+//! erasure-coded.
 
 use super::error::{Code, S3Error, S3Result};
 use hayloft_common::schema::StorageClass;

@@ -8,7 +8,8 @@ use super::operation::{Operation, UnsupportedHeader};
 use super::{encryption, storage_class};
 use http::{HeaderMap, HeaderValue};
 
-/// Headers with which MinIO gives these operations another meaning, and what to do instead.
+/// MinIO-specific headers that change an operation's meaning: the header, the affected operations, and the advice for the error
+/// message.
 const MINIO_EXTENSIONS: [(&str, &[&str], &str); 3] = [
     (
         "x-amz-meta-snowball-auto-extract",
@@ -32,9 +33,7 @@ impl UnsupportedHeader {
     }
 
     fn is_no_op(&self, value: &HeaderValue) -> bool {
-        self.no_op_values
-            .iter()
-            .any(|no_op_values| value.as_bytes().eq_ignore_ascii_case(no_op_values.as_bytes()))
+        self.no_op_values.iter().any(|no_op| value.as_bytes().eq_ignore_ascii_case(no_op.as_bytes()))
     }
 }
 
@@ -141,7 +140,7 @@ mod tests {
         }
     }
 
-    /// Seen in the traffic or sources of SDKs and proxies.
+    /// These headers were found in the traffic or source code of SDKs and proxies.
     #[test]
     fn sdk_and_proxy_headers_are_accepted_on_every_operation() {
         for Operation { name: operation, .. } in operations::all() {

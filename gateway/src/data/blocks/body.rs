@@ -44,11 +44,11 @@ pub struct BodyError {
 /// What the extra checksum of a body is compared with.
 #[derive(Clone, Debug)]
 pub enum Expected {
-    /// Nothing: it is only computed, stored and returned.
+    /// No expected value: the checksum is only computed, stored and returned.
     Unknown,
     /// The raw digest, known from the headers.
     Value(Vec<u8>),
-    /// The raw digest, set by the body stream before it ends (a trailer). Not set by then: `MissingTrailer`.
+    /// The raw digest from a trailer. The body stream must set it before it ends, or the upload fails with `MissingTrailer`.
     Trailer(Arc<OnceLock<Vec<u8>>>),
 }
 

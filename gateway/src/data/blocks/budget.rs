@@ -78,7 +78,7 @@ impl Budget {
         }
     }
 
-    /// A request above the total is clamped to it.
+    /// The number of pages to claim for `bytes`, capped at the size of the whole budget.
     fn pages(&self, bytes: usize) -> u32 {
         bytes.div_ceil(PAGE).clamp(1, self.total) as u32
     }

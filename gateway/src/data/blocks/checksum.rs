@@ -1,6 +1,7 @@
 //! The checksums that S3 offers besides the ETag.
 //!
-//! The row formats name only five of the algorithms. `objects::checksums` converts between these types and what is stored.
+//! The stored metadata schema has enum variants for only five of the algorithms. `objects::checksums` converts between these types
+//! and what is stored.
 
 use hayloft_common::schema::{self, ChecksumKind};
 
@@ -66,7 +67,7 @@ impl ChecksumAlgorithm {
         }
     }
 
-    /// The same algorithm in the row formats, if they have a name for it.
+    /// The equivalent algorithm in the stored metadata schema, if the schema has one.
     pub(crate) fn in_schema(self) -> Option<schema::ChecksumAlgorithm> {
         match self {
             Self::Crc32 => Some(schema::ChecksumAlgorithm::Crc32),

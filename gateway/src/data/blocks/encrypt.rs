@@ -1,6 +1,7 @@
 //! Decides which blocks are encrypted, generates their secrets, and applies customer keys (`common/docs/encryption.md`).
 //!
-//! A block is encrypted if the cluster is, or if the request has a customer key. That key masks the block's own key in the block list.
+//! A block is encrypted if the cluster is, or if the request has a customer key. With a customer key (SSE-C), each block's own key
+//! is stored masked in the object's block list, so it is unusable without the customer key.
 
 use super::Blocks;
 use super::receive::EncodedBlock;
@@ -64,7 +65,7 @@ pub(crate) fn inline_bytes<'a>(
 }
 
 impl Blocks {
-    /// Whether the blocks that a request with this key stores now are encrypted.
+    /// Whether new blocks are encrypted: true for SSE-C requests, and for all requests in an encrypted cluster.
     pub(super) fn encrypts(&self, customer_key: Option<&CustomerKey>) -> bool {
         customer_key.is_some() || self.rows.store.is_encrypted()
     }

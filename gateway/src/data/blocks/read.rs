@@ -184,7 +184,7 @@ impl Piece {
         2 * range.len() <= len && slice::exists(len, &range)
     }
 
-    /// The memory needed to fetch it.
+    /// The memory needed to fetch this piece.
     pub(crate) fn memory(&self) -> usize {
         let stored = self.stored();
         if stored.is_small() { slice::max_size(&(stored.from..stored.to)) } else { self.block_memory() }
@@ -197,7 +197,7 @@ impl Piece {
 
 impl Plan {
     fn new(version: VersionId, data: &ObjectData, range: Range<u64>) -> Self {
-        // An empty range has no piece, not an empty one.
+        // Normalize an empty range, so that it yields no pieces instead of one empty piece.
         let range = if range.is_empty() { 0..0 } else { range };
         let digests = if let ObjectData::Manifest { digests, .. } = data { &digests[..] } else { &[] };
         let plan = |blocks: &[BlockEntry], position, chunk, chunks| Self {
@@ -305,8 +305,11 @@ struct Download {
 }
 
 impl Download {
-    /// The next piece to fetch. `None` at the end, or if a manifest row is needed and the prefetched blocks should be delivered first. A large
-    /// window is not drained before the manifest read, because the link would be idle for two round trips.
+    /// Returns the next piece to fetch, or `None` at the end of the range.
+    ///
+    /// Also returns `None` if the next piece needs a manifest row while only a few fetches are in flight, so that those are
+    /// delivered first. With many fetches in flight the row is read at once, because draining them would leave the link idle for
+    /// two round trips.
     async fn next_piece(&mut self) -> DomainResult<Option<Piece>> {
         if let Some(piece) = self.deferred.take().or_else(|| self.plan.pop()) {
             return Ok(Some(piece));

@@ -1,18 +1,18 @@
-//! Uploads: splits a body into blocks, then hashes, compresses, sends and digests them. A small body is stored inline in its
-//! row.
+//! Uploads: splits a body into blocks, then hashes, compresses, sends and digests them. A small body is stored inline in its row.
 //!
-//! Each byte is copied once, from HTTP's chunks into the block's buffer, which already is the raw envelope; and once more each if
-//! the block is compressed or encrypted. Compression, encryption and hashing run in the blocking pool, digests in a separate task. Memory for the
-//! buffer and its stored form is claimed before a block is started. Bodies known to be small have their own budget, so they never
-//! queue behind large ones. A block costs two or three allocations, plus those of the RPC.
+//! Each byte is copied once, from the HTTP chunks into the block's buffer. That buffer is laid out as an uncompressed envelope
+//! (the stored format of a block), so it can be sent as it is. Compression and encryption each add one more copy. Compression,
+//! encryption and hashing run in the blocking pool, digests in a separate task. Memory for the buffer and its stored form is
+//! claimed before a block is started. Bodies known to be small have their own budget, so they never queue behind large ones. A
+//! block costs two or three allocations, plus those of the RPC.
 //!
-//! Each block takes one round trip, and a window of them (`proto::transport::flow_control`) is in flight while the body arrives, so the upload
-//! ends one round trip after the last byte. A manifest (more than `MAX_ROW_BLOCKS` blocks) is written while the last blocks are
-//! in flight.
+//! Each block takes one round trip, and a window of them (`proto::transport::flow_control`) is in flight while the body arrives,
+//! so the upload ends one round trip after the last byte. A manifest (more than `MAX_ROW_BLOCKS` blocks) is written while the last
+//! blocks are in flight.
 //!
-//! Nothing is visible until the version is committed. Block references are renewed every [`HEARTBEAT`], so that a slow upload
-//! is not mistaken for an abandoned one; if they cannot be renewed, the upload is aborted. An error cancels the sends in
-//! flight, and garbage collection later removes what was stored.
+//! Nothing is visible until the version is committed. Block references are renewed every [`HEARTBEAT`], so that a slow upload is
+//! not mistaken for an abandoned one; if they cannot be renewed, the upload is aborted. An error cancels the sends in flight, and
+//! garbage collection later removes what was stored.
 
 use super::Blocks;
 use super::body::{Body, BodyChecks, BodyError, BodyFault, Expected};
@@ -297,7 +297,8 @@ impl<'a> Receiver<'a> {
     ) -> DomainResult<Option<Bytes>> {
         loop {
             let remaining = self.renew_at.saturating_sub(self.blocks.rows.env.now());
-            // An expired timeout still polls the body first, so an always-ready body would postpone the renewal.
+            // Skip the read if the renewal is due. An expired timeout still polls the body first, so an always-ready body would
+            // postpone the renewal indefinitely.
             if !remaining.is_zero() {
                 let next = tokio::time::timeout(remaining, self.stall_guard.next(body, held_budget));
                 if let Ok(piece) = while_sending(&mut self.sends, next).await? {

@@ -1,8 +1,9 @@
-//! References to blocks, their renewal, and the manifest rows of long block lists.
+//! Writes and renews block references (the rows that protect a version's blocks from garbage collection), and handles the manifest
+//! rows that hold long block lists.
 //!
-//! A new reference to a stored block usually moves no data. If the nodes that answer have too few shares of the block for the reference's
-//! class, the gateway reads the block and puts it again. That can apply to every block of a large object: when it is copied while a zone
-//! is down, or from the coded class to the standard one.
+//! A new reference to a stored block usually moves no data. If the responding nodes have too few shares (full copies or
+//! erasure-coded fragments) for the reference's storage class, the gateway reads the block and stores it again. This can affect
+//! every block of a large object that is copied while a zone is down, or from the coded class to the standard one.
 
 use super::Blocks;
 use super::budget::hold;

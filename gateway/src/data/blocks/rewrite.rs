@@ -49,9 +49,11 @@ fn plan(pieces: &[Piece], can_share: impl Fn(&BlockEntry) -> bool) -> (Vec<Optio
 }
 
 impl Blocks {
-    /// As [`Blocks::adopt`], but stores plain blocks again, encrypted, where [`Blocks::must_encrypt`] says so. The destination gets no
-    /// reference to those plain blocks, and must not already have one, because such a reference would never be deleted.
-    /// The blocks keep their customer key, if they have one.
+    /// As [`Blocks::adopt`], but rewrites plaintext blocks as encrypted ones if [`Blocks::must_encrypt`] requires it. Blocks with
+    /// a customer key keep that key.
+    ///
+    /// The destination gets no references to the plaintext blocks. It must not have any already, because they would never be
+    /// deleted.
     pub(crate) async fn adopt_encrypted(
         self: &Arc<Self>,
         referrer: Referrer<'_>,

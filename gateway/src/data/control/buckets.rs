@@ -160,7 +160,7 @@ impl Control {
             row = self.key_fresh(key).await?;
         }
         if let Some(id) = self.alias_target(name, true).await? {
-            // The cached key may predate its permissions on that bucket.
+            // Reread the key, because the cached row may not yet show its permissions on the existing bucket.
             return Err(name_taken(&*self.key_fresh(key).await?, id, name));
         }
         if !row.create_bucket.value {
@@ -173,7 +173,8 @@ impl Control {
         };
         match self.create_bucket(new).await {
             Ok(row) => Ok(Arc::new(Bucket { name: name.to_owned(), row })),
-            // A concurrent request won, possibly with the same key. Permissions are granted before the name is assigned.
+            // A concurrent request took the name, possibly with the same access key. Its permissions were granted before the name
+            // was assigned, so rereading the key shows whether this caller owns the bucket.
             Err(error @ DomainError::BucketAlreadyExists { .. }) => {
                 match self.alias_target(name, true).await? {
                     Some(id) => Err(name_taken(&*self.key_fresh(key).await?, id, name)),
@@ -271,8 +272,8 @@ impl Control {
         for name in row.names() {
             self.release_name(row.id, &name).await?;
         }
-        // The only write of a bucket row that is a put rather than a merge. Nodes distinguish it from a replicated copy, and require it
-        // as proof of the bucket's deletion before they delete objects that arrive late.
+        // Write the tombstone with a put, although all other bucket row writes are merges. Nodes can tell a put from a replicated
+        // copy, and require it as proof of the bucket's deletion before they delete objects that arrive late.
         let tombstone = row_bytes(&BucketRow { deleted: true, ..row.clone() });
         let place = placement_hash_of(&control_partition_key(TableId::Bucket));
         self.rows.write_put(place, Stamp::ZERO, |_| vec![tombstone.clone()]).await?;

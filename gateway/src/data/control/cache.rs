@@ -1,4 +1,5 @@
-//! The cache of control records, with a maximum age. Losing an entry costs round trips, never correctness.
+//! A cache with a maximum age for control records: access keys, admin tokens, bucket names, buckets and settings. Losing an entry
+//! only costs extra round trips.
 
 use lru::LruCache;
 use parking_lot::Mutex;

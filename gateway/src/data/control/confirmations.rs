@@ -1,4 +1,5 @@
-//! The items of a review, and the record of those that the operator has confirmed.
+//! The state of the security review that follows a gateway's removal (see `review`): the credentials and settings that the gateway
+//! could have tampered with, and which of them the operator has confirmed as legitimate.
 
 use hayloft_common::hash::Hash;
 use hayloft_common::id::{BucketId, NodeId};
@@ -7,7 +8,7 @@ use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-/// Something that the operator confirms. Part of the stored format.
+/// A credential, setting or cluster member that the operator must confirm. Part of the stored format.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub(crate) enum Item {
     Target(String),
@@ -36,8 +37,8 @@ impl Confirmations {
 
 #[derive(Default)]
 pub(super) struct ReviewState {
-    /// A confirmation is never withdrawn, so this does not expire.
+    /// The confirmations last read. They need no expiry, because a confirmation is never withdrawn.
     pub(super) cached: parking_lot::Mutex<Option<(Review, Arc<Confirmations>)>>,
-    /// Held while this gateway changes the record.
+    /// Serializes this gateway's changes to the stored confirmations.
     pub(super) changes: tokio::sync::Mutex<()>,
 }

@@ -35,7 +35,8 @@ impl Settings {
         rules.clone().map_err(|detail| DomainError::Damaged { detail })
     }
 
-    /// The bucket's origin, unless it has been removed. The setting of a removed origin remains until its cleanup is done.
+    /// The bucket's origin (the S3 store that it is being migrated from), unless it has been removed. The setting of a removed
+    /// origin remains until its cleanup is done.
     pub fn active_origin(&self) -> DomainResult<Option<&Origin>> {
         let origin =
             self.origin.get_or_init(|| Ok(self.get::<Origin>()?.filter(|origin| !origin.is_detached)));
@@ -55,7 +56,8 @@ impl Settings {
             return Ok(VersioningMode::Enabled);
         }
         Ok(match self.get::<Versioning>()?.map(|versioning| versioning.status) {
-            // Write delete markers during a migration, so that deleted objects cannot reappear from the origin. Tombstones would expire.
+            // Write delete markers during a migration, so that deleted objects cannot reappear from the origin. The tombstones of
+            // an unversioned bucket would not do, because they expire.
             None if self.row.document(Origin::NUMBER).is_some() => VersioningMode::Suspended,
             None => VersioningMode::Unversioned,
             Some(VersioningStatus::Enabled) => VersioningMode::Enabled,
@@ -104,7 +106,7 @@ impl Settings {
         Ok(())
     }
 
-    /// The limits of the bucket's change feed, if that was ever opened.
+    /// The retention limits of the bucket's change feed. `None` if the feed was never opened.
     pub(crate) fn feed_record(&self) -> DomainResult<Option<FeedRecord>> {
         let damaged = |e| DomainError::Damaged { detail: format!("the limits of the bucket's feed: {e}") };
         self.row.document(FEED).map(serde_json::from_slice).transpose().map_err(damaged)

@@ -56,7 +56,7 @@ pub struct Control {
     usages: Usages,
     /// Limits concurrent lookups of uncached keys.
     lookups: Semaphore,
-    /// The default for new buckets.
+    /// The default number of index shards for new buckets.
     index_shards: u16,
     shards_follow_layout: bool,
     disks_are_encrypted: bool,

@@ -1,4 +1,5 @@
-//! The bucket setting that allows reads without a quorum, and the limits of a [`Control`] that serves them.
+//! Offline reads: the bucket setting that allows possibly stale reads while no quorum is reachable. A [`Control`] that serves such
+//! reads resolves only buckets with this setting.
 
 use super::Control;
 use super::known::Settings;

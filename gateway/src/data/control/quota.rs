@@ -1,17 +1,18 @@
 //! Quotas: limits on a bucket's bytes and number of objects.
 //!
-//! Objects and K2V items count alike. Parts of unfinished uploads are counted separately, against the same byte limit. They
-//! remain for a few seconds after their upload completes, but do not block a write that fits, because their object is counted
-//! by then.
+//! Objects and K2V items count alike. Parts of unfinished uploads have a separate counter with the same byte limit. Parts stay in
+//! that counter for a few seconds after their upload completes; because it is separate, they are not added to the size of the
+//! finished object.
 //!
-//! Far from the limit, a write needs no extra round trip: the gateway remembers the nodes' last count and adds what it has admitted since. One
-//! count covers an eighth (`HEADROOM_DIVISOR`) of the remaining quota, and is refreshed in the background well before that is used up, or when it
-//! gets old. Beyond that a write waits for a new count, so counts become more frequent near the limit.
+//! Far from the limit, a write needs no extra round trip: the gateway remembers the nodes' last usage count and adds the writes
+//! that it has admitted since. After each count, it may admit an eighth (`HEADROOM_DIVISOR`) of the remaining quota. It counts
+//! again in the background well before this allowance is used up, or when the count gets old. A write that exceeds the allowance
+//! waits for a new count, so counts become more frequent near the limit.
 //!
-//! Before refusing a write, the gateway rereads the usage, the quotas and the object being replaced. A write that
-//! does not grow the bucket is never refused. Writes in progress reserve their size; a write blocked only by those writes waits briefly
-//! for them to end. A single gateway therefore exceeds a quota only by as much as the nodes' counts lag. Several gateways can
-//! exceed it by what the others admit between two counts: each at most an eighth of the remaining quota that it last saw.
+//! Before refusing a write, the gateway rereads the usage, the quotas and the object being replaced. A write that does not grow
+//! the bucket is never refused. Writes in progress reserve their size, and a write that is blocked only by such reservations waits
+//! briefly for them to end. A single gateway therefore exceeds a quota only by as much as the nodes' counts lag. With several
+//! gateways, each of the others can add up to one allowance between two counts.
 
 use super::Control;
 use super::types::Bucket;
@@ -58,7 +59,8 @@ impl Control {
         if let QuotaCheck::Fits(admitted) = usage.admit_by_count(&limits, added) {
             return Ok(Some(admitted));
         }
-        // Quotas may have been raised, and the write may replace something.
+        // Before refusing, reread the quotas, which may have been raised, and subtract the size of any data that the write
+        // replaces.
         let (row, added) = tokio::try_join!(self.bucket_row(bucket.id()), growth())?;
         let (limits, mut pause) = (limits_of(&row.quotas.value), RECOUNT_DELAY);
         loop {

@@ -25,7 +25,8 @@ impl Control {
     async fn refresh(&self) {
         let now = self.rows.env.now();
         let due = (CONTROL_REFRESH / 2, ACTIVE_WINDOW, CONTROL_REFRESH_BATCH);
-        // An entry that cannot be read stays until it expires. The reads evict deleted ones.
+        // Errors are ignored: an entry that cannot be read stays cached until it expires. Each read evicts its entry if the record
+        // was deleted.
         let keys = self.keys.to_refresh(now, due.0, due.1, due.2);
         join_all(keys.iter().map(|id| self.key_info(id))).await;
         let names = self.names.to_refresh(now, due.0, due.1, due.2);

@@ -1,8 +1,10 @@
-//! The review after a gateway's removal: credentials and settings that it could have changed are paused until the operator confirms them.
+//! The security review after a gateway's removal. The gateway may have been compromised, so credentials and settings that it could
+//! have changed are paused until the operator confirms them.
 //!
-//! The recovery key signs the [`Review`] into the roster together with the removal, so the pause needs no write that the removed gateway
-//! could race or overwrite. Only confirmations are stored, with a proof that it cannot compute. Everything is suspect, whatever its
-//! author or date, because a gateway can forge both.
+//! The [`Review`] is signed with the recovery key and added to the roster (the list of cluster members) together with the removal.
+//! The pause therefore needs no write that the removed gateway could race or overwrite. Only confirmations are stored as rows,
+//! with a proof that the removed gateway cannot compute. Every item needs confirmation, regardless of its author or date, because
+//! a gateway can forge both.
 
 use super::Control;
 use super::confirmations::{Confirmations, Item};
@@ -44,7 +46,8 @@ impl Control {
             .map(|(_, cached)| cached.clone())
     }
 
-    /// Authenticates confirmations. A colluding member can leak the nonce to the removed gateway, but not the next key generation's secret.
+    /// Computes the value that authenticates stored confirmations. In an encrypted cluster it includes the secret of the review's
+    /// key generation: a colluding member could leak the nonce to the removed gateway, but not that secret.
     fn proof(&self, review: Review) -> DomainResult<Hash> {
         if review.generation == PLAINTEXT {
             return Ok(review.nonce);
@@ -96,7 +99,7 @@ impl Control {
         Ok(self.review().is_some_and(|review| review.pauses_clients) && self.awaits_review(item()).await?)
     }
 
-    /// Confirms these items of `review`. `None` confirms everything, and ends it.
+    /// Confirms these items of `review`. `None` confirms everything and ends the review.
     ///
     /// Concurrent confirmations through two gateways can overwrite each other. The lost items are then listed again.
     pub(crate) async fn confirm(&self, review: Review, items: Option<Vec<Item>>) -> DomainResult<()> {
@@ -122,7 +125,8 @@ impl Control {
         Ok(())
     }
 
-    /// Exempts an item that this gateway has just created. The future is boxed because `set_setting` and this call each other.
+    /// Confirms an item that this gateway has just created, so that an open review does not pause it. The future is boxed because
+    /// this function and `set_setting` call each other.
     pub(super) fn confirm_new(&self, item: Item) -> BoxFuture<'_, ()> {
         Box::pin(async move {
             if let Some(review) = self.review()

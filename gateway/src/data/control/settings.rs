@@ -1,8 +1,9 @@
 //! Reads, writes and deletes bucket settings of every kind (`common::schema::setting`).
 //!
-//! Settings are read and cached together with the bucket's row. A request for a setting itself reads it from a quorum. A value
-//! is rejected here, for every API, if a cluster member's release is too old to support it, or if it names
-//! a target which the bucket may not use, or the coded class while erasure coding is off.
+//! Settings are read and cached together with the bucket's row. A request for a setting itself reads it from a quorum.
+//!
+//! Writes from every API are validated here. A value is rejected if a cluster member's release is too old to support it. It is
+//! also rejected if it names a target that the bucket may not use, or selects the coded storage class while erasure coding is off.
 
 use super::Control;
 use super::confirmations::Item;
@@ -20,7 +21,7 @@ use hayloft_common::schema::setting::{
 use serde::Serialize;
 use std::sync::Arc;
 
-/// S3 removes a bucket's notifications by writing an empty configuration.
+/// Whether a value is an empty notification configuration, which is how S3 clients remove a bucket's notifications.
 fn is_empty_notification(number: u16, json: &[u8]) -> bool {
     number == Notification::NUMBER && serde_json::from_slice::<Notification>(json).is_ok_and(|n| n.is_empty())
 }
@@ -45,7 +46,7 @@ impl Control {
         let row = self.control_row(&bucket.0).await?;
         let row = row.unwrap_or_else(|| SettingsRow { bucket, ..SettingsRow::default() });
         let settings = match self.settings.peek(&bucket) {
-            // Keeps the values already parsed.
+            // The row is unchanged, so reuse the cached entry and the values already parsed from it.
             Some(current) if current.row == row => current,
             _ => Arc::new(Settings::from(row)),
         };
@@ -75,8 +76,9 @@ impl Control {
         self.require_to_replace(&stored.row, S::NUMBER, value.requirement())
     }
 
-    /// Skips the capability check if the stored value needs the same capability, because older gateways already cannot use that value. An operator can
-    /// therefore remove a migration origin while an older gateway is connected.
+    /// Checks that all cluster members support the capability that a new value needs. The check is waived if the stored value
+    /// needs the same capability, because older gateways already cannot use that value. An operator can therefore remove a
+    /// migration origin while an older gateway is connected.
     fn require_to_replace(
         &self,
         stored: &SettingsRow,

@@ -1,4 +1,5 @@
-//! The index shards of a new bucket: how many it gets, and an id that spreads them evenly over the nodes.
+//! Chooses the number of index shards (partitions of the object index) for a new bucket, and a bucket id that spreads them evenly
+//! over the nodes.
 
 use crate::data::error::{DomainError, DomainResult};
 use hayloft_common::id::BucketId;

@@ -15,7 +15,7 @@ const READ_BACK_DELAY: Duration = Duration::from_millis(50);
 const MAX_ATTEMPTS: usize = 10;
 
 impl Control {
-    /// Bypasses the cache, because another gateway may have just taken a snapshot.
+    /// Reads a bucket's snapshots from a quorum. Bypasses the cache, because another gateway may have just taken a snapshot.
     pub(crate) async fn read_snapshots(&self, bucket: BucketId) -> DomainResult<Snapshots> {
         Ok(self.read_settings(bucket).await?.get::<Snapshots>()?.unwrap_or_default())
     }
@@ -83,7 +83,8 @@ impl Control {
         self.change_snapshots(bucket, apply).await
     }
 
-    /// Applies `change` until it has no effect, because a concurrent write through another gateway can overwrite it.
+    /// Applies `change`, which returns whether it changed anything. The setting is then read back and the change repeated if
+    /// needed, because a concurrent write through another gateway can overwrite it.
     async fn change_snapshots(
         &self,
         bucket: BucketId,

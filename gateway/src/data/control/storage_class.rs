@@ -96,7 +96,7 @@ impl Control {
             }),
             (StorageClass::Coded, _) => {
                 let convert_until_ms = if convert_existing {
-                    // Until then, other gateways may still write standard objects.
+                    // Include the propagation delay, during which other gateways may still write objects of the standard class.
                     Some(self.rows.env.wall_millis() + CONTROL_PROPAGATION.as_millis() as u64)
                 } else {
                     self.read_settings(bucket).await?.get::<DefaultClass>()?.and_then(|old| old.convert_until_ms)

@@ -1,4 +1,5 @@
-//! Reads and changes the operator's targets (`common::schema::setting::Targets`).
+//! Reads and changes targets: the named webhooks and remote S3 stores that the operator defines for notifications and replication
+//! (`common::schema::setting::Targets`).
 
 use super::Control;
 use super::confirmations::Item;
@@ -27,7 +28,7 @@ impl Control {
         Ok(targets)
     }
 
-    /// The targets that no review has paused.
+    /// The targets that may be used now. After a gateway's removal, targets are paused until the operator reviews them.
     pub async fn active_targets(&self) -> Result<Targets, DomainError> {
         let targets = self.targets().await?;
         self.open_review().await?;

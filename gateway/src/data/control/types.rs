@@ -1,4 +1,5 @@
-//! Requests and results about keys and buckets. No HTTP, no XML: an API translates to and from these.
+//! The request and result types of operations on access keys and buckets. They are independent of HTTP and XML, which the API
+//! layer translates.
 
 use crate::data::access::Rules;
 use hayloft_common::crdt::{Lww, LwwMap};
@@ -147,11 +148,11 @@ pub struct KeyChange {
 /// What happens to an object when it is replaced or deleted.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum VersioningMode {
-    /// It is discarded.
+    /// The old object is discarded.
     Unversioned,
-    /// It becomes a noncurrent version.
+    /// The old object becomes a noncurrent version.
     Enabled,
     /// Writes replace the `null` version, deletes leave a delete marker, and other versions stay. An unversioned bucket is also in
-    /// this mode while it has an origin.
+    /// this mode while it is being migrated from another store.
     Suspended,
 }

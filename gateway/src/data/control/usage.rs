@@ -72,7 +72,8 @@ impl Drop for Admitted {
 /// Whether a write fits the quota.
 pub(super) enum QuotaCheck {
     Fits(Admitted),
-    /// It fits only if the writes in progress fail or are already counted.
+    /// The write fits only if the writes in progress fail, or are already included in the count. Holds the counter's index and its
+    /// usage.
     Undecided(usize, i64),
     Exceeded(usize, i64),
 }
@@ -147,7 +148,7 @@ pub(super) async fn count_objects(store: &dyn Store, row: &BucketRow) -> DomainR
     let shards = all_shards((0..row.index_shards).map(read).collect()).await?;
     let mut sum = BucketCounters::default();
     for replies in shards {
-        // A lagging node undercounts, and the others will catch up with the highest.
+        // Take the highest value among the replicas, because a lagging replica undercounts.
         let highest = |f: fn(&IndexCounters) -> u64| replies.iter().map(f).max().unwrap_or(0);
         sum.objects += highest(|c| c.objects);
         sum.bytes += highest(|c| c.bytes);

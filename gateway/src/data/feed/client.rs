@@ -26,7 +26,7 @@ pub struct Feed {
     pub(super) env: Env,
     pub(super) store: Arc<dyn Store>,
     pub(super) planted: PlantedBugs,
-    /// The shards whose feed was open at this gateway's last write.
+    /// A timestamp allocator for each shard whose feed was open at this gateway's last write.
     pub(super) dates: Mutex<BTreeMap<Shard, TimestampAllocator>>,
     /// The state of each feed when this gateway last trimmed it.
     pub(super) trimmed: Mutex<BTreeMap<Shard, TrimInputs>>,
@@ -44,7 +44,7 @@ pub(super) struct TrimInputs {
     pub(super) retention: Retention,
 }
 
-/// The merged marks of all replies, and the newest date in any.
+/// The merged watermarks of all replies, and the newest event timestamp in any of them.
 pub(super) fn merged_watermarks(pages: &Pages) -> (Watermarks, u64) {
     pages.pages.iter().fold((Watermarks::default(), 0), |(marks, newest), (_, page)| {
         (marks.merged(page.marks), newest.max(page.newest))
@@ -135,7 +135,7 @@ impl Feed {
         Ok(merged_watermarks(&self.store.feeds().read_events(read).await?))
     }
 
-    /// The marks of each node of a read quorum. Nodes that are too old for feeds count as having none.
+    /// Reads the watermarks of each node of a read quorum. A node whose release predates change feeds counts as having none.
     pub(super) async fn read_marks(&self, shard: Shard) -> Result<Vec<Watermarks>, DomainError> {
         let rows = self.read_rows(shard, FeedRow::WATERMARKS_KEY.to_vec()).await?;
         Ok(rows.iter().map(|row| row.as_ref().and_then(FeedRow::marks).unwrap_or_default()).collect())

@@ -28,7 +28,8 @@ impl TimestampAllocator {
         self.last = self.last.max(fence);
     }
 
-    /// After a late event: dates the next ones `margin` above the fence, which may itself be far ahead of this gateway's clock.
+    /// Called after an event arrived late. Postdates the next events to `margin` above the fence, which may itself be far ahead of
+    /// this gateway's clock.
     pub(super) fn postdate_by(&mut self, margin: Duration, fence: u64, wall_micros: u64, now: Duration) {
         self.lead = fence.saturating_sub(wall_micros).saturating_add(margin.as_micros() as u64);
         self.lead_until = now + LEAD_TIME;

@@ -1,7 +1,11 @@
-//! The events of one write, across all its attempts (`common/docs/change-feed.md`, "Writing").
+//! Tracks the change feed events of one write across all its attempts (`common/docs/change-feed.md`, "Writing").
 //!
-//! Each attempt carries tentative events, if this gateway believes that the feed is open. The write then ends with [`Outbox::commit`],
-//! [`Outbox::abort`] or [`Outbox::fail`]. They send nothing if the only attempt took effect and its events arrived in time.
+//! Each attempt carries tentative events, if this gateway believes that the feed is open. An event is *late* if its timestamp
+//! (date) is not above the *fence*, the timestamp up to which readers have closed the feed. A late event must be sent again with a
+//! later date.
+//!
+//! The write ends with [`Outbox::commit`], [`Outbox::abort`] or [`Outbox::fail`]. No further message is needed if the only attempt
+//! took effect and its events were not late.
 
 use super::client::{Feed, feed_row};
 use crate::data::error::DomainError;
@@ -60,8 +64,9 @@ impl Feed {
         Outbox { feed: self.clone(), shard, attempts: Vec::new() }
     }
 
-    /// Sends the event of a write that is known to have taken effect, if the feed is open. A request needs this when it finds its work
-    /// done, because the earlier request may have failed before its event was stored above the fence.
+    /// Sends the event of a write that is known to have taken effect, if the feed is open. A retried request calls this when it
+    /// finds that its write was already applied, because the earlier request may have failed before its event was stored above the
+    /// fence.
     pub(crate) async fn announce(
         self: &Arc<Self>,
         shard: Shard,
@@ -205,7 +210,8 @@ impl Outbox {
         })
     }
 
-    /// Sends committed events until they arrive above the fence, and withdraws all tentative ones with them.
+    /// Sends the changes as committed events, repeating with later dates until they arrive above the fence. The first send also
+    /// withdraws the tentative events of all attempts.
     async fn send_separately(
         &mut self,
         changes: &[(Stamp, Change)],
@@ -253,8 +259,8 @@ impl Outbox {
         }
     }
 
-    /// Ends a write of which no attempt took effect. It may be reported as refused only if this succeeds, because a reader may otherwise
-    /// deliver its events.
+    /// Ends a write of which no attempt took effect. The write may be reported as refused only if this succeeds, because a reader
+    /// may otherwise deliver its events.
     pub(crate) async fn abort(&mut self) -> Result<(), DomainError> {
         let (events, oldest) =
             (self.withdrawals(), self.attempts.iter().filter_map(|attempt| attempt.date).min());
@@ -280,7 +286,8 @@ impl Outbox {
             | DomainError::Damaged { .. }
             | DomainError::Overloaded { .. }
             | DomainError::Internal(_) => error,
-            // Other writes have replaced whatever this one did. Its undecided events would only hold up readers.
+            // Concurrent writes have replaced anything that this write stored. Withdraw its undecided events, which would only
+            // delay readers.
             DomainError::AmbiguousConflict | DomainError::Contention => {
                 self.withdraw_others().await;
                 error

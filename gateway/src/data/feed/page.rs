@@ -1,4 +1,5 @@
-//! Merges the pages of a write quorum, and decides which of their events may be delivered. Pure.
+//! Merges the pages of change feed events that the nodes of a write quorum returned, and decides which events may be delivered. No
+//! I/O.
 
 use super::client::decode;
 use crate::data::error::DomainError;
@@ -47,7 +48,8 @@ fn collect(pages: &Pages, after: u64, end: u64) -> Result<BTreeMap<(u64, Stamp),
     Ok(all)
 }
 
-/// An event may be delivered if it is committed, if a write quorum stored its attempt, or if it can no longer be withdrawn.
+/// Returns the deliverable events in order, stopping at the first undecided one. An event may be delivered if it is committed, if
+/// a write quorum stored its attempt, or if it can no longer be withdrawn.
 pub(super) fn merge(read: &ReadEvents, pages: &Pages) -> Result<Merged, DomainError> {
     let end = pages.pages.iter().map(|(_, page)| page.end).fold(read.raise.fence, u64::min);
     let mut merged = Merged { end, ..Merged::default() };
@@ -85,7 +87,8 @@ mod tests {
 
     const SHARD: Shard = Shard { bucket: BucketId([1; 16]), index: 0 };
 
-    /// A page, from one letter for each date from 1: `d` direct, `c` copy, `a` announced alone, `w` withdrawn, `-` absent.
+    /// Builds a page with one letter per date, starting at 1: `d` received directly from the writer, `c` copied from another node,
+    /// `a` announced separately (committed), `w` withdrawn, `-` absent.
     fn page(letters: &str) -> EventPage {
         let event = |(date, letter): (u64, char)| {
             let change = Change {

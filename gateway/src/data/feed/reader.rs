@@ -1,6 +1,9 @@
-//! Reads a shard's events in order of their dates (`common/docs/change-feed.md`, "Reading").
+//! Reads the change feed events of one index shard in order of their timestamps, called dates (`common/docs/change-feed.md`,
+//! "Reading").
 //!
-//! A reader never uses the wall clock. It records when it first observed each date, and fences that date after a delay.
+//! Before it delivers events up to a date, the reader *fences* that date: it raises a watermark, so that writers must date new
+//! events above it. Fencing never depends on the wall clock. The reader records when it first observed each date, and fences that
+//! date after a delay.
 
 use super::client::{Feed, merged_watermarks, read_object};
 use super::page::{self, Merged};
@@ -74,8 +77,9 @@ impl ObservedDates {
     }
 }
 
-/// Lengthens the fence delay for a writer whose events reach one node much later than another. The reader would otherwise see each of them on
-/// the first node, and fence it on the second before it arrives there. Such a writer announces the same change again and again.
+/// Lengthens the fence delay for a writer whose events reach one node much later than another. The reader would otherwise see each
+/// of them on the first node, and fence it on the second before it arrives there. The reader detects such a writer because it
+/// announces the same change repeatedly.
 #[derive(Debug, Default)]
 struct Backoff {
     recent: VecDeque<(Stamp, Hash)>,
@@ -98,7 +102,8 @@ impl Backoff {
         self.recent.push_back(change);
     }
 
-    /// The reader has fenced an event that had reached only a node outside its quorum. Its change is unknown, so all such events count as one.
+    /// Records that the reader fenced an event which had reached only a node outside its quorum. The event's change is unknown, so
+    /// all such events count as repetitions of the same change.
     fn record_unseen(&mut self, now: Duration) {
         self.record(now, Stamp::ZERO, "");
     }

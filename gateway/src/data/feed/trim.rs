@@ -13,7 +13,7 @@ use std::time::Duration;
 pub struct Backlog {
     pub events: u64,
     pub oldest_ms: Option<u64>,
-    /// The reader will report a gap.
+    /// Whether events after the cursor were lost, in which case a reader will report a gap.
     pub is_lost: bool,
 }
 

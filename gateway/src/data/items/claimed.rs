@@ -1,10 +1,11 @@
-//! K2V results with their memory claims.
+//! [`Claimed`] ties a K2V request body or result to its reservation in the gateway's memory budget, so that the memory stays
+//! accounted for until the value is dropped.
 
 use crate::data::blocks::budget::{Claim, hold};
 use bytes::Bytes;
 use hayloft_common::k2v::Item;
 
-/// A value with its memory claim.
+/// A value together with its reservation in a memory budget.
 pub struct Claimed<T> {
     value: T,
     claim: Claim,

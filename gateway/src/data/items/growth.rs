@@ -41,7 +41,7 @@ impl Items {
         self.control.admit(bucket, max_growth, || self.growth(bucket, inserts).boxed()).await
     }
 
-    /// Reads the affected items, [`K2V_READ_BATCH`] of a partition key at a time.
+    /// Computes the net change in usage by reading the affected items, in batches of [`K2V_READ_BATCH`] per partition key.
     async fn growth(&self, bucket: &Bucket, inserts: &[Insert]) -> DomainResult<UsageCounts> {
         let mut written: BTreeMap<(&str, &str), Vec<&Insert>> = BTreeMap::new();
         for insert in inserts {

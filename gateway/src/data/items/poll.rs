@@ -69,7 +69,8 @@ impl Items {
         let newer = found.map(|found| found.into_iter().flatten().find(|item| item.is_newer_than(&seen)));
         let polled = match newer {
             Ok(Some(item)) => Some(item),
-            // Nodes may recover before the timeout, so poll separately, which repeats the read.
+            // Too few nodes responded, but they may recover before the timeout. Use a poll of its own, which retries the read,
+            // instead of joining a shared watch.
             Err(K2vError::Unavailable(_)) => {
                 let _poll_guard = self.polls.count();
                 self.store().poll_item(bucket.id(), partition_key, sort_key, seen, timeout, monotonic).await?
@@ -106,7 +107,7 @@ impl Items {
         let (prefix, start, end) = (poll.prefix.as_deref(), poll.start.as_deref(), poll.end.as_deref());
         let range = KeyRange::new(prefix, start, end, false).map_err(DomainError::invalid_argument)?;
         let marker = poll.marker.as_deref().map(Marker::from_text).transpose()?;
-        // A short marker can be large once decoded.
+        // Reserve memory for the decoded marker too, because a short marker can be large once decoded.
         let text = poll.marker.as_ref().map_or(0, String::len);
         let waiting = self.begin_poll(text + marker.as_ref().map_or(0, Marker::weight))?;
         let polled = self.range_changes(bucket, poll, range, marker, timeout).await?;

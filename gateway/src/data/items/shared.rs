@@ -40,7 +40,7 @@ pub(crate) struct WatchedRange {
     pub(crate) partition_key: String,
     pub(crate) from: Vec<u8>,
     pub(crate) to: Option<Vec<u8>>,
-    /// In text form.
+    /// The seen marker, in text form.
     pub(crate) marker: String,
     pub(crate) monotonic: bool,
 }
@@ -123,7 +123,7 @@ impl<K: Hash + Eq + Clone, T: Clone> SharedPolls<K, T> {
         begin: impl Fn() -> Wait<T>,
     ) -> (Waiter<'a, K, T>, Shared<Wait<T>>) {
         let mut waits = self.0.lock();
-        // A finished wait may hold a result from before this poll began.
+        // Never join a finished wait, because its result may predate this poll.
         let running = waits.get(watched).and_then(WeakShared::upgrade).filter(|wait| wait.peek().is_none());
         let wait = running.unwrap_or_else(|| begin().shared());
         if let Some(weak) = wait.downgrade() {

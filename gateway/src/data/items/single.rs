@@ -1,4 +1,4 @@
-//! Single items: read, insert, delete.
+//! Reads, inserts and deletes single K2V items.
 
 use super::Items;
 use super::claimed::{Claimed, cost};

@@ -1,4 +1,4 @@
-//! Requests and results about items. No HTTP, no JSON: an API translates to and from these.
+//! The request and result types of K2V operations. They are independent of HTTP and JSON, which the API layer translates.
 
 use hayloft_common::k2v::Item;
 
@@ -40,7 +40,7 @@ pub struct RangePoll {
 
 /// The result of a range poll.
 pub struct RangePollResult {
-    /// For the next poll.
+    /// The marker to pass to the next poll.
     pub marker: String,
     pub items: Vec<(String, Item)>,
 }

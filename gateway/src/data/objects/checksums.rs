@@ -20,7 +20,7 @@ fn by_name((algorithm, kind): Method) -> ChecksumMethod<'static> {
     ChecksumMethod { algorithm: algorithm.name(), kind }
 }
 
-/// `None` for an algorithm of a later release: the data is readable without its checksum.
+/// Returns `None` for an algorithm that only a later release knows. The object is still readable without its checksum.
 fn parse_method(method: ChecksumMethod<'_>) -> Option<Method> {
     Some((ChecksumAlgorithm::by_name(method.algorithm)?, method.kind))
 }
@@ -82,7 +82,8 @@ pub(super) fn of_upload(stored: Option<StoredMethod>, metadata: &ObjectMetadata)
 /// Returns the checksum field of a part's row.
 pub(super) fn store_in_part(checksum: &Checksum) -> schema::Checksum {
     to_schema(checksum).unwrap_or_else(|| schema::Checksum {
-        // A placeholder. A 0.2 gateway sees no algorithm on this upload, and then combines part checksums only if they are CRC64NVME.
+        // This algorithm is only a placeholder. A 0.2 gateway does not use it: it sees an upload without an algorithm, and for
+        // such uploads it combines only CRC64NVME part checksums.
         algorithm: schema::ChecksumAlgorithm::Sha256,
         kind: ChecksumKind::Composite,
         value: [checksum.algorithm.name().as_bytes(), b" ", &checksum.value].concat(),

@@ -102,7 +102,8 @@ struct Prepared<'a> {
     kind: ChangeKind,
 }
 
-/// Not a method of `Prepared`, so that `Prepared::referenced` can be borrowed mutably while the result is in use.
+/// Identifies a version for its block references. This is not a method of `Prepared`, so that `Prepared::referenced` can be
+/// borrowed mutably while the result is in use.
 fn referrer<'a>(version: &ObjectVersion, owner: &'a BlockOwner) -> Referrer<'a> {
     Referrer { version: version.id, owner, class: version.class() }
 }
@@ -258,8 +259,8 @@ impl Objects {
         Ok(false)
     }
 
-    /// Gives the version a new id and new block references if its id cannot be reused (`needs_new_id`) or its references are not
-    /// fresh, and encrypts its blocks if they must not stay plain.
+    /// Prepares the version for another attempt. It gets a new id and new block references if `needs_new_id` is set, or if its
+    /// references are too old to commit. Plaintext blocks are then encrypted, if the cluster requires that.
     async fn make_committable(
         &self,
         prepared: &mut Prepared<'_>,
@@ -311,7 +312,8 @@ impl Objects {
             let stamp = attempts.stamp();
             let (rows, events) =
                 (prepared.rows(stamp, extra_rows(stamp)), outbox.attempt(stamp, prepared.changes()));
-            // A node that refuses rows which came with their block may still apply them after a crash.
+            // If the rows are sent together with their block, a retry needs a new id: a node that refuses such rows may still
+            // apply them after a crash.
             needs_new_id = unsent.is_some();
             let refused = match unsent.take() {
                 Some(encoded) => {

@@ -1,4 +1,4 @@
-//! Chooses how a PUT commits its version. Pure. [`super::commit`] carries the route out.
+//! Chooses the write path (route) by which a PUT commits its version. No I/O: [`super::commit`] executes the route.
 
 use crate::data::control::types::VersioningMode;
 

@@ -309,7 +309,7 @@ impl Objects {
             checksum: assembly.checksum,
             parts: assembly.entries,
             content: Content::Blocks(referenced),
-            // The digests of the parts are concealed already.
+            // No key is needed to conceal the ETag: with SSE-C, it is computed from part digests that are already concealed.
             customer_key: None,
             versioning,
             import,

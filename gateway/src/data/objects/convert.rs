@@ -71,7 +71,8 @@ impl SwapBlocks<'_> {
 impl Plan for SwapBlocks<'_> {
     type Abort = ();
 
-    /// A node that stored an attempt and then saw it replaced deletes that attempt's references, so each attempt needs its own.
+    /// Gives each attempt its own block references, because a node that stored an attempt and then saw it replaced deletes that
+    /// attempt's references.
     async fn before_attempt(&mut self, _: &ConditionalWrite) -> DomainResult<()> {
         if self.is_id_used || !self.referenced.is_fresh(&self.objects.rows.env) {
             (self.blocks_id, self.is_id_used) = (self.objects.new_version(), false);
@@ -85,7 +86,8 @@ impl Plan for SwapBlocks<'_> {
     async fn decide(&mut self, write: &mut ConditionalWrite) -> DomainResult<Step<()>> {
         let stored = self.objects.row_of_version(self.shard, self.key, self.source.id, write.row()).await?;
         let Some(row) = stored.and_then(|row| self.swapped(row)) else { return Ok(Step::Abort(())) };
-        // A transition since the version was read has changed the storage class only on the plaintext blocks' references.
+        // The version may have moved to another storage class since it was read. That transition updated only the old blocks'
+        // references, so update the new ones too.
         if let Some(class) = row.live().map(ObjectVersion::class).filter(|class| *class > self.class) {
             let referrer = Referrer { version: self.blocks_id, owner: &self.owner, class };
             self.objects.blocks.raise_class(referrer, &self.referenced.blocks).await?;
@@ -136,7 +138,8 @@ impl Objects {
         })
     }
 
-    /// Stores the content of a version again. The caller must ensure that any other content makes `body` return an error or fail `checks`.
+    /// Replaces a version's lost blocks with the content in `body`. The caller must guarantee that wrong content is rejected,
+    /// either by an error from `body` or by `checks`.
     pub(crate) async fn replace_blocks(
         &self,
         bucket: &Bucket,
@@ -163,7 +166,7 @@ impl Objects {
         let Content::Blocks(referenced) = receive(&self.blocks, &target, checks, body).await?.content else {
             return Ok(());
         };
-        // The cluster's encryption began during the download.
+        // Refuse plaintext blocks if the cluster became encrypted while the body was being received.
         if self.blocks.must_encrypt(&referenced.blocks) {
             return Err(DomainError::Conflict);
         }

@@ -1,4 +1,4 @@
-//! The entries of one DeleteObjects request that name the same key.
+//! Executes the entries of one DeleteObjects request that name the same key.
 //!
 //! Every change of a key is a conditional write of the object's row, so concurrent entries would only invalidate each other. They
 //! run in sequence instead, and noncurrent versions that need no further checks are deleted in batches.
@@ -40,8 +40,8 @@ impl Plan for RemoveNoncurrent<'_> {
             Ok(versions) => versions,
             Err(error) => return Ok(Step::Abort(Err(error))),
         };
-        // After a concurrent write, fewer versions may qualify, and only aborting withdraws the tombstones that the first
-        // attempt left on some nodes. So there is no second attempt.
+        // Never make a second attempt. After a concurrent write, fewer versions may qualify, and only an abort withdraws the
+        // tombstones that the first attempt left on some nodes.
         if versions.is_empty() || self.sent.is_some() {
             return Ok(Step::Abort(Ok(())));
         }
@@ -67,7 +67,7 @@ impl Objects {
         // An entry without a version acts on whatever is current, so the order of the request matters.
         let may_reorder = entries.len() > 1 && entries.iter().all(|(_, entry)| entry.version.is_some());
         if may_reorder {
-            // Oldest first: no version becomes current only to be deleted next.
+            // Delete the oldest versions first, so that no version is promoted to current just before it is deleted.
             entries.sort_by_key(|(_, entry)| match entry.version {
                 Some(VersionName::Id(id)) => Some(id),
                 _ => None,
@@ -77,7 +77,7 @@ impl Objects {
         for chunk in entries.chunks(VERSIONS_PER_WRITE) {
             let unconditional = chunk.iter().filter(|(_, entry)| may_reorder && entry.condition.is_none());
             let mut names: Vec<VersionName> = unconditional.filter_map(|(_, entry)| entry.version).collect();
-            // The version `null` may have no row of its own.
+            // Leave the `null` version out of the batch, because it may have no row of its own.
             names.retain(|name| *name != VersionName::Null);
             names.dedup();
             let removed = self.remove_noncurrent(bucket, key, &names).await;

@@ -41,7 +41,7 @@ impl Removal {
 enum NotRemoved {
     Absent,
     OtherKind,
-    /// It has a governance retention that the caller may bypass.
+    /// The version has a governance retention that the caller may bypass.
     Retained,
     Refused(DomainError),
 }
@@ -64,7 +64,8 @@ impl Plan for RemoveVersion<'_> {
         let Self { objects, bucket, name, deletion, required_kind, .. } = *self;
         let stored = match objects.read_version_row(bucket, &deletion.key, name, write.row()).await {
             Ok(stored) => stored,
-            // An abort would restore the row that an earlier attempt read, whose blocks may have been released since.
+            // Report an unknown outcome instead of aborting. An abort would restore the row that an earlier attempt read, whose
+            // blocks may have been released since.
             Err(error) if write.has_sent_attempt() => return Err(DomainError::outcome_unknown(error)),
             Err(error) => return Ok(Step::Abort(NotRemoved::Refused(error))),
         };
@@ -166,7 +167,8 @@ impl Objects {
         }
         match outcome {
             Outcome::Committed(_) => Ok(plan.deleted),
-            // An attempt of this or an earlier request may have deleted it without recording an event.
+            // The version is already gone. Emit the event anyway, because an attempt of this or an earlier request may have
+            // deleted it without recording one.
             Outcome::Aborted(NotRemoved::Absent) => {
                 let change = change::deleted(key, Some(name));
                 let stamp = write.row_stamp().successor().unwrap_or(write.row_stamp());

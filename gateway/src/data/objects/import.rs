@@ -144,7 +144,8 @@ impl Objects {
         self.write_noncurrent(&bucket, &key, version, referenced, placement).await
     }
 
-    /// Each attempt needs its own id, because the block references of a failed one are deleted permanently.
+    /// Generates a random version id that sorts at `position`. Each attempt needs its own id, because the block references of a
+    /// failed attempt are deleted permanently.
     fn id_at(&self, position: u64) -> VersionId {
         VersionId::versioned(Stamp { micros: position, writer: self.rows.env.random_u64() })
     }

@@ -20,9 +20,10 @@ fn purge_record(key: &str) -> u16 {
     PURGES.start + Hash::of(key.as_bytes()).top16() % (PURGES.end - PURGES.start)
 }
 
-/// The latest time at which a version of `key` may have been purged. Keys hash to a few shared records, so false positives are possible.
+/// The latest time at which a version of `key` may have been purged. Keys hash to a few shared records, so false positives are
+/// possible.
 ///
-/// A purge leaves the same rows as a client's deletion. Replication needs this to tell them apart.
+/// A purge leaves the same rows as a client's deletion. Replication uses this time to tell the two apart.
 pub(crate) fn last_purge(settings: &Settings, key: &str) -> Option<Stamp> {
     settings.row.documents.get(&purge_record(key)).map(|document| document.stamp)
 }

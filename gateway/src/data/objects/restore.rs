@@ -194,7 +194,7 @@ impl Objects {
         Ok(Outcome::Restored)
     }
 
-    /// `None`: the version was deleted permanently after it was listed.
+    /// Reads a version that appeared in the listing. Returns `None` if it has since been deleted permanently.
     async fn listed_version(
         &self,
         bucket: &Bucket,

@@ -1,11 +1,13 @@
 //! How much a listing reads from each index shard.
 //!
-//! Keys are spread over the shards by hash, so each shard holds about an equal part of any page. The first round asks for that part plus a
-//! margin, which almost always completes the page. Tombstones, common prefixes and skewed keys can exhaust a shard early. Each further round
-//! then asks for four times as much, and includes the shards that are running low, which would otherwise cost a round trip each.
+//! Keys are spread over the shards by hash, so each shard holds about an equal part of any page. The first round asks for that
+//! part plus a margin, which almost always completes the page. Tombstones, common prefixes and skewed keys can exhaust a shard
+//! early. Each further round then asks for four times as much, and includes the shards that are running low, which would otherwise
+//! cost a round trip each.
 //!
-//! After its first read, a shard is asked to omit tombstones ([`crate::data::rows::omitted`]), four times as many with each read. Where they
-//! arrive nevertheless, because replicas disagree or run an earlier release, the reads themselves grow, up to [`ROUND_BYTES`].
+//! After its first read, a shard is asked to omit tombstones ([`crate::data::rows::omitted`]), four times as many with each read.
+//! Tombstones can still be returned if replicas disagree or run an earlier release. The read size then grows instead, up to
+//! [`ROUND_BYTES`].
 
 use crate::data::error::{DomainError, DomainResult};
 use crate::data::rows::omitted::{MergedRange, ReadSize};

@@ -1,9 +1,8 @@
-//! Moves an existing version to the coded class, without reading its data.
+//! Moves an existing version to the coded storage class (erasure coding), without reading its data.
 //!
-//! The version's block references are changed to the coded class first, and then its row is changed by a conditional
-//! write. It keeps its id, its date and its lock, and no event is emitted. Storage nodes trim their copies later. An
-//! interruption between the two steps leaves a standard row with
-//! coded references, which reads do not notice; repeating the transition completes it.
+//! The version's block references are changed to the coded class first, and then its row is changed by a conditional write. It
+//! keeps its id, its date and its lock, and no event is emitted. Storage nodes trim their copies later. An interruption between
+//! the two steps leaves a standard row with coded references, which reads do not notice; repeating the transition completes it.
 
 use super::Objects;
 use super::row::{check_key, shard_of};
@@ -77,14 +76,16 @@ impl Objects {
                 return Err(error);
             }
             if let Err(error) = self.raise_references(&row, source).await {
-                // The references are deleted if the version has just been deleted or encrypted. The next read shows whether it was.
+                // This fails if the version has just been deleted or encrypted, which deletes its references. Read it again, and
+                // report the error only if it still has the same blocks.
                 failed = Some((source.blocks_id(), error));
                 continue;
             }
             let mut plan = MarkCoded { objects: self, shard, key, source };
             match self.rows.run_write(shard, key, &mut plan).await? {
                 Outcome::Committed(Committed::Last) => return Ok(Transition::Coded),
-                // Other writers have built on the attempt, perhaps without seeing the version's row that came with it.
+                // Other writers have built on the attempt, perhaps without seeing the version's row that came with it. Read the
+                // version again to check that it is coded.
                 Outcome::Committed(Committed::Earlier) => result_if_coded = Transition::Coded,
                 Outcome::Aborted(()) => {}
             }

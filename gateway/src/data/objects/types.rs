@@ -107,7 +107,7 @@ pub struct PartView {
 /// An object without its content, as HEAD and GET return it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ObjectHead {
-    /// Includes the detail: metadata, checksum, parts and data.
+    /// The version with its detail: metadata, checksum, parts and data.
     pub version: ObjectVersion,
     pub stamp: Stamp,
     /// The requested part, if any.
@@ -230,7 +230,7 @@ impl<T> Listing<T> {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ObjectEntry {
     pub key: String,
-    /// Excludes the detail.
+    /// The version without its detail (metadata, parts and data).
     pub version: ObjectVersion,
 }
 
@@ -370,9 +370,10 @@ pub struct Deletion {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum VersionKind {
     Any,
-    /// It has not become the latest again.
+    /// The version must still be noncurrent.
     Noncurrent,
-    /// It is still a delete marker. With versioning suspended, an object can replace the marker under the same id, `null`.
+    /// The version must still be a delete marker. With versioning suspended, an object can replace the marker under the same id,
+    /// `null`.
     DeleteMarker,
 }
 
@@ -414,7 +415,7 @@ pub struct VersionEntry {
     pub is_latest: bool,
     /// The stamp of the row that this entry was read from.
     pub stamp: Stamp,
-    /// Excludes the detail.
+    /// The version without its detail (metadata, parts and data).
     pub version: ObjectVersion,
 }
 

@@ -80,7 +80,8 @@ impl<F: Fn(&mut ObjectMetadata) -> DomainResult<()> + Send + Sync> Plan for Upda
             None => Ok(None),
         };
         if let (Err(error), true) = (&stored, write.has_sent_attempt()) {
-            // An abort would restore the row that an earlier attempt read, whose blocks may have been released since.
+            // Report an unknown outcome instead of aborting. An abort would restore the row that an earlier attempt read, whose
+            // blocks may have been released since.
             return Err(DomainError::outcome_unknown(error));
         }
         let rows = stored.and_then(|stored| {
@@ -124,10 +125,11 @@ impl Objects {
         row.ok_or_else(|| DomainError::NoSuchVersion { key: key.to_owned(), version: name.to_string() })
     }
 
-    /// The version's own row, which may be a tombstone. If the version is the current object, the row is derived from
-    /// `current`; for a `null` version without a row of its own, it is `current` itself. Otherwise the read is
-    /// monotonic, so a version found deleted is also deleted for all later readers. No round trip in the first case,
-    /// otherwise one, rarely two.
+    /// Returns the row of the named version, which may be a tombstone.
+    ///
+    /// If the version is the current object, the row is derived from `current` without a round trip. (A `null` version may have no
+    /// row of its own; `current` itself is then returned.) Otherwise the row is read in one round trip, rarely two. That read is
+    /// monotonic, so a version found deleted is also deleted for all later readers.
     pub(super) async fn read_version_row(
         &self,
         bucket: &Bucket,
@@ -265,8 +267,8 @@ impl Objects {
                 Outcome::Committed(Committed::Earlier) => {
                     write = self.rows.begin_write(shard_of(bucket, key), key).await?;
                 }
-                // A deletion may have read the version's row from an attempt that did not commit, and found it unlocked. A definite
-                // failure would imply that this request had no effect.
+                // Report an unknown outcome, because this request may have had an effect: a concurrent deletion may have read the
+                // version's row from one of its uncommitted attempts, and found the version unlocked.
                 Outcome::Aborted(DomainError::NoSuchVersion { .. })
                     if round == 0 && has_changed_lock.load(Ordering::Relaxed) =>
                 {

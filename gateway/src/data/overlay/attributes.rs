@@ -1,4 +1,5 @@
-//! The attributes stored with an imported version: metadata, tags, ACL and lock, and an import mark.
+//! Builds the attributes of a version that is imported from a migration origin: its metadata, tags, ACL and Object Lock settings.
+//! An *import mark* also records the origin and a digest of the metadata that the version had there.
 
 use super::remote::{RemoteHead, unexpected};
 use super::{Origin, Overlay};
@@ -22,8 +23,8 @@ impl Origin {
 impl Overlay {
     /// The metadata to store an imported version with.
     ///
-    /// Fails if a lock would be lost. Tags that cannot be read are left out. An ACL that cannot be read, or that the bucket refuses,
-    /// leaves the object private. A verification reports both.
+    /// Fails if a lock would be lost. Tags that cannot be read are left out. An ACL that cannot be read, or that the bucket
+    /// refuses, leaves the object private. Verifying the migration reports both cases.
     pub(super) async fn metadata_for_import(
         &self,
         bucket: &Bucket,

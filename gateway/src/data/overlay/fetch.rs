@@ -1,4 +1,5 @@
-//! Copying an origin's current object into the bucket.
+//! Copies a current object from a bucket's origin (the S3 store that it is being migrated from) into the bucket. A key is
+//! *shadowed*, and is not copied, once it has been written or deleted locally.
 
 use super::remote::{Content, Download, RemoteHead, unexpected};
 use super::{Fetched, Origin, Overlay};

@@ -1,7 +1,8 @@
-//! Importing all versions of a key into a bucket with versioning, below whatever was written here.
+//! Imports all versions of a key from a migration origin into a versioned bucket. They are ordered as older than any version
+//! written locally.
 //!
-//! Versions are imported newest first, and each one's position follows from its date and from the versions above it. Two gateways that
-//! import the same key therefore choose the same positions, and the second finds them taken.
+//! Versions are imported newest first, and each one's position follows from its date and from the versions above it. Two gateways
+//! that import the same key therefore choose the same positions, and the second finds them taken.
 
 use super::fetch::{body_of, outcome};
 use super::local::versions_of;
@@ -100,7 +101,7 @@ fn copies<'a>(history: &[RemoteVersion], local: &'a [VersionEntry]) -> Vec<Optio
     history.iter().map(copy_of).collect()
 }
 
-/// Whether the bucket can store a version. Only a current object can be received in parts.
+/// Whether a version is small enough to import as a noncurrent version. Only a current object can be imported in parts.
 pub(crate) fn fits_as_noncurrent(version: &ObjectVersion) -> bool {
     version.size <= MAX_PUT_SIZE
 }
@@ -134,7 +135,7 @@ fn plan<'a>(
     missing
 }
 
-/// Refuses an import once the key has a whiteout.
+/// Refuses an import once the key has a whiteout: a record that one of its versions was permanently deleted locally.
 struct NoWhiteout<'a> {
     overlay: &'a Overlay,
     bucket: BucketId,
@@ -211,7 +212,7 @@ impl Overlay {
             return Ok(Fetched::NotFound);
         };
         if id.is_none() && remote_head.head.version.etag != version.etag {
-            // It was overwritten in the origin since the listing.
+            // The object was overwritten in the origin after it was listed.
             return Ok(Fetched::Conflict);
         }
         let metadata = self.metadata_for_import(bucket, origin, key, id.as_deref(), &remote_head).await?;

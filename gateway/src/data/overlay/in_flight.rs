@@ -1,4 +1,4 @@
-//! The fetches from origins that are in progress in this gateway, so that concurrent requests for one key share a download.
+//! Tracks this gateway's downloads from migration origins, so that concurrent requests for one key share a download.
 
 use hayloft_common::id::BucketId;
 use parking_lot::Mutex;

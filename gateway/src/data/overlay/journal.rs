@@ -1,8 +1,9 @@
-//! State shared by all gateways about a bucket's copy in another store: its unfinished multipart uploads, the attributes that it lacks,
-//! and the objects that a comparison has queued for upload.
+//! The journal that all gateways share while they copy a bucket to another S3 store. It records the unfinished multipart uploads,
+//! the object attributes that the store does not keep, and the objects queued for upload by a comparison of the bucket with its
+//! copy.
 //!
-//! A store's own list of uploads shows neither their metadata nor which program began them, so only uploads that are recorded here are
-//! ever resumed or aborted. Each record is a K2V item of a system bucket, so gateways do not overwrite each other's.
+//! A store's own list of uploads shows neither their metadata nor which program began them, so only uploads that are recorded here
+//! are ever resumed or aborted. Each record is a K2V item of a system bucket, so gateways do not overwrite each other's.
 
 use super::optional::{Attribute, Attributes};
 use crate::data::control::types::Bucket;
@@ -23,7 +24,7 @@ const SYSTEM_BUCKET: BucketId = BucketId(*b"hayloft.outbound");
 const UPLOADS: &str = "upload/";
 const UNSUPPORTED: &str = "unsupported/";
 const QUEUED: &str = "queued";
-/// Several times as many objects as a comparison queues at once.
+/// The maximum number of queued objects to remember. It is several times the number that a comparison queues at once.
 const MAX_QUEUED: usize = 4000;
 
 /// A multipart upload that a gateway has begun in the other store.
@@ -34,7 +35,7 @@ pub(crate) struct OpenUpload {
     /// The name and ETag of the version that is sent.
     pub(crate) version: String,
     pub(crate) etag: String,
-    /// A hash of its parts and headers. Only an upload with the same hash is resumed.
+    /// A hash of the upload's parts and headers. Only an upload with the same hash is resumed.
     pub(crate) fingerprint: String,
     pub(crate) has_original_parts: bool,
     pub(crate) omitted: Attributes,
@@ -45,13 +46,13 @@ pub(crate) struct OpenUpload {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) enum UploadState {
     Resumable,
-    /// It must be aborted.
+    /// The upload must be aborted.
     Abandoned,
     AbortRefused,
 }
 
 impl OpenUpload {
-    /// Sort keys are not encrypted, so this one does not show the object's key.
+    /// The record's K2V sort key. It is a hash, because sort keys are not encrypted and must not reveal the object's key.
     fn sort_key(&self) -> String {
         format!("{UPLOADS}{}", Hash::of(format!("{}\n{}", self.id, self.key).as_bytes()))
     }
@@ -154,7 +155,8 @@ impl Journal {
                 .map_err(to_domain_error)?;
             let Some(page) = pages.get().first() else { break };
             for (_, item) in &page.items {
-                // Concurrent values describe the same thing. Formats of later releases are skipped.
+                // Take any one of an item's concurrent values, because they describe the same record. Values in the format of a
+                // later release are skipped.
                 records.extend(
                     item.values()
                         .into_iter()

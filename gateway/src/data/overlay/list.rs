@@ -1,4 +1,5 @@
-//! Listings of a bucket that has an origin: the local objects merged with those of the origin that were not deleted locally.
+//! Listings of a bucket during a migration: the local objects, merged with the objects in the origin store that were not deleted
+//! locally.
 
 use super::Overlay;
 use super::remote::RemoteBucket;

@@ -1,4 +1,4 @@
-//! Looking up keys of another store's listing in the local bucket.
+//! Finds the local versions of keys that another S3 store has listed, so that the two buckets can be compared.
 
 use crate::data::control::types::Bucket;
 use crate::data::error::{DomainError, DomainResult};

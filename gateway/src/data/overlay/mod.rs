@@ -1,12 +1,13 @@
-//! A bucket as clients see it during a migration: the objects stored locally, laid over those of its origin.
+//! A bucket as clients see it during a migration: the objects stored locally, laid over those of its *origin*, the S3 bucket that
+//! it is being migrated from.
 //!
-//! The terms are those of overlay file systems. A key is *shadowed* once it has an object, a delete marker or a whiteout here; from
-//! then on the origin is not asked for it. Reads of other keys go to the origin (`read`, `list`). An operation that depends on the
-//! current object *copies it up* first (`fetch`, `write`). Deleting a version leaves no delete marker, so it writes a *whiteout*
-//! (`whiteouts`), after the key's earlier versions have been imported (`history`).
+//! The terms are those of overlay file systems. A key is *shadowed* once it has an object, a delete marker or a whiteout here;
+//! from then on the origin is not asked for it. Reads of other keys go to the origin (`read`, `list`). An operation that depends
+//! on the current object *copies it up* first (`fetch`, `write`). Deleting a version leaves no delete marker, so it writes a
+//! *whiteout* (`whiteouts`), after the key's earlier versions have been imported (`history`).
 //!
-//! APIs call [`Overlay`] for everything that an origin affects, and [`Objects`] for the rest. A bucket without an origin pays one lookup
-//! in the settings cache, and none for a read that finds its object.
+//! APIs call [`Overlay`] for everything that an origin affects, and [`Objects`] for the rest. A bucket without an origin pays one
+//! lookup in the settings cache, and none for a read that finds its object.
 
 pub(crate) mod attributes;
 pub(crate) mod fetch;
@@ -46,17 +47,17 @@ const CLOCK_TOLERANCE_MS: u64 = 5 * 60 * 1000;
 /// The outcome of fetching a version from the origin.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Fetched {
-    /// It was stored, with this many bytes.
+    /// The version was stored, with this many bytes.
     Stored(u64),
-    /// It is already stored locally, or was deleted locally.
+    /// The version is already stored locally, or was deleted locally.
     Shadowed,
     /// A concurrent write interfered, and may itself have failed.
     Conflict,
-    /// The origin says that it does not exist.
+    /// The origin reports that the version does not exist.
     NotFound,
 }
 
-/// A bucket's origin, connected.
+/// A bucket's origin, with a client for it.
 #[derive(Clone)]
 pub struct Origin {
     pub remote: Arc<dyn RemoteBucket>,
@@ -79,7 +80,7 @@ impl Origin {
     }
 }
 
-/// A gateway has one instance. Clones refer to the same state.
+/// The object operations that take a bucket's origin into account. A gateway has one instance, and clones share its state.
 #[derive(Clone)]
 pub struct Overlay {
     pub(crate) env: Env,
@@ -190,7 +191,7 @@ impl Overlay {
         if settings.active_origin()?.is_some() && !self.has_deletion(bucket, key).await? {
             return Ok(false);
         }
-        // Read last, because a new object hides any marker.
+        // Check for the object last, because an object written in the meantime supersedes any delete marker.
         Ok(!self.objects.exists(bucket, key).await?)
     }
 }

@@ -1,4 +1,5 @@
-//! The attributes of an object that another store need not keep.
+//! Optional object attributes, such as tags and `Cache-Control`. An object is still copied to another S3 store if that store
+//! refuses or drops them.
 
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;
@@ -32,7 +33,7 @@ impl Attribute {
         Self::ALL.into_iter().find(|attribute| attribute.header() == name)
     }
 
-    /// The header that carries it in an upload.
+    /// The request header that carries this attribute in an upload.
     pub fn header(self) -> &'static str {
         match self {
             Self::Tags => "x-amz-tagging",

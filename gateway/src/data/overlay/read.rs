@@ -1,7 +1,7 @@
-//! Read-through: a GET or HEAD that finds nothing here is answered from the origin.
+//! Read-through: during a migration, a GET or HEAD that finds no local object is answered from the origin store.
 //!
-//! A whole object is stored while it streams to the client. A ranged read starts a fetch of the whole object and waits briefly for it;
-//! only if that takes longer is the range passed through as well.
+//! A whole object is stored while it streams to the client. A ranged read starts a fetch of the whole object and waits briefly for
+//! it; only if that takes longer is the range passed through as well.
 
 use super::fetch::open_range;
 use super::in_flight::FetchClaim;
@@ -100,7 +100,8 @@ impl Overlay {
         Ok(Some(OpenObject::external(head, Box::new(|range| read.content(range)))))
     }
 
-    /// Starts a fetch, unless one of this key or too many others are in progress. The background fill copies the object in any case.
+    /// Starts a background fetch of the whole object. Does nothing if the key is already being fetched or too many fetches are
+    /// running, because the migration job copies the object eventually.
     fn fetch_in_background(
         &self,
         bucket: &Arc<Bucket>,

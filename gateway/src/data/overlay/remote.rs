@@ -48,10 +48,10 @@ pub struct RemoteAcl {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct RemoteVersion {
     pub key: String,
-    /// Its version id there. `None` in a bucket without versioning.
+    /// The version id in the other store. `None` in a bucket without versioning.
     pub id: Option<String>,
     pub is_latest: bool,
-    /// Without its detail.
+    /// The version without its detail (metadata, parts and data).
     pub version: ObjectVersion,
 }
 
@@ -94,7 +94,7 @@ pub trait RemoteBucket: Send + Sync {
     async fn tags(&self, key: &str, version: Option<&str>) -> DomainResult<TagSet>;
     /// The ACL; private if the store has no ACLs. `None`: the store refuses to show it.
     async fn acl(&self, key: &str, version: Option<&str>) -> DomainResult<Option<RemoteAcl>>;
-    /// Whether the store denies this for an object.
+    /// Whether the store denies `permission` on the object `key`.
     async fn denies(&self, permission: ObjectPermission, key: &str) -> DomainResult<bool>;
     /// The bucket's id, if the store is a Hayloft cluster.
     async fn hayloft_bucket_id(&self) -> DomainResult<Option<String>>;
@@ -123,7 +123,8 @@ pub trait RemoteBucket: Send + Sync {
     /// Uploads an object with its metadata, tags and checksums. If the store refuses this object, as opposed to failing as a whole,
     /// the error is [`DomainError::InvalidArgument`]. The same holds for the other writes.
     async fn put(&self, key: &str, object: Upload<'_>) -> DomainResult<()>;
-    /// Whether the object there was uploaded by [`RemoteBucket::put`] from a version with this ETag, although its own ETag differs.
+    /// Whether the remote object was uploaded by [`RemoteBucket::put`] from a version with this ETag, although its own ETag
+    /// differs.
     async fn is_copy_of(&self, key: &str, etag: &str) -> DomainResult<bool>;
     /// Replaces the tags of the current object.
     async fn set_tags(&self, key: &str, tags: &TagSet) -> DomainResult<()>;

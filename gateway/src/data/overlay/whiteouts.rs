@@ -1,8 +1,9 @@
-//! The keys of which a version was deleted permanently while the bucket had an origin. Nothing is read or imported from the origin
-//! under such a key again.
+//! A *whiteout* records that a version of a key was deleted permanently during a migration. Nothing under that key is read or
+//! imported from the origin store again, so the deleted version cannot reappear.
 //!
-//! Whiteouts are K2V items of a system bucket, one partition for each bucket, whose value is a date. They last until the origin is removed.
-//! A second partition records which versions were deleted, so that a verification can tell those from versions that were lost.
+//! Whiteouts are K2V items of a system bucket, one partition for each bucket, whose value is a date. They last until the origin is
+//! removed. A second partition records which versions were deleted, so that a verification can tell those from versions that were
+//! lost.
 
 use crate::data::control::types::Bucket;
 use crate::data::error::{DomainError, DomainResult};

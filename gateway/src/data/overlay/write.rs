@@ -1,6 +1,7 @@
-//! Writes that depend on the current object, which may be in the origin, and deletions that a later import must not undo.
+//! Writes and deletions during a migration. A write that depends on the current object first copies it from the origin store. A
+//! permanent deletion first records a whiteout, so that a later import cannot undo it.
 //!
-//! Each method prepares the key and then calls the one of the same name in [`crate::data::objects::Objects`].
+//! After this preparation, each method calls the method of the same name in [`crate::data::objects::Objects`].
 
 use super::history::history_of;
 use super::remote::unexpected;
@@ -133,7 +134,7 @@ impl Overlay {
         self.objects.restore(bucket, restore).await
     }
 
-    /// Returns the keys that could not be prepared.
+    /// Prepares the deletions of a batch, key by key. Returns the keys that failed, with their errors.
     async fn prepare_batch(
         &self,
         bucket: &Bucket,
@@ -192,7 +193,7 @@ impl Overlay {
         Ok(())
     }
 
-    /// `None`: there is no such version.
+    /// Identifies a local version in a way that can be matched with the origin's copy. Returns `None` if there is no such version.
     async fn fingerprint(
         &self,
         bucket: &Bucket,
@@ -214,7 +215,7 @@ impl Overlay {
         if self.control.versioning_mode(bucket.id()).await? != VersioningMode::Enabled {
             return self.whiteouts.add(bucket.id(), key, now_ms).await;
         }
-        // With versioning, the date stays that of the first whiteout: nothing was imported after it.
+        // With versioning, keep the date of the first whiteout, because nothing was imported after it.
         if let Some(since_ms) = self.whiteouts.date(bucket.id(), key).await? {
             return self.whiteouts.add(bucket.id(), key, since_ms).await;
         }

@@ -1,9 +1,9 @@
-//! Starting writes of the rows that conditional writes can target: those of objects and of bucket aliases.
+//! The entry points for writing object rows and bucket alias rows, the two kinds that support compare-and-set.
 //!
-//! Plain writes of such rows take part in the same order. A plain write that nodes refuse as outdated may still have reached one of them,
-//! and another writer may have built on it. Sending it again with a higher stamp could then apply it twice, so it continues as a
-//! [`ConditionalWrite`] without a condition, which first checks whether it took effect. If that cannot be determined, the write is retried
-//! ([`RetryBudget`]).
+//! Plain (unconditional) writes of these rows are ordered together with the conditional ones. A plain write that nodes refuse as
+//! outdated may still have reached one of them, and another writer may have built on it. Sending it again with a higher stamp
+//! could then apply it twice, so it continues as a [`ConditionalWrite`] without a condition, which first checks whether it took
+//! effect. If that cannot be determined, the write is retried ([`RetryBudget`]).
 
 use super::conditional::{ConditionalWrite, Outcome, Plan};
 use super::precondition::Condition;
@@ -59,7 +59,7 @@ pub(crate) struct PlainWrite {
 /// A plain write that nodes refused as outdated.
 pub(crate) struct Refused {
     pub(crate) newest: Stamp,
-    /// `None` if no node stored it.
+    /// The attempt that some node may have stored. `None` if no node stored it.
     pub(crate) tried: Option<RefusedWrite>,
 }
 

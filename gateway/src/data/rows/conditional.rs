@@ -112,7 +112,7 @@ pub(crate) enum Outcome<A> {
 /// Which attempt took effect.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Committed {
-    /// The last one, directly.
+    /// The last attempt, which a quorum accepted.
     Last,
     /// An earlier attempt on which other writers have since built, or an earlier request with the same idempotency token.
     Earlier,
@@ -330,7 +330,8 @@ impl ConditionalWrite {
     fn check_observed_state(&mut self) -> DomainResult<()> {
         let Some(condition) = &self.condition else { return Ok(()) };
         if self.token.is_some() {
-            // The known state may be the effect of an earlier attempt of the same request.
+            // Skip this shortcut for a request with an idempotency token: the observed state may have been written by an earlier
+            // try of the same request.
             return Ok(());
         }
         let state =

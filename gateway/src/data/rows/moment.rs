@@ -7,7 +7,7 @@
 use hayloft_common::env::Env;
 use std::time::Duration;
 
-/// A point in time. It is meaningful only within this process.
+/// A point in time, recorded on both clocks. It is meaningful only within this process.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Moment {
     monotonic: Duration,

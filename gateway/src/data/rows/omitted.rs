@@ -1,8 +1,8 @@
-//! Merging pages from which nodes have omitted their tombstones.
+//! Merges the replies to a range read in which nodes omitted their tombstones and sent only digests of them, to save bandwidth.
 //!
-//! A tombstone matters to a plain read only if another replica has a live row in its place. Such pages can therefore be merged up to
-//! the first live row that some reply lacks. A monotonic read must also know that the tombstones are on a write quorum, which equal
-//! digests show. From the first disagreement on, the range has to be read again with its tombstones.
+//! A tombstone matters to a plain read only if another replica has a live row in its place. Such pages can therefore be merged up
+//! to the first live row that some reply lacks. A monotonic read must also know that the tombstones are on a write quorum, which
+//! equal digests show. From the first disagreement on, the range has to be read again with its tombstones.
 //!
 //! A node that ignores the request sends its tombstones, so its reply needs no special treatment.
 
@@ -15,9 +15,9 @@ use std::collections::BTreeMap;
 /// How much one read asks of each node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct ReadSize {
-    /// Entries in the reply.
+    /// The maximum number of entries in the reply.
     pub(crate) limit: usize,
-    /// Tombstones that may be omitted.
+    /// The maximum number of tombstones that the node may omit.
     pub(crate) omit: u32,
 }
 

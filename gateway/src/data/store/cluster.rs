@@ -433,7 +433,8 @@ impl Store for ClusterStore {
     }
 
     async fn get_block(&self, block: Hash, max: usize) -> Result<Bytes, StoreError> {
-        // An encrypted cluster trusts no node, so there the local node's checksum is not enough.
+        // In an encrypted cluster, verify the hash even on a local read: nodes are not trusted, so the node's checksum is not
+        // enough.
         let local = ExpectedBlock { hash: self.is_encrypted().then_some(block), key: None, len: max };
         if let Some(plain) = self.local_reader.get(&self.cluster, block, local).await {
             return Ok(plain);

@@ -18,7 +18,7 @@ pub enum StoreError {
     /// The storage nodes are out of disk space.
     #[error("{0}")]
     NoSpace(String),
-    /// The witness's spool has no space to buffer a block that a zone cannot accept.
+    /// The spool of the witness (the tie-breaker node) has no space to buffer a block that a zone cannot accept.
     #[error("{0}")]
     SpoolFull(String),
     /// Every copy requested is missing or damaged.

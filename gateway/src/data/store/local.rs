@@ -27,7 +27,8 @@ use tokio::sync::Semaphore;
 const MIN_BLOCK_BYTES: usize = 128 << 10;
 /// The limit on concurrent reads, which bounds how many a hung disk can block.
 const MAX_READS: usize = 32;
-/// How long RPC is used after a failed read. The file may be in another container.
+/// How long local reads are paused in favour of RPC after a failure. Failures can persist, for example if the node's files are in
+/// another container.
 const RPC_FALLBACK_TIME: Duration = Duration::from_secs(10);
 
 pub(crate) struct LocalBlockReader {

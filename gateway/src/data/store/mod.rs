@@ -47,9 +47,10 @@ use std::time::Duration;
 /// The outcome of a write that enough nodes answered.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum WriteOutcome {
-    /// Durable on a write quorum of each set.
+    /// The rows are durable on a write quorum of each replica set.
     Done,
-    /// In mode `Put`: retry above this stamp. Some nodes may have stored the rows.
+    /// The nodes hold a newer row (mode `Put` only). The caller should retry with a stamp above this one. Some nodes may have
+    /// stored the rows.
     Outdated(Stamp),
 }
 
@@ -142,7 +143,7 @@ pub trait EarlyRow: Send {
 /// The storage nodes. `place` is the hash of the rows' partition key.
 #[async_trait]
 pub trait Store: Send + Sync + 'static {
-    /// The partition of a place: references to blocks of one partition can be batched.
+    /// The partition that a placement hash maps to. Callers use it to batch writes by partition.
     fn partition_of(&self, place: &Hash) -> u16;
 
     /// The cluster's layout. `None` for a test store.
@@ -155,7 +156,7 @@ pub trait Store: Send + Sync + 'static {
         Ok(())
     }
 
-    /// Whether the cluster is encrypted. Rows are then sealed below this interface, and blocks must be encrypted above it.
+    /// Whether the cluster is encrypted. Rows are then encrypted below this interface, and blocks must be encrypted above it.
     fn is_encrypted(&self) -> bool {
         false
     }
@@ -255,7 +256,7 @@ pub trait Store: Send + Sync + 'static {
         None
     }
 
-    /// The flow control of the link to those nodes.
+    /// The flow control of the link to the storage nodes.
     fn flow(&self) -> Arc<Flow> {
         Arc::default()
     }
@@ -274,8 +275,8 @@ pub trait Store: Send + Sync + 'static {
         purpose: RefPurpose,
     ) -> Result<Vec<Hash>, StoreError>;
 
-    /// The bytes that `block` is the hash of, from the nearest node that has a good copy; at most `max`. For an encrypted block, they
-    /// are its ciphertext.
+    /// Fetches the block with the hash `block`, at most `max` bytes, from the nearest node that has a good copy. For an encrypted
+    /// block, returns the ciphertext.
     async fn get_block(&self, block: Hash, max: usize) -> Result<Bytes, StoreError>;
 
     /// The `len` plain bytes of an encrypted block, from the nearest node that has a good copy. `key` must not be masked.

@@ -65,7 +65,7 @@ fn of_request(headers: &HeaderMap, owner: &str) -> S3Result<Option<AccessList>> 
 
 fn grantee_of(kind: &str, value: &str) -> S3Result<Grantee> {
     match (kind.to_ascii_lowercase().as_str(), value) {
-        ("id", id) if is_id(id) => Ok(Grantee::Key(id.to_owned())),
+        ("id", id) if is_valid_key_id(id) => Ok(Grantee::Key(id.to_owned())),
         ("id", id) => Err(no_such_id(id)),
         ("uri", ALL_USERS) => Ok(Grantee::AllUsers),
         ("uri", AUTHENTICATED_USERS) => Ok(Grantee::Keys),
@@ -78,8 +78,8 @@ fn grantee_of(kind: &str, value: &str) -> S3Result<Grantee> {
     }
 }
 
-/// Whether it is a valid access key id, and safe in a serialized ACL.
-fn is_id(id: &str) -> bool {
+/// Whether `id` is a well-formed access key id. Its characters are then safe to embed in a serialized ACL.
+fn is_valid_key_id(id: &str) -> bool {
     !id.is_empty() && id.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-_.".contains(&byte))
 }
 
@@ -149,8 +149,8 @@ fn guest(cx: &Context) -> Option<(&str, &Bucket)> {
 
 /// The ACL of a guest's upload that grants something to the bucket's owner.
 ///
-/// The guest gets full control of the object only if the bucket's ACL grants it write access. An upload-only policy must not also let it read its
-/// uploads.
+/// The guest gets full control of the object only if the bucket's ACL grants it write access. Otherwise, a guest that a policy
+/// only allows to upload could also read its uploads.
 async fn guest_acl(cx: &Context, (id, bucket): (&str, &Bucket), allows: Permission) -> S3Result<AccessList> {
     let of_bucket = cx.gateway.control.settings(bucket.id()).await?.get::<Acl>()?;
     let mut grants = Vec::new();
@@ -178,7 +178,8 @@ impl Owner {
         xml.open("Owner").text("ID", &self.id).text("DisplayName", &self.name).close("Owner");
     }
 
-    /// A key with rights on the bucket sees itself as the owner; a guest sees a key that has the owner right.
+    /// The bucket owner to report to this caller. A key with rights on the bucket sees itself; a guest sees a key that has the
+    /// owner right.
     async fn of_bucket(cx: &Context) -> S3Result<Self> {
         let key = match guest(cx) {
             Some((_, bucket)) => cx.gateway.control.first_owner(bucket.id()).await?,
@@ -193,7 +194,7 @@ async fn ownership(cx: &Context, bucket: &Bucket) -> S3Result<Option<ObjectOwner
     Ok(controls.and_then(|controls| controls.ownership()))
 }
 
-/// Whether an object with this ACL belongs to the bucket's owner, whoever wrote it.
+/// Whether an object with this ACL belongs to the bucket's owner, regardless of who wrote it.
 fn belongs_to_bucket_owner(ownership: Option<ObjectOwnership>, acl: &AccessList) -> bool {
     let owner_full_control = Grant { to: Grantee::BucketOwner, allows: Permission::FullControl };
     match (ownership, acl) {

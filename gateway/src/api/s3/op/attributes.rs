@@ -1,4 +1,4 @@
-//! GetObjectAttributes.
+//! GetObjectAttributes: returns an object's ETag, checksum, parts, storage class and size without its data.
 
 use super::{Context, set, xml_response};
 use crate::api::s3::error::{S3Error, S3Result};
@@ -77,7 +77,8 @@ fn document(head: &ObjectHead, requested: &[&str], page: &Page) -> XmlWriter {
             xml.value("PartNumber", part.number).value("Size", part.size).close("Part");
             last = Some(part.number);
         }
-        // Also on the last page, as in S3: minio-go recognizes that page by comparing the marker with the number of parts.
+        // Write the marker even on the last page, as S3 does: minio-go detects the last page by comparing the marker with the
+        // number of parts.
         if let Some(last) = last {
             xml.value("NextPartNumberMarker", last);
         }

@@ -23,7 +23,7 @@ use std::sync::Arc;
 
 /// Longest body of DeleteObjects: 1,000 keys, each byte of which may be a reference such as `&#x10;`.
 const MAX_DELETE_BODY: usize = 8 << 20;
-/// Longest body of the other operations that are authorized by their body.
+/// The maximum body size of the other operations whose body affects authorization, such as PutObjectTagging.
 const MAX_BODY: usize = 64 << 10;
 /// The policy evaluation budget for all entries of one DeleteObjects.
 const MAX_BATCH_STEPS: usize = 64 * MAX_STEPS;
@@ -38,7 +38,7 @@ pub(in crate::api::s3) struct Context {
     pub(super) request: S3Request,
     /// The request's encryption headers.
     pub(super) encryption: Requested,
-    /// The caller's access to the bucket, if that exists already.
+    /// The caller's access to the bucket. `None` for operations that need no existing bucket.
     pub(super) access: Option<CallerAccess>,
     /// The time of the snapshot that is read instead of the bucket.
     pub(super) snapshot: Option<u64>,
@@ -95,7 +95,7 @@ impl Context {
 
     fn access_request(&self, document: &Document) -> S3Result<AccessRequest> {
         let request = &self.request;
-        // An ignored `versionId` must not turn the action into the one for versions.
+        // Use `versionId` only if the operation supports it. An ignored parameter must not change which policy action is checked.
         let version = if request.operation.has_param("versionId") { request.version()? } else { None };
         let call = Call {
             operation: request.operation,
@@ -199,7 +199,7 @@ impl Context {
         let version_actions = [on_version(Action { name: "s3:DeleteObject", right: Right::Write })];
         self.admit(&version_actions).await?;
         let delete = xml::parse_delete(&self.read_xml(MAX_DELETE_BODY, true).await?)?;
-        // The client decides how long the body takes, and rights may have changed meanwhile.
+        // Check access again: the client controls how long the body takes to arrive, and permissions may have changed meanwhile.
         let admitted = self.admit(&version_actions).await?;
         let max_steps = (MAX_BATCH_STEPS / delete.objects.len().max(1)).min(MAX_STEPS);
         let (gateway, request, admitted) = (&self.gateway, &self.request, &admitted);
@@ -232,7 +232,8 @@ impl Context {
         authorize::authorize(&self.gateway, requested).await.map_err(|error| self.refusal(error))
     }
 
-    /// Authorizes a copy again with the tags that it takes from its source: it must be allowed to both read and set them.
+    /// Authorizes a copy again, now that the source's tags are known. The caller must be allowed both to read these tags and to
+    /// set them.
     pub(super) async fn authorize_copied_tags(&self, source: &Permit, tags: TagSet) -> S3Result<()> {
         let read = Action { name: "s3:GetObjectTagging", right: Right::Read };
         let action = if source.version().is_some() { on_version(read) } else { read };
@@ -242,7 +243,8 @@ impl Context {
         let requested = self.access_request(&Document::Tags(tags))?;
         let permit =
             authorize::authorize(&self.gateway, requested).await.map_err(|error| self.refusal(error))?;
-        // The write uses the first permit's conditions, so it cannot become create-only now.
+        // Deny the copy if the tags make it create-only: its preconditions were fixed by the first permit, and cannot be changed
+        // now.
         if permit.is_create_only() { Err(self.refusal(permit.denied())) } else { Ok(()) }
     }
 

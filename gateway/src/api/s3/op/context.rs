@@ -1,4 +1,5 @@
-//! Helpers on [`Context`] for several operations.
+//! Helpers that several S3 operations share: reading the authorized version through [`Context`], and building response headers and
+//! XML.
 
 use super::authorized::Context;
 use crate::api::auth::AuthError;
@@ -34,7 +35,8 @@ impl Context {
         Ok(head)
     }
 
-    /// The head of the authorized version, checked against the permit. An object that is only in the origin is copied up first.
+    /// The head of the authorized version, checked against the permit. An object that is only in the migration origin is first
+    /// copied into this cluster.
     pub(super) async fn local_head(&self, bucket: &Bucket) -> S3Result<ObjectHead> {
         let key = self.object_key()?;
         self.gateway.overlay.copy_up(bucket, key).await?;
@@ -43,7 +45,8 @@ impl Context {
         Ok(head)
     }
 
-    /// Changes the metadata of the authorized version, if its ACL and tags allow that at the time. Returns its id.
+    /// Changes the metadata of the authorized version, and returns the version's id. The permit is checked against the ACL and
+    /// tags that the version has when the change is applied.
     pub(super) async fn update_metadata(
         &self,
         bucket: &Bucket,
@@ -78,7 +81,7 @@ impl Context {
         bucket: &Bucket,
         id: VersionId,
     ) -> S3Result<()> {
-        // An object that is read through from an origin has no id yet.
+        // An object that is served directly from a migration origin has no version id yet.
         if self.gateway.control.versioning_mode(bucket.id()).await? != VersioningMode::Unversioned
             && id != VersionId::default()
         {
@@ -130,7 +133,7 @@ pub(super) fn deny_overwrite(running: OperationFuture) -> OperationFuture {
     Box::pin(async move { running.await.map_err(deny) })
 }
 
-/// A denial that reveals nothing.
+/// Builds a generic AccessDenied error, without the reason for the denial.
 fn denied(request: &S3Request) -> S3Error {
     if request.requester.caller.key.is_none() {
         return AuthError::Anonymous.into();

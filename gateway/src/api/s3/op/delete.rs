@@ -10,7 +10,7 @@ use crate::http::access_log::{self, BatchKey};
 use http::StatusCode;
 use std::sync::Arc;
 
-pub(in crate::api::s3) async fn one(cx: Context, bucket: Arc<Bucket>) -> S3Result<S3Response> {
+pub(in crate::api::s3) async fn object(cx: Context, bucket: Arc<Bucket>) -> S3Result<S3Response> {
     lock::check_clock(&cx, &bucket).await?;
     let version = cx.version();
     let condition =
@@ -29,7 +29,7 @@ pub(in crate::api::s3) async fn one(cx: Context, bucket: Arc<Bucket>) -> S3Resul
     Ok(response)
 }
 
-pub(in crate::api::s3) async fn many(mut cx: Context, bucket: Arc<Bucket>) -> S3Result<S3Response> {
+pub(in crate::api::s3) async fn objects(mut cx: Context, bucket: Arc<Bucket>) -> S3Result<S3Response> {
     lock::check_clock(&cx, &bucket).await?;
     let batch = cx.take_batch();
     let (mut allowed, mut permits, mut refused) = (Vec::new(), Vec::new(), Vec::new());
@@ -44,7 +44,7 @@ pub(in crate::api::s3) async fn many(mut cx: Context, bucket: Arc<Bucket>) -> S3
         }
     }
     let mut xml = XmlWriter::with_root("DeleteResult");
-    // Logged first, because the keys may be deleted even if the client disconnects.
+    // Add the keys to the access log before deleting them, because they may be deleted even if the client disconnects.
     let record = access_log::current();
     if let Some(record) = &record {
         let pending = allowed.iter().map(|deletion| (&deletion.key, deletion.version, "Unknown"));

@@ -14,7 +14,8 @@ use std::sync::Arc;
 
 const MAX_BODY: usize = 64 << 10;
 
-/// Reports the effective encryption of new objects, which may exceed the stored setting.
+/// GetBucketEncryption. Reports the encryption that new objects actually get: an encrypted cluster reports `AES256` even without a
+/// stored default.
 pub(in crate::api::s3) async fn get(cx: Context, bucket: Arc<Bucket>) -> S3Result<S3Response> {
     let control = &cx.gateway.control;
     let stored = control.setting::<BucketEncryption>(&bucket).await?;
@@ -37,7 +38,7 @@ pub(in crate::api::s3) async fn get(cx: Context, bucket: Arc<Bucket>) -> S3Resul
 pub(in crate::api::s3) async fn put(mut cx: Context, bucket: Arc<Bucket>) -> S3Result<S3Response> {
     let configuration = xml::read_setting::<BucketEncryption>(&cx.read_xml(MAX_BODY, false).await?)?;
     let document = encode(&configuration)?;
-    // `set_setting` checks this too, but its error is a 400.
+    // `set_setting` makes the same check, but reports a 400. Check here first, so that the client gets NotImplemented.
     cx.gateway.control.check_default_encryption(&configuration)?;
     cx.gateway.control.set_setting(bucket.id(), BucketEncryption::NUMBER, Some(document)).await?;
     Ok(empty(StatusCode::OK))

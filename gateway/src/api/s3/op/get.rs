@@ -220,7 +220,7 @@ fn set_checksums(headers: &mut HeaderMap, head: &ObjectHead, range: Option<ByteR
     }
     let Some(view) = head.part else { return };
     let part = detail.parts.iter().find(|p| p.number == view.number).or_else(|| {
-        // The number may be a position rather than a part number.
+        // No part has this number, so treat it as a position in the part list, counted from 1.
         detail.parts.get(usize::from(view.number).wrapping_sub(1))
     });
     if let (Some(sum), Some(value)) = (head.checksum(), part.and_then(|p| p.checksum.as_ref())) {

@@ -23,7 +23,7 @@ pub(in crate::api::s3) async fn get(cx: Context, bucket: Arc<Bucket>) -> S3Resul
         "The lifecycle configuration does not exist",
     );
     let mut response = setting::get::<Lifecycle>(cx, bucket, unset).await?;
-    // Reading the rules has just refreshed the cache.
+    // This cached read is up to date, because `setting::get` has just refreshed the cache.
     let varies = gateway.control.settings(id).await?.row.document(TRANSITION_MINIMUM).is_some();
     set(response.headers_mut(), MINIMUM, if varies { VARYING_MINIMUM } else { DEFAULT_MINIMUM });
     Ok(response)

@@ -44,7 +44,7 @@ pub(in crate::api::s3) async fn listen(cx: Context, bucket: Arc<Bucket>) -> S3Re
     let resumed =
         request.query.get(AFTER).map(|text| Position::parse(text, bucket.id(), count)).transpose()?;
     let poll = cx.gateway.items.admit_poll(count, request.requester.is_anonymous())?;
-    // Clients rely on getting an event for every write that begins after the response headers are sent.
+    // Open the feed before responding: clients expect an event for every write that begins after the response headers are sent.
     let opened = cx.gateway.control.open_feed(bucket.id()).await?;
     let position = resumed.unwrap_or_else(|| Position { bucket: bucket.id(), cursors: opened.clone() });
     let cursors = opened.into_iter().zip(position.cursors.iter().copied());
@@ -63,7 +63,7 @@ pub(in crate::api::s3) async fn listen(cx: Context, bucket: Arc<Bucket>) -> S3Re
     let mut response = Response::new(ResponseBody::Stream { stream: first.chain(lines).boxed(), left: None });
     set(response.headers_mut(), "content-type", "application/x-ndjson");
     set(response.headers_mut(), "cache-control", "no-store");
-    // Otherwise nginx buffers the stream.
+    // Tell nginx not to buffer the stream.
     set(response.headers_mut(), "x-accel-buffering", "no");
     Ok(response)
 }
@@ -163,7 +163,7 @@ impl Listener {
                 () = sleep_until(self.next_ping) => return Some(Ok(self.ping())),
                 next = self.batches.next() => next?,
             };
-            // Deleting the bucket closes its feed, which looks like a gap.
+            // Also reauthorize on a gap, to detect a deleted bucket: deleting a bucket closes its feed, which looks like a gap.
             if batch.gap.is_some() || Instant::now() >= self.next_check {
                 self.reauthorize().await?;
             }
@@ -179,7 +179,8 @@ impl Listener {
 
     /// Returns `None` if the response must end.
     async fn reauthorize(&mut self) -> Option<()> {
-        // Only the console can check an operator's session, which it does when the client reconnects.
+        // End an operator's stream at each periodic check. Only the console can validate the session, and it does so when the
+        // client reconnects.
         if self.cx.request.requester.is_operator() && Instant::now() >= self.next_check {
             return None;
         }
@@ -230,7 +231,7 @@ fn source(cx: &Context) -> Source<'_> {
 /// The record of an event. It has the object's metadata only if the caller may read the object.
 async fn message(cx: &Context, filter: &EventFilter, event: &Event) -> Option<Message> {
     let change = &event.change;
-    // The prefix has no wildcards here, because policies authorize it as literal text.
+    // Match the prefix literally as well, without wildcards, because policies authorize it as literal text.
     let name = filter.select(event).filter(|_| change.key.starts_with(&filter.prefix))?;
     let mut message = event_record::listen_event(&source(cx), name, event);
     let version = change.version.as_deref().and_then(|name| name.parse().ok());

@@ -211,7 +211,7 @@ async fn check_upload(
     kind: Option<ChecksumKind>,
 ) -> S3Result<()> {
     let listing = match cx.gateway.objects.list_parts(target, MAX_PARTS, 1).await {
-        // An earlier attempt may have completed it, and its response was lost.
+        // An earlier attempt, whose response was lost, may have completed the upload already.
         Err(DomainError::NoSuchUpload { .. }) => return Ok(()),
         listing => listing?,
     };

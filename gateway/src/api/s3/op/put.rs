@@ -35,7 +35,7 @@ pub(in crate::api::s3) async fn object(cx: Context, bucket: Arc<Bucket>) -> S3Re
     let condition = cx.request.condition()?;
     let (mut checks, trailer) = cx.request.checks()?;
     checks.customer_key = cx.encryption.customer_key().cloned();
-    // Forms name the algorithm in this field, with or without a checksum.
+    // POST forms name the checksum algorithm in this field, with or without a checksum value.
     let declared = cx.request.header("x-amz-checksum-algorithm")?.and_then(ChecksumAlgorithm::by_name);
     // An SSE-C object gets no default checksum: the customer's key would not encrypt the checksum.
     if let Some(algorithm) = declared.or(checks.customer_key.is_none().then_some(DEFAULT_CHECKSUM)) {

@@ -6,12 +6,14 @@ use crate::data::{Bucket, DomainError, Gateway, SubscriberKind};
 use hayloft_common::schema::setting::{Destination, Replication};
 use http::HeaderValue;
 
-/// The response has no body, so this header says what the replica will not keep.
+/// The response header for probe warnings, such as metadata that the destination will not keep. The response has no body to carry
+/// them.
 pub(super) const WARNING: &str = "x-hayloft-warning";
 /// The maximum length of the warning. Proxies limit the size of response headers.
 const MAX_WARNING: usize = 2000;
 
-/// Fails if the store refuses the probe. An outage is only a warning, because this API has no way to force a configuration.
+/// Writes a probe to the destination store, and returns any warning. Fails if the store refuses the probe. An unreachable store is
+/// only a warning, because the S3 API has no option to force a configuration.
 pub(super) async fn test_destination(
     gateway: &Gateway,
     bucket: &Bucket,

@@ -11,7 +11,7 @@ pub(in crate::api::s3) async fn get(cx: Context, bucket: Arc<Bucket>) -> S3Resul
     setting::get::<Versioning>(cx, bucket, setting::Unset::Empty).await
 }
 
-/// After the response, versioning applies to writes through every gateway.
+/// PutBucketVersioning. The response is delayed until the setting applies to writes through every gateway.
 pub(in crate::api::s3) async fn put(cx: Context, bucket: Arc<Bucket>) -> S3Result<S3Response> {
     let gateway = cx.gateway.clone();
     let response = after_propagation(setting::put::<Versioning>(cx, bucket.clone()).await?).await?;

@@ -1,4 +1,4 @@
-//! Writes XML: elements without attributes (but the namespace), everything escaped.
+//! A minimal XML writer for S3 responses. It escapes all text content.
 
 /// The namespace of S3 responses.
 const NAMESPACE: &str = "http://s3.amazonaws.com/doc/2006-03-01/";
