@@ -6,7 +6,8 @@
 use hayloft_common::env::BackOff;
 use std::time::Duration;
 
-/// Largest head of a request or a reply, in bytes. A frame is larger by at most [`FRAME_OVERHEAD`].
+/// The largest head (the encoded message that precedes a streamed body) of a request or reply, in bytes. A frame is larger by at most
+/// [`FRAME_OVERHEAD`].
 pub const MAX_HEAD: u32 = 16 << 20;
 /// Largest data frame that is accepted, in bytes.
 pub const MAX_DATA_FRAME: u32 = 256 << 10;
@@ -66,7 +67,7 @@ pub struct Limits {
     pub hello_timeout: Duration,
     /// The delay between attempts on a peer's successive addresses.
     pub address_stagger: Duration,
-    /// Between attempts to reconnect.
+    /// The backoff between attempts to reconnect.
     pub back_off: BackOff,
     pub sparse: Sparse,
 }

@@ -1,6 +1,7 @@
-//! Groups the roster's keys into machines, and finds the machine or invitation that an operator names.
+//! Groups the keys in the roster (the signed member list) into machines, and finds the machine or invitation that an operator names.
 //!
-//! The command line resolves a name itself before it signs, so that a gateway cannot choose what the recovery key revokes.
+//! A removal may be signed with the operator's recovery key. The CLI resolves the name itself before signing, so that a compromised gateway cannot
+//! choose which keys are revoked.
 
 use crate::admin::Machine;
 use crate::roster::{InvitationState, Invited, MemberRole, Roster, RosterMember, Statement};
@@ -9,7 +10,8 @@ use std::collections::BTreeMap;
 
 /// The shortest key prefix that is unlikely to be a word or a typing error.
 const MIN_KEY_DIGITS: usize = 8;
-/// How many of a gateway's own invitations its removal names, so that it cannot inflate that entry. The others become void with its key.
+/// The maximum number of a gateway's own invitations that its removal lists. The limit stops a gateway from inflating the removal entry by issuing
+/// many invitations. Unlisted ones become void anyway when the gateway's key is revoked.
 const MAX_OWN_INVITATIONS: usize = 16;
 
 /// What an operator's name refers to.
@@ -33,7 +35,7 @@ impl Target {
         if let Self::Machine(machine) = self { Some(machine) } else { None }
     }
 
-    /// The keys that its removal revokes. Empty if that is done already.
+    /// The keys to revoke in order to remove this target. Empty if it was already removed.
     pub fn keys(&self, roster: &Roster) -> Vec<NodeId> {
         match self {
             Self::Invitation { keys, .. } => keys.clone(),
@@ -99,10 +101,11 @@ pub fn unused(roster: &Roster) -> impl Iterator<Item = &Invited> {
     roster.invitations().filter(|invited| invited.state == InvitationState::Open)
 }
 
-/// A machine's keys, plus the open invitations to cancel: those for its name, those that its gateway signed (it may have kept the tokens),
-/// and those for which it is the registrar. The last kind is kept if cancelling it would be the only reason to need the recovery key.
+/// Returns a machine's keys, and the keys of the open invitations to cancel with it. An invitation is cancelled if it has the machine's name, or if
+/// the machine's gateway signed it and so may have kept the token. It is also cancelled if the machine is its registrar (the node that the invitee
+/// contacts), unless that alone would make the removal need the recovery key.
 fn keys_to_revoke(roster: &Roster, machine: &Machine) -> Vec<NodeId> {
-    let (mut keys, mut own): (Vec<NodeId>, _) = (keys_of(machine).collect(), Vec::new());
+    let (mut keys, mut issued_invitations): (Vec<NodeId>, _) = (keys_of(machine).collect(), Vec::new());
     for entry in roster.entries() {
         let Some(Statement::Invite(invitation)) = entry.statement() else { continue };
         if roster
@@ -115,12 +118,12 @@ fn keys_to_revoke(roster: &Roster, machine: &Machine) -> Vec<NodeId> {
         let is_registrar = machine.node == Some(invitation.registrar);
         let may_cancel = !invitation.grant.gateway || machine.gateway.is_some();
         if machine.gateway.is_some_and(|gateway| entry.signers().contains(&gateway)) {
-            own.push(invitation.key);
+            issued_invitations.push(invitation.key);
         } else if is_named || is_registrar && may_cancel {
             keys.push(invitation.key);
         }
     }
-    keys.extend(own.into_iter().take(MAX_OWN_INVITATIONS));
+    keys.extend(issued_invitations.into_iter().take(MAX_OWN_INVITATIONS));
     keys
 }
 
@@ -136,7 +139,7 @@ pub fn find(roster: &Roster, text: &str) -> Result<Target, FindError> {
         .filter(|machine| keys_of(machine).any(|key| is_match(&machine.name, key)));
     let (mut removed, mut members): (Vec<Machine>, Vec<Machine>) =
         matching.partition(|machine| machine.removed);
-    // Repeating the removal of a gateway checks more than that of a node with the same name.
+    // Among removed machines of the same name, prefer one with a gateway, because repeating its removal runs more checks.
     removed.sort_by_key(|machine| machine.gateway.is_some());
     if members.len() > 1 {
         return Err(FindError::Ambiguous(

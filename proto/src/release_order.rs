@@ -1,4 +1,5 @@
-//! Signs and verifies orders to release recovery points. Gateways relay these orders, and are not trusted.
+//! Signs and verifies release orders: an operator's commands to delete a node's recovery points (snapshots) before they expire. An order is signed
+//! with the recovery key, so that the gateway that relays it cannot forge one.
 
 use crate::message::recovery::{RecoveryPoint, ReleasePoints};
 use crate::roster::{Authority, RecoveryKey, key};

@@ -1,4 +1,5 @@
-//! Objects for measurements of the coded storage class: written, read back, and awaited until they are trimmed.
+//! Test objects for benchmarks of the erasure-coded storage class. Nodes first store whole blocks and later *trim* each copy to a fragment, so
+//! benchmarks wait for trimming to finish.
 
 use super::number;
 use crate::client::{Content, Payload, S3};
@@ -6,7 +7,7 @@ use anyhow::{Result, ensure};
 use futures::stream::{self, StreamExt as _, TryStreamExt as _};
 use serde_json::Value;
 
-/// Configuration of storage nodes that trim, and give up on a dead node, within seconds.
+/// Storage node settings that shorten the delays before blocks are trimmed and before a silent node counts as down.
 pub(crate) const SHORT_DELAYS: &str = "[workers]\nblock_grace = \"2s\"\ndown_after = \"5s\"\n";
 
 /// Incompressible objects of one size.
@@ -44,8 +45,8 @@ impl Objects {
         Ok(())
     }
 
-    /// Fails unless the JSON of `hayloft status` shows all their fragments and nothing left to trim. An empty queue alone is
-    /// not enough, because it is also empty before the nodes have counted it.
+    /// Fails unless the JSON of `hayloft status` shows all fragments of these objects and nothing left to trim. An empty queue alone is not enough,
+    /// because the status also shows an empty queue until the nodes have counted its entries.
     pub(crate) fn check_trimmed(self, status: &Value) -> Result<()> {
         let fragment_bytes = number(status, "/health/shares/fragmentBytes")?;
         let queued = number(status, "/health/shares/trimBlocks")?;

@@ -1,4 +1,4 @@
-//! Waits for a cluster to converge, by running `hayloft verify` until it is clean. Other checks confirm that by reading all data.
+//! Waits for a cluster to converge, by running `hayloft verify` until it is clean.
 
 use super::{Operator, Testbed, retry};
 use anyhow::{Context as _, Result, bail, ensure};

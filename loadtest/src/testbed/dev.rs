@@ -10,7 +10,7 @@ use std::time::Duration;
 pub(super) const POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// How long a cluster may take to come up.
 const START_TIMEOUT: Duration = Duration::from_mins(3);
-/// Storage nodes that come up within that time; more take proportionally longer.
+/// The number of storage nodes that `START_TIMEOUT` allows for. Larger clusters get a proportionally longer timeout.
 const NODES_PER_START_TIMEOUT: usize = 10;
 
 /// What kind of cluster to start; the defaults are those of `hayloft dev`.
@@ -90,7 +90,7 @@ impl Dev {
         std::fs::create_dir_all(&data).with_context(|| format!("cannot create {}", data.display()))?;
         let (file, fronts) = (dir.join("cluster.json"), data.join("fronts.json"));
         for stale in [&file, &fronts] {
-            // Left by an earlier run: it would be taken for the new one.
+            // Remove files left by an earlier run, which would be mistaken for this run's output.
             if stale.exists() {
                 std::fs::remove_file(stale)?;
             }

@@ -69,7 +69,7 @@ pub fn collect_files(dir: &Path, files: &mut Vec<PathBuf>) -> Result<()> {
 }
 
 impl Testbed {
-    /// Mounts a disk that can be filled over the first data directory of the first node.
+    /// Mounts a small tmpfs over the first data directory of the first node, so that tests can fill that disk.
     pub(crate) async fn mount_small_disk(&mut self) -> Result<()> {
         let node = Daemon::storage(0);
         let dirs = data_dirs(&self.processes.member(node)?.config)?;

@@ -19,7 +19,7 @@ pub struct Load<T = ()> {
 }
 
 impl Load {
-    /// Starts `clients` clients of the mixed workload on `keys`; their history is that of `site`.
+    /// Starts `clients` clients of the mixed workload on `keys`. They record their operations in the history of `site`.
     pub fn start(site: &Site, keys: &Keys, mix: Mix, clients: u64, seed: u64) -> Self {
         let keys = keys.clone();
         Self::spawn(site, |site| async move { mixed(&site, &keys, mix, clients, seed).await })
@@ -124,7 +124,7 @@ pub async fn fill_mib(site: &Site, prefix: &str, mib: u64) -> Result<(Keys, u64,
     Ok((keys, bytes, took))
 }
 
-/// Fails if any request failed so far: for faults that clients must not notice.
+/// Fails if any request has failed so far. Tests use this after faults that clients must not notice.
 pub fn no_failures(site: &Site) -> Result<()> {
     let failures = site.failures.lock().clone();
     if failures.is_empty() { Ok(()) } else { bail!("requests failed: {failures:?}") }

@@ -65,7 +65,7 @@ impl Testbed {
         })
     }
 
-    /// Starts a cluster of our own, in `dir` or in a temporary directory, and waits until it serves.
+    /// Starts a new cluster, in `dir` or in a temporary directory, and waits until it serves requests.
     pub async fn start(
         env: &Env,
         programs: &Programs,
@@ -82,7 +82,7 @@ impl Testbed {
         Ok(bed)
     }
 
-    /// The links between the daemons, if the cluster was started with them.
+    /// The proxies that can cut or delay connections between daemons. Fails if the cluster was started without them.
     pub fn links(&self) -> Result<Links> {
         self.dev.as_ref().and_then(|dev| dev.links.clone()).context("the cluster was started without links")
     }
@@ -204,7 +204,7 @@ impl Testbed {
         }
         let (dir, temporary) = (dev.dir.clone(), dev.temporary);
         dev.stop().await?;
-        // A mount point cannot be removed.
+        // Unmount first, because a directory that contains a mount point cannot be removed.
         drop(self.small_disk.take());
         if temporary && passed {
             std::fs::remove_dir_all(&dir)?;

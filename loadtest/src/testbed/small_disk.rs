@@ -5,9 +5,9 @@ use std::io::Write as _;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-/// Bytes of the file system: several times what a node's disk holds in a run.
+/// The mount option for the file system's size, which is several times the data that a node stores in one run.
 const SIZE: &str = "size=1g";
-/// Name of the file that fills it.
+/// The name of the file that uses up the free space.
 const BALLAST: &str = "ballast";
 
 /// A mounted file system; unmounted when dropped, with all it holds.
@@ -25,7 +25,7 @@ fn run(command: &mut Command) -> Result<()> {
 }
 
 impl SmallDisk {
-    /// Mounts it over `dir`, and moves the content into it. The directory must not be in use.
+    /// Mounts a tmpfs over `dir`, and moves the directory's content into it. The directory must not be in use.
     pub(crate) fn mount(dir: &Path) -> Result<Self> {
         let backup = dir.with_extension("moved");
         std::fs::rename(dir, &backup).with_context(|| dir.display().to_string())?;
@@ -46,7 +46,7 @@ impl SmallDisk {
         &self.dir
     }
 
-    /// Fills it to the last byte.
+    /// Uses up all free space by writing a ballast file.
     pub(crate) fn fill(&self) -> Result<()> {
         let path = self.dir.join(BALLAST);
         let mut file = std::fs::OpenOptions::new()

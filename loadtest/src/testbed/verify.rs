@@ -6,7 +6,7 @@ use crate::check;
 use crate::workload::{Keys, Site};
 use anyhow::{Result, bail};
 
-/// What was verified.
+/// The numbers of recorded operations that were checked.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Verified {
     pub reads: usize,

@@ -1,4 +1,5 @@
-//! The accuracy of the emulated network: measured against configured round trips, and the throughput that this machine can emulate.
+//! Checks the accuracy of the emulated network. It compares measured round-trip times with the configured ones, and measures the throughput that
+//! this machine can emulate.
 
 use super::emulator::Emulator;
 use super::probe::{RoundTrip, measure_throughput, round_trips};
@@ -11,17 +12,17 @@ use serde::{Deserialize, Serialize};
 use std::process::Child;
 use std::time::Duration;
 
-/// The port on which sinks listen.
+/// The port of `wan-sink`, which receives and discards the data of a throughput test.
 const SINK_PORT: u16 = 5009;
-/// Largest difference between the mean round trip and the topology's.
+/// The largest allowed difference between the median round-trip time and the configured one.
 const TOLERANCE_MS: f64 = 1.0;
 
-/// A round trip as measured and as the topology has it.
+/// The measured and the configured round-trip time from the client to one host.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct Path {
     pub to: String,
     pub zone: String,
-    /// By the topology, without jitter.
+    /// The configured round-trip time, without jitter.
     pub expected_ms: f64,
     pub measured: RoundTrip,
 }
@@ -72,13 +73,13 @@ pub(super) struct KillOnDrop(pub(super) Child);
 
 impl Drop for KillOnDrop {
     fn drop(&mut self) {
-        // It may have ended by itself.
+        // Ignore errors, because the child may have exited already.
         let _ = self.0.kill();
         let _ = self.0.wait();
     }
 }
 
-/// Measures throughput from the client to `host` over `streams` connections; bytes a second.
+/// Measures throughput from the client to `host` over `streams` connections, in bytes per second.
 pub async fn throughput(
     env: &Env,
     emulator: &Emulator,

@@ -154,7 +154,7 @@ pub(super) enum Workload {
     Mail,
 }
 
-/// Writes the files that were asked for.
+/// Writes the report to the files given by `--json` and `--html`.
 pub(super) fn write(args: &WanArgs, report: &WanReport) -> Result<()> {
     save(args.json.as_deref(), &serde_json::to_string_pretty(report)?)?;
     args.html.as_deref().map_or(Ok(()), |path| save(Some(path), &page(report)))

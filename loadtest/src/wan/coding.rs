@@ -1,4 +1,5 @@
-//! Download and repair rates of the coded storage class on emulated home links, compared with the links' limits and `hayloft plan`.
+//! Benchmarks downloads and repair of erasure-coded objects between three sites on emulated residential links ("homes"). It compares the rates with
+//! the links' capacity and with the predictions of `hayloft plan`.
 
 use super::emulator::Emulator;
 use super::hayloft::{self, Setup};
@@ -36,9 +37,10 @@ struct Rates {
 }
 
 impl Rates {
-    /// What the links carry, before the overhead of TCP and TLS.
+    /// The highest rates that the links allow, ignoring the overhead of TCP and TLS.
     fn allowed(up_mbit: f64, down_mbit: f64) -> Self {
-        // Two other homes send. A download fetches half of its bytes, and a repair two bytes for each that it restores.
+        // Data arrives from the two other homes. A download needs only half of its bytes from them, because one fragment is local. A repair fetches
+        // two bytes for each byte that it restores.
         let incoming = (2.0 * up_mbit).min(down_mbit) * 1e6 / 8.0;
         Self { download: 2.0 * incoming, repair: incoming / 2.0 }
     }
@@ -125,7 +127,7 @@ async fn measure_on(
     let rate = repair(env, &operator, spare, objects.bytes() / 2).await?;
     row("repair, bytes restored".into(), rate, allowed.repair, planned.repair);
 
-    // Without the second home, every read needs the restored fragments.
+    // Stop a second home, so that every read needs the restored fragments.
     store.kill_host(LOST_HOST - 1)?;
     objects.download(&s3, OBJECTS as usize).await.context("reading the restored fragments")?;
     Ok(table)

@@ -1,4 +1,4 @@
-//! The command `wan`: builds a network, starts what is asked for in it, and takes it down again.
+//! The `wan` command: builds an emulated network, runs the selected workload on it, and tears the network down.
 
 use super::args::{WanArgs, Workload, write};
 use super::emulator::Emulator;
@@ -75,7 +75,7 @@ fn subjects(env: &Env, session: &Session) -> Result<Vec<Subject>> {
     session.stores.iter().map(subject).collect()
 }
 
-/// Bytes between sites, operation by operation.
+/// Runs the `bytes` workload, which measures the cross-site traffic of each operation.
 async fn bytes(env: &Env, args: &WanArgs, emulator: Emulator) -> Result<()> {
     let session = Session::start(env, args, emulator, "bytes").await?;
     let subjects = subjects(env, &session)?;
@@ -86,7 +86,7 @@ async fn bytes(env: &Env, args: &WanArgs, emulator: Emulator) -> Result<()> {
     write(args, &report)
 }
 
-/// Uploads, a restore and a refill on limited links.
+/// Runs the `transfers` workload: uploads, a restore and a node's resync on rate-limited links.
 async fn transfer(env: &Env, args: &WanArgs, emulator: Emulator) -> Result<()> {
     ensure!(args.events.is_empty(), "the workload transfers stops and starts nodes itself: remove --event");
     let plan = transfers::Plan::new(emulator.topology())?;
@@ -99,7 +99,7 @@ async fn transfer(env: &Env, args: &WanArgs, emulator: Emulator) -> Result<()> {
     Ok(())
 }
 
-/// The latency chart of all stores.
+/// Runs the `latency` workload, which measures each S3 operation on every store.
 async fn chart(env: &Env, args: &WanArgs, emulator: Emulator) -> Result<()> {
     let session = Session::start(env, args, emulator, "latency").await?;
     let subjects = subjects(env, &session)?;
@@ -111,7 +111,7 @@ async fn chart(env: &Env, args: &WanArgs, emulator: Emulator) -> Result<()> {
     write(args, &report)
 }
 
-/// A load on all stores, with the events of the script.
+/// Runs a load against every store while injecting the scripted events.
 async fn run_load(
     env: &Env,
     args: &WanArgs,
@@ -152,7 +152,7 @@ async fn execute(
         emulator.apply(&event.action);
         Ok(())
     });
-    // Biased: the end of the command comes first.
+    // Biased, so that the command's exit takes precedence over a script error.
     let status = tokio::select! {
         biased;
         status = child.wait() => status?,
@@ -176,7 +176,7 @@ pub struct WanPageArgs {
     html: PathBuf,
 }
 
-/// Runs the command `wan-page`: a page of an earlier result.
+/// Runs the command `wan-page`, which renders a saved JSON result as HTML.
 pub fn run_page(args: &WanPageArgs) -> Result<()> {
     let text = std::fs::read(&args.json).with_context(|| format!("cannot read {}", args.json.display()))?;
     let report: WanReport = serde_json::from_slice(&text)

@@ -77,7 +77,6 @@ impl Emulator {
         Ok(Self { topology: topology.clone(), shared, namespaces })
     }
 
-    /// The topology.
     pub fn topology(&self) -> &Topology {
         &self.topology
     }
@@ -126,7 +125,7 @@ impl Emulator {
         self.sent_to_other_zones(|_| true)
     }
 
-    /// The part of those bytes that the selected hosts sent.
+    /// The bytes that the selected hosts have sent to other zones so far.
     pub(super) fn sent_to_other_zones(&self, is_sender: impl Fn(usize) -> bool) -> u64 {
         let (hosts, count) = (&self.topology.hosts, self.topology.hosts.len());
         let is_counted = |from: usize, to: usize| is_sender(from) && hosts[from].zone != hosts[to].zone;

@@ -1,4 +1,4 @@
-//! A Garage cluster on the same hosts, as the peer of a comparison. Each storage host runs one node.
+//! Starts a Garage cluster on the emulated network, to compare Hayloft with. Each storage host runs one Garage node.
 
 use super::emulator::Emulator;
 use super::hayloft::{nearest_first, socket_address};
@@ -27,6 +27,6 @@ pub(super) async fn start(env: &Env, emulator: &Emulator, dir: &Path, garage: &P
     let nodes = nearest_first(topology, HostRole::Storage).into_iter().map(node).collect();
     let cluster = Garage { program: garage, dir, nodes, replication: topology.replication, synced: false };
     let Running { daemons, settings } = cluster.start(env).await?;
-    // K2V is not in every build of it.
+    // No K2V endpoints are listed, because not every Garage build includes K2V.
     Ok(Store { name: "garage".into(), daemons, settings, k2v: Vec::new(), operator: None })
 }

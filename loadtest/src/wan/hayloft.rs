@@ -1,7 +1,7 @@
-//! A Hayloft cluster on the hosts of a topology: a storage node and a gateway where the roles say so.
+//! Starts a Hayloft cluster on the emulated network. Each host runs a storage node, a gateway or both, according to its roles in the topology.
 //!
-//! Configured as a person would: files as the documentation describes them, then the program `hayloft` against a
-//! gateway's admin interface. Every default stays as it is, fsync included, unless [`Setup`] changes it.
+//! The setup follows the operator's manual: it writes configuration files, then runs the `hayloft` CLI against a gateway's admin API. All settings,
+//! including fsync, keep their defaults unless [`Setup`] changes them.
 
 use super::emulator::Emulator;
 use super::operator::{Node, Operator};
@@ -52,7 +52,7 @@ pub(super) fn socket_address(host: usize, port: u16) -> String {
     format!("{}:{port}", Topology::address(host))
 }
 
-/// The gateways' hosts, those in the client's zone first.
+/// The hosts that have `role`, starting with the hosts in the client's zone.
 pub(super) fn nearest_first(topology: &Topology, role: HostRole) -> Vec<usize> {
     let home = &topology.hosts[topology.client()].zone;
     let (near, far): (Vec<_>, Vec<_>) =
@@ -74,7 +74,7 @@ fn credentials(home: &Path, role: Role, is_encrypted: bool) -> String {
     }
 }
 
-/// Makes each host a machine of an encrypted cluster.
+/// Writes each daemon's roster file, the signed member list of a new encrypted cluster.
 fn write_rosters(env: &Env, topology: &Topology, dir: &Path, nodes: &BTreeMap<usize, Node>) -> Result<()> {
     let (mut enrolment, mut files) = (Enrolment::new(env)?, Vec::new());
     for (host, node) in nodes {

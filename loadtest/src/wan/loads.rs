@@ -1,4 +1,4 @@
-//! Loads on the emulated network, one store after another, with the events of a script.
+//! Runs a load against each store on the emulated network in turn, while injecting scripted faults.
 
 use super::args::WanArgs;
 use super::hayloft::CAPACITY;
@@ -68,7 +68,7 @@ pub(super) async fn run(
     Ok(passed)
 }
 
-/// An event that takes longer than this gets a second mark at its end.
+/// An event that takes longer than this also has its end marked on the report's timeline.
 const LONG_EVENT_SECS: f64 = 1.0;
 
 /// The result of a load: samples, failures by kind, and events.

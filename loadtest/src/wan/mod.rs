@@ -1,7 +1,7 @@
-//! A wide-area network in user space, packet by packet, between hosts on one machine, and real processes on them.
+//! Emulates a wide-area network at packet level on one machine, to benchmark real daemons under latency, loss and rate limits.
 //!
-//! `model`, `pipe`, `topology`, `script` and `wire` are pure: packets and times in, packets and times out. `netns`
-//! makes hosts of network namespaces and TUN devices (root), `emulator` moves packets between them.
+//! `model`, `pipe`, `topology`, `script` and `wire` describe and model the network. `netns` creates a network namespace and a TUN device for each
+//! host, which needs root. `emulator` moves packets between the devices.
 
 mod accuracy;
 mod args;

@@ -50,7 +50,7 @@ pub struct PacketInfo {
     pub flow: u64,
     /// Bytes on the wire, including the headers of all segments.
     pub bytes: u64,
-    /// Packets on the wire that travel as one here (segmentation offload).
+    /// The number of wire packets that this one stands for, because of segmentation offload.
     pub segments: u64,
 }
 
@@ -99,7 +99,7 @@ struct Event<P> {
     payload: P,
 }
 
-// The order of events: the earliest is the greatest, as the heap gives the greatest first.
+// The order is reversed, so that the max-heap yields the earliest event first.
 impl<P> Ord for Event<P> {
     fn cmp(&self, other: &Self) -> Ordering {
         (other.at, other.sequence).cmp(&(self.at, self.sequence))

@@ -1,4 +1,4 @@
-//! Hosts as network namespaces, each with one TUN device whose other end is ours. Needs root, `/dev/net/tun` and `ip`.
+//! Creates a network namespace for each emulated host, with a TUN device that this process reads and writes. Needs root, `/dev/net/tun` and `ip`.
 //!
 //! Each device is created here and then moved into its namespace. Its descriptor keeps working, so this program never enters a namespace. The
 //! client's host is this machine, with its own device, so that this process can generate the load. All names begin with `hlw`. Leftovers of an
@@ -38,7 +38,7 @@ fn ip(arguments: &[&str]) -> Result<String> {
 
 /// The namespaces of a topology. Dropping this value removes them and kills their processes.
 pub(super) struct Namespaces {
-    /// By host; none for the client.
+    /// The namespace of each host. `None` for the client, which stays in this process's namespace.
     names: Vec<Option<String>>,
     /// Restores the kernel's list of allowed congestion controls on drop.
     _congestion_guard: CongestionControlGuard,
@@ -96,7 +96,7 @@ impl Namespaces {
         }
         ip(&[&netns_args[..], &["link", "set", &name, "mtu", &mtu, "gso_max_segs", &max_offload_segments]]
             .concat())?;
-        // Long enough that a burst waits in the emulated queue and not in the device's.
+        // Make the device's queue long, so that it never drops a burst before the emulated queue sees it.
         ip(&[&netns_args[..], &["link", "set", &name, "txqueuelen", "10000"]].concat())?;
         ip(&[&netns_args[..], &["address", "add", &address, "dev", &name]].concat())?;
         ip(&[&netns_args[..], &["link", "set", &name, "up"]].concat())?;
@@ -120,7 +120,7 @@ impl Drop for Namespaces {
 
 /// The kernel's list of congestion controls that a namespace may choose. It is restored on drop.
 struct CongestionControlGuard {
-    /// None: nothing was changed.
+    /// The original list, or `None` if it was not changed.
     before: Option<String>,
 }
 
@@ -157,7 +157,7 @@ fn remove_namespaces() -> Result<()> {
     for namespace in listed.filter(|name| name.starts_with(PREFIX)) {
         for pid in ip(&["netns", "pids", namespace])?.split_whitespace() {
             if let Some(pid) = pid.parse().ok().and_then(Pid::from_raw) {
-                // It may have ended meanwhile.
+                // Ignore the error, because the process may have exited already.
                 let _ = rustix::process::kill_process(pid, Signal::KILL);
             }
         }

@@ -15,7 +15,7 @@ pub(super) struct Node {
     pub(super) data: PathBuf,
 }
 
-/// The operator's program with its connection, and the storage nodes by host.
+/// Runs the `hayloft` CLI against one gateway's admin API. `nodes` is keyed by host index.
 pub(super) struct Operator {
     pub(super) program: PathBuf,
     pub(super) url: String,

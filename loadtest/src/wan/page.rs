@@ -29,7 +29,7 @@ svg{width:100%;height:auto;display:block;font:11px system-ui,sans-serif;fill:var
 /// The upper end of the latency chart, in round trips. Longer bars are clipped.
 const CHART_MAX_ROUND_TRIPS: f64 = 5.0;
 
-/// The page.
+/// Renders the report as an HTML document.
 pub fn page(report: &WanReport) -> String {
     let stores = report.stores();
     let mut html = format!(

@@ -8,7 +8,7 @@ use std::time::Duration;
 #[derive(Clone, Copy, Debug)]
 pub struct Pipe {
     bytes_per_second: Option<u64>,
-    /// Longest wait before something is dropped.
+    /// The maximum queueing delay. A packet that would wait longer is dropped.
     queue: Duration,
     /// Until when the link is busy.
     busy_until: Duration,

@@ -1,6 +1,7 @@
 //! Real-time scheduling through `chrt` (util-linux), where it is installed and permitted.
 //!
-//! Nice values have no effect across sessions (autogroups), so on a shared machine another user's build would appear as network delay.
+//! Without real-time priority, another user's CPU load would show up as network delay. Nice values do not prevent that, because they have no effect
+//! across sessions (autogroups).
 
 use anyhow::{Context as _, Result, ensure};
 use rustix::process::Pid;

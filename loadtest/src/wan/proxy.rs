@@ -1,4 +1,4 @@
-//! Where packets cannot be emulated: the latency chart over TCP streams that are delayed between processes.
+//! The fallback for machines that cannot emulate packets: runs the latency benchmark through TCP proxies that delay the traffic between daemons.
 //!
 //! Needs neither root nor TUN devices. `hayloft dev` runs the cluster on loopback, and `cluster::Links` holds every byte
 //! between daemons for the delay of their zones. Reports note that this is less accurate than packet emulation: it has no slow start, loss, jitter,

@@ -77,7 +77,7 @@ impl Transfer {
         "bytes sent per byte",
     ];
 
-    /// A failed transfer has no share, because it did not deliver its payload.
+    /// Formats one table row. The link utilization is omitted for a failed transfer, which did not deliver its payload.
     pub(super) fn cells(&self) -> [String; 8] {
         let share = 100.0 * self.payload as f64 / (self.seconds * self.capacity);
         [
@@ -113,7 +113,7 @@ pub struct ProcessUse {
 }
 
 impl WanReport {
-    /// The names of the stores, those of this project first.
+    /// The names of the stores, with Hayloft first.
     pub fn stores(&self) -> Vec<String> {
         let mut names: Vec<String> = Vec::new();
         let all = self.operations.iter().flat_map(|entry| entry.stores.keys());
@@ -128,7 +128,7 @@ impl WanReport {
         names
     }
 
-    /// Latency against the round trip, for the terminal.
+    /// A table of each operation's latency, in milliseconds and in multiples of the round-trip time R.
     pub fn latency_table(&self) -> Table {
         let stores = self.stores();
         let mut headers = vec!["operation".to_owned(), "budget".into()];

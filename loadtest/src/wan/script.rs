@@ -1,4 +1,4 @@
-//! Events that happen to the network and its hosts while a load runs. Pure.
+//! Parses `--event` options: the network and host faults that are injected while a load runs.
 //!
 //! An event is one line: time, action and target. `NAME` is a host or a zone.
 //!
@@ -31,25 +31,25 @@ pub enum Action {
     Slow(Vec<(usize, usize)>, Duration),
     /// The daemons on these hosts are killed.
     Kill(Vec<usize>),
-    /// They are started again.
+    /// The daemons on these hosts are started again.
     Start(Vec<usize>),
     /// The daemons are ended and started again, host by host.
     Upgrade(Vec<usize>),
     /// The storage nodes on these hosts lose their data.
     LoseDisk(Vec<usize>),
-    /// They leave the layout.
+    /// The storage nodes on these hosts are removed from the layout.
     Retire(Vec<usize>),
-    /// They join it.
+    /// The storage nodes on these hosts are added to the layout.
     Admit(Vec<usize>),
 }
 
 /// One event.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Event {
-    /// Since the load began to be measured.
+    /// When the event happens, counted from the end of the warm-up.
     pub at: Duration,
     pub action: Action,
-    /// As it was written, without the time.
+    /// The event's original text, without the time.
     pub text: String,
 }
 
@@ -88,7 +88,8 @@ fn event(topology: &Topology, line: &str) -> Result<Event> {
     Ok(Event { at: duration(at)?, action, text: words[1..].join(" ") })
 }
 
-/// The directions between what is named: in and out of one, between two, or from one to another (`A>B`).
+/// Expands host or zone names to (from, to) pairs of hosts. `A` means all traffic in and out of A, `A B` both directions between the two, and `A>B`
+/// one direction.
 fn directions(topology: &Topology, names: &[&str]) -> Result<Vec<(usize, usize)>> {
     let all: Vec<usize> = (0..topology.hosts.len()).collect();
     let (from, to, is_bidirectional) = match names {
@@ -121,7 +122,7 @@ fn directions(topology: &Topology, names: &[&str]) -> Result<Vec<(usize, usize)>
     Ok(pairs)
 }
 
-/// `1500ms`, `10s`, `2m`.
+/// Parses a duration such as `1500ms`, `10s` or `2m`.
 pub(super) fn duration(text: &str) -> Result<Duration> {
     let units = [("ms", 0.001), ("s", 1.0), ("m", 60.0)];
     let seconds = units.iter().find_map(|(unit, seconds)| {

@@ -63,7 +63,7 @@ fn settings(topology: &Topology) -> String {
 }
 
 impl Session {
-    /// Measures the network and starts Hayloft and the peers asked for.
+    /// Measures the network and starts Hayloft and the other stores given by `--peer`.
     pub(super) async fn start(env: &Env, args: &WanArgs, emulator: Emulator, workload: &str) -> Result<Self> {
         let temporary = args.dir.is_none();
         let name = || std::env::temp_dir().join(format!("hayloft-wan-{:x}", env.random_u64()));

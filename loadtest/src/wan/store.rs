@@ -57,8 +57,8 @@ impl Store {
         self.daemons.iter_mut().filter(|daemon| daemon.host == host).try_for_each(Daemon::start)
     }
 
-    /// Ends the daemons of a host as an operator would, starts them again, from the programs in `from` if given, and waits until
-    /// the host is back.
+    /// Restarts a host's daemons gracefully, and waits until the store is usable again. `from` is a directory of new binaries to start instead of
+    /// the old ones.
     pub(super) async fn upgrade_host(&mut self, env: &Env, host: usize, from: Option<&Path>) -> Result<()> {
         for daemon in self.daemons.iter_mut().filter(|daemon| daemon.host == host) {
             daemon.end().await?;
@@ -73,7 +73,7 @@ impl Store {
         wait_until_usable(env, &mut self.daemons, &self.settings).await
     }
 
-    /// What each running daemon has used so far.
+    /// The CPU time and memory use of each running daemon.
     pub(super) fn usage(&self) -> BTreeMap<String, Usage> {
         let usage = |daemon: &Daemon| Some((daemon.name.clone(), usage_of(daemon.pid()?).ok()?));
         self.daemons.iter().filter_map(usage).collect()

@@ -91,7 +91,7 @@ fn default_queue() -> u64 {
 #[derive(Clone, Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Host {
-    /// Up to 8 letters and digits: names of devices are short.
+    /// The host's name: up to 8 lowercase letters and digits.
     pub name: String,
     pub zone: String,
     #[serde(default)]
@@ -99,10 +99,10 @@ pub struct Host {
     /// The uplink rate to other zones in Mbit/s. Unlimited if unset.
     #[serde(default)]
     pub up_mbit: Option<f64>,
-    /// The downlink rate, likewise.
+    /// The downlink rate from other zones in Mbit/s. Unlimited if unset.
     #[serde(default)]
     pub down_mbit: Option<f64>,
-    /// Longest wait in the queue of either before packets are dropped.
+    /// The maximum queueing delay on the uplink and the downlink. Packets that would wait longer are dropped.
     #[serde(default = "default_queue")]
     pub queue_ms: u64,
 }
@@ -114,7 +114,7 @@ impl Host {
     }
 }
 
-/// A round trip.
+/// The latency, jitter and loss of a symmetric path.
 #[derive(Clone, Copy, Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
 struct RoundTrip {

@@ -1,4 +1,4 @@
-//! The workload `transfers`: a backup, a restore and the refill of a returning node, on links of limited rate.
+//! The workload `transfers`: a backup, a restore and the resync ("refill") of a node that was down, on links of limited rate.
 
 use super::emulator::Emulator;
 use super::hayloft::nearest_first;
@@ -30,7 +30,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(100);
 #[derive(Debug, PartialEq)]
 struct Senders {
     hosts: Vec<usize>,
-    /// What their uplinks, and the receiver's downlink, can carry.
+    /// The lower of the senders' total uplink rate and the receiver's downlink rate.
     bytes_per_second: f64,
 }
 
@@ -54,7 +54,7 @@ impl Senders {
         Self::new(topology, hosts, receiver.down_mbit)
     }
 
-    /// The bytes that they have sent to other zones so far.
+    /// The bytes that these hosts have sent to other zones so far.
     fn sent(&self, emulator: &Emulator) -> u64 {
         emulator.sent_to_other_zones(|host| self.hosts.contains(&host))
     }
@@ -115,7 +115,7 @@ impl Client {
         result.inspect_err(|error| *requests.failures.entry(error.to_string()).or_default() += 1).ok()
     }
 
-    /// `None` if a request failed.
+    /// Performs a multipart upload. Returns `None` if a request failed.
     async fn upload(&self, key: &str, content: Content) -> Option<()> {
         let upload = self.count(self.s3.create_upload(key, &[]).await)?;
         let put = async |(number, range): (u16, Range<u64>)| {
@@ -160,8 +160,8 @@ impl Meter<'_> {
         tokio::time::timeout(TIMEOUT, idle).await.context("the links between the zones do not become idle")
     }
 
-    /// Counts the bytes until the links are idle again, because copies may be sent after the response. Returns whether all requests
-    /// succeeded.
+    /// Runs one transfer and records its result. Traffic is counted until the links are idle again, because copies may be sent after the response.
+    /// Returns whether all requests succeeded.
     async fn measure(
         &mut self,
         name: &str,
@@ -201,7 +201,8 @@ impl Meter<'_> {
         self.measure(name, &plan.upload, upload).await
     }
 
-    /// Stops after a failed transfer, because the next one needs its data. Other stores only upload.
+    /// Measures the upload, the restore and the refill. A failed upload ends the run, because later steps need its data. Stores other than Hayloft
+    /// only run the upload.
     async fn run_all(&mut self, store: &mut Store, plan: &Plan) -> Result<bool> {
         let uploaded = self.upload("upload", plan, "backup").await?;
         let returning = store.operator.as_ref().and_then(|operator| operator.nodes.get(&plan.returning));

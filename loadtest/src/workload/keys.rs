@@ -20,7 +20,6 @@ impl Keys {
         self.count
     }
 
-    /// What all of them begin with.
     pub fn prefix(&self) -> &str {
         &self.prefix
     }
@@ -41,7 +40,7 @@ impl Keys {
         (0..self.count).map(|index| self.name(index))
     }
 
-    /// A key; the first tenth of them is picked half of the time.
+    /// Picks a random key. Half of the picks are restricted to the first tenth of the keys, which makes those keys hot.
     pub fn pick(&self, random: &mut impl Rng) -> String {
         let hot = (self.count / 10).max(1);
         let range = if random.random_bool(0.5) { hot } else { self.count };

@@ -46,7 +46,7 @@ impl Default for Mix {
 }
 
 impl Mix {
-    /// A size from 0 to the largest: the ends of each range, inline sizes and blocks all occur.
+    /// Picks an object size up to `max_size`. The distribution covers empty, inline and multi-block objects, and the boundaries between them.
     pub fn size(&self, random: &mut impl Rng) -> u64 {
         let upper_bound = match random.random_range(0..10) {
             0 => return 0,
@@ -62,7 +62,7 @@ impl Mix {
     }
 }
 
-/// Runs `clients` clients until the site is stopped. Everything they draw comes from `seed`.
+/// Runs `clients` clients until [`Site::stop`] is called. All their random choices derive from `seed`.
 pub async fn mixed(site: &Site, keys: &Keys, mix: Mix, clients: u64, seed: u64) {
     let work = (0..clients).map(|client| {
         let (site, keys) = (site.clone(), keys.clone());
@@ -109,7 +109,7 @@ async fn step(site: &Site, keys: &Keys, mix: Mix, random: &mut SmallRng) {
     }
 }
 
-/// An upload that is never completed must not touch the object.
+/// Starts a multipart upload and never completes it. The history records no write, because the object must not change.
 async fn abandon(site: &Site, key: &str, size: u64, abort: bool) {
     let content = Content::of(key, 0, size);
     let result = async {

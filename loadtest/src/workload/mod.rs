@@ -1,9 +1,8 @@
 //! Workloads: clients that run operations against a bucket and record them in a history.
 //!
-//! A workload is a function of a [`Site`] (client, history, environment, stop signal) and a seed; it knows nothing of
-//! processes, faults or emulated networks, so the same one runs against real clusters and inside a simulation.
-//! Objects carry their generation as user metadata. A reader checks the bytes against that generation, and the checker verifies that the history
-//! allows it.
+//! A workload is a function of a [`Site`] (client, history, environment, stop signal) and a seed; it knows nothing of processes, faults or emulated
+//! networks, so the same one runs against real clusters and inside a simulation. Objects carry their generation, a number that identifies the
+//! write, as user metadata. A reader checks the bytes against that generation, and the checker verifies that the history allows it.
 
 mod keys;
 mod mixed;

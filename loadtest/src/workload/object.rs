@@ -1,4 +1,4 @@
-//! Writing and reading one object with its history.
+//! Reads, writes, copies and deletes single objects, and records each operation in the history for the consistency checker.
 
 use super::site::Site;
 use crate::client::{Content, Effect, Error, Head, Payload, S3};
@@ -8,7 +8,7 @@ use std::time::Duration;
 /// The delay before a read is retried.
 const RETRY_PAUSE: Duration = Duration::from_millis(50);
 
-/// Name of the user metadata that carries the generation.
+/// The user metadata field that carries the generation, a number that identifies the write and determines its content.
 const GENERATION: &str = "hayloft-generation";
 /// The user metadata that identifies the source of a copy's bytes: `GENERATION KEY-IN-HEX`.
 const ORIGIN: &str = "hayloft-origin";
@@ -18,9 +18,9 @@ const ORIGIN: &str = "hayloft-origin";
 pub enum Observed {
     /// The object was in this state, and its content was correct.
     State(State),
-    /// Wrong bytes, or an object that claims no generation; noted as a violation.
+    /// The object has wrong bytes or no generation in its metadata. A violation was recorded.
     WrongContent,
-    /// The request failed; counted.
+    /// The request failed, and the failure was counted.
     Failed,
 }
 
@@ -49,7 +49,7 @@ fn parse_origin(text: &str) -> Option<(Generation, String)> {
     Some((generation.parse().ok()?, String::from_utf8(hex::decode(key).ok()?).ok()?))
 }
 
-/// Reads an object, checks its bytes, and records its state. After a connection error, it retries at the next gateway up to the site's limit.
+/// Reads an object, checks its bytes, and records its state. After a connection error, it retries at the next gateway up to `read_retries` times.
 pub async fn observe(site: &Site, key: &str) -> Observed {
     let mut retries = Retries::new(site, "get");
     let (start, mut state, result) = loop {
@@ -103,7 +103,7 @@ impl<'a> Retries<'a> {
         self.site.s3.preferring(self.gateway_index)
     }
 
-    /// Counts a broken connection and pauses, if another attempt is allowed.
+    /// Returns true if the connection failed and retries remain. In that case it first counts the failure and pauses.
     pub(super) async fn should_retry<T>(&mut self, result: &Result<T, Error>) -> bool {
         match result {
             Err(error @ (Error::Connect { .. } | Error::Transport { .. })) if self.remaining > 0 => {
@@ -140,8 +140,8 @@ pub(super) async fn observe_head(site: &Site, key: &str) {
 }
 
 impl Site {
-    /// Writes a new generation of `len` bytes, in parts of `part_size` if that is given; returns its state and
-    /// whether it was acknowledged. Recorded and counted.
+    /// Writes a new generation of `len` bytes, and records the write in the history. With `part_size`, it uses a multipart upload. Returns the
+    /// written state and the request's outcome.
     pub async fn write(&self, key: &str, len: u64, part_size: Option<u64>) -> (State, Outcome) {
         let generation = self.history.generation();
         let state = State::Present { generation, len };
@@ -159,8 +159,7 @@ impl Site {
         (state, outcome)
     }
 
-    /// Copies what `from` holds now to `to`, as a new generation with the same bytes; nothing if there is nothing to
-    /// copy. Recorded and counted.
+    /// Copies the object `from` to `to` as a new generation, and records the write in the history. Does nothing if `from` does not exist.
     pub async fn copy(&self, from: &str, to: &str) {
         let head = match self.s3.head(from).await {
             Ok(head) => head,
@@ -181,13 +180,13 @@ impl Site {
         let outcome = outcome(&result);
         self.history.end(pending, outcome, self.env.now());
         match result {
-            // Refused: the source was written or deleted meanwhile.
+            // 404 and 412 are not failures: another client deleted or overwrote the source after the HEAD request.
             Ok(()) | Err(Error::Service { status: 404 | 412, .. }) => self.succeeded(),
             Err(error) => self.failed("copy", &error),
         }
     }
 
-    /// Deletes an object; recorded and counted.
+    /// Deletes an object, and records the deletion in the history.
     pub async fn delete(&self, key: &str) -> Outcome {
         let pending = self.history.begin(key, State::Absent, self.env.now());
         let result = self.s3.delete(key).await;

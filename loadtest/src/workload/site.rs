@@ -42,7 +42,7 @@ pub struct Site {
 }
 
 impl Site {
-    /// A site with an empty history.
+    /// Creates a context with an empty history.
     pub fn new(env: Env, s3: S3) -> Self {
         Self {
             env,
@@ -56,7 +56,7 @@ impl Site {
         }
     }
 
-    /// The same history and counts, seen through another client, with a stop signal of its own.
+    /// Creates a context that shares this history and these counters, but has its own S3 client and stop signal.
     pub fn with_client(&self, s3: S3) -> Self {
         Self { s3, stop: Arc::default(), ..self.clone() }
     }

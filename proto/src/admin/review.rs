@@ -1,4 +1,5 @@
-//! JSON of GetReview and ConfirmReview (*extensions*): what a removed gateway could have left behind.
+//! JSON of the admin endpoints GetReview and ConfirmReview (*extensions*). A removed gateway may have been compromised, so the operator reviews the
+//! credentials and settings that it could have created, changed or read.
 
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};

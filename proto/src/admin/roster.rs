@@ -1,4 +1,5 @@
-//! JSON of GetRoster, ImportRoster, CreateInvitation and RemoveMachine (*extensions*).
+//! JSON of GetRoster, ImportRoster, CreateInvitation and RemoveMachine, the admin endpoints (*extensions*) that manage the roster: the signed list
+//! of the cluster's machines.
 //!
 //! The recovery key never reaches a gateway. A change that needs it is checked with `dryRun`, signed by the caller, and sent as
 //! an encoded roster.

@@ -1,4 +1,4 @@
-//! A bucket's website.
+//! JSON of a bucket's static website settings in the admin API.
 
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};

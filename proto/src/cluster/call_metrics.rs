@@ -42,7 +42,7 @@ fn count(metrics: &CallMetrics, took: Duration, error: Option<&RpcError>) {
     match error {
         Some(RpcError::Timeout) => metrics.timeouts.inc(),
         Some(RpcError::Unreachable { .. } | RpcError::Refused(_)) => metrics.errors.inc(),
-        // A refusal in a reply is still a reply, so its duration counts.
+        // Any other error counts as a reply, so the call's duration is recorded.
         None | Some(_) => metrics.duration.observe(took.as_secs_f64()),
     }
 }

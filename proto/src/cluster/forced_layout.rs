@@ -1,4 +1,5 @@
-//! Whether a member follows a forced layout (`common/docs/data-safety.md`, "Forced layouts").
+//! Split-brain checks for forced layouts. An operator forces a layout with `force-new-cluster`, without consensus, after losing the other nodes. A
+//! member must not adopt that layout if those nodes are in fact running (`common/docs/data-safety.md`, "Forced layouts").
 
 use crate::roster::MemberRole;
 use crate::transport::pool::Pool;
@@ -11,8 +12,9 @@ pub(crate) fn may_be_up(pool: &Pool, node: NodeId) -> bool {
         || pool.peer_stats(node).connected
 }
 
-/// Split-brain check: whether the nodes of `layout` excluded by `forced` may still form a read quorum, or include a live node on this
-/// gateway's machine. The local node is taken from the roster, falling back to `local_node` (the peer on the local socket).
+/// Whether adopting `forced` would risk a split brain. It would if the nodes of `layout` that `forced` excludes may still form a read quorum, or if
+/// one of them may be running on this gateway's machine. The roster identifies that local node. The fallback is `local_node`, the peer on the local
+/// socket.
 pub(crate) fn is_contested(
     pool: &Pool,
     local_node: Option<NodeId>,

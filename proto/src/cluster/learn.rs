@@ -1,4 +1,4 @@
-//! Decides whether a member adopts a layout, and passes the current one on.
+//! Verifies and adopts layouts received from peers, and sends the current layout to nodes that are behind.
 
 use super::{Cluster, forced_layout};
 use crate::message::membership::LearnLayout;
@@ -30,7 +30,8 @@ impl Cluster {
         self.verify(&layout) && self.adopt(layout).await
     }
 
-    /// Whether a layout has the required signature, and is no replay to a restarted gateway.
+    /// Whether a layout has the required signature. A gateway also rejects epochs below the one that it has saved, so that an old layout cannot be
+    /// replayed to it after a restart.
     pub(crate) fn verify(&self, layout: &ActiveLayout) -> bool {
         let trust = self.pool.trust();
         let is_replay = self.pool.role() == Role::Gateway
@@ -44,7 +45,8 @@ impl Cluster {
         is_valid
     }
 
-    /// Counts the layouts that could not be verified. The nodes may really have committed one, for a gateway that was removed since.
+    /// Subscribes to the count of layouts that failed verification. Such a layout is not always forged: its signer may be a gateway that was
+    /// removed after the commit.
     pub fn unverified_layouts(&self) -> watch::Receiver<u64> {
         self.unverified.subscribe()
     }
@@ -100,7 +102,7 @@ impl Cluster {
         true
     }
 
-    /// As [`Cluster::learn`], from the encoded form that a refusal carries.
+    /// As [`Cluster::learn`], for the encoded layout in a `StaleEpoch` error.
     pub async fn learn_encoded(&self, layout: &[u8]) -> bool {
         match codec::decode::<ActiveLayout>(layout) {
             Ok(layout) => self.learn(layout).await,

@@ -3,8 +3,8 @@
 //! Every data call carries the epoch of the current layout. A newer layout, whatever its source, is passed to the [`LayoutStore`] before it is
 //! used, so that a storage node can make it durable.
 //!
-//! In an encrypted cluster, a gateway's calls seal the rows of each request and open those of each reply. A reply with a row that fails
-//! authentication is a failed call, like any other error of that node.
+//! In an encrypted cluster, a gateway's calls encrypt ("seal") the rows of each request and decrypt ("open") those of each reply. A reply with a
+//! row that fails authentication is a failed call, like any other error of that node.
 
 mod call_metrics;
 pub(crate) mod forced_layout;
@@ -53,7 +53,7 @@ const ROSTER_DEADLINE: Duration = Duration::from_secs(5);
 const HEDGE_MIN: Duration = Duration::from_millis(10);
 const HEDGE_MAX: Duration = Duration::from_millis(500);
 
-/// How long a slow node is ranked last if it sends traffic but answers no call. Its disk may be hanging.
+/// How long a slow node is ranked last if it sends traffic but answers no call.
 const SUSPECT_DURATION: Duration = Duration::from_secs(1);
 
 /// Round-trip times below this count as equally near.
@@ -171,7 +171,7 @@ impl Cluster {
         let _ = self.calls.set(CallRecorder::new(metrics, self.pool.local_id()));
     }
 
-    /// For the simulator. Only the first call has an effect.
+    /// Enables deliberate bugs, so that the simulator can prove that its checks detect them. Only the first call has an effect.
     pub fn plant_bugs(&self, bugs: PlantedBugs) {
         let _ = self.planted.set(bugs);
     }
@@ -210,7 +210,7 @@ impl Cluster {
     /// Whether a capability may be used now, or which members must be upgraded first. It sends no message, and a member whose
     /// release is unknown does not block.
     pub fn require(&self, capability: Capability) -> Result<(), UpgradeRequired> {
-        // Older members cannot connect, so any report of one is false.
+        // Releases that predate signatures cannot connect once signatures are required, so any report of such a member is false.
         if capability.since() <= Capability::Signatures.since() && self.pool.trust().requires_signatures() {
             return Ok(());
         }
@@ -312,7 +312,8 @@ impl Cluster {
         let trace = if span.is_disabled() { None } else { span.in_scope(trace::current) };
         let (options, began) = (CallOptions { class: M::CLASS, deadline, trace }, self.env.now());
         let call = self.pool.call(node, options, M::METHOD, head, body).instrument(span);
-        // Garbage collection relies on a fixed deadline for everything but blocks.
+        // The pool extends a bulk call's deadline while the connection makes progress. Only block transfers may use that extension, because garbage
+        // collection assumes that all other calls end within a fixed time.
         let response = if M::CLASS == Class::Bulk && !TRANSFERS.contains(&M::METHOD) {
             Box::pin(tokio::time::timeout(deadline, call)).await.unwrap_or(Err(RpcError::Timeout))
         } else {
@@ -411,7 +412,7 @@ impl Cluster {
         Ok(())
     }
 
-    /// Bypasses [`Cluster::call`], which may itself exchange rosters.
+    /// Sends a roster message directly through the pool. [`Cluster::call`] could recurse, because it may itself exchange rosters.
     async fn call_for_roster<M: Message>(&self, node: NodeId, request: &M) -> Result<M::Reply, RpcError> {
         let options = CallOptions { class: M::CLASS, deadline: ROSTER_DEADLINE, trace: None };
         let head = message::encode_request(self.layout.load().epoch, request);
@@ -457,8 +458,8 @@ impl Cluster {
         nodes.sort_by_cached_key(|node| (self.preference(*node), *node));
     }
 
-    /// As [`Cluster::order`], for reading the block at `place`. Ties between nearby nodes are broken by a hash of the place, which spreads reads
-    /// over all disks and keeps each block in only one page cache.
+    /// As [`Cluster::order`], for reading the block with the placement hash `place`. Ties between nearby nodes are broken by a hash of the place,
+    /// which spreads reads over all disks and keeps each block in only one page cache.
     pub fn order_for(&self, place: &Hash, nodes: &mut [NodeId]) {
         nodes.sort_by_cached_key(|node| {
             let mut preference = self.preference(*node);

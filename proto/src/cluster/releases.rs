@@ -1,5 +1,5 @@
-//! Which releases the members of the cluster run, and so which capabilities may be used
-//! (`common/docs/design.md`, "Capabilities").
+//! Tracks the software release of each member. During a rolling upgrade, a new feature (a *capability*) may be used only when the members that it
+//! affects support it (`common/docs/design.md`, "Capabilities"). An *old* gateway is one that speaks an earlier protocol version.
 
 use crate::message::membership::{OldGateway, PeerInfo};
 use hayloft_common::capability::{Capability, OldMember, Release, Scope};
@@ -73,7 +73,7 @@ impl Releases {
         by_id.into_values().cloned().collect()
     }
 
-    /// Replaces what `node` has reported.
+    /// Replaces the list of old gateways that `node` has reported.
     pub(crate) fn record_gateways(&self, node: NodeId, gateways: Vec<OldGateway>) {
         let reported = &mut self.0.lock().reported;
         if gateways.is_empty() {

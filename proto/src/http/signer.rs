@@ -24,8 +24,8 @@ pub enum Coverage<'a> {
     Full(&'a [u8]),
 }
 
-/// Whether a header reaches the store as it was sent. Stores refuse some of those unless they are signed, such as `Content-MD5`.
-/// Proxies in front of stores rewrite `Accept-Encoding`, and may drop a length of zero.
+/// Whether a header survives proxies unchanged, and can therefore be signed. Proxies rewrite `Accept-Encoding` and may drop `Content-Length: 0`.
+/// All other headers are signed, because stores reject some, such as `Content-MD5`, if they are not.
 fn is_end_to_end(name: &HeaderName, value: &HeaderValue) -> bool {
     name != header::ACCEPT_ENCODING && (name != header::CONTENT_LENGTH || value != "0")
 }

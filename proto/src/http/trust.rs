@@ -18,8 +18,8 @@ pub struct InvalidCertificates {
     pub reason: String,
 }
 
-/// What is checked when a server presents one of the operator's certificates itself, as one with a self-signed certificate does. The
-/// handshake always proves that the server holds its private key.
+/// The checks that apply when the server's certificate is identical to a configured one, as is usual for self-signed certificates. In both modes,
+/// the handshake proves that the server holds the private key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum ExactMatch {
     /// Skips name and expiry checks, for unattended use: a NAS's default certificate seldom matches its name, and expiry must not stop backups.

@@ -1,4 +1,4 @@
-//! Applies a machine's bandwidth file to the flow control of this process, and reports rates and limits.
+//! Applies the bandwidth file, in which a machine's owner schedules rate limits, to the flow control of this process, and reports rates and limits.
 
 use crate::cluster::Cluster;
 use crate::message::membership::{BandwidthReport, LimitedRate};

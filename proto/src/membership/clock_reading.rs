@@ -4,6 +4,7 @@ use hayloft_common::env::Env;
 
 #[derive(Clone, Copy, Debug)]
 pub(super) struct ClockReading {
+    /// How far the peer's clock is ahead of the local wall clock.
     pub(super) ahead_ms: i64,
     /// The peer's time when the local monotonic clock was zero. Unlike `ahead_ms`, it stays valid if the local wall clock jumps.
     pub(super) origin_ms: u64,

@@ -1,6 +1,7 @@
 //! The cluster's time, from the wall clocks that gossip replies report (`common/docs/data-safety.md`, "Clocks").
 //!
-//! Only nodes with a role count. Bridges and spare nodes cost nothing to add, and could otherwise outvote them.
+//! Only nodes with a role in the layout vote on the time. Relay-only and spare nodes are cheap to add, so they could otherwise outvote the nodes
+//! that store data.
 
 use super::Membership;
 use hayloft_common::id::NodeId;
@@ -77,7 +78,8 @@ impl Membership {
     }
 }
 
-/// The upper and lower median offset of the clocks that are set: after a power loss, a small computer may start decades in the past.
+/// The upper and lower median offset of the clocks. Unset clocks are ignored, because after a power loss, a small computer may start decades in the
+/// past.
 fn medians(own_ms: u64, mut offsets: Vec<i64>) -> [i64; 2] {
     let is_set = |ahead: &i64| own_ms.saturating_add_signed(*ahead) >= MIN_VALID_TIME_MS;
     if offsets.iter().any(is_set) {

@@ -1,7 +1,7 @@
 //! Detects two running copies of one storage node (`common/docs/data-safety.md`, "Cloned nodes").
 //!
-//! A node that was rolled back takes a newer incarnation as soon as it learns of the rollback. A caller that keeps presenting an outdated one
-//! has therefore been superseded by another process with the same key.
+//! Each node gossips an *incarnation* number, which rises at every start. A node that was restored from a backup picks a higher one as soon as
+//! peers show it the rollback. A caller that keeps presenting an outdated incarnation must therefore share its key with another running process.
 
 use hayloft_common::id::NodeId;
 use std::collections::BTreeMap;

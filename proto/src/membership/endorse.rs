@@ -1,4 +1,8 @@
 //! A gateway signs a committed layout that has no valid signature (`common/docs/membership.md`, "Signed layouts").
+//!
+//! Members may be configured to accept only layouts that a current gateway has signed. The layout in force lacks such a signature if it predates
+//! that requirement, if its signer was removed, or if an operator forced it. Before signing a layout that it has not verified, the gateway reads
+//! the storage nodes' consensus state, so that one node cannot get a forged layout signed.
 
 use super::layout_consensus::{AgreeError, Agreement};
 use crate::cluster::forced_layout::node_of_own_machine;
@@ -13,6 +17,7 @@ use std::time::Duration;
 
 const DEADLINE: Duration = Duration::from_secs(5);
 
+/// The consensus state (committed and accepted layouts) that each node has reported.
 type Registers = BTreeMap<NodeId, LayoutRegister>;
 
 impl Agreement {
@@ -124,7 +129,8 @@ fn held_by_majority<'a>(
     registers: &'a Registers,
     own: &'a ActiveLayout,
 ) -> Option<&'a ActiveLayout> {
-    // A vote shows that a proposal was chosen only if all its acceptors are counted.
+    // An accepted proposal counts only if the electorate includes all acceptors of that proposal. Otherwise a majority of the electorate would not
+    // prove that the proposal was chosen.
     let is_counted = |register: &LayoutRegister| {
         voters(roster, Some(register.committed())).iter().all(|node| electorate.contains(node))
     };

@@ -1,4 +1,5 @@
-//! Both sides of one gossip exchange. The caller chooses the format: full lists unless the digests match, or the changes after a cursor.
+//! The client and server sides of one gossip exchange. In a small cluster, the sides send their full lists unless their digests match. In a large
+//! one (sparse gossip), they send only the changes after a cursor.
 
 use super::Membership;
 use super::clock_reading::ClockReading;
@@ -15,7 +16,7 @@ use std::time::Duration;
 
 /// The timeout of one exchange.
 const DEADLINE: Duration = Duration::from_secs(5);
-/// How long a gateway waits for the node on its machine to start, before it follows a forced layout that leaves that node out.
+/// How long a gateway waits for the node on its machine to start, before it adopts a layout from `force-new-cluster` that leaves that node out.
 const OWN_NODE_TIMEOUT: Duration = Duration::from_mins(1);
 
 impl Membership {
@@ -36,7 +37,7 @@ impl Membership {
         };
         let staged_differs = *self.staged_digest.lock() != request.staged_digest;
         if staged_differs {
-            // Staged changes travel only in replies, so this node has to ask for the caller's.
+            // Staged layout changes travel only in replies, so this node must start an exchange itself to get the caller's.
             self.clear_in_sync();
         }
         ExchangeReply {
@@ -84,7 +85,7 @@ impl Membership {
     /// All local entries, and the digest of peers and progress. Those two lists are omitted if `theirs` equals the digest.
     pub(super) fn entries_unless_equal(&self, theirs: &[u8]) -> (Entries, Vec<u8>) {
         let others = self.peers.lock().values().cloned().collect();
-        // Reading the progress signs this node's entries, so it comes first.
+        // Call `progress` first, because it also signs this node's own entries.
         let (mut progress, mut peers) = (self.progress(), self.with_own(others));
         if self.cluster.pool().trust().requires_signatures() {
             peers.retain(|info| info.signature.is_some());
@@ -113,7 +114,8 @@ impl Membership {
         known.is_empty() || known == self.entries_unless_equal(&known).1
     }
 
-    /// Whether a reply shows that both sides are in sync. A peer that reports old gateways is not, because their disconnection is never pushed.
+    /// Whether a reply shows that both sides are in sync. A peer that reports gateways of an older release never counts as in sync: it must be
+    /// polled to learn when they disconnect.
     fn is_in_sync(&self, request: &Exchange, reply: &ExchangeReply) -> bool {
         reply.known == request.known
             && reply.epoch == request.epoch
@@ -191,7 +193,7 @@ impl Membership {
         if reply.wall_ms > 0 {
             self.clocks.lock().insert(id, ClockReading::new(self.cluster.env(), reply.wall_ms));
         }
-        // The roster comes before the layout, which may have a new signer.
+        // Sync the roster before merging the layout, because a gateway that has just joined may have signed the layout.
         if reply.notices.roster != self.cluster.pool().trust().digest()
             && let Err(error) = self.cluster.sync_roster(id).await
         {

@@ -16,7 +16,7 @@ pub const RETENTION: Duration = Duration::from_hours(1);
 pub const STEP: Duration = Duration::from_secs(15);
 /// Samples per gateway.
 pub const MAX_SAMPLES: usize = (RETENTION.as_secs() / STEP.as_secs()) as usize;
-/// Beyond this, the gateway that has been silent longest is dropped.
+/// The maximum number of listed gateways. A new one evicts the gateway that has been silent longest.
 const MAX_GATEWAYS: usize = 64;
 
 /// What identifies a gateway across restarts, which change its ID: zone, host name and S3 address.

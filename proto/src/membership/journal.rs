@@ -1,4 +1,5 @@
-//! A member's entries about storage nodes, in order of arrival, so that sparse gossip can send only the changes.
+//! The journal: a log of the latest facts that a member knows about each storage node, in order of arrival. In a large cluster, gossip sends a peer
+//! only the entries after the position that the peer has read (sparse gossip).
 
 use crate::message;
 use crate::message::membership::{Forgotten, PeerInfo};
@@ -99,7 +100,7 @@ impl Journal {
         self.head
     }
 
-    /// Equal in journals with the same entries, in any order.
+    /// An order-independent hash of the entries.
     pub(super) fn digest(&self) -> u64 {
         self.digest
     }
@@ -114,7 +115,8 @@ impl Journal {
     }
 }
 
-/// Replaces the digest in the `known` field of a sparse exchange. Its length distinguishes it from a digest.
+/// A position in a peer's journal. Sparse gossip sends it in the `known` field of an exchange, where full gossip sends a digest. The receiver tells
+/// the two apart by their length.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) struct Cursor {
     /// Identifies the replier's journal. It changes at each start.

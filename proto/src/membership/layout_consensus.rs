@@ -1,8 +1,8 @@
-//! Consensus on the next layout epoch: drives [`Proposer`] over the network, and announces the result to all nodes.
+//! Paxos consensus on the next layout epoch: drives [`Proposer`] over the network, and announces the result to all nodes.
 //!
-//! Gateways propose when an operator applies, queues or skips a change. The end of a phase is proposed by gateways where signatures are required,
-//! and by storage nodes elsewhere. An interrupted proposer needs no cleanup: the next one finds and completes any value that may have been decided.
-//! An unresponsive node is waited for only if no decision is possible without it.
+//! Gateways propose when an operator applies, queues or skips a change. Each later phase of a layout change is a proposal too. Gateways make those
+//! proposals if the cluster requires signed layouts, and storage nodes do otherwise. An interrupted proposer needs no cleanup: the next one finds
+//! and completes any value that may have been decided. An unresponsive node is waited for only if no decision is possible without it.
 
 use crate::cluster::Cluster;
 use crate::error::RpcError;
@@ -75,8 +75,9 @@ fn fail_if_behind(proposer: &mut Proposer, node: NodeId, step: Step) -> Step {
 }
 
 /// Counts the promises whose accepted layout has no valid signature. Such a layout is forged, was proposed by a gateway that has since been
-/// removed, or predates required signatures. It is trusted if two nodes report it. Otherwise it is ignored, unless its reporter and the `unknown`
-/// acceptors, which gave no promise, could form a quorum that chose it.
+/// removed, or predates required signatures. It is trusted if two nodes report it. If only one node does, the layout is ignored, provided that it
+/// cannot have been chosen. It may have been chosen if that node and the `unknown` acceptors, which gave no promise, form a quorum. The node then
+/// counts as failed.
 fn count_unverified(
     proposer: &mut Proposer,
     promises: &[(NodeId, Ballot, ActiveLayout)],

@@ -1,10 +1,9 @@
 //! Gossip: spreads the list of storage nodes, their addresses and the current layout (`common/docs/design.md`, "Identity and transport").
 //!
 //! Every storage node and gateway exchanges its state with the known storage nodes every few seconds. One reachable peer is therefore enough to
-//! discover the rest, and address changes and missed layouts spread automatically. So does each node's progress with a layout change,
-//! immediately when it has synced a version. A failing address is retried until an operator forgets its node, and an unresponsive peer delays no
-//! other. In a large cluster, a node exchanges only changes, and only with its neighbours (`common/docs/gossip.md`). In a small one, it rarely
-//! calls a peer that is in sync.
+//! discover the rest, and address changes and missed layouts spread automatically. Gossip also spreads each node's progress with a layout change. A
+//! failing address is retried until an operator forgets its node, and an unresponsive peer delays no other. In a large cluster, a node exchanges
+//! only changes, and only with its neighbours (`common/docs/gossip.md`). In a small one, it rarely calls a peer that is in sync.
 
 pub mod bandwidth;
 mod clock_reading;
@@ -64,7 +63,8 @@ pub struct Membership {
     /// The configured address of each node. It is tried after those that the node advertises.
     configured: Mutex<BTreeMap<NodeId, String>>,
     peers: Mutex<BTreeMap<NodeId, PeerInfo>>,
-    /// A forgotten node stays in `peers` and `acks`, so that it can still detect a rollback if it returns with older metadata.
+    /// The nodes that an operator has told the cluster to forget. They stay in `peers` and `acks`, so that one that returns with older metadata can
+    /// still detect its rollback.
     forgotten: Mutex<Forgotten>,
     one_way: Mutex<OneWay>,
     clones: Mutex<clones::Clones>,
@@ -80,12 +80,12 @@ pub struct Membership {
     journal: Mutex<Journal>,
     journal_id: OnceLock<u64>,
     overlay: Mutex<Overlay>,
-    /// The `known` field of each storage node's latest reply.
+    /// The digest or journal cursor in each storage node's latest reply.
     peer_digests: Mutex<BTreeMap<NodeId, Vec<u8>>>,
     /// The peers whose latest reply showed that they are in sync, with this member's state at that time.
     in_sync: Mutex<BTreeMap<NodeId, Snapshot>>,
     clocks: Mutex<BTreeMap<NodeId, clock_reading::ClockReading>>,
-    /// The `down_after` that each storage node has reported, or set for itself.
+    /// Each storage node's `down_after` setting: how long a peer may be silent before it counts as down.
     down_after: Mutex<BTreeMap<NodeId, Duration>>,
     /// The latest epoch that this member has proposed, and its highest ballot round for it.
     highest_round: Mutex<(u64, u64)>,
@@ -182,8 +182,8 @@ impl Membership {
         self.gossip_now();
     }
 
-    /// A layout role overrides the forgotten mark: the node may have been assigned one through another
-    /// gateway at the same time. A node that is not in the roster counts as marked.
+    /// Whether `node` is marked as forgotten, or is not in the roster. A node with a layout role is never forgotten, because another gateway may
+    /// have assigned the role concurrently.
     fn is_forgotten(&self, node: NodeId) -> bool {
         let marked = self.forgotten.lock().get(&node).is_some_and(|counter| counter % 2 == 1);
         (marked || self.cluster.pool().trust().role_of(node).is_err())
@@ -322,9 +322,9 @@ impl Membership {
         values.get(values.len() / 2).copied().unwrap_or(Duration::MAX)
     }
 
-    /// The incarnation of a later state of this storage node that peers have reported, if any. This node was then rolled back (restored from a
-    /// copy, or wiped) and may lack writes that it acknowledged. It must take a higher incarnation ([`Membership::renew`]) before it serves
-    /// data.
+    /// The incarnation (start counter) of a later state of this storage node that peers have reported, if any. This node was then rolled back
+    /// (restored from a copy, or wiped) and may lack writes that it acknowledged. It must take a higher incarnation ([`Membership::renew`]) before
+    /// it serves data.
     pub fn newer_incarnation(&self) -> Option<u64> {
         Some(*self.newer_incarnation.borrow()).filter(|incarnation| *incarnation > 0)
     }
@@ -355,7 +355,7 @@ impl Membership {
         self.staged.lock().clone()
     }
 
-    /// Those of the changes that have the required signatures.
+    /// Returns `changes` without the entries that lack a required signature.
     pub fn verify_staged(&self, mut changes: StagedChanges) -> StagedChanges {
         self.cluster.pool().trust().retain_signed(&mut changes, &self.staged.lock());
         changes
@@ -490,7 +490,7 @@ impl Membership {
     async fn gossip(self: Arc<Self>) {
         let mut epochs = self.cluster.epochs();
         loop {
-            // A wrong clock may have delayed a confirmation.
+            // Retry in every round, because a wrong clock may have made a new member's invitation look expired.
             self.accept_new_members();
             for node in self.due_peers(self.plan_round()) {
                 self.schedule_exchange(node);

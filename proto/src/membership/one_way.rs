@@ -1,7 +1,8 @@
 //! Detects peers that gossip in one direction only, as a node behind NAT without a forwarded port does.
 //!
-//! Every storage node dials every other and gossips with it, so on a working link the two directions alternate. After two exchanges
-//! in one direction, both nodes gossip every few seconds. A long run means that connections cannot be opened in the other direction.
+//! Every storage node dials every other and gossips with it, so on a working link the two directions alternate. After two exchanges in one
+//! direction, both nodes gossip every few seconds. A long *run* of consecutive exchanges in one direction means that connections cannot be opened
+//! in the other direction.
 
 use hayloft_common::id::NodeId;
 use std::collections::BTreeMap;

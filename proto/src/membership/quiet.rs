@@ -1,4 +1,4 @@
-//! Skips redundant exchanges in full gossip (`common/docs/gossip.md`, "Idle clusters").
+//! Skips redundant exchanges in small clusters, where every member gossips with all storage nodes (`common/docs/gossip.md`, "Idle clusters").
 //!
 //! Storage nodes push their changes, so a peer that is in sync need not be called until this member's state changes. A gateway accepts no calls,
 //! so it keeps polling its nearest node.
@@ -49,7 +49,7 @@ impl Membership {
         planned
     }
 
-    /// Makes every exchange due.
+    /// Forgets which peers are in sync, so that the next round calls all of them.
     pub(super) fn clear_in_sync(&self) {
         self.in_sync.lock().clear();
     }

@@ -1,4 +1,4 @@
-//! Spreads and saves the roster. Gossip carries only its digest; rosters are exchanged when the digests differ.
+//! Spreads and saves the roster, the signed list of cluster members. Gossip carries only its digest; rosters are exchanged when the digests differ.
 
 use super::{Membership, staged_digest};
 use crate::error::RpcError;
@@ -43,7 +43,8 @@ impl Membership {
         });
     }
 
-    /// Checks token expiry against both clocks, because the registrar can influence the cluster's time and the local clock may be unset.
+    /// On a gateway, confirms newly joined machines and gives their gateways the encryption keys. Invitations expire by the later of the local time
+    /// and the cluster's time: the local clock may be unset, and the admitting node can influence the cluster's time.
     pub(super) fn accept_new_members(&self) {
         let env = self.cluster.env();
         let now_ms = env.wall_millis().saturating_add_signed(self.clock_offset_ms().max(0));
@@ -52,12 +53,14 @@ impl Membership {
         }
     }
 
+    /// Whether this member is a gateway whose admission no other gateway has confirmed yet.
     pub(super) fn is_pending(&self) -> bool {
         let pool = self.cluster.pool();
         pool.trust().role_of(pool.local_id()) == Ok(Some(MemberRole::PendingGateway))
     }
 
-    /// Drops what peers would refuse under the current roster, so that all digests become equal again.
+    /// If signatures are required, drops gossip entries and staged changes that lack a valid one. Peers reject them, so keeping them would make the
+    /// gossip digests differ forever.
     fn drop_unsigned(&self) {
         let trust = self.cluster.pool().trust();
         if !trust.requires_signatures() {

@@ -1,4 +1,7 @@
 //! Gossip in a large cluster: with neighbours only, and only about what has changed (`common/docs/gossip.md`).
+//!
+//! Each member logs the facts that it learns in a *journal*, and tracks how far each peer has read it. A member's *partners* are its neighbours,
+//! plus substitutes for the neighbours that do not respond.
 
 use super::journal::{Cursor, Entries, Entry};
 use super::neighbours::neighbours;
@@ -72,11 +75,11 @@ impl Membership {
         if self.local_state.is_none() {
             return if is_sweep { others } else { partners.into_iter().collect() };
         }
-        // Reports from former partners would never be refreshed.
+        // Drop the reports of former partners, which would never be refreshed.
         self.clocks.lock().retain(|node, _| partners.contains(node));
         self.cluster.releases().retain_reports(|node| partners.contains(&node));
         if is_bridged {
-            // Others can only call this node back over a connection that it has opened.
+            // This node accepts no inbound connections. Stay connected to all others, so that they can ask it to dial them.
             for node in &others {
                 pool.keep_connected(*node);
             }

@@ -8,11 +8,12 @@ use crate::transport::flow_control::RateLimits;
 use std::sync::Arc;
 use std::time::Duration;
 
+/// The interval between reports while a rate limit is set.
 const LIMITED_INTERVAL: Duration = Duration::from_millis(100);
 const INTERVAL: Duration = Duration::from_millis(500);
 const DEADLINE: Duration = Duration::from_secs(1);
 
-/// Runs for as long as the gateway does.
+/// Reports traffic periodically, and applies the pauses that the node requests. Never returns.
 pub async fn run(cluster: Arc<Cluster>) {
     let flow = cluster.pool().flow();
     loop {

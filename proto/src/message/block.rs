@@ -1,4 +1,8 @@
-//! Blocks. The bytes travel as the call's body: the block's envelope (`common::block`), as stored.
+//! The RPC messages that store, fetch and check data blocks. A block travels in the call's body as its *envelope*: the format in which it is stored
+//! (`common::block`).
+//!
+//! A node's *share* of a block is what the layout assigns to it: a whole copy, an erasure-coded fragment, or nothing. To *trim* a copy is to reduce
+//! it to that share.
 
 use super::table::{RowBytes, WriteRows, WriteRowsReply, seal_write};
 use super::{Message as _, message};
@@ -19,7 +23,7 @@ pub struct PutBlock {
     /// The node from which the sender would read the block. That node caches the block while it has memory to spare.
     #[serde(default)]
     pub reader: Option<NodeId>,
-    /// The rows, already sealed, that will be written next if this is an object's only block (`common/docs/single-block.md`).
+    /// The rows, already encrypted, that will be written next if this is an object's only block (`common/docs/single-block.md`).
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub write: Option<WriteRows>,
 }
@@ -155,7 +159,7 @@ pub struct ShareStats {
     pub trim_bytes: u64,
     /// The nodes that did not confirm their shares in the last pass.
     pub trim_waits_for: Vec<NodeId>,
-    /// Only on a witness.
+    /// Set only on a witness: a tie-breaker node that holds blocks only while a site is down.
     pub spool: Option<Spool>,
 }
 

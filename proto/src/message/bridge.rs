@@ -1,5 +1,7 @@
 //! NAT traversal: relays a connection to a node that accepts no inbound connections (`common/docs/membership.md`, "Bridges").
 //! Nodes before 0.3 know neither message.
+//!
+//! A *bridge* is a storage node that both ends can reach, and that relays their connection.
 
 use super::message;
 use hayloft_common::id::NodeId;

@@ -1,7 +1,10 @@
-//! The messages of conditional writes, which a proposer sends to the replicas of one row (`common::cas`).
+//! The Paxos messages of conditional writes, which a proposer sends to the replicas of one row (`common::cas`).
 //!
 //! A node refuses both phases unless they carry its layout epoch. An attempt whose phases ran at different epochs would count its quorums
 //! over different replica sets.
+//!
+//! A *stamp* is a row's hybrid logical timestamp, and also serves as the ballot. *Companion rows*, such as an object's versions, are committed in
+//! one transaction with the target row.
 
 use super::message;
 use super::table::{ReadRow, RowBytes, one_row, seal_rows};
@@ -56,7 +59,7 @@ pub struct AcceptRow {
     pub events: Vec<RowBytes>,
 }
 
-/// An [`AcceptReply`] with the marks of the shard's change feed. The first two variants are what nodes of release 0.2 send.
+/// An [`AcceptReply`] with the watermarks of the shard's change feed. The first two variants are what nodes of release 0.2 send.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum AcceptRowReply {
     Accepted,
@@ -73,7 +76,7 @@ impl AcceptRowReply {
         }
     }
 
-    /// The reply, and the marks if it is an acceptance.
+    /// The reply, and the change feed's watermarks if it is an acceptance.
     pub fn split(self) -> (AcceptReply, Option<Watermarks>) {
         match self {
             Self::Accepted => (AcceptReply::Accepted, Some(Watermarks::default())),
@@ -117,7 +120,8 @@ fn seal_accept(accept: &AcceptRow, keys: &Keys) -> Result<Option<AcceptRow>, Cod
     }))
 }
 
-/// Removes an `ETag` from the condition: it is a digest of the content, and storage nodes have no plaintext one to compare it with.
+/// Replaces an `ETag` condition by an existence check in an encrypted cluster. The `ETag` would reveal a digest of the content, and storage nodes
+/// cannot compare it with their encrypted rows anyway.
 #[expect(clippy::unnecessary_wraps, reason = "the signature of all sealing functions")]
 fn seal_prepare(prepare: &PrepareRow, keys: &Keys) -> Result<Option<PrepareRow>, CodecError> {
     let hides_etag = matches!(prepare.wanted, Wanted::Etag(_)) && !keys.has_bug(PlantedBug::EtagInCondition);

@@ -51,14 +51,14 @@ pub struct ReadEvents {
 pub struct StoredEvent {
     /// An encoded feed row.
     pub row: ByteBuf,
-    /// The node received it from its writer, and not as a copy from another node.
+    /// The node received the event directly from the gateway that wrote it, and not as a copy from another node.
     pub is_direct: bool,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct EventPage {
     pub events: Vec<StoredEvent>,
-    /// The page has all events of this node up to this date.
+    /// The page includes all of this node's events up to this timestamp.
     pub end: u64,
     /// The date of the node's newest event, even if it is beyond the fence. Zero if it has none.
     pub newest: u64,
@@ -127,7 +127,7 @@ pub struct LeaseState {
     pub status: Option<ByteBuf>,
 }
 
-/// A rejected event is left out. Failing instead would let one forged row stop the feed permanently.
+/// Decrypts a page of events, and skips any that fail authentication. Returning an error would let one forged row stop the feed permanently.
 #[expect(clippy::unnecessary_wraps, reason = "the signature of all opening functions")]
 fn open_events(read: &ReadEvents, page: &mut EventPage, opener: &mut Opener<'_>) -> Result<(), RejectedRow> {
     let partition_key = read.shard.partition_key();

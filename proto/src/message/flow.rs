@@ -7,12 +7,12 @@ use serde::{Deserialize, Serialize};
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Usage {
     pub bytes: u64,
-    /// How long the blocks of clients have waited for the link.
+    /// How long client block transfers were blocked waiting for the link.
     pub blocked_micros: u64,
 }
 
-/// A gateway tells the node on its machine what it has sent to other zones, and received from them, since its last report. Nodes before 0.4
-/// do not know it.
+/// A gateway tells the node on its machine what it has sent to other zones, and received from them, since its last report. Nodes before 0.4 do not
+/// support this message.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ReportUsage {
     pub upload: Usage,

@@ -1,4 +1,4 @@
-//! K2V items: inserts, reads, listings of partition keys, and watches for pollers.
+//! The RPC messages of K2V, the key-value API: inserts, reads, listings of partition keys, and watches for long polls.
 //!
 //! Only [`crate::quorum::k2v`] (on gateways) and the storage nodes use these messages:
 //! - Gateways write rows to all replicas (`WriteRows`, mode `Put`). Those of release 0.1 send [`InsertK2v`] to one replica of the items'
@@ -6,6 +6,9 @@
 //! - Reads go to read quorums, whose answers are merged: [`ReadK2vItems`], [`ReadK2vRange`].
 //! - [`ReadK2vIndex`] and [`ReadK2vTotals`] go to all nodes, because a bucket's partition keys are spread over all of them.
 //! - [`WatchK2v`] registers watches at a node, and [`PollK2v`] waits for them. A watch is only a wake-up: the gateway then reads from a quorum.
+//!
+//! A *dot* identifies one write by its writer and time, as in dotted version vectors. A *marker* is a range poll's cursor: it records positions in
+//! the nodes' change logs, and so which changes the client has seen.
 
 use super::message;
 use hayloft_common::id::BucketId;
@@ -87,12 +90,12 @@ pub struct ReadK2vRange {
 pub enum Want {
     /// All, tombstones included.
     All,
-    /// Those with a value.
+    /// Items that have a value.
     Live,
-    /// Those with several distinct values.
+    /// Items that have several distinct values.
     Conflicts,
-    /// Those that the marker has not seen. Seen rows are omitted entirely if the marker has a position in this node's log. Otherwise all rows
-    /// count as unseen.
+    /// Items that the marker has not seen. Seen rows are omitted entirely if the marker has a position in this node's log. Otherwise all rows count
+    /// as unseen.
     Unseen,
 }
 
@@ -109,7 +112,7 @@ pub struct K2vEntry {
 pub enum K2vEntryRow {
     /// The encoded row.
     Row(#[serde(with = "serde_bytes")] Vec<u8>),
-    /// The first bytes of its hash.
+    /// A truncated hash of the encoded row, sent for a row that the filter excludes.
     Hash(u64),
 }
 
@@ -143,7 +146,7 @@ pub struct ReadK2vIndex {
 pub struct K2vCounts {
     /// Items with at least one value.
     pub entries: u64,
-    /// Those of them with more than one distinct value, a deletion counted as one.
+    /// Live items with more than one distinct value. A concurrent deletion counts as a value.
     pub conflicts: u64,
     /// Distinct values, deletions not counted.
     pub values: u64,

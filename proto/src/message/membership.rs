@@ -30,7 +30,7 @@ pub struct PeerInfo {
     pub program: String,
     /// Increases at every start of the node and whenever this description changes. The higher one wins.
     pub incarnation: u64,
-    /// By the node itself, in a cluster that requires signatures.
+    /// The node's own signature of this description, if the cluster requires signatures.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub signature: Option<Signature>,
 }
@@ -58,11 +58,11 @@ pub struct Exchange {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ExchangeReply {
     pub peers: Vec<PeerInfo>,
-    /// If the replier's epoch is higher.
+    /// The replier's layout, if its epoch is higher than the caller's.
     pub layout: Option<ActiveLayout>,
     /// The replier's epoch.
     pub epoch: u64,
-    /// Present if they differ from the caller's.
+    /// The replier's staged layout changes, if they differ from the caller's.
     pub staged: Option<StagedChanges>,
     /// The replier's wall clock, in milliseconds since the epoch: the median of all is the cluster's time.
     #[serde(default)]
@@ -77,7 +77,8 @@ pub struct ExchangeReply {
     pub notices: Notices,
 }
 
-/// The part of an [`ExchangeReply`] that is usually empty. It is one field because only the last one can be left out.
+/// The part of an [`ExchangeReply`] that is usually empty. These values are grouped because the encoding is positional, so only a trailing field
+/// can be omitted.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Notices {
     pub forgotten: Forgotten,
@@ -86,7 +87,7 @@ pub struct Notices {
     /// The digest of the replier's roster, if it has one.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub roster: Option<Hash>,
-    /// Present if that roster requires signatures.
+    /// Present if the replier's roster requires signatures.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub layout: Option<LayoutNotice>,
 }
@@ -96,7 +97,7 @@ pub struct Notices {
 pub struct LayoutNotice {
     /// No current gateway has signed the node's copy of the layout.
     pub lacks_signature: bool,
-    /// The node's `down_after`.
+    /// The node's `down_after` setting: how long a peer may be silent before it counts as down.
     pub down_after_ms: u64,
 }
 
@@ -172,7 +173,8 @@ pub struct ToFetch {
     pub blocks: u64,
     /// The estimated time at the current rate.
     pub secs: Option<u64>,
-    /// How many of them were on a failed disk or, in partitions with shares, could not be fetched. Excludes [`NodeReport::lost_blocks`].
+    /// How many of `blocks` were on a failed disk, or could not be fetched in a partition with erasure coding or a witness. Excludes
+    /// [`NodeReport::lost_blocks`].
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub stuck: Option<u64>,
 }
@@ -204,12 +206,12 @@ pub struct NodeReport {
     /// Bytes of blocks on its working disks, if known. Includes those that only recovery points need.
     pub used_bytes: Option<u64>,
     pub peers: Vec<PeerLink>,
-    /// Blocks that it needs, and of which no other node has a good copy.
+    /// Blocks that the node needs, and of which no other node has a good copy.
     pub lost_blocks: u64,
-    /// `None` if the node has no fragment, nothing to trim and no spool.
+    /// Statistics of erasure coding and witness storage. `None` if the node has nothing to report about either.
     #[serde(default)]
     pub shares: Option<ShareStats>,
-    /// It is still comparing its rows with a peer that has just connected.
+    /// The node is still comparing its rows with a peer that has just connected.
     #[serde(default)]
     pub is_catching_up: bool,
     /// The problems that its last finished verification found.
@@ -224,7 +226,7 @@ pub struct NodeReport {
     /// Its last finished verification found unreadable versions whose loss an operator has acknowledged.
     #[serde(default)]
     pub has_acknowledged_losses: bool,
-    /// Nodes up to 0.3 send none.
+    /// The state of the node's recovery points. Nodes up to release 0.3 omit it.
     #[serde(default)]
     pub recovery: Option<RecoverySummary>,
     /// `None` unless the node's host has set a limit or wants to leave.
@@ -259,7 +261,7 @@ impl NodeReport {
         self.recovery.as_ref().map_or(0, |recovery| recovery.retained_bytes)
     }
 
-    /// The rest of `used_bytes`.
+    /// The part of `used_bytes` that current data occupies.
     pub fn current_bytes(&self) -> Option<u64> {
         self.used_bytes.map(|used| used.saturating_sub(self.retained_bytes()))
     }
@@ -342,7 +344,7 @@ pub struct PeerLink {
     pub via: Option<NodeId>,
 }
 
-/// Asks for a node's traffic with other zones. Nodes up to 0.3 do not know it.
+/// Asks for a node's traffic with other zones. Nodes up to 0.3 do not support this message.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ReadBandwidth {}
 
@@ -377,18 +379,18 @@ pub struct GatewayInfo {
     pub version: String,
 }
 
-/// Tells a storage node that a gateway is running. Nodes before 0.3 do not know it.
+/// Tells a storage node that a gateway is running. Nodes before 0.3 do not support this message.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct AnnounceGateway {
     pub info: GatewayInfo,
     /// Its latest samples.
     pub traffic: TrafficSamples,
-    /// Gateways up to 0.3 send none.
+    /// The gateway's transfer rates and limits. Gateways up to release 0.3 omit them.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub bandwidth: Option<BandwidthReport>,
 }
 
-/// Asks for the gateways that have announced themselves. Nodes before 0.3 do not know it.
+/// Asks for the gateways that have announced themselves. Nodes before 0.3 do not support this message.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ListGateways {
     pub with_traffic: bool,
@@ -400,13 +402,13 @@ pub struct GatewayRecord {
     /// The time since its last announcement.
     pub silent_secs: u64,
     pub traffic: TrafficSamples,
-    /// As of its last announcement.
+    /// The rates and limits in the gateway's last announcement.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub bandwidth: Option<BandwidthReport>,
 }
 
 /// Merges the sender's encoded roster into the receiver's, durably, and answers with the result. `None` stands for no roster.
-/// Nodes before 0.3 do not know it.
+/// Nodes before 0.3 do not support this message.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SyncRoster {
     pub roster: Option<ByteBuf>,
@@ -421,7 +423,7 @@ pub struct MergeRoster {
     pub held: BTreeSet<Hash>,
 }
 
-/// Asks for a node's committed and accepted layouts. Nodes up to 0.3 do not know it.
+/// Asks for a node's committed and accepted layouts. Nodes up to 0.3 do not support this message.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ReadLayout {}
 
@@ -430,7 +432,7 @@ message!(StageChanges => StagedChanges, 41, Small, epoch: false, from: Gateways)
 // Where signatures are required, only gateways may send these two.
 message!(PrepareLayout => PrepareReply, 42, Small, epoch: false, from: Layout);
 message!(AcceptLayout => AcceptReply, 43, Small, epoch: false, from: Layout);
-// Part of gossip, whose replies carry layouts too. A node that is behind may not know the sender's role yet.
+// Any member may send this, because gossip replies carry layouts anyway, and a node that is behind may not know the sender's role yet.
 message!(LearnLayout => (), 44, Small, epoch: false, from: Members);
 message!(ReadInventory => Inventory, 45, Small, epoch: false, from: Gateways);
 message!(ReadStatus => NodeStatus, 46, Small, epoch: false, from: Gateways);

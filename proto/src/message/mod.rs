@@ -40,7 +40,7 @@ pub enum Senders {
     Gateways,
     /// Gateways, and storage nodes that have a role in the layout.
     Layout,
-    /// Also bridges, and nodes without a role.
+    /// All members, including relay-only nodes (bridges) and nodes without a role.
     Members,
 }
 
@@ -59,7 +59,7 @@ pub trait Message: Serialize + DeserializeOwned + Send + Sync + 'static {
     const HAS_ROWS: bool = false;
     type Reply: Serialize + DeserializeOwned + Send + Sync + 'static;
 
-    /// The request as a gateway of an encrypted cluster sends it. `None` if it is the same.
+    /// Returns the request with its rows encrypted, or `None` if it needs no change.
     fn sealed(&self, _keys: &Keys) -> Result<Option<Self>, CodecError> {
         Ok(None)
     }

@@ -36,7 +36,7 @@ pub struct WorkerInfo {
 }
 
 impl WorkerInfo {
-    /// In order of name. `now` is the daemon's monotonic time.
+    /// Lists the workers in order of name. `now` is the daemon's monotonic time.
     pub fn list(workers: &Workers, now: Duration) -> Vec<Self> {
         workers.list().iter().map(|slot| Self::new(slot, now)).collect()
     }
@@ -76,11 +76,11 @@ pub enum WorkerState {
     Paused,
 }
 
-/// Reads the node's worker variables, such as each worker's tranquility and the scrub dates.
+/// Reads the node's worker variables, such as each worker's tranquility (throttle) and the scrub dates.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ReadVariables {}
 
-/// By name, in order.
+/// The node's worker variables, by name.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Variables {
     pub values: BTreeMap<String, String>,
@@ -117,8 +117,8 @@ pub enum Repair {
     ScrubPause,
     ScrubResume,
     ScrubCancel,
-    /// Treat the local state of this node's lost partitions (its metadata was lost or restored) as complete. For use when no other node can
-    /// complete them: data that only those nodes held is lost.
+    /// After this node's metadata was lost or restored from a copy, declare its partitions complete without resyncing them. This is a last resort
+    /// for when the other replicas are gone, and gives up any data that only they held.
     TrustLost,
     /// Search for orphaned and missing rows and blocks; see [`ReadFindings`].
     Verify,

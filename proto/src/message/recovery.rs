@@ -1,4 +1,7 @@
 //! Messages about a node's metadata mirror and recovery points.
+//!
+//! The *mirror* is a copy of the node's metadata on its data disks. A *recovery point* is a snapshot of the node's state, which keeps deleted
+//! blocks on disk until it expires.
 
 use super::message;
 use hayloft_common::id::{ClusterId, NodeId};
@@ -16,9 +19,9 @@ pub struct RecoveryPoint {
     pub taken_ms: u64,
     /// False for an extra point.
     pub is_daily: bool,
-    /// The node's running time since the next daily point was taken. `None` until then.
+    /// The point's age for expiry, in node uptime. A point starts to age when the next daily point is taken, and this is `None` until then.
     pub aged_ms: Option<u64>,
-    /// The bytes of released blocks for which this is the newest point that needs them.
+    /// The bytes of deleted blocks that this point needs and no later point does.
     pub retained_bytes: u64,
 }
 

@@ -1,4 +1,5 @@
-//! The scan by which a gateway finds what a conversion or a rotation has yet to change (`common/docs/encryption.md`).
+//! The RPC with which a gateway scans a node for data that must be re-encrypted, after encryption is enabled or the keys are rotated
+//! (`common/docs/encryption.md`).
 
 use super::message;
 use super::table::RowBytes;
@@ -10,9 +11,10 @@ use serde::{Deserialize, Serialize};
 /// Which rows a scan reports.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Selection {
-    /// Rows with anything that is sealed under an earlier generation, or not at all.
+    /// Rows that contain plaintext, or data encrypted under an earlier key generation.
     OldRows,
-    /// Object versions whose blocks are not encrypted, and all parts, because a node cannot tell whether theirs are.
+    /// Object versions whose blocks are not encrypted. All multipart upload parts are reported too, because a node cannot tell whether their blocks
+    /// are encrypted.
     PlainBlocks,
 }
 
@@ -24,10 +26,10 @@ pub struct Cursor {
     pub key: Vec<u8>,
 }
 
-/// Reads one page of a node's own rows, behind a commit barrier.
+/// Reads one page of a node's own rows, after its pending writes have committed.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ScanRows {
-    /// The node refuses the request unless this is its newest generation.
+    /// The node refuses the request unless this is its newest key generation.
     pub generation: Generation,
     pub selection: Selection,
     /// The reply then has totals instead of rows.
@@ -38,9 +40,10 @@ pub struct ScanRows {
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ScanRowsReply {
-    /// With their details.
+    /// The selected rows, including their details (the large fields that listings omit).
     pub rows: Vec<RowBytes>,
-    /// With `count_only`: the old rows and their size without details, or the versions and the size of their data.
+    /// With `count_only`, the number of selected rows. `bytes` is then their size without details for `OldRows`, and the size of the objects' data
+    /// for `PlainBlocks`.
     pub count: u64,
     pub bytes: u64,
     /// One error for each row that the node cannot read.

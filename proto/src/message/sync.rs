@@ -11,7 +11,7 @@ use serde::{Deserialize, Serialize};
 use serde_bytes::ByteBuf;
 use std::collections::{BTreeMap, BTreeSet};
 
-/// Sum and number of a set of rows (`storage::tables::fingerprint`).
+/// The fingerprint of a set of rows: the sum of their hashes, and their count (`storage::tables::fingerprint`).
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RowSum {
     #[serde(with = "serde_bytes")]
@@ -26,7 +26,7 @@ pub struct ReadTotals {
     pub partitions: Vec<Partition>,
 }
 
-/// The maximum number of partitions in one [`ReadTotals`]: reading their leaves then takes milliseconds.
+/// The maximum number of partitions in one [`ReadTotals`]: reading that many fingerprints takes milliseconds.
 pub const MAX_TOTALS: usize = 64;
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -37,7 +37,8 @@ pub struct Totals {
     pub refused: Vec<Partition>,
 }
 
-/// The fingerprints of the leaves of one table's partition. Like [`ReadTotals`], waits for all writes of earlier epochs to commit.
+/// Reads the fingerprint of each leaf, one of the 1,024 groups into which a table's partition is divided. Like [`ReadTotals`], waits for all writes
+/// of earlier epochs to commit.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ReadLeaves {
     pub table: TableId,
@@ -125,7 +126,7 @@ pub struct DiskPosition {
 }
 
 impl DiskPosition {
-    /// Before all blocks of this disk, and of those with higher numbers.
+    /// The position at which a scan of `disk` and all later disks starts.
     pub fn before(disk: u32) -> Self {
         Self { disk, segment: u32::MAX, offset: 0 }
     }
@@ -140,9 +141,9 @@ pub struct ReadAhead {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ReadAheadReply {
     pub blocks: Vec<Hash>,
-    /// The bytes that were read for them.
+    /// The bytes that were read for `blocks`.
     pub bytes: u64,
-    /// The position after them, on the same disk. `None` if there were no more.
+    /// Where the next batch starts, on the same disk. `None` if no blocks were left.
     pub next: Option<DiskPosition>,
 }
 
@@ -241,7 +242,7 @@ pub struct ReadRenewalsReply {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ExchangeRounds {
     pub rounds: BTreeMap<NodeId, u64>,
-    /// The receiver first begins its next round.
+    /// If true, the receiver increments its own round before it replies.
     pub advance: bool,
 }
 
@@ -249,7 +250,8 @@ pub struct ExchangeRounds {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ReadIncomplete {}
 
-/// Reads a page of a partition's objects or block references as the terms of a digest (`storage::tables::digest`). Since release 0.4.
+/// Reads checksum terms for a page of a partition's objects or block references. The caller sums the terms by group, to compare the two tables
+/// without transferring their rows (`storage::tables::digest`). Since release 0.4.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SumReferences {
     pub table: TableId,

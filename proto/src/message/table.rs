@@ -1,4 +1,5 @@
-//! Rows: write, read, list, count.
+//! The RPC messages that write, read, list and count the rows of metadata tables. A row's *detail* holds its large fields, which range reads and
+//! listings omit.
 
 use super::message;
 use hayloft_common::codec::CodecError;
@@ -23,7 +24,7 @@ pub struct RowBytes {
 pub enum WriteMode {
     /// A client's write: reply `Outdated` and change nothing (`common/docs/design.md`, "Consistency").
     Put,
-    /// Anti-entropy, read repair: merge.
+    /// Merge the row into the stored one. Used by anti-entropy and read repair.
     Merge,
 }
 
@@ -38,7 +39,7 @@ pub struct WriteRows {
 }
 
 impl WriteRows {
-    /// Identifies the write. Sealing is deterministic, so each message that carries it gives the same digest.
+    /// Identifies the write. Row encryption is deterministic, so each message that carries it gives the same digest.
     pub fn digest(&self) -> Hash {
         Hash::of(&super::encode(self))
     }
@@ -52,7 +53,7 @@ impl WriteRows {
 /// The result of writing one row.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum RowOutcome {
-    /// It is, or already was, part of the stored row, and is durable.
+    /// The stored row includes this write, and is durable.
     Written,
     /// Mode `Put`: the stored row is newer, and a retry must exceed this stamp. None of the request's rows is written.
     Outdated(Stamp),
@@ -64,7 +65,7 @@ pub enum RowOutcome {
 pub struct WriteRowsReply {
     /// One for each row, in order.
     pub outcomes: Vec<RowOutcome>,
-    /// The marks of the shard's change feed, if a gateway wrote objects or events.
+    /// The watermarks of the shard's change feed, if a gateway wrote objects or events.
     #[serde(default, skip_serializing_if = "Watermarks::is_zero")]
     pub feed: Watermarks,
 }
@@ -109,7 +110,7 @@ pub const MAX_OMITTED: u32 = 1 << 19;
 /// Consecutive tombstones that a page leaves out; live rows may lie between them. Replicas with the same tombstones report the same runs.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct OmittedRun {
-    /// The sort key of the last one.
+    /// The sort key of the run's last tombstone.
     #[serde(with = "serde_bytes")]
     pub last: Vec<u8>,
     /// The sum of their row hashes.
@@ -127,7 +128,8 @@ pub struct ReadRangeReply {
     pub rows: Vec<serde_bytes::ByteBuf>,
     /// The sort key at which the next page starts; `None` when the range is exhausted.
     pub next: Option<serde_bytes::ByteBuf>,
-    /// The first row is never omitted, nor is the tombstone of an object if the page has a live version of it.
+    /// The runs of tombstones left out of `rows`. The page's first row is never omitted. Neither is an object's tombstone, if the page has a live
+    /// version of that object.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub omitted: Vec<OmittedRun>,
 }
@@ -139,9 +141,9 @@ pub struct ListKeys {
     pub table: TableId,
     #[serde(with = "serde_bytes")]
     pub partition_key: Vec<u8>,
-    /// Plain, not escaped. Only keys that begin with it.
+    /// Only keys with this prefix are listed. The prefix is not escaped.
     pub prefix: String,
-    /// Not empty.
+    /// The delimiter for common prefixes. It must not be an empty string.
     pub delimiter: Option<String>,
     /// First sort key, included (escaped form); empty for the beginning.
     #[serde(with = "serde_bytes")]

@@ -1,5 +1,5 @@
-//! The network cost of a block transfer: whether it crosses the link, the round trip to the farthest node that it waits for, and which nodes
-//! have the shortest queue.
+//! Estimates the network cost of a block transfer, for flow control and for choosing replicas. The cost depends on whether the block crosses this
+//! site's WAN link ("the link"), on the round-trip time, and on each node's queue.
 
 use crate::cluster::{Cluster, NEAR_RTT};
 use crate::message::Class;

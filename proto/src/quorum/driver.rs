@@ -35,7 +35,8 @@ use tokio::time::Instant;
 
 /// The limit on the attempts of an operation that encounters layout changes or nodes that are not ready.
 const MAX_EPOCH_RETRIES: u32 = 14;
-/// The pauses add up to about 5 s, which is normally enough for a node that regains partitions to drop its old rows of them.
+/// The backoff while a node is not ready. The pauses add up to about 5 s. That is normally enough for a node that was reassigned a partition to
+/// delete the stale rows that it still had for it.
 const NOT_READY_BACKOFF: BackOff =
     BackOff { first: Duration::from_millis(10), longest: Duration::from_millis(640) };
 /// How long an operation without a quorum waits for an unreachable node to reconnect. During a rolling restart, the previous node may be
@@ -111,7 +112,7 @@ impl Driver {
 pub(super) enum Wait {
     /// Until the calls reach their deadlines.
     UntilDeadline,
-    /// As long as the called nodes usually take. For an outcome that further replies can only refine.
+    /// About as long as the called nodes usually take to reply. Used when the outcome is decided, and further replies only add information.
     HedgeDelay,
     For(Duration),
 }
@@ -135,7 +136,7 @@ pub(super) struct Attempt<R> {
 }
 
 impl<R> Attempt<R> {
-    /// For the second phase of an attempt, which must keep the layout of the first.
+    /// Creates an attempt under a given layout. A two-phase operation uses this to run its second phase under the layout of the first.
     pub(super) fn new(cluster: Arc<Cluster>, layout: Arc<ActiveLayout>) -> Self {
         let (calls, called, errors) = (FuturesUnordered::new(), Vec::new(), Vec::new());
         Self { cluster, layout, calls, called, errors, is_obsolete: false, has_unready_node: false }
@@ -234,7 +235,8 @@ impl<R> Attempt<R> {
             RpcError::StaleEpoch { layout } => {
                 let is_known = self.cluster.learn_encoded(layout).await;
                 self.is_obsolete = self.cluster.layout().epoch > self.layout.epoch;
-                // The newer layout may still be being stored. A node's unverified claim alone must not restart the attempt.
+                // If the returned layout is known but not newer, retry after a pause, because a newer one may still be being stored. A layout that
+                // fails verification must not cause a retry.
                 self.has_unready_node |= is_known && !self.is_obsolete;
             }
             RpcError::Remote { code: RemoteCode::NotReady, .. } => {

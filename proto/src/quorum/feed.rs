@@ -1,4 +1,7 @@
 //! The calls of a change feed that are not ordinary quorum calls: fencing reads, watches, and leases (`common/docs/change-feed.md`).
+//!
+//! A change feed is the log of a bucket's object events. A *fencing read* first raises a watermark on the replicas to the timestamp up to which it
+//! reads, so that a concurrent writer can tell that its event came too late.
 
 use crate::cluster::Cluster;
 use crate::message::feed::{AwaitChange, EventPage, LeaseState, ReadEvents, Shard, UseLease, Watched};
@@ -21,7 +24,7 @@ use tokio::sync::Semaphore;
 
 /// How long a node may take to answer a lease request before the next one is asked.
 const LEASE_DEADLINE: Duration = Duration::from_secs(2);
-/// Above a minute, so that the wait is excluded from the node's latency samples.
+/// The deadline of a watch. The pool excludes calls with a deadline above one minute from a node's latency statistics.
 const AWAIT_DEADLINE: Duration = Duration::from_secs(65);
 /// How often the caller polls when the replicas cannot be watched.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
@@ -29,7 +32,7 @@ const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// The change feed watermarks that the nodes of a write quorum had when they stored a write.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Receipt {
-    /// The marks of all replies, merged.
+    /// The watermarks of all replies, merged.
     pub marks: Watermarks,
     lowest_generation: Option<u64>,
 }
@@ -81,7 +84,7 @@ fn is_unanimous(pages: &[(NodeId, EventPage)]) -> bool {
 /// Sends `read` to every write set, as a write is sent. If the replies of the quorum differ, the other nodes get a short time to answer too.
 pub async fn read_events(cluster: &Arc<Cluster>, read: ReadEvents) -> Result<Pages, QuorumError> {
     let (place, read) = (placement_hash_of(&read.shard.partition_key()), Arc::new(read));
-    // A late retry only fences the feed up to the same date again.
+    // No retry window is needed, because a late retry only raises the fence to the same timestamp again.
     let mut driver = Driver::for_read(cluster);
     loop {
         let mut attempt = driver.attempt();

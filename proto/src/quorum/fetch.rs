@@ -2,8 +2,9 @@
 //!
 //! The nearest replica is called first, and the next one when it fails, returns corrupt data, has only a fragment, or is slow.
 //!
-//! A block that crosses the link first waits for space in its window, and is then fetched from the site with the shortest queue. A node that is
-//! sending counts as slow only if another site has proved far faster. Otherwise a duplicate would only take bandwidth from it.
+//! A download from another site first waits for space in the WAN link's flow control window, and then uses the site with the shortest queue. Once a
+//! node is sending, a second request is made only if that node stalls or another site has proved far faster. Otherwise the two downloads would only
+//! compete for bandwidth.
 
 use crate::cluster::Cluster;
 use crate::error::{RemoteCode, RpcError};
@@ -38,12 +39,12 @@ pub struct ValidReply<T> {
     pub bad: Vec<NodeId>,
 }
 
-/// The length of a block's envelope.
+/// The size of a block in its stored format (its envelope).
 #[derive(Clone, Copy, Debug)]
 pub struct Length {
-    /// For flow control.
+    /// The estimated size, which flow control reserves.
     pub expected: usize,
-    /// A longer one is an error.
+    /// The maximum size. A longer reply is an error.
     pub max: usize,
 }
 

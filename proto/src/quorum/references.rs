@@ -1,8 +1,10 @@
 //! Writes references to blocks that the nodes should hold already, and finds the blocks that must be put again.
 //!
-//! Where every node keeps whole blocks, a write quorum stores the references, and one copy among its nodes is enough. In a partition with
-//! shares, a new reference must satisfy invariant P3 (`common/docs/shares.md`): a node that missed it may release its fragment at any time,
-//! and the other two would have no redundancy.
+//! Under plain replication, a write quorum stores the references, and it is enough that one of those nodes has the block.
+//!
+//! With erasure coding or a witness, each node stores only its *share* of a block: a whole copy, a fragment or nothing. A new reference must then
+//! reach a write quorum of whole copies, or else every node with its share (invariant P3 in `common/docs/shares.md`). A node that missed the
+//! reference could delete its fragment at any time, which would leave no redundancy.
 
 use crate::cluster::Cluster;
 use crate::message::block::{ReferBlocks, ReferBlocksReply};
@@ -26,9 +28,9 @@ const LAST_NODE_TIMEOUT: Duration = Duration::from_secs(2);
 /// Why references are written.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum RefPurpose {
-    /// They are new, and have this class.
+    /// The references are new, and have this storage class.
     New(StorageClass),
-    /// They have been acknowledged before.
+    /// The references were acknowledged earlier, and are being renewed.
     Renewal,
 }
 
@@ -55,7 +57,7 @@ pub async fn write(
     }
     if !has_shares() {
         let missing = write_to_quorum(cluster, place, message.clone(), purpose).await?;
-        // The write may have been retried under a newer layout.
+        // Check again, because the write may have been retried under a newer layout that has shares.
         if !has_shares() {
             return Ok(missing);
         }

@@ -4,15 +4,15 @@
 //! its reply. An acknowledgement therefore means the same as without relaying: each node of a quorum has said that the block is durable
 //! there. If relaying fails, the remaining node fetches its copy later, as after an outage.
 //!
-//! The block first waits for space in the link's window, and then goes through the site with the shortest queue, which spreads relaying over the
-//! uplinks of all other sites. If that site cannot keep up and this link is full, the remaining nodes get only the reference.
+//! The block first waits for space in the uplink's flow control window, and then goes through the site with the shortest queue, which spreads
+//! relaying over the uplinks of all other sites. If that site cannot keep up and this link is full, the remaining nodes get only the reference.
 //!
 //! If a node fails, stalls, or does not support relaying, the remaining nodes are sent their copies directly. Without a quorum in the end, or
 //! while the layout changes, the write falls back to [`write_block`]. A node that has stalled is chosen last for a while, because the round-trip
 //! time of an idle link does not show that it is slow.
 //!
-//! A node that is assigned no share of a block, such as a witness, is a *standby*: it gets only the reference, unless another node fails or
-//! is overdue.
+//! A node that is assigned neither a copy nor a fragment of a block, such as a witness (a tie-breaker node), is a *standby*: it gets only the
+//! reference, unless another node fails or is overdue.
 
 use crate::cluster::{Cluster, NEAR_RTT};
 use crate::error::{RemoteCode, RpcError};
@@ -152,7 +152,7 @@ impl Relay {
         Ok(())
     }
 
-    /// `None` if every node should get the block directly.
+    /// Chooses which nodes get the block directly, and which of them relays it. `None` if every node should get it directly.
     fn plan(&self, put: &PutBlock, bytes: usize) -> Option<Plan> {
         let layout = self.cluster.layout();
         let partition = layout.partition_of(&placement_hash_of_block(&put.block));
@@ -272,7 +272,7 @@ impl Relay {
                     acks_needed -= 1;
                     is_relayed |= will_relay;
                 }
-                // The ordinary write reports the conflict.
+                // Fall back to `write_block`, which reports the conflict.
                 Err(error) if error.is_conflict() => return false,
                 Err(error) => {
                     tracing::debug!(node = %node.short(), %error, "cannot relay a block");

@@ -1,4 +1,5 @@
-//! Confirmation of admissions. A registrar is only a storage node or a bridge, so its signature alone must not admit a gateway.
+//! Confirms the admission of new machines. A machine is admitted by its *registrar*, the node that its invitation names. Nodes are not trusted with
+//! the encryption keys, so a new gateway must also be confirmed by an existing gateway or by the root key.
 
 use super::{Invitation, InvitationState, MemberRole, Roster, RosterMember, Statement};
 use hayloft_common::hash::Hash;
@@ -17,7 +18,7 @@ impl Roster {
             .then(|| self.state.members.values().filter(|member| member.role == MemberRole::Storage).count())
     }
 
-    /// The statement that makes the cluster require signatures. It confirms all present members, unless they are required already.
+    /// The statement that makes the cluster require signatures. If signatures were not required before, it also confirms all present members.
     pub fn signature_requirement(&self) -> Statement {
         let admissions = self.state.admissions.values().copied().filter(|_| !self.requires_signatures());
         Statement::RequireSignatures { admissions: admissions.collect() }
@@ -40,7 +41,8 @@ impl Roster {
         (self.requires_signatures() && !admissions.is_empty()).then_some(Statement::Confirm { admissions })
     }
 
-    /// Whether another gateway may give this one the keys. Without confirmations, its token must still be valid.
+    /// Whether `gateway` may be given the encryption keys. A cluster that does not require signatures has no confirmation step, so the expiry of
+    /// the gateway's invitation is checked here instead.
     pub(super) fn may_receive_keys(&self, gateway: NodeId, now_ms: u64) -> bool {
         self.requires_signatures()
             || self.invitation_of(gateway).is_none_or(|invitation| now_ms < invitation.expires_ms)

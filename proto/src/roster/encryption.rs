@@ -1,4 +1,5 @@
-//! What a roster's entries say about the cluster's keys: which generations are in use, and which gateways have the newest.
+//! Derives the state of the encryption keys from the roster's signed entries: which key generations are in use, and which gateways have the newest.
+//! Each key rotation starts a new generation.
 
 use super::entry::{NewKey, Statement};
 use super::key::SigningKey;
@@ -9,7 +10,7 @@ use hayloft_common::id::NodeId;
 use serde_bytes::ByteBuf;
 use std::collections::{BTreeMap, BTreeSet};
 
-/// All fields but `state` are about the newest generation.
+/// The state of the encryption keys. All fields except `state` describe the newest generation.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Encryption {
     pub(super) state: KeyState,
@@ -54,7 +55,7 @@ impl Encryption {
         this
     }
 
-    /// Unwraps a gateway's key. A wrapped key counts only if it matches the check that the root key has announced.
+    /// Unwraps a gateway's key. A wrapped key counts only if it matches the key check value that the root key has announced.
     pub(super) fn ring_for(&self, gateway: &SigningKey) -> Option<Ring> {
         let candidates = self.wrapped_keys.get(&gateway.id())?.iter();
         candidates

@@ -1,4 +1,7 @@
 //! The signed statements of which a roster consists.
+//!
+//! The roster is the cluster's member list. Its *root key* is derived from the operator's recovery key. A new machine presents an invitation token
+//! to a *registrar*, the node that the invitation names, which countersigns its admission.
 
 use super::key::{SigningKey, verify};
 use crate::message;
@@ -73,12 +76,12 @@ pub struct Invitation {
     pub registrar: NodeId,
     /// The registrar checks the expiry. For a gateway, so does the gateway that confirms it.
     pub expires_ms: u64,
-    /// For a gateway, the key state when it was invited. Its registrar therefore cannot make it accept or write plaintext by
-    /// withholding other entries.
+    /// For a gateway, the state of the encryption keys when it was invited. Signing that state here stops a malicious registrar from hiding that
+    /// the cluster is encrypted, which would make the gateway accept or write plaintext.
     #[serde(default)]
     pub keys: KeyState,
-    /// [`super::Roster::signed_nodes`] at the time of the invitation. The machine refuses a roster with less, so its registrar can hide
-    /// neither that signatures are required nor the other nodes.
+    /// [`super::Roster::signed_nodes`] at the time of the invitation. The joining machine rejects a roster with fewer nodes. A registrar therefore
+    /// cannot hide other nodes, or the fact that signatures are required.
     #[serde(default)]
     pub signed_nodes: Option<usize>,
 }
@@ -107,7 +110,8 @@ pub struct NewKey {
     pub excluded: BTreeSet<NodeId>,
 }
 
-/// Pauses the settings that a removed gateway could have changed, until the operator confirms them. Only the greatest review applies.
+/// Pauses the settings that a removed gateway could have changed, until the operator confirms them. Of several reviews, the one with the highest
+/// `serial` applies.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct Review {
     pub serial: u32,
@@ -124,9 +128,9 @@ pub struct Review {
 pub enum Statement {
     /// Makes a machine a member without an invitation. Signed by the root key.
     Add(Grant, MachineKeys),
-    /// Signed by the root key, or by a gateway unless it grants a gateway.
+    /// Invites a machine. Signed by the root key or by a gateway, but only the root key may invite a gateway.
     Invite(Invitation),
-    /// Signed by the invitation, the machine's keys and the registrar, in this order.
+    /// Admits an invited machine. Signed by the invitation's key, the machine's keys and the registrar, in this order.
     Admit { invitation: NodeId, keys: MachineKeys },
     /// Revokes members or invitations permanently. Signed by the root key, or by a gateway unless it revokes a gateway.
     Remove {
@@ -142,8 +146,8 @@ pub enum Statement {
     /// a gateway cannot falsely claim to have distributed a future key.
     #[serde(rename = "ShareKey")]
     WrapKey { check: Hash, wrapped_keys: Vec<(NodeId, ByteBuf)> },
-    /// All rows are sealed under the generation with this check, so earlier ones are rejected. Signed by the root key or by a gateway,
-    /// which cannot know the check of a generation in advance.
+    /// All rows are encrypted under the generation with this key check value, so earlier generations are rejected. Signed by the root key or by a
+    /// gateway, which cannot know the check of a generation in advance.
     RetireKeys { check: Hash },
     /// From now on, layouts and gossip need signatures, and gateways need [`Statement::Confirm`]. Signed by the root key.
     RequireSignatures {
@@ -152,7 +156,7 @@ pub enum Statement {
     },
     /// Makes these `Admit` entries final. Signed by the root key or by a gateway.
     Confirm { admissions: BTreeSet<Hash> },
-    /// Signed by the root key.
+    /// Starts a review after the removal of a gateway. Signed by the root key.
     Review(Review),
 }
 

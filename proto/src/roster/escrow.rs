@@ -1,6 +1,6 @@
-//! Key escrow: a node's key as its data disks store it, so that the node can return after the loss of its system disk.
+//! Key escrow: a node stores an encrypted copy of its identity key on its data disks, so that it can rejoin after losing its system disk.
 //!
-//! A stolen or discarded disk must not grant membership. The key is therefore wrapped for a credential that grants it anyway: the recovery
+//! A stolen or discarded disk must not grant membership. The key is therefore wrapped for a credential that already grants membership: the recovery
 //! key, or the cluster secret if there is no roster.
 
 use super::identity::Identity;
@@ -23,7 +23,7 @@ fn unwrap(escrowed: &[u8], recipient: &SigningKey) -> Option<Identity> {
     Identity::from_seed(&wrapped_key::unwrap(escrowed, recipient)?).ok()
 }
 
-/// `None` if the key was wrapped for another credential, or is damaged.
+/// Decrypts an escrowed key with the recovery key. `None` if the key was wrapped for another credential, or is damaged.
 pub fn open(escrowed: &[u8], key: &RecoveryKey) -> Option<Identity> {
     unwrap(escrowed, &key.root_key())
 }

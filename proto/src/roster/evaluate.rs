@@ -1,8 +1,8 @@
-//! Decides which entries have authority, and derives the members from them.
+//! Decides which roster entries were signed by an authorized key, and derives the cluster's members from them.
 //!
-//! Entries are evaluated in four stages, and no stage changes the authority of an earlier one: the root key's entries, the
-//! admissions to its invitations, the gateways' entries, and the admissions to theirs. So the result depends only on the set of
-//! entries, and nothing that a gateway signs can remove another gateway.
+//! Evaluation has four stages: (1) entries signed by the root key, (2) admissions of the machines that the root key invited, (3) entries signed by
+//! gateways, and (4) admissions of the machines that gateways invited. No stage can invalidate an earlier one. The result therefore depends only on
+//! the set of entries, and no gateway can remove another gateway.
 
 use super::encryption::Encryption;
 use super::entry::{Entry, Grant, Invitation, MachineKeys, Review, Statement};
@@ -213,7 +213,7 @@ impl Evaluation {
         self.trust_chain.insert(invitation.key, trust_chain);
     }
 
-    /// A key keeps the first role that it gets.
+    /// Adds a machine's keys as members. A key that is already known keeps its first role.
     fn add(&mut self, grant: &Grant, keys: MachineKeys, gateway_role: MemberRole, trust_chain: &[Hash]) {
         let node_role = if grant.storage { MemberRole::Storage } else { MemberRole::Bridge };
         let gateway = keys.gateway.filter(|_| grant.gateway);

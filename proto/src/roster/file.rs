@@ -1,4 +1,4 @@
-//! Where a member keeps its roster between restarts.
+//! The file in which a member keeps its roster (the signed member list) and its peers' addresses between restarts.
 
 use crate::roster::{Roster, RosterError};
 use async_trait::async_trait;
@@ -24,7 +24,7 @@ pub type Addresses = BTreeMap<NodeId, Vec<String>>;
 pub struct SavedRoster {
     pub roster: Roster,
     pub addresses: Addresses,
-    /// The epoch of a gateway's latest signed layout, or 0. No single node can make it return to an older one.
+    /// The epoch of a gateway's latest signed layout, or 0. The gateway rejects lower epochs, so that a node cannot replay an old layout to it.
     pub epoch: u64,
 }
 

@@ -1,4 +1,4 @@
-//! Decides which new entries a member adds to those that it holds.
+//! The rules for merging received entries into a member's roster (the signed member list): conflict resolution and size quotas.
 //!
 //! Entries have no order, so a plain union would let a late entry undo an earlier one, or use up the space needed for a removal. These rules
 //! therefore favour the entries that are already held. They never drop an entry of the root key.
@@ -9,7 +9,7 @@ use hayloft_common::hash::Hash;
 use hayloft_common::id::NodeId;
 use std::collections::{BTreeMap, BTreeSet};
 
-/// The bytes that one gateway may add, including the admissions to its invitations. It is enough for about 1,000 machines.
+/// The bytes of entries that one gateway may add, including the admissions of machines that it invited. This is enough for about 1,000 machines.
 pub(super) const GATEWAY_QUOTA: usize = 1 << 20;
 /// Smaller entries are charged this size, so that a quota also limits their number.
 const MIN_CHARGE: usize = 256;
@@ -17,7 +17,7 @@ const MIN_CHARGE: usize = 256;
 const TOTAL_QUOTA: usize = 8 * GATEWAY_QUOTA;
 /// The roster's size limit: the gateways' total quota plus a reserve for the root key. It keeps the roster below the message size limit.
 pub const MAX_ENTRIES: usize = TOTAL_QUOTA / MIN_CHARGE + 8192;
-/// The largest admission. Its signers could otherwise pad it.
+/// The size limit of an admission entry, in bytes. Without it, the signers could pad the entry to use up the inviting gateway's quota.
 const MAX_ADMISSION: usize = 1024;
 
 pub(super) struct Merged {

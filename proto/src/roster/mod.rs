@@ -37,7 +37,8 @@ use merge::{GATEWAY_QUOTA, Merged};
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 
-/// Invitations are refused beyond this many entries, which leaves room for their admissions and removals, also in release 0.3.
+/// No invitation is issued once the roster has this many entries. That leaves space for the resulting admissions and removals, even under the lower
+/// size limit of release 0.3.
 pub const MAX_ENTRIES_TO_INVITE: usize = 5461;
 
 /// Why a roster or an entry was rejected.
@@ -140,7 +141,7 @@ impl Roster {
         if merged.state.entries.len() > MAX_ENTRIES { Err(RosterError::TooLarge) } else { Ok(merged) }
     }
 
-    /// Verifies the signatures of `new_entries`.
+    /// Returns the current entries together with `new_entries`, after verifying the new signatures.
     fn union(&self, new_entries: Vec<Entry>) -> Result<BTreeMap<Hash, Entry>, RosterError> {
         if new_entries.len() > MAX_ENTRIES {
             return Err(RosterError::TooLarge);
@@ -197,7 +198,7 @@ impl Roster {
         self.authority
     }
 
-    /// Equal for equal rosters.
+    /// A hash of the root key and the entries, with which peers compare their rosters.
     pub fn digest(&self) -> Hash {
         self.digest
     }
@@ -325,7 +326,7 @@ impl Roster {
         self.state.encryption.ring_for(gateway)
     }
 
-    /// The statement that ends an unfinished conversion or rotation. Rows that were not sealed again become unreadable.
+    /// The statement that ends an unfinished conversion or rotation. Rows that were not re-encrypted under the newest key become unreadable.
     pub fn retirement(&self) -> Option<Statement> {
         let check = self.state.encryption.check.filter(|_| self.key_state().is_changing())?;
         Some(Statement::RetireKeys { check })

@@ -1,6 +1,7 @@
-//! A gateway's keys, and the record of the rows that it has rejected (`common/docs/encryption.md`).
+//! Caches the keys with which a gateway encrypts ("seals") and decrypts ("opens") metadata rows, and records the rows that failed authentication
+//! (`common/docs/encryption.md`).
 //!
-//! [`crate::cluster::Cluster`] uses them in every call, so no code above it handles a sealed row, and none can send an unsealed one.
+//! [`crate::cluster::Cluster`] applies the keys in every call, so higher layers never see an encrypted row and cannot send a plaintext one.
 
 use crate::error::RpcError;
 use crate::roster::trust::Trust;

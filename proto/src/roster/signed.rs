@@ -118,7 +118,8 @@ impl Trust {
         staged
     }
 
-    /// Drops the changes that are neither a current gateway's nor a node's offer for its own zone. Those in `verified` are not checked again.
+    /// Drops staged layout changes that lack an authorized signature. A current gateway may sign any change. A storage node may sign only an
+    /// *offer*: a role for itself in its own zone. Changes in `verified` are not checked again.
     pub(crate) fn retain_signed(&self, staged: &mut StagedChanges, verified: &StagedChanges) {
         let Some(roster) = self.signing_roster().filter(|_| !self.has_bug(PlantedBug::StagedUnsigned)) else {
             return;

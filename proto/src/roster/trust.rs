@@ -1,8 +1,8 @@
-//! The peers that a running member trusts: the holders of the cluster secret, the members of its roster, or both while a cluster is being
-//! converted (`common/docs/membership.md`).
+//! Decides which peers a running member trusts. Peers authenticate with the shared cluster secret, or with a key that is in the roster (the signed
+//! member list). Both work while a cluster migrates from the secret to a roster (`common/docs/membership.md`).
 //!
-//! New roster entries take effect at once and are saved afterwards, so that a slow or full disk cannot delay a removal. Only
-//! an admission is saved first, because its registrar must never forget it and confirm a second one.
+//! New roster entries take effect at once and are saved afterwards, so that a slow or full disk cannot delay a removal. Only an admission is saved
+//! first, because a node that lost it in a crash could admit a second machine with the same token.
 
 use crate::error::{Refusal, RemoteCode, RpcError};
 use crate::message::membership::MergeRoster;
@@ -129,7 +129,7 @@ impl Trust {
         }
     }
 
-    /// For the simulator. Only the first call has an effect.
+    /// Enables deliberate bugs, so that the simulator can prove that its checks detect them. Only the first call has an effect.
     pub fn plant_bugs(&self, bugs: PlantedBugs) {
         let _ = self.planted.set(bugs);
     }
@@ -173,7 +173,7 @@ impl Trust {
         roster.map(|roster| SavedRoster { roster: (*roster).clone(), addresses: (*addresses).clone(), epoch })
     }
 
-    /// This member's key, which only the recovery key opens, or the cluster secret if there is no roster. Empty if it has no key.
+    /// This member's private key, encrypted for the recovery key, or for the cluster secret if there is no roster. Empty if the member has no key.
     pub fn escrowed_key(&self, entropy: &dyn Entropy) -> Vec<u8> {
         let root = self.roster().map(|roster| roster.authority().root);
         let recipient = root.or_else(|| Some(escrow::key_of_secret(self.secret()?.own()).id()));
@@ -299,7 +299,8 @@ impl Trust {
         self.learn(&roster.signed(statement, key.ok_or(TrustError::NotEnrolled)?)?.encode())
     }
 
-    /// Signatures are verified outside the lock, which every handshake and every call takes.
+    /// Adds entries to the roster, retrying after a concurrent change. Signatures are verified outside the lock, because every handshake and call
+    /// needs that lock.
     fn add(&self, entries: &[Entry]) -> Result<Arc<Roster>, TrustError> {
         loop {
             let before = self.roster().ok_or(TrustError::NoRoster)?;

@@ -1,9 +1,9 @@
 //! NAT traversal. The bridge in every storage node splices two incoming TCP connections, so that a member can call a node that accepts none
 //! (`common/docs/membership.md`, "Bridges").
 //!
-//! Tickets are only issued over authenticated calls, so only members are served. The two ends run their own TLS and handshake through the
-//! spliced connections: a bridge can delay or end them, but not read or change them. Bridged traffic to and from other zones counts against this
-//! node's rate limits.
+//! Each of the two connections identifies itself with a random, single-use *ticket*. Tickets are only issued over authenticated calls, so only
+//! members are served. The two ends run their own TLS and handshake through the spliced connections: a bridge can delay or end them, but not read
+//! or change them. Bridged traffic to and from other zones counts against this node's rate limits.
 
 use crate::error::{RemoteCode, RpcError};
 use crate::limits::Limits;
@@ -44,10 +44,10 @@ pub struct Bridge {
     tickets: Mutex<BTreeMap<Ticket, oneshot::Sender<(Accepted, SocketKind)>>>,
 }
 
-/// A node that can be called back.
+/// The long poll through which this bridge can ask a node to dial it.
 #[derive(Default)]
 struct PollState {
-    /// Wakes its newest poll. An older one may be on a connection whose NAT mapping is gone.
+    /// Wakes the node's newest poll. An older poll may be on a connection whose NAT mapping has expired.
     wake: Option<oneshot::Sender<()>>,
     /// When its last poll was answered. The node counts as reachable while its next poll is in transit.
     answered: Option<Duration>,

@@ -62,12 +62,12 @@ impl ConnectionHandle {
 
     /// Closes the connection now, and fails the calls in flight.
     pub(crate) fn close(&self) {
-        // It may have closed already.
+        // Ignore the error: the connection may have closed already.
         let _ = self.commands.send(Command::Close);
     }
 
     pub(crate) fn close_if_idle(&self) {
-        // It may have closed already.
+        // Ignore the error: the connection may have closed already.
         let _ = self.commands.send(Command::CloseIfIdle);
     }
 
@@ -115,7 +115,7 @@ struct ClientConnection {
     socket: FramedSocket,
     state: MarkClosedOnDrop,
     inbox: mpsc::UnboundedReceiver<Command>,
-    /// For the bodies of replies. It is weak, so that the task does not keep its own connection open.
+    /// The sender through which reply bodies report how much was read. It is weak, so that the task does not keep its own connection open.
     commands: mpsc::WeakUnboundedSender<Command>,
     calls: HashMap<u32, Pending>,
     /// Calls that are queued because the peer's stream limit is reached.
@@ -332,7 +332,7 @@ impl ClientConnection {
                         _ => Ok((head, Body::empty())),
                     }
                 };
-                // If the caller is gone, it has cancelled the call, or dropping the body here does.
+                // Ignore the error. A caller that is gone has cancelled the call already, or dropping the body here cancels it.
                 let _ = reply.send(response);
                 if body.is_none() {
                     self.finish(stream);

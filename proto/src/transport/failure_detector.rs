@@ -1,7 +1,7 @@
 //! The failure detector: decides when to ping a connection (heartbeat), and when it is dead. Pure.
 //!
-//! Any received data shows that the peer is alive, so only a quiet connection is pinged. The client pings sooner than the server, which
-//! therefore rarely has to. An idle bulk connection is pinged rarely, because the small connection to the same peer detects an outage.
+//! Any received data shows that the peer is alive, so only a quiet connection is pinged. The client pings sooner than the server, which therefore
+//! rarely has to. An idle bulk connection is pinged rarely, because the same peer's other connection, which carries small calls, detects an outage.
 
 use crate::limits::Limits;
 use crate::transport::multiplex::End;
@@ -26,7 +26,8 @@ pub(crate) enum Activity {
     IdleBulk,
 }
 
-/// `unanswered` is the age of the oldest ping sent since data was last received.
+/// Decides what to do with a connection that has received nothing for `silence`. `unanswered` is the age of the oldest ping sent since data was
+/// last received.
 pub(crate) fn check(
     limits: &Limits,
     end: End,
@@ -44,7 +45,8 @@ pub(crate) fn check(
         Some(age) if silence >= limits.dead_after && age + limits.ping_interval >= limits.dead_after => {
             Verdict::Dead
         }
-        // This process was paused. The data in its socket may be too old to act on.
+        // So long a silence without a ping means that this process was suspended. Close the connection, because its buffered data may be too old to
+        // act on.
         None if silence >= limits.ping_interval * IDLE_BULK_INTERVALS + limits.dead_after => Verdict::Dead,
         None if silence >= quiet => Verdict::Ping,
         _ => Verdict::Alive,

@@ -1,4 +1,5 @@
-//! The RPC transport. A call is a method number, a head and a body, and so is its reply; only bridges and joins know message types.
+//! The RPC transport. A call is a method number, a head (the encoded message) and a streamed body, and so is its reply; only bridges and joins know
+//! message types.
 //!
 //! | Concern | Module |
 //! | --- | --- |

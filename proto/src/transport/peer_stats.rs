@@ -24,9 +24,9 @@ pub struct PeerStats {
     pub p95: Option<Duration>,
     /// When data was last received, on the clock of [`hayloft_common::env::Env::now`].
     pub last_received: Option<Duration>,
-    /// When it last answered a small call: a node whose disk hangs still answers pings.
+    /// When the peer last answered a small call. This is tracked separately because a node whose disk hangs still answers pings.
     pub last_answer: Option<Duration>,
-    /// Whether it was last reached over a local socket, which implies the same machine and user.
+    /// Whether the peer was last reached over a local socket, which implies the same machine and user.
     pub is_colocated: bool,
     /// When the pending ping was sent, if nothing was received since. An age far above `srtt` means that the peer is unresponsive.
     pub silent_since: Option<Duration>,

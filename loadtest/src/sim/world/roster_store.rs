@@ -1,4 +1,5 @@
-//! A host's roster file, in memory. It survives crashes, and a write replaces it atomically or not at all.
+//! Simulates the file in which a host keeps its roster, the signed list of cluster members. The file survives simulated crashes, writes replace it
+//! atomically, and tests can inject write faults.
 
 use async_trait::async_trait;
 use hayloft_common::env::Env;
@@ -15,9 +16,9 @@ const WRITE_TIME: Duration = Duration::from_millis(5);
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(in crate::sim) enum WriteFault {
     Slow(Duration),
-    /// The file keeps its old content.
+    /// The write fails, and the file keeps its old content.
     FailsBefore,
-    /// The file has the new content, as when only the directory cannot be synced.
+    /// The write reports failure although the file has the new content, as when the directory's fsync fails.
     FailsAfter,
 }
 
@@ -40,7 +41,7 @@ struct State {
     written: u64,
 }
 
-/// Cheap to clone.
+/// One host's simulated roster file. Clones share the same state.
 #[derive(Clone, Default)]
 pub(in crate::sim) struct RosterDisk(Arc<Mutex<State>>);
 
@@ -58,7 +59,7 @@ impl RosterDisk {
         self.0.lock().fault = fault;
     }
 
-    /// The observer may crash the host, which ends the write at that moment.
+    /// Registers a callback that runs before and after each write. The callback may crash the host, which aborts the write.
     pub(in crate::sim) fn observe(&self, observer: impl Fn(&Roster, WritePhase) + Send + Sync + 'static) {
         self.0.lock().observers.push(Arc::new(observer));
     }
@@ -79,16 +80,16 @@ impl RosterDisk {
         Arc::new(Store { disk: self.clone(), env })
     }
 
-    async fn notify(&self, roster: &Roster, moment: WritePhase) {
+    async fn notify(&self, roster: &Roster, phase: WritePhase) {
         let observers = self.0.lock().observers.clone();
         for observer in observers {
-            observer(roster, moment);
+            observer(roster, phase);
         }
         // The task of a host that has crashed is dropped here.
         tokio::task::yield_now().await;
     }
 
-    /// Whether the write reports success.
+    /// Performs one write with any injected fault. Returns whether it reports success.
     async fn write(&self, sequence: u64, saved: SavedRoster) -> bool {
         let fault = self.0.lock().fault;
         tokio::time::sleep(if let Some(WriteFault::Slow(delay)) = fault { delay } else { WRITE_TIME }).await;

@@ -26,7 +26,7 @@ impl World {
         self.recovery_key().root_key()
     }
 
-    /// The keys of a running gateway, without planted bugs. `None` while the cluster is not encrypted.
+    /// The encryption keys that a running gateway holds, without injected bugs. `None` while the cluster is not encrypted.
     pub(in crate::sim) fn cluster_keys(&self) -> Option<Keys> {
         self.gateway_hosts().find_map(|host| {
             let roster = self.membership(host)?.cluster().pool().trust().roster()?;
@@ -43,12 +43,12 @@ impl World {
         self.state.lock().hosts[host].key.clone()
     }
 
-    /// Puts a new machine in the place of a host that is down.
+    /// Replaces the key of a host that is down, so that it restarts as a different machine.
     pub(in crate::sim) fn set_key(&self, host: HostId, key: SigningKey) {
         self.state.lock().hosts[host].key = key;
     }
 
-    /// Every simulated machine runs one daemon.
+    /// The host's public key, as either a node key or a gateway key, because a simulated machine runs only one daemon.
     pub(in crate::sim) fn machine_keys(&self, host: HostId) -> MachineKeys {
         let (id, is_node) = (self.id(host), self.storage_hosts().contains(&host));
         MachineKeys { node: is_node.then_some(id), gateway: (!is_node).then_some(id) }
@@ -91,7 +91,7 @@ impl World {
         }
     }
 
-    /// Prepares the first roster for the run's encryption and signatures.
+    /// Adds the roster statements that enable encryption and required signatures, if the run starts with them.
     fn with_initial_statements(&self, mut roster: Roster) -> Result<Roster, RosterError> {
         let (mode, signatures) = (self.knobs.encryption.mode, self.knobs.members.signatures);
         if mode != Encryption::Off || signatures != Signatures::Never {
@@ -116,7 +116,7 @@ impl World {
         self.state.lock().hosts[host].promises.clone()
     }
 
-    /// Loads a daemon's credentials at startup. A converted host drops the secret once its roster has retired it.
+    /// Loads a daemon's credentials at startup. A host that started with the shared secret stops using it once its roster retires the secret.
     pub(super) fn load_trust(&self, host: HostId, env: &Env) -> anyhow::Result<Arc<Trust>> {
         let disk = self.roster_disk(host);
         let saved = disk.load()?;

@@ -75,7 +75,7 @@ fn a_full_queue_drops() {
     for payload in 0..200 {
         network.send(MS(0), packet_info(0, 1, 0, 1000), payload);
     }
-    // 100 ms of queue at 1000 bytes a millisecond, and the packet that found it not yet full.
+    // The queue holds 100 ms, which is 100 packets. One more packet is being transmitted.
     assert_eq!(drain(&mut network).len(), 101);
     assert_eq!(network.counter(0, 1).overflowed, 99);
 }

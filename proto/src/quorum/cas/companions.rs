@@ -1,9 +1,9 @@
 //! Companion rows: other rows of the same partition, such as an object's versions, that a conditional write commits in one transaction
 //! with its target row.
 //!
-//! A failed attempt may have left companion rows on some node, with higher stamps than the valid ones, so that merging would prefer
-//! them. A proposer that builds on an unsettled row therefore restamps that row's companions just below its own ballot, writes them to a
-//! quorum, and includes them in its own accept. See "Changes" in `common/docs/versions.md`.
+//! A failed attempt may have left companion rows on some node, with higher stamps (timestamps) than the valid ones, so that merging would prefer
+//! them. A proposer that builds on an unsettled row (one that is not known to be on a quorum) therefore restamps that row's companions just below
+//! its own ballot, writes them to a quorum, and includes them in its own accept. See "Changes" in `common/docs/versions.md`.
 
 use crate::message::table::RowBytes;
 use hayloft_common::cas::{Accept, CasRow, Stamped as _};

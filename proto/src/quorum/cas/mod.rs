@@ -1,5 +1,5 @@
-//! Runs conditional writes against the storage nodes. This module drives a [`Proposer`] over the network, as [`crate::quorum::write`] does for
-//! plain writes. Plain writes of rows that also support conditional writes go through [`put()`].
+//! Runs conditional writes against the storage nodes. This module drives a Paxos [`Proposer`] over the network, as [`crate::quorum::write`] does
+//! for plain (unconditional) writes. Plain writes of rows that also support conditional writes go through [`put()`].
 //!
 //! ```text
 //! let mut operation = Operation::new(…);
@@ -211,7 +211,7 @@ impl Operation {
         self.proposer.has_sent_attempt()
     }
 
-    /// The receipt of the accept that ended the operation, if one did. Its ballot is [`Operation::stamp`].
+    /// The change feed watermarks from the accept phase that ended the operation, if one did. That phase's ballot is [`Operation::stamp`].
     pub fn receipt(&self) -> Option<Receipt> {
         self.receipt
     }

@@ -1,5 +1,5 @@
-//! Plain writes of rows that also support conditional writes. They track which nodes may have stored each row, so that a refused write
-//! can be retried without being applied twice.
+//! Plain (unconditional) writes of rows that also support conditional writes. They track which nodes may have stored each row, so that a refused
+//! write can be retried without being applied twice.
 
 use super::RefusedWrite;
 use super::with_block::{self, DeferredRowSender, SingleBlockWrite};
@@ -73,7 +73,7 @@ pub async fn put(
     put_rounds(cluster, place, stamp, WriteRows { mode: WriteMode::Put, rows, events }, None).await
 }
 
-/// As [`Relay::put`] followed by [`put`], but overlapped. `put.write` is set here.
+/// As [`Relay::put`] followed by [`put`], but overlaps the block write with the row write. This function fills in `put.write`.
 ///
 /// A node may store the rows after a crash even if it has refused them, so a retry needs a new version id.
 pub async fn put_with_block(

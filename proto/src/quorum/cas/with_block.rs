@@ -1,4 +1,5 @@
-//! The plain write of an object that consists of one block, overlapped with the put of that block (`common/docs/single-block.md`).
+//! Writes a single-block object with lower latency, by overlapping the unconditional write of its metadata rows with the upload of its block
+//! (`common/docs/single-block.md`).
 //!
 //! No node stores the rows before the block is durable on a write quorum. Nearby nodes get them when this gateway has seen that quorum.
 //! Distant nodes get the rows once the nearby copies are durable, and then wait themselves for a distant copy to complete the quorum.
@@ -31,7 +32,8 @@ use std::time::Duration;
 
 /// Below this round-trip time, sending rows early saves too little to pay for the extra calls.
 const MIN_EARLY_RTT: Duration = Duration::from_millis(5);
-/// Above a minute, so that the wait is excluded from the node's latency samples. Callers give up after [`CALL_DEADLINE`].
+/// The deadline of calls that wait for a block. The pool excludes calls with a deadline above one minute from a node's latency statistics. Callers
+/// still give up after [`CALL_DEADLINE`].
 const UNMEASURED_DEADLINE: Duration = Duration::from_secs(65);
 
 /// How long a node counts as full after it has refused a write.
@@ -62,7 +64,7 @@ struct NearCopies {
 #[derive(Clone, Default)]
 struct Progress {
     near: Option<NearCopies>,
-    /// When it was known to be durable on a write quorum.
+    /// When the block was known to be durable on a write quorum.
     stored_at: Option<Duration>,
 }
 
@@ -117,8 +119,8 @@ pub(super) fn begin<'a>(
     ))
 }
 
-/// Whether a replica of the block is out of space. Rows are not staged then, because after a crash a node would need every other replica to copy
-/// their block to a quorum.
+/// Whether a replica of the block has recently run out of space. If so, the rows are not sent along with the block. A node that recovers such rows
+/// after a crash must first copy their block to a quorum, and with one replica full, that would need all the others.
 fn has_full_replica(cluster: &Cluster, block: &Hash) -> bool {
     let layout = cluster.layout();
     let nodes = layout.read_set(layout.partition_of(&placement_hash_of_block(block))).unwrap_or_default();

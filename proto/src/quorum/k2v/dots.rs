@@ -3,10 +3,10 @@
 //! The gateway assigns the dot before it sends a write to the replicas. The write is therefore one value, however often and wherever it arrives,
 //! and a later write supersedes all its copies.
 //!
-//! A context has one time for each writer, and covers all dots of that writer up to it. A client that reads a dot must therefore also read every
-//! earlier live dot of that writer. A replica may have a write and lack the previous one. That is harmless if the earlier write reached its
-//! quorum before the read began, because the quorums intersect. So only this gateway's writes to the same item within [`RETENTION`] matter, and
-//! for each of them one of these holds:
+//! A causal context (the client's causality token) has one time for each writer, and covers all dots of that writer up to it. A client that reads a
+//! dot must therefore also read every earlier live dot of that writer. A replica may have a write and lack the previous one. That is harmless if
+//! the earlier write reached its quorum before the read began, because the quorums intersect. So only this gateway's writes to the same item within
+//! [`RETENTION`] matter, and for each of them one of these holds:
 //! - the client has seen it, and supersedes it;
 //! - it is sent again with the new write;
 //! - it is too large for that, and the new write gets a new writer ID.
@@ -45,7 +45,7 @@ pub(super) fn key(bucket: &BucketId, partition_key: &str, sort_key: &str) -> Key
 /// This writer's recent writes to one item.
 struct Recent {
     latest: u64,
-    /// Its values that are not known to be superseded. `None` if they are too large, or a write was refused.
+    /// This writer's values that are not known to be superseded. `None` if they are too large to keep, or a write was refused.
     values: Option<Vec<(u64, Option<Bytes>)>>,
 }
 
@@ -118,7 +118,7 @@ impl State {
         if self.recent.len() >= MAX_RECENT || seen.get(self.writer) > self.last {
             *self = Self { last: self.last, ..Self::new(random()) };
         }
-        // The wall clock only makes times readable. A clock that is years off merely produces large ones.
+        // Times only have to increase. They follow the wall clock to be readable, so a wrong clock is harmless.
         let time = wall_millis.min(MAX_TIME / 2).max(self.last + 1);
         let unseen = self.recent.get(&key).filter(|recent| seen.get(self.writer) < recent.latest);
         let (writer, mut item) = match unseen.map(|recent| &recent.values) {

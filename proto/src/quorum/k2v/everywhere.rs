@@ -1,5 +1,5 @@
-//! Reads that need all nodes, because a bucket's partition keys lie in all partitions: the listing of partition keys, and the bucket's
-//! totals. A result is complete when a read quorum of every partition has replied.
+//! K2V reads that query all nodes: the listing of a bucket's partition keys, and its totals. Partition keys are hashed over all partitions, so a
+//! result is complete only when a read quorum of every partition has replied.
 
 use super::types::{IndexPage, IndexQuery, K2vError};
 use crate::cluster::Cluster;

@@ -1,5 +1,5 @@
-//! Writes items. Each write gets its dot here (see [`super::dots`]) and is sent to all replicas concurrently, as a row that holds only the
-//! change. Retries are idempotent.
+//! Writes K2V items. The gateway gives each write a unique version (a *dot*, see [`super::dots`]), and sends it to all replicas concurrently, as a
+//! row that holds only the change. Retries are idempotent.
 
 use super::K2v;
 use super::dots;

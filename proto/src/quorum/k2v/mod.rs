@@ -44,7 +44,7 @@ use session::Sessions;
 use std::sync::Arc;
 use std::sync::atomic::AtomicUsize;
 
-/// The limit on bytes of rows that stragglers may hold.
+/// The limit on bytes of rows held for each node by stragglers: writes that are still in flight after their quorum was reached.
 const MAX_STRAGGLER_BYTES: usize = 16 << 20;
 
 /// The K2V client of one gateway.

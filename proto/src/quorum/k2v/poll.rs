@@ -4,6 +4,9 @@
 //! No acknowledged write is missed: it is on a write quorum, which intersects the read quorum of watched nodes. That node either has the write
 //! when the watch is added, or commits it afterwards and fires. A watch lasts for one layout epoch and one run of its node; when either ends,
 //! the poll starts over.
+//!
+//! A *marker* is the cursor of a range poll. It holds a position in each node's change log, and lists the delivered items that some of those logs
+//! still lacked.
 
 use super::K2v;
 use super::range::MergedItem;

@@ -46,8 +46,9 @@ type ReplicaEntries<'a> = Vec<Option<&'a K2vEntry>>;
 enum Verdict {
     /// Every replica filtered the item out, or the client has already received it.
     Excluded,
-    /// It must be read by key.
+    /// The entries are not enough to merge the item, so it must be read by key.
     NeedsRead,
+    /// The merged row, and whether all replicas agree on it.
     Row(Box<K2vItemRow>, bool),
 }
 

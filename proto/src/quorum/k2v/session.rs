@@ -92,7 +92,7 @@ impl Sessions {
         let watch = Arc::new(watch(id));
         for node in &nodes {
             let commands = state.nodes.entry(*node).or_insert_with(|| self.start(*node));
-            // The task lives as long as this gateway.
+            // Ignore the error: the receiving task ends only when the gateway stops.
             let _ = commands.send(Command::Add(watch.clone()));
         }
         drop(state);

@@ -1,4 +1,5 @@
-//! What stolen gateways, tokens and registrars cannot do to a roster.
+//! Tests that a compromised gateway, invitation token or registrar (the node that admits a machine) cannot take over the roster. Numbers such as 12
+//! and 32 identify test keys.
 
 use super::keys::{
     FixedEntropy, key_generation_of, with_member_removed, with_old_keys_retired, with_rotated_keys,
@@ -26,7 +27,7 @@ fn filler_statement(size: usize, tag: u8) -> Statement {
     Statement::WrapKey { check: Hash([tag; 32]), wrapped_keys: vec![(id(NODE), vec![0; size].into())] }
 }
 
-/// Gateway 32 has joined, and its registrar has accepted it.
+/// Adds node 31 and gateway 32 through invitation 30. The registrar has admitted them, but no gateway has confirmed the admission.
 fn with_joined_gateway(roster: &Roster) -> Roster {
     let invitation = Invitation {
         key: id(30),
@@ -164,7 +165,7 @@ proptest! {
             prop_assert_eq!(Roster::decode(&after.encode()).unwrap().digest(), after.digest());
             roster = after;
         }
-        // The owner may or may not have seen these entries.
+        // The removal must work whether or not the operator's roster includes the hostile entries.
         for known in [&start, &roster] {
             let revoked = roster.merged(&with_rotated_keys(&with_member_removed(known, 12)).encode()).unwrap();
             prop_assert_eq!((role(&revoked, 12), key_generation_of(&revoked, 12)), (None, None));

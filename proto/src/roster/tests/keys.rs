@@ -71,7 +71,7 @@ fn without_statements(roster: &Roster, is_hidden: fn(&Statement) -> bool) -> Ros
     Roster::new(roster.authority()).with_entries(shown.cloned().collect()).unwrap()
 }
 
-/// The generation that a member can take from the roster. Its secret must be that of the recovery key.
+/// The key generation that `member` can unwrap from the roster. Asserts that its secret matches the one derived from the recovery key.
 pub(super) fn key_generation_of(roster: &Roster, member: u8) -> Option<Generation> {
     let held = roster.ring_for(&key(member))?;
     assert_eq!(held.secret(), ring(held.generation()).secret());
@@ -306,7 +306,7 @@ fn only_the_invitation_of_a_gateway_sets_the_key_state() {
     assert_eq!(roster.key_state(), state(1, 1));
 }
 
-/// A conversion, a new gateway, and the removal of another, with every statement about keys.
+/// A roster that uses every kind of key statement: encryption is enabled, one gateway joins, and another is removed with a key rotation.
 fn roster_with_key_history() -> Roster {
     let joined = with_keys_wrapped_by(
         &with_invited(&with_old_keys_retired(&with_rotated_keys(&three_node_roster()))),

@@ -1,4 +1,5 @@
-//! The rate limiter for one direction of the link: its limit, repair's share of it, and usage counters.
+//! The rate limiter for one direction of the WAN link. It enforces the configured limit, throttles repair traffic while clients are waiting, and
+//! counts usage.
 //!
 //! Bytes are charged after they are transferred, and the connection is told when it may continue. Connections therefore take turns in the order
 //! in which they were charged, and none needs to be woken by another.
@@ -19,7 +20,8 @@ const MAX_PAUSE: Duration = Duration::from_secs(2);
 /// A paced connection transfers one second's bytes in this many turns, each of at least [`MIN_TURN_BYTES`].
 const TURNS_PER_SECOND: u64 = 50;
 const MIN_TURN_BYTES: u64 = 2048;
-/// While clients queue for the link, repair gets their rate divided by this. It never stops, because redundancy depends on it.
+/// While clients queue for the link, repair is limited to the clients' rate divided by this. Repair never stops entirely, because redundancy
+/// depends on it.
 const REPAIR_DIVISOR: u64 = 8;
 /// The averaging period for saturation: the link is saturated if client traffic was blocked for at least half of it.
 const SATURATION_SECONDS: u64 = 2;
@@ -169,7 +171,7 @@ impl Budget {
     /// Charges another process's usage, and returns the pause that it needs.
     pub(super) fn add_usage(&self, usage: Usage) -> Duration {
         let (mut state, now) = (self.0.lock(), Instant::now());
-        // A process that did not know the limit yet must not stall this one for long.
+        // Cap the resulting pause. The other process may report a large burst from before it loaded the limit.
         let latest = state.free_at.max(now + MAX_PAUSE);
         let usage = Usage { bytes: usage.bytes.min(u64::from(u32::MAX)), ..usage };
         state.charge(usage, Priority::Client, now);

@@ -53,7 +53,7 @@ pub struct Rates {
 pub struct Flow {
     windows: [Arc<Window>; 2],
     budgets: [Budget; 2],
-    /// The first node of this machine, if this is a further one. It counts and limits the traffic of all.
+    /// If this process runs several nodes, all but the first point here to the first node's `Flow`, which counts and limits their combined traffic.
     first_node: OnceLock<Arc<Flow>>,
     zones: RwLock<Zones>,
 }
@@ -76,7 +76,7 @@ impl Flow {
         let _ = self.first_node.set(first_node);
     }
 
-    /// Takes effect at once, on open connections too. A limit below [`MIN_LIMIT`] is raised to it.
+    /// Sets the rate limits. They take effect at once, on open connections too. A limit below [`MIN_LIMIT`] is raised to it.
     pub fn set_limits(&self, limits: RateLimits) {
         for (budget, limit) in self.budgets.iter().zip([limits.upload, limits.download]) {
             budget.set_limit(limit.map(|limit| limit.max(MIN_LIMIT)));
@@ -88,7 +88,7 @@ impl Flow {
         RateLimits { upload, download }
     }
 
-    /// On a storage node, these include the gateways on its machine.
+    /// The recent transfer rates. A storage node's rates include the traffic of the gateways on its machine.
     pub fn rates(&self) -> Rates {
         let [upload, download] = self.budgets.each_ref().map(Budget::rate);
         Rates { upload, download }

@@ -1,4 +1,5 @@
-//! Pacing: a connection's byte stream, charged to the link's rate limits while its peer is in another zone.
+//! Wraps a connection's byte stream to enforce the WAN link's rate limits while the peer is in another zone. The connection moves data in *turns*:
+//! after each read or write, the limiter says when it may continue and with how many bytes.
 
 use super::budget::{Priority, Turn};
 use super::{Direction, Flow};

@@ -1,4 +1,5 @@
-//! The client side of a join, on the machine that has the token.
+//! The client side of the join protocol. A new machine presents its invitation token to the *registrar*, the node that the invitation names, and
+//! receives the roster (the signed member list).
 
 use super::wire::{self, JOIN_TIMEOUT, JoinRefusal, Probe, Reply, Request};
 use crate::limits::MAX_HEAD;

@@ -1,4 +1,5 @@
-//! How a machine with a token becomes a member (`common/docs/membership.md`, "Joining").
+//! The join protocol: a new machine (the *applicant*) presents an invitation token to the node that the invitation names (the *registrar*), which
+//! adds it to the cluster (`common/docs/membership.md`, "Joining").
 //!
 //! A join connection carries one request and its reply, and never reaches the handler of calls. Every request can be repeated:
 //! the same keys get the same answer, even after the token has expired.

@@ -22,8 +22,8 @@ pub trait Registrar: Send + Sync {
     /// The cluster's time, in milliseconds since the epoch.
     fn now_ms(&self) -> u64;
     fn peers(&self) -> Vec<PeerInfo>;
-    /// Stages a role for a node that has joined, unless it has one. Where signatures are required, `offer` is that role as the node
-    /// has signed it. The error is for the applicant's operator.
+    /// Stages a role for a node that has joined, unless it has one. Where signatures are required, `offer` is that role as the node has signed it.
+    /// The error text is shown to the operator of the joining machine.
     async fn stage(&self, node: NodeId, role: Role, offer: Option<StagedChanges>) -> Result<(), String>;
 }
 

@@ -1,4 +1,6 @@
 //! The request and the reply of a join connection, both length-prefixed msgpack.
+//!
+//! A new machine sends the request to the *registrar*, the node that its invitation names, in order to join the cluster.
 
 use crate::message::{self, membership::PeerInfo};
 use crate::roster::Entry;
@@ -12,7 +14,7 @@ use std::io;
 use std::time::Duration;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 
-/// Small, because unauthenticated peers can send a request.
+/// The size limit of a request, in bytes. It is small because unauthenticated peers can send one.
 pub(super) const MAX_REQUEST: u32 = 4 << 10;
 /// The timeout for a whole join connection, including the registrar's disk writes and its test connection.
 pub(crate) const JOIN_TIMEOUT: Duration = Duration::from_secs(20);
@@ -37,8 +39,8 @@ pub(super) struct Application {
     pub(super) offer: Option<StagedChanges>,
 }
 
-/// Asks the registrar to connect to `address` and send `nonce`. Only the arrival of the nonce tells the result, so the
-/// reply reveals nothing about the registrar's network.
+/// Asks the registrar to connect to `address` and send `nonce`. The joining machine learns that it is reachable when the nonce arrives. The reply
+/// omits the result, so that probes cannot be used to scan the registrar's network.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct Probe {
     pub address: String,

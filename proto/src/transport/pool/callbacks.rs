@@ -1,5 +1,5 @@
-//! NAT traversal for a node that accepts no connections: it long-polls every node that it reaches directly, and dials that node again for each
-//! caller.
+//! NAT traversal for a node that accepts no inbound connections. The node long-polls every peer that it reaches directly. When such a peer (a
+//! *bridge*) reports a waiting caller, the node opens a new connection to the bridge, which relays it to the caller.
 //!
 //! Every node does this, because it cannot know which peers can reach it, and an idle poll costs nothing.
 

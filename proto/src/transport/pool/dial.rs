@@ -1,4 +1,4 @@
-//! Makes one connection to a peer: directly if possible, otherwise through a bridge.
+//! Opens one connection to a peer: directly if possible, and otherwise through a bridge, a node that relays the connection.
 
 use super::peer::{Endpoint, Peer, Route, State};
 use super::shared::Inner;
@@ -41,7 +41,8 @@ struct Candidate {
 }
 
 impl Inner {
-    /// `on_lost` is called as soon as the last working kind of route (direct or bridged) fails, so that calls need not wait for the other kind.
+    /// Connects to `peer`, racing a direct attempt against bridged ones. `on_lost` is called as soon as the kind of route that worked last time
+    /// fails, so that waiting calls can fail without waiting for the other kind.
     pub(super) async fn connect(
         &self,
         peer: &Peer,

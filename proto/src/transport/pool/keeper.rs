@@ -1,5 +1,6 @@
-//! Keeps one connection of one peer alive, on the shortest route that works, until the peer is removed from the pool or an
-//! on-demand connection is idle. A peer that is down is dialled until it is back, so that calls to it keep failing at once.
+//! The background task that maintains one connection to a peer. It reconnects with back-off, and replaces a relayed (bridged) connection when a
+//! shorter route works. While the peer is down, calls to it fail at once. The task ends when the peer is removed from the pool, or when an
+//! on-demand connection becomes idle.
 
 use super::callbacks::await_callers;
 use super::dial::{BRIDGE_PROTOCOL, Connected};
@@ -169,7 +170,7 @@ impl ConnectionKeeper {
             let via = route.bridge().map_or_else(|| "none".to_owned(), |bridge| bridge.short());
             tracing::info!(peer = %self.peer.id, bridge = via, "the route to a peer has changed");
         }
-        // The bulk connection may be waiting for its next attempt.
+        // The peer is reachable, so interrupt the back-off of its bulk connection.
         self.peer.retry.notify_waiters();
     }
 
@@ -196,7 +197,7 @@ impl ConnectionKeeper {
     fn on_close(&self, close_reason: Result<CloseReason, oneshot::error::RecvError>) -> Next {
         match (self.kind, self.peer.slot(Kind::Bulk).state.get()) {
             (Kind::Bulk, _) => *self.peer.lost_at.lock() = Some(Instant::now()),
-            // An idle bulk connection would need much longer to notice the same failure.
+            // Close an idle bulk connection too, because it would need much longer to detect the same failure.
             (Kind::Small, State::Up(bulk)) => bulk.close_if_idle(),
             (Kind::Small, _) => {}
         }
@@ -223,7 +224,7 @@ impl ConnectionKeeper {
         if self.set(state) { Next::Reconnect } else { Next::Stop }
     }
 
-    /// False if the peer was removed.
+    /// Sets the connection's state. Returns false, leaving the state unchanged, if the peer was removed.
     fn set(&self, next: State) -> bool {
         if self.kind == Kind::Small {
             self.peer.untried.store(false, Ordering::SeqCst);

@@ -49,7 +49,8 @@ use tokio::time::Instant;
 /// Calls that may take longer than this (polls) do not count for a peer's latency.
 const MAX_MEASURED_DEADLINE: Duration = Duration::from_mins(1);
 
-/// How long a transfer waits for a peer whose connection was lost. A router needs this long to reconnect, and clients wait a minute.
+/// How long a transfer waits for a peer whose connection was lost. This covers a home router's reconnect, and stays below the one-minute timeout of
+/// S3 clients.
 const RECONNECT_GRACE: Duration = Duration::from_secs(30);
 
 /// How a call is to be made.
@@ -109,7 +110,7 @@ impl Pool {
         &self.inner.flow
     }
 
-    /// This node's bridge. Its handler must pass it the bridge messages.
+    /// The relay that this node offers to peers behind NAT. The RPC handler must forward bridge messages to it.
     pub fn bridge(&self) -> &Arc<Bridge> {
         &self.inner.bridge
     }
@@ -373,7 +374,7 @@ impl Pool {
         }
         self.inner.spawn_keeper(&peer, kind);
         if self.inner.warms_up() {
-            // Open it early, so that it is ready for the first block.
+            // Open the bulk connection early, so that it is ready for the first block.
             self.inner.spawn_keeper(&peer, Kind::Bulk);
         }
         let settled = |state: &State| match state {

@@ -39,7 +39,7 @@ impl Route {
 
 #[derive(Clone)]
 pub(super) enum State {
-    /// Never used, or closed because it was idle. No keeper is running.
+    /// Never used, or closed because it was idle. No keeper (the task that maintains the connection) is running.
     Unused,
     /// A connection attempt is in progress, and calls wait for it.
     Connecting,
@@ -49,7 +49,7 @@ pub(super) enum State {
     Removed,
 }
 
-/// One of a peer's two connections.
+/// One of a peer's two connections: one carries small calls, and the other bulk data.
 pub(super) struct Slot {
     pub(super) state: Watched<State>,
     /// Whether the connection was asked for since its keeper last checked.

@@ -1,9 +1,9 @@
 //! Connection warm-up: grows the congestion window of a new bulk connection before a client needs it.
 //!
 //! TCP starts with about ten segments per round trip, and learns the link's bandwidth only from the data that it sends. BBR, which these
-//! connections use (`common::env::net`), keeps its estimate while idle. But a connection that has only carried single blocks keeps pacing each
-//! over a third of a round trip. So a gateway sends bursts of padding to a distant node, each twice as long as the last, until the throughput
-//! stops rising, which means that the link is full.
+//! connections use (`common::env::net`), keeps its estimate while idle. But a connection that has only carried single blocks has a low estimate,
+//! and spreads each block over a third of a round trip. So a gateway sends bursts of padding to a distant node, each twice as long as the last,
+//! until the throughput stops rising, which means that the link is full.
 //!
 //! This costs at most 8 MiB per connection, and less on slow links: about 450 kB at 10 Mbit/s and 40 ms. `Limits::padding` bounds the total,
 //! because links may fail often and clusters may be large.

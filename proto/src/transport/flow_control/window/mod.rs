@@ -1,8 +1,8 @@
-//! The window of one direction of the link: how many bytes of blocks are in flight, for all transfers together.
+//! The flow control window for one direction of the WAN link. It limits the bytes of blocks that all transfers together have in flight.
 //!
 //! The window is sized to the bytes that the link delivers in `QUEUE_TIME`. Further blocks wait in FIFO order before their calls start. A
-//! [`Transfer`] limits one upload or download to its minimum plus twice the bandwidth-delay product, or to one block while the window is full. The
-//! delay is measured with pings, so that queued blocks cannot inflate the window.
+//! [`Transfer`] limits one upload or download to its minimum number of blocks plus twice the bandwidth-delay product, or to one block while the
+//! window is full. The delay is measured with pings, so that queued blocks cannot inflate the window.
 
 use parking_lot::Mutex;
 use std::sync::Arc;
@@ -12,7 +12,7 @@ use tokio::time::Instant;
 
 /// The window holds what the link delivers in this time, within the bounds below.
 const QUEUE_TIME: Duration = Duration::from_secs(1);
-/// Four blocks of the default size, with their overhead: two for each of two peers.
+/// The smallest window. It fits four default-sized blocks with their overhead, so that two peers can each have two in flight.
 const MIN_BYTES: usize = (4 << 20) + (64 << 10);
 const MAX_BYTES: usize = 256 << 20;
 /// Blocks up to this size have a queue of their own, so that a thumbnail does not wait behind a backup.
@@ -137,7 +137,7 @@ impl InFlight<'_> {
     pub fn delivered(self, bytes: usize) {
         let took = self.began.elapsed();
         if took < self.round_trip / 2 {
-            // A nearer node served it, so it says nothing about the distant path.
+            // A nearer node must have served the block, so its timing says nothing about the WAN link.
             return;
         }
         let mut state = self.window.state.lock();

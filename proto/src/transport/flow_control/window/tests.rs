@@ -1,4 +1,4 @@
-//! Windows against a modelled link: one queue with a fixed rate, and a round trip behind it.
+//! Tests the flow control window against a simulated link, which is a fixed-rate queue followed by a constant delay.
 
 use super::*;
 use futures::future::join_all;
