@@ -8,28 +8,29 @@ use std::time::Duration;
 
 /// Minimum blocks in flight per upload, unless the link is saturated. High latency raises it (`proto::transport::flow_control::window`).
 pub const MIN_PUT_WINDOW: usize = 3;
-/// Blocks of one version rewritten concurrently when too few shares are available for a new reference's storage class.
+/// How many blocks of one version are rewritten concurrently, when too few of their erasure-coded shares are available for a new
+/// reference's storage class.
 pub const BLOCK_REWRITE_CONCURRENCY: usize = 4;
 /// Minimum read-ahead of a download in blocks, including the one being sent, unless the link is saturated. High latency raises it.
 pub const MIN_GET_WINDOW: usize = 4;
 /// Work on up to this many bytes runs inline, because a thread handoff would cost as much.
 pub const OFFLOAD_BYTES: usize = 64 << 10;
-/// Blocks that may wait for one upload's digests.
+/// How many blocks of one upload may be queued for checksum computation.
 pub const DIGEST_QUEUE: usize = 2;
-/// How long a block waits at most to be digested together with those of other uploads. Its own upload continues meanwhile.
+/// How long a block may wait to be hashed in one batch with blocks of other uploads. The upload continues meanwhile.
 pub const DIGEST_GATHER: Duration = Duration::from_millis(30);
-/// The maximum number of attempts of a write that conflicts with others. Each is stamped above the newest stamp seen.
+/// The maximum number of attempts of a conflicting write. Each retry uses a timestamp above the newest one seen.
 pub const MAX_WRITE_ATTEMPTS: usize = 12;
 /// Longest wait for this gateway's other conditional writes of the same row.
 pub const ROW_LOCK_TIMEOUT: Duration = Duration::from_secs(5);
-/// How long the gateway polls for the outcome of a conditional write whose accept got no quorum, and at what interval.
+/// How long the gateway polls for the outcome of a conditional write whose accept phase reached no quorum, and at what interval.
 pub const OUTCOME_TIMEOUT: Duration = Duration::from_secs(5);
 pub const OUTCOME_POLL_INTERVAL: Duration = Duration::from_millis(250);
 /// A request that waits for buffer memory is refused with "slow down" when no waiting request has obtained memory for this long.
 pub const MEMORY_WAIT: Duration = Duration::from_secs(20);
 /// While other requests wait for buffer memory, an upload that holds some has this long to send [`MIN_PROGRESS_BYTES`].
 pub const UPLOAD_STALL_TIMEOUT: Duration = Duration::from_secs(2);
-/// The data that resets a stall timeout. A slow mobile link transfers it in a second.
+/// The bytes that a client must transfer to reset a stall timeout. A slow mobile link needs about a second for them.
 pub const MIN_PROGRESS_BYTES: usize = 64 << 10;
 /// Memory for buffered XML bodies and their parsed form, for signed and for anonymous requests.
 pub const DOCUMENT_MEMORY: usize = 96 << 20;
@@ -39,7 +40,7 @@ pub const MAX_REPAIRS: usize = 64;
 /// The rows and approximate bytes in one write-back batch.
 pub const WRITE_BACK_ROWS: usize = 500;
 pub const WRITE_BACK_BYTES: usize = 512 << 10;
-/// References in one message.
+/// The maximum number of block references in one message.
 pub const REFER_BATCH: usize = 1024;
 /// Concurrent calls to different partitions, in one operation on many rows, references or prefixes.
 pub const FAN_OUT: usize = 16;
@@ -47,7 +48,7 @@ pub const FAN_OUT: usize = 16;
 pub const LIST_MAX_ROUNDS: usize = 256;
 /// The fewest entries that a listing requests from a node, because many tombstones may follow the last key.
 pub const LIST_MIN_READ: usize = 100;
-/// The refresh interval of control records in use.
+/// The refresh interval of cached control records (buckets, their settings, and access keys) that are in use.
 pub const CONTROL_REFRESH: Duration = Duration::from_secs(1);
 /// After this long, every gateway that uses a control record has refreshed it.
 pub const CONTROL_PROPAGATION: Duration = CONTROL_REFRESH.saturating_add(Duration::from_millis(250));
@@ -64,7 +65,7 @@ pub const CHECKSUM_CACHE_TTL: Duration = Duration::from_hours(24);
 /// The capacity, in blocks, of the cache of parts that this gateway stored (80 bytes each; see `objects::complete`).
 pub const PART_MEMORY_BLOCKS: usize = 64 << 10;
 
-/// Whole objects that are fetched from an origin at once because clients read ranges of them.
+/// The limit on concurrent background fetches of whole objects from a migration origin. Range reads trigger them.
 pub const BACKGROUND_FETCHES: usize = 16;
 
 /// The approximate size limit of a K2V response, raw plus base64. Searches beyond it are truncated.

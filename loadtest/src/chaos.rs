@@ -17,9 +17,9 @@ use rand::{RngExt as _, SeedableRng as _};
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-/// Rounds that use the same keys: what earlier ones wrote is read, overwritten and deleted by later ones.
+/// The number of consecutive rounds that share a key set, so that later rounds read, overwrite and delete earlier rounds' objects.
 const ROUNDS_PER_SET: u64 = 3;
-/// Rounds after which the cluster must recover even if nothing was destroyed.
+/// The test waits for a full recovery after this many rounds, even if no data was destroyed.
 const RECOVER_EVERY: u64 = 4;
 /// Node settings with short delays, except for those that guard against delayed messages.
 const SETTINGS: &str = "[workers]
@@ -71,7 +71,7 @@ fn parse_minutes(text: &str) -> Result<f64, String> {
     }
 }
 
-/// What happened, for the report.
+/// The totals for the final report, and the key sets used so far.
 #[derive(Default)]
 struct Tally {
     rounds: u64,

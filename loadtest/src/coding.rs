@@ -1,4 +1,5 @@
-//! The command `coding-bench`: what the coded storage class costs in request rates, disk space, and on home links.
+//! The `coding-bench` command. It measures the erasure-coded storage class: request rates, disk usage, and performance over residential
+//! links.
 //!
 //! Each part starts its own encrypted cluster of three zones.
 
@@ -17,7 +18,7 @@ use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-/// The storage classes. Each has a bucket of its name.
+/// The storage classes to compare. Each gets a bucket with the same name.
 const CLASSES: [&str; 2] = ["standard", "coded"];
 const OBJECT_SIZE: u64 = 4 << 20;
 const TIMEOUT: Duration = Duration::from_mins(2);
@@ -62,7 +63,7 @@ impl CodingBenchArgs {
         Objects { count: (self.mib << 20) / OBJECT_SIZE, size: OBJECT_SIZE }
     }
 
-    /// The cases of `bench` that are compared. Reads of blocks are left out, because none is trimmed yet.
+    /// The `bench` cases to compare. Block reads are omitted, because newly written blocks have not been reduced to fragments yet.
     fn scope(&self) -> Scope {
         Scope {
             only: ["put", "get/1KiB", "head/1KiB", "delete", "upload"].map(str::to_owned).into(),
@@ -98,7 +99,7 @@ pub async fn run(env: &Env, args: &CodingBenchArgs) -> Result<()> {
     Ok(())
 }
 
-/// Measures on a new cluster with coding, and a client for the bucket of each class.
+/// Starts a cluster with erasure coding, and runs `measure` with one client per storage class.
 async fn on_cluster(
     env: &Env,
     args: &CodingBenchArgs,
@@ -137,7 +138,7 @@ async fn requests(bed: &Testbed, args: &CodingBenchArgs, clients: [S3; 2]) -> Re
     ];
     let mut cases = [Vec::new(), Vec::new()];
     for round in 0..args.rounds {
-        // The first turn of a group also pays for the background work of the previous group.
+        // Alternate the order, because the class that runs first is slowed by the previous group's background work.
         let order = if round % 2 == 0 { [0, 1] } else { [1, 0] };
         for group in groups {
             for class in order {
@@ -150,7 +151,8 @@ async fn requests(bed: &Testbed, args: &CodingBenchArgs, clients: [S3; 2]) -> Re
     Ok(comparison(&cases[0], &cases[1]))
 }
 
-/// Both classes ran the same cases in the same order. Pairing their rounds cancels slow changes in the machine's speed.
+/// Builds the comparison table. Both slices must hold the same cases in the same order. Ratios are computed per round, to cancel drift in
+/// the machine's speed.
 fn comparison(standard: &[Case], coded: &[Case]) -> Table {
     let mut rounds: BTreeMap<&str, Vec<(&Case, &Case)>> = BTreeMap::new();
     for pair in standard.iter().zip(coded) {

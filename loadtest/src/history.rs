@@ -1,4 +1,4 @@
-//! What a workload did: every operation with its start, its end and what is known of its result.
+//! Records the operations of a workload, each with its start time, end time and outcome, for the consistency checkers.
 //!
 //! The history stores no content: a generation and a length identify the bytes (see [`crate::client::Content`]). All times come from the tester's
 //! clock, as a [`Duration`] since its start. [`crate::check`] checks histories.
@@ -23,9 +23,9 @@ pub enum State {
 pub enum Outcome {
     /// Acknowledged.
     Acked,
-    /// Surely without effect.
+    /// The write definitely had no effect.
     Refused,
-    /// It may have happened, or happen later: up to `end` of the write, if that is given.
+    /// The write may have taken effect, or may still do so until [`Write::end`], if that is set.
     Unknown,
 }
 
@@ -107,8 +107,8 @@ impl History {
         keys.entry(key.to_owned()).or_default().reads.push(Read { state, start, end });
     }
 
-    /// Every unknown write is over by `now`: all processes that could still carry it out were killed, and the
-    /// clocks that stamp writes agree. Call only when no operation is pending.
+    /// Records that no write with an unknown outcome can take effect after `now`. This is valid only if all processes that could apply such
+    /// a write were killed, and the gateways' clocks agree. Call only when no operation is pending.
     pub fn close_unknown(&self, now: Duration) {
         for history in self.keys.lock().values_mut() {
             for write in &mut history.writes {

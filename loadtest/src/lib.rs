@@ -1,10 +1,16 @@
-//! Proving Hayloft: an S3 client of our own, workloads, histories and their checkers, benchmarks of any S3
-//! endpoint, scripted and random faults on real clusters, and a deterministic simulation of the whole stack.
+//! Hayloft's test harness: an independent S3 client, workloads, consistency checkers, benchmarks of any S3 endpoint, fault injection on
+//! real clusters, and a deterministic simulation of the whole stack.
 //!
-//! Imports go downwards only: `client history` ← `check` ← `workload`; `client report workload` ← `load`;
-//! `cluster load` ← `bench`; `cluster workload` ← `testbed` ← `faults` ← `crash scenario chaos race`;
-//! `faults peer` ← `wan feed`; `bench testbed peer` ← `beside`; `bench wan` ← `coding`;
-//! `client history check workload` ← `sim`.
+//! The modules are layered. In each line, modules may import only those to the left of an arrow:
+//!
+//! - `client history` ← `check` ← `workload`
+//! - `client report workload` ← `load`
+//! - `cluster load` ← `bench`
+//! - `cluster workload` ← `testbed` ← `faults` ← `crash scenario chaos race`
+//! - `faults peer` ← `wan feed`
+//! - `bench testbed peer` ← `beside`
+//! - `bench wan` ← `coding`
+//! - `client history check workload` ← `sim`
 
 pub mod bench;
 pub mod beside;

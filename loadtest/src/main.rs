@@ -58,7 +58,7 @@ enum Command {
 /// Runs a test that starts processes. SIGINT and SIGTERM abort the test, which stops them.
 async fn interruptible(test: impl Future<Output = Result<()>>) -> Result<()> {
     let mut terminate = signal(SignalKind::terminate())?;
-    // Biased: a signal comes first.
+    // Signals take priority over the test's result.
     tokio::select! {
         biased;
         _ = tokio::signal::ctrl_c() => bail!("interrupted by SIGINT"),
@@ -69,7 +69,7 @@ async fn interruptible(test: impl Future<Output = Result<()>>) -> Result<()> {
 
 fn run(command: Command) -> Result<()> {
     let env = Env::real();
-    // Simulations bring a runtime of their own.
+    // Create the runtime only where needed, because simulations use their own.
     let runtime = tokio::runtime::Runtime::new;
     match command {
         Command::Bench(args) => runtime()?.block_on(bench::run(&env, &args)),

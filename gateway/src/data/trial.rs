@@ -1,4 +1,5 @@
-//! Tests a replication destination before it is used: writes, reads and removes a probe object, and reports what is not kept.
+//! Tests a replication destination before it is used: writes, reads and removes a probe object, and reports which object attributes the
+//! destination does not preserve.
 //!
 //! Only listing and writing must succeed. Access keys for backups often lack read or delete permission, which only causes a warning.
 
@@ -217,7 +218,7 @@ impl Probe<'_> {
         if key.len() > MAX_KEY {
             return untested("the prefix leaves no space for the name of a probe");
         }
-        // The key may lack the right to read, which is reported below.
+        // Ignore errors here. The access key may lack read permission, which is reported below.
         let existing = self.remote.head(key, None).await.ok().flatten();
         if existing.as_ref().is_some_and(|object| object.head.version.size != SIZE) {
             return untested(&format!("{key} exists and is not a probe"));
@@ -226,7 +227,7 @@ impl Probe<'_> {
         for _ in 0..ATTEMPTS {
             match self.remote.put(key, Upload { head: &head, content: &content }).await {
                 Ok(()) => {}
-                // The upload reads its tags back, and may find the probe missing.
+                // The upload reads its tags back, and gets a 404 if a concurrent test has deleted the probe.
                 Err(error) if status(&error) == Some(404) => continue,
                 // A store that forbids deletions may forbid overwrites too, and still accept new keys.
                 Err(error) if existing.is_some() && matches!(status(&error), Some(403 | 409)) => {
@@ -266,7 +267,7 @@ impl Probe<'_> {
         Ok(warnings)
     }
 
-    /// Names the attributes that were lost. `None` if the content is missing or differs.
+    /// Reads the probe back, and returns a warning for each lost attribute. Returns `None` if the content is missing or differs.
     async fn read(&self) -> Result<Option<Warnings>, DomainError> {
         let Some(mut download) = self.remote.open(&self.key, None, None).await? else { return Ok(None) };
         let mut rest = CONTENT;
@@ -306,7 +307,7 @@ impl Probe<'_> {
             };
             return Some(format!("The probe {key} was not deleted: {}. {effect}.", reason(&error)));
         }
-        // Replication itself needs no rights on versions, so their absence is not worth a warning.
+        // Do not warn if the versioning status cannot be read, because replication itself does not need that permission.
         if !self.remote.has_versioning().await.is_ok_and(|keeps| keeps) {
             return None;
         }

@@ -74,7 +74,7 @@ pub fn current() -> Option<Record> {
     CURRENT.try_with(Clone::clone).ok().flatten()
 }
 
-/// Adds to [`current`].
+/// Applies `add` to the record of the [`current`] request. Does nothing if there is no access log.
 pub fn annotate(add: impl FnOnce(&mut Details)) {
     if let Some(record) = current() {
         add(&mut record.lock());
@@ -104,7 +104,7 @@ fn lines(time: &str, request: &Finished, details: &mut Details) -> Vec<u8> {
     let mut add = |details: &Details, (bytes_received, bytes_sent)| {
         let (api, operation, status) = (request.api, request.endpoint, request.status);
         let duration_ms = request.duration.as_millis() as u64;
-        // Strings and numbers always serialize.
+        // Serialization cannot fail, because a line has only strings and numbers.
         let _ = serde_json::to_writer(
             &mut text,
             &Line { time, api, operation, status, details, bytes_received, bytes_sent, duration_ms },
@@ -154,7 +154,7 @@ impl AccessLog {
         }
         let text = lines(&date::iso(now_ms), request, &mut record.lock());
         self.queued_bytes.fetch_add(text.len(), Ordering::Relaxed);
-        // The writer ends only with the process.
+        // Sending cannot fail, because the writer task runs until the process exits.
         let _ = self.queue.send(text);
     }
 

@@ -6,8 +6,9 @@
 //! - The receive buffer of a throttled upload is reduced, so that the gateway buffers only what it can forward promptly.
 //! - A client that sent `Expect: 100-continue`, as the AWS CLI and boto3 do, gets a second interim response, one byte at a time. Each byte
 //!   restarts its timer. It is a single response because some clients accept only a few.
-//! - Such a client has a timeout for sending too, and is woken only when a third of its send buffer has drained. If the link is too slow for
-//!   that, the receive buffer is enlarged to take the rest of a part. The client then only waits for the response.
+//! - Such a client also has a send timeout, and its kernel wakes it only when a third of the send buffer has drained. If the link is too
+//!   slow to drain that much in time, the gateway enlarges its receive buffer to hold the rest of the uploaded part. The client can then
+//!   finish sending, and wait for the response.
 
 use super::body::ReadProgress;
 use super::io::Activity;
@@ -57,7 +58,7 @@ impl<'a> Backpressure<'a> {
             } else if unread_checks > 0 && !is_enlarged {
                 self.activity.limit_receive_buffer(socket, Some(RECEIVE_BUFFER));
             }
-            // Once bytes have been read, hyper has sent its own `100 Continue`, and sends nothing more before the response.
+            // Require `read > 0`: by then hyper has sent its own `100 Continue`, so these bytes cannot interleave with hyper's output.
             if self.accepts_interim && read > 0 && checks >= CHECKS_PER_BYTE {
                 checks = 0;
                 let was_open = std::mem::replace(&mut self.is_interim_open, true);

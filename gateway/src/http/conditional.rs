@@ -1,5 +1,5 @@
-//! `If-Match`, `If-None-Match`, `If-Modified-Since` and `If-Unmodified-Since`, as one pure decision
-//! (RFC 9110 §13.2.2), for reading and for the source of a copy.
+//! Evaluates `If-Match`, `If-None-Match`, `If-Modified-Since` and `If-Unmodified-Since` (RFC 9110 §13.2.2), for GET, HEAD and the source of
+//! a copy.
 
 /// The four conditions as sent; times in seconds since the epoch.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -24,7 +24,7 @@ impl Conditions {
     /// Evaluates the conditions on an existing object. `etag` has no quotes. `modified_secs` is in whole seconds since the epoch, like HTTP
     /// dates.
     pub fn evaluate(&self, etag: &str, modified_secs: u64) -> Verdict {
-        // A matching ETag overrides the date, in both pairs.
+        // `If-Match` takes precedence over `If-Unmodified-Since`, and `If-None-Match` over `If-Modified-Since`.
         if let Some(wanted) = &self.if_match {
             // `If-Match` uses strong comparison, so weak tags never match.
             if !matches_any(wanted, etag, false) {

@@ -1,4 +1,4 @@
-//! A connection's byte stream under hyper: keep-alive (idle), header and stall timeouts, and lingering close.
+//! Wraps the byte stream that hyper reads and writes, to add keep-alive (idle), header and stall timeouts, and lingering close.
 //!
 //! - A keep-alive connection is asked to close `idle` after its last request; HTTP/2 pings do not extend that. Request headers
 //!   must arrive within `head`.
@@ -83,7 +83,8 @@ impl Activity {
         }
     }
 
-    /// Call this only from the connection's own task, which flushes after each poll of a request.
+    /// Queues bytes of an interim (1xx) response. Call this only from the connection's own task, which flushes after each poll of a
+    /// request.
     pub(super) fn send_interim(&self, bytes: &[u8]) {
         self.interim.lock().extend_from_slice(bytes);
     }
@@ -171,9 +172,9 @@ pub struct ConnectionIo {
     idle_timer: Watchdog,
     /// The header timeout, measured from the first byte of a request.
     head: Watchdog,
-    /// The request count when these two timers were last disarmed.
+    /// The request count when `idle_timer` and `head` were last disarmed.
     started_requests: usize,
-    /// The matched bytes of the HTTP/2 preface. HTTP/2 has no header timeout.
+    /// How many bytes of the HTTP/2 preface have been received. HTTP/2 must be detected because the header timeout does not apply to it.
     preface_matched: usize,
     writing: StallTimer,
     linger: Watchdog,
@@ -359,7 +360,7 @@ mod tests {
         assert!(tokio::time::timeout(IDLE * 10, io.read(&mut byte)).await.is_err());
         assert!(!activity.closing.is_cancelled(), "a request is under way");
         drop(busy);
-        // Exceeds the header timeout, which has not started.
+        // Waiting longer than the header timeout is harmless, because that timer starts only with a request's first byte.
         assert!(tokio::time::timeout(HEAD * 2, io.read(&mut byte)).await.is_err());
         assert!(!activity.closing.is_cancelled());
         assert!(tokio::time::timeout(IDLE, io.read(&mut byte)).await.is_err());

@@ -53,6 +53,6 @@ impl Observer for NoObserver {
     fn finished(&self, _request: &Finished) {}
 }
 
-/// Put in a response's extensions by a handler: the name of the operation.
+/// The name of the operation. A handler puts it in the response's extensions, for [`Finished::endpoint`].
 #[derive(Debug, Clone, Copy)]
 pub struct Endpoint(pub &'static str);

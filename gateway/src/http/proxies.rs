@@ -5,7 +5,7 @@ use http::HeaderMap;
 use http::request::Parts;
 use std::net::{IpAddr, SocketAddr};
 
-/// Put in a request's extensions: the host by which the client called the proxy.
+/// A request extension with the host name that the client sent to the proxy (`X-Forwarded-Host`).
 #[derive(Debug, Clone)]
 pub struct ForwardedHost(pub String);
 

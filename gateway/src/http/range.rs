@@ -1,4 +1,4 @@
-//! The `Range` request header: one range of bytes, as pure functions.
+//! Parses the `Range` request header, and resolves it against an object's size. Only a single byte range is supported.
 //!
 //! Several ranges, other units and malformed text are ignored and the whole object is sent, as RFC 9110 §14.2 allows and S3 does; an
 //! unsatisfiable range is an error (416).
@@ -73,7 +73,7 @@ fn number(text: &str) -> Option<u64> {
     if text.is_empty() || !text.bytes().all(|b| b.is_ascii_digit()) {
         return None;
     }
-    // More digits than a u64 holds still mean "beyond the end".
+    // Saturate on overflow, so that a huge offset is treated as beyond the end of the object.
     Some(text.parse().unwrap_or(u64::MAX))
 }
 

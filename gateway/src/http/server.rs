@@ -46,7 +46,7 @@ pub const REQUEST_ID: HeaderName = HeaderName::from_static("x-amz-request-id");
 pub struct ServerConfig {
     /// Name of the interface in metrics and spans: `s3`, `k2v`, `web`, `admin`.
     pub api: &'static str,
-    /// Open connections; more wait in the listener's queue.
+    /// The limit on open connections. Further ones wait in the listener's queue.
     pub max_connections: usize,
     /// Connections per client address. Trusted proxies are exempt.
     pub max_per_address: usize,
@@ -56,11 +56,11 @@ pub struct ServerConfig {
     pub max_requests: usize,
     /// The size limit of request headers.
     pub max_header_bytes: usize,
-    /// For request headers, and for the TLS handshake.
+    /// The timeout for request headers, and for the TLS handshake.
     pub header_timeout: Duration,
-    /// For a connection without a request.
+    /// How long a connection without a request stays open.
     pub idle_timeout: Duration,
-    /// For the next 64 KiB of a body, in either direction.
+    /// The timeout for transferring the next 64 KiB of a body, in either direction.
     pub stall_timeout: Duration,
     /// How long requests may continue after shutdown began.
     pub shutdown_grace: Duration,
@@ -93,7 +93,7 @@ pub struct RequestInfo {
     pub id: String,
     /// The client's address, for logs.
     pub peer: String,
-    /// Whether it came over TLS.
+    /// Whether the client used TLS.
     pub tls: bool,
     /// `1.2` or `1.3`, if the client's TLS connection is terminated by this gateway.
     pub tls_version: Option<&'static str>,
@@ -120,7 +120,7 @@ pub enum Refusal {
 }
 
 impl Refusal {
-    /// For the admin API and the console. S3 has errors of its own.
+    /// The HTTP status and message that the admin API and the console return. The S3 API uses its own error codes.
     pub(crate) fn status_and_message(self) -> (StatusCode, &'static str) {
         match self {
             Self::Overloaded => (StatusCode::SERVICE_UNAVAILABLE, "too many requests at once"),
@@ -199,12 +199,12 @@ impl Server {
                 }
                 Ok((accepted, Some(admission))) => {
                     let tls = tls.as_ref().map(|t| t.current());
-                    // Child tokens avoid contention: each poll of the connection takes their lock.
+                    // Each poll of a connection locks its tokens. Child tokens keep connections from contending for one lock.
                     let (state, stop, kill) = (Arc::clone(&shared), stop.child_token(), kill.child_token());
                     let task = connections.track_future(async move {
                         let serve = serve_connection(state, accepted, tls, (&admission, stop));
                         tokio::select! {
-                            biased; // See above.
+                            biased; // Aborting has priority; it happens once.
                             () = kill.cancelled() => {}
                             () = serve => {}
                         }
@@ -273,7 +273,7 @@ async fn serve_connection(
             let handshake = tokio_rustls::TlsAcceptor::from(tls).accept(stream);
             match tokio::time::timeout(config.header_timeout, handshake).await {
                 Ok(Ok(mut stream)) if stream.get_ref().1.alpn_protocol() == Some(ACME_ALPN) => {
-                    // The handshake was the whole validation, so a failure to close cleanly does not matter.
+                    // A CA's ACME validation needs only the handshake, so a failure to close cleanly does not matter.
                     let _ = tokio::time::timeout(CLOSE_GRACE_PERIOD, stream.shutdown()).await;
                     return;
                 }
@@ -422,7 +422,7 @@ async fn serve_request(
         let request = Request::from_parts(parts, body);
         let has_body = is_http_1 && !progress.has_ended();
         tokio::select! {
-            biased; // The watch only runs timers.
+            biased; // The handler has priority; `Backpressure::watch` only runs timers.
             response = access_log::with_record(report.record.clone(), shared.handler.handle(request, info)).instrument(span.clone()) => response,
             never = Backpressure::new(&connection, accepts_interim).watch(&progress, &socket), if has_body => match never {},
         }
@@ -431,7 +431,8 @@ async fn serve_request(
     };
     let headers = response.headers_mut();
     if is_http_1 && !progress.has_ended() {
-        // The next bytes could be the rest of this body or, after `Expect: 100-continue`, a new request. Closing avoids confusing them.
+        // The request body was not read to its end, so close the connection. The next bytes would be ambiguous: the rest of this body or,
+        // after `Expect: 100-continue`, a new request.
         headers.insert(header::CONNECTION, HeaderValue::from_static("close"));
     }
     set_header(headers, REQUEST_ID, &id);

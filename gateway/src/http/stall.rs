@@ -11,7 +11,7 @@ use tokio::time::{Instant, Sleep};
 /// Expires when the client takes longer than `limit` to transfer [`MIN_PROGRESS_BYTES`].
 pub(super) struct StallTimer {
     limit: Duration,
-    /// Created at the first wait, which most bodies never need.
+    /// Allocated lazily, because most transfers never block.
     sleep: Option<Pin<Box<Sleep>>>,
     /// The start of the current wait.
     since: Option<Instant>,

@@ -1,6 +1,6 @@
 //! TLS of the HTTP ports: certificate and key from PEM files, read again when they change, or from the ACME client.
 //!
-//! A changed pair that can't be used is reported and the old one stays in use: a failed renewal must not take the service down.
+//! If changed files are unusable, the error is logged and the old certificate stays in use, so that a failed renewal causes no outage.
 
 use arc_swap::ArcSwap;
 use hayloft_common::env::Env;

@@ -19,7 +19,8 @@ pub(super) enum Work {
     Pending,
 }
 
-/// `None` while the cluster is unavailable. That is recorded as a note, not a job error, because the health check reports it.
+/// Turns a retryable error into `Ok(None)`. An unavailable cluster is recorded as a note instead of a job error, because the health check
+/// already reports it.
 pub(super) fn unless_unavailable<T>(report: &Report, result: DomainResult<T>) -> DomainResult<Option<T>> {
     match result {
         Err(error) if error.is_retryable() => {

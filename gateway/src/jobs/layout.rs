@@ -1,6 +1,7 @@
-//! The "layout" job of a cluster that requires signatures: keeps the layout signed, and advances a change through its phases.
+//! The job that signs the cluster layout, and advances a layout change through its phases. It runs only if the cluster requires signed
+//! layouts.
 //!
-//! It needs no lease, because consensus decides each epoch and all gateways propose the same one.
+//! It needs no lease, because each layout version (epoch) is decided by consensus, and all gateways propose the same one.
 
 use crate::data::Gateway;
 use hayloft_common::env::BackOff;
@@ -14,10 +15,11 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-/// Nodes cannot call a gateway, so it polls their progress: often while a phase is new, and then at the pace of gossip.
+/// Bounds on the interval at which the job polls the storage nodes, which cannot call a gateway. The interval grows with the age of the
+/// phase.
 const MIN_POLL: Duration = Duration::from_millis(200);
 const MAX_POLL: Duration = Duration::from_secs(5);
-/// Every relevant change wakes the job.
+/// The interval while no change is in progress. It can be long, because every relevant change wakes the job.
 const IDLE: Duration = Duration::from_hours(1);
 /// Rate-limits the polls that a node can trigger by reporting unverified layouts.
 const ENDORSE_PAUSE: Duration = Duration::from_secs(1);

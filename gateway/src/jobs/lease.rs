@@ -83,7 +83,8 @@ impl<R: LeaseRecord> Lease<R> {
         gateway.control.set_record(self.bucket, self.number, &self.record).await
     }
 
-    /// The absolute time since the last renewal. Future dates expire too, or one wrong clock would stop the work until that date.
+    /// The absolute difference between `now_ms` and the last renewal. A renewal time far in the future therefore counts as expired, so that
+    /// a wrong clock cannot block the work.
     pub(crate) fn age(&self, now_ms: u64) -> Duration {
         Duration::from_millis(now_ms.abs_diff(self.record.renewed_ms()))
     }

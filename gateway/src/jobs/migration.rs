@@ -1,7 +1,8 @@
-//! Copies a bucket's origin in the background.
+//! The background job of a migration: copies all objects from a bucket's origin, the S3 store that it is migrating from.
 //!
 //! Gateways with a recent heartbeat divide the keys by hash. There is no checkpoint: each round lists the origin again and fetches what is
-//! missing. A bucket is filled when every gateway's last round found nothing to do under the same key assignment.
+//! missing. The copy is complete (the bucket is *filled*) when every gateway's last round found nothing to do under the same key
+//! assignment.
 
 use crate::data::control::confirmations::Item;
 use crate::data::overlay::history::{History, histories, is_complete, sole_version};
@@ -249,7 +250,7 @@ impl Round<'_> {
         Ok(if stored == 0 && has_failures { Outcome::Stuck } else { Outcome::Continues })
     }
 
-    /// Sends heartbeats however long a page takes. Ends when the settings that the round started with have changed.
+    /// Sends heartbeats concurrently with the copy. Returns when the settings that the round started with have changed.
     async fn heartbeat_loop(&self) {
         loop {
             tokio::time::sleep(Progress::RENEW_INTERVAL).await;
@@ -263,7 +264,8 @@ impl Round<'_> {
         }
     }
 
-    /// Saves this gateway's progress, and returns that of all live gateways. `None`: the origin is paused, or it or the versioning has changed.
+    /// Saves this gateway's progress, and returns the progress of all live gateways. Returns `None` if the migration is paused, or the
+    /// bucket's origin or versioning setting has changed.
     async fn heartbeat(&self) -> DomainResult<Option<BTreeMap<u16, Progress>>> {
         let current = async || {
             let settings = self.gateway.control.read_settings(self.bucket.id()).await?;
@@ -297,7 +299,8 @@ impl Round<'_> {
     async fn copy_all(&self) -> DomainResult<()> {
         let remote = &*self.origin.remote;
         let has_versions = if self.is_versioned { remote.has_versioning().await } else { Ok(false) };
-        // Versioning guarantees that an overwrite or deletion can be undone, even if the object was not migrated yet.
+        // If only the local bucket is versioned, also copy objects that a client has since overwritten or deleted, so that the change can
+        // be undone.
         let keeps_superseded = self.is_versioned && matches!(has_versions, Ok(false));
         let (mut start, mut tokens) = (ListStart::Beginning, Tokens::new());
         loop {
@@ -345,7 +348,7 @@ impl Round<'_> {
             Ok(Fetched::Stored(bytes)) => self.count(bytes),
             Ok(Fetched::Shadowed) => {}
             Ok(Fetched::Conflict) => self.state.lock().unfinished += 1,
-            // Only a later listing without the key shows that it is really gone.
+            // Count this as a failure, so that the round is repeated. The object counts as deleted only once a listing omits it.
             Ok(Fetched::NotFound) => {
                 self.fail(
                     &key,

@@ -105,7 +105,7 @@ impl Copier {
 
     /// Uploads a version without checking for an existing remote copy.
     pub(crate) async fn send(&self, key: &str, head: &ObjectHead) -> Result<Update, DomainError> {
-        // The gateway does not have the key of an SSE-C object.
+        // Fail early for an SSE-C object, which the gateway cannot decrypt.
         head.verified_key()?;
         let content = |range| self.content(key, &head.version, range);
         for attribute in
@@ -119,7 +119,8 @@ impl Copier {
     /// Makes the object in the other store equal to `head`, and sends no more than is necessary.
     pub(crate) async fn update(&self, key: &str, head: &ObjectHead) -> Result<Update, DomainError> {
         head.verified_key()?;
-        // A 404 from a proxy must not let an imported object bypass `check_overwrite`.
+        // `peek` trusts any 404, even a proxy's. Use the stricter `head` for an imported object, so that it cannot bypass
+        // `check_overwrite`.
         let is_imported = head.metadata().import_mark().is_some();
         let copy =
             if is_imported { self.remote.head(key, None).await? } else { self.remote.peek(key).await? };
@@ -135,7 +136,7 @@ impl Copier {
         copy: &RemoteHead,
     ) -> Result<Update, DomainError> {
         match self.compare(key, head, copy).await? {
-            // Outdated tags that cannot be changed are replaced together with the object.
+            // Try to update only the tags. If the store refuses, the whole object is uploaded again below.
             Compared::Differs(Difference::Tags) if self.set_tags(key, head).await? => {
                 return Ok(Update::Sent { bytes: 0 });
             }
@@ -169,7 +170,7 @@ impl Copier {
         Ok(())
     }
 
-    /// The first of these attributes that the store has never refused or dropped.
+    /// The first `missing` attribute that the store is not known to refuse or drop. Such an attribute is a real difference.
     async fn first_unexplained(&self, missing: &Attributes) -> Result<Option<Attribute>, DomainError> {
         if !missing.is_subset(&self.unsupported.lock()) {
             let recorded = self.journal.unsupported().await?;
@@ -247,7 +248,7 @@ impl Copier {
             Compared::MissingAttributes(missing) => missing,
         };
         let names = missing.iter().map(ToString::to_string).collect::<Vec<_>>().join(" and ");
-        // Release 0.3 does not record that a store has dropped a redirect, as MinIO does.
+        // Always tolerate a missing website redirect. MinIO drops it, and release 0.3 did not record that in the journal.
         missing.remove(&Attribute::Redirect);
         Ok(Some(match self.first_unexplained(&missing).await? {
             Some(Attribute::Tags) => Difference::Tags,
@@ -266,7 +267,7 @@ impl Copier {
             return Ok(Compared::Differs(Difference::Content));
         }
         let (ours, mut theirs) = (head.metadata(), copy.head.metadata().clone());
-        // Stores differ in the type that they give to an object without one.
+        // Ignore the remote content type if the local object has none, because stores apply different defaults.
         if ours.header("content-type").is_none() {
             theirs.set_header("content-type", None);
         }
@@ -277,7 +278,7 @@ impl Copier {
             };
             missing.insert(attribute);
         }
-        // Not every store counts the tags in its response to HEAD.
+        // Do not rely on `has_tags` alone, because some stores omit the tag count from HEAD responses.
         if copy.has_tags || !tags(ours).is_empty() {
             match self.remote.readable_tags(key, None).await? {
                 Some(tags) => theirs.set_tags(&tags),

@@ -1,4 +1,5 @@
-//! Compares the listings of a bucket here and a bucket of another store, page by page: for export, replication and both verifications.
+//! Compares the listings of a local bucket and a bucket of another store, page by page. Used by export, replication, and the verification
+//! of replicas and migrations.
 //!
 //! Each side's listing is followed in its own order, and its keys are looked up on the other side. So the key order of the other store
 //! does not matter. The caller keeps the position, and decides what a difference means.
@@ -44,7 +45,7 @@ impl<'a> Scan<'a> {
         }
     }
 
-    /// Objects of the other store, each with the local versions of its key. Continues at a token.
+    /// Lists one page of remote objects from the continuation `token`, each with the local versions of its key.
     pub(crate) async fn remote(
         &self,
         token: Option<String>,
@@ -68,7 +69,7 @@ impl<'a> Scan<'a> {
         Ok((pairs.into_iter().map(|(theirs, _)| theirs).collect(), next))
     }
 
-    /// Local objects. Continues after a key.
+    /// Lists one page of local objects, starting after the key `after`.
     pub(crate) async fn local(&self, after: Option<&str>) -> Result<Page<Vec<ObjectEntry>>, DomainError> {
         let (prefix, start) = (self.prefix.to_owned(), self.start(after));
         let list = ListRequest { prefix, delimiter: None, start, max: self.page_size };

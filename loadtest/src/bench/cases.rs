@@ -1,4 +1,4 @@
-//! The cases: what is put, read, listed and deleted, in which order and how often.
+//! The S3 benchmark cases: small objects, streaming throughput, photo uploads and listing.
 
 use super::args::BenchArgs;
 use super::k2v;
@@ -51,7 +51,7 @@ impl Group {
         small.chain(streams).chain(photos).chain([Self::Listing]).collect()
     }
 
-    /// Runs those of its cases that were asked for and appends them.
+    /// Runs the cases of this group that `scope` selects, and appends their results to `cases`.
     pub(crate) async fn run(self, meter: &Meter, scope: &Scope, cases: &mut Vec<Case>) -> Result<()> {
         // A new prefix for each run, so that the benchmark creates objects instead of overwriting them.
         let base = format!("bench-{:x}/", meter.env.random_u64());
@@ -89,14 +89,14 @@ impl ObjectSet {
 
     async fn get(&self, s3: &S3, index: u64, verify: bool) -> Result<u64, Error> {
         let content = verify.then(|| self.content(index));
-        let delivery = s3.get(&self.key(index), |_| Ok(content)).await?;
-        if delivery.bytes != self.size {
-            return Err(Error::WrongContent(format!("{} bytes instead of {}", delivery.bytes, self.size)));
+        let download = s3.get(&self.key(index), |_| Ok(content)).await?;
+        if download.bytes != self.size {
+            return Err(Error::WrongContent(format!("{} bytes instead of {}", download.bytes, self.size)));
         }
-        Ok(delivery.bytes)
+        Ok(download.bytes)
     }
 
-    /// Returns the case, and how many uploads were begun.
+    /// Measures uploads. Returns the result, and the number of uploads started.
     async fn measure_puts(
         &self,
         meter: &Meter,
@@ -139,7 +139,7 @@ impl ObjectSet {
     }
 }
 
-/// Runs every case that was asked for and appends it.
+/// Runs all selected S3 and K2V cases, and appends their results to `cases`.
 pub(super) async fn all(meter: &Meter, args: &BenchArgs, cases: &mut Vec<Case>) -> Result<()> {
     for group in Group::all(&args.scope) {
         group.run(meter, &args.scope, cases).await?;
@@ -214,7 +214,7 @@ async fn stream(
     }
     let set = ObjectSet { prefix: format!("{base}{text}/"), size };
     let until = count.map_or_else(|| timed(scope), Until::Ops);
-    // There is nothing to download without an upload.
+    // The upload runs even if only the download is selected, because it creates the objects.
     let (case, written) = set.measure_puts(meter, &upload_name, clients, until).await?;
     cases.push(case);
     if scope.wants(&download_name) && written > 0 {

@@ -1,6 +1,6 @@
-//! The cases of K2V: insert, read, batches and polls.
+//! The benchmark cases of the K2V (key-value) API: insert, read, batches and polls.
 //!
-//! Values are small, as an index's or a mailbox's are.
+//! Values are small, as is typical of an index or a mailbox.
 
 use super::args::BenchArgs;
 use super::measure::{Meter, scattered, timed};
@@ -84,7 +84,7 @@ pub(super) async fn all(meter: &Meter, args: &BenchArgs, cases: &mut Vec<Case>) 
     run(meter, &k2v, &args.scope, cases).await
 }
 
-/// Runs the cases that were asked for through `k2v`, and appends them.
+/// Runs the cases that `scope` selects, and appends their results to `cases`.
 pub(crate) async fn run(meter: &Meter, k2v: &K2v, scope: &Scope, cases: &mut Vec<Case>) -> Result<()> {
     let base = format!("bench-{:x}", meter.env.random_u64());
     for &clients in &scope.concurrency {
@@ -94,7 +94,7 @@ pub(crate) async fn run(meter: &Meter, k2v: &K2v, scope: &Scope, cases: &mut Vec
     Ok(())
 }
 
-/// The cases with one number of clients.
+/// Runs the K2V cases at one concurrency level.
 struct Cases<'a> {
     meter: &'a Meter,
     scope: &'a Scope,
@@ -200,7 +200,7 @@ async fn poll_and_write(k2v: K2v, items: Polled) -> Result<u64, Error> {
     next.map(|_| VALUE_SIZE as u64)
 }
 
-/// A thousand items over ten partition keys.
+/// Inserts a batch of 1,000 items, spread over ten partition keys.
 async fn insert_batch(k2v: K2v, prefix: String, index: u64) -> Result<u64, Error> {
     let item = |i: u64| {
         let pk = format!("{prefix}-b{index}-{}", i % BATCH_KEYS);
@@ -212,7 +212,7 @@ async fn insert_batch(k2v: K2v, prefix: String, index: u64) -> Result<u64, Error
     Ok(BATCH * VALUE_SIZE as u64)
 }
 
-/// Reads such a batch in ten searches.
+/// Reads a batch written by `insert_batch`, with one search per partition key.
 async fn read_batch(k2v: K2v, prefix: String, index: u64) -> Result<u64, Error> {
     let search = |part| json!({ "partitionKey": format!("{prefix}-b{index}-{part}") });
     let searches: Vec<Value> = (0..BATCH_KEYS).map(search).collect();

@@ -1,4 +1,5 @@
-//! Running one case: clients in a closed loop, histograms merged, CPU and memory of processes read around it.
+//! Runs one benchmark case with closed-loop clients. Merges their latency histograms, and samples the CPU and memory usage of the processes
+//! before and after.
 
 use super::scope::Scope;
 use crate::client::{Error, S3};

@@ -1,4 +1,4 @@
-//! What is measured, how often and how long: options that all benchmarks share.
+//! The options that all benchmarks share: case selection, duration, concurrency and object counts.
 
 use anyhow::{Result, ensure};
 use clap::Args;

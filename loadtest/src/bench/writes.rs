@@ -14,9 +14,10 @@ use std::time::Duration;
 
 /// Object size and count.
 const CASES: [(u64, u64); 3] = [(1 << 10, 400), (100 << 10, 300), (8 << 20, 10)];
-/// Not measured. A node preallocates its full amount only after 64 writes, and that happens once.
+/// The object size and count of the warm-up. It keeps a one-time cost out of the results: a node's preallocation grows over its first 64
+/// writes.
 const WARM_UP: (u64, u64) = (100 << 10, 80);
-/// Longer than a node takes to notice that it is idle, and than ext4's commit interval.
+/// Writing counts as finished after this long without a write. It exceeds both a node's idle detection delay and ext4's commit interval.
 const QUIET_PERIOD: Duration = Duration::from_secs(6);
 const MAX_QUIET_PERIODS: u32 = 30;
 /// The unit of `/sys/class/block/*/stat`.

@@ -124,11 +124,11 @@ async fn measure(env: &Env, args: &BesideArgs, stores: &[Store]) -> Result<Outco
         outcome.stores.push(StoreResult {
             name: store.name.clone(),
             version: store.version.clone(),
-            promise: store.promise.clone(),
+            promise: store.durability_guarantee.clone(),
             ..StoreResult::default()
         });
     }
-    // `None` stands for the cases of K2V, which are run only if every store has it.
+    // `None` stands for the K2V cases, which run only if every store supports K2V.
     let mut groups: Vec<Option<Group>> = Group::all(&args.scope).into_iter().map(Some).collect();
     groups.extend((k2v_clients.len() == stores.len()).then_some(None));
     for round in 0..args.rounds {

@@ -21,7 +21,7 @@ pub(super) struct Outcome {
     pub(super) stores: Vec<StoreResult>,
 }
 
-/// One store.
+/// The results of one store.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub(super) struct StoreResult {
     pub(super) name: String,
@@ -34,7 +34,7 @@ pub(super) struct StoreResult {
     pub(super) failures: Vec<String>,
 }
 
-/// `12345.6` as `12,346`; small numbers keep a digit.
+/// Formats `12345.6` as `12,346`. Values below 10 keep one decimal place.
 fn number(value: f64) -> String {
     if value < 10.0 {
         return format!("{value:.1}");
@@ -44,7 +44,7 @@ fn number(value: f64) -> String {
     groups.join(",")
 }
 
-/// `put/1KiB/c64` as `put 1KiB, 64 clients`.
+/// Formats the case name `put/1KiB/c64` as `put 1KiB, 64 clients`.
 fn title(name: &str) -> String {
     let (mut words, mut clients) = (Vec::new(), "");
     for part in name.split('/') {
@@ -163,7 +163,7 @@ impl Outcome {
         notes
     }
 
-    /// Table and notes for a page.
+    /// Renders the tables and footnotes as Markdown.
     pub(super) fn markdown(&self) -> String {
         let Machine { cores, cpu, memory_mib, kernel } = &self.machine;
         let tables = std::iter::once(self.table()).chain(self.ratios());

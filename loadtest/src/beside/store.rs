@@ -52,7 +52,7 @@ impl Kind {
             Self::Garage { synced: false } => {
                 ("no", "written, not synced", "defaults: metadata_fsync and data_fsync are off")
             }
-            // Seen in its system calls: files are synced before they are renamed, and no directory is.
+            // A system call trace shows that MinIO syncs files before renaming them, but never syncs directories.
             Self::Minio => ("content", "content synced to disk (its name and deletions not)", "defaults"),
             Self::Seaweedfs => ("no", "written, not synced", "defaults"),
         };
@@ -136,8 +136,8 @@ impl StoreSpec {
             }
             Kind::Seaweedfs => Process::peer(start_seaweedfs(env, program, &dir, copies).await?),
         };
-        let promise = self.kind.durability(copies);
-        Ok(Store { name: self.name.clone(), version, promise, settings, pids, process })
+        let durability_guarantee = self.kind.durability(copies);
+        Ok(Store { name: self.name.clone(), version, durability_guarantee, settings, pids, process })
     }
 }
 
@@ -174,9 +174,9 @@ impl Process {
 pub(super) struct Store {
     pub(super) name: String,
     pub(super) version: String,
-    pub(super) promise: Durability,
+    pub(super) durability_guarantee: Durability,
     pub(super) settings: Settings,
-    /// All its daemons.
+    /// The process ids of all its daemons.
     pub(super) pids: Vec<u32>,
     process: Process,
 }

@@ -1,7 +1,8 @@
-//! Checks the causality of K2V items: an acknowledged value disappears only if a write that had seen it superseded it, and every value that is read
-//! was written. A deletion supersedes values, but has none of its own.
+//! Checks the causal consistency of K2V items. A write supersedes the values that its causality token has seen. The rules are:
 //!
-//! A write is one value, however often it was sent: what an acknowledged write has superseded never shows up again.
+//! - An acknowledged value disappears only if a write superseded it. A deletion is a write without a value.
+//! - Every value that is read was written.
+//! - A value that an acknowledged write has superseded never reappears, even if it was sent several times.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -23,7 +24,7 @@ pub struct CausalWrite {
     /// Its value, which no other write has.
     pub value: u64,
     pub deletes: bool,
-    /// The values that its token had seen.
+    /// The values that this write's causality token covers, and that it therefore supersedes.
     pub saw: BTreeSet<u64>,
     pub begun: Duration,
     pub ended: Ended,
@@ -99,7 +100,7 @@ pub fn causal(writes: &[CausalWrite], reads: &[CausalRead]) -> Vec<CausalFault> 
     faults
 }
 
-/// What a follower of a range missed: values that were acknowledged before `until`, never delivered to it, and not superseded.
+/// Returns the values that a client polling a range has missed: those acknowledged before `until`, but neither delivered nor superseded.
 pub fn missed(
     writes: &[CausalWrite],
     delivered: &BTreeMap<String, BTreeSet<u64>>,

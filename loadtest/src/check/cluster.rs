@@ -7,16 +7,16 @@ use hayloft_common::layout::{ActiveLayout, Partition, Share};
 use hayloft_common::schema::TableId;
 use std::collections::{BTreeMap, BTreeSet};
 
-/// A row by table and stored key: its partition's number comes first.
+/// Identifies a row by its table and stored key. The key starts with the partition number.
 pub type RowName = (TableId, Vec<u8>);
 
-/// What is compared of a row.
+/// The properties of a row that must be equal on all replicas.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct RowState {
     pub hash: u128,
     /// False for a tombstone.
     pub live: bool,
-    /// A tombstone that has to stay: its stamp lies in the future of some node's clock.
+    /// The row is a tombstone that cannot be collected yet, because its timestamp is ahead of some node's clock.
     pub is_retained: bool,
 }
 
@@ -32,17 +32,17 @@ pub struct NodeView {
     pub wanted: BTreeMap<VersionId, BTreeSet<Hash>>,
     /// The versions of live manifest rows, with the blocks they list.
     pub manifests: BTreeMap<VersionId, BTreeSet<Hash>>,
-    /// Blocks in the index; what is wrong with the copy, if anything.
+    /// The blocks in the node's index, each with a description of its defect if the copy is bad.
     pub copies: BTreeMap<Hash, Option<String>>,
-    /// Those of them that are fragments, with their index.
+    /// The blocks in `copies` that are stored as erasure-coded fragments, each with its fragment index.
     pub fragments: BTreeMap<Hash, u8>,
     /// Whole copies that are longer than the node's fragment would be. Empty unless the blocks were read.
     pub trimmable: BTreeSet<Hash>,
     /// Blocks with a live reference of the standard class.
     pub standard: BTreeSet<Hash>,
-    /// The bytes that a witness reports in its spool.
+    /// The bytes in the spool, where a witness node holds blocks temporarily.
     pub spool_used: u64,
-    /// Whole blocks on the disks that the index does not know, in files of their own, if they should be gone by now.
+    /// Orphaned block files: they are on disk but not in the index, and should have been removed by now.
     pub strays: Vec<Hash>,
     /// Blocks that are queued to be checked or trimmed.
     pub unchecked: BTreeSet<Hash>,
@@ -63,7 +63,7 @@ impl NodeView {
     }
 }
 
-/// A cluster.
+/// A snapshot of the layout and of all storage nodes.
 #[derive(Clone, Debug)]
 pub struct ClusterView {
     pub layout: ActiveLayout,

@@ -1,5 +1,5 @@
-//! Checks redundancy: every block of a live version has a reference, and is readable on every node of its replica set. With erasure coding or a
-//! witness, each node holds exactly its target share.
+//! Checks redundancy: every block of a live version has a reference, and is readable on every node of its replica set. With erasure coding
+//! or a witness, each node must hold exactly the share that the layout assigns to it: the whole block, one fragment, or nothing.
 
 use super::cluster::{ClusterView, NodeView};
 use hayloft_common::hash::Hash;
@@ -20,7 +20,7 @@ pub fn copies(view: &ClusterView) -> Vec<String> {
         view.nodes.iter().flat_map(|node| node.wanted.keys().copied()).collect();
     for node in &view.nodes {
         node.wanted.iter().for_each(|(version, blocks)| need(*version, blocks));
-        // A manifest may lie on other nodes than the row.
+        // Match manifests against the live versions of all nodes, because a manifest and its object row may be on different nodes.
         let manifests = node.manifests.iter().filter(|(version, _)| wanted.contains(version));
         manifests.for_each(|(version, blocks)| need(*version, blocks));
     }

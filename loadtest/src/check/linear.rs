@@ -120,12 +120,12 @@ impl Placed {
 struct SearchState {
     placed: Placed,
     value: Value,
-    /// The value before the last placed operation, if its outcome is unknown. The search skips a next operation that would have the same result on
-    /// this value.
+    /// If the last linearized operation has an unknown outcome: the value before it. Used for pruning: if the next operation gives the same
+    /// result from this value, the unknown operation was unnecessary.
     before_unknown: Option<Value>,
 }
 
-/// Replaces all values that no condition names and no read returned, because they are interchangeable.
+/// A placeholder for all values that appear in no condition and no read. They are interchangeable, so merging them shrinks the search.
 const UNOBSERVED: u64 = u64::MAX;
 
 /// Sorts the operations by start time, and merges all unobserved values into one.
@@ -154,7 +154,8 @@ struct Search<'a> {
 }
 
 impl Search<'_> {
-    /// The operations that no unplaced operation must precede. Of identical ones with unknown outcomes, only the first is returned.
+    /// The operations that can be linearized next, because no pending operation ended before they began. Identical operations with unknown
+    /// outcomes are returned only once.
     fn candidates(&self, placed: &Placed) -> Vec<usize> {
         let mut next = Vec::new();
         let mut first_end = Duration::MAX;
@@ -319,7 +320,7 @@ mod tests {
                 failed(Predicate::Is(1), Observation::Nothing, 3, 4),
                 create(2, 5, 6),
             ],
-            // Ends and begins at the same moment.
+            // The read begins at the moment the put ends, so they count as concurrent.
             vec![put(1, 0, 2), read(None, 2, 3)],
         ] {
             assert_eq!(linearizable(&good, None, MAX_STATES), Verdict::Linearizable, "{good:?}");
@@ -336,7 +337,7 @@ mod tests {
             // A create that overwrites an existing value.
             vec![put(2, 0, 1), unknown(Predicate::Absent, 1, 2), read(Some(1), 3, 4)],
             vec![unknown(Predicate::Absent, 1, 0), put(2, 1, 2), read(Some(2), 3, 4), read(Some(1), 5, 6)],
-            // A delete that is done twice.
+            // Only a delete that took effect twice could explain this history.
             vec![
                 delete(0, 9),
                 create(1, 1, 2),

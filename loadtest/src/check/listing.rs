@@ -1,4 +1,4 @@
-//! A listing equals the set of objects: every key that must be there is, no other is, sizes are right, in order.
+//! Checks a listing against the write history: it must contain exactly the existing keys, in order and with the right sizes.
 
 use super::states_at;
 use super::violation::{Fault, Violation};
@@ -53,7 +53,7 @@ mod tests {
     use super::*;
     use crate::history::{History, Outcome};
 
-    /// `a` is there with 5 bytes, `b` was deleted, `c` is unknown with 7 bytes.
+    /// A history in which `a` exists with 5 bytes, `b` was deleted, and a write of 7 bytes to `c` has an unknown outcome.
     fn keys() -> BTreeMap<String, KeyHistory> {
         let history = History::new();
         let put = |key, len, outcome, at| {

@@ -1,11 +1,14 @@
 //! Checks monotonic reads: the reads and writes of a key must have one order that respects real time.
 //!
-//! For buckets with monotonic reads, and for a quiescent store. Each present state is written once, so a history
-//! is linearizable iff its zones are compatible (Gibbons and Korach, "Testing shared memories", 1997): a write
-//! and the reads of it form a cluster; `f` is the first end in it and `s` the last start; a zone with `f < s`
-//! ("forward": the value was certainly there from `f` to `s`) must not overlap another forward zone nor contain
-//! a backward zone. Absence may be written many times, so deletes are ignored. The check has no false positives, but misses some violations that
-//! involve deletes.
+//! The check applies to buckets with monotonic reads, and to a quiescent store. It uses the zone algorithm of Gibbons and Korach ("Testing
+//! shared memories", 1997), which requires each value to be written only once.
+//!
+//! A value's *zone* is a time interval derived from its write and its reads: `f` is their earliest end, and `s` their latest start. If `f <
+//! s`, the zone is *forward*, and the key must have held the value from `f` to `s`. Otherwise it is *backward*. A history is linearizable
+//! if and only if no forward zone overlaps another forward zone or contains a backward one.
+//!
+//! Deletes are ignored, because they all write the same value. The check has no false positives, but misses some violations that involve
+//! deletes.
 //!
 //! One exception: a write may take effect more than once before it is acknowledged. A gateway that finds a newer row repeats its write with a higher
 //! stamp, so readers may see it, then the newer row, then it again. Each read of an unacknowledged write is therefore its own zone.
@@ -29,8 +32,7 @@ impl Zone {
 
     /// Whether a forward zone overlaps another one, or contains a backward one.
     fn conflicts(&self, other: &Self) -> bool {
-        // The same comparison says "overlaps" of a forward zone and "lies within" of a backward one, whose ends
-        // are the other way round.
+        // One comparison covers both cases. A backward zone's endpoints are reversed, which turns the overlap test into a containment test.
         self.is_forward() && self.first_end < other.last_start && other.first_end < self.last_start
     }
 }

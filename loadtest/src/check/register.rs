@@ -1,4 +1,4 @@
-//! Read-after-write for one key: a key is a register that starts absent.
+//! Checks read-after-write consistency. Each key is modelled as a register that is initially absent.
 //!
 //! A read may return a write's value if the write began before the read ended, and no acknowledged write lies entirely between the two. A write with
 //! an unknown outcome may or may not have happened; while it is open, it may take effect at any later time. A delete writes absence.

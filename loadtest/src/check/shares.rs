@@ -1,4 +1,5 @@
-//! Invariant P3 (`common/docs/shares.md`): an acknowledged reference survives the loss of any one zone, at every moment.
+//! Checks invariant P3 (`common/docs/shares.md`): an acknowledged block reference survives the loss of any one zone, at every moment. A
+//! node's *share* of a block is the whole block, one erasure-coded fragment, or nothing.
 //!
 //! In the replica set that serves reads, either a write quorum holds the reference and the whole block, or every member holds the
 //! reference and its minimum share. The stored bytes must also rebuild the block without each zone in turn.
@@ -16,14 +17,14 @@ use std::collections::BTreeSet;
 pub struct Holder {
     pub name: String,
     pub zone: String,
-    /// Its minimum share in the layout that serves reads.
+    /// The smallest share that this node may hold, according to the layout that serves reads.
     pub minimum: Share,
     /// The versions of its live references to the block.
     pub references: BTreeSet<VersionId>,
     pub share: Share,
-    /// The envelope or fragment. `None` if it holds nothing, or if its disk does not answer at the moment.
+    /// The encoded block or fragment. `None` if the node holds nothing, or its disk is currently unreadable.
     pub stored: Option<Bytes>,
-    /// It has suffered the one allowed loss, and is not repaired yet.
+    /// The node has lost data and is not repaired yet. This is the one failure that P3 tolerates, so the node is exempt from the check.
     pub is_excused: bool,
 }
 

@@ -1,4 +1,4 @@
-//! Small clusters, times and states for the tests of the checks.
+//! Fixtures for the unit tests of the checkers.
 
 use super::cluster::{ClusterView, NodeView, RowState};
 use crate::history::State;

@@ -21,7 +21,7 @@ pub enum VersionOp {
     Held(VersionId, bool),
     /// Read the object.
     ReadObject(Option<VersionId>),
-    /// Read a version; whether it was there.
+    /// Read a version by id. The flag says whether it was found.
     ReadVersion(VersionId, bool),
     /// Listed all versions.
     Listed(Vec<VersionId>),
@@ -45,7 +45,7 @@ impl fmt::Debug for VersionOp {
     }
 }
 
-/// Something that happened to a key. Reads have the outcome `Acked`.
+/// One client operation on a key, with its timing and outcome. Reads have the outcome `Acked`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Event {
     pub op: VersionOp,
@@ -59,7 +59,7 @@ impl Event {
         self.outcome != Outcome::Refused
     }
 
-    /// Until when it may have taken effect.
+    /// The latest time at which the operation may have taken effect.
     fn until(&self) -> Duration {
         if self.outcome == Outcome::Unknown {
             self.start.max(self.end) + UNKNOWN_OUTCOME_WINDOW
@@ -72,7 +72,7 @@ impl Event {
 struct Checker<'a>(&'a [Event]);
 
 impl Checker<'_> {
-    /// Whether a legal hold kept the version while `removal` could act.
+    /// Whether a legal hold protected the version for the whole period in which `removal` could take effect.
     fn is_held(&self, version: VersionId, removal: &Event) -> bool {
         let holds = self.0.iter().filter(|event| event.op == VersionOp::Held(version, true));
         holds.filter(|hold| hold.outcome == Outcome::Acked && hold.end <= removal.start).any(|hold| {
@@ -155,7 +155,7 @@ impl Checker<'_> {
                 must_exist.then(|| format!("version {version} is lost"))
             }
             VersionOp::Listed(listed) => {
-                // Unacknowledged versions may still be rewritten under another id, or withdrawn.
+                // Check the order of acknowledged versions only. The others may still be rewritten under another id, or withdrawn.
                 let acked: Vec<&VersionId> =
                     listed.iter().filter(|version| self.is_acked(**version)).collect();
                 if let Some([one, other, ..]) = acked.windows(2).find(|pair| pair[0] <= pair[1]) {

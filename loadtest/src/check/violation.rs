@@ -3,7 +3,7 @@
 use crate::history::{Read, State};
 use std::fmt;
 
-/// Something a correct store cannot do.
+/// A consistency violation on one key.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Violation {
     pub key: String,
@@ -23,7 +23,7 @@ pub enum Fault {
     Listed { size: u64, allowed: Vec<State> },
     /// The history is not linearizable (see `check::linear`).
     Order { calls: usize, explained: usize },
-    /// The bytes are not those of the generation that the object claims to be, or it claims none.
+    /// The content does not match the write (generation) named in the object's metadata, or the metadata names none.
     Content(String),
 }
 

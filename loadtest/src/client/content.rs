@@ -18,8 +18,7 @@ pub struct Content {
 }
 
 impl Content {
-    /// The content of one generation of a key. Different generations share no 8 bytes at any offset, but by
-    /// chance.
+    /// The content of one write of `key`. Each `generation` (write number) gives an independent byte sequence.
     pub fn of(key: &str, generation: u64, len: u64) -> Self {
         let mut hasher = blake3::Hasher::new();
         hasher.update(&generation.to_le_bytes()).update(key.as_bytes());
@@ -39,7 +38,7 @@ impl Content {
     }
 
     fn word(&self, index: u64) -> [u8; 8] {
-        // SplitMix64 at a position: any offset costs the same.
+        // SplitMix64 can be evaluated at any index, which gives constant-time random access.
         let mut z = self.seed.wrapping_add(index.wrapping_add(1).wrapping_mul(STEP));
         z = (z ^ (z >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
         z = (z ^ (z >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);

@@ -1,4 +1,4 @@
-//! How a request can fail, and what that says about its effect.
+//! The errors of the test client, and whether a failed request may still have taken effect.
 
 use std::io;
 use std::time::Duration;
@@ -15,11 +15,11 @@ pub enum Error {
     /// No complete response in time.
     #[error("no complete response from {endpoint} within {after:?}")]
     TimedOut { endpoint: String, after: Duration },
-    /// The service answered with an error. `code` is S3's (`NoSuchKey`…), or made of the status where the response
-    /// carries none (as for HEAD).
+    /// An error response. `code` is the S3 error code, such as `NoSuchKey`. If the response has none, as for HEAD, it is derived from the
+    /// status.
     #[error("{status} {code}: {message}")]
     Service { status: u16, code: String, message: String },
-    /// The service answered, but not as S3 does.
+    /// The response is not valid S3.
     #[error("malformed response: {0}")]
     Malformed(String),
     /// The body is not the expected content.

@@ -29,7 +29,7 @@ pub struct K2v {
 
 struct Shared {
     env: Env,
-    /// `host:port`, with the connections that are free.
+    /// Each endpoint's `host:port` and idle connections.
     endpoints: Vec<(String, Mutex<Vec<Connection>>)>,
     credentials: Credentials,
     bucket: String,
@@ -53,7 +53,7 @@ fn host_of(url: &str) -> Result<String, Error> {
 }
 
 impl K2v {
-    /// A client; `settings.endpoints` are K2V's. Connections are made when they are needed.
+    /// Creates a client that connects lazily. `settings.endpoints` must be K2V endpoints.
     pub fn new(env: Env, settings: &Settings) -> Result<Self, Error> {
         let hosts: Vec<String> =
             settings.endpoints.iter().map(|url| host_of(url)).collect::<Result<_, _>>()?;
@@ -90,7 +90,7 @@ impl K2v {
         Ok(sender)
     }
 
-    /// Sends a request about `partition` (none: the bucket); any answer but success (or 304) is an error.
+    /// Sends a request for `partition`, or for the bucket if it is `None`. A status of 400 or above is an error.
     pub async fn send(
         &self,
         method: &str,

@@ -1,4 +1,4 @@
-//! A small S3 client of our own: independent of gateway code, path style, no retries.
+//! A minimal S3 client for tests. It shares no code with the gateway, uses path-style addressing, and never retries.
 //!
 //! It sends each request once, and reports whether a failed one may have taken effect ([`Error::effect`]), which the checkers need to know. Bodies of
 //! any size are streamed from [`Content`] and compared with it in bounded memory. Time, sockets and tasks come from [`Env`], so the client also runs
@@ -17,7 +17,7 @@ pub use body::Payload;
 pub use content::{CHUNK, Content};
 pub use error::{Effect, Error};
 pub use k2v::{Item, K2v};
-pub use object::{Delivery, Head, If};
+pub use object::{Download, Head, If};
 pub use xml::{CommonPrefix, ListPage, ListedObject};
 
 use body::SendBody;
@@ -77,7 +77,7 @@ pub struct S3 {
 #[derive(Default)]
 struct Call {
     method: http::Method,
-    /// None: the bucket itself.
+    /// The object key. `None` for a request to the bucket itself.
     key: Option<String>,
     /// Whether it addresses the service instead of a bucket.
     service: bool,
@@ -128,7 +128,7 @@ fn amz_date(micros: i64) -> Result<String, Error> {
 }
 
 impl S3 {
-    /// A client; connections are made when they are needed.
+    /// Creates a client that connects lazily.
     pub fn new(env: Env, settings: &Settings) -> Result<Self, Error> {
         let endpoints: Vec<_> = settings
             .endpoints
@@ -165,7 +165,7 @@ impl S3 {
         self.next.fetch_add(1, Ordering::Relaxed)
     }
 
-    /// As [`S3::pinned`]; a client that is pinned already stays so.
+    /// Like [`S3::pinned`], but a client that is already pinned keeps its endpoint.
     pub fn preferring(&self, index: usize) -> Self {
         if self.pinned_endpoint.is_some() { self.clone() } else { self.pinned(index) }
     }
@@ -225,7 +225,7 @@ impl S3 {
         request.body(SendBody::new(payload, call.sent)).map_err(|error| Error::Request(error.to_string()))
     }
 
-    /// Sends a call and waits for a successful head; any other answer is read and becomes an error.
+    /// Sends a request and waits for the response headers. A non-2xx response is read in full and returned as an error.
     async fn start(&self, call: Call) -> Result<PendingResponse, Error> {
         let endpoint = self.endpoint();
         let is_head = call.method == http::Method::HEAD;
@@ -248,7 +248,7 @@ impl S3 {
         Err(Error::Service { status: status.as_u16(), code, message })
     }
 
-    /// Runs `work` within the time limit for `bytes` moved.
+    /// Runs `work` under the request timeout, extended by one second per MiB of `bytes`.
     async fn with_deadline<T>(
         &self,
         bytes: u64,
@@ -264,7 +264,7 @@ impl S3 {
             .unwrap_or_else(|_| Err(Error::TimedOut { endpoint: endpoint(), after }))
     }
 
-    /// Sends a call and reads its short answer.
+    /// Sends a request, and reads the whole response into memory.
     async fn run(&self, call: Call) -> Result<(Response<()>, Bytes), Error> {
         let bytes = call.payload.as_ref().map_or(0, Payload::len);
         self.with_deadline(bytes, async {
@@ -274,7 +274,7 @@ impl S3 {
             *head.headers_mut() = reply.response.headers().clone();
             let body = reply.collect().await?;
             if let Some(error) = xml::error_in(&body) {
-                // An error under status 200: the service was already answering when it failed.
+                // S3 sends an error document with status 200 if an operation fails after the response has begun.
                 return Err(Error::Service { status: 500, code: error.code, message: error.message });
             }
             Ok((head, body))

@@ -16,12 +16,12 @@ use std::time::Duration;
 
 const USER_METADATA: &str = "x-amz-meta-";
 
-/// What is known of an object without its content.
+/// An object's metadata, from the response headers.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Head {
     pub len: u64,
     pub etag: String,
-    /// `Last-Modified`, as it came.
+    /// The unparsed `Last-Modified` header.
     pub last_modified: String,
     /// User metadata: names without `x-amz-meta-`, in lower case.
     pub metadata: BTreeMap<String, String>,
@@ -38,7 +38,7 @@ pub enum If<'a> {
 
 /// A download that was read to its end.
 #[derive(Clone, Debug)]
-pub struct Delivery {
+pub struct Download {
     pub head: Head,
     /// Bytes received.
     pub bytes: u64,
@@ -69,7 +69,7 @@ impl PendingResponse {
         mut self,
         offset: u64,
         expected: impl FnOnce(&Head) -> Result<Option<Content>, Error>,
-    ) -> Result<Delivery, Error> {
+    ) -> Result<Download, Error> {
         let head = self.head()?;
         let content = expected(&head)?;
         let mut bytes = 0;
@@ -94,7 +94,7 @@ impl PendingResponse {
             )));
         }
         self.endpoint.release(self.connection);
-        Ok(Delivery { head, bytes })
+        Ok(Download { head, bytes })
     }
 }
 
@@ -127,7 +127,7 @@ impl S3 {
     }
 
     /// Reads a whole object without comparing it. Returns how long the first byte of its content took, and the download's result.
-    pub async fn get_timed(&self, key: &str) -> Result<(Duration, Delivery), Error> {
+    pub async fn get_timed(&self, key: &str) -> Result<(Duration, Download), Error> {
         let start = self.env.now();
         let mut reply = self.with_deadline(0, self.start(Call::object(Method::GET, key))).await?;
         let head = reply.head()?;
@@ -144,7 +144,7 @@ impl S3 {
                 return Err(Error::WrongContent(what));
             }
             reply.endpoint.release(reply.connection);
-            Ok((first.unwrap_or_else(|| self.env.now().saturating_sub(start)), Delivery { head, bytes }))
+            Ok((first.unwrap_or_else(|| self.env.now().saturating_sub(start)), Download { head, bytes }))
         })
         .await
     }
@@ -178,7 +178,7 @@ impl S3 {
         etag(&self.run(call).await?.0)
     }
 
-    /// A short object's ETag and content.
+    /// Downloads a small object into memory, and returns its ETag and content.
     pub async fn fetch(&self, key: &str) -> Result<(String, Bytes), Error> {
         let (head, body) = self.run(Call::object(Method::GET, key)).await?;
         Ok((etag(&head)?, body))
@@ -190,9 +190,9 @@ impl S3 {
         &self,
         key: &str,
         expected: impl FnOnce(&Head) -> Result<Option<Content>, Error>,
-    ) -> Result<Delivery, Error> {
+    ) -> Result<Download, Error> {
         let call = Call::object(Method::GET, key);
-        // The size is not known before the response's head: the time limit is set anew for the body.
+        // The body gets a separate timeout below, because its size is known only once the headers have arrived.
         let reply = self.with_deadline(0, self.start(call)).await?;
         let bytes = reply.head()?.len;
         let expected = |head: &Head| {
@@ -215,7 +215,7 @@ impl S3 {
         key: &str,
         range: Range<u64>,
         content: Option<Content>,
-    ) -> Result<Delivery, Error> {
+    ) -> Result<Download, Error> {
         let wanted = range.end.saturating_sub(range.start);
         let header = format!("bytes={}-{}", range.start, range.end.saturating_sub(1));
         let call = Call { headers: vec![pair("range", header)], ..Call::object(Method::GET, key) };
@@ -229,7 +229,7 @@ impl S3 {
             .await
     }
 
-    /// An object's head.
+    /// Reads an object's metadata (HeadObject).
     pub async fn head(&self, key: &str) -> Result<Head, Error> {
         let call = Call::object(Method::HEAD, key);
         self.with_deadline(0, async {

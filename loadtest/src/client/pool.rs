@@ -1,8 +1,7 @@
-//! Connections to one endpoint: http/1.1 with keep-alive, over TCP or TLS, dialled through the network of `Env`.
+//! The connection pool of one endpoint: HTTP/1.1 with keep-alive, over TCP or TLS, on the network of `Env`.
 //!
-//! A connection carries one request at a time and returns to the pool when the response was read to its end; an
-//! answer dropped half-way closes its connection. Nothing is retried here but a request of which no byte was
-//! sent because the idle connection had been closed.
+//! A connection carries one request at a time. It returns to the pool once the response is fully read, and is closed otherwise. A request
+//! is retried only if an idle connection turned out to be closed before any byte was sent.
 
 use super::body::SendBody;
 use super::error::Error;
@@ -21,7 +20,7 @@ use tokio_rustls::TlsConnector;
 
 /// One service address and its idle connections.
 pub(super) struct Endpoint {
-    /// As given, for messages: `http://127.0.0.1:3900`.
+    /// The URL as configured, such as `http://127.0.0.1:3900`. Used in error messages.
     pub(super) url: String,
     /// Value of the `Host` header.
     pub(super) host: String,

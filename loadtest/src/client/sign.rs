@@ -57,7 +57,7 @@ pub fn sha256_hex(data: &[u8]) -> String {
 }
 
 fn hmac(key: &[u8], message: &str) -> Vec<u8> {
-    // HMAC takes keys of any length; the empty result could only come from a broken library, and signs nothing.
+    // HMAC accepts keys of any length, so the empty fallback is unreachable.
     Hmac::<Sha256>::new_from_slice(key)
         .map(|mac| mac.chain_update(message.as_bytes()).finalize().into_bytes().to_vec())
         .unwrap_or_default()

@@ -1,4 +1,4 @@
-//! The XML of S3 that this client reads and writes.
+//! Parses and builds the S3 XML documents that the test client uses.
 
 use super::error::Error;
 use serde::Deserialize;
@@ -44,7 +44,7 @@ pub(super) struct InitiateResult {
     pub(super) upload_id: String,
 }
 
-/// The answer to ListBuckets, as far as it is read.
+/// The fields of a ListBuckets response that the client needs.
 #[derive(Debug, Default, Deserialize)]
 #[serde(rename_all = "PascalCase", default)]
 pub(super) struct BucketsResult {
@@ -60,7 +60,7 @@ pub(super) struct Buckets {
 #[derive(Debug, Deserialize)]
 #[serde(rename_all = "PascalCase")]
 pub(super) struct Bucket {
-    /// Only there to be counted.
+    /// Unused, because the client only counts buckets.
     #[serde(rename = "Name")]
     _name: String,
 }
@@ -89,7 +89,7 @@ pub(super) fn parse<T: for<'de> Deserialize<'de>>(body: &[u8]) -> Result<T, Erro
     })
 }
 
-/// The error in `body`, if it is one: also found under status 200, after a copy or a completed upload.
+/// Parses `body` if it is an S3 error document. CopyObject and CompleteMultipartUpload can return one with status 200.
 pub(super) fn error_in(body: &[u8]) -> Option<ErrorBody> {
     let text = std::str::from_utf8(body).ok()?;
     let start = text.find("<Error")?;

@@ -1,5 +1,5 @@
-//! The network between the daemons of a cluster on one machine: every connection to a storage node passes here, so
-//! that links can be cut, delayed and throttled for each pair and direction, and their bytes counted.
+//! A TCP proxy that injects network faults into a cluster on one machine. Every connection to a storage node passes through it, so each
+//! direction between two daemons can be cut, delayed, throttled and metered.
 //!
 //! With `hayloft dev --fronts`, storage nodes advertise this proxy's ports as their addresses. The connecting daemon is identified through /proc (see
 //! `owner`), so neither root nor kernel modules are needed.
@@ -37,10 +37,10 @@ pub struct ProxyEndpoint {
     pub addr: String,
 }
 
-/// How bytes travel from one daemon to another.
+/// The emulated conditions of the link from one daemon to another.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Rule {
-    /// Nothing comes through.
+    /// Holds back all data until the link is healed.
     pub cut: bool,
     /// The one-way delay.
     pub delay: Duration,
@@ -79,7 +79,7 @@ impl Links {
     /// Starts a proxy for each storage node. `dir` is the directory of the cluster's daemons.
     pub async fn start(env: &Env, dir: &Path, proxies: &[ProxyEndpoint]) -> Result<Self> {
         let dir = dir.canonicalize().with_context(|| format!("cannot use {}", dir.display()))?;
-        // Every connection between two daemons takes two descriptors here.
+        // Raise the open file limit, because each proxied connection takes two descriptors.
         let limit = getrlimit(Resource::Nofile);
         setrlimit(Resource::Nofile, Rlimit { current: limit.maximum, ..limit })
             .context("cannot raise the limit on open files")?;
@@ -202,7 +202,7 @@ impl Shared {
         let _ = rules.wait_for(|rules| !rules.get(direction).is_some_and(|rule| rule.cut)).await;
     }
 
-    /// Carries bytes one way until they end.
+    /// Forwards one direction of a connection until end of stream, applying its [`Rule`].
     async fn pump(
         self: Arc<Self>,
         direction: Direction,
@@ -236,7 +236,7 @@ impl Shared {
             self.wait_until_healed(&direction).await;
             let _ = to.shutdown().await;
         };
-        // A writer that fails ends the reader; a reader that ends lets the writer deliver the rest.
+        // If the writer fails, stop reading. If the reader ends, let the writer deliver the queued chunks.
         tokio::pin!(reader, writer);
         tokio::select! {
             biased;
@@ -264,7 +264,7 @@ fn port_of(address: &str) -> Option<u16> {
 mod tests {
     use super::*;
 
-    /// Two ends joined by the links: the caller `a`, and node `b`, which echoes.
+    /// Sets up a proxied connection from the caller `a` to an echo server `b`.
     async fn echo() -> (Links, BoxStream) {
         let env = Env::real();
         let node = env.net.listen("127.0.0.1:0").await.unwrap();

@@ -30,7 +30,7 @@ pub enum Role {
 }
 
 impl Role {
-    /// As in the file and in reports.
+    /// The role's name in the cluster file and in reports.
     pub fn name(self) -> &'static str {
         match self {
             Self::Gateway => "gateway",
@@ -47,16 +47,16 @@ pub struct Member {
     pub pid: u32,
     /// Its configuration file.
     pub config: PathBuf,
-    /// Its log, which `hayloft dev` began and restarts add to.
+    /// The log file. `hayloft dev` creates it, and restarted daemons append to it.
     pub log: PathBuf,
-    /// Gateway: for S3 clients. Storage: for peers. `host:port`.
+    /// The `host:port` of a gateway's S3 API, or of a storage node's RPC port.
     pub addr: String,
-    /// For health, metrics and (gateway) administration. `host:port`.
+    /// The `host:port` that serves health checks, metrics and, on a gateway, the admin API.
     pub admin_addr: String,
     pub zone: String,
-    /// Storage: its id in the layout.
+    /// A storage node's id in the layout.
     pub node_id: Option<String>,
-    /// Storage: it was started without a role.
+    /// Whether this is a storage node that was started without a role in the layout.
     pub spare: bool,
     /// It was last started with a clock offset.
     pub has_clock_skew: bool,
@@ -69,7 +69,7 @@ impl Member {
     }
 }
 
-/// The cluster file, sorted by role.
+/// The parsed cluster file, with its processes grouped by role.
 #[derive(Clone, Debug)]
 pub struct Cluster {
     pub s3: S3Access,

@@ -16,8 +16,8 @@ type Ports = (u16, u16);
 #[derive(Default)]
 pub(super) struct Owners {
     scans_begun: AtomicU64,
-    /// The number of the latest scan, and its result. The lock is fair and its waiters need no thread, so every caller is
-    /// answered within two scans. Callers queued for the blocking pool would each start a scan of their own.
+    /// The sequence number and result of the latest scan. Callers queue on this fair async lock, so each waits for at most two scans. If
+    /// they queued for the blocking pool instead, each would run its own scan.
     latest: Mutex<(u64, BTreeMap<Ports, String>)>,
 }
 
@@ -25,7 +25,7 @@ impl Owners {
     /// The name of the daemon under the cluster directory `dir` that holds the connection from port `from` to port
     /// `to`, both on this machine.
     pub(super) async fn find(&self, env: &Env, dir: &Path, from: u16, to: u16) -> Option<String> {
-        // A scan that began earlier may show a former connection between the same ports.
+        // Use only a scan that begins after this point. An earlier one may show a previous connection between the same ports.
         let outdated = self.scans_begun.load(Ordering::SeqCst);
         let mut latest = self.latest.lock().await;
         if latest.0 <= outdated {
@@ -52,7 +52,7 @@ fn scan(dir: &Path) -> Option<BTreeMap<Ports, String>> {
     Some(owners)
 }
 
-/// The sockets in the text of /proc/net/tcp, by the target of a file descriptor that refers to them.
+/// Parses /proc/net/tcp into a map from `socket:[INODE]`, the link target of a socket's file descriptor, to its ports.
 fn sockets(table: &str) -> BTreeMap<PathBuf, Ports> {
     let port = |address: &str| u16::from_str_radix(address.rsplit_once(':')?.1, 16).ok();
     let socket = |line: &str| {

@@ -50,12 +50,12 @@ fn signal(pid: u32, signal: Signal) -> Result<()> {
     }
 }
 
-/// SIGKILL; a process that is gone already is fine.
+/// Sends SIGKILL. Succeeds if the process has already exited.
 pub fn kill_now(pid: u32) -> Result<()> {
     signal(pid, Signal::KILL)
 }
 
-/// SIGTERM; a process that is gone already is fine.
+/// Sends SIGTERM. Succeeds if the process has already exited.
 pub fn terminate(pid: u32) -> Result<()> {
     signal(pid, Signal::TERM)
 }
@@ -103,7 +103,7 @@ impl Processes {
             .with_context(|| format!("the cluster has no {} number {}", daemon.role.name(), daemon.index + 1))
     }
 
-    /// SIGKILLs those of the given daemons that run, at once, and waits until they are gone.
+    /// Sends SIGKILL to all the given daemons that are running, and waits until they have exited.
     pub async fn kill(&mut self, daemons: &[Daemon]) -> Result<()> {
         let pids = self.pids_of(daemons)?;
         for pid in &pids {
@@ -175,7 +175,8 @@ impl Processes {
         self.all().into_iter().filter(|daemon| daemon.role == Role::Storage).collect()
     }
 
-    /// The id of a stopped storage node that may have lost its key. A new key joins the roster, if the cluster has one.
+    /// Returns the node id of a stopped storage node. A node that lost its key gets a new id, which is added to the cluster's roster
+    /// (membership log), if there is one.
     pub fn identify(&mut self, env: &Env, daemon: Daemon) -> Result<String> {
         let text = self.run_storage(daemon, &["--print-node-id"])?.trim().to_owned();
         let node = self.cluster.storage.get_mut(daemon.index).context("no such storage node")?;
@@ -269,7 +270,7 @@ fn spawn(binary: &Path, member: &Member, clock_offset_ms: Option<i64>) -> Result
         .stdin(Stdio::null())
         .stdout(log)
         .stderr(errors)
-        // A group of its own, as `hayloft dev` starts it: Ctrl-C reaches this program only.
+        // Use a separate process group, as `hayloft dev` does, so that Ctrl-C does not reach the daemon.
         .process_group(0)
         .spawn()
         .with_context(|| {

@@ -1,6 +1,6 @@
-//! Adds daemons to the roster of an encrypted cluster with its recovery key, as `hayloft dev` does when it starts.
+//! Adds daemons to the roster (the signed membership log) of an encrypted cluster, using the recovery key, as `hayloft dev` does.
 //!
-//! A daemon needs only its own roster file: the others accept it by the credential in its handshake.
+//! Only the new daemon's roster file must be written. The other members accept the daemon by the credential in its handshake.
 
 use super::Role;
 use anyhow::{Context as _, Result};
@@ -26,7 +26,7 @@ impl Enrolment {
         Ok(Self { env: env.clone(), roster: roster.with_new_key(&key, 1, &*env.entropy)?, key })
     }
 
-    /// Continues a roster file. `None` if there is none, as in a cluster with a shared secret.
+    /// Loads a roster and its recovery key. `None` if there is no roster file, as in a cluster with a shared secret.
     pub fn open(env: &Env, roster_file: &Path, key_file: &Path) -> Result<Option<Self>> {
         let Some(SavedRoster { roster, .. }) = SavedRoster::load(roster_file)? else { return Ok(None) };
         let text = std::fs::read_to_string(key_file)

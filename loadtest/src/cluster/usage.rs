@@ -1,4 +1,4 @@
-//! The resource usage of processes, from /proc.
+//! Measures the CPU and memory usage of processes (from /proc), and the disk usage of directories.
 
 use anyhow::{Context as _, Result};
 use serde::{Deserialize, Serialize};
@@ -17,7 +17,7 @@ pub struct Usage {
 }
 
 impl Usage {
-    /// Sums of both.
+    /// The field-wise sum of two usages.
     pub fn plus(self, other: Self) -> Self {
         Self {
             cpu_seconds: self.cpu_seconds + other.cpu_seconds,
@@ -39,7 +39,7 @@ pub fn usage_of(pid: impl std::fmt::Display) -> Result<Usage> {
 }
 
 fn parse(stat: &str, status: &str, ticks_per_second: u64) -> Option<Usage> {
-    // The name, in brackets, may hold spaces and brackets; after it come state (field 3) and the numbers.
+    // Split at the last `)`, because the process name may contain spaces and parentheses. The rest starts with field 3.
     let fields: Vec<&str> = stat.rsplit_once(')')?.1.split_whitespace().collect();
     let ticks: u64 = fields.get(11)?.parse::<u64>().ok()? + fields.get(12)?.parse::<u64>().ok()?;
     let kib = |name: &str| {

@@ -72,7 +72,7 @@ pub(super) async fn run(setup: &mut Testbed, args: &CrashArgs) -> Result<String>
     ))
 }
 
-/// Damages a file; false if there is nothing in it to damage, or it has just gone.
+/// Flips a bit (`kind` 0), truncates the file (1) or deletes it (2). Returns false if the file is empty or missing.
 fn damage_file(path: &Path, kind: usize, random: &mut SmallRng) -> std::io::Result<bool> {
     let Ok(file) = std::fs::OpenOptions::new().read(true).write(true).open(path) else { return Ok(false) };
     let len = file.metadata()?.len();

@@ -29,7 +29,7 @@ pub(super) async fn run(setup: &mut Testbed, args: &CrashArgs) -> Result<String>
     let sent = Arc::new(AtomicU64::new(0));
     let upload = {
         let (s3, key, sent) = (setup.s3.pinned(0), key.clone(), Arc::clone(&sent));
-        // Generation 0 is never used by the history: seen in a read, it is a violation.
+        // The history never assigns generation 0, so any read that returns this upload is reported as a violation.
         let content = Content::of(&key, 0, size);
         async move {
             let metadata = [("hayloft-generation", "0")];

@@ -1,7 +1,6 @@
-//! One storage node after the other is killed under load: no request may fail, and each serves again afterwards.
+//! Kills and restarts the storage nodes one at a time under load. No request may fail.
 //!
-//! That a restarted node serves again is proven by killing the next one: with three copies and quorums of two,
-//! nothing works without the node that came back.
+//! Killing the next node also proves that the restarted one works: with three replicas and a quorum of two, requests then depend on it.
 
 use super::args::CrashArgs;
 use crate::faults::{Fault, heal};

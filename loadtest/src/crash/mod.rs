@@ -1,9 +1,10 @@
 //! Scripted faults on a real cluster: kill its processes, damage its disks, set its clocks wrong, and verify.
 //!
-//! Faults injected: SIGKILL of any daemon or of all at once, damaged block files of one node, gateway clocks off by
-//! years, memory pressure by many large transfers. What must hold: nothing acknowledged is lost or changed, deletes
-//! stay, no write is torn, listings equal the set of objects, and one dead node is not noticed by clients.
-//! Not here: power cuts that lose what was written but not synced (see the simulator), bad networks.
+//! The faults are SIGKILL of one or all daemons, corrupt block files on one node, gateway clock skew of up to ten years, and memory
+//! pressure from many large transfers.
+//!
+//! The scenarios check that acknowledged writes and deletes persist, that no write is torn, that listings are exact, and that clients do
+//! not notice one dead node. They do not cover network faults or the loss of unsynced writes; the simulator does.
 
 mod args;
 mod clock;

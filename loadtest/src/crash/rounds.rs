@@ -1,4 +1,4 @@
-//! Rounds of: write under load, kill every daemon at once, restart, verify everything.
+//! A crash test in rounds. Each round writes under load, kills all daemons at once, restarts them, and verifies all data.
 
 use super::args::CrashArgs;
 use crate::faults::{Fault, heal_until_serving};
@@ -33,7 +33,7 @@ pub(super) async fn run(setup: &mut Testbed, args: &CrashArgs) -> Result<String>
         killed.and(clients.stop().await)?;
         // Gateways are killed first, so no error response can be due to dead storage nodes.
         ensure_only_connection_errors(&site).with_context(|| format!("round {round}"))?;
-        // Every process is dead: what was not acknowledged by now has happened, or never will.
+        // All daemons are dead, so a write with an unknown outcome can no longer take effect later.
         site.history.close_unknown(site.env.now());
         let snapshot = site.history.snapshot();
         let writes = snapshot.values().flat_map(|key| &key.writes);
@@ -56,7 +56,7 @@ pub(super) async fn run(setup: &mut Testbed, args: &CrashArgs) -> Result<String>
             duration_text(recovery),
             verified.reads,
         );
-        // Printed also where there is no terminal to draw a bar on.
+        // Use `println!`, so that the line also appears when there is no terminal and the bar is hidden.
         bar.suspend(|| println!("{line}"));
     }
     bar.finish_and_clear();

@@ -17,7 +17,7 @@ const MIN_NODES: usize = 4;
 pub(super) struct Membership {
     /// Node id to zone; a node without a role is not in it.
     roles: BTreeMap<String, String>,
-    /// Nodes without a role that may have one.
+    /// Nodes that are not in the layout, and can be added to it.
     spares: Vec<String>,
     factor: usize,
 }
@@ -54,7 +54,7 @@ impl Membership {
         self.roles.contains_key(node)
     }
 
-    /// Draws a change; none if the one that was drawn is not possible now.
+    /// Picks a random layout change. Returns `None` if the chosen change is invalid or has no effect.
     pub(super) fn draw(&self, random: &mut SmallRng) -> Option<Change> {
         let mut after = self.clone();
         let nodes: Vec<String> = self.roles.keys().cloned().collect();
@@ -96,7 +96,7 @@ impl Membership {
         ("replace a node", format!("node replace {old} {new}"))
     }
 
-    /// A destroyed node is replaced by a spare; none if there is no spare. The old node is gone, also as a spare.
+    /// The change that replaces a destroyed node with a spare, or `None` if there is no spare. The destroyed node does not become a spare.
     pub(super) fn replace_lost(&self, lost: &str) -> Option<Change> {
         let mut after = self.clone();
         let new = self.spares.iter().find(|spare| *spare != lost)?.clone();

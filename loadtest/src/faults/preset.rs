@@ -1,4 +1,4 @@
-//! The random faults of each command, and their timing.
+//! Presets that define which random faults each test command injects, and their timing.
 
 use crate::cluster::Role::{self, Gateway, Storage};
 use anyhow::{Result, ensure};
@@ -24,7 +24,7 @@ pub(super) enum Kind {
     LoseDisk,
     /// Destroys a node, and replaces it with a spare.
     LoseNode,
-    /// A layout change. It needs a healthy cluster, so it has no weight and precedes the other faults of a run.
+    /// A layout change. It needs a healthy cluster, so it is applied before a run's other faults instead of being drawn by weight.
     Layout,
 }
 

@@ -198,7 +198,7 @@ impl<'a> Schedule<'a> {
         self.membership.add_spare(&self.bed.processes.identify(&self.bed.env, victim)?);
         self.bed.ensure_started(&[victim]).await?;
         let change = self.membership.replace_lost(&old).context("no spare can replace the lost node")?;
-        // The operator's commands need a gateway, and the change needs a majority.
+        // Heal all faults first, because a layout change needs a running gateway and a majority of the storage nodes.
         heal(self.bed).await?;
         self.apply_layout(change).await
     }

@@ -16,7 +16,7 @@ use std::time::Duration;
 
 const CLIENTS: usize = 16;
 const OBJECT_SIZE: u64 = 1024;
-/// Longer than a reader takes to see an event, so that a turn's CPU time includes its background work.
+/// The wait after each batch of PUTs. It lets feed readers process the events, so that their CPU time is included.
 const SETTLE_TIME: Duration = Duration::from_secs(2);
 const DELIVERY_TIMEOUT: Duration = Duration::from_mins(6);
 
@@ -108,7 +108,8 @@ fn distribution(seconds: &mut [f64]) -> String {
     format!("median {median}, p99 {p99}, max {max}")
 }
 
-/// Buckets take turns, so that a drifting machine affects them equally. The first round is a warm-up.
+/// Measures the CPU time per PUT for each feed configuration. The buckets alternate, so that drift in the machine's speed affects them
+/// equally. The first round is a warm-up.
 async fn cpu(bed: &Testbed, rounds: u32, puts: u32) -> Result<Vec<Row>> {
     const BUCKETS: [(&str, &str); 4] = [
         ("plain", "no feed"),
@@ -121,7 +122,7 @@ async fn cpu(bed: &Testbed, rounds: u32, puts: u32) -> Result<Vec<Row>> {
     for (bucket, _) in BUCKETS {
         clients.push(create_bucket(bed, bucket).await?);
     }
-    // A feed stays on for a day after its last subscriber.
+    // Subscribe and unsubscribe to get a feed without readers. It stays enabled for a day after its last subscriber is removed.
     notify(bed, "unread", &receiver.url, &[]).await?;
     bed.operator.run(&["bucket", "notify", "unread", "--off"]).await?;
     notify(bed, "filtered", &receiver.url, &["--suffix", ".none"]).await?;
@@ -157,7 +158,7 @@ async fn cpu(bed: &Testbed, rounds: u32, puts: u32) -> Result<Vec<Row>> {
 async fn latency(bed: &Testbed, samples: u32) -> Result<Row> {
     let (s3, receiver) = (create_bucket(bed, "latency").await?, Receiver::start(&bed.env).await?);
     notify(bed, "latency", &receiver.url, &[]).await?;
-    // The first event also waits for a gateway to start delivering.
+    // Send one unmeasured event first, because its delay includes the start of the delivery worker.
     put(&s3, "first").await?;
     receiver.take_keys(1, DELIVERY_TIMEOUT).await?;
     let mut sent = BTreeMap::new();
@@ -178,7 +179,7 @@ async fn latency(bed: &Testbed, samples: u32) -> Result<Row> {
     ))
 }
 
-/// Counts from the first event that arrives after the outage, so that the wait for the first retry is left out.
+/// Measures how fast a backlog drains after a receiver outage. Timing starts at the first delivery, to exclude the retry backoff.
 async fn drain(bed: &Testbed, backlog: u32) -> Result<Row> {
     let (s3, receiver) = (create_bucket(bed, "drain").await?, Receiver::start(&bed.env).await?);
     notify(bed, "drain", &receiver.url, &[]).await?;
@@ -193,7 +194,8 @@ async fn drain(bed: &Testbed, backlog: u32) -> Result<Row> {
     Ok((format!("Draining a backlog of {backlog} events"), format!("{rate:.0} events/s")))
 }
 
-/// The holder's release is sent from here, because starting `hayloft lock release` would take longer than the handover.
+/// Measures how soon a waiter acquires a released lock. The lock is released through S3 directly, because starting `hayloft lock release`
+/// would take longer than the handover.
 async fn lock_handover(bed: &Testbed, rounds: u32) -> Result<Row> {
     const ACQUIRE: [&str; 7] = ["lock", "acquire", "locks/lock", "--lease", "10m", "--wait", "1m"];
     let s3 = create_bucket(bed, "locks").await?;
@@ -205,7 +207,7 @@ async fn lock_handover(bed: &Testbed, rounds: u32) -> Result<Row> {
             anyhow::Ok(bed.env.now())
         };
         let holder = async {
-            // A waiter that polls has backed off by then.
+            // Hold the lock for a few seconds, so that a polling waiter has backed off.
             tokio::time::sleep(Duration::from_millis(2000 + bed.env.random_u64() % 1000)).await;
             let (etag, content) = s3.fetch("lock").await?;
             let mut lock: BTreeMap<String, Value> = serde_json::from_slice(&content)?;

@@ -1,4 +1,4 @@
-//! The writes of a run and the events that arrived, and the check of one against the other. Pure.
+//! Records the writes of a `feed` test and the events that the webhook received, and checks that they match. Does no I/O.
 //!
 //! One client writes each key, one write at a time, and no two puts have the same ETag.
 
@@ -19,7 +19,7 @@ pub(super) enum Outcome {
 #[derive(Default)]
 struct KeyHistory {
     writes: Vec<(Change, Outcome)>,
-    /// By sequencer.
+    /// The received events, keyed by their S3 `sequencer`.
     events: BTreeMap<String, Change>,
 }
 

@@ -28,7 +28,7 @@ pub(super) enum Change {
 /// An acknowledged event.
 #[derive(Clone, Debug)]
 pub(super) struct Delivery {
-    /// As the record has it. The keys of these tests need no URL encoding.
+    /// The object key, not URL-decoded. The keys of these tests need no encoding.
     pub(super) key: String,
     pub(super) change: Change,
     pub(super) sequencer: String,
@@ -130,12 +130,13 @@ impl Receiver {
         Ok(Self { url, state, accept_task })
     }
 
-    /// While it is down, it closes connections without a response. The port stays bound, so that nothing else takes it.
+    /// Starts or ends a simulated outage, in which the receiver closes connections without responding. The port stays bound, so that no
+    /// other process takes it.
     pub(super) fn set_down(&self, is_down: bool) {
         self.state.lock().is_down = is_down;
     }
 
-    /// Takes the events received since the last call. Fails once a message was not an event.
+    /// Takes the events received since the last call. Fails if any unexpected message has arrived.
     pub(super) fn take(&self) -> Result<Vec<Delivery>> {
         let mut state = self.state.lock();
         match &state.unexpected {

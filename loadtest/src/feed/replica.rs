@@ -36,7 +36,7 @@ impl Replica {
             let settings = other.processes.cluster.settings(Duration::from_mins(1));
             (Store::Hayloft(Box::new(other)), settings)
         };
-        // Starting a store leaves a probe object in its first bucket.
+        // Use a new bucket, because the startup check leaves a probe object in the store's default bucket.
         let settings = Settings { bucket: "replica".into(), ..settings };
         let s3 = S3::new(bed.env.clone(), &settings)?;
         s3.create_bucket().await?;

@@ -119,7 +119,8 @@ async fn write_and_check(bed: &mut Testbed, replica: &Replica, args: &FeedArgs) 
     ledger.check_no_spurious_events()
 }
 
-/// Whether a check has passed. A failed check is an error after the deadline, and causes a pause before it.
+/// One step of a polling loop. Returns true if `check` passed. Otherwise sleeps and returns false, or returns the check's error after the
+/// deadline.
 async fn is_done(env: &Env, deadline: Duration, check: Result<()>) -> Result<bool> {
     if check.is_ok() || env.now() > deadline {
         return check.map(|()| true);

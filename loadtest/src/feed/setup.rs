@@ -1,4 +1,4 @@
-//! What both commands share: the cluster's options, its buckets and webhook targets.
+//! The setup shared by `feed` and `feed-bench`: cluster options, buckets and webhook targets.
 
 use crate::client::S3;
 use crate::testbed::{Programs, Shape, Testbed};

@@ -56,7 +56,7 @@ impl Writers<'_> {
             let index = random.random_range(0..exists.len());
             let key = format!("client{client}-key{index}");
             if exists[index] && random.random_ratio(1, 50) {
-                // Its outcome is in the ledger, and the next write replaces whatever it did.
+                // The result can be ignored: `send` records it in the ledger, and the key is written again below.
                 let _ = self.send(&key, Request::FailingPut).await;
             }
             let is_deleted =

@@ -1,4 +1,4 @@
-//! Two endpoints side by side in one run: they take turns, so that whatever disturbs the machine disturbs both.
+//! Benchmarks two S3 endpoints in one run. Measurements alternate between them, so that machine noise affects both equally.
 
 use super::latency::{Chart, Subject, measure};
 use super::target::Target;

@@ -17,7 +17,7 @@ use std::time::Duration;
 
 /// Concurrent requests while the initial objects are written.
 const PRELOAD_CONCURRENCY: u64 = 32;
-/// The maximum bytes in flight meanwhile, so that requests do not time out on slow links.
+/// The maximum bytes in flight while preloading, so that requests do not time out on slow links.
 const MAX_PRELOAD_BYTES: u64 = 8 << 20;
 /// The maximum concurrent requests in an open loop. Further ones queue, which counts towards their latency.
 const OPEN_LOOP_WORKERS: usize = 512;
@@ -44,7 +44,7 @@ impl fmt::Display for LoadMode {
 #[derive(Clone, Copy, Debug)]
 pub struct Plan {
     pub pace: LoadMode,
-    /// Not counted.
+    /// Requests in this initial period are not measured.
     pub warm_up: Duration,
     pub measured: Duration,
     pub seed: u64,
@@ -118,7 +118,7 @@ pub async fn run(target: &Target, work: &Work, plan: Plan) -> Result<(Vec<Sample
     Ok((samples, errors))
 }
 
-/// One client; in an open loop a worker that takes the next request that is due.
+/// Runs one client until the plan ends, and returns its samples and error counts. In an open loop, all clients share one request schedule.
 async fn client(shared: Arc<Shared>, worker: u64) -> (Vec<Sample>, BTreeMap<String, u64>) {
     let Shared { target, work, plan, begun, next } = &*shared;
     let env = &target.env;

@@ -1,4 +1,5 @@
-//! Endpoint latency: sequential calls of each operation. It extends the chart that Garage publishes.
+//! Measures the latency of each S3 and K2V operation with sequential calls. The operations extend those of Garage's published latency
+//! chart.
 //!
 //! Stores alternate call by call, so that machine noise affects them equally. A few unmeasured calls first warm up connections and caches. Latency is
 //! measured at the client, from the request to the last byte of the response (or its first byte, where the name says so).
@@ -15,7 +16,7 @@ use std::time::Duration;
 
 /// Unmeasured warm-up calls.
 const WARM_UP_CALLS: u64 = 3;
-/// An object size that both stores keep inline in their metadata.
+/// An object size that both Hayloft and Garage keep inline in their metadata.
 const INLINE_SIZE: u64 = 1 << 10;
 /// An object size that is stored in blocks.
 const BLOCK_OBJECT_SIZE: u64 = 64 << 10;
@@ -91,11 +92,11 @@ pub struct Subject {
 
 /// The options of a latency measurement.
 pub struct Chart<'a> {
-    /// Calls of each plain operation.
+    /// The number of calls per operation. Expensive operations run only a percentage of them.
     pub calls: u64,
     /// Whether to include large objects.
     pub large: bool,
-    /// Only operations whose name contains one of these; none: all.
+    /// Measures only operations whose name contains one of these strings. Empty selects all.
     pub only: &'a [String],
     /// The pause before each call, as in interactive use. Idle connections may have to repeat TCP slow start.
     pub pause: Duration,
@@ -215,7 +216,7 @@ impl OperationRunner<'_> {
     }
 }
 
-/// Measures the chart.
+/// Measures the latency of each selected operation on each store.
 pub async fn measure(env: &Env, subjects: &[Subject], chart: &Chart<'_>) -> Result<Vec<Operation>> {
     let Chart { calls, large, only, pause } = *chart;
     let mut operations = Vec::new();

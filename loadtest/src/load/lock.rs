@@ -1,4 +1,5 @@
-//! The lock object of a volume: created exclusively, renewed while its holder lives, taken over when it died.
+//! The lease lock that guards each virtual disk in the `volumes` workload. It is an S3 object that its holder renews, and that another
+//! client takes over when it expires.
 //!
 //! The object names its holder and its expiry. Every change is conditional on the ETag that was read, so only one takeover succeeds, and a former
 //! holder's late renewal fails. All clients share this machine's clock; a real volume store would have to allow for clock skew.
@@ -17,7 +18,7 @@ pub struct Lease {
     pub holder: String,
 }
 
-/// Whose lock it is, and until when (milliseconds since 1970).
+/// Parses a lock object into its holder and its expiry time, in milliseconds since the epoch.
 fn parse(bytes: &[u8]) -> Option<(&str, u64)> {
     let (holder, until) = std::str::from_utf8(bytes).ok()?.split_once(' ')?;
     Some((holder, until.parse().ok()?))
@@ -45,7 +46,7 @@ pub(super) async fn acquire_or_renew(
         Ok(_) => Ok(outcome),
         // Another client won the race.
         Err(Error::Service { status: 412 | 409, .. }) => Ok("lock-held"),
-        // This store has no conditional writes, so nothing is guarded; the load can be measured all the same.
+        // The store does not support conditional writes. Continue without the lock, so that the workload can still be measured.
         Err(Error::Service { status: 501, .. }) => Ok("lock-unsupported"),
         Err(error) => Err(error),
     }

@@ -1,4 +1,4 @@
-//! One request of a load, decided before it is sent, so that it can be sent again.
+//! The operations that workloads generate. Each is a plain value, so that it can be retried unchanged.
 
 use super::lock::{Lease, acquire_or_renew};
 use super::target::Target;
@@ -8,7 +8,7 @@ use std::time::Duration;
 
 /// Items that one listing of a partition gives.
 const PAGE: u32 = 100;
-/// How long a poll waits before the change that wakes it up is made: so that it has reached all nodes.
+/// The delay between starting a poll and the write that wakes it. It lets the poll reach all nodes first.
 const POLL_SETUP_DELAY: Duration = Duration::from_millis(700);
 
 /// What a request did.
@@ -16,7 +16,7 @@ const POLL_SETUP_DELAY: Duration = Duration::from_millis(700);
 pub struct Done {
     /// Bytes of objects and values that were moved.
     pub bytes: u64,
-    /// Its name in reports, where that depends on the answer.
+    /// Overrides the operation's name in reports, for operations that are reported by outcome.
     pub label: Option<&'static str>,
 }
 
@@ -41,7 +41,7 @@ pub enum Op {
     Delete {
         key: String,
     },
-    /// One page of at most 1000 keys, optionally starting after a key.
+    /// Lists one page of at most 1000 keys, optionally with the delimiter `/`.
     List {
         prefix: String,
         delimiter: bool,

@@ -17,7 +17,7 @@ const MAX_LATENCY_FACTOR: f64 = 1.5;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Sample {
     pub operation: &'static str,
-    /// When it was due, since the measured time began.
+    /// When the request was due, relative to the start of the measurement.
     pub at: Duration,
     /// From when it was due to the end of its last attempt.
     pub took: Duration,
@@ -65,7 +65,7 @@ pub fn seconds_of(samples: &[Sample], measured: Duration) -> Result<Vec<Second>>
     buckets.iter().map(second).collect()
 }
 
-/// Rates, percentiles and seconds of a load; names are filled in by the caller.
+/// Summarizes a run: its rates, latency percentiles and per-second series. The caller fills in the store and workload names.
 pub fn summary(samples: &[Sample], measured: Duration) -> Result<Run> {
     let mut by_operation: BTreeMap<&str, Vec<&Sample>> = BTreeMap::new();
     for sample in samples {
@@ -92,8 +92,10 @@ pub fn summary(samples: &[Sample], measured: Duration) -> Result<Run> {
     })
 }
 
-/// Evaluates a load with faults: no request may fail after one retry, and from five seconds after each event on, until the
-/// next, the 99th percentile must be at most 1.5 times what it was before the first. Returns report lines, and whether the run passed.
+/// Evaluates a run with fault events (`marks`). Returns report lines, and whether the run passed.
+///
+/// No request may fail after one retry. Latency must also recover within five seconds of each event: from then until the next event, the
+/// p99 may be at most 1.5 times the p99 before the first event.
 pub fn evaluate(samples: &[Sample], marks: &[Mark], measured: Duration) -> Result<(Vec<String>, bool)> {
     let Some(first) = marks.first() else { return Ok((Vec::new(), true)) };
     let within = |from: f64, to: f64| {
@@ -162,7 +164,8 @@ mod tests {
         }
     }
 
-    /// 100 requests a second for 30 s; those due from `slow` on (for `seconds`) take 900 ms, others 100.
+    /// Samples of 100 requests per second for 30 s. They take 100 ms, except for a period of `seconds` from `slow` ms on, when they take
+    /// 900 ms.
     fn load(slow: u64, seconds: u64) -> Vec<Sample> {
         let took = |at: u64| if (slow..slow + seconds * 1000).contains(&at) { 900 } else { 100 };
         (0..3000).map(|number| sample(number * 10, took(number * 10))).collect()

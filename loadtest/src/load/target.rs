@@ -8,7 +8,7 @@ use hayloft_common::env::Env;
 pub struct Target {
     pub env: Env,
     pub s3: S3,
-    /// None: requests to K2V fail.
+    /// `None` if the store has no K2V endpoint.
     pub k2v: Option<K2v>,
 }
 

@@ -1,4 +1,4 @@
-//! The workloads: which objects there are at the beginning, and what a client asks for next. Pure.
+//! Defines the workloads: the data that each preloads, and the sequence of requests that its clients send. Does no I/O.
 
 use super::lock::Lease;
 use super::op::Op;
@@ -7,7 +7,7 @@ use clap::ValueEnum;
 use rand::rngs::SmallRng;
 use rand::{Rng, RngExt as _};
 
-/// Bytes of a chunk of a volume.
+/// The chunk size of a virtual disk in the `volumes` workload, and the pack size in `backup`.
 const CHUNK: u64 = 4 << 20;
 /// Bytes that a virtual machine reads or writes at a time.
 const SECTOR: u64 = 4 << 10;
@@ -18,7 +18,7 @@ const STEPS_PER_RENEWAL: u64 = 64;
 const STEPS_PER_MERGE: u64 = 1024;
 /// Lock renewals after which the holder dies and the standby takes over.
 const RENEWALS_PER_TERM: u64 = 4;
-/// Items of a partition of `k2v`, and bytes of a value.
+/// The number of items per partition in the `k2v` workload.
 const ITEMS_PER_PARTITION: u32 = 100;
 const VALUE_SIZE: usize = 256;
 /// Mailboxes, and messages that each has at the beginning.
@@ -86,7 +86,7 @@ impl Client {
 
 /// A size from 1 KiB to 1 MiB, most of them small; always the same for the same number.
 fn size_of(number: u32) -> u64 {
-    // Scattered, so that popular objects are of all sizes.
+    // Hash the number, so that an object's size is independent of its popularity.
     match number.wrapping_mul(0x9e37_79b1) >> 24 {
         0..=127 => 1 << 10,
         128..=199 => 8 << 10,
@@ -100,18 +100,18 @@ fn old_message(number: u64) -> String {
     format!("old-{number:03}")
 }
 
-/// Mailboxes and messages that are there from the beginning.
+/// The mailbox and name of each preloaded message.
 fn old_mail() -> impl Iterator<Item = (u64, String)> {
     (0..MAILBOXES).flat_map(|mailbox| (0..MESSAGES).map(move |number| (mailbox, old_message(number))))
 }
 
-/// Most mail is short; every sixteenth has something attached.
+/// The size of a message. Every sixteenth message has a large attachment.
 fn mail_size(number: u64) -> u64 {
     if number.is_multiple_of(16) { 700 << 10 } else { 2048 + number % 30_000 }
 }
 
 impl Work {
-    /// The workload under a prefix of its own.
+    /// Creates a workload whose keys all start with `prefix`.
     pub fn new(kind: Kind, scale: Scale, prefix: &str) -> Self {
         Self { kind, scale, prefix: prefix.to_owned(), zipf: Zipf::new(scale.objects, 0.99) }
     }
@@ -120,7 +120,7 @@ impl Work {
         format!("{}o/{}/{number:06}", self.prefix, number % 16)
     }
 
-    /// The item of that number.
+    /// The partition key and sort key of K2V item `number`.
     fn item(&self, number: u32) -> (String, String) {
         (self.partition(&format!("p{}", number / ITEMS_PER_PARTITION)), format!("{number:08}"))
     }
@@ -184,7 +184,7 @@ impl Work {
         objects.chain(items).collect()
     }
 
-    /// What this client asks for next.
+    /// Generates the client's next request.
     pub fn next(&self, client: &mut Client) -> Op {
         let step = client.step;
         client.step += 1;
@@ -220,8 +220,8 @@ impl Work {
         }
     }
 
-    /// A message is delivered (object, then its entry in the index); the mailbox is opened, three messages are read, one
-    /// is marked, and the client waits for the next.
+    /// One step of a mail client's cycle: store a message and its index entry, list the mailbox, read three messages, flag one, and poll
+    /// for changes.
     fn mail(&self, random: &mut impl Rng, client_id: u64, step: u64) -> Op {
         let mailbox = client_id % MAILBOXES;
         let partition = self.partition(&format!("box{mailbox}"));
@@ -249,7 +249,7 @@ impl Work {
         }
     }
 
-    /// Eight packs, an index and a snapshot; then the packs are listed and two pieces are read back.
+    /// One step of a backup cycle: upload eight packs, an index and a snapshot, list the packs, and read a range of one.
     fn backup(&self, random: &mut impl Rng, client_id: u64, step: u64) -> Op {
         let prefix = &self.prefix;
         let round = step / 12;

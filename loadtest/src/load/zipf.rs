@@ -5,12 +5,12 @@ use rand::{Rng, RngExt as _};
 /// Draws numbers below a count, small ones more often: number `i` with a weight of `1 / (i + 1)^skew`.
 #[derive(Clone, Debug)]
 pub struct Zipf {
-    /// Sums of weights, ending at 1.
+    /// The cumulative distribution, whose last value is 1.
     sums: Vec<f64>,
 }
 
 impl Zipf {
-    /// For `count` numbers (at least one). 0.99 is the skew of the YCSB benchmark; 0 makes all alike.
+    /// A distribution over `count` numbers (at least one). A `skew` of 0 is uniform; the YCSB benchmark uses 0.99.
     pub fn new(count: u32, skew: f64) -> Self {
         let mut sum = 0.0;
         let mut sums: Vec<f64> = (0..count.max(1))

@@ -54,7 +54,7 @@ impl Daemon {
         self
     }
 
-    /// Starts it unless it runs.
+    /// Starts the daemon unless it is already running.
     pub(crate) fn start(&mut self) -> Result<()> {
         if self.pid().is_some_and(is_running) {
             return Ok(());
@@ -110,14 +110,15 @@ impl Daemon {
 impl Drop for Daemon {
     fn drop(&mut self) {
         if let Some(child) = &mut self.child {
-            // It may have exited already. Leftover processes are killed when the namespace is removed.
+            // Ignore errors, because the process may have exited already. In `wan`, removing the network namespace kills any leftover
+            // processes.
             let _ = child.kill();
             let _ = child.wait();
         }
     }
 }
 
-/// Asks all daemons to end and waits for them for a while.
+/// Sends SIGTERM to all daemons, and kills those that have not exited after 10 seconds.
 pub(crate) async fn stop(mut daemons: Vec<Daemon>) -> Result<()> {
     for daemon in &daemons {
         if let Some(pid) = daemon.pid() {
@@ -133,7 +134,7 @@ pub(crate) async fn stop(mut daemons: Vec<Daemon>) -> Result<()> {
     Ok(())
 }
 
-/// Tries `step` until it succeeds; fails when a daemon ends, or in the end with the step's last error.
+/// Retries `step` until it succeeds. Fails if a daemon exits, or with the step's last error after [`START_LIMIT`].
 pub(crate) async fn wait(
     daemons: &mut [Daemon],
     what: &str,
@@ -185,7 +186,7 @@ pub(crate) async fn wait_until_usable(env: &Env, daemons: &mut [Daemon], setting
     .await
 }
 
-/// Runs a program to its end (on a host, if the command was made so) and returns what it prints.
+/// Runs a command to completion, and returns its standard output.
 pub(crate) async fn output(command: Command) -> Result<String> {
     let mut command = tokio::process::Command::from(command);
     let output = tokio::time::timeout(Duration::from_mins(1), command.kill_on_drop(true).output());

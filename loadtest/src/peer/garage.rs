@@ -18,7 +18,7 @@ pub(crate) struct Garage<'a> {
     /// Clients use them in this order.
     pub(crate) nodes: Vec<Node>,
     pub(crate) replication: usize,
-    /// Sync metadata and data before an answer, which is not its default.
+    /// Enables fsync of metadata and data, which Garage disables by default.
     pub(crate) synced: bool,
 }
 

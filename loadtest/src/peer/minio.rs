@@ -1,5 +1,5 @@
-//! Starts MinIO with its documented defaults: one node or four, with one disk each. With four, half of an object's shards may be lost, so it takes
-//! twice its size.
+//! Starts MinIO with its documented defaults: one node or four, with one disk each. With four nodes, erasure coding tolerates the loss of
+//! half the shards, and doubles the stored size.
 
 use super::daemon::{Daemon, wait_until_usable};
 use super::{Running, access, create_bucket, free_addresses};
@@ -29,7 +29,7 @@ pub(crate) async fn start(env: &Env, program: &Path, dir: &Path, nodes: usize) -
             ("MINIO_ROOT_PASSWORD", settings.secret_key.clone()),
             // In a container, MinIO needs this to recognize a loopback address as its own.
             ("_MINIO_SERVER_LOCAL", address.clone()),
-            // Otherwise several nodes refuse a folder on the system's own disk.
+            // Without this, a multi-node MinIO refuses a data directory on the root disk.
             ("MINIO_ROOTDRIVE_THRESHOLD_SIZE", "1B".to_owned()),
             // Disable the console and the update check.
             ("MINIO_BROWSER", "off".to_owned()),

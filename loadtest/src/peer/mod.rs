@@ -1,4 +1,4 @@
-//! Other stores on this machine, as peers of a comparison: black boxes, configured as their documentation says.
+//! Runs other S3 stores (Garage, MinIO, SeaweedFS) on this machine, for comparisons. Each is configured as its documentation describes.
 
 mod daemon;
 mod garage;
@@ -27,7 +27,7 @@ pub(crate) struct Running {
     pub(crate) settings: Settings,
 }
 
-/// A new key for a store at these addresses (`host:port`), in a form that every store takes.
+/// Client settings for these addresses (`host:port`), with a new random access key in a format that all the stores accept.
 pub(crate) fn access(env: &Env, addresses: impl IntoIterator<Item = String>, region: &str) -> Settings {
     Settings {
         endpoints: addresses.into_iter().map(|address| format!("http://{address}")).collect(),
@@ -43,7 +43,7 @@ pub(crate) fn access(env: &Env, addresses: impl IntoIterator<Item = String>, reg
 
 /// Unused ports on 127.0.0.1.
 pub(crate) fn free_ports(count: usize) -> Result<Vec<u16>> {
-    // All are held until the last is found, so that none comes twice.
+    // Keep all listeners open until every port is chosen, so that the ports are distinct.
     let held: Vec<_> = (0..count).map(|_| TcpListener::bind((Ipv4Addr::LOCALHOST, 0))).collect();
     let port = |listener: std::io::Result<TcpListener>| Ok(listener?.local_addr()?.port());
     held.into_iter().map(port).collect::<std::io::Result<_>>().context("no free port on 127.0.0.1")

@@ -16,7 +16,7 @@ fn identities(access_key: &str, secret_key: &str) -> String {
 }
 
 /// The arguments of process `number`. The first runs all services, and the others are volume servers.
-/// Each part has a port for HTTP and one for its peers: master, filer, S3, then the volume servers.
+/// `ports` holds an HTTP port and a gRPC port for each service, in this order: master, filer, S3, volume servers.
 fn arguments(number: usize, ports: &[u16]) -> String {
     let (master, filer, s3) = (&ports[..2], &ports[2..4], &ports[4..6]);
     let volume = &ports[6 + 2 * number..][..2];

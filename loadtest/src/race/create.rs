@@ -1,4 +1,4 @@
-//! Rounds in which many clients create one object.
+//! The create race: in each round, many clients create the same object with `If-None-Match: *`, and exactly one must win.
 
 use super::shared::{CreateResult, RaceArgs, Shared};
 use crate::workload::run_concurrently;

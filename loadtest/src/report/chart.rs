@@ -4,7 +4,7 @@
 
 use std::fmt::Write as _;
 
-/// Colours of series that a page defines; more series share them.
+/// The number of series colours in the page's CSS. Further series reuse them.
 pub const COLOURS: usize = 4;
 
 /// Escapes HTML special characters.
@@ -37,10 +37,10 @@ fn ticks(top: f64, parts: f64) -> Vec<f64> {
     (0..=count).map(|number| f64::from(number) * step).collect()
 }
 
-/// One bar: from 0 to the mean, with a line from the least to the greatest.
+/// A bar from 0 to the mean, with a whisker from the minimum to the maximum.
 #[derive(Clone, Debug)]
 pub struct Bar {
-    /// Which colour.
+    /// The index of the series, which selects the colour.
     pub series: usize,
     pub min: f64,
     pub mean: f64,
@@ -129,7 +129,7 @@ pub struct Line {
     pub points: Vec<(f64, f64)>,
 }
 
-/// How a chart of lines looks.
+/// The size, labels and scale of a line chart.
 #[derive(Clone, Debug)]
 pub struct Frame {
     pub width: f64,
@@ -143,7 +143,7 @@ pub struct Frame {
     pub marks: Vec<(f64, String)>,
 }
 
-/// Lines over a common axis that begins at 0.
+/// Renders a line chart whose axes begin at 0.
 pub fn lines(frame: &Frame, lines: &[Line]) -> String {
     let (left, right, above, below) = (46.0, 12.0, 26.0 + 12.0 * frame.marks.len().min(2) as f64, 30.0);
     let points = || lines.iter().flat_map(|line| line.points.iter());

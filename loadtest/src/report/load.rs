@@ -86,7 +86,7 @@ pub struct Second {
     pub max_ms: f64,
 }
 
-/// Something that happened during a run.
+/// An event during a run, such as an injected fault.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct Mark {
     pub at_s: f64,

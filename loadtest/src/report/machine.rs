@@ -13,7 +13,7 @@ pub struct Machine {
 }
 
 impl Machine {
-    /// Reads them from the system; what cannot be read is left empty.
+    /// Detects this machine's details. Fields that cannot be read are left empty.
     pub fn detect() -> Self {
         let read = |path: &str| std::fs::read_to_string(path).unwrap_or_default();
         let field = |text: &str, name: &str| {

@@ -1,4 +1,4 @@
-//! The JSON form of a benchmark's result, and how two of them compare.
+//! The JSON format of benchmark results, and the table that compares two results.
 
 use super::{Machine, Table, duration_text};
 use hdrhistogram::Histogram;
@@ -27,12 +27,12 @@ impl Latency {
     }
 }
 
-/// What the processes of one role used during a case, all together.
+/// The combined CPU and memory usage of one role's processes during a case.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct RoleUsage {
     pub cpu_seconds: f64,
     pub cpu_us_per_op: f64,
-    /// CPU seconds for 10⁹ bytes of objects; 0 where no bytes move.
+    /// CPU seconds per GB of object data. 0 if the case transfers none.
     pub cpu_s_per_gb: f64,
     /// Resident memory at the end.
     pub rss_mib: f64,
@@ -53,7 +53,7 @@ pub struct Case {
     pub seconds: f64,
     pub bytes: u64,
     pub ops_per_second: f64,
-    /// 10⁶ bytes of objects a second.
+    /// The throughput of object data, in MB/s (10⁶ bytes).
     pub mb_per_second: f64,
     pub latency_us: Latency,
     /// By role: `gateway`, `storage`, `client` (this program), or as named with `--pid`.

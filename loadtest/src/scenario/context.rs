@@ -113,7 +113,7 @@ pub(super) struct Context<'a> {
     pub(super) measurements: Measurements,
 }
 
-/// Short delays of background work, safe as long as no message is late: nothing here holds messages back.
+/// Node settings that shorten the delays of background work. They are safe only because these scenarios never delay messages.
 const SHORT_DELAYS: &str = "[workers]
 anti_entropy_interval = \"20s\"
 drop_delay = \"1s\"

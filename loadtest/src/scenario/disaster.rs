@@ -94,7 +94,7 @@ async fn replace(cx: &mut Context<'_>, bed: &Testbed, pairs: &[(String, String)]
     Ok(())
 }
 
-/// All nodes are off at once, gateways too; they are started again and nothing else is done.
+/// Kills all storage nodes and gateways at once. The cluster must recover from a plain restart, without operator action.
 pub(super) async fn power_cut(cx: &mut Context<'_>, bed: &mut Testbed) -> Result<()> {
     let data = data(cx, bed).await?;
     let clients = load(cx, &data).await;
@@ -109,8 +109,9 @@ pub(super) async fn power_cut(cx: &mut Context<'_>, bed: &mut Testbed) -> Result
     verify_recovery(cx, bed, &data, clients).await
 }
 
-/// A node loses its metadata and keeps its key and blocks: it is just started, and restores its mirror. Then one loses its key as well: it is a
-/// new node, which replaces its former self. Both find their blocks again on their disks.
+/// Two nodes lose their metadata in turn, and keep their blocks. The first keeps its node key, so a restart restores the metadata from the
+/// mirror on its data disks. The second also loses its key, so it gets a new id, which replaces the old one in the layout. Both reuse the
+/// blocks on their disks.
 pub(super) async fn lost_metadata(cx: &mut Context<'_>, bed: &mut Testbed) -> Result<()> {
     let data = data(cx, bed).await?;
     let links = bed.links()?;

@@ -48,7 +48,7 @@ pub(super) async fn run(cx: &mut Context<'_>, bed: &mut Testbed, remove_from_con
     }
     let refilled = retry(cx.env, cx.args.limit(), POLL_INTERVAL, async |_| {
         let (now, waited) = (usage(&dirs), cx.env.now().saturating_sub(start));
-        // Space is allocated in larger units than blocks.
+        // Allow 1% of slack, because disk space is allocated in larger units than blocks.
         let is_full = now as f64 >= before as f64 * 0.99;
         ensure!(is_full, "after {waited:?} the node holds {} of {} MiB again", now >> 20, before >> 20);
         Ok(waited)

@@ -1,6 +1,7 @@
-//! The [`Store`] of offline reads: it reads from the replicas that can be reached, even if they are not a quorum, and refuses all else.
+//! The [`Store`] for offline reads, which a gateway serves while it is cut off from a quorum. It reads from any reachable replicas, so rows
+//! may be stale.
 //!
-//! It rejects all writes, so stale rows cannot cause one: neither a client's, nor a read repair or a write-back.
+//! All writes are rejected, including read repairs and write-backs, so that no write is ever based on a stale row.
 
 use super::cluster::ClusterStore;
 use super::error::failed;

@@ -1,7 +1,8 @@
-//! Decides how a whole block is verified.
+//! Decides whether a whole block is verified by its hash or by authenticated decryption.
 //!
-//! Decryption proves only that the writer knew the block's key, and rotations do not change block keys. So decryption replaces the hash
-//! only while current gateways alone can know those keys. Slices and fragments are always checked against the hash.
+//! Successful decryption proves only that the writer knew the block's key, and key rotation does not change block keys. The hash check is
+//! therefore skipped only if the block keys cannot be known outside the current gateways. Slices and fragments of a block are always
+//! checked against the hash.
 
 use bytes::Bytes;
 use hayloft_common::block::{self, EnvelopeError};
@@ -16,10 +17,10 @@ const FIRST_KEYS: KeyState = KeyState { newest: 1, oldest: 1 };
 /// What a copy of a block must match.
 #[derive(Clone, Copy)]
 pub(super) struct ExpectedBlock {
-    /// `None` if decryption verifies the block or, for an unencrypted block, the local node's checksum does.
+    /// `None` skips the hash check. An encrypted block is then verified by decryption, and an unencrypted one by the local node's checksum.
     pub(super) hash: Option<Hash>,
     pub(super) key: Option<BlockKey>,
-    /// The plain length: exact with a key, and otherwise the maximum.
+    /// The plaintext length: exact if `key` is set, and otherwise an upper bound.
     pub(super) len: usize,
 }
 
@@ -36,13 +37,13 @@ impl ExpectedBlock {
         self.key.map_or(self.len, |key| key.stored_len())
     }
 
-    /// The plain bytes in an envelope.
+    /// Decodes a block from its stored format (the envelope), verifies and decrypts it, and returns the plaintext.
     pub(super) fn open(&self, envelope: Bytes) -> Result<Bytes, BadCopy> {
         let stored = match &self.hash {
             Some(hash) => block::open(&envelope, hash, self.stored_len())?,
             None => block::plain(&envelope, self.stored_len())?,
         };
-        // An unshared buffer is decrypted in place.
+        // Release this reference to the buffer, because only an unshared buffer can be decrypted in place.
         drop(envelope);
         match self.key {
             Some(key) => Ok(key.decrypt(stored, self.len)?),
@@ -51,13 +52,15 @@ impl ExpectedBlock {
     }
 }
 
-/// Caches [`KeyExposure::is_possible`] by the roster's digest.
+/// Caches the result of [`KeyExposure::is_possible`] until the roster (the cluster's membership log) changes.
 #[derive(Default)]
 pub(super) struct KeyExposure(Mutex<Option<(Hash, bool)>>);
 
 impl KeyExposure {
-    /// Whether a removed gateway or an earlier generation may reveal block keys. The plaintext rows from before a conversion count too:
-    /// in a copy of an SSE-C object that release 0.3 made, they held unmasked keys.
+    /// Whether block keys may be known outside the current gateways, through a removed gateway or an earlier key generation.
+    ///
+    /// This also holds for a cluster that was encrypted after its creation. Its old plaintext rows held unmasked block keys for copies of
+    /// SSE-C objects made by release 0.3.
     pub(super) fn is_possible(&self, roster: &Roster) -> bool {
         let mut cached = self.0.lock();
         cached.take_if(|(digest, _)| *digest != roster.digest());

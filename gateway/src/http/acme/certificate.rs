@@ -11,7 +11,7 @@ use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-/// What is ordered, and from which CA. A change of either needs a new certificate.
+/// The CA's directory URL and the domain names of a certificate. A change of either requires a new certificate.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Subject {
     pub(super) directory: String,

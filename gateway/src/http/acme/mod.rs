@@ -42,7 +42,7 @@ pub struct Acme {
     renew_at: u64,
     /// The CA's renewal information (ARI), which can only bring the renewal forward.
     renewal_info: Option<RenewalInfo>,
-    /// The certificate in use, until it is on disk. A failed write is retried without a new order.
+    /// A newly issued certificate that is in use but not yet on disk. It is kept so that a failed write can be retried without a new order.
     unsaved: Option<Certificate>,
 }
 

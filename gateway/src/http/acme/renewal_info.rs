@@ -1,6 +1,6 @@
 //! ACME renewal information (ARI, RFC 9773), by which a CA asks for an early renewal, for example before it revokes a certificate.
 //!
-//! The library's call needs an account. These two plain GETs do not.
+//! This module sends the two GET requests itself, because the ACME library requires an account for them and the protocol does not.
 
 use super::certificate::Certificate;
 use super::error::AcmeError;
@@ -25,7 +25,7 @@ pub(super) struct RenewalInfo {
     /// A random time in the CA's latest window.
     pub(super) renew_at: Option<u64>,
     check_at: u64,
-    /// Drawn once, so that an unchanged window gives the same time.
+    /// Selects the renewal time within the window. It is generated once, so that an unchanged window gives the same time.
     random: u64,
 }
 
@@ -42,7 +42,7 @@ impl RenewalInfo {
         Some(Self { id, renew_at: None, check_at, random })
     }
 
-    /// A failure is only logged, because the regular renewal does not depend on this.
+    /// Fetches the CA's renewal window if a check is due. A failure is only logged, because the regular renewal does not depend on ARI.
     pub(super) async fn check_if_due(&mut self, setup: &Setup) {
         if setup.now_secs() < self.check_at {
             return;

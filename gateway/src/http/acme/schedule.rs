@@ -1,4 +1,4 @@
-//! When to renew, and when to retry. Pure functions.
+//! Computes when to renew a certificate, and when to retry a failed order. Does no I/O.
 
 use hayloft_common::env::BackOff;
 use std::time::Duration;
@@ -8,13 +8,13 @@ const SHORT_LIFETIME_SECS: u64 = 10 * 86_400;
 const FAST: BackOff = BackOff { first: Duration::from_secs(5), longest: Duration::from_mins(15) };
 /// Let's Encrypt allows five failed validations of a name per hour.
 const SLOW: BackOff = BackOff { first: Duration::from_mins(5), longest: Duration::from_hours(4) };
-/// A wrong `Retry-After` must not suspend renewal until the certificate expires.
+/// Caps the CA's `Retry-After`, so that a wrong value cannot suspend renewal until the certificate expires.
 const MAX_RETRY_AFTER: Duration = Duration::from_hours(48);
 
 /// When to renew a certificate; all in seconds since the epoch.
 ///
-/// The lifetime counts from when it was obtained, not from `notBefore`. CAs backdate that, so a short-lived certificate
-/// could be due on arrival, and so could any certificate on a machine whose clock is ahead.
+/// The lifetime is measured from `obtained`, not from `notBefore`, which CAs backdate. Otherwise a new certificate could be due for renewal
+/// immediately, if it is short-lived or the local clock is ahead.
 pub(super) fn renew_at(obtained: u64, expires: u64) -> u64 {
     let lifetime = expires.saturating_sub(obtained);
     expires - if lifetime < SHORT_LIFETIME_SECS { lifetime / 2 } else { lifetime / 3 }

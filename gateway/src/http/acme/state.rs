@@ -22,7 +22,8 @@ pub(super) struct StateDir {
 }
 
 impl StateDir {
-    /// Checks that the directory is writable or can be created. Otherwise every start would order a certificate.
+    /// Checks that the directory is writable or can be created. A gateway that cannot save its certificate would order a new one at every
+    /// start.
     pub(super) async fn open(env: Env, path: PathBuf) -> Result<Self, AcmeError> {
         let dir = path.clone();
         match env.run_blocking(move || check_writable(&dir)).await? {

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-/// The space for the events' lines. It keeps a message within Discord's limit, which is the lowest.
+/// The size limit for the list of events. It keeps a message within Discord's limit, the lowest of the supported chat services.
 const MAX_LISTED_BYTES: usize = 1400;
 
 /// Counts the events by their `names`, and lists as many of their `lines` as fit.

@@ -23,7 +23,7 @@ use tokio_util::task::TaskTracker;
 /// Longest wait for workers to save their cursors and release their leases.
 const STOP_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// The running delivery of one gateway. Dropping it stops nothing.
+/// A handle to the delivery tasks of one gateway. Dropping it does not stop them.
 #[derive(Clone)]
 pub struct Delivery {
     stop: CancellationToken,
@@ -31,7 +31,7 @@ pub struct Delivery {
     throttles: Throttles,
 }
 
-/// Starts delivering and trimming. The tasks keep the gateway alive until [`Delivery::stop`].
+/// Starts delivering events and trimming the change feeds. The tasks keep the gateway alive until [`Delivery::stop`].
 pub fn start(gateway: &Arc<Gateway>, options: Options) -> Delivery {
     let delivery = Delivery {
         stop: CancellationToken::new(),
@@ -73,7 +73,7 @@ impl Delivery {
 }
 
 /// Identifies a lease.
-type Key = (Shard, Subscriber);
+type LeaseKey = (Shard, Subscriber);
 
 struct Running {
     subscription: Arc<Subscription>,
@@ -85,7 +85,7 @@ struct Running {
 struct Manager {
     options: Arc<Options>,
     delivery: Delivery,
-    running: Mutex<BTreeMap<Key, Running>>,
+    running: Mutex<BTreeMap<LeaseKey, Running>>,
 }
 
 impl Worker<Gateway> for Manager {
@@ -110,7 +110,7 @@ impl Worker<Gateway> for Manager {
 }
 
 /// Stops the supervisors that are no longer wanted, and starts those that are new or have changed.
-fn reconcile(delivery: &Delivery, running: &mut BTreeMap<Key, Running>, wanted: Vec<Subscription>) {
+fn reconcile(delivery: &Delivery, running: &mut BTreeMap<LeaseKey, Running>, wanted: Vec<Subscription>) {
     let mut before = std::mem::take(running);
     for subscription in wanted {
         let key = (subscription.lease_shard(), subscription.subscriber.clone());
@@ -125,7 +125,8 @@ fn reconcile(delivery: &Delivery, running: &mut BTreeMap<Key, Running>, wanted: 
     }
 }
 
-/// Whether a running worker can continue. The comparison includes the setting's stamp, to notice that it was removed and set again.
+/// Whether a subscription is unchanged, so that its worker can continue. The setting's timestamp is compared too, to detect a setting that
+/// was removed and set again.
 fn is_same(old: &Subscription, new: &Subscription) -> bool {
     let number = new.subscriber.kind.setting();
     old.bucket == new.bucket
@@ -149,7 +150,7 @@ fn supervise(delivery: &Delivery, subscription: Subscription, replaced: Option<R
     running
 }
 
-/// The subscriptions whose targets allow them.
+/// Lists the subscriptions in all buckets' settings, except those whose target the bucket cannot use.
 async fn find_subscriptions(
     gateway: &Arc<Gateway>,
     options: &Arc<Options>,
@@ -162,7 +163,7 @@ async fn find_subscriptions(
     }
     let mut reads = Vec::new();
     for row in control.all_settings().await? {
-        // A damaged setting must not stop other buckets. The survey of the feeds reports it to the operator.
+        // Skip a corrupt setting, so that it does not stop other buckets. The feed health check reports it to the operator.
         let subscribers = Control::subscribers_of(&row).unwrap_or_default();
         if !subscribers.is_empty() {
             reads.push(async move {
@@ -197,7 +198,8 @@ async fn find_subscriptions(
     Ok(found)
 }
 
-/// The shards of each of a subscriber's leases. Replication has a single lease, because its state must have one writer.
+/// Groups a bucket's feed shards by lease. A webhook has one lease per shard. Replication has one lease for all shards, because its state
+/// must have a single writer.
 pub(super) fn leases(bucket: &BucketRow, kind: SubscriberKind) -> Vec<Vec<Shard>> {
     let shards: Vec<Shard> = Shard::all(bucket).collect();
     let size = if kind == SubscriberKind::Replication { shards.len().max(1) } else { 1 };

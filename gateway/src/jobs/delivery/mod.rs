@@ -3,8 +3,8 @@
 //! Every gateway finds the subscribers in the buckets' settings (`manager`) and competes for a lease on each (`supervisor`). The
 //! holder runs the subscriber's worker (`notify` or `replicate`), which reads the feed from a stored cursor.
 //!
-//! A cursor only passes events that were delivered, that an operator skipped, or that were counted as `rejected`. A crash or a second
-//! lease holder therefore causes duplicates, and never a loss. Writers do not wait for any of this.
+//! A cursor only advances past events that were delivered, that an operator skipped, or that were counted as `rejected`. A crash or a
+//! second lease holder therefore causes duplicates, and never a loss. Delivery is asynchronous: client writes do not wait for it.
 
 mod digest;
 mod manager;

@@ -110,7 +110,7 @@ async fn deliver(subscription: &Subscription) -> Result<Infallible, Stop> {
     }
 }
 
-/// Ends only with an error that retrying cannot fix.
+/// Sends batches of the shard's feed to `out`. Returns only on an error that is not retryable.
 async fn read_batches(
     subscription: &Subscription,
     shard: Shard,
@@ -125,7 +125,7 @@ async fn read_batches(
                 if batch.gap.is_some() || !batch.events.is_empty() {
                     confirm_setting(subscription).await;
                 }
-                // This future is dropped together with the receiver.
+                // Sending cannot fail, because this future is dropped together with the receiver.
                 let _ = out.send(batch).await;
             }
             Err(error) if error.is_retryable() => {
@@ -138,10 +138,11 @@ async fn read_batches(
     }
 }
 
-/// Returns once a quorum shows no newer setting than the worker's. Until then the manager may replace the worker.
+/// Waits until a quorum read confirms that the worker has the latest notification setting. If there is a newer one, this keeps waiting, and
+/// the manager replaces the worker.
 ///
-/// Called after a batch is read. Old filters would otherwise drop events that were written after new ones were acknowledged,
-/// and the deletion of the bucket would be announced as a gap.
+/// It is called after each batch is read. Otherwise an outdated filter could drop events that were written after the setting changed, and
+/// the deletion of the bucket would be reported as a gap in the feed.
 async fn confirm_setting(subscription: &Subscription) {
     let stamp =
         |settings: &Settings| settings.row.documents.get(&Notification::NUMBER).map(|json| json.stamp);
@@ -156,7 +157,8 @@ async fn confirm_setting(subscription: &Subscription) {
     }
 }
 
-/// Reads the stored cursor periodically. It stalls on the full channel, and so reads nothing, while no events are waiting.
+/// Polls the stored cursor, to detect that an operator has skipped events. While no events are queued, `out` is not drained, so polling
+/// pauses.
 async fn read_cursors(subscription: &Subscription, shard: Shard, out: mpsc::Sender<Cursor>) -> Infallible {
     let name = subscription.subscriber.name();
     loop {
@@ -170,19 +172,20 @@ async fn read_cursors(subscription: &Subscription, shard: Shard, out: mpsc::Send
 struct Notifier<'a> {
     subscription: &'a Subscription,
     shard: Shard,
-    /// The configurations that name this target. An event that several select is sent once, under the first.
+    /// The notification rules for this target. An event that matches several rules is sent once, with the id of the first.
     rules: &'a [NotificationRule],
     queue: Queue<Item<'a>>,
     /// Every selected event up to here is delivered or in the queue.
     read: Cursor,
     delivered: Cursor,
     unreachable_since: Option<Duration>,
-    /// The last request was rejected. The next one is not a digest, because one event in it may be the cause.
+    /// The last request was rejected. The next request then carries a single event instead of a digest, to isolate the event at fault.
     was_rejected: bool,
 }
 
 impl<'a> Notifier<'a> {
-    /// Returns `Ok` when the stored cursor has passed all that was read, so that reading must start again from there.
+    /// Sends events as they arrive. Returns `Ok` if the stored cursor moves beyond all events read so far; the caller then restarts from
+    /// that cursor.
     async fn send(
         &mut self,
         client: &WebhookClient,
@@ -191,7 +194,7 @@ impl<'a> Notifier<'a> {
         mut cursors: mpsc::Receiver<Cursor>,
     ) -> Result<(), Stop> {
         let subscription = self.subscription;
-        // A chat shows messages in the order of their arrival.
+        // Send to a chat service sequentially, because it displays messages in arrival order.
         let concurrency = if client.is_chat() { 1 } else { CONCURRENCY };
         // `permits` holds at most one future. It persists across iterations to keep this worker's place in the rate limiter's queue.
         let (mut requests, mut permits) = (FuturesUnordered::new(), FuturesUnordered::new());

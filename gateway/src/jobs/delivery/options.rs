@@ -1,4 +1,4 @@
-//! The options of delivery. Only the simulator changes more than the region.
+//! The options of event delivery. In production only `region` is configured; the simulator also overrides the other fields.
 
 use hayloft_common::planted::PlantedBugs;
 use hayloft_common::schema::setting::Retention;

@@ -1,7 +1,7 @@
 //! The durable count of the events that were dropped because a webhook kept rejecting them.
 //!
-//! It is stored in each shard as a cursor that no reader uses: `generation` is the count, and `date` the time of the last drop.
-//! Both only rise, as a cursor does, and every release with change feeds can store one.
+//! The count is stored in each feed shard as a pseudo-cursor: `generation` holds the count, and `date` the time of the last drop. Both
+//! values only increase, as a cursor must. Reusing the cursor format works with every release that has change feeds.
 
 use crate::data::feed::{Cursor, Shard};
 use crate::data::{DomainError, Gateway};

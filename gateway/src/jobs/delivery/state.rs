@@ -1,4 +1,4 @@
-//! The operator's view of subscribers, and skipping events. Both work on any gateway, whichever holds the leases.
+//! Reports the status of change feed subscribers, and lets an operator skip events. Both work on any gateway, not only the lease holder.
 
 use super::manager::leases;
 use super::rejected;
@@ -32,7 +32,7 @@ pub enum Skip {
 /// What [`skip`] has dropped.
 #[derive(Clone, Debug, Default)]
 pub struct Skipped {
-    /// The size of the dropped backlog, or for [`Skip::Oldest`] 1, or 0 if no event is failing.
+    /// The number of skipped events. For [`Skip::Oldest`] it is 1, or 0 if no event is failing.
     pub count: u64,
     /// The result of [`failing_event`] before the skip.
     pub event: Option<Event>,
@@ -65,7 +65,7 @@ pub async fn subscriber_state(
     let dropped = notified.map(|shard| rejected::read(gateway, shard, &subscriber.target)).collect();
     let (backlogs, statuses, dropped) = futures::try_join!(all(backlogs), all(statuses), all(dropped))?;
     let failing = statuses.iter().filter(|status| status.error.is_some()).min_by_key(|s| s.failing_since_ms);
-    // After a skip, the status keeps its error until a worker runs again.
+    // Hide the error if the backlog is empty: after a skip, the lease status keeps the old error until a worker runs again.
     let has_nothing_to_send = subscriber.kind == SubscriberKind::Notification
         && backlogs.iter().all(|backlog| backlog.events == 0 && !backlog.is_lost);
     let failing = failing.filter(|_| !has_nothing_to_send);
@@ -85,7 +85,7 @@ pub async fn subscriber_state(
         backlog_capped: backlogs.iter().any(|backlog| backlog.events >= BACKLOG_LIMIT),
         oldest_secs,
         failing_secs: match refusal {
-            // Without its target, a subscriber has no worker to report when the failure began.
+            // No worker runs while the target is unusable, so estimate the failure's duration from the age of the oldest event.
             Some(_) => oldest_secs.or(Some(0)),
             None => failing.and_then(|status| status.failing_since_ms).map(age),
         },
@@ -119,7 +119,7 @@ async fn oldest_failure(
 
 /// The event of an [`oldest_failure`]. It is read from the feed, because a lease's status is neither encrypted nor authenticated.
 ///
-/// `None` for a gap, and for an event that cannot be read: it must still be possible to skip that one.
+/// Returns `None` for a gap in the feed. An unreadable event also gives `None` instead of an error, so that it can still be skipped.
 async fn event_at(gateway: &Gateway, failure: Option<(Shard, Cursor)>) -> Option<Event> {
     let (shard, position) = failure?;
     let mut reader = gateway.feed.reader(shard, Cursor { date: position.date.saturating_sub(1), ..position });

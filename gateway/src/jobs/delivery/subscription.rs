@@ -1,4 +1,4 @@
-//! A worker's context: its bucket, target and setting, and its progress reporting.
+//! The context of a delivery worker: its bucket, target and settings, and the methods by which it reports its cursor and errors.
 
 use super::options::Options;
 use super::throttle::Throttles;
@@ -32,7 +32,7 @@ impl From<DomainError> for Stop {
     }
 }
 
-/// Published with the lease, for other gateways. A storage node can read it, so it holds no object key, URL or secret.
+/// A worker's status, published with its lease for other gateways. A storage node can read it, so it holds no object key, URL or secret.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub(super) struct Status {
@@ -50,7 +50,7 @@ pub(super) struct Progress {
     unsaved: BTreeMap<Shard, Cursor>,
 }
 
-/// The work that one lease covers.
+/// The delivery of a bucket's change feed to one subscriber, for the shards that one lease covers.
 pub(super) struct Subscription {
     pub(super) gateway: Arc<Gateway>,
     pub(super) env: Env,
@@ -111,7 +111,7 @@ impl Subscription {
         Ok(())
     }
 
-    /// Publishes why delivery is failing, or that it works again. Only a change between the two is logged.
+    /// Sets or clears the delivery error in the status. Logs only when delivery starts or stops failing.
     pub(super) fn set_error(&self, error: Option<String>) {
         let status = &mut self.progress.lock().status;
         let (bucket, target) = (&self.bucket.name, &self.subscriber.target);

@@ -60,7 +60,8 @@ async fn work(subscription: &Subscription) {
     let (env, mut failures) = (&subscription.env, 0);
     loop {
         let began = env.now();
-        // Polled first, so that the worker takes no further step once a gateway's removal is known.
+        // Removing a gateway starts a review (`hayloft review`), which pauses targets. That branch is polled first, so that the worker
+        // stops immediately.
         let stop = tokio::select! { biased;
             () = subscription.gateway.control.next_review() => continue,
             stop = run_unless_paused(subscription) => stop,

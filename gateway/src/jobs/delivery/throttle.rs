@@ -30,7 +30,7 @@ struct Limit {
     /// The URL's scheme, host and port.
     server: String,
     paused_until: Duration,
-    /// The step of [`PAUSE`].
+    /// The current level of the [`PAUSE`] backoff.
     level: u32,
     unthrottled_requests: u32,
     alert_until: Duration,
@@ -116,7 +116,7 @@ impl Throttle {
         let limit = all
             .entry(self.url.clone())
             .or_insert_with(|| Limit { server: self.server.clone(), ..Limit::default() });
-        // Requests that were in flight when the pause began count as one refusal.
+        // Raise the level only once per pause, because several requests may have been in flight when the pause began.
         if limit.paused_until <= now && PAUSE.wait(limit.level) < PAUSE.longest {
             limit.level += 1;
         }

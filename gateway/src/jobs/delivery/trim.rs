@@ -1,7 +1,7 @@
 //! Trims the feeds of all buckets periodically, so that they stay within their retention.
 //!
-//! Buckets are found by their `FEED` record, which is never removed. Removing it could overwrite a concurrent `open_feed` and leave
-//! a feed that is never trimmed, whereas a fenced feed costs one read in each round.
+//! Buckets are found by the `FEED` record in their settings. The record stays even after the feed is disabled, because its removal could
+//! race with `open_feed` and leave a feed that is never trimmed. Keeping it costs only one read in each round.
 
 use super::options::Options;
 use crate::data::control::subscribers::Subscriber;

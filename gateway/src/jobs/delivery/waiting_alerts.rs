@@ -1,7 +1,8 @@
-//! Tells all gateways which targets have a health alert that waits for a rate limit.
+//! Gives health alerts priority over event notifications across gateways, when a webhook is rate-limited.
 //!
-//! Another gateway's backlog could otherwise use every request that the receiver grants. The list is the status of a lease, and only
-//! rate-limited senders read it. It is advisory: if it cannot be written or read, events and alerts compete.
+//! Otherwise one gateway's event backlog could use up the rate limit while another gateway's alert waits. The gateway with the alert
+//! publishes the affected targets in a lease's status, which rate-limited senders check. This is best effort: if the status cannot be
+//! written or read, events and alerts compete.
 
 use crate::data::{Gateway, Shard};
 use crate::jobs::lease::NodeLease;

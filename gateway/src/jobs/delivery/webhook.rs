@@ -14,12 +14,12 @@ use std::fmt;
 use std::time::Duration;
 use tokio::time::timeout;
 
-/// From the start of a request to the head of its response.
+/// The timeout from the start of a request to its response headers.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(30);
 /// Limits on reading a response body (for its error text, and to reuse the connection). Exceeding either closes the connection.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(2);
 const MAX_DRAIN: usize = 64 << 10;
-/// The characters of a receiver's explanation that are kept.
+/// The body of an error response is truncated to this many characters.
 const MAX_EXPLANATION: usize = 300;
 /// A segment of a URL's path that is this long may be a credential by itself.
 const MIN_SECRET_SEGMENT: usize = 12;
@@ -216,7 +216,7 @@ impl WebhookClient {
     }
 }
 
-/// `Retry-After` of a failure, or else the time until Discord's exhausted limit is reset.
+/// The pause that a response requests: `Retry-After` on a failure, or Discord's `X-RateLimit-Reset-After` once its limit is used up.
 fn requested_pause(status: StatusCode, headers: &HeaderMap, now_secs: u64) -> Option<Duration> {
     let text = |name: &str| headers.get(name)?.to_str().ok();
     let retry_after = text("retry-after").filter(|_| !status.is_success());
@@ -248,7 +248,7 @@ fn explanation(body: &[u8], secrets: &[String]) -> String {
     words.collect::<Vec<_>>().join(" ").chars().take(MAX_EXPLANATION).collect()
 }
 
-/// `text` can contain object keys, so chat services must not find mentions or disguised links in it.
+/// Builds the request body. Chat markup in `text` is escaped, because an object key could otherwise inject mentions or disguised links.
 fn body(
     format: WebhookFormat,
     json: &impl Serialize,

@@ -3,7 +3,7 @@
 use crate::data::VersionEntry;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Position {
+pub(super) enum VersionStatus {
     /// The current version.
     Latest,
     /// A noncurrent version: when it was replaced, and how many noncurrent versions are newer.
@@ -14,7 +14,7 @@ pub(super) enum Position {
 
 #[derive(Default)]
 pub(super) struct VersionClassifier {
-    /// The current key, and the write time of its last listed version.
+    /// The key and the write time of the previous entry.
     last: Option<(String, u64)>,
     noncurrent: u32,
     /// A delete marker that may still turn out to have older versions.
@@ -22,8 +22,8 @@ pub(super) struct VersionClassifier {
 }
 
 impl VersionClassifier {
-    /// Takes the next entry of a listing. Returns the entries whose position is now known, if a rule can apply to them.
-    pub(super) fn observe(&mut self, entry: VersionEntry) -> Vec<(VersionEntry, Position)> {
+    /// Takes the next entry of a listing. Returns the entries whose status is now known, if a rule can apply to them.
+    pub(super) fn observe(&mut self, entry: VersionEntry) -> Vec<(VersionEntry, VersionStatus)> {
         let written = entry.version.modified_ms;
         let replaced = self.last.replace((entry.key.clone(), written)).filter(|(key, _)| *key == entry.key);
         let Some((_, since_ms)) = replaced else {
@@ -33,21 +33,22 @@ impl VersionClassifier {
                 self.marker = Some(entry);
                 return expired_marker.into_iter().collect();
             }
-            // A version replaced between two pages has no newer one in this listing, so it waits for the next round.
-            let latest = entry.is_latest.then_some((entry, Position::Latest));
+            // A key's first entry can be noncurrent if it was overwritten between two pages. Its replacement time is unknown, so leave it
+            // for the next round.
+            let latest = entry.is_latest.then_some((entry, VersionStatus::Latest));
             return expired_marker.into_iter().chain(latest).collect();
         };
         self.marker = None;
         self.noncurrent += 1;
-        vec![(entry, Position::Noncurrent { since_ms, newer: self.noncurrent - 1 })]
+        vec![(entry, VersionStatus::Noncurrent { since_ms, newer: self.noncurrent - 1 })]
     }
 
     /// Returns the pending delete marker, once its key has no more entries.
-    pub(super) fn end(&mut self) -> Option<(VersionEntry, Position)> {
+    pub(super) fn end(&mut self) -> Option<(VersionEntry, VersionStatus)> {
         self.marker
             .take()
             .filter(|marker| marker.is_latest)
-            .map(|marker| (marker, Position::ExpiredDeleteMarker))
+            .map(|marker| (marker, VersionStatus::ExpiredDeleteMarker))
     }
 }
 
@@ -61,7 +62,7 @@ mod tests {
     use hayloft_common::stamp::Stamp;
 
     #[test]
-    fn a_position_is_known_after_the_next_entry() {
+    fn a_status_is_known_after_the_next_entry() {
         let entry = |key: &str, modified_ms, is_latest, is_marker: bool| VersionEntry {
             key: key.to_owned(),
             name: VersionName::Null,
@@ -91,17 +92,17 @@ mod tests {
             found.extend(classifier.observe(entry(key, written, is_latest, is_marker)));
         }
         found.extend(classifier.end());
-        let found: Vec<_> = found.iter().map(|(entry, position)| (entry.key.as_str(), *position)).collect();
-        let noncurrent = |since_ms, newer| Position::Noncurrent { since_ms, newer };
+        let found: Vec<_> = found.iter().map(|(entry, status)| (entry.key.as_str(), *status)).collect();
+        let noncurrent = |since_ms, newer| VersionStatus::Noncurrent { since_ms, newer };
         assert_eq!(
             found,
             [
-                ("a", Position::Latest),
+                ("a", VersionStatus::Latest),
                 ("a", noncurrent(9, 0)),
                 ("a", noncurrent(7, 1)),
-                ("b", Position::ExpiredDeleteMarker),
+                ("b", VersionStatus::ExpiredDeleteMarker),
                 ("c", noncurrent(6, 0)),
-                ("d", Position::ExpiredDeleteMarker),
+                ("d", VersionStatus::ExpiredDeleteMarker),
             ]
         );
     }

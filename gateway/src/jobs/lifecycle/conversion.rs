@@ -1,9 +1,8 @@
-//! Converts the existing versions of a bucket to the coded class (`hayloft bucket set-class BUCKET coded --existing`).
+//! Converts the existing versions of a bucket to the erasure-coded storage class (`hayloft bucket set-class BUCKET coded --existing`).
 //!
-//! The worker processes the buckets round-robin, in time slices of a few seconds. Each starts from the record in the
-//! bucket's settings and stores it again, which renews the lease, publishes the progress, and lets any gateway resume.
-//! Transitions are idempotent, so two workers on one bucket
-//! only waste effort.
+//! The worker processes the buckets round-robin, in time slices of a few seconds. Each slice loads the progress record from the bucket's
+//! settings, and saves it at the end. Saving renews the lease, and lets any gateway resume the conversion. Transitions are idempotent, so
+//! two workers on one bucket only waste effort.
 
 use super::throttle::{RequestCount, Throttle};
 use super::transition::{can_transition, transition_all};
@@ -44,7 +43,7 @@ impl LeaseRecord for ClassConversion {
     }
 }
 
-/// One gateway's worker.
+/// The background worker that runs class conversions on this gateway.
 pub struct Converter {
     id: u64,
     request_count: RequestCount,
@@ -172,7 +171,7 @@ impl TimeSlice<'_> {
                     self.progress.converted_bytes += entry.version.size;
                 }
                 Some(Transition::AlreadyCoded) => {}
-                // A `null` version may only have become noncurrent, and the next scan finds it under its new id.
+                // A null version gets a new id when it becomes noncurrent, so it may still exist. Request another scan to find it.
                 Some(Transition::Gone) => self.progress.has_skipped |= entry.name == VersionName::Null,
                 None => {
                     self.progress.failed += 1;

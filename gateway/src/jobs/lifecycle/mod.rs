@@ -1,11 +1,12 @@
-//! Applies lifecycle rules: expires objects, noncurrent versions, delete markers and incomplete uploads, and moves versions to the coded
-//! class. Also converts buckets to the coded class on request (`conversion`).
+//! Applies lifecycle rules: expires objects, noncurrent versions, delete markers and incomplete uploads, and moves versions to the
+//! erasure-coded storage class. Also converts whole buckets to that class on request (`conversion`).
 //!
 //! Once a day, and when the rules change, one gateway scans each bucket that has rules, under a lease (`jobs::lease`).
 //! Concurrent scans only waste effort: every removal is conditional on the version being unchanged, and object locks apply as
 //! for any client. The scan is throttled while clients are active.
 //!
-//! A version that replication has not sent does not expire. The round is then repeated, at growing intervals.
+//! One scan of a bucket is a *round*. The expiration of a version is deferred until it has been replicated, and a round that deferred any
+//! is repeated with backoff.
 
 mod classify;
 mod conversion;
@@ -24,7 +25,7 @@ use crate::data::{
 use crate::jobs::buckets::{self, JobError, Work};
 use crate::jobs::delivery::replicate::ExpiryGuard;
 use crate::jobs::lease::{Lease, LeaseRecord};
-use classify::{Position, VersionClassifier};
+use classify::{VersionClassifier, VersionStatus};
 use futures::stream::{self, StreamExt as _, TryStreamExt as _};
 use hayloft_common::env::{BackOff, Env};
 use hayloft_common::hash::Hash;
@@ -94,7 +95,7 @@ pub struct LifecycleRules(pub RequestCount);
 impl Worker<Gateway> for LifecycleRules {
     type Error = JobError;
 
-    /// Each attempt scans the bucket from its start.
+    /// The backoff is long, because each retry scans the bucket from its start.
     const BACK_OFF: BackOff = BackOff { first: Duration::from_secs(10), longest: POLL_INTERVAL };
 
     fn name(&self) -> &'static str {
@@ -155,7 +156,7 @@ impl LifecycleRules {
             report.count(totals.objects + totals.versions + totals.uploads + totals.transitions, 0);
             tracing::info!(bucket = %settings.bucket, ?totals, "lifecycle rules applied");
         }
-        // The regular poll interval is short enough to cover the longer pauses.
+        // Request an early step only if the repeat is due sooner than the next regular poll.
         let repeats_before_next_poll = repeat_pause(repeats.unwrap_or(0)) < POLL_INTERVAL;
         Ok(if deferred > Some(0) && repeats_before_next_poll { Work::Pending } else { Work::Done })
     }
@@ -165,7 +166,8 @@ fn repeat_pause(repeats: u32) -> Duration {
     FIRST_REPEAT * 2_u32.pow(repeats.saturating_sub(1).min(MAX_DOUBLINGS))
 }
 
-/// Whether `next` should start: no gateway has finished, or is still running, a round for the same day and rules, or it must be repeated.
+/// Whether the round `next` should start. It does if the day or the rules differ from the last round's, if that round's lease expired
+/// before it finished, or if its deferred expirations are due for a retry.
 fn is_due(settings: &SettingsRow, next: &RoundRecord, now_ms: u64) -> bool {
     Lease::<RoundRecord>::read(settings, LIFECYCLE_LEASE).is_none_or(|last| {
         let is_same = (last.record.day, &last.record.rules) == (next.day, &next.rules);
@@ -175,8 +177,8 @@ fn is_due(settings: &SettingsRow, next: &RoundRecord, now_ms: u64) -> bool {
     })
 }
 
-/// A listed version, and its position among the versions of its key.
-type Candidate = (VersionEntry, Position);
+/// A listed version, and whether it is current, noncurrent or an expired delete marker.
+type Candidate = (VersionEntry, VersionStatus);
 
 /// The actions that are due for a version. Expiration wins, unless a lock prevents it.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -276,7 +278,7 @@ impl Round<'_> {
     async fn apply_due(&mut self, candidates: Vec<Candidate>) -> Result<(), DomainError> {
         let now_ms = self.env.expiry_millis();
         let mut due = candidates;
-        due.retain(|(entry, position)| self.due(entry, *position, None, now_ms) != Due::default());
+        due.retain(|(entry, status)| self.due(entry, *status, None, now_ms) != Due::default());
         while !due.is_empty() {
             let batch = due.drain(..due.len().min(BATCH_SIZE)).collect();
             self.apply(batch, now_ms).await?;
@@ -296,10 +298,10 @@ impl Round<'_> {
             stream::iter(confirmed).buffered(concurrency).try_collect().await?;
         let deferred = batch.iter().filter(|(_, due)| due.is_deferred).count() as u64;
         let (mut latest, mut noncurrent, mut to_transition) = (Vec::new(), Vec::new(), Vec::new());
-        for ((entry, position), due) in batch {
+        for ((entry, status), due) in batch {
             match due {
-                Due { expiration: true, .. } if position == Position::Latest => latest.push(entry),
-                Due { expiration: true, .. } => noncurrent.push(((entry, position), due)),
+                Due { expiration: true, .. } if status == VersionStatus::Latest => latest.push(entry),
+                Due { expiration: true, .. } => noncurrent.push(((entry, status), due)),
                 Due { transition: true, .. } => to_transition.push(entry),
                 Due { .. } => {}
             }
@@ -321,8 +323,8 @@ impl Round<'_> {
     }
 
     /// Returns false if the version is locked.
-    async fn remove_version(&self, (entry, position): Candidate) -> Result<bool, DomainError> {
-        let kind = if position == Position::ExpiredDeleteMarker {
+    async fn remove_version(&self, (entry, status): Candidate) -> Result<bool, DomainError> {
+        let kind = if status == VersionStatus::ExpiredDeleteMarker {
             VersionKind::DeleteMarker
         } else {
             VersionKind::Noncurrent
@@ -333,10 +335,10 @@ impl Round<'_> {
         }
     }
 
-    /// What is due for a version, given its tags if the rules ask for any, and the state of its replication.
+    /// Evaluates the rules again with the version's tags, which listings omit. Defers the expiration if the version is not replicated yet.
     async fn confirm(
         &self,
-        (entry, position): Candidate,
+        (entry, status): Candidate,
         now_ms: u64,
     ) -> Result<(Candidate, Due), DomainError> {
         let mut tags = Vec::new();
@@ -344,32 +346,32 @@ impl Round<'_> {
             match self.gateway.objects.head_version(&self.bucket, &entry.key, Some(entry.name), None).await {
                 Ok(head) => tags = head.metadata().tags().tags,
                 Err(DomainError::DeleteMarker { .. }) => {}
-                Err(DomainError::NoSuchVersion { .. }) => return Ok(((entry, position), Due::default())),
+                Err(DomainError::NoSuchVersion { .. }) => return Ok(((entry, status), Due::default())),
                 Err(error) => return Err(error),
             }
         }
-        let mut due = self.due(&entry, position, Some(&tags), now_ms);
+        let mut due = self.due(&entry, status, Some(&tags), now_ms);
         if let Some(guard) = self.replication.as_ref().filter(|_| due.expiration) {
             due.expiration = guard.allows(&entry).await;
             due.is_deferred = !due.expiration;
         }
-        Ok(((entry, position), due))
+        Ok(((entry, status), due))
     }
 
-    fn due(&self, entry: &VersionEntry, position: Position, tags: Option<&[Tag]>, now_ms: u64) -> Due {
+    fn due(&self, entry: &VersionEntry, status: VersionStatus, tags: Option<&[Tag]>, now_ms: u64) -> Due {
         let item_since =
             |since_ms| LifecycleItem { key: &entry.key, size: entry.version.size, tags, since_ms };
         let (rules, written) = (&self.rules, item_since(entry.version.modified_ms));
-        let (expiration, transition) = match position {
-            Position::Latest => (rules.expires(&written, now_ms), rules.transitions(&written, now_ms)),
-            Position::Noncurrent { since_ms, newer } => {
+        let (expiration, transition) = match status {
+            VersionStatus::Latest => (rules.expires(&written, now_ms), rules.transitions(&written, now_ms)),
+            VersionStatus::Noncurrent { since_ms, newer } => {
                 let noncurrent = item_since(since_ms);
                 (
                     rules.expires_noncurrent(&noncurrent, newer, now_ms),
                     rules.transitions_noncurrent(&noncurrent, newer, now_ms),
                 )
             }
-            Position::ExpiredDeleteMarker => (rules.expires_marker(&written, now_ms), false),
+            VersionStatus::ExpiredDeleteMarker => (rules.expires_marker(&written, now_ms), false),
         };
         Due {
             expiration,

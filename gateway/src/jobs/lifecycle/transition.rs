@@ -1,4 +1,4 @@
-//! Transitions of listed versions to the coded class, for lifecycle rules and for the conversion of a bucket.
+//! Moves listed versions to the erasure-coded storage class, for lifecycle rules and for the conversion of a bucket.
 
 use crate::data::{Bucket, DomainError, Gateway, Transition, VersionEntry};
 use futures::stream::{self, StreamExt as _, TryStreamExt as _};

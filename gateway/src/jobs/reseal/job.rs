@@ -1,4 +1,5 @@
-//! The goal of the encryption pass, derived from the roster, and the context that a gateway needs to run it.
+//! The goal of the encryption pass, derived from the key state in the roster (the cluster's membership log), and the context needed to run
+//! it.
 
 use super::progress::{Progress, Stage};
 use crate::data::Gateway;
@@ -17,7 +18,8 @@ use tokio::sync::Notify;
 pub(super) struct Goal {
     /// [`Stage::Rows`] or [`Stage::Blocks`].
     pub(super) stage: Stage,
-    /// Distinguishes this stage from earlier ones: the newest generation for rows, and the last one that accepted plaintext for blocks.
+    /// The key generation that identifies this run of the stage. For rows it is the newest generation. For blocks it is the last generation
+    /// that accepted plaintext.
     pub(super) generation: Generation,
 }
 

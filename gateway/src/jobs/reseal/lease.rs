@@ -1,7 +1,8 @@
-//! Lets one gateway work on a stage while the others follow its progress, and take over when it stops.
+//! The lease of the encryption pass. One gateway works on a stage, while the others mirror its progress and take over if it stops.
 //!
-//! The lease is advisory (`jobs::lease`): two gateways that work at once only duplicate effort. Its record also remembers that the
-//! blocks of a conversion are done. Each stage has its own record, so a rotation does not erase that.
+//! The lease is advisory (`jobs::lease`): two gateways that work at once only duplicate effort. The record of the block stage also serves
+//! as the permanent marker that all blocks are encrypted. The row stage has a separate record, so that a key rotation does not overwrite
+//! the marker.
 
 use super::job::Job;
 use super::progress::{Progress, Stage, Wait};
@@ -14,7 +15,7 @@ use hayloft_common::schema::setting::number::{CONVERSION_LEASE, RESEAL_LEASE};
 use serde::{Deserialize, Serialize};
 use std::time::Duration;
 
-/// The records are in the settings row of a bucket that does not exist.
+/// The reserved bucket id whose settings row holds the lease records. No real bucket has it.
 const BUCKET: BucketId = BucketId([0; 16]);
 /// How often the other gateways read the record.
 const POLL_INTERVAL: Duration = Duration::from_secs(2);
@@ -23,7 +24,7 @@ const MIN_PAUSE: Duration = Duration::from_secs(5);
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 struct Record {
-    /// Random for each job, so that a restarted gateway also waits for the end of a pause.
+    /// The holder's id. It is random for each job, so that a restarted gateway waits out its own earlier pause like any other gateway.
     holder: u64,
     generation: Generation,
     seen_ms: u64,
@@ -66,7 +67,8 @@ struct Holder<'a> {
     number: u16,
 }
 
-/// Returns when the stage is complete. For [`Stage::Rows`], this gateway has then verified that itself.
+/// Runs the stage, or follows the gateway that does, until it is complete. [`Stage::Rows`] is complete only once this gateway has checked
+/// the rows itself.
 pub(super) async fn run(job: &Job<'_>) {
     let number = if job.goal.stage == Stage::Rows { RESEAL_LEASE } else { CONVERSION_LEASE };
     let (holder, mut worker) = (Holder { job, id: job.env.random_u64(), number }, StageRunner::new(job));
@@ -104,7 +106,7 @@ impl Holder<'_> {
         let (job, env) = (self.job, self.job.env);
         let (mut last, mut changed_at, mut is_requested) = (None, env.now(), false);
         loop {
-            // A new gateway learns the layout only after its start.
+            // A gateway that has just started may not know the layout yet.
             if job.cluster.layout().is_empty() {
                 job.update(|progress| progress.waiting = vec![Wait::LayoutChange]);
                 tokio::time::sleep(POLL_INTERVAL).await;
@@ -117,7 +119,7 @@ impl Holder<'_> {
                     tokio::time::sleep(POLL_INTERVAL).await;
                     continue;
                 }
-                // A forged record must not stop the work.
+                // Treat an unreadable record as absent, so that a forged one cannot stop the work.
                 Ok(None) | Err(_) => return FollowOutcome::Work,
             };
             let record = &lease.record;
@@ -132,7 +134,8 @@ impl Holder<'_> {
                 (last, changed_at, is_requested) = (Some(record.clone()), env.now(), false);
             }
             job.update(|progress| progress.clone_from(&record.progress));
-            // By the wall clock alone, the lease of a gateway whose clock was years ahead would never expire.
+            // Also take over if the record stops changing, measured on the monotonic clock. By wall time, the lease of a gateway whose
+            // clock was years ahead would not expire.
             let pause = Duration::from_millis(record.pause_ms);
             let is_stale = env.now().saturating_sub(changed_at) > pause.saturating_add(Record::TTL);
             if is_requested || is_stale || record.has_expired(env.wall_millis()) {

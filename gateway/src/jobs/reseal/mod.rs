@@ -1,8 +1,12 @@
 //! The background pass behind `hayloft encrypt` and `hayloft rotate` (`common/docs/encryption.md`, "Conversion and rotation").
 //!
-//! The roster determines the work: seal the rows again while two key generations are accepted, then encrypt the blocks if the
-//! cluster ever held plaintext. With neither, the pass sends no message. `lease` lets one gateway work at a time, `worker` decides when
-//! a stage is complete, and `round` scans the nodes and changes what they report.
+//! The key state in the roster (the cluster's membership log) determines the work, which has two stages:
+//!
+//! - While several key generations are accepted, metadata rows are *resealed*: encrypted again under the newest key.
+//! - Then, if the cluster ever held plaintext, its data blocks are encrypted.
+//!
+//! If neither applies, the pass is idle. `lease` lets one gateway work at a time, `worker` decides when a stage is complete, and `round`
+//! scans the storage nodes and rewrites the data that they report.
 
 mod job;
 mod lease;
@@ -63,7 +67,7 @@ impl Resealer {
         self.progress.lock().clone()
     }
 
-    /// Ends the long pause after [`Wait::Uploads`] or [`Wait::Objects`], because an operator wants to know whether they are gone.
+    /// Triggers an early recheck while the pass waits on [`Wait::Uploads`] or [`Wait::Objects`], which an operator may have resolved.
     pub fn check_now(&self) {
         self.check_requested.notify_one();
     }
@@ -72,19 +76,22 @@ impl Resealer {
         self.membership.cluster().pool().trust()
     }
 
-    /// Resets the progress for new keys. The rows that a rotation skipped stay listed after its end.
+    /// Resets the progress if the key state has changed. The list of skipped rows is kept until a new key generation is added.
     fn begin(&self, keys: KeyState, stage: Stage) {
-        let mut known = self.keys.lock();
-        if *known != keys {
+        let mut current_keys = self.keys.lock();
+        if *current_keys != keys {
             let mut progress = self.progress.lock();
-            let skipped =
-                if known.newest == keys.newest { progress.skipped.clone() } else { Skipped::default() };
-            (*known, *progress) = (keys, Progress { stage, skipped, ..Progress::default() });
+            let skipped = if current_keys.newest == keys.newest {
+                progress.skipped.clone()
+            } else {
+                Skipped::default()
+            };
+            (*current_keys, *progress) = (keys, Progress { stage, skipped, ..Progress::default() });
         }
     }
 
-    /// Retires the earlier generations, if there are any. `checked` is the roster for which the rows were checked, so a rotation that
-    /// has begun since is not ended with it.
+    /// Retires the earlier key generations, if there are any. Uses the roster against which the rows were `checked` instead of the latest
+    /// one, so that a rotation started since then is not ended prematurely.
     async fn retire(&self, checked: &Roster) -> Result<(), TrustError> {
         let Some(statement) = checked.retirement() else { return Ok(()) };
         self.trust().sign(&statement)?;

@@ -1,4 +1,5 @@
-//! The progress of a conversion or a rotation, as every gateway reports it. It is stored as JSON in the lease.
+//! The progress of `hayloft encrypt` (a conversion) or `hayloft rotate`. It is stored as JSON in the lease, so that every gateway can
+//! report it.
 
 use hayloft_common::id::NodeId;
 use serde::{Deserialize, Serialize};
@@ -23,7 +24,8 @@ impl Stage {
     }
 }
 
-/// Rows and their encoded size in [`Stage::Rows`]. Otherwise object versions or parts, and the size of their data.
+/// An amount of work. [`Stage::Rows`] counts rows and their encoded size; the other stages count object versions or parts, and their data
+/// size.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Amount {
     pub count: u64,

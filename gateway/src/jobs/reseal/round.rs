@@ -1,4 +1,5 @@
-//! One round: scans the storage nodes one after the other, and reseals the rows or encrypts the versions that each reports.
+//! One round of the encryption pass. It scans the storage nodes in turn, and re-encrypts (reseals) the metadata rows or encrypts the object
+//! versions that each reports.
 //!
 //! Changes go to all replicas, so the later nodes report only what the earlier ones did not hold. No failure ends a round early.
 
@@ -24,9 +25,9 @@ use std::fmt::Display;
 /// Limits on the number and length of examples, which keep the progress record far below the size limit of a setting.
 const MAX_EXAMPLES: usize = 10;
 const MAX_TEXT_CHARS: usize = 300;
-/// Beyond this many failed versions and plain parts, each is counted once per node that holds it.
+/// The capacity of the set that deduplicates failed versions and plaintext parts. Beyond it, each is counted once per node that holds it.
 const MAX_TRACKED: usize = 100_000;
-/// A conversion holds several blocks in memory, so fewer run at once than deletions do in a lifecycle round.
+/// Divides the throttle's concurrency, which is sized for deletions. Encrypting a version holds several blocks in memory.
 const CONCURRENCY_DIVISOR: usize = 4;
 
 #[derive(Default)]
@@ -78,7 +79,7 @@ pub(super) async fn run(job: &Job<'_>, layout: &ActiveLayout, nodes: &[NodeId]) 
     if !is_counted {
         let mut total = Amount::default();
         for node in nodes {
-            // The scan below reports a node that fails.
+            // Ignore errors while counting, because the scan below reports them.
             total.add(round.scan(*node, true).await.unwrap_or_default());
         }
         let copies = layout.current.parameters.replication_factor.min(nodes.len()).max(1) as u64;
@@ -165,7 +166,7 @@ impl Round<'_> {
         let objects = &self.job.gateway.objects;
         let (versions, parts): (Vec<_>, Vec<_>) =
             rows.into_iter().partition(|row| row.table == TableId::Object);
-        // A current version is reported in two rows.
+        // Deduplicate by version id, because a current version is reported in two rows.
         let (mut ids, mut due) = (BTreeSet::new(), Vec::new());
         for row in &versions {
             let row: ObjectRow = decode(&row.bytes)?;
@@ -203,7 +204,7 @@ impl Round<'_> {
     /// Counts the plaintext parts of open uploads. Parts of closed uploads are ignored, because garbage collection releases them.
     async fn count_parts(&mut self, parts: &[RowBytes]) -> DomainResult<()> {
         let objects = &self.job.gateway.objects;
-        // The parts of an upload are adjacent.
+        // The parts of an upload are adjacent, so one lookup per upload is enough.
         let (mut last_upload, mut is_open) = (None, false);
         for row in parts {
             let row: PartRow = decode(&row.bytes)?;

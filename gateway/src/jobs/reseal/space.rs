@@ -1,5 +1,5 @@
-//! The space that encrypting blocks may use. Each version is stored again, separately from its copies, so the conversion pauses while clients
-//! still have free space.
+//! Limits the disk space that the encryption pass uses. Encrypting a version writes new blocks, which are not shared with copies of the
+//! object, so usage grows. The pass pauses before the disks are full, to leave space for client writes.
 
 use futures::future::join_all;
 use hayloft_common::config::size::human_size;
@@ -12,10 +12,10 @@ use std::time::Duration;
 
 /// Caps the free-space reserve, which is otherwise a tenth of a node's disk capacity.
 const MAX_RESERVE: u64 = 20 << 30;
-/// Clients write meanwhile, so the nodes are asked again after this long.
+/// How long a free-space reading is used. Client writes make it stale.
 const MAX_AGE: Duration = Duration::from_secs(5);
 
-/// The bytes of objects that fit, and the node that limits them.
+/// How many more bytes of objects can be encrypted, and the node whose free space sets that limit.
 #[derive(Default)]
 pub(super) struct SpaceBudget {
     remaining: Option<(u64, NodeId)>,

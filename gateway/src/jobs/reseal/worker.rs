@@ -1,7 +1,10 @@
-//! Repeats rounds until a stage is complete, and decides when it is.
+//! Repeats rounds of the encryption pass until a stage is complete.
 //!
-//! Retiring a key makes any row still sealed under it unreadable. [`Stage::Rows`] therefore ends only after a round that covered every
-//! partition on every node of one stable layout, found no row, and began `CALL_DEADLINE` after the last node learned of the generation.
+//! Retiring a key makes any row still encrypted under it unreadable. [`Stage::Rows`] therefore ends only after a round that:
+//!
+//! - covered every partition on every node, with no layout change;
+//! - found no row under an earlier key;
+//! - began at least `CALL_DEADLINE` after the last node learned of the new key generation, so that no older write was still in flight.
 
 use super::job::Job;
 use super::progress::{Amount, Stage, Wait};
@@ -105,7 +108,8 @@ impl<'a> StageRunner<'a> {
         if self.job.stage() == Stage::Cleanup { RECHECK.wait(self.steps) } else { RETRY.wait(self.steps) }
     }
 
-    /// Makes the nodes of the layout save the roster, after which they refuse earlier generations. Returns those that did not.
+    /// Sends the roster with the new key generation to the storage nodes, which then reject writes under earlier ones. Returns a [`Wait`]
+    /// for each node that did not confirm.
     async fn announce(&mut self, layout: &ActiveLayout) -> Vec<Wait> {
         let (cluster, mut nodes) = (self.job.cluster, layout.storage_nodes());
         self.confirmed_at.retain(|node, _| nodes.contains(node));
@@ -159,7 +163,8 @@ impl<'a> StageRunner<'a> {
         });
     }
 
-    /// Continues after a complete round that had no version to encrypt.
+    /// Finishes the block stage after a round found nothing to encrypt: waits for open uploads and failed versions, then has the nodes
+    /// compact their disks.
     async fn finish_blocks(&mut self, findings: &Findings, nodes: &[NodeId]) -> Next {
         let mut waiting = Vec::new();
         if findings.parts != Amount::default() {

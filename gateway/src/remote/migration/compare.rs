@@ -1,4 +1,5 @@
-//! Compares a version in the origin with its local copy: metadata, tags, lock and ACL, and on request the content.
+//! Compares a version in the origin (the store being migrated from) with its local copy: metadata, tags, lock and ACL, and optionally the
+//! content.
 //!
 //! Both sides are read again, rather than trusting the results of the background copy.
 
@@ -25,7 +26,7 @@ pub enum Depth {
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum Verdict {
     Same,
-    /// A client has overwritten, changed or deleted it here.
+    /// A client has overwritten, changed or deleted the local copy.
     ChangedLocally,
     Missing,
     Different(String),

@@ -22,7 +22,7 @@ use std::sync::Arc;
 const PAGE: usize = 200;
 /// A call ends with the object that reaches this many bytes, so that the command can show progress.
 const PAGE_BYTES: u64 = 1 << 30;
-/// Pages that are read to find one key in the other store. If it is not in them, the object is uploaded.
+/// The maximum number of listing pages searched for one key in the other store. If the key is not found, the object is uploaded.
 const LOOKUP_PAGES: usize = 4;
 
 const MAX_LISTED_FAILURES: usize = 20;
@@ -73,8 +73,8 @@ impl Failures {
     }
 }
 
-/// What was done for a key, or would be in a dry run. `None`: it is not counted, because it was deleted or written here after it was
-/// listed. An object that changed during its upload counts as sent, because another round must follow.
+/// The action taken for a key, or planned in a dry run. `None` means that the key was skipped, because it changed locally after it was
+/// listed. An object that changed during its upload counts as sent, so that another round follows.
 type Outcome = Result<Option<Update>, DomainError>;
 
 /// Runs the work for each key and counts the outcomes. Also returns the first key, in byte order, that was sent.
@@ -257,7 +257,7 @@ impl Export<'_> {
                 return Ok(Some(Update::Nothing));
             }
             let Some(head) = self.head(&ours.key).await? else { return Ok(None) };
-            // The gateway does not have the key of an SSE-C object. A dry run must report that too.
+            // Fail here for an SSE-C object, which the gateway cannot decrypt, so that a dry run reports it too.
             head.verified_key()?;
             if theirs.is_some() {
                 self.copier.check_overwrite(&head).await?;

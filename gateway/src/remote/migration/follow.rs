@@ -8,8 +8,8 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 use tokio::time::{Instant, timeout_at};
 
-/// How long one call waits for a change. Each call has new readers, so it must outlast the 20 s for which an undecided event
-/// blocks a reader. It is below the idle timeout of common proxies.
+/// How long one call waits for a change. An event whose write has an unknown outcome blocks a reader for 20 s, and each call creates new
+/// readers, so a shorter wait would never get past that event. The value is below the idle timeout of common proxies.
 const WAIT: Duration = Duration::from_secs(30);
 /// Once a shard has returned changes, how much longer to wait for shards without a backlog.
 const WAIT_FOR_OTHERS: Duration = Duration::from_millis(250);

@@ -1,4 +1,4 @@
-//! Migration from another S3 store, and export to one. [`crate::data::Overlay`] serves clients meanwhile.
+//! Migration from another S3 store, and export to one. During a migration, [`crate::data::Overlay`] serves clients from both stores.
 //!
 //! A migration has four steps: [`origin::set`] probes the store and attaches it, [a job](crate::jobs::migration) copies everything in the background,
 //! [`verify`] compares both sides, and [`origin::remove`] detaches the store.

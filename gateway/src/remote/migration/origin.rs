@@ -1,4 +1,4 @@
-//! Attaching a bucket's origin, its status, and detaching it.
+//! Attaches and detaches a bucket's origin (the S3 store that it migrates from), and reports the status of the migration.
 
 use super::compare::Depth;
 use super::error::MigrationError;
@@ -59,7 +59,7 @@ fn initial_status(origin: Origin, warnings: Vec<String>) -> BucketOrigin {
     }
 }
 
-/// Probes a store, and makes it the bucket's origin unless `dry_run` is set. Setting an origin again restarts the fill.
+/// Probes a store, and makes it the bucket's origin unless `dry_run` is set. Setting an origin again restarts the background copy.
 pub async fn set(
     gateway: &Gateway,
     bucket: &Bucket,
@@ -141,11 +141,12 @@ pub async fn remove(gateway: &Gateway, bucket: &Bucket, force: bool) -> Result<B
     Ok(last)
 }
 
-/// Deletes what a removed origin leaves: delete markers in a bucket without versioning, whiteouts, progress, and the setting itself.
+/// Cleans up after an origin was detached. Deletes the delete markers of an unversioned bucket, the whiteouts (records of local deletions),
+/// the progress records and the origin setting.
 pub(crate) async fn clean_up(gateway: &Gateway, bucket: &Bucket) -> Result<(), DomainError> {
     // Wait until all gateways have seen the removal. One that still reads the origin would resurrect deleted objects.
     tokio::time::sleep(2 * CONTROL_PROPAGATION).await;
-    // The records are needed again if an origin was set meanwhile.
+    // Stop cleaning up if an origin is attached again, because it needs the delete markers and whiteouts.
     let is_removed = async || {
         let origin = gateway.control.setting::<Origin>(bucket).await?;
         Ok::<_, DomainError>(origin.is_some_and(|origin| origin.is_detached))
@@ -182,7 +183,7 @@ pub(crate) async fn clean_up(gateway: &Gateway, bucket: &Bucket) -> Result<(), D
     Ok(())
 }
 
-/// Deletes the records of a migration, and its setting last, so that an interrupted call is repeated.
+/// Deletes the records of a migration. The origin setting is deleted last, so that the migration job retries an interrupted cleanup.
 pub(crate) async fn forget(gateway: &Gateway, bucket: BucketId) -> Result<(), DomainError> {
     gateway.overlay.whiteouts.clear(bucket).await?;
     let gateways = progress::of_gateways(&gateway.control.read_settings(bucket).await?.row);

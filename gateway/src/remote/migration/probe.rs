@@ -4,7 +4,7 @@ use crate::data::{Bucket, DomainError, Gateway, ObjectPermission, RemoteBucket, 
 use crate::remote::scan::Scan;
 use hayloft_common::schema::setting::ObjectLock;
 
-/// Empty pages that are followed in search of a sample.
+/// The maximum number of listing pages read to find a sample object. Pages can be empty.
 const SAMPLE_PAGES: usize = 8;
 
 /// Returns a sentence for each finding. Fails if the bucket cannot even be listed.

@@ -1,4 +1,4 @@
-//! The migration state common to all gateways. It is stored with the bucket's settings, under reserved numbers.
+//! The migration state common to all gateways. It is stored in the bucket's settings row, under reserved setting numbers.
 
 use crate::data::control::known::read_record;
 use hayloft_common::schema::SettingsRow;
@@ -11,7 +11,7 @@ pub(super) use hayloft_common::schema::setting::number::MIGRATION_FINDINGS as FI
 /// What one gateway has done for a bucket. Gateways of release 0.2 read and write it too.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Progress {
-    /// Its last heartbeat.
+    /// The time of the gateway's last heartbeat.
     pub(crate) seen_ms: u64,
     pub(crate) objects: u64,
     pub(crate) bytes: u64,
@@ -27,7 +27,7 @@ pub(super) struct Findings {
     pub(super) warnings: Vec<String>,
     /// When the verification ended, if it passed.
     pub(super) verified_ms: Option<u64>,
-    /// Contents were found to differ, so only a verification of contents can pass.
+    /// A verification found differing object contents. Later verifications always compare contents, until one passes.
     #[serde(default)]
     pub(super) contents_differed: bool,
 }

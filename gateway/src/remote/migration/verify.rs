@@ -1,4 +1,4 @@
-//! Verifies that every object in the origin was copied, or was changed or deleted locally.
+//! Verifies a migration: every object in the origin (the old store) must have been copied, or changed or deleted locally.
 //!
 //! It follows the origin's listings and looks each key up, so key order does not matter. It runs one page for each call, and records its
 //! verdict after the last, for [`super::origin::remove`].
@@ -25,7 +25,8 @@ use std::collections::BTreeSet;
 /// Objects that one call compares. Each takes up to three requests to the origin.
 const PAGE: usize = 250;
 
-/// `shared` counts the keys that have an object on both sides. All other local objects are absent from the origin.
+/// The phases of a verification: the origin's current objects, the local objects, then the origin's version histories. `shared` counts the
+/// keys that exist on both sides, from which the number of local-only objects is derived.
 #[derive(Serialize, Deserialize)]
 enum Phase {
     Objects { token: Option<String>, shared: u64 },
@@ -59,7 +60,7 @@ pub async fn step(
     if phase.is_none() {
         let warnings = probe::warnings(gateway, bucket, &*origin.remote).await?;
         comparer.warnings.lock().extend(warnings.clone());
-        // A verification that is cut short by an error must not leave an earlier pass in force.
+        // Clear the previous result first, so that an interrupted verification does not leave the bucket marked as verified.
         recorded = Findings { warnings, verified_ms: None, ..recorded };
         gateway.control.set_record(bucket.id(), FINDINGS, &recorded).await?;
     }
@@ -98,7 +99,7 @@ pub async fn run(gateway: &Gateway, bucket: &Bucket, depth: Depth) -> Result<Com
 }
 
 fn has_content(ours: &VersionEntry, theirs: &ObjectVersion) -> bool {
-    // MinIO gives an encrypted empty object an opaque ETag.
+    // Empty objects match regardless of ETag, because MinIO gives an encrypted empty object an opaque one.
     let is_empty = |version: &ObjectVersion| version.size == 0 && !version.is_marker();
     (is_empty(&ours.version) && is_empty(theirs))
         || (ours.version.size, Fingerprint::of(&ours.version)) == (theirs.size, Fingerprint::of(theirs))
@@ -220,7 +221,7 @@ impl Page<'_> {
             {
                 return comparer.compare(ours, None).await;
             }
-            // With versioning nothing is lost by a local write, whichever side wrote last.
+            // A local write that hides a newer object in the origin loses data only in an unversioned bucket.
             let shadows_remote = !self.is_versioned && !comparer.is_later(ours, theirs.modified_ms);
             if shadows_remote || (comparer.is_imported(ours).await? && !self.was_promoted(ours).await?) {
                 let describe =
@@ -256,7 +257,8 @@ impl Page<'_> {
         })
     }
 
-    /// Whether an origin version with no local copy was deleted locally: its deletion is recorded, and it predates the key's whiteout.
+    /// Whether an origin version with no local copy was deleted locally. The key's whiteout (its local deletion record) must list the
+    /// version, and must not be older than it.
     async fn was_deleted(&self, key: &str, theirs: &ObjectVersion) -> Result<bool, DomainError> {
         let overlay = &self.comparer.gateway.overlay;
         let date = overlay.whiteouts.date(self.comparer.bucket.id(), key).await?;
@@ -297,7 +299,7 @@ impl Page<'_> {
         for RemoteVersion { key, id, is_latest, version } in history {
             let copy = take_copy(&mut unmatched, version);
             let verdict = match copy {
-                // Current objects were compared before.
+                // The `Objects` phase has already compared current objects.
                 _ if *is_latest && !version.is_marker() => continue,
                 Some(_) if version.is_marker() => continue,
                 Some(copy) => refusal_as_difference(self.comparer.compare(copy, id.as_deref()).await)?,

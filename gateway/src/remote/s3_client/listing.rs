@@ -1,4 +1,4 @@
-//! Listings of another store. Continuation tokens are followed, and no key order is assumed.
+//! Lists the objects of another S3 store, and sorts them if the store does not list in byte order.
 
 use super::transport::Call;
 use super::{S3Bucket, reply};

@@ -39,7 +39,7 @@ use transport::{Acls, Call, Pairs, RemoteBehavior, Reply, Transport};
 const PART_SIZE: u64 = 128 << 20;
 const ENCRYPTION: &str = "x-amz-server-side-encryption";
 const STORAGE_CLASS: &str = "x-amz-storage-class";
-/// Without this, Google lists versions in a format of its own. Other stores ignore it.
+/// Without this header, Google Cloud Storage lists versions in its own format. Other stores ignore it.
 const S3_VERSION_FORMAT: (&str, &str) = ("x-goog-interop-list-objects-format", "enabled");
 
 /// The detected behavior of each remote bucket, keyed by endpoint, bucket and access key.
@@ -163,13 +163,13 @@ impl S3Bucket {
         self.http.stream(&Call { headers: &headers, ..call }).await
     }
 
-    /// `None` for S3's own "not found", an error for any other refusal of an object.
+    /// Interprets an error response for an object: `Ok(None)` if it means that the object does not exist, and an error otherwise.
     fn missing<T>(&self, key: &str, reply: &Reply) -> Result<Option<T>, DomainError> {
         if reply.has_code("InvalidObjectState") {
             return Err(DomainError::Archived { key: key.to_owned() });
         }
-        // Replication looks up keys that the store has never accepted. A migration reads keys that the store has listed, and
-        // must not mistake a refusal for a deletion.
+        // Only replication treats an invalid key as missing, because it looks up keys that the store has never accepted. A migration reads
+        // keys that the store has listed, and must not mistake a refusal for a deletion.
         if self.http.is_replica && reply.status == StatusCode::BAD_REQUEST && reply.is_object_error() {
             return if reply.is_invalid_name() { Ok(None) } else { Err(self.http.object_refusal(reply)) };
         }
@@ -181,8 +181,8 @@ impl S3Bucket {
         let query = query(None, version);
         let get = Call::get(key, &query);
         let response = match self.request_object(Call { method: Method::HEAD, ..get.clone() }).await? {
-            // A response to HEAD has no error code, so only a GET tells a missing key from a missing bucket or a proxy's 404,
-            // and says why a request is bad: for example, because the object needs a customer-provided key.
+            // Retry with GET, because a HEAD response has no error code. The code distinguishes a missing key from a missing bucket or a
+            // proxy's 404. It also explains a 400, such as for an SSE-C object.
             Err(reply) if [StatusCode::NOT_FOUND, StatusCode::BAD_REQUEST].contains(&reply.status) => {
                 self.request_object(Call { headers: &[("range", "bytes=0-0")], ..get }).await?
             }

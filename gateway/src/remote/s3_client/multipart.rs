@@ -17,8 +17,8 @@ use std::collections::BTreeMap;
 /// How often the record of an upload in progress is renewed, so that it does not count as idle.
 const RENEW_INTERVAL_MS: u64 = 3_600_000;
 
-/// The ETags of the parts that the store has, by number.
-type Sent = BTreeMap<usize, String>;
+/// The ETags of the parts that are already uploaded, by part number.
+type UploadedParts = BTreeMap<usize, String>;
 
 /// How a multipart upload ended.
 pub(super) enum Completion {
@@ -138,7 +138,7 @@ impl Multipart<'_> {
                 self.discard(upload, None).await;
                 return Err(error);
             }
-            (upload, Sent::new())
+            (upload, UploadedParts::new())
         };
         let done = self.upload_missing_parts(&mut upload, prepared, sent).await;
         match (&done, self.journal) {
@@ -181,7 +181,7 @@ impl Multipart<'_> {
         &self,
         prepared: &Prepared<'_>,
         fingerprint: &str,
-    ) -> Result<Option<(OpenUpload, Sent)>, DomainError> {
+    ) -> Result<Option<(OpenUpload, UploadedParts)>, DomainError> {
         let mut found = None;
         for upload in self.unfinished().await? {
             if found.is_none()
@@ -227,7 +227,7 @@ impl Multipart<'_> {
         &self,
         upload: &mut OpenUpload,
         prepared: &Prepared<'_>,
-        mut sent: Sent,
+        mut sent: UploadedParts,
     ) -> Result<Completion, DomainError> {
         let mut xml = XmlWriter::with_root("CompleteMultipartUpload");
         for (index, part) in (1..).zip(&prepared.parts) {
@@ -283,7 +283,7 @@ impl Multipart<'_> {
 ///
 /// With SSE-KMS, ETags are not MD5s and cannot be compared. Each part was verified when sent, and an upload stops at the first bad part,
 /// so all stored parts except the last can be reused.
-fn reusable(prepared: &Prepared<'_>, stored: Vec<StoredPart>) -> Sent {
+fn reusable(prepared: &Prepared<'_>, stored: Vec<StoredPart>) -> UploadedParts {
     let last = stored.iter().map(|part| part.number).max();
     let ours = |theirs: &StoredPart| {
         prepared

@@ -98,8 +98,8 @@ impl S3Bucket {
         self.support(|support| support.attributes.get(&attribute).copied())
     }
 
-    /// Sends a PutObject, CreateMultipartUpload or UploadPart, and repeats it in other variants while it is refused. Also returns what an
-    /// accepted request has left out.
+    /// Sends a PutObject, CreateMultipartUpload or UploadPart. If the store refuses it, retries with other sets of optional headers.
+    /// Returns the reply, and the attributes that the accepted request omitted.
     pub(super) async fn send_adapted(
         &self,
         call: &Call<'_>,
@@ -166,7 +166,7 @@ impl S3Bucket {
     ) -> Result<Attributes, DomainError> {
         let tags = sent.tags();
         if omitted.contains(&Attribute::Tags) {
-            // A policy may deny the tags of only some objects.
+            // Try to set the tags in a separate request, because a policy may deny tags for only some objects.
             if self.handling(Attribute::Tags) != Some(Handling::Unsupported)
                 && self.try_set_tags(key, &tags).await?
             {
@@ -197,7 +197,7 @@ impl S3Bucket {
         for attribute in unknown {
             let is_kept = headers.contains_key(attribute.header());
             omitted.extend((!is_kept).then_some(attribute));
-            // Stores drop an `Expires` that they cannot parse, so one object says nothing about the next.
+            // Do not cache the result for `Expires`. Stores drop values that they cannot parse, so it varies by object.
             if attribute != Attribute::Expires {
                 self.record_read_back(attribute, is_kept);
             }

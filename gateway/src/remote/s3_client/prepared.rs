@@ -1,4 +1,4 @@
-//! Prepares an object for its upload: its parts, their checksums, and its headers.
+//! Prepares an object for upload to another S3 store: splits it into parts, and computes the checksums and request headers.
 
 use crate::api::s3::headers::TAGS;
 use crate::data::{DomainError, Upload};
@@ -35,7 +35,8 @@ pub(super) fn are_uniform(ranges: &[Range<u64>]) -> bool {
     sizes.split_last().is_none_or(|(last, rest)| rest.iter().all(|size| *size == rest[0] && size >= last))
 }
 
-/// The ranges of the parts that a version was uploaded in, if they can reproduce its `ETag`. Those of a migrated object cannot.
+/// The byte ranges of the parts that a version was uploaded in. `None` if uploading these parts would not reproduce its `ETag`, as for a
+/// migrated object.
 pub(super) fn original_parts(version: &ObjectVersion) -> Option<Vec<Range<u64>>> {
     let (parts, mut end) = (&version.detail.as_ref()?.parts, 0);
     let ranges = parts.iter().map(|part| {

@@ -1,4 +1,4 @@
-//! Parsing other stores' responses. Pure.
+//! Parses the response headers and XML documents of other S3 stores. Does no I/O.
 
 use crate::api::s3::headers::{ALL_USERS, AUTHENTICATED_USERS, REDIRECT, redirect, to_store_within};
 use crate::api::s3::xml::{Element, parse};
@@ -21,7 +21,7 @@ use std::ops::Range;
 
 /// The limit on imported user metadata. Other stores allow more than S3's 2 KiB: R2 8 KiB, Ceph more.
 const MAX_METADATA: usize = 16 << 10;
-/// The characters of a store's error message that are shown.
+/// A store's error message is truncated to this many characters.
 const MAX_MESSAGE: usize = 600;
 const CUSTOMER_ALGORITHM: &str = "x-amz-server-side-encryption-customer-algorithm";
 
@@ -47,7 +47,7 @@ fn version(modified_ms: u64, size: u64, etag: String) -> ObjectVersion {
 
 /// An object's metadata, and the byte range in the response.
 pub(super) fn head(headers: &HeaderMap) -> Result<(RemoteHead, Range<u64>), DomainError> {
-    // No customer key is ever sent, so such a response cannot hold the plaintext.
+    // Reject an SSE-C object: this client never sends a customer key, so the body cannot be the plaintext.
     if headers.contains_key(CUSTOMER_ALGORITHM) {
         return Err(unexpected(
             "the object is encrypted with a customer-provided key (SSE-C); copy it with a client that has the key",
@@ -91,7 +91,7 @@ pub(super) fn head(headers: &HeaderMap) -> Result<(RemoteHead, Range<u64>), Doma
     Ok((RemoteHead { head: ObjectHead::new(version, Stamp::ZERO), has_tags, md5 }, bytes))
 }
 
-/// Whether the body differs from the stored bytes, which have a known length and a strong ETag.
+/// Whether the store or a proxy has compressed or decompressed the body, as shown by a missing `Content-Length` or a weak ETag.
 pub(super) fn is_transformed(headers: &HeaderMap) -> bool {
     !headers.contains_key(header::CONTENT_LENGTH)
         || text(headers, "etag").is_some_and(|etag| etag.starts_with("W/"))
@@ -154,7 +154,7 @@ fn document(xml: &[u8], name: &str) -> Result<Element, DomainError> {
 
 /// The code of an S3 error document.
 pub(super) fn error_code(xml: &[u8]) -> Option<String> {
-    // Listings are long, and would otherwise be parsed twice.
+    // Check cheaply for an error document first, so that long listings are not parsed twice.
     if !xml[..xml.len().min(1024)].windows(6).any(|start| start == b"<Error") {
         return None;
     }
@@ -259,7 +259,7 @@ pub(super) fn list(xml: &[u8]) -> Result<Listing<ObjectEntry>, DomainError> {
 
 pub(super) fn upload_id(xml: &[u8]) -> Result<String, DomainError> {
     let root = document(xml, "InitiateMultipartUploadResult")?;
-    // With an empty id, an abort could be taken for the deletion of the object.
+    // Reject an empty id: a store could interpret `DELETE ?uploadId=` as deleting the object.
     root.child_text("UploadId")
         .filter(|id| !id.trim().is_empty())
         .map(str::to_owned)
@@ -305,7 +305,7 @@ pub(super) fn is_acl(xml: &[u8]) -> Result<bool, DomainError> {
     Ok(root(xml)?.name == "AccessControlPolicy")
 }
 
-/// An object's ACL. The owner's grant is left out: here the owner's access comes from its rights on the bucket.
+/// Parses an object's ACL. The owner's grant is omitted, because in Hayloft the owner's access comes from its bucket permissions.
 pub(super) fn acl(xml: &[u8]) -> Result<RemoteAcl, DomainError> {
     fn child<'a>(element: &'a Element, name: &str) -> Option<&'a Element> {
         element.children.iter().find(|child| child.name == name)

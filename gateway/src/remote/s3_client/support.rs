@@ -1,4 +1,4 @@
-//! What a store has accepted and refused in uploads.
+//! Records which optional upload features another S3 store supports, as learned from its responses.
 
 use crate::data::overlay::remote::Attribute;
 use std::collections::BTreeMap;

@@ -27,7 +27,7 @@ const WRITES: Retries = Retries { attempts: 6, throttled_attempts: 20, max_wait:
 /// Caps `Retry-After`, so that a bad value cannot suspend replication for days.
 const MAX_RETRY_AFTER: Duration = Duration::from_mins(15);
 const MAX_BACKOFF: Duration = Duration::from_secs(10);
-/// After a pause, requests start at random within this many milliseconds, so that a new refusal stops most of them.
+/// The jitter with which requests resume after a pause. If the first one is throttled again, most others have not been sent yet.
 const RESUME_SPREAD_MS: u64 = 1000;
 /// The bytes charged to the bandwidth limit for a request's headers.
 const HEADER_BYTES: usize = 700;
@@ -143,7 +143,7 @@ impl Reply {
             || OBJECT_CODES.iter().any(|code| self.has_code(code))
     }
 
-    /// The key lacks a permission. Other 403s are about the credentials themselves, or about an archived object.
+    /// Whether the access key lacks a permission. Other 403s are about the credentials themselves, or about an archived object.
     pub(super) fn is_denied(&self) -> bool {
         self.status == StatusCode::FORBIDDEN && self.has_code("AccessDenied")
     }
@@ -175,7 +175,7 @@ impl Reply {
         self.status == StatusCode::FORBIDDEN && self.mentions("signature")
     }
 
-    /// Wasabi throttles with status 403.
+    /// Whether the store is rate-limiting requests. The error code is checked too, because Wasabi throttles with status 403.
     fn is_throttled(&self) -> bool {
         self.status == StatusCode::TOO_MANY_REQUESTS || self.has_code("RequestRateLimitExceeded")
     }
@@ -306,12 +306,13 @@ impl Transport {
                 .headers_mut()
                 .append(name, HeaderValue::from_bytes(value.as_bytes()).map_err(unexpected)?);
         }
-        // A read does not wait for the uplink, because a client may be waiting for it.
+        // Read requests bypass the upload bandwidth limit, because a client may be waiting for the response.
         if !call.method.is_safe() {
             self.flow.admit(Direction::Upload, HEADER_BYTES).await;
         }
         let now_secs = self.env.wall_millis() / 1000;
-        // An access key with control characters leaves the request unsigned, and the store's refusal is reported.
+        // Signing fails if the access key has control characters. The request is then sent unsigned, and the store's refusal is
+        // reported.
         let _ = credentials.sign(&mut request, &remote.host, "s3", Coverage::UnsignedPayload(form), now_secs);
         let response = self.client.send(&remote, request).await.map_err(unexpected)?;
         Ok(response.map(|body| self.flow.pace_body(Direction::Download, body)))

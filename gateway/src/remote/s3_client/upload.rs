@@ -34,7 +34,7 @@ impl S3Bucket {
             (Multipart { store: self, key, head: object.head, journal }, &object.head.version);
         if let Some(ranges) = original_parts(version) {
             let (is_uniform, unfinished) = (are_uniform(&ranges), multipart.unfinished().await?);
-            // An interrupted upload continues with the parts that it began with.
+            // Resume an interrupted upload with the same part boundaries.
             let keeps_parts = match unfinished.iter().find(|upload| upload.etag == version.etag) {
                 Some(upload) => upload.has_original_parts,
                 None => is_uniform || !self.http.behavior.lock().support.needs_equal_parts,

@@ -60,7 +60,7 @@ struct Entry<T> {
     retry_at: Duration,
     /// The sequence number of the entry's in-flight request, if any.
     request: Option<u64>,
-    /// How often it was sent as a [`Queue::probe`].
+    /// How many times the entry has failed as a [`Queue::probe`].
     probes: u32,
     rejections: Option<Rejections>,
     /// The entry was removed from its key's lane, so it no longer blocks later events of that key.
@@ -93,11 +93,12 @@ pub(super) struct Queue<T> {
     failing: usize,
     consecutive_failures: usize,
     paused_until: Duration,
-    /// How many requests were made, and the highest number of an accepted one.
+    /// The number of requests made so far. `last_accepted` is the highest sequence number that the receiver accepted.
     requests: u64,
     last_accepted: u64,
-    /// An entry to send ahead of a rejected entry of the same key, to test the receiver, since no other key may have events. It is sent immediately
-    /// after the rejection or not at all, so that events are not reordered when the receiver recovers.
+    /// An entry to send out of order, ahead of a rejected entry of the same key. It tests whether the receiver accepts other events, even
+    /// if no other key has any. It is sent immediately after the rejection or not at all, so that events are not reordered when the
+    /// receiver recovers.
     probe: Option<Id>,
 }
 
@@ -250,7 +251,7 @@ impl<T> Queue<T> {
 
     pub(super) fn failed(&mut self, id: Id, failure: Failure, now: Duration, random: u64) {
         let is_probe = self.waits_for(id).is_some();
-        // It may have been skipped while it was in flight.
+        // The entry is gone if an operator skipped it while its request was in flight.
         let Some(entry) = self.entries.get_mut(&id) else { return };
         entry.request = None;
         if is_probe {
@@ -357,7 +358,7 @@ impl<T> Queue<T> {
         };
         lane.current = next;
         self.probe.take_if(|probe| self.entries.get(probe).is_none_or(|entry| entry.position.key == key));
-        // It may be in flight as a probe.
+        // The next entry may already be in flight as a probe, and must not be sent twice.
         if self.entries.get(&next).is_some_and(|entry| entry.request.is_none()) {
             self.ready.insert(next);
         }

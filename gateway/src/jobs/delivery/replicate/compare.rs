@@ -1,6 +1,7 @@
-//! The full comparison: lists both sides, and queues the keys that may differ. It runs concurrently with the feed, from a saved position.
+//! The full comparison: lists the bucket and its replica, and queues the keys that may differ. It runs concurrently with replication from
+//! the change feed, and resumes from a saved position.
 //!
-//! The feed is being read before a comparison begins, so a write that the listing misses has an event.
+//! The worker starts reading the feed before a comparison begins, so any write that the listing misses is replicated through its event.
 
 use super::evidence::Evidence;
 use super::position::{PAGE, Position};
@@ -15,14 +16,14 @@ use std::collections::VecDeque;
 use std::time::Duration;
 use tokio::time::sleep;
 
-/// How often the worker checks whether a comparison is due. It reads only memory.
+/// How often the worker checks whether a comparison is due. The check does no I/O.
 const DUE_INTERVAL: Duration = Duration::from_secs(1);
 /// How often the position is saved.
 const CHECKPOINT_INTERVAL: Duration = Duration::from_secs(10);
 /// After this many failures in a row, a continuation token is taken to have expired.
 const MAX_TOKEN_FAILURES: u32 = 5;
 
-/// A comparison in memory.
+/// The in-memory state of a running comparison.
 struct ComparisonPass {
     /// The progress up to the last queued page.
     progress: Comparison,
@@ -138,9 +139,10 @@ impl Replicator<'_> {
                     if !looks_equal {
                         differing.push((ours.key.clone(), ours.version.etag));
                     }
-                    // Listings show neither metadata nor tags. Only the weekly check can assume that no event was missed.
+                    // Queue even keys that look equal, because listings show neither metadata nor tags. Only the weekly comparison skips
+                    // them, since it can assume that no event was missed.
                     if !looks_equal || pass.progress.reason != Reason::Weekly {
-                        // MinIO leaves some keys out of a listing, so only a first copy relies on it.
+                        // Only a first copy treats an unlisted key as absent from the replica, because MinIO omits some keys from listings.
                         let is_first =
                             matches!(pass.progress.reason, Reason::FirstCopy | Reason::ReplicaLost);
                         let is_new = is_first && theirs.is_none() && next_remote_page.is_none();

@@ -1,10 +1,10 @@
-//! Decides whether replication may replace or delete what the replica has. Pure.
+//! Decides whether replication may replace or delete an object in the replica (the *copy*). Does no I/O.
 //!
 //! A difference has two possible causes: a client changed the key, or this cluster lost data. Losses cannot all be detected, since a
 //! restored machine does not know that it was restored. So the copy stays unless there is evidence that a client superseded it:
 //!
-//! 1. An event that happened while this worker ran, and whose result is what the key holds now.
-//! 2. The copy is the content of a write that the key's row has replaced.
+//! 1. An event happened while this worker ran, and its result is the key's current local state.
+//! 2. The copy has the `ETag` of an earlier local write, which a later change has replaced.
 //! 3. A client's change is dated after the copy's upload. Only this depends on clocks.
 //!
 //! An event from before the worker started is a *replay*. It may have come back with restored metadata, so only its date counts.
@@ -14,7 +14,7 @@ use hayloft_common::schema::feed::{Cause, ChangeKind, Event};
 use hayloft_common::stamp::Stamp;
 use std::collections::BTreeMap;
 
-/// A date further in the future comes from a wrong clock, and proves nothing.
+/// A timestamp more than this far in the future comes from a wrong clock, and is not accepted as evidence.
 const CLOCK_TOLERANCE_MS: u64 = 60_000;
 
 /// When an event happened.
@@ -29,7 +29,8 @@ struct EventTime {
 pub(super) struct Evidence {
     /// The last write with its `ETag`, or the last deletion.
     last: Option<(Stamp, Option<String>, EventTime)>,
-    /// The newest version that was deleted by its id, as its creation time in microseconds. The version `null` has 0.
+    /// The newest version that was deleted by its id: its creation time in microseconds (0 for the null version), and the time of the
+    /// deletion.
     removed: Option<(u64, EventTime)>,
     /// The last deletion of the version `null` while it was the current object, with its stamp in microseconds.
     removed_current_null: Option<(u64, EventTime)>,
@@ -39,7 +40,7 @@ pub(super) struct Evidence {
     pub(super) has_replay: bool,
 }
 
-/// What the bucket knows about a key.
+/// The state of a key in the local bucket.
 #[derive(Clone, Debug, Default)]
 pub(super) struct LocalKey<'a> {
     /// The `ETag` of the current object.
@@ -125,7 +126,7 @@ impl Evidence {
         (etag, uploaded_ms): (&str, u64),
         now_ms: u64,
     ) -> bool {
-        // A purge may have removed a later version, so nothing from before it explains the present state.
+        // Ignore evidence from before the last purge. The purge may have removed a later version, of which the replica has the only copy.
         let is_after_purge = |micros: u64| ours.last_purge.is_none_or(|purge| purge.micros < micros);
         let was_newest = |(micros, _): &(u64, EventTime)| Some(*micros) > ours.newest_version;
         let removed_version = self.removed.filter(was_newest).filter(|(created, _)| is_after_purge(*created));

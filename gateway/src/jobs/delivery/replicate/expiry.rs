@@ -9,15 +9,16 @@ use hayloft_common::worker::Host as _;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-/// How far an event's date may be from the date of its version. Noncurrent versions expire after a day at the earliest.
+/// The allowed difference between the timestamps of a version and its event. An hour delays nothing, because noncurrent versions expire
+/// after a day at the earliest.
 const DATE_MARGIN_MS: u64 = 60 * 60 * 1000;
 
-/// Lives for one lifecycle round.
+/// Decides which versions of a replicated bucket may expire. Each lifecycle round creates its own guard.
 pub(crate) struct ExpiryGuard {
     rules: Replication,
     /// `None` if the target cannot be used.
     replica: Option<Replica>,
-    /// A store that has failed is not asked again, because each request would wait for its retries.
+    /// Set once a request to the remote store has failed. No more are sent in this round, because each would wait through its retries.
     has_failed: AtomicBool,
     /// Versions older than this time have no undelivered events.
     delivered_ms: u64,
@@ -42,13 +43,14 @@ impl ExpiryGuard {
             let backlog = gateway.feed.backlog(shard, cursor, 1).await?;
             delivered_ms = match backlog.oldest_ms {
                 _ if backlog.is_lost => 0,
-                // After a wrong clock, the feed's dates stay in the future and say nothing about an event's age.
+                // A clock that ran ahead has left the feed's timestamps in the future. The event's age is unknown, so assume that nothing
+                // is delivered.
                 Some(ms) if ms > now_ms + DATE_MARGIN_MS => 0,
                 Some(ms) => delivered_ms.min(ms.saturating_sub(DATE_MARGIN_MS)),
                 None => delivered_ms,
             };
         }
-        // Read the state after the cursors, so that it includes every failure that they have passed.
+        // Read the state after the cursors, so that it includes the failures of all events before those cursors.
         let state = State::current(&*gateway.control.read_settings(bucket.id()).await?).unwrap_or_default();
         let replica = match Replica::open(gateway, bucket.clone()).await {
             Err(DomainError::InvalidArgument { .. }) => None,
@@ -57,7 +59,8 @@ impl ExpiryGuard {
         Ok(Some(Self { rules, replica, has_failed: AtomicBool::new(false), delivered_ms, state }))
     }
 
-    /// A current object may expire when the replica shows it, and a noncurrent version when its event has been delivered.
+    /// Whether `entry` may expire. A current object must exist in the replica. For a noncurrent version, its event must have been
+    /// delivered.
     pub(crate) async fn allows(&self, entry: &VersionEntry) -> bool {
         if self.rules.for_key(&entry.key).is_none() || entry.version.is_marker() {
             return true;
@@ -86,7 +89,7 @@ async fn is_replicated_or_exempt(
         return Ok(true);
     }
     let Some(theirs) = copier.remote.head(key, None).await? else { return Ok(false) };
-    // A restore finds only listed keys, and MinIO hides `a/b` while it has an object `a`.
+    // Check that the replica also lists the key, because a restore finds only listed keys. MinIO hides `a/b` while it has an object `a`.
     for (end, _) in key.match_indices('/').filter(|(end, _)| *end > 0) {
         let (parent, folder) = (&key[..end], &key[..=end]);
         if replica.rules.for_key(parent).is_some() && copier.remote.peek(parent).await?.is_some() {

@@ -4,7 +4,7 @@
 //! current state to the replica, so duplicate, late and merged events are harmless. An object in the replica is replaced or deleted only with
 //! `evidence` that a client superseded it.
 //!
-//! One worker serves all shards of a bucket, so that the record of `state` has one writer.
+//! One worker serves all feed shards of a bucket, so that the stored replication `state` has a single writer.
 
 mod compare;
 mod evidence;
@@ -36,7 +36,7 @@ use state::{Reason, State, rules_id};
 use std::time::Duration;
 use worker::Replicator;
 
-/// The delay before a worker restarts because the rules or the record have changed.
+/// The delay before a worker restarts because the rules or the stored state have changed.
 const RESTART_DELAY: Duration = Duration::from_secs(2);
 const SAME_BUCKET_ERROR: &str = "the destination is this bucket itself: name another bucket";
 
@@ -61,7 +61,8 @@ async fn start(subscription: &Subscription) -> Result<Option<Replicator<'_>>, St
     let Some(store) = subscription.store() else {
         return Err(Stop::Failed("the target is a webhook, and replication needs an S3 store".into()));
     };
-    // The state is saved before the cursors and read after them, so it covers every gap and failure below them.
+    // Read the cursors before the state. They are saved in the opposite order, so the state includes every gap and failure before the
+    // cursors.
     let mut cursors = Vec::new();
     for shard in &subscription.shards {
         cursors.push(subscription.cursor(*shard).await?);
@@ -82,7 +83,7 @@ async fn start(subscription: &Subscription) -> Result<Option<Replicator<'_>>, St
     let copier = Copier::new(gateway, bucket.clone(), destination, remote);
     let state = match State::stored(&settings) {
         Some(mut state) if state.rules == rules_id && state.store == store_id => {
-            // The store may have been reinstalled while it was unreachable.
+            // The replica was written to but is now empty, perhaps because the store was reinstalled. Copy everything again.
             if found == ProbeResult::Empty && state.is_used {
                 state.start_over(subscription.env.wall_millis());
                 gateway.control.set_record(bucket.id(), REPLICATION_STATE, &state).await?;

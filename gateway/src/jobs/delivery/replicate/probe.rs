@@ -10,14 +10,14 @@ use hayloft_common::schema::setting::number::REPLICATION_STATE;
 /// The result of probing the destination bucket.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum ProbeResult {
-    /// The bucket that is being replicated.
+    /// The destination is the source bucket itself.
     SameBucket,
-    /// It has nothing under the rules' prefixes.
+    /// The destination has no objects under the rules' prefixes.
     Empty,
     NonEmpty,
 }
 
-/// Publishes the error if the store does not answer, or refuses to list the bucket.
+/// Checks that the destination can be listed, and whether it is empty. A failure is recorded in the subscriber's status.
 pub(super) async fn probe(
     subscription: &Subscription,
     remote: &dyn RemoteBucket,

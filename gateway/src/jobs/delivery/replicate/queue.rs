@@ -1,4 +1,4 @@
-//! The keys that wait to be replicated: one job for each key, with retries. Pure; the caller gives the time.
+//! The queue of keys to replicate: one job for each key, with retries. It does no I/O and reads no clock.
 //!
 //! A job pins the oldest feed position and the oldest comparison page that it covers. Checkpoints never advance past a pin, so
 //! a worker that takes over finds every unfinished job again.
@@ -27,7 +27,7 @@ pub(super) struct Job {
     pub(super) evidence: Evidence,
     /// The shard, and the position in its feed before the oldest event.
     pub(super) event: Option<(u16, Cursor)>,
-    /// The number of the comparison's page.
+    /// The page of the full comparison that queued this job, if any.
     pub(super) page: Option<u64>,
 }
 
@@ -86,7 +86,7 @@ impl Queue {
         self.entries.entry(key).or_default().waiting.get_or_insert_default().merge(job);
     }
 
-    /// When the next job may start. `None` if none waits, or enough are running.
+    /// When the next job may start. `None` if no job is waiting, or the concurrency limit is reached.
     pub(super) fn next_due(&self) -> Option<Duration> {
         let (due, _) = self.due.first().filter(|_| self.running < CONCURRENCY)?;
         Some(self.paused_until.max(*due))
@@ -131,7 +131,8 @@ impl Queue {
         entry.waiting.get_or_insert_default().merge(remaining);
         self.due.insert((now + backoff(entry.failures), key.to_owned()));
         self.running -= 1;
-        // A store that is down gets one round of attempts for each pause, however many keys wait.
+        // Pause the whole queue after many consecutive failures, so that the request rate to a store that is down does not grow with the
+        // backlog.
         self.consecutive_failures += 1;
         if self.consecutive_failures >= CONCURRENCY {
             let rounds = u32::try_from(self.consecutive_failures / CONCURRENCY).unwrap_or(u32::MAX);
@@ -158,7 +159,7 @@ impl Queue {
         self.entries.values().flat_map(|entry| entry.running.iter().chain(&entry.waiting))
     }
 
-    /// The jobs and versions that events have added.
+    /// The size of the backlog that came from feed events. A job that merges several writes counts once for each.
     pub(super) fn event_count(&self) -> usize {
         self.jobs()
             .filter(|job| job.event.is_some())
@@ -166,7 +167,7 @@ impl Queue {
             .sum()
     }
 
-    /// The jobs that a comparison has added.
+    /// The number of jobs that a comparison has queued.
     pub(super) fn page_job_count(&self) -> usize {
         self.jobs().filter(|job| job.page.is_some()).count()
     }

@@ -58,7 +58,7 @@ async fn restore_content(copier: &Copier, key: &str, name: VersionName) -> Resul
     Ok(head.version.size)
 }
 
-/// Opens the replica's current object if it is a copy of `ours`, and otherwise an older version that is.
+/// Opens the replica's copy of the local version `ours`. Tries the replica's current object first, then its noncurrent versions.
 async fn open_copy(copier: &Copier, key: &str, ours: &ObjectHead) -> Result<Download, DomainError> {
     let is_copy = |Download { remote_head, .. }: &Download| {
         remote_head.head.version.etag == ours.version.etag || original_etag(remote_head) == ours.version.etag
@@ -160,7 +160,7 @@ impl MultipartEtag {
         })
     }
 
-    /// Returns false if the content is now complete, and wrong.
+    /// Hashes the next bytes. Returns false if they complete the content and the `ETag` does not match.
     fn update(&mut self, mut bytes: &[u8]) -> bool {
         while let Some(remaining) = self.remaining.front_mut() {
             let (within, rest) = bytes.split_at((*remaining).min(bytes.len() as u64) as usize);

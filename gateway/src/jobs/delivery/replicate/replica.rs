@@ -1,4 +1,5 @@
-//! A bucket with its rules and the connection to its replica, as the worker, verification, repair and expiry all use them.
+//! [`Replica`] combines a bucket, its replication rules and the connection to the destination. The worker, verification, repair and expiry
+//! share it.
 
 use super::evidence::{Evidence, LocalKey};
 use super::state::rules_id;
@@ -53,7 +54,8 @@ impl Replica {
         self.rules.for_key(key) == Some(Replicated::WritesAndDeletions)
     }
 
-    /// Whether a client has replaced the copy `theirs` by `ours`, or has deleted it under the present rules.
+    /// Whether the replica's object `theirs` is outdated because a client replaced it with the local object `ours`, or deleted the key
+    /// under the current rules.
     pub(super) async fn is_superseded(
         &self,
         key: &str,
@@ -69,10 +71,12 @@ impl Replica {
             let versions = versions_of(objects, bucket, [key.to_owned()].into()).await?;
             (row.map(|row| row.stamp), versions.into_values().flatten().next().map(|entry| entry.version))
         };
-        // Read after the rows, because a purge writes its record first.
+        // Read the settings after the object rows. A purge records itself in the settings before it changes rows, so this order cannot miss
+        // one.
         let settings = self.gateway.control.read_settings(bucket.id()).await?;
         let (last_purge, versioning) = (last_purge(&settings, key), settings.versioning_mode()?);
-        // With versioning, deleting any old version renews the tombstone. Only a delete marker dates a deletion then.
+        // The tombstone's timestamp gives the deletion time only in an unversioned bucket. With versioning, deleting any old version
+        // updates it, so the delete marker is used instead.
         let tombstone = stamp.filter(|_| versioning == VersioningMode::Unversioned && last_purge.is_none());
         let changed_ms =
             newest.as_ref().map(|version| version.modified_ms).or(tombstone.map(|stamp| stamp.micros / 1000));
@@ -90,7 +94,8 @@ impl Replica {
         {
             return Ok(true);
         }
-        // The copy may be an earlier write that a comparison has sent, and for which the job has no event.
+        // The copy may be an earlier local write that a full comparison uploaded. Such an upload has no event, so look it up in the
+        // journal.
         Ok(evidence.results_in(local.etag)
             && last_purge.is_none()
             && self.copier.journal.was_queued(key, copy.0).await?)

@@ -1,8 +1,11 @@
 //! Replicates one key: first the versions that events have named, then whatever the key holds now.
 //!
-//! After writing to the replica, a job reads the local key again (the *second read*). Two gateways may send concurrently, and the older object may
-//! arrive last. Only its sender can detect this, and may crash before doing so. A job whose worker has stopped therefore only repairs its own stale
-//! writes. It may delegate the repair to the key's next job, but takes it back if the worker stops before that job is done.
+//! During a lease handover, two gateways may upload the same key concurrently, and the older object may arrive last. Only the gateway that
+//! sent the older object can detect this. So after each write to the replica, a job reads the local key again (the *second read*), and
+//! repairs the copy if it is stale.
+//!
+//! A gateway may crash before its second read. To limit that risk, a job whose worker has stopped writes only to repair its own stale
+//! uploads. A job may leave the repair to the key's next job, but does the repair itself if the worker stops before the next job is done.
 
 use super::evidence::Evidence;
 use super::queue::Job;
@@ -14,8 +17,8 @@ use hayloft_common::planted::PlantedBug;
 use std::time::Duration;
 use tokio::time::sleep;
 
-/// Larger objects are always looked up before they are sent, because a repeated event would send them twice.
-const MAX_UNCHECKED: u64 = 8 << 20;
+/// An object above this size is looked up in the replica before it is sent, so that a duplicate event does not cause a second large upload.
+const MAX_SIZE_WITHOUT_LOOKUP: u64 = 8 << 20;
 /// If a key is still changing after this many rounds, the events of those changes replicate it.
 const MAX_ROUNDS: usize = 3;
 /// How often, and at what interval, a job looks for the event of a change that it has noticed.
@@ -41,15 +44,15 @@ pub(super) struct Progress {
     pub(super) has_written: bool,
     /// The copy that the job wrote is outdated, and the key's next job must replace it.
     pub(super) is_outdated: bool,
-    /// Named versions that can never be sent.
+    /// Versions from the job's events that failed permanently.
     pub(super) skipped: Vec<VersionName>,
     /// Objects and versions that were gone before they could be sent.
     pub(super) vanished: u64,
-    /// The key has no object here.
+    /// The key has no local object.
     pub(super) is_gone: bool,
-    /// The key has no object here, and its copy stays because no client's deletion is on record.
+    /// The key has no local object, but the replica's copy is kept because there is no record that a client deleted it.
     pub(super) is_extra: bool,
-    /// The uploads that it has begun.
+    /// The uploads that the job has started.
     pub(super) sent: Evidence,
 }
 
@@ -111,7 +114,8 @@ impl Replica {
             progress.is_outdated = false;
             return Ok(());
         }
-        // The object that an event describes may since have been lost locally.
+        // Trust an event's `is_new` only if the event matches the current object, because the object that it describes may have been lost
+        // locally.
         let etag = current.as_ref().map(|head| head.version.etag.as_str());
         let is_new = is_new && (job.event.is_none() || job.evidence.explains(etag));
         self.converge(key, current, is_new, &job.evidence, progress, worker).await
@@ -124,7 +128,7 @@ impl Replica {
         if let Some(head) = &ours
             && self.copier.is_same(key, &head.version, &theirs).await?
         {
-            // This fails the job if a block is lost.
+            // Read the whole local object, so that the job fails if one of its blocks is lost.
             let mut content =
                 self.copier.objects.open(&self.copier.bucket, key, None).await?.read(0..u64::MAX);
             while content.try_next().await?.is_some() {}
@@ -165,7 +169,8 @@ impl Replica {
             evidence.merge(progress.sent.clone());
             let update = self.update(key, current.as_ref(), std::mem::take(&mut is_new), &evidence).await;
             let Some(update) = update.transpose() else {
-                // The event of a change that has just happened may still explain the difference.
+                // The copy differs with no evidence of a client's change. Wait briefly, because the event of a very recent change may still
+                // arrive.
                 if event_arrives(worker, key).await {
                     return Ok(());
                 }
@@ -184,7 +189,7 @@ impl Replica {
                 return Ok(());
             }
             progress.has_written |= update.is_ok();
-            // An upload also fails when a client replaces the object meanwhile.
+            // Do the second read even after an error, because an upload also fails when a client replaces the object meanwhile.
             if is_unchanged(current.as_ref(), self.read(key, true).await?.as_ref()) {
                 progress.is_outdated &= update.is_err();
                 return update.map(drop);
@@ -194,7 +199,7 @@ impl Replica {
         Ok(())
     }
 
-    /// Returns the last version that was sent.
+    /// Sends the job's versions in write order, and returns the last one that was sent.
     async fn send_versions(
         &self,
         key: &str,
@@ -249,7 +254,7 @@ impl Replica {
             None => return Ok(None),
             Some(head)
                 if is_new
-                    && head.version.size <= MAX_UNCHECKED
+                    && head.version.size <= MAX_SIZE_WITHOUT_LOOKUP
                     && head.metadata().import_mark().is_none() =>
             {
                 copier.send(key, head).await?
@@ -277,7 +282,7 @@ impl Replica {
             Some(Difference::Content | Difference::Header(_)) => {
                 self.is_superseded(key, Some(ours), theirs, evidence).await?
             }
-            // Tags have no date of their own, so that of the object's row is used.
+            // Tags have no timestamp of their own, so use the timestamp of the object's row.
             Some(Difference::Tags) => evidence.has_new_tags || theirs.modified_ms <= ours.stamp.micros / 1000,
             Some(Difference::NotKept(_)) => true,
         };

@@ -1,4 +1,5 @@
-//! The record `REPLICATION_STATE`: the progress of the full comparison, and the objects that could not be sent. Pure.
+//! The replication state of a bucket, stored with its settings as `REPLICATION_STATE`: the progress of the full comparison, and the objects
+//! that could not be sent. Does no I/O.
 
 use super::position::Position;
 use crate::data::control::known::{Settings, read_record};
@@ -53,9 +54,10 @@ pub(super) struct State {
     compared_ms: Option<u64>,
     /// The bucket was written to after the last comparison began.
     pub(super) is_written: bool,
-    /// A job has succeeded, so an empty replica may have lost its objects.
+    /// At least one job has succeeded. If the replica is later found empty, it may have lost its objects.
     pub(super) is_used: bool,
-    /// Objects that only the replica has although deletions are replicated, because no client's deletion is on record.
+    /// The number of replica-only objects that were kept, although deletions are replicated, because there is no record that a client
+    /// deleted them.
     pub(super) extra: u64,
     /// The keys that could not be replicated, each with its error message.
     failed: BTreeMap<String, String>,
@@ -68,7 +70,8 @@ pub(super) struct State {
     pub(super) vanished: u64,
 }
 
-/// Identifies one write of the replication rules. Events may have been missed between two writes, even of equal rules.
+/// Identifies a revision of the replication rules by its timestamp. Setting identical rules again gives a new id, because events may have
+/// been missed in between.
 pub(super) fn rules_id(settings: &Settings) -> (u64, u64) {
     let stamp = settings.row.documents.get(&REPLICATION).map(|document| document.stamp);
     stamp.map_or((0, 0), |stamp| (stamp.micros, stamp.writer))
@@ -101,7 +104,7 @@ impl State {
         !self.is_used && comparison.is_some_and(|comparison| comparison.reason == Reason::ReplicaLost)
     }
 
-    /// Starts a comparison, in place of any that is under way. It finds the unnamed failures and the SSE-C objects again.
+    /// Starts a comparison, replacing any that is running. Resets `unnamed` and `skipped_encrypted`, which the comparison counts again.
     pub(super) fn begin(&mut self, reason: Reason, now_ms: u64) {
         self.run += 1;
         self.comparison =
@@ -126,7 +129,7 @@ impl State {
     }
 
     pub(super) fn add_failure(&mut self, key: &str, reason: &str) {
-        // A store's message may differ in each response, and must not cause a write for each retry.
+        // Keep the first message. The store's message may differ in each response, and updating it would rewrite the record on every retry.
         if self.has_failure(key) {
             return;
         }

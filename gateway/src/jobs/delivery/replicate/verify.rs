@@ -28,7 +28,7 @@ enum Verdict {
     Deleted,
     /// Only in the replica, with no deletion on record.
     Extra,
-    /// The copy differs in this way, and no client has superseded it.
+    /// The copy differs, and no client has superseded it. The string describes the difference.
     Newer(String),
     /// Only in the replica, although replication should have deleted it.
     NotDeleted,
@@ -190,9 +190,10 @@ impl Verifier {
     }
 }
 
-/// Those of `keys` that the store's listing omits. They all sort after `after`.
+/// Returns the `keys` that the store's listing omits. All `keys` must sort after `after`.
 ///
-/// The pages covering their range usually list them all. Otherwise the whole listing is read, because a store may have its own order.
+/// It first reads only the pages that cover the range of `keys`. If some keys are not found there, it reads the whole listing, because a
+/// store may sort keys differently.
 async fn unlisted(
     scan: &Scan<'_>,
     after: Option<String>,

@@ -1,6 +1,7 @@
 //! The loops of a replication worker: read the feed, run jobs, retry failed objects, and save the state and the cursors.
 //!
-//! A cursor is advanced only up to the oldest unfinished event, and only after the state that records the gaps and failures before it.
+//! A feed cursor never advances past the oldest unfinished event. The state is saved before the cursors, so that no gap or failure behind a
+//! cursor is forgotten.
 
 use super::evidence::Evidence;
 use super::probe::{describe, is_bucket_missing, probe};
@@ -93,7 +94,8 @@ struct Finished {
     remaining: Job,
     progress: Progress,
     result: Result<(), DomainError>,
-    /// Releases the job's task, if that waits to repair an outdated object.
+    /// Set if the job left an outdated object in the replica. Sending on it ends the job's task; dropping it makes the task repair the
+    /// object.
     release: Option<oneshot::Sender<()>>,
 }
 
@@ -109,7 +111,8 @@ fn job_for(rules: &Replication, event: &Event) -> Option<Job> {
         (ChangeKind::Put | ChangeKind::Copy | ChangeKind::CompleteUpload, _) => {
             Some(Job { is_new: true, ..Job::default() })
         }
-        // Deleting a version may uncover another. An imported version may be older than those that were sent.
+        // Only synchronize the key's current state. Deleting a version may make an older one current, and an imported version may be older
+        // than the versions already sent.
         (ChangeKind::Delete, Some(_)) | (ChangeKind::Import | ChangeKind::Metadata, _) => {
             Some(Job::default())
         }
@@ -213,7 +216,7 @@ impl<'a> Replicator<'a> {
                 shared.state.begin(Reason::Gap, env.wall_millis());
             }
             for event in batch.events {
-                // Deleting an object that could not be sent clears its failure, also where deletions are not replicated.
+                // Any event retries a failed key, so that deleting the object clears its failure even if deletions are not replicated.
                 let retry = || shared.state.has_failure(&event.change.key).then(Job::default);
                 let Some(mut job) = job_for(&self.replica.rules, &event).or_else(retry) else { continue };
                 if event.cause.operation != PURGE {
@@ -302,7 +305,7 @@ impl<'a> Replicator<'a> {
             None => None,
         };
         if let Some(release) = replaced {
-            // Its task is gone only if the gateway is stopping.
+            // Sending fails only if the job's task was cancelled because the gateway is stopping.
             let _ = release.send(());
         }
         let Err(error) = result else {
@@ -363,7 +366,7 @@ impl<'a> Replicator<'a> {
         let Subscription { gateway, bucket, .. } = self.subscription;
         loop {
             sleep(CHECK_INTERVAL).await;
-            // If the cluster is unavailable, the readers report it.
+            // Ignore a failed read, because `read_feed` already reports an unavailable cluster.
             if let Ok(settings) = gateway.control.read_settings(bucket.id()).await {
                 let state = &mut self.shared.lock().state;
                 if rules_id(&settings) != state.rules {
@@ -390,7 +393,7 @@ impl<'a> Replicator<'a> {
             .map(str::to_owned)
     }
 
-    /// Ends when the worker is outdated.
+    /// Saves the state and the cursors periodically. Returns when the rules have changed, or another gateway has written the state.
     async fn save_loop(&self, mut saved: Saved) {
         loop {
             sleep(SAVE_INTERVAL).await;
@@ -402,7 +405,7 @@ impl<'a> Replicator<'a> {
         }
     }
 
-    /// Writes only what has changed.
+    /// Saves the state and then the cursors, each only if it has changed.
     async fn save(&self, saved: &mut Saved) -> Result<Freshness, DomainError> {
         let Subscription { gateway, bucket, shards, .. } = self.subscription;
         let (state, cursors) = {
