@@ -12,7 +12,7 @@ const COOL_DOWN: Duration = Duration::from_secs(10);
 /// The state of an established connection in `/proc/net/tcp`.
 const ESTABLISHED: &str = "01";
 
-/// Adds the means over the storage nodes to the results, and prints them as a row of the benchmarks page.
+/// Measures each storage node, records the averages, and prints them as a table row for the benchmarks page.
 pub(super) async fn run(cx: &mut Context<'_>, bed: &Testbed) -> Result<()> {
     let links = bed.links()?;
     let nodes: &[Member] = &bed.processes.cluster.storage;
@@ -54,7 +54,7 @@ pub(super) async fn run(cx: &mut Context<'_>, bed: &Testbed) -> Result<()> {
 fn connections_of(pid: u32) -> Result<usize> {
     let dir = format!("/proc/{pid}/fd");
     let files = std::fs::read_dir(&dir).with_context(|| format!("cannot read {dir}"))?;
-    // A descriptor that is closed meanwhile has no link any more.
+    // `read_link` fails for a descriptor that was closed after the directory was listed. Such descriptors are skipped.
     let targets = files.flatten().filter_map(|file| std::fs::read_link(file.path()).ok());
     let open: BTreeSet<String> = targets.map(|target| target.to_string_lossy().into_owned()).collect();
     let table = std::fs::read_to_string("/proc/net/tcp").context("cannot read /proc/net/tcp")?;

@@ -33,7 +33,7 @@ fn steps(id: impl Fn(usize) -> Result<String>) -> Result<Vec<Step>> {
 
 pub(super) async fn run(cx: &mut Context<'_>, bed: &mut Testbed) -> Result<()> {
     let (mut site, prefix) = bed.site("layout");
-    // Gateways are killed: clients go to the next one.
+    // This scenario kills gateways, so clients retry a failed read on the next gateway.
     site.read_retries = 4;
     let (preloaded, bytes, _) = fill_mib(&site, &format!("{prefix}resting/"), cx.args.mib(256)).await?;
     cx.measurements.mib("data at rest", bytes);
@@ -103,7 +103,7 @@ async fn change(
     let copies: u64 = roles.filter_map(|role| role.get("storedPartitions")?.as_u64()).sum();
     let partitions = copies / number(&layout, "/parameters/replicationFactor")?.max(1);
     let active_bytes: u64 = site.history.live_bytes(keys.prefix());
-    // Each copy that a node had to fetch is a partition's share of the data.
+    // Estimate the minimum transfer: each moved partition replica holds `1 / partitions` of the data.
     let min_moved = (preloaded + active_bytes) * applied.moved_partitions / partitions.max(1);
     cx.measurements.seconds(format!("{name}: time"), took);
     cx.measurements.mib(format!("{name}: had to move"), min_moved);

@@ -2,7 +2,7 @@
 //! report durations, and the data moved compared with the minimum.
 //!
 //! They use only documented `hayloft` commands. Verification reads every object through every gateway, checks it against the history, and runs
-//! `hayloft verify`. Where it matters, it also reads from one node while the disks of all others are removed.
+//! `hayloft verify`. In some scenarios it also reads from one node while the disks of all others are removed.
 
 mod collect;
 mod context;

@@ -41,7 +41,7 @@ pub(super) async fn run(cx: &mut Context<'_>, bed: &mut Testbed) -> Result<()> {
     let exchanged = links.bytes_of_node(&name) - sent;
     bed.converged(false, cx.args.limit()).await?;
     let verified = bed.env.now().saturating_sub(start);
-    // What the node lacks: new rows with their content, and a small row for each deletion.
+    // The node must fetch at least the content of each overwritten object, and the key of each changed object.
     let names: u64 = keys.all().map(|name| name.len() as u64).sum();
     let difference = u64::from(keys.count().div_ceil(2)) * (SIZE + 1) + names;
     cx.measurements.seconds("in step after", quiet);

@@ -38,8 +38,8 @@ impl AdminFailure {
     }
 }
 
-/// A domain layer that uses cluster time, as a real daemon does. A [`RunningGateway`] uses its host's clock instead, which stresses write ordering more but
-/// cannot test expiry.
+/// Builds a gateway that uses cluster time, as a real daemon does. A [`RunningGateway`] uses its host's clock instead, which stresses write ordering
+/// more but cannot test expiry.
 pub(super) fn gateway_on_cluster_time(world: &World, daemon: &RunningGateway) -> (Env, Arc<Gateway>) {
     let env = with_cluster_time(daemon.env.clone(), daemon.membership.clone());
     let domain = DomainConfig { planted: PlantedBugs::default(), ..world.knobs.domain.clone() };

@@ -22,7 +22,7 @@ use serde_json::json;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// Only the absence of a rule and of a request protects the first version of this key.
+/// This key is first written before versioning is enabled. That version has no lock, but must survive because no rule or request deletes it.
 const UNVERSIONED: &str = "unversioned";
 /// Lifecycle rules delete the noncurrent versions of these two keys after a month.
 const IN_SNAPSHOT: &str = "aging/snapshot";
@@ -151,7 +151,7 @@ pub(super) struct Archive {
 }
 
 impl Archive {
-    /// Needs a cluster without faults.
+    /// Creates the bucket and its protected versions. Must be called while no faults are injected.
     pub(super) async fn create(site: &Site, name: &str, retention: Duration) -> Result<Self, Failure> {
         let client = BucketClient::create(site, 0, name.into()).await?;
         let unversioned = client.put(UNVERSIONED, None).await?;
@@ -162,7 +162,7 @@ impl Archive {
             gateway.control.take_snapshot(bucket.id(), None, Some(at_ms)).await
         });
         taken.await?;
-        // A snapshot holds a version until the date of the next one, so that must be written before clocks jump.
+        // A snapshot protects a version only if the next version is dated after the snapshot. Write that next version now, before clock faults begin.
         tokio::time::sleep(Duration::from_secs(1)).await;
         let mut locked = vec![in_snapshot];
         for key in [IN_SNAPSHOT, RETAINED, RETAINED] {
@@ -173,7 +173,7 @@ impl Archive {
         Ok(archive)
     }
 
-    /// Rules are applied once a day and after a change, so each call gives them a new ID.
+    /// Stores the lifecycle rules under a new ID, so that they are applied again. Unchanged rules are applied only once a day.
     async fn renew_rules(&self) -> Result<(), Failure> {
         let id = self.client.site.history.generation().to_string();
         let rules = json!({ "Rule": [

@@ -1,4 +1,5 @@
-//! Scripted faults in a cluster whose three nodes are all behind NAT, to check how soon it serves requests again.
+//! Scripted faults in a cluster whose three nodes are all behind NAT, to check how soon it serves requests again. The nodes communicate through
+//! bridges: reachable nodes that relay connections.
 
 use super::clients::Site;
 use super::knobs::{Knobs, Nat};
@@ -8,8 +9,8 @@ use super::quiet::{BLOCK, QuietCluster, put};
 use std::time::Duration;
 use tokio::time::{Instant, sleep};
 
-/// A silent connection is given up after 10 s. The node then has to reach a bridge again, and the gateway the node.
-const RECOVERY: Duration = Duration::from_secs(25);
+/// The maximum recovery time. A silent connection times out after 10 s. The node must then reconnect to a bridge, and the gateway to the node.
+const MAX_RECOVERY_TIME: Duration = Duration::from_secs(25);
 
 /// Runs `test` with a gateway in zone 0, and a bridge without data in each of `zones`.
 pub(super) fn behind_nat<F: Future<Output = ()>>(
@@ -39,10 +40,10 @@ async fn recovers_from(site: &Site, fault: impl FnOnce()) {
         sleep(Duration::from_secs(1)).await;
         fault();
         let start = Instant::now();
-        while !site.put("t", 0, "after", 3 * BLOCK as u64, 0).await && start.elapsed() < RECOVERY {
+        while !site.put("t", 0, "after", 3 * BLOCK as u64, 0).await && start.elapsed() < MAX_RECOVERY_TIME {
             sleep(Duration::from_millis(500)).await;
         }
-        assert!(start.elapsed() < RECOVERY, "{:?}", start.elapsed());
+        assert!(start.elapsed() < MAX_RECOVERY_TIME, "{:?}", start.elapsed());
     };
     // The interrupted upload may fail.
     let (_, ()) = tokio::join!(biased; upload, recovery);
@@ -86,15 +87,15 @@ fn connections_return_when_all_mappings_vanish() {
 #[test]
 fn a_node_and_its_clone_do_not_displace_each_other_at_a_bridge_in_a_busy_loop() {
     const BRIDGE: HostId = 3;
-    const TIME: Duration = Duration::from_secs(30);
+    const CLONE_LIFETIME: Duration = Duration::from_secs(30);
     behind_nat(Inbound::Dropped, &[1], |site| async move {
         let world = &site.world;
         // Without latency, a busy loop would stop simulated time instead of failing the test.
         world.network.set_extra_delay(BRIDGE, 1, Duration::from_millis(5));
         let writes = || world.network.sent_by(BRIDGE).0;
         let before = writes();
-        world.run_clone(1, TIME).await.unwrap();
-        let per_second = (writes() - before) / TIME.as_secs();
+        world.run_clone(1, CLONE_LIFETIME).await.unwrap();
+        let per_second = (writes() - before) / CLONE_LIFETIME.as_secs();
         assert!(per_second < 150, "{per_second}");
     });
 }

@@ -1,7 +1,7 @@
 //! The workload: clients that call gateways' domain API on a few shared keys, and record what they did.
 //!
-//! Every write has a unique generation. The object's metadata holds it and identifies the content, so that a reader can check every byte (a copy has
-//! a new generation, but its source's content). A request runs as a task of its gateway, so a crash makes its outcome unknown.
+//! Every write has a unique generation. The object's metadata records the generation and identifies the content, so that a reader can check every
+//! byte (a copy has a new generation, but its source's content). A request runs as a task of its gateway, so a crash makes its outcome unknown.
 
 use super::content::{ContentSpec, body, read};
 pub(super) use super::failure::Failure;
@@ -60,7 +60,7 @@ pub(super) async fn call_gateway<T: Send + 'static, F: Future<Output = T> + Send
     }
 }
 
-/// What all clients share; cheap to clone.
+/// The handle through which simulated clients send requests and record their results. Cheap to clone.
 #[derive(Clone)]
 pub(super) struct Site {
     pub(super) world: World,
@@ -225,7 +225,7 @@ impl Site {
         self.put_content(actor, gateway, key, content, chunking).await
     }
 
-    /// Puts a content that other keys have too.
+    /// Puts an object with the same content as other keys, so that they share blocks.
     pub(super) async fn put_duplicate(&self, actor: &str, gateway: usize, key: &str, choice: u64) -> bool {
         let content = ContentSpec::duplicate(self.history.generation(), choice, self.world.knobs.size_unit());
         self.put_content(actor, gateway, key, content, 0).await
@@ -273,7 +273,7 @@ impl Site {
         self.write(actor, key, State::Absent, "delete", self.journal.record(ticket, result)).await
     }
 
-    /// True also if there is nothing to copy.
+    /// Copies an object. Returns true if the copy succeeded or the source does not exist.
     pub(super) async fn copy(&self, actor: &str, gateway: usize, from: &str, to: &str) -> bool {
         let source = from.to_owned();
         let opened = self.request(("head", 0), gateway, move |daemon| async move {
@@ -304,7 +304,7 @@ impl Site {
         self.write(actor, to, state, "copy", self.journal.record(ticket, result)).await
     }
 
-    /// A multipart upload; its parts go through several gateways. A complete without an answer is tried again.
+    /// Runs a multipart upload, sending each part through a random gateway. A failed completion is retried.
     pub(super) async fn multipart(&self, actor: &str, random: &mut StdRng, key: &str, len: u64) -> bool {
         let gateways = self.world.knobs.gateways.len();
         let content = ContentSpec::fresh(key, self.history.generation(), len);
@@ -317,7 +317,7 @@ impl Site {
             let number = parts.len() as u32 + 1;
             let replaces_part = random.random_bool(0.2);
             if replaces_part {
-                // A first version of the part that the second replaces.
+                // Upload junk under this part number first. The real part must replace it.
                 let junk = ContentSpec::fresh("junk", content.generation, end - offset);
                 let part = self.part(random.random_range(0..gateways), &target, number, &junk, 0..junk.len);
                 if part.await.is_none() {
@@ -372,7 +372,7 @@ impl Site {
         self.write(actor, key, content.state(), "complete", result).await
     }
 
-    /// An upload with a part that is never completed: aborted, or left alone.
+    /// Starts a multipart upload with one part, and then either aborts it or leaves it open.
     pub(super) async fn abandon(
         &self,
         actor: &str,
@@ -447,7 +447,8 @@ impl Site {
         Some(NamedPart { number, etag: done.etag, checksum: None })
     }
 
-    /// Reads an object, or the range given by `part`, and checks every byte. Returns the observed state if the read was answered.
+    /// Reads an object, starting at the fraction `part` of its length if given, and checks every byte. Returns the observed state if the read was
+    /// answered.
     pub(super) async fn get(
         &self,
         actor: &str,
@@ -528,7 +529,7 @@ impl Site {
         Ok(())
     }
 
-    /// Lists with the delimiter `/`: a prefix is there if and only if a key below it is.
+    /// Lists with the delimiter `/`, and checks that a common prefix is listed if and only if a key exists under it.
     pub(super) async fn list_with_delimiter(&self, actor: &str, gateway: usize) -> Result<(), Failure> {
         let start = self.now();
         let result = self

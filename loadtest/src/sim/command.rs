@@ -1,4 +1,4 @@
-//! `hayloft-loadtest sim` and `meta`.
+//! The commands `hayloft-loadtest sim`, which runs the simulator for a range of seeds, and `meta`, which checks that runs are deterministic.
 
 use super::options::{Bug, Dishonesty, Encryption, Members, Options, Redundancy, Workload};
 use super::report::Report;
@@ -18,7 +18,7 @@ use std::time::Duration;
 /// A seed that takes this long in real time is reported, because a busy loop stops simulated time.
 const SLOW_SEED: Duration = Duration::from_mins(5);
 
-/// The prefixes of the counts that are not the workloads' requests. They show whether the runs have exercised a feature at all.
+/// Name prefixes of the counters that count simulator events instead of client requests. These counters show whether a feature was exercised.
 const EVENTS: [&str; 6] = ["lie: ", "shares: ", "points: ", "accident: ", "operator: ", "archive: "];
 
 fn is_event(name: &str) -> bool {
@@ -231,7 +231,7 @@ fn progress(seeds: u64, args: &SimArgs) -> ProgressBar {
     bar
 }
 
-/// What the threads share.
+/// The state shared by the threads that run seeds.
 struct SharedState<'a> {
     args: &'a SimArgs,
     to: u64,
@@ -240,7 +240,7 @@ struct SharedState<'a> {
     done: Mutex<Totals>,
 }
 
-/// What is done so far.
+/// Totals over the seeds that have finished.
 #[derive(Default)]
 struct Totals {
     seeds: u64,

@@ -1,6 +1,6 @@
-//! Commands that an operator runs at random moments, among clients and faults.
+//! Admin commands that a simulated operator runs at random times, while clients work and faults are injected.
 //!
-//! None of them is allowed to lose anything that can still be read, so all other checks of a run apply unchanged.
+//! No command may destroy data that is still readable, so all other checks of a run apply unchanged.
 
 use super::admin::{AdminClient, AdminFailure};
 use super::clients::Site;
@@ -86,7 +86,7 @@ pub(super) async fn run(site: Site, until: Duration) {
             return;
         }
         if let Some(command) = Command::draw(world, random) {
-            // A refusal is logged, and is often the right answer.
+            // The result is ignored: refusing the command is often correct, and the refusal is logged.
             let _ = command.run(&site, random.random_range(0..world.knobs.gateways.len())).await;
         }
     }

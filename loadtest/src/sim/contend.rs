@@ -46,7 +46,7 @@ enum Kind {
 #[derive(Clone, Debug, PartialEq, Eq)]
 struct SeenObject {
     etag: String,
-    /// The numbers in it.
+    /// The object's content: a list of write numbers.
     list: Vec<u64>,
 }
 
@@ -63,7 +63,6 @@ pub(super) struct CasHistory {
     numbers: Arc<AtomicU64>,
 }
 
-/// One write.
 struct Write {
     key: String,
     when: Predicate,
@@ -238,7 +237,7 @@ async fn write(
         if random.random_bool(0.1) { 3 * site.world.knobs.size_unit() as usize } else { domain.inline_max };
     let upper_bound = if random.random_bool(0.3) { max_len } else { 10 };
     let len = random.random_range(0..=upper_bound);
-    // The upload happens between the precondition check and the write.
+    // A slow upload widens the race window between the precondition check and the commit.
     let upper_bound = [0, 0, 20, 1_000, 3_000][random.random_range(0..5)];
     let pause = Duration::from_millis(random.random_range(0..=upper_bound));
     let (pieces, check_first) = (random.random_range(1..=3), random.random_bool(0.3));
@@ -292,7 +291,7 @@ async fn write(
     Some(SeenObject { etag: done.etag, list })
 }
 
-/// What to do next with a key, given what is known of it.
+/// Picks a random next write for `key`. `known` is the object as the client last saw it.
 fn draw(cas_history: &CasHistory, random: &mut StdRng, key: &str, known: Option<&SeenObject>) -> Write {
     let number = cas_history.number();
     let key = key.to_owned();
@@ -339,8 +338,8 @@ fn draw(cas_history: &CasHistory, random: &mut StdRng, key: &str, known: Option<
     }
 }
 
-/// Repeats rolling restarts of the storage nodes, often a whole one during a single upload. Skipped in runs that must keep a healthy quorum, and in
-/// half of the others.
+/// Performs rolling restarts of the storage nodes, so quickly that all of them often restart during one upload. Does nothing in runs that must keep a
+/// healthy quorum, and in half of the other runs.
 pub(super) async fn restarts(world: World, until: Duration) {
     let mut random = world.rng("restarts");
     if world.knobs.cas_clients == 0 || world.knobs.victims.is_some() || random.random_bool(0.5) {
@@ -361,7 +360,7 @@ pub(super) async fn restarts(world: World, until: Duration) {
     }
 }
 
-/// One client: writes until `until`.
+/// Runs one client until the time `until`.
 pub(super) async fn run(site: Site, cas_history: CasHistory, client: usize, until: Duration) {
     let actor = format!("x{client}");
     let mut random =

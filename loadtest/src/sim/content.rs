@@ -12,7 +12,8 @@ use std::time::Duration;
 /// Header that names an object's generation and content.
 pub(super) const CONTENT_HEADER: &str = "x-amz-meta-name";
 
-/// Identifies an object's bytes by key and generation. For a copy, they are those of its source.
+/// Describes an object's content. The bytes are generated from `origin`, the key and generation of the write that first stored them. A copy keeps the
+/// `origin` of its source.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct ContentSpec {
     pub(super) generation: Generation,
@@ -59,7 +60,7 @@ impl ContentSpec {
         Some(Self { generation, origin: (words.next()?.to_owned(), origin), len })
     }
 
-    /// A third of all contents compress, the others do not.
+    /// Fills `out` with the content at `offset`. A third of all contents are compressible.
     pub(super) fn fill(&self, offset: u64, out: &mut [u8]) {
         Content::of(&self.origin.0, self.origin.1, self.len).fill(offset, out);
         if self.origin.1.is_multiple_of(3) {
@@ -76,7 +77,7 @@ impl ContentSpec {
     }
 }
 
-/// The bytes in pieces, as a slow client sends them.
+/// Streams a range of the content in up to four chunks. A `chunking` above 100 is also the pause before each chunk, in milliseconds.
 pub(super) fn body(content: &ContentSpec, range: Range<u64>, chunking: u64) -> Body {
     let piece = (range.end - range.start) / (chunking % 4 + 1) + 1;
     let content = content.clone();

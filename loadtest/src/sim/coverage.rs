@@ -1,17 +1,17 @@
-//! The common draw of features, and which pairs of them a set of runs has covered.
+//! Selects the features of a run at random from its seed, and reports which pairs of features a set of runs has covered.
 
 use super::knobs::{Knobs, Signatures, rng};
 use super::options::{Options, Redundancy, Workload, name_of};
 use rand::RngExt as _;
 use std::collections::BTreeSet;
 
-/// Seeds whose draws tell which pairs can occur at all.
-const SAMPLE: u64 = 5_000;
+/// The number of seeds sampled to find out which feature pairs can occur at all.
+const SAMPLE_SEEDS: u64 = 5_000;
 
 type Pair = (String, String);
 
 impl Options {
-    /// The default options of a seed. Each feature is drawn independently, here or in the knobs.
+    /// The default options of a seed. Each feature is drawn independently, here or in [`Knobs::draw`].
     pub fn drawn(seed: u64) -> Self {
         use {
             Redundancy::{Coding, Copies, Witness},
@@ -72,20 +72,20 @@ fn pairs(options: &Options) -> BTreeSet<Pair> {
     features.iter().enumerate().flat_map(with_later).collect()
 }
 
-fn possible() -> BTreeSet<Pair> {
-    (0..SAMPLE).flat_map(|seed| pairs(&Options::drawn(seed))).collect()
+fn possible_pairs() -> BTreeSet<Pair> {
+    (0..SAMPLE_SEEDS).flat_map(|seed| pairs(&Options::drawn(seed))).collect()
 }
 
-/// Says how many pairs of features met in these runs, and names those that did not, or else those that did if they are fewer.
+/// Reports how many feature pairs these runs covered. Lists either the covered or the missing pairs, whichever list is shorter.
 pub(super) fn describe(runs: impl Iterator<Item = Options>) -> String {
-    let (seen, possible): (BTreeSet<Pair>, _) =
-        (runs.flat_map(|options| pairs(&options)).collect(), possible());
-    let (covered, missing) = (&possible & &seen, &possible - &seen);
+    let (seen, possible_pairs): (BTreeSet<Pair>, _) =
+        (runs.flat_map(|options| pairs(&options)).collect(), possible_pairs());
+    let (covered, missing) = (&possible_pairs & &seen, &possible_pairs - &seen);
     let (title, listed) =
         if missing.len() <= covered.len() { ("not covered", &missing) } else { ("covered", &covered) };
     let listed: Vec<String> = listed.iter().map(|(one, other)| format!("{one} + {other}")).collect();
     let list = if listed.is_empty() { String::new() } else { format!("; {title}: {}", listed.join(", ")) };
-    format!("{} of {} pairs of features were covered{list}", covered.len(), possible.len())
+    format!("{} of {} pairs of features were covered{list}", covered.len(), possible_pairs.len())
 }
 
 #[cfg(test)]
@@ -94,10 +94,10 @@ mod tests {
 
     #[test]
     fn coding_and_the_witness_meet_every_other_feature() {
-        let possible = possible();
+        let possible_pairs = possible_pairs();
         let partners = |feature: &str| -> BTreeSet<&String> {
             let other = |pair: &&Pair| pair.0 == feature || pair.1 == feature;
-            possible
+            possible_pairs
                 .iter()
                 .filter(other)
                 .map(|(one, other)| if one == feature { other } else { one })

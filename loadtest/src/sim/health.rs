@@ -1,10 +1,10 @@
-//! Checks the status: if a gateway reports "healthy", or that a zone can fail, then losing any one zone must fail no request.
+//! Checks that the health status can be trusted: if a gateway reports "healthy", or that a zone may fail, then losing any one zone must not fail a
+//! request.
 //!
-//! The check acts as an operator who follows the manual: it waits for that report and stops a zone at once. In every other run
-//! a node has just lost its metadata. It comes last in a run and uses its own randomness, so it does not change what a seed
-//! did before.
+//! The check waits for that report and immediately stops a zone. In half of the runs, a node has just lost its metadata. If the zone had bridges
+//! (nodes that relay connections), requests start only after a delay for rerouting.
 //!
-//! If the zone had bridges, the requests wait until other routes can have been found.
+//! The check runs last and has its own random stream, so it does not affect the earlier part of a run.
 
 use super::clients::Site;
 use super::log::FAULT;
@@ -17,19 +17,19 @@ use std::time::Duration;
 
 /// The interval between two requests for the status.
 const POLL_INTERVAL: Duration = Duration::from_secs(2);
-/// How long a run waits for a good report. A refill may take longer; such a run only shows that the status stayed bad.
+/// How long to wait for the status to report zone tolerance. Refilling lost metadata may take longer, in which case no zone is stopped.
 const STATUS_TIMEOUT: Duration = Duration::from_secs(30);
-/// The time allowed for connections through a bridge that was stopped to be made again through another.
-const REROUTE: Duration = Duration::from_secs(10);
+/// The time allowed for connections to move from a stopped bridge to another one.
+const REROUTE_TIME: Duration = Duration::from_secs(10);
 
-/// What happens before the status is asked for, and which zone is lost then.
+/// The parameters of one check: which node loses its metadata first, and which zone is stopped afterwards.
 struct Trial {
     gateway: usize,
     loses_metadata: Option<HostId>,
     /// The nodes of the zone that is lost.
     zone: Vec<HostId>,
     wait: Duration,
-    /// Changes the facts before they are assessed, to plant a bug.
+    /// Modifies the input of the health assessment, to plant a bug.
     tamper: fn(&mut Facts),
 }
 
@@ -47,7 +47,7 @@ pub(super) async fn check(site: &Site) {
     let zone_of = |host: HostId| layout.current.zone_of(world.id(host));
     let (zone, other_zones): (Vec<HostId>, Vec<HostId>) =
         members.into_iter().partition(|host| zone_of(*host) == zone_of(victim));
-    // Undetected corruption is already a lost copy, which the status cannot report.
+    // Do not destroy metadata if blocks may be corrupt. Undetected corruption is already a lost copy, which the status cannot report.
     let is_intact = !world.storage_hosts().any(|host| world.may_have_corrupt_blocks(host));
     let loses_metadata = any(&other_zones).filter(|_| is_intact && random.random_bool(0.5));
     let gateway = random.random_range(0..world.knobs.gateways.len());
@@ -64,8 +64,10 @@ pub(super) async fn check(site: &Site) {
     }
 }
 
-/// Whether an operator would conclude that a zone can be stopped. Fewer than three copies or zones never promise that.
-/// Behind NAT "healthy" does not either, because a sole bridge is only a warning: the number of tolerated failures decides.
+/// Whether the status tells an operator that a zone can be stopped.
+///
+/// "Healthy" implies this only with at least three copies and three zones, and without NAT. Behind NAT, a cluster that depends on a single bridge is
+/// still "healthy", so only `zone_failures_tolerated` counts.
 fn reports_zone_tolerance(health: &ClusterHealth, has_nat: bool) -> bool {
     health.redundancy.is_some_and(|r| {
         let is_replicated = r.replication_factor >= 3 && r.zones >= 3;
@@ -73,7 +75,7 @@ fn reports_zone_tolerance(health: &ClusterHealth, has_nat: bool) -> bool {
     })
 }
 
-/// Returns the requests that failed without the zone; `None` if the status never promised that it can fail.
+/// Runs a trial. Returns the requests that failed after the zone was stopped, or `None` if the status never reported zone tolerance.
 async fn run(site: &Site, trial: &Trial) -> Option<Vec<String>> {
     let (world, gateway) = (&site.world, trial.gateway);
     let daemon = world.running_gateway(gateway)?;
@@ -113,7 +115,7 @@ async fn run(site: &Site, trial: &Trial) -> Option<Vec<String>> {
         world.crash(*host, true, 0);
     }
     if had_bridge && has_nat {
-        tokio::time::sleep(REROUTE).await;
+        tokio::time::sleep(REROUTE_TIME).await;
     }
     let mut failed = Vec::new();
     if !site.put("t", gateway, "probe/zone", 2 * world.knobs.size_unit(), 0).await {

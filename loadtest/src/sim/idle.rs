@@ -1,4 +1,4 @@
-//! An idle cluster lets its disks spin down, and exchanges few messages between sites.
+//! Tests that an idle cluster lets its disks spin down, and exchanges few messages between sites.
 
 use super::bridged::behind_nat;
 use super::clients::Site;
@@ -70,7 +70,7 @@ fn an_idle_cluster_keeps_its_last_recovery_point_and_writes_nothing() {
     });
 }
 
-/// Readers and waiters keep waiting, and the gateway renews its leases and trims.
+/// No disk writes may occur, although consumers keep long-polling and the gateway keeps renewing leases and trimming the feed.
 #[test]
 fn an_idle_feed_causes_no_writes() {
     let defaults = |knobs: &mut Knobs| knobs.workers = Settings::default();
@@ -101,7 +101,7 @@ fn an_idle_cluster_behind_nat_keeps_its_routes_and_does_not_rewrite_its_rosters(
             world.hosts().map(|host| (world.roster_disk(host).saves(), world.bridges_of(host))).collect()
         };
         let before = state();
-        // Longer than a poll at a bridge.
+        // Observe for longer than one long poll at a bridge lasts.
         for _ in 0..12 {
             tokio::time::sleep(MINUTE).await;
             assert_eq!(state(), before);
@@ -128,7 +128,7 @@ fn start_jobs(site: &Site) -> Arc<Monitor> {
     monitor
 }
 
-/// The calls between zone 0 and the other zones during `period`, by message. Works once for each world.
+/// Counts the RPCs between zone 0 and the other zones during `period`, by message type. Can be called only once per [`World`].
 async fn calls_of_first_zone(world: &World, period: Duration) -> BTreeMap<String, u64> {
     let observe = |host| {
         let metrics = Metrics::new("test").unwrap();

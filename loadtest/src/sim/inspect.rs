@@ -118,7 +118,7 @@ pub(super) fn rows_of(view: &dyn View, table: TableId) -> anyhow::Result<Vec<(By
     Ok(rows)
 }
 
-/// A stored row with its detail, opened if there are `keys`.
+/// Decodes a stored row, attaches its separately stored detail, and decrypts it if `keys` are given.
 pub(super) fn open_row<R: Sealable>(
     view: &dyn View,
     keys: Option<&Keys>,
@@ -176,14 +176,15 @@ async fn inspect_node(
         {
             continue;
         }
-        // An entry waits for `tombstone_delay` even if its row has been written again since.
+        // Ignore the collection of tombstones that outlive the run. Such a queue entry waits for `tombstone_delay` even if its row was rewritten.
         if let Work::Collect { table, key } = &entry.work
             && (world.knobs.keeps_tombstones()
                 || view.rows.get(&(*table, key.clone())).is_some_and(|row| row.is_retained))
         {
             continue;
         }
-        // Every block scan queues the copies that are too small to be coded. `check::copies` finds those that should be trimmed.
+        // Ignore recent trim entries, because every block scan queues the copies that are too small for erasure coding again. `check::copies` reports
+        // full copies that should have been trimmed to a fragment.
         let age = Duration::from_millis(node.env.wall_millis().abs_diff(entry.queued_ms));
         if matches!(entry.work, Work::TrimBlock { .. }) && age < world.knobs.workers.block_grace + TRIM_PASS {
             continue;
@@ -207,7 +208,7 @@ async fn inspect_node(
     let spool = world.background(host).and_then(|background| background.share_stats().spool);
     view.spool_used = spool.map_or(0, |spool| spool.used);
     if with_blocks {
-        // Only a scrub finds what a crash left on a disk.
+        // Look for stray files only in runs that scrub, because only a scrub cleans up the files that a crash left behind.
         blocks(node, &index, world.knobs.scrubs_in_time(), &mut view).await;
         if world.may_have_corrupt_blocks(host) {
             view.copies.values_mut().for_each(|mismatch| *mismatch = None);
@@ -217,8 +218,9 @@ async fn inspect_node(
     Ok(view)
 }
 
-/// The partitions of which a replica lacks a block, so that former replicas rightly keep them. That lasts an hour for the block of a
-/// failed write. If an object needs the block, the check of that replica fails.
+/// Returns the partitions in which some replica lacks a block. Former replicas are allowed to keep these partitions.
+///
+/// The block of a failed write can be missing for an hour. If a live object needs the missing block, the check of that replica fails.
 fn incomplete_anywhere(world: &World) -> anyhow::Result<BTreeSet<Partition>> {
     let mut incomplete = BTreeSet::new();
     for node in world.storage_hosts().filter(|host| !world.is_gone(*host)).filter_map(|host| world.node(host))
@@ -242,7 +244,7 @@ pub(super) fn index(view: &dyn View) -> anyhow::Result<BTreeMap<Hash, Location>>
     Ok(index)
 }
 
-/// Checks an envelope or a fragment, and notes whether a whole copy could be trimmed.
+/// Verifies a stored full copy or fragment of a block. Records a full copy that could be trimmed to a fragment.
 fn check_stored(
     node: &Node,
     hash: &Hash,
@@ -265,7 +267,7 @@ fn check_stored(
     Ok(())
 }
 
-/// Reads every block that the index knows, and looks for files that it does not.
+/// Reads and verifies every indexed block. If `strays` is set, also looks for block files that are missing from the index.
 async fn blocks(node: &Arc<Node>, index: &BTreeMap<Hash, Location>, strays: bool, out: &mut NodeView) {
     for (hash, location) in index {
         let mismatch = match node.blocks.store.get(hash, location).await {
@@ -298,7 +300,7 @@ struct Reader<'a> {
     out: &'a mut NodeView,
     /// The rows of these partitions are skipped.
     former_partitions: &'a BTreeSet<Partition>,
-    /// What the rows of each partition key add up to.
+    /// The object, upload and item counts of each partition key, recomputed from its rows.
     counts: BTreeMap<Vec<u8>, Counts>,
     /// The wall clock of the node that is farthest behind.
     now_micros: u64,
@@ -306,7 +308,7 @@ struct Reader<'a> {
     keeps_item_tombstones: bool,
     /// `None` in an unencrypted cluster.
     keys: Option<&'a Keys>,
-    /// The rows of a dishonest node, which cannot be opened.
+    /// The rows of a dishonest node, which cannot be decrypted.
     forged_rows: Vec<ForgedRow>,
 }
 
@@ -330,7 +332,7 @@ impl Reader<'_> {
         Ok(())
     }
 
-    /// The whole row, opened.
+    /// Returns the complete, decrypted row.
     fn row<R: Sealable>(&self, stored: &Stored, key: &[u8]) -> anyhow::Result<R> {
         let is_invented = |row: R| self.forged_rows.iter().any(|forged_row| forged_row.is_at(&row));
         let is_invented = !self.forged_rows.is_empty() && is_invented(codec::decode(&stored.short)?);
@@ -420,7 +422,8 @@ impl Reader<'_> {
         })
     }
 
-    /// Every event must open, and none may remain that its feed has dropped. A feed's marks come before its events.
+    /// Checks that every feed event decrypts, and that none remains at or below the feed's `dropped` watermark. The row with the watermarks sorts
+    /// before the feed's events.
     fn feeds(&mut self) -> anyhow::Result<()> {
         let mut dropped = BTreeMap::new();
         self.each(TableId::Feed, |this, stored, key| {
@@ -441,7 +444,7 @@ impl Reader<'_> {
     }
 }
 
-/// Compares the fingerprints with what the rows add up to.
+/// Compares the stored anti-entropy fingerprints with those recomputed from the rows.
 fn fingerprints(view: &dyn View, out: &mut NodeView) -> anyhow::Result<()> {
     let partitions: BTreeSet<(TableId, u16)> =
         out.rows.keys().filter_map(|(table, key)| Some((*table, partition_of(key)?.0))).collect();
@@ -455,7 +458,7 @@ fn fingerprints(view: &dyn View, out: &mut NodeView) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Compares the counters with what the rows add up to.
+/// Compares the stored counters with those recomputed from the rows.
 fn counters(
     view: &dyn View,
     tables: Tables,

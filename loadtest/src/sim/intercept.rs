@@ -1,4 +1,4 @@
-//! Puts code of the simulator between a storage node's server and its handler.
+//! Lets the simulator observe or alter a storage node's RPCs by wrapping its request handler.
 
 use async_trait::async_trait;
 use bytes::Bytes;

@@ -1,5 +1,5 @@
-//! K2V in the simulator: clients that read, write with and without tokens, delete, batch and poll a few shared items, and
-//! followers that poll ranges with a marker across all faults. Their reads are checked by [`crate::check::causal`].
+//! The workload for the K2V key-value API. Clients read, write, delete and poll a few shared items, with and without causality tokens. Followers poll
+//! a key range for changes throughout the run. All reads are checked by [`crate::check::causal`].
 //!
 //! Every value is a unique number that identifies its write. Requests call `proto::quorum::k2v` directly, as tasks of a gateway, so they are aborted
 //! when it crashes.
@@ -27,12 +27,12 @@ use std::time::Duration;
 const WAKE_TIMEOUT: Duration = Duration::from_secs(5);
 /// On a quiescent cluster, a follower must catch up within this time.
 const CATCH_UP_TIMEOUT: Duration = Duration::from_mins(2);
-/// When [`Bug::WrittenTwice`] writes again.
+/// The delay after which [`Bug::WrittenTwice`] sends an unanswered write again.
 const HEDGE_DELAY: Duration = Duration::from_millis(500);
 const PARTITION_KEYS: [&str; 3] = ["", "p", "q"];
 const SORT_KEYS: [&str; 4] = ["", "a", "b", "ba"];
 
-/// What a client knows of an item: a token, and the values that it has seen.
+/// For each item, the causality token and the values from a client's last read.
 type SeenTokens = BTreeMap<(String, String), Token>;
 type Token = (Context, BTreeSet<u64>);
 
@@ -65,7 +65,7 @@ fn values_of(item: Option<&Item>) -> BTreeSet<u64> {
     values.into_iter().flatten().map(|value| number(value).unwrap_or(u64::MAX)).collect()
 }
 
-/// A value that an item holds as two writes.
+/// Finds a value that occurs twice in an item, which means that one write was applied twice.
 fn written_twice(item: &Item) -> Option<Bytes> {
     let mut values: Vec<&Bytes> = item.dots().filter_map(|(_, _, value)| value).collect();
     values.sort();
@@ -80,7 +80,7 @@ pub(super) fn as_domain(error: &K2vError) -> DomainError {
 }
 
 impl Items {
-    /// `counts` takes results by operation and kind.
+    /// Request outcomes are counted in `counts`, by operation and result.
     pub(super) fn new(world: World, counts: Arc<Mutex<BTreeMap<String, u64>>>) -> Self {
         Self { world, history: Arc::default(), counts, bucket: BucketId::default() }
     }
@@ -100,7 +100,7 @@ impl Items {
         self.world.knobs.monotonic
     }
 
-    /// Runs a request as a task of its gateway. `poll_timeout`: how long it may take by design.
+    /// Runs a request as a task of its gateway. `poll_timeout` is the intended wait of a long poll, which does not count as latency.
     async fn request<T: Send + 'static>(
         &self,
         operation: &str,
@@ -328,7 +328,7 @@ fn remember_token(known: &mut SeenTokens, partition_key: &str, sort_key: &str, i
     }
 }
 
-/// One client: operations until `until`.
+/// Runs one client, which performs random operations until the time `until`.
 pub(super) async fn client(items: Items, number: usize, until: Duration) {
     let actor = format!("k{number}");
     let mut random = items.world.rng(&actor);
@@ -342,7 +342,7 @@ pub(super) async fn client(items: Items, number: usize, until: Duration) {
         let (p, s) = (pick(random, &PARTITION_KEYS), pick(random, &SORT_KEYS));
         let key = (p.to_owned(), s.to_owned());
         let token = known.get(&key).cloned();
-        // Failures are recorded where they matter.
+        // Results are ignored here, because each operation records its own outcome.
         match random.random_range(0..100) {
             0..30 => {
                 let _ = items.write(&actor, gateway, vec![(key.0, key.1, token)], false).await;

@@ -262,7 +262,7 @@ impl Actor<'_> {
         let number = self.records.numbers.fetch_add(1, Ordering::Relaxed);
         let change = move |metadata: &mut ObjectMetadata| {
             let mut update_ids = update_ids_of(metadata);
-            // A retry may apply the update to the result of its first attempt.
+            // Keep the update idempotent, because a retry may apply it to the result of the first attempt.
             if !update_ids.contains(&number) {
                 update_ids.push(number);
             }
@@ -401,7 +401,7 @@ impl Actor<'_> {
             event.op == VersionOp::Created { version: None, is_marker: true }
                 && event.outcome == Outcome::Unknown
         };
-        // As with puts, a gateway that crashes may leave the results of several attempts.
+        // A delete with an unknown outcome can explain any number of markers, because a gateway that crashes may leave one for each attempt.
         let has_unknown_delete = known.events.iter().any(|event| is_lost_marker(&event));
         let unexplained = listed.iter().filter(|(id, is_marker)| *is_marker && !created.contains(id)).count();
         if unexplained > 0 && !has_unknown_delete {
@@ -480,7 +480,7 @@ impl VersionLog {
     }
 }
 
-/// One client: works until `until`.
+/// Runs one client until the time `until`.
 pub(super) async fn run(site: Site, records: VersionLog, client: usize, until: Duration) {
     let actor = format!("k{client}");
     let now = site.world.log.now().as_secs();

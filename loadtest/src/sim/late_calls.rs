@@ -1,4 +1,6 @@
-//! Block puts that take longer than calls with rows may (`common/docs/garbage-collection.md`). `time_bounds` watches these runs too.
+//! Tests block writes that arrive after the deadline for row writes. They must not resurrect deleted data (`common/docs/garbage-collection.md`).
+//!
+//! A block write may carry the object's row, which the node stages on disk with the block. The checks of `time_bounds` also apply to these tests.
 
 use super::faults::ledger::Ledger;
 use super::knobs::Knobs;
@@ -28,10 +30,10 @@ fn a_block_that_outlasts_the_call_deadline_is_stored_without_staging_its_row() {
     };
     QuietCluster::with(change).run(|site| async move {
         let world = &site.world;
-        // Only an object's metadata has its key after a space.
+        // Search for the key with a leading space, which occurs only in the object's metadata.
         let staged =
             |key: &str| [1, 2].map(|host| is_staged(&[world.disk(host, 0)], format!(" {key}").as_bytes()));
-        // The first put creates the nodes' checkpoints.
+        // Put twice, because a node stages rows only once it has a checkpoint, which the first put creates.
         for key in ["first", "prompt"] {
             assert!(site.put("t", 0, key, 10_000, 0).await);
         }
@@ -46,7 +48,7 @@ fn a_block_that_outlasts_the_call_deadline_is_stored_without_staging_its_row() {
     });
 }
 
-/// The only row of its table that node 0 has.
+/// Returns the single row of type `R` on node 0.
 fn only_row<R: Row>(world: &World) -> R {
     let view = world.metadata_view(0).unwrap();
     let [(key, _)] = inspect::rows_of(&*view, R::TABLE).unwrap().try_into().unwrap();
@@ -54,7 +56,7 @@ fn only_row<R: Row>(world: &World) -> R {
     Tables::new(world.knobs.partition_bits).row(&*view, partition_key, sort_key).unwrap().unwrap()
 }
 
-/// The references and blocks of all nodes.
+/// Counts the block references and block copies on all nodes.
 async fn stored(world: &World) -> (usize, usize) {
     let nodes = inspect::cluster(world, false).await.unwrap().nodes;
     (nodes.iter().map(|node| node.references.len()).sum(), nodes.iter().map(|node| node.copies.len()).sum())

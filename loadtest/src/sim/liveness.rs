@@ -4,8 +4,8 @@
 //! The bound allows each step of a request one hedge delay for a silent node and one retry for a lost connection, with three blocks in flight at a
 //! time. No request may wait for an RPC timeout.
 //!
-//! A write that must learn the outcome of its earlier attempt waits for every replica (`common/docs/conditional-writes.md`). Tiny limits
-//! can queue the calls to a distant node for seconds without any fault, so the bound includes the longest such wait.
+//! A write that must learn the outcome of its earlier attempt waits for every replica (`common/docs/conditional-writes.md`). A run's deliberately
+//! tiny RPC limits can queue the calls to a distant node for seconds without any fault, so the bound includes the longest such wait.
 //!
 //! Behind NAT, a quorum counts as healthy only if none of its connections can lead through a bridge that faults affect.
 
@@ -57,7 +57,7 @@ pub(super) fn check_request(
             error,
             DomainError::Contention | DomainError::AmbiguousConflict | DomainError::Overloaded { .. }
         );
-        // Blocks of an object that was replaced while it was read are gone after their grace.
+        // If an object is overwritten during a read, its blocks may be deleted once `block_grace` has passed.
         let may_be_gone = operation == "get's body" && took > world.knobs.workers.block_grace;
         !is_load_error
             && (error.is_retryable() || (matches!(error, DomainError::Damaged { .. }) && !may_be_gone))

@@ -43,7 +43,7 @@ impl Log {
     }
 }
 
-/// The actor name of fault events, by which they are included in each key's history.
+/// The actor name of fault events. [`filter_by_key`] always keeps these lines.
 pub(super) const FAULT: &str = "!";
 
 /// The hash that two runs of one seed have in common.

@@ -57,8 +57,8 @@ fn without_syncs_a_power_cut_loses_acknowledged_objects() {
     }
 }
 
-/// Goes from three copies to five, and then sends a deletion under the old layout to two nodes, which were a write quorum in it.
-/// Returns how many acknowledge it. A read quorum of the new layout misses it.
+/// Raises the replication factor from three to five. Then sends a deletion with the old epoch to two nodes, and returns how many acknowledge it. Two
+/// nodes were a write quorum in the old layout, but a read quorum of the new layout can miss both.
 fn acknowledgements_of_a_late_deletion(bug: Option<Bug>) -> usize {
     with_nodes(bug, 5, |site| async move {
         let (world, daemon) = (&site.world, site.world.running_gateway(0).unwrap());

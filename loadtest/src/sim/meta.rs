@@ -1,4 +1,4 @@
-//! The simulator's own test: the same seed run twice must give the same log, in one process and in two.
+//! Checks that the simulator is deterministic: the same seed run twice must give the same log, in one process and in two.
 
 use super::options::Options;
 use super::run::simulate;
@@ -22,7 +22,7 @@ pub(super) fn difference(one: &str, other: &str) -> Option<String> {
     None
 }
 
-/// Runs a seed twice here.
+/// Runs a seed twice in this process, and returns the hash of the log if both runs match.
 pub(super) fn in_one_process(options: &Options) -> anyhow::Result<String> {
     let (one, other) = (simulate(options), simulate(options));
     match difference(&one.log, &other.log) {

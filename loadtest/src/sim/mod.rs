@@ -1,17 +1,15 @@
-//! The simulator: real gateways and storage nodes in one thread, on simulated time, network, clocks, randomness and
-//! disks, with faults drawn from a seed. The same seed gives the same run, byte for byte.
+//! The simulator: real gateways and storage nodes in one thread, on simulated time, network, clocks, randomness and disks, with faults drawn from a
+//! seed. The same seed gives the same run, byte for byte.
 //!
-//! It checks: an acknowledged write is seen by every later read until it is overwritten, also when everything has
-//! crashed; contents are correct; listings match the set of objects; conditional and plain writes of one object are
-//! linearizable; versions exist until they are deleted; nodes restart after every crash; and once all faults are
-//! healed the cluster answers. It also checks joining, removal and roles (`members`), false gossip and layouts (`lies`), secrecy, key changes and
-//! forgeries (`encryption`), the change feed with its consumers (`feed`), erasure coding and witnesses (`shares`), and recovery points (`points`).
-//! Requests enter at the gateways' domain layer: HTTP and signatures are not simulated.
+//! It checks: an acknowledged write is seen by every later read until it is overwritten, also when everything has crashed; contents are correct;
+//! listings match the set of objects; conditional and plain writes of one object are linearizable; versions exist until they are deleted; nodes
+//! restart after every crash; and once all faults are healed the cluster answers. It also checks joining, removal and roles (`members`), false gossip
+//! and layouts (`lies`), secrecy, key changes and forgeries (`encryption`), the change feed with its consumers (`feed`), erasure coding and witnesses
+//! (`shares`), and recovery points (`points`). Requests enter at the gateways' domain layer: HTTP and signatures are not simulated.
 //!
-//! From below: `options failure scan net seams secure log knobs intercept forge lies time_bounds` ← `world` ← `faults liveness inspect admin` ←
-//! `clients feed::journal` ← `members` ←
-//! `operator commands archive k2v` ← `workload transfers contend keep settle health encryption feed` ← `shares` ←
-//! `accidents points` ← `run` ← `meta scale` ← `command`.
+//! Module layers, lowest first: `options failure scan net seams secure log knobs intercept forge lies time_bounds` ← `world` ← `faults liveness
+//! inspect admin` ← `clients feed::journal` ← `members` ← `operator commands archive k2v` ← `workload transfers contend keep settle health encryption
+//! feed` ← `shares` ← `accidents points` ← `run` ← `meta scale` ← `command`.
 
 mod accidents;
 mod admin;

@@ -1,7 +1,7 @@
-//! The operator: changes the layout while clients work and faults are injected. Nodes are added, removed, replaced, moved to
-//! other zones and resized, the replication factor goes to five and back, two operators apply at once, and nodes that
-//! are permanently lost are skipped. Layout churn runs replace whole replica sets while the messages of gateways and of a node are delayed, so that
-//! requests arrive in other epochs than their own.
+//! The operator: changes the layout while clients work and faults are injected. Nodes are added, removed, replaced, moved to other zones and resized,
+//! the replication factor goes to five and back, two operators apply at once, and nodes that are permanently lost are skipped. Layout churn runs
+//! replace whole replica sets while the messages of gateways and of a node are delayed, so that requests arrive in a later epoch than they were sent
+//! in.
 //!
 //! The operator stays within the guarantees: enough nodes and zones remain for the replication factor, and in runs that check liveness, every zone
 //! keeps a node and zone labels match the simulated sites. A node is destroyed only after it has left the layout, except for one that dies and has to
@@ -88,7 +88,7 @@ fn stage(world: &World, staged: &mut StagedChanges, stamp: Stamp, change: &Chang
     }
 }
 
-/// Replaces as many nodes as there are free ones, each by one of its zone: sets move as a whole.
+/// Replaces as many nodes as possible, each with an unassigned node of the same zone, so that whole replica sets move.
 fn replace_all(world: &World, assignment: &Assignment) -> Vec<Change> {
     let mut assigned: BTreeMap<HostId, &Role> =
         assignment.roles.iter().map(|(host, role)| (*host, role)).collect();
@@ -117,7 +117,7 @@ fn unassigned(world: &World, assignment: &Assignment) -> Vec<HostId> {
         .collect()
 }
 
-/// A change that is possible now.
+/// Picks a random change that is valid for the current layout.
 fn draw(world: &World, random: &mut StdRng, assignment: &Assignment) -> Option<Change> {
     let unassigned = unassigned(world, assignment);
     let assigned: Vec<HostId> = assignment.roles.keys().copied().collect();
@@ -129,7 +129,7 @@ fn draw(world: &World, random: &mut StdRng, assignment: &Assignment) -> Option<C
         6..8 => {
             let new = any(random, &unassigned)?;
             let zone = world.zone(new);
-            // In the old one's zone, so that all zones stay.
+            // Replace a node in the new node's zone, so that no zone becomes empty.
             let old: Vec<HostId> = assigned
                 .iter()
                 .copied()
@@ -162,7 +162,7 @@ pub(super) fn any_running_gateway(world: &World, random: &mut StdRng) -> Option<
     any(random, &running_gateways)
 }
 
-/// Runs an operator's command at a gateway, as a task of it.
+/// Runs an operator's command as a task of a gateway, so that a crash of the gateway aborts it.
 pub(super) async fn command<T: Send + 'static>(
     daemon: &RunningGateway,
     work: impl Future<Output = Result<T, ApplyError>> + Send + 'static,
@@ -183,7 +183,7 @@ pub(super) async fn current(daemon: &RunningGateway) -> Result<Arc<ActiveLayout>
     command(daemon, async move { manager.current().await.map(|(active, _)| active) }).await
 }
 
-/// Stages and applies.
+/// Stages `changes` and applies them as the next layout version.
 async fn apply(
     world: &World,
     (gateway, daemon): &(usize, RunningGateway),
@@ -203,7 +203,7 @@ async fn apply(
     world.log.event(FAULT, format!("operator at gateway {gateway} applies version {version}: {changes:?}"));
     let applied = command(daemon, async move {
         let applied = manager.apply(version).await;
-        // Not every change suits erasure coding or a witness. It would stay staged, and block all later ones.
+        // A random change may be invalid with erasure coding or a witness. Unstage it, or it would block all later changes.
         if matches!(applied, Err(ApplyError::Layout(_))) {
             manager.stage(StagedChanges::clear).await?;
         }
@@ -334,7 +334,7 @@ async fn layout_churn(world: &World, random: &mut StdRng, endpoint: &(usize, Run
     if changes.is_empty() || !log_result(world, apply(world, endpoint, &changes).await) {
         return;
     }
-    if is_synced(world, active.newest().version + 1).await
+    if wait_until_synced(world, active.newest().version + 1).await
         && let Some(slow) = any(random, &world.victims(true, false))
     {
         links::delay_sends(world, random, slow, 4_000, SYNCED_PHASE_DELAY);
@@ -342,7 +342,7 @@ async fn layout_churn(world: &World, random: &mut StdRng, endpoint: &(usize, Run
 }
 
 /// Waits up to 10 seconds until some node knows that all nodes have synced layout `version`.
-async fn is_synced(world: &World, version: u64) -> bool {
+async fn wait_until_synced(world: &World, version: u64) -> bool {
     let has_synced = |host| {
         world.node(host).is_some_and(|node| {
             let layout = node.control.cluster.layout();
@@ -368,8 +368,8 @@ fn compatible(assignment: &Assignment, changes: &[&Change]) -> bool {
     changes.iter().filter(removes_node).count() < 2
 }
 
-/// A node is gone permanently, with all its disks: it dies, or is removed from the roster while it runs. The operator will
-/// remove it from the layout.
+/// Takes a random node out of service permanently: it either dies, or is expelled from the cluster while it runs. [`finish`] later removes it from
+/// the layout. Returns false if no node can be spared.
 fn lose_node(world: &World, ledger: &Ledger, random: &mut StdRng, assignment: &Assignment) -> bool {
     let candidates: Vec<HostId> = assignment
         .roles
@@ -400,7 +400,8 @@ pub(super) async fn finish(world: &World, timeout: Duration) -> bool {
     let random = &mut rng(world.seed(), "operator's end");
     let end = world.log.now() + timeout;
     loop {
-        // With shares, the lost block of a write that failed looks like lost data, and holds a replacement up.
+        // With erasure coding or a witness, the missing block of a failed write looks like data loss and blocks a node replacement. So the operator
+        // accepts the loss after half of the timeout.
         let accepts_loss =
             world.knobs.redundancy != Redundancy::Copies && world.log.now() + timeout / 2 > end;
         if let Some(endpoint) = any_running_gateway(world, random)

@@ -1,4 +1,4 @@
-//! What to simulate.
+//! The options of a simulation run: its seed, workload and features, and the bugs that can be planted to test the checks.
 
 use hayloft_common::planted::{PlantedBug, PlantedBugs};
 use std::fmt::Write as _;
@@ -188,7 +188,7 @@ impl Encryption {
         matches!(self, Self::Conversion | Self::Rotation)
     }
 
-    /// Keys need a roster in which the secret is retired.
+    /// Whether this mode is compatible with `members`. Encryption requires a roster (signed member list) instead of the shared secret.
     pub(super) fn works_with(self, members: Members) -> bool {
         match members {
             Members::Secret => self == Self::Off,
@@ -199,7 +199,10 @@ impl Encryption {
 }
 
 impl Dishonesty {
-    /// Gateways accept forged plaintext until a conversion ends, and a forged row in the tables cannot be sealed again.
+    /// Whether this kind of forgery can be tested with `encryption`.
+    ///
+    /// No forgery works with a conversion, because gateways accept plaintext until it ends. Forged table rows also rule out key rotation, because
+    /// they cannot be re-encrypted.
     pub(super) fn works_with(self, encryption: Encryption) -> bool {
         match self {
             Self::Off => true,
@@ -209,7 +212,7 @@ impl Dishonesty {
     }
 }
 
-/// The feature that a run turns on to show a bug.
+/// The feature that a run must enable to expose a planted bug.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Needs {
     Nothing,
@@ -229,8 +232,8 @@ pub(super) enum Needs {
 }
 
 impl Bug {
-    /// The faults that it plants in the daemons' code, and the workload and feature that show it. There are no faults for the bugs that
-    /// the simulator causes from outside.
+    /// Returns the defects to plant in the daemons, and the workload and feature that expose them. The list is empty for bugs that the simulator
+    /// causes through configuration or client behaviour.
     fn definition(self) -> (&'static [PlantedBug], Workload, Needs) {
         use Workload::{Conditional, Objects, Versions};
         match self {
@@ -310,7 +313,7 @@ impl Bug {
         self.definition().2
     }
 
-    /// The encryption and the dishonesty that show it.
+    /// The encryption and forgery modes that expose this bug.
     fn encryption(self) -> (Encryption, Dishonesty) {
         match self.needs() {
             Needs::Forgery => (Encryption::On, Dishonesty::Replies),
@@ -321,7 +324,7 @@ impl Bug {
     }
 }
 
-/// What to run.
+/// The options of one simulation run.
 #[derive(Clone, Debug, Default)]
 pub struct Options {
     pub seed: u64,
@@ -353,7 +356,7 @@ pub struct Options {
     pub members: Option<Members>,
     /// Whether some zones are behind NAT; drawn from the seed if not given.
     pub nat: Option<bool>,
-    /// Whether the zones have thin uplinks, and blocks the default size; drawn from the seed if not given.
+    /// Whether the zones have low-bandwidth uplinks and use the default block size; drawn from the seed if not given.
     pub thin: Option<bool>,
     /// Drawn from the seed if not given.
     pub encryption: Option<Encryption>,

@@ -48,12 +48,12 @@ impl<'a> QuietCluster<'a> {
         Self { bug, ..self }
     }
 
-    /// A gateway for each of `clocks`, which says how far its clock is ahead, in zones 0, 1 and so on.
+    /// Creates one gateway per entry of `clocks`, in zones 0, 1 and so on. Each entry is how far that gateway's clock is ahead.
     pub(super) fn gateways(self, clocks: &'a [Duration]) -> Self {
         Self { clocks, ..self }
     }
 
-    /// With `false`, gateways have [`PlantedBug::NeverRepeat`].
+    /// Whether gateways retry a write that a concurrent write has overtaken. `false` plants [`PlantedBug::NeverRepeat`].
     pub(super) fn repeat_overtaken(self, repeat_overtaken: bool) -> Self {
         Self { repeat_overtaken, ..self }
     }
@@ -118,7 +118,7 @@ async fn start(QuietCluster { bug, clocks, repeat_overtaken, change }: QuietClus
     Site::new(world)
 }
 
-/// A body that comes at once, or piece after piece.
+/// A body of `len` bytes that waits for `pause` before each block.
 fn body(len: usize, pause: Duration) -> Body {
     let pieces: Vec<Bytes> = (0..len)
         .step_by(BLOCK)
@@ -130,7 +130,7 @@ fn body(len: usize, pause: Duration) -> Body {
     }))
 }
 
-/// Puts an object of `len` bytes, each piece of which comes after `pause`.
+/// Puts an object of `len` bytes, waiting for `pause` before sending each block.
 pub(super) async fn put(
     site: &Site,
     gateway: usize,

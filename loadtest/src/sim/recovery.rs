@@ -1,7 +1,7 @@
-//! How long a node takes to complete its replicas when zones are far apart and there are 256 partitions.
+//! Tests how long a node takes to rebuild its replicas when zones are far apart and there are 256 partitions.
 //!
-//! The cluster is nearly empty, so the time consists of round trips. A worker that handles one partition at a time needs
-//! several for each partition, and exceeds the limit.
+//! The cluster is nearly empty, so the time consists of round trips. A worker that handles one partition at a time needs several for each partition,
+//! and exceeds the limit.
 
 use super::inspect;
 use super::knobs::{HostKnobs, Knobs};
@@ -20,7 +20,7 @@ const MAX_ROUND_TRIPS_PER_PARTITION: u32 = 2;
 const LATE_DISK_WAIT: Duration = Duration::from_mins(5);
 /// The node that loses data. It is alone in its zone, so it holds every partition.
 const DAMAGED: HostId = 1;
-/// The two nodes of zone 0.
+/// The node that is replaced by [`NEW`]. Both are in zone 0.
 const OLD: HostId = 0;
 const NEW: HostId = 3;
 
@@ -44,7 +44,7 @@ fn on_a_distant_cluster<F: Future<Output = ()>>(roles: usize, test: impl FnOnce(
     });
 }
 
-/// Waits until `done`, at most for the mandatory `wait` and the permitted round trips.
+/// Asserts that `done` becomes true within the protocol's fixed delay `wait` plus the permitted round trips.
 async fn assert_completes(world: &World, wait: Duration, done: impl Fn() -> bool) {
     let start = world.log.now();
     let limit = wait + 2 * ONE_WAY * MAX_ROUND_TRIPS_PER_PARTITION * u32::from(PARTITIONS);

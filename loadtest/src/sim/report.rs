@@ -17,7 +17,7 @@ pub struct Report {
     pub faults: Vec<String>,
     /// Results by operation and kind.
     pub counts: BTreeMap<String, u64>,
-    /// Virtual time.
+    /// The duration of the run in simulated time.
     pub took: Duration,
 }
 

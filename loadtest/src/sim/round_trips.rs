@@ -78,7 +78,7 @@ fn an_object_of_one_block_takes_one_round_trip() {
     });
 }
 
-/// A gateway learns that the feed is open from its first write, and then sends that write's event alone.
+/// A gateway learns that the feed is open from the reply to its first write, so that write's event needs a separate round trip.
 #[test]
 fn a_feed_costs_a_round_trip_only_in_the_first_write_of_a_gateway() {
     on_a_cluster(|site| async move {
@@ -92,7 +92,7 @@ fn a_feed_costs_a_round_trip_only_in_the_first_write_of_a_gateway() {
             round_trips(took)
         };
         assert_eq!(trips(100, None).await, 2, "first put");
-        // For long enough that the reader seals dates in between.
+        // Keep writing for longer than `fence_delay`, so that the reader advances between the writes.
         for _ in 0..10 {
             assert_eq!(trips(100, None).await, 1, "plain put");
             assert_eq!(trips(100, Some(Precondition::Present)).await, 2, "conditional put");

@@ -12,7 +12,7 @@ use hayloft_storage::tables::stored::Stored;
 use parking_lot::Mutex;
 use std::collections::{BTreeMap, BTreeSet};
 
-/// Of two or three copies.
+/// The write quorum for a replication factor of two or three.
 const WRITE_QUORUM: usize = 2;
 
 #[derive(Default)]
@@ -34,7 +34,7 @@ pub(super) fn start(world: &World) {
     });
 }
 
-/// An accident can leave a cluster with one copy.
+/// The write quorum in a node's current layout. It is 1 if an operator action in `accidents` has reduced the cluster to one copy.
 fn write_quorum(world: &World, host: HostId) -> usize {
     let copies =
         world.membership(host).map(|node| node.cluster().layout().current.parameters.replication_factor);
@@ -58,7 +58,8 @@ impl Seen {
         }
     }
 
-    /// Rows that do not decode were damaged on purpose, and other checks deal with them.
+    /// Describes the object rows in `commit` whose blocks or references have not reached a quorum. Skips rows that do not decode: those were
+    /// corrupted by an injected fault, and other checks cover them.
     fn early_rows(&mut self, commit: &Commit<'_>, quorum: impl Fn() -> usize) -> Vec<String> {
         let mut found = Vec::new();
         for (space, key, value) in commit.batch.iter() {

@@ -1,4 +1,4 @@
-//! A run: clients work under faults, the cluster recovers, and everything is read back.
+//! Runs the simulation for one seed: sets up the cluster, runs clients under faults, lets the cluster recover, and verifies all data.
 
 use super::archive::{Archive, YEAR};
 use super::clients::{BUCKET, Site};
@@ -29,9 +29,9 @@ use tokio::time::Instant;
 pub(super) const FAULTS_END: Duration = Duration::from_secs(20);
 /// Time to reconnect after everything is healed: the longest back-off and the first calls.
 pub(super) const SETTLE: Duration = Duration::from_secs(15);
-/// Once healed, every request must succeed within this.
+/// After all faults are healed, requests must succeed again within this time.
 pub(super) const AVAILABILITY_TIMEOUT: Duration = Duration::from_mins(1);
-/// Followers of K2V ranges.
+/// The number of clients that poll K2V ranges for changes.
 pub(super) const FOLLOWERS: usize = 3;
 
 /// Runs one seed. Must not be called on a tokio runtime.
@@ -129,7 +129,7 @@ async fn with_shares(site: &Site, knobs: &ShareKnobs) {
     }
 }
 
-/// Starts everything, applies a layout, makes the bucket, and lets every gateway see it: without faults.
+/// Starts all hosts, applies the first layout, creates the bucket, and waits until every gateway can resolve it.
 pub(super) async fn set_up(world: &World) -> anyhow::Result<()> {
     world.knobs.check_encryption()?;
     for host in world.hosts() {
@@ -181,7 +181,7 @@ pub(super) async fn make_bucket(
         let versioning = Versioning { status: VersioningStatus::Enabled, mfa_delete: None };
         let document = setting::encode(&versioning).map_err(|e| DomainError::Internal(e.to_string()))?;
         daemon.gateway.control.set_setting(bucket.id(), Versioning::NUMBER, Some(document)).await?;
-        // The other seeds model a bucket that had objects before versioning was enabled.
+        // A quarter of the seeds skip this call, to model a bucket that had objects before versioning was enabled.
         if !world.seed().is_multiple_of(4) {
             daemon.gateway.objects.on_versioning_enabled(&bucket).await?;
         }
@@ -206,7 +206,7 @@ async fn rounds(
     }
     let mut followers: Vec<k2v::Follower> =
         items.iter().flat_map(|items| (0..FOLLOWERS).map(|n| k2v::Follower::new(items, n))).collect();
-    // Three copies, of which two make a quorum.
+    // With three copies and a write quorum of two, only one node may lose data at a time.
     let ledger = Ledger::new(1);
     world.tester.spawn("network digest", log_digests(world.clone()));
     members::start(site);

@@ -1,9 +1,9 @@
-//! Searches network traffic and disks for byte strings that must not be there.
+//! Searches network traffic and disks for known byte patterns, to detect plaintext that leaks from an encrypted cluster.
 
 use memchr::memmem::Finder;
 use std::collections::BTreeSet;
 
-/// What a byte string is called in reports, and the string. Several strings may share a name.
+/// A byte pattern to search for, with its name in reports. Several patterns may share a name.
 pub(super) type Needle = (&'static str, Vec<u8>);
 
 pub(super) struct Scanner {

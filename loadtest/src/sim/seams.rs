@@ -1,9 +1,8 @@
 //! The simulated clock, randomness and tasks of one host.
 //!
-//! Time is tokio's paused clock, so a simulated hour costs nothing; a host's wall clock is that time shifted by
-//! an offset that may be years and may jump. Blocking work sleeps a modelled time, then runs inline and whole. A
-//! crash drops every task of the host, including blocking work that has not run. A paused host (SIGSTOP) polls no task, but time passes and its
-//! kernel still accepts connections and buffers bytes.
+//! Time is tokio's paused clock, so a simulated hour costs nothing; a host's wall clock is that time shifted by an offset that may be years and may
+//! jump. Blocking work sleeps for a simulated duration, then runs to completion on the same thread. A crash drops every task of the host, including
+//! blocking work that has not run. A paused host (SIGSTOP) polls no task, but time passes and its kernel still accepts connections and buffers bytes.
 
 use hayloft_common::env::{BlockingJob, Clock, Entropy, TaskFuture, TaskHandle, Tasks};
 use parking_lot::Mutex;
@@ -73,7 +72,7 @@ struct Gate {
     waiting: Mutex<Vec<Waker>>,
 }
 
-/// A task behind its host's gate.
+/// A task that is not polled while its host is paused.
 struct Gated {
     gate: Arc<Gate>,
     task: TaskFuture,
@@ -115,7 +114,7 @@ impl SimTasks {
         Self { gate: Arc::default(), inner: Arc::new(Mutex::new(inner)) }
     }
 
-    /// Makes a fraction of the blocking work (the disks') `factor` as slow as usual.
+    /// Slows the fraction `slow_fraction` of blocking work (disk I/O) by `factor`.
     pub(super) fn set_slowness(&self, factor: u32, slow_fraction: f64) {
         let mut inner = self.inner.lock();
         (inner.slowness, inner.slow_fraction) = (factor.max(1), slow_fraction.clamp(0.0, 1.0));

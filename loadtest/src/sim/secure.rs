@@ -1,7 +1,7 @@
-//! Peer security of the simulator: both sides state their id, in plain text.
+//! A replacement for TLS in the simulator: both peers send their node id in plaintext.
 //!
-//! TLS stays outside, since its library draws its own randomness and a run would not repeat byte for byte. The
-//! handshake that follows TLS is simulated. This type exists only here, so no real daemon can be configured to use it.
+//! Real TLS would make runs nondeterministic, because its library uses its own randomness. The RPC handshake that follows TLS still runs. This type
+//! exists only here, so no real daemon can be configured to use it.
 
 use async_trait::async_trait;
 use hayloft_common::env::{BoxStream, Env};
@@ -16,7 +16,7 @@ pub(super) struct PlainSecure {
 }
 
 impl PlainSecure {
-    /// Sends our id and a nonce, reads theirs; the binding is made of both in the dialler's order.
+    /// Exchanges node ids and nonces. The channel binding is the hash of both messages, with the dialler's first.
     async fn handshake(&self, mut stream: BoxStream, dialled: bool) -> Result<Secured, SecureError> {
         let nonce: [u8; 16] = self.env.random_bytes();
         let ours = [&self.id.0[..], &nonce].concat();

@@ -14,7 +14,7 @@ use std::time::Duration;
 const LAYOUT_TIMEOUT: Duration = Duration::from_mins(10);
 /// The initial and the maximum interval between checks. It doubles after each check.
 const POLL_BACKOFF: (Duration, Duration) = (Duration::from_secs(10), Duration::from_mins(1));
-/// The same, for runs that do not wait for tombstones to be collected, and so converge within seconds.
+/// Replaces [`POLL_BACKOFF`] in runs that do not wait for tombstone collection, and so converge within seconds.
 const FAST_POLL_BACKOFF: (Duration, Duration) = (Duration::from_secs(2), Duration::from_secs(6));
 /// The maximum number of violations that are printed.
 const MAX_REPORTED: usize = 12;

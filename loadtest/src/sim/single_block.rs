@@ -1,4 +1,7 @@
-//! Objects of one block (`common/docs/single-block.md`): what their upload costs, and crashes in the middle of it.
+//! Tests the cost and crash safety of single-block uploads (`common/docs/single-block.md`).
+//!
+//! Such an upload sends the object's row with the block, and each node stages the row on its data disk. After a crash, a staged row is undecided
+//! until the node has determined with the other replicas whether to apply or discard it.
 
 use super::clients::{BUCKET, Site};
 use super::inspect::rows_of;
@@ -20,7 +23,7 @@ const KEY: &str = "album/photo";
 const LEN: usize = 10_000;
 const NO_DELAY: Duration = Duration::ZERO;
 /// Long enough for every stage of garbage collection, on any replica.
-const COLLECTION: Duration = Duration::from_mins(20);
+const GC_TIME: Duration = Duration::from_mins(20);
 
 /// The length of the object, if all of it can be read.
 async fn read(site: &Site, gateway: usize) -> Option<usize> {
@@ -36,7 +39,8 @@ async fn read_key(site: &Site, gateway: usize, key: &'static str) -> Option<usiz
     read.await.ok()
 }
 
-/// Uploads blocks that differ in length, so that none is deduplicated. The first creates the nodes' checkpoints.
+/// Uploads blocks that differ in length, so that none is deduplicated. The first upload creates the checkpoint that a node needs before it stages
+/// rows.
 async fn upload(site: &Site, lengths: std::ops::Range<usize>) {
     for len in lengths {
         put(site, 0, KEY, len, None, NO_DELAY).await.unwrap();
@@ -62,7 +66,7 @@ fn an_acknowledged_object_survives_a_power_cut_of_all_nodes() {
         QuietCluster::new().run(|site| async move {
             upload(&site, LEN..LEN + 3).await;
             site.world.storage_hosts().for_each(|host| site.world.crash(host, true, seed));
-            // Two are enough, although each needs the other to recover.
+            // Two nodes must be enough, although each needs the other to finish its recovery.
             for host in [1, 0] {
                 site.world.start(host);
             }
@@ -163,11 +167,13 @@ fn live_rows(site: &Site, table: TableId) -> usize {
     all.filter(|(key, value)| Stored::parse(table, key, value).unwrap().live).count()
 }
 
-/// Cuts the power during an upload that does not reach the nodes in `missed`, or right after it if it can succeed. Node 1 is full from
-/// that upload on. Returns the upload's length if node 0 is left with an undecided row, and all hosts are then down.
+/// Cuts the power during an upload that does not reach the nodes in `missed`. If the upload can reach a quorum, the cut comes just after it. Node 1's
+/// disk is full from the upload on.
+///
+/// Returns the upload's length once node 0 is left with an undecided row. All hosts are then down.
 async fn interrupt_upload(site: &Site, missed: &[HostId]) -> Option<usize> {
     let world = &site.world;
-    // A checkpoint or a sync just before the crash leaves nothing to recover.
+    // Try several times, because a checkpoint or sync just before the crash leaves no row to recover.
     for attempt in 0..8 {
         put(site, 0, "warm", LEN / 2 + attempt, None, NO_DELAY).await.unwrap();
         sleep(ONE_WAY).await;
@@ -212,7 +218,7 @@ fn an_undecided_row_blocks_only_requests_that_depend_on_its_key() {
         assert_eq!((read(&site, 0).await, list(&site, "album/", "").await), (None, None));
 
         // The row must survive garbage collection, however long it stays undecided.
-        sleep(COLLECTION).await;
+        sleep(GC_TIME).await;
         assert!(is_undecided(&site));
         site.world.restore_space(1);
         sleep(120 * SECOND).await;
@@ -281,7 +287,7 @@ fn a_row_that_the_full_node_stores_is_decided_without_copying_its_block() {
 
 #[test]
 fn a_failed_upload_does_not_take_effect_behind_a_change_feed() {
-    // A gateway sends no event with its first write to a feed.
+    // Test both cases: a gateway attaches feed events to its writes only after an earlier write has told it that the feed is open.
     for knows_feed in [false, true] {
         QuietCluster::new().gateways(&[NO_DELAY, NO_DELAY]).run(|site| async move {
             upload(&site, LEN..LEN + 1).await;
@@ -294,7 +300,7 @@ fn a_failed_upload_does_not_take_effect_behind_a_change_feed() {
             opened.await.unwrap();
             put(&site, usize::from(!knows_feed), KEY, LEN + 1, None, NO_DELAY).await.unwrap();
             cut_power_during_an_upload_to_one_node(&site).await;
-            // Without node 2, a staged row could not be ruled out.
+            // Leave node 2 down. If node 0 had staged the row, it would then have to assume that the upload was acknowledged.
             start(&site, &[0, 1, GATEWAY]).await;
             assert_eq!(read(&site, 0).await, Some(LEN + 1));
         });
@@ -315,7 +321,7 @@ fn a_row_that_lands_in_a_deleted_bucket_is_collected() {
         start(&site, &[0]).await;
         start(&site, &[2]).await;
         assert_ne!(live_rows(&site, TableId::Object), 0, "the row was not applied");
-        sleep(COLLECTION).await;
+        sleep(GC_TIME).await;
         assert_eq!([TableId::Object, TableId::BlockRef].map(|table| live_rows(&site, table)), [0, 0]);
     });
 }
@@ -328,7 +334,7 @@ fn a_bucket_tombstone_forged_by_one_node_deletes_no_object() {
         let tombstone = BucketRow { deleted: true, ..bucket.await.unwrap().row.clone() };
         let write = WriteRows::new(WriteMode::Merge, vec![row_bytes(&tombstone)]);
         site.world.node(0).unwrap().rows.plane().unwrap().commit.submit(Job::rows(write)).await.unwrap();
-        sleep(COLLECTION).await;
+        sleep(GC_TIME).await;
         assert_eq!([TableId::Bucket, TableId::Object].map(|table| live_rows(&site, table)), [0, 3]);
     });
 }

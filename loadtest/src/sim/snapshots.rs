@@ -1,4 +1,4 @@
-//! A snapshot separates earlier from later writes, even if no time passes between them.
+//! Tests that a bucket snapshot separates earlier from later writes, even if no time passes between them.
 
 use super::knobs::Knobs;
 use super::quiet::{QuietCluster, enable_versioning, put};

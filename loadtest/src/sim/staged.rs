@@ -1,5 +1,5 @@
-//! Scripted scenarios for rules of conditional writes that random runs seldom exercise. Each history is consistent with its rule, and inconsistent
-//! without it. (`common/tests/cas_register.rs` tests every rule on the protocol alone.)
+//! Scripted scenarios for rules of conditional writes that random runs seldom exercise. Each scenario must pass normally, and fail when a planted bug
+//! disables its rule. (`common/tests/cas_register.rs` tests every rule on the protocol alone.)
 
 use super::clients::{BUCKET, Failure, Site};
 use super::contend::ended;
@@ -13,7 +13,7 @@ use std::time::Duration;
 const KEY: &str = "key";
 const HOUR: Duration = Duration::from_hours(1);
 
-/// For a write that must reach one node only. That node would otherwise bridge the gateway to the others.
+/// Disables connection relaying, so that a write can be confined to one node. That node would otherwise relay the gateway's calls to the others.
 fn no_bridges(knobs: &mut Knobs) {
     knobs.rpc.max_bridged = 0;
 }
@@ -86,7 +86,8 @@ async fn restarts_before_the_write(site: Site) -> Vec<Call> {
     vec![first, swap, plain, read(&site).await]
 }
 
-/// A write reaches one node only. A create finds it there; the next one does not, since that node is down.
+/// A write reaches only node 0. A first create-if-absent fails because it sees that row. A second one runs while node 0 is down, and sees the row
+/// only if the first wrote it back to a quorum.
 async fn a_row_on_one_node(site: Site) -> Vec<Call> {
     // Cache the bucket at the gateway before it loses its quorum.
     put(&site, 0, "warm", 1, None, Duration::ZERO).await.unwrap();

@@ -1,4 +1,4 @@
-//! Three sites with slow uplinks and default settings. Concurrent transfers must be efficient, and survive a reconnect.
+//! Tests a cluster of three sites with low-bandwidth uplinks and default settings. Concurrent transfers must be efficient, and survive a reconnect.
 
 use super::clients::Site;
 use super::knobs::{Knobs, ThinLinks, ZONES};
@@ -16,7 +16,7 @@ use tokio::time::{Instant, sleep};
 const MIB: u64 = 1 << 20;
 const UPLINK_MBIT: u64 = 10;
 const ONE_WAY: Duration = Duration::from_millis(15);
-/// Ten parts, as many as boto3 sends at once.
+/// The size of the test backup: ten parts, which is as many as boto3 uploads at once.
 const BACKUP: u64 = 10 * MIN_PART_SIZE;
 
 /// Runs `test` with a storage node in each site, and a gateway in site 0.
@@ -58,7 +58,7 @@ async fn until_idle(world: &World) {
 struct Cost {
     /// The fraction of the senders' uplinks that was payload while the transfer ran.
     utilization: f64,
-    /// What they sent for each byte of payload, including what followed the transfer.
+    /// Bytes sent per byte of payload, including the background traffic after the transfer.
     amplification: f64,
 }
 
@@ -100,7 +100,7 @@ fn a_returning_node_is_sent_each_block_once() {
         let world = &site.world;
         world.crash(2, true, 0);
         assert!(site.upload_in_parts(0, "missed", MISSED).await, "{:#?}", failures(world));
-        // Until no relay is retried any more.
+        // Wait until the nodes have stopped retrying to relay blocks to the stopped node.
         sleep(Duration::from_mins(11)).await;
         let refill = async {
             let full = world.disk(2, 0).used() + MISSED;

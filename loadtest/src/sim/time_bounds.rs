@@ -3,7 +3,7 @@
 //! - T1: a node has finished with a call that writes rows within `MESSAGE_LIFETIME` of when the caller issued it.
 //! - T2: a block and its reference are stored within `TRANSFER_LIFETIME`. A relayed copy counts from the gateway's call.
 //! - T3: rows that come with a block are neither staged nor written if the body arrived more than `CALL_DEADLINE` after the head, or
-//!   too late for T1. Plain writes are exempt from the latter: they may wait with their block, because floors refuse them.
+//!   too late for T1. Plain writes may miss T1, because nodes reject those below the timestamp floor left by collected tombstones.
 //!
 //! A call's age counts from before it waits in any queue of the caller, until its handler returns or is dropped. A job that the
 //! handler has submitted may be committed later, but the commit queue is first in, first out. For the same reason, time in which the
@@ -68,7 +68,7 @@ struct State {
     relayed: BTreeMap<(NodeId, Hash), Duration>,
     /// The start and end of each pause of a node. The last may not have ended.
     pauses: BTreeMap<NodeId, Vec<(Duration, Option<Duration>)>>,
-    /// When row writes arrived more than [`LONG_TRANSIT`] after they were issued, and how much later, by caller and receiver.
+    /// The arrival time and transit time of each row write that took longer than [`LONG_TRANSIT`], by caller and receiver.
     transits: BTreeMap<(NodeId, NodeId), Vec<(Duration, Duration)>>,
     violations: Vec<String>,
 }
@@ -89,7 +89,7 @@ impl TimeBounds {
         self.state.lock().violations.clone()
     }
 
-    /// The longest that a row write which arrived after `since` took from `caller` to `node`. Zero unless that was over a second.
+    /// The longest transit time of a row write from `caller` that reached `node` after `since`. Times up to [`LONG_TRANSIT`] count as zero.
     pub(super) fn longest_transit(&self, caller: NodeId, node: NodeId, since: Duration) -> Duration {
         let state = self.state.lock();
         let latest_first = state.transits.get(&(caller, node)).into_iter().flatten().rev();
@@ -108,7 +108,7 @@ impl TimeBounds {
 
     /// Records the calls of a daemon that has just started.
     pub(super) fn watch_caller(&self, caller: NodeId, cluster: &Cluster) {
-        // Its relays ended with the process. Recovery may send the same references again, as calls of its own.
+        // Forget the puts that this node was relaying before it restarted. Its crash recovery may resend the same references as new calls.
         self.state.lock().relayed.retain(|(node, _), _| *node != caller);
         let this = self.clone();
         cluster.on_call(Box::new(move |node, method, head| this.record_call(caller, node, method, head)));
@@ -155,7 +155,10 @@ impl Receiver {
     }
 }
 
-/// Outside the mirror, rows reach a data disk only in redo records. A file that a fault has made unreadable cannot be replayed either.
+/// Whether a redo record on these disks contains `row`.
+///
+/// A byte search is enough, because rows occur nowhere else outside the metadata mirror. Unreadable files are skipped, since the node cannot replay
+/// them either.
 pub(super) fn is_staged(disks: &[MemoryDisk], row: &[u8]) -> bool {
     disks.iter().any(|disk| {
         disk.files().iter().filter(|path| !path.starts_with(recovery::DIRECTORY)).any(|path| {
@@ -322,7 +325,7 @@ mod tests {
         }
     }
 
-    /// The rules that a call breaks whose head arrives after `head_delay`, and whose body `body_delay` later.
+    /// Returns the rules violated by a call whose head arrives after `head_delay`, and whose body arrives `body_delay` after that.
     async fn violated_rules<M: Message>(
         message: &M,
         head_delay: Duration,

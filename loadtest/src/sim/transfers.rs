@@ -1,4 +1,4 @@
-//! The clients of runs on thin links: they transfer the parts of an object concurrently, as backup tools do.
+//! The clients of runs with low-bandwidth links: they transfer the parts of an object concurrently, as backup tools do.
 
 use super::clients::{BUCKET, Site};
 use super::content::{ContentSpec, read};
@@ -55,7 +55,7 @@ impl Site {
     }
 }
 
-/// One round's transfers, if the run has thin links: a multipart upload and a put at once, each followed by its download.
+/// Runs a multipart upload and a put concurrently, and downloads both objects. Does nothing unless the run has low-bandwidth links.
 pub(super) async fn run(site: &Site) {
     if site.world.knobs.thin.is_none() {
         return;
@@ -75,7 +75,7 @@ pub(super) async fn run(site: &Site) {
         let key = format!("transfer/{name}/parts");
         if site.upload_in_parts(first, &key, multipart_len).await {
             download(&key, multipart_len, 2 * BLOCK).await;
-            // The final checks read every object through every gateway, which is slow for this one.
+            // Delete this large object to save time, because the final checks read every object through every gateway.
             site.delete(ACTOR, first, &key, false).await;
         }
     };

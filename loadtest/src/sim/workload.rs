@@ -20,7 +20,7 @@ fn size(site: &Site, random: &mut StdRng) -> u64 {
         4 => 2 * block + 1,
         9..12 => random.random_range(0..=inline.max(100)),
         12..19 => random.random_range(0..5 * block),
-        // More blocks than a row lists.
+        // Too many blocks to list in the object's row, so the object needs a manifest.
         _ if block <= 4 << 10 => random.random_range(64 * block..80 * block),
         _ => random.random_range(0..8 * block),
     }
@@ -57,7 +57,7 @@ fn draw(site: &Site, random: &mut StdRng) -> Request {
     Request::Get
 }
 
-/// Requests of a client that may follow one another without regard to the budget.
+/// The number of requests that a client may send ahead of its throttled rate.
 const BURST: f64 = 5.0;
 
 /// Throttles a client, so that its request budget lasts for the whole round.
@@ -81,7 +81,7 @@ impl Throttle {
     }
 }
 
-/// One client: operations until `until`.
+/// Runs one client, which sends random requests until the time `until`.
 pub(super) async fn run(site: Site, client: usize, until: Duration) {
     let actor = format!("c{client}");
     let mut random = site.world.rng(&actor);
@@ -95,7 +95,7 @@ pub(super) async fn run(site: Site, client: usize, until: Duration) {
         tokio::time::sleep(throttle.next().saturating_sub(site.world.log.now())).await;
         let random = &mut random;
         let key = keys[random.random_range(0..keys.len())].clone();
-        // Mostly one's own gateway, sometimes another.
+        // A client usually uses the same gateway, and sometimes a random one.
         let gateway =
             if random.random_bool(0.7) { client % gateways } else { random.random_range(0..gateways) };
         let len = size(&site, random);

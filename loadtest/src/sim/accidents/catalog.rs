@@ -1,4 +1,4 @@
-//! Every version in every bucket, as a client reads it through the first gateway.
+//! Lists and reads every object version through the first gateway, so that the data before and after an accident can be compared.
 
 use crate::sim::clients::{Failure, Site};
 use crate::sim::forge::ForgedRow;
@@ -15,7 +15,7 @@ const CONCURRENT_READS: usize = 4;
 /// The hash of each version's content, by bucket, key and version.
 pub(super) type Catalog = BTreeMap<String, blake3::Hash>;
 
-/// Leaves out a bucket in which a dishonest node has forged an object. Gateways refuse to list it.
+/// Lists the versions of all buckets. Skips a bucket in which a dishonest node has forged an object, because gateways refuse to list it.
 async fn list(
     gateway: Arc<Gateway>,
     forged_rows: Vec<ForgedRow>,
@@ -58,7 +58,7 @@ async fn hash(
     Ok(hasher.finalize())
 }
 
-/// Leaves out the versions whose loss the operator has acknowledged. The error names what cannot be read.
+/// Builds the catalog of all versions that the operator has not purged. The error names the version that cannot be read.
 pub(super) async fn read(site: &Site, is_purged: impl Fn(VersionId) -> bool) -> Result<Catalog, String> {
     let listed = site.call(0, |daemon| list(daemon.gateway, site.world.forger.forged_rows())).await;
     let listed = listed.map_err(|failure| format!("the buckets cannot be listed: {failure}"))?;

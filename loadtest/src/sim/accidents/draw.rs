@@ -1,4 +1,4 @@
-//! The kinds of accidents, and the sequences that seeds draw.
+//! The kinds of accident (machine failures and risky operator actions), and the generation of a random sequence of them from the seed.
 
 use crate::sim::commands::Command;
 use crate::sim::faults::draw::any;
@@ -17,13 +17,13 @@ pub(super) enum Accident {
     LoseMetadata(HostId),
     /// The node loses its database, and restores it from the mirror.
     LoseDatabase(HostId),
-    /// All its disks return to a state from before one object was written and another was deleted.
+    /// All disks of the node return to a state from before one object was written and another was deleted.
     RollBack(HostId),
     /// A clone of the node runs concurrently for a while.
     Clone(HostId),
     /// The node and a gateway restart with their clocks years ahead, and lifecycle rules are applied.
     WrongClock(HostId),
-    /// The operator replaces or removes the nodes that are down, and skips them.
+    /// The operator replaces or removes the nodes that are down, and runs `skip-dead-nodes`.
     ReplaceStoppedNodes {
         accepts_loss: bool,
     },
@@ -43,7 +43,7 @@ impl Accident {
     }
 }
 
-/// One to three failures, each of which the operator may react to. In the end all nodes run again.
+/// Generates one to three failures, each of which the operator may react to. The sequence ends with all nodes running again.
 pub(super) fn draw(world: &World) -> Vec<Accident> {
     use Accident as A;
     let Some(layout) = world.running_gateway(0).map(|daemon| daemon.membership.cluster().layout()) else {

@@ -1,4 +1,4 @@
-//! Which versions could still be recovered from the disks of the nodes, whether or not they run or have a role.
+//! Determines which object versions are still recoverable from the nodes' disks. Nodes that are stopped or have no layout role count too.
 
 use crate::sim::inspect;
 use crate::sim::net::HostId;
@@ -32,7 +32,7 @@ struct Holdings {
     shares: BTreeMap<Hash, Share>,
 }
 
-/// What each member holds at one moment.
+/// A snapshot of the object rows and block shares (full copies or erasure-coded fragments) that each member stores.
 pub(super) struct Inventory(BTreeMap<HostId, Holdings>);
 
 impl Inventory {
@@ -55,7 +55,7 @@ impl Inventory {
         Ok(Self(nodes))
     }
 
-    /// The node keeps its blocks, and must find them again without its index.
+    /// Removes a node's rows from the inventory. Its blocks still count, because the node must rediscover them without its block index.
     pub(super) fn lose_metadata(&mut self, host: HostId) {
         self.0.entry(host).or_default().rows.clear();
     }
@@ -80,7 +80,8 @@ impl Inventory {
         Share::can_rebuild(&shares)
     }
 
-    /// The wanted versions that have a row which no other replaces, and all their blocks. Each comes with its key.
+    /// Returns the key and id of each recoverable version in `wanted`. A version is recoverable if it is still live after the rows of all nodes are
+    /// merged, and all its blocks can be rebuilt.
     pub(super) fn recoverable(&self, wanted: &LiveVersions) -> BTreeSet<(String, VersionId)> {
         let mut merged = BTreeMap::<&Bytes, ObjectRow>::new();
         for (key, row) in self.0.values().flat_map(|node| &node.rows) {

@@ -1,12 +1,12 @@
 //! Accidents of operators and machines, beyond the one loss that a cluster promises to survive (`common/docs/data-safety.md`).
 //!
-//! They end a run, while a client keeps writing. After each, these must hold, except for losses that a command reported and the operator confirmed:
+//! Accidents are a run's last phase, during which a client keeps writing. After each one, these must hold, except for losses that a command reported and the operator confirmed:
 //!
 //! - What could be recovered from the disks before still can be, apart from what the accident itself has physically destroyed.
 //! - If the status says "healthy", every version is listed and can be read. Only a purged version may be listed but unreadable.
 //! - A deleted object stays deleted.
 //!
-//! In a run with targets, the off-site replica must keep all its objects, whatever the operator has confirmed.
+//! In a run with a replication target, the off-site replica must keep all its objects, whatever the operator has confirmed.
 
 mod catalog;
 mod draw;
@@ -41,7 +41,7 @@ use writer::Writer;
 /// The time for the cluster to react to an accident, beyond the delays after which nodes drop partitions and blocks.
 const REACTION_TIME: Duration = Duration::from_secs(20);
 /// The time allowed for a restarted host to reconnect.
-const RECONNECT: Duration = Duration::from_secs(20);
+const RECONNECT_TIME: Duration = Duration::from_secs(20);
 /// The interval between the reads of a client that keeps asking for a deleted object.
 const READ_INTERVAL: Duration = Duration::from_millis(50);
 const YEARS_AHEAD: i64 = 3 * YEAR.as_micros() as i64;
@@ -61,10 +61,10 @@ pub(super) async fn check(site: &Site, store: Option<Arc<OtherStore>>) {
 /// Fails at the first violation.
 async fn run(site: &Site, store: Option<Arc<OtherStore>>, accidents: &[Accident]) -> anyhow::Result<()> {
     let world = &site.world;
-    // Only a minority of the clocks may be wrong.
+    // Reset all clocks first: an accident may skew one, and the cluster tolerates only a minority of wrong clocks.
     world.hosts().for_each(|host| restart_with_clock(world, host, 0));
-    sleep(2 * RECONNECT).await;
-    // Neither the status nor a command can account for undetected corruption.
+    sleep(2 * RECONNECT_TIME).await;
+    // Scrub first, because neither the health status nor a command's safety check can account for undetected corruption.
     if world.storage_hosts().any(|host| world.may_have_corrupt_blocks(host)) {
         Command::Repair(RepairType::Scrub(ScrubCommand::Start)).run(site, 0).await?;
         sleep(REACTION_TIME).await;
@@ -92,7 +92,7 @@ async fn run(site: &Site, store: Option<Arc<OtherStore>>, accidents: &[Accident]
         replica.as_mut().map(Replica::check).transpose()?;
     }
     if let Some(mut replica) = replica {
-        // This fails if the accidents have left no quorum.
+        // The result is ignored, because the accidents may have left no quorum.
         drop(replica.compare().await);
         sleep(2 * REACTION_TIME).await;
         replica.check()?;
@@ -100,7 +100,7 @@ async fn run(site: &Site, store: Option<Arc<OtherStore>>, accidents: &[Accident]
     Ok(())
 }
 
-/// Copies the nodes that will be rolled back. Then deletes an object, and waits until its tombstone can have been collected.
+/// Takes disk images of the nodes that will be rolled back. Then deletes an object, and waits until its tombstone can have been collected.
 async fn images_before_deletion(
     world: &World,
     plain: &BucketClient,
@@ -140,7 +140,7 @@ struct Scenario<'a> {
     /// An unversioned bucket.
     plain: BucketClient,
     images: BTreeMap<HostId, Image>,
-    /// From before the first accident.
+    /// The versions that were readable before the first accident.
     catalog: Catalog,
 }
 
@@ -151,7 +151,7 @@ impl Scenario<'_> {
         if matches!(accident, Accident::RollBack(_)) && self.images.len() > 1 {
             writer.forget();
         }
-        writer.during(Box::pin(self.proceed(accident))).await?;
+        writer.during(Box::pin(self.react(accident))).await?;
         writer.during(sleep(REACTION_TIME / 2)).await;
         sleep(REACTION_TIME / 2 + world.knobs.workers.drop_delay + world.knobs.workers.block_grace).await;
         if accident == Accident::StartAll && world.storage_hosts().any(|host| world.is_refilling(host)) {
@@ -204,14 +204,14 @@ impl Scenario<'_> {
         } else if let Accident::LoseDatabase(host) = accident {
             world.crash(host, true, 0);
             world.metadata(host).wipe();
-            // The mirror may be corrupt, or lack what the node has just refilled.
+            // The node's rows count as lost, because its metadata mirror may be corrupt or lack rows that were just refilled from other replicas.
             surviving.lose_metadata(host);
         }
         Ok(surviving)
     }
 
-    /// What the machines and the operator do next. Commands may be refused, which is logged.
-    async fn proceed(&mut self, accident: Accident) -> anyhow::Result<()> {
+    /// Runs the restarts and operator commands that follow the damage of an accident. A refused command is logged and is not an error.
+    async fn react(&mut self, accident: Accident) -> anyhow::Result<()> {
         let (world, operator) = (&self.site.world, &mut self.operator);
         match accident {
             Accident::Stop(_) | Accident::StopOthers(_) => {}
@@ -221,14 +221,14 @@ impl Scenario<'_> {
             }
             Accident::RollBack(host) => {
                 world.start(host);
-                let until = world.log.now() + RECONNECT / 2;
+                let until = world.log.now() + RECONNECT_TIME / 2;
                 while world.log.now() < until {
                     self.check_deleted().await?;
                     sleep(READ_INTERVAL).await;
                 }
             }
             Accident::Clone(host) => {
-                world.run_clone(host, 3 * RECONNECT).await?;
+                world.run_clone(host, 3 * RECONNECT_TIME).await?;
                 restart_with_clock(world, host, 0);
             }
             Accident::WrongClock(host) => self.run_with_wrong_clock(host).await,
@@ -253,7 +253,7 @@ impl Scenario<'_> {
 
     async fn run_with_wrong_clock(&self, host: HostId) {
         let world = &self.site.world;
-        // A cluster that has shrunk to one node has no other clock.
+        // Skip a cluster that has shrunk to one node: it has no second clock with which to detect the wrong one.
         if world.membership(host).is_some_and(|node| node.cluster().layout().newest().roles.len() == 1) {
             return;
         }
@@ -262,8 +262,8 @@ impl Scenario<'_> {
             restart_with_clock(world, world.gateway_hosts().start, offset);
         };
         set_clocks(YEARS_AHEAD);
-        sleep(RECONNECT).await;
-        // This fails if earlier accidents have left no quorum.
+        sleep(RECONNECT_TIME).await;
+        // The result is ignored, because earlier accidents may have left no quorum.
         drop(self.archive.apply_rules().await);
         set_clocks(0);
     }

@@ -30,13 +30,13 @@ const LAYOUT_WAIT: Duration = Duration::from_secs(10);
 /// The losses that commands have reported, and the operator has confirmed.
 #[derive(Default, PartialEq, Eq)]
 pub(super) struct Confirmed {
-    /// The data that only these nodes have.
+    /// The operator has accepted the loss of data that only these nodes hold.
     pub(super) nodes: BTreeSet<HostId>,
-    /// The data of these partitions that only these nodes have.
+    /// The operator has accepted the loss of data that exists only in these partition replicas.
     pub(super) partitions: BTreeSet<(HostId, Partition)>,
-    /// The versions that have one of these blocks.
+    /// Purged blocks. The operator has accepted the loss of every version that references one.
     pub(super) blocks: BTreeSet<Hash>,
-    /// Clients may see only what the forced node has. The disks of the others must still keep the rest.
+    /// Whether `force-new-cluster` was run. Clients may then see only the forced node's data, but the other nodes must keep theirs on disk.
     pub(super) is_forced: bool,
 }
 
@@ -106,7 +106,7 @@ impl<'a> Operator<'a> {
         Ok(())
     }
 
-    /// Makes the calls that the command line makes for `line`.
+    /// Simulates the CLI command `line` by making the same admin API calls.
     async fn run_cli_command(&mut self, line: &str) -> Result<(), AdminFailure> {
         let (world, admin) = (self.world(), self.admin());
         let configure = |parameters: Value| {
@@ -160,7 +160,7 @@ impl<'a> Operator<'a> {
         };
         let before = Inventory::take(world, self.wanted).map(|all| all.without(is_abandoned));
         let result = command.run(self.site, 0).await;
-        // A purge that fails may have deleted some of the versions.
+        // Record the loss even if the purge failed, because it may already have deleted some of the versions.
         if !before.is_ok_and(|members| members.can_rebuild(&block)) {
             self.confirmed.blocks.insert(block);
         }
@@ -187,7 +187,8 @@ impl<'a> Operator<'a> {
         }
     }
 
-    /// `hayloft meta trust` for each node that waits for a refill. It gives up what that node had acknowledged.
+    /// Runs `hayloft meta trust` for each node that is waiting to refill its metadata from other replicas. The operator thereby accepts the loss of
+    /// writes that the node had acknowledged.
     pub(super) async fn trust_metadata(&mut self) -> Result<(), AdminFailure> {
         let world = self.world();
         for host in world.storage_hosts().filter(|host| world.is_refilling(*host)) {
@@ -199,7 +200,7 @@ impl<'a> Operator<'a> {
         Ok(())
     }
 
-    /// `hayloft remove`. If it reports a risk and `forces` is set, it is repeated with `--force`.
+    /// Runs `hayloft remove`. If the removal is refused as unsafe and `forces` is set, retries with `--force`.
     pub(super) async fn remove(&mut self, host: HostId, forces: bool) -> Result<(), AdminFailure> {
         let (world, admin) = (self.world(), self.admin());
         let remove =

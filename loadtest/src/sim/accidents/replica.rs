@@ -1,4 +1,7 @@
-//! Replicates the buckets of the accidents with their deletions. Clients only add objects during accidents, so no copy may change.
+//! Checks that accidents do not damage an off-site replica.
+//!
+//! The test buckets are replicated to an external store, deletions included. Clients only add objects during accidents, so no replicated object may
+//! change or disappear.
 
 use crate::sim::archive::BucketClient;
 use crate::sim::clients::{Failure, Site};
@@ -28,7 +31,7 @@ impl Replica {
         replica.compare().await.map(|()| replica)
     }
 
-    /// Starts a comparison of each bucket, by giving it rules with a new target.
+    /// Triggers a full comparison of each bucket with the replica, by setting replication rules that name a new target.
     pub(super) async fn compare(&self) -> Result<(), Failure> {
         for &bucket in &self.buckets {
             let target = format!("offsite{}", self.site.history.generation());

@@ -1,4 +1,4 @@
-//! Scripted accidents.
+//! Tests that run fixed sequences of accidents. Many also plant a bug, to verify that the checks detect it.
 
 use super::{Accident, run};
 use crate::sim::admin::AdminClient;
@@ -134,7 +134,7 @@ fn resurrected_by_a_rollback(bug: Option<Bug>, peers_restart: bool) -> usize {
 
 #[test]
 fn a_rolled_back_node_does_not_bring_deleted_objects_back() {
-    // Peers that have restarted remember no incarnations.
+    // A restarted peer forgets the node's last incarnation number, so it cannot detect the rollback from that number. Test both cases.
     for peers_restart in [false, true] {
         assert_eq!(resurrected_by_a_rollback(None, peers_restart), 0);
     }
@@ -224,7 +224,7 @@ fn the_last_fragments_survive_the_replacement_of_a_node_that_was_only_down() {
         Accident::Stop(2),
         Accident::LoseDisks(1),
         Accident::ReplaceStoppedNodes { accepts_loss: false },
-        // The node stays down until the layout change can have ended without it.
+        // Repeating the stop keeps the node down long enough for the layout change to finish without it.
         Accident::Stop(2),
         Accident::Stop(2),
         Accident::StartAll,
@@ -288,7 +288,7 @@ fn a_forced_survivor_that_lacks_partitions_is_healthy_only_if_what_it_lists_can_
         knobs.add_node(0, 0);
         (knobs.roles, knobs.domain.index_shards) = (4, 8);
     };
-    // These two share a zone, so each has the partitions that the other lacks.
+    // Nodes 0 and 3 share a zone, so each has the partitions that the other lacks.
     let found = [0, 3].map(|host| {
         let accidents = [Accident::StopOthers(host), Accident::ForceNewCluster(host), Accident::FollowAdvice];
         assert_eq!(violation(None, four_nodes, &accidents), None);

@@ -38,7 +38,7 @@ impl Writer {
         }
     }
 
-    /// Stops expecting the writes so far, because the only nodes that had them may have lost them.
+    /// Stops requiring the writes acknowledged so far. Called when an accident may have destroyed all their replicas.
     pub(super) fn forget(&mut self) {
         self.acknowledged.clear();
     }

@@ -1,7 +1,8 @@
-//! Checks E4 against a dishonest node: the credentials and rights that it forges never take effect, and gateways report it and no other.
+//! Checks invariant E4 of `common/docs/encryption.md`: credentials and permissions forged by a dishonest storage node never take effect. Gateways
+//! must report that node, and no honest one.
 //!
-//! The workloads and the marked data check that the rows which it alters are never used. A forged row in a node's tables makes that row
-//! unreadable, so the forged rows concern only a bucket and an access key that nothing else uses.
+//! A forged row in a node's tables makes the genuine row unreadable, so this module forges rows only for a bucket and an access key that nothing else
+//! uses. Tampering with other rows is detected by the reads of the workloads and of the `marked` module.
 
 use super::marked::{self, Phase, ensure_bucket, ensure_key, retry_set_up};
 use crate::sim::clients::{Failure, Site};
@@ -26,7 +27,7 @@ use std::sync::Arc;
 
 /// A genuine bucket, for which the node forges a policy, an ACL and an object.
 const TARGET: &str = "target";
-/// A genuine key without rights, for which it forges some.
+/// A genuine access key without permissions. The dishonest node forges permissions for it.
 const UNPRIVILEGED_KEY: &str = "HKpowerless";
 const FORGED_KEY: &str = "HKinvented";
 const FORGED_TOKEN: &str = "00000000000000000000dead";
@@ -200,7 +201,7 @@ pub(super) async fn check_forged_rows(site: &Site, gateway: usize, phase: Phase)
         match result {
             Ok(true) => world.fault(format!("E4: an invention took effect at gateway {gateway}: {probe:?}")),
             Ok(false) => site.tally("forgery: without effect"),
-            // Honest nodes have copied the row.
+            // This error is expected: anti-entropy has copied the forged row to honest nodes, so no replica has a valid one.
             Err(Failure::Domain(DomainError::Damaged { .. })) if dishonesty == Dishonesty::Tables => {
                 site.tally("forgery: reported as damaged");
             }
@@ -214,7 +215,8 @@ pub(super) async fn check_forged_rows(site: &Site, gateway: usize, phase: Phase)
     }
 }
 
-/// Every gateway must reject a forged row from the node, and report the node. They ask it directly, since a read may prefer other replicas.
+/// Checks that every gateway rejects a forged row and reports the dishonest node. Each gateway calls that node directly, because a normal read may
+/// prefer other replicas.
 pub(super) async fn check_forger_reported(site: &Site) {
     let world = &site.world;
     let (host, forged_rows) = (world.knobs.encryption.forger, world.forger.forged_rows());
@@ -243,7 +245,7 @@ pub(super) async fn check_forger_reported(site: &Site) {
     }
 }
 
-/// No gateway has ever reported an honest node, unless forged rows were spread to it.
+/// Checks that no gateway has reported an honest node. Skipped in runs in which anti-entropy spreads forged rows to honest nodes.
 pub(super) fn check_honest_nodes(world: &World) {
     let knobs = world.knobs.encryption;
     if knobs.dishonesty == Dishonesty::Tables {
@@ -251,7 +253,8 @@ pub(super) fn check_honest_nodes(world: &World) {
     }
     let forger = (knobs.dishonesty == Dishonesty::Replies).then(|| world.id(knobs.forger));
     for (node, rejections) in world.rejections() {
-        // Anti-entropy can bring a node the rows of a new generation before gossip brings the roster that explains them.
+        // An honest node can serve rows of a still unknown key generation, because anti-entropy may deliver them before gossip delivers the new
+        // roster.
         let is_early =
             knobs.mode.changes_keys() && matches!(rejections.last.reason, Rejection::UnknownGeneration(_));
         if Some(node) != forger && !is_early {

@@ -1,6 +1,7 @@
-//! Converts a cluster or rotates its keys while clients work, and checks E5 when the old keys are retired.
+//! Enables encryption on a running cluster, or rotates its keys, while clients work. Checks invariant E5: no row needs a key that was retired.
 //!
-//! The simulator only publishes the new key, to a single member. Gossip, the gateways' resealing and the retirement are the real code.
+//! The simulator only publishes the new key, to a single member. Gossip, re-encryption by the gateways (resealing) and key retirement run the
+//! production code.
 
 use super::marked;
 use crate::sim::clients::{BUCKET, Site};
@@ -28,7 +29,8 @@ async fn pause(random: &mut StdRng, max_ms: u64) {
     tokio::time::sleep(Duration::from_millis(random.random_range(0..=max_ms))).await;
 }
 
-/// The resealing outlasts the faults of most rounds, so this adds crashes of its own.
+/// Publishes one or two new keys, and then crashes a few hosts. The extra crashes are needed because resealing usually continues after the round's
+/// regular faults have ended.
 pub(super) async fn change(site: Site) {
     let world = &site.world;
     let random = &mut world.rng("key change");
@@ -50,15 +52,15 @@ pub(super) async fn change(site: Site) {
     }
 }
 
-/// Starts a generation at one member, and returns once it cannot be lost any more. That member's roster may be outdated, as when two
-/// operators rotate at once.
+/// Starts a key generation at one member, and returns once a gateway has saved it. That member's roster may be outdated, as when two operators rotate
+/// at once.
 async fn publish(site: &Site, random: &mut StdRng) -> Generation {
     let world = &site.world;
     loop {
         if let Some(host) = any(random, &world.hosts_that_are(HostStatus::Member))
             && let Some(generation) = start_generation(world, host).await
         {
-            // A node may be lost permanently, but a gateway is not.
+            // Wait for a gateway to save the key, because faults can destroy a storage node permanently but never a gateway.
             while !world.is_gone(host) {
                 if world.gateway_hosts().any(|gateway| has_saved(world, gateway, generation)) {
                     site.tally("keys: published");
@@ -71,7 +73,7 @@ async fn publish(site: &Site, random: &mut StdRng) -> Generation {
     }
 }
 
-/// `None` unless the host has saved the new generation.
+/// Adds a new key generation to the host's roster. Returns `None` if the host did not save it.
 async fn start_generation(world: &World, host: HostId) -> Option<Generation> {
     let trust = world.membership(host)?.cluster().pool().trust().clone();
     let roster = trust.roster().filter(|roster| roster.is_secret_retired())?;
@@ -96,7 +98,7 @@ fn has_saved(world: &World, host: HostId, generation: Generation) -> bool {
     saved.is_some_and(|saved| saved.roster.key_state().newest >= generation)
 }
 
-/// Crashes one host just before or after it saves the retirement.
+/// Crashes one host just before or after it saves the roster that retires the keys older than `generation`.
 fn crash_at_retirement(world: &World, random: &mut StdRng, generation: Generation) {
     let with_nodes = random.random_bool(0.3);
     let Some(host) = any(random, &world.victims(with_nodes, true)) else { return };
@@ -127,8 +129,8 @@ fn final_generation(world: &World) -> Option<Generation> {
     (is_final && states.iter().all(|state| *state == Some(first))).then_some(first.newest)
 }
 
-/// Waits until the old keys are retired, when no replica may hold a row that needs them, and then until the blocks are encrypted.
-/// The checks of the converged cluster look for plain blocks.
+/// Waits until the old keys are retired, and checks that no replica holds a row that needs them. Then waits until all blocks are encrypted. The later
+/// convergence checks verify that no plaintext block remains.
 pub(super) async fn finish(site: &Site) -> anyhow::Result<()> {
     let world = &site.world;
     // No key is retired while the layout changes.
@@ -146,7 +148,7 @@ async fn wait_for_retirement(world: &World) -> anyhow::Result<Generation> {
     let (end, mut before) = (world.log.now() + COMPLETION_TIMEOUT, None::<Generation>);
     loop {
         let now = final_generation(world);
-        // Seen twice, because a host may crash while it saves the retirement.
+        // Require the same result from two consecutive polls, because a host may crash while it saves the retirement.
         if let Some(generation) = now.filter(|_| now == before) {
             return Ok(generation);
         }
@@ -164,7 +166,8 @@ fn progress(world: &World) -> Vec<Progress> {
     running_gateways(world).map(|daemon| daemon.resealer.progress()).collect()
 }
 
-/// Open uploads with plain parts hold up a conversion, so this aborts them when it is asked to, as an operator would.
+/// Waits until all blocks are encrypted. Open multipart uploads with plaintext parts block the conversion. If a gateway reports such uploads, they
+/// are aborted, as an operator would do.
 async fn wait_for_block_encryption(site: &Site) -> anyhow::Result<()> {
     let world = &site.world;
     let (end, mut has_aborted) = (world.log.now() + COMPLETION_TIMEOUT, false);

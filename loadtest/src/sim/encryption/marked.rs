@@ -1,7 +1,7 @@
-//! Marked data: one of every kind of content that must stay secret, in buckets of its own.
+//! Marked data: a sample of every kind of content that encryption must hide, each with a known marker that `secrecy` searches for.
 //!
-//! It is never deleted and always rewritten with the same content, so every read can be checked exactly. It also gives a key change
-//! rows of the tables that the workloads do not use.
+//! The data has its own buckets. It is never deleted and always rewritten with the same content, so every read can be checked exactly. It also fills
+//! the tables that the workloads do not use, so that key rotation is tested on those tables too.
 
 use crate::sim::clients::{Failure, Site};
 use crate::sim::k2v::as_domain;
@@ -26,7 +26,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 pub(super) const BUCKET: &str = "marked";
-/// Has a setting with credentials.
+/// A bucket whose migration setting contains credentials.
 const MIGRATING: &str = "migrating";
 const KEY_ID: &str = "HKmarked";
 const READ_ONLY: Permissions = Permissions { read: true, write: false, owner: false };
@@ -41,9 +41,9 @@ const ITEM_MARK: &str = "marked-k2v-value";
 const SECRET_MARK: &str = "marked-secret-of-a-key";
 const ORIGIN_MARK: &str = "marked-secret-of-an-origin";
 
-/// More than any run stores inline, and less than its smallest block size.
+/// An object size that needs exactly one block: above the inline limit and below the block size of every run.
 const ONE_BLOCK: usize = 3500;
-/// For a step of the set-up, which may begin before all members are connected.
+/// The maximum attempts per set-up step. Early attempts may fail because not all members are connected yet.
 const SET_UP_ATTEMPTS: u32 = 20;
 
 /// Which failures a check tolerates.
@@ -59,15 +59,15 @@ pub(super) enum Phase {
 #[derive(Clone, Copy)]
 enum Content {
     Small,
-    /// Incompressible, so that its mark would be stored as it is.
+    /// Incompressible, so that an unencrypted cluster stores the marker verbatim.
     Random,
-    /// Compression hides any mark, so its compressed form is searched for instead.
+    /// Has no marker, because compression would hide it. The scan searches for the compressed bytes instead.
     Compressible,
 }
 
-const PUT: [(&str, Content); 3] =
+const PUT_OBJECTS: [(&str, Content); 3] =
     [("small", Content::Small), ("random", Content::Random), ("compressible", Content::Compressible)];
-const DERIVED: [(&str, Content); 2] = [("copy", Content::Random), ("multipart", Content::Random)];
+const DERIVED_OBJECTS: [(&str, Content); 2] = [("copy", Content::Random), ("multipart", Content::Random)];
 
 impl Content {
     fn bytes(self) -> Bytes {
@@ -89,7 +89,7 @@ impl Content {
     }
 }
 
-/// The encodings in which the marked data reaches the storage nodes of an unencrypted cluster.
+/// The byte patterns to search for: the encodings in which the marked data reaches the storage nodes of an unencrypted cluster.
 pub(super) fn needles(compression: Option<i32>) -> Vec<Needle> {
     let marks = [
         ("the content of a small object", INLINE_MARK),
@@ -107,7 +107,7 @@ pub(super) fn needles(compression: Option<i32>) -> Vec<Needle> {
         needles.push(("an ETag in hexadecimal", hex::encode(md5).into_bytes()));
         needles.push(("a binary MD5 digest", md5.to_vec()));
     }
-    // A part's row holds it as an array of numbers.
+    // The row of a multipart part stores the digest as an array of numbers.
     needles.push(("a binary MD5 digest", codec::msgpack(&[], &part)));
     needles.push(("the hash of a plain block", Hash::of(&Content::Random.bytes()).0.to_vec()));
     if let Some(compressed) =
@@ -180,7 +180,7 @@ pub(super) async fn store(site: &Site) -> anyhow::Result<()> {
     }
     retry_set_up(site, store_objects).await?;
     retry_set_up(site, store_uploads).await?;
-    retry_set_up(site, swap).await
+    retry_set_up(site, overwrite_if_match).await
 }
 
 async fn store_records(daemon: RunningGateway) -> Result<(), DomainError> {
@@ -196,7 +196,7 @@ async fn store_records(daemon: RunningGateway) -> Result<(), DomainError> {
     daemon.k2v.insert(bucket.id(), vec![item]).await.map_err(|error| as_domain(&error))
 }
 
-/// Events carry the `ETag` of their object, so those of the marked data must stay secret too.
+/// Enables the bucket's change feed, so that the scan also covers feed events. They carry the object's `ETag`, which must stay secret.
 async fn open_feed(daemon: RunningGateway) -> Result<(), DomainError> {
     let bucket = daemon.gateway.control.resolve(BUCKET).await?;
     for shard in Shard::all(&bucket.row) {
@@ -217,7 +217,7 @@ fn put_request(bucket: &Arc<Bucket>, key: &str) -> PutObject {
 
 async fn store_objects(daemon: RunningGateway) -> Result<(), DomainError> {
     let (objects, bucket) = (&daemon.gateway.objects, daemon.gateway.control.resolve(BUCKET).await?);
-    for (key, content) in PUT {
+    for (key, content) in PUT_OBJECTS {
         objects.put(put_request(&bucket, key), content.body()).await?;
     }
     let source = objects.head(&bucket, "random", None).await?;
@@ -250,7 +250,7 @@ pub(super) async fn store_uploads(daemon: RunningGateway) -> Result<(), DomainEr
 }
 
 /// Replaces an object by the same content, on condition of its `ETag`.
-async fn swap(daemon: RunningGateway) -> Result<(), DomainError> {
+async fn overwrite_if_match(daemon: RunningGateway) -> Result<(), DomainError> {
     let bucket = daemon.gateway.control.resolve(BUCKET).await?;
     let condition = Some(Precondition::Etag(hex::encode(Content::Small.md5())));
     let put = put_request(&bucket, "small");
@@ -259,7 +259,7 @@ async fn swap(daemon: RunningGateway) -> Result<(), DomainError> {
 
 /// Writes marked data under faults, so that retries and repairs handle it too.
 pub(super) async fn rewrite(site: &Site, gateway: usize) {
-    site.count("marked put", &site.call(gateway, swap).await);
+    site.count("marked put", &site.call(gateway, overwrite_if_match).await);
 }
 
 /// Reads all marked data through a gateway.
@@ -285,12 +285,12 @@ pub(super) async fn check(site: &Site, gateway: usize, phase: Phase) {
     }
 }
 
-/// Describes what differs from what was stored.
+/// Reads all marked data, and returns the names of the items that differ from what was stored.
 async fn read_all(daemon: RunningGateway) -> Result<Vec<String>, DomainError> {
     let (control, objects) = (&daemon.gateway.control, &daemon.gateway.objects);
     let (bucket, mut mismatches) = (control.resolve(BUCKET).await?, Vec::new());
     let mut expect = |what: &str, is_correct: bool| mismatches.extend((!is_correct).then(|| what.to_owned()));
-    let stored = [&PUT[..], &DERIVED[..]].concat();
+    let stored = [&PUT_OBJECTS[..], &DERIVED_OBJECTS[..]].concat();
     for (key, content) in stored {
         let object = objects.open(&bucket, key, None).await?;
         expect("the metadata of an object", has_marks(object.head.metadata()));
@@ -299,7 +299,7 @@ async fn read_all(daemon: RunningGateway) -> Result<Vec<String>, DomainError> {
         expect(key, content.bytes() == bytes);
     }
     let uploads = objects.list_uploads(&bucket, ListUploads { max: 100, ..ListUploads::default() }).await?;
-    // An attempt of the set-up that failed may have left an earlier upload.
+    // Use the newest upload, because a failed set-up attempt may have left an older one.
     let upload =
         uploads.items().filter(|entry| entry.key == OPEN_UPLOAD).max_by_key(|entry| entry.created_ms);
     let upload = upload.map(|entry| entry.upload);

@@ -1,4 +1,4 @@
-//! Encryption while clients work and faults are injected: key changes, a dishonest node and recovery, and the checks of the invariants E1 to E5
+//! Tests encryption under load and faults, with key changes, a dishonest storage node and gateway recovery. Checks the invariants E1 to E5
 //! (`common/docs/encryption.md`).
 //!
 //! Each function here is one step of a run, and does nothing in a run without encryption.
@@ -17,7 +17,7 @@ use hayloft_common::crypt::ledger;
 use marked::Phase;
 use std::time::Duration;
 
-/// How often in a round the marked data is rewritten and read, and the forged rows are looked for.
+/// The number of audits per round. An audit rewrites and reads the test data of `marked`, and checks that no forged row takes effect.
 const AUDITS: u32 = 3;
 
 fn is_off(site: &Site) -> bool {
@@ -36,7 +36,7 @@ pub(super) async fn set_up(site: &Site) -> anyhow::Result<()> {
     dishonest::set_up(site).await
 }
 
-/// Starts what happens during the faults of a round.
+/// Starts the tasks that run during a round's fault phase: the key change, the forgery and the audits.
 pub(super) fn start_round(site: &Site, until: Duration) {
     if is_off(site) {
         return;
@@ -68,7 +68,7 @@ pub(super) async fn finish_round(site: &Site) -> bool {
     if is_off(site) {
         return true;
     }
-    // While another node is still being refilled or replaced, a dishonest one would leave no quorum.
+    // Stop forging: while another node is being refilled or replaced, the dishonest node is needed for a quorum.
     site.world.forger.set_active(false);
     if site.world.knobs.encryption.mode.changes_keys()
         && let Err(error) = keys::finish(site).await
@@ -86,7 +86,7 @@ pub(super) async fn before_reads(site: &Site, is_last_round: bool) {
     site.world.forger.set_active(true);
 }
 
-/// Ends the final reads of a round.
+/// Runs the encryption checks that follow the final reads of a round.
 pub(super) async fn after_reads(site: &Site) {
     if is_off(site) {
         return;
@@ -99,7 +99,7 @@ pub(super) async fn after_reads(site: &Site) {
     site.world.forger.set_active(false);
 }
 
-/// The checks that cover a whole run. `ledger` has recorded all of it.
+/// Runs the checks that cover a whole run. `ledger` summarizes the keys and nonces of all its encryptions.
 pub(super) fn check_run(site: &Site, ledger: ledger::Summary) {
     if is_off(site) {
         return;

@@ -1,4 +1,5 @@
-//! Checks E3: destroys all gateways, and makes new ones from the recovery key and the nodes' rosters, as `hayloft recover` does.
+//! Checks that the recovery key restores access to the data (invariant E3). Destroys all gateways, and makes new ones from the recovery key and the
+//! nodes' rosters, as `hayloft recover` does.
 //!
 //! The final reads of the run then go through the new gateways.
 
@@ -12,7 +13,7 @@ use rand::RngExt as _;
 use std::time::Duration;
 
 /// The time allowed for a new gateway to connect to all nodes, through bridges if necessary.
-const CONNECT: Duration = Duration::from_secs(30);
+const CONNECT_TIME: Duration = Duration::from_secs(30);
 
 pub(super) async fn replace_gateways(site: &Site) {
     let world = &site.world;
@@ -28,17 +29,17 @@ pub(super) async fn replace_gateways(site: &Site) {
     for host in world.gateway_hosts() {
         world.start(host);
     }
-    tokio::time::sleep(CONNECT).await;
+    tokio::time::sleep(CONNECT_TIME).await;
     site.tally("recovery: gateways replaced");
 }
 
-/// Gives a gateway's host, which must be down, a new key and a roster that has it.
+/// Gives a stopped gateway a new identity key, and a roster (the signed member list) that includes this key.
 pub(in crate::sim) fn replace_gateway(world: &World, host: HostId) -> anyhow::Result<()> {
     world.set_key(host, SigningKey::from_seed(&world.rng(&format!("recovered key {host}")).random()));
     let mut roster = Roster::new(world.authority());
     for node in world.storage_hosts().filter(|node| world.host_status(*node) == HostStatus::Member) {
-        if let Some(theirs) = world.membership(node).and_then(|node| node.cluster().pool().trust().roster()) {
-            roster = roster.merged(&theirs.encode())?;
+        if let Some(node_roster) = world.membership(node).and_then(|node| node.cluster().pool().trust().roster()) {
+            roster = roster.merged(&node_roster.encode())?;
         }
     }
     let key = world.recovery_key();

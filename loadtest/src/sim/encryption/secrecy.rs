@@ -1,4 +1,5 @@
-//! Checks E1: no marked data is in the network's traffic, on a node's disks or in its metadata engine.
+//! Checks that storage nodes never see plaintext (invariant E1). Scans network traffic, disks and metadata engines for the known byte patterns of the
+//! `marked` module.
 
 use super::marked::needles;
 use crate::sim::net::HostId;
@@ -12,7 +13,7 @@ fn scanner(world: &World) -> Scanner {
     Scanner::new(&needles(world.knobs.domain.compression))
 }
 
-/// Every connection has a storage node at one end, so all traffic is scanned.
+/// Starts scanning all network traffic. No connection is exempt, because each has a storage node at one end.
 pub(super) fn watch_network(world: &World) {
     world.network.set_scanner(scanner(world));
 }
@@ -30,7 +31,7 @@ pub(super) fn check(world: &World) {
     }
 }
 
-/// The marked data that a running node stores. Whatever a stopped node stores has crossed the network.
+/// Returns the names of the patterns found on a node. A stopped node is skipped, because the network scan has already seen all its data.
 pub(super) fn stored_on(world: &World, host: HostId) -> anyhow::Result<BTreeSet<&'static str>> {
     let Some(node) = world.node(host) else { return Ok(BTreeSet::new()) };
     let (mut scanner, view) = (scanner(world), node.rows.engine.snapshot());

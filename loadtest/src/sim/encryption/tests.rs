@@ -1,4 +1,5 @@
-//! Scripted tests on a cluster without faults: the control for the scan of E1, and each kind of forgery.
+//! Encryption tests on a cluster without faults. They verify that the plaintext scan finds unencrypted data, and that every kind of forgery is
+//! rejected.
 
 use super::marked::{self, Phase};
 use super::{dishonest, secrecy, set_up};
@@ -11,7 +12,7 @@ use hayloft_proto::quorum::k2v::RangeQuery;
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-/// The dishonest node is in the gateway's zone, so every read asks it.
+/// Runs `test` with node 0 as the dishonest node. That node is in the gateway's zone, so every read queries it.
 fn on_a_cluster<F: Future<Output = ()>>(
     mode: Encryption,
     dishonesty: Dishonesty,
@@ -65,7 +66,7 @@ fn every_kind_of_forged_reply_is_rejected_and_all_requests_succeed() {
         let world = &site.world;
         set_up(&site).await.unwrap();
         dishonest::start(&site);
-        // Seven techniques, six messages, and the forged rows.
+        // The forger has one counter for each of its seven techniques, one for each of six message types, and one for injected rows.
         let (kinds, mut rounds) = (7 + 6 + 1, 0);
         while world.forger.counts().len() < kinds {
             rounds += 1;

@@ -1,4 +1,4 @@
-//! Faults of machines: crashes, power cuts, and syncs that fail before one.
+//! Machine faults: crashes, power cuts, and failed syncs followed by a crash.
 
 use super::super::log::FAULT;
 use super::super::net::HostId;
@@ -48,7 +48,7 @@ fn crash_soon(world: &World, random: &mut StdRng, host: HostId) {
     });
 }
 
-/// Stops a disk in the middle of its work, and soon after the host.
+/// Makes a disk stop after a random number of operations, and crashes its host soon afterwards.
 pub(super) fn during_io(world: &World, random: &mut StdRng) {
     let Some(host) = any_storage(world, random).filter(|host| world.is_up(*host)) else { return };
     let (disk, operations) = (random.random_range(0..world.knobs.disks), random.random_range(0..40));

@@ -76,7 +76,7 @@ pub(super) fn disk_full(world: &World, random: &mut StdRng) {
     let Some(host) = any_storage(world, random) else { return };
     let disk = random.random_range(0..world.knobs.disks);
     let (free_bytes, duration) = (random.random_range(0..64 << 10), fault_duration(random));
-    // Sometimes the node can detect it in advance, because free space is below its reserve.
+    // Sometimes the node can detect the full disk in advance, because free space is below its reserve.
     let is_detectable = random.random_bool(0.5);
     let reserve = world.knobs.blocks.disk_reserve;
     world.log.event(
@@ -101,7 +101,7 @@ pub(super) fn metadata_full(world: &World, random: &mut StdRng) {
     later(world, duration, move |world| {
         world.restore_space(host);
         if !is_detectable {
-            // Its engine takes no more writes until it is opened again.
+            // After a failed write, the metadata engine refuses writes until it is reopened.
             world.log.event(FAULT, format!("{} has free space again and is restarted", world.name(host)));
             world.crash(host, true, seed);
             world.start(host);
@@ -109,7 +109,7 @@ pub(super) fn metadata_full(world: &World, random: &mut StdRng) {
     });
 }
 
-/// A node that is down loses its metadata. It starts with none, or with that of its mirror.
+/// Crashes a node and deletes its metadata. The node restarts empty, or restores the metadata from the mirror on its data disks.
 pub(super) fn metadata_lost(world: &World, ledger: &Ledger, random: &mut StdRng) {
     let Some(host) = any_storage(world, random).filter(|host| ledger.try_reserve_loss(*host)) else { return };
     let (seed, duration) = (random.next_u64(), fault_duration(random));
@@ -119,7 +119,7 @@ pub(super) fn metadata_lost(world: &World, ledger: &Ledger, random: &mut StdRng)
     later(world, duration, move |world| world.start(host));
 }
 
-/// For a while, every other snapshot of a node's metadata has the latest write without its details.
+/// For a while, every second read snapshot of a node's metadata is torn: it has the latest row, but not that row's separately stored details.
 pub(super) fn torn_snapshots(world: &World, random: &mut StdRng) {
     let Some(host) = any_storage(world, random) else { return };
     let duration = fault_duration(random);
@@ -132,7 +132,7 @@ pub(super) fn torn_snapshots(world: &World, random: &mut StdRng) {
     later(world, duration, move |_| metadata.tear_snapshots(false));
 }
 
-/// Writes of a host's roster file are slow or fail for a while. The registrar is the preferred victim.
+/// Makes writes of a host's roster (member list) slow or fail for a while. Prefers the registrar, the node that admits new members.
 pub(super) fn roster_disk(world: &World, random: &mut StdRng) {
     let registrar = Some(world.knobs.members.anchor).filter(|host| world.knobs.may_fail(*host));
     let registrar = registrar.filter(|_| random.random_bool(0.5));

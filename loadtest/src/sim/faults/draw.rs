@@ -13,7 +13,7 @@ pub(super) fn fault_duration(random: &mut StdRng) -> Duration {
     Duration::from_millis(random.random_range(50..max_ms))
 }
 
-/// A random element. Draws nothing if there is none.
+/// Picks a random element. An empty slice consumes no random number.
 pub(in super::super) fn any<T: Clone>(random: &mut StdRng, of: &[T]) -> Option<T> {
     (!of.is_empty()).then(|| pick(random, of))
 }
@@ -23,7 +23,7 @@ pub(super) fn any_storage(world: &World, random: &mut StdRng) -> Option<HostId> 
     any(random, &world.victims(true, false))
 }
 
-/// Does `then` after a while.
+/// Runs `then` after the delay `after`.
 pub(in super::super) fn later(world: &World, after: Duration, then: impl FnOnce(&World) + Send + 'static) {
     let this = world.clone();
     world.tester.spawn("end fault", async move {

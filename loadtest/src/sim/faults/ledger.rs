@@ -8,7 +8,7 @@ use parking_lot::Mutex;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-/// Cheap to clone.
+/// The set of nodes that have lost data. Clones share the same state.
 #[derive(Clone)]
 pub(in super::super) struct Ledger(Arc<Mutex<State>>);
 

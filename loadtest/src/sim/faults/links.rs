@@ -54,7 +54,7 @@ pub(super) fn cut_zone(world: &World, random: &mut StdRng) {
     }
 }
 
-/// A victim and any other host.
+/// Picks a link between a host that faults may affect and any other host.
 fn pair(world: &World, random: &mut StdRng) -> Option<(HostId, HostId)> {
     let a = any(random, &world.victims(true, true))?;
     let b = random.random_range(world.hosts());
@@ -68,7 +68,7 @@ pub(super) fn cut_pair(world: &World, random: &mut StdRng) {
     }
 }
 
-/// Delays a link by seconds, so that requests are hedged and retried, and then all of them arrive.
+/// Delays a link by seconds, so that requests are hedged and retried, and the duplicates all arrive later.
 pub(super) fn delay(world: &World, random: &mut StdRng) {
     let Some((a, b)) = pair(world, random) else { return };
     let duration = fault_duration(random);

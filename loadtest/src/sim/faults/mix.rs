@@ -1,5 +1,5 @@
-//! The mix of faults of a run (swarm testing, Groce et al., 2012): each kind is left out or has a weight, so that some runs
-//! have nothing but crashes and others everything but cuts.
+//! Selects the kinds of fault for a run (swarm testing, Groce et al., 2012). Each kind is either omitted or given a random weight, so that some runs
+//! have only crashes, for example, and others everything except network partitions.
 
 use rand::RngExt as _;
 use rand::rngs::StdRng;
@@ -73,7 +73,7 @@ impl fmt::Debug for Mix {
 }
 
 impl Mix {
-    /// A fifth of all runs has all kinds, the others a random half of them; never none.
+    /// Selects all kinds in a fifth of the runs, and a random half of them otherwise. The mix is never empty.
     pub(in super::super) fn new(random: &mut StdRng) -> Self {
         let all = random.random_bool(0.2);
         let mut mix: Vec<(Kind, u32)> = DEFAULT_WEIGHTS
@@ -89,7 +89,7 @@ impl Mix {
         Self(mix)
     }
 
-    /// As [`Mix::new`], without the kinds that destroy data, and those that take minutes to heal or do not concern blocks.
+    /// The mix for `--shares` runs. Like [`Mix::new`], but omits faults that destroy data, take minutes to heal, or do not affect blocks.
     pub(in super::super) fn for_shares(random: &mut StdRng) -> Self {
         use Kind::{BitRot, DiskDisconnected, DiskLost, MetadataFull, MetadataLost, TornSnapshots};
         let Self(mut mix) = Self::new(random);
@@ -107,7 +107,7 @@ impl Mix {
         self.0.push((kind, weight));
     }
 
-    /// Draws by weight; none if nothing is left.
+    /// Picks a kind at random by weight. Returns `None` if the mix is empty.
     pub(super) fn draw(&self, random: &mut StdRng) -> Option<Kind> {
         let total: u32 = self.0.iter().map(|(_, weight)| weight).sum();
         let mut at = random.random_range(0..total.max(1));

@@ -87,7 +87,7 @@ pub(super) fn heal(world: &World) {
         world.start(host);
     }
     for host in world.storage_hosts() {
-        // A disk that failed stays offline until its node starts again, and so does a poisoned engine.
+        // A failed disk or metadata engine stays offline until its node restarts.
         if world.needs_restart(host) {
             world.crash(host, true, 0);
             world.start(host);

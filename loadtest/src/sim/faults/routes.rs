@@ -1,4 +1,4 @@
-//! Faults of clusters behind NAT: mappings that vanish, and bridges that crash or are slow while they carry connections.
+//! Faults of clusters behind NAT: lost NAT mappings, and bridges (nodes that relay connections) that crash or slow down.
 
 use super::super::log::FAULT;
 use super::super::net::HostId;
@@ -23,7 +23,7 @@ pub(super) fn mappings_lost(world: &World, random: &mut StdRng) {
     }
 }
 
-/// A node that carries a connection now, and that faults may affect.
+/// Picks a node that is currently relaying a connection and that faults may affect.
 fn busy_bridge(world: &World, random: &mut StdRng) -> Option<HostId> {
     let bridges = world.hosts().flat_map(|host| world.bridges_of(host));
     any(random, &bridges.filter(|bridge| world.knobs.may_fail(*bridge)).collect::<Vec<_>>())

@@ -50,7 +50,7 @@ pub(in super::super) fn pause_host(world: &World, random: &mut StdRng, host: Hos
 
 /// A wall clock jumps.
 pub(super) fn clock(world: &World, random: &mut StdRng) {
-    // A wrong clock is not a failure: it may affect any host.
+    // Clock skew does not count against the quorum, so it may affect any host, not only the run's designated victims.
     let host = random.random_range(world.hosts());
     let offset = clock_offset(random);
     world.log.event(FAULT, format!("{}'s clock offset jumps to {offset} us", world.name(host)));

@@ -23,7 +23,7 @@ pub(in crate::sim) enum Intent {
     ChangeMetadata(VersionName),
 }
 
-/// A write that has begun.
+/// Identifies the journal entry of a write in progress.
 #[derive(Clone, Copy)]
 pub(in crate::sim) struct Ticket {
     position: usize,
@@ -36,7 +36,7 @@ pub(in crate::sim) trait Response {
     fn fill_in(&self, write: &mut Write);
 }
 
-/// Cheap to clone.
+/// The record of all client writes. Clones share the same state.
 #[derive(Clone)]
 pub(in crate::sim) struct Journal {
     world: World,
@@ -95,7 +95,7 @@ fn is_refusal(failure: &Failure) -> bool {
 }
 
 impl Ticket {
-    /// Makes this request the cause of the writes in `work`.
+    /// Wraps `work` so that the feed events of its writes carry this request's id.
     pub(in crate::sim) fn tag<T: 'static>(
         self,
         work: impl Future<Output = T> + Send + 'static,
@@ -117,7 +117,8 @@ impl Journal {
         self.add(key, intent, None, self.world.log.now())
     }
 
-    /// Begins a request that repeats those since `start`. It may report the write of one of them as its own.
+    /// Records a retry of a request that was first sent at `start`. The entry keeps that start time, because the retry may return the result of an
+    /// earlier attempt.
     pub(in crate::sim) fn begin_repeat(&self, key: &str, intent: Intent, start: Duration) -> Ticket {
         self.add(key, intent, None, start)
     }

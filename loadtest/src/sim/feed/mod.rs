@@ -1,7 +1,7 @@
-//! The change feed while clients work and faults are injected: direct readers, trimming, a webhook, replication and waiters, and the checks
-//! of the invariants N1 to N4 (`common/docs/change-feed.md`).
+//! Tests the change feed under load and faults, and checks the invariants N1 to N4 (`common/docs/change-feed.md`).
 //!
-//! Every consumer is compared with the journal of the clients' writes, once the cluster has converged.
+//! The consumers are direct readers, a webhook, replication, and clients that wait for an object to change. Old events are trimmed meanwhile. Once
+//! the cluster has converged, each consumer's events are compared with the journal of the clients' writes.
 
 mod check;
 mod journal;
@@ -38,7 +38,7 @@ use waiters::Waiter;
 const SUBSCRIBE_TIMEOUT: Duration = Duration::from_mins(1);
 /// The time allowed for consumers to catch up on a converged cluster. Targets fail for less than a minute, so no backoff is longer than this.
 const CATCH_UP_TIMEOUT: Duration = Duration::from_mins(3);
-/// Violations of one kind that are reported.
+/// The maximum number of violations reported per kind.
 const MAX_REPORTED: usize = 10;
 
 /// All consumers of a run. They stop when it is dropped.
@@ -93,7 +93,7 @@ impl Consumers {
         self.shared.knobs.has_targets().then(|| self.targets.store.clone())
     }
 
-    /// Consumers crash and targets fail until `until`.
+    /// Starts a fault phase, in which consumers crash and delivery targets fail. It ends at `until`.
     pub(super) fn start_round(&self, until: Duration) {
         self.shared.start_round(until);
     }

@@ -1,7 +1,7 @@
-//! The bucket that replication writes to: in memory, behind the seam of the S3 client. While faults are injected, its calls are slow, and
-//! fail before or after they take effect.
+//! An in-memory replication target that replaces the gateway's S3 client. While faults are injected, its calls are slow, and fail before or after
+//! they take effect.
 //!
-//! It reads every upload, but keeps only the object's head.
+//! The store reads the body of every upload, but keeps only the object's metadata.
 
 use super::check::Current;
 use super::shared::Shared;
@@ -38,9 +38,9 @@ struct State {
 #[derive(Default)]
 struct Entry {
     object: Option<ObjectHead>,
-    /// The connection that has read or written it last.
+    /// The connection that last read or wrote this key.
     last_caller: Option<usize>,
-    /// What the last write replaced, if the call before it came from another gateway.
+    /// The state that the last write replaced. Set only if the previous access to this key came from another gateway.
     overtaken: Option<Current>,
 }
 
@@ -89,8 +89,8 @@ impl OtherStore {
         keys.iter().filter_map(|(key, entry)| Some((key.clone(), current(entry.object.as_ref())?))).collect()
     }
 
-    /// Whether a key had this state until a late write of another gateway replaced it. If that gateway stops before it has read the
-    /// object again, only the weekly comparison notices it.
+    /// Whether `key` had `state` until a delayed write from another gateway replaced it. That gateway normally rereads the source object and corrects
+    /// the copy. If it stops first, the copy stays stale until the weekly full comparison.
     pub(super) fn was_overtaken(&self, key: &str, state: &Current) -> bool {
         self.state.lock().keys.get(key).is_some_and(|entry| entry.overtaken.as_ref() == Some(state))
     }
@@ -180,7 +180,7 @@ impl RemoteBucket for Connection {
         self.write(key, None).await
     }
 
-    /// Pages are short, so that a comparison has several.
+    /// Lists at most four objects, so that a full comparison needs several pages.
     async fn page(
         &self,
         prefix: &str,
@@ -204,7 +204,7 @@ impl RemoteBucket for Connection {
         .await
     }
 
-    /// The store keeps the `ETag` of every upload, so there is no copy with another one.
+    /// Always false: this store preserves the source's `ETag`, so an object with a different `ETag` is never a copy.
     async fn is_copy_of(&self, _: &str, _: &str) -> Result<bool, DomainError> {
         self.call(|_| false).await
     }

@@ -1,4 +1,4 @@
-//! Direct readers of one shard's feed. They crash, forget what they have not saved, and resume on another gateway.
+//! Consumers that read one shard of the change feed directly. They crash at random, lose their unsaved progress, and resume on another gateway.
 
 use super::check::{self, Received, ReportedGap};
 use super::shared::{RETRY_PAUSE, Shared};
@@ -19,18 +19,18 @@ pub(super) struct Reader {
     shared: Arc<Shared>,
     shard: Shard,
     name: String,
-    /// Whether it keeps its cursor in the feed, as a webhook does. Otherwise it keeps it itself, as `hayloft watch` does.
+    /// Whether the reader stores its cursor in the cluster, as a webhook does. Otherwise the cursor is client-side, as with `hayloft watch`.
     is_subscriber: bool,
     state: Mutex<State>,
 }
 
 #[derive(Default)]
 struct State {
-    /// `None` until it has opened the feed.
+    /// The last cursor that the reader saved. `None` until the reader has opened the feed.
     saved: Option<Cursor>,
     /// The highest cursor that the feed has confirmed as stored.
     stored: Option<Cursor>,
-    /// What it has received up to `saved`.
+    /// The events and gaps received up to `saved`.
     received: Received,
     /// The date and the write of each event after `saved`.
     unsaved: Vec<(u64, usize)>,
@@ -48,7 +48,7 @@ impl Reader {
         if self.is_subscriber { state.stored.is_some() } else { state.saved.is_some() }
     }
 
-    /// The writes of its shard that it has yet to receive.
+    /// Reports the writes to this reader's shard that it has not received yet.
     pub(super) fn missing(&self) -> Vec<Violation> {
         let state = self.state.lock();
         let mut received = state.received.clone();
@@ -98,7 +98,7 @@ impl Reader {
             };
             self.receive(cursor, &batch);
             cursor = batch.cursor;
-            // It saves nothing, the whole batch, or the part before its last event.
+            // Choose at random how much progress to save: none, the whole batch, or everything before the last event.
             let saved = match (random.random_range(0..4), batch.events.last()) {
                 (0, _) => None,
                 (1, Some(last)) => Some(Cursor { date: last.date.saturating_sub(1), ..cursor }),
@@ -115,7 +115,7 @@ impl Reader {
         }
     }
 
-    /// Opens the feed the first time. Returns the cursor at which to continue.
+    /// Returns the cursor at which to continue reading. The first call opens the feed.
     async fn resume(&self, feed: &Feed) -> Result<Cursor, DomainError> {
         let (saved, stored) = {
             let mut state = self.state.lock();

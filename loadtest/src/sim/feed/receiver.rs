@@ -29,7 +29,7 @@ pub(super) struct Receiver {
     random: Mutex<StdRng>,
     /// The fraction of the requests that fail while faults are injected.
     failure_rate: f64,
-    /// The events that it has acknowledged with 200.
+    /// The events that the receiver has acknowledged with 200.
     pub(super) received: Mutex<Received>,
 }
 
@@ -64,7 +64,7 @@ impl Receiver {
                 let this = self.clone();
                 self.shared.site.world.tester.spawn("webhook connection", async move {
                     let service = service_fn(|request| this.clone().serve(request));
-                    // Broken connections are among the faults.
+                    // Connection errors are expected, because faults break connections.
                     let _ = http1::Builder::new()
                         .auto_date_header(false)
                         .serve_connection(TokioIo::new(accepted.stream), service)
@@ -119,7 +119,8 @@ impl Receiver {
         let (shared, message) = (&self.shared, serde_json::from_slice::<Value>(body)?);
         let record = &message["Records"][0];
         if record["eventName"] == "hayloft:Gap" {
-            // A former lease holder can be behind the stored cursor, up to which this trims at once. Its gap accounts for no missing event.
+            // In this mode, events are trimmed as soon as the stored cursor passes them. A gateway that has lost the delivery lease may still be
+            // behind that cursor and report a gap. Ignore the gap, so that it cannot excuse a missing event.
             if shared.knobs.trimming == Trimming::ReadEvents && !shared.knobs.may_lose_events(true) {
                 return Ok(());
             }

@@ -1,4 +1,4 @@
-//! What the consumers of a run share: the events that anyone has seen, the phase of the run, and how they move between gateways.
+//! State and helpers shared by the simulated change feed consumers: the observed events, the current fault phase, and running tasks on gateways.
 
 use super::check::{self, Dates, Received};
 use crate::check::Violation;
@@ -37,7 +37,7 @@ pub(super) struct Shared {
     pub(super) site: Site,
     pub(super) knobs: FeedKnobs,
     pub(super) bucket: Arc<Bucket>,
-    /// When the faults of the current round end. Zero before the first.
+    /// When the faults of the current round end. Zero before the first round.
     until: watch::Sender<Duration>,
     /// What direct readers have received.
     events: Mutex<BTreeMap<EventId, Event>>,
@@ -108,18 +108,18 @@ impl Shared {
             work.await;
             drop(running);
         }));
-        // Nothing is ever sent: the error says that the task is gone.
+        // Nothing is sent on this channel. It closes when the task ends or is aborted.
         let _ = ended.await;
     }
 
-    /// Records the date of an event that anyone has seen. Returns the position of its write.
+    /// Records the date of an event that was delivered or found on a node. Returns the journal position of its write.
     pub(super) fn record_date(&self, event: &Event) -> Option<usize> {
         let write = self.site.journal.read(|writes| check::write_of_event(writes, event))?;
         self.dates.lock().entry(write).or_default().insert(event.date);
         Some(write)
     }
 
-    /// As [`Shared::record_date`], for an event that a reader has received, and that must therefore be right.
+    /// Like [`Shared::record_date`], but for an event delivered to a reader. Also keeps the event, so that its content is checked later.
     pub(super) fn record_received(&self, event: &Event) -> Option<usize> {
         let write = self.record_date(event);
         self.events.lock().insert((event.date, event.stamp, write), event.clone());

@@ -1,4 +1,4 @@
-//! Inspects the events that the storage nodes hold, whether or not any reader gets them.
+//! Reads change feed events directly from the storage nodes' tables, including events that are never delivered to a reader.
 
 use super::shared::Shared;
 use crate::sim::inspect::rows_of;
@@ -15,10 +15,10 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// Much shorter than the time from an event's arrival to its deletion, which takes several round trips and a worker.
+/// Short enough to see every event before it is trimmed, which takes several round trips and a background worker.
 const SAMPLE_INTERVAL: Duration = Duration::from_millis(50);
 
-/// The feed rows of a bucket on a node, as they are stored. None if it is down.
+/// Returns a bucket's feed rows as a node stores them, or no rows if the node is down.
 pub(super) fn rows(world: &World, bucket: BucketId, host: HostId) -> anyhow::Result<Vec<FeedRow>> {
     let Some(node) = world.node(host) else { return Ok(Vec::new()) };
     let mut rows = Vec::new();
@@ -29,7 +29,7 @@ pub(super) fn rows(world: &World, bucket: BucketId, host: HostId) -> anyhow::Res
     Ok(rows)
 }
 
-/// Records the dates of events before trimming deletes them, so that a gap accounts for only the writes that really lie in it.
+/// Records the dates of events before trimming deletes them. The checks need the dates to tell which missing writes a reported gap covers.
 pub(super) async fn sample(shared: Arc<Shared>) {
     let (world, bucket) = (&shared.site.world, shared.bucket.id());
     let (mut known, mut sampled_at) = (BTreeSet::new(), Duration::ZERO);
@@ -39,12 +39,12 @@ pub(super) async fn sample(shared: Arc<Shared>) {
             continue;
         }
         sampled_at = shared.now();
-        // A node whose metadata has failed cannot be read, and the others have the event too.
+        // Skip a node whose metadata engine has failed. The other replicas hold the same events.
         let all = world.storage_hosts().flat_map(|host| rows(world, bucket, host).unwrap_or_default());
         for row in all {
             let FeedEntry::Event { date, stamp, .. } = row.entry else { continue };
             if !known.contains(&(date, stamp))
-                && let Some(event) = open(&shared, row)
+                && let Some(event) = decode_event(&shared, row)
             {
                 known.insert((date, stamp));
                 shared.record_date(&event);
@@ -53,8 +53,8 @@ pub(super) async fn sample(shared: Arc<Shared>) {
     }
 }
 
-/// `None` for a withdrawn event, or one under a key that the members do not have yet.
-fn open(shared: &Shared, mut row: FeedRow) -> Option<Event> {
+/// Decrypts and decodes an event. Returns `None` if it was withdrawn, or is encrypted with a key that the members do not have yet.
+fn decode_event(shared: &Shared, mut row: FeedRow) -> Option<Event> {
     if row.generation()? != PLAINTEXT {
         row.open(&shared.site.world.cluster_keys()?).ok()?;
     }

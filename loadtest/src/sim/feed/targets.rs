@@ -1,4 +1,4 @@
-//! Runs the gateways' real delivery of a webhook and of replication, and checks what the two targets end up with.
+//! Runs the gateways' production code for webhook delivery and replication, and checks what the webhook receiver and the replica store get.
 
 use super::check::{self, Current};
 use super::other_store::OtherStore;
@@ -81,14 +81,15 @@ impl Targets {
         if !knobs.has_targets() {
             return Ok((targets, Vec::new()));
         }
-        // The manager closes a feed without subscribers after `keep_read`, which must not happen before the targets are configured.
+        // Avoid a short `keep_read`. The delivery manager closes a feed without subscribers after that time, which must not happen before the targets
+        // are configured.
         let trimming = if knobs.trimming == Trimming::ReadEvents { Trimming::Never } else { knobs.trimming };
         let (store, planted) = (targets.store.clone(), world.bug.map(Bug::planted).unwrap_or_default());
         world.on_gateway_start(move |daemon| {
             daemon.gateway.overlay.set_connector(store.connector());
             let retention = Some(trimming.retention());
             let options = delivery::Options { planted, retention, ..delivery::Options::default() };
-            // The delivery ends with the gateway's tasks.
+            // The handle is not needed, because delivery stops when the gateway's tasks are aborted.
             drop(delivery::start(&daemon.gateway, options));
         });
         let listening = targets.receiver.clone().listen().await?;
@@ -132,7 +133,7 @@ impl Targets {
         Ok(())
     }
 
-    /// What the targets still lack. `objects` are the bucket's current ones.
+    /// Reports the events and objects that the targets have not received yet. `objects` is the current content of the source bucket.
     pub(super) async fn missing(&self, objects: &BTreeMap<String, Current>) -> Vec<Violation> {
         let (shared, mut found) = (&self.shared, Vec::new());
         if shared.knobs.has_webhook {
@@ -152,8 +153,13 @@ impl Targets {
         found
     }
 
-    /// The copy may differ only in the two cases that the design leaves to the weekly comparison, or if replication reports that it
-    /// has kept it. After a takeover or a gap, wrong clocks and collected tombstones can leave no evidence of a client's change.
+    /// Reports a violation if the replica of `key` differs from the source.
+    ///
+    /// Two differences are allowed, because the design leaves them to the weekly full comparison: a write with an unknown outcome may have no event,
+    /// and a delayed write of another gateway may have overwritten the replica.
+    ///
+    /// A stale replica is also allowed if the replication status reports it as kept. Replication keeps an object when it finds no evidence that a
+    /// client changed it. Wrong clocks or collected tombstones can cause that after a lease takeover or a feed gap.
     fn difference(&self, key: &str, source: &Current, status: &ReplicationProgress) -> Option<Violation> {
         let replica = self.store.current(key);
         let may_lack_event = self.shared.site.journal.read(|writes| {

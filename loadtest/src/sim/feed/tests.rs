@@ -1,4 +1,7 @@
-//! Scripted scenarios that random runs seldom reach. Each passes without its planted bug, and fails with it.
+//! Change feed tests for races that random runs seldom reach. Most run both with and without a planted bug.
+//!
+//! An event's date is its position in the feed. Before a reader passes a date, it fences that date on a write quorum, so that no earlier event can be
+//! added unnoticed.
 
 use super::{Consumers, stored};
 use crate::sim::clients::{BUCKET, Site};
@@ -26,8 +29,8 @@ fn with_consumers<T>(bug: Option<Bug>, feed: FeedKnobs, test: impl AsyncFnOnce(&
     })
 }
 
-/// The object is replaced during its upload. No event can repair the copy, because readers have stopped fencing. Returns the size of
-/// the copy.
+/// Overwrites an object while replication is uploading it, and returns the replica's final size. The second write's event is held back by a long
+/// fence delay, so only rereading the source can correct the replica.
 async fn replaced_during_its_upload(site: &Site, consumers: &Consumers) -> Option<u64> {
     let store = &consumers.targets.store;
     tokio::time::sleep(30 * SECOND).await;
@@ -57,7 +60,7 @@ async fn wait_until(mut condition: impl FnMut() -> bool) {
     tokio::time::timeout(Duration::from_mins(10), wait).await.unwrap();
 }
 
-/// The keys of the next events, up to the first of `last`.
+/// Reads events until one has the key `last`, and returns their keys.
 async fn keys_until(reader: &mut Reader, last: &str) -> Vec<String> {
     let mut keys = Vec::new();
     while !keys.iter().any(|key| key == last) {
@@ -68,8 +71,8 @@ async fn keys_until(reader: &mut Reader, last: &str) -> Vec<String> {
     keys
 }
 
-/// Starts to replace the nodes 0 to 2 by 3 to 5. Once these have copied everything, it cuts all links between nodes, so that the
-/// change stays in its first phase. Returns those links.
+/// Starts replacing nodes 0 to 2 with nodes 3 to 5. Once the new nodes have synced, cuts all links between nodes, so that the layout change stays in
+/// its first phase. Returns the cut links.
 async fn stall_layout_change(world: &World) -> Vec<Link> {
     let manager = world.running_gateway(0).unwrap().layout;
     let replace = |staged: &mut StagedChanges, stamp| {
@@ -86,8 +89,8 @@ async fn stall_layout_change(world: &World) -> Vec<Link> {
     links
 }
 
-/// A reader fences a date far ahead after the new nodes have copied the feed. When they have taken over, a gateway whose clock is
-/// behind that date writes. Returns how many new nodes got the fence from the reader, and the keys that it reads afterwards.
+/// After the new nodes have copied the feed, a reader fences a date far in the future. Once the layout change is complete, a gateway whose clock is
+/// behind that date writes. Returns how many new nodes received the fence, and the keys that the reader sees afterwards.
 async fn fenced_during_a_layout_change(site: Site) -> (usize, Vec<String>) {
     let (world, daemon) = (&site.world, site.world.running_gateway(0).unwrap());
     let phase = || daemon.membership.cluster().layout().phase;
@@ -123,11 +126,12 @@ fn a_fence_must_reach_the_new_nodes_of_a_layout_change() {
     let (fenced, keys) = run(None);
     assert!(fenced >= 2, "only {fenced} new nodes have the fence");
     assert_eq!(keys, ["behind", "last"]);
-    // Whether an event is then lost depends on whether the nodes copy the fence before the write arrives.
+    // Check only that the fence is missing. Whether the bug also loses an event depends on whether the nodes copy the fence before the write.
     assert_eq!(run(Some(Bug::FenceOldSetOnly)).0, 0);
 }
 
-/// The writer's events reach node 0 long before the others. That node is inside the reader's quorum, or only answers its watch.
+/// The writer's events reach node 0 long before the other nodes. In the first case node 0 is in the reader's quorum. In the second it only notifies
+/// the reader of new events.
 #[test]
 fn a_reader_does_not_keep_overtaking_a_distant_writer() {
     for to_first_node in [1, 20] {

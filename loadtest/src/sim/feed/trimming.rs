@@ -1,4 +1,4 @@
-//! Trims the feed often and from any gateway, and checks that the nodes end up within the bound.
+//! Trims old change feed events frequently through random gateways, and checks that no node ends up with more events than the retention limit.
 
 use super::readers::SUBSCRIBER;
 use super::shared::Shared;
@@ -41,7 +41,7 @@ async fn trim(shared: &Shared, gateway: usize, retention: Retention) -> Result<(
 /// Trims once more, on a converged cluster. Every node must then delete what exceeds the bound.
 pub(super) async fn check(shared: &Shared) -> anyhow::Result<()> {
     let Trimming::Beyond(bound) = shared.knobs.trimming else { return Ok(()) };
-    // A gateway does not trim an unchanged feed twice with the same bound.
+    // Lower the limit by one, because a gateway skips trimming if neither the feed nor the limit has changed.
     let bound = bound.saturating_sub(1);
     let trimmed = trim(shared, 0, Trimming::Beyond(bound).retention()).await;
     trimmed.map_err(|failure| anyhow::anyhow!("cannot trim the feed on a quiescent cluster: {failure}"))?;

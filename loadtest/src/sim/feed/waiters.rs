@@ -11,10 +11,10 @@ use rand::RngExt as _;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// The final writes of each round write this key, so its waiter has waited through all faults before.
+/// A key that is written only at the end of each round. It tests that a waiter still wakes after waiting through all the faults.
 const PROBE: &str = "probe/small";
-/// How soon a waiter notices a write: on a converged cluster, and while faults leave a healthy quorum. Both are
-/// shorter than the 30 s after which a watch wakes without a change.
+/// The time within which a waiter must notice a write on a converged cluster. [`DEGRADED_WAKE_TIMEOUT`] applies while faults leave a healthy quorum.
+/// Both are below 30 s, after which a watch wakes even without a change.
 const QUIESCENT_WAKE_TIMEOUT: Duration = Duration::from_secs(5);
 const DEGRADED_WAKE_TIMEOUT: Duration = Duration::from_secs(20);
 
@@ -26,9 +26,9 @@ pub(super) struct Waiter {
 
 #[derive(Default)]
 struct State {
-    /// `None` until it has chosen one of the keys that clients write.
+    /// The watched key. `None` until the waiter has chosen one of the keys that clients write.
     key: Option<String>,
-    /// When its reads of the object ended.
+    /// The times at which the waiter's reads of the object completed.
     read_times: Vec<Duration>,
     /// Writes that began before this have been checked, or are older than the waiter.
     checked: Duration,
@@ -85,7 +85,7 @@ impl Waiter {
         }
     }
 
-    /// The writes of this round that a waiter has noticed too late, or not at all. Its final writes began at `final_start`.
+    /// Reports the writes of this round that a waiter noticed too late or never. `final_start` is when the round's final writes began.
     pub(super) async fn check(waiters: &[Arc<Self>], final_start: Duration) -> Vec<Violation> {
         tokio::time::sleep(QUIESCENT_WAKE_TIMEOUT).await;
         waiters.iter().flat_map(|waiter| waiter.unnoticed(final_start)).collect()

@@ -1,7 +1,7 @@
 //! A dishonest storage node: a wrapper around a node's handler that forges the rows in its replies to gateways.
 //!
-//! It has none of the cluster's keys. It never withholds a row, sends an older state or changes only a field that is not authenticated,
-//! because encryption does not protect against those. A gateway must therefore reject every row that it has changed.
+//! The node has none of the cluster's keys. It makes only changes that encryption must detect, so a gateway must reject every altered row. Encryption
+//! cannot detect withheld rows, stale rows or changes to unauthenticated fields, so these are not simulated.
 
 mod rows;
 
@@ -30,10 +30,10 @@ use rows::{RequestKind, TECHNIQUES};
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
-/// The fraction of the replies that are forged. The others keep the node in use as a replica.
-const FORGED_SHARE: f64 = 0.7;
-/// Genuine rows that are kept of each table, to be moved elsewhere.
-const DONORS: usize = 32;
+/// The fraction of replies that are forged. The rest are honest, so that gateways keep using the node as a replica.
+const FORGED_FRACTION: f64 = 0.7;
+/// How many genuine rows are remembered per table as donors: rows whose content is copied into forgeries.
+const MAX_DONORS: usize = 32;
 
 /// A row that no gateway wrote.
 #[derive(Clone)]
@@ -60,7 +60,7 @@ impl ForgedRow {
     }
 }
 
-/// What the dishonest node does and remembers, across its restarts. Cheap to clone.
+/// The state of the dishonest node, which survives its restarts. Cheap to clone.
 #[derive(Clone)]
 pub(super) struct Forger(Arc<Mutex<State>>);
 
@@ -74,7 +74,7 @@ struct State {
 }
 
 impl Forger {
-    /// It is honest until [`Forger::set_active`].
+    /// Creates a forger that behaves honestly until [`Forger::set_active`] enables it.
     pub(super) fn new(random: StdRng) -> Self {
         let (donors, counts) = (BTreeMap::new(), BTreeMap::new());
         Self(Arc::new(Mutex::new(State {
@@ -90,7 +90,7 @@ impl Forger {
         self.0.lock().is_active = is_active;
     }
 
-    /// From now on, these rows are in every reply that can hold them.
+    /// Sets the rows that the node injects into every reply to a matching read.
     pub(super) fn set_forged_rows(&self, forged_rows: Vec<ForgedRow>) {
         self.0.lock().forged_rows = forged_rows;
     }
@@ -142,9 +142,9 @@ impl State {
         let donors = self.donors.entry(table).or_default();
         if !donors.contains(&*row) {
             donors.push_front(row.clone());
-            donors.truncate(DONORS);
+            donors.truncate(MAX_DONORS);
         }
-        if !self.random.random_bool(FORGED_SHARE) {
+        if !self.random.random_bool(FORGED_FRACTION) {
             return;
         }
         let technique = TECHNIQUES[self.random.random_range(0..TECHNIQUES.len())];
@@ -156,7 +156,7 @@ impl State {
         }
     }
 
-    /// The genuine event is sent along with the forgery, because replacing it would withhold it.
+    /// Appends a forged copy of one event. The genuine event stays in the page, because a gateway cannot detect a withheld event.
     fn add_forged_event(&mut self, page: &mut EventPage) {
         let mut copies = page.events.clone();
         self.forge::<ReadEvents>(

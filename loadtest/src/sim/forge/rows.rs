@@ -1,4 +1,4 @@
-//! The ways in which a storage node can forge a sealed row without the cluster's keys.
+//! The ways in which a storage node can forge a sealed (encrypted and authenticated) row without the cluster's keys.
 
 use bytes::Bytes;
 use hayloft_common::codec;
@@ -22,16 +22,16 @@ const LATEST: Stamp = Stamp { micros: MAX_MICROS / 2, writer: 0 };
 pub(super) enum Technique {
     /// Changes one authenticated field, or one bit of a sealed value.
     Flip,
-    /// Sends content of its own, without seals and tags.
+    /// Sends plaintext without authentication tags.
     Strip,
-    /// Seals content of its own with a wrong key for the right generation.
+    /// Encrypts forged content with a wrong key that claims the correct key generation.
     WrongKey,
     UnknownGeneration,
     /// Puts the genuine content, detail, sealed value or register of another row into this one.
     Graft,
     /// Sends another genuine row, unchanged.
     Misplace,
-    /// Leaves out an object's detail.
+    /// Omits an object's detail, the part of its row that holds the metadata and the data or block list.
     DropDetail,
 }
 
@@ -49,7 +49,7 @@ pub(super) const TECHNIQUES: [Technique; 7] = [
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum RequestKind {
     Row,
-    /// Several rows of a partition key. Replacing one of them by another would only withhold it.
+    /// A range of rows under one partition key. Replacing one of them with another looks like a withheld row, which a gateway cannot detect.
     Range,
 }
 
@@ -102,7 +102,7 @@ impl Attempt {
         Some(codec::encode(&row))
     }
 
-    /// A sealed row that belongs elsewhere.
+    /// Picks a genuine sealed row with a different key than `row`.
     fn donor<R: Forgeable>(self, row: &R, donors: &[Vec<u8>]) -> Option<R> {
         let needs_other_partition =
             self.technique == Technique::Misplace && self.request_kind == RequestKind::Range;
@@ -156,7 +156,7 @@ pub(in crate::sim) fn plain_object() -> ObjectState {
 
 /// The parts of each [`Technique`] that depend on the kind of row.
 trait Forgeable: Sealable {
-    /// What its sealed values are bound to within the partition key.
+    /// The name, within the partition key, to which the row's ciphertext is cryptographically bound.
     fn name(&self) -> Vec<u8> {
         self.sort_key()
     }
@@ -167,12 +167,12 @@ trait Forgeable: Sealable {
 
     fn graft(&mut self, donor: Self, choice: usize);
 
-    /// Raises a stamp that is not authenticated.
+    /// Raises the row's timestamp, so that the forgery would win a merge.
     fn promote(&mut self) {}
 }
 
 impl Forgeable for ObjectRow {
-    /// Without the slot, because another version of the same key would be a rollback.
+    /// Uses only the object key, not the version slot. Substituting another version of the same key is a rollback, which cannot be detected.
     fn name(&self) -> Vec<u8> {
         self.key.clone().into_bytes()
     }
@@ -185,7 +185,7 @@ impl Forgeable for ObjectRow {
             (1, _) => flip_bit(&mut version.id.0, choice),
             (2, _) => version.size += 1,
             (3, _) => version.modified_ms += 1,
-            // An empty one marks a delete marker.
+            // An empty ETag denotes a delete marker, so this turns an object into a marker or the reverse.
             (4, _) => version.etag = if version.etag.is_empty() { "-".into() } else { String::new() },
             (5, _) => version.extension.blocks_id = Some(VersionId::default()),
             (6, _) => version.extension.has_plain_blocks ^= true,
@@ -209,7 +209,7 @@ impl Forgeable for ObjectRow {
         };
         match choice % 3 {
             0 => version.extension.sealed = donor.extension.sealed,
-            // A range does not need the detail, so leaving it out would be no forgery there.
+            // Require a donor with a detail. Range reads may omit the detail, so a row without one would not count as forged.
             1 if donor.detail.is_some() => version.detail = donor.detail,
             _ => *version = donor,
         }

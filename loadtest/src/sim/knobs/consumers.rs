@@ -3,12 +3,12 @@
 use hayloft_gateway::data::Retention;
 use std::time::Duration;
 
-/// No event gets this old, however the clocks jump.
+/// A retention period that never expires, even with the largest simulated clock jump.
 const CENTURY: Duration = Duration::from_hours(100 * 365 * 24);
 
 #[derive(Clone, Copy, Debug, Default)]
 pub(in crate::sim) struct FeedKnobs {
-    /// How old events are when readers fence them. With zero, many events are late.
+    /// How long a reader waits before it fences a position in the feed, that is, closes it to new events. With zero, many events arrive too late.
     pub(in crate::sim) fence_delay: Duration,
     /// Consumers subscribe while clients work, instead of before.
     pub(in crate::sim) starts_late: bool,
@@ -24,9 +24,9 @@ pub(in crate::sim) struct FeedKnobs {
 pub(in crate::sim) enum Trimming {
     #[default]
     Never,
-    /// Those that all subscribers have read, after a second.
+    /// Drops events that all subscribers have read, after one second.
     ReadEvents,
-    /// All but this many of each shard.
+    /// Keeps only this many events per shard.
     Beyond(u64),
 }
 
@@ -41,12 +41,13 @@ impl Trimming {
 }
 
 impl FeedKnobs {
-    /// Whether a direct reader stores its cursor in the feed. The delivery manager would not know of that subscriber.
+    /// Whether a direct reader stores its cursor in the feed. This is done only in runs without a webhook or replication, because their delivery
+    /// manager trims the feed without knowing of that reader.
     pub(in crate::sim) fn has_direct_subscriber(self) -> bool {
         !self.has_targets()
     }
 
-    /// Whether a consumer may get a gap. A subscriber's events are kept only once its cursor is stored.
+    /// Whether trimming may drop events before a consumer reads them. A subscriber is protected only once it has stored its cursor.
     pub(in crate::sim) fn may_lose_events(self, is_subscriber: bool) -> bool {
         match self.trimming {
             Trimming::Never => false,
@@ -55,7 +56,7 @@ impl FeedKnobs {
         }
     }
 
-    /// Whether the gateways run the delivery manager.
+    /// Whether the feed has a delivery target: a webhook or replication.
     pub(in crate::sim) fn has_targets(self) -> bool {
         self.has_webhook || self.has_replication
     }

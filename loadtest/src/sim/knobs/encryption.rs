@@ -5,7 +5,7 @@ use crate::sim::options::{Dishonesty, Encryption, Members, Options, name_of};
 use rand::RngExt as _;
 
 impl Knobs {
-    /// It follows the membership that was drawn, so that it changes no other knob of a seed.
+    /// Picks encryption settings that are compatible with the membership mode already chosen, so that no other setting has to change.
     pub(super) fn draw_encryption(&mut self, options: &Options) {
         use Encryption::{Conversion, Off, On, Rotation};
         let random = &mut rng(options.seed, "encryption");

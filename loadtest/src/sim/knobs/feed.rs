@@ -6,11 +6,11 @@ use crate::sim::options::{Bug, Needs, Options};
 use rand::RngExt as _;
 use std::time::Duration;
 
-/// The fraction of the seeds that have a feed without being asked for one.
+/// The fraction of seeds that have a change feed when `--feed` is not given.
 const SEED_FRACTION: f64 = 0.3;
 
 impl Knobs {
-    /// It has a random stream of its own, so that it changes nothing in the seeds without a feed.
+    /// Picks the change feed settings. Uses a separate random stream, so that seeds without a feed are unaffected.
     pub(super) fn draw_feed(&mut self, options: &Options) {
         use Trimming::{Beyond, Never, ReadEvents};
         let random = &mut rng(options.seed, "feed");
@@ -26,7 +26,7 @@ impl Knobs {
             has_webhook: random.random_bool(0.35),
             has_replication: random.random_bool(0.35),
         };
-        // Each shard has its own readers and leases, which are most of what an idle feed costs.
+        // Usually limit the shards to keep the run fast. Each shard has its own readers and leases, which dominate the cost of an idle feed.
         if random.random_bool(0.8) {
             self.domain.index_shards = self.domain.index_shards.min(2);
         }
@@ -35,7 +35,7 @@ impl Knobs {
             Some(Bug::CursorBeforeDelivery) => self.mix.add(Kind::CrashGateway, 100),
             _ => {}
         }
-        // The consumers and bounds that show a planted bug, and no others.
+        // With a planted bug, enable only the consumers and retention limits that expose it.
         let eager = FeedKnobs { readers: 2, ..FeedKnobs::default() };
         self.feed = Some(match options.bug {
             Some(Bug::DropBeforeGone) => FeedKnobs { trimming: Beyond(1), ..eager },

@@ -34,7 +34,7 @@ fn quick_workers(drawn: &Settings) -> Settings {
 }
 
 impl Knobs {
-    /// The cluster of `scale`: `nodes` equal nodes with default limits, followed by a spare for each of the last tenth.
+    /// The settings for `scale`: `nodes` identical nodes with default limits, plus one spare for each node that will be replaced.
     pub(in crate::sim) fn at_scale(seed: u64, nodes: usize, anti_entropy_interval: Duration) -> Self {
         let drawn = Self::draw_with_secret(&Options { seed, nodes: Some(ZONES), ..Options::default() });
         let host = |number: usize| HostKnobs { zone: number % ZONES, clock_offset: 0 };
@@ -56,7 +56,7 @@ impl Knobs {
             think_time: Duration::from_millis(50),
             budget: 100,
             fault_every: None,
-            // Naming the victims makes `liveness` require that every request is served.
+            // Restricting faults to one zone makes the `liveness` check require that every request succeeds.
             victims: Some((0..nodes).filter(|number| number % ZONES == LOST_ZONE).collect()),
             monotonic: false,
             versions: false,
@@ -113,7 +113,7 @@ impl Knobs {
         self.commit.leaf_index_rows = pick(random, &[1, 1, 2]);
         (self.budget, self.rounds) = (self.budget.min(100), 1);
         (self.collects_uncommitted, self.large_parts) = (false, false);
-        // Anti-entropy must not bring back a collected row, so some runs still wait for the tombstones.
+        // Most runs skip tombstone collection to save time. The rest still check that anti-entropy does not resurrect a collected row.
         let is_plain = options.workload() == Workload::Objects
             && !options.k2v
             && options.feed == Some(false)

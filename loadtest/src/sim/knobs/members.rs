@@ -1,4 +1,5 @@
-//! Seed-derived settings for membership: secret or roster, signatures, and which machines join, leave and lie.
+//! Seed-derived settings for membership: whether hosts authenticate with a shared secret or a roster (signed member list), whether messages are
+//! signed, and which machines join, leave or send false messages.
 
 use super::{HostKnobs, JoinPlan, Knobs, Rival, Signatures, ZONES, clock_offset, pick, rng};
 use crate::sim::faults::mix::Kind;
@@ -26,7 +27,7 @@ impl Knobs {
         host
     }
 
-    /// Adds a node that is only a bridge.
+    /// Adds a bridge: a node that relays connections and stores no data.
     pub(in crate::sim) fn add_bridge(&mut self, zone: usize, clock_offset: i64) -> HostId {
         let host = self.add_node(zone, clock_offset);
         self.members.bridges.push(host);
@@ -34,7 +35,7 @@ impl Knobs {
         host
     }
 
-    /// If faults spare a part of the cluster, the anchor belongs to it.
+    /// Picks the anchor, the node that is reachable from every zone and admits new members. If some hosts are exempt from faults, it is one of them.
     pub(super) fn draw_anchor(&mut self, options: &Options) {
         let random = &mut rng(options.seed, "anchor");
         let is_spared = |host: &HostId| self.victims.is_none() || !self.may_fail(*host);
@@ -53,7 +54,7 @@ impl Knobs {
             match pick(random, &[Secret, Secret, Roster, Roster, Joining, Joining, Joining, Conversion]) {
                 _ if options.bug_needs(Needs::Joining) => Joining,
                 _ if options.bug_needs(Needs::Lies) => Roster,
-                // A run that looks for another bug must not fail for a reason of membership.
+                // Use the simplest mode with any other planted bug, so that a membership failure is not mistaken for detecting that bug.
                 _ if options.bug.is_some() => Secret,
                 // Layout churn needs exactly one spare node for each node in the layout.
                 Joining if self.layout_churn => Roster,
@@ -71,15 +72,17 @@ impl Knobs {
         for _ in 0..random.random_range(1..=2) {
             self.draw_join(random);
         }
-        // A gateway that faults spare would have to serve its clients before it has joined.
+        // Only a gateway that faults may affect can join late. The liveness check requires all others to serve clients from the start.
         let gateway = self.storage.len() + self.gateways.len() - 1;
         if self.may_fail(gateway) && random.random_bool(0.3) {
             self.members.joins.push(JoinPlan { applicant: gateway, rival: None, leaves: false });
         }
     }
 
-    /// The node that forges rows or lies, if one does. It counts as failed, so it must not be among those that faults spare. Otherwise it is the
-    /// one that the first gateway asks first. The first nodes have a role, and the number of their zone.
+    /// Picks the node that forges rows or membership messages. It counts as failed, so it must be one that faults may affect.
+    ///
+    /// Prefers the node in the first gateway's zone, which that gateway queries first. Hosts `0..ZONES` always have a layout role, and host `n` is in
+    /// zone `n`.
     pub(super) fn dishonest_node(&self) -> HostId {
         let nearest = self.gateways[0].zone;
         [nearest].into_iter().chain(0..ZONES).find(|host| self.may_fail(*host)).unwrap_or(nearest)
@@ -94,7 +97,7 @@ impl Knobs {
             (Members::Conversion, _) | (_, 1..3) => Signatures::Later,
             _ => Signatures::FromStart,
         };
-        // Every further host makes a run slower, so only some get a bridge just for this.
+        // Add a lying bridge in only some runs, because each extra host slows the simulation.
         if self.members.bridges.is_empty() && random.random_bool(0.4) {
             self.add_bridge(random.random_range(0..ZONES), clock_offset(random));
         }

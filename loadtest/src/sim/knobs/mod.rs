@@ -1,4 +1,4 @@
-//! The parameters that a seed determines before a run: hosts, zones, latencies, and deliberately small or unusual settings.
+//! The knobs: the parameters that a seed determines before a run: hosts, zones, latencies, and deliberately small or unusual settings.
 
 mod consumers;
 mod encryption;
@@ -34,7 +34,7 @@ use std::time::Duration;
 
 /// Zones of every simulated cluster.
 pub(super) const ZONES: usize = 3;
-/// Mean time between two changes of the layout in layout churn runs, at most.
+/// The upper limit of `layout_every` in runs with `layout_churn`.
 const CHURN_INTERVAL: Duration = Duration::from_secs(5);
 /// How long tombstones of K2V items are kept.
 const K2V_TOMBSTONE_DELAYS: [Duration; 3] =
@@ -44,7 +44,7 @@ const MIN_CODED_BLOCK: usize = 16 << 10;
 const HOUR: i64 = 3_600_000_000;
 const YEAR: i64 = 365 * 24 * HOUR;
 
-/// One process.
+/// The settings of one simulated host.
 #[derive(Clone, Debug)]
 pub(super) struct HostKnobs {
     pub(super) zone: usize,
@@ -56,7 +56,7 @@ pub(super) struct HostKnobs {
 #[derive(Clone, Debug)]
 pub(super) struct Knobs {
     pub(super) storage: Vec<HostKnobs>,
-    /// Partitions, as a power of two: few, since work per partition is most of what an idle cluster does.
+    /// Log2 of the partition count. It is kept small, because per-partition work dominates the cost of simulating an idle cluster.
     pub(super) partition_bits: u8,
     /// The number of storage nodes, counted from the first, that have a role at the start.
     pub(super) roles: usize,
@@ -74,18 +74,18 @@ pub(super) struct Knobs {
     pub(super) keys: usize,
     /// Longest pause of a client between two operations.
     pub(super) think_time: Duration,
-    /// Requests in one round, of all clients together: in bursts, and spread over the round.
+    /// The total number of requests per round, across all clients. They are sent in bursts that are spread over the round.
     pub(super) budget: u32,
     /// How long clients work and faults are injected.
     pub(super) seconds: u64,
-    /// Mean time between two faults; none: no faults at all.
+    /// The mean time between faults. `None` disables faults.
     pub(super) fault_every: Option<Duration>,
     pub(super) mix: Mix,
     /// If set, faults affect only these hosts, and all others must keep serving.
     pub(super) victims: Option<Vec<HostId>>,
     /// Whether the bucket has monotonic reads.
     pub(super) monotonic: bool,
-    /// Whether it keeps versions.
+    /// Whether the bucket has versioning enabled.
     pub(super) versions: bool,
     /// How often each kind of request is made.
     pub(super) requests: Requests,
@@ -112,7 +112,7 @@ pub(super) struct Knobs {
     /// `None` if the bucket has no change feed.
     pub(super) feed: Option<FeedKnobs>,
     pub(super) redundancy: Redundancy,
-    /// `Some` in the short runs of `--shares`, which check the invariants of shares at every commit.
+    /// Set in `--shares` runs, which check at every commit that enough copies or fragments of each block exist.
     pub(super) shares: Option<ShareKnobs>,
 }
 
@@ -145,7 +145,7 @@ const WRITE_HEAVY: Requests = Requests {
 /// One-way latency and jitter between two zones.
 type Latencies = [[(Duration, Duration); ZONES]; ZONES];
 
-/// A generator for one purpose, so that more draws for one do not change another.
+/// Returns an independent random stream for `purpose`, so that adding random choices in one place does not change those in another.
 pub(super) fn rng(seed: u64, purpose: &str) -> StdRng {
     let mut hasher = blake3::Hasher::new();
     hasher.update(&seed.to_le_bytes()).update(purpose.as_bytes());
@@ -156,7 +156,7 @@ pub(super) fn pick<T: Clone>(random: &mut StdRng, of: &[T]) -> T {
     of[random.random_range(0..of.len())].clone()
 }
 
-/// A clock's error: mostly none, else up to minutes, hours or ten years, either way.
+/// Picks a clock offset in microseconds: zero, or up to a minute, five hours or ten years in either direction.
 pub(super) fn clock_offset(random: &mut StdRng) -> i64 {
     let upper_bound = match random.random_range(0..10) {
         0..4 => return 0,
@@ -191,11 +191,11 @@ impl Knobs {
             + 4 * workers.takeover_delay
             + 2 * workers.block_grace
             + if self.keeps_tombstones() { Duration::ZERO } else { workers.tombstone_delay }
-            // The second and third replica give the earlier ones time for both confirmations of a tombstone.
+            // The second and third replica delay collecting a tombstone, so that the replicas before them have time to confirm it twice.
             + 3 * workers.tombstone_settle
             + 2 * workers.anti_entropy_interval
             + if self.scrubs_in_time() { 2 * workers.scrub_interval } else { Duration::ZERO };
-        // Entries that a clock dated into the future begin to age when that is noticed.
+        // Allow twice the age, because an entry dated in the future by a wrong clock starts to age only when the node notices the error.
         let uncommitted =
             if self.collects_uncommitted { 2 * workers.uncommitted_age } else { Duration::ZERO };
         Duration::from_mins(5) + 2 * chain + uncommitted
@@ -211,7 +211,7 @@ impl Knobs {
         self.workers.k2v_tombstone_delay > Duration::from_mins(5)
     }
 
-    /// Draws everything.
+    /// Derives all settings from the seed and the command-line options.
     pub(super) fn draw(options: &Options) -> Self {
         let options = &if options.is_large() { Self::large_options(options) } else { options.clone() };
         let mut knobs = Self::draw_with_secret(options);
@@ -236,11 +236,11 @@ impl Knobs {
         knobs
     }
 
-    /// Times so short that points are taken among the faults, and expire before the run ends.
+    /// Picks intervals so short that recovery points are taken during the faults and expire before the run ends.
     fn draw_points(&mut self, seed: u64) {
         let random = &mut rng(seed, "points");
         let (interval, retention) = pick(random, &[(3, 10), (7, 5), (7, 40), (15, 90)]);
-        // Otherwise the operator enables them.
+        // If this stays unset, the simulated operator enables recovery points during the run.
         self.workers.recovery_points = random.random_bool(0.7).then_some(true);
         self.workers.recovery_point_interval = Duration::from_secs(interval);
         self.workers.recovery_point_retention = Duration::from_secs(retention);
@@ -258,7 +258,7 @@ impl Knobs {
         }
     }
 
-    /// A cluster with a secret, in which every node is reachable.
+    /// Picks the base settings: a cluster that authenticates with a shared secret and has no NAT.
     fn draw_with_secret(options: &Options) -> Self {
         let random = &mut rng(options.seed, "knobs");
         let drawn = random.random_range(3..=6);
@@ -285,7 +285,7 @@ impl Knobs {
         let victims = random.random_bool(0.3).then(|| draw_victims(random, &storage, &gateways));
         let victims = victims.filter(|_| !layout_churn);
         let seconds = pick(random, &[5, 10, 20, 20, 40]);
-        // A layout change does not advance while nodes are down.
+        // Inject fewer faults during layout churn, because a layout change does not advance while nodes are down.
         let fault_every =
             Duration::from_millis(random.random_range(500..5_000)) * if layout_churn { 6 } else { 1 };
         let mut domain = draw_domain(random);
@@ -343,7 +343,7 @@ impl Knobs {
             monotonic: random.random_bool(0.3),
             versions: is_versions_workload || rng(options.seed, "versions").random_bool(0.3),
             requests: if layout_churn { WRITE_HEAVY } else { draw_requests(random) },
-            // With small blocks such a part would take longer than any client waits.
+            // With small blocks, uploading a 5 MiB part would exceed the client timeout.
             large_parts: random.random_bool(0.2) && domain.block_size >= 64 << 10,
             domain,
             blocks: blocks(random),
@@ -367,7 +367,7 @@ impl Knobs {
     }
 }
 
-/// The storage nodes of one zone, and maybe gateways, but never all.
+/// Picks the hosts that faults may affect: the storage nodes of one zone, and possibly some gateways. At least one gateway is exempt.
 fn draw_victims(random: &mut StdRng, storage: &[HostKnobs], gateways: &[HostKnobs]) -> Vec<HostId> {
     let zone = random.random_range(0..ZONES);
     let affected = storage.iter().enumerate().filter(|(_, host)| host.zone == zone).map(|(index, _)| index);

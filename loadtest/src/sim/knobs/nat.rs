@@ -16,7 +16,7 @@ impl Knobs {
         options.nat.unwrap_or_else(|| options.bug.is_none() && rng(options.seed, "has NAT").random_bool(0.4))
     }
 
-    /// Two zones or all three are behind NAT. The anchor's port is forwarded.
+    /// Puts two or all three zones behind NAT. One node, `members.anchor`, stays reachable, as if its port were forwarded.
     pub(super) fn draw_nat(&mut self, options: &Options) {
         if !Self::has_nat(options) {
             return;

@@ -1,24 +1,26 @@
-//! The settings of a run with erasure coding or a witness.
+//! The settings of a `--shares` run, which tests erasure coding or a witness (a node that keeps metadata, and holds blocks only temporarily).
+//!
+//! A node's share of a block is a full copy or a fragment. Trimming replaces a full copy with the node's fragment.
 
 use crate::sim::net::HostId;
 
 /// The zone of the witness, if there is one. It starts with a single node.
 pub(in crate::sim) const WITNESS_ZONE: usize = 2;
-/// The capacities of nodes. A zone with less than the others turns some partitions into pairs.
+/// The possible node capacities. If one zone has less capacity than the others, some partitions use two full copies instead of fragments.
 pub(in crate::sim) const CAPACITIES: [u64; 3] = [1 << 38, 1 << 39, 1 << 40];
 
-/// The first layout.
+/// How the initial layout stores blocks.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(in crate::sim) enum Shape {
     /// Coding is off until the operator's first change.
     Copies,
     Halves,
-    /// Halves and pairs, on zones of unequal capacity.
+    /// Zones have unequal capacity, so some partitions use fragments and others two full copies.
     Mixed,
     Witness,
 }
 
-/// The moment at which a zone is destroyed.
+/// The kind of event at which a zone is destroyed: a write is acknowledged, a copy is trimmed, or a layout change enters a new phase.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(in crate::sim) enum Trigger {
     Acknowledgement,
@@ -26,7 +28,7 @@ pub(in crate::sim) enum Trigger {
     Phase,
 }
 
-/// A loss on one node.
+/// A way in which a single node loses data.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(in crate::sim) enum Loss {
     BitRot,
@@ -42,7 +44,7 @@ pub(in crate::sim) enum Loss {
 #[derive(Clone, Debug)]
 pub(in crate::sim) struct ShareKnobs {
     pub(in crate::sim) shape: Shape,
-    /// Of the nodes in the first layout.
+    /// The capacity of each node in the initial layout.
     pub(in crate::sim) capacities: Vec<u64>,
     pub(in crate::sim) spool: u64,
     /// The compression level of each gateway.
@@ -57,7 +59,7 @@ pub(in crate::sim) struct ShareKnobs {
     pub(in crate::sim) flips_bits: bool,
     /// A client completes an upload of two parts. That is rare, because the first has 5 MiB.
     pub(in crate::sim) has_large_upload: bool,
-    /// It gets a round of its own, and is repaired before the zone is destroyed.
+    /// A data loss on one node. It is injected in a separate round, and repaired before the zone is destroyed.
     pub(in crate::sim) loss: Option<Loss>,
     pub(in crate::sim) destroyed_zone: usize,
     pub(in crate::sim) trigger: Trigger,

@@ -1,4 +1,5 @@
-//! Seed-derived settings for a run with shares. The cluster is small and its timers are short, so that a seed is cheap.
+//! Seed-derived settings for `--shares` runs, which test erasure coding and witness nodes. The cluster is small and its timers are short, so that a
+//! seed is cheap.
 
 use super::share_settings::{CAPACITIES, Loss, Shape, ShareKnobs, Trigger};
 use super::{HostKnobs, Knobs, MemberKnobs, ZONES, clock_offset, pick, rng};
@@ -52,12 +53,12 @@ impl ShareKnobs {
 }
 
 impl Knobs {
-    /// Replaces what an ordinary run would have drawn, except for latencies and the limits of the daemons.
+    /// Overrides the settings of an ordinary run, except for the latencies and the daemons' limits.
     pub(super) fn draw_shares(&mut self, options: &Options) {
         let random = &mut rng(options.seed, "shares");
         let nodes = pick(random, &[3, 3, 3, 3, 4, 5]);
         let shares = ShareKnobs::draw(random, options.bug, nodes);
-        // The same majority rule keeps the spare out of the zone to be destroyed.
+        // Keep the spare out of the zone that will be destroyed, so that a majority of the nodes survives.
         let spare_zone = (shares.destroyed_zone + random.random_range(1..ZONES)) % ZONES;
         let zones = (0..nodes).map(|host| host % ZONES).chain([spare_zone, shares.destroyed_zone]);
         self.storage = zones.map(|zone| HostKnobs { zone, clock_offset: clock_offset(random) }).collect();
@@ -85,7 +86,7 @@ impl Knobs {
             drop_delay: Duration::from_secs(pick(random, &[0, 1])),
             takeover_delay: Duration::from_secs(1),
             block_grace: Duration::from_millis(pick(random, &[0, 500, 1_000, 2_000])),
-            // Collecting a tombstone takes minutes, and ordinary runs cover it.
+            // Keep tombstones: collecting them takes minutes, and ordinary runs already test it.
             tombstone_delay: DAY,
             down_after: Duration::from_secs(5),
             scrub_interval: if random.random_bool(0.1) { Duration::from_mins(1) } else { DAY },

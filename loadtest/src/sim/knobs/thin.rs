@@ -16,9 +16,9 @@ const UPLINKS_MBIT: [u64; 5] = [2, 5, 10, 20, 40];
 const LIMITS: [Option<u64>; 5] = [None, None, Some(125_000), Some(500_000), Some(2_000_000)];
 /// See [`Knobs::size_unit`].
 const SIZE_UNIT: u64 = 16 << 10;
-/// The uploads of `transfers::run` and of the other clients.
+/// The bytes that `transfers::run` and the other clients may be uploading at once.
 const BACKLOG: u64 = 10 << 20;
-/// How often the backlog may have to cross one uplink: without relaying it goes to two zones, and a fault may repeat that.
+/// How many times the backlog may cross one uplink: once for each of the two remote zones, doubled for retries after a fault.
 const CROSSINGS: u64 = 4;
 
 impl ThinLinks {
@@ -60,7 +60,7 @@ impl Knobs {
         self.domain.block_ram_buffer_max = pick(random, &[8, 16, 128]) * DEFAULT_BLOCK_SIZE;
         self.domain.block_relay =
             pick(random, &[BlockRelay::Auto, BlockRelay::Auto, BlockRelay::Always, BlockRelay::Never]);
-        // With the tiny windows of other runs, the round trip would limit a transfer, and not the link.
+        // Use the default flow control windows. With the tiny windows of other runs, latency instead of bandwidth would limit a transfer.
         let Limits { data_frame, stream_window, body_budget, max_queued_bytes, .. } = Limits::default();
         self.rpc = Limits { data_frame, stream_window, body_budget, max_queued_bytes, ..self.rpc.clone() };
         self.large_parts = false;

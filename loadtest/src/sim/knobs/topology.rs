@@ -14,9 +14,9 @@ pub(in crate::sim) struct Nat {
 /// Zones with low-bandwidth residential links. Rates are in bytes per second.
 #[derive(Clone, Debug)]
 pub(in crate::sim) struct ThinLinks {
-    /// For each zone.
+    /// The uplink bandwidth of each zone.
     pub(in crate::sim) uplinks: Vec<u64>,
-    /// For each zone: the limits of each of its daemons.
+    /// The rate limits configured on the daemons of each zone.
     pub(in crate::sim) limits: Vec<RateLimits>,
     /// The bytes that clients may be transferring at once, and that a request may therefore have to wait for.
     pub(in crate::sim) backlog: u64,
@@ -32,13 +32,13 @@ pub(in crate::sim) struct EncryptionKnobs {
     pub(in crate::sim) ends_with_recovery: bool,
 }
 
-/// How the hosts know each other as members, and which of them join and leave.
+/// How the hosts authenticate each other, and which of them join and leave.
 #[derive(Clone, Debug)]
 pub(in crate::sim) struct MemberKnobs {
     pub(in crate::sim) kind: Members,
     /// A node that accepts connections from everywhere, and is the registrar of all invitations.
     pub(in crate::sim) anchor: HostId,
-    /// Nodes that the roster allows only to be bridges.
+    /// Nodes that may only relay connections for hosts behind NAT.
     pub(in crate::sim) bridges: Vec<HostId>,
     /// Nodes that never get a role in the layout: the bridges, and those that join only to be removed again.
     pub(in crate::sim) without_data: Vec<HostId>,

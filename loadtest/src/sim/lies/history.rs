@@ -12,7 +12,7 @@ pub(super) struct History {
     /// The nodes that may have accepted each genuine proposal, by its digest. A cancelled call does not tell whether they did.
     votes: BTreeMap<Hash, BTreeSet<NodeId>>,
     committed: BTreeMap<u64, Arc<ActiveLayout>>,
-    /// The oldest epoch that each gateway may adopt: the one that it had saved, or any that a node has really held since its start.
+    /// The oldest epoch that each gateway may adopt: the minimum of its saved epoch and the epochs that nodes have held since the gateway started.
     floors: BTreeMap<HostId, u64>,
 }
 

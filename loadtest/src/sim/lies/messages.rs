@@ -1,4 +1,5 @@
-//! The false messages. Invented values are far from all real ones, so that a check can recognize them.
+//! Builds the false membership messages that a dishonest member (a liar) sends. Invented values are far outside the real range, so that the checks
+//! can recognize them.
 
 use super::history::History;
 use crate::sim::intercept::request;
@@ -28,12 +29,12 @@ pub(in crate::sim) const FALSE_NUMBER: u64 = 1 << 60;
 pub(in crate::sim) const FALSE_ADDRESS: &str = "false.invalid:3901";
 pub(in crate::sim) const MAX_BALLOT: Ballot = Ballot { round: u64::MAX, proposer: u64::MAX };
 
-/// One lying member, with what it knows.
+/// A dishonest member, and the state from which it builds false messages.
 pub(in crate::sim) struct Liar<'a> {
     pub(super) membership: &'a Membership,
     pub(super) random: &'a mut StdRng,
     pub(super) history: &'a History,
-    /// The latest proposal that the lying node has received. The bridge knows it too.
+    /// The latest layout proposal that the lying storage node has received. It is shared with the lying bridge.
     pub(super) proposal: Option<&'a ActiveLayout>,
 }
 
@@ -58,7 +59,7 @@ impl Liar<'_> {
         ActiveLayout::clone(older.choose(self.random).unwrap_or(&current))
     }
 
-    /// Well formed, but unsigned, signed by the liar, or with the signature of the current layout.
+    /// Builds a well-formed layout with an invalid signature: none, the liar's own, or one copied from the current layout.
     pub(in crate::sim) fn invented_layout(&mut self, decision: Decision) -> ActiveLayout {
         let cluster = self.membership.cluster();
         let current = cluster.layout();
@@ -84,14 +85,15 @@ impl Liar<'_> {
         Some(compute(Some(newest), &roles, &parameters, newest.bits).ok()?.0)
     }
 
-    /// Any node but the liar, which can sign any claim about itself.
+    /// Picks a node to lie about. The liar itself is excluded, because it can validly sign any claim about itself.
     fn other_node(&mut self) -> Option<PeerInfo> {
         let mut others = self.membership.peers();
         others.retain(|info| info.id != self.id());
         others.choose(self.random).cloned()
     }
 
-    /// A role among the genuine changes, or as a joining node's offer. It is unsigned, or signed by the liar.
+    /// Builds staged layout changes with a false role, either added to the genuine changes or posing as a joining node's offer. The result is
+    /// unsigned, or signed by the liar.
     pub(in crate::sim) fn staged(&mut self) -> StagedChanges {
         let other = self.other_node().filter(|_| self.random.random_bool(0.5));
         let (node, mut staged) = (other.map_or(self.id(), |info| info.id), self.membership.staged());
@@ -107,7 +109,7 @@ impl Liar<'_> {
         }
     }
 
-    /// Gossip about another node: unsigned, or with the signatures of its genuine entries.
+    /// Builds false gossip about another node. It is unsigned, or reuses the signatures of that node's genuine entries.
     pub(in crate::sim) fn forged_gossip(&mut self) -> Option<Exchange> {
         let info = self.other_node()?;
         let (node, is_signed) = (info.id, self.random.random_bool(0.5));
@@ -138,7 +140,7 @@ impl Liar<'_> {
         })
     }
 
-    /// What it sends instead of the `honest` reply. With `wall_ms`, gossip reports that time.
+    /// Builds a false reply to replace `honest`. If `wall_ms` is set, a gossip reply reports it as the liar's clock.
     pub(super) fn reply(
         &mut self,
         method: u16,

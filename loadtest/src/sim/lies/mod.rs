@@ -1,7 +1,8 @@
-//! A storage node and a bridge that lie about membership in a cluster that requires signatures. `members::liars` sends their requests.
+//! Simulates a storage node and a bridge (connection relay) that send false membership replies in a cluster that requires signatures.
+//! `members::liars` sends their false requests.
 //!
-//! Both run the real code, and only their messages change. The node stores rows honestly, and keeps the promises that it makes in consensus,
-//! because signatures protect against neither.
+//! Both liars run the production code, and only their messages are altered. The node stores rows correctly and keeps its consensus promises, because
+//! signatures cannot protect against a node that breaks those rules.
 
 mod history;
 mod messages;
@@ -29,16 +30,16 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Weak};
 
 pub(super) const YEAR_MS: u64 = 365 * 86_400_000;
-/// How far ahead the node reports its clock: beyond any honest one, but within a token's lifetime. A member that has no other clock sample yet uses
-/// this one as an estimate.
+/// How far ahead the lying node reports its clock. This exceeds any honest clock skew. It must not make join tokens expire, because a member without
+/// other clock samples uses the false time as its estimate.
 pub(super) const NODE_AHEAD_MS: u64 = 11 * YEAR_MS;
 pub(super) const BRIDGE_AHEAD_MS: u64 = 100 * YEAR_MS;
 
-/// How much the liars lie.
+/// How often the liars send false replies.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Lying {
     Off,
-    /// Seldom, and not about reads or the time. If another node is lost, the cluster needs the lying one for its quorums.
+    /// Rarely, and never about reads or the time. Used while the cluster converges, when it may need the lying node for a quorum.
     WhileSettling,
     WithFaults,
     /// In every reply that can hold a lie.
@@ -47,7 +48,7 @@ pub(super) enum Lying {
 }
 
 impl Lying {
-    /// The name under which false replies to a method are counted, and their share.
+    /// Returns the counter name for `method`, and the fraction of its replies that are false.
     fn in_replies_to(self, method: u16) -> Option<(&'static str, f64)> {
         let (membership, reads) = match self {
             Self::Off => return None,
@@ -80,7 +81,7 @@ struct State {
     liars: Vec<HostId>,
     lying: Lying,
     random: StdRng,
-    /// The members that have saved the requirement of signatures. The others still accept unsigned messages.
+    /// The members whose saved roster requires signatures. The others still accept unsigned messages.
     verifiers: BTreeSet<NodeId>,
     nodes: BTreeMap<HostId, Weak<Membership>>,
     history: History,
@@ -119,7 +120,8 @@ impl Lies {
         self.state.lock().lying = lying;
     }
 
-    /// Ends the lies and the check, because accidents force and roll back layouts. Returns the counts of the false replies.
+    /// Stops the lies and the layout check, and returns the counts of false replies. Must be called before the `accidents` phase, whose forced and
+    /// rolled-back layouts would fail the check.
     pub(super) fn finish(&self) -> BTreeMap<String, u64> {
         let mut state = self.state.lock();
         (state.lying, state.liars) = (Lying::Off, Vec::new());
@@ -134,7 +136,7 @@ impl Lies {
         self.state.lock().verifiers.insert(member);
     }
 
-    /// The liars' requests that nodes have refused for the sender's role.
+    /// The number of the liars' requests that nodes refused because of the sender's role.
     pub(super) fn forbidden(&self) -> u64 {
         self.state.lock().forbidden
     }
@@ -216,7 +218,8 @@ impl Receiver {
                 let AcceptLayout { ballot, layout } = request(&call.head)?;
                 if ballot != MAX_BALLOT {
                     let mut state = self.lies.state.lock();
-                    // Nodes propose until signatures are required, and their calls to themselves do not pass through here.
+                    // A node that sends a proposal counts as a voter too, because its call to itself bypasses this interceptor. Nodes send proposals
+                    // only while signatures are not required.
                     state.history.record_votes(&layout, [self.id].into_iter().chain(node));
                     if state.liars.contains(&self.host) {
                         state.proposal = Some(layout);

@@ -1,4 +1,5 @@
-//! What must hold for rosters, removed machines and roles once all faults have ended.
+//! Membership checks that run after all faults have ended: members agree on the roster (the signed member list), removed machines are disconnected,
+//! and role permissions are enforced.
 
 use super::remove::{call, successful_calls};
 use crate::sim::clients::Site;
@@ -19,7 +20,7 @@ use hayloft_proto::message::table::{ReadRow, WriteMode, WriteRows};
 use hayloft_proto::roster::{InvitationState, MemberRole};
 use std::time::Duration;
 
-/// A save that failed is repeated after a minute at the latest.
+/// The time allowed for all members to save the roster. A failed save is retried within a minute.
 const SAVE_TIMEOUT: Duration = Duration::from_secs(90);
 
 /// Checks the rosters and the removed machines, and then switches those off.
@@ -115,7 +116,7 @@ pub(super) async fn remaining_contacts(world: &World, removed: HostId) -> Vec<St
     found
 }
 
-/// No member was refused for its role during the run; and each node is refused what its role does not allow.
+/// Checks that no honest request was refused because of its sender's role, and that nodes refuse requests which the role does not permit.
 pub(in crate::sim) async fn check_roles(site: &Site) {
     let world = &site.world;
     if let count @ 1.. = world.forbidden().saturating_sub(world.lies.forbidden()) {
@@ -155,7 +156,7 @@ async fn expect_refusal<M: Message>(
 ) {
     let world = &site.world;
     match call(world, from, to, message).await {
-        // Nodes also answer `NotReady` for other reasons than the sender's role.
+        // Check the message too, because nodes also answer `NotReady` for reasons other than the sender's role.
         Some(Err(RpcError::Remote { code, message })) if code == expected && message.contains(" send ") => {
             site.tally("roles: refused");
         }

@@ -1,5 +1,7 @@
-//! Converts a cluster from the secret to a roster, as `hayloft init --existing` does: one machine at a time, then the secret
-//! is retired, and then daemons restart without it. Also switches a roster over to signatures, as `hayloft require-signatures` does.
+//! Converts a cluster from a shared secret to a roster (a signed member list), as `hayloft init --existing` does. Machines are added one at a time,
+//! the secret is retired, and daemons restart without it.
+//!
+//! Also makes a cluster require signed membership messages, as `hayloft require-signatures` does.
 
 use super::publish::{RETRY_PAUSE, Signer, choose_gateway, pause, push, sign};
 use crate::sim::clients::Site;
@@ -23,7 +25,7 @@ pub(super) async fn convert(site: Site) {
         publish(world, random, |_| true, |_| Statement::Add(world.grant(*host), world.machine_keys(*host)))
             .await;
     }
-    // A member without a roster can only get one from a peer that still has the secret.
+    // Wait until every member has a roster before retiring the secret. A member needs the secret to fetch its first roster.
     let is_converted = |host: &HostId| {
         let saved = world.roster_disk(*host).load().ok().flatten();
         world.is_gone(*host) || saved.is_some_and(|saved| saved.roster.member(world.id(*host)).is_some())
@@ -50,7 +52,7 @@ pub(super) async fn switch_over(site: Site) {
     for _ in 0..2 {
         pause(world, random).await;
     }
-    // A gateway without a roster would start one.
+    // Wait until every gateway has a roster, because signing at a gateway without one would create a new roster.
     let has_roster = |host| matches!(world.roster_disk(host).load(), Ok(Some(_)));
     while !world.knobs.members.starts_with_roster() && !world.gateway_hosts().all(has_roster) {
         tokio::time::sleep(RETRY_PAUSE).await;
@@ -67,7 +69,7 @@ pub(super) async fn require_signatures(world: &World, random: &mut StdRng) {
     publish(world, random, Roster::is_secret_retired, statement).await;
 }
 
-/// Repeats a statement of the root key until a gateway has saved it whose roster fulfils `is_suitable`.
+/// Signs a statement with the root key at a gateway whose roster satisfies `is_suitable`. Retries until a gateway has saved it.
 async fn publish(
     world: &World,
     random: &mut StdRng,

@@ -1,7 +1,7 @@
-//! An invitation and its use, with crashes of each party at each step.
+//! Simulates a machine joining with an invitation token, while any party may crash at any step. The parties are the joining machine (applicant), the
+//! node that admits it (registrar), and the inviting gateway.
 //!
-//! Checked here: a token admits exactly one of the machines that present it, whatever is interrupted and repeated, and an expired
-//! token admits none.
+//! Checks that a token admits exactly one of the machines that present it, whatever is interrupted and repeated, and an expired token admits none.
 
 use super::publish::{RETRY_PAUSE, Signer, choose_gateway, push, sign};
 use crate::sim::clients::Site;
@@ -22,7 +22,7 @@ use rand::{RngExt as _, SeedableRng as _};
 use std::sync::Arc;
 use std::time::Duration;
 
-/// Earlier and later than any simulated clock, which may be ten years off.
+/// This expiry time is in the past for every simulated clock, even one that is ten years off. [`VALID_MS`] is in the future for all of them.
 const EXPIRED_MS: u64 = 1_400_000_000_000;
 const VALID_MS: u64 = 2_200_000_000_000;
 
@@ -34,7 +34,7 @@ pub(super) enum Party {
     Gateway,
 }
 
-/// The points of a join, in order.
+/// The steps of a join at which a crash can be injected, in order.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Step {
     /// Only the gateway's memory has the invitation.
@@ -96,7 +96,7 @@ struct State {
     admitted: Vec<HostId>,
 }
 
-/// Invites a machine and lets the plan's machines use the token. Returns the one that was admitted; the others are gone.
+/// Invites a machine and lets the plan's machines use the token. Returns the one that was admitted; the others are shut down permanently.
 pub(super) async fn join(
     site: &Site,
     random: &mut StdRng,
@@ -105,20 +105,20 @@ pub(super) async fn join(
 ) -> Option<HostId> {
     let (world, join) = (&site.world, Join::new(site, random, crashes));
     let token = join.invite(random, plan.applicant, VALID_MS).await;
-    let refusals = match plan.rival {
-        None => vec![join.enter(&token, plan.applicant).await],
+    let results = match plan.rival {
+        None => vec![join.join_and_start(&token, plan.applicant).await],
         Some((rival, Rival::AtOnce)) => {
             let (one, other) =
-                futures::future::join(join.enter(&token, plan.applicant), join.enter(&token, rival)).await;
+                futures::future::join(join.join_and_start(&token, plan.applicant), join.join_and_start(&token, rival)).await;
             vec![one, other]
         }
         Some((rival, Rival::Later)) => {
-            let first = join.enter(&token, plan.applicant).await;
+            let first = join.join_and_start(&token, plan.applicant).await;
             join.crash(world.knobs.members.anchor);
-            vec![first, join.enter(&token, rival).await]
+            vec![first, join.join_and_start(&token, rival).await]
         }
     };
-    for (host, result) in plan.hosts().zip(refusals) {
+    for (host, result) in plan.hosts().zip(results) {
         match result {
             Ok(()) => site.tally("join: admitted"),
             Err(error) => {
@@ -174,7 +174,7 @@ impl Join {
     }
 
     /// Carries out the crashes that are planned for a step.
-    fn reach(&self, step: Step, applicant: HostId) {
+    fn inject_crashes_at(&self, step: Step, applicant: HostId) {
         let (due, gateway): (Vec<Crash>, _) = {
             let mut state = self.state.lock();
             (state.crashes.extract_if(.., |crash| crash.1 == step).collect(), state.gateway)
@@ -192,13 +192,13 @@ impl Join {
         }
     }
 
-    /// Reaches a step at some time within an exchange with the registrar, which takes three round trips.
-    fn reach_soon(&self, step: Step, applicant: HostId) {
+    /// Triggers the crashes for `step` at a random time during an exchange with the registrar, which takes three round trips.
+    fn inject_crashes_during(&self, step: Step, applicant: HostId) {
         let world = &self.site.world;
         let (one_way, _) = world.knobs.latency[world.zone(applicant)][world.zone(world.knobs.members.anchor)];
         let delay = (6 * one_way).mul_f64(self.state.lock().random.random_range(0.0..1.0));
         let this = self.clone();
-        later(world, delay, move |_| this.reach(step, applicant));
+        later(world, delay, move |_| this.inject_crashes_at(step, applicant));
     }
 
     /// Makes invitations until the registrar has saved one. An operator never sees the token of an attempt that failed.
@@ -211,10 +211,10 @@ impl Join {
             self.state.lock().gateway = Some(gateway);
             let token = Token::new(random.random(), world.authority().root, vec![address(registrar)]);
             let (key, this) = (token.key().id(), self.clone());
-            world.roster_disk(registrar).observe(move |roster, moment| {
+            world.roster_disk(registrar).observe(move |roster, write_phase| {
                 match roster.invitation(key).map(|invited| invited.state) {
-                    Some(InvitationState::Open) => this.reach(Step::SavingInvitation(moment), applicant),
-                    Some(_) => this.reach(Step::SavingAdmission(moment), applicant),
+                    Some(InvitationState::Open) => this.inject_crashes_at(Step::SavingInvitation(write_phase), applicant),
+                    Some(_) => this.inject_crashes_at(Step::SavingAdmission(write_phase), applicant),
                     None => {}
                 }
             });
@@ -228,7 +228,7 @@ impl Join {
             };
             world.log.event(FAULT, format!("{} invites {}", world.name(gateway), grant.name));
             sign(world, gateway, signer, |roster| Statement::Invite(invitation(roster)));
-            self.reach(Step::Signed, applicant);
+            self.inject_crashes_at(Step::Signed, applicant);
             if push(world, gateway).await.contains(&registrar) {
                 return token;
             }
@@ -237,19 +237,19 @@ impl Join {
     }
 
     /// Joins and starts the machine's daemon.
-    async fn enter(&self, token: &Token, host: HostId) -> Result<(), JoinError> {
+    async fn join_and_start(&self, token: &Token, host: HostId) -> Result<(), JoinError> {
         let world = &self.site.world;
         let joined = self.apply(token, host).await?;
         world.roster_disk(host).install(&joined.saved);
         world.set_host_status(host, HostStatus::Member);
-        self.reach(Step::Installed, host);
+        self.inject_crashes_at(Step::Installed, host);
         if world.is_up(host) {
-            // The command ends, and the daemon starts.
+            // Restart the host to model `hayloft join` exiting and the daemon starting.
             world.crash(host, true, 0);
             world.start(host);
         }
-        self.reach_soon(Step::Starting, host);
-        // A crash at that step belongs to this join, which the end of the round waits for.
+        self.inject_crashes_during(Step::Starting, host);
+        // Wait for a crash planned at `Step::Starting`, so that it happens before the round ends.
         tokio::time::sleep(Duration::from_secs(2)).await;
         Ok(())
     }
@@ -266,7 +266,7 @@ impl Join {
             match answer {
                 Some(Ok(joined)) => {
                     self.record_admission(host);
-                    self.reach(Step::Admitted, host);
+                    self.inject_crashes_at(Step::Admitted, host);
                     if world.is_up(host) {
                         return Ok(joined);
                     }
@@ -292,12 +292,12 @@ impl Join {
         let world = &self.site.world;
         let secure = Arc::new(PlainSecure { id: world.id(host), env: env.clone() });
         let applicant = Applicant { env, secure, token };
-        self.reach_soon(Step::Inspecting, host);
+        self.inject_crashes_during(Step::Inspecting, host);
         let offer = applicant.inspect().await?;
-        self.reach(Step::Inspected, host);
+        self.inject_crashes_at(Step::Inspected, host);
         // If this host has just crashed, its task is dropped here.
         tokio::task::yield_now().await;
-        self.reach_soon(Step::Applying, host);
+        self.inject_crashes_during(Step::Applying, host);
         let (keys, key) = (world.machine_keys(host), world.key(host));
         let application = Application {
             node: keys.node.map(|_| key.clone()),
@@ -309,8 +309,8 @@ impl Join {
     }
 }
 
-/// The registrar then stages a role, which the operator's next change applies, perhaps before the node runs. That would be
-/// one more failed node in runs that must keep a healthy quorum.
+/// Whether the joining node offers storage capacity. An offer stages a layout role, which the operator may apply before the node runs. The node then
+/// counts as failed, so only hosts that faults may affect make an offer.
 fn offers_capacity(world: &World, host: HostId) -> bool {
     world.knobs.may_fail(host) && !world.knobs.members.without_data.contains(&host)
 }

@@ -1,4 +1,4 @@
-//! Sends the requests of the lying node and bridge, and checks that no member believes their gossip.
+//! Sends false membership requests from a dishonest storage node and bridge (the liars), and checks that no member accepts their gossip.
 
 use super::remove::call;
 use crate::sim::clients::Site;
@@ -62,7 +62,7 @@ async fn send_request(site: &Site, random: &mut StdRng, from: HostId) -> Option<
         2 => {
             send(site, pair, lies.forge_message(from, |liar| StageChanges { staged: liar.staged() })?).await?
         }
-        // Any member may send the other two.
+        // Any member may send `LearnLayout` and `Exchange`, so serving them is not a violation.
         3..6 => {
             return send(site, pair, lies.forge_message(from, |liar| LearnLayout { layout: liar.layout() })?)
                 .await
@@ -125,7 +125,8 @@ fn false_beliefs(world: &World, host: HostId, member: &Membership) -> impl Itera
     let own_incarnation = peers.iter().find(|info| info.id == world.id(host)).map(|info| info.incarnation);
     let is_staged =
         member.staged().roles().any(|(_, role)| role.is_some_and(|role| role.capacity == FALSE_NUMBER));
-    // With sparse gossip, the liar may be the only voter of a node without a role, which deletes nothing.
+    // Skip the time check for a node without a layout role. With sparse gossip, the liar may be its only clock source. That is harmless, because such
+    // a node deletes nothing.
     let has_voters = own_incarnation.is_none() || cluster.layout().storage_nodes().contains(&world.id(host));
     let false_time_ms = world.tester.wall_millis() + NODE_AHEAD_MS - YEAR_MS / 2;
     let beliefs = [
@@ -146,7 +147,7 @@ fn false_beliefs(world: &World, host: HostId, member: &Membership) -> impl Itera
     beliefs.into_iter().filter_map(|(is_held, belief)| is_held.then_some(belief))
 }
 
-/// Checks on a quiescent cluster that no false mark has made a gateway forget a running node.
+/// Checks on a quiescent cluster that no forged `Forgotten` entry has made a gateway drop a running node.
 pub(in crate::sim) fn check_nodes_are_listed(world: &World) {
     if world.knobs.members.liars.is_empty() {
         return;

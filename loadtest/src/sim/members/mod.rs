@@ -1,7 +1,8 @@
-//! Changes of membership while clients work and faults are injected, through the real code in `proto`.
+//! Runs membership changes (joins, removals and conversion to a signed member list) while clients work and faults are injected, through the real code
+//! in `proto`.
 //!
-//! The simulator takes the place of the command line and the admin API: it signs entries at a gateway, and repeats every step
-//! that was interrupted, as an operator would.
+//! The simulator takes the place of the command line and the admin API: it signs entries at a gateway, and repeats every step that was interrupted,
+//! as an operator would.
 
 mod checks;
 mod convert;
@@ -59,7 +60,7 @@ async fn join_and_leave(site: Site, plan: JoinPlan) {
     }
 }
 
-/// Waits for the changes that outlast a round's faults, and ends the faults that they caused themselves.
+/// Waits for the membership changes that are still running after a round's fault phase, and heals the faults that those changes injected.
 pub(super) async fn finish(world: &World) {
     if world.knobs.members.kind == Members::Secret {
         return;

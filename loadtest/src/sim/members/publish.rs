@@ -1,4 +1,4 @@
-//! Changes the roster at a gateway and pushes it to the storage nodes, as the admin API does.
+//! Changes the roster (the signed member list) at a gateway and pushes it to the storage nodes, as the admin API does.
 
 use crate::sim::faults::draw::any;
 use crate::sim::knobs::Signatures;
@@ -19,7 +19,8 @@ pub(super) async fn pause(world: &World, random: &mut StdRng) {
     tokio::time::sleep(Duration::from_millis(random.random_range(0..=world.knobs.seconds * 333))).await;
 }
 
-/// A gateway that has joined needs a confirmation, also if signatures come to be required just as it joins.
+/// Whether a gateway may sign roster changes. In runs with signatures, a gateway that joined later must first be confirmed in the roster. This also
+/// applies if signatures became required during its join.
 fn may_sign(world: &World, gateway: HostId, roster: &Roster) -> bool {
     let members = &world.knobs.members;
     members.signatures == Signatures::Never
@@ -27,7 +28,7 @@ fn may_sign(world: &World, gateway: HostId, roster: &Roster) -> bool {
         || roster.requires_signatures() && roster.gateways().any(|member| member.id == world.id(gateway))
 }
 
-/// Waits until a gateway runs whose roster, if it has one, fulfils `is_suitable`.
+/// Waits for a running gateway that has no roster yet, or whose roster satisfies `is_suitable`.
 pub(super) async fn choose_gateway(
     world: &World,
     random: &mut StdRng,

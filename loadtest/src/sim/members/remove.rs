@@ -1,7 +1,6 @@
-//! The removal of a machine that keeps running and calling.
+//! Removes a machine from the cluster while that machine keeps running and sending RPCs.
 //!
-//! Checked here: once a member has acknowledged the removal, no call between the two succeeds, in either direction and after any
-//! restart.
+//! Checks that once a member has acknowledged the removal, no call between that member and the removed machine succeeds, even after restarts.
 
 use super::publish::{RETRY_PAUSE, Signer, choose_gateway, push, sign};
 use crate::sim::faults::crash::crash;
@@ -42,7 +41,8 @@ pub(in crate::sim) fn start_removal(world: &World, host: HostId) {
     });
 }
 
-/// Repeats the removal until a gateway and a node have saved it, and returns all that have. They are watched from then on.
+/// Retries the removal until a gateway and a node have saved it, and returns the hosts that saved it. A background task then checks that these hosts
+/// and the removed machine cannot call each other.
 pub(super) async fn remove(world: &World, random: &mut StdRng, host: HostId) -> Vec<HostId> {
     world.set_host_status(host, HostStatus::Removed);
     world.tester.spawn("watch a removed machine", watch(world.clone(), host));
@@ -82,7 +82,7 @@ async fn watch(world: World, removed: HostId) {
 pub(super) async fn successful_calls(world: &World, removed: HostId, members: &[HostId]) -> Vec<String> {
     let pairs = members.iter().flat_map(|member| [(removed, *member), (*member, removed)]);
     let calls = pairs.filter(|(_, to)| world.storage_hosts().contains(to)).map(|(from, to)| async move {
-        // Every member may send this, and it changes nothing.
+        // `SyncRoster` without a roster is a good probe: every member may send it, and it changes nothing.
         call(world, from, to, SyncRoster { roster: None }).await?.ok()?;
         Some(format!("a call from {} to {} succeeded", world.name(from), world.name(to)))
     });

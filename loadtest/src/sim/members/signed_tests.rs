@@ -56,7 +56,7 @@ async fn wait_for_signatures(world: &World) {
     .await;
 }
 
-/// Lies after a layout change, while a gateway restarts.
+/// Changes the layout, starts the liars and restarts a gateway. Returns the violations found.
 fn violations(bug: Option<Bug>) -> BTreeSet<String> {
     with_liars(Signatures::FromStart, bug, |site| async move {
         let world = &site.world;
@@ -168,7 +168,7 @@ fn another_gateway_finishes_the_layout_change_of_a_removed_one() {
             let world = &site.world;
             start_lies(&site, Lying::Always, Duration::MAX);
             assert!(site.put("t", 0, "key", 100, 0).await);
-            // Otherwise it could sign a phase itself.
+            // Pause the second gateway, so that only the first one signs this layout change.
             world.pause(SECOND_GATEWAY, true);
             add_nodes(world, &[(SPARE, 2)]).await;
             assert!(layout_of(world, HONEST_NODE).is_changing());
@@ -180,7 +180,7 @@ fn another_gateway_finishes_the_layout_change_of_a_removed_one() {
     }
 }
 
-/// The delays place the switch at different steps of the nodes' own proposals.
+/// Each delay makes signatures mandatory at a different step of the layout change, which the nodes have been driving until then.
 #[test]
 fn a_cluster_switches_to_signatures_in_the_middle_of_a_layout_change() {
     for delay in 0..5 {
@@ -211,7 +211,7 @@ fn a_cluster_switches_to_signatures_while_half_of_its_nodes_are_behind() {
         }
         add_nodes(world, &[(SPARE, 2)]).await;
         require_signatures(world, &mut world.rng("test")).await;
-        // They learn of the switch before they receive the unsigned layout.
+        // Give the stopped nodes the new roster, so that they require signatures before they receive the unsigned layout.
         let saved = world.roster_disk(HONEST_NODE).load().unwrap().unwrap();
         assert!(saved.roster.requires_signatures());
         for node in behind {

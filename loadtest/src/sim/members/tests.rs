@@ -16,9 +16,9 @@ use tokio::time::sleep;
 
 const NO_DELAY: Duration = Duration::ZERO;
 /// The time allowed for every member to reconnect and to gossip.
-const SETTLE: Duration = Duration::from_secs(30);
+const SETTLE_TIME: Duration = Duration::from_secs(30);
 /// The time allowed for a removed machine to be cut off from a member that is connected to the cluster.
-const CUT_OFF: Duration = Duration::from_secs(3);
+const DISCONNECT_TIME: Duration = Duration::from_secs(3);
 const REGISTRAR: HostId = 0;
 /// The first two hosts after the three nodes.
 const APPLICANT: HostId = 3;
@@ -62,7 +62,7 @@ fn crashes_at_each_step(party: Party) {
                 "{step:?}"
             );
             faults::heal(world);
-            sleep(SETTLE).await;
+            sleep(SETTLE_TIME).await;
             assert_eq!(rosters_agree(world), Ok(()), "{step:?}");
             let gateway = world.running_gateway(0).unwrap().membership;
             assert!(gateway.cluster().pool().peer_stats(world.id(APPLICANT)).connected, "{step:?}");
@@ -88,7 +88,7 @@ fn one_of_two_racing_machines_is_admitted_while_the_registrar_cannot_save() {
             let token = join.invite(random, APPLICANT, u64::MAX).await;
             disk.set_fault(Some(fault));
             let repair = async {
-                sleep(SETTLE).await;
+                sleep(SETTLE_TIME).await;
                 disk.set_fault(None);
                 restart(world, REGISTRAR);
             };
@@ -127,11 +127,11 @@ fn a_removed_gateway_is_cut_off_within_seconds_and_stays_so_after_restarts() {
             let (world, gateway) = (&site.world, 4);
             put(&site, 1, "before", 100, None, NO_DELAY).await.unwrap();
             remove(world, &mut world.rng("test"), gateway).await;
-            sleep(CUT_OFF).await;
+            sleep(DISCONNECT_TIME).await;
             assert_eq!(remaining_contacts(world, gateway).await, Vec::<String>::new());
             assert!(put(&site, 1, "after", 100, None, NO_DELAY).await.is_err());
             world.hosts().for_each(|host| restart(world, host));
-            sleep(SETTLE).await;
+            sleep(SETTLE_TIME).await;
             assert!(put(&site, 1, "after", 100, None, NO_DELAY).await.is_err());
             put(&site, 0, "after", 100, None, NO_DELAY).await.unwrap();
         },
@@ -146,9 +146,9 @@ fn a_node_that_was_down_during_a_removal_cuts_the_machine_off_when_it_returns() 
             let (world, offline_host, removed) = (&site.world, 1, 2);
             world.crash(offline_host, false, 0);
             assert!(!remove(world, &mut world.rng("test"), removed).await.contains(&offline_host));
-            sleep(SETTLE).await;
+            sleep(SETTLE_TIME).await;
             world.start(offline_host);
-            sleep(2 * CUT_OFF).await;
+            sleep(2 * DISCONNECT_TIME).await;
             assert_eq!(remaining_contacts(world, removed).await, Vec::<String>::new());
             assert_eq!(rosters_agree(world), Ok(()));
         },
@@ -166,7 +166,7 @@ fn connections_leave_a_bridge_that_was_removed() {
         let world = &site.world;
         let bridge = world.bridges_of(5)[0];
         remove(world, &mut world.rng("test"), bridge).await;
-        sleep(3 * CUT_OFF).await;
+        sleep(3 * DISCONNECT_TIME).await;
         assert_eq!(remaining_contacts(world, bridge).await, Vec::<String>::new());
         put(&site, 0, "key", 100, None, NO_DELAY).await.unwrap();
     });

@@ -17,10 +17,10 @@ use tokio::time::{Instant, Sleep};
 
 /// Bytes that may be under way in one direction before the writer has to wait.
 const MAX_IN_FLIGHT: usize = 1 << 20;
-/// How long a dial to a silent host takes to fail, and between its packets.
+/// How long a dial to an unresponsive host takes to fail.
 const DIAL_TIMEOUT: Duration = Duration::from_secs(10);
 const DIAL_RETRY: Duration = Duration::from_secs(1);
-/// Bytes that a socket accepts before a thin uplink has sent them.
+/// Bytes that a socket accepts before a low-bandwidth uplink has sent them.
 const SEND_BUFFER: usize = 256 << 10;
 
 impl SimNetwork {
@@ -215,7 +215,7 @@ impl SimNet {
         })
     }
 
-    /// The round trip of a dial, unless no packet gets through now.
+    /// The round-trip time of a dial, or `None` if its packets are currently dropped.
     fn dial_round_trip(&self, remote: HostId) -> Option<Duration> {
         let mut state = self.network.0.lock();
         let (forward, reverse) = ((self.host, remote), (remote, self.host));
@@ -291,7 +291,7 @@ impl Listener for SimListener {
     async fn accept(&self) -> io::Result<Accepted> {
         match self.rx.lock().await.recv().await {
             Some((stream, from)) => Ok(Accepted::new(stream, from)),
-            // Only when the host has crashed: its tasks are being dropped.
+            // The channel closes only when the host crashes, and this task is then about to be dropped.
             None => std::future::pending().await,
         }
     }

@@ -44,7 +44,7 @@ struct Uplink {
     bytes_per_second: u64,
     /// When the modem will have sent everything in its queue.
     idle_at: Instant,
-    /// The connections with bytes in their socket buffers, in the order of their turns.
+    /// The connections with bytes in their socket buffers, in round-robin order.
     waiting: VecDeque<(Link, Weak<Mutex<Pipe>>)>,
     wake: Arc<Notify>,
     sent: u64,
@@ -68,7 +68,7 @@ struct State {
     stalled: Vec<Waker>,
     pipes: Vec<(Link, Weak<Mutex<Pipe>>)>,
     uplinks: Vec<Uplink>,
-    /// The index of each host's uplink, if it has a thin one.
+    /// The index in `uplinks` for each host whose bandwidth is limited.
     uplink_of: BTreeMap<HostId, usize>,
     rng: u64,
     next_port: u16,
@@ -113,7 +113,7 @@ impl State {
         *sent = (sent.0 + 1, sent.1 + data.len() as u64);
     }
 
-    /// The index of the thin uplink that a link passes through.
+    /// The index of the low-bandwidth uplink that a link passes through.
     fn uplink(&self, (from, to): Link) -> Option<usize> {
         self.uplink_of.get(&from).filter(|uplink| self.uplink_of.get(&to) != Some(uplink)).copied()
     }
@@ -205,7 +205,7 @@ impl SimNetwork {
         between.filter_map(|(_, pipe)| pipe.upgrade()).for_each(|pipe| pipe.lock().unmapped = true);
     }
 
-    /// Stops everything on these links, until they are healed as often as cut.
+    /// Blocks all traffic on these links. Cuts nest: each one needs its own call of [`SimNetwork::heal`].
     pub(super) fn cut(&self, links: &[Link]) {
         let mut state = self.0.lock();
         for link in links {
@@ -269,7 +269,7 @@ impl SimNetwork {
         woken.into_iter().for_each(Waker::wake);
     }
 
-    /// The machine is back on the network: it resets streams it does not know.
+    /// Reconnects a crashed host to the network, and resets the streams from before its crash.
     pub(super) fn revive(&self, host: HostId) {
         let mut woken = Vec::new();
         {
@@ -292,7 +292,7 @@ impl SimNetwork {
         self.0.lock().sent.get(&host).copied().unwrap_or_default()
     }
 
-    /// The ends that these hosts have of connections that are open on both sides.
+    /// Counts the open connections of these hosts. A connection between two of them counts twice.
     pub(super) fn connections_of(&self, hosts: std::ops::Range<HostId>) -> usize {
         let state = self.0.lock();
         state.pipes.iter().filter(|(link, pipe)| hosts.contains(&link.0) && pipe.strong_count() > 1).count()

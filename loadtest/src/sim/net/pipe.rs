@@ -17,15 +17,15 @@ pub(super) struct Pipe {
     /// The items in flight. `End` and `Reset` are never removed from the front.
     pub(super) queue: VecDeque<(Instant, Item)>,
     pub(super) bytes: usize,
-    /// The socket buffer: what was written and waits for a thin uplink.
+    /// The socket buffer: bytes that were written and are waiting for a low-bandwidth uplink.
     pub(super) unsent: BytesMut,
     /// Whether the writer has closed the stream.
     pub(super) ended: bool,
     /// When the writer learns that the reader has been dropped.
     pub(super) reader_gone: Option<Instant>,
-    /// Its NAT mapping is gone: nothing arrives any more, not even a reset.
+    /// Whether the stream's NAT mapping was dropped. Nothing is delivered after that, not even a reset.
     pub(super) unmapped: bool,
-    /// The last bytes that were written, for the scanner.
+    /// The last bytes written, kept so that the plaintext scanner finds patterns that span two writes.
     pub(super) tail: Vec<u8>,
     pub(super) reader: Option<Waker>,
     pub(super) writer: Option<Waker>,

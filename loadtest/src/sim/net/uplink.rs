@@ -1,7 +1,8 @@
-//! Thin uplinks. A connection's bytes wait in its socket buffer, then in the modem's queue, and then travel with the link's latency.
+//! Simulates low-bandwidth uplinks. A connection's bytes wait in its socket buffer, then in the modem's queue, and then travel with the link's
+//! latency.
 //!
-//! Connections take turns, as TCP flows share a bottleneck. A small call therefore waits for the modem's queue, but not for the socket
-//! buffers of other connections. Downlinks are unlimited, and packet headers and acknowledgements are not counted.
+//! Connections take turns, as TCP flows share a bottleneck. A small call therefore waits for the modem's queue, but not for the socket buffers of
+//! other connections. Downlinks are unlimited, and packet headers and acknowledgements are not counted.
 
 use super::pipe::Item;
 use super::{HostId, SimNetwork, State, Uplink};
@@ -65,7 +66,7 @@ impl State {
             let Some((link, weak)) = uplink.waiting.pop_front() else { break None };
             let Some(pipe) = weak.upgrade() else { continue };
             let mut pipe = pipe.lock();
-            // No acknowledgement will ever come on such a connection, so it sends no more.
+            // A connection with a lost NAT mapping or an unresponsive end gets no acknowledgements, so it stops sending.
             let is_dead = pipe.unmapped || self.silent.contains(&link.0) || self.silent.contains(&link.1);
             if is_dead || pipe.unsent.is_empty() {
                 continue;

@@ -1,4 +1,5 @@
-//! Compares a recovery point on the disks with its model: every entry of the metadata, and every share of a block.
+//! Verifies a recovery point on disk against its model, a snapshot of the node's database from when the point was taken. Every metadata entry must
+//! match, and every block copy or fragment must still be stored.
 
 use crate::sim::clients::Site;
 use crate::sim::net::HostId;
@@ -24,7 +25,7 @@ impl Point {
         format!("the point {:016x} of {}", self.id, world.name(self.host))
     }
 
-    /// The point on each disk that has it, and whose mirror no fault has damaged.
+    /// Opens the point on each disk that holds it, skipping disks whose metadata mirror was damaged by a fault.
     pub(super) fn intact_copies(&self, world: &World) -> anyhow::Result<Vec<StateView>> {
         intact_states(world, self.host, |catalog| {
             catalog.states.into_iter().find(|state| state.id == self.id)
@@ -53,7 +54,8 @@ impl Point {
         Ok(())
     }
 
-    /// A copy counts only if the running node knows it, because compaction erases all others.
+    /// Checks that the node still stores every block of the point. A copy must be indexed or marked as retained, because compaction erases all other
+    /// copies.
     fn check_blocks(&self, site: &Site) -> anyhow::Result<()> {
         let (world, host) = (&site.world, self.host);
         let Some(node) = world.node(host) else { return Ok(()) };
@@ -81,7 +83,7 @@ impl Point {
     }
 }
 
-/// The newest state on each disk whose mirror no fault has damaged. A disk without a mirror counts as an empty state.
+/// Opens the newest state of the metadata mirror on each undamaged disk. A disk without a mirror yields an empty state.
 pub(super) fn newest_states(world: &World, host: HostId) -> anyhow::Result<Vec<StateView>> {
     intact_states(world, host, |mut catalog| Some(catalog.states.pop().unwrap_or_default()))
 }

@@ -1,4 +1,5 @@
-//! Extracts objects from recovery points with nothing but data disks and the recovery key, and compares them with the points' models.
+//! Extracts objects from recovery points, using only data disks and the recovery key. The result is compared with each point's model: a snapshot of
+//! the node's database from when the point was taken.
 
 use super::contents::Point;
 use crate::sim::clients::Site;
@@ -79,7 +80,10 @@ impl<'a> Retirement<'a> {
         Ok(Self { point, oldest: SavedRoster::decode(&state.roster)?.roster.key_state().oldest, complete })
     }
 
-    /// Whether extraction must reject a copy: it is plaintext, or this point has resealed or collected the row.
+    /// Whether extraction must reject a copy of a row that uses the key generation `generation`.
+    ///
+    /// Only a retired generation is rejected. Retired plaintext always is. Retired ciphertext is rejected if this point has the complete partition,
+    /// and the row has been re-encrypted or garbage collected there.
     fn rejects(&self, table: TableId, key: &Bytes, generation: Option<Generation>) -> anyhow::Result<bool> {
         let is_retired = |generation: Option<Generation>| generation.is_some_and(|used| used < self.oldest);
         let own = match self.point.model.get(Space::Table(table), key)? {
@@ -91,7 +95,7 @@ impl<'a> Retirement<'a> {
     }
 }
 
-/// Whether a point has rows that its node did not serve. Extraction ignores those if another node has their partition.
+/// Whether a point has rows that its node did not serve. Extraction ignores such rows if another node has their partition.
 fn has_stale_rows(point: &Point) -> anyhow::Result<bool> {
     let (served, mut is_stale) = (partitions(point)?, point.model.get(Space::Node, UNTRUSTED_KEY)?.is_some());
     for table in [TableId::Bucket, TableId::Object, TableId::Manifest] {
@@ -103,7 +107,7 @@ fn has_stale_rows(point: &Point) -> anyhow::Result<bool> {
     Ok(is_stale)
 }
 
-/// The authentic rows of a table in the points' models, merged and still sealed.
+/// Merges a table's rows from all models, without decrypting them. Forged rows and rejected rows of retired keys are left out.
 fn merged<R: Sealable>(
     world: &World,
     points: &[&Point],
@@ -214,7 +218,7 @@ impl<'a> Extraction<'a> {
         Ok(())
     }
 
-    /// Whether a row may be that of a write which never became current, or of a `null` version that the current one has replaced.
+    /// Whether a listing may omit this row. That is allowed for a write that never became current, and for a replaced `null` version.
     fn may_be_hidden(&self, row: &ObjectRow) -> bool {
         let current = self
             .objects
@@ -261,7 +265,7 @@ impl<'a> Extraction<'a> {
         Ok(listed)
     }
 
-    /// Returns false if the object is rightly reported as missing.
+    /// Extracts an object and verifies its content. Returns false if extraction fails because the points really lack some of its blocks.
     fn read(&self, object: &Object) -> anyhow::Result<bool> {
         let version = &object.version;
         let detail = version.detail.as_ref().context("it has no detail")?;
@@ -274,7 +278,7 @@ impl<'a> Extraction<'a> {
         };
         let is_correct = match ContentSpec::from_metadata(&detail.metadata, version.size) {
             Some(content) => content.bytes(0..content.len) == bytes,
-            // The other clients' uploads have one part.
+            // Without a content header, verify the ETag instead. Such multipart objects always have exactly one part.
             None if version.etag.contains('-') => {
                 version.etag.contains(&hex::encode(Md5::digest(Md5::digest(&bytes))))
             }
@@ -284,7 +288,7 @@ impl<'a> Extraction<'a> {
         Ok(true)
     }
 
-    /// Whether the points had all that a version needs, on nodes that have lost no block to a fault.
+    /// Whether the points hold enough data to rebuild every block of a version. Nodes that have lost blocks to a fault do not count.
     fn was_fully_stored(&self, version: &ObjectVersion, data: &ObjectData) -> anyhow::Result<bool> {
         let blocks: Vec<&BlockEntry> = match data {
             ObjectData::Inline(_) | ObjectData::InlineBlock { .. } => return Ok(true),

@@ -17,25 +17,26 @@ const CATALOG: &str = "recovery/catalog";
 
 #[derive(Default)]
 struct Guarantee {
-    /// `None` until the point was found in a catalog.
+    /// The point's sequence number. `None` until the point is found in a disk's catalog.
     sequence: Option<u64>,
-    /// The names of the disks on which it was found.
+    /// The names of the disks on which the point was found.
     disks: BTreeSet<String>,
-    /// The earliest simulated time at which it may expire. `None` while it must not age.
+    /// The earliest simulated time at which the point may expire. `None` until its retention period has started.
     until: Option<Duration>,
 }
 
 pub(super) struct NodeHistory {
     site: Site,
     host: HostId,
-    /// The engine at each commit that may have begun a state, by sequence number. Rollbacks and clones repeat numbers.
+    /// Database snapshots from each commit at which a point may have been taken, by sequence number. A number can have several snapshots, because
+    /// rolled-back and cloned nodes reuse numbers.
     snapshots: BTreeMap<u64, Vec<Arc<dyn View>>>,
     /// Every point that the node has listed.
     listed: BTreeSet<u64>,
     guarantees: BTreeMap<u64, Guarantee>,
     /// When the node's status was last read.
     last_status: Duration,
-    /// The disks' syncs and the number of listed points when the catalogs were last read.
+    /// The sync count and point count at the last read of the catalogs. The catalogs are reread only when one of the two changes.
     last_catalogs: (u64, usize),
     mirror_resets: u32,
 }
@@ -66,7 +67,8 @@ impl NodeHistory {
 
     fn point(&self, id: u64, guarantee: &Guarantee) -> Option<Point> {
         let candidates = self.snapshots.get(&guarantee.sequence?)?.clone();
-        // A newest state that was made a point later is not in its own record. Nothing has retained its blocks in between.
+        // Use only a snapshot that already lists this point. This skips a mirror state that was promoted to a point later, whose blocks were not
+        // protected until the promotion.
         let encoded_id = codec::msgpack(&[], &id);
         let records_point = |view: &Arc<dyn View>| matches!(view.get(Space::Node, recovery::KEY), Ok(Some(record)) if memchr::memmem::find(&record, &encoded_id).is_some());
         Some(Point { host: self.host, id, model: candidates.into_iter().find(records_point)? })

@@ -1,8 +1,9 @@
-//! Recovery points and the metadata mirror (`storage/docs/recovery-format.md`).
+//! Checks recovery points and the metadata mirror on the data disks (`storage/docs/recovery-format.md`).
 //!
-//! The model of a state is a snapshot of the node's engine at the commit that begins it. A point must stay restorable from when its node lists
-//! it, until the retention has passed in simulated time since the next daily point. `history` follows the points of one node, `contents` compares
-//! them with the model, and `extraction` reads objects from them.
+//! Each point is compared with its model: a snapshot of the node's database from the commit at which the point was taken. A point must be restorable
+//! as soon as its node lists it. It may expire one retention period after the next daily point.
+//!
+//! `history` tracks the points of one node, `contents` compares them with their models, and `extraction` reads objects from them.
 
 mod contents;
 mod extraction;
@@ -31,13 +32,13 @@ use std::time::Duration;
 use tokio::time::sleep;
 
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
-/// The mirror is at most this far behind.
+/// The maximum lag of the metadata mirror behind the database.
 const MAX_LAG: Duration = Duration::from_mins(1);
 const MAX_OPERATOR_PAUSE_MS: u64 = 12_000;
-/// An extraction copies whole disks, so only this fraction of the points is extracted just before it may expire.
-const EXTRACTED_SHARE: f64 = 0.08;
+/// The fraction of points that are extracted just before they may expire. It is small, because each extraction copies whole disks.
+const EXTRACTED_FRACTION: f64 = 0.08;
 
-/// Cheap to clone.
+/// Tracks and checks the recovery points of all nodes. Cheap to clone.
 #[derive(Clone)]
 pub(super) struct Monitor {
     site: Site,
@@ -72,7 +73,7 @@ impl Monitor {
         monitor
     }
 
-    /// Returns whether the check has passed.
+    /// Records an error as a violation. Returns whether `result` was `Ok`.
     fn report(&self, result: anyhow::Result<()>) -> bool {
         result.map_err(|error| self.site.world.fault(format!("recovery points: {error:#}"))).is_ok()
     }
@@ -84,7 +85,7 @@ impl Monitor {
         }
         for point in ending {
             point.check(&self.site)?;
-            if random.random_bool(EXTRACTED_SHARE) {
+            if random.random_bool(EXTRACTED_FRACTION) {
                 self.extract(point, random)?;
             }
         }
@@ -94,9 +95,9 @@ impl Monitor {
     /// Extracts from `point` alone, or together with a random point of some other nodes.
     fn extract(&self, point: Point, random: &mut StdRng) -> anyhow::Result<()> {
         let (host, mut points) = (point.host, vec![point]);
-        let share = if random.random_bool(0.5) { 0.7 } else { 0.0 };
+        let probability = if random.random_bool(0.5) { 0.7 } else { 0.0 };
         for (other, node) in self.nodes.lock().iter().enumerate() {
-            if other != host && random.random_bool(share) {
+            if other != host && random.random_bool(probability) {
                 points.extend(node.points().choose(random));
             }
         }
@@ -159,7 +160,7 @@ pub(super) async fn operate(site: Site, until: Duration) {
     while world.log.now() < until {
         sleep(Duration::from_millis(random.random_range(0..MAX_OPERATOR_PAUSE_MS))).await;
         let admin = AdminClient { world, gateway: random.random_range(0..world.knobs.gateways.len()) };
-        // Faults can make it fail, which is logged.
+        // The command may fail because of injected faults. The admin client logs the failure.
         if admin.post(endpoint, Value::Null).await.is_ok() {
             site.tally(&format!("operator: {} done", endpoint.name()));
         }

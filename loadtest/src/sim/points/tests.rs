@@ -1,4 +1,4 @@
-//! A scripted scenario for each rule of recovery points. It passes, and fails with the rule's planted bug.
+//! Tests the guarantees of recovery points with fixed scenarios. Where a guarantee has a planted bug, the scenario must also detect that bug.
 
 use super::{MAX_LAG, Monitor, POLL_INTERVAL, check_quiescent_node, extraction};
 use crate::history::State;
@@ -26,7 +26,7 @@ impl Monitor {
         self.check_all()
     }
 
-    /// Deletes the object, and waits until only the first node's aging points have it.
+    /// Deletes the object, and checks that it can still be extracted from node 0's recovery points after garbage collection.
     async fn delete(&self) -> anyhow::Result<()> {
         assert!(self.site.delete("t", 0, KEY, false).await);
         self.watch(MINUTE).await?;
@@ -71,7 +71,7 @@ fn run(
     };
     QuietCluster::with(change).bug(bug).run(|site| async move {
         let (monitor, world) = (Monitor::new(&site), &site.world);
-        // The monitor sees only the commits of nodes that start after it.
+        // Restart the nodes, because the monitor observes only nodes that start after it was created.
         world.storage_hosts().for_each(|host| restart(world, host, || {}));
         monitor.watch(INTERVAL).await?;
         assert!(site.put("t", 0, KEY, 3 * BLOCK as u64, 0).await);
@@ -127,7 +127,7 @@ fn a_full_disk_keeps_its_points() {
     });
 }
 
-/// The deletion is on nodes 0 and 1, and node 0 forgets it. Then only nodes 0 and 2 run.
+/// A deletion reaches nodes 0 and 1. Node 0 then loses it by restoring an older mirror. A quorum of nodes 0 and 2 would resurrect the object.
 #[test]
 fn a_restored_node_joins_no_quorum_before_it_has_caught_up() {
     assert_detected(Bug::RestoredNodeTrusted, "has come back", async |monitor, world| {

@@ -1,4 +1,4 @@
-//! Blocks that the index does not cover must not be garbage collected.
+//! Regression tests for a node whose block index is incomplete. It must not garbage collect the blocks that are missing from the index.
 
 use super::{MINUTE, is_serving, scenario, wait_until};
 use crate::history::State;

@@ -1,4 +1,4 @@
-//! Downloads that outlast their object.
+//! Regression test for a download that continues after its object was overwritten.
 
 use super::{MINUTE, SECOND, scenario_with};
 use crate::sim::clients::BUCKET;

@@ -1,8 +1,8 @@
 //! Scripted scenarios for bugs that random runs have found.
 //!
-//! Any change of timing changes what a seed does, so a seed cannot guard against a bug. Each scenario here builds its situation step by
-//! step, and asserts that the situation arose before it checks the outcome. Races between single messages of versioned writes are
-//! scripted in `gateway/tests/domain_version_races.rs`.
+//! A failing seed is useless as a regression test, because any change of timing alters its run. Each scenario here builds its situation step by step,
+//! and asserts that the situation arose before it checks the outcome. Races between single messages of versioned writes are scripted in
+//! `gateway/tests/domain_version_races.rs`.
 
 mod block_index;
 mod downloads;

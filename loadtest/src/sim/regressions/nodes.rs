@@ -1,4 +1,4 @@
-//! Refills, verification and layout changes.
+//! Regression tests for refills (a node copying lost metadata back from other replicas), verification and layout changes.
 
 use super::{
     MINUTE, SECOND, add_nodes, is_serving, scenario, scenario_with, wait_for_second_layout, wait_until,
@@ -32,7 +32,7 @@ fn a_node_keeps_waiting_for_its_disk_while_another_needs_it_for_a_refill() {
         world.disk(UNPLUGGED, 0).unplug();
         world.start(WIPED);
         world.start(UNPLUGGED);
-        // Longer than a node waits for a disk if the others can refill it.
+        // Wait past the timeout after which a node normally gives up on a missing disk and refills from other replicas.
         sleep(6 * MINUTE).await;
         assert!(!world.node(WIPED).unwrap().control.layout_store.lost().is_empty());
         assert!(world.node(UNPLUGGED).unwrap().control.pending_replay.load().is_some());
@@ -66,7 +66,7 @@ fn a_bridge_proposes_no_layout_when_the_storage_nodes_are_slow() {
         let could_propose = || may_advance(&bridge.cluster().layout(), &bridge.progress(), &BTreeSet::new());
         wait_until("the bridge sees a complete phase", 5 * MINUTE, could_propose).await;
         (0..BRIDGE).for_each(|host| world.pause(host, true));
-        // A node leaves two seconds to each of the four others before it proposes.
+        // Wait until it would be the bridge's turn to propose. Each of the four other nodes gets two seconds first.
         sleep(9 * SECOND).await;
         assert!(could_propose());
 
@@ -77,7 +77,7 @@ fn a_bridge_proposes_no_layout_when_the_storage_nodes_are_slow() {
     });
 }
 
-/// The nodes stay connected to each other, so none has a reason to compare its rows early.
+/// Only the gateway's link is cut. The nodes stay connected, so no reconnect triggers anti-entropy before the verification runs.
 #[test]
 fn verify_passes_after_a_replica_has_missed_a_write() {
     let change = |knobs: &mut Knobs| (knobs.rpc.max_bridged, knobs.versions) = (0, false);

@@ -1,4 +1,5 @@
-//! The block references of an uncommitted version are collected one age limit after their last renewal.
+//! Regression tests for collecting the block references of uploads that never committed. A reference must be collected once `uncommitted_age` has
+//! passed since its last renewal.
 
 use super::{SECOND, scenario_with, wait_until};
 use crate::sim::clients::{BUCKET, Site};
@@ -19,14 +20,14 @@ use tokio::time::sleep;
 
 const KEY: &str = "key";
 const AGE_LIMIT: Duration = Duration::from_mins(1);
-/// For the worker's poll interval and its round trips. It is too short for a second age limit.
+/// Extra time for the worker's poll interval and round trips. It is below [`AGE_LIMIT`], so a test fails if a reference's age is reset.
 const MARGIN: Duration = Duration::from_secs(30);
 const UNCOMMITTED: VersionId = VersionId([1; 16]);
 
 fn short_age_limit(knobs: &mut Knobs) {
     knobs.workers.uncommitted_age = AGE_LIMIT;
     knobs.workers.takeover_delay = SECOND;
-    // Collecting a tombstone would copy it to all replicas.
+    // Disable tombstone collection, which would copy a tombstone to the replica that a test wants to lack it.
     knobs.workers.tombstone_delay = Duration::from_hours(10);
 }
 

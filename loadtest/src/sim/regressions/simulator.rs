@@ -1,4 +1,4 @@
-//! Situations in which the simulator's supervisor or checks could blame a correct cluster.
+//! Regression tests for false alarms, in which the simulator itself could report a violation in a correct cluster.
 
 use super::{
     MINUTE, SECOND, add_nodes, is_serving, scenario, scenario_with, wait_for_second_layout, wait_until,
@@ -24,7 +24,7 @@ fn healing_restarts_a_node_whose_disk_failed_a_sync_after_a_restart() {
         world.crash(0, true, 0);
         world.start(0);
         wait_until("the node serves", MINUTE, || is_serving(world, 0)).await;
-        // Some of these failures are left for the next start, unless healing cancels them.
+        // Inject more sync failures than the node consumes before its restart. Healing must cancel the rest.
         world.disk(0, 0).fail_syncs(100);
         assert!(site.put("t", 0, "before", BLOCK as u64, 0).await);
         wait_until("the disk is offline", MINUTE, || !is_writable()).await;
@@ -89,7 +89,7 @@ fn the_health_check_stops_a_zone_of_the_layout_and_not_a_simulated_site() {
         // Every zone spans two sites, so it does not matter which one the check draws.
         add_nodes(world, &[(3, 1), (4, 2), (5, 0)]).await;
         wait_for_second_layout(world).await;
-        // With possible corruption the check wipes no metadata, which could make it end without stopping a zone.
+        // Recording corruption keeps the check from wiping a node's metadata. After a wipe, it might time out without stopping a zone.
         world.record_corruption(0);
         health::check(&site).await;
         let stopped: Vec<HostId> = world.storage_hosts().filter(|host| !world.is_up(*host)).collect();

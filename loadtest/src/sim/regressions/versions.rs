@@ -1,4 +1,4 @@
-//! Garbage collection of versions.
+//! Regression test for the garbage collection of deleted versions.
 
 use super::{MINUTE, SECOND, scenario_with};
 use crate::sim::clients::BUCKET;
@@ -10,7 +10,7 @@ use hayloft_storage::workers::gc::drop_versions;
 use std::time::Duration;
 use tokio::time::sleep;
 
-/// Each decision is a conditional write of the same row, and all replicas make them at once.
+/// Collection must progress under contention: each version needs a conditional write of the same row, and all replicas attempt these at once.
 #[test]
 fn many_deleted_versions_of_one_key_are_collected() {
     let change = |knobs: &mut Knobs| (knobs.versions, knobs.workers.takeover_delay) = (true, SECOND);

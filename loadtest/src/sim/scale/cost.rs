@@ -1,4 +1,4 @@
-//! What an idle storage node costs in the simulator.
+//! Measures the traffic, connections, CPU and memory of idle storage nodes in the simulator.
 
 use crate::cluster::usage_of;
 use crate::sim::world::World;
@@ -8,17 +8,17 @@ use std::time::Duration;
 /// Rates are per virtual second. All values but `max_sent` are means over the storage nodes.
 pub(super) struct IdleCost {
     nodes: usize,
-    /// Bytes, with pings and framing but without TLS and TCP.
+    /// Bytes sent, including pings and RPC framing, but excluding TLS and TCP overhead.
     sent: f64,
-    /// The bytes of the node that sends most.
+    /// Bytes sent by the busiest node.
     pub(super) max_sent: f64,
     /// Writes to a connection, which is about one for each message or ping.
     writes: f64,
-    /// Open at the end, in either direction, with those of gateways.
+    /// Inbound and outbound connections at the end of the period, including those from gateways.
     connections: f64,
-    /// Of the whole process, so it includes the simulated network and the gateways.
+    /// The process's CPU time divided by the node count. It includes the simulated network and the gateways.
     cpu_ms: f64,
-    /// Likewise, with the simulated disks.
+    /// The process's memory divided by the node count. It includes the simulated disks.
     memory_mib: f64,
 }
 

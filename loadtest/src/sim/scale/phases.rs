@@ -16,7 +16,7 @@ use tokio::time::sleep;
 
 /// Clients send their budget of requests within this time, and then begin again if the phase is not over.
 const LOAD_PERIOD: Duration = Duration::from_secs(5);
-/// The pause before the idle period: for the deletions and copies that the clients have caused.
+/// The pause before the idle measurement, in which background deletion and replication can finish.
 const COOL_DOWN: Duration = Duration::from_secs(10);
 /// Long enough for the other nodes to count the zone as down.
 const OUTAGE: Duration = Duration::from_secs(20);
@@ -83,7 +83,7 @@ async fn load(site: &Site) {
     let until = world.log.now() + LOAD_PERIOD;
     let clients = (0..world.knobs.clients).map(|client| workload::run(site.clone(), client, until));
     crate::workload::run_concurrently(&world.tester, "client", clients).await;
-    // Otherwise the clients would draw the same requests again.
+    // Advance the random streams, or the next call would send the same requests again.
     world.next_round();
 }
 
@@ -91,7 +91,7 @@ async fn load(site: &Site) {
 async fn under_load<T>(site: &Site, event: impl Future<Output = T>) -> T {
     let is_over = Cell::new(false);
     let event = async {
-        // So that requests are in flight when it begins.
+        // Delay the event, so that requests are in flight when it begins.
         sleep(Duration::from_secs(1)).await;
         let result = event.await;
         is_over.set(true);
@@ -105,7 +105,7 @@ async fn under_load<T>(site: &Site, event: impl Future<Output = T>) -> T {
     futures::future::join(event, clients).await.0
 }
 
-/// A power cut: the nodes fall silent, and come back with what they had synced.
+/// Cuts the power of one zone. Its nodes stop without resetting their connections, and restart with only their synced data.
 async fn lose_zone(world: &World) {
     let zone = world.victims(true, false);
     world.log.event(FAULT, format!("a zone of {} nodes loses power", zone.len()));

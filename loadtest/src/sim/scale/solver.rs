@@ -10,7 +10,7 @@ use hayloft_common::layout::{Layout, compute, partition_bits_for};
 use rand::RngExt as _;
 use std::collections::BTreeMap;
 
-/// Prints how long the first layout of equal nodes in three zones takes, and the next one, in which a tenth of them are new.
+/// Prints the time to compute an initial layout for identical nodes in three zones, and a second layout with a tenth of the nodes replaced.
 pub(super) fn time(seed: u64, nodes: usize) -> Result<()> {
     let (clock, bits) = (Env::real(), partition_bits_for(nodes));
     let timed = |what: &str, previous: Option<&Layout>, ids: &[NodeId]| -> Result<Layout> {

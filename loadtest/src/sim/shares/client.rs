@@ -1,4 +1,5 @@
-//! The clients of a run with shares. They write few distinct contents in both storage classes, so that objects share blocks.
+//! The clients of `--shares` runs, which test erasure coding and witness nodes. They write few distinct contents in both storage classes, so that
+//! objects share blocks.
 
 use super::holdings;
 use super::monitor::{Event, Monitor};
@@ -14,7 +15,7 @@ use rand::RngExt as _;
 use rand::rngs::StdRng;
 use std::time::Duration;
 
-/// Contents that are written again and again. A third of them compress.
+/// The number of contents that are reused across objects. A third of them are compressible.
 const SHARED_CONTENTS: u64 = 6;
 /// The longest range that is read.
 const MAX_RANGE: u64 = 6 << 10;
@@ -55,7 +56,7 @@ impl Client {
         if has_coding { StorageClass::Coded } else { StorageClass::Standard }
     }
 
-    /// One or two full blocks. The last block may be too small for fragments, or have an odd length.
+    /// Picks an object size of up to two blocks. The last block may be too small for erasure coding, or have an odd length.
     fn len(&self, choice: u64) -> u64 {
         let block = self.monitor.world().knobs.domain.block_size as u64;
         [block, 2 * block, block + 100, 2 * block - 1][(choice % 4) as usize]
@@ -152,7 +153,7 @@ impl Client {
         Ok(())
     }
 
-    /// Every key that was ever written must be read `timeout` that time.
+    /// Reads every key that was ever written, retrying failures. Records a violation if a read still fails after `timeout`.
     pub(super) async fn read_all(&self, gateway: usize, timeout: Duration) {
         let world = self.monitor.world();
         let end = world.log.now() + timeout;
@@ -214,7 +215,7 @@ impl Client {
         }
     }
 
-    /// Spreads this client's part of the requests over the time `until`.
+    /// Sends this client's part of the request budget, spread over the time up to `until`.
     pub(super) async fn run(mut self, until: Duration) {
         let world = self.monitor.world().clone();
         let requests = f64::from(world.knobs.budget) / world.knobs.clients as f64;

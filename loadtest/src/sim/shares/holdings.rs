@@ -1,4 +1,4 @@
-//! Reads what a node holds of one block from its metadata and its disks, whether or not the node runs.
+//! Reads a node's share of a block (a full copy, a fragment or nothing) directly from its metadata and disks, even if the node is down.
 
 use crate::check::Holder;
 use crate::sim::inspect::rows_of;

@@ -1,4 +1,4 @@
-//! The one loss of a round: a whole zone, or data on one node.
+//! Injects the single data loss of a `--shares` round: it either destroys a whole zone, or damages the data of one node.
 
 use super::client::Client;
 use super::holdings::{location, read_record, record_place};
@@ -22,8 +22,8 @@ use std::time::Duration;
 
 /// How long to wait for each event of a trigger.
 const TRIGGER_TIMEOUT: Duration = Duration::from_secs(15);
-/// The prefix of the objects that are written while the trigger is awaited, and the pause between them.
-const LAST: &str = "last";
+/// The key prefix of the objects that are written while waiting for the event that triggers the zone's destruction.
+const KEY_PREFIX: &str = "last";
 const WRITE_INTERVAL: Duration = Duration::from_secs(3);
 /// The maximum number of blocks to corrupt.
 const MAX_CORRUPT_BLOCKS: usize = 4;
@@ -32,7 +32,7 @@ const MAX_CORRUPT_BLOCKS: usize = 4;
 pub(super) async fn destroy_zone(monitor: &Monitor, knobs: &ShareKnobs) {
     let world = monitor.world();
     let random = &mut world.rng("destruction");
-    // A change has three epochs.
+    // A layout change has three phases. Pick the one after which the zone is destroyed.
     let (resets, phases) = (random.random_bool(0.7), random.random_range(1..=3));
     let is_over = AtomicBool::new(false);
     let destroy = async {
@@ -59,19 +59,19 @@ pub(super) async fn destroy_zone(monitor: &Monitor, knobs: &ShareKnobs) {
             operator::change(world, knobs, random).await;
         }
     };
-    // The other clients may have finished before the trigger comes.
+    // Keep writing, because the trigger may need a write and the other clients may already have finished.
     let write = async {
         let mut client = Client::new(monitor, "last");
         while !is_over.load(Ordering::Relaxed) {
-            let (content, class) = (client.fresh(LAST), client.coded_if_on());
-            client.put(&format!("{LAST}/{}", content.generation), &content, class).await;
+            let (content, class) = (client.fresh(KEY_PREFIX), client.coded_if_on());
+            client.put(&format!("{KEY_PREFIX}/{}", content.generation), &content, class).await;
             tokio::time::sleep(WRITE_INTERVAL).await;
         }
     };
     tokio::join!(biased; destroy, start_change, write);
 }
 
-/// Waits for the trigger, which for phases is the last of `phases`. If faults or the layout prevent it, any other event will do.
+/// Waits for the trigger event. For [`Trigger::Phase`], waits for `phases` such events. After a timeout, accepts any other event instead.
 async fn await_trigger(monitor: &Monitor, trigger: Trigger, phases: u32) -> Option<Event> {
     let is_trigger = |event| match event {
         Event::Acknowledgement => trigger == Trigger::Acknowledgement,
@@ -128,7 +128,7 @@ pub(super) async fn inject_node_loss(monitor: &Monitor, knobs: &ShareKnobs, loss
     world.start(host);
 }
 
-/// A node's metadata at a moment before its next trim. Returns when the node has had the time to free the whole copy.
+/// Snapshots a node's metadata, then waits until the node has trimmed a block and freed its full copy. The snapshot's index is then stale.
 async fn snapshot_before_trim(monitor: &Monitor, host: HostId) -> Option<Arc<dyn View>> {
     monitor.next(TRIM_TIMEOUT, |event| event == Event::Acknowledgement).await;
     let snapshot = monitor.world().metadata_view(host);
@@ -140,7 +140,7 @@ async fn snapshot_before_trim(monitor: &Monitor, host: HostId) -> Option<Arc<dyn
     snapshot
 }
 
-/// Replaces the metadata of a stopped node with a snapshot, marked as `hayloft meta snapshot` marks it.
+/// Replaces the metadata of a stopped node with a snapshot, marked as untrusted like one from `hayloft meta snapshot`.
 fn restore(world: &World, host: HostId, snapshot: &dyn View) -> Result<(), MetaError> {
     let mut batch = Batch::new();
     for space in Space::ALL {

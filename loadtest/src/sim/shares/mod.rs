@@ -1,7 +1,9 @@
-//! Runs with erasure coding and witnesses (`sim --shares`).
+//! Tests erasure coding and witness nodes (`sim --shares`). A node's share of a block is a full copy, a fragment or nothing. Blocks are written as
+//! full copies, which nodes later trim down to their shares.
 //!
-//! In the last round of every run, a zone is destroyed permanently. All acknowledged data must then be readable, the zone is replaced,
-//! and the cluster must converge. Some runs first have a round with a loss on one node. `monitor` checks invariant P3 throughout.
+//! In the last round of every run, a zone is destroyed permanently. All acknowledged data must then be readable, the zone is replaced, and the
+//! cluster must converge. Some runs first have a round with a loss on one node. Throughout the run, `monitor` checks that every acknowledged block
+//! would survive the loss of a zone.
 
 mod client;
 mod holdings;
@@ -23,9 +25,9 @@ use hayloft_storage::workers::repair::{scrub, verify};
 use monitor::Event;
 use std::time::Duration;
 
-/// A fault that has begun may crash its host within this time.
+/// The wait before healing. It covers faults that crash their host after a short delay.
 const FAULTS_END: Duration = Duration::from_millis(600);
-/// Once the faults are healed, all objects must be readable within this.
+/// Once the faults are healed, all objects must be readable within this time.
 const READ_TIMEOUT: Duration = Duration::from_mins(1);
 const REFILL_TIMEOUT: Duration = Duration::from_mins(10);
 const VERIFY_TIMEOUT: Duration = Duration::from_mins(2);
@@ -35,10 +37,10 @@ pub(super) async fn run(monitor: &Monitor, knobs: &ShareKnobs) {
     let world = monitor.world();
     monitor.learn_keys();
     Client::new(monitor, "t").fill().await;
-    // Faults stop trimming, so some fragments should exist before they begin.
+    // Wait for the first trim, so that some fragments exist. Faults can prevent trimming later.
     monitor.next(races::TRIM_TIMEOUT, |event| matches!(event, Event::Trim { .. })).await;
     for loss in knobs.loss.into_iter().map(Some).chain([None]) {
-        Box::pin(work(monitor, knobs, loss)).await;
+        Box::pin(run_fault_phase(monitor, knobs, loss)).await;
         if world.faults().is_empty() {
             recover(monitor, knobs, loss).await;
         }
@@ -52,12 +54,12 @@ pub(super) async fn run(monitor: &Monitor, knobs: &ShareKnobs) {
     }
 }
 
-/// Clients, faults and the operator act concurrently, and `loss` is injected. Without one, a zone is destroyed.
-async fn work(monitor: &Monitor, knobs: &ShareKnobs, loss: Option<Loss>) {
+/// Runs clients, faults and layout changes concurrently, and injects `loss`. If `loss` is `None`, destroys a zone instead.
+async fn run_fault_phase(monitor: &Monitor, knobs: &ShareKnobs, loss: Option<Loss>) {
     let world = monitor.world();
     let length = Duration::from_secs(world.knobs.seconds);
     let (began, until) = (world.log.now(), world.log.now() + length);
-    // These faults destroy nothing: the round has its one loss already.
+    // The random faults must not destroy data, because the planned loss is the only one that the cluster has to tolerate.
     world.tester.spawn("faults", faults::inject(world.clone(), Ledger::new(0), until));
     let clients = (0..world.knobs.clients).map(|n| Client::new(monitor, &format!("c{n}")).run(until));
     let changes_and_loss = async {
@@ -101,12 +103,13 @@ async fn recover(monitor: &Monitor, knobs: &ShareKnobs, loss: Option<Loss>) {
         return;
     }
     monitor.check_all();
-    // Gateways may still be waiting to reconnect to a node that has restarted.
+    // Allow retries here too, because a gateway may still be reconnecting to a node that has restarted.
     reader.read_all(1, READ_TIMEOUT).await;
     verify_nodes(monitor).await;
 }
 
-/// A node whose metadata went back in time may have all rows, and still does not serve its partitions until it has copied them again.
+/// Waits until all nodes serve their partitions. Comparing rows is not enough: a node with restored metadata may have every row, but serves only
+/// after it has copied its partitions again.
 async fn await_refill(world: &World) {
     let end = world.log.now() + REFILL_TIMEOUT;
     for host in world.storage_hosts() {
@@ -119,7 +122,7 @@ async fn await_refill(world: &World) {
     }
 }
 
-/// Only a scrub finds corruption in blocks that are never read.
+/// Starts a scrub on the damaged nodes, because nothing else finds corruption in blocks that are never read.
 async fn start_scrub(monitor: &Monitor) {
     let world = monitor.world();
     for host in world.storage_hosts().filter(|host| monitor.ledger.has_lost(*host)) {
@@ -133,7 +136,7 @@ async fn start_scrub(monitor: &Monitor) {
     }
 }
 
-/// The nodes' own verification must agree that nothing is wrong, except for the lost blocks of writes that failed.
+/// Runs each node's built-in verification. It may report only the missing blocks of failed writes.
 async fn verify_nodes(monitor: &Monitor) {
     let world = monitor.world();
     let excused: Vec<String> = monitor.lost_blocks_of_failed_writes().iter().map(Hash::to_string).collect();

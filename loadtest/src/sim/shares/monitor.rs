@@ -1,8 +1,8 @@
-//! Checks invariant P3 ([`check::shares`]) while the cluster runs: after every commit that could break it, at every layout epoch,
-//! and whenever a node has restarted.
+//! Checks that every block with an acknowledged reference would survive the loss of a zone (invariant P3, [`check::shares`]). The check runs after
+//! every commit that could break the invariant, at every layout epoch, and whenever a node has restarted.
 //!
-//! A gateway writes the row of an object or part only after the references of its blocks were acknowledged. So a reference counts as
-//! acknowledged from the first commit of such a row on any node, and as live until any node commits its tombstone.
+//! A gateway writes the row of an object or part only after the references of its blocks were acknowledged. So a reference counts as acknowledged
+//! from the first commit of such a row on any node, and as live until any node commits its tombstone.
 
 use super::holdings;
 use crate::check;
@@ -28,7 +28,7 @@ use tokio::sync::broadcast;
 
 /// How often the nodes are polled for layout changes and restarts.
 const POLL_INTERVAL: Duration = Duration::from_millis(25);
-/// Events that a listener may fall behind.
+/// The capacity of the event channel. A listener that lags further behind misses events.
 const BACKLOG: usize = 64;
 
 /// A moment after which a fault is most likely to do harm.
@@ -36,7 +36,7 @@ const BACKLOG: usize = 64;
 pub(super) enum Event {
     /// A client's write of blocks was acknowledged.
     Acknowledgement,
-    /// A node has given up bytes of a block that it has references to.
+    /// A node has reduced its copy of a referenced block to a fragment, or dropped it.
     Trim { host: HostId, block: Hash },
     /// A layout change has begun, or reached its next phase.
     Phase,
@@ -44,20 +44,20 @@ pub(super) enum Event {
 
 #[derive(Default)]
 struct State {
-    /// The newest that any node has adopted.
+    /// The newest layout that any node has adopted.
     layout: Option<Arc<ActiveLayout>>,
     /// The acknowledged, live references of each block.
     acknowledged: BTreeMap<Hash, BTreeSet<VersionId>>,
     /// The versions whose rows were seen.
     versions: BTreeSet<VersionId>,
     deleted: BTreeSet<(Hash, VersionId)>,
-    /// The blocks of the version of each key that was seen last.
+    /// For each key, the blocks of its most recently observed version.
     objects: BTreeMap<String, Vec<Hash>>,
-    /// A violation usually lasts, so each block is reported once.
+    /// The blocks with a reported violation. Each is reported once, because a violation usually persists.
     reported: BTreeSet<Hash>,
 }
 
-/// Cheap to clone.
+/// Observes all commits to check the invariant, and publishes [`Event`]s by which faults are timed. Cheap to clone.
 #[derive(Clone)]
 pub(in crate::sim) struct Monitor {
     pub(super) site: Site,
@@ -89,16 +89,16 @@ impl Monitor {
     }
 
     pub(super) fn announce(&self, event: Event) {
-        // Most events have no listener.
+        // Sending fails if there is no listener, which is normal.
         let _ = self.events.send(event);
     }
 
-    /// The next event that is `wanted`, unless none comes `timeout` that time.
+    /// Waits for the next event that satisfies `wanted`. Returns `None` after `timeout`.
     pub(super) async fn next(&self, timeout: Duration, wanted: impl Fn(Event) -> bool) -> Option<Event> {
         let mut events = self.events.subscribe();
         let next = async {
             loop {
-                // This monitor is a sender, so the only error is that of a listener that fell behind.
+                // The channel cannot close while `self` holds a sender. An error only means that events were missed, so keep waiting.
                 if let Ok(event) = events.recv().await
                     && wanted(event)
                 {
@@ -120,8 +120,8 @@ impl Monitor {
             .collect()
     }
 
-    /// The blocks that cannot be rebuilt, and whose live references were never acknowledged. A write that failed leaves one if its bytes
-    /// reached only the node that was lost afterwards.
+    /// The blocks that cannot be rebuilt, and whose live references were never acknowledged. A failed write leaves such a block if its bytes reached
+    /// only the node that was lost afterwards.
     pub(super) fn lost_blocks_of_failed_writes(&self) -> BTreeSet<Hash> {
         let mut lost = BTreeSet::new();
         self.report(holdings::unrecoverable(self.world()).map(|blocks| lost = blocks));
@@ -218,7 +218,7 @@ impl Monitor {
         self.keys.get_or_init(|| self.world().cluster_keys());
     }
 
-    /// The block, if an entry that it had was replaced or removed.
+    /// Handles a change of the block index. Returns the block for checking if its existing entry was replaced or removed.
     fn observe_index(&self, commit: &Commit<'_>, key: &[u8]) -> anyhow::Result<Option<Hash>> {
         let block = Hash(key.try_into().context("a key of the block index is not a hash")?);
         let (host, world) = (commit.host, self.world());
@@ -255,7 +255,7 @@ impl Monitor {
         Ok(blocks)
     }
 
-    /// Returns the blocks, unless the version was known.
+    /// Records a version's block references as acknowledged. Returns its blocks, or none if the version was already recorded.
     fn acknowledge(&self, version: VersionId, entries: &[BlockEntry]) -> Vec<Hash> {
         let mut state = self.state.lock();
         if !state.versions.insert(version) {

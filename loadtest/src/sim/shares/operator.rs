@@ -1,4 +1,5 @@
-//! The operator of a cluster with shares: changes the layout in ways that move or reshape shares, and replaces the destroyed zone.
+//! The simulated operator of `--shares` runs. It makes layout changes that move fragments or toggle erasure coding and the witness role, and replaces
+//! the destroyed zone.
 
 use super::monitor::Monitor;
 use crate::sim::faults::draw::{any, later};
@@ -21,7 +22,7 @@ const DISCOVERY_DELAY: Duration = Duration::from_secs(2);
 /// The time allowed for the layout to stabilize once the faults are healed.
 const LAYOUT_TIMEOUT: Duration = Duration::from_mins(10);
 
-/// After this long, the operator looks for the reason why a replacement has not ended.
+/// If a replacement takes longer than this, the operator checks whether the missing blocks of failed writes are blocking it.
 const REPLACEMENT_TIMEOUT: Duration = Duration::from_secs(45);
 
 /// All roles and parameters of a layout. Staging all of them overrides what a failed command has left staged.
@@ -88,7 +89,7 @@ impl DesiredLayout {
         }
     }
 
-    /// Gives `new` the role of a node in its zone, which is removed, or else a role of its own.
+    /// Moves the role of `old` to `new`, or gives `new` a fresh role if there is no `old`. Starts `new` if it is a spare.
     async fn assign(&mut self, world: &World, new: HostId, old: Option<HostId>) {
         let taken = old.and_then(|old| self.roles.remove(&old));
         self.roles.insert(new, taken.unwrap_or_else(|| role(world.zone(new), CAPACITIES[1])));
@@ -119,7 +120,7 @@ impl DesiredLayout {
     }
 }
 
-/// Commits an epoch that no command would propose.
+/// Commits a layout directly through consensus, for changes that no admin command offers.
 async fn commit_epoch(
     daemon: &RunningGateway,
     next: impl Fn(&ActiveLayout) -> Result<ActiveLayout, ApplyError> + Send + Sync + 'static,
@@ -170,11 +171,11 @@ pub(super) async fn change(world: &World, knobs: &ShareKnobs, random: &mut StdRn
     log_result(world, try_change(world, knobs, random).await)
 }
 
-/// Makes the seed's changes, spread over about the time `timeout`. After some, a holder is down until the others no longer wait for it.
-pub(super) async fn run(world: &World, knobs: &ShareKnobs, timeout: Duration) {
+/// Makes the run's layout changes, spread over roughly `period`. After some of them, crashes a node for long enough to be declared down.
+pub(super) async fn run(world: &World, knobs: &ShareKnobs, period: Duration) {
     let random = &mut world.rng("operator");
     for _ in 0..knobs.changes {
-        tokio::time::sleep((timeout / knobs.changes).mul_f64(random.random_range(0.0..0.7))).await;
+        tokio::time::sleep((period / knobs.changes).mul_f64(random.random_range(0.0..0.7))).await;
         if !change(world, knobs, random).await || random.random_bool(0.6) {
             continue;
         }
@@ -189,7 +190,8 @@ pub(super) async fn run(world: &World, knobs: &ShareKnobs, timeout: Duration) {
     }
 }
 
-/// Ends the current change without `host`. The command would also skip nodes that other faults hold down, which is a second loss.
+/// Lets the current layout change finish without `host`. Avoids `skip-dead-nodes`, which would also skip nodes that are down because of other faults,
+/// and so cause a second data loss.
 pub(super) async fn skip(world: &World, random: &mut StdRng, host: HostId) {
     let Some((_, daemon)) = any_running_gateway(world, random) else { return };
     let nodes = BTreeSet::from([world.id(host)]);
@@ -198,12 +200,13 @@ pub(super) async fn skip(world: &World, random: &mut StdRng, host: HostId) {
     }
 }
 
-/// Replaces the destroyed zone, if there is one, and waits until the layout is stable. The error is the last obstacle.
+/// Replaces the destroyed zone, if there is one, and waits until the layout is stable. On timeout, returns the last reason why it was not stable.
 pub(super) async fn finish(monitor: &Monitor, knobs: &ShareKnobs) -> Result<(), String> {
     let world = monitor.world();
     let start = world.log.now();
     loop {
-        // A replacement cannot know that nobody needs these blocks, so it waits until their references expire or the dead node is skipped.
+        // The missing blocks of failed writes stall a replacement, because the new node cannot tell that no object needs them. It waits until their
+        // references expire or the dead node is skipped.
         let may_skip = world.log.now() > start + REPLACEMENT_TIMEOUT
             && !monitor.lost_blocks_of_failed_writes().is_empty();
         match step_to_stable(monitor, knobs, may_skip).await {
@@ -236,7 +239,8 @@ async fn step_to_stable(monitor: &Monitor, knobs: &ShareKnobs, may_skip: bool) -
         let is_skippable = active.current.roles.contains_key(&id) || (may_skip && was_member);
         world.is_gone(host) && is_skippable && !active.skipped.contains(&id)
     };
-    // Unless `may_skip`, the replacement itself must end without a skip. It may be queued behind a change that includes the destroyed nodes.
+    // Skip destroyed nodes in an earlier layout change that still includes them, because the replacement is queued behind it. The replacement itself
+    // must finish without a skip, unless `may_skip` is set.
     if world.storage_hosts().any(is_awaited) {
         let skipped = skip_dead(&daemon, active.current.version, may_skip).await?;
         world.log.event(FAULT, format!("the operator skips {} dead nodes", skipped.nodes.len()));

@@ -1,4 +1,4 @@
-//! Faults that are timed against trimming, because random ones seldom hit its short windows.
+//! Injects faults while nodes trim blocks, that is, replace full copies with fragments. Random faults seldom hit these short windows.
 
 use super::client::Client;
 use super::monitor::{Event, Monitor};
@@ -13,8 +13,8 @@ use std::time::Duration;
 
 /// How long to wait for a trim, which faults may prevent.
 pub(super) const TRIM_TIMEOUT: Duration = Duration::from_secs(7);
-const SOURCE: &str = "race/source";
-const SECOND: &str = "race/second";
+const SOURCE_KEY: &str = "race/source";
+const SECOND_KEY: &str = "race/second";
 
 fn millis(random: &mut StdRng, range: std::ops::Range<u64>) -> Duration {
     Duration::from_millis(random.random_range(range))
@@ -26,11 +26,11 @@ pub(super) async fn miss_references(mut client: Client, until: Duration) {
     let world = monitor.world();
     while world.log.now() + Duration::from_secs(3) < until {
         tokio::time::sleep(millis(&mut client.random, 100..1_000)).await;
-        let (content, class) = (client.fresh(SOURCE), client.coded_if_on());
-        if !client.put(SOURCE, &content, class).await {
+        let (content, class) = (client.fresh(SOURCE_KEY), client.coded_if_on());
+        if !client.put(SOURCE_KEY, &content, class).await {
             continue;
         }
-        let Some(block) = monitor.blocks_of(SOURCE).first().copied() else { continue };
+        let Some(block) = monitor.blocks_of(SOURCE_KEY).first().copied() else { continue };
         let members = members(&monitor, &block);
         let Some(absent) = any(&mut client.random, &members) else { continue };
         let is_after_trim = client.random.random_bool(0.4);
@@ -38,7 +38,7 @@ pub(super) async fn miss_references(mut client: Client, until: Duration) {
             let is_trim = |event| matches!(event, Event::Trim { block: trimmed, .. } if trimmed == block);
             monitor.next(TRIM_TIMEOUT, is_trim).await;
         }
-        // The third member gets the first reference, or makes its own trim.
+        // Give the slowest replica time to receive the first reference, or to trim its own copy.
         tokio::time::sleep(millis(&mut client.random, 50..400)).await;
         let links: Vec<Link> = world.gateway_hosts().map(|gateway| (gateway, absent)).collect();
         world.log.event(FAULT, format!("cut the gateways to {}", world.name(absent)));
@@ -48,14 +48,14 @@ pub(super) async fn miss_references(mut client: Client, until: Duration) {
         }
         let class = if client.random.random_bool(0.7) { class } else { client.class() };
         if client.random.random_bool(0.5) {
-            client.copy(SOURCE, SECOND, class).await;
+            client.copy(SOURCE_KEY, SECOND_KEY, class).await;
         } else {
-            client.put(SECOND, &content, class).await;
+            client.put(SECOND_KEY, &content, class).await;
         }
         if client.random.random_bool(0.3) {
-            client.delete(SOURCE).await;
+            client.delete(SOURCE_KEY).await;
         }
-        // Before a trim, the other members get the time to attempt one without this reference on the absent member.
+        // If the block is not trimmed yet, keep the link cut until the other replicas try to trim it while `absent` lacks the new reference.
         let duration = if is_after_trim { Duration::ZERO } else { world.knobs.workers.block_grace };
         tokio::time::sleep(duration + millis(&mut client.random, 200..2_500)).await;
         world.network.heal(&links);
@@ -71,7 +71,7 @@ fn members(monitor: &Monitor, block: &Hash) -> Vec<HostId> {
     world.storage_hosts().filter(is_member).collect()
 }
 
-/// Widens the window between a confirmation and the commit of a trim, and returns at about that time.
+/// Lengthens the window between the replicas confirming their shares and a node committing its trim. Returns roughly inside that window.
 async fn delay_trims(world: &World, random: &mut StdRng, absent: HostId, members: &[HostId]) {
     let others: Vec<HostId> = members.iter().copied().filter(|host| *host != absent).collect();
     let grace = world.knobs.workers.block_grace;
@@ -84,7 +84,7 @@ async fn delay_trims(world: &World, random: &mut StdRng, absent: HostId, members
                 world.network.set_extra_delay(absent, other, Duration::ZERO);
             });
         }
-        // The confirmation is the second of two round trips, and the trim worker polls.
+        // Aim for the confirmation, which is the second of two delayed round trips. Its exact time varies, because the trim worker polls.
         tokio::time::sleep(grace + delay.mul_f64(random.random_range(1.3..2.4))).await;
     } else {
         world.log.event(FAULT, format!("the members other than {} have slow disks", world.name(absent)));
@@ -96,7 +96,8 @@ async fn delay_trims(world: &World, random: &mut StdRng, absent: HostId, members
     }
 }
 
-/// Crashes a node within milliseconds of a trim: that node before it frees the whole copy, or another one in the middle of its own.
+/// Crashes a node within milliseconds of a trim. The victim is either the trimming node, before it frees its full copy, or another replica that may
+/// be trimming the same block.
 pub(super) async fn crash_during_trims(monitor: &Monitor, crashes: u32, until: Duration) {
     let world = monitor.world();
     let random = &mut world.rng("trim crashes");

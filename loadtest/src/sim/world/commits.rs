@@ -16,7 +16,7 @@ pub(in crate::sim) struct Commit<'a> {
 }
 
 impl Commit<'_> {
-    /// Whether it changes the record of recovery points. A node does that directly before it takes a state for its mirror.
+    /// Whether this commit updates the record of recovery points. A node does so just before it snapshots its database for the metadata mirror.
     pub(in crate::sim) fn may_begin_state(&self) -> bool {
         self.batch.with_prefix(Space::Node, recovery::KEY).next().is_some()
     }
@@ -62,7 +62,7 @@ impl Engine for ObservedEngine {
         self.inner.commit(batch.clone(), durable)?;
         let commit = Commit { host: self.host, batch: &batch, before: &*before, after: &self.inner };
         if commit.may_begin_state() {
-            // Torn snapshots model a read during a commit, and the mirror takes its snapshot while no commit can run.
+            // Stop injecting torn snapshots. They model a read during a commit, but no commit can run while the mirror takes its snapshot.
             self.disk.tear_snapshots(false);
         }
         self.hooks.iter().for_each(|hook| hook(&commit));

@@ -43,7 +43,7 @@ use std::time::Duration;
 
 /// The pause before a daemon that could not start is started again.
 const RESTART_PAUSE: Duration = Duration::from_secs(1);
-/// Polls that may wait at a gateway.
+/// The maximum number of concurrent K2V long polls per gateway.
 const MAX_POLLS: usize = 100;
 /// The timeout of [`World::run_on`].
 const WORK_TIMEOUT: Duration = Duration::from_mins(1);
@@ -97,7 +97,7 @@ impl World {
         Arc::new(PlainSecure { id: self.id(host), env: env.clone() })
     }
 
-    /// The configured peers. A machine that has joined is given only its registrar.
+    /// The bootstrap peers of a host. A machine that joins later is given only the node that admitted it.
     fn peers(&self, of: HostId) -> Vec<Peer> {
         let members = &self.knobs.members;
         let is_configured = |host: HostId| {
@@ -186,7 +186,7 @@ impl World {
         }
     }
 
-    /// A daemon that can't start ends, and is started again until it can.
+    /// Handles a daemon's failure to start. With a full metadata disk, restarts it as a supervisor would. Any other cause is a violation.
     fn start_failed(&self, host: HostId, error: &anyhow::Error) {
         let text = format!("{} did not start: {error:#}", self.name(host));
         let (full, start) = {
@@ -334,7 +334,7 @@ impl World {
         result.ok()?.ok()
     }
 
-    /// The nodes whose rows were rejected since the run began, once for each start of a gateway that rejected some.
+    /// The nodes whose rows gateways have rejected during the run. A node appears once for each gateway process that rejected its rows.
     pub(in crate::sim) fn rejections(&self) -> Vec<(NodeId, Rejections)> {
         let mut all = self.state.lock().rejections.clone();
         for gateway in self.gateway_hosts().filter_map(|host| self.membership(host)) {

@@ -124,7 +124,7 @@ impl World {
         self.state.lock().storage[host].is_corrupted && !self.knobs.scrubs_in_time()
     }
 
-    /// Whether a node has to be started again before all of it works.
+    /// Whether a node needs a restart to bring a failed disk or metadata engine back online.
     pub(in crate::sim) fn needs_restart(&self, host: HostId) -> bool {
         let state = self.state.lock();
         let storage = &state.storage[host];
@@ -151,8 +151,10 @@ impl World {
         self.state.lock().commit_hooks.push(Arc::new(hook));
     }
 
-    /// A node's metadata. For a node that does not run, this is its state at the crash, and only in runs with [`World::on_commit`]:
-    /// the engine may have lost rows that the node replays from its data disks when it starts.
+    /// Returns a snapshot of a node's metadata.
+    ///
+    /// For a crashed node, returns the state just before the crash, because the engine on disk may lack rows that the node will replay from its data
+    /// disks. That state is saved only in runs that use [`World::on_commit`].
     pub(in crate::sim) fn metadata_view(&self, host: HostId) -> Option<Arc<dyn meta::View>> {
         match self.node(host) {
             Some(node) => Some(node.rows.engine.snapshot()),

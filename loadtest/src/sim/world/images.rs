@@ -27,7 +27,7 @@ impl World {
         }
     }
 
-    /// The node must be down.
+    /// Rolls a node's disks back to `image`. The node must be down.
     pub(in crate::sim) fn restore(&self, host: HostId, image: &Image) {
         let storage = &mut self.state.lock().storage[host];
         storage.losses.mirror_resets += 1;
@@ -37,7 +37,7 @@ impl World {
 
     /// Runs a copy of a node at another address for `time`, and then destroys the copy.
     pub(in crate::sim) async fn run_clone(&self, original: HostId, time: Duration) -> anyhow::Result<()> {
-        // The tester has the first number after the hosts.
+        // Skip one host number, which belongs to the test driver.
         let host = self.hosts().end + 1;
         for other in self.hosts() {
             let (base, jitter) = self.knobs.latency[self.zone(original)][self.zone(other)];
@@ -52,7 +52,7 @@ impl World {
             net: Arc::new(self.network.host(host)),
         };
         let Image { metadata, disks } = self.image(original);
-        // The clone can take the original's place in a quorum.
+        // Report the clone's commits as the original's, because the clone can take its place in a quorum.
         let engine = observed(original, metadata, self.state.lock().commit_hooks.clone())?;
         let parts = self.storage_parts(original, env, engine, &disks)?;
         let clone = daemon::start(Parts { rpc_bind_addr: address(host), ..parts }).await?;

@@ -1,7 +1,7 @@
-//! The simulated cluster: real gateways (domain layer) and real storage nodes on simulated seams.
+//! The simulated cluster: real gateways (without HTTP) and real storage nodes on a simulated network, clock and disks.
 //!
-//! Storage hosts come first, then gateways, then the tester. A host's disks outlive its crashes; everything else of it
-//! is dropped: tasks, streams, memory. Nothing here decides what goes wrong; see `faults`.
+//! Hosts are numbered in this order: storage nodes, gateways, and the test driver (`tester`). A crash drops a host's tasks, connections and memory,
+//! but keeps its disks. The `faults` module decides which failures occur.
 
 mod commits;
 mod daemons;
@@ -52,18 +52,18 @@ pub(super) const PARAMETERS: Parameters =
 /// A host's relation to the cluster.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum HostStatus {
-    /// It has not joined yet, and runs no daemon.
+    /// The host has not joined yet, and runs no daemon.
     Applicant,
     Member,
     /// A member that is switched off until the operator needs it.
     Spare,
-    /// The operator is removing it from the roster, or has done so. Its daemon keeps running.
+    /// The operator is removing the host from the member list, or has done so. Its daemon keeps running.
     Removed,
-    /// It will never start again.
+    /// The host will never start again.
     Gone,
 }
 
-/// What a member has acknowledged as saved, about another host.
+/// A membership change that a member has acknowledged as durably saved.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Promise {
     Admitted(HostId),
@@ -76,18 +76,18 @@ struct Host {
     zone: usize,
     key: SigningKey,
     roster: RosterDisk,
-    /// What it has acknowledged, and must therefore know after every restart.
+    /// The membership changes that this host has acknowledged, and must still know after every restart.
     promises: Vec<Promise>,
     clock: Arc<SimClock>,
     tasks: SimTasks,
-    /// Starts so far.
+    /// How many times the host has started.
     starts: u64,
-    /// `None` while it is down.
+    /// `None` while the host is down.
     env: Option<Env>,
     status: HostStatus,
 }
 
-/// What faults have destroyed on a node's data disks. No other node can repair that for its recovery points.
+/// The damage that faults have done to a node's data disks. Recovery point checks must allow for it, because replication does not repair points.
 #[derive(Clone, Default)]
 pub(super) struct Losses {
     pub(super) has_lost_blocks: bool,
@@ -100,12 +100,12 @@ pub(super) struct Losses {
 /// A storage node's disks, and what runs on them.
 struct Storage {
     metadata: meta::memory::MemoryDisk,
-    /// Only reports the free space for metadata.
+    /// A stand-in disk that stores nothing. The node queries it for the free space of its metadata file system.
     metadata_space: disk::MemoryDisk,
     disks: Vec<disk::MemoryDisk>,
     /// The number of disks created so far, which gives each a unique path.
     disks_created: usize,
-    /// Whether it needs a restart to recover from a fault.
+    /// Whether the node needs a restart to recover from a fault.
     restart: bool,
     /// Whether bit rot was injected on its disks.
     is_corrupted: bool,
@@ -137,9 +137,9 @@ struct State {
     gateway_hooks: Vec<GatewayHook>,
     commit_hooks: Vec<commits::CommitHook>,
     round: u32,
-    /// Requests that nodes had refused for their sender's role when they crashed.
+    /// The part of [`World::forbidden`] that was counted by node processes which have since crashed.
     forbidden: u64,
-    /// The nodes whose rows gateways had rejected when they crashed.
+    /// The part of [`World::rejections`] that was recorded by gateway processes which have since crashed.
     rejections: Vec<(NodeId, Rejections)>,
     /// Tasks of [`World::spawn_round_task`] that have not ended.
     round_tasks: usize,
@@ -155,7 +155,7 @@ pub(super) struct World {
     pub(super) knobs: Arc<Knobs>,
     /// The environment of the test driver, which never crashes.
     pub(super) tester: Env,
-    /// It has an effect only in runs with a dishonest node.
+    /// Forges the rows in a dishonest node's replies. Unused in runs without such a node.
     pub(super) forger: Forger,
     pub(super) lies: Lies,
     pub(super) time_bounds: TimeBounds,
@@ -179,7 +179,7 @@ pub(super) fn address(host: HostId) -> String {
 }
 
 impl World {
-    /// All hosts, down. Must be called on a runtime with paused time.
+    /// Creates all hosts without starting them. Must be called on a runtime with paused time.
     pub(super) fn new(options: &Options, knobs: Knobs, log: Log) -> Self {
         let start = Instant::now();
         let seed = options.seed;
@@ -261,7 +261,7 @@ impl World {
         }
     }
 
-    /// The next round of clients and faults begins.
+    /// Advances to the next round, which gives [`World::rng`] new random streams.
     pub(super) fn next_round(&self) {
         self.state.lock().round += 1;
     }
@@ -315,7 +315,7 @@ impl World {
         self.hosts().filter(|host| self.host_status(*host) == status).collect()
     }
 
-    /// The gossip, pool and trust of a host's daemon, if it runs.
+    /// The membership service of a host's daemon, if the daemon is running.
     pub(super) fn membership(&self, host: HostId) -> Option<Arc<Membership>> {
         match host.checked_sub(self.knobs.storage.len()) {
             Some(gateway) => self.running_gateway(gateway).map(|daemon| daemon.membership),
@@ -323,7 +323,7 @@ impl World {
         }
     }
 
-    /// The third nodes through which a host is connected to storage nodes.
+    /// The nodes that currently relay a host's connections to other storage nodes.
     pub(super) fn bridges_of(&self, host: HostId) -> Vec<HostId> {
         let Some(membership) = self.membership(host) else { return Vec::new() };
         let pool = membership.cluster().pool();
@@ -394,7 +394,7 @@ impl World {
         storage.map(|host| host.clock.wall_micros()).min().unwrap_or_default()
     }
 
-    /// Makes a share of a host's blocking work slow.
+    /// Slows a fraction of a host's blocking work by `factor`.
     pub(super) fn set_slowness(&self, host: HostId, factor: u32, fraction: f64) {
         self.state.lock().hosts[host].tasks.set_slowness(factor, fraction);
     }

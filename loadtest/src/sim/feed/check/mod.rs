@@ -1,4 +1,7 @@
-//! The checks of the change feed, as pure functions of the clients' responses and the consumers' events.
+//! Checks the events that change feed consumers received against the clients' writes. All checks are pure functions.
+//!
+//! N1 to N4 are the invariants in `common/docs/change-feed.md`. An event's date is its position in the feed, and its sequencer orders the writes of
+//! one key. A gap tells a consumer that the events in a range of dates were lost.
 
 #[cfg(test)]
 mod tests;
@@ -15,17 +18,17 @@ use std::time::Duration;
 /// A client's write. The checks identify it by its position in the journal.
 #[derive(Clone, Debug)]
 pub(in crate::sim) struct Write {
-    /// The request id of its events: the position of the request's first write.
+    /// The request id in this write's events. It is the journal position of the request's first write.
     pub(super) request: usize,
     pub(super) key: String,
     pub(super) kind: ChangeKind,
     /// The version that the request or its response names.
     pub(super) version: Option<String>,
-    /// The size of the object that it creates.
+    /// The size of the object that the write creates.
     pub(super) size: Option<u64>,
     pub(super) etag: Option<String>,
     pub(super) start: Duration,
-    /// `Duration::MAX` while it is in progress.
+    /// `Duration::MAX` while the write is in progress.
     pub(super) end: Duration,
     pub(super) outcome: Outcome,
 }
@@ -40,9 +43,9 @@ pub(super) struct ReportedGap {
 /// What one consumer has received.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Received {
-    /// When it had subscribed. It must receive only the writes that begin later.
+    /// When the consumer subscribed. Only writes that begin later must be delivered to it.
     pub(super) since: Duration,
-    /// The positions of the writes of which it has an event.
+    /// The journal positions of the writes for which the consumer has received an event.
     pub(super) writes: BTreeSet<usize>,
     pub(super) gaps: Vec<ReportedGap>,
 }
@@ -70,7 +73,7 @@ impl Write {
         self.kind == ChangeKind::Delete && self.version.is_some()
     }
 
-    /// Whether this write may be the reason why its key has this state.
+    /// Whether this write could have left its key in the state `current`.
     pub(super) fn may_cause(&self, current: &Current) -> bool {
         let size = current.as_ref().map(|(size, _)| *size);
         let can_produce_state =
@@ -95,10 +98,10 @@ pub(super) fn write_of_event(writes: &[Write], event: &Event) -> Option<usize> {
     write_of(writes, &event.cause.request_id, event.change.version.as_deref())
 }
 
-/// Groups of acknowledged writes. At least one write of each group has certainly changed something.
+/// Groups the acknowledged writes so that at least one write in each group certainly changed the bucket.
 ///
-/// Deleting a version succeeds even if it is gone already, so its deletions form one group. They form none if one with an unknown
-/// outcome may have come first. Every other acknowledged write is a group of its own.
+/// Deleting a version succeeds even if the version is already gone, so all deletions of one version form one group. That group is omitted if a
+/// deletion with an unknown outcome may have come first. Every other acknowledged write is a group of its own.
 pub(super) fn certain_changes(writes: &[Write]) -> Vec<Vec<usize>> {
     let (mut groups, mut removals) = (Vec::new(), BTreeMap::<_, Vec<usize>>::new());
     for (position, write) in writes.iter().enumerate() {
@@ -119,10 +122,10 @@ pub(super) fn certain_changes(writes: &[Write]) -> Vec<Vec<usize>> {
     groups
 }
 
-/// N1 to N3: the changes of the keys that `covers` selects, for which a consumer has neither an event nor a gap.
+/// Checks N1 to N3. Returns the writes for which a consumer has received neither an event nor a gap, among the keys that `covers` selects.
 ///
-/// A gap accounts for a write only if it was reported after the write began, and contains the date of one of the write's events. If nobody
-/// has seen such an event, the first condition is enough.
+/// A gap accounts for a write only if it was reported after the write began, and contains the date of one of the write's events. If nobody has seen
+/// such an event, the first condition is enough.
 pub(super) fn missing(
     writes: &[Write],
     received: &Received,
@@ -144,7 +147,7 @@ pub(super) fn missing(
     groups.filter_map(|group| group.first().copied()).collect()
 }
 
-/// What is wrong with a batch that continues at `before`. Dates of different generations are not compared.
+/// Checks the order of a batch that moved the cursor from `before` to `after`. Dates of different feed generations are not compared.
 pub(super) fn order_violation(before: Cursor, events: &[Event], after: Cursor) -> Option<String> {
     let floor = if before.generation == after.generation { before.date } else { 0 };
     if after < before {
@@ -157,11 +160,13 @@ pub(super) fn order_violation(before: Cursor, events: &[Event], after: Cursor) -
     }
 }
 
-/// Readers deliver an attempt's event that is still undecided after this long.
+/// If a write attempt is still undecided after this long, readers deliver its event anyway.
 const RESOLVE_DELAY: Duration = Duration::from_secs(20);
 
-/// Whether `event` differs only by its version from another that describes `write`, in a case that `change-feed.md` lists under "Limits":
-/// the attempt's withdrawal was overdue, or another write replaced the attempt and it was repeated.
+/// Whether `event` is a permitted extra event from an earlier attempt of `write`. It must equal a correct event except for its version.
+///
+/// `change-feed.md` permits two cases under "Limits": the attempt's event was withdrawn too late, or a competing write replaced the attempt and
+/// caused a retry.
 fn is_of_earlier_attempt(event: &Event, write: &Write, events: &[Event]) -> bool {
     let is_correct = |other: &&Event| {
         let with_its_version = Change { version: other.change.version.clone(), ..event.change.clone() };
@@ -179,7 +184,7 @@ fn is_of_earlier_attempt(event: &Event, write: &Write, events: &[Event]) -> bool
     events.iter().filter(is_correct).any(|last| is_overdue || was_replaced_before(last))
 }
 
-/// Events that belong to no write, to a refused one, or that describe theirs wrongly.
+/// Reports the events that match no write, belong to a refused write, or describe their write incorrectly.
 pub(super) fn wrong_events(writes: &[Write], events: &[Event]) -> Vec<Violation> {
     let find_violation = |event: &Event| {
         let what = match write_of_event(writes, event).map(|position| &writes[position]) {
@@ -224,7 +229,7 @@ fn sequencers(writes: &[Write], events: &[Event]) -> BTreeMap<usize, Stamp> {
     stamps
 }
 
-/// N4: acknowledged writes whose sequencer is not above that of a write of their key that had ended before they began.
+/// Checks N4: if one write of a key ended before another began, the later write must have the higher sequencer.
 pub(super) fn misordered(writes: &[Write], events: &[Event]) -> Vec<Violation> {
     let mut by_key: BTreeMap<&str, Vec<(Stamp, &Write)>> = BTreeMap::new();
     for (position, stamp) in sequencers(writes, events) {
@@ -247,7 +252,8 @@ pub(super) fn misordered(writes: &[Write], events: &[Event]) -> Vec<Violation> {
     found
 }
 
-/// N4 for concurrent writes: a key must end as the write with the highest sequencer left it, or one whose sequencer is unknown.
+/// Checks N4 for concurrent writes. A key's final state must come from the write with the highest sequencer, or from a write whose sequencer is
+/// unknown.
 pub(super) fn wrong_last_event(
     writes: &[Write],
     events: &[Event],
@@ -267,8 +273,8 @@ pub(super) fn wrong_last_event(
     (!of_key().any(explains)).then(|| violation(key, what()))
 }
 
-/// Changes of `key` that a waiter has not noticed in time. `read_times` are the times at which its reads ended, in order. `deadline` gives
-/// the time by which it must have noticed a write, if there is one.
+/// Reports the changes of `key` that a waiter (a long-polling client) has not noticed in time. `read_times` are the times at which its reads ended,
+/// in order. `deadline` gives the time by which it must have noticed a write, if there is one.
 pub(super) fn unnoticed(
     writes: &[Write],
     key: &str,

@@ -1,4 +1,4 @@
-//! Each check accepts what a correct feed may do, and finds what it may not.
+//! Tests that each change feed check accepts correct histories and reports incorrect ones.
 
 use super::*;
 use Outcome::{Acked, Refused, Unknown};
@@ -10,7 +10,7 @@ fn seconds(seconds: u64) -> Duration {
     Duration::from_secs(seconds)
 }
 
-/// Puts of one key, with their start, end and outcome. Their position is their size and their ETag.
+/// Builds puts of one key from their start, end and outcome. Each put uses its index as its size and ETag.
 fn puts(times: &[(u64, u64, Outcome)]) -> Vec<Write> {
     let put = |(request, (start, end, outcome)): (usize, &(u64, u64, Outcome))| Write {
         request,
