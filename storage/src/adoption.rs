@@ -1,7 +1,9 @@
-//! Data disks that already hold data when a node is set up: whose they are, whether they are in use, and how a node takes them over.
+//! Handles data disks that already hold data when a node is set up: finds their owner, checks whether they are in use, and takes them over.
 //!
-//! A node either *returns* under the key that its disks hold in escrow, and restores its metadata from them, or *adopts* another node's disks. An
-//! adopting node takes only the blocks. Its rows come from its peers, so nothing that was deleted comes back.
+//! Each data disk holds a copy of its node's metadata (the *metadata mirror*) and an encrypted (*escrowed*) copy of the node's key. There are two
+//! ways to reuse such disks:
+//! - The original node *returns*: it restores its key and its metadata from them.
+//! - Another node *adopts* them. It takes only the blocks, and gets its rows from its peers, so that deleted rows cannot reappear.
 
 use crate::blocks::{self, DiskId, Identity, OpenError};
 use crate::data_disks::known_disks;
@@ -27,11 +29,12 @@ use std::time::Duration;
 /// A file in the metadata directory that makes the next start accept the restored metadata as complete. `hayloft recover` writes it if all nodes
 /// of the cluster return at once, because each would wait for the others to refill it.
 pub const TRUST_FILE: &str = "trust_restored";
-/// The maximum time difference between the mirrors of nodes that stopped together. No tombstone is collected that soon after its deletion.
+/// Mirrors written within this time of each other count as those of nodes that stopped together. This is safe because no tombstone is garbage
+/// collected so soon after the deletion.
 const MAX_MIRROR_SKEW_MS: u64 = 60_000;
 const POLL_INTERVAL: Duration = Duration::from_secs(2);
 
-/// A data directory that has a marker.
+/// A data directory that some node has initialized, as its marker file shows.
 #[derive(Clone, Debug)]
 pub struct UsedDisk {
     pub path: PathBuf,
@@ -59,7 +62,7 @@ pub enum MirrorError {
 }
 
 impl UsedDisk {
-    /// `None` if the directory has no marker.
+    /// Reads the marker file of the directory `path`. Returns `None` if it has none.
     pub fn at(path: &Path) -> Result<Option<Self>, OpenError> {
         Ok(blocks::owner(&RealDisk::new(path))?.map(|(owner, id)| Self { path: path.to_owned(), owner, id }))
     }
@@ -70,7 +73,7 @@ impl UsedDisk {
         directory.is_ok_and(|directory| matches!(directory.try_lock(), Err(TryLockError::WouldBlock)))
     }
 
-    /// `None` if the disk's owner has written no mirror to it.
+    /// Reads the newest state of the disk's metadata mirror. Returns `None` if the disk's owner has written no mirror to it.
     pub fn mirrored_node(&self) -> Result<Option<MirroredNode>, MirrorError> {
         let disk: Arc<dyn Disk> = Arc::new(RealDisk::new(&self.path));
         let Some(catalog) = Catalog::load(&*disk)? else { return Ok(None) };
@@ -80,7 +83,7 @@ impl UsedDisk {
         let view = StateView::open(&[(disk, state.clone())], OnDamage::Fail);
         let scan = view.get(Space::Node, &round_key(BLOCK_SCAN))?;
         let scan: Round = scan.and_then(|bytes| codec::decode(&bytes).ok()).unwrap_or_default();
-        // The recorded paths include retired disks, so they count only until the first scan.
+        // Prefer the list of disks from the last block scan, because the recorded disk paths also include retired disks.
         let disks =
             if scan.disks.is_empty() { known_disks(&view)? } else { scan.disks.into_keys().collect() };
         let escrowed_key = catalog.node_key;
@@ -100,7 +103,8 @@ impl UsedDisk {
 }
 
 impl MirroredNode {
-    /// Whether `other` shows that this disk dropped out before a layout change or a garbage collection, so that it may hold deleted rows.
+    /// Whether this mirror may hold deleted rows. That is the case if the mirror `other` records a layout change or a garbage collection that
+    /// happened after this disk went offline.
     pub fn is_outdated_by(&self, other: &Self) -> bool {
         let node = &self.state.node;
         other.state.taken_ms.abs_diff(self.state.taken_ms) > MAX_MIRROR_SKEW_MS
@@ -108,12 +112,12 @@ impl MirroredNode {
     }
 }
 
-/// Disks whose markers cannot be read are left out. Opening the block store reports them.
+/// The configured disks that have a marker file. Disks with an unreadable marker are omitted; opening the block store reports them.
 fn used_disks(config: &StorageConfig) -> impl Iterator<Item = UsedDisk> {
     config.data_dir.iter().filter_map(|dir| UsedDisk::at(&dir.path).ok().flatten())
 }
 
-/// The key of the node that owns the configured disks, if the cluster secret opens it.
+/// The key of the node that owns the configured disks, if the cluster secret decrypts its escrowed copy.
 pub(crate) fn escrowed_identity(config: &StorageConfig) -> Option<identity::Identity> {
     let secret = config.rpc_secret()?;
     used_disks(config).filter(|disk| !disk.is_in_use()).find_map(|disk| {
@@ -124,7 +128,7 @@ pub(crate) fn escrowed_identity(config: &StorageConfig) -> Option<identity::Iden
     })
 }
 
-/// Suspends the release of blocks on a new node whose disks were used before.
+/// Starts an adoption if this new node's disks were used before. Until the adoption ends, unreferenced blocks are not deleted.
 pub(crate) fn begin(engine: &dyn Engine, config: &StorageConfig) -> Result<(), MetaError> {
     if used_disks(config).next().is_none() {
         return Ok(());

@@ -1,7 +1,7 @@
 //! Tracks recent block puts that included their object's rows (`common/docs/single-block.md`), keyed by the digest of those rows.
 //!
-//! Other members wait here for a block to be stored, and a row write checks here whether a redo record already contains its rows. Entries are only an
-//! optimization: without one, the rows are sent later and synced.
+//! The registry has two uses. Requests from other members wait in it until a block is stored. A row write checks whether a redo record already
+//! holds its rows, in which case it needs no sync. Entries are only an optimization: without one, the rows are sent later and synced.
 
 use crate::blocks::Location;
 use hayloft_common::hash::Hash;
@@ -19,7 +19,7 @@ const BLOCK_TIMEOUT: Duration = Duration::from_secs(5);
 /// The longest that rows wait for their redo record. A slow data disk must not hold up the metadata.
 const RECORD_TIMEOUT: Duration = Duration::from_millis(500);
 
-/// The redo record that holds staged rows.
+/// The redo record in which an object's rows were saved (*staged*) together with its block.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Record {
     /// The checkpoint round in which it was written.

@@ -91,7 +91,7 @@ pub struct Parts {
     pub settings: Settings,
     /// The store for metadata snapshots. `None` if the metadata is not file-backed.
     pub snapshots: Option<Arc<Snapshots>>,
-    /// Empty except in tests and the simulator.
+    /// Bugs injected on purpose, to check that tests detect them. Empty except in tests and the simulator.
     pub planted: PlantedBugs,
 }
 
@@ -159,7 +159,7 @@ pub async fn start_wrapped(
 
     let incarnation = next_incarnation(&*engine, env.clock.wall_micros() as u16)?;
     let mut pending = std::mem::take(&mut recovery.missing_disk_checkpoints);
-    if let Some(reason) = snapshot::restored(&*engine)? {
+    if let Some(reason) = snapshot::untrusted_reason(&*engine)? {
         let is_timestamp = reason.bytes().all(|b| b.is_ascii_digit());
         let reason = if is_timestamp {
             recovery.discard();
@@ -174,7 +174,7 @@ pub async fn start_wrapped(
         );
         layout_store.handle_rollback(incarnation).await?;
         write_ahead::delete_checkpoints(&*engine, pending.drain(..).map(|checkpoint| checkpoint.disk))?;
-        snapshot::clear_restored(&*engine)?;
+        snapshot::clear_untrusted(&*engine)?;
     }
 
     let pending_replay = ArcSwapOption::new((!pending.is_empty()).then(|| Arc::new(pending)));
@@ -212,8 +212,8 @@ pub async fn start_wrapped(
         staged: StagedRows::default(),
         planted: parts.planted,
     });
-    let (space, count_usage) = (MetadataSpace::new(parts.metadata_disk), Arc::new(blocks.clone()));
-    let rows = Arc::new(Rows::new(env.clone(), control.clone(), engine, space, parts.commit, count_usage));
+    let (space, index_observer) = (MetadataSpace::new(parts.metadata_disk), Arc::new(blocks.clone()));
+    let rows = Arc::new(Rows::new(env.clone(), control.clone(), engine, space, parts.commit, index_observer));
     let blocks = Arc::new(Blocks::new(rows.clone(), blocks));
     let node = Arc::new(Node {
         env: env.clone(),
@@ -343,7 +343,7 @@ pub fn check(config: &StorageConfig) -> anyhow::Result<Vec<preflight::Problem>> 
     let key = if key_file.exists() { Identity::load(&key_file)? } else { Identity::generate()? };
     match cluster_id(config) {
         Ok(cluster) => Ok(preflight::all(config, &blocks::Identity { cluster, node: key.id() })),
-        // The roster is usually in `metadata_dir`, so a problem with that directory is the cause.
+        // The cluster ID comes from the roster file, which is usually in `metadata_dir`. If that directory is unusable, report it as the cause.
         Err(error) => preflight::writable("metadata_dir", &config.metadata_dir)
             .map(|problem| vec![problem])
             .ok_or(error),

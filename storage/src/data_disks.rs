@@ -18,7 +18,7 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// Present while the node runs. If it exists at startup, the previous run crashed.
+/// The key of a flag that is set while the node runs. If it exists at startup, the previous run crashed.
 const RUNNING_KEY: &[u8] = b"running";
 /// The IDs of the known disks that were offline during a rebuild. Their entries may be outdated, so they stay offline until another rebuild.
 const UNINDEXED_KEY: &[u8] = b"unindexed disks";
@@ -30,7 +30,7 @@ const PROGRESS_INTERVAL: u64 = 20_000;
 /// has fully synced.
 const UNREFERENCED_GRACE: Duration = Duration::from_hours(6);
 
-/// The keyspaces whose entries locate copies.
+/// The keyspaces that store locations of block copies: the block index, and the copies retained for recovery points.
 pub(crate) const COPY_SPACES: [Space; 2] = [Space::BlockIndex, Space::Retained];
 
 /// Decodes an entry of one of [`COPY_SPACES`].
@@ -315,10 +315,10 @@ pub fn rebuild(
     Ok(rebuilt)
 }
 
-/// Blocks, each with the index of a fragment.
+/// A set of erasure-coded fragments, each as its block's hash and its fragment index.
 type Fragments = BTreeSet<(Hash, u8)>;
 
-/// The fragments of earlier layouts that only recovery points need. They must not displace the present ones in a new index.
+/// The fragments of earlier layouts that only recovery points need. A rebuild must not index them in place of the current layout's fragments.
 fn retained_fragments(engine: &dyn Engine) -> Result<Fragments, MetaError> {
     let mut fragments = Fragments::new();
     engine.for_each(Space::Retained, &KeyRange::all(), &mut |key, value| {
@@ -407,7 +407,7 @@ fn index_blocks(
             if let Ok(known) = Location::decode(&known)
                 && !location.share().covers(known.share())
             {
-                // A recovery point may need the other fragment.
+                // The disks hold two different fragments of this block. Index one and retain the other, which a recovery point may need.
                 let was_retained = location.fragment.is_some_and(|index| retained.contains(&(hash, index)));
                 let other = RetainedCopy {
                     block: hash,

@@ -32,7 +32,8 @@ const ROUNDS_KEY: &[u8] = b"collection rounds";
 /// After a rollback, a node advances its garbage collection round by this much, so that a peer returning later cannot trigger a second resync.
 const SKIPPED_ROUNDS: u64 = 1 << 32;
 
-/// The latest collection round of each node, as far as it is known (`common/docs/data-safety.md`, "Rolled-back nodes").
+/// The latest known collection round of each node. A node increments this counter before tombstones are garbage collected, so a node that is behind
+/// its peers' record was rolled back (`common/docs/data-safety.md`, "Rolled-back nodes").
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 struct Rounds(BTreeMap<NodeId, u64>);
 
@@ -64,7 +65,7 @@ pub struct ForcedLoss {
     /// The other nodes of the layout, with their zones.
     pub others: Vec<(NodeId, String)>,
     pub loss: Loss,
-    /// The partitions whose rows this node has lost. Their blocks have no references, so it would erase them.
+    /// The partitions whose rows this node has lost. Their blocks have no references, so the node would delete those blocks.
     pub erased: Vec<Partition>,
 }
 
@@ -134,7 +135,7 @@ impl LayoutStore {
         self.holdings.load_full()
     }
 
-    /// The partitions whose rows are to be dropped, when `common::layout::may_drop` says so.
+    /// The partitions that have moved to other nodes, but whose rows are still here. They are dropped once `common::layout::may_drop` allows it.
     pub fn leftovers(&self) -> Vec<Partition> {
         self.holdings.load().partitions_in(PartitionState::Leftover)
     }
@@ -221,7 +222,7 @@ impl LayoutStore {
         Ok(true)
     }
 
-    /// Changes the holdings, durably.
+    /// Applies `step` to the partition states, and stores them durably if they changed.
     async fn update_holdings<T>(
         &self,
         step: impl FnOnce(&mut Holdings, &ActiveLayout) -> T,
@@ -337,7 +338,7 @@ impl LayoutStore {
         let synced = in_transition.synced().map_err(|e| invalid(&e))?;
         let single_node = synced.finish().map_err(|e| invalid(&e))?;
         if !planted.has(PlantedBug::NoScanAfterForce) {
-            // The scan finds the blocks that only the others had, so that health reports them.
+            // Request a block scan, so that cluster health reports the blocks that only the lost nodes had.
             rounds::request_at_start(&*self.engine, rounds::BLOCK_SCAN, 0)?;
             // A lost partition's block references are lost too, so only verifying the object rows can find its missing blocks.
             if self.forced_loss().await.loss.rows > 0 {
@@ -376,7 +377,7 @@ impl LayoutStore {
 /// The committed layout and the known collection rounds.
 type StoredState = (ActiveLayout, BTreeMap<NodeId, u64>);
 
-/// `None` if the metadata has no layout.
+/// Reads the layout state from a metadata view. Returns `None` if it has no layout.
 pub(crate) fn stored_state(view: &dyn View) -> Result<Option<StoredState>, MetaError> {
     let Rounds(rounds) = load(view, ROUNDS_KEY)?.unwrap_or_default();
     Ok(load::<LayoutRegister>(view, REGISTER_KEY)?.map(|register| (register.committed().clone(), rounds)))

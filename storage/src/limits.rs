@@ -1,4 +1,6 @@
 //! The storage node's size and count limits. The relations between them are checked at compile time.
+//!
+//! An *envelope* is the stored encoding of a block, which may be compressed.
 
 use hayloft_common::block;
 use hayloft_common::limits::MAX_BLOCK_SIZE;
@@ -42,7 +44,8 @@ pub const MAX_MISSED_CHECKS: u32 = 8;
 pub const INLINE_CHECK: u64 = 64 << 10;
 /// The maximum number of concurrent calls that wait for a change. It leaves most of the server's call slots to other calls.
 pub const MAX_WATCHERS: usize = 2048;
-/// A fingerprint leaf with at least this many rows is indexed, by default. All leaves of a table reach it at about 32,000 rows.
+/// The default number of rows from which an anti-entropy hash bucket (*leaf*) is indexed; see `tables::leaf_index`. All leaves of a table reach it
+/// at about 32,000 rows.
 pub const DEFAULT_LEAF_INDEX_ROWS: u64 = 16;
 
 const _: () = assert!(DEFAULT_PACK_BELOW < MAX_PACK_BATCH);

@@ -1,4 +1,5 @@
-//! The node's own small HTTP port: `/health` for supervisors and load balancers, `/metrics` for Prometheus, `/status` for its host.
+//! Serves the node's monitoring endpoints over HTTP: `/health` for supervisors and load balancers, `/metrics` for Prometheus, and `/status` for the
+//! machine's owner.
 
 use crate::hosting::status::ClusterState;
 use crate::hosting::{Machine, cluster_state};
@@ -109,8 +110,10 @@ impl Observer {
         }
     }
 
-    /// 200 while the metadata takes writes and some disk takes blocks. Cluster state affects only the body:
-    /// orchestrators route peers to ready nodes, and a node needs its peers to get a layout or to be refilled.
+    /// Returns 200 while the metadata engine and at least one data disk accept writes.
+    ///
+    /// The cluster state affects only the body, not the status code. Orchestrators route traffic only to ready nodes, and a node must be reachable
+    /// by its peers to get a layout or to resynchronize.
     async fn health(&self) -> Response<Full<Bytes>> {
         if self.background.node.rows.engine.is_poisoned() {
             let reason = "the metadata engine failed and accepts no writes: restart the node\n";
@@ -153,7 +156,7 @@ impl Observer {
             self.blocks.live_bytes.set(gauge(sum(|d| d.live_bytes)));
             self.blocks.corruption_counter.set(sum(|d| d.corrupt));
         }
-        if let Some((available, total)) = self.background.node.rows.metadata_space.now() {
+        if let Some((available, total)) = self.background.node.rows.metadata_space.available_and_total() {
             self.disks.set("metadata", available, total);
         }
         for space in self.background.node.rows.engine.stats().spaces {

@@ -1,4 +1,5 @@
-//! Checks of a node's configuration that depend on the machine or the cluster, not only on the file: at start, and for `--check`.
+//! Checks a node's configuration against the machine and the cluster, for mistakes that the file alone does not show. The checks run at startup and
+//! for `--check`.
 
 use crate::blocks;
 use crate::disk::{Disk as _, RealDisk};
@@ -106,7 +107,7 @@ pub fn is_wildcard(addr: &str) -> bool {
 
 fn announced_address(config: &StorageConfig) -> Option<Problem> {
     if config.rpc_secret().is_none() && config.rpc_public_addr.is_none() {
-        // With a roster, omitting `rpc_public_addr` means that the node is reached through bridges.
+        // In a cluster without `rpc_secret`, omitting `rpc_public_addr` is valid: peers then reach the node through relaying nodes (bridges).
         return None;
     }
     let addr = config.rpc_public_addr.as_ref().unwrap_or(&config.rpc_bind_addr).clone();

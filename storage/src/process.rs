@@ -59,7 +59,7 @@ pub(crate) async fn run(
             let observer = Observer::new(running.background.clone(), machine.clone(), latest_config.clone())?;
             env.spawn("admin port", observe::serve(Arc::new(observer), listener));
         }
-        // A trusted node verifies itself against the others, so all must have started.
+        // Accepting restored metadata starts a verification against the other nodes, so it must wait until all local nodes have started.
         let trust_file = config.metadata_dir.join(TRUST_FILE);
         if trust_file.exists() {
             on_demand::start(&running.background, Repair::TrustLost).await?;
@@ -106,7 +106,8 @@ async fn start_node(config: &StorageConfig, machine: &Machine, env: &Env) -> any
     }
     let trust_file = config.metadata_dir.join(TRUST_FILE);
     if trust_file.exists() {
-        // A node whose mirror is damaged starts empty, and must be refilled.
+        // Restore the metadata now. If the mirror is damaged, the node stays empty and must resynchronize from its peers, so the trust file is
+        // removed.
         recovery::prepare(&engine, &disks, &owner, PlantedBugs::default())?;
         if meta::format::is_unused(&engine)? {
             remove(&trust_file)?;

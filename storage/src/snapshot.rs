@@ -179,12 +179,12 @@ impl Snapshots {
 
 /// Why `engine` may lack acknowledged writes, if it may. For a restored snapshot, this is its time in milliseconds. For other reasons, see
 /// [`crate::meta::format::mark_untrusted`].
-pub fn restored(engine: &dyn Engine) -> Result<Option<String>, MetaError> {
+pub fn untrusted_reason(engine: &dyn Engine) -> Result<Option<String>, MetaError> {
     Ok(engine.get(Space::Node, UNTRUSTED_KEY)?.map(|reason| String::from_utf8_lossy(&reason).into_owned()))
 }
 
 /// Clears the untrusted flag and the K2V log record. Call this once the restore has been durably handled.
-pub fn clear_restored(engine: &dyn Engine) -> Result<(), MetaError> {
+pub fn clear_untrusted(engine: &dyn Engine) -> Result<(), MetaError> {
     engine.commit(Batch::of_deletes(Space::Node, [UNTRUSTED_KEY, crate::k2v::LOG_KEY]), true)
 }
 
@@ -296,9 +296,9 @@ mod tests {
         let copy = FjallEngine::open(&fjall::Config::new(last.join("db")), &identity).unwrap();
         assert_eq!(copy.get(Space::Node, b"key").unwrap().unwrap(), "three");
         assert_eq!(copy.get(Space::BlockIndex, b"block").unwrap().unwrap(), vec![7; 5000]);
-        assert_eq!(restored(&copy).unwrap().as_deref(), last.file_name().unwrap().to_str());
+        assert_eq!(untrusted_reason(&copy).unwrap().as_deref(), last.file_name().unwrap().to_str());
         assert_eq!(copy.get(Space::Node, INDEX_KEY).unwrap(), None, "a start rebuilds the index");
-        clear_restored(&copy).unwrap();
-        assert_eq!((restored(&copy).unwrap(), restored(&*engine).unwrap()), (None, None));
+        clear_untrusted(&copy).unwrap();
+        assert_eq!((untrusted_reason(&copy).unwrap(), untrusted_reason(&*engine).unwrap()), (None, None));
     }
 }

@@ -3,7 +3,8 @@
 //! The engine stops accepting writes after a failed journal write, because it cannot know what reached the disk. It also needs free space for
 //! compaction. Below a reserve, writes therefore fail with `NoSpace` until space is freed. Reads continue.
 //!
-//! The host's limit refuses only the rows that add data, so that deletions can bring a node back below it.
+//! The machine's owner (its *host*) can also set a space limit. That limit refuses only rows that add data, so that deletions can bring a node back
+//! below it.
 
 use crate::blocks::{BlockError, DiskStats, SpaceLimit};
 use crate::disk::Disk;
@@ -19,7 +20,7 @@ use std::sync::Arc;
 /// Smallest and largest reserve, in bytes; in between it is a hundredth of the file system.
 const RESERVE: (u64, u64) = (4 << 20, 512 << 20);
 
-/// The free space as last seen.
+/// The last measured free space of the metadata file system.
 pub struct MetadataSpace {
     disk: Option<Arc<dyn Disk>>,
     /// Available and total bytes.
@@ -43,18 +44,18 @@ impl MetadataSpace {
     }
 
     /// Available and total bytes, if known.
-    pub fn now(&self) -> Option<(u64, u64)> {
+    pub fn available_and_total(&self) -> Option<(u64, u64)> {
         *self.last_measured.lock()
     }
 
     /// Whether this many bytes can be written without free space falling below the reserve.
     pub fn has_free_space(&self, bytes: u64) -> bool {
-        self.now().is_none_or(|(available, total)| available >= reserve(total) + bytes)
+        self.available_and_total().is_none_or(|(available, total)| available >= reserve(total) + bytes)
     }
 
     /// Refuses a write while free space is below the reserve.
     pub fn check(&self) -> Result<(), RpcError> {
-        match self.now() {
+        match self.available_and_total() {
             Some((available, total)) if available < reserve(total) => {
                 let text =
                     format!("metadata_dir has only {available} of {total} bytes free; free some space");
@@ -71,7 +72,8 @@ pub(crate) fn admit_rows(limit: &SpaceLimit, rows: &[RowBytes]) -> Result<(), Bl
     if fits || !rows.iter().any(adds_data) { Ok(()) } else { Err(BlockError::NoSpace) }
 }
 
-/// False for deletions, for the references and events that they can need, and for control records such as keys and bucket settings.
+/// Whether a row adds user data. Deletions do not, nor do the block references and events that a deletion may write, nor control records such as
+/// keys and bucket settings.
 pub(crate) fn adds_data(row: &RowBytes) -> bool {
     match row.table {
         TableId::Object => codec::decode::<ObjectRow>(&row.bytes)

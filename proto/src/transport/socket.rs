@@ -105,7 +105,7 @@ pub(crate) struct FramedSocket {
     pub(crate) env: Env,
     pub(crate) mux: Multiplexer,
     pub(crate) meter: Option<Arc<PeerMeter>>,
-    /// Updated only on a bulk connection.
+    /// Tracks the progress of transfers with the peer. Only bulk connections update it.
     pub(crate) progress: Arc<Progress>,
     limits: Arc<Limits>,
     end: End,
@@ -194,7 +194,7 @@ impl FramedSocket {
         }
     }
 
-    /// A body whose source failed.
+    /// Takes one outgoing body whose source failed, as its stream ID and the error.
     pub(crate) fn take_failed(&mut self) -> Option<(u32, BodyError)> {
         self.failed.pop()
     }
@@ -256,15 +256,15 @@ impl FramedSocket {
             && expected == number
         {
             self.ping = None;
-            // On a bulk connection, pings wait behind blocks.
+            // Only connections for small calls are sampled, because on a bulk connection pings queue behind block data.
             if let Some(meter) = self.meter.as_ref().filter(|_| self.kind == Kind::Small) {
                 meter.round_trip(self.env.now().saturating_sub(sent));
             }
         }
     }
 
-    /// Sends a ping with an outgoing call: if the connection has been quiet, to detect a failure early, and otherwise periodically, to measure
-    /// the round trip.
+    /// Called for each outgoing call. Sends a ping if the connection has been quiet, to detect a failure early, or if the ping interval has
+    /// elapsed, to measure the round trip.
     pub(crate) fn probe(&mut self) {
         let now = self.env.now();
         let is_due = now.saturating_sub(self.last_received) > self.limits.probe_after
@@ -305,7 +305,7 @@ impl FramedSocket {
                 Verdict::Alive if self.pings == 0 && self.meter.is_some() => self.send_ping(now),
                 Verdict::Alive => {}
             }
-            // Often enough that neither a ping nor a detection is late by more than a third of the ping interval.
+            // Run three times per ping interval, so that pings and failure detection are late by at most a third of it.
             let step = (self.limits.ping_interval / 3).max(Duration::from_millis(1));
             self.timer.as_mut().reset(tokio::time::Instant::now() + step);
         }

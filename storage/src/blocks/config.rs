@@ -1,4 +1,6 @@
 //! Configuration of the block store and its data directories.
+//!
+//! An *envelope* is the stored encoding of a block, which may be compressed.
 
 use super::error::OpenError;
 use super::index::DiskId;
@@ -27,7 +29,7 @@ impl DiskConfig {
         Self::disk(Arc::new(RealDisk::new(path)))
     }
 
-    /// Any disk with the defaults.
+    /// Any [`Disk`] implementation, with default settings.
     pub fn disk(disk: Arc<dyn Disk>) -> Self {
         Self { disk, capacity: None, read_only: false, known_id: None }
     }
@@ -47,7 +49,7 @@ pub enum Purpose {
 /// Settings of the block store. Sizes are in bytes.
 #[derive(Debug, Clone)]
 pub struct BlockConfig {
-    /// Envelopes shorter than this are packed.
+    /// Envelopes shorter than this are packed into shared segment files. Longer ones get a file each.
     pub pack_below: usize,
     /// Deleting a packed envelope of at least this length punches a hole in its segment. Shorter ones are reclaimed by compaction.
     pub punch_from: usize,

@@ -32,7 +32,7 @@ pub enum ReadOnlyReason {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "snake_case", tag = "state")]
 pub enum Health {
-    /// Reads, writes, deletions.
+    /// Allows reads, writes and deletions.
     Healthy,
     /// Allows reads and deletions. Writes resume when there is free space.
     Full,

@@ -63,7 +63,7 @@ pub enum FormatError {
     TooLong { found: usize, max: usize },
 }
 
-/// crc32c.
+/// The CRC-32C (Castagnoli) checksum of `bytes`.
 pub fn crc32c(bytes: &[u8]) -> u32 {
     checksum(CrcAlgorithm::Crc32Iscsi, bytes) as u32
 }
@@ -82,7 +82,7 @@ fn u32_at(bytes: &[u8; HEADER], at: usize) -> u32 {
     u32::from_le_bytes([bytes[at], bytes[at + 1], bytes[at + 2], bytes[at + 3]])
 }
 
-/// The header's bytes if there are enough of them.
+/// The first [`HEADER`] bytes. Fails if the input is shorter.
 fn header_bytes(bytes: &[u8]) -> Result<&[u8; HEADER], FormatError> {
     bytes.first_chunk().ok_or(FormatError::Short { found: bytes.len(), needed: HEADER })
 }

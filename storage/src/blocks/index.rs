@@ -38,7 +38,7 @@ pub enum DiskAddress {
     Plain,
 }
 
-/// A block's disk and address, and the length of its envelope in bytes.
+/// A block's disk and address, and the length of its envelope in bytes. An *envelope* is the stored encoding of a block, which may be compressed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Location {
     pub disk: DiskId,
@@ -129,12 +129,12 @@ impl Location {
     }
 }
 
-/// A copy that has left the index, and stays on its disk while a recovery point may need it.
+/// A block copy that was removed from the index, but stays on its disk while a recovery point may need it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct RetainedCopy {
     pub block: Hash,
     pub location: Location,
-    /// The sequence number of the newest point that needs it. `None` until that is decided.
+    /// The sequence number of the newest recovery point that needs the copy. `None` until the "retained blocks" worker has determined it.
     pub point: Option<u64>,
 }
 
@@ -155,7 +155,7 @@ impl RetainedCopy {
     }
 }
 
-/// Follows the changes of the index. Each is reported after its commit, and before its job is answered.
+/// Receives the changes of the block index. Each change is reported after its commit, and before the job that made it is acknowledged.
 pub trait IndexObserver: Send + Sync {
     fn entry_changed(&self, old: Option<Location>, new: Option<Location>);
 

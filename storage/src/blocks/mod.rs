@@ -1,5 +1,5 @@
-//! The block store: several data disks, blocks packed into segments, very large ones in files, all self-describing and
-//! checksummed.
+//! The block store, which keeps this node's blocks on one or more data disks. Most blocks are packed into segment files, and very large ones get a
+//! file each. Every record is self-describing and checksummed. An *envelope* is the stored encoding of a block, which may be compressed.
 //!
 //! Guarantees, under the fault model of `disk/memory.rs`:
 //! - *durable*: when [`BlockStore::put`] has returned a location, the block survives a crash (unless
@@ -282,7 +282,7 @@ impl BlockStore {
         read
     }
 
-    /// Where other processes find a block's envelope: the file, the offset in it, the length and its crc32c.
+    /// Locates a block so that another process can read it directly. Returns the file, and the envelope's offset, length and CRC-32C.
     pub async fn find(
         &self,
         hash: &Hash,
@@ -374,7 +374,8 @@ impl BlockStore {
         self.0.env.run_blocking(work).await.map_err(|_| BlockError::Stopping)?
     }
 
-    /// The blocking task holds the permit, so a cancelled caller does not release it early.
+    /// Runs `work` on a blocking thread under a permit of `limit`. The blocking task holds the permit, so a cancelled caller does not release it
+    /// early.
     async fn blocking_with_permit<T: Send + 'static>(
         &self,
         limit: Arc<Semaphore>,

@@ -174,7 +174,7 @@ impl PackWriter {
             .current
             .as_ref()
             .map_or((self.next, HEADER as u64), |current| (current.segment, current.tail));
-        // Fits in 32 bits: see the relations in limits.rs.
+        // The offset fits in 32 bits, as the compile-time assertions in `limits.rs` ensure.
         DiskAddress::Packed { segment, offset: offset as u32 }
     }
 
@@ -315,7 +315,7 @@ impl OpenSegment {
             file_offset: self.tail,
             buffer: Vec::with_capacity(buffered_len + zero_len),
         };
-        // Fits in 32 bits: see the relations in limits.rs.
+        // The offset fits in 32 bits, as the compile-time assertions in `limits.rs` ensure.
         let address_at = |offset: u64| DiskAddress::Packed { segment: self.segment, offset: offset as u32 };
         let mut locations = Vec::with_capacity(batch.len());
         for Pending { hash, payload, redo, .. } in batch {

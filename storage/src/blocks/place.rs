@@ -1,4 +1,4 @@
-//! Which disk takes a new block: rendezvous hashing weighted by capacity.
+//! Chooses the disk for a new block, by rendezvous hashing weighted by capacity.
 //!
 //! Each disk gets a pseudo-random score from the block's hash and the disk's id, scaled by its weight, and the highest score wins. Adding
 //! or removing a disk therefore moves only that disk's share of the blocks. Callers pass only writable disks, and fall back to the next in
@@ -25,7 +25,7 @@ pub fn order(hash: &Hash, candidates: &[Candidate]) -> Vec<DiskId> {
     scored.into_iter().map(|(_, disk)| disk).collect()
 }
 
-/// `weight / -ln(u)` with `u` uniform in (0, 1): the largest of these is drawn in proportion to weight.
+/// The score is `weight / -ln(u)`, with `u` uniform in (0, 1). Each disk then has the highest score with a probability proportional to its weight.
 fn score(hash: &Hash, candidate: Candidate) -> f64 {
     // Use the last bytes of the hash. The first bytes select the partition, so they are not uniformly distributed on one node.
     let mut tail = [0; 8];

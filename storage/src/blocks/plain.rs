@@ -1,8 +1,7 @@
-//! Large blocks: one file each.
+//! Writes *plain* blocks: those that are too large to be packed into a segment, and get a file each.
 //!
-//! Written under a temporary name, synced, renamed to the name of the hash, and the directory synced, so
-//! that a file with a final name is whole. Putting a block again replaces its file: that is how a
-//! damaged one is repaired.
+//! A block is written under a temporary name, synced, and renamed to its hash; then the directory is synced. A file with its final name is
+//! therefore complete. Putting a block again replaces its file, which is how a corrupt one is repaired.
 
 use super::format::{RecordHeader, TMP, plain_path};
 use super::index::{DiskAddress, DiskId, Location};
@@ -25,7 +24,7 @@ pub(super) enum WriteError {
 pub(super) struct WriteOptions {
     /// If false, a crash may lose the block.
     pub(super) fsync: bool,
-    /// Its bytes stay in the page cache.
+    /// Whether the block's bytes stay in the page cache.
     pub(super) cached: bool,
 }
 

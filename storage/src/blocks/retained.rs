@@ -1,4 +1,6 @@
 //! Block store support for recovery points: accounting of retained copies, and access to the data directories for the metadata mirror.
+//!
+//! A *retained copy* is a block copy that was removed from the index, but stays on disk because a recovery point may need it.
 
 use super::BlockStore;
 use super::error::BlockError;
@@ -12,7 +14,7 @@ impl BlockStore {
         self.0.is_retaining.store(is_on, Ordering::SeqCst);
     }
 
-    /// Rises whenever the entry of a retained copy changes.
+    /// A counter that increases whenever the entry of a retained copy changes.
     pub(crate) fn retained_changes(&self) -> u64 {
         self.0.retained_changes.load(Ordering::SeqCst)
     }

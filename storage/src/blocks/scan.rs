@@ -1,4 +1,4 @@
-//! Finding blocks without the index: every record of every disk, in the order they were written.
+//! Scans the data disks to find blocks without the index. The records of a segment are returned in the order in which they were written.
 //!
 //! Scans rebuild a lost index and find orphaned blocks. Packed records are verified including their payload. For large blocks, only the
 //! header and length are checked unless the depth is [`ScanDepth::Full`], because their files get their final names only once complete.
@@ -125,7 +125,7 @@ struct Source {
     id: DiskId,
     disk: Arc<dyn Disk>,
     max_stored: usize,
-    /// `None` in a salvage scan.
+    /// The block store's volume for the disk. `None` in a salvage scan, which runs without a block store.
     in_use: Option<Arc<Volume>>,
 }
 
@@ -147,14 +147,14 @@ struct SegmentScan {
     offset: u64,
     /// Where the damage being skipped began, and why.
     damage: Option<(u64, String)>,
-    /// The block that ends at the offset.
+    /// The block whose record ends at `offset`. A redo record at `offset` belongs to this block.
     previous_block: Option<(Hash, Location)>,
 }
 
 /// A record that passed verification.
 struct ValidRecord {
     header: RecordHeader,
-    /// Empty for a block.
+    /// The payload of a redo record. Empty for a block's record.
     redo: Bytes,
     /// Where the next record may start.
     next: u64,
@@ -178,12 +178,12 @@ impl Scan {
         Self { work, ..Self::new([], depth) }
     }
 
-    /// Everything on a disk, without a block store. It writes nothing, continues past unreadable sectors and directories, and
-    /// reads only the names of large blocks.
+    /// Scans a whole disk without a block store, for offline extraction. The scan writes nothing, continues past unreadable sectors and
+    /// directories, and reads only the names of large blocks.
     pub(crate) fn salvage(disk: Arc<dyn Disk>, id: DiskId) -> Self {
         let source = Source { id, disk, max_stored: MAX_STORED_BLOCK, in_use: None };
         let segments = list_segments(&*source.disk).unwrap_or_default();
-        // Newest first, because that is where moved blocks are.
+        // Scan the newest segments first, because blocks that were moved since they were indexed are there.
         let segments = segments
             .into_iter()
             .rev()
@@ -299,7 +299,7 @@ impl Scan {
                     self.work.push_front(Work::Segment(volume, scan));
                     return Ok(());
                 }
-                // Preallocated or never written.
+                // Zeros are preallocated or unwritten space, not damage.
                 Err(FormatError::Unwritten) if scan.damage.is_none() => {
                     scan.previous_block = None;
                     scan.offset += HEADER as u64;

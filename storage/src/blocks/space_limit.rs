@@ -1,4 +1,4 @@
-//! The host's limit for the space of a machine, shared by all of its nodes and disks.
+//! Enforces the disk space limit that a machine's owner (its *host*) has set. All nodes and disks of the machine share the limit.
 //!
 //! Usage is measured every second (`hosting`). In between, each write adds its size, so that a burst cannot overrun the limit.
 
@@ -6,9 +6,9 @@ use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::Relaxed;
 
 const UNLIMITED: u64 = u64::MAX;
-/// Metadata may always take a twentieth of the limit, so that a node that is full of blocks still counts in the quorums of rows.
+/// Metadata may always use a twentieth of the limit, so that a node that is full of blocks can still acknowledge metadata writes.
 const METADATA_DIVISOR: u64 = 20;
-/// A row is written to the journal, the database and at least one mirror.
+/// The factor by which a row's size is charged, because it is written to the journal, the database and at least one metadata mirror.
 const ROW_COPIES: u64 = 3;
 
 #[derive(Debug)]
@@ -40,7 +40,7 @@ impl SpaceLimit {
         self.blocks.load(Relaxed).saturating_add(self.metadata.load(Relaxed))
     }
 
-    /// `None` without a limit.
+    /// The bytes left below the limit, or `None` if there is no limit.
     pub fn free(&self) -> Option<u64> {
         self.limit().map(|limit| limit.saturating_sub(self.used()))
     }

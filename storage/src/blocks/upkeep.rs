@@ -27,7 +27,7 @@ pub struct DiskUse {
     /// Whether it accepts writes, now or once space is freed.
     pub writable: bool,
     pub readable: bool,
-    /// Whether it is full, or nine tenths of its configured capacity or of the host's limit are taken.
+    /// Whether the disk is full, has used 90% of its configured capacity, or is on a machine that has used 90% of its space limit.
     pub is_low_on_space: bool,
 }
 
@@ -104,7 +104,7 @@ impl BlockStore {
         volume.is_present(hash, location).map_err(|error| BlockError::io(&volume.name, "look up", &error))
     }
 
-    /// The host's limit. It does not apply to [`BlockStore::put_to`], which moves blocks that are here already.
+    /// The space limit set by the machine's owner. It does not apply to [`BlockStore::put_to`], which only moves blocks within this node.
     pub fn space_limit(&self) -> &SpaceLimit {
         &self.0.config.space_limit
     }

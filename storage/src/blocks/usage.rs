@@ -1,6 +1,6 @@
-//! In-memory accounting of a disk's usage: the index's contents when the store was opened, plus every later change of an index entry. The
-//! initial count runs concurrently with those, so counters may be negative until it has finished. Sizes are on-disk sizes, including
-//! headers and padding.
+//! In-memory accounting of a disk's usage. It starts from a count of the block index when the store is opened, and follows every later change of an
+//! index entry. The initial count runs concurrently with these changes, so counters may be negative until it has finished. Sizes are on-disk sizes,
+//! including headers and padding.
 //!
 //! Puts and deletes do not change the live counts. A put may be cancelled, refused or repeated, so only the index knows what is live.
 
@@ -26,12 +26,12 @@ impl SegmentUsage {
 
 /// Blocks in the index, and their bytes.
 #[derive(Debug, Clone, Copy, Default)]
-struct Live {
+struct LiveCounts {
     blocks: i64,
     bytes: i64,
 }
 
-impl Live {
+impl LiveCounts {
     fn of(location: &Location, blocks: i64) -> Self {
         let len = location.len as usize;
         let size =
@@ -40,7 +40,7 @@ impl Live {
     }
 }
 
-impl AddAssign for Live {
+impl AddAssign for LiveCounts {
     fn add_assign(&mut self, other: Self) {
         self.blocks += other.blocks;
         self.bytes += other.bytes;
@@ -50,17 +50,17 @@ impl AddAssign for Live {
 #[derive(Debug, Clone, Copy, Default)]
 struct Segment {
     file_bytes: u64,
-    live: Live,
+    live: LiveCounts,
 }
 
 /// The counts of one disk.
 #[derive(Debug, Clone, Default)]
 pub(super) struct Usage {
-    plain: Live,
-    /// Also counted in their segments.
-    fragments: Live,
+    plain: LiveCounts,
+    /// Erasure-coded fragments. They are also counted in their segments.
+    fragments: LiveCounts,
     /// Copies that are kept for recovery points. Also counted in `plain` or in their segments, so that compaction keeps them.
-    retained: Live,
+    retained: LiveCounts,
     segments: BTreeMap<u32, Segment>,
 }
 
@@ -86,7 +86,7 @@ impl Usage {
     pub(super) fn reset_live(&mut self) {
         (self.plain, self.fragments, self.retained) = Default::default();
         for segment in self.segments.values_mut() {
-            segment.live = Live::default();
+            segment.live = LiveCounts::default();
         }
     }
 
@@ -99,7 +99,7 @@ impl Usage {
     }
 
     pub(super) fn change_retained(&mut self, location: &Location, blocks: i64) {
-        self.retained += Live::of(location, blocks);
+        self.retained += LiveCounts::of(location, blocks);
         self.change(&Location { fragment: None, ..*location }, blocks);
     }
 
@@ -108,7 +108,7 @@ impl Usage {
     }
 
     fn change(&mut self, location: &Location, blocks: i64) {
-        let change = Live::of(location, blocks);
+        let change = LiveCounts::of(location, blocks);
         match location.place {
             DiskAddress::Plain => self.plain += change,
             DiskAddress::Packed { segment, .. } => {

@@ -1,4 +1,4 @@
-//! One data directory in use: its state, its writers, its open files, its limits.
+//! A *volume* is one open data directory. It reads and writes the directory's blocks, and tracks its health, open files and concurrency limits.
 //!
 //! Unless noted, every function does blocking I/O, so `BlockStore` calls it on a blocking thread.
 
@@ -472,7 +472,7 @@ impl Volume {
         }
     }
 
-    /// Where packed blocks end.
+    /// The position just after the last packed block.
     pub(super) fn end(&self) -> Location {
         Location { disk: self.id, place: self.packer.lock().end(), len: 0, fragment: None }
     }
@@ -516,8 +516,8 @@ impl Volume {
                 if !fits || (location.len as usize) < self.config.punch_from {
                     return Ok(fits);
                 }
-                // An index from a snapshot may name deleted blocks. Open by path, because a cached handle would outlive the file's
-                // deletion.
+                // A deleted block leaves a hole, and an index restored from a snapshot may still list it. Open the segment by path, because a
+                // cached handle would hide that the file was deleted.
                 match self.disk.open(&segment_path(segment), Access::Read) {
                     Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(false),
                     file => Ok(!file?.is_hole(end.midpoint(offset.into()))),

@@ -134,8 +134,10 @@ impl BlockStore {
     }
 }
 
-/// Computes a disk's usage from the index before the disk is used. The disk stays offline if the last rebuild missed it, or if it is unexpected and
-/// has blocks but no index entries, because its blocks would be garbage-collected. The next start indexes it.
+/// Computes a disk's usage from the index before the disk is used.
+///
+/// A disk with unindexed blocks stays offline until the next start indexes it, because the blocks would otherwise be garbage collected. There are
+/// two such cases: the last index rebuild missed the disk, or the disk is not the expected one and has blocks but no index entries.
 fn count_usage(volume: &Volume, index: &dyn BlockIndex, unindexed: &BTreeSet<DiskId>, is_expected: bool) {
     let mut is_indexed = is_expected;
     index.for_each(&mut |_, location| {

@@ -1,7 +1,7 @@
-//! The writer's changes to the block index.
+//! Applies and reports the changes that the commit queue's writer makes to the block index.
 //!
-//! Every copy leaves the index through this file, whatever the reason. While the node has recovery points, the same batch turns it into a
-//! retained copy (invariant R2).
+//! Every removal of a block copy from the index passes through this module. While the node has recovery points, the same batch records the copy as
+//! *retained*, which keeps it on disk for as long as a point needs it (invariant R2 in `storage/README.md`).
 
 use crate::blocks::{IndexObserver, Location, RetainedCopy};
 use crate::meta::{Batch, MetaError, Space, View};
@@ -20,7 +20,8 @@ pub(super) struct IndexChanges {
 }
 
 impl IndexChanges {
-    /// With `is_retaining`, it also adds an entry to the batch for each copy that is removed, or replaced by a smaller share.
+    /// Collects the index changes in `batch`. With `is_retaining`, also adds a retained-copy entry to the batch for each copy that is removed, or
+    /// is replaced by one that does not contain it, such as a fragment.
     pub(super) fn collect(
         before: &dyn View,
         batch: &mut Batch,

@@ -89,7 +89,7 @@ pub(super) enum Step {
     ForgetPromises(Vec<(Bytes, Bytes)>),
     /// Delete events of change feeds, by their stored keys.
     DropEvents(Vec<Bytes>),
-    /// Write K2V items, each with a new dot.
+    /// Write K2V items, each with a new dot. A *dot* identifies one write of a K2V item by a writer ID and a timestamp.
     InsertK2v {
         bucket: BucketId,
         writes: Vec<K2vInsert>,
@@ -97,7 +97,7 @@ pub(super) enum Step {
 }
 
 impl Job {
-    /// Rows of any tables.
+    /// Writes rows, which may belong to different tables.
     pub fn rows(request: WriteRows) -> Self {
         Self { events: request.events, ..Self::new(request.mode, request.rows, Batch::new()) }
     }
@@ -162,7 +162,7 @@ impl Job {
         Self { has_redo: true, ..self }
     }
 
-    /// Entries of the node's own keyspaces: layout, block index, finished queue entries.
+    /// Writes entries of the node's unreplicated keyspaces, such as the layout, the block index and the work queue.
     pub fn entries(entries: Batch) -> Self {
         Self::new(WriteMode::Merge, Vec::new(), entries)
     }
@@ -173,7 +173,7 @@ impl Job {
         Self::step(Step::Release { block, ignore_references: false })
     }
 
-    /// As [`Job::release`], but ignores references. This can lose data, and is used only by a planted bug and by tests.
+    /// As [`Job::release`], but ignores references. This can lose data, so only tests and a bug that the simulator injects use it.
     pub fn release_ignoring_references(block: Hash) -> Self {
         Self::step(Step::Release { block, ignore_references: true })
     }
@@ -189,7 +189,8 @@ impl Job {
         Self::step(Step::Relocate { block, from, to })
     }
 
-    /// Replaces a block's index entry with a smaller share. Like [`Job::relocate`], but also requires an unchanged digest of its live references.
+    /// Replaces a block's copy with a fragment or with nothing. Like [`Job::relocate`], but also requires that the digest of the block's live
+    /// references still equals `references`.
     pub fn trim(block: Hash, from: Bytes, to: Option<Bytes>, references: Hash) -> Self {
         Self::step(Step::Trim { block, from, to, references })
     }

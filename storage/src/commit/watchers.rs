@@ -1,4 +1,4 @@
-//! Wakes the calls that wait for a change of an object's row or for a new event.
+//! Wakes the long-polling RPC calls that wait for a change of an object's row, or for a new event in a change feed.
 
 use crate::meta::{Batch, Space};
 use crate::tables::key;
@@ -49,7 +49,7 @@ impl Watchers {
 
 impl Watcher {
     pub async fn changed(&mut self) {
-        // The sender stays in the map for as long as it has a receiver.
+        // The wait cannot fail, because the sender stays in the map for as long as it has a receiver.
         let _ = self.changes.changed().await;
     }
 }

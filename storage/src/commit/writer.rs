@@ -1,4 +1,4 @@
-//! Applies a group of jobs in order, writes them as one batch, and answers all.
+//! The commit queue's writer: applies a group of jobs in order, commits them as one batch, and sends each job its result.
 
 use super::block_index::{IndexChanges, relocate, relocate_retained};
 use super::job::{CommitError, Job, Outcome, Step};
@@ -56,7 +56,7 @@ impl Writer {
             results.push(self.apply(&mut overlay, job));
             callers.push((result_sender, permit));
         }
-        let written = self.k2v.number(&*self.engine, &mut overlay).and_then(|numbered| {
+        let written = self.k2v.assign_positions(&*self.engine, &mut overlay).and_then(|numbered| {
             let mut batch = overlay.into_batch();
             let affected = self.watchers.affected(&batch);
             let observer = self.index_observer.as_deref();
@@ -124,8 +124,8 @@ impl Writer {
         Ok(outcome)
     }
 
-    /// Reads the feed's watermarks. An old gateway cannot decode them, and is refused while the feed is open, because it would acknowledge a write
-    /// without an event.
+    /// Reads the watermarks of the job's change feed. A gateway of a release without change feeds gets none, because it cannot decode them. Its
+    /// writes are refused while the feed is open, because it would acknowledge them without recording an event.
     fn feed_marks(&self, overlay: &Overlay<'_>, job: &Job) -> Result<Watermarks, TablesError> {
         let Some(feed) = &job.feed else { return Ok(Watermarks::default()) };
         let marks = self.tables.feed_marks(overlay, &feed.partition_key)?;
@@ -185,7 +185,8 @@ impl Writer {
             }
             Step::DropPartition { partition, limit } => {
                 outcome.more = self.tables.forget(overlay, partition, limit, self.now_ms)?;
-                // Use a new K2V writer id, because this process's items in the partition may return without their latest dots.
+                // Switch to a new K2V writer ID. If the partition is assigned to this node again, its items may lack the latest writes of the
+                // current ID.
                 self.k2v.new_writer();
             }
             Step::InsertK2v { bucket, writes } => {

@@ -334,7 +334,7 @@ impl Disk for MemoryDisk {
         match state.current.get(path) {
             Some(&node @ Node::File(_)) => {
                 state.current.remove(path);
-                // Otherwise the inode is collected when the directory is synced.
+                // Free the inode now, unless a durable entry still refers to it. In that case the next directory sync frees it.
                 if state.durable.get(path) != Some(&node) {
                     state.collect();
                 }

@@ -78,7 +78,8 @@ pub trait Disk: Send + Sync + 'static {
     fn file_name(&self, _path: &str) -> Option<String> {
         None
     }
-    /// Called whenever the directory is taken into use, since another device may have been mounted there.
+    /// Detects the properties of the underlying device. Called whenever the directory is opened, because another device may have been mounted
+    /// there.
     fn examine_device(&self) {}
     /// Whether segments should be filled with zeros ahead of the blocks.
     fn wants_preallocation(&self) -> bool {

@@ -1,4 +1,6 @@
-//! The merged contents of the chosen states: listing and copying.
+//! Lists and copies the objects of an offline extraction, from the merged metadata of the nodes whose disks were given.
+//!
+//! An object's *detail* is the part of its metadata that is stored apart from its row, such as inline data or the block list.
 
 use super::blocks::{BlockReader, BlockSources};
 use super::buckets::{self, Bucket};
@@ -11,7 +13,7 @@ use crate::tables::k2v;
 use hayloft_common::schema::{K2vItemRow, Row, TableId, index_partition_key};
 use std::collections::BTreeSet;
 
-/// What a set of nodes held at one time.
+/// The buckets and objects that a set of nodes held at one time.
 pub struct Archive {
     rows: Rows,
     blocks: BlockSources,
@@ -25,7 +27,7 @@ impl Archive {
         Self { rows, blocks, buckets, bucket_problems }
     }
 
-    /// Sorted by name.
+    /// All buckets, sorted by name.
     pub fn buckets(&self) -> &[Bucket] {
         &self.buckets
     }
@@ -53,7 +55,7 @@ impl Archive {
         self.list(bucket, selection).map(|object| object?.with_detail(&self.rows))
     }
 
-    /// Why objects may have been missing from a listing. Call it afterwards, because only reading finds damage.
+    /// The reasons why a listing of the bucket may have missed objects. Call this after the listing, because damage is detected only by reading.
     pub fn gaps(&self, bucket: &Bucket) -> Vec<Problem> {
         let gap = |shard| {
             let what = match bucket.index_shards {

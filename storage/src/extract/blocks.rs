@@ -1,4 +1,4 @@
-//! Finds, reads and verifies blocks.
+//! Finds, reads and verifies blocks for an offline extraction.
 //!
 //! An index entry is only a hint, because the block may have moved since. A block's hash decides whether the bytes
 //! are right, so a record with a damaged header is still usable.
@@ -18,7 +18,7 @@ use std::sync::Arc;
 /// The disks that hold blocks, and the metadata that may know their locations.
 pub(super) struct BlockSources {
     pub(super) disks: Vec<(DiskId, Arc<dyn Disk>)>,
-    /// The most recent first.
+    /// The block indexes to consult, the most recent first.
     pub(super) indexes: Vec<Arc<dyn View>>,
 }
 
@@ -55,7 +55,8 @@ impl<'a> BlockReader<'a> {
         }
     }
 
-    /// The possible locations on the given disks, the likeliest first. Index errors are ignored, because the search covers them.
+    /// A block's possible locations on the given disks, the likeliest first. Index errors are ignored, because [`BlockReader::search`] finds blocks
+    /// without an index.
     fn locations(&self, hash: Hash) -> impl Iterator<Item = Location> {
         let indexed = self.sources.indexes.iter().flat_map(move |index| {
             let live = index.get(Space::BlockIndex, &hash.0).ok().flatten();
@@ -118,7 +119,7 @@ impl<'a> BlockReader<'a> {
     fn read_any(&mut self, entry: &BlockEntry, locations: impl Iterator<Item = Location>) -> Option<Bytes> {
         let (sources, mut fragments) = (self.sources, Vec::new());
         for location in locations {
-            // An image of a disk has the same ID as the original.
+            // Try every disk with this ID, because an image of a disk has the same ID as the original.
             for (number, _) in sources.disks.iter().enumerate().filter(|(_, (id, _))| *id == location.disk) {
                 let Some(stored) = self.payload(number, &entry.hash, &location) else { continue };
                 let envelope = if fragment::index_of(&stored).is_some() {
@@ -167,7 +168,8 @@ impl<'a> BlockReader<'a> {
             let hash_prefix = hash.top64();
             if self.wanted.contains(&hash_prefix) {
                 self.found.entry(hash_prefix).or_insert_with(|| Vec::with_capacity(1)).push(location);
-                // The scan verifies only packed records.
+                // Stop searching only after a whole, packed copy. The scan does not verify blocks in their own files, and one fragment is not
+                // enough.
                 if location.fragment.is_none() && location.place != DiskAddress::Plain {
                     self.searched.extend(self.wanted.take(&hash_prefix));
                 }
@@ -180,10 +182,11 @@ impl<'a> BlockReader<'a> {
     }
 }
 
-/// Verifies, decrypts and decompresses a whole block. Decryption alone would not verify it, because a stolen gateway knows its key.
+/// Verifies, decrypts and decompresses a whole block. The hash is checked even for an encrypted block, because a compromised gateway knows the
+/// block's key and could forge data that decrypts.
 fn open(entry: &BlockEntry, envelope: Bytes) -> Option<Bytes> {
     let stored = block::open(&envelope, &entry.hash, entry.stored_len().min(MAX_STORED_BLOCK)).ok()?;
-    // An unshared buffer is decrypted in place.
+    // Drop this reference to the buffer, so that it can be decrypted in place.
     drop(envelope);
     match entry.key {
         Some(key) => key.decrypt(stored, entry.len as usize).ok(),

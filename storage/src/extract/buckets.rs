@@ -1,4 +1,4 @@
-//! Finds the buckets and their names.
+//! Reconstructs the list of buckets and their names from the metadata rows, for an offline extraction.
 
 use super::error::Problem;
 use super::rows::Rows;
@@ -12,13 +12,13 @@ use std::collections::{BTreeMap, BTreeSet};
 #[derive(Clone, Debug, Default)]
 pub struct Bucket {
     pub id: BucketId,
-    /// Unique among the buckets: the oldest global alias, or else a local alias that no other bucket has, or else the ID.
+    /// A name that is unique among the buckets. In order of preference: the oldest global alias, a local alias that no other bucket has, the ID.
     pub name: String,
-    /// Oldest first.
+    /// The cluster-wide names, oldest first.
     pub global_aliases: Vec<String>,
     pub local_aliases: BTreeSet<String>,
     pub snapshots: Snapshots,
-    /// A lower bound, if the bucket's row is missing.
+    /// The number of shards of the object index. Only a lower bound if the bucket's row is missing.
     pub index_shards: u16,
 }
 

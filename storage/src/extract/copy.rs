@@ -29,7 +29,7 @@ pub trait Sink {
     /// Delivers verified bytes.
     fn write(&mut self, file: &mut Self::File, offset: u64, bytes: Bytes) -> Result<(), Self::Error>;
 
-    /// All bytes were delivered.
+    /// Completes an object after all its bytes were delivered.
     fn finish(&mut self, file: Self::File) -> Result<(), Self::Error>;
 
     /// Discards an incomplete object. If `problem` is `None`, the object is retried after a search of the disks.
@@ -48,7 +48,7 @@ pub trait Sink {
 }
 
 /// An object in the batch.
-struct Job<F> {
+struct PendingObject<F> {
     /// `None` once the file has been returned to the sink.
     file: Option<F>,
     digest: [u8; 16],
@@ -57,7 +57,7 @@ struct Job<F> {
 }
 
 /// A block in the batch.
-struct Piece {
+struct BlockRead {
     entry: BlockEntry,
     job: u32,
     offset: u64,
@@ -68,11 +68,11 @@ pub(super) struct Copier<'a, S: Sink> {
     rows: &'a Rows,
     reader: BlockReader<'a>,
     pub(super) sink: &'a mut S,
-    jobs: Vec<Job<S::File>>,
-    pieces: Vec<Piece>,
+    jobs: Vec<PendingObject<S::File>>,
+    pieces: Vec<BlockRead>,
     memory: usize,
     content_bytes: u64,
-    /// The digests of the objects that wait for a search.
+    /// The name digests of the objects that lack a block, and are retried after a search of the disks.
     deferred: BTreeSet<[u8; 16]>,
 }
 
@@ -90,7 +90,7 @@ impl<'a, S: Sink> Copier<'a, S> {
         }
     }
 
-    /// Adds an object that has its detail.
+    /// Adds an object to the batch. Its detail (inline data or block list) must already be loaded.
     pub(super) fn add(&mut self, object: &Object) -> Result<(), S::Error> {
         let detail = object.version.detail.as_ref();
         if detail.is_some_and(|detail| matches!(detail.metadata.encryption(), Some(Encryption::Customer(_))))
@@ -105,8 +105,8 @@ impl<'a, S: Sink> Copier<'a, S> {
             self.sink.write(&mut file, 0, Bytes::copy_from_slice(bytes))?;
             return self.sink.finish(file);
         }
-        self.jobs.push(Job { file: Some(file), digest: object.name().digest(), pending: 1 });
-        self.memory += size_of::<Job<S::File>>() + object.key.len();
+        self.jobs.push(PendingObject { file: Some(file), digest: object.name().digest(), pending: 1 });
+        self.memory += size_of::<PendingObject<S::File>>() + object.key.len();
         let mut offset = 0;
         for list in object.block_lists(self.rows) {
             let blocks = match list {
@@ -135,13 +135,14 @@ impl<'a, S: Sink> Copier<'a, S> {
         }
         let job = self.jobs.len() - 1;
         self.jobs[job].pending += 1;
-        self.pieces.push(Piece { entry, job: job as u32, offset, plan: None });
-        self.memory += size_of::<Piece>();
+        self.pieces.push(BlockRead { entry, job: job as u32, offset, plan: None });
+        self.memory += size_of::<BlockRead>();
         self.content_bytes += u64::from(entry.len);
         Ok(())
     }
 
-    /// Completes the added objects, and searches the disks if some lack blocks. Returns the digests of those, to be added again.
+    /// Completes the added objects, and searches the disks for any blocks that were not found. Returns the name digests of the objects that lacked
+    /// blocks, which the caller must add again.
     ///
     /// The search comes last, so that a failing disk first delivers everything that is easy to reach.
     pub(super) fn finish_pass(&mut self) -> Result<BTreeSet<[u8; 16]>, S::Error> {
@@ -169,8 +170,10 @@ impl<'a, S: Sink> Copier<'a, S> {
         Ok(())
     }
 
-    fn read_piece(&mut self, Piece { entry, job, offset, plan }: Piece) -> Result<(), S::Error> {
-        let Job { file: Some(file), digest, .. } = &mut self.jobs[job as usize] else { return Ok(()) };
+    fn read_piece(&mut self, BlockRead { entry, job, offset, plan }: BlockRead) -> Result<(), S::Error> {
+        let PendingObject { file: Some(file), digest, .. } = &mut self.jobs[job as usize] else {
+            return Ok(());
+        };
         // A deferred object's other blocks are still read, so that one search covers all that it lacks.
         match self.reader.read(&entry, plan) {
             Ok(_) if self.deferred.contains(digest) => {}
@@ -187,7 +190,7 @@ impl<'a, S: Sink> Copier<'a, S> {
     }
 
     fn advance(&mut self, job: usize) -> Result<(), S::Error> {
-        let Job { file, digest, pending } = &mut self.jobs[job];
+        let PendingObject { file, digest, pending } = &mut self.jobs[job];
         *pending -= 1;
         match file.take_if(|_| *pending == 0) {
             Some(file) if self.deferred.contains(digest) => self.sink.discard(file, None),

@@ -56,7 +56,7 @@ pub enum ProblemKind {
     Target,
 }
 
-/// Something that was not recovered. Without a key, it concerns objects whose names are unknown.
+/// A failure to recover some data. If `key` is `None`, the names of the affected objects are unknown.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{message}")]
 pub struct Problem {

@@ -1,7 +1,7 @@
 //! Reads buckets and objects from data disks, without a running node (`deploy/docs/extract.md`).
 //!
-//! [`Sources`] collects the disks and chooses a state for each node. The resulting [`Archive`] merges the nodes' rows, and copies objects
-//! into a [`Sink`]. Everything here blocks its thread, and nothing writes to a source.
+//! [`Sources`] collects the disks and chooses a metadata snapshot (*state*) for each node. The resulting [`Archive`] merges the nodes' rows, and
+//! copies objects into a [`Sink`]. Everything here blocks its thread, and nothing writes to a source.
 //!
 //! Guarantees:
 //! - every row is authenticated, and every block is verified, before it is used;

@@ -1,4 +1,6 @@
-//! Selects the objects and versions of a bucket, and loads their details and block lists.
+//! Selects the objects and versions of a bucket for an offline extraction, and loads their details and block lists.
+//!
+//! A row's *detail* is its bulky part (inline data or a block list), which is stored in a separate keyspace.
 
 use super::buckets::Bucket;
 use super::error::{ObjectName, Problem, ProblemKind};
@@ -129,7 +131,7 @@ pub(super) fn list<'a>(
 
 /// Selects among the rows of one key, by the rules of `common/docs/versions.md`.
 fn select(rows: Vec<ObjectRow>, versions: Versions) -> Vec<Object> {
-    // The current version is taken from the object's row, because its own row may be damaged or not selected.
+    // Take the current version from the key's main row, because the separate row of that version may be damaged or not selected.
     let current = rows.first().filter(|row| row.is_current()).cloned().and_then(Object::of);
     let current_id = current.as_ref().map(|object| object.version.id);
     let older = ObjectRow::history(rows)

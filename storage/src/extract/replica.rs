@@ -1,4 +1,4 @@
-//! One node's metadata: which partitions it held, and which ranges could not be read.
+//! Wraps one node's metadata for an offline extraction. It tracks how complete the node's partitions were, and which key ranges could not be read.
 
 use crate::layout_store;
 use crate::meta::format::UNTRUSTED_KEY;
@@ -25,9 +25,9 @@ pub(super) enum Coverage {
 
 pub(super) struct Replica {
     pub(super) view: Arc<dyn View>,
-    /// The same view, if it is of a state on the data disks.
+    /// The same object as `view` if that reads a metadata mirror on the data disks, and `None` if it reads a database.
     state: Option<Arc<StateView>>,
-    /// By partition. Empty if the node's layout record is unreadable.
+    /// The coverage of each partition. Empty if the node's layout record is unreadable.
     coverage: Vec<Coverage>,
     /// The oldest key generation that the node's roster accepts.
     oldest_generation: Generation,
@@ -49,10 +49,11 @@ impl Replica {
         self.coverage.get(usize::from(partition)).copied().unwrap_or(Coverage::Stale)
     }
 
-    /// The generation below which this node refutes other nodes' copies of a row. `own` is the generation of its own copy.
+    /// The oldest key generation that another node's copy of a row may have, judging by this node. `own` is the generation of this node's copy.
     ///
-    /// A complete replica has every row resealed before a generation is retired, so an older copy elsewhere is outdated or forged. If its own
-    /// copy is older too, its roster is ahead of its rows and proves nothing.
+    /// A key generation is retired only after every row on a complete replica has been re-encrypted, so a copy under a retired generation is
+    /// outdated or forged. The exception is that this node's own copy is under a retired generation too. Its roster is then newer than its rows,
+    /// and no minimum applies.
     pub(super) fn min_generation(&self, partition: u16, own: Option<Generation>) -> Generation {
         let is_resealed = own.is_none_or(|own| own >= self.oldest_generation);
         if is_resealed && self.coverage(partition) == Coverage::Complete {

@@ -1,4 +1,6 @@
-//! Reads rows from several nodes' metadata. Like a gateway, it authenticates each copy and then merges the valid ones.
+//! Reads rows from several nodes' metadata for an offline extraction. Like a gateway, it authenticates each copy and then merges the valid ones.
+//!
+//! A row's *detail* is its bulky part (inline data or a block list), which is stored in a separate keyspace.
 
 use super::error::{Problem, ProblemKind};
 use super::replica::{Coverage, Replica};
@@ -36,7 +38,8 @@ impl Rows {
         self.replicas.iter().map(|replica| replica.coverage(partition)).max().unwrap_or(Coverage::None)
     }
 
-    /// Stale rows can bring deleted objects back, so they are used only if no node has the complete partition.
+    /// The nodes to read a partition key from. Stale replicas can bring deleted objects back, so they are used only if no node has the complete
+    /// partition.
     fn replicas_of(&self, partition_key: &[u8]) -> impl Iterator<Item = &Replica> + use<'_> {
         let partition = self.tables.partition(partition_key);
         let is_complete = self.coverage(partition) == Coverage::Complete;
@@ -97,7 +100,8 @@ impl Rows {
         (page, next)
     }
 
-    /// Copies below this generation are rejected, because a removed gateway could have sealed them.
+    /// The oldest acceptable key generation for a row. Older copies are rejected, because a removed gateway still has those keys and could have
+    /// forged them.
     fn min_generation<R: Sealable>(&self, partition_key: &[u8], copies: &[RowCopy<'_, R>]) -> Generation {
         let partition = self.tables.partition(partition_key);
         let replica_minimum = |replica: &Replica| {
@@ -212,7 +216,7 @@ mod tests {
     #[test]
     fn a_row_under_a_retired_key_is_rejected_if_a_complete_replica_refutes_it() {
         let view = memory::MemoryDisk::new().open().unwrap().snapshot();
-        // The first node knows that generation 1 is retired. The second has a later row under it.
+        // The first node knows that key generation 1 is retired. The second node has a newer row that is encrypted under generation 1.
         for (coverage, own, extracted) in [
             (Coverage::Complete, Some(alias(10, 2)), Some(10)),
             (Coverage::Complete, None, None),

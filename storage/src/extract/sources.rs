@@ -1,4 +1,8 @@
-//! Collects data disks and metadata directories, chooses a state for each node, and derives the keys.
+//! Collects the inputs of an offline extraction (data disks and metadata directories), chooses a state for each node, and derives the encryption
+//! keys.
+//!
+//! A *state* is a snapshot of a node's metadata in the mirror on its data disks. The *roster* is the signed list of the cluster's members and their
+//! roles. It also names the key generations in use.
 
 use super::archive::Archive;
 use super::blocks::BlockSources;
@@ -29,7 +33,8 @@ const GENERATIONS_AHEAD: Generation = 16;
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum When {
     Newest,
-    /// The last recovery point that is not after this time, in milliseconds. Without one, the newest state counts too.
+    /// The last recovery point at or before this time, in milliseconds. If there is none, the newest state is used, provided that it is not after
+    /// this time.
     AsOf(u64),
     /// The states with these IDs.
     States(Vec<u64>),
@@ -114,7 +119,8 @@ impl Sources {
     /// The states that [`Sources::open`] reads: at most one for each node.
     pub fn choose(&self, when: &When) -> Vec<&State> {
         let rank = |state: &&State| (matches!(when, When::AsOf(_)) && state.is_point, state.sequence);
-        // Choosing on each disk first keeps the older points of an adopted disk's previous owner out of the merge.
+        // Choose one state per disk first. A disk that another node adopted may still have older points of its previous owner, which must not be
+        // merged in.
         let on_disks = self.catalogs.iter().filter_map(|(_, catalog)| match when {
             When::Newest => {
                 catalog.newest().filter(|state| self.databases.iter().all(|db| db.node != state.node))
@@ -182,15 +188,17 @@ impl Sources {
     }
 }
 
-/// Unlike a gateway's keys, these include retired generations: a node that lagged may have a row under no other. Unauthenticated rows
-/// are still rejected once the cluster is fully encrypted, and so are rows that another node refutes ([`Replica::min_generation`]).
+/// Derives the decryption keys from the recovery key. Unlike a gateway's keys, they include retired generations, because a lagging node may have a
+/// row only under such a generation.
+///
+/// Two kinds of rows are still rejected: unauthenticated rows in a fully encrypted cluster, and rows below [`Replica::min_generation`].
 fn derive_keys(key: &RecoveryKey, cluster: ClusterId, state: Option<KeyState>) -> Keys {
     let KeyState { newest, oldest } = state.unwrap_or(KeyState { newest: MAX_GENERATION, oldest: PLAINTEXT });
     let ring = key.ring(cluster).at(newest.saturating_add(GENERATIONS_AHEAD).min(MAX_GENERATION));
     ring.map_or_else(Keys::default, |ring| Keys::new(&ring, oldest.min(1)))
 }
 
-/// Detects encryption where the roster is missing.
+/// Whether any bucket row is encrypted. This detects an encrypted cluster when the roster is missing.
 fn has_sealed_rows(replica: &Replica) -> bool {
     let (table, mut is_sealed) = (TableId::Bucket, false);
     replica.scan(Space::Table(table), &KeyRange::all(), &mut |key, value| {

@@ -1,4 +1,7 @@
-//! A node's in-memory K2V state: its writer id for dots, its change log position, and the watches ([`hub`]).
+//! A node's in-memory state for K2V, the key-value API: its writer ID, its change log position, and the watches ([`hub`]).
+//!
+//! A *dot* identifies one write of a K2V item by a writer ID and a timestamp. A client's causality *token* lists the dots that it has seen, and a
+//! poller's *marker* holds its position in the change log.
 //!
 //! Guarantees:
 //! - Dots are unique, and a writer's times increase. The writer id is random for each run of the process, and is replaced whenever rows may have been
@@ -36,7 +39,7 @@ impl Format for Record {
     const NAME: &'static str = "K2V log record";
 }
 
-struct Dots {
+struct DotGenerator {
     writer: WriterId,
     last: u64,
 }
@@ -50,7 +53,7 @@ struct Log {
 /// The K2V state of this node.
 pub struct K2v {
     env: Env,
-    dots: Mutex<Dots>,
+    dots: Mutex<DotGenerator>,
     log: Mutex<Option<Log>>,
     /// The log position up to which all changes are committed.
     committed: AtomicU64,
@@ -59,7 +62,7 @@ pub struct K2v {
 
 impl K2v {
     pub fn new(env: Env) -> Self {
-        let dots = Mutex::new(Dots { writer: WriterId(env.random_u64()), last: 0 });
+        let dots = Mutex::new(DotGenerator { writer: WriterId(env.random_u64()), last: 0 });
         Self { env, dots, log: Mutex::default(), committed: AtomicU64::new(0), hub: Hub::default() }
     }
 
@@ -126,8 +129,8 @@ impl K2v {
         Ok(Log { id, last })
     }
 
-    /// Assigns log positions to the changes of the overlay's kept requests, and adds the log entries to the overlay.
-    pub(crate) fn number(
+    /// Assigns log positions to the K2V changes in the batch being built, and adds the log entries to the overlay.
+    pub(crate) fn assign_positions(
         &self,
         engine: &dyn Engine,
         overlay: &mut Overlay<'_>,
@@ -140,7 +143,7 @@ impl K2v {
                 log.last += 1;
                 log.last
             };
-            k2v::number(overlay, next).map(|changed| (changed, log.last))
+            k2v::assign_positions(overlay, next).map(|changed| (changed, log.last))
         })??;
         overlay.keep();
         Ok(SequencedChanges { changed, last_position })

@@ -1,4 +1,4 @@
-//! The layout store over an engine in memory.
+//! Tests of the layout store, on the in-memory metadata engine.
 
 use super::*;
 use crate::meta::memory::MemoryDisk;

@@ -93,8 +93,8 @@ impl Config {
         self
     }
 
-    /// Busy keyspaces share 7/8 of the budget, the others 1/8. A flush takes a dozen syncs however small the memtable is: 200 ms on a hard disk,
-    /// for half of which the keyspace is locked.
+    /// The memtable size of a keyspace. Write-heavy keyspaces share 7/8 of the budget, so that they flush less often. Even a small flush takes a
+    /// dozen syncs, or 200 ms on a hard disk, and locks the keyspace for half of that time.
     fn memtable_of(&self, space: Space) -> u64 {
         let busy = Space::ALL.iter().filter(|s| s.is_busy()).count() as u64;
         let others = Space::COUNT as u64 - busy;
@@ -219,9 +219,10 @@ impl FjallEngine {
         &self.spaces[space.index()]
     }
 
-    /// A failed write leaves the journal in an unknown state, so further writes are refused. After a failed journal sync, the page cache serves data
-    /// that never reached the disk, even to the next process. (A full disk fails before that point, and the data of a failed flush is still in the
-    /// journal.)
+    /// Disables writes after a failed one, which leaves the journal in an unknown state.
+    ///
+    /// After an I/O error it also creates `failure_flag`, because the page cache may serve data that never reached the disk, even to the next
+    /// process. A full disk needs no flag, since the write fails before the sync. Nor does a failed flush, whose data is still in the journal.
     fn poison(&self, operation: &'static str, error: fjall::Error) -> MetaError {
         let clean_failures =
             [ErrorKind::StorageFull, ErrorKind::QuotaExceeded, ErrorKind::ReadOnlyFilesystem];

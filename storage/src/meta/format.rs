@@ -93,7 +93,7 @@ pub const STAGED_KEY: &[u8] = b"staged";
 /// snapshot, for which the value is the snapshot's time in milliseconds.
 pub const UNTRUSTED_KEY: &[u8] = b"restored";
 
-/// Present once the block index is known to cover the disks' contents. Absent after metadata loss.
+/// The key of a flag that is set once the block index covers all blocks on the disks. Without it, startup rebuilds the index.
 pub const INDEX_KEY: &[u8] = b"block index";
 
 /// The names of all keyspaces that were ever made here.

@@ -17,7 +17,8 @@ pub enum Space {
     BlockIndex,
     /// Objects, bytes and uploads per partition and bucket, counted with the rows.
     Counters,
-    /// Sums of row hashes per table, partition and leaf, and the index of the rows in large leaves (`tables::leaf_index`).
+    /// Anti-entropy data: sums of row hashes per table, partition and hash bucket (*leaf*), and the index of the rows in large leaves
+    /// (`tables::leaf_index`).
     Fingerprint,
     /// Pending work caused by row changes.
     Queue,
@@ -54,7 +55,7 @@ impl Space {
         all
     };
 
-    /// Its place in [`Space::ALL`].
+    /// The keyspace's position in [`Space::ALL`].
     pub(crate) fn index(self) -> usize {
         let tables = TableId::ALL.len();
         match self {

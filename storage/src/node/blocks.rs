@@ -1,4 +1,7 @@
-//! A node's blocks: their data on the disks, and the index entries that locate it.
+//! Ties the block store to the block index in the metadata engine: looks up where a block is stored, and provides the per-block locks.
+//!
+//! A node's *share* of a block is the part that it stores: the whole block, one erasure-coded fragment, or nothing. A *retained copy* is a block
+//! copy that was removed from the index, but stays on disk because a recovery point may need it.
 
 use super::rows::Rows;
 use crate::arrivals::Arrivals;
@@ -22,9 +25,10 @@ pub struct Blocks {
     pub locks: BlockLocks,
     pub checkpoints: Checkpoints,
     pub(crate) arrivals: Arrivals,
-    /// Bytes that are being written to a witness's spool.
+    /// The bytes being written to the spool, the bounded space in which a witness (a metadata-only node) keeps blocks temporarily.
     pub(super) spooling: AtomicU64,
-    /// Blocks whose whole copy was discarded as corrupt before it was trimmed. Other nodes may count on that copy, so it is restored whole.
+    /// Blocks whose whole copy was found corrupt before it had been reduced to this node's share. Other nodes may rely on the whole copy, so repair
+    /// restores all of it.
     pub(crate) lost_whole_copies: Mutex<BTreeSet<Hash>>,
 }
 
@@ -115,8 +119,8 @@ pub(crate) fn retained_at(
     Ok(view.get(Space::Retained, &key)?.and_then(|value| RetainedCopy::decode(&key, &value)))
 }
 
-/// The indexed or retained copy of a block at `address`. Bytes may be freed only if there is none. `view` must be a snapshot,
-/// because a copy moves from the index to the retained ones.
+/// The indexed or retained copy of a block at `address`. The bytes at that address may be freed only if there is none. `view` must be a snapshot,
+/// so that both lookups see the same state while a copy changes from indexed to retained.
 pub(crate) fn copy_at(
     view: &dyn View,
     block: &Hash,

@@ -1,8 +1,9 @@
 //! A node's cluster state: the active layout, the other members, and the partitions that it serves.
 //!
-//! Every data request is checked here before anything is read or written (`common/docs/design.md`, "Layout"): an epoch older
-//! than this node's is refused with the layout attached, so that a stale gateway corrects itself; a newer one is refused as
-//! not ready, and the newer layout is fetched; a partition that is not ours is refused.
+//! Every data request is checked here before anything is read or written (`common/docs/design.md`, "Layout"):
+//! - A request with an older layout epoch is refused with the current layout attached, so that the sender can update itself.
+//! - A request with a newer epoch is refused as not ready, and this node fetches the newer layout.
+//! - A request for a partition that this node does not serve is refused.
 
 use super::StagedRows;
 use crate::blocks::Location;
@@ -50,7 +51,8 @@ impl Control {
         Ok(())
     }
 
-    /// Refuses partitions that are assigned to other nodes or are not currently served: leftovers, and those that may lack acknowledged writes.
+    /// Fails unless this node serves the partition of `placement`. An assigned partition is not served while it has rows left over from an earlier
+    /// layout, or may lack acknowledged writes.
     pub(crate) fn check_placement(&self, placement: &Hash) -> Result<(), RpcError> {
         let layout = self.cluster.layout();
         let partition = layout.partition_of(placement);
@@ -68,7 +70,8 @@ impl Control {
         Err(RpcError::remote(RemoteCode::NotReady, text))
     }
 
-    /// Whether this node's tables have every write of the partition that it has acknowledged. Copying and garbage collection need that.
+    /// Whether this node's tables have every write of the partition that it has acknowledged. Only then may the node be a source for other
+    /// replicas, or take part in garbage collection.
     pub fn is_member(&self, partition: Partition) -> bool {
         self.serves(partition) && !self.staged.has_partition(partition)
     }

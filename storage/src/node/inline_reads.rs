@@ -1,9 +1,10 @@
 //! Runs short metadata reads inline on the async runtime, within a time budget.
 //!
-//! A row is usually cached and takes microseconds to read. Switching to a blocking thread and back costs several times as much, and was half of a
+//! A row is usually cached and takes microseconds to read. Switching to a blocking thread and back costs several times as much: about half of a
 //! node's work for a get. However, a slow disk, or an engine lock held during a sync, can stall a runtime thread. Slow inline reads are therefore
-//! limited to a tenth of the time. (A single one proves nothing: on a busy machine, threads often wait for a CPU.) While all threads are stalled, the
-//! node appears hung and callers skip it, but it could not read anything anyway.
+//! limited to a tenth of the time. One slow read does not disable inline reads, because its thread may only have waited for a CPU.
+//!
+//! If all runtime threads stall, the node appears hung and callers skip it. This is acceptable, because it could not serve reads then anyway.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;

@@ -29,7 +29,7 @@ use std::time::Duration;
 pub struct Node {
     pub env: Env,
     pub id: NodeId,
-    /// When it was started, by its monotonic clock.
+    /// When the node started, on its monotonic clock.
     pub started: Duration,
     /// The time of the last data request from any source, and from a client.
     pub last_data_request: LastUse,
@@ -44,7 +44,7 @@ pub struct Node {
 /// How long the node counts as in use after a request. Background work is throttled meanwhile.
 const IN_USE_WINDOW: Duration = Duration::from_secs(2);
 
-/// How long after the start background work waits for staged rows to be decided.
+/// How long after startup background work waits for crash recovery to apply or discard the rows of interrupted uploads ([`StagedRows`]).
 const RECOVERY_GRACE: Duration = Duration::from_secs(10);
 
 /// The time of the last use, in milliseconds on the node's monotonic clock.
@@ -68,8 +68,8 @@ impl Node {
         self.last_data_request.is_recent(self.env.now())
     }
 
-    /// Whether background work should wait for staged rows. They are usually decided within seconds, and a comparison of tables that
-    /// began earlier would skip their partitions until its next round. Safety does not depend on this wait.
+    /// Whether background work should still wait for the recovery of staged rows, which usually takes seconds. An anti-entropy round that started
+    /// earlier would skip their partitions until the next round. Safety does not depend on this wait.
     pub(crate) fn is_in_recovery_grace(&self) -> bool {
         !self.control.staged.is_empty() && self.env.now().saturating_sub(self.started) < RECOVERY_GRACE
     }

@@ -1,4 +1,4 @@
-//! The rows of a node, and the other entries of its metadata: read from the engine, written by the commit queue alone.
+//! Gives request handlers and workers access to the node's metadata. Reads go directly to the engine, and writes go through the commit queue.
 
 use super::control::Control;
 use super::inline_reads::InlineReads;
@@ -46,7 +46,7 @@ impl Rows {
         Self { env, control, engine, metadata_space, commit_config, index_observer, plane, inline_reads }
     }
 
-    /// The tables, once there is a layout.
+    /// The tables and their commit queue, which are started on first use. Fails while the node has no layout.
     pub fn plane(&self) -> Result<&DataPlane, RpcError> {
         let layout = self.control.cluster.layout();
         if layout.is_empty() {

@@ -1,5 +1,8 @@
 //! Compares this node's stored share of a block with the share that the layout and its references require, and bounds a witness's spool
 //! (`common/docs/shares.md`).
+//!
+//! A node's *share* of a block is the part that it stores: the whole block, one erasure-coded fragment, or nothing. A *witness* is a node that
+//! holds metadata, and keeps blocks only temporarily, in a bounded space called its *spool*.
 
 use super::Node;
 use super::blocks::indexed_location;

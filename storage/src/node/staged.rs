@@ -1,4 +1,7 @@
-//! An in-memory index of `tables::staged`: the undecided rows, which crash recovery has yet to apply or discard.
+//! Tracks in memory the undecided staged rows, which `tables::staged` stores durably.
+//!
+//! A *staged row* is an object's row that was saved in the redo record of the object's only block, before being applied to the tables. After a
+//! crash, such a row is *undecided* until recovery has applied or discarded it.
 //!
 //! Rows are added only while the node serves no partition, so no conflicting row can appear after a request has checked for conflicts.
 
@@ -56,7 +59,7 @@ impl StagedRows {
         }
     }
 
-    /// Waits until the last row of some partition is decided. For one waiter only.
+    /// Waits until the last row of some partition is decided. Only one task may wait at a time.
     pub(crate) async fn partition_decided(&self) {
         self.decided.notified().await;
     }

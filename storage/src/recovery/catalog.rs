@@ -1,4 +1,8 @@
-//! The catalog of a disk's metadata mirror: its states, the runs that they consist of, and which runs to merge.
+//! The catalog file of a metadata mirror, the copy of a node's metadata on a data disk. It lists the mirror's states and decides which runs to
+//! merge.
+//!
+//! A *state* is a snapshot of the node's metadata, stored as a list of immutable sorted files (*runs*). A recovery *point* is an earlier state that
+//! is kept.
 
 use super::error::RecoveryError;
 use crate::blocks::format::crc32c;
@@ -13,7 +17,7 @@ use std::io;
 pub const DIRECTORY: &str = "recovery";
 const PATH: &str = "recovery/catalog";
 const TEMPORARY_PATH: &str = "recovery/catalog.tmp";
-/// The catalog is stored twice, in different sectors, because nothing can be read without it.
+/// The alignment of the catalog's two copies. They are in different sectors for redundancy, because the mirror is unreadable without a catalog.
 const SECTOR: usize = 4096;
 const MAX_FILE_BYTES: u64 = 1 << 30;
 /// A run is merged with the later ones when they have this many times its entries.
@@ -43,7 +47,7 @@ pub(super) struct RunInfo {
     pub(super) index_offset: u64,
     pub(super) entries: u64,
     pub(super) deletions: u64,
-    /// Whether it changes rows or the block index.
+    /// Whether the run changes rows or the block index, rather than only bookkeeping entries.
     pub(super) has_data: bool,
 }
 
@@ -54,7 +58,7 @@ pub(super) fn run_path(id: u64) -> String {
 /// A consistent state of a node's metadata.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct State {
-    /// Random, and equal on all disks of the node.
+    /// A random ID, which is the same on all disks of the node.
     pub id: u64,
     pub node: NodeId,
     /// Identifies the node's database, which keeps this number when it is restored.
@@ -67,14 +71,14 @@ pub struct State {
     /// The node's roster file. Empty in a cluster without a roster.
     #[serde(with = "serde_bytes")]
     pub roster: Vec<u8>,
-    /// Oldest first. An entry overrides those with its key in earlier runs.
+    /// The state's runs, oldest first. An entry overrides entries with the same key in earlier runs.
     pub(super) runs: Vec<RunInfo>,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Catalog {
     pub cluster: ClusterId,
-    /// The key of the newest state's node, from `Trust::escrowed_key`.
+    /// The encrypted private key of the node that wrote the newest state, from `Trust::escrowed_key`.
     #[serde(with = "serde_bytes")]
     pub node_key: Vec<u8>,
     /// Oldest first.
@@ -86,7 +90,7 @@ impl Format for Catalog {
 }
 
 impl Catalog {
-    /// `None` if the disk has no mirror. Blocks its thread.
+    /// Reads a disk's catalog. Returns `None` if the disk has no mirror. Blocks its thread.
     pub fn load(disk: &dyn Disk) -> Result<Option<Self>, RecoveryError> {
         let file = match disk.open(PATH, Access::Read) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
@@ -138,14 +142,15 @@ impl Catalog {
         self.states.iter().flat_map(|state| &state.runs).map(|run| (run.id, run.bytes)).collect()
     }
 
-    /// Whether rows or blocks have changed since the state `id`, or that state is not here.
+    /// Whether rows or blocks have changed since the state `id`. If the catalog lacks that state, all data counts as changed.
     pub(super) fn has_changed_since(&self, id: u64) -> bool {
         let earlier = self.state(id).map_or(&[][..], |state| &state.runs);
         self.newest()
             .is_some_and(|newest| newest.runs.iter().any(|run| run.has_data && !earlier.contains(run)))
     }
 
-    /// The next runs to merge, and whether they include the oldest. No merge crosses the end of a point, so points share all their runs.
+    /// The next runs to merge, and whether they include the oldest run. A recovery point's last run is never merged with later runs, so that the
+    /// point keeps sharing its files with later states.
     pub(super) fn next_merge(&self, max_bytes: u64) -> Option<(Vec<RunInfo>, bool)> {
         let ends_point =
             |run: &RunInfo| self.states.iter().any(|state| state.is_point && state.runs.last() == Some(run));

@@ -1,4 +1,4 @@
-//! Records the changes that are committed to the metadata engine, in memory, until the mirror takes them.
+//! Buffers the changes that are committed to the metadata engine, until they are written to the metadata mirror on the data disks.
 
 use super::schedule;
 use crate::meta::{Batch, Direction, Engine, KeyRange, MetaError, Space, Stats, View, Visitor};
@@ -10,7 +10,8 @@ use tokio::sync::Notify;
 
 /// Changes of this size are written without further delay.
 const FLUSH_BYTES: usize = 8 << 20;
-/// Changes beyond this size are dropped, so that a slow disk never holds up commits. The mirror then finds them by comparison.
+/// The buffer is discarded above this size, so that a slow disk never holds up commits. The mirror then finds the changes by comparing itself with
+/// the database.
 pub(super) const MAX_BYTES: usize = 32 << 20;
 
 pub(super) type Change = (Space, Bytes, Option<Bytes>);
@@ -21,7 +22,7 @@ pub(super) struct Changes {
     /// Empty if `bytes` exceeds [`MAX_BYTES`].
     pub(super) list: Vec<Change>,
     pub(super) bytes: usize,
-    /// False if they only record the progress of background work, which is not worth waking a disk for.
+    /// False if the changes only record the progress of background work, which does not justify spinning up a disk.
     is_significant: bool,
 }
 
@@ -75,7 +76,7 @@ impl RecordingEngine {
 
     fn commit_locked(&self, batch: Batch, durable: bool) -> Result<(), MetaError> {
         let was_filled = self.is_filled();
-        // If the commit fails, so do all later ones, and these changes are never taken.
+        // Recording before the commit is safe: if it fails, all later commits fail too, so `take_changes` never returns these changes.
         self.changes.lock().record(&batch);
         if !was_filled && self.is_filled() {
             self.filled.notify_one();

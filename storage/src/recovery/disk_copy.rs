@@ -1,4 +1,7 @@
-//! Writes the mirror on one data disk: adds states, drops released ones, and merges runs. All I/O here blocks its thread.
+//! Writes the metadata mirror on one data disk: adds states, drops released ones, and merges runs. All I/O here blocks its thread.
+//!
+//! A *state* is a snapshot of the node's metadata, stored as a list of immutable sorted files (*runs*). A recovery *point* is an earlier state that
+//! is kept.
 //!
 //! A run is synced before a catalog lists it, and removed only after a durable catalog has stopped listing it.
 
@@ -20,7 +23,7 @@ use std::sync::Arc;
 pub(super) enum Backlog {
     /// Apply these changes, which are the only ones missing.
     Changes(Vec<Arc<Changes>>),
-    /// Compare it with the database, and write the differences. This also verifies its runs.
+    /// Compare the state with the database, and write the differences. This also verifies the state's runs.
     Compare,
     /// Write the whole database, so that later states use none of the present runs.
     Rewrite,
@@ -48,7 +51,7 @@ impl Backlog {
 
 /// A new state for all disks.
 pub(super) struct Update {
-    /// Without runs. Its ID also names the new run.
+    /// The new state, with an empty list of runs that each disk fills in. Its ID is also the ID of the new run.
     pub(super) state: State,
     pub(super) view: Arc<dyn View>,
     /// An estimate of the size of a complete copy.
@@ -88,7 +91,7 @@ impl DiskCopy {
         })
     }
 
-    /// Does no I/O.
+    /// The disk's current catalog, from memory. Does no I/O.
     pub(super) fn catalog(&self) -> Arc<Catalog> {
         self.catalog.load_full()
     }
@@ -110,7 +113,7 @@ impl DiskCopy {
             .states
             .retain(|state| state.is_point || newest.as_ref().is_some_and(|(id, _)| *id == state.id));
         if catalog != *self.catalog() {
-            // Released points go first, because the new state may need their space.
+            // Delete released recovery points first, because the new state may need their space.
             self.save(catalog.clone(), *merging)?;
         }
         let runs = match newest.filter(|(_, runs)| runs.iter().all(exists)) {
@@ -129,14 +132,15 @@ impl DiskCopy {
         self.save(Catalog { cluster: update.cluster, node_key: update.node_key.clone(), ..catalog }, *merging)
     }
 
-    /// Returns the runs of the new state.
+    /// Writes a run with the backlog's changes, and returns all runs of the new state.
     fn extend(
         &self,
         mut runs: Vec<RunInfo>,
         update: &Update,
         backlog: &Backlog,
     ) -> Result<Vec<RunInfo>, RecoveryError> {
-        // Deletions must still be mirrored when the disk is full. The other half of the reserve stays for compaction.
+        // The mirror may use half of the disk's reserve, so that deletions are still mirrored when the disk is full. The other half is left for
+        // compaction.
         let mut writer = RunWriter::new(&*self.disk, update.state.id, self.reserve / 2);
         if let Backlog::Changes(changes) = backlog {
             write_changes(changes, &mut writer)?;
@@ -144,7 +148,7 @@ impl DiskCopy {
             if matches!(backlog, Backlog::Rewrite) {
                 runs.clear();
             }
-            // A copy that cannot fit would make the disk refuse blocks during every attempt.
+            // Do not start a full copy that cannot fit. Each attempt would fill the disk, which would then refuse new blocks.
             let available = self.disk.space().map_err(RecoveryError::io(&*self.disk))?.available;
             if runs.is_empty() && available < self.reserve / 2 + update.database_bytes {
                 return Err(RecoveryError::NoSpace { disk: self.disk.name() });

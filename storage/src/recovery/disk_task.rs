@@ -1,4 +1,7 @@
-//! Runs the I/O of one disk's mirror on blocking threads, so that a slow or hung disk delays neither the node nor its other disks.
+//! Runs the I/O of one disk's metadata mirror on blocking threads, so that a slow or hung disk delays neither the node nor its other disks.
+//!
+//! A *state* is one snapshot of the metadata in the mirror, and the disk's *catalog* lists them. A recovery *point* is an earlier state that is
+//! kept.
 
 use super::catalog::Catalog;
 use super::changes::Changes;
@@ -11,17 +14,18 @@ use parking_lot::Mutex;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// After an update that ran out of space, the next waits this many times as long as it took.
+/// An update that ran out of space is retried after this multiple of its own duration.
 const RETRY_FACTOR: u32 = 20;
 
 struct Progress {
     /// `None` until the catalog has been read.
     copy: Option<Arc<DiskCopy>>,
-    /// Whether the schedule knows the catalog's points. An update would drop them otherwise.
+    /// Whether the catalog's recovery points have been imported into the node's schedule. Updates wait for this, because they delete unlisted
+    /// points.
     is_imported: bool,
     backlog: Backlog,
     is_merging: bool,
-    /// On the monotonic clock.
+    /// The earliest time for the next update, on the monotonic clock.
     retry_at: Duration,
     error: Option<String>,
 }

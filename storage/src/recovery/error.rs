@@ -4,7 +4,7 @@ use crate::blocks::BlockError;
 use crate::meta::{KeyRange, MetaError, Space};
 use std::io;
 
-/// A part of a run that cannot be read. The keys include the keyspace's tag.
+/// An unreadable part of a run, which is one sorted file of the mirror. The keys `from` and `to` begin with their keyspace's tag byte.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("cannot read a part of {file}: {reason}")]
 pub struct Damage {

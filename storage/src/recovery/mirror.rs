@@ -1,4 +1,7 @@
-//! The mirror of a running node: decides when a state is written, which states are recovery points, and when those expire.
+//! Drives the metadata mirror, the copy of a running node's metadata on its data disks.
+//!
+//! It decides when to write a snapshot of the metadata (a *state*), which states to keep as recovery *points*, and when points expire. *Daily*
+//! points are taken on a schedule, and *extra* points on request. A point begins to *age* towards its expiry once a later daily point is stored.
 
 use super::catalog::{Catalog, State};
 use super::changes::RecordingEngine;
@@ -27,29 +30,29 @@ const DISK_TIMEOUT: Duration = Duration::from_secs(4);
 /// How long a new point waits for its first disk, which may have to spin up.
 const POINT_TIMEOUT: Duration = Duration::from_secs(30);
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
-/// Further requests are refused, because displacing a point would let a message shorten its retention.
+/// The maximum number of extra points. Further requests are refused: evicting an older point would let a remote caller cut its retention short.
 const MAX_EXTRA_POINTS: usize = 16;
 
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Kind {
+enum StateKind {
     Newest,
     DailyPoint,
     ExtraPoint,
 }
 
-/// Times are on the monotonic clock.
+/// The mirror's mutable state. Times are on the monotonic clock.
 struct Inner {
     schedule: Schedule,
     disks: BTreeMap<DiskId, Arc<DiskTask>>,
-    /// Running time is counted up to here.
+    /// The time up to which the node's running time has been added to the ages of the points.
     counted_ms: u64,
     /// When the first change after the last state was noticed.
     changed_at: Option<Duration>,
-    /// As `changed_at`, for changes that no disk has stored yet, with the first state that includes them.
+    /// When the oldest change that no disk has stored was noticed, and the sequence number of the first state that includes it.
     unwritten: Option<(Duration, u64)>,
     /// A daily point that failed is not tried again before this.
     retry_daily_at: Duration,
-    /// The roster of the last state.
+    /// The digest of the roster (the cluster's member list) that was saved with the last state.
     roster: Option<Hash>,
 }
 
@@ -58,7 +61,8 @@ impl Inner {
         self.disks.values().filter_map(|disk| Some(disk.copy()?.catalog()))
     }
 
-    /// An unreadable catalog counts only while the schedule has no points, as after the loss of the database.
+    /// Whether a disk may hold points that the schedule does not list. This is assumed while a catalog is loading. An unreadable catalog counts
+    /// only if the schedule has no points, as after the loss of the database.
     fn may_have_unknown_points(&self) -> bool {
         let is_unreadable = |disk: &DiskTask| disk.copy().is_none() && disk.is_writable();
         self.disks
@@ -86,7 +90,7 @@ impl Inner {
 pub struct Mirror {
     node: Arc<Node>,
     engine: Arc<RecordingEngine>,
-    /// The host's setting, which overrides an operator's request.
+    /// The `recovery_points` setting in the node's configuration, which overrides a cluster operator's request.
     configured: Option<bool>,
     interval_ms: u64,
     retention_ms: u64,
@@ -96,10 +100,10 @@ pub struct Mirror {
 }
 
 /// Proves that no other state is being taken. The blocking task holds a clone, because its caller may be cancelled.
-type Operation = Arc<tokio::sync::OwnedMutexGuard<()>>;
+type OperationGuard = Arc<tokio::sync::OwnedMutexGuard<()>>;
 
 impl Mirror {
-    /// Must run before the node commits any job. Blocks its thread.
+    /// Loads the schedule and starts to read the disks' catalogs. Must run before the node commits any job. Blocks its thread.
     pub fn open(
         node: Arc<Node>,
         engine: Arc<RecordingEngine>,
@@ -113,7 +117,7 @@ impl Mirror {
             )
         });
         schedule.keep_interrupted();
-        // Until the catalogs are read, any disk may have points.
+        // Retain deleted blocks from the start, because any disk may have points until its catalog has been read.
         node.blocks.store.set_retaining(true);
         let inner = Inner {
             schedule,
@@ -142,7 +146,7 @@ impl Mirror {
         self.engine.filled.notified().await;
     }
 
-    /// Does whatever is due. Call it every few seconds; it does no I/O on an idle node.
+    /// Expires points, and writes a state if one is due. Call it every few seconds; it does no I/O on an idle node.
     pub async fn step(self: &Arc<Self>) -> Result<(), RecoveryError> {
         let operation = self.begin(DiskTask::is_loading).await;
         if let Some(kind) = self.due_state() {
@@ -157,7 +161,7 @@ impl Mirror {
             return Ok(());
         }
         let operation = self.begin(DiskTask::is_busy).await;
-        let id = self.write(&operation, Kind::Newest).await?;
+        let id = self.write(&operation, StateKind::Newest).await?;
         self.check_written(id)
     }
 
@@ -177,7 +181,7 @@ impl Mirror {
         if self.is_frozen() {
             return self.save(&operation).await;
         }
-        self.write(&operation, Kind::DailyPoint).await.map(drop)
+        self.write(&operation, StateKind::DailyPoint).await.map(drop)
     }
 
     /// Takes an extra point, and returns its ID.
@@ -194,7 +198,7 @@ impl Mirror {
         } else if extra_points >= MAX_EXTRA_POINTS {
             return Err(RecoveryError::TooManyPoints(extra_points));
         }
-        let id = self.write(&operation, Kind::ExtraPoint).await?;
+        let id = self.write(&operation, StateKind::ExtraPoint).await?;
         self.check_written(id).map(|()| id)
     }
 
@@ -202,7 +206,7 @@ impl Mirror {
     pub async fn release(self: &Arc<Self>, ids: &[u64]) -> Result<(), RecoveryError> {
         let operation = self.begin(DiskTask::is_busy).await;
         self.inner.lock().schedule.release(ids);
-        self.write(&operation, Kind::Newest).await.map(drop)
+        self.write(&operation, StateKind::Newest).await.map(drop)
     }
 
     /// Requests a comparison of every disk's mirror with the database.
@@ -214,10 +218,10 @@ impl Mirror {
     pub async fn rewrite(self: &Arc<Self>) -> Result<(), RecoveryError> {
         let operation = self.begin(DiskTask::is_busy).await;
         self.inner.lock().disks.values().for_each(|disk| disk.request(Backlog::Rewrite));
-        self.write(&operation, Kind::Newest).await.map(drop)
+        self.write(&operation, StateKind::Newest).await.map(drop)
     }
 
-    /// Does no I/O.
+    /// The status of the mirror and its recovery points. Does no I/O.
     pub fn status(&self) -> RecoveryStatus {
         let (inner, env) = (self.inner.lock(), &self.node.env);
         let (is_enabled, is_frozen) = (self.is_enabled(&inner.schedule), self.is_frozen());
@@ -256,7 +260,8 @@ impl Mirror {
         self.inner.lock().schedule.points.iter().map(|point| point.id).collect()
     }
 
-    /// Every point that may need a copy which was released before this call. `None` while a point is being written or a catalog is unread.
+    /// All points that may need a block copy that left the index before this call. Returns `None` while the list is uncertain, because a point is
+    /// being written or a catalog is unread.
     pub async fn points(&self) -> Option<Points> {
         let _operation = self.begin(DiskTask::is_loading).await;
         let inner = self.inner.lock();
@@ -280,7 +285,7 @@ impl Mirror {
         self.configured.unwrap_or(schedule.is_requested)
     }
 
-    /// A node without a layout has nothing to mirror, and must not replace the state on a disk that it has yet to restore.
+    /// Whether the node has a layout. Without one it has nothing to mirror, and must not overwrite a mirror that it has yet to restore from.
     fn has_layout(&self) -> bool {
         !self.node.control.cluster.layout().is_empty()
     }
@@ -292,7 +297,7 @@ impl Mirror {
     }
 
     /// Begins an operation, after a bounded wait for the selected disks.
-    async fn begin(&self, waits_for: fn(&DiskTask) -> bool) -> Operation {
+    async fn begin(&self, waits_for: fn(&DiskTask) -> bool) -> OperationGuard {
         let operation = Arc::new(self.operation.clone().lock_owned().await);
         let disks: Vec<_> =
             self.inner.lock().disks.values().filter(|disk| waits_for(disk)).cloned().collect();
@@ -319,7 +324,8 @@ impl Mirror {
         inner.disks.retain(|id, _| disks.iter().any(|disk| disk.disk == *id));
         for disk in disks.iter().filter(|disk| disk.readable) {
             inner.disks.entry(disk.disk).or_insert_with(|| {
-                // Changes may have been lost in a crash, or made by an offline command or an earlier release.
+                // Start with a full comparison: the mirror may lack changes that were buffered at a crash, or made by an offline command or an
+                // earlier release.
                 let backlog = if self.node.control.planted.has(PlantedBug::MirrorSkipsComparison) {
                     Backlog::NONE
                 } else {
@@ -337,7 +343,7 @@ impl Mirror {
 
     /// Records what the disks have stored, and forgets the points that none of them has.
     fn reconcile_catalogs(&self, inner: &mut Inner) {
-        // This comes first, so that the catalogs include the result of every finished write.
+        // Check for idle disks before reading the catalogs, so that the catalogs include the result of every finished write.
         let are_disks_idle = !inner.disks.values().any(|disk| disk.is_busy());
         let catalogs: Vec<_> = inner.catalogs().collect();
         let store = &self.node.blocks.store;
@@ -355,7 +361,7 @@ impl Mirror {
     }
 
     /// Expires points, and returns the state to write now.
-    fn due_state(&self) -> Option<Kind> {
+    fn due_state(&self) -> Option<StateKind> {
         if !self.has_layout() {
             return None;
         }
@@ -377,10 +383,10 @@ impl Mirror {
             && inner.needs_daily_point()
         {
             inner.retry_daily_at = env.now() + self.write_delay();
-            return Some(Kind::DailyPoint);
+            return Some(StateKind::DailyPoint);
         }
         let is_delay_over = inner.changed_at.is_some_and(|since| since + self.write_delay() <= env.now());
-        (has_expired || is_delay_over || self.engine.is_filled()).then_some(Kind::Newest)
+        (has_expired || is_delay_over || self.engine.is_filled()).then_some(StateKind::Newest)
     }
 
     fn write_delay(&self) -> Duration {
@@ -406,12 +412,16 @@ impl Mirror {
     }
 
     /// Takes a state, waits a bounded time for the disks, and returns its ID.
-    async fn write(self: &Arc<Self>, operation: &Operation, kind: Kind) -> Result<u64, RecoveryError> {
+    async fn write(
+        self: &Arc<Self>,
+        operation: &OperationGuard,
+        kind: StateKind,
+    ) -> Result<u64, RecoveryError> {
         let id = self.node.env.random_u64();
         if !self.has_layout() {
             return self.save(operation).await.map(|()| id);
         }
-        if kind != Kind::Newest {
+        if kind != StateKind::Newest {
             self.node.blocks.store.set_retaining(true);
             // Wait for the batch in flight, which may have been built before retention was enabled.
             if let Some(plane) = self.node.rows.started_plane() {
@@ -420,7 +430,7 @@ impl Mirror {
         }
         let writing = self.blocking(operation, move |mirror| mirror.take_state(id, kind)).await?;
         self.wait_for(&writing).await;
-        if kind != Kind::Newest {
+        if kind != StateKind::Newest {
             let deadline = self.node.env.now() + POINT_TIMEOUT;
             let is_pending =
                 || self.inner.lock().schedule.points.iter().any(|point| point.id == id && !point.is_written);
@@ -435,7 +445,7 @@ impl Mirror {
     }
 
     /// Returns the disks that have started to write the state. Blocks its thread.
-    fn take_state(&self, id: u64, kind: Kind) -> Result<Vec<Arc<DiskTask>>, MetaError> {
+    fn take_state(&self, id: u64, kind: StateKind) -> Result<Vec<Arc<DiskTask>>, MetaError> {
         let (env, cluster) = (&self.node.env, &self.node.control.cluster);
         let mut inner = self.inner.lock();
         inner.schedule.sequence += 1;
@@ -445,19 +455,19 @@ impl Mirror {
             database: inner.schedule.database,
             sequence: inner.schedule.sequence,
             taken_ms: env.wall_millis(),
-            is_point: kind != Kind::Newest,
+            is_point: kind != StateKind::Newest,
             partition_bits: cluster.layout().current.bits,
             ..State::default()
         };
         if state.is_point {
-            inner.schedule.add(&state, kind == Kind::DailyPoint);
+            inner.schedule.add(&state, kind == StateKind::DailyPoint);
         }
         let changed_at = inner.changed_at.take().unwrap_or(env.now());
         inner.unwritten.get_or_insert((changed_at, state.sequence));
         let (record, disks) = (inner.schedule.to_batch(), inner.disks.clone());
         drop(inner);
         let (view, changes) = self.engine.take_changes(record)?;
-        // The roster is read after the rows, so that it has the keys of all of them.
+        // Read the roster after the snapshot, so that it names the key generation of every row in the snapshot.
         let trust = cluster.pool().trust();
         let saved = trust.saved_roster();
         self.inner.lock().roster = saved.as_ref().map(|saved| saved.roster.digest());
@@ -478,14 +488,14 @@ impl Mirror {
     }
 
     /// Stores the schedule without taking a state.
-    async fn save(self: &Arc<Self>, operation: &Operation) -> Result<(), RecoveryError> {
+    async fn save(self: &Arc<Self>, operation: &OperationGuard) -> Result<(), RecoveryError> {
         let record = self.inner.lock().schedule.to_batch();
         self.blocking(operation, move |mirror| mirror.engine.commit(record, true)).await
     }
 
     async fn blocking<T: Send + 'static>(
         self: &Arc<Self>,
-        operation: &Operation,
+        operation: &OperationGuard,
         work: impl FnOnce(&Self) -> Result<T, MetaError> + Send + 'static,
     ) -> Result<T, RecoveryError> {
         let (mirror, operation) = (self.clone(), operation.clone());

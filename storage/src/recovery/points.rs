@@ -1,4 +1,5 @@
-//! Decides whether a recovery point needs a released copy of a block.
+//! Decides whether a recovery point still needs a block copy that was removed from the block index, by looking the block up in the point's own
+//! index.
 
 use super::catalog::State;
 use super::view::{OnDamage, OpenRuns, StateView};
@@ -26,7 +27,7 @@ impl Points {
         Self { copies, views: BTreeMap::new(), runs: OpenRuns::default() }
     }
 
-    /// The sequence number of the newest point that needs a copy. A point that cannot be read needs every copy. Blocks its thread.
+    /// The sequence number of the newest point that needs `copy`. An unreadable point is assumed to need every copy. Blocks its thread.
     pub fn newest_requiring(&mut self, copy: &RetainedCopy) -> Option<u64> {
         for (index, (sequence, copies)) in self.copies.iter().enumerate() {
             match copy.point {

@@ -1,4 +1,5 @@
-//! At startup: restores an empty database from the node's mirror, and detects a database that is older than the data disks.
+//! Startup recovery of the metadata: restores an empty database from its mirror on the data disks, and detects a database that is older than the
+//! disks. A *state* is one snapshot of the metadata in the mirror.
 
 use super::catalog::{Catalog, State};
 use super::schedule::Schedule;
@@ -11,11 +12,12 @@ use crate::snapshot::copy_all;
 use hayloft_common::planted::{PlantedBug, PlantedBugs};
 use std::sync::Arc;
 
-/// Present while the database holds part of a restored state.
+/// The key of a flag that is set during a restore. If it exists at startup, the restore was interrupted.
 const RESTORING_KEY: &[u8] = b"restoring";
 const DELETIONS_PER_COMMIT: usize = 4096;
 
-/// Must run before the data disks are opened. It is safe to interrupt. Blocks its thread.
+/// Restores the database if it is empty, and invalidates its block index if it is outdated. Must run before the data disks are opened. It is safe
+/// to interrupt. Blocks its thread.
 pub fn prepare(
     engine: &dyn Engine,
     disks: &[DiskConfig],
@@ -29,7 +31,7 @@ pub fn prepare(
     let Some((_, state)) = copies.first() else { return Ok(()) };
     if !format::is_unused(engine)? {
         if !Schedule::load(engine)?.is_some_and(|schedule| schedule.continues(state)) {
-            // Compaction would otherwise erase the blocks that were written or moved since.
+            // Force an index rebuild. Compaction would otherwise erase the blocks that were written or moved after the database's last state.
             tracing::warn!("the metadata is older than the data disks; rebuilding the block index");
             engine.commit(Batch::of_delete(Space::Node, INDEX_KEY), true)?;
         }

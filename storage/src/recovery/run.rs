@@ -1,4 +1,5 @@
-//! A run: an immutable file of entries in key order, in checksummed pages, followed by a page that indexes them.
+//! Writes and reads *runs*, the files of the metadata mirror. A run is immutable, and holds entries in key order in checksummed pages, followed by
+//! an index page.
 
 use super::catalog::{FRAME_HEADER, RunInfo, append_frame, frame_payload, run_path};
 use super::error::{Damage, RecoveryError};
@@ -15,7 +16,7 @@ use std::sync::Arc;
 /// A page ends with the entry that reaches this size.
 const PAGE_BYTES: usize = 16 << 10;
 const WRITE_BYTES: usize = 1 << 20;
-/// Enough for a reader that walks several keyspaces side by side.
+/// The number of cached pages per run. It suffices for a reader that alternates between several keyspaces.
 const CACHED_PAGES: NonZeroUsize = NonZeroUsize::MIN.saturating_add(7);
 
 /// A key that begins with its keyspace's tag, and its value or `None` for a deletion.
@@ -92,7 +93,7 @@ impl<'a> RunWriter<'a> {
             None => self.file.insert(self.disk.create(&run_path(self.info.id)).map_err(&failed)?).clone(),
         };
         file.write_at(&self.unwritten, self.info.bytes).map_err(&failed)?;
-        // One long sync at the end would delay the syncs of clients' blocks.
+        // Start writeback now, because one long sync at the end would delay the syncs of clients' blocks.
         file.start_writeback(self.info.bytes..self.info.bytes + len);
         self.info.bytes += len;
         self.unwritten.clear();
@@ -193,12 +194,12 @@ impl Run {
         let find = |key: &[u8]| self.index.partition_point(|(last, _)| **last < *key);
         let Some(to) = to else { return find(from)..self.index.len() };
         let last = find(to);
-        // A page holds only one keyspace.
+        // A page holds only one keyspace, so the last page is skipped if its keyspace starts at or after `to`.
         let may_overlap = self.index.get(last).is_some_and(|(key, _)| key.get(..1) < Some(to));
         find(from)..last + usize::from(may_overlap)
     }
 
-    /// `number` must come from [`Run::pages`].
+    /// Reads a page through the cache. `number` must come from [`Run::pages`].
     pub(super) fn page(&self, number: usize) -> Result<Arc<Page>, Damage> {
         if let Some(page) = self.cache.lock().get(&number) {
             return Ok(page.clone());
@@ -227,7 +228,7 @@ fn read_index(file: &dyn DiskFile, range: Range<u64>) -> Option<Index> {
     (0..page.entries.len()).map(decode).collect()
 }
 
-/// Walks the pages, which end at `end` in a file of `file_len` bytes.
+/// Rebuilds an unreadable index by walking the data pages, which end at offset `end` in a file of `file_len` bytes.
 fn rebuild_index(file: &dyn DiskFile, end: u64, file_len: u64) -> io::Result<Index> {
     let (mut offset, mut index) = (0, Index::new());
     while offset < end {

@@ -1,5 +1,8 @@
 //! The node's record of its recovery points, and the rules by which they age and expire. The rules do no I/O.
 //!
+//! *Daily* points are taken on a schedule, and *extra* points on request. A point begins to *age* once a later daily point is stored. Its age is
+//! measured by two clocks, the wall clock and the node's running time, and it expires when both reach the retention period.
+//!
 //! A point leaves the disks only when it is listed as released here. An unknown point on a disk is added to the record, so losing the
 //! record or rolling it back can only keep points longer.
 
@@ -11,7 +14,7 @@ use serde::{Deserialize, Serialize};
 
 /// The key of the record in [`Space::Node`].
 pub const KEY: &[u8] = b"recovery";
-/// Released points are remembered for disks that are offline or read-only.
+/// The number of released points that are remembered, so that they are not imported again from a disk that was offline or read-only.
 const MAX_RELEASED: usize = 256;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -20,7 +23,7 @@ pub(super) struct Point {
     pub(super) sequence: u64,
     pub(super) taken_ms: u64,
     pub(super) is_daily: bool,
-    /// Whether a disk has stored it.
+    /// Whether at least one disk has stored the point.
     pub(super) is_written: bool,
     /// The wall clock when it began to age, and the node's running time since then.
     age: Option<(u64, u64)>,
@@ -35,14 +38,14 @@ impl Point {
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Schedule {
-    /// As in the newest [`State`].
+    /// The database ID and the sequence number of the newest [`State`].
     pub(super) database: u64,
     pub(super) sequence: u64,
     /// Whether an operator has asked for points.
     pub(super) is_requested: bool,
     /// The wall clock at the last daily point or at the node's installation, and its running time since then.
     pub(super) last_daily: Option<(u64, u64)>,
-    /// In the order in which they were added.
+    /// The points, in the order in which they were added.
     pub(super) points: Vec<Point>,
     released: Vec<u64>,
 }
@@ -92,7 +95,8 @@ impl Schedule {
         state.database == self.database && state.sequence <= self.sequence
     }
 
-    /// Adds a disk's unknown points. Its newest state becomes a point unless this database continues it, because it may be the only copy.
+    /// Adds the points in a disk's catalog that this record lacks. A state that is not part of this database's history also becomes a point,
+    /// because it may be the only copy of that metadata.
     pub(super) fn import(&mut self, catalog: &Catalog) {
         for state in &catalog.states {
             if (state.is_point || !self.continues(state))
@@ -117,7 +121,8 @@ impl Schedule {
         }
     }
 
-    /// At startup, keeps points whose write was interrupted as extra points until all disks are read, because an offline disk may have them.
+    /// At startup, turns points whose write was interrupted into extra points, because an offline disk may have stored them. They are forgotten
+    /// once all disks are known to lack them.
     pub(super) fn keep_interrupted(&mut self) {
         for point in self.points.iter_mut().filter(|point| !point.is_written) {
             (point.is_written, point.is_daily) = (true, false);
@@ -138,7 +143,7 @@ impl Schedule {
         }
     }
 
-    /// The time until the next daily point. Either clock suffices, because an early point costs only space.
+    /// The time until the next daily point. It is due when either clock has advanced by the interval, because an early point costs only space.
     pub(super) fn next_daily_in_ms(&self, now_ms: u64, interval_ms: u64) -> u64 {
         self.last_daily.map_or(0, |(wall_ms, running_ms)| {
             interval_ms.saturating_sub(now_ms.saturating_sub(wall_ms).max(running_ms))

@@ -1,4 +1,4 @@
-//! The mirror against a plain model, with crashes at every operation and with corruption; and the rules for points.
+//! Tests the metadata mirror against a simple model, under crashes and corruption, and tests the expiry rules of recovery points.
 
 use super::catalog::{Catalog, State, run_path};
 use super::changes::{MAX_BYTES, RecordingEngine};

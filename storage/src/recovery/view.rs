@@ -1,4 +1,6 @@
-//! Reads a state by merging its runs, with one page of each in memory.
+//! Reads a state of the metadata mirror by merging its runs, with one page of each run in memory.
+//!
+//! A *state* is a snapshot of the node's metadata, stored as a list of immutable sorted files (*runs*).
 
 use super::catalog::{RunInfo, State};
 use super::error::Damage;
@@ -13,7 +15,7 @@ use std::sync::Arc;
 
 type OpenRun = Result<Arc<Run>, Damage>;
 
-/// Opens each run once, however many states have it. Disks are identified by their address, because names can repeat.
+/// Opens each run once, however many states share it. Disks are identified by their memory address, because their names need not be unique.
 #[derive(Default)]
 pub(super) struct OpenRuns(BTreeMap<(usize, u64), OpenRun>);
 
@@ -58,7 +60,8 @@ impl Cursor {
     }
 }
 
-/// The newest entry of each key in a range of tagged keys, in order and with deletions. It can be continued after an error.
+/// A merging iterator over runs. It yields the newest entry of each key in a range, in order, including deletions. Keys begin with their keyspace's
+/// tag. Iteration can continue after an error.
 pub(super) struct Merged {
     cursors: Vec<Cursor>,
     unreadable: Vec<Damage>,
@@ -111,7 +114,7 @@ impl Merged {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum OnDamage {
     Fail,
-    /// Continue without it, and record it in [`StateView::damage`].
+    /// Skip the page, and record it in [`StateView::damage`].
     Skip,
 }
 
@@ -137,7 +140,7 @@ impl StateView {
         Self { copies, on_damage, skipped: Mutex::default() }
     }
 
-    /// What reads have skipped so far. Entries there were missing or outdated.
+    /// The damaged ranges that reads have skipped so far. Results in these ranges may have been missing or outdated.
     pub fn damage(&self) -> Vec<Damage> {
         self.skipped.lock().clone()
     }

@@ -1,5 +1,8 @@
 //! Handlers for blocks. A put writes the data, then commits the reference and the index entry together. A get verifies what it reads.
 //!
+//! An *envelope* is the stored encoding of a block, which may be compressed. A node's *share* of a block is the part that it stores: the whole
+//! block, one erasure-coded fragment, or nothing.
+//!
 //! A packed block is written with a redo record of its rows, so that one sync makes both durable (`write_ahead.rs`).
 //!
 //! Invariant B1: an index entry is committed only after the bytes it names are durable. Invariant B2: a put is
@@ -71,7 +74,7 @@ impl Service {
                 what: "the block took too long to bring rows with it".into(),
             });
         }
-        // Check after receiving the body, because key rotation relies on the commit following within one call deadline.
+        // Check the rows only after receiving the body: key rotation assumes that rows commit within one call deadline of this check.
         let feed = self.check_write(peer, &write.rows, &write.events)?;
         self.check_overwrite(write.mode, &write.rows).await?;
         let put = PutBlock { write: None, ..put };
@@ -94,7 +97,7 @@ impl Service {
             .filter(|_| is_backlog_short);
         let passes = permit.is_some();
         if let Some(permit) = permit {
-            // Only gateways may send a client's rows.
+            // Relay the block without the object's rows, because only gateways may send a client's rows.
             let put = PutBlock { write: None, ..put.clone() };
             let (cluster, envelope) = (self.node.control.cluster.clone(), envelope.clone());
             self.node.env.spawn("relay block", async move {
@@ -194,7 +197,7 @@ impl Service {
             }
         };
         let mut outcome = self.node.rows.submit_at(epoch, job.with_feed(feed)).await?;
-        // Release the claim only now, because the spool's usage does not include the block before its commit.
+        // Release the space reserved on a witness node only now, because its usage does not include the block before the commit.
         drop(spooled);
         refuse_deleted(&outcome.refused)?;
         if outcome.is_written() {
@@ -213,7 +216,8 @@ impl Service {
         Ok(WriteRowsReply { outcomes: outcome.rows, feed: outcome.feed })
     }
 
-    /// The index entry of a new whole copy, plus a queued trim if this node's share may be smaller.
+    /// The entries to commit for a new whole copy: its index entry and, if this node may need less than the whole block, a work item to trim it
+    /// later.
     fn entries_of_copy(&self, block: Hash, location: &Location) -> Batch {
         let layout = self.node.control.cluster.layout();
         let partition = layout.partition_of(&placement_hash_of_block(&block));
@@ -271,12 +275,12 @@ impl Service {
     }
 
     pub(super) async fn get_block(&self, Request { message, .. }: Request<GetBlock>) -> HandlerResult {
-        Ok((message::encode(&()), Body::from(self.stored(message.block).await?)))
+        Ok((message::encode(&()), Body::from(self.read_stored_block(message.block).await?)))
     }
 
     pub(super) async fn get_slice(&self, Request { message, .. }: Request<GetSlice>) -> HandlerResult {
         let GetSlice { block, from, to } = message;
-        let envelope = self.stored(block).await?;
+        let envelope = self.read_stored_block(block).await?;
         let slice = self.node.rows.blocking(move |_| {
             let range = from as usize..to as usize;
             let corrupt = |error: FragmentError| RpcError::remote(RemoteCode::Corrupt, error.to_string());
@@ -307,7 +311,7 @@ impl Service {
     }
 
     /// Reads a block's envelope or fragment. If the copy is lost, queues the block to be fetched from another node.
-    pub(super) async fn stored(&self, block: Hash) -> Result<Bytes, RpcError> {
+    pub(super) async fn read_stored_block(&self, block: Hash) -> Result<Bytes, RpcError> {
         let mut location = self.node.blocks.locate(block).await?.ok_or_else(|| not_stored(block))?;
         let mut read = self.node.blocks.store.get(&block, &location).await;
         if read.as_ref().is_err_and(BlockError::is_lost_copy) {
@@ -344,7 +348,8 @@ impl Service {
             .blocking(|node| Ok(backlog::incomplete_partitions(node, &*node.rows.engine.snapshot())?));
         let mut incomplete = found.await?;
         incomplete.extend(self.node.control.not_serving());
-        // Until the required verification has run, the queue may not list every missing block.
+        // After a disaster recovery, report all partitions until the node has verified its data, because the resync queue may not list every
+        // missing block.
         if self.background.verification.is_required() {
             incomplete.extend(self.node.control.cluster.layout().current.partitions_of(self.node.id));
         }

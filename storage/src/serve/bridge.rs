@@ -1,4 +1,4 @@
-//! The messages of this node's bridge.
+//! Handlers for this node's role as a *bridge*, which relays connections between members that cannot reach each other directly.
 
 use super::{HandlerResult, Request, Service, reply};
 use hayloft_proto::message::bridge::{AwaitCallers, OpenBridge};
@@ -6,7 +6,7 @@ use hayloft_proto::message::bridge::{AwaitCallers, OpenBridge};
 impl Service {
     pub(super) async fn await_callers(&self, request: Request<AwaitCallers>) -> HandlerResult {
         let pool = self.node.control.cluster.pool();
-        // This poll makes the peer reachable by callback, so reconnect at once if it is considered down.
+        // While this long poll is open, the peer can be asked to connect back. Reconnect at once if it is considered down.
         pool.probe(request.peer);
         reply(&pool.bridge().await_callers(request.peer).await)
     }

@@ -1,5 +1,5 @@
-//! Handlers for conditional writes. Prepare and accept go through the commit queue, at the epoch at which they were admitted. Nodes that
-//! are copying a partition also read its promises here.
+//! Handlers for conditional writes, which run Paxos on a single row. Prepare and accept go through the commit queue, at the layout epoch at which
+//! they were admitted. Nodes that are copying a partition also read its Paxos promises here.
 
 use super::{HandlerResult, Request, Service, check_at_most, reply};
 use crate::commit::Job;
@@ -32,7 +32,7 @@ impl Service {
     pub(super) async fn accept_row(&self, request: Request<AcceptRow>) -> HandlerResult {
         let Request { epoch, message, peer, .. } = request;
         let feed = self.check_write(peer, &message.rows, &message.events)?;
-        self.check_keys(&message.rows, |_, _| true).await?;
+        self.check_key_conflicts(&message.rows, |_, _| true).await?;
         self.check_space(&message.rows).await?;
         if self.node.control.planted.has(PlantedBug::AcceptWithoutCheck) {
             let rows = WriteRows::new(WriteMode::Merge, message.rows);

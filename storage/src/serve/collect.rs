@@ -112,7 +112,7 @@ impl Service {
                 let min_age = match entry.work.kind() {
                     // No minimum age is needed, because a version's deletion is permanent.
                     Kind::DropVersion => Duration::ZERO,
-                    // There may be a new part, or a renewal, that the sender did not see.
+                    // Keep a recent entry, because it may stem from a new part or a renewed reference that the sender did not see.
                     Kind::DropParts => MESSAGE_LIFETIME,
                     Kind::CheckRef => MESSAGE_LIFETIME.min(uncommitted_age / 2),
                     // Each node must do this work itself.

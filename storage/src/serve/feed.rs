@@ -1,4 +1,7 @@
 //! Handlers for change feeds: fencing and reading, counting, waiting for a change, and leases (`common/docs/change-feed.md`).
+//!
+//! A change feed is a bucket's log of write events. Its *fence* is the timestamp up to which the log is closed, so that a reader sees all events
+//! until then.
 
 use super::{HandlerResult, Request, Service, reply};
 use crate::commit::Job;
@@ -18,8 +21,8 @@ impl Service {
         self.node.control.check_placement(&placement_hash_of(&shard.partition_key()))
     }
 
-    /// The read submits a commit job as a barrier, even if it advances no watermark (the job then writes nothing to disk). This ensures that every
-    /// event stored below the fence is durable and in the snapshot.
+    /// Raises the feed's watermarks as requested, and reads a page of events. A commit job is submitted even if no watermark changes. It acts as a
+    /// barrier, so that every event stored below the fence is durable and in the snapshot.
     pub(super) async fn read_events(&self, request: Request<ReadEvents>) -> HandlerResult {
         let Request { epoch, message: read, .. } = request;
         self.check_shard(read.shard)?;

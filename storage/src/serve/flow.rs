@@ -1,4 +1,4 @@
-//! The handler by which a gateway on this machine shares the node's rate limits.
+//! Lets a gateway on this machine share the node's bandwidth limits: the gateway reports its traffic, and the reply says how long it must pause.
 
 use super::{HandlerResult, Request, Service, reply};
 use hayloft_proto::message::flow::{Pause, ReportUsage};

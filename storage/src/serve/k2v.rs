@@ -1,5 +1,7 @@
 //! Handlers for K2V: reads, watches for polling, and inserts from older gateways. Newer gateways write rows directly
 //! (`hayloft_proto::quorum::k2v`).
+//!
+//! A *dot* identifies one write of a K2V item by a writer ID and a timestamp.
 
 use super::collect::check_count;
 use super::{HandlerResult, Request, Service, check_at_most, reply};

@@ -1,4 +1,4 @@
-//! Gossip, layouts and the node's own state.
+//! Handlers for cluster membership: gossip, layout consensus, gateway announcements, and reports of this node's status.
 
 use super::{HandlerResult, Request, Service, reply};
 use crate::blocks::DiskStats;
@@ -34,7 +34,7 @@ impl Service {
         reply(&self.stage_durably(message.staged).await?)
     }
 
-    /// Stores the authentic changes, and returns all that are staged.
+    /// Durably stores those pending layout changes that pass verification, and returns all pending changes.
     pub(super) async fn stage_durably(&self, changes: StagedChanges) -> Result<StagedChanges, RpcError> {
         let control = &self.node.control;
         let changes = control.membership.verify_staged(changes);
@@ -100,7 +100,8 @@ impl Service {
         let working = disks.iter().filter(|disk| disk.health.accepts_reads());
         let used_bytes =
             Some(working.map(|disk| disk.live_bytes + disk.dead_bytes + disk.retained_bytes).sum());
-        // This is read before the queue, so that a lost block shows in at least one of the two.
+        // Check for unqueued losses before reading the resync queue, so that a lost block that is queued meanwhile shows in at least one of the
+        // two.
         let has_unqueued_losses =
             self.node.blocking(|node| Ok(block_scan::has_unqueued_losses(node)?)).await?;
         let status = self.node_status(disks).await?;
@@ -163,7 +164,7 @@ impl Service {
     }
 
     async fn node_status(&self, disks: Vec<DiskStats>) -> Result<NodeStatus, RpcError> {
-        let metadata = self.node.rows.metadata_space.now().unwrap_or_default();
+        let metadata = self.node.rows.metadata_space.available_and_total().unwrap_or_default();
         let own = self.node.control.membership.peers().into_iter().find(|info| info.id == self.node.id);
         let info = own.ok_or_else(|| RpcError::internal("this node is missing from its own member list"))?;
         let (background, now) = (self.background.clone(), self.node.env.now());

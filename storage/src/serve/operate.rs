@@ -122,7 +122,7 @@ impl Service {
     }
 
     pub(super) async fn take_snapshot(&self, _: Request<TakeSnapshot>) -> HandlerResult {
-        // The snapshot does not depend on the data disks, and the status reports a failing mirror.
+        // A failed mirror update is only logged: the snapshot does not depend on the data disks, and the node's status reports the failure.
         if let Err(error) = self.background.recovery.flush().await {
             tracing::warn!(%error, "cannot update the metadata mirror");
         }

@@ -1,4 +1,5 @@
-//! Handlers for recovery points. A gateway may add protection, but only an order signed by the recovery key removes any.
+//! Handlers for recovery points. Any gateway may enable or take points, but releasing one early requires an order signed with the cluster's
+//! recovery key.
 
 use super::{HandlerResult, Request, Service, reply};
 use crate::blocks::BlockError;
@@ -34,7 +35,8 @@ impl Service {
     ) -> HandlerResult {
         let recovery = &self.background.recovery;
         let trust = self.node.control.cluster.pool().trust();
-        // Anyone who has the secret can give a node its first roster, and so choose the recovery key.
+        // A node with a shared secret accepts no release orders. Anyone with the secret could install its first roster (member list), and thereby
+        // choose the recovery key.
         let roster = trust.roster().filter(|_| trust.secret().is_none());
         let authority =
             roster.ok_or_else(|| RpcError::remote(RemoteCode::Forbidden, SHARED_SECRET_ERROR))?.authority();
@@ -50,10 +52,10 @@ impl Service {
         reply(&ids.len())
     }
 
-    /// Adds the remedy to the error of full data disks, if recovery points hold space on them.
+    /// Appends advice to a "data disks are full" error, if releasing recovery points would free space.
     pub(super) fn with_full_disk_remedy(&self, error: RpcError) -> RpcError {
         match error {
-            // A full metadata disk and a full spool have the same code, but releasing points does not help them.
+            // Match the message too: a full metadata disk and a full witness node use the same error code, but releasing points does not help them.
             RpcError::Remote { code: code @ RemoteCode::NoSpace, message }
                 if message.ends_with(&BlockError::NoSpace.to_string())
                     && self

@@ -1,7 +1,7 @@
 //! Handles the scan for rows of old key generations and for unencrypted blocks (`tables::scan`).
 //!
-//! A gateway retires keys when no node reports a row, so a reply must cover every write that this node has admitted, and must say which
-//! partitions it leaves out.
+//! A gateway retires old keys once no node reports a row that uses them. A reply must therefore cover every write that this node has admitted, and
+//! must report the partitions that it could not scan.
 
 use super::{HandlerResult, Request, Service, reply, undecided};
 use crate::commit::Job;
@@ -15,11 +15,12 @@ impl Service {
     pub(super) async fn scan_rows(&self, Request { message, .. }: Request<ScanRows>) -> HandlerResult {
         let control = &self.node.control;
         self.check_generation(message.generation)?;
-        // An undecided row may need the keys that the caller wants to retire.
+        // Refuse while crash recovery has rows left to apply, because they may need the keys that the caller wants to retire.
         if !control.staged.is_empty() {
             return Err(undecided::refusal());
         }
-        // After this sync, a crash cannot bring back a staged row of an older generation that the reply leaves out.
+        // Durably record the scanned generation. Crash recovery then never replays a row of an older generation, which this reply would have
+        // missed.
         let mut scanned = Batch::new();
         scanned.put(Space::Node, staged::SCANNED_GENERATION, message.generation.to_be_bytes().to_vec());
         let known =

@@ -1,8 +1,9 @@
 //! Holds back the first reads of a gateway until the other replicas have shown that this node was not rolled back
 //! (`common/docs/data-safety.md`, "Rolled-back nodes").
 //!
-//! A single answer with a row whose tombstone was collected is enough to restore it everywhere, by read repair. A node cannot tell
-//! that it was rolled back, but every rollback breaks its connections, even the rollback of a running VM.
+//! A node that was rolled back, for example to a VM snapshot, may hold deleted rows whose tombstones have been garbage collected. If it returned
+//! such a row even once, read repair would restore it on all replicas. The node cannot detect a rollback by itself. However, every rollback breaks
+//! its connections, so it checks with its peers when a gateway connects.
 
 use crate::node::Node;
 use crate::workers::gc::rollback;
@@ -39,7 +40,7 @@ impl RollbackGate {
     }
 
     pub(super) fn gateway_connected(self: &Arc<Self>, node: &Arc<Node>, gateway: NodeId) {
-        // In a large cluster, gateways connect on demand. A comparison each time would add a round trip to many requests.
+        // Check only once in a large cluster. Gateways connect on demand there, so a check per connection would add a round trip to many requests.
         if node.control.membership.is_sparse() && self.has_checked.load(Ordering::Relaxed) {
             return;
         }

@@ -1,4 +1,6 @@
 //! Roster enforcement: authorizes messages by the sender's role, and admits new machines.
+//!
+//! The *roster* is the signed list of the cluster's members and their roles.
 
 use super::{HandlerResult, Request, Service, reply};
 use async_trait::async_trait;
@@ -40,7 +42,8 @@ impl Service {
         }
     }
 
-    /// The refusal is transient, because a node may propose before it has learned that signatures are required.
+    /// Fails if layouts must be signed and the proposer is not a gateway. The error is transient, because a node may propose before it has learned
+    /// that signatures are required.
     pub(super) fn authorize_proposal(&self, peer: NodeId) -> Result<(), RpcError> {
         let trust = self.node.control.cluster.pool().trust();
         if trust.requires_signatures() && trust.role_of(peer) != Ok(Some(MemberRole::Gateway)) {

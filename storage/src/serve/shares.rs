@@ -1,4 +1,7 @@
-//! The handler by which a node confirms its share of blocks to another that wants to trim (`common/docs/shares.md`).
+//! Confirms to a peer that this node holds its share of some blocks (`common/docs/shares.md`). The peer needs this confirmation before it trims its
+//! whole copies down to its own share.
+//!
+//! A node's *share* of a block is the part that it stores: the whole block, one erasure-coded fragment, or nothing.
 
 use super::{HandlerResult, Request, Service, check_at_most, reply};
 use crate::tables::Overlay;
@@ -53,7 +56,7 @@ impl Service {
     }
 
     async fn read_verified(&self, block: Hash) -> Result<Share, RpcError> {
-        let stored = self.stored(block).await?;
+        let stored = self.read_stored_block(block).await?;
         let verify = self.node.rows.blocking(move |_| {
             let verified = match fragment::index_of(&stored) {
                 Some(index) => fragment::check(&stored, &block).map(|()| Share::Fragment(index)),

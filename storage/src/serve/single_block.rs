@@ -1,4 +1,6 @@
 //! Handlers that overlap the write of an object's rows with the put of its only block (`common/docs/single-block.md`).
+//!
+//! To *stage* the rows is to save them in the block's redo record, so that the block's sync also makes them durable.
 
 use super::{HandlerResult, Request, Service, reply};
 use crate::arrivals::Arrival;
@@ -42,9 +44,13 @@ impl Service {
         Ok(Some(arrival))
     }
 
-    /// Whether the rows may be staged in the block's redo record. Crash recovery withholds a staged row until it has contacted a write quorum of the
-    /// block's nodes. To preserve availability, row reads must therefore need at least as large a quorum of the same nodes. All these nodes must be
-    /// up: with one down, a full disk on another would block recovery.
+    /// Whether the rows may be staged in the block's redo record.
+    ///
+    /// After a crash, the node cannot serve a staged row until it has copied the block to a write quorum. Staging must not reduce availability, so
+    /// it requires that:
+    /// - the row and the block have the same replicas;
+    /// - a read of the row needs at least as many nodes as a write quorum anyway;
+    /// - all replicas are up, because with one down, a full disk on another would block recovery.
     fn can_stage(&self, peer: NodeId, block: &Hash, write: &WriteRows) -> bool {
         let cluster = &self.node.control.cluster;
         let layout = cluster.layout();
@@ -66,8 +72,11 @@ impl Service {
             && self.check_write(peer, &write.rows, &write.events).is_ok()
     }
 
-    /// Whether the write's shard has an open change feed; a gateway's first write there carries no event. Such a write is not staged:
-    /// recovery could apply it after readers have read past its timestamp, and a node has no keys with which to encrypt a new event.
+    /// Whether the write's index shard has an open change feed. The write alone does not show this, because a gateway's first write to such a shard
+    /// carries no event.
+    ///
+    /// Such a write must not be staged. Crash recovery could apply it after feed readers have passed its timestamp, and a node has no keys to
+    /// encrypt a new event.
     pub(super) async fn is_feed_open(&self, write: &WriteRows) -> Result<bool, RpcError> {
         let Some(shard) = shard_of(write) else { return Ok(false) };
         let tables = self.node.rows.plane()?.tables;
@@ -80,7 +89,7 @@ impl Service {
 
     /// If a redo record holds `write`, returns guards that keep both the checkpoint and the record's block in place. The write then needs
     /// no sync: moving either of them afterwards syncs the metadata.
-    pub(super) async fn staged(
+    pub(super) async fn pin_redo_record(
         &self,
         epoch: u64,
         write: &WriteRows,

@@ -1,4 +1,5 @@
-//! Reads that accept stale rows. They differ from ordinary reads only in ignoring undecided staged rows.
+//! Handlers for reads that accept stale rows. Unlike ordinary reads, they are served even if crash recovery has yet to apply or discard a requested
+//! row (`serve::undecided`).
 
 use super::{HandlerResult, Request, Service, reply};
 use hayloft_common::schema::placement_hash_of;

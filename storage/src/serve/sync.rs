@@ -40,7 +40,7 @@ impl Service {
     }
 
     pub(super) async fn read_leaves(&self, Request { message, .. }: Request<ReadLeaves>) -> HandlerResult {
-        self.check_copy_of(message.partition)?;
+        self.require_complete_copy(message.partition)?;
         self.barrier().await?;
         let ReadLeaves { table, partition } = message;
         let leaves =
@@ -50,7 +50,7 @@ impl Service {
 
     pub(super) async fn sync_rows(&self, Request { message, .. }: Request<SyncRows>) -> HandlerResult {
         check_at_most(message.have.len(), MAX_HAVE, "hashes")?;
-        self.check_copy_of(message.partition)?;
+        self.require_complete_copy(message.partition)?;
         self.barrier().await?;
         let (table, partition) = (message.table, message.partition);
         let read =
@@ -66,7 +66,7 @@ impl Service {
         &self,
         Request { message, .. }: Request<SumReferences>,
     ) -> HandlerResult {
-        self.check_copy_of(message.partition)?;
+        self.require_complete_copy(message.partition)?;
         self.barrier().await?;
         reply(&self.node.rows.read_tables(move |tables, view| tables.sum_references(view, message)).await?)
     }
@@ -75,7 +75,7 @@ impl Service {
         self.node.rows.plane()?.commit.barrier().await.map_err(RpcError::from)
     }
 
-    fn check_copy_of(&self, partition: Partition) -> Result<(), RpcError> {
+    fn require_complete_copy(&self, partition: Partition) -> Result<(), RpcError> {
         if self.node.control.is_member(partition) {
             return Ok(());
         }

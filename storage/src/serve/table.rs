@@ -1,4 +1,4 @@
-//! Rows: writes go to the commit queue, reads to a snapshot of the engine.
+//! Handlers that read and write table rows. Writes go through the commit queue, and reads use a snapshot of the metadata engine.
 
 use super::repair_row::is_damaged;
 use super::{HandlerResult, Request, Service, reply};
@@ -28,7 +28,7 @@ impl Service {
         if message.mode == WriteMode::Put || !message.events.is_empty() {
             self.authorize(peer, Senders::Gateways, "a client's write")?;
         }
-        let staged = self.staged(epoch, &message).await;
+        let staged = self.pin_redo_record(epoch, &message).await;
         let feed = self.check_write(peer, &message.rows, &message.events)?;
         self.check_overwrite(message.mode, &message.rows).await?;
         // Merges of replicated rows need no feed events, because the original writes already recorded them.
@@ -40,7 +40,7 @@ impl Service {
         reply(&WriteRowsReply { outcomes: outcome.rows, feed: outcome.feed })
     }
 
-    /// Refuses rows that the metadata disk or the host's limit has no space for.
+    /// Refuses rows if the metadata disk is full, or if they would add data beyond the machine's space limit.
     pub(super) async fn check_space(&self, rows: &[RowBytes]) -> Result<(), RpcError> {
         self.node.rows.metadata_space.check()?;
         match admit_rows(self.node.blocks.store.space_limit(), rows) {
@@ -66,7 +66,8 @@ impl Service {
         Ok(stored.is_some_and(|stored| stored.live().is_some_and(|version| version.id == id)))
     }
 
-    /// The time against which the expiry of object locks is checked. Both a majority of the nodes and this one must have reached it.
+    /// The time against which the expiry of object locks is checked: the earlier of this node's clock and the time that a majority of the nodes has
+    /// reached.
     pub(super) fn request_ms(&self) -> Option<u64> {
         let enforces_locks = !self.node.control.planted.has(PlantedBug::NodeIgnoresLocks);
         enforces_locks.then(|| {
@@ -98,8 +99,8 @@ impl Service {
     /// Checks that a row belongs to a partition that this node serves, and is sealed under the newest key generation. Returns its
     /// partition key.
     ///
-    /// Once all nodes know a generation, no row of an earlier one can be added or restamped, so a rotation that has sealed all existing
-    /// rows again is complete (`common/docs/encryption.md`, "Conversion and rotation").
+    /// Key rotation relies on this check. Once all nodes know a generation, no row of an earlier one can be written, so the rotation is complete
+    /// when all existing rows are re-encrypted (`common/docs/encryption.md`, "Conversion and rotation").
     fn check_row(&self, row: &RowBytes) -> Result<Vec<u8>, RpcError> {
         let decoded = with_row!(row.table, R => codec::decode::<R>(&row.bytes).map(|row| (row.partition_key(), row.generation())));
         let (key, generation) = decoded.map_err(|e| RpcError::bad_request(e.to_string()))?;

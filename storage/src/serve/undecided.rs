@@ -1,5 +1,8 @@
 //! Refuses the requests whose answer depends on a staged row that a crash has left undecided (`common/docs/single-block.md`).
 //!
+//! A *staged row* is an object's row that was saved in the redo record of the object's only block, before being applied to the tables. After a
+//! crash, such a row is *undecided* until recovery has applied or discarded it.
+//!
 //! Every check runs before the request's snapshot or commit, so the request sees all rows that were decided by the time of the check.
 
 use super::Service;
@@ -31,7 +34,7 @@ impl Undecided {
         self.refuse_if(|_| true)
     }
 
-    /// Checks a page that is complete below the sort key `end`.
+    /// Fails if an undecided row would belong in a page that ends before the sort key `end`.
     pub(super) fn check_range(&self, end: Option<&ByteBuf>) -> Result<(), RpcError> {
         self.refuse_if(|row| is_below(row, end))
     }
@@ -81,19 +84,19 @@ impl Service {
         self.undecided(read.table, &read.partition_key, |row| row.sort_key() == read.sort_key).await?.check()
     }
 
-    /// Admits merges of replicated rows, and plain writes whose outcome does not depend on the undecided rows.
+    /// Refuses an unconditional write whose outcome depends on an undecided row. Merges of replicated rows are always admitted.
     pub(super) async fn check_overwrite(&self, mode: WriteMode, rows: &[RowBytes]) -> Result<(), RpcError> {
         if mode == WriteMode::Merge {
             return Ok(());
         }
-        self.check_keys(rows, |new, staged| {
+        self.check_key_conflicts(rows, |new, staged| {
             new.stamp < staged.stamp || !new.is_current() || new.displaces(staged)
         })
         .await
     }
 
     /// Refuses a write if one of its rows `conflicts` with an undecided row of the same object.
-    pub(super) async fn check_keys(
+    pub(super) async fn check_key_conflicts(
         &self,
         rows: &[RowBytes],
         conflicts: fn(&ObjectRow, &ObjectRow) -> bool,

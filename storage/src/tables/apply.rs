@@ -1,9 +1,12 @@
-//! Applying incoming rows: decode, check, merge with the stored row, react, write to the overlay.
+//! Applies incoming rows: validates each, merges it with the stored row, and writes the result and its side effects to the pending batch (the
+//! overlay).
+//!
+//! The *floor* of a partition key is a minimum stamp (write timestamp) for new rows, which stands in for garbage-collected tombstones and promises.
 
 use super::leaf_index::LeafIndex;
 use super::queue::Work;
 use super::reaction::React;
-use super::stored::{self, Old, Parts, Stored};
+use super::stored::{self, EncodedRow, ExistingRow, Stored};
 use super::{Overlay, RowKey, Tables, TablesError, counters, k2v, promise, queue, with_row};
 use crate::meta::Space;
 use hayloft_common::codec;
@@ -28,7 +31,7 @@ pub struct Applied {
 /// The kind of write that delivers a row.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum WriteKind {
-    /// A plain write: refused if something newer is stored, collected or promised.
+    /// An unconditional client write. It is refused if the stored row, the floor or a Paxos promise has a newer stamp.
     Put,
     /// A row copied from another replica.
     Merge,
@@ -135,7 +138,7 @@ impl Tables {
                 }
                 new
             }
-            Some(Old { row: old, is_damaged, .. }) => {
+            Some(ExistingRow { row: old, is_damaged, .. }) => {
                 if let (WriteKind::Put, Some(stored_stamp), Some(new_stamp)) =
                     (kind, old.stamp(), new.stamp())
                     && (stored_stamp > new_stamp || old.companion_source().is_none() && new.displaces(old))
@@ -251,10 +254,10 @@ pub(super) fn store<R: React>(
     let counts = new.counts() - old_row.as_ref().map(R::counts).unwrap_or_default();
     let follow_up = R::work(old_row.as_ref(), &new);
     let is_live = new.is_live();
-    let Parts { value, hash, detail } = stored::split_row(new, key, direct);
+    let EncodedRow { value, hash, detail } = stored::split_row(new, key, direct);
     counters::change(overlay, key.base(), counts)?;
     if R::TABLE == TableId::K2vItem {
-        k2v::counted(overlay, key.base(), counts)?;
+        k2v::update_totals(overlay, key.base(), counts)?;
         overlay.record_item(key);
     }
     let old_hash = old_stored.as_ref().map(|s| s.hash);

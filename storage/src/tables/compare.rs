@@ -1,4 +1,5 @@
-//! Anti-entropy comparison: finds the rows that a replica lacks by comparing totals, then leaves, then rows. Pure; works on any view.
+//! Anti-entropy comparison: finds the rows that a replica lacks by comparing hash sums, first per partition, then per leaf, then per row. A *leaf*
+//! is one of the 1,024 hash buckets into which the rows of a table's partition are divided. This module only reads, and works on any view.
 //!
 //! Both sides walk their rows of a partition once, in key order. The requester sends the hashes of its rows, a bounded number at a time, with their
 //! key range ([`Walk`]). The source returns the other rows of that range, a bounded number of bytes at a time ([`page`]). Memory is thus bounded on
@@ -250,7 +251,7 @@ impl Walk {
 
     /// Advances past a reply. Returns whether more remains, or `None` if the reply moves backwards, which a correct node's never does.
     pub fn advance(&mut self, reply: &SyncRowsReply) -> Option<bool> {
-        // Only a source that scans its rows ends a page before it is full.
+        // A page that ends before it is full shows that the source scans instead of using its index. Merge the groups, so that it scans only once.
         let bytes: usize = reply.rows.iter().map(|row| row.len()).sum();
         if reply.next.is_some() && bytes < PAGE_BYTES && !self.pending_groups.is_empty() {
             self.switch_to_scan();

@@ -1,6 +1,10 @@
 //! The replica's side of conditional writes: prepare, accept, and the release, adoption and deletion of promises. `promise.rs` defines how
 //! promises are stored.
 //!
+//! The protocol is Paxos on a single row. A *promise* is a Paxos acceptor's commitment to refuse writes of a row below a given ballot. The *floor*
+//! of a partition key is a minimum stamp (write timestamp) for new rows, which stands in for garbage-collected tombstones and promises. *Companion
+//! rows* are other rows written atomically with the row, such as those of an object's versions.
+//!
 //! A promise may be deleted only if the stored row or floor refuses every write that the promise refuses. `workers::gc::promises` finds
 //! candidates, and the commit queue checks each again before deleting it.
 
@@ -172,7 +176,7 @@ impl Tables {
         Ok(())
     }
 
-    /// Adopts the promises and lineages of another replica.
+    /// Merges in another replica's promises, together with their lineages (the records of each row's most recent conditional writes).
     pub fn adopt(&self, overlay: &mut Overlay<'_>, entries: &[(Bytes, Bytes)]) -> Result<(), TablesError> {
         for (key, remote) in entries {
             let mut acceptor = load(overlay, key)?;

@@ -47,7 +47,8 @@ pub(crate) struct CountersCorrection {
     pub(super) base: Vec<u8>,
     /// The difference to add to the stored counters.
     delta: Counts,
-    /// The recounted values, used if the stored counters are unreadable. In that case they cannot have changed since.
+    /// The recounted values, used if the stored counters are unreadable. They are still current then, because unreadable counters make every update
+    /// fail.
     counted: Counts,
 }
 

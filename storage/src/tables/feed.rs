@@ -1,5 +1,8 @@
 //! The replica's side of a change feed: storing the events of a write, reading and counting them, and deleting old ones
 //! (`common/docs/change-feed.md`).
+//!
+//! A feed is a bucket's log of write events. Its *watermarks* are timestamps that only increase: the log is closed up to `fence`, and events up to
+//! `dropped` may be deleted.
 
 use super::apply::WriteKind;
 use super::stored::{self, Source, Stored};
@@ -39,7 +42,8 @@ impl Tables {
         Ok(row.and_then(|(row, _)| row.marks()).unwrap_or_default())
     }
 
-    /// Stores events that come from their writer. A late event is stored too: the writer learns from the watermarks that it was late.
+    /// Stores the events of a client's write. An event below the fence is stored too; the gateway sees from the returned watermarks that it was
+    /// late.
     pub fn store_events(
         &self,
         overlay: &mut Overlay<'_>,
@@ -93,7 +97,7 @@ impl Tables {
         Ok(Self::first_timestamp(view, &range, Direction::Reverse)?.unwrap_or_default())
     }
 
-    /// Reads a page. The caller has committed `read.raise` before it took `view`.
+    /// Reads a page of events. The caller must commit the watermarks in `read.raise` before it takes `view`.
     pub fn read_events(&self, view: &dyn View, read: &ReadEvents) -> Result<EventPage, TablesError> {
         let partition_key = read.shard.partition_key();
         let marks = self.marks_in(view, &partition_key)?;
@@ -212,7 +216,8 @@ impl Tables {
     }
 }
 
-/// Resets the fences of all feeds, which is the planted bug `FenceNotDurable`. The stored hashes stay, so anti-entropy does not notice.
+/// Resets the fences of all feeds, to inject the simulator's bug `FenceNotDurable`. The stored row hashes are unchanged, so anti-entropy does not
+/// repair the fences.
 pub fn forget_fences(engine: &dyn Engine) -> Result<(), MetaError> {
     let mut batch = Batch::new();
     engine.snapshot().for_each(FEED, &KeyRange::all(), &mut |key, value| {

@@ -127,7 +127,8 @@ pub(crate) struct LeafCorrection {
     leaf: u16,
     /// The difference to add to the stored fingerprint, with wrapping arithmetic.
     delta: Fingerprint,
-    /// The recounted value, used if the stored leaf is unreadable. In that case none of its rows can have changed since.
+    /// The recounted value, used if the stored leaf is unreadable. It is still current then, because an unreadable leaf makes every write of its
+    /// rows fail.
     counted: Fingerprint,
 }
 

@@ -1,7 +1,8 @@
 //! The encoding of row keys: partition (2 bytes), length of the partition key (2 bytes), partition key, sort key.
 //!
 //! Each partition is thus one key range, synced and dropped as a unit. So is each partition key within it, ordered by sort key. A row's detail has
-//! the same key in its own keyspace, prefixed with the table number.
+//! the same key in its own keyspace, prefixed with the table number. A row's *detail* is its bulky part (inline data or a block list), which is
+//! stored in a separate keyspace.
 
 use hayloft_common::hash::Hash;
 use hayloft_common::schema::TableId;

@@ -1,6 +1,9 @@
 //! The leaf index: the keys and hashes of the rows in each fingerprint leaf, so that anti-entropy can find the rows of a few leaves
 //! without scanning the partition (`common/docs/anti-entropy.md`).
 //!
+//! A *leaf* is one of the 1,024 hash buckets into which the rows of a table's partition are divided. Its *fingerprint* is the sum of its rows'
+//! hashes.
+//!
 //! Only leaves with a minimum number of rows are indexed, so small tables pay nothing. An entry is written in the same batch as its row.
 //!
 //! The index is never trusted. It lacks the rows that were written before their leaf reached the minimum, and release 0.2 does not
@@ -46,7 +49,7 @@ pub(super) enum Lookup {
     Stale,
 }
 
-/// Which leaves are indexed. Holds no data.
+/// The operations on the leaf index. The struct holds only the threshold from which a leaf is indexed; the entries are in the metadata engine.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct LeafIndex {
     min_rows: u64,

@@ -1,9 +1,10 @@
 //! Lists a page of object keys and rolls up common prefixes on the node, so that a folder of a million objects costs one seek, not a million rows
 //! (skip-scan).
 //!
-//! Tombstones are returned as rows: another replica may have an older live row for the key, and only the gateway, which merges a quorum's pages, can
-//! tell. A common prefix carries its first live row as a witness, which the gateway confirms the same way. A prefix with only tombstones is omitted.
-//! For monotonic reads, the tombstones before a witness are returned too, so that the gateway can see where the nodes agree.
+//! Tombstones are returned as rows, because another replica may have an older live row for the key. Only the gateway, which merges the pages of a
+//! quorum, can tell whether the key exists. For the same reason, a common prefix carries its first live row (its *witness*), which the gateway
+//! checks against the other replicas. A prefix with only tombstones is omitted. For monotonic reads, the tombstones before a witness are returned
+//! too, so that the gateway can see where the nodes agree.
 //!
 //! On request, tombstones are omitted and summarized instead (`omit`). They then count only against the `omit` budget.
 //!

@@ -1,7 +1,8 @@
 //! Object lock enforcement: whatever a gateway decided, no write that this node acknowledges removes a version that is still locked.
 //!
-//! A write is checked against the local row. A node may have missed a lock, so a write that removes a version includes the quorum's copy of it, which
-//! is stored first (`conditional`). Copies from other replicas acknowledge nothing, and were checked where they were written.
+//! A write is checked against the local row. This node may have missed the write that set a lock. A write that removes a version therefore includes
+//! the version's row as read from a quorum, and that row is stored first (`conditional`). Rows copied from other replicas are not checked: they
+//! acknowledge nothing to a client, and were checked where they were first written.
 //!
 //! A gateway alone may decide to lift a legal hold or bypass governance retention. It does so by writing the version without the lock before the
 //! write that deletes it.
@@ -31,7 +32,7 @@ pub(super) fn check(
     }
     let preserves_version = |row: &ObjectRow| {
         row.live().is_some_and(|other| {
-            // Sealing hides the ETag, and the stored row may not be sealed yet.
+            // ETags are comparable only within one key generation, because encryption hides them and the stored row may not be encrypted yet.
             let is_same = other.etag == version.etag || other.generation() != version.generation();
             is_same && other.size == version.size && lock_of(other) == lock
         })
@@ -130,7 +131,7 @@ mod tests {
             check(&old, &new, 1, &|_| Ok(Some(version_row.clone()))).is_ok()
         };
         assert!(can_move(Some(lock)) && !can_move(Some(Lock::default())) && !can_move(None));
-        // A copy of a version that has its own row.
+        // The object's row may be replaced despite the lock, if it only duplicates a version that has its own row.
         let copy = row(Slot::Null, other, Some(lock));
         assert!(check(&copy, &row(Slot::Null, null, None), 1, &|_| Ok(None)).is_ok());
     }

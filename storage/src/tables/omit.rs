@@ -1,4 +1,5 @@
-//! Leaves tombstones out of a page and summarizes them by digests, so that the size of a reply does not depend on deleted data.
+//! Omits tombstones from a page of a listing or range read, and summarizes them by digests, so that the size of a reply does not depend on deleted
+//! data.
 
 use bytes::Bytes;
 use hayloft_proto::message::table::{MAX_OMITTED, OmittedRun};
@@ -20,7 +21,7 @@ pub(super) struct Omitter {
 }
 
 impl Omitter {
-    /// `None` if the request asks for every tombstone.
+    /// Creates an omitter that may skip up to `omit` rows. Returns `None` if `omit` is 0, which requests every tombstone.
     pub(super) fn new(omit: u32) -> Option<Self> {
         let budget = omit.min(MAX_OMITTED) as usize;
         (budget > 0).then(|| Self { budget, runs: Vec::new(), last: Bytes::new(), length: 0, digest: 0 })

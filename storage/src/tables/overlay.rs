@@ -1,4 +1,4 @@
-//! Writes that are not committed yet, over a view: later requests of a batch see the earlier ones' rows.
+//! Layers the uncommitted writes of a batch over a view of the metadata, so that each request in the batch sees the rows of the earlier ones.
 //!
 //! A request writes to a layer of its own, which is kept or thrown away as a whole.
 

@@ -1,4 +1,5 @@
-//! Storage of the promises that this replica has made to proposers of conditional writes (`common::cas`).
+//! Storage of the promises that this replica has made to proposers of conditional writes (`common::cas`). A *promise* is a Paxos acceptor's
+//! commitment to refuse writes of a row below a given ballot.
 //!
 //! Each entry is keyed by partition, table and row key, and exists independently of its row. Entries are excluded from fingerprints, so
 //! anti-entropy does not compare them. An entry is written in the same batch as the row change that it belongs to.

@@ -3,8 +3,9 @@
 //! A key consists of kind, partition and id, so a worker can read only its own kind and entries can be dropped with their partition. Queuing the same
 //! work again only updates its timestamp.
 //!
-//! Entries are hints and may be stale: each replica queues what it saw superseded, so a worker must ask a read quorum whether the owner still has a
-//! version before dropping it. Timestamps come from the local wall clock, and may only be used to delay work.
+//! Entries are hints and may be stale. For example, a replica queues a version for deletion when it sees the version replaced, so a worker must
+//! first confirm with a read quorum that the object or part no longer uses it. Timestamps come from the local wall clock, and may only be used to
+//! delay work.
 
 use super::{Overlay, TablesError, try_scan};
 use crate::meta::{Batch, Direction, KeyRange, Space, Step, View};
@@ -45,7 +46,7 @@ pub enum Work {
         partition_key: Vec<u8>,
         until: u64,
     },
-    /// This node may hold more of the block than its share.
+    /// This node may hold a whole copy of the block, although it needs only a fragment or nothing.
     TrimBlock { block: Hash },
 }
 

@@ -1,7 +1,8 @@
 //! The local side effects of a row change, computed as a pure function of the old and the new row.
 //!
-//! Counts must not depend on a row's history, so they are differences of a function of the row alone. Queue entries do depend on it (each replica
-//! records what it saw superseded), so a worker must first ask a quorum whether the version is still needed.
+//! There are two kinds of side effects. Usage counters change by `new.counts() - old.counts()`, so they do not depend on the order in which rows
+//! arrive. Queued work does depend on that order, because each replica queues the versions that it saw replaced. A worker must therefore ask a
+//! quorum whether a version is still needed before deleting it.
 
 use super::TablesError;
 use super::locks::{self, RowReader};
@@ -21,7 +22,7 @@ pub struct Counts {
     pub uploads: i64,
     pub parts: i64,
     pub part_bytes: i64,
-    /// K2V items with a value, those in conflict, their distinct values, and the bytes of those. Older records lack these four.
+    /// The four K2V counters: items that have a value, items in conflict, distinct values, and the bytes of those values. Older records lack them.
     #[serde(default)]
     pub items: i64,
     #[serde(default)]
@@ -116,7 +117,7 @@ pub trait React: Row {
 }
 
 impl React for ObjectRow {
-    /// A retained version is counted only in its own row.
+    /// A version that has its own row is counted there, and not again in the object's row.
     fn counts(&self) -> Counts {
         let counted = self.live().filter(|version| !version.is_marker() && !self.has_version_row());
         let Some(version) = counted else { return Counts::default() };

@@ -1,4 +1,6 @@
 //! Reads a single row with its detail, a range of rows without details, or counters. Reads work on any view and include tombstones.
+//!
+//! A row's *detail* is its bulky part (inline data or a block list), which is stored in a separate keyspace.
 
 use super::omit::Omitter;
 use super::stored::{self, Stored};
@@ -26,7 +28,7 @@ impl Tables {
         })
     }
 
-    /// As [`Tables::read_row`], without checking that the detail belongs to the row. A planted bug for the simulator.
+    /// As [`Tables::read_row`], without checking that the detail belongs to the row. Used only for a bug that the simulator injects.
     pub fn read_row_unchecked(
         &self,
         view: &dyn View,
@@ -144,7 +146,7 @@ impl Page {
             || self.omitter.as_ref().is_some_and(Omitter::is_exhausted)
     }
 
-    /// The sort key is what follows the first `base_len` bytes of `key`.
+    /// Adds a row to the page, or omits it if it is a tombstone. Its sort key follows the first `base_len` bytes of `key`.
     fn take(&mut self, key: &Bytes, base_len: usize, stored: Stored) {
         // Never omit the first row: it may be the tombstone of an object whose live versions come on a later page.
         if let Some(omitter) = self.omitter.as_mut().filter(|_| !stored.live && !self.rows.is_empty()) {

@@ -1,4 +1,5 @@
-//! A summary of a block's live references, which decides how much of the block a node keeps.
+//! Summarizes a block's live references. Their storage classes decide whether a node keeps the whole block, or trims it to an erasure-coded
+//! fragment.
 
 use super::stored::Stored;
 use super::{Overlay, Tables, TablesError};

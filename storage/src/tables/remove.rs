@@ -1,5 +1,7 @@
 //! Permanent removal of rows: tombstones that every replica holds, and partitions that this node no longer owns. Also checks that a block has no live
 //! reference before it is released.
+//!
+//! The *floor* of a partition key is a minimum stamp (write timestamp) for new rows, which stands in for garbage-collected tombstones and promises.
 
 use super::queue::{self, Kind, Work};
 use super::reaction::React;
@@ -41,7 +43,7 @@ impl Tables {
             }
             self.leaf_index().row_removed(overlay, table, partition, key, hash)?;
             if table == TableId::K2vItem {
-                k2v::collected(overlay, key)?;
+                k2v::remove_collected(overlay, key)?;
             }
             overlay.delete(Space::Table(table), key.to_vec());
         }
@@ -121,8 +123,8 @@ impl Tables {
         Ok(has_more)
     }
 
-    /// The stored row's hash, if that row equals `row`. Returns `None` for a tombstone if another stored row would recreate the deleted row
-    /// as its companion.
+    /// Returns the stored row's hash if that row equals `row`. Returns `None` for a version's tombstone while the object's row still holds that
+    /// version, because the object's row would recreate the deleted row (`React::companion`).
     pub fn hash_if_equal<R: React>(
         &self,
         overlay: &Overlay<'_>,

@@ -1,4 +1,5 @@
-//! Scans the tables, a page at a time, for rows that a conversion or key rotation must still rewrite. It needs no encryption key.
+//! Scans the tables, a page at a time, for rows that must be rewritten after encryption was enabled or the keys were rotated. The scan needs no
+//! encryption key.
 
 use super::stored::{self, Stored};
 use super::{TablesError, key, with_row};

@@ -1,4 +1,6 @@
-//! The entries of staged rows that were found in redo records after a crash and are not applied yet (`common/docs/single-block.md`).
+//! Defines the metadata entries in which crash recovery keeps staged rows until it has applied or discarded them (`common/docs/single-block.md`).
+//!
+//! A *staged row* is an object's row that was saved in the redo record of the object's only block, before being applied to the tables.
 
 use super::{Overlay, Tables, TablesError};
 use crate::meta::{KeyRange, Space, View};
@@ -27,20 +29,24 @@ pub fn partition_of(key: &[u8]) -> Option<u16> {
 }
 
 /// The request for the stored row that `row` would replace.
-pub(crate) fn read_of(row: &ObjectRow) -> ReadRow {
+pub(crate) fn read_request_for(row: &ObjectRow) -> ReadRow {
     ReadRow { table: TableId::Object, partition_key: row.partition_key(), sort_key: row.sort_key() }
 }
 
 impl Tables {
     /// Whether the stored row of an object is at least as new as `row`. False if the stored row is corrupt.
     pub(crate) fn supersedes(self, view: &dyn View, row: &ObjectRow) -> bool {
-        let stored = self.read_short(view, &read_of(row)).ok().flatten();
+        let stored = self.read_short(view, &read_request_for(row)).ok().flatten();
         let stored = stored.and_then(|bytes| codec::decode::<ObjectRow>(&bytes).ok());
         stored.is_some_and(|stored| stored.stamp >= row.stamp)
     }
 
-    /// The key of the entry for `write`, which sorts by stamp within a partition. `None` if the crash cannot have lost these rows: the
-    /// stored row is at least as new, a promise or floor refuses them, or they are of a key generation whose rows were durable already.
+    /// The key of the entry for `write`. Keys sort by the write's timestamp within a partition.
+    ///
+    /// Returns `None` if the write needs no recovery, for one of these reasons:
+    /// - the stored row is at least as new;
+    /// - the tables would refuse the write as outdated;
+    /// - its key generation is older than [`SCANNED_GENERATION`], so it is already durable if it was applied.
     pub fn staged_key(&self, view: &dyn View, write: &WriteRows) -> Result<Option<Vec<u8>>, TablesError> {
         let Some(first) = write.rows.first() else { return Ok(None) };
         let row: ObjectRow = codec::decode(&first.bytes).map_err(RowError::from)?;

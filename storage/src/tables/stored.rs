@@ -1,4 +1,5 @@
-//! The stored encoding of a row: 16 bytes of row hash, one byte of flags, then the encoded row without its detail. Directory format 1.
+//! The stored encoding of a row in format 1: 16 bytes of row hash, one byte of flags, then the encoded row without its detail. A row's *detail* is
+//! its bulky part (inline data or a block list), which is stored in a separate keyspace.
 //!
 //! The hash is kept so that a change of the row can be taken out of the fingerprint, and rows compared with
 //! another replica's, without reading the detail. It depends on the row's content alone, so replicas that
@@ -33,7 +34,7 @@ pub struct Stored {
 }
 
 /// A row taken apart for storing.
-pub(crate) struct Parts {
+pub(crate) struct EncodedRow {
     pub(crate) value: Vec<u8>,
     pub(crate) hash: u128,
     pub(crate) detail: Option<Vec<u8>>,
@@ -54,14 +55,14 @@ fn row_hash(table: TableId, key: &[u8], short: &[u8], detail: Option<&[u8]>) -> 
 }
 
 /// Splits a row into its stored value, hash and detail.
-pub(crate) fn split_row<R: Row>(mut row: R, key: &RowKey, direct: bool) -> Parts {
+pub(crate) fn split_row<R: Row>(mut row: R, key: &RowKey, direct: bool) -> EncodedRow {
     let detail = row.detach();
     let bytes = codec::encode(&row);
     let hash = row_hash(R::TABLE, key.as_bytes(), &bytes, detail.as_deref());
     let flags = if detail.is_some() { HAS_DETAIL } else { 0 } | if row.is_live() { LIVE } else { 0 };
     let tracks_origin = supports_cas(R::TABLE) || matches!(R::TABLE, TableId::Feed | TableId::Bucket);
     let flags = flags | if direct && tracks_origin { DIRECT } else { 0 };
-    Parts { value: [&hash.to_le_bytes()[..], &[flags], &bytes].concat(), hash, detail }
+    EncodedRow { value: [&hash.to_le_bytes()[..], &[flags], &bytes].concat(), hash, detail }
 }
 
 impl Stored {
@@ -117,7 +118,7 @@ impl Source for Overlay<'_> {
 }
 
 /// The existing row at a key that is about to be written.
-pub(crate) struct Old<R> {
+pub(crate) struct ExistingRow<R> {
     pub(crate) row: R,
     pub(crate) stored: Stored,
     /// The row's detail is missing or does not match. The row was loaded without it, and the same row from another replica replaces it.
@@ -128,16 +129,16 @@ pub(crate) struct Old<R> {
 pub(crate) fn load_old<R: Row>(
     source: &(impl Source + ?Sized),
     key: &[u8],
-) -> Result<Option<Old<R>>, TablesError> {
+) -> Result<Option<ExistingRow<R>>, TablesError> {
     match load::<R>(source, key) {
-        Ok(found) => Ok(found.map(|(row, stored)| Old { row, stored, is_damaged: false })),
+        Ok(found) => Ok(found.map(|(row, stored)| ExistingRow { row, stored, is_damaged: false })),
         Err(error @ TablesError::Damaged { .. }) => {
             let Some(value) = source.value(Space::Table(R::TABLE), key)? else { return Ok(None) };
             let stored = Stored::parse(R::TABLE, key, &value)?;
             if !stored.has_detail {
                 return Err(error);
             }
-            Ok(Some(Old { row: stored.decode_short(key)?, stored, is_damaged: true }))
+            Ok(Some(ExistingRow { row: stored.decode_short(key)?, stored, is_damaged: true }))
         }
         Err(error) => Err(error),
     }

@@ -108,7 +108,7 @@ impl Background {
         Ok(())
     }
 
-    /// Queues blocks to be trimmed after `block_grace`, durably.
+    /// Durably queues blocks to be reduced to a fragment or removed (*trimmed*) after `block_grace`.
     pub(super) async fn trim_blocks(&self, blocks: &[Hash]) -> Result<(), RpcError> {
         self.queue_blocks(blocks, |block| Work::TrimBlock { block }).await
     }
@@ -123,7 +123,7 @@ impl Background {
         Ok(())
     }
 
-    /// This node's fragments, trim queue and spool. Does no I/O.
+    /// Statistics of this node's erasure-coded fragments, its trim queue and, on a witness node, its temporary block space. Does no I/O.
     pub fn share_stats(&self) -> ShareStats {
         let (fragments, fragment_bytes) = self.node.blocks.store.fragments();
         ShareStats {
@@ -134,7 +134,7 @@ impl Background {
         }
     }
 
-    /// Requests a round of a worker now, and wakes it.
+    /// Requests a full pass (*round*) of a worker now, and wakes the worker.
     pub async fn request_round(&self, worker: &'static str) -> Result<(), WorkerError> {
         let now_ms = self.node.env.wall_millis();
         self.block_work.change_round(&self.node, worker, |round| round.request(now_ms)).await?;

@@ -31,7 +31,7 @@ pub async fn start(background: &Arc<Background>, repair: Repair) -> Result<(), W
             missing_disk::stop_waiting(&background.node).await?;
             staged_rows::trust(&background.node).await?;
             if !lost.is_empty() {
-                // The trusted rows may include deleted objects, whose blocks are gone.
+                // Verify the node, because the accepted rows may include deleted objects whose blocks are gone.
                 verify::request(background).await?;
             }
             for partition in lost {

@@ -78,7 +78,7 @@ async fn accept_loop(shared: Arc<Shared>, listener: Box<dyn Listener>, socket_ki
                 shared.env.spawn("rpc connection", connection);
             }
             Err(error) => {
-                // Out of file descriptors, most likely: give others time to close some.
+                // The process has most likely run out of file descriptors. Pause, so that other tasks can close some.
                 tracing::warn!(%error, "cannot accept a connection");
                 tokio::time::sleep(Duration::from_millis(200)).await;
             }
@@ -141,7 +141,8 @@ async fn connection(shared: Arc<Shared>, accepted: Accepted, socket_kind: Socket
     drop(handshake_permit);
     let mut established = match established {
         Ok(established) => established,
-        // Normal where sites use the same private addresses. The peer reports it if no other route works.
+        // The peer meant to reach another node, which is normal where sites use the same private addresses. The peer reports the failure itself if
+        // no other route works.
         Err(error @ HandshakeError::Secure(SecureError::NotExpected)) => {
             return tracing::debug!(from, %error, "a handshake failed");
         }
@@ -178,7 +179,7 @@ async fn connection(shared: Arc<Shared>, accepted: Accepted, socket_kind: Socket
     drop(permit);
 }
 
-/// Serves a join connection. On failure, returns a message to log.
+/// Serves the connection of a machine that asks to join the cluster. On failure, returns a message to log.
 async fn serve_join(shared: &Shared, stream: BoxStream, from: &str) -> Result<(), String> {
     let registrar = shared.handler.registrar().ok_or("this node admits no machines")?;
     let exchange = async {

@@ -72,7 +72,7 @@ impl Shared {
     pub(crate) fn register(&self, number: u64, commands: mpsc::UnboundedSender<Command>) {
         let mut open_connections = self.open_connections.lock();
         if self.stopping.load(Ordering::Acquire) {
-            // It cannot fail: the receiver starts after this.
+            // The send cannot fail: the caller holds the receiver, and starts the connection's loop only after registering.
             let _ = commands.send(Command::Stop);
         }
         open_connections.insert(number, commands);

@@ -10,7 +10,7 @@ use std::path::Path;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
-/// With one worker, flushes and what follows them happen in order.
+/// Opens a database with a single worker thread, so that flushes and their follow-up work run in order.
 fn open(dir: &Path) -> fjall::Result<Database> {
     Database::builder(dir).worker_threads(1).open()
 }
@@ -85,7 +85,7 @@ fn a_flush_publishes_an_unfinished_batch() {
     let db = open(dir.path()).unwrap();
     let (rows, other) = (keyspace(&db, "rows"), keyspace(&db, "other"));
     other.insert("key", "value").unwrap();
-    // The first steps of a batch's commit, which publishes its sequence number only after the last item.
+    // Imitate the first steps of a batch commit: insert an item, but do not yet publish the batch's sequence number.
     rows.tree.insert("half", "value", db.supervisor.seqno.next());
     assert!(db.snapshot().get(&rows, "half").unwrap().is_none());
     other.rotate_memtable_and_wait().unwrap();

@@ -13,8 +13,8 @@ use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-/// Files are kept small: the engine syncs the last file of a compaction under a lock that blocks all reads and writes, and a journal sync waits for
-/// any file that is being written to the disk.
+/// The target size of table and blob files. It is small for two reasons: the engine syncs the last file of a compaction under a lock that blocks
+/// all reads and writes, and a journal sync waits for any file that is being written to the disk.
 pub(super) const FILE_BYTES: u64 = 8 << 20;
 /// The number and length of waits for readers of an old tree version. If they remain, its files are kept until the next call.
 const READER_WAITS: (u32, Duration) = (5, Duration::from_millis(100));

@@ -165,7 +165,7 @@ fn try_record(from: &mut impl Read) -> io::Result<Option<u64>> {
         let tag: [u8; 1] = take(from)?;
         checksum.update(&tag);
         length += 1 + match tag {
-            // Kind, compression, keyspace; lengths of the key, the value and the value as it is stored.
+            // An item's header holds its value type, compression and keyspace, then the lengths of the key, the value and the stored value.
             [ITEM] => {
                 let head: [u8; 20] = take(from)?;
                 if head[0] > MAX_VALUE_TYPE || head[1] > MAX_COMPRESSION {
@@ -226,7 +226,8 @@ fn records_after_damage(rest: &[u8]) -> io::Result<Vec<&[u8]>> {
     Ok(found)
 }
 
-/// Whether `bytes` begin with a record that cannot be parsed although its checksum is right. Damage does not produce that.
+/// Whether `bytes` begin with a record that has a correct checksum but cannot be parsed. This indicates a newer format, because corruption would
+/// break the checksum.
 fn is_unknown_record(bytes: &[u8]) -> bool {
     let (mut checksum, mut hashed_len) = (Xxh3::new(), RECORD_HEAD);
     bytes.first() == Some(&START)
@@ -337,7 +338,7 @@ mod tests {
         assert_eq!((surviving.len(), is_damaged), (9, true));
     }
 
-    /// Opening must fail and leave every journal as it was.
+    /// Returns the error from opening `dir`, and asserts that the attempt changed no journal.
     fn open_error(dir: &Path) -> MetaError {
         let read = |(number, path): (u64, PathBuf)| (number, std::fs::read(path).unwrap());
         let journals = || list(dir).unwrap().into_iter().map(read).collect::<Vec<_>>();

@@ -1,4 +1,4 @@
-//! Keeps fjall's first thread from spinning.
+//! Works around a busy loop in fjall's first worker thread.
 //!
 //! That thread is reserved for flushes. It requeues each compaction request, and immediately dequeues it again while all other threads are busy.
 //! During a full compaction, that uses a core for minutes. In fjall 3.1.13 the only setting that avoids it is a single thread, which would stall

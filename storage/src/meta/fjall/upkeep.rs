@@ -11,7 +11,7 @@ const UNUSED_KEY: &[u8] = &[0];
 /// How long to wait for a flush before compacting. Data flushed later is left to the next compaction.
 const FLUSH_TIMEOUT: Duration = Duration::from_secs(10);
 const POLL_INTERVAL: Duration = Duration::from_millis(10);
-/// fjall rewrites a quarter of the files with dead values at a time, the oldest first.
+/// The maximum number of compaction rounds. Several are needed, because each rewrites only the oldest quarter of the blob files with dead values.
 const MAX_ROUNDS: u32 = 20;
 /// Dead values are tolerated up to 1/`TOLERATED_DEAD_DIVISOR` of the keyspace's size.
 const TOLERATED_DEAD_DIVISOR: u64 = 16;
@@ -28,7 +28,8 @@ const PADDING_BATCH: usize = 4 << 20;
 #[derive(Clone, Copy)]
 pub(super) struct Blobs {
     pub(super) all: u64,
-    /// A lower bound: fjall detects an overwritten value only when a compaction sees both versions.
+    /// The bytes of overwritten and deleted values. This is a lower bound: fjall detects an overwritten value only when a compaction sees both
+    /// versions.
     pub(super) dead: u64,
 }
 

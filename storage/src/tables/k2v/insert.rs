@@ -1,4 +1,4 @@
-//! K2V inserts. The node assigns dots only here, in commit queue order.
+//! Applies K2V inserts. Only this module assigns write identifiers (*dots*) on a node, and it does so in commit queue order.
 
 use super::super::{Overlay, Tables, TablesError, apply, stored};
 use hayloft_common::codec;

@@ -1,4 +1,4 @@
-//! Keys of [`Space::K2v`], by their first byte:
+//! The key encodings of the K2V change log and partition key index in [`Space::K2v`]. The first byte selects the kind of entry:
 //! - 0: an item's row key → the position of its last change, in this node's log (`log`);
 //! - 1: partition key (as a row key prefix), position → sort key: the log of one partition key, each item once, at its last change;
 //! - 2: bucket, partition key → nothing: the partition keys that hold an item with a value, in order;
@@ -12,7 +12,7 @@ pub(super) const LOG: u8 = 1;
 pub(super) const INDEX: u8 = 2;
 pub(super) const COLLECTED: u8 = 3;
 
-/// A sentinel partition key length. Real partition keys are at most 1,040 bytes long.
+/// Marks the counter key of a bucket's totals. It takes the place of the partition key's length, which is at most 1,040 in a real key.
 const TOTALS: [u8; 2] = [0xff, 0xff];
 
 pub(super) fn entry(kind: u8, parts: &[&[u8]]) -> Vec<u8> {

@@ -36,9 +36,9 @@ fn base_of(key: &[u8]) -> Option<(&[u8], &[u8])> {
     key.split_at_checked(key.len() - sort_key.len())
 }
 
-/// Gives a position to each item that the overlay's kept requests changed. `next` gives positions in ascending order.
-/// The new entries belong to the present request.
-pub(crate) fn number(
+/// Assigns a log position to each item that the batch has changed. `next` returns positions in ascending order. The log entries stay pending until
+/// the caller calls [`Overlay::keep`].
+pub(crate) fn assign_positions(
     overlay: &mut Overlay<'_>,
     next: &mut dyn FnMut() -> u64,
 ) -> Result<Vec<Changed>, MetaError> {
@@ -60,7 +60,7 @@ pub(crate) fn number(
 }
 
 /// Removes a collected tombstone from the log, and records the highest position removed this way.
-pub(crate) fn collected(overlay: &mut Overlay<'_>, key: &[u8]) -> Result<(), TablesError> {
+pub(crate) fn remove_collected(overlay: &mut Overlay<'_>, key: &[u8]) -> Result<(), TablesError> {
     let position_key = entry(POSITION, &[key]);
     let (Some(old), Some((base, _))) = (overlay.get(Space::K2v, &position_key)?, base_of(key)) else {
         return Ok(());

@@ -11,7 +11,7 @@ mod read;
 pub use insert::Inserted;
 pub(crate) use keys::{index_key, of_partition};
 pub use log::Changed;
-pub(crate) use log::{collected, number};
+pub(crate) use log::{assign_positions, remove_collected};
 pub use read::{IndexPage, LogPosition};
 
 use super::reaction::Counts;
@@ -21,7 +21,11 @@ use keys::totals_of;
 use std::collections::BTreeMap;
 
 /// Updates the bucket's totals and the index after the counters of `base` changed by `delta`.
-pub(crate) fn counted(overlay: &mut Overlay<'_>, base: &[u8], delta: Counts) -> Result<(), TablesError> {
+pub(crate) fn update_totals(
+    overlay: &mut Overlay<'_>,
+    base: &[u8],
+    delta: Counts,
+) -> Result<(), TablesError> {
     if let Some(totals) = totals_of(base) {
         counters::change(overlay, &totals, delta)?;
     }

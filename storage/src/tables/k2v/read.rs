@@ -1,5 +1,7 @@
 //! K2V reads: items by key, pages of a range or of a bucket's partition keys, totals, and change checks for pollers. They work on any view and
 //! include tombstones.
+//!
+//! A poller's *marker* records its position in each node's change log, and the item states that it has already seen.
 
 use super::super::read::PAGE_BYTES;
 use super::super::stored::Stored;
@@ -218,7 +220,8 @@ fn caught_up(view: &dyn View, base: &[u8], marker: &Marker) -> Result<Vec<u32>, 
         let key = [base, &seen.sort_key].concat();
         let covers = match stored_at(view, &key)? {
             Some(stored) => stored.decode_short::<K2vItemRow>(&key)?.item.context().covers(&seen.context),
-            // A tombstone is collected only after every replica has it.
+            // An absent item counts as up to date if tombstones were collected here, because a tombstone is collected only after every replica has
+            // it.
             None => log::last_collected(view, base)? > 0,
         };
         if covers {

@@ -40,7 +40,7 @@ const MIN_DEAD_BYTES: u64 = 1 << 20;
 /// Dead bytes that every segment has: its header.
 const HEADER_BYTES: u64 = 64;
 /// The timeout for a disk to report its open segment.
-const CLOSE_TIMEOUT: Duration = Duration::from_secs(5);
+const DISK_QUERY_TIMEOUT: Duration = Duration::from_secs(5);
 
 #[derive(Default)]
 pub struct Compaction {
@@ -134,13 +134,14 @@ impl Compaction {
         self.skipped.lock().retain(|_, until| *until > now);
         let mut disks = Vec::new();
         for disk in node.blocks.store.disks().into_iter().filter(|disk| disk.writable) {
-            let appending = tokio::time::timeout(CLOSE_TIMEOUT, node.blocks.store.appending(disk.disk)).await;
+            let appending =
+                tokio::time::timeout(DISK_QUERY_TIMEOUT, node.blocks.store.appending(disk.disk)).await;
             let Ok(Ok(appending)) = appending else { continue };
             disks.push(Candidates { disk, appending, segments: node.blocks.store.segments(disk.disk) });
         }
         self.best(background, &disks, is_requested)?;
-        // A record looks dead until its index entry is committed. So the file sizes from before this wait are compared with the live
-        // counts from after it. If the wait fails, closing the segment reports that.
+        // A new record looks dead until its index entry is committed. Wait for the puts in flight, then compare the file sizes from before the wait
+        // with the live counts from after it. A timeout is ignored here, because `close_segment` waits again and reports it.
         let _ = wait_for_puts(node).await;
         for Candidates { disk, segments, .. } in &mut disks {
             let after = node.blocks.store.segments(disk.disk);

@@ -1,9 +1,11 @@
 //! The "metadata compaction" worker: reclaims the space of removed rows and overwritten values.
 //!
-//! The engine compacts level by level as rows arrive. However, it keeps deletion markers until a compaction reaches the last level, and
-//! reclaims only part of the overwritten data. This worker therefore fully compacts a keyspace that has much of either, once no more
-//! rows are waiting for removal. `hayloft repair compact` compacts all keyspaces. In an encrypted cluster it also replaces the
-//! journal, in which an idle node would keep rows from before a conversion for ever.
+//! The engine compacts level by level as rows arrive. However, it keeps deletion markers until a compaction reaches the last level, and reclaims
+//! only part of the overwritten data. This worker therefore fully compacts a keyspace that has much overwritten data, or that has many deletion
+//! markers once no more rows are waiting for removal.
+//!
+//! `hayloft repair compact` compacts all keyspaces. In an encrypted cluster it also replaces the journal, in which an idle node would otherwise
+//! keep plaintext rows from before encryption was enabled.
 
 use crate::meta::{JOURNAL_PADDING, SpaceStats};
 use crate::workers::background::PARTITION_DROP;

@@ -25,7 +25,8 @@ const DISK_TIMEOUT: Duration = Duration::from_mins(5);
 /// The time between checks of whether other nodes could refill this one.
 const POLL_INTERVAL: Duration = Duration::from_secs(10);
 
-/// Marks all of this node's partitions as lost, and starts a new incarnation.
+/// Marks all of this node's partitions as lost, so that they are copied again from other replicas. Also sets its incarnation, the number by which
+/// peers tell its runs apart.
 pub(crate) async fn mark_all_lost(node: &Arc<Node>, incarnation: u64) -> Result<(), WorkerError> {
     node.control.layout_store.handle_rollback(incarnation).await?;
     node.rows.begin_k2v_log().await?;

@@ -1,4 +1,5 @@
-//! The "retained blocks" worker: frees the released copies that no recovery point needs.
+//! The "retained blocks" worker: frees the retained copies that no recovery point needs any more. A *retained copy* is a block copy that was
+//! removed from the index, but stays on disk because a recovery point may need it.
 //!
 //! A pass runs after copies were released or the points have changed. Each entry remembers a point that needs it, so the data disks are
 //! read only for new entries and for those whose point is gone.
@@ -16,7 +17,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 const POLL_INTERVAL: Duration = Duration::from_secs(2);
-/// The pause after a pass grows by this much for each entry, which bounds the share of time spent on reading decided entries again.
+/// The pause after a pass grows by this much per entry. Every pass rereads all entries, so this bounds the fraction of time spent on passes.
 const PAUSE_PER_ENTRY: Duration = Duration::from_micros(50);
 const PAGE: usize = 8192;
 /// Entries changed concurrently, so that one sync covers many.
@@ -89,7 +90,7 @@ async fn decide(
     report: &Report,
 ) -> Result<bool, WorkerError> {
     let node = &background.node;
-    // The points are listed after the copies were read, so any later point was taken without them.
+    // List the points only after reading the copies. A point taken later cannot need these copies, because they had already left the index.
     let ids = background.recovery.point_ids();
     let Some(mut points) = background.recovery.points().await else { return Ok(false) };
     let decide_all = read_blocking(node, move |node| {

@@ -1,4 +1,5 @@
-//! Recovery of the rows that were staged in redo records before a crash (`common/docs/single-block.md`).
+//! Recovery of the rows that were staged in redo records before a crash (`common/docs/single-block.md`). A *staged row* is an object's row that was
+//! saved in the redo record of the object's only block, before being applied to the tables.
 //!
 //! A staged row may have been acknowledged, so the node refuses requests that depend on it until it is *decided*: applied or dropped
 //! (`serve::undecided`). Its block may exist only on this node, so recovery first replicates the block to a write quorum. Each row is decided
@@ -40,7 +41,8 @@ const PARALLEL: usize = 4;
 const RETRY: BackOff = BackOff { first: Duration::from_millis(100), longest: Duration::from_secs(1) };
 /// Added to the pause for each undecided row, because every attempt reads and sends its block.
 const RETRY_PER_ROW: Duration = Duration::from_millis(5);
-/// The timeout for asking other replicas about a row. Short, because its key is withheld meanwhile, and safety does not need the answer.
+/// The timeout for asking other replicas about a row. It is short because requests for the object are refused meanwhile, and recovery is safe
+/// without an answer.
 const PEER_DEADLINE: Duration = Duration::from_secs(2);
 /// The maximum number of keys listed in one warning.
 const WARN_KEYS: usize = 20;
@@ -108,7 +110,7 @@ fn warn(undecided: &[Arc<StagedRow>], error: &RpcError) {
     );
 }
 
-/// Lets a partition catch up once its rows are decided, because table sync skips it until then.
+/// Starts a task that requests anti-entropy whenever a partition's last staged row is decided, because anti-entropy skips the partition until then.
 pub(crate) fn compare_when_decided(background: &Arc<Background>) {
     let background = background.clone();
     background.node.env.clone().spawn("staged rows watch", async move {
@@ -186,11 +188,12 @@ async fn decide(node: &Node, staged: &Arc<StagedRow>, assume: Assume) -> Result<
     if staged.has_events { apply(node, staged, events, assume).await } else { Ok(()) }
 }
 
-/// Another replica's row of the object, if it is at least as new. No node stores a row before its block is on a write quorum.
+/// Fetches another replica's row of the object, if it is at least as new as `row`. Such a row is safe to apply, because no node stores a row before
+/// its block is on a write quorum.
 async fn copy_from_peers(node: &Node, row: &ObjectRow) -> Option<WriteRows> {
-    let (cluster, read) = (&node.control.cluster, staged::read_of(row));
+    let (cluster, read) = (&node.control.cluster, staged::read_request_for(row));
     let is_as_new = |copy: ObjectRow| {
-        copy.stamp >= row.stamp && staged::read_of(&copy) == read && copy.validate().is_ok()
+        copy.stamp >= row.stamp && staged::read_request_for(&copy) == read && copy.validate().is_ok()
     };
     for other in other_replicas(node, &placement_hash_of(&read.partition_key)) {
         let epoch = cluster.layout().epoch;
@@ -219,7 +222,7 @@ async fn fence(node: &Node, row: &ObjectRow) -> bool {
     {
         return false;
     }
-    let request = PrepareRow { row: staged::read_of(row), ballot, wanted: Wanted::Anything };
+    let request = PrepareRow { row: staged::read_request_for(row), ballot, wanted: Wanted::Anything };
     let query_peer =
         |other: &NodeId| cluster.call_at(layout.epoch, *other, &request, Body::empty(), PEER_DEADLINE);
     let is_older =
@@ -242,7 +245,8 @@ fn other_replicas(node: &Node, placement: &Hash) -> Vec<NodeId> {
 async fn apply(node: &Node, staged: &StagedRow, rows: WriteRows, assume: Assume) -> Result<(), RpcError> {
     let Some((epoch, _)) = entry_if_needed(node, staged, assume).await? else { return Ok(()) };
     match node.rows.submit_at(epoch, Job::rows(rows).without_sync()).await {
-        // The write was refused before the crash too, or the stored row is corrupt and will be replaced by another node's.
+        // These errors also decide the row. An invalid write was refused before the crash too, and a corrupt stored row will be replaced by another
+        // node's.
         Ok(_) | Err(RpcError::Remote { code: RemoteCode::BadRequest | RemoteCode::Corrupt, .. }) => Ok(()),
         Err(error) => Err(error),
     }
@@ -260,7 +264,8 @@ async fn entry_if_needed(
         return Ok(None);
     }
     let entry = node.rows.blocking(move |rows| Ok(rows.engine.get(Space::Node, &key)?)).await?;
-    // A refill drops the entry with the partition's rows. A row that was applied meanwhile could outlive its collected tombstone.
+    // Do not apply rows to a partition that is about to be copied again from other replicas, which also drops this entry. A row applied meanwhile
+    // could revive an object whose tombstone was garbage collected.
     let is_lost = [state, node.control.layout_store.state(staged.partition)] != [PartitionState::Member; 2];
     if entry.is_some() && is_lost && assume != Assume::OtherNodesAreLost {
         return Err(RpcError::remote(RemoteCode::NotReady, "the partition is waiting to be refilled"));

@@ -1,4 +1,6 @@
-//! The "trim" worker: reduces this node's copies to its share, which is a fragment or nothing (`common/docs/shares.md`).
+//! The "trim" worker: reduces this node's whole copies of blocks to its share (`common/docs/shares.md`). A node's *share* of a block is the part
+//! that it stores: the whole block, one erasure-coded fragment, or nothing. A layout *with shares* is one in which some node stores less than whole
+//! blocks.
 //!
 //! Invariant P2: a copy is trimmed only after every other node of the partition has confirmed its own minimum share, with the same live
 //! references and at the same epoch. The commit fails if the epoch, the references or the copy have changed since. Each node decides for
@@ -110,8 +112,10 @@ impl Worker<Background> for Trim {
     }
 }
 
-/// Whether the trim queue is empty. Even a node that joined after erasure coding was disabled queues the blocks of coded references. No blocking
-/// thread is needed: this is a single seek, in a range that a cluster without shares never writes.
+/// Whether the trim queue is empty. It can have entries even on a node that joined after erasure coding was disabled, because references with the
+/// coded storage class still queue their blocks.
+///
+/// The read needs no blocking thread: it is a single seek, in a range that a cluster without shares never writes.
 fn is_queue_empty(engine: &dyn Engine) -> bool {
     queue::read(engine, &Kind::TrimBlock.range(), 1).is_ok_and(|entries| entries.is_empty())
 }

@@ -1,4 +1,6 @@
-//! Reads the trim queue, and selects the copies that exceed this node's share and are due.
+//! Reads the trim queue, and selects the block copies that are due to be reduced (*trimmed*) to this node's share.
+//!
+//! A node's *share* of a block is the part that it stores: the whole block, one erasure-coded fragment, or nothing.
 
 use crate::blocks::Location;
 use crate::meta::{Direction, KeyRange, Space, Step};
@@ -80,7 +82,7 @@ pub(super) fn read_page(
         };
         page.blocks += 1;
         page.bytes += u64::from(location.len);
-        // A timestamp far in the future was set by a wrong clock.
+        // Use the absolute difference, so that an entry that a wrong clock dated far in the future is also due.
         let is_due = u128::from(now_ms.abs_diff(entry.queued_ms)) >= grace.as_millis();
         if is_due && node.control.is_member(partition) && !layout.is_changed(partition) {
             let target = holding.target;

@@ -3,9 +3,9 @@
 //! Each arrival or renewal of a live reference schedules, or reschedules, a check. Most checks find a committed version and do nothing.
 //! A reference is dropped only if both of these hold:
 //!
-//! - It has not been renewed for `uncommitted_age`: neither on this node, whose clock must not have jumped in that time, nor on a read
-//!   quorum of its replicas, by their clocks. A writer needs a write quorum to confirm each renewal, and abandons its version long
-//!   before that age if it gets none. No writer can therefore still commit the version.
+//! - It has not been renewed for `uncommitted_age`, either on this node or on a read quorum of its replicas. Each node measures the age by its own
+//!   clock, and this node's clock must not have jumped in that time. A writer that cannot renew on a write quorum abandons its version long before
+//!   that age, so no writer can still commit the version.
 //! - Every replica of the row that would refer to the version has replied that it does not have that version.
 //!
 //! If another node saw a later renewal, the check is rescheduled with that node's timestamp. Using the current time would look like a
@@ -36,7 +36,7 @@ use tokio::sync::Mutex;
 pub const NAME: &str = "check references";
 
 /// The most references checked in one step.
-const STEP: BatchLimits = BatchLimits { entries: 4096, bytes: 1 << 20 };
+const STEP_LIMITS: BatchLimits = BatchLimits { entries: 4096, bytes: 1 << 20 };
 /// Requests in flight at once.
 const PARALLEL: usize = 16;
 
@@ -68,7 +68,7 @@ impl Worker<Background> for CheckRefs {
         }
         // Read the queue even while the clock is untrusted, so that future timestamps are corrected without waiting for `uncommitted_age`.
         let mut reader = self.0.lock().await;
-        let eligible = reader.next(node, report, schedule, STEP, |_| true).await?;
+        let eligible = reader.next(node, report, schedule, STEP_LIMITS, |_| true).await?;
         if background.clock_monitor.time_since_jump(&node.env) >= age {
             check(background, report, eligible.entries).await?;
         }
@@ -122,8 +122,10 @@ async fn check(
     finish(node, finished).await
 }
 
-/// Confirms that retained versions that appear abandoned cannot be restored. A failed write, such as an attempt to encrypt the blocks, may have
-/// replaced a version's own row while the object's row still holds the version. The next write based on the object's row would restore it.
+/// For versioned buckets, confirms that versions that appear abandoned cannot come back.
+///
+/// A failed write, such as an attempt to encrypt the blocks, may have replaced a version's own row while the object's row still holds the version.
+/// The next write based on the object's row would then restore the version.
 async fn fence(
     node: &Arc<Node>,
     report: &Report,

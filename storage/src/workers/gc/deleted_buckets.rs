@@ -19,8 +19,8 @@ const PAGE_ROWS: u32 = 500;
 
 /// Empties the bucket whose tombstone is stored at `key`. All its replicas must have confirmed the tombstone at `epoch`.
 ///
-/// Returns false if objects remain. That happens if the tombstone came from a peer rather than a gateway, because one faulty node could have spread
-/// it.
+/// Returns false if objects remain. Objects are deleted only if this node received the bucket's tombstone directly from a gateway, because a
+/// tombstone copied from a peer could originate from a single faulty node.
 pub(super) async fn sweep(node: &Arc<Node>, epoch: u64, key: Vec<u8>) -> Result<bool, WorkerError> {
     let stored = pull::read_blocking(node, move |node| {
         let Some(value) = node.rows.engine.get(Space::Table(TableId::Bucket), &key)? else { return Ok(None) };
@@ -33,7 +33,7 @@ pub(super) async fn sweep(node: &Arc<Node>, epoch: u64, key: Vec<u8>) -> Result<
     let layout = node.control.cluster.layout();
     for shard in Shard::all(&bucket) {
         let placement = placement_hash_of(&shard.partition_key());
-        // A late row may be on any one replica.
+        // Read every replica, because an object written after the deletion may have reached only one of them.
         for replica in members(&layout, layout.partition_of(&placement)) {
             let mut next = Some(Vec::new());
             while let Some(from) = next {

@@ -1,4 +1,5 @@
-//! The "drop events" worker: deletes the events up to a feed's `dropped` watermark (`common/docs/change-feed.md`, "Trimming").
+//! The "drop events" worker: deletes a change feed's old events, up to the timestamp in its `dropped` watermark (`common/docs/change-feed.md`,
+//! "Trimming").
 //!
 //! Every replica does this for itself. No tombstones are needed, because a node ignores copies of the events that it has dropped.
 

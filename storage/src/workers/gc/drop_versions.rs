@@ -32,9 +32,9 @@ use tokio::sync::Mutex;
 pub const NAME: &str = "drop versions";
 
 /// The most versions processed in one step, and bytes of their block lists.
-const STEP: BatchLimits = BatchLimits { entries: 4096, bytes: 1 << 20 };
+const STEP_LIMITS: BatchLimits = BatchLimits { entries: 4096, bytes: 1 << 20 };
 /// The most uploads processed in one step.
-const STEP_UPLOADS: BatchLimits = BatchLimits { entries: 16, bytes: 1 << 20 };
+const UPLOAD_STEP_LIMITS: BatchLimits = BatchLimits { entries: 16, bytes: 1 << 20 };
 /// The longest wait after a pass with failures.
 const RETRY: Duration = Duration::from_mins(1);
 /// Part rows read and deleted at once.
@@ -78,17 +78,17 @@ impl Worker<Background> for DropVersions {
             return Ok(Next::After(schedule.poll_interval()));
         }
         let mut state = self.0.lock().await;
-        // A running download reads the manifest as it goes, so it needs the same grace as the blocks.
+        // A running download reads a large object's block list (its manifest) incrementally, so manifests need the same grace period as blocks.
         state.versions.manifest_delay = background.settings.block_grace;
         let errors = report.status().errors;
         // Uploads first, because deleting their parts queues versions to drop.
         if !state.uploads_scanned {
             let eligible =
-                state.uploads.next(node, &Report::default(), schedule, STEP_UPLOADS, |_| true).await?;
+                state.uploads.next(node, &Report::default(), schedule, UPLOAD_STEP_LIMITS, |_| true).await?;
             state.uploads_scanned = eligible.is_last;
             drop_uploads(node, report, eligible.entries).await?;
         }
-        let eligible = state.versions.next(node, report, schedule, STEP, |_| true).await?;
+        let eligible = state.versions.next(node, report, schedule, STEP_LIMITS, |_| true).await?;
         drop_versions(node, report, eligible.entries).await?;
         state.failed |= report.status().errors > errors;
         if eligible.is_last && state.uploads_scanned {
@@ -107,7 +107,7 @@ impl Worker<Background> for DropVersions {
 }
 
 /// A queued version to drop.
-struct Queued {
+struct QueuedVersion {
     key: Bytes,
     entry: Entry,
     subject: Subject,
@@ -115,11 +115,11 @@ struct Queued {
     manifest: bool,
 }
 
-fn queued((key, entry): (Bytes, Entry)) -> Option<Queued> {
+fn queued((key, entry): (Bytes, Entry)) -> Option<QueuedVersion> {
     let Work::DropVersion { version, owner, blocks, manifest_chunks } = &entry.work else { return None };
     let subject = Subject { version: *version, owner: owner.clone() };
     let (blocks, manifest) = (blocks.clone(), *manifest_chunks > 0);
-    Some(Queued { key, entry, subject, blocks, manifest })
+    Some(QueuedVersion { key, entry, subject, blocks, manifest })
 }
 
 async fn drop_versions(
@@ -127,7 +127,7 @@ async fn drop_versions(
     report: &Report,
     entries: Vec<(Bytes, Entry)>,
 ) -> Result<(), WorkerError> {
-    let queued: Vec<Queued> = entries.into_iter().filter_map(queued).collect();
+    let queued: Vec<QueuedVersion> = entries.into_iter().filter_map(queued).collect();
     if queued.is_empty() {
         return Ok(());
     }

@@ -167,7 +167,8 @@ impl Worker<Background> for Promises {
             node.rows.blocking(move |rows| Ok(promise::entries(&*rows.engine.snapshot(), &range, PAGE)?));
         let (entries, next) = page.await?;
         let (mut unchanged, is_finished) = self.find_unchanged(entries, next);
-        // Removing a promise can raise a floor, which would refuse an acknowledged row that is still staged or on a missing disk.
+        // Skip partitions in which crash recovery is unfinished. Removing a promise can raise the minimum stamp for new rows (the floor), which
+        // could then refuse an acknowledged row that has yet to be replayed.
         unchanged.retain(|(key, _)| {
             key.first_chunk()
                 .is_some_and(|bytes| node.control.is_member(Partition(u16::from_be_bytes(*bytes))))

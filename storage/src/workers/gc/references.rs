@@ -1,4 +1,5 @@
-//! Deletes a version's block references and manifest rows, and notifies the other replicas that the work is done.
+//! Deletes a version's block references and manifest rows, and notifies the other replicas that the work is done. *Manifest rows* hold the block
+//! list of a version that is too large to list its blocks in its own row.
 //!
 //! The references of many versions are batched into one write per partition, which marks them deleted on a write quorum. Each replica
 //! then queues the block for the resync worker. A manifest row is deleted only after the references that it lists, so that an
@@ -37,13 +38,13 @@ const MANIFEST_PAGE: u32 = 8;
 const NOTIFY_DEADLINE: Duration = Duration::from_secs(5);
 
 /// One write of references in one partition. `version_indexes` has the indexes of their versions in the caller's list.
-struct References {
+struct ReferenceBatch {
     placement: Hash,
     rows: Vec<RowBytes>,
     version_indexes: BTreeSet<usize>,
 }
 
-fn batches(partition_of: impl Fn(&Hash) -> u16, dropped: &[(Subject, Vec<Hash>)]) -> Vec<References> {
+fn batches(partition_of: impl Fn(&Hash) -> u16, dropped: &[(Subject, Vec<Hash>)]) -> Vec<ReferenceBatch> {
     let mut groups: BTreeMap<u16, Vec<(usize, Hash)>> = BTreeMap::new();
     for (index, (_, blocks)) in dropped.iter().enumerate() {
         for block in blocks.iter().collect::<BTreeSet<_>>() {
@@ -52,7 +53,7 @@ fn batches(partition_of: impl Fn(&Hash) -> u16, dropped: &[(Subject, Vec<Hash>)]
     }
     let mut out = Vec::new();
     for references in groups.into_values() {
-        let mut batch: Option<(References, usize)> = None;
+        let mut batch: Option<(ReferenceBatch, usize)> = None;
         for (index, block) in references {
             let Subject { version, owner } = dropped[index].0.clone();
             let class = StorageClass::Standard;
@@ -63,7 +64,7 @@ fn batches(partition_of: impl Fn(&Hash) -> u16, dropped: &[(Subject, Vec<Hash>)]
             }
             let empty = || {
                 let placement = placement_hash_of_block(&block);
-                (References { placement, rows: Vec::new(), version_indexes: BTreeSet::new() }, 0)
+                (ReferenceBatch { placement, rows: Vec::new(), version_indexes: BTreeSet::new() }, 0)
             };
             let (batch, len) = batch.get_or_insert_with(empty);
             *len += bytes.len();
@@ -82,7 +83,7 @@ pub(super) async fn drop_references(
 ) -> Result<(Vec<bool>, Option<WorkerError>), WorkerError> {
     let tables = node.rows.plane()?.tables;
     let batches = batches(|block| tables.partition(block.as_bytes()), dropped);
-    let writes = batches.into_iter().map(|References { placement, rows, version_indexes }| async move {
+    let writes = batches.into_iter().map(|ReferenceBatch { placement, rows, version_indexes }| async move {
         let done = write_merge(node, placement, rows).await;
         (version_indexes, done)
     });

@@ -1,4 +1,4 @@
-//! The replicas of a partition: this node's rank among them, and requests to all of them.
+//! Helpers for garbage collection: ranks a partition's replicas to decide which one acts first, and sends a request to all of them.
 
 use crate::node::Node;
 use futures::future::join_all;

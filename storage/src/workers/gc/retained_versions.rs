@@ -1,9 +1,11 @@
 //! Decides whether a retained version in a versioned bucket is permanently deleted.
 //!
-//! A tombstone of the version's row is no proof: the deletion that wrote it may have failed and reached only this node, while other
-//! nodes continue to update the version. Every change to a key's retained versions is a conditional write of the object's row
-//! (`common/docs/versions.md`). This module therefore uses such a write both to read the state and to fence it: afterwards, no
-//! operation that began earlier can restore the version. The same holds for the blocks of a version that were replaced by encrypted ones.
+//! A tombstone in the version's row does not prove this. The deletion may have failed after reaching only this node, while other nodes continue to
+//! update the version.
+//!
+//! Every change to a key's versions is a conditional write of the object's row (`common/docs/versions.md`). This module therefore makes such a
+//! write itself, which both reads the state and fences it: no operation that began earlier can restore the version afterwards. The same check
+//! decides whether a version's plaintext blocks were permanently replaced by encrypted ones.
 
 use super::version_liveness::{Liveness, Subject, read_and_write_back, superseded};
 use crate::node::Node;
@@ -98,7 +100,7 @@ async fn liveness(node: &Arc<Node>, subject: &Subject, key: &str) -> Result<Live
         };
         let is_settled = match (&derived_row, &current) {
             (Some(row), _) => row.stamp == version_row.stamp,
-            // The write that deleted the version is the object's newest.
+            // No fencing write is needed if the version is live, or if the write that deleted it is the object's newest.
             (None, Some(row)) => is_live || row.stamp == version_row.stamp,
             (None, None) => is_live,
         };

@@ -1,7 +1,8 @@
 //! Detects a node whose disks were rolled back to before a collection of tombstones (`common/docs/data-safety.md`, "Rolled-back nodes").
 //!
-//! Such a node has rows whose tombstones no longer exist. Before tombstones are removed, each replica therefore advances a counter, its
-//! *collection round*, and the others record it. A node that is behind their record refills its metadata.
+//! Such a node holds deleted rows whose tombstones no longer exist. Before tombstones are removed, each replica therefore increments a counter, its
+//! *collection round*, and the other replicas record the value. A node whose counter is below the recorded value was rolled back, and copies its
+//! metadata again from its peers.
 
 use crate::node::Node;
 use futures::future::try_join_all;
@@ -20,7 +21,8 @@ const RETRY_INTERVAL: Duration = Duration::from_millis(100);
 
 /// A node that cannot connect to any other replica serves after this time, because a gateway may still reach a quorum.
 const UNREACHABLE_TIMEOUT: Duration = Duration::from_secs(3);
-/// The limit while a connection is open or still being attempted. A bridge is tried only after the direct attempt has timed out.
+/// The timeout of the check while a connection to a replica is open or being attempted. It is longer, because a relayed connection is tried only
+/// after the direct attempt has timed out.
 const CONNECTING_TIMEOUT: Duration = Duration::from_secs(15);
 
 /// Merges the collection rounds that a peer has recorded. If they show that this node was rolled back, it stops serving and returns an error.

@@ -34,7 +34,7 @@ use std::time::Duration;
 pub const NAME: &str = "tombstones";
 
 /// The most tombstones examined in one step.
-const STEP: BatchLimits = BatchLimits { entries: 2048, bytes: 1 << 20 };
+const STEP_LIMITS: BatchLimits = BatchLimits { entries: 2048, bytes: 1 << 20 };
 /// Bytes of rows in one request.
 const BATCH_BYTES: usize = 1 << 20;
 /// Confirmations or removals in flight at once.
@@ -44,8 +44,8 @@ const MAX_WAITING: usize = 50_000;
 /// The first and the longest backoff for a partition that failed. It doubles each time.
 const RETRY: (Duration, Duration) = (Duration::from_secs(2), Duration::from_mins(10));
 
-/// Whether the tombstones of a table are never collected. Gateways authenticate these deletions, and without them any one node could
-/// bring back the authentic row that was deleted.
+/// Whether the tombstones of a table are kept forever. In an encrypted cluster, this applies to keys, tokens, buckets and settings. Without the
+/// tombstone, a single node could replay the deleted row, and gateways would accept it as authentic.
 pub fn is_permanent(table: TableId, keys: KeyState) -> bool {
     keys.is_encrypted()
         && matches!(table, TableId::Key | TableId::AdminToken | TableId::Bucket | TableId::Settings)
@@ -135,7 +135,8 @@ impl Worker<Background> for Tombstones {
         let mut reader = self.reader.lock().await;
         let is_last = if self.state.lock().waiting_keys.len() < MAX_WAITING {
             let backoff = self.backoff(node.env.now());
-            let eligible = reader.next(node, report, schedule, STEP, move |p| !backoff.contains(&p)).await?;
+            let eligible =
+                reader.next(node, report, schedule, STEP_LIMITS, move |p| !backoff.contains(&p)).await?;
             self.confirm_first(background, report, eligible.entries).await?;
             eligible.is_last
         } else {
@@ -376,7 +377,7 @@ async fn load_tombstones(
                 continue;
             }
             let stamp = with_row!(table, R => stored.decode_short::<R>(&key)?.stamp());
-            // Removing a future-dated tombstone would force plain writes of other rows above its stamp.
+            // Keep a future-dated tombstone. Removing it would raise the minimum stamp for new rows of its partition key into the future.
             if stamp.is_some_and(|stamp| stamp.micros > now_us) {
                 continue;
             }

@@ -278,7 +278,8 @@ pub(super) async fn superseded(
     Ok((states, failed))
 }
 
-/// The row's version according to a read quorum and this node, made durable on a write quorum. `differ`: their copies differed.
+/// Reads the row's current version from a read quorum and this node, and makes it durable on a write quorum. `differ` says that an earlier read
+/// found differing copies.
 async fn settle(
     node: &Arc<Node>,
     address: &RowAddress,

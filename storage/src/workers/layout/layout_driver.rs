@@ -5,8 +5,8 @@
 //! another takes over if one stops midway. Concurrent drivers are safe because each epoch is decided by consensus. Whether the data is
 //! complete is decided by [`Agreement::may_advance`], from the progress that all nodes report.
 //!
-//! With sparse gossip, only the first few reachable nodes dial the nodes that a phase waits for, and so find out which are down. The
-//! others check less often.
+//! *Sparse gossip* is the mode of large clusters, in which a node gossips only with its neighbours and dials other nodes on demand. In that mode,
+//! only the first few reachable nodes dial the nodes that a phase waits for, to find out which are down. The others check less often.
 //!
 //! The worker also publishes this node's progress, and makes the node distrust its metadata if that was rolled back
 //! ([`Membership::newer_incarnation`](hayloft_proto::membership::Membership::newer_incarnation)). It sleeps while nothing changes.
@@ -30,7 +30,7 @@ const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// With sparse gossip: how many nodes actively drive a change, and the poll interval of the standby nodes.
 const DRIVERS: usize = 3;
 const STANDBY_INTERVAL: Duration = Duration::from_secs(5);
-/// The poll interval otherwise. Every change wakes the worker.
+/// The poll interval while no layout change is in progress. Every change wakes the worker.
 const IDLE_INTERVAL: Duration = Duration::from_hours(1);
 /// How long [`LayoutDriver::yield_to_clone`] keeps this process out of service after its first, second and later displacements.
 const CLONE_WAITS: [Duration; 3] = [Duration::ZERO, Duration::from_secs(40), Duration::from_mins(10)];
@@ -44,7 +44,8 @@ pub struct LayoutDriver {
     displaced: Mutex<Displaced>,
 }
 
-/// How often a newer incarnation has displaced this process, and until when it yields to that incarnation.
+/// How often this process was displaced, and until when it stays out of service. It is *displaced* when peers know a higher incarnation (a number
+/// that increases at each start) for this node than its own.
 #[derive(Default)]
 struct Displaced {
     occurrences: usize,
@@ -139,7 +140,7 @@ impl LayoutDriver {
         let down = node.control.membership.down(background.settings.down_after);
         let mut ready = self.ready.lock();
         let agreement = Agreement::new(node.control.membership.clone());
-        // The others refuse proposals from a bridge, and from any other node without a role.
+        // A node without a role in the layout never drives a change, because the other nodes would refuse its proposals.
         if !layout.has_role(node.id) || !agreement.may_advance(layout, &down, node.control.planted) {
             *ready = None;
             return None;

@@ -1,6 +1,8 @@
 //! The "layout sync" worker: completes this node's replicas after a layout change and reports when it is done
 //! (`common/docs/layout-phases.md`).
 //!
+//! A node's *share* of a block is the part that it stores: the whole block, one erasure-coded fragment, or nothing.
+//!
 //! For each partition of this node whose replica set or shares changed in the current layout version, it copies:
 //!
 //! 1. The promises of conditional writes, then the rows. It pulls them from a read quorum of the set that serves reads, one node at a
@@ -52,8 +54,8 @@ struct Task {
 
 /// The partitions that `own_id` must complete for the current version.
 ///
-/// A node in the source set counts towards the quorum, because it holds what it acknowledged. A node that missed the change and was never
-/// complete always needs another source.
+/// If this node is among the sources, it counts towards their quorum, because it holds the writes that it acknowledged. However, if it missed the
+/// change and was never complete, it must pull from at least one other node.
 fn plan(layout: &ActiveLayout, holdings: &Holdings, own_id: NodeId) -> Vec<Task> {
     let missed_change = layout.old.as_ref().is_none_or(|old| holdings.synced() < old.version);
     let task = |partition: Partition| {
@@ -76,14 +78,14 @@ struct State {
     /// The nodes that each partition was pulled from.
     pulled: BTreeMap<Partition, BTreeSet<NodeId>>,
     /// Blocks of partitions whose rows are complete.
-    blocks: BTreeMap<Partition, Blocks>,
+    blocks: BTreeMap<Partition, BlockProgress>,
     /// When to retry a node, or a node for one partition.
     retry_at: BTreeMap<(NodeId, Option<Partition>), Duration>,
 }
 
 /// The progress of a partition's blocks.
 #[derive(Clone, Debug, Default)]
-struct Blocks {
+struct BlockProgress {
     /// When the first check began.
     since: Option<Duration>,
     /// Where this pass continues, and how many blocks it has found missing.
@@ -249,7 +251,7 @@ async fn check_page(
     background: &Arc<Background>,
     layout: &ActiveLayout,
     partition: Partition,
-    blocks: &mut Blocks,
+    blocks: &mut BlockProgress,
 ) -> Result<(), WorkerError> {
     let node = &background.node;
     let now = node.env.now();

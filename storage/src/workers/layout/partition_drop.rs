@@ -7,8 +7,8 @@
 //!   read quorum with another node that misses the same write. It therefore does not serve the partition until it has dropped its rows and pulled
 //!   them again from a quorum of the *other* replicas. The old rows are kept until those replicas respond, in case they never do.
 //!
-//! A refill also waits until every write or promise that this node acknowledged before the rollback, and that may still be in flight to
-//! other nodes, has expired. Such an operation counts on both this node and the others for its quorum.
+//! A refill also waits until all operations that this node acknowledged before the rollback have timed out. Such a write or promise may still be on
+//! its way to the other replicas, and could reach its quorum with an acknowledgement that this node has forgotten.
 //!
 //! Blocks are released by the resync worker as usual, once nothing refers to them.
 

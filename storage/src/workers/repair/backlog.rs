@@ -1,7 +1,8 @@
-//! The blocks that this node lacks, for its report: how many are queued, and how many of those are stuck.
+//! Counts the blocks that this node lacks, for its status report: how many are queued for fetching, and how many of those are stuck.
 //!
-//! A few missing blocks are normal, because writes do not wait for the slowest node. A block is *stuck* if that does not explain it: it
-//! was on a failed disk, or the fetches of its share keep failing. One such block can leave an object without redundancy.
+//! A few missing blocks are normal, because writes do not wait for the slowest node. A missing block is *stuck* if it was on a failed disk, or if
+//! fetching this node's share keeps failing. One stuck block can leave an object without redundancy. A node's *share* of a block is the part that
+//! it stores: the whole block, one erasure-coded fragment, or nothing.
 
 use crate::meta::{Direction, Space, Step, View};
 use crate::node::Node;
@@ -17,7 +18,8 @@ use std::cell::RefCell;
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-/// A reference can arrive before its block. A block that was never here counts as stuck only after this many failures, about 10 s.
+/// A block that this node never had counts as stuck only after this many failed fetches, about 10 s, because a reference can arrive before its
+/// block.
 const STUCK_AFTER: u32 = 4;
 /// The most failed blocks that are examined, because a report must be quick.
 const MAX_EXAMINED: usize = 10_000;
@@ -87,8 +89,8 @@ enum MissingReason {
     Unfetched,
 }
 
-/// Why a needed block is missing, if it is. The index alone is not enough: it keeps the entries of a failed disk, and has none for blocks that a
-/// witness need not store.
+/// Why a needed block is missing, or `None` if it is not. An index lookup alone cannot tell: the index keeps the entries of a failed disk, and a
+/// metadata-only (witness) node rightly has no entry for most blocks.
 fn missing_reason(
     node: &Node,
     layout: &ActiveLayout,

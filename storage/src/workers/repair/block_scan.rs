@@ -3,7 +3,8 @@
 //!
 //! It makes three passes, none of which reads block contents. They check that every live reference in a partition of this node has an
 //! index entry with an existing, readable location, that every index entry has a live reference, and that every file of a large block
-//! has an index entry. Copies that exceed this node's share are queued for trimming.
+//! has an index entry. Copies that exceed this node's share are queued for trimming. A node's *share* of a block is the part that it stores: the
+//! whole block, one erasure-coded fragment, or nothing.
 //!
 //! A scan runs after an unclean shutdown, when a disk is lost, removed from the configuration or partly deleted, after a change to a layout with
 //! shares, and on demand (`hayloft repair blocks`). It resumes after a restart.
@@ -80,7 +81,7 @@ impl Worker<Background> for BlockScan {
             // A disk that is lost during a round restarts the round.
             let (now, disks) = (node.env.wall_millis(), present_disks(node));
             let first = round.number == 0 && round.wanted.is_none();
-            // A scan is deferred only while this node does not know which blocks are needed.
+            // A delayed scan starts early once the layout is synced, because the delay only gives block references time to arrive.
             let due = round.is_due(now) || (round.wanted.is_some() && is_layout_synced(node));
             if !disks_changed && !first && !due {
                 if disks.keys().any(|disk| !round.disks.contains_key(disk)) {

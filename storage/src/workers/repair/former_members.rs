@@ -1,4 +1,5 @@
-//! Blocks that only a former replica still has (`common/docs/data-safety.md`, "Former replicas").
+//! Protects and finds blocks whose last copy is on a node that no longer replicates their partition (`common/docs/data-safety.md`, "Former
+//! replicas").
 //!
 //! A former replica keeps a partition as long as any current replica lacks some of its blocks. A replica that has lost a block also queries the nodes
 //! outside the replica set.
@@ -31,7 +32,7 @@ pub(crate) async fn complete_on_replicas(
         let cluster = &node.control.cluster;
         match cluster.call_at(layout.epoch, replica, &ReadIncomplete {}, Body::empty(), DEADLINE).await {
             Ok((incomplete, _)) => Some((replica, incomplete)),
-            // Release 0.3 reports only that it has finished the move.
+            // Release 0.3 cannot report missing blocks, so it is assumed to have none once it has finished the layout change.
             Err(RpcError::Remote { code: RemoteCode::Unsupported, .. }) => Some((replica, BTreeSet::new())),
             Err(_) => None,
         }
@@ -50,9 +51,9 @@ pub(crate) async fn complete_on_replicas(
     partitions.iter().copied().filter(is_complete).collect()
 }
 
-/// Removes the tasks that would release a block of another node's partition while a replica of it lacks blocks.
+/// Postpones the deletion of blocks in partitions that this node no longer holds, while a current replica of the partition lacks blocks.
 ///
-/// A former replica that has lost its database has no references left to protect its blocks.
+/// References normally protect such blocks, but a former replica that has lost its database has no references left.
 pub(super) async fn defer_needed_releases(node: &Node, tasks: &mut Vec<Task>) {
     let layout = node.control.cluster.layout();
     let former_partition = |task: &Task| {

@@ -1,4 +1,6 @@
 //! Finds the blocks that this node should store but has no readable copy of, and checks whether any other node has one.
+//!
+//! A node's *share* of a block is the part that it stores: the whole block, one erasure-coded fragment, or nothing.
 
 use crate::meta::{Direction, KeyRange, Space, Step};
 use crate::node::Node;
@@ -57,8 +59,11 @@ pub fn missing(node: &Node, partition: Partition, from: Option<&[u8]>) -> Result
     Ok(Missing { missing, next })
 }
 
-/// Those of `blocks` that cannot be rebuilt from the shares of this node and the other replicas. Empty while a replica does not answer, unless
-/// the operator has skipped it, or has removed its role and purged the block.
+/// Returns those of `blocks` that cannot be rebuilt from the shares of this node and the other replicas.
+///
+/// If a replica does not answer, it may have the blocks, so the result is empty. There are two exceptions:
+/// - A replica that the operator has skipped in the layout change is not asked.
+/// - If the replica's role was removed, blocks whose loss the operator has acknowledged still count as lost.
 pub async fn lost(
     node: &Arc<Node>,
     layout: &ActiveLayout,

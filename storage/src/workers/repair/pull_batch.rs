@@ -1,4 +1,5 @@
-//! Copies the promises and rows of several partitions from peers, for the workers that complete a replica.
+//! Copies the rows of several partitions, and the Paxos promises of their conditional writes, from peers. Layout sync and the refill of lost
+//! partitions use it.
 //!
 //! Between distant sites the time goes into round trips, not bytes. A batch needs one comparison per peer, and its
 //! partitions are pulled concurrently.

@@ -41,7 +41,8 @@ const BYTE_BUDGET: u64 = MIN_MISSING as u64 * SEEK_COST_BYTES;
 /// A source that takes longer for a batch is abandoned.
 const BATCH_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Handles [`ReadAhead`], throttled while clients are active. Blocks at risk are fetched without read-ahead, so they are not delayed.
+/// Handles [`ReadAhead`], throttled while clients are active. The throttle does not delay blocks with reduced redundancy, which are fetched without
+/// read-ahead.
 pub async fn respond(node: &Arc<Node>, from: DiskPosition) -> Result<ReadAheadReply, RpcError> {
     let began = node.env.now();
     let is_throttled = node.last_client_use.is_recent(began);

@@ -1,5 +1,7 @@
 //! The "recount" worker: recomputes the fingerprints and counters of every partition and corrects them while the node serves requests.
 //! It does so only on demand (`hayloft repair counters`). In between, it rebuilds the leaf indexes that were found to be stale.
+//!
+//! Fingerprints are the sums of row hashes that anti-entropy compares, and a leaf index lists the rows behind each sum (`tables::leaf_index`).
 
 use crate::commit::Job;
 use crate::node::Node;

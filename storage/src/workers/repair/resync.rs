@@ -1,9 +1,11 @@
-//! The "block resync" worker: processes the queue of blocks to check. It fetches missing blocks and releases unreferenced ones.
+//! The "block resync" worker: processes the queue of blocks to check. It fetches missing blocks and releases unreferenced ones. A node's *share* of
+//! a block is the part that it stores: the whole block, one erasure-coded fragment, or nothing.
 //!
 //! - A block with a live reference in a partition of this node, but no intact local copy, is fetched from the nearest node that has
 //!   one, or rebuilt from fragments. The node stores its share, and never less than it had. The local copy is read to check it.
 //!   Within a batch, the blocks with the fewest remaining copies come first.
-//! - If many blocks are missing, they are fetched in the order of the source's disks (`read_ahead.rs`), except for those at risk.
+//! - If many blocks are missing, they are fetched in the order of the source's disks (`read_ahead.rs`). Blocks *at risk*, of which another replica
+//!   also lacks a whole copy, do not wait for that.
 //! - A block without a live reference for `block_grace` is released: first its index entry, then its bytes.
 //! - A lost block leaves the queue once an operator has acknowledged its loss. It is searched for again whenever it is queued.
 //! - Nothing is fetched for partitions that this node does not replicate. Their blocks are released only once the replicas lack none.
@@ -89,7 +91,7 @@ struct State {
     has_read_ahead: bool,
     /// For each lost block of the current page, the former replicas that have it.
     offers: BTreeMap<Hash, Vec<NodeId>>,
-    /// When the lost blocks are next checked for a purge.
+    /// When to check next whether an operator has purged any lost blocks, which acknowledges their loss.
     next_purge_check: Duration,
 }
 
@@ -107,7 +109,7 @@ impl Worker<Background> for Resync {
         }
         let mut page = self.read_page(background).await?;
         former_members::defer_needed_releases(node, &mut page.tasks).await;
-        // At the host's limit, blocks stay queued, so that none is downloaded only to be refused.
+        // At the machine's space limit, leave missing blocks queued, because they could not be stored after the download.
         let has_space = !node.blocks.store.space_limit().is_reached();
         page.tasks.retain(|task| has_space || !matches!(task.action, Action::Fetch(_)));
         self.repair_queue(background, &page).await?;
@@ -434,7 +436,7 @@ fn has_shares(node: &Node, block: &Hash) -> bool {
     layout.has_shares(layout.partition_of(&placement_hash_of_block(block)))
 }
 
-/// This node's fragment of a block, if readable. It halves the transfer, and may be one of only two surviving fragments.
+/// This node's fragment of a block, if readable. A rebuild uses it because it halves the transfer, and may be one of only two surviving fragments.
 async fn own_fragment(node: &Node, block: Hash) -> Result<Option<Bytes>, WorkerError> {
     if node.blocks.store.fragments().0 == 0 && !has_shares(node, &block) {
         return Ok(None);

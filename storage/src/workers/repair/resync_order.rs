@@ -24,7 +24,7 @@ pub(super) fn holders(node: &Node, block: &Hash) -> BTreeSet<NodeId> {
 #[derive(Default)]
 pub(super) struct Ranked {
     pub(super) tasks: Vec<Task>,
-    /// Blocks that cannot be rebuilt from the available shares, although all other replicas have replied.
+    /// Blocks that cannot be rebuilt from the available copies and fragments, although all other replicas have replied.
     pub(super) lost: Vec<Task>,
 }
 

@@ -1,4 +1,7 @@
 //! Reads the resync queue: selects the blocks that are due, and decides what to do with each.
+//!
+//! A node's *share* of a block is the part that it stores: the whole block, one erasure-coded fragment, or nothing. To *release* a block is to
+//! remove its index entry and free its bytes.
 
 use crate::blocks::Location;
 use crate::meta::{Direction, KeyRange, Space, Step, View};
@@ -15,7 +18,8 @@ use hayloft_common::schema::{TableId, placement_hash_of_block};
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-/// Present while a node that started with used disks waits for its role and its rows. Until then, any of its blocks may be needed.
+/// The key of a flag that is set while a new node that took over used disks waits for its role and its rows. No block is released meanwhile,
+/// because any of them may turn out to be needed.
 pub(crate) const ADOPTING_KEY: &[u8] = b"adopting";
 /// Blocks processed in one step, which is the limit of one `HaveBlocks` request.
 const BATCH: usize = 4096;
@@ -131,7 +135,8 @@ pub(super) fn read_page(
     Ok(page)
 }
 
-/// Clears the resync errors of purged blocks, which health would otherwise report as lost until their backoff ends. Blocks its thread.
+/// Clears the resync errors of blocks whose loss an operator has acknowledged (*purged*). Cluster health would otherwise report them as lost until
+/// their backoff ends. Blocks its thread.
 pub(super) fn forget_purged(background: &Background, tables: Tables) -> Result<(), TablesError> {
     let view = background.node.rows.engine.snapshot();
     let overlay = Overlay::new(&*view);

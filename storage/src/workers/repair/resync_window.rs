@@ -1,6 +1,7 @@
 //! Limits the bytes of resync fetches that are submitted to the link's flow control window at once (`common/docs/flow-control.md`).
 //!
-//! It is a semaphore, so that blocks of very different sizes are admitted in order. It grows beyond its minimum on high-latency links.
+//! The limit is a weighted semaphore, so that blocks of very different sizes are admitted in order. It grows beyond its minimum on high-latency
+//! links.
 
 use parking_lot::Mutex;
 use tokio::sync::{Semaphore, SemaphorePermit};
@@ -22,7 +23,7 @@ pub(super) struct Slot<'a> {
 }
 
 impl FetchWindow {
-    /// No fetch may weigh more than `min_units`.
+    /// Creates a window with a minimum size of `min_units`. No single fetch may acquire more than that.
     pub(super) fn new(min_units: usize) -> Self {
         Self { permits: Semaphore::new(min_units), min_units, units: Mutex::new(min_units) }
     }

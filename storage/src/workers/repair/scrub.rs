@@ -68,7 +68,7 @@ impl Format for Cursor {
 struct Position {
     segment: u32,
     offset: u64,
-    /// All segments are done.
+    /// Whether all segments are done, so that the scrub is now reading the files of large blocks.
     files: bool,
     directory: u8,
     after: Option<Hash>,
@@ -184,7 +184,8 @@ impl Worker<Background> for Scrub {
     }
 }
 
-/// Whether the periodic round after the one of `began_ms` is due. A clock that is set back delays it by at most a day, or one interval if that is less.
+/// Whether the next periodic round is due, given that the last one began at `began_ms`. It is also due if the clock was set back to well before
+/// `began_ms`: by more than a day or one interval, whichever is shorter.
 fn is_next_due(began_ms: u64, now_ms: u64, interval_ms: u64) -> bool {
     began_ms + interval_ms <= now_ms || began_ms > now_ms + interval_ms.min(DAY_MS)
 }

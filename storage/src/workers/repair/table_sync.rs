@@ -4,8 +4,9 @@
 //! once per `anti_entropy_interval`. Each node only pulls, so two replicas are equal once both have run. Partitions of which this node
 //! has no complete copy yet are left to the workers in `workers::layout`.
 //!
-//! With sparse gossip it considers only the nodes that share a partition with this one. It is usually not connected to them, so it also
-//! compares when one of them restarts or a neighbour becomes reachable again.
+//! *Sparse gossip* is the mode of large clusters, in which a node gossips only with its neighbours and dials other nodes on demand. In that mode,
+//! the worker compares only with the nodes that share a partition with this one. It usually has no connection to them whose loss would reveal an
+//! outage, so it also compares when one of them restarts or a neighbour becomes reachable again.
 
 use crate::node::Node;
 use crate::workers::gc::rollback;
@@ -30,7 +31,7 @@ const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// The first backoff for a peer that failed. It doubles, up to the anti-entropy interval.
 const RETRY: Duration = Duration::from_secs(2);
 /// Partitions pulled in one step, from each peer.
-const PULLS: usize = 8;
+const PULLS_PER_STEP: usize = 8;
 
 /// Compares all rows with all replicas now.
 pub fn compare_now(background: &Arc<Background>) {
@@ -49,7 +50,7 @@ struct Peers {
     partners: Vec<NodeId>,
     chosen_for: Option<(u64, bool)>,
     interruptions: u64,
-    /// Whether the host's limit for space was reached in the last step.
+    /// Whether the machine's space limit was reached in the last step.
     was_full: bool,
 }
 
@@ -57,9 +58,9 @@ struct Peers {
 #[derive(Default)]
 struct Peer {
     connected: bool,
-    /// A comparison has succeeded since it connected.
+    /// Whether a comparison has succeeded since the peer connected.
     is_compared: bool,
-    /// By the node's monotonic clock.
+    /// When the next comparison is due, on the node's monotonic clock.
     due: Duration,
     failures: u32,
     /// A comparison was requested after the running round began, so another follows it.
@@ -106,7 +107,8 @@ impl Peers {
         }
     }
 
-    /// Returns whether this node has space again. It has then missed writes, as after an outage.
+    /// Returns whether this node has just dropped below its space limit. It refused writes while it was full, so it must catch up as after an
+    /// outage.
     fn has_regained_space(&mut self, is_full: bool) -> bool {
         let has_regained = std::mem::replace(&mut self.was_full, is_full) && !is_full;
         for peer in self.peers.values_mut().filter(|_| has_regained) {
@@ -263,7 +265,7 @@ async fn advance_round(
             }
         }
     }
-    for _ in 0..PULLS {
+    for _ in 0..PULLS_PER_STEP {
         let Some((partition, tables)) = round.differing.pop_front() else { break };
         if !node.control.is_member(partition) {
             continue;

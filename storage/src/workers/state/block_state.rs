@@ -1,4 +1,5 @@
-//! State shared by the block workers: resumable rounds, blocks with resync errors, and bytes left behind by failed puts.
+//! State shared by the block workers: resumable rounds, blocks with resync errors, and bytes left behind by failed puts. A *round* is one full
+//! pass, whose progress is stored so that it survives a restart.
 //!
 //! Requesting, cancelling and advancing a round all update one record under one lock, so that none of them overwrites another.
 
@@ -8,7 +9,7 @@ use crate::meta::{Batch, Space};
 use crate::node::Node;
 use crate::rounds::{Round, round_key};
 use crate::workers::WorkerError;
-use crate::workers::state::resync_progress::Fetched;
+use crate::workers::state::resync_progress::FetchRate;
 use hayloft_common::codec;
 use hayloft_common::env::{BackOff, Env};
 use hayloft_common::hash::Hash;
@@ -31,7 +32,7 @@ pub struct BlockWork {
     rounds: tokio::sync::Mutex<BTreeMap<&'static str, Round>>,
     resync_errors: Mutex<HashMap<Hash, ResyncError>>,
     strays: Mutex<Vec<StrayBytes>>,
-    pub fetched: Fetched,
+    pub fetched: FetchRate,
     /// The backlog after the last pass over the trim queue. Only the trim fields are set.
     pub trims: Mutex<ShareStats>,
 }

@@ -1,4 +1,5 @@
-//! The findings and the progress of a verification.
+//! Holds the findings and the progress of `hayloft verify` on this node. The verify worker updates them, and request handlers report them. A
+//! *round* is one complete run of the verification.
 
 use hayloft_common::id::NodeId;
 use hayloft_common::layout::Partition;
@@ -7,7 +8,7 @@ use parking_lot::Mutex;
 use std::collections::{BTreeMap, BTreeSet};
 
 /// The most findings that are listed in full.
-const SAMPLES: usize = 20;
+const MAX_SAMPLES: usize = 20;
 /// The size limit of the list of objects to restore (about 25,000 objects), which is separate from the other findings.
 const MAX_LOST_BYTES: usize = 4 << 20;
 pub(crate) const LOST_BLOCK: &str = "block without a good copy on any node";
@@ -49,7 +50,7 @@ enum Requirement {
     Begun,
 }
 
-/// A sample for each object that cannot be read, by the text that names the object.
+/// One example finding for each unreadable object, keyed by the text that names the object.
 #[derive(Default)]
 struct ObjectList {
     samples: BTreeMap<String, String>,
@@ -58,7 +59,7 @@ struct ObjectList {
 }
 
 impl ObjectList {
-    /// `text` names a block and its object.
+    /// Adds a finding, unless its object is already listed. `text` names a block and its object, separated by ", of ".
     fn add(&mut self, kind: &str, text: &str) {
         let object = text.split_once(", of ").map_or(text, |(_, object)| object);
         if self.samples.contains_key(object) {
@@ -78,7 +79,8 @@ impl ObjectList {
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Scope {
     Everything,
-    /// Omits problems that the refill and block scan after a recovery will fix, because health would keep reporting them afterwards.
+    /// Omits problems that the automatic repairs after a disaster recovery will fix. Cluster health would otherwise keep reporting them after they
+    /// are fixed.
     PersistentDamage,
 }
 
@@ -121,7 +123,8 @@ impl Verification {
         self.0.lock().acknowledged_losses
     }
 
-    /// Whether a recovery command has required a verification that has not finished yet. This node runs all of its checks, without delegating any.
+    /// Whether a disaster recovery command has required a verification that has not finished yet. In such a verification, this node runs every
+    /// check itself instead of leaving some to other replicas.
     pub fn is_required(&self) -> bool {
         self.0.lock().requirement != Requirement::None
     }
@@ -182,7 +185,7 @@ impl Verification {
             *findings.wrong.entry(kind.into()).or_default() += 1;
             if [LOST_BLOCK, LOST_REFERENCE, NEEDS_UNREACHABLE_NODE].contains(&kind) {
                 state.lost.add(kind, &text);
-            } else if findings.samples.len() < SAMPLES {
+            } else if findings.samples.len() < MAX_SAMPLES {
                 findings.samples.push(format!("{kind}: {text}"));
             }
         }

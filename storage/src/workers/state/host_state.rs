@@ -1,4 +1,5 @@
-//! The state of the host's request to leave the cluster. `hosting` updates it, and reports to gateways include it.
+//! Tracks the request of a machine's owner (its *host*) to leave the cluster. The `hosting` module updates this state, and the node's reports to
+//! gateways include it.
 
 use crate::blocks::SpaceLimit;
 use hayloft_proto::message::membership::HostingSummary;

@@ -10,14 +10,15 @@ use std::time::Duration;
 
 /// Queue entries that are sampled. The result is extrapolated to the rest.
 const SAMPLE: u64 = 10_000;
-/// Counting stops here, because a status request times out after three seconds and the node would appear down.
+/// The maximum number of queue entries counted. A longer count could exceed the three-second timeout of a status request, and the node would appear
+/// down.
 const MAX_COUNTED: u64 = 300_000;
 /// The rate covers the current time slot and the previous one.
 const SLOT_SECONDS: u64 = 30;
 
 /// Counts of recently fetched blocks by time slot, the current one first.
 #[derive(Debug, Default)]
-pub struct Fetched(Mutex<[Slot; 2]>);
+pub struct FetchRate(Mutex<[Slot; 2]>);
 
 #[derive(Clone, Copy, Debug, Default)]
 struct Slot {
@@ -30,7 +31,7 @@ fn slot_of(time: Duration) -> u64 {
     time.as_secs() / SLOT_SECONDS
 }
 
-impl Fetched {
+impl FetchRate {
     /// Records a block fetched at `now` (monotonic clock).
     pub fn record(&self, now: Duration) {
         let mut slots = self.0.lock();
@@ -89,7 +90,7 @@ mod tests {
     #[test]
     fn missing_blocks_are_counted_and_timed_at_the_recent_rate() {
         let engine = MemoryDisk::new().open().unwrap();
-        let (fetched, now) = (Fetched::default(), Duration::from_secs(95));
+        let (fetched, now) = (FetchRate::default(), Duration::from_secs(95));
         let estimate_remaining =
             || fetched.estimate_remaining(&engine, now, |block| Ok(!is_indexed(&engine, block)?)).unwrap();
         assert_eq!(estimate_remaining(), None);

@@ -15,7 +15,7 @@ pub struct SyncState {
     is_comparing: AtomicBool,
     /// A recount of fingerprints and counters was requested.
     recount: AtomicBool,
-    /// The first comparison with a peer since it connected has not ended.
+    /// Whether some peer has connected and has not yet been compared with successfully.
     is_catching_up: AtomicBool,
     /// The leaf indexes that wait for a rebuild, or are being rebuilt.
     stale_indexes: parking_lot::Mutex<BTreeSet<(Partition, TableId)>>,
@@ -29,7 +29,7 @@ impl SyncState {
 
     /// Returns and clears the request.
     pub(crate) fn take_compare_request(&self) -> bool {
-        // Set first, so that the comparison is pending without a gap. The caller corrects it with `set_comparing`.
+        // Set this flag before clearing the request, so that `is_compare_pending` is never false in between. The caller then sets the real value.
         self.set_comparing(true);
         self.compare_now.swap(false, Ordering::SeqCst)
     }

@@ -1,5 +1,8 @@
 //! Operations on this node's copy of one block: store, move, trim, discard as corrupt, and release.
 //!
+//! A node's *share* of a block is the part that it stores: the whole block, one erasure-coded fragment, or nothing. To *trim* a copy is to reduce
+//! it to that share. A *retained copy* is a block copy that was removed from the index, but stays on disk because a recovery point may need it.
+//!
 //! Invariant B8: a task that removes or replaces a copy holds the block's lock exclusively, from reading the index to its last change
 //! on disk. A put holds the lock shared, from its first byte to its commit. An index entry therefore never points to removed bytes.
 
@@ -58,8 +61,8 @@ async fn with_timeout<T>(put: impl Future<Output = Result<T, BlockError>>) -> Re
     }
 }
 
-/// Stores this node's share of a fetched and verified block, unless it now has a readable copy of that share other than `unreadable`. Returns
-/// the bytes written. `memory` is held as long as the envelope is.
+/// Stores this node's share of a fetched and verified block, and returns the bytes written. Writes nothing if the node has that share by now; the
+/// copy at `unreadable` does not count. The `memory` permit is released once the block is on disk.
 pub(crate) async fn store(
     background: &Arc<Background>,
     block: Hash,
@@ -187,7 +190,8 @@ pub(crate) async fn keep_or_free(
 ) -> Result<(), WorkerError> {
     let (node, RetainedCopy { block, location, .. }) = (&background.node, copy);
     let _guard = lock(node, &block).await?;
-    // A block in its own file can be stored again at the same address, included in a new point, and released again.
+    // Compare the recovery points as well as the entry. An unpacked block can be stored again at the same address, included in a new point and
+    // released again, which leaves an identical entry.
     if background.recovery.point_ids() != points
         || node.rows.read_inline(move |rows| Ok(retained_at(&*rows.engine, &block, &location)?)).await?
             != Some(copy)
@@ -364,7 +368,8 @@ async fn discard_locked(
     } else {
         tracing::error!(%block, error = %cause, "a block that this node kept for its recovery points is lost");
     }
-    // Removing the index entry may have retained the copy, which is of no use to a point.
+    // Removing the index entry may have turned the copy into a retained one. Remove that too, because a corrupt copy is useless to a recovery
+    // point.
     if node.blocks.copy_at(block, *location).await?.is_some() {
         commit.submit(remove).await?;
     }

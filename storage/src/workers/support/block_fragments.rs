@@ -1,6 +1,8 @@
-//! Makes this node's fragment of a block, and checks it on the disk before anything relies on it (invariant P4).
+//! Computes this node's erasure-coded fragment of a block, and verifies it on disk before anything relies on it (invariant P4 in
+//! `common/docs/shares.md`).
 //!
-//! A record's checksum is computed after erasure coding, so it cannot detect a bit that flipped in memory. Only a rebuild can.
+//! The checksum on disk is computed after erasure coding, so it cannot detect a bit that flipped in memory during the coding. Only rebuilding the
+//! block from the fragment can.
 
 use crate::blocks::Location;
 use crate::node::Node;

@@ -231,7 +231,8 @@ async fn merge(
         if node.env.now().saturating_sub(requested_at) > PULLED_MAX_AGE {
             return Err(RpcError::Timeout.into());
         }
-        // Deletions are merged even at the host's limit. The pull still fails, so that the partition does not count as synchronized.
+        // At the machine's space limit, merge only the rows that add no data, such as deletions. The pull still fails, so that the partition does
+        // not count as synchronized.
         let admitted = admit_rows(node.blocks.store.space_limit(), &job);
         job.retain(|row| admitted.is_ok() || !adds_data(row));
         let count = job.len() as u64;

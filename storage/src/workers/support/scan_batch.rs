@@ -13,7 +13,7 @@ const MAX_BLOCKS: usize = 1024;
 /// The records in one contiguous part of a segment.
 #[derive(Default)]
 pub(crate) struct ScanBatch {
-    /// The live records: indexed and retained copies.
+    /// The live records: those in the block index, and those retained for recovery points.
     pub(crate) live: Vec<(Hash, Location)>,
     /// All records, dead ones too.
     pub(crate) records: u64,
