@@ -10,11 +10,11 @@ use std::str::FromStr;
 
 /// The `--instance` value that selects the unnamed default instance.
 pub const DEFAULT: &str = "default";
-/// `hayloft-NAME-gateway` must fit the 31 characters that systemd allows for a user.
+/// The maximum length of an instance name. The user name `hayloft-NAME-gateway` must fit systemd's limit of 31 characters.
 const MAX_NAME: usize = 15;
 
-/// The package's files are conffiles, which `init` and `join` replace. dpkg keeps the replacement without asking only for as long
-/// as the packaged version stays the same, so these two must not change.
+/// The default configuration files that the Debian package installs, and that `init` and `join` overwrite. Their content must never change,
+/// because dpkg would then prompt every user about a modified conffile during the upgrade.
 pub(crate) const PACKAGED_STORAGE: &str = include_str!("../package/storage.toml");
 pub(crate) const PACKAGED_GATEWAY: &str = include_str!("../package/gateway.toml");
 
@@ -127,8 +127,8 @@ impl Instance {
         }
     }
 
-    /// Adds `--instance` to the commands that `text` advises. That is done here, because much advice comes from daemons, which do not know their
-    /// instance. JSON and XML documents stay as they are.
+    /// Adds `--instance` to the commands that `text` suggests. The CLI does this because many suggestions come from daemons, which do not
+    /// know their instance name. JSON and XML documents are returned unchanged.
     pub fn qualify(&self, text: &str) -> String {
         let Some(name) = self.name().filter(|_| !text.starts_with(['{', '[', '<'])) else {
             return text.to_owned();
@@ -160,7 +160,8 @@ pub fn applies_to(command: &str) -> bool {
     !["server", "recovery-key", "dev", "k2v", "lock", "watch"].contains(&command)
 }
 
-/// The program that begins `command`, unless the command needs no instance or selects its daemon already.
+/// Returns the program name at the start of `command` if `--instance` should be inserted after it. Returns `None` if the command does not
+/// take that option, or already has `--instance`, `--config` or `--admin-url`.
 fn program_needing_instance(command: &str) -> Option<&str> {
     let mut words = command.split(' ');
     let program =

@@ -12,20 +12,20 @@ pub(crate) const STORAGE_CONFIG: &str = "etc/hayloft/storage.toml";
 pub(crate) const GATEWAY_CONFIG: &str = "etc/hayloft/gateway.toml";
 pub(crate) const RECOVERY_KEY: &str = "recovery.key";
 /// The server locks this file while it starts.
-const STARTING: &str = ".starting";
+const STARTUP_LOCK_FILE: &str = ".starting";
 const MAX_START_WAIT: Duration = Duration::from_secs(15);
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
-/// Makes commands wait until the returned file is closed.
+/// Marks the server as starting. CLI commands wait in [`await_start`] until the returned file is closed.
 pub(crate) fn mark_starting(dir: &Path) -> std::io::Result<File> {
-    let file = File::options().create(true).write(true).truncate(false).open(dir.join(STARTING))?;
+    let file = File::options().create(true).write(true).truncate(false).open(dir.join(STARTUP_LOCK_FILE))?;
     file.lock()?;
     Ok(file)
 }
 
-/// Waits for a server that is starting, because its daemons would report each other as down.
+/// Waits until the server has finished starting. A command that ran earlier would report its daemons as down.
 pub(crate) fn await_start(dir: &Path) {
-    let Ok(file) = File::options().read(true).open(dir.join(STARTING)) else { return };
+    let Ok(file) = File::options().read(true).open(dir.join(STARTUP_LOCK_FILE)) else { return };
     for _ in 0..MAX_START_WAIT.as_millis() / POLL_INTERVAL.as_millis() {
         if !matches!(file.try_lock_shared(), Err(TryLockError::WouldBlock)) {
             return;
@@ -35,7 +35,8 @@ pub(crate) fn await_start(dir: &Path) {
     eprintln!("Warning: the server is still starting: see its log.");
 }
 
-/// The directory in [`VARIABLE`], or else that of the container's server, unless a package configuration exists in `/etc/hayloft`.
+/// Returns the directory that [`VARIABLE`] names. If the variable is unset and `/etc/hayloft` has no configuration, searches `/proc` for
+/// the container's `hayloft server` process and returns its directory.
 pub fn server_dir() -> Option<PathBuf> {
     if let Some(dir) = std::env::var_os(VARIABLE).filter(|dir| !dir.is_empty()) {
         return Some(dir.into());
@@ -43,14 +44,17 @@ pub fn server_dir() -> Option<PathBuf> {
     if [STORAGE_CONFIG, GATEWAY_CONFIG].iter().any(|file| Path::new("/").join(file).exists()) {
         return None;
     }
-    let dirs: Vec<PathBuf> =
-        fs::read_dir("/proc").ok()?.flatten().filter_map(|process| dir_of(&process.path())).collect();
+    let dirs: Vec<PathBuf> = fs::read_dir("/proc")
+        .ok()?
+        .flatten()
+        .filter_map(|process| server_dir_of_process(&process.path()))
+        .collect();
     <[PathBuf; 1]>::try_from(dirs).ok().map(|[dir]| dir)
 }
 
-/// The directory that a server holds open as its lock, if `process` is a container's main process. Other users' processes are
-/// ignored, because they could redirect this command to any directory.
-fn dir_of(process: &Path) -> Option<PathBuf> {
+/// If `process` is a `hayloft server` and a container's main process, returns its directory, which it keeps open as a lock. Other users'
+/// processes are ignored, because they could redirect this command to any directory.
+fn server_dir_of_process(process: &Path) -> Option<PathBuf> {
     let command_line = fs::read(process.join("cmdline")).ok()?;
     let status = fs::read_to_string(process.join("status")).ok()?;
     let is_main =
@@ -62,7 +66,7 @@ fn dir_of(process: &Path) -> Option<PathBuf> {
     }
     let mut open =
         fs::read_dir(process.join("fd")).ok()?.flatten().filter_map(|fd| fs::read_link(fd.path()).ok());
-    open.find(|path| path.is_absolute() && path.join(STARTING).exists())
+    open.find(|path| path.is_absolute() && path.join(STARTUP_LOCK_FILE).exists())
 }
 
 /// Where a process on this machine reaches a daemon that listens on `bind`.

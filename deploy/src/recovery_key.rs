@@ -29,7 +29,7 @@ pub enum RecoveryKeyError {
     Invalid { origin: String, reason: TextError },
 }
 
-/// The key in `file`, or else in [`VARIABLE`], or else in the local server's directory, or else typed at a prompt. Blocks until it is typed.
+/// Reads the key from the first available source: `file`, [`VARIABLE`], the local server's directory, or a blocking terminal prompt.
 pub fn read(file: Option<&Path>) -> Result<RecoveryKey, RecoveryKeyError> {
     let has_variable = std::env::var_os(VARIABLE).is_some_and(|value| !value.is_empty());
     let server_path = if file.is_some() || has_variable { None } else { local::server_dir() };

@@ -1,5 +1,5 @@
-//! `hayloft rotate-secret`: advances the cluster secret's file by one of the three steps of a rotation
-//! (`common::config::RpcSecret`), and says what to do with it.
+//! `hayloft rotate-secret`: rotates the cluster secret in three steps (see `common::config::RpcSecret`). Each run advances the secret's
+//! file by one step, and prints instructions for distributing it.
 
 use crate::cluster_file::write_private;
 use anyhow::Context as _;

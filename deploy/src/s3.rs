@@ -1,4 +1,4 @@
-//! How commands find an S3 endpoint and a key, and a minimal client for a single small object.
+//! Resolves the S3 endpoint and credentials for CLI commands, and provides a minimal client for a single small object.
 
 use crate::cluster_file::ClusterFile;
 use crate::http::{self, HttpClient, HttpError, Limits, SetupError, encode};
@@ -36,12 +36,12 @@ pub struct AccessOptions {
 }
 
 impl AccessOptions {
-    /// The endpoint and the key to use. `cluster`: the file of a cluster that `hayloft dev` runs.
+    /// Resolves the endpoint and credentials. `cluster` is the path of the JSON file that `hayloft dev` writes.
     pub(crate) fn access(&self, cluster: Option<&Path>) -> anyhow::Result<Access> {
         self.resolve(cluster, &|name| std::env::var(name).ok().filter(|value| !value.is_empty()))
     }
 
-    /// Options come first, then the cluster file, then the environment: a command-line option must override both.
+    /// Takes each setting from the options, then the cluster file, then the environment.
     fn resolve(&self, cluster: Option<&Path>, env: EnvVars<'_>) -> anyhow::Result<Access> {
         let cluster = cluster.map(ClusterFile::read).transpose()?.map(|file| file.s3);
         let first_variable = |names: &[&str]| names.iter().find_map(|name| env(name));
@@ -80,7 +80,7 @@ pub(crate) type S3Response = (StatusCode, Option<String>, Bytes);
 #[derive(Clone)]
 pub struct S3Object {
     http: HttpClient,
-    /// Encoded: `/bucket/key`.
+    /// The percent-encoded request path, `/bucket/key`.
     path: String,
     limits: Limits,
 }
@@ -151,7 +151,7 @@ pub(crate) fn element(body: &[u8], name: &str) -> Option<String> {
 }
 
 /// The code and the message of an S3 error document.
-pub(crate) fn code_of(body: &[u8]) -> (String, String) {
+pub(crate) fn error_code_and_message(body: &[u8]) -> (String, String) {
     (element(body, "Code").unwrap_or_default(), element(body, "Message").unwrap_or_default())
 }
 
@@ -162,7 +162,7 @@ pub(crate) fn is_transient(status: StatusCode) -> bool {
 
 /// An error response on one line.
 pub(crate) fn describe(status: StatusCode, body: &[u8]) -> String {
-    let (code, message) = code_of(body);
+    let (code, message) = error_code_and_message(body);
     if code.is_empty() && !body.is_empty() {
         return format!("{status}, without an S3 error code: check that the endpoint is a gateway's S3 port");
     }

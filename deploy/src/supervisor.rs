@@ -1,4 +1,4 @@
-//! The daemons of `hayloft dev` and `hayloft server` as child processes: start, watch, stop.
+//! Starts, monitors and stops the daemons that `hayloft dev` and `hayloft server` run as child processes.
 
 use crate::cluster_file::{remove_if_exists, write_private};
 use anyhow::Context as _;
@@ -35,7 +35,7 @@ pub(crate) struct Daemon {
 
 /// A daemon that runs, as kept in `pids.json`.
 #[derive(Serialize, Deserialize)]
-struct Running {
+struct RunningDaemon {
     name: String,
     pid: u32,
     config: PathBuf,
@@ -49,7 +49,7 @@ struct Running {
 pub(crate) struct Fleet {
     env: Env,
     pid_file: Option<PathBuf>,
-    running: Vec<Running>,
+    running: Vec<RunningDaemon>,
     exits: mpsc::UnboundedReceiver<(String, std::io::Result<ExitStatus>)>,
     exit: mpsc::UnboundedSender<(String, std::io::Result<ExitStatus>)>,
 }
@@ -102,10 +102,10 @@ impl Fleet {
             let output = output.with_context(|| format!("cannot write {}", log.display()))?;
             command.stdout(output.try_clone().context("cannot share the log")?).stderr(output);
         }
-        // A separate process group: Ctrl-C reaches this process only, which then stops the daemons in order.
+        // Use a separate process group, so that Ctrl-C reaches only the supervisor, which then stops the daemons in order.
         let mut child = command.process_group(0).spawn().with_context(|| format!("cannot start {name}"))?;
         let pid = child.id().with_context(|| format!("{name} exited immediately"))?;
-        self.running.push(Running { name: name.clone(), pid, config, log, is_gateway });
+        self.running.push(RunningDaemon { name: name.clone(), pid, config, log, is_gateway });
         if let Some(file) = &self.pid_file {
             write_private(file, &serde_json::to_vec(&self.running)?)?;
         }
@@ -184,7 +184,7 @@ impl Fleet {
     }
 
     /// Sends SIGTERM to the selected daemons, and SIGKILL after the timeout. Returns the names of those that were killed.
-    async fn stop_matching(&mut self, is_selected: impl Fn(&Running) -> bool) -> Vec<String> {
+    async fn stop_matching(&mut self, is_selected: impl Fn(&RunningDaemon) -> bool) -> Vec<String> {
         for daemon in self.running.iter().filter(|daemon| is_selected(daemon)) {
             signal(daemon.pid, Signal::TERM);
         }
@@ -231,12 +231,12 @@ fn runs_with(pid: u32, config: &Path) -> bool {
     words.any(|word| word == config.as_os_str().as_encoded_bytes())
 }
 
-/// Stops the daemons of an earlier run on `dir` that was killed itself. The directory is locked, and a process
-/// is touched only if its command line names our configuration file.
+/// Stops the daemons that a killed supervisor left running in `dir`. The caller must hold the directory's lock. To guard against PID reuse,
+/// a process is signalled only if its command line contains the recorded configuration file.
 pub(crate) async fn stop_leftovers(dir: &Path) -> anyhow::Result<()> {
     let path = dir.join("pids.json");
     let Ok(text) = std::fs::read(&path) else { return Ok(()) };
-    let leftovers: Vec<Running> =
+    let leftovers: Vec<RunningDaemon> =
         serde_json::from_slice(&text).with_context(|| format!("cannot parse {}", path.display()))?;
     for daemon in leftovers.iter().filter(|daemon| runs_with(daemon.pid, &daemon.config)) {
         eprintln!("{} (pid {}) is still running from an earlier run: stopping it.", daemon.name, daemon.pid);
@@ -291,7 +291,7 @@ mod tests {
         while !runs_with(ours.id(), &config) {
             tokio::time::sleep(Duration::from_millis(5)).await;
         }
-        let entry = |name: &str, pid| Running {
+        let entry = |name: &str, pid| RunningDaemon {
             name: name.into(),
             pid,
             config: config.clone(),

@@ -1,4 +1,4 @@
-//! The operator's commands: parse, call the admin interface, print.
+//! The CLI's administration commands. Each one parses its options and calls the admin API.
 //!
 //! Each command returns a [`Report`]: the gateway's unmodified response, and a human-readable version.
 
@@ -105,7 +105,7 @@ impl Connection {
     }
 
     fn find_client(&self) -> anyhow::Result<Client> {
-        // The variables may belong to another cluster than the instance.
+        // With `--instance`, ignore the `HAYLOFT_ADMIN_*` environment variables, because they may refer to a different cluster.
         let is_named = self.instance.name().is_some() && self.admin_url.is_none();
         let variable = |name: &str| std::env::var(name).ok().filter(|value| !value.is_empty() && !is_named);
         let (url, token) = self.resolve(&variable)?;
@@ -127,7 +127,7 @@ impl Connection {
         };
         let mut client = match token.map_or_else(local_token, Ok) {
             Ok(token) => Client::new(&url, Some(&token), ca_cert.as_deref())?,
-            // Not an error yet: `health` needs no token.
+            // A missing token is not an error yet, because `hayloft health` needs none.
             Err(reason) => Client::new(&url, None, ca_cert.as_deref())?.without_token_because(reason),
         };
         client.s3_url = match &self.cluster {
@@ -140,7 +140,7 @@ impl Connection {
         Ok(client)
     }
 
-    /// Address and token. The environment comes last: a command-line option must override it.
+    /// Resolves the admin URL and token from the options, then the cluster file, then the environment.
     fn resolve(&self, env: EnvVars<'_>) -> anyhow::Result<(String, Option<Secret>)> {
         let cluster = self.cluster.as_deref().map(ClusterFile::read).transpose()?;
         let url = self
@@ -166,7 +166,8 @@ impl Connection {
     }
 }
 
-/// A client for the gateway of a server's directory or of an instance, or for the storage node if there is no gateway.
+/// Creates a client from the configuration files under `dir`. It connects to the local gateway, or to the storage node if the machine has
+/// no gateway.
 fn server_client(dir: &Path, instance: &Instance, token: Option<&Secret>) -> anyhow::Result<Client> {
     let url = |bind: Option<&str>| {
         bind.map(|bind| format!("http://{}", local::local_dial_addr(bind)))
@@ -371,7 +372,8 @@ pub struct Health {
 }
 
 async fn health(client: &Client, options: &Health) -> anyhow::Result<Report> {
-    // Called first, because it refreshes the `/health` response. It fails on a storage node, and without a token.
+    // Request the detailed health first, because that request refreshes the `/health` response. The request fails on a storage node or
+    // without a token, which is an error only with `--strict`.
     let details = client.cluster_health().await;
     let (status, body) = client.health().await?;
     let details = match details {

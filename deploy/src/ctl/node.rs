@@ -90,7 +90,7 @@ fn changes(
     let old = find_node(&replace.old, layout, status)?;
     let new = find_node(&replace.new, layout, status)?;
     anyhow::ensure!(old != new, "a node cannot replace itself: name two different nodes");
-    // `hayloft remove` has already staged the removal of a removed machine's role.
+    // `hayloft remove` stages the removal of a machine's role, so fall back to the applied role if the old node was removed.
     let applied_role = || status.nodes.iter().find(|node| node.id == old && node.removed)?.role.clone();
     let is_in_newest_layout = layout.roles.iter().any(|node| node.id == old);
     let is_assigned = layout.roles.iter().any(|node| node.id == new);
@@ -108,7 +108,7 @@ fn changes(
             replace.new
         );
     };
-    // Joining stages a role with the capacity that the machine offers.
+    // The new node may already have a staged role, because `hayloft join` stages one with the capacity that the machine offers.
     let is_machine = status.nodes.iter().any(|node| node.id == new && node.machine.is_some());
     let offered = role_of(layout, new);
     if offered.is_some() && !is_machine || is_assigned {

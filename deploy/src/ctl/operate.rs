@@ -208,7 +208,7 @@ async fn post<T: DeserializeOwned>(
     client.post_as(endpoint, &on.query(), body).await
 }
 
-/// As [`post`], for a request that changes the nodes.
+/// Like [`post`], for a request that modifies the nodes. Rejects a `--node` value that is only a partial match.
 pub(super) async fn change<T: DeserializeOwned>(
     client: &Client,
     endpoint: Endpoint,
@@ -221,7 +221,7 @@ pub(super) async fn change<T: DeserializeOwned>(
     Ok(post(client, endpoint, on, body).await?)
 }
 
-/// Says on which nodes `what` was done; empty if there are none.
+/// Formats a message such as "Started on 3 nodes: ...". Returns an empty string if no node succeeded.
 fn success_message<T>(what: &str, responses: &PerNode<T>) -> String {
     let nodes: Vec<String> = responses.success.keys().map(NodeId::short).collect();
     match nodes.len() {

@@ -19,7 +19,7 @@ use std::time::Duration;
 
 /// The most differences that are printed. `--json` lists all of them.
 pub(super) const MAX_LISTED: usize = 50;
-/// Rounds that may send the same version of an object before the export gives up.
+/// The export fails once this many consecutive rounds have sent the same object version.
 const MAX_RESENDS: usize = 3;
 /// The pause after a round of `export --follow` that found no changes, in a cluster that has no change feed yet.
 const POLL_INTERVAL: Duration = Duration::from_secs(10);
@@ -99,7 +99,7 @@ fn secret(file: Option<&Path>, variable: &str) -> anyhow::Result<Option<String>>
     Ok(text.map(|text| text.trim().to_owned()).filter(|text| !text.is_empty()))
 }
 
-/// The certificates of a PEM file. A private key in the same file must not be sent to the cluster.
+/// Reads only the certificates from a PEM file, so that a private key in the same file is not sent to the cluster.
 pub(super) fn certificates(path: &Path) -> anyhow::Result<String> {
     const BEGIN: &str = "-----BEGIN CERTIFICATE-----";
     const END: &str = "-----END CERTIFICATE-----";
@@ -226,7 +226,7 @@ pub(super) fn advance(seen: &mut BTreeSet<String>, next: Option<String>) -> anyh
     Ok(next)
 }
 
-/// A section with the first lines of a list that may be long.
+/// Formats a list under a heading, truncated to [`MAX_LISTED`] lines.
 pub(super) fn truncated_section(heading: &str, mut all: impl Iterator<Item = String>) -> String {
     let mut lines: Vec<String> = all.by_ref().take(MAX_LISTED).collect();
     let omitted = all.count();
@@ -234,7 +234,7 @@ pub(super) fn truncated_section(heading: &str, mut all: impl Iterator<Item = Str
     section(heading, &lines)
 }
 
-/// The section that lists differences, and their number.
+/// Formats the "Differences" section of a report. Returns the text and the number of differences.
 pub(super) fn differences(missing: &[String], location: &str, different: &[String]) -> (String, usize) {
     let lines =
         missing.iter().map(|key| format!("{key}: is missing {location}")).chain(different.iter().cloned());
@@ -277,10 +277,10 @@ async fn verify(client: &Client, bucket: &str, deep: bool) -> anyhow::Result<Rep
     Ok(Report { json: serde_json::to_value(&comparison)?, text, refusal })
 }
 
-/// The calls of one `bucket export`.
+/// Sends the `ExportObjects` requests of `hayloft bucket export`, and collects their warnings.
 struct Exporter {
     client: Client,
-    /// The request for the first page of a round.
+    /// The request for the first page of a round, which is one full comparison of both buckets.
     request: ExportObjects,
     warnings: BTreeSet<String>,
 }

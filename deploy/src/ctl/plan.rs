@@ -1,5 +1,6 @@
-//! `hayloft plan`: parses the options into sites and assumptions. It contacts a cluster only to read its sites, and only without
-//! `--home`.
+//! `hayloft plan`: estimates the capacity, durability and availability of each redundancy scheme for a set of sites.
+//!
+//! This module parses the options. The sites come from `--home`, or else from the running cluster.
 
 mod text;
 
@@ -12,9 +13,9 @@ use hayloft_common::plan::{self, OffSite, Plan, PlanAssumptions, PlanRequest, Pl
 use hayloft_proto::admin::Endpoint;
 use serde_json::json;
 
-/// The number of simulated losses after which a Monte Carlo run ends: a standard error of 1.6 %.
+/// A Monte Carlo run ends after this many simulated losses, which gives a standard error of 1.6 %.
 const MONTE_CARLO_CASES: u64 = 4000;
-/// A smaller size indicates a missing unit, or a number that was split at a decimal comma.
+/// The smallest accepted disk size. A smaller value indicates a missing unit, or a number that was split at a decimal comma.
 const MIN_DISK_BYTES: u64 = 10_000_000;
 
 /// Options of `hayloft plan`.
@@ -204,7 +205,8 @@ fn find_or_add_site<'a>(sites: &'a mut Vec<PlanSite>, name: &str) -> &'a mut Pla
     &mut sites[index]
 }
 
-/// The unit is required, because `40M` means bits to an ISP and bytes everywhere else in Hayloft.
+/// Parses an uplink rate into bits per second. The unit is required, because `40M` means bits to an ISP and bytes everywhere else in
+/// Hayloft.
 fn bits_per_sec(text: &str) -> anyhow::Result<u64> {
     let rate = text.trim();
     let lower = rate.to_ascii_lowercase();
@@ -227,7 +229,7 @@ fn seconds(text: &str) -> Result<u64, UnitError> {
     Ok(parse_duration_in(text, TimeUnit::Days)?.as_secs())
 }
 
-/// The `%` sign is required, because `1` could be 1 % or 100 %.
+/// Parses a percentage into a fraction from 0 to 1. The `%` sign is required, because `1` could be 1 % or 100 %.
 fn fraction(text: &str) -> Result<f64, &'static str> {
     let number = if text == "0" { Some(text) } else { text.trim().strip_suffix('%') };
     let percent = number.and_then(|number| number.trim().parse::<f64>().ok());

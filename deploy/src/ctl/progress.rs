@@ -1,4 +1,4 @@
-//! The progress of a layout change: `hayloft layout history`, `hayloft layout wait`, a line of `hayloft status`.
+//! Displays the progress of a layout change, for `hayloft layout history`, `hayloft layout wait` and `hayloft status`.
 
 use super::report::{ProgressLine, Report, ago, fields, warn};
 use super::table::Table;
@@ -63,7 +63,7 @@ pub(super) async fn wait(client: &Client, timeout: Option<Duration>) -> anyhow::
 }
 
 async fn warn_of_problems(client: &Client) {
-    // A token may be allowed to read the layout, but not the health.
+    // Ignore a failure, because the token may be allowed to read the layout but not the cluster's health.
     let Ok((_, health)) = client.get_as::<ClusterHealth>(Endpoint::GetClusterHealth, &[]).await else {
         return;
     };
@@ -224,7 +224,7 @@ fn version_row(version: &LayoutVersion, phase: LayoutPhase) -> [String; 5] {
     ]
 }
 
-/// `[#####…….] 25%`
+/// Renders a progress bar, such as `[#####...............] 25%`.
 fn bar(done: u64, total: u64) -> String {
     let scale = |range: u64| (done.min(total) * range).checked_div(total).unwrap_or(range);
     let full = scale(BAR_WIDTH) as usize;
@@ -247,7 +247,7 @@ pub(super) fn time_left(done_at_start: u64, done: u64, total: u64, elapsed: Dura
 /// Shows the progress, with an estimate of the time that is left.
 struct ProgressDisplay {
     line: ProgressLine,
-    /// Epoch, time and partitions done when the present phase was first seen.
+    /// The layout epoch, the time and the number of synced partitions when the current phase was first observed.
     start: Option<(u64, Instant, u64)>,
     /// The peak number of remaining blocks in the current phase, and when it was observed.
     peak_blocks: (u64, Instant),

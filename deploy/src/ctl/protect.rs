@@ -31,7 +31,7 @@ pub struct RestoreOptions {
     yes: bool,
 }
 
-/// Parses `--protect`. Lifecycle rules count whole days.
+/// Parses `--protect`. The value must be a whole number of days, because lifecycle rules have no smaller unit.
 pub(super) fn days(text: &str) -> Result<u32, String> {
     let days = parse_whole(&format_duration(lifetime(text)?), TimeUnit::Days);
     days.ok()
@@ -167,7 +167,7 @@ pub(super) async fn restore(client: &Client, options: &RestoreOptions) -> anyhow
     Ok(Report::new(serde_json::to_value(total)?, text))
 }
 
-/// Explains a restore that finds less than the operator probably expects.
+/// Explains why objects were not restored: the requested time is before the bucket's creation, or they did not exist at that time.
 fn restore_hints(bucket: &BucketInfo, total: &RestoredObjects) -> String {
     let Some(at) = &total.at else { return String::new() };
     let mut text = String::new();

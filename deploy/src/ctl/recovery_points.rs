@@ -1,4 +1,6 @@
-//! `hayloft recovery-points`, and the section of `hayloft status` about them.
+//! `hayloft recovery-points`, and the matching section of `hayloft status`.
+//!
+//! A recovery point is a snapshot that a storage node keeps of its own data, as protection against ransomware and mistakes.
 
 use super::find::confirm;
 use super::operate::{OnNodes, change, get};
@@ -80,7 +82,7 @@ impl NodeNames {
 }
 
 pub(super) async fn run(client: &Client, command: Option<&RecoveryCommand>) -> anyhow::Result<Report> {
-    // A token that may not read the status sees IDs only.
+    // If the token may not read the cluster's status, the output shows node IDs without names.
     let names = NodeNames(client.status().await.map(|status| status.nodes).unwrap_or_default());
     // No timeout, because a node's first recovery point copies all its metadata.
     let no_timeout = client.without_timeout();
@@ -188,29 +190,30 @@ fn summary_cells(summary: &RecoverySummary) -> [String; 6] {
     [count, oldest, newest, next, human_size(summary.retained_bytes), human_size(summary.mirror_bytes)]
 }
 
-/// Empty before the first layout, and if the gateway or all nodes are too old to report points.
+/// Formats the recovery point section of `hayloft status`. It is empty before the first layout, and if the gateway or all nodes are too old
+/// to report points.
 pub(super) fn status_section(status: &ClusterStatus, health: &ClusterHealth) -> String {
-    let mut known = health.nodes.iter().filter_map(|node| node.recovery.as_ref()).peekable();
-    if status.layout_version == 0 || known.peek().is_none() {
+    let mut reported = health.nodes.iter().filter_map(|node| node.recovery.as_ref()).peekable();
+    if status.layout_version == 0 || reported.peek().is_none() {
         return String::new();
     }
-    if known.all(|summary| !summary.is_enabled && summary.point_count == 0) {
+    if reported.all(|summary| !summary.is_enabled && summary.point_count == 0) {
         return format!("\nRecovery points are off. {HOW_TO_ENABLE}\n");
     }
     let nodes = status.nodes.iter().filter(|node| !node.bridge_only).filter_map(|node| {
-        let known = health.nodes.iter().find(|known| known.id == node.id)?;
-        let reason = match known.state {
+        let reported = health.nodes.iter().find(|reported| reported.id == node.id)?;
+        let reason = match reported.state {
             NodeState::Up | NodeState::Refilling | NodeState::ReadOnly => "none: release 0.3 or earlier",
             NodeState::Down => "unknown: down",
             NodeState::Unreachable | NodeState::Unresponsive | NodeState::Unknown => "unknown: no report",
         };
-        Some((node.name().map_or(node.id.short(), str::to_owned), known.recovery.as_ref().ok_or(reason)))
+        Some((node.name().map_or(node.id.short(), str::to_owned), reported.recovery.as_ref().ok_or(reason)))
     });
     format!("\n{}", summaries(nodes))
 }
 
-/// A recovery point's ID and time, in the format of a release order.
-fn identity(point: &RecoveryPointInfo) -> anyhow::Result<(u64, u64)> {
+/// Returns a recovery point's ID and its time in milliseconds, which identify the point in a signed release order.
+fn id_and_time(point: &RecoveryPointInfo) -> anyhow::Result<(u64, u64)> {
     let taken_ms =
         point.taken.parse::<Timestamp>().ok().and_then(|time| u64::try_from(time.as_millisecond()).ok());
     u64::from_str_radix(&point.id, 16)
@@ -237,7 +240,7 @@ impl Release {
         nodes.retain(|_, node| {
             node.points.retain(|point| {
                 self.all
-                    || identity(point).is_ok_and(is_old)
+                    || id_and_time(point).is_ok_and(is_old)
                     || self.times.iter().any(|time| is_at(point, time))
             });
             !node.points.is_empty()
@@ -287,13 +290,13 @@ async fn release(client: &Client, names: &NodeNames, options: &Release) -> anyho
             refusal: Some(refusal.to_string()),
         });
     }
-    // Shown before the prompt for the key.
+    // Print the preview now, so that the operator sees it before the prompt for the recovery key.
     eprintln!("{preview}");
     let signer = Signer::new(client, options.recovery_key_file.as_deref()).await?;
     selected.success.keys().try_for_each(|id| options.check_node(signer.roster(), *id))?;
     let mut responses = PerNode::<ReleasedRecoveryPoints> { success: BTreeMap::new(), error: selected.error };
     for (id, node) in selected.success {
-        let points = node.points.iter().map(identity).collect::<Result<_, _>>()?;
+        let points = node.points.iter().map(id_and_time).collect::<Result<_, _>>()?;
         let request = ReleaseRecoveryPoints { order: signer.release_order(id, points) };
         match client
             .post_as::<PerNode<_>>(Endpoint::ReleaseRecoveryPoints, &[("node", &id.to_string())], &request)

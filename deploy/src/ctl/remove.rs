@@ -1,4 +1,7 @@
-//! `hayloft remove`. For a gateway, one signed change revokes it, rotates the keys, and pauses configuration that it could have planted.
+//! `hayloft remove`: revokes a machine or cancels an invitation.
+//!
+//! A removed gateway may be compromised. One signed change therefore revokes it, rotates the encryption keys, and pauses the configuration
+//! that it could have tampered with until the operator has run `hayloft review`.
 
 use super::find::confirm;
 use super::report::{Report, show_steps, warn};
@@ -14,9 +17,9 @@ use hayloft_proto::roster::Roster;
 use std::fmt::Write as _;
 use std::path::PathBuf;
 
-const INCOMPLETE: &str = "the removal is not complete, because too few storage nodes have confirmed it, and the others may still accept \
+const INCOMPLETE_REMOVAL_ERROR: &str = "the removal is not complete, because too few storage nodes have confirmed it, and the others may still accept \
     the machine. Bring them back, then repeat this command";
-const OTHER_SECRETS: &str = "\nIf you do not trust its host, also run `hayloft encryption --wait`, check `hayloft layout show`, and replace \
+const REPLACE_SECRETS_ADVICE: &str = "\nIf you do not trust its host, also run `hayloft encryption --wait`, check `hayloft layout show`, and replace \
     its TLS certificate and any admin token or sign-on secret that its configuration shared with other gateways.\n";
 
 /// Options of `hayloft remove`.
@@ -83,18 +86,19 @@ pub(super) async fn remove(client: &Client, options: &Remove) -> anyhow::Result<
         (request.roster, recipients) = (Some(signer.encode()), signer.key_recipients());
     }
     let (json, removed) = client.post_as::<RemovedMachine>(Endpoint::RemoveMachine, &[], &request).await?;
-    // A gateway of release 0.3 does not say whether the removal is complete.
+    // A gateway of release 0.3 does not set `is_incomplete`, so also treat a removal that no node confirmed as incomplete.
     let is_incomplete = removed.is_incomplete || removed.delivery.confirmed.is_empty();
     let text = show_removal(&removed, is_incomplete)
         + &recipients
         + &show_review(&removed)
         + &show_steps(&removed.next_steps);
-    Ok(Report { json, text, refusal: is_incomplete.then(|| INCOMPLETE.to_owned()) })
+    Ok(Report { json, text, refusal: is_incomplete.then(|| INCOMPLETE_REMOVAL_ERROR.to_owned()) })
 }
 
-/// A machine of `init --redundant` has further members, which keep their access until each is removed.
+/// Warns about the other nodes on a machine that was set up with `init --redundant`. They are separate members, named `NAME-diskN`, and
+/// keep their access until each one is removed.
 async fn warn_of_disk_nodes(client: &Client, name: &str) {
-    // A token may be allowed to remove machines, but not to list them.
+    // Ignore a failure, because the token may be allowed to remove machines but not to list them.
     let Ok(info) = client.roster().await else { return };
     for machine in info.machines.iter().filter(|machine| !machine.removed) {
         let number = machine.name.strip_prefix(name).and_then(|rest| rest.strip_prefix("-disk"));
@@ -107,8 +111,10 @@ async fn warn_of_disk_nodes(client: &Client, name: &str) {
     }
 }
 
-/// Checks that the plan is for `target`, whose revocation is about to be signed. Differences in its invitations and in the nodes under its name are
-/// tolerated, because a stolen gateway could otherwise block its removal by changing them.
+/// Checks that the gateway's removal plan matches `target`, whose revocation is about to be signed.
+///
+/// The plan may list additional invitations, and additional storage nodes under the target's name. A stolen gateway can create both, so a
+/// strict comparison would let it block its own removal.
 fn check_removal(plan: &RemovedMachine, target: &Target, roster: &Roster) -> anyhow::Result<()> {
     let keys = target.keys(roster);
     let is_harmless = |key: NodeId| match roster.member(key) {
@@ -124,7 +130,8 @@ fn check_removal(plan: &RemovedMachine, target: &Target, roster: &Roster) -> any
     )
 }
 
-/// The removal of a gateway also rotates the keys, so that nothing written afterwards is readable with its key.
+/// Signs the removal of `target`. For a gateway, also starts a review and rotates the encryption keys, so that the removed gateway cannot
+/// decrypt new data.
 fn sign_removal(
     signer: &mut Signer,
     options: &Remove,
@@ -140,7 +147,7 @@ fn sign_removal(
     let were_clients_paused = signer.roster().review().is_some_and(|review| review.pauses_clients);
     let are_clients_paused = were_clients_paused && plan.review.as_ref().is_none_or(|review| review.is_open);
     if keys.is_empty() {
-        // The machine is already removed. Restart the review only to pause clients, because that discards earlier confirmations.
+        // The machine is already removed. Restart the review only to pause clients, because a restart discards earlier confirmations.
         if options.pause_clients && !were_clients_paused {
             confirm(options.yes, review::PAUSE_CLIENTS)?;
             signer.start_review(true)?;
@@ -168,7 +175,7 @@ fn sign_removal(
 
 fn show_review(removed: &RemovedMachine) -> String {
     match &removed.review {
-        Some(info) => format!("\n{}{OTHER_SECRETS}", review::show(info)),
+        Some(info) => format!("\n{}{REPLACE_SECRETS_ADVICE}", review::show(info)),
         None if removed.new_generation.is_some() => {
             "\n`hayloft review` lists what it could have left behind. If a gateway still runs release 0.3, it neither lists nor pauses that.\n".to_owned()
         }

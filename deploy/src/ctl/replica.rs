@@ -16,9 +16,10 @@ use std::collections::BTreeSet;
 use std::fmt::Write as _;
 use std::time::Duration;
 
-/// Nodes release the lost blocks of repaired objects in the background. Until then a verification still counts them.
-const RECHECKS: u32 = 3;
-const RECHECK_PAUSE: Duration = Duration::from_secs(2);
+/// The maximum number of verifications after a repair. Several may be needed, because a lost block is still reported until the nodes have
+/// released it in the background.
+const MAX_REVERIFICATIONS: u32 = 3;
+const REVERIFICATION_DELAY: Duration = Duration::from_secs(2);
 
 /// Compare a bucket with its replica.
 #[derive(Args, Debug)]
@@ -54,7 +55,7 @@ struct LostObject {
     upload: Option<String>,
 }
 
-/// Compares all pages, and passes the restorable keys of each to `restorable`.
+/// Compares the bucket with its replica, page by page. Calls `restorable` with the keys that can be restored from the replica.
 async fn compare(
     client: &Client,
     bucket_id: BucketId,
@@ -149,10 +150,10 @@ async fn repair_damaged(client: &Client, bucket_filter: Option<BucketId>) -> any
     }
     let has_losses = !requests.is_empty();
     let mut report = fetch(client, requests).await;
-    // Only a verification that passes makes the cluster healthy again.
-    for _ in 0..RECHECKS {
+    // Verify again, because the cluster is reported as unhealthy until a verification passes.
+    for _ in 0..MAX_REVERIFICATIONS {
         if has_losses && report.refusal.is_none() && verified.refusal.is_some() {
-            tokio::time::sleep(RECHECK_PAUSE).await;
+            tokio::time::sleep(REVERIFICATION_DELAY).await;
             verified = operate::verify(client, &Verify::default()).await?;
         }
     }

@@ -77,7 +77,7 @@ pub(super) async fn run(client: &Client, options: &ReplicateOptions) -> anyhow::
     Ok(Report::new(json, text))
 }
 
-/// Returns the gateway's summary.
+/// Asks the gateway to test the destination with a probe object. Returns the gateway's summary.
 async fn test_destination(
     client: &Client,
     bucket: &BucketInfo,
@@ -98,7 +98,8 @@ async fn test_destination(
     Ok(test.message)
 }
 
-/// Only this command makes the check: an error of the S3 API must not reveal other owners' buckets.
+/// Fails or warns if another bucket is replicated to the same keys of the destination. The S3 API does not perform this check, because its
+/// error would reveal other owners' buckets.
 async fn check_other_buckets(
     client: &Client,
     bucket: &BucketInfo,
@@ -132,7 +133,7 @@ async fn check_other_buckets(
     Ok(())
 }
 
-/// Whether two configurations for one store cover a common key, and one of them deletes it.
+/// Whether two replication configurations for the same store overlap, and at least one of them replicates deletions in the overlap.
 fn conflict(a: &Replication, b: &Replication) -> bool {
     overlaps(a, b).iter().any(|both| *both != (Replicated::Writes, Replicated::Writes))
 }

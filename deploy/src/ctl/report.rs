@@ -105,7 +105,7 @@ pub(crate) fn fields(pairs: &[(&str, String)]) -> String {
     })
 }
 
-/// Each step after an empty line, with its commands on lines of their own.
+/// Formats the suggested next steps, each followed by its commands.
 pub(super) fn show_steps(steps: &[NextStep]) -> String {
     let mut text = String::new();
     for step in steps {

@@ -1,4 +1,5 @@
-//! `hayloft review`: lists and confirms the targets, rules and credentials that a removed gateway could have planted.
+//! `hayloft review`: lists and confirms the targets, rules and credentials that a removed gateway could have created or changed while it
+//! was compromised.
 
 use super::find::confirm;
 use super::layout_text::show_warnings;
@@ -46,7 +47,7 @@ pub(super) async fn run(client: &Client, command: Option<&ReviewCommand>) -> any
         }
         Some(ReviewCommand::PauseClients { yes, recovery_key_file }) => {
             confirm(*yes, PAUSE_CLIENTS)?;
-            // This fails on a gateway of release 0.3, which would accept the entry and ignore it.
+            // Check that the gateway supports reviews. Release 0.3 does not: it would accept the signed roster entry and ignore it.
             client.get(Endpoint::GetReview, &[]).await?;
             let mut signer = Signer::new(client, recovery_key_file.as_deref()).await?;
             signer.start_review(true)?;
@@ -57,10 +58,10 @@ pub(super) async fn run(client: &Client, command: Option<&ReviewCommand>) -> any
     Ok(Report::new(json, show(&info)))
 }
 
-/// The line that says that a review has paused an access key. Empty if it has not.
+/// Returns a notice if a review has paused this access key, or else an empty string.
 pub(super) async fn key_notice(client: &Client, key_id: &str) -> String {
     let id = format!("key/{key_id}");
-    // A token may be allowed to read keys but not the review, and release 0.3 has none.
+    // Ignore errors: the token may lack permission to read the review, and release 0.3 has no reviews.
     match client.get_as::<ReviewInfo>(Endpoint::GetReview, &[]).await {
         Ok((_, review)) if review.items.iter().any(|item| item.is_paused && item.id == id) => {
             format!(

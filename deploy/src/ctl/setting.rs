@@ -1,4 +1,4 @@
-//! `hayloft bucket set`, `unset`, `versioning` and `website`.
+//! Commands that change a bucket's settings: `hayloft bucket set`, `unset`, `versioning` and `website`.
 
 use super::bucket_text;
 use super::document;
@@ -71,7 +71,7 @@ pub(super) fn parse_value(setting: &str, argument: &str) -> anyhow::Result<Value
     }
 }
 
-/// `Enabled` for a setting with one field, or the AWS CLI's flat shorthand `Name=value,Name=value`.
+/// Parses a shorthand value: a bare word such as `Enabled` for a setting with one field, or the AWS CLI's `Name=value,Name=value`.
 fn shorthand(setting: &str, text: &str) -> Option<Value> {
     if !text.chars().all(|c| c.is_ascii_alphanumeric() || "-=, ".contains(c)) {
         return None;
@@ -104,8 +104,9 @@ fn is_protected(bucket: &BucketInfo) -> bool {
     contains("versioning", "Enabled") && contains("policy", "HayloftProtect")
 }
 
-/// The minimum days for which a lifecycle document, in any accepted format, keeps noncurrent versions. `None` is forever.
-/// XML is only scanned, and errs on the short side: disabled rules count, and an unreadable number is 0.
+/// Returns the fewest days for which a lifecycle document keeps noncurrent versions, or `None` if they never expire.
+///
+/// XML is scanned instead of parsed, so its result may be too low: disabled rules are included, and an unreadable number counts as 0.
 fn retention_days(document: &Value) -> Option<u64> {
     let days = |text: &str| text.trim().parse().unwrap_or(0);
     match document {
@@ -122,7 +123,7 @@ fn retention_days(document: &Value) -> Option<u64> {
         }
         Value::Array(items) => items.iter().filter_map(retention_days).min(),
         Value::Object(_) if document["Status"] == "Disabled" => None,
-        // A transition deletes nothing.
+        // Ignore storage class transitions, because they delete no versions.
         Value::Object(fields) if fields.contains_key("StorageClass") => None,
         Value::Object(fields) => match fields.get("NoncurrentDays") {
             Some(number) => Some(days(number.to_string().trim_matches('"'))),

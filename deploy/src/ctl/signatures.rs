@@ -1,4 +1,5 @@
-//! `hayloft require-signatures`: irreversibly switches a cluster to signed layouts and final admissions.
+//! `hayloft require-signatures`: makes a cluster accept only layouts that a gateway has signed, and confirms its current gateways. The
+//! change cannot be undone.
 
 use super::find::confirm;
 use super::layout_text::{has_staged, show_current};
@@ -12,7 +13,7 @@ use hayloft_proto::admin::{ClusterLayout, Endpoint, RosterInfo};
 use hayloft_proto::roster::Roster;
 use std::path::PathBuf;
 
-const EFFECT: &str = "make these gateways and this layout final, and refuse members of release 0.3 for good, also those that are stopped now. \
+const CONFIRMATION_TEXT: &str = "make these gateways and this layout final, and refuse members of release 0.3 for good, also those that are stopped now. \
     First remove any machine that you do not know";
 
 /// Options of `hayloft require-signatures`.
@@ -50,10 +51,10 @@ pub(super) async fn run(client: &Client, options: &RequireSignatures) -> anyhow:
     }
     let shown = roster_in(&info)?;
     let text = preview(&shown, &client.get_as(Endpoint::GetClusterLayout, &[]).await?.1);
-    if let Err(refusal) = confirm(options.yes, EFFECT) {
+    if let Err(refusal) = confirm(options.yes, CONFIRMATION_TEXT) {
         return Ok(Report { json, text, refusal: Some(refusal.to_string()) });
     }
-    // Shown before the prompt for the key.
+    // Print the preview now, so that the operator sees it before the prompt for the recovery key.
     eprintln!("{text}");
     let mut signer = Signer::new(client, options.recovery_key_file.as_deref()).await?;
     check_plan(signer.roster().members().eq(shown.members()), "other members than it had shown")?;
@@ -69,7 +70,8 @@ pub(super) async fn run(client: &Client, options: &RequireSignatures) -> anyhow:
     Ok(Report::new(client.get(Endpoint::GetRoster, &[]).await?, text.to_owned()))
 }
 
-/// The gateways are taken from the signed roster, because that is what the switch confirms.
+/// Formats the gateways and the layout that the command will confirm. The gateways are read from the roster (the signed membership list),
+/// because the signature applies to the roster.
 fn preview(roster: &Roster, layout: &ClusterLayout) -> String {
     let mut gateways = Table::new(&["Gateway", "Zone", "Key"]);
     for gateway in roster.gateways() {

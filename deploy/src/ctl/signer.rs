@@ -1,6 +1,8 @@
-//! Signs roster entries and release orders with the recovery key, which never leaves this process.
+//! Signs changes to the roster (the cluster's membership list) and orders to release recovery points. Both are signed with the recovery
+//! key, which never leaves this process.
 //!
-//! The responding gateway may be compromised. Signed content is derived from the command line and the signed roster, never from its plans.
+//! The responding gateway may be compromised. Signed content is therefore derived from the command line and the signed roster, never from a
+//! plan that the gateway proposes.
 
 use super::table::printable;
 use crate::client::Client;
@@ -27,7 +29,7 @@ pub(super) fn check_plan(is_as_asked: bool, difference: &str) -> anyhow::Result<
     Ok(())
 }
 
-/// Decodes the roster of a GetRoster response. Its root key is still to be checked.
+/// Decodes the roster of a GetRoster response. This does not check the roster's root key against the recovery key.
 pub(super) fn roster_in(info: &RosterInfo) -> anyhow::Result<Roster> {
     Ok(Roster::decode(&BASE64.decode(info.roster.as_ref().context("this cluster has no roster")?)?)?)
 }
@@ -41,7 +43,7 @@ pub(crate) struct Signer {
 
 impl Signer {
     pub(crate) async fn new(client: &Client, file: Option<&Path>) -> anyhow::Result<Self> {
-        // The roster is fetched after the prompt, which may take long.
+        // Fetch the roster after the prompt for the key, so that the roster does not become stale while the prompt waits.
         let key = recovery_key::read(file)?;
         let roster = roster_in(&client.roster().await?)?;
         anyhow::ensure!(
@@ -67,7 +69,8 @@ impl Signer {
         Ok(())
     }
 
-    /// Lists the gateways that received the new key generation, if any. The operator can then notice a removal that was withheld from the roster.
+    /// Lists the gateways that received the new key generation, if any. If a compromised gateway has hidden a removal from this command,
+    /// the operator sees the removed gateway in this list.
     pub(super) fn key_recipients(&self) -> String {
         if self.roster.key_state().newest == self.fetched.key_state().newest {
             return String::new();
@@ -95,7 +98,7 @@ impl Signer {
         }))
     }
 
-    /// Gives the newest key to the gateways that lack it.
+    /// Wraps the newest encryption key for each gateway that does not have it yet.
     pub(crate) fn wrap_key(&mut self) -> Result<(), RosterError> {
         self.roster = self.roster.with_wrapped_keys(&self.key, &*Env::real().entropy)?;
         Ok(())

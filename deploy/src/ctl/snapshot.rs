@@ -89,7 +89,7 @@ pub(super) async fn run(client: &Client, options: &SnapshotOptions) -> anyhow::R
             let (_, info) = find_exact_bucket(client, bucket).await?;
             let bucket = bucket_label(&info);
             let setting: Snapshots = stored(&info)?.unwrap_or_default();
-            // With `--yes`, the gateway handles a missing snapshot, because scripts rely on its response.
+            // With `--yes`, skip this check, because scripts rely on the gateway's own response to a missing snapshot.
             if !yes && setting.named(name).is_none() {
                 anyhow::bail!("bucket {bucket} has no snapshot {name:?}: see `hayloft bucket snapshot list`");
             }

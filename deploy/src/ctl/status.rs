@@ -1,4 +1,4 @@
-//! `hayloft status`: nodes, roles and health.
+//! `hayloft status`: shows the cluster's nodes, disks, routes and health.
 
 use super::layout_text::show_warnings;
 use super::progress::{get_history, one_line};
@@ -99,7 +99,8 @@ fn nodes(status: &ClusterStatus, health: &ClusterHealth) -> String {
     table.or_if_empty("No storage node is known yet.\n")
 }
 
-/// The table of bridged and reversed connections. Empty if every connection is direct.
+/// Formats the table of indirect connections: those relayed through a bridge node, and those that the destination dialled in reverse.
+/// Returns an empty string if every connection is direct.
 fn routes(status: &ClusterStatus) -> String {
     let name = |id: NodeId| {
         status.nodes.iter().find(|node| node.id == id).and_then(Node::name).map_or(id.short(), str::to_owned)
@@ -152,7 +153,7 @@ fn show(status: &ClusterStatus, health: &ClusterHealth, history: &ClusterLayoutH
         pairs.push(("Stored", format!("{size} (objects: {}, buckets: {})", stored.objects, stored.buckets)));
     }
     pairs.extend(health.capacity.as_ref().map(|capacity| ("Usable space", usable_space(capacity))));
-    pairs.extend(share_fields(health));
+    pairs.extend(coding_and_witness_fields(health));
     pairs.extend(health.encryption.as_ref().map(|status| ("Encryption", encryption::one_line(status))));
     pairs.push(("Layout version", status.layout_version.to_string()));
     pairs.extend(one_line(history).map(|line| ("Layout change", line)));
@@ -182,8 +183,8 @@ fn usable_space(capacity: &Capacity) -> String {
     format!("{standard}, limited by {}{}", capacity.limited_by, coded.unwrap_or_default())
 }
 
-/// The lines about erasure coding and the witness.
-fn share_fields(health: &ClusterHealth) -> Vec<(&'static str, String)> {
+/// The status fields for erasure coding and for the witness, a node that stores metadata and spools blocks during an outage.
+fn coding_and_witness_fields(health: &ClusterHealth) -> Vec<(&'static str, String)> {
     let Some(shares) = &health.shares else { return Vec::new() };
     let mut pairs = Vec::new();
     if shares.coding {
@@ -229,7 +230,7 @@ fn spool(witness: &WitnessStatus) -> String {
     text
 }
 
-/// The status in a word, and what it means.
+/// Formats the health status, followed by the gateway's summary.
 pub(super) fn verdict(health: &ClusterHealth) -> String {
     let word = match health.status {
         HealthStatus::Healthy => "healthy",
@@ -241,7 +242,7 @@ pub(super) fn verdict(health: &ClusterHealth) -> String {
     if health.summary.is_empty() { word.to_owned() } else { format!("{word}. {}", health.summary) }
 }
 
-/// What is wrong and what to do about it, then the warnings.
+/// Formats each problem with its advice, followed by the warnings.
 pub(super) fn problems(health: &ClusterHealth) -> String {
     let mut text = String::new();
     for (i, problem) in health.problems.iter().enumerate() {
@@ -306,7 +307,7 @@ mod tests {
             "witness": {"id": "ab".repeat(32), "name": "pi", "spoolUsedBytes": 31_000_000, "spoolLimitBytes": 200_000_000,
                 "spoolState": "ok", "heldFor": ["barn"], "fullInSecs": 9 * 86_400}});
         assert_eq!(
-            fields(&share_fields(&serde_json::from_value(health).unwrap())),
+            fields(&coding_and_witness_fields(&serde_json::from_value(health).unwrap())),
             "Erasure coding: 7.0 MB in fragments; 2.0 MB to trim, waiting for barn\n\
              Witness:        pi: spool 31.0 MB of 200.0 MB, for barn; full in about 9 days\n\
              Spare:          NONE in 256 of 256 partitions, until every node is back and complete\n"
@@ -319,7 +320,7 @@ mod tests {
             "storageNodesUp": 1, "storageNodesOk": 1, "partitions": 256, "partitionsQuorum": 0, "partitionsAllOk": 0,
             "shares": {"coding": true, "fragmentBytes": 0, "trimBlocks": 0, "trimBytes": 0,
                 "trimWaitsFor": [], "partitionsWithoutSpare": 256, "partitionsUnreadable": 256}});
-        let text = fields(&share_fields(&serde_json::from_value(health).unwrap()));
+        let text = fields(&coding_and_witness_fields(&serde_json::from_value(health).unwrap()));
         assert!(text.contains("on the nodes that are up") && text.contains("to read all data"), "{text}");
     }
 

@@ -1,4 +1,4 @@
-//! The table of `hayloft status` about the traffic between zones.
+//! Formats the cross-zone bandwidth table of `hayloft status`.
 
 use super::report::span;
 use super::table::{Table, printable};

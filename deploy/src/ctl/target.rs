@@ -18,7 +18,7 @@ use serde_json::{Value, json};
 use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 
-/// The same variable as for `hayloft bucket export`.
+/// The environment variable with the S3 store's secret key. `hayloft bucket export` reads it too.
 const SECRET_VARIABLE: &str = "HAYLOFT_OTHER_SECRET";
 
 #[derive(Subcommand, Debug)]
@@ -195,7 +195,7 @@ fn read_secret(path: &Path) -> anyhow::Result<String> {
 }
 
 impl Options {
-    /// All settings but the list of buckets.
+    /// Converts the options into target settings. The caller fills in the list of buckets.
     fn settings(&self) -> anyhow::Result<TargetSettings> {
         let secret = |file: &Option<PathBuf>| file.as_deref().map(read_secret).transpose();
         anyhow::ensure!(
@@ -321,7 +321,7 @@ pub(super) fn event_text(event: &FeedEvent) -> String {
     format!("{} \"{}\" at {}", event.name.trim_start_matches("s3:"), event.key, event.time)
 }
 
-/// What the request would drop.
+/// Describes the notifications that `request` would drop, for the confirmation message.
 async fn describe_skip(client: &Client, bucket: &str, request: &SkipFeedEvents) -> anyhow::Result<String> {
     let (_, feed) = client
         .get_as::<BucketFeed>(Endpoint::GetBucketFeed, &[("id", &request.bucket_id.to_string())])
@@ -347,7 +347,7 @@ fn show_skipped(skipped: &SkippedEvents) -> String {
     format!("{}\n", printable(&text))
 }
 
-/// Why a bucket cannot use a target. The gateway's refusal does not say, because bucket owners must not learn the targets' names.
+/// Explains why a bucket cannot use a target. The gateway's error omits the reason, so that bucket owners cannot discover target names.
 pub(super) async fn explain_refusal(
     client: &Client,
     name: &str,

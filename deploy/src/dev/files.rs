@@ -1,4 +1,4 @@
-//! Files of the cluster's directory.
+//! Creates the files in a dev cluster's directory without overwriting existing ones.
 
 use crate::cluster_file::write_private;
 use anyhow::Context as _;

@@ -1,9 +1,9 @@
 //! `hayloft dev`: a whole cluster on this machine, as separate processes on loopback ports.
 //!
-//! Everything is kept in one directory: secrets, configuration, data, logs, and `cluster.json`, which says how to reach the cluster. A second start
-//! on the same directory finds its data and its ports again. A daemon that exits is reported, never restarted: tests kill daemons and start them
-//! again from their configuration. Ctrl-C, SIGTERM or SIGHUP stop everything. If this process itself is killed with SIGKILL the daemons keep running;
-//! the next start on the directory stops them first.
+//! Everything is kept in one directory: secrets, configuration, data, logs, and `cluster.json`, which says how to reach the cluster. A
+//! second start on the same directory reuses its data and ports. A daemon that exits is reported, never restarted: tests kill daemons and
+//! start them again from their configuration. Ctrl-C, SIGTERM or SIGHUP stop everything. If this process itself is killed with SIGKILL the
+//! daemons keep running; the next start on the directory stops them first.
 
 mod files;
 mod options;
@@ -26,7 +26,7 @@ use plan::{Node, Role, State};
 use std::path::{Path, PathBuf};
 use tokio::signal::unix::SignalKind;
 
-/// Runs the cluster until a signal comes.
+/// Runs the cluster until the process receives a termination signal.
 pub async fn run(options: &Options) -> anyhow::Result<()> {
     hayloft_common::file::set_private_umask();
     let env = Env::real();
@@ -90,7 +90,7 @@ async fn serve(
     }
 }
 
-/// Announces the addresses on which proxies must listen, if the storage nodes are behind proxies (fronts).
+/// With `--fronts`, writes to `fronts.json` the address on which an external proxy must listen for each storage node.
 fn announce_proxies(state: &State, dir: &Path) -> anyhow::Result<()> {
     let proxies: Vec<ProxyEndpoint> = state
         .storage()
@@ -144,7 +144,7 @@ fn prepare_dir(dir: &Path) -> anyhow::Result<PathBuf> {
     dir.canonicalize().with_context(|| format!("cannot use directory {}", dir.display()))
 }
 
-/// Keeps a second `hayloft dev` out of the directory for as long as the file stays open.
+/// Locks the directory against a second `hayloft dev`. The lock is held until the returned file is closed.
 fn lock(dir: &Path) -> anyhow::Result<std::fs::File> {
     let path = dir.join("lock");
     write_if_missing(&path, b"")?;

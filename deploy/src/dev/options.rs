@@ -49,7 +49,7 @@ pub struct Options {
     #[arg(long)]
     pub no_encryption: bool,
     /// Once the cluster is ready, write its addresses and credentials to this file as well as to DIR/cluster.json
-    // The id is that of the global option: see `ctl::Connection`.
+    // The id matches the global `--json` flag in `ctl::Connection`, so that this option replaces the flag.
     #[arg(id = "json", long = "json", value_name = "FILE")]
     pub json: Option<String>,
     /// S3 port of the first gateway; the next gateways take the following ports [default: any free ports]
@@ -71,8 +71,8 @@ fn parse_spool(text: &str) -> Result<u64, String> {
 }
 
 impl Options {
-    /// Checks that a cluster of this shape can have the erasure coding or the witness that is asked for.
-    pub(super) fn check_shares(&self, zones: usize, replication: usize) -> anyhow::Result<()> {
+    /// Checks that the number of zones and the replication factor allow `--coding` or `--witness`, if one was given.
+    pub(super) fn check_coding_and_witness(&self, zones: usize, replication: usize) -> anyhow::Result<()> {
         anyhow::ensure!(
             !self.coding || zones >= 3 && replication == 3,
             "--coding needs at least 3 zones and --replication 3"
@@ -108,9 +108,12 @@ mod tests {
     fn a_witness_is_alone_in_the_last_of_three_zones() {
         let options = Options { witness: Some(1), ..Options::default() };
         assert_eq!([0, 1, 2, 3, 4].map(|index| options.zone_of(index, 5, 3)), [0, 1, 0, 1, 2]);
-        assert!(options.check_shares(3, 3).is_ok());
-        assert!(options.check_shares(2, 3).is_err() && options.check_shares(3, 2).is_err());
-        assert!(Options { coding: true, ..Options::default() }.check_shares(2, 3).is_err());
+        assert!(options.check_coding_and_witness(3, 3).is_ok());
+        assert!(
+            options.check_coding_and_witness(2, 3).is_err()
+                && options.check_coding_and_witness(3, 2).is_err()
+        );
+        assert!(Options { coding: true, ..Options::default() }.check_coding_and_witness(2, 3).is_err());
     }
 
     #[test]

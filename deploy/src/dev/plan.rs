@@ -198,7 +198,7 @@ impl State {
             REPLICATION_FACTORS.contains(&replication) && replication <= storage,
             "--replication must be one of {REPLICATION_FACTORS:?} and at most the number of storage nodes ({storage})"
         );
-        options.check_shares(zones, replication)?;
+        options.check_coding_and_witness(zones, replication)?;
         let mut ports = Ports { listeners: Vec::new(), next: env.random_u64() };
         let mut nodes = Vec::new();
         for i in 0..storage + spares {

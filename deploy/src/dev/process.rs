@@ -1,4 +1,4 @@
-//! How the daemons of a dev cluster are started.
+//! Starts the daemon processes of a dev cluster.
 
 use super::plan::{Node, Role};
 use crate::supervisor::{self, Daemon, Fleet};

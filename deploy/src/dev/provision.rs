@@ -21,7 +21,7 @@ const STEP_TIMEOUT: Duration = Duration::from_mins(1);
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 const KEY_NAME: &str = "dev";
 
-/// The id of each storage node, in order; identities are made if they are missing.
+/// Returns the id of each storage node, in order. Generates any missing identity keys.
 pub(super) async fn node_ids(state: &State, dir: &Path) -> anyhow::Result<Vec<String>> {
     let mut ids = Vec::new();
     for node in state.storage() {
@@ -116,7 +116,7 @@ async fn wait<T>(
     })?
 }
 
-/// The version of the layout, once every node is up.
+/// Fails unless every node is up. Returns the layout version.
 async fn check_all_nodes_up(client: &Client, ids: &[String]) -> anyhow::Result<u64> {
     let status = client.status().await?;
     let down: Vec<&str> = ids
@@ -129,7 +129,8 @@ async fn check_all_nodes_up(client: &Client, ids: &[String]) -> anyhow::Result<u
 }
 
 async fn apply_layout(client: &Client, state: &State, ids: &[String]) -> anyhow::Result<()> {
-    // A restarted gateway can report its nodes before it has their layout. This request asks the nodes.
+    // Check again for an existing layout, because a restarted gateway can report version 0 before it has loaded the layout.
+    // `GetClusterLayout` queries the storage nodes directly.
     if client.get_as::<ClusterLayout>(Endpoint::GetClusterLayout, &[]).await?.1.version > 0 {
         return Ok(());
     }

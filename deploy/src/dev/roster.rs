@@ -1,7 +1,8 @@
-//! The roster of an encrypted dev cluster. Each daemon is a machine of its own, added with the recovery key in the directory.
+//! Maintains the roster (the signed membership list) of an encrypted dev cluster. Each daemon is listed as a separate machine, and its
+//! entry is signed with the recovery key in the cluster's directory.
 //!
-//! Every start adds missing roster entries before any daemon runs. That finishes an interrupted first start. A daemon whose key was deleted is
-//! admitted as a new machine.
+//! Every start adds missing roster entries before any daemon runs. That finishes an interrupted first start. A daemon whose key was deleted
+//! is admitted as a new machine.
 
 use super::plan::{Node, Role, State};
 use crate::recovery_key;
@@ -56,7 +57,7 @@ pub(super) fn complete(state: &State, node_ids: &[String], dir: &Path, env: &Env
     Ok(())
 }
 
-/// The roster of a new cluster, without members. The recovery key is durable before anything depends on it.
+/// Creates the empty roster of a new cluster. The recovery key is synced to disk before anything is signed with it.
 fn create_roster(dir: &Path, env: &Env) -> anyhow::Result<Roster> {
     let file = recovery_key_file(dir);
     if !file.try_exists().with_context(|| format!("cannot access {}", file.display()))? {
@@ -129,7 +130,7 @@ mod tests {
             roster.ring_for(&key).map(|ring| u64::from(ring.generation()))
         }
 
-        /// Changes the roster as a command would while only the second node runs.
+        /// Changes only the second node's copy of the roster, as if the other daemons had been down during a command.
         fn change(&self, change: impl FnOnce(&Roster, &RecoveryKey) -> Roster) {
             let key = recovery_key::read(Some(&recovery_key_file(self.dir.path()))).unwrap();
             let mut saved = SavedRoster::load(&self.roster_file(1)).unwrap().unwrap();

@@ -3,7 +3,7 @@
 use crate::cluster_file::ClusterFile;
 use std::path::Path;
 
-/// What is printed once the cluster can be used.
+/// Formats the endpoints, credentials and client settings that are printed once the cluster is ready.
 pub(super) fn show(cluster: &ClusterFile, dir: &Path, recovery_key: Option<&Path>) -> String {
     let s3 = &cluster.s3;
     let (endpoint, region) = (s3.endpoints.first().map_or("", String::as_str), &s3.region);

@@ -262,7 +262,7 @@ pub async fn run(options: &Options, connection: &Connection) -> anyhow::Result<R
         test_bucket.clear(&client, &object).await;
         anyhow::bail!("the drill was interrupted; {target} is back online");
     }
-    // The gateway learns of the change at its next poll.
+    // Wait before checking for recovery, because the gateway notices the end of the outage only when it next polls the nodes.
     let detection_delay = 5 * POLL_INTERVAL;
     tokio::time::sleep(detection_delay).await;
     page.recovered =

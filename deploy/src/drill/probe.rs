@@ -10,7 +10,7 @@ const REQUEST_INTERVAL: Duration = Duration::from_millis(50);
 /// The test object's size when it must be stored as a block: above the default `inline_max`, and small enough for a home uplink.
 const BLOCK_OBJECT_BYTES: usize = 32 << 10;
 
-/// One request.
+/// The outcome and latency of one request.
 #[derive(Clone, Debug)]
 pub(super) struct Sample {
     pub(super) is_write: bool,
@@ -18,15 +18,17 @@ pub(super) struct Sample {
     pub(super) failure: Option<String>,
 }
 
-/// Runs until it is dropped.
+/// Sends requests and records their samples until it is dropped.
 pub(super) struct Probe {
     samples: Arc<Mutex<Vec<Sample>>>,
     tasks: Vec<TaskHandle>,
 }
 
 impl Probe {
-    /// With `uses_blocks`, the object is too large to inline, so that writes need a witness's spool as clients' uploads do. Its
-    /// content then stays the same, so that the drill spools only one block.
+    /// Starts the writer and the reader.
+    ///
+    /// With `uses_blocks`, the object is too large to be stored inline. Its writes then take the same path as client uploads, including the
+    /// spool in which a witness node buffers blocks during an outage. The content never changes, so at most one block is spooled.
     pub(super) fn start(env: &Env, object: &S3Object, uses_blocks: bool) -> Self {
         let random = std::iter::repeat_with(|| env.random_u64().to_le_bytes()).flatten();
         let block: Option<Vec<u8>> = uses_blocks.then(|| random.take(BLOCK_OBJECT_BYTES).collect());

@@ -1,6 +1,7 @@
 //! Extracts into a bucket of a running cluster, through the S3 API.
 //!
-//! Objects keep their part sizes where memory allows, and with them their ETags, by which a later run recognizes them.
+//! Objects are uploaded with their original part sizes where memory allows. This preserves their ETags, so that a resumed run can skip the
+//! objects that are already uploaded.
 
 use super::output::Output;
 use super::upload::{Headers, Resource, UploadError};
@@ -15,7 +16,7 @@ use tokio::task::JoinSet;
 /// Objects with a larger part are uploaded in parts of [`DEFAULT_PART_SIZE`] bytes instead.
 const MAX_PRESERVED_PART_SIZE: u64 = 64 << 20;
 const DEFAULT_PART_SIZE: u64 = 16 << 20;
-/// The limits on objects that are completed concurrently, and on their bytes.
+/// Limits on the number of concurrent upload tasks, and on the total bytes that they buffer.
 const MAX_TASKS: usize = 16;
 const MAX_TASK_BYTES: usize = 32 << 20;
 
@@ -40,7 +41,7 @@ pub(super) struct Transfer {
     parts: VecDeque<u64>,
     upload: Option<String>,
     part_etags: Vec<String>,
-    /// The content from the offset `sent` on.
+    /// Content that has not been sent yet, starting at the offset `sent`.
     buffer: Vec<u8>,
     sent: u64,
     /// Blocks that arrived before their predecessors, by offset.
@@ -107,13 +108,13 @@ impl Transfer {
                 self.target.put(&[&self.headers[..], &condition].concat(), rest.into()).await
             }
         };
-        // A retry fails its condition if the first attempt took effect.
+        // A retry fails `If-None-Match` if the first attempt succeeded, so treat a matching ETag as success.
         let is_written = matches!(result, Err(UploadError::Exists))
             && self.target.head().await?.is_some_and(|(etag, _)| etag == self.etag);
         if is_written { Ok(action) } else { result.map(|()| action) }
     }
 
-    /// If the abort fails too, the upload stays listed as unfinished.
+    /// Aborts the multipart upload, if any. Errors are ignored, and leave an incomplete upload in the bucket.
     async fn abort(&self) {
         if let Some(upload) = &self.upload {
             let _ = self.target.abort(upload).await;

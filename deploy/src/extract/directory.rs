@@ -13,7 +13,7 @@ const MAX_NAME: u64 = 255;
 pub(super) struct Directory(pub(super) File);
 
 impl Directory {
-    /// A new directory is private, because it receives decrypted data.
+    /// Opens the directory at `path`. A missing one is created with mode 0700, because it receives decrypted data.
     pub(super) fn create(path: &Path) -> io::Result<Self> {
         DirBuilder::new().recursive(true).mode(0o700).create(path)?;
         File::options().read(true).open(path).map(Self)
@@ -25,7 +25,7 @@ impl Directory {
         Ok(fs::openat(&self.0, name, flags, Mode::from_raw_mode(0o666))?.into())
     }
 
-    /// Opens the directory at a relative path, and creates what is missing of it.
+    /// Opens the directory at a relative path, and creates any missing components.
     pub(super) fn subdirectory(&self, path: &str) -> io::Result<Self> {
         path.split('/').try_fold(Self(self.0.try_clone()?), |parent, name| {
             match parent.open(name, OFlags::DIRECTORY) {
@@ -38,7 +38,7 @@ impl Directory {
         })
     }
 
-    /// The directory that contains a relative path, and the name in it.
+    /// Opens the parent directory of a relative path, and returns it with the path's last component.
     pub(super) fn parent_of<'a>(&self, path: &'a str) -> io::Result<(Self, &'a str)> {
         let (parent, name) = path.rsplit_once('/').unwrap_or((".", path));
         Ok((self.subdirectory(parent)?, name))
@@ -73,7 +73,7 @@ impl Directory {
     /// Moves a file, unless the new name exists.
     pub(super) fn move_to(&self, name: &str, to: &Self, new_name: &str) -> io::Result<()> {
         match fs::renameat_with(&self.0, name, &to.0, new_name, RenameFlags::NOREPLACE) {
-            // NFS and many FUSE file systems lack the flag.
+            // NFS and many FUSE file systems do not support `RENAME_NOREPLACE`, so check for the destination separately.
             Err(Errno::INVAL | Errno::NOSYS | Errno::OPNOTSUPP) => match to.stat(new_name)? {
                 None => Ok(fs::renameat(&self.0, name, &to.0, new_name)?),
                 Some(_) => Err(Errno::EXIST.into()),
@@ -82,7 +82,7 @@ impl Directory {
         }
     }
 
-    /// Finds out which names the file system stores, by creating files in this empty directory.
+    /// Detects the file system's restrictions on names by creating test files. This directory must be empty.
     pub(super) fn probe(&self) -> io::Result<Rules> {
         let create = |name| self.open(name, OFlags::WRONLY | OFlags::CREATE | OFlags::EXCL).map(drop);
         let is_refused = |name| match create(name) {

@@ -1,4 +1,4 @@
-//! Extracts into a directory.
+//! Writes the objects of `hayloft extract --to` into a local directory.
 //!
 //! An object is written under a temporary name, and gets its final name once it is complete and synced. A journal then records the file's
 //! size, inode and change time. A later run skips a file that matches the journal, and compares any other existing file byte by byte.
@@ -25,10 +25,10 @@ pub(super) const RENAMED: &str = "renamed.jsonl";
 /// Completed files are synced in batches, after this interval or once there are [`SYNC_FILES`] of them.
 const SYNC_INTERVAL: Duration = Duration::from_secs(2);
 const SYNC_FILES: usize = 20_000;
-/// Writes of this size start their writeback at once, so that both disks work concurrently.
+/// Writes of at least this size start their writeback immediately, so that the source and target disks work concurrently.
 const LARGE_WRITE: u64 = 256 << 10;
 
-/// An entry of the journal.
+/// A hash of an object's name and of its extracted file's size, inode and change time.
 type JournalEntry = [u8; 16];
 
 fn journal_entry(name: &ObjectName, stat: &Stat) -> JournalEntry {
@@ -42,7 +42,7 @@ pub(super) struct PendingFile {
     size: u64,
     modified_ms: u64,
     is_current: bool,
-    /// Whether an existing file is compared instead of a new one written.
+    /// Whether the file already exists. If so, its content is compared with the object instead of being written.
     exists: bool,
     /// The number that serves as the file's temporary name.
     number: u64,
@@ -86,8 +86,8 @@ pub(super) struct Files<'a> {
     problems: File,
     renamed: BufWriter<File>,
     pub(super) renamed_count: u64,
-    started: u64,
-    /// The file that was used last, and its number.
+    files_started: u64,
+    /// The most recently used file handle, with the `number` of its [`PendingFile`].
     open: Option<(u64, File)>,
     unsynced: Vec<PendingFile>,
     synced_at: Duration,
@@ -107,7 +107,7 @@ impl<'a> Files<'a> {
         let mut journal_entries =
             vec![JournalEntry::default(); journal.metadata()?.len() as usize / size_of::<JournalEntry>()];
         (&journal).read_exact(journal_entries.as_flattened_mut())?;
-        // A torn entry would misalign all later ones.
+        // Truncate a partially written last entry, which would misalign the entries appended after it.
         journal.set_len(journal_entries.as_flattened().len() as u64)?;
         journal_entries.sort_unstable();
         let partial = state.subdirectory("partial")?;
@@ -121,7 +121,7 @@ impl<'a> Files<'a> {
             problems: create(PROBLEMS)?,
             renamed: BufWriter::new(create(RENAMED)?),
             renamed_count: 0,
-            started: 0,
+            files_started: 0,
             open: None,
             unsynced: Vec::new(),
             synced_at: output.env.now(),
@@ -132,7 +132,7 @@ impl<'a> Files<'a> {
         })
     }
 
-    /// Must be called for all objects before the first one begins.
+    /// Registers an object's path for collision detection. Must be called for all objects before any is extracted.
     pub(super) fn reserve(&mut self, object: &Object) {
         self.names.reserve(
             self.output.bucket_name(object.bucket),
@@ -154,7 +154,7 @@ impl<'a> Files<'a> {
         self.names.path(self.output.bucket_name(file.name.bucket), &file.name.key, file.leaf())
     }
 
-    /// Examines the file's final name. Returns whether its content is needed.
+    /// Checks what already exists at the file's final path. Returns whether the object's content must be read.
     fn prepare(&mut self, file: &mut PendingFile) -> io::Result<bool> {
         let path = self.path(file);
         let (parent, name) = self.root.parent_of(&path)?;
@@ -258,7 +258,7 @@ impl<'a> Files<'a> {
         )
     }
 
-    /// Reports an error that concerns one file. An error of the whole target ends the copy instead.
+    /// Reports an error that affects one file. Returns an error that affects the whole target, such as a full disk, to stop the copy.
     fn fail_file(&mut self, file: PendingFile, error: io::Error) -> io::Result<()> {
         let path = self.path(&file);
         let message = match Errno::from_io_error(&error) {
@@ -281,9 +281,9 @@ impl Sink for Files<'_> {
     type Error = io::Error;
 
     fn begin(&mut self, object: &Object) -> io::Result<Option<PendingFile>> {
-        self.started += 1;
+        self.files_started += 1;
         self.output.copied(0);
-        let mut file = PendingFile::of(object, self.started);
+        let mut file = PendingFile::of(object, self.files_started);
         match self.prepare(&mut file) {
             Ok(is_needed) => Ok(is_needed.then_some(file)),
             Err(error) => self.fail_file(file, error).map(|()| None),

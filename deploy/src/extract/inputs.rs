@@ -15,7 +15,7 @@ use std::path::{Component, Path, PathBuf};
 use std::sync::Arc;
 use tokio::runtime::Handle;
 
-/// Where a data directory may be below a mount point, or below the directory of `hayloft server`.
+/// The subdirectories in which to look for a data directory, if the user gives a mount point or the directory of `hayloft server`.
 const DATA_DIRS: [&str; 3] = ["hayloft", "data", "var/lib/hayloft/data"];
 /// The shell's exit code for an interrupted command.
 const INTERRUPTED: i32 = 130;
@@ -84,7 +84,7 @@ impl Inputs {
         Ok(Self { disks, databases, _scratch: Some(scratch) })
     }
 
-    /// Reads the disks' catalogs. A running node keeps replacing its newest state, so the result must be opened promptly.
+    /// Finds the metadata snapshots on the disks. Open the result promptly, because a running node keeps replacing its newest snapshot.
     pub(super) fn sources(&self) -> anyhow::Result<Sources> {
         let mut sources = Sources::default();
         for path in &self.disks {
@@ -119,7 +119,7 @@ fn resolve(path: &Path) -> io::Result<PathBuf> {
 
 fn open_database(original: &Path, copy: &Path) -> anyhow::Result<FjallEngine> {
     ensure!(original.try_exists()?, "it does not contain `db`. Give the node's `metadata_dir`");
-    // The lock also keeps the node from starting during the copy.
+    // Take the database's lock to detect a running node, and to keep the node from starting during the copy.
     let lock = File::options().read(true).open(original.join("lock"));
     ensure!(
         !matches!(lock.as_ref().map(File::try_lock_shared), Ok(Err(TryLockError::WouldBlock))),
@@ -130,7 +130,7 @@ fn open_database(original: &Path, copy: &Path) -> anyhow::Result<FjallEngine> {
     Ok(FjallEngine::open_copy(copy)?)
 }
 
-/// Does not copy permissions, because the original may be read-only.
+/// Copies a directory recursively. Permissions are not copied, because the copy must be writable even if the original is read-only.
 fn copy_tree(from: &Path, to: &Path) -> io::Result<()> {
     if !from.is_dir() {
         return io::copy(&mut File::options().read(true).open(from)?, &mut File::create_new(to)?).map(drop);

@@ -34,7 +34,7 @@ use upload::Resource;
 
 /// The exit code of a run that finished, but could not recover everything.
 const INCOMPLETE: u8 = 3;
-/// The shortest abbreviation of a point's ID, which keeps it apart from an age such as `2d`.
+/// The shortest accepted prefix of a recovery point's ID. A shorter one could be mistaken for an age such as `2d`.
 const MIN_ID_PREFIX_LEN: usize = 8;
 
 /// Runs the command. Blocks its thread, which must not belong to a runtime.
@@ -121,7 +121,8 @@ fn connect(
     Ok(bucket)
 }
 
-/// Opens the requested states, and says which they are. It prompts for the recovery key only if the data is encrypted.
+/// Opens the metadata snapshots that `--as-of` selects, and prints which ones are read. Prompts for the recovery key only if the data is
+/// encrypted.
 fn open(inputs: &Inputs, options: &Options, output: &mut Output) -> anyhow::Result<Archive> {
     let key = options.recovery_key_file.as_deref().map(|file| recovery_key::read(Some(file))).transpose()?;
     let mut sources = inputs.sources()?;
@@ -174,7 +175,7 @@ fn parse_when(text: &str, sources: &Sources, env: &Env) -> anyhow::Result<When> 
     })
 }
 
-/// Finds a bucket by ID, global alias or local alias, in that order. The result is named as it was requested.
+/// Finds a bucket by ID, global alias or local alias, in that order. The returned bucket's name is set to `name`.
 fn find_bucket(archive: &Archive, name: &String) -> anyhow::Result<Bucket> {
     let all = || archive.buckets().iter();
     let exact = all()
@@ -223,7 +224,7 @@ fn count(object: &Object, output: &mut Output) {
     output.progress(|output| format!("Listing: {}", output.selected));
 }
 
-/// What is to be listed or copied.
+/// The opened disks, and the buckets and objects to list or copy from them.
 struct Job {
     archive: Archive,
     selected: Vec<(Bucket, Selection)>,

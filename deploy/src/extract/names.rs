@@ -15,7 +15,7 @@ const MAX_EXTENSION: usize = 12;
 /// Set in the IDs of files, so that a directory keeps its name when it collides with a file.
 const FILE_BIT: u64 = 1 << 63;
 
-/// The names that the target's file system can store.
+/// The target file system's restrictions on file names.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Rules {
     /// The maximum length of a file name, in bytes.
@@ -40,9 +40,9 @@ pub(super) enum Leaf {
 /// A component of a path, before it is mapped.
 struct Component<'a> {
     name: &'a str,
-    /// Identifies the exact path up to here, and whether it is a file.
+    /// A hash of the path up to and including this component, with [`FILE_BIT`] set for a file.
     id: u64,
-    /// Equal for components that the file system would give the same directory entry.
+    /// A hash that identifies the directory entry. Components whose names collide on the file system have the same value.
     entry: u64,
 }
 

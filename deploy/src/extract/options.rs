@@ -60,7 +60,8 @@ pub struct Options {
     pub(super) access: AccessOptions,
 }
 
-/// The last millisecond of the day, minute or second that `text` names. A time that a listing has truncated thus selects its point.
+/// Parses an `--as-of` time into the last millisecond of the day, minute or second that it names. Rounding up lets a truncated timestamp
+/// select the recovery point that it was copied from.
 pub(super) fn parse_time(text: &str, now_ms: u64) -> Option<u64> {
     let text = text.trim().to_lowercase();
     match text.as_str() {

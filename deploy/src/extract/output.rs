@@ -46,7 +46,7 @@ pub(super) fn version_name(id: VersionId) -> String {
     if id.is_versioned() { id.to_string() } else { "null".to_owned() }
 }
 
-/// The position in the JSON object.
+/// The writer's position in the streamed JSON object, which determines the next separator.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Position {
     Start,
@@ -57,7 +57,7 @@ enum Position {
 
 pub(super) struct Output {
     pub(super) env: Env,
-    /// `None` for text.
+    /// `None` if the output is text instead of JSON.
     json: Option<Position>,
     /// The first error on standard output. It does not interrupt a copy.
     failed: Option<io::Error>,

@@ -1,7 +1,7 @@
 //! The S3 requests that write one object into the target bucket, with retries.
 
 use crate::http::{self, HttpClient, HttpError, Limits};
-use crate::s3::{code_of, describe, element, is_transient};
+use crate::s3::{describe, element, error_code_and_message, is_transient};
 use bytes::Bytes;
 use hayloft_common::env::BackOff;
 use hyper::{Response, StatusCode};
@@ -13,7 +13,7 @@ const BACK_OFF: BackOff = BackOff { first: Duration::from_millis(250), longest: 
 /// A request may take this long, plus the time for its data at [`SLOWEST_RATE`] bytes per second.
 const TIMEOUT: Duration = Duration::from_mins(1);
 const SLOWEST_RATE: usize = 16 << 10;
-const MAX_DOCUMENT: usize = 1 << 20;
+const MAX_XML_RESPONSE_BYTES: usize = 1 << 20;
 
 pub(super) type Headers = Vec<(String, String)>;
 
@@ -43,7 +43,7 @@ fn check_response(response: Response<Bytes>) -> Result<Response<Bytes>, UploadEr
     let text = || describe(response.status(), response.body());
     match response.status() {
         // CompleteMultipartUpload can report an error with status 200.
-        status if status.is_success() && code_of(response.body()).0.is_empty() => Ok(response),
+        status if status.is_success() && error_code_and_message(response.body()).0.is_empty() => Ok(response),
         StatusCode::PRECONDITION_FAILED => Err(UploadError::Exists),
         StatusCode::BAD_REQUEST | StatusCode::CONFLICT => Err(UploadError::Refused(text())),
         _ => Err(UploadError::Fatal(text())),
@@ -51,7 +51,7 @@ fn check_response(response: Response<Bytes>) -> Result<Response<Bytes>, UploadEr
 }
 
 impl Resource {
-    /// `expected` is the number of content bytes in the response.
+    /// Sends a request, and retries transient failures. `expected` is the number of object bytes that the response should contain.
     async fn send(
         &self,
         method: &str,
@@ -72,7 +72,7 @@ impl Resource {
                 .map_err(|error| UploadError::Refused(error.to_string()))?;
             let result = self
                 .http
-                .send(request, Limits { timeout, max_response_bytes: expected + MAX_DOCUMENT })
+                .send(request, Limits { timeout, max_response_bytes: expected + MAX_XML_RESPONSE_BYTES })
                 .await;
             let is_retryable = |response: &Response<Bytes>| {
                 is_transient(response.status()) || response.status() == StatusCode::CONFLICT
@@ -93,7 +93,7 @@ impl Resource {
         .map(drop)
     }
 
-    /// The object's ETag and size, if it exists. Both are empty for an object that needs a customer's key.
+    /// The object's ETag and size, if it exists. Both are empty for an object that is encrypted with SSE-C.
     pub(super) async fn head(&self) -> Result<Option<(String, Option<u64>)>, UploadError> {
         let response = self.send("HEAD", &[], &[], Bytes::new(), 0).await?;
         let response = match response.status() {

@@ -1,4 +1,4 @@
-//! Errors of the HTTP client, and what each proves about the request.
+//! Errors of the CLI's HTTP client, classified by whether the request may have reached the server and whether a retry may succeed.
 
 use hayloft_common::config::size::format_duration;
 use rustls::{CertificateError, Error};
@@ -75,7 +75,7 @@ pub(super) fn handshake_error(url: String, error: &std::io::Error) -> HttpError 
         _ => return HttpError::Unreachable { url, reason: format!("the TLS handshake failed: {error}") },
     };
     let advice = match problem {
-        // `Other` is what an unknown self-signed certificate yields.
+        // An unknown self-signed certificate is reported as `Other`.
         E::UnknownIssuer | E::BadSignature | E::Other(_) => return HttpError::UntrustedCertificate { url },
         E::NotValidForName | E::NotValidForNameContext { .. } => {
             format!("{problem}. Use a host name that the certificate lists, or reissue it with this one")

@@ -25,7 +25,7 @@ use tokio::time::{Instant, timeout};
 /// Bounds on one request.
 #[derive(Clone, Copy, Debug)]
 pub struct Limits {
-    /// From the start of connecting to the end of the response.
+    /// The time limit from the start of connecting to the end of the response.
     pub timeout: Duration,
     pub max_response_bytes: usize,
 }
@@ -174,7 +174,7 @@ pub fn header(response: &Response<Bytes>, name: &str) -> Option<String> {
     response.headers().get(name)?.to_str().ok().map(str::to_owned)
 }
 
-/// The innermost error, because hyper's own text is only "connection error".
+/// Returns the message of the innermost error, because hyper's own message is only "connection error".
 fn root_cause(mut error: &dyn std::error::Error) -> String {
     while let Some(source) = error.source() {
         error = source;

@@ -1,4 +1,4 @@
-//! The client of the K2V API.
+//! An HTTP client for K2V, the gateway's Garage-compatible key-value API.
 
 use crate::http::{self, HttpClient, HttpError, Limits, SetupError, encode};
 use bytes::Bytes;
@@ -14,7 +14,7 @@ const MAX_RESPONSE_BYTES: usize = 256 << 20;
 /// Timeout of a request, not counting the time that a poll waits.
 const TIMEOUT: Duration = Duration::from_secs(30);
 /// The header of causality tokens.
-const TOKEN: &str = "x-garage-causality-token";
+const CAUSALITY_TOKEN_HEADER: &str = "x-garage-causality-token";
 
 /// The endpoint, credentials and bucket to use.
 #[derive(Clone, Debug)]
@@ -105,7 +105,7 @@ impl K2vClient {
     pub async fn send(&self, call: Call<'_>) -> Result<K2vResponse, K2vClientError> {
         let limits = Limits { timeout: TIMEOUT + call.wait, max_response_bytes: MAX_RESPONSE_BYTES };
         let response = self.http.send(self.request(call)?, limits).await?;
-        let token = http::header(&response, TOKEN);
+        let token = http::header(&response, CAUSALITY_TOKEN_HEADER);
         let reply = K2vResponse { status: response.status(), token, body: response.into_body() };
         if reply.status.as_u16() < 400 {
             return Ok(reply);
@@ -123,7 +123,7 @@ impl K2vClient {
         let path = format!("/{}{key}", encode(&self.bucket));
         let mut request = self.http.request(call.method, &path, &call.query);
         if let Some(token) = call.token {
-            request = request.header(TOKEN, token);
+            request = request.header(CAUSALITY_TOKEN_HEADER, token);
         }
         self.http.build(request, call.body.into())
     }

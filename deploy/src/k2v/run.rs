@@ -38,7 +38,7 @@ impl Output {
     }
 }
 
-/// Runs a command. `cluster`: the file that `hayloft dev` wrote.
+/// Runs a K2V command. `cluster` is the path of the JSON file that `hayloft dev` writes.
 pub async fn run(
     options: &K2vOptions,
     cluster: Option<&Path>,

@@ -32,7 +32,7 @@ fn text(value: &Value, field: &str) -> String {
     }
 }
 
-/// Items with a line for each value.
+/// Formats items as a table, with one row per concurrent value.
 pub(super) fn items(items: &[Value]) -> String {
     let mut table = Table::new(&["Sort key", ">Bytes", "Value"]);
     for item in items {

@@ -5,7 +5,7 @@ pub const NOT_ACQUIRED: u8 = 75;
 /// Exit code: the lock is not, or no longer, held by this token.
 pub const LOST: u8 = 76;
 
-/// How a command ends.
+/// The exit code and message of a lock command.
 #[derive(Debug)]
 pub struct Exit {
     pub code: u8,

@@ -38,7 +38,7 @@ pub enum PutOutcome {
     Written(String),
     /// The condition failed, and nothing was written.
     Refused,
-    /// It may have been written. The text says why the outcome is unknown.
+    /// The write may or may not have been applied. The string gives the reason.
     Unknown(String),
 }
 
@@ -233,7 +233,8 @@ impl<O: Object> Lock<O> {
                 }
                 PutOutcome::Unknown(reason) => return Ok(Renewed::Unknown(reason)),
                 PutOutcome::Refused => match self.find(held.token()).await {
-                    // An earlier renewal succeeded after all, or this one only met a write conflict.
+                    // We still hold the lock: an earlier renewal succeeded without a response, or this one hit a write conflict. Retry with
+                    // the current ETag.
                     Ok(Some(found)) => {
                         held.etag = found.etag;
                         tokio::time::sleep(self.jitter(RETRY_DELAY)).await;
@@ -292,7 +293,7 @@ impl<O: Object> Lock<O> {
                         Err(error) => return Err(error),
                     }
                 }
-                // It may have been released by an attempt whose response was lost.
+                // The lock may have been released by an attempt whose response was lost.
                 Ok(Some(observed)) => return Ok(observed.state.released.as_deref() == Some(token)),
                 Ok(None) => return Ok(false),
                 Err(LockError::Unavailable(reason)) => last_error = reason,

@@ -1,7 +1,6 @@
-//! `hayloft lock`: locks with fencing numbers, each an object in a bucket. The recipe, for other programs too:
-//! `deploy/docs/locks.md`.
+//! `hayloft lock`: distributed locks with fencing tokens, each stored as an S3 object. `deploy/docs/locks.md` specifies the protocol.
 //!
-//! Needs nothing but GET and conditional PUT, so it works with every S3 service that has them.
+//! The protocol needs only GET and conditional PUT, so it works with any S3 service that supports both.
 
 mod command;
 mod exit;
@@ -106,7 +105,7 @@ fn parse_lease(text: &str) -> Result<Duration, String> {
 }
 
 impl Target {
-    /// Requests time out after at most a quarter of `lease`, which leaves time to retry a renewal.
+    /// Creates a client for this lock. Requests time out after at most a quarter of `lease`, which leaves time to retry a renewal.
     fn lock(
         &self,
         cluster: Option<&Path>,
@@ -145,7 +144,7 @@ fn report(held: &Held, as_json: bool) -> anyhow::Result<String> {
     Ok(format!("{FENCE}={}\nHAYLOFT_LOCK_TOKEN={token}", state.fence))
 }
 
-/// Runs a command. `cluster`: the file of a cluster that `hayloft dev` runs.
+/// Runs a lock command. `cluster` is the path of the JSON file that `hayloft dev` writes.
 pub async fn run(
     command: &LockCommand,
     cluster: Option<&Path>,

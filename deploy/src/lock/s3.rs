@@ -5,7 +5,7 @@
 use super::holder::{LockError, Object, PutOutcome};
 use super::state::{LockState, Observed, Precondition};
 use crate::http::HttpError;
-use crate::s3::{S3Object, S3Response, code_of, describe, is_transient};
+use crate::s3::{S3Object, S3Response, describe, error_code_and_message, is_transient};
 use hyper::StatusCode;
 
 /// Classifies the failure of a request that changed nothing. A wrong certificate or scheme must not be retried forever.
@@ -27,7 +27,7 @@ fn state_of((status, etag, body): S3Response) -> Result<Option<Observed>, LockEr
             let etag = etag.ok_or_else(|| LockError::Unavailable("the response has no ETag".into()))?;
             Ok(Some(Observed { etag, state: LockState::parse(&body)? }))
         }
-        StatusCode::NOT_FOUND if code_of(&body).0 == "NoSuchKey" => Ok(None),
+        StatusCode::NOT_FOUND if error_code_and_message(&body).0 == "NoSuchKey" => Ok(None),
         status => Err(status_error(status, &body)),
     }
 }
@@ -58,7 +58,9 @@ impl Object for S3Object {
         match (status, etag) {
             (StatusCode::OK, Some(etag)) => Ok(PutOutcome::Written(etag)),
             (StatusCode::PRECONDITION_FAILED | StatusCode::CONFLICT, _) => Ok(PutOutcome::Refused),
-            (StatusCode::NOT_FOUND, _) if code_of(&body).0 == "NoSuchKey" => Ok(PutOutcome::Refused),
+            (StatusCode::NOT_FOUND, _) if error_code_and_message(&body).0 == "NoSuchKey" => {
+                Ok(PutOutcome::Refused)
+            }
             (status, _) => match status_error(status, &body) {
                 LockError::Unavailable(reason) => Ok(PutOutcome::Unknown(reason)),
                 error => Err(error),

@@ -1,8 +1,8 @@
-//! The content of a lock's object, and the decision that follows from reading it. Pure: no I/O, no clock.
+//! The stored format of a lock, and the logic that decides whether to acquire it or wait. This module does no I/O.
 //!
-//! Wall clocks are never compared. A client considers a lock expired once it has seen the object unchanged for 110 % of the
-//! lease, by its own monotonic clock. The holder stops after 90 % of the lease, counted from before it sent the last
-//! acknowledged renewal. There are therefore never two holders, provided that no clock runs 20 % faster than another.
+//! Wall clocks are never compared. A client considers a lock expired once it has seen the object unchanged for 110 % of the lease, by its
+//! own monotonic clock. The holder stops after 90 % of the lease, counted from before it sent the last acknowledged renewal. There are
+//! therefore never two holders, provided that no clock runs 20 % faster than another.
 
 use serde::{Deserialize, Serialize};
 use std::time::Duration;
@@ -26,7 +26,7 @@ pub struct LockState {
     pub lease_ms: u64,
     /// The expiry time by the holder's wall clock; informational only.
     pub expires: String,
-    /// Random, so that each write has an `ETag` of its own.
+    /// A random ID that gives each write a distinct `ETag`.
     pub write: String,
     /// The token that last released the lock.
     #[serde(default, skip_serializing_if = "Option::is_none")]

@@ -1,4 +1,5 @@
-//! The keys, buckets and rights that the environment and the provision file declare.
+//! Parses the keys, buckets and permissions that `hayloft server` creates at startup. They are declared in environment variables or in a
+//! provision file.
 
 use super::options::{read_secret, secret, variable};
 use anyhow::{Context as _, anyhow, bail, ensure};
@@ -93,7 +94,7 @@ impl Declared {
     fn from_file(path: &Path) -> anyhow::Result<Self> {
         let text = std::fs::read_to_string(path)?;
         let text = text.trim_start_matches('\u{feff}');
-        // The error's own rendering would quote the line, which may hold a secret.
+        // Build a custom message, because the TOML error would quote the offending line, which may contain a secret.
         let mut declared: Self = toml::from_str(text).map_err(|error| {
             let before = error.span().and_then(|span| text.get(..span.start));
             let line = before.map_or(1, |before| before.matches('\n').count() + 1);
@@ -133,7 +134,7 @@ fn key_from_environment() -> anyhow::Result<Option<Key>> {
     Ok(None)
 }
 
-/// Parses `photos,site:download`.
+/// Parses a list of buckets with optional anonymous access levels, such as `photos,site:download`.
 fn parse_buckets(list: &str, owner: &[String]) -> anyhow::Result<Vec<Bucket>> {
     let entries =
         list.split(|c: char| c == ',' || c == ';' || c.is_whitespace()).filter(|entry| !entry.is_empty());

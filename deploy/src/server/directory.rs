@@ -1,4 +1,4 @@
-//! Checks and locks the server's directory. One that holds other data is left untouched.
+//! Validates and locks the directory of `hayloft server`. A directory that contains other data is rejected and left unchanged.
 
 use anyhow::{Context as _, bail, ensure};
 use hayloft_storage::blocks::MARKER;

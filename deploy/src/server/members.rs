@@ -38,7 +38,7 @@ fn name_of(address: &Address) -> String {
 }
 
 impl Members {
-    /// `port` is the default for addresses without a port.
+    /// Parses `HAYLOFT_MEMBERS`, if it is set. `port` is the default for addresses without a port.
     pub(super) fn read(own_address: Option<&Address>, port: u16) -> anyhow::Result<Option<Self>> {
         let Some(list) = variable(VARIABLE) else { return Ok(None) };
         let parse = |text: &str| {
@@ -98,7 +98,7 @@ impl Members {
         Ok(())
     }
 
-    /// This member's token. Fails until the founder has invited it.
+    /// Derives this member's join token. Fails until the founder has invited the member.
     pub(super) async fn token(&self, settings: &Settings) -> anyhow::Result<Secret> {
         let info = self.roster_at(&self.addresses[0], settings).await?;
         let roster = Roster::decode(&BASE64.decode(info.roster.context("that cluster has no roster")?)?)?;

@@ -1,7 +1,7 @@
-//! `hayloft server`: one machine of a cluster as one foreground command (`deploy/docs/containers.md`).
+//! `hayloft server`: sets up and runs one machine's daemons in the foreground (`deploy/docs/containers.md`).
 //!
-//! The first start runs `init` or `join` with the directory as their prefix. Every start then runs the daemons, and keeps the S3 port closed
-//! until the declared keys and buckets exist.
+//! The first start runs `init` or `join` with the directory as their prefix. Every start then runs the daemons, and keeps the S3 port
+//! closed until the declared keys and buckets exist.
 
 mod declared;
 mod directory;
@@ -37,7 +37,8 @@ const JOIN_TOKEN: &str = "HAYLOFT_JOIN_TOKEN";
 const RETRY: BackOff = BackOff { first: Duration::from_millis(10), longest: Duration::from_secs(1) };
 /// A "Waiting" message is printed after every this many failed attempts.
 const REPORT_EVERY: u32 = 20;
-/// How long a restart keeps the S3 port closed. A site that is cut off cannot create anything, but can serve offline reads.
+/// How long a restarted server waits for provisioning before it opens the S3 port anyway. A disconnected site cannot create keys or
+/// buckets, but can still serve offline reads.
 const MAX_S3_OPEN_DELAY: Duration = Duration::from_secs(10);
 /// If a daemon exits within this time of its start, the server exits too, so that the container reports the failure.
 const MIN_UPTIME: Duration = Duration::from_secs(10);
@@ -109,7 +110,7 @@ async fn wait_until_listening(bind: &str) -> bool {
 }
 
 impl Server<'_> {
-    /// Returns only on failure.
+    /// Sets up the machine, then starts and supervises its daemons. Returns only on failure.
     async fn serve(&self, fleet: &mut Fleet, s3_gate: &mut Option<ChildStdin>) -> anyhow::Result<()> {
         let mut starting =
             Some(local::mark_starting(&self.settings.dir).context("cannot write to the directory")?);
@@ -163,7 +164,7 @@ impl Server<'_> {
         }
     }
 
-    /// Creates, joins or recovers a cluster, unless that is done. Returns whether this is the first start.
+    /// Creates, joins or recovers a cluster, unless the machine is already set up. Returns whether this is the first start.
     async fn set_up(&self) -> anyhow::Result<bool> {
         let Installed { has_node, has_gateway, is_founding, .. } = self.settings.installed()?;
         let is_first_start = !has_node && !has_gateway;
@@ -247,7 +248,7 @@ impl Server<'_> {
                 let port = self.options.default_public_port();
                 command.env("HAYLOFT_RPC_PUBLIC_ADDR", address.with_default_port(port));
             }
-            // Both daemons read this configuration key, and they cannot share a port.
+            // Pass this variable only to the gateway, because both daemons would otherwise try to bind the same admin port.
             if dir.join(local::GATEWAY_CONFIG).exists() {
                 command.env_remove("HAYLOFT_ADMIN_API_BIND_ADDR");
             }

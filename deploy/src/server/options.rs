@@ -12,7 +12,7 @@ use std::path::{Path, PathBuf};
 const S3_PORT: u16 = 3900;
 const MINIO_PORT: u16 = 9000;
 const ALLOW_WORLD_READABLE: &str = "HAYLOFT_ALLOW_WORLD_READABLE_SECRETS";
-/// The variables that are not configuration keys, spelled in the same style as keys.
+/// The known `HAYLOFT_*` variables that are not configuration keys, in lower case and without the prefix.
 const OTHER_VARIABLES: &[&str] = &[
     "access_key",
     "secret_key",
@@ -95,7 +95,7 @@ fn parse_listener(text: &str) -> Result<SocketAddr, String> {
     })
 }
 
-/// An environment variable. An empty one counts as unset, because Compose files pass those on.
+/// Reads an environment variable. An empty value counts as unset, because Docker Compose passes undefined variables as empty.
 pub(super) fn variable(name: &str) -> Option<String> {
     std::env::var(name).ok().filter(|value| !value.trim().is_empty())
 }
@@ -105,7 +105,7 @@ pub(super) fn secret(name: &str) -> anyhow::Result<Option<Secret>> {
     let Some(file) = variable(&format!("{name}_FILE")).filter(|_| variable(name).is_none()) else {
         return Ok(variable(name).map(|value| Secret::new(value.trim_end_matches(['\r', '\n']))));
     };
-    // MinIO looks for a bare file name among the secrets of Docker.
+    // Like MinIO, look up a bare file name in Docker's secrets directory.
     let path = if file.contains('/') || Path::new(&file).exists() {
         file.into()
     } else {
@@ -135,7 +135,7 @@ fn is_known(name: &str) -> bool {
     let name = name.to_lowercase();
     let is_key =
         |key: &&str| name.strip_prefix(key).is_some_and(|rest| rest.is_empty() || rest.starts_with('_'));
-    // Kubernetes sets these for a service whose name begins with `hayloft`.
+    // Also accept the `*_SERVICE_*` and `*_PORT` variables that Kubernetes sets for a service whose name begins with `hayloft`.
     keys.iter().any(is_key) || name.split('_').any(|word| word == "service" || word == "port")
 }
 
@@ -162,7 +162,7 @@ fn or_variable<T: Clone>(
 }
 
 impl Options {
-    /// Returns `None` if the address in the configuration applies.
+    /// The S3 listen address from the options or MinIO's variables. Returns `None` if the address in the configuration applies.
     pub(super) fn s3_address(&self) -> anyhow::Result<Option<SocketAddr>> {
         let is_for_minio = ["MINIO_ROOT_USER", "MINIO_ROOT_USER_FILE", "MINIO_ACCESS_KEY"]
             .into_iter()

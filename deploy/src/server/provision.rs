@@ -46,7 +46,7 @@ async fn apply_key(client: &Client, key: &Key) -> anyhow::Result<()> {
         };
         match client.post(Endpoint::ImportKey, &[], &import).await {
             Ok(_) => eprintln!("Created the key {id}."),
-            // Another gateway was faster, or the key was deleted.
+            // Another gateway imported the key first, or the ID belongs to a deleted key.
             Err(error) if error.is_conflict() => {}
             Err(error) => return Err(error.into()),
         }

@@ -51,7 +51,7 @@ pub(super) async fn run(options: &AddPeerOptions) -> anyhow::Result<Outcome> {
         };
         outcome.add_line(line);
     }
-    // Only a warning, because the peer may be set up afterwards.
+    // An unreachable peer is only a warning, because it may be set up later.
     let probe = tokio::time::timeout(PROBE_TIMEOUT, TcpStream::connect(&peer)).await;
     if let Err(error) = probe.unwrap_or_else(|_| Err(std::io::ErrorKind::TimedOut.into())) {
         outcome.warn(format!("{peer} cannot be reached now: {error}. Check the name and the port forwarding; the daemons keep trying."));

@@ -1,5 +1,6 @@
-//! Detects data directories that already hold Hayloft data, and reports how they are adopted. No message here may suggest emptying one, because it
-//! may be the last copy.
+//! Detects data directories that already hold Hayloft data, so that a new node can adopt (reuse) their blocks.
+//!
+//! Messages must never suggest emptying such a directory, because it may hold the last copy of the data.
 
 use super::outcome::{Outcome, shell_arg};
 use hayloft_common::id::{ClusterId, NodeId};
@@ -35,7 +36,8 @@ enum AdoptError {
     Marker(OpenError),
 }
 
-/// `None` if `dir` holds no Hayloft data. `earlier` are the disks that were given before it.
+/// Returns the existing data disk at `dir`, or `None` if `dir` holds no Hayloft data. Fails if the disk is in use, or is a copy of one in
+/// `earlier`.
 pub(super) fn inspect(dir: &Path, earlier: &[UsedDisk]) -> anyhow::Result<Option<UsedDisk>> {
     // The caller reports a directory that cannot be listed.
     let Ok(entries) = dir.read_dir() else { return Ok(None) };
@@ -70,7 +72,8 @@ pub(super) fn check_cluster(disks: &[UsedDisk], expected: ClusterId) -> anyhow::
     Ok(())
 }
 
-/// The newest mirror of each node that owns some of the disks. Warns of unreadable mirrors, and of disks that were left out.
+/// Reads the metadata mirrors (the copies of a node's metadata on its data disks), and returns the newest one of each node. Warns about
+/// unreadable mirrors, and about disks of those nodes that are missing from `disks`.
 pub(super) fn read_mirrors(disks: &[UsedDisk], outcome: &mut Outcome) -> Vec<MirroredNode> {
     let mut all = Vec::new();
     for disk in disks {
@@ -97,7 +100,7 @@ pub(super) fn read_mirrors(disks: &[UsedDisk], outcome: &mut Outcome) -> Vec<Mir
     newest.into_values().collect()
 }
 
-/// Says whose disks the node `own` has adopted, and how it takes over that node's role.
+/// Tells the operator which nodes previously owned the disks of the node `own`, and which commands transfer their roles to it.
 pub(super) fn describe(disks: &[UsedDisk], roster: &Roster, own: Option<NodeId>, outcome: &mut Outcome) {
     let Some(new) = own.and_then(|id| roster.member(id)) else { return };
     let owners: BTreeSet<NodeId> =

@@ -1,4 +1,4 @@
-//! The text of the configuration files: new ones, and edits that keep the rest of a file.
+//! Generates the daemons' configuration files, and edits existing ones while preserving their comments and formatting.
 
 use super::paths::{Kind, Paths};
 use crate::instance::{PACKAGED_GATEWAY, PACKAGED_STORAGE};
@@ -50,7 +50,7 @@ impl Storage<'_> {
             };
             format!("[\n{}\n]", self.data.iter().zip(self.nodes).map(entry).collect::<Vec<_>>().join("\n"))
         };
-        // Recovery points would fill a witness's spool.
+        // A witness gets no recovery points, because they would fill the spool in which it buffers blocks during an outage.
         let points = if self.is_witness { "" } else { "recovery_points = true\n" };
         [
             "# Storage node. You may edit this file. Every key: /usr/share/doc/hayloft/storage.example.toml",
@@ -81,7 +81,7 @@ pub(super) struct Gateway<'a> {
 
 impl Gateway<'_> {
     pub(super) fn text(&self, paths: &Paths) -> String {
-        // The default directory belongs to the default instance.
+        // A named instance needs its own ACME directory, because the default one belongs to the default instance.
         let acme = paths
             .instance
             .name()
@@ -104,7 +104,7 @@ impl Gateway<'_> {
     }
 }
 
-/// Adds top-level `lines` to a gateway's file, below `storage_peers` or else at the top. Every other byte stays.
+/// Adds top-level `lines` to a gateway's file, below `storage_peers` or else at the top. The rest of the file is unchanged.
 pub(super) fn with_lines(text: &str, lines: &[String]) -> Result<String, toml::de::Error> {
     let table = DeTable::parse(text)?;
     let peers = table.get_ref().iter().find(|(key, _)| key.get_ref() == "storage_peers");
@@ -118,7 +118,7 @@ pub(super) fn with_lines(text: &str, lines: &[String]) -> Result<String, toml::d
     Ok(edited)
 }
 
-/// Puts `item` first in the top-level array `key`, which is added if it is missing. Every other byte stays.
+/// Puts `item` first in the top-level array `key`, which is added if it is missing. The rest of the file is unchanged.
 pub(super) fn with_item(text: &str, key: &str, item: &str) -> anyhow::Result<String> {
     let table = DeTable::parse(text)?;
     let Some((_, array)) = table.get_ref().iter().find(|(name, _)| name.get_ref() == key) else {

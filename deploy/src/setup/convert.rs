@@ -1,6 +1,7 @@
-//! `hayloft init --existing`: converts a running cluster from `rpc_secret` to a roster, one gateway's machine at a time.
+//! `hayloft init --existing`: converts a running cluster from a shared `rpc_secret` to a roster, which is a signed list of its members'
+//! keys. The operator runs it on each gateway's machine in turn.
 //!
-//! Storage nodes adopt the roster while they run. A gateway must restart, because it needs a key that stays the same.
+//! Storage nodes adopt the roster while they run. A gateway must restart to load a persistent identity key.
 
 use super::files::{self, Access, Files};
 use super::options::InitOptions;
@@ -53,7 +54,8 @@ impl Gateway {
         let decode = |text: &String| anyhow::Ok(Roster::decode(&BASE64.decode(text)?)?);
         let roster =
             info.roster.as_ref().map(decode).transpose().context("the gateway sent an invalid roster")?;
-        // While the secret is accepted, the recovery key admits every node that the gateway lists.
+        // Until the secret is retired, this command admits every node that the gateway lists. Check the gateway's claim against the local
+        // roster, so that a compromised gateway cannot get nodes admitted by pretending that the conversion is unfinished.
         if !roster.as_ref().is_some_and(Roster::is_secret_retired) {
             let saved = config.roster_file.as_deref().map(SavedRoster::load).transpose()?.flatten();
             anyhow::ensure!(
@@ -65,7 +67,7 @@ impl Gateway {
         Ok(Self { paths, file, config, client, info, roster })
     }
 
-    /// Returns the nodes that have not saved the roster, each with the reason.
+    /// Sends the roster to the cluster. Returns the nodes that have not saved it, each with the reason.
     async fn import(&self, roster: &Roster) -> anyhow::Result<Vec<String>> {
         let request = ImportRoster { roster: BASE64.encode(roster.encode()) };
         let (_, delivery) =
@@ -103,7 +105,8 @@ pub(super) async fn run(options: &InitOptions, connection: &Connection) -> anyho
             key_file.display()
         ),
         Some(roster)
-            if id.is_some_and(|id| roster.member(id).is_some()) && unlisted(roster, &nodes).is_empty() =>
+            if id.is_some_and(|id| roster.member(id).is_some())
+                && nodes_missing_from_roster(roster, &nodes).is_empty() =>
         {
             roster.clone()
         }
@@ -154,12 +157,12 @@ fn with_recovery_key(
 }
 
 /// The nodes missing from the roster, which still use `rpc_secret`. Empty once the secret is retired: nodes then need an invitation.
-fn unlisted<'a>(roster: &Roster, nodes: &'a [Node]) -> Vec<&'a Node> {
+fn nodes_missing_from_roster<'a>(roster: &Roster, nodes: &'a [Node]) -> Vec<&'a Node> {
     let is_unlisted = |node: &&Node| roster.member(node.id).is_none() && !roster.is_removed(node.id);
     nodes.iter().filter(is_unlisted).filter(|_| !roster.is_secret_retired()).collect()
 }
 
-fn free_name(roster: &Roster, name: &str) -> String {
+fn unused_name(roster: &Roster, name: &str) -> String {
     names::unique(name, |name| roster.members().any(|member| member.name.eq_ignore_ascii_case(name)))
 }
 
@@ -169,9 +172,9 @@ fn add_nodes(
     root: &SigningKey,
     outcome: &mut Outcome,
 ) -> anyhow::Result<Roster> {
-    for node in unlisted(&roster, nodes) {
+    for node in nodes_missing_from_roster(&roster, nodes) {
         let host = node.hostname.clone().unwrap_or_else(|| format!("node-{}", node.id.short()));
-        let name = free_name(&roster, &names::from_host(&host));
+        let name = unused_name(&roster, &names::from_host(&host));
         let zone = zone_or(node.role.as_ref().map(|role| role.zone.as_str()), &name);
         outcome.add_line(format!("Added storage node {name} ({}), in zone {zone}.", node.id.short()));
         outcome.changes.push(format!("added storage node {name} to the roster"));
@@ -186,7 +189,8 @@ fn zone_or(zone: Option<&str>, name: &str) -> String {
     zone.map(names::zone_for_roster).filter(|zone| !zone.is_empty()).unwrap_or_else(|| name.to_owned())
 }
 
-/// A gateway on the same machine as a storage node shares its name, so that `hayloft remove` removes the whole machine.
+/// Adds this machine's gateway to the roster. A gateway on the same machine as a storage node shares its name, so that `hayloft remove`
+/// removes the whole machine.
 fn add_gateway(
     options: &InitOptions,
     gateway: &Gateway,
@@ -207,7 +211,7 @@ fn add_gateway(
         }
         (Some(name), _) => name.clone(),
         (None, Some(node)) if !has_gateway(&node.name) => node.name.clone(),
-        (None, _) => free_name(&roster, &names::of_this_host()),
+        (None, _) => unused_name(&roster, &names::of_this_host()),
     };
     let zone = options.zone.as_ref().or(gateway.config.zone.as_ref()).or(node.map(|node| &node.zone));
     let zone = zone_or(zone.map(String::as_str), &name);
@@ -218,7 +222,7 @@ fn add_gateway(
     Ok(roster.signed(&Statement::Add(grant, keys), root)?)
 }
 
-/// Creates the gateway's usual directory if `file` belongs there. Any other directory is the user's choice.
+/// Creates the gateway's default state directory if it is the parent of `file`. Custom directories are not created.
 fn make_parent(files: &mut Files, paths: &Paths, file: &Path) -> anyhow::Result<()> {
     if file.parent() == Some(&paths.gateway_dir()) {
         files.state_dir(&paths.gateway_dir(), Kind::Gateway)?;
@@ -226,7 +230,8 @@ fn make_parent(files: &mut Files, paths: &Paths, file: &Path) -> anyhow::Result<
     Ok(())
 }
 
-/// Writes the gateway's roster file, and names it and the key in the configuration. True if the configuration was edited.
+/// Writes the gateway's roster file, and adds `roster_file` and `identity_file` to its configuration. Returns whether the configuration was
+/// edited.
 fn write_files(gateway: &Gateway, files: &mut Files, roster: Roster) -> anyhow::Result<bool> {
     let Gateway { paths, file, config, .. } = gateway;
     let roster_file = config.roster_file.clone().unwrap_or_else(|| paths.roster(Kind::Gateway));
@@ -335,7 +340,7 @@ pub(super) async fn finish(options: &InitOptions, connection: &Connection) -> an
     Ok(outcome)
 }
 
-/// The members that would be disconnected, each with a remedy.
+/// Lists the members that retiring the secret would disconnect, each with a remedy.
 async fn obstacles(gateway: &Gateway, roster: &Roster) -> anyhow::Result<Vec<String>> {
     let mut obstacles = Vec::new();
     for user in &gateway.info.using_secret {

@@ -72,7 +72,7 @@ pub(super) struct Disks {
 /// A data directory that may not exist yet.
 struct ResolvedDir {
     dir: PathBuf,
-    /// Without symbolic links.
+    /// `dir` with symbolic links resolved.
     real: PathBuf,
     /// `real`, or its nearest ancestor that exists.
     existing: PathBuf,
@@ -102,7 +102,7 @@ pub(super) fn check_neighbours(
     let mut own = data_dirs(paths, options)?;
     own.extend([paths.storage_dir(), paths.metadata_dir()]);
     for (other, other_dir) in neighbours.dirs() {
-        // A link to a disk that is not mounted cannot be resolved, and neither can any path below it.
+        // Skip a directory that cannot be resolved, such as a link to an unmounted disk. A path below it would fail to resolve too.
         let Ok(resolved) = ResolvedDir::of(other_dir.clone()) else { continue };
         for dir in &own {
             if ResolvedDir::of(dir.clone())?.overlaps(&resolved) {
@@ -246,7 +246,7 @@ fn check_directory(data_dir: &ResolvedDir, paths: &Paths, allow_non_empty: bool)
     Ok(writable.map_err(|error| failed("write to", &data_dir.existing)(error.into()))?)
 }
 
-/// The service user will own the directory itself, so only its ancestors are checked.
+/// Checks that `user` can traverse the path to the directory. The user will own the directory itself, so only its ancestors are checked.
 fn check_reachable(data_dir: &ResolvedDir, root: &Path, user: &User) -> anyhow::Result<()> {
     for parent in
         data_dir.existing.ancestors().filter(|path| *path != data_dir.real && !root.starts_with(path))

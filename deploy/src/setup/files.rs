@@ -1,7 +1,7 @@
-//! Writes a machine's files: atomically, durably, and with the owner that the services need.
+//! Writes the files of the setup commands atomically and durably, with the ownership that the daemons need.
 //!
-//! Only one command at a time can change a machine. What a command has created is removed again if it fails before
-//! [`Files::keep`], so that a refused token leaves nothing behind.
+//! A lock allows only one setup command at a time. If a command fails before calling [`Files::keep`], the files that it created are
+//! removed, so that a rejected join leaves nothing behind.
 
 use super::paths::{Kind, Paths};
 use super::users::{User, UserError, Users};
@@ -102,7 +102,7 @@ impl Files {
             .map_err(failed("set the group of", &dir))
     }
 
-    /// Creates a directory for a daemon, or makes it the owner of an existing one.
+    /// Creates a directory for a daemon, or makes the daemon's user the owner of an existing one.
     pub(super) fn state_dir(&mut self, dir: &Path, kind: Kind) -> Result<(), FileError> {
         if !exists(dir)? {
             self.create_parents(dir)?;
@@ -164,7 +164,7 @@ impl Files {
         Ok(())
     }
 
-    /// Replaces the content of a file, and keeps its owner, its mode and links to it.
+    /// Replaces the content of a file, preserving its owner and mode. A symbolic link is followed, not replaced.
     pub(super) fn edit(&mut self, path: &Path, content: &[u8]) -> Result<(), FileError> {
         let edit = |target: PathBuf| {
             let old = fs::metadata(&target)?;
@@ -180,7 +180,7 @@ impl Files {
         self.created.clear();
     }
 
-    /// Keeps everything, and describes the changes.
+    /// Calls [`Self::keep`], and returns a line for each file written since the last commit.
     pub(super) fn commit(&mut self) -> Vec<String> {
         self.keep();
         self.written.drain(..).map(|path| format!("wrote {}", path.display())).collect()
@@ -212,7 +212,8 @@ pub(super) fn remove(path: &Path) -> Result<(), FileError> {
     }
 }
 
-/// The owner is set before the file is renamed into place, so that no crash leaves a file that the services cannot read.
+/// Replaces a file atomically. The owner is set before the file is renamed into place, so that no crash leaves a file that the services
+/// cannot read.
 fn replace(path: &Path, content: &[u8], mode: u32, uid: Option<u32>, gid: Option<u32>) -> io::Result<()> {
     replace_with(path, content, |file| {
         fchown(file, uid, gid)?;

@@ -142,8 +142,10 @@ pub(super) fn create(options: &InitOptions, installer: &mut Installer<'_>) -> an
         .write(&plan, &Membership { saved: &saved, zone: &zone, public_addr: address.as_deref(), peers: &[] })
 }
 
-/// The recovery key determines the cluster's ID, so a second cluster with the same key would merge into the first. An existing key
-/// is therefore accepted only from an interrupted run on this machine, which recorded its cluster before it wrote the key's file.
+/// Creates the recovery key and the daemons' keys for a new cluster.
+///
+/// The cluster ID is derived from the recovery key, so two clusters with the same key would merge. An existing key is therefore accepted
+/// only when resuming an interrupted `init`, which is recognized by the cluster ID in its marker file.
 fn new_keys(
     file: Option<&Path>,
     installer: &mut Installer<'_>,
@@ -175,7 +177,7 @@ fn new_keys(
     Ok((key, installer.make_keys(plan)?))
 }
 
-/// The file of a pending first layout holds the capacity, and then the value of `--plan-for` if it was given.
+/// Formats the file that records a pending first layout: the capacity, followed by the value of `--plan-for` if it was given.
 fn pending_text(capacity: u64, plan_for: Option<u16>) -> String {
     plan_for.map_or_else(|| capacity.to_string(), |nodes| format!("{capacity} {nodes}"))
 }
@@ -190,7 +192,7 @@ fn save_pending(installer: &mut Installer<'_>, text: &str) -> anyhow::Result<()>
     Ok(())
 }
 
-/// The layout of a cluster that has this machine alone.
+/// The initial layout of a new cluster, which contains only this machine's nodes.
 pub(super) struct FirstLayout {
     client: Client,
     roles: Vec<(NodeId, NodeRole)>,

@@ -63,7 +63,7 @@ impl Keys {
     }
 }
 
-/// How the machine fits into its cluster.
+/// The cluster settings to write for this machine: its roster (the signed membership list), zone and addresses.
 pub(super) struct Membership<'a> {
     pub(super) saved: &'a SavedRoster,
     pub(super) zone: &'a str,
@@ -71,7 +71,7 @@ pub(super) struct Membership<'a> {
     pub(super) peers: &'a [String],
 }
 
-/// One run of a command on this machine.
+/// The state of one run of `init`, `join` or `recover`.
 pub(super) struct Installer<'a> {
     options: &'a MachineOptions,
     pub(super) ports: Ports,
@@ -82,7 +82,7 @@ pub(super) struct Installer<'a> {
 }
 
 impl<'a> Installer<'a> {
-    /// Locks and reads the machine.
+    /// Takes the setup lock, and reads the machine's existing installation.
     pub(super) fn open(options: &'a MachineOptions) -> anyhow::Result<Self> {
         let mut paths = options.paths()?;
         paths.meta = options.meta.as_deref().map(paths::absolute).transpose()?;
@@ -149,7 +149,7 @@ impl<'a> Installer<'a> {
         }
     }
 
-    /// Says where a named instance is, because its ports may have been chosen for it.
+    /// Reports a named instance's configuration directory and ports, because the ports may have been chosen automatically.
     fn describe_instance(&mut self) {
         let Machine { paths, node, gateway, .. } = &self.machine;
         let Some(name) = paths.instance.name() else { return };
@@ -193,7 +193,7 @@ impl<'a> Installer<'a> {
         })
     }
 
-    /// Writes the key of one of the machine's nodes, and its roster unless [`Self::write`] does that.
+    /// Writes the key and roster of one of the machine's nodes. The roster of node 1 is left to [`Self::write`].
     pub(super) fn write_node(
         &mut self,
         number: u8,
@@ -211,7 +211,7 @@ impl<'a> Installer<'a> {
         Ok(())
     }
 
-    /// Makes `--capacity` the limit of a new node. The settings of an earlier node on this machine are dropped.
+    /// Saves `--capacity` as the new node's disk space limit, replacing any host settings of an earlier node on this machine.
     pub(super) fn write_limit(&mut self, capacity: Option<u64>) -> anyhow::Result<()> {
         let file = hosting::path(None, &self.machine.paths.config(Kind::Storage));
         if capacity.is_some() || files::exists(&file)? {
@@ -221,10 +221,10 @@ impl<'a> Installer<'a> {
         Ok(())
     }
 
-    /// Writes the rosters, then the configuration, whose presence says that a daemon is set up.
+    /// Writes the rosters and the configuration files. The configuration comes last, because its presence marks a daemon as set up.
     pub(super) fn write(&mut self, plan: &Plan, membership: &Membership<'_>) -> anyhow::Result<()> {
         if plan.disks.is_some() {
-            // A witness's capacity is its spool, which the layout limits.
+            // A witness needs no local limit: its capacity is the size of its block spool, which the layout already limits.
             self.write_limit(self.options.capacity.filter(|_| !plan.is_witness))?;
         }
         let (Machine { paths, node, .. }, files, ports) = (&self.machine, &mut self.files, self.ports);

@@ -1,4 +1,6 @@
-//! `hayloft join`: makes this machine a member with an invitation's token.
+//! `hayloft join`: adds this machine to a cluster, using a token from `hayloft invite`.
+//!
+//! The token holds the address of the registrar, the storage node that checks the invitation and admits the machine.
 
 use super::adopt;
 use super::files::{self, failed};
@@ -65,7 +67,7 @@ pub(super) async fn run(options: &JoinOptions) -> anyhow::Result<Outcome> {
         );
     }
     if machine.is_removed() {
-        return Err(explain(JoinRefusal::Removed.into(), options, machine));
+        return Err(add_recovery_advice(JoinRefusal::Removed.into(), options, machine));
     }
     let (is_new, invitation) = (!has_joined(machine, &token), token.key().id());
     let other = installer.neighbours.in_cluster_of(&token).cloned();
@@ -85,7 +87,7 @@ pub(super) async fn run(options: &JoinOptions) -> anyhow::Result<Outcome> {
         await_confirmation(&mut installer).await;
     }
     let mut is_witness = false;
-    // A gateway that is added to a member may have been invited under another name than the machine's node.
+    // Report the name in the invitation. It can differ from the node's name if a gateway is being added to an existing machine.
     if let Some(invited) = installer.machine.roster.as_ref().and_then(|roster| roster.invitation(invitation))
     {
         let Grant { name, zone, witness, .. } = invited.invitation.grant.clone();
@@ -112,7 +114,7 @@ fn read_token(options: &JoinOptions) -> anyhow::Result<Token> {
     Ok(text.parse()?)
 }
 
-/// UTF-8, or the UTF-16 that Windows PowerShell writes.
+/// Decodes UTF-8, or the UTF-16 with a byte order mark that Windows PowerShell writes.
 pub(crate) fn decode(bytes: &[u8]) -> String {
     let Some(rest) = bytes.strip_prefix(b"\xff\xfe") else {
         return String::from_utf8_lossy(bytes).into_owned();
@@ -130,7 +132,7 @@ fn has_joined(machine: &Machine, token: &Token) -> bool {
         && (keys.gateway.is_none() || machine.gateway.config.is_some())
 }
 
-/// Uses the token and writes the files. `None` if no node was set up.
+/// Redeems the token and writes the machine's files. Returns `None` if no storage node was set up.
 async fn admit(
     options: &JoinOptions,
     installer: &mut Installer<'_>,
@@ -158,7 +160,7 @@ async fn admit(
         ),
         None => None,
     };
-    // A full spool must leave free space for the metadata, which usually shares a witness's only disk.
+    // By default a witness offers only half of its free space for spooled blocks, because its metadata usually shares the same disk.
     let is_halved = grant.witness && options.machine.capacity.is_none();
     let capacity =
         plan.capacity().filter(|_| grant.storage).map(|free| if is_halved { free / 2 } else { free });
@@ -169,13 +171,13 @@ async fn admit(
     if !matches!(&result, Err(JoinError::Refused(refusal)) if !matches!(refusal, JoinRefusal::Failed(_))) {
         installer.files.keep();
     }
-    let joined = result.map_err(|error| explain(error, options, &installer.machine))?;
+    let joined = result.map_err(|error| add_recovery_advice(error, options, &installer.machine))?;
     let verified = match test {
         Some(test) => test.verified().await,
         None => None,
     };
     let lan = network::lan_address(bind, &offer.address).await;
-    // A node refuses to announce a loopback address to other machines.
+    // Use a loopback address only if all peers are local, because a node refuses to announce one to other machines.
     let is_local = peers.iter().all(|peer| network::is_loopback(peer));
     let mut found = verified.clone().into_iter().chain(lan.map(|lan| lan.to_string()));
     let public_addr = address.or_else(|| found.find(|address| is_local || !network::is_loopback(address)));
@@ -208,7 +210,7 @@ fn daemons(options: &JoinOptions, offer: &Offer, machine: &Machine) -> anyhow::R
 }
 
 /// Adds recovery advice to refusals that are caused by this machine's old keys.
-fn explain(error: JoinError, options: &JoinOptions, machine: &Machine) -> anyhow::Error {
+fn add_recovery_advice(error: JoinError, options: &JoinOptions, machine: &Machine) -> anyhow::Error {
     match error {
         JoinError::Refused(JoinRefusal::Removed) => {
             anyhow::anyhow!("{error}. {}", machine.key_renewal_advice(options.no_storage))
@@ -228,7 +230,7 @@ fn explain(error: JoinError, options: &JoinOptions, machine: &Machine) -> anyhow
     }
 }
 
-/// Waits until the node is connected. The token's address may be a tunnel that closes when this command ends.
+/// Waits until the node has connected to the cluster, because the token's address may be a tunnel that closes when this command exits.
 async fn await_contact(installer: &mut Installer<'_>) -> anyhow::Result<()> {
     let config = installer.machine.node.config.as_ref();
     let Some(bind) = config.and_then(|config| config.admin.api_bind_addr.as_deref()) else { return Ok(()) };
@@ -251,7 +253,7 @@ async fn await_contact(installer: &mut Installer<'_>) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Waits until a gateway that was just started has saved its confirmation.
+/// Waits until the new gateway's saved roster shows that an existing gateway has confirmed it.
 async fn await_confirmation(installer: &mut Installer<'_>) {
     let paths = installer.machine.paths.clone();
     let confirmed = async || {
@@ -259,7 +261,7 @@ async fn await_confirmation(installer: &mut Installer<'_>) {
         anyhow::ensure!(!machine.has_pending_gateway());
         Ok(machine)
     };
-    // The join is complete either way, and `describe` explains a gateway that is still pending.
+    // Ignore a timeout: the join is complete, and `describe` tells the operator that the gateway is still pending.
     if let Ok(machine) = local_api::retry(CONFIRMATION_TIMEOUT, confirmed).await {
         installer.machine = machine;
     }
@@ -374,7 +376,7 @@ fn describe_reachability(installer: &mut Installer<'_>, new_node: &NewNode) {
     }
 }
 
-/// What the operator does after a storage node has joined in `zone`.
+/// Returns the advice and the command to suggest after a storage node has joined in `zone`.
 fn next_step(roster: &Roster, zone: &str, is_witness: bool) -> (&'static str, &'static str) {
     let nodes = || roster.members().filter(|member| member.role == MemberRole::Storage);
     let zones: BTreeSet<&str> = nodes().map(|member| member.zone.as_str()).collect();

@@ -1,5 +1,6 @@
-//! This machine's existing installation. A machine with data or an edited configuration but no roster is refused, so that no command
-//! takes over what belongs to another cluster.
+//! Reads this machine's existing installation: each daemon's configuration, key and roster (the signed membership list).
+//!
+//! A machine that has data or an edited configuration but no roster is rejected, because those files may belong to another cluster.
 
 use super::config::is_packaged;
 use super::files::{exists, read_text};
@@ -34,7 +35,7 @@ enum MachineError {
 
 /// The files of one daemon.
 pub(super) struct Daemon<C> {
-    /// `None` if the file is missing or is the package's unedited one, so that it may be written.
+    /// `None` if the file is missing or is the package's unedited default. Setup may then overwrite it.
     pub(super) config: Option<C>,
     pub(super) key: Option<Identity>,
     pub(super) saved: Option<SavedRoster>,
@@ -76,7 +77,7 @@ impl Machine {
         Ok(Self { paths, node, gateway, roster })
     }
 
-    /// Whether this machine has the private halves of `keys`.
+    /// Whether this machine has the private keys for the public keys in `keys`.
     pub(super) fn holds(&self, keys: MachineKeys) -> bool {
         keys.node.is_none_or(|id| self.node.id() == Some(id))
             && keys.gateway.is_none_or(|id| self.gateway.id() == Some(id))
@@ -101,13 +102,13 @@ impl Machine {
         self.roster.as_ref().is_some_and(|roster| ids.any(|id| roster.is_removed(id)))
     }
 
-    /// Whether the local roster lacks the confirmation of this machine's gateway.
+    /// Whether the local roster lists this machine's gateway as awaiting confirmation by another gateway.
     pub(super) fn has_pending_gateway(&self) -> bool {
         let member = self.roster.as_ref().zip(self.gateway.id()).and_then(|(roster, id)| roster.member(id));
         member.is_some_and(|member| member.role == MemberRole::PendingGateway)
     }
 
-    /// How to get new keys after a removal. A node that is still a member keeps its files, and with them its data.
+    /// Instructions for getting new keys after a removal. If only the gateway was removed, they leave the node's files and data in place.
     pub(super) fn key_renewal_advice(&self, only_gateway: bool) -> String {
         let is_removed = |id: Option<NodeId>| {
             id.zip(self.roster.as_ref()).is_some_and(|(id, roster)| roster.is_removed(id))
@@ -173,12 +174,13 @@ pub(super) fn load_key(path: PathBuf) -> anyhow::Result<Option<Identity>> {
 
 fn read_node(paths: &Paths) -> anyhow::Result<Daemon<StorageConfig>> {
     let (file, database) = (paths.config(Kind::Storage), paths.metadata_dir().join("db"));
-    // A directory that `--meta` names may have outlived the system disk, and with it the configuration.
+    // A `--meta` directory on another disk can survive a reinstallation. Accept its data without a configuration if it still has the node's
+    // key and roster.
     let has_survived =
         paths.meta.is_some() && exists(&paths.roster(Kind::Storage))? && exists(&paths.key(Kind::Storage))?;
     let has_data = exists(&database)? && !has_survived;
     let reset_advice = reset_advice(paths);
-    // A node with data needs its configuration, even if that is the package's.
+    // Treat the package's unedited configuration as absent, unless the node already has data.
     let Some(text) = read_text(&file)?.filter(|text| has_data || !is_packaged(Kind::Storage, text)) else {
         anyhow::ensure!(!has_data, MachineError::Incomplete { missing: file, reset_advice });
         let saved = SavedRoster::load(&paths.roster(Kind::Storage))?;

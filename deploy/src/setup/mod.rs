@@ -1,8 +1,8 @@
 //! `hayloft init`, `join` and `recover`: the commands that make this machine a member of a cluster.
 //!
-//! Each one reads what the machine has, checks everything that it can before it changes anything, and then writes only what is
-//! missing: keys first, then rosters, then configuration. So it can be repeated after an interruption at any point, and it
-//! never replaces a manually edited configuration.
+//! Each command reads the existing installation and runs its checks before it changes anything. It then writes only the missing files:
+//! first the keys, then the rosters (signed membership lists), then the configuration. A command can therefore be repeated after an
+//! interruption, and never replaces a manually edited configuration.
 
 mod add_peer;
 mod adopt;

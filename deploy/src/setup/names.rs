@@ -30,7 +30,7 @@ pub(crate) fn parse_zone(text: &str) -> Result<String, String> {
     }
 }
 
-/// A zone of an existing layout, cut to what a roster accepts. The layout keeps the original.
+/// Sanitizes and truncates a layout's zone name so that the roster (the signed membership list) accepts it. The layout is not changed.
 pub(super) fn zone_for_roster(zone: &str) -> String {
     let zone = zone.replace(char::is_control, " ");
     let zone = zone.trim();
@@ -49,7 +49,7 @@ pub(super) fn of_this_host() -> String {
     from_host(&rustix::system::uname().nodename().to_string_lossy())
 }
 
-/// `suffix` has at most 7 bytes.
+/// Returns `name-suffix`, truncating `name` to fit the length limit. `suffix` must have at most 7 bytes.
 pub(super) fn with_suffix(name: &str, suffix: &str) -> String {
     format!("{}-{suffix}", &name[..name.floor_char_boundary(MAX_DERIVED)])
 }

@@ -1,4 +1,5 @@
-//! The ports, directories and clusters of this machine's other instances. They are read from files, so that stopped instances count too.
+//! Finds the ports, directories and clusters of the other Hayloft instances on this machine, so that setup can avoid conflicts. They are
+//! read from the configuration files, so stopped instances are included.
 
 use super::config::is_packaged;
 use super::files::read_text;
@@ -23,7 +24,7 @@ impl Neighbour {
     fn read(paths: Paths) -> anyhow::Result<Self> {
         let (mut addresses, mut rosters) = (Vec::new(), Vec::new());
         let mut dirs = vec![paths.config_dir(), paths.storage_dir(), paths.gateway_dir()];
-        // The package's files name only default ports and directories, and a secret that may not exist.
+        // Skip the package's unedited files. They contain only defaults, and refer to a secret file that may not exist.
         let edited =
             |kind| read_text(&paths.config(kind)).map(|text| text.filter(|text| !is_packaged(kind, text)));
         if let Some(text) = edited(Kind::Storage)? {
@@ -86,7 +87,8 @@ impl Neighbours {
         Ok(())
     }
 
-    /// The instance that belongs to the token's cluster. A damaged roster is skipped, so that one cluster cannot keep another from joining.
+    /// The instance that belongs to the token's cluster. A damaged roster is skipped, so that a broken instance cannot block the setup of
+    /// another.
     pub(super) fn in_cluster_of(&self, token: &Token) -> Option<&Instance> {
         let matches = |file: &PathBuf| {
             SavedRoster::load(file)

@@ -11,7 +11,8 @@ use tokio::io::AsyncReadExt as _;
 use tokio::time::timeout;
 
 pub(crate) const DEFAULT_RPC_PORT: u16 = 3901;
-/// How long to wait for the probe. The registrar sends the nonce before its reply, so it has normally arrived already.
+/// How long to wait for the test connection from the registrar, the node that admits this machine. The registrar sends the nonce before it
+/// replies to the join request, so the nonce has normally arrived already.
 const PROBE_WAIT: Duration = Duration::from_millis(1500);
 /// The read timeout per connection, so that an unrelated idle connection does not hide the probe.
 const PROBE_READ_TIMEOUT: Duration = Duration::from_millis(500);
@@ -50,7 +51,7 @@ impl FromStr for Address {
 }
 
 impl Address {
-    /// Its port, if the storage unit may listen on it.
+    /// The address's port, unless it is a privileged port, which the storage service cannot bind.
     pub(super) fn unprivileged_port(&self) -> Option<u16> {
         self.port.filter(|port| *port >= 1024)
     }
@@ -64,7 +65,7 @@ impl Address {
     }
 }
 
-/// `::` if this machine has IPv6 sockets and they also accept IPv4.
+/// The wildcard address: `::` if this machine has dual-stack sockets, and `0.0.0.0` otherwise.
 pub(crate) fn all_interfaces() -> IpAddr {
     let is_dual_stack =
         std::fs::read("/proc/sys/net/ipv6/bindv6only").is_ok_and(|value| value.starts_with(b"0"));

@@ -1,4 +1,4 @@
-//! Makes a cluster's recovery key, and makes sure that its owner has it before anything depends on it.
+//! Generates a cluster's recovery key, and ensures that the operator has a copy before the key is used.
 
 use super::files::failed;
 use super::outcome::Outcome;
@@ -22,7 +22,7 @@ pub(super) fn is_supplied(file: Option<&Path>) -> bool {
     }
 }
 
-/// The key for a new roster. A key that the user supplies is used, so that an interrupted command continues with the same one.
+/// Returns the recovery key that the user supplied, or generates one. Reusing a supplied key lets an interrupted command resume.
 pub(super) fn obtain(file: Option<&Path>, outcome: &mut Outcome) -> anyhow::Result<RecoveryKey> {
     if is_supplied(file) {
         return Ok(recovery_key::read(file)?);
@@ -91,7 +91,7 @@ fn show(key: &RecoveryKey) -> anyhow::Result<()> {
     )
 }
 
-/// Tolerates case differences and look-alike characters, like the parser of the whole key.
+/// Whether `typed` matches the key's last group of characters. Like the key parser, it tolerates case and look-alike characters.
 fn is_last_group(key: &RecoveryKey, typed: &str) -> bool {
     let text = key.to_text();
     let head = text.rsplit_once('-').map_or("", |(head, _)| head);

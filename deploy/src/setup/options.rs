@@ -14,7 +14,7 @@ use std::convert::Infallible;
 use std::net::IpAddr;
 use std::path::PathBuf;
 
-/// A smaller capacity most likely means that the unit was forgotten.
+/// The smallest accepted `--capacity`. A smaller value most likely means that the unit was forgotten.
 const MIN_CAPACITY: u64 = 10_000_000;
 
 /// What `init`, `join` and `recover` need to know about this machine.

@@ -1,4 +1,4 @@
-//! What a command did and what remains to be done, as text and as JSON.
+//! Collects the changes, warnings and next steps of a setup command, and formats them as text or JSON.
 
 use crate::ctl::Report;
 use crate::ctl::table::{printable, quoted};
@@ -27,7 +27,7 @@ pub(super) struct Outcome {
     pub(super) capacity: Option<u64>,
     /// The node's `rpc_public_addr`.
     pub(super) address: Option<String>,
-    /// Whether the registrar could connect to this machine; `None` if this run did not test it.
+    /// Whether the node that admitted this machine could connect to this machine; `None` if this run did not test it.
     pub(super) reachable: Option<bool>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(super) layout_applied: Option<bool>,

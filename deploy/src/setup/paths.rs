@@ -1,4 +1,4 @@
-//! Where a machine's files are: at the paths of its instance, below the directory of `--prefix`.
+//! The paths of a Hayloft installation's files, which depend on `--prefix` and `--instance`.
 
 use crate::instance::Instance;
 use anyhow::Context as _;
@@ -16,7 +16,7 @@ pub(super) enum Kind {
 }
 
 impl Kind {
-    /// Its subcommand, and the last word of its unit's name.
+    /// The daemon's subcommand, which is also the last word of its systemd unit's name.
     pub(super) fn name(self) -> &'static str {
         match self {
             Self::Storage => "storage",
@@ -33,7 +33,7 @@ pub(super) struct Paths {
     pub(super) meta: Option<PathBuf>,
 }
 
-/// The path as a configuration file can hold it: absolute, and UTF-8.
+/// Makes a path absolute and checks that it is UTF-8, so that it can be written to a configuration file.
 pub(super) fn absolute(path: &Path) -> anyhow::Result<PathBuf> {
     let original = path.display();
     anyhow::ensure!(
@@ -54,7 +54,7 @@ impl Paths {
         &self.prefix
     }
 
-    /// `path` is relative to the root directory.
+    /// Resolves a relative system path, such as `etc/fstab`, under the prefix.
     pub(super) fn at(&self, path: &str) -> PathBuf {
         self.prefix.join(path)
     }
@@ -63,12 +63,12 @@ impl Paths {
         self.instance.unit(kind.name())
     }
 
-    /// A file that amends a daemon's unit.
+    /// The path of a systemd drop-in file for a daemon's unit.
     pub(super) fn drop_in(&self, kind: Kind, name: &str) -> PathBuf {
         self.at(&format!("etc/systemd/system/{}.service.d/{name}", self.unit(kind)))
     }
 
-    /// The user and group of a daemon's unit. The local socket recognizes the pair by these names.
+    /// The name of a daemon's user and group. The local RPC socket relies on this naming to match a gateway with its storage node.
     pub(super) fn user(&self, kind: Kind) -> String {
         match kind {
             Kind::Storage => self.instance.user(),
@@ -105,8 +105,10 @@ impl Paths {
         self.storage_dir().join("data")
     }
 
-    /// Holds the capacity for the first layout, from when `init` creates a cluster until it has applied that layout. Without it
-    /// no command applies one, because a recovered machine that has not contacted the other nodes yet has no layout either.
+    /// The file that marks a new cluster's first layout as pending, and stores its capacity. `init` creates it, and deletes it after
+    /// applying the layout.
+    ///
+    /// A missing layout alone does not identify a new cluster: a recovered machine also has none until it contacts the other nodes.
     pub(super) fn first_layout(&self) -> PathBuf {
         self.metadata_dir().join("first_layout")
     }

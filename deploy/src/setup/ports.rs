@@ -1,4 +1,5 @@
-//! Chooses the ports of an instance. Each has a range of ten, in which the last digits are those of the default ports.
+//! Chooses the ports of a Hayloft instance. Each instance on a machine gets a range of ten ports, with the same offsets as the defaults:
+//! for example, 3910 for S3 and 3911 for RPC.
 
 use super::machine::Machine;
 use super::neighbours::Neighbours;
@@ -10,9 +11,9 @@ use std::net::{Ipv4Addr, SocketAddr, TcpListener};
 use std::ops::Range;
 
 const RANGE_LENGTH: u16 = 10;
-/// The first port of the default instance. Its range stays free, because it may be set up later.
+/// The first port of the default instance. Named instances avoid this range, because the default instance may be set up later.
 const DEFAULT_START: u16 = 3900;
-const NAMED: Range<u16> = 3910..4900;
+const NAMED_INSTANCE_PORTS: Range<u16> = 3910..4900;
 
 /// Where the daemons of a new machine listen.
 #[derive(Clone, Copy)]
@@ -59,12 +60,14 @@ impl Ports {
             (*start..start + RANGE_LENGTH).all(|port| neighbours.with_port(port).is_none())
                 && !chosen.any(is_taken)
         };
-        let preferred = rpc.filter(|port| NAMED.contains(port)).map(|port| port - port % RANGE_LENGTH);
-        let start = preferred.into_iter().chain(NAMED.step_by(RANGE_LENGTH.into())).find(is_free);
+        let preferred =
+            rpc.filter(|port| NAMED_INSTANCE_PORTS.contains(port)).map(|port| port - port % RANGE_LENGTH);
+        let start =
+            preferred.into_iter().chain(NAMED_INSTANCE_PORTS.step_by(RANGE_LENGTH.into())).find(is_free);
         start.map(starting_at).with_context(|| {
             format!(
                 "no range of ports from {} to {} is free: remove an unused instance",
-                NAMED.start, NAMED.end
+                NAMED_INSTANCE_PORTS.start, NAMED_INSTANCE_PORTS.end
             )
         })
     }

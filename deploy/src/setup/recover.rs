@@ -1,7 +1,9 @@
-//! `hayloft recover`: uses the recovery key to make this machine a gateway of a cluster that has none left, and restores nodes from its data disks.
+//! `hayloft recover`: uses the recovery key to add a gateway to a cluster that has lost all of them, and to restore this machine's storage
+//! nodes from their data disks.
 //!
-//! The machine starts with a roster that has only its own signed entry. The surviving nodes verify it, and send the full roster. Only then
-//! is the key generation known, so a machine that reaches no node gets the keys when the command is repeated.
+//! The machine starts with a roster (signed membership list) that has only its own entry. The surviving nodes verify that entry and send
+//! the full roster, which identifies the current encryption keys. If no node is reachable, the operator must repeat the command later to
+//! give the gateway those keys.
 
 use super::files;
 use super::install::{Daemons, Installer, Membership, Plan};
@@ -25,7 +27,7 @@ use hayloft_proto::roster::{Authority, Grant, MachineKeys, RecoveryKey, Roster, 
 use hayloft_storage::blocks::MARKER;
 use std::time::Duration;
 
-/// Digits of the gateway's key that are added to the name, since the names in use are not known yet.
+/// How many digits of the gateway's ID are appended to its name. The suffix avoids collisions while the existing names are unknown.
 const SUFFIX_DIGITS: usize = 6;
 const NO_CLUSTER: &str = "this machine could not find the cluster: name a surviving node with --peer. If none is reachable, set up a storage node \
      with --address: that of the lost machine, which the others keep dialling, or a new one for `hayloft add-peer`";
@@ -59,7 +61,7 @@ pub(super) async fn run(options: &RecoverOptions) -> anyhow::Result<Outcome> {
         && machine.gateway.config.is_some()
         && new_key::is_supplied(file)
     {
-        // Without a peer, an earlier run could not notice a wrong key.
+        // The key of the earlier run may be the wrong one, because that run could not verify it without reaching a node.
         new_key::check(&recovery_key::read(file)?, roster.authority()).map_err(|error| {
             let unchecked = "this machine was recovered with a different recovery key, which no node has accepted and may be wrong";
             let cause = if is_synced_from_nodes(roster) { error.to_string() } else { unchecked.to_owned() };
@@ -169,7 +171,7 @@ async fn restore_nodes(
     let grant = Grant { name: member.name, zone: member.zone, storage: true, gateway: true, witness: false };
     saved.roster =
         saved.roster.signed(&Statement::Add(grant.clone(), MachineKeys { node: None, ..keys }), &root)?;
-    // The nodes learn the gateway's key now, so a repeated command must use the same one.
+    // Keep the gateway's key even if this command fails. The nodes are about to record it, so a retry must use the same key.
     installer.files.keep();
     let (mut roster, responders) =
         survivors::merged_roster(gateway, &saved, peers, &mut installer.outcome).await?;
@@ -209,7 +211,7 @@ async fn restore_nodes(
     Ok(recovered)
 }
 
-/// The lost system disk held the encryption keys, so they are rotated too.
+/// Signs the removal of the lost gateway. Also rotates the encryption keys, because they were on its lost system disk.
 fn revoke(roster: &Roster, removal: &Statement, key: &RecoveryKey) -> anyhow::Result<Roster> {
     let roster = roster.signed(removal, &key.root_key())?;
     if !can_rotate(&roster) {
@@ -287,7 +289,7 @@ async fn finish(options: &RecoverOptions, installer: &mut Installer<'_>) -> anyh
     }
     signer.wrap_key()?;
     signer.import(&client).await?;
-    // The gateway saves its roster in the background.
+    // Poll the roster file, because the gateway saves it in the background.
     let paths = installer.machine.paths.clone();
     let reread = async || {
         let machine = Machine::read(paths.clone())?;
@@ -401,7 +403,7 @@ fn describe(installer: &mut Installer<'_>, peers: &[String], recovered: Recovere
     outcome.next(text, &["hayloft remove NAME --yes".into()]);
 }
 
-/// A size that parses back exactly, in a decimal unit where one fits.
+/// Formats a size without rounding, in a decimal unit if one divides it exactly.
 fn capacity_text(bytes: u64) -> String {
     let units = [("TB", 10_u64.pow(12)), ("GB", 10_u64.pow(9)), ("MB", 10_u64.pow(6))];
     let exact = units.into_iter().find(|(_, unit)| bytes.is_multiple_of(*unit));

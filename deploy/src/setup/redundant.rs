@@ -16,17 +16,17 @@ use hayloft_proto::roster::{Grant, MachineKeys, RecoveryKey, Roster, Statement};
 use std::io::{self, IsTerminal as _};
 use std::time::Duration;
 
-/// Each node has its own caches and threads.
+/// The maximum number of disks. It is limited because each disk's node has its own caches and threads.
 pub(super) const MAX_DISKS: u8 = 32;
 /// The prompt times out, because a container or a script can have an unattended terminal.
 const PROMPT_TIMEOUT: Duration = Duration::from_mins(1);
 
-/// Three copies let writes continue while a disk is out.
+/// The replication factor for this many nodes. Three copies let writes continue while one disk is down.
 pub(super) fn copies(nodes: usize) -> usize {
     nodes.min(3)
 }
 
-/// The node number of each of a new cluster's disks. Empty if one node gets them all.
+/// Decides whether each disk gets its own node. Returns the node number of each disk, or an empty list if one node uses all disks.
 pub(super) fn choose(
     option: Option<bool>,
     disks: usize,
@@ -96,7 +96,7 @@ fn has_input(stdin: &io::Stdin) -> io::Result<bool> {
     Ok(false)
 }
 
-/// Adds the nodes after the first, which `machine` has admitted.
+/// Adds the nodes of the second and later disks to the roster. The first node was already added with the grant `machine`.
 pub(super) fn enrol(
     mut roster: Roster,
     machine: &Grant,

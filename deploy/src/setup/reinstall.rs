@@ -28,7 +28,7 @@ pub(super) struct RestorableNodes {
 }
 
 impl RestorableNodes {
-    /// `None` if the disks hold no key of a member. A new node then adopts them.
+    /// Recovers the nodes' keys from the disks. Returns `None` if they hold no current member's key; a new node then reuses their blocks.
     pub(super) fn find(
         plan: &Plan,
         key: &RecoveryKey,
@@ -53,7 +53,7 @@ impl RestorableNodes {
         }
         keys.retain(|_, key| saved.roster.member(key.id()).is_some());
         let node = &installer.machine.node;
-        // A metadata directory that has survived keeps its own key.
+        // If the metadata directory survived with a different member's key, do not replace that key with the one from the disks.
         let first = keys.get(&1).map(Identity::id).filter(|id| !node.is_enrolled() || node.id() == Some(*id));
         let member = first.and_then(|id| saved.roster.member(id)).cloned();
         Ok(member.map(|member| Self { saved, member, keys, mirrors }))
@@ -72,7 +72,7 @@ impl RestorableNodes {
         roster.members().all(|member| member.role.is_gateway() || self.has_node(member.id))
     }
 
-    /// Gives each directory to its node, and the empty ones to the nodes whose disks are lost.
+    /// Assigns each data directory to the node that owns it, and each empty directory to a node whose disk was lost.
     pub(super) fn assign_disks(&self, plan: &mut Plan, outcome: &mut Outcome) -> anyhow::Result<()> {
         let Some(disks) = plan.disks.as_mut().filter(|_| self.keys.len() > 1) else { return Ok(()) };
         let has_disk = |key: &Identity| disks.used.iter().any(|disk| disk.owner.node == key.id());
@@ -103,7 +103,7 @@ impl RestorableNodes {
         Ok(())
     }
 
-    /// Writes the nodes' keys, and says what they will restore.
+    /// Writes the nodes' keys, and reports the metadata snapshot that each node will restore when it starts.
     pub(super) fn write(self, installer: &mut Installer<'_>, saved: &SavedRoster) -> anyhow::Result<()> {
         let has_all_layout_nodes = self
             .mirrors

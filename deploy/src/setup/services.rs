@@ -29,14 +29,14 @@ pub(super) fn require_metadata_mount(paths: &Paths, files: &mut Files) -> anyhow
     )?)
 }
 
-/// Whether this command has made sure that the daemons run.
+/// Whether the daemons are running under systemd, or the operator must start them.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Started {
     Yes,
     Manual,
 }
 
-/// Enables and starts the units that need it. Otherwise it records the commands that start the daemons.
+/// Enables and starts the daemons' systemd units. Without systemd, or with `no_start`, records the start commands in `outcome` instead.
 pub(super) async fn start(
     paths: &Paths,
     files: &Files,

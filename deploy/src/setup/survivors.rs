@@ -1,6 +1,7 @@
-//! Fetches the roster for `hayloft recover` from every storage node that can be reached.
+//! Fetches the roster (the signed membership list) for `hayloft recover` from every reachable storage node.
 //!
-//! A single node could hide that the cluster is encrypted, or that its keys were rotated. One honest node reveals that.
+//! A stale or compromised node could omit the entries that enabled encryption or rotated the keys. Merging all rosters recovers those
+//! entries as long as one node has them.
 
 use super::outcome::Outcome;
 use anyhow::Context as _;
@@ -76,7 +77,7 @@ pub(super) async fn merged_roster(
     let remembered = saved.addresses.iter().filter(|(node, _)| nodes.iter().all(|(given, _)| given != *node));
     let remembered: Vec<_> =
         remembered.filter_map(|(node, addresses)| Some((*node, addresses.first()?))).collect();
-    // A node that fails here is not counted below.
+    // Gossip with each node to discover the others. Errors are ignored, because only the nodes that send a roster are used below.
     join_all(nodes.iter().chain(&remembered).map(|(node, address)| membership.gossip_at(*node, address)))
         .await;
     let responses = membership.sync_roster_everywhere().await;

@@ -1,4 +1,4 @@
-//! `init`, `join` and `recover` for `hayloft server`, which starts the daemons itself.
+//! Runs `init`, `join` and `recover` on behalf of `hayloft server`, without starting the daemons.
 
 use super::files;
 use super::init::{self, FirstLayout};
@@ -18,7 +18,7 @@ use hayloft_storage::blocks::MARKER;
 use std::net::IpAddr;
 use std::path::{Path, PathBuf};
 
-/// What the first start writes into the configuration.
+/// The settings that the server's first start writes into the configuration files.
 #[derive(Clone)]
 pub(crate) struct Settings {
     pub(crate) dir: PathBuf,
@@ -104,7 +104,8 @@ impl Settings {
         Ok(files::remove(&installer.machine.paths.unfinished_cluster())?)
     }
 
-    /// Only the first start reads `--data`. A later one must not appear to serve a disk that it does not use.
+    /// Checks for `--data` directories that are not in the configuration, because only the first start applies that option. Fails if such a
+    /// directory holds Hayloft data, and warns otherwise.
     pub(crate) fn check_ignored_disks(&self) -> anyhow::Result<()> {
         let machine = self.machine()?;
         let resolve = |dir: &Path| dir.canonicalize().or_else(|_| std::path::absolute(dir)).ok();
@@ -163,7 +164,7 @@ impl Settings {
         Ok(true)
     }
 
-    /// A server that first started without its token has created a cluster of its own, and cannot join another.
+    /// Fails if the join token is for another cluster. This happens if the server first started without the token and created its own.
     pub(crate) fn refuse_token_of_another_cluster(&self, token: &Secret) -> anyhow::Result<()> {
         if let (Some(roster), Ok(token)) = (self.machine()?.roster, token.expose().parse::<Token>()) {
             anyhow::ensure!(

@@ -5,7 +5,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
-/// With this drop-in, the package keeps the gateway of an upgraded installation on the storage node's user.
+/// The systemd drop-in that the package creates on upgrade, so that an existing gateway keeps running as the storage node's user.
 const SHARED_USER: &str = "00-shared-user.conf";
 
 #[derive(Debug, thiserror::Error)]

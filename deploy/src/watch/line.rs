@@ -1,4 +1,4 @@
-//! The lines of the listen call's response, and how their events are printed.
+//! Parses the newline-delimited JSON event stream that `hayloft watch` receives, and formats its events.
 
 use crate::ctl::table::printable;
 use anyhow::Context as _;
@@ -74,12 +74,12 @@ impl Record {
     }
 }
 
-/// Joins the pieces of a response into lines.
+/// Reassembles lines from the chunks of a response body.
 #[derive(Default)]
 pub(super) struct LineBuffer(Vec<u8>);
 
 impl LineBuffer {
-    /// The lines that `chunk` completes.
+    /// Appends `chunk`, and parses the lines that are now complete.
     pub(super) fn push(&mut self, chunk: &[u8]) -> anyhow::Result<Vec<Line>> {
         let mut lines = Vec::new();
         for part in chunk.split_inclusive(|byte| *byte == b'\n') {

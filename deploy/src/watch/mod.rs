@@ -1,7 +1,7 @@
-//! `hayloft watch`: prints the events of a bucket, using the S3 port's listen call.
+//! `hayloft watch`: prints the events of a bucket, which the gateway streams from its S3 port.
 //!
-//! The cursor advances only after its events are written to standard output. A reconnect or a restart may therefore repeat
-//! events, but never skips one.
+//! The cursor advances only after its events are written to standard output. A reconnect or a restart may therefore repeat events, but
+//! never skips one.
 
 mod line;
 
@@ -88,7 +88,7 @@ impl From<anyhow::Error> for Interruption {
     }
 }
 
-/// Runs the command. `cluster`: the file of a cluster that `hayloft dev` runs.
+/// Runs the command. `cluster` is the path of the JSON file that `hayloft dev` writes.
 pub async fn run(
     options: &Options,
     cluster: Option<&Path>,
@@ -205,7 +205,7 @@ impl Watcher<'_> {
         Err(anyhow!("cannot watch {}: {}", printable(bucket), printable(&reason)).into())
     }
 
-    /// Prints lines up to the first gap, and then saves their cursor.
+    /// Prints the events up to the first gap marker, which means that events were lost, and then saves the cursor.
     fn print(&mut self, lines: &[Line]) -> anyhow::Result<Option<End>> {
         let gap = lines.iter().position(Line::is_gap);
         let (events, last) = match gap {

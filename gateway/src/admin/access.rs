@@ -15,7 +15,8 @@ use hayloft_proto::admin::{
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-/// A key that no policy or ACL names. Where a policy uses a key's name or id in a pattern, the report shows the variable itself.
+/// A placeholder for any key that no policy or ACL mentions. Its id and name are the literal policy variables, so a pattern such as
+/// `home/${aws:username}/*` appears unchanged in the report.
 fn placeholder_key() -> Arc<KeyRow> {
     Arc::new(KeyRow {
         id: KeyId("${aws:userid}".to_owned()),
@@ -103,7 +104,7 @@ fn summary(grants: &[AccessGrant]) -> String {
     if grants.is_empty() { "none".to_owned() } else { clauses.collect::<Vec<_>>().join("; ") }
 }
 
-/// Unreadable settings are reported in the result, so that one bucket cannot fail a list of all.
+/// Summarizes a bucket's settings. Unreadable settings are reported in the result, so that one damaged bucket cannot fail a listing.
 pub(super) fn properties(row: &BucketRow, settings: &Settings) -> BucketProperties {
     read_properties(row, settings).unwrap_or_else(|error| BucketProperties {
         labels: vec!["unreadable settings".to_owned()],

@@ -24,7 +24,8 @@ use std::time::Duration;
 pub(super) const INTERVAL: Duration = Duration::from_secs(5);
 /// A gateway that has missed four announcements is down.
 pub(super) const DOWN_AFTER_SECS: u64 = 4 * INTERVAL.as_secs();
-/// The interval at which an idle gateway announces itself to all nodes, in a cluster where readers ask every node.
+/// The interval at which an idle gateway announces itself to all nodes, in a cluster of at most [`READ_FAN_OUT`] nodes. It can be long
+/// because readers then query every node, including the nearest one, which is up to date.
 const IDLE_INTERVAL: Duration = Duration::from_mins(2);
 /// The idle interval in a larger cluster, where every node's entry must be refreshed before the gateway counts as down.
 const IDLE_INTERVAL_LARGE: Duration = Duration::from_secs(15);
@@ -41,7 +42,7 @@ pub struct Announcer {
     membership: Arc<Membership>,
     info: GatewayInfo,
     sources: Mutex<Vec<ApiMetrics>>,
-    /// This gateway's own announcements, for when no node has them.
+    /// A local copy of this gateway's announcements, so that it is listed even if no storage node responds.
     own: Directory,
     pub bandwidth: Arc<Bandwidth>,
 }
@@ -67,7 +68,7 @@ impl Gateways {
 struct LastBroadcast {
     /// The nodes that accepted it.
     nodes: BTreeSet<NodeId>,
-    /// The announcements since then.
+    /// The number of announcement intervals since the broadcast.
     rounds_ago: u32,
 }
 
@@ -95,17 +96,17 @@ impl Announcer {
         Arc::new(Self { env, membership, info, sources: Mutex::default(), own, bandwidth })
     }
 
-    /// Counts the requests of a port as traffic.
+    /// Adds a listener's request metrics to the announced traffic.
     pub fn count(&self, port: ApiMetrics) {
         self.sources.lock().push(port);
     }
 
-    /// Announces the gateway before it reports that it is ready, so that the others do not take it for stopped until its first sample.
+    /// Sends the first announcement before the gateway reports that it is ready, so that other gateways do not list it as down.
     pub async fn announce_start(&self) {
         self.announce(TrafficSamples::new(), &mut LastBroadcast::default()).await;
     }
 
-    /// Runs for as long as the gateway does.
+    /// Samples the traffic and announces it periodically. Never returns.
     pub async fn run(self: Arc<Self>) {
         let interval_ms = INTERVAL.as_millis() as u64;
         let (mut previous_totals, mut traffic) = (RequestTotals::default(), TrafficSamples::new());
@@ -113,7 +114,7 @@ impl Announcer {
         loop {
             tokio::time::sleep(Duration::from_millis(interval_ms - self.env.wall_millis() % interval_ms))
                 .await;
-            // The middle of the past interval, so that a timer that fires slightly early or late picks the same sample.
+            // Use the middle of the past interval, so that a timer that fires slightly early or late picks the same sample.
             let step = step_at(self.env.wall_millis().saturating_sub(interval_ms / 2));
             let totals = self
                 .sources
@@ -154,13 +155,15 @@ impl Announcer {
         *last_broadcast = LastBroadcast { nodes: nodes.collect(), rounds_ago: 0 };
     }
 
-    /// Whether the roster omits this gateway. It then always announces to all nodes, so that any gateway refuses to retire the cluster secret.
+    /// Whether this gateway is missing from the roster (the signed membership list), and so still needs the cluster secret. Such a gateway
+    /// always announces to all nodes, so that the other gateways see it and refuse to retire the secret.
     fn is_outside_roster(&self) -> bool {
         let roster = self.membership.cluster().pool().trust().roster();
         roster.is_some_and(|roster| roster.member(self.info.id).is_none())
     }
 
-    /// Failures are expected: nodes before 0.3 do not know the message, and the health model reports those that are down.
+    /// Returns whether the node accepted the announcement. Failures are not logged: nodes before 0.3 do not support the message, and nodes
+    /// that are down are already reported as a health problem.
     async fn send(&self, node: NodeId, announcement: &AnnounceGateway) -> bool {
         self.membership.cluster().request(node, announcement, DEADLINE).await.is_ok()
     }

@@ -1,6 +1,7 @@
-//! Bucket settings in the JSON of the AWS CLI, converted to the stored format, whose fields are the elements of S3's XML.
+//! Converts bucket settings from the AWS CLI's JSON to the stored format, whose field names are those of S3's XML elements.
 //!
-//! Documents in the stored format pass unchanged. So do unrecognized fields, which the setting's parser then rejects by name.
+//! Documents that are already in the stored format are unchanged. Unknown fields are kept, so that the setting's parser can name them in
+//! its error.
 
 use hayloft_common::policy::Policy;
 use hayloft_common::schema::setting::Kind;
@@ -28,7 +29,7 @@ const RENAMED: [(&str, &str); 18] = [
     ("FilterRules", "FilterRule"),
 ];
 
-/// `names`: the bucket's global aliases. The error says what is wrong with the document.
+/// Converts a setting to the stored format. `names` are the bucket's global aliases, which a policy's resources may use.
 pub(super) fn to_stored_format(kind: &Kind, mut value: Value, names: &[String]) -> Result<Value, String> {
     if kind.name == "policy" {
         return policy(value, names);
@@ -43,7 +44,7 @@ pub(super) fn to_stored_format(kind: &Kind, mut value: Value, names: &[String]) 
         return acl(value);
     }
     if let Some(fields) = value.as_object_mut().filter(|_| kind.name == "lifecycle") {
-        // Printed by get-bucket-lifecycle-configuration. Both of its values mean the same for `STANDARD_IA`.
+        // Drop this field of `get-bucket-lifecycle-configuration` output. Its two values are equivalent for transitions to `STANDARD_IA`.
         fields.remove("TransitionDefaultMinimumObjectSize");
     }
     convert_fields(&mut value);
@@ -85,7 +86,7 @@ fn convert_fields(value: &mut Value) {
     }
 }
 
-/// Takes a policy as a document, as text, or as text under `Policy`.
+/// Converts a bucket policy, given as a JSON object, as a string, or wrapped in a `Policy` field.
 fn policy(value: Value, names: &[String]) -> Result<Value, String> {
     let text = match &value {
         Value::String(text) => text.clone(),
@@ -95,13 +96,13 @@ fn policy(value: Value, names: &[String]) -> Result<Value, String> {
         }
         document => document.to_string(),
     };
-    // Its resources may use any one of the bucket's names.
+    // The policy's resources may use any one of the bucket's aliases, so find the alias for which it is valid.
     let name = names.iter().find(|name| Policy::parse(text.as_bytes(), name).is_ok()).or(names.first());
     let name = name.ok_or("the bucket has no global name for the policy's resources: add an alias first")?;
     Ok(json!({ "Bucket": name, "Policy": text }))
 }
 
-/// Takes the document of `put-bucket-acl --access-control-policy`.
+/// Converts the JSON of `put-bucket-acl --access-control-policy` to the stored ACL format.
 fn acl(value: Value) -> Result<Value, String> {
     let Some(grants) = value["Grants"].as_array() else { return Ok(value) };
     let mut fields = value.as_object().into_iter().flat_map(|fields| fields.keys());

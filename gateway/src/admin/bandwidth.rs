@@ -1,6 +1,6 @@
-//! Collects the rates and limits of all machines, and adds them up by zone.
+//! Collects the transfer rates and bandwidth limits of all machines, and sums them by zone.
 //!
-//! Nodes are asked only for a status request, so that an idle cluster sends nothing for it.
+//! Nodes are queried only when the cluster's status is requested, so this adds no traffic to an idle cluster.
 
 use super::Admin;
 use super::announce::{DEADLINE, DOWN_AFTER_SECS};
@@ -21,11 +21,11 @@ impl Admin {
     pub(super) async fn bandwidth_reports(&self) -> Reports {
         let cluster = self.membership.cluster();
         let fetch_report = |node: NodeId| async move {
-            // A node that is down, or too old to know the message, is shown as such.
+            // Omit a node that is down or too old to support this request. The status shows no rates for it.
             Some((node, cluster.request(node, &ReadBandwidth {}, DEADLINE).await.ok()?))
         };
         let nodes = join_all(self.membership.peers().into_iter().map(|peer| fetch_report(peer.id)));
-        // Listing gateways tries nodes in sequence, and the status must not wait for that while many are unresponsive.
+        // Limit the total time, because listing gateways tries the nodes in sequence, which is slow if many are unresponsive.
         let gateways = tokio::time::timeout(DEADLINE * 2, self.announcer.gateways(false));
         let (nodes, gateways) = join(nodes, gateways).await;
         let gateways = gateways.map(|gateways| gateways.records).unwrap_or_default();
@@ -76,7 +76,7 @@ fn catch_up(facts: &Facts, id: NodeId, node: &NodeFacts) -> Option<CatchUp> {
     let (report, layout) = (node.current()?, &facts.layout.current);
     let (blocks, secs) = match report.status.to_fetch {
         Some(backlog) if backlog.blocks > 0 => (backlog.blocks, backlog.secs),
-        // A full node refuses writes, and learns only from anti-entropy what it has missed.
+        // The backlog of a full node is unknown: it rejects writes, and discovers the missed ones only through anti-entropy.
         _ if report.allowed_bytes() == 0 => return None,
         _ => (0, Some(0)),
     };

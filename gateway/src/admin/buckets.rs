@@ -1,4 +1,4 @@
-//! Buckets, their aliases, settings and key rights.
+//! Admin API endpoints for buckets, their aliases, their settings and the permissions of keys on them.
 
 use super::keys::{paged, permissions};
 use super::search::ambiguous;

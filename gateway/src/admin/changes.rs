@@ -1,6 +1,6 @@
 //! Describes a call of the admin API for the event log, as a sentence whose subject is the caller.
 //!
-//! Only fields that are named here reach the log, so no secret can.
+//! Only explicitly selected request fields are logged, which keeps secrets out of the log.
 
 use super::{Admin, Call};
 use crate::data::bucket_name;
@@ -16,7 +16,7 @@ use serde_json::Value;
 use std::time::Duration;
 
 /// Longest description, in characters.
-const MAX_LENGTH: usize = 250;
+const MAX_DESCRIPTION_CHARS: usize = 250;
 /// The maximum number of a target's buckets listed in a description.
 const MAX_NAMED_BUCKETS: usize = 5;
 
@@ -82,13 +82,13 @@ fn text_if(flag: &Value, words: &str) -> String {
     if *flag == true { words.to_owned() } else { String::new() }
 }
 
-/// `: a, b` for the parts that are not empty.
+/// Joins the non-empty parts as `: a, b`. Returns an empty string if there are none.
 fn details(parts: impl IntoIterator<Item = String>) -> String {
     let parts: Vec<_> = parts.into_iter().filter(|part| !part.is_empty()).collect();
     if parts.is_empty() { String::new() } else { format!(": {}", parts.join(", ")) }
 }
 
-/// What a request sets on a key or token, except the name given at creation.
+/// Describes the settings that a request changes on a key or token. The name is included only for an update.
 fn credential_details(body: &Value, is_update: bool) -> String {
     details([
         if is_update { with_affixes("name \"", &body["name"], "\"") } else { String::new() },
@@ -138,7 +138,7 @@ fn bucket_details(body: &Value) -> String {
     details(fields.into_iter().flatten().chain(settings))
 }
 
-/// `buckets` are the names of the first buckets in the request.
+/// Describes a target's settings without its secrets. `buckets` are the names of the first few buckets in the request.
 fn target_details(body: &Value, buckets: &[String]) -> String {
     let address = |kind: &str, url: &Value| {
         let destination = Destination::Webhook(Webhook { url: text(url), ..Webhook::default() });
@@ -188,8 +188,8 @@ fn rights(body: &Value) -> String {
 }
 
 fn shorten(text: String) -> String {
-    if text.chars().count() > MAX_LENGTH {
-        text.chars().take(MAX_LENGTH - 1).chain(['…']).collect()
+    if text.chars().count() > MAX_DESCRIPTION_CHARS {
+        text.chars().take(MAX_DESCRIPTION_CHARS - 1).chain(['…']).collect()
     } else {
         text
     }
@@ -203,7 +203,7 @@ impl Admin {
         }
         let body: Value = serde_json::from_slice(&call.body).unwrap_or_default();
         let roster = body["roster"].as_str().unwrap_or_default();
-        // `hayloft init --existing --finish` imports the known roster to learn which nodes have it.
+        // Do not log the import of an unchanged roster, which `hayloft init --existing --finish` uses to check which nodes have it.
         if is_dry_run(endpoint, &body) || endpoint == Endpoint::ImportRoster && self.has_roster(roster) {
             return None;
         }
@@ -219,8 +219,9 @@ impl Admin {
         Some(shorten(sentence))
     }
 
-    /// Completes a description with the nodes on which the change succeeded, if the endpoint answers per node: such an
-    /// answer has status 200 even when every node failed. A change that succeeded nowhere is not recorded.
+    /// Appends the nodes on which the change succeeded, for endpoints that return a result per node.
+    ///
+    /// Those endpoints return status 200 even if every node failed. This function then returns `None`, so that no event is recorded.
     pub(super) fn with_outcome(
         &self,
         endpoint: Endpoint,
@@ -301,7 +302,7 @@ impl Admin {
         Some(format!("{verb} the target \"{name}\"{force}{}", target_details(body, &buckets)))
     }
 
-    /// The backlog that the deletion of a bucket may drop; empty if there is none, or if the feed cannot be read.
+    /// Describes the undelivered events that deleting the bucket may drop. Empty if there are none, or if the feed cannot be read.
     async fn dropped_events(&self, id: BucketId) -> String {
         let subscribers = self.feed_of(id).await.map(|feed| feed.subscribers).unwrap_or_default();
         details(subscribers.iter().filter(|subscriber| subscriber.backlog > 0).map(|subscriber| {

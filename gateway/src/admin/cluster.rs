@@ -1,4 +1,4 @@
-//! The list of nodes: showing it, and removing a node from it.
+//! Admin API endpoints that report the cluster's status and forget decommissioned nodes.
 
 use super::health::{Facts, NodeFacts, assess, bridged_routes, next_steps, suggest_witness};
 use super::{Admin, AdminError, AdminResult};
@@ -126,7 +126,7 @@ fn disk_space(status: &NodeStatus) -> DiskSpace {
     }
 }
 
-/// The space of a node's disks, within its host's limit.
+/// The space of a node's disks, capped at the limit that the machine's owner has set.
 fn offered_space(report: &NodeReport) -> DiskSpace {
     let DiskSpace { available, total } = disk_space(&report.status);
     let limit = report.hosting.and_then(|hosting| hosting.limit_bytes).unwrap_or(total);

@@ -49,15 +49,15 @@ impl AdminCaller {
         Ok(())
     }
 
-    /// Checks a token that the caller creates. Without an expiry of its own it expires with the caller.
+    /// Checks a token that the caller creates. If the request sets no expiry, the new token inherits the caller's.
     pub(super) fn authorize_new_token(&self, new: TokenChange) -> Result<TokenChange, Escalation> {
         let expires_ms = new.expires_ms.unwrap_or(self.expires_ms());
         self.check_grant(new.scope.as_deref().unwrap_or_default(), expires_ms)?;
         Ok(TokenChange { expires_ms: Some(expires_ms), ..new })
     }
 
-    /// Checks a target that the caller creates or changes. Its address receives objects or their names, or the cluster's health, so
-    /// the caller must be allowed to obtain those directly.
+    /// Checks a webhook or S3 target that the caller creates or changes. A target receives objects, their names or health alerts, so the
+    /// caller must be allowed to read that information directly.
     pub(super) fn authorize_target(&self, target: &Target) -> Result<(), Escalation> {
         if target.all_buckets || !target.buckets.is_empty() {
             self.require(Endpoint::ExportObjects.name(), "set up a target that buckets may use")?;
@@ -68,7 +68,8 @@ impl AdminCaller {
         Ok(())
     }
 
-    /// Any token may be restricted. A token may be extended only if the caller could have created the result.
+    /// Checks a change to a token. Narrowing its scope or lifetime is always allowed. Widening either is allowed only if the caller could
+    /// have created the resulting token.
     pub(super) fn authorize_token_change(
         &self,
         token: &AdminTokenRow,

@@ -1,4 +1,4 @@
-//! GetEncryption, and the checks of an imported roster that changes the keys.
+//! The GetEncryption endpoint, and the validation of encryption key changes in an imported roster (the signed membership list).
 
 use super::health::{encryption_notes, encryption_status, rejected_rows};
 use super::{Admin, AdminError, AdminResult, Call};
@@ -7,7 +7,7 @@ use hayloft_common::crypt::KeyState;
 use hayloft_proto::admin::{EncryptionInfo, NextStep};
 use hayloft_proto::roster::{Invitation, InvitationState, MemberRole, Roster};
 
-/// Includes expired invitations, because only the registrar enforces the expiry.
+/// The unused invitations for gateways. Expired ones are included, because only the node that admits the machine enforces the expiry.
 fn unused_gateway_invitations(roster: &Roster) -> impl Iterator<Item = &Invitation> {
     let unused = roster.invitations().filter(|invited| invited.state == InvitationState::Open);
     unused.map(|invited| &invited.invitation).filter(|invitation| invitation.grant.gateway)
@@ -30,7 +30,8 @@ fn roster_prerequisites(roster: Option<&Roster>) -> Vec<NextStep> {
             "hayloft init --existing --finish",
         ));
     }
-    // The registrar of such an invitation could hide from the new gateway that the cluster is encrypted.
+    // A gateway invitation from before encryption must be used or cancelled first. Otherwise the node that admits the gateway could hide
+    // from it that the cluster is encrypted.
     let invitations = roster.into_iter().flat_map(unused_gateway_invitations);
     steps.extend(invitations.filter(|invitation| !invitation.keys.is_encrypted()).map(|invitation| {
         let name = &invitation.grant.name;
@@ -43,7 +44,7 @@ fn roster_prerequisites(roster: Option<&Roster>) -> Vec<NextStep> {
     steps
 }
 
-/// Refuses a roster that was signed for a key state other than the cluster's.
+/// Rejects an imported roster that retires a key generation still in use, or that invites a gateway with outdated keys.
 fn check_key_order(before: Option<&Roster>, after: &Roster) -> AdminResult<()> {
     let keys: KeyState = before.map(Roster::key_state).unwrap_or_default();
     let refuse = |text: &str| Err(AdminError::conflict("KeysChanged", text));
@@ -70,7 +71,7 @@ impl Admin {
         if call.flag("recheck") {
             self.monitor.recheck_encryption();
         }
-        // Another gateway may have changed the keys. If no node answers, the last known state is shown.
+        // Gossip first, because another gateway may have changed the keys. If no node answers, the last known state is shown.
         self.membership.round().await;
         let facts = self.monitor.facts();
         if facts.is_recovering {
@@ -112,7 +113,7 @@ impl Admin {
         upgrade.into_iter().chain(roster_prerequisites(roster)).collect()
     }
 
-    /// A roster entry cannot be undone, so every import is checked here first.
+    /// Validates the key changes in a roster before it is imported, because roster entries cannot be undone.
     pub(super) fn check_key_change(&self, before: Option<&Roster>, after: &Roster) -> AdminResult<()> {
         check_key_order(before, after)?;
         if !after.key_state().is_encrypted() || before.is_some_and(|roster| roster.key_state().is_encrypted())

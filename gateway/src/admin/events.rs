@@ -1,4 +1,4 @@
-//! Events: problems and layout changes that a gateway observes, and ListEvents.
+//! Records health problems, layout changes and admin API changes in the event log, and serves ListEvents.
 
 use super::changes::is_export_poll;
 use super::{Admin, AdminError, AdminResult, Call};
@@ -19,7 +19,7 @@ const STORE_WAIT: Duration = Duration::from_secs(2);
 pub(super) struct HealthTracker {
     /// Logged problems that are not resolved, by their `problem_key`.
     logged: BTreeMap<String, String>,
-    /// For how many consecutive polls a problem has differed from the log.
+    /// For each problem that has appeared or disappeared but is not logged yet, the number of consecutive polls that showed the change.
     unconfirmed: BTreeMap<String, u32>,
     layout: Option<(u64, Phase)>,
 }
@@ -98,7 +98,8 @@ impl HealthTracker {
 }
 
 impl Admin {
-    /// A change of the roster is stored at once, because it cannot be undone and a restart of the gateway often follows.
+    /// Records an admin API change in the event log. Membership changes are stored immediately, because they cannot be undone and are often
+    /// followed by a restart of the gateway.
     pub(super) async fn log_change(&self, endpoint: Endpoint, call: &Call, what: String) {
         let (events, items) = (&self.gateway.events, &self.gateway.items);
         if is_export_poll(endpoint, call) {
@@ -107,7 +108,7 @@ impl Admin {
         }
         events.record_change(&call.caller.name(), what);
         if matches!(endpoint, Endpoint::ImportRoster | Endpoint::RemoveMachine) {
-            // An event that is not stored now stays queued.
+            // Ignore a failure or timeout: the event stays queued and is stored later.
             let _ = tokio::time::timeout(STORE_WAIT, Box::pin(events.write(items))).await;
         }
     }

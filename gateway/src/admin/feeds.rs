@@ -16,7 +16,7 @@ use hayloft_proto::admin::{
 };
 use std::ops::RangeInclusive;
 
-/// From a minute to a year.
+/// The allowed retention of a feed's events, from one minute to one year.
 const KEEP_SECS: RangeInclusive<u64> = 60..=366 * 86_400;
 const MAX_EVENTS: RangeInclusive<u64> = 100..=1_000_000_000;
 

@@ -1,5 +1,5 @@
-//! The one model of the cluster's health and capacity. `hayloft status`, `hayloft health`, the admin API, metrics and the
-//! console all show its result unchanged.
+//! Assesses the cluster's health and capacity. `hayloft status`, `hayloft health`, the admin API, metrics and the console all show its
+//! result unchanged.
 //!
 //! [`Monitor`] gathers [`Facts`] from the storage nodes; [`assess`] is a pure function of them.
 
@@ -49,7 +49,7 @@ pub(super) use {
     problems::Problem,
     recovery::{has_recovery_warning, recovery_warnings},
     registrar::{AddressScope, choose_registrar},
-    removal::{can_reach_quorum, removal_ends_majority, removal_risks},
+    removal::{removal_ends_majority, removal_risks, removed_gateway_can_reach_quorum},
     routes::{bridged_routes, has_open_port},
     spool::{nearly_full_spool, suggest_witness},
     survey::{all_feeds, bucket_feed},

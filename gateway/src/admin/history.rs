@@ -9,7 +9,8 @@ use hayloft_proto::admin::{
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-/// A node silent for this long is not waited for, unless a quorum needs it. This matches the storage nodes' default.
+/// A layout change stops waiting for a node that has been silent for this long, unless a quorum needs the node. This matches the storage
+/// nodes' default.
 const DOWN_AFTER: Duration = Duration::from_mins(1);
 
 impl Admin {

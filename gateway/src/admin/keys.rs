@@ -1,4 +1,4 @@
-//! Access keys.
+//! Admin API endpoints that list, create, import, update and delete access keys.
 
 use super::delegation::KEY_SECRETS;
 use super::search::find_one;
@@ -105,7 +105,8 @@ impl Admin {
         if create_bucket == Some(true) && !key.create_bucket.value {
             authorize_create_bucket(caller)?;
         }
-        // Single sign-on hands a key to the user whose e-mail address is its name.
+        // Renaming a key to an e-mail address lets that address's owner use it through single sign-on, so it needs the same scope as
+        // reading the key's secret.
         let is_new_address = |name: &str| name.contains('@') && !name.eq_ignore_ascii_case(&key.name.value);
         if settings.name.as_deref().is_some_and(is_new_address) {
             caller.require(KEY_SECRETS, "rename a key to an e-mail address")?;

@@ -21,7 +21,7 @@ use hayloft_proto::message::membership::NodeReport;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-/// The age up to which reports of nodes are used to estimate the space that a change needs.
+/// The maximum age of the node reports that are used to estimate the space that a layout change needs.
 const MAX_REPORT_AGE: Duration = Duration::from_secs(1);
 /// The timeout for counting the stored bytes, for an estimate.
 const COUNT_DEADLINE: Duration = Duration::from_secs(5);
@@ -65,10 +65,10 @@ impl Admin {
         let newest = layout.newest();
         let mut annotated = self.annotated(newest, &staged);
         // Warn early if the staged layout violates the constraints of erasure coding or witnesses. Not an error: further changes may fix it.
-        if has_shares(&staged.apply_to(newest), staged.parameters_for(newest).coding)
+        if uses_coding_or_witness(&staged.apply_to(newest), staged.parameters_for(newest).coding)
             && let Err(error @ ApplyError::Layout(_)) = self.layout.plan(&layout, &staged).await
         {
-            let error = self.name_witnesses(error);
+            let error = self.add_witness_names(error);
             annotated.warnings.push(format!("The staged changes cannot be applied yet: {error}."));
         }
         Ok(annotated)
@@ -97,7 +97,7 @@ impl Admin {
                 new_layout: Box::new(self.annotated(&plan.layout, &StagedChanges::default())),
                 statistics: Some(Box::new(plan.explanation.statistics)),
             }),
-            Err(error) => Ok(LayoutPreview::Impossible { error: self.name_witnesses(error).to_string() }),
+            Err(error) => Ok(LayoutPreview::Impossible { error: self.add_witness_names(error).to_string() }),
         }
     }
 
@@ -106,7 +106,7 @@ impl Admin {
         let applied =
             self.layout.apply_if(request.version, |before, next| self.check_usage(before, next)).await;
         let Applied { layout, previous, explanation, active } =
-            applied.map_err(|error| self.name_witnesses(self.name_machine(error)))?;
+            applied.map_err(|error| self.add_witness_names(self.explain_unknown_node(error)))?;
         let state = match active.phase {
             _ if active.queued.contains(&layout) => AppliedState::Queued,
             Phase::Stable => AppliedState::InForce,
@@ -120,7 +120,8 @@ impl Admin {
         })
     }
 
-    /// Refreshes the node reports for [`Self::check_usage`]. If a layout exists and has no shares, the regular polls are sufficient.
+    /// Refreshes the node reports for [`Self::check_usage`]. This is needed only before the first layout, or with erasure coding or a
+    /// witness.
     async fn refresh_usage(&self, layout: &ActiveLayout) {
         if layout.is_empty() {
             self.monitor.poll_nodes().await;
@@ -129,7 +130,8 @@ impl Admin {
         }
     }
 
-    /// Refuses a first layout that would erase blocks, and a change of a layout with shares during which a node would run out of space.
+    /// Rejects a first layout that would erase existing blocks. With erasure coding or a witness, also rejects a change during which a node
+    /// would run out of space.
     fn check_usage(&self, before: &ActiveLayout, next: &Layout) -> Result<(), ApplyError> {
         let facts = self.monitor.facts();
         if let Some(risk) = facts.first_layout_risk() {
@@ -156,7 +158,7 @@ impl Admin {
     }
 
     /// Rewords an unknown-node error for a roster member: its machine has joined, but its node has never connected.
-    fn name_machine(&self, error: ApplyError) -> ApplyError {
+    fn explain_unknown_node(&self, error: ApplyError) -> ApplyError {
         let ApplyError::UnknownNode { node } = &error else { return error };
         let facts = self.monitor.facts();
         let Some(name) = facts.nodes.get(node).and_then(|known| known.machine.as_deref()) else {
@@ -168,7 +170,7 @@ impl Admin {
     }
 
     /// Adds machine names to a refusal that is about witnesses. The layout computation knows only IDs.
-    fn name_witnesses(&self, error: ApplyError) -> ApplyError {
+    fn add_witness_names(&self, error: ApplyError) -> ApplyError {
         let nodes = match &error {
             ApplyError::Layout(LayoutError::TwoWitnesses { first, second }) => vec![*first, *second],
             ApplyError::Layout(
@@ -254,21 +256,21 @@ impl Admin {
         Some(stored.bytes.saturating_add(stored.upload_bytes))
     }
 
-    /// A layout with staged changes, with host names and warnings.
+    /// Converts a layout and its staged changes to the API's type, and adds host names and warnings.
     fn annotated(&self, layout: &Layout, staged: &StagedChanges) -> ClusterLayout {
         let facts = self.monitor.facts();
         let ids = layout.roles.keys().copied().chain(staged.roles().map(|(id, _)| id));
         let hostnames = ids.filter_map(|id| Some((id, facts.nodes.get(&id)?.name()?.to_owned()))).collect();
         let (roles, requested) = (staged.apply_to(layout), staged.parameters_for(layout));
         let mut warnings = layout_warnings(&facts, &roles, requested.replication_factor);
-        if has_shares(&roles, requested.coding) {
+        if uses_coding_or_witness(&roles, requested.coding) {
             warnings.extend(majority_warning(&roles));
         }
         ClusterLayout { hostnames, warnings, ..layout_to_api(layout, staged) }
     }
 }
 
-fn has_shares(roles: &BTreeMap<NodeId, Role>, has_coding: bool) -> bool {
+fn uses_coding_or_witness(roles: &BTreeMap<NodeId, Role>, has_coding: bool) -> bool {
     has_coding || roles.values().any(|role| role.witness)
 }
 
@@ -316,7 +318,7 @@ fn describe_moves(before: &Layout, next: &Layout, moved: usize, stored: Option<u
     lines
 }
 
-/// A node to remove must be in the layout or staged. A role needs a zone and a capacity.
+/// Validates a role change. A node to remove must be in the layout or staged. A role needs a zone and a capacity.
 fn check_change(
     newest: &Layout,
     staged: &StagedChanges,

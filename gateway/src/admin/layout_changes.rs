@@ -1,9 +1,11 @@
 //! Layout operations for operators: stage changes, compute the result, apply it, and skip dead nodes (`common/docs/design.md`, "Layout").
 //!
 //! The computation and the valid transitions are in `common::layout`; consensus among the storage nodes is in
-//! `proto::membership::layout_consensus`. An applied layout is introduced, or queued behind the change in progress, and the "layout" workers
-//! continue from there. If several callers apply the same version, at most one succeeds, whatever they computed. Losing an epoch to a
-//! worker that only advances the change is not a conflict: the operation is retried on top of it.
+//! `proto::membership::layout_consensus`. Applying a layout starts the change, or queues it behind the one in progress. The background
+//! "layout" workers then complete it.
+//!
+//! If several callers apply the same version, at most one succeeds. If a worker concurrently advances the current change to its next phase,
+//! the operation is retried on the new state instead of failing with a conflict.
 
 use hayloft_common::capability::{Capability, OldMember, Release, UpgradeRequired, list_members};
 use hayloft_common::config::size::human_size;
@@ -130,7 +132,7 @@ impl LayoutManager {
         self.membership.cluster()
     }
 
-    /// See [`Agreement::endorse`]. After a failure, the "layout" job retries and reports it.
+    /// Signs the current layout (see [`Agreement::endorse`]). A failure is only logged, because the background "layout" job retries.
     pub async fn endorse(&self) {
         if let Err(error) = self.agreement.endorse().await {
             tracing::warn!(%error, "the layout is not signed yet");
@@ -148,7 +150,7 @@ impl LayoutManager {
         Ok((layout, staged))
     }
 
-    /// Stages changes on top of those that are staged; `edit` gets a stamp above all of them.
+    /// Adds to the staged changes. `edit` receives a timestamp that is newer than all existing ones.
     pub async fn stage(
         &self,
         edit: impl FnOnce(&mut StagedChanges, hayloft_common::stamp::Stamp),
@@ -273,7 +275,7 @@ impl LayoutManager {
         Ok(Applied { layout, previous, explanation, active })
     }
 
-    /// A node that gets a role must have a known address, or it would be unreachable.
+    /// Checks that every node that gets a new role has a known address, because it would otherwise be unreachable.
     fn check_nodes(&self, before: &ActiveLayout, next: &Layout) -> Result<(), ApplyError> {
         let known: BTreeSet<NodeId> = self.membership.peers().into_iter().map(|peer| peer.id).collect();
         let has_role = |node: &NodeId| !before.is_empty() && before.newest().roles.contains_key(node);
@@ -283,8 +285,8 @@ impl LayoutManager {
         }
     }
 
-    /// Whether a number of partitions may be staged or applied. Release 0.2 ignores a staged number, and its gateways cannot
-    /// serve a cluster that has more than 256. Nodes without a role count too, because no node has one yet.
+    /// Checks that all members support a custom partition count. Release 0.2 ignores a staged count, and its gateways cannot serve more
+    /// than 256 partitions. Nodes without a role are checked too, because the count is chosen before any node has a role.
     pub fn require_partition_count_support(&self) -> Result<(), UpgradeRequired> {
         self.require_on_all_nodes(Capability::PartitionCount)
     }
@@ -305,8 +307,10 @@ impl LayoutManager {
         }
     }
 
-    /// Release 0.2 would mistake a fragment for a full copy, so each node must have reported a newer release; unknown is not enough.
-    /// The members of a layout with shares have already passed this check, and one that was lost since must not block its replacement.
+    /// Checks that the nodes support erasure coding and witnesses. Release 0.2 would mistake a fragment for a full copy, so a node whose
+    /// release is unknown fails the check too.
+    ///
+    /// If the layout already uses these features, only new nodes are checked, so that a lost node cannot block its own replacement.
     fn check_releases(&self, before: &ActiveLayout, next: &[NodeId]) -> Result<(), ApplyError> {
         let (newest, since) = (before.newest(), Capability::Shares.since());
         let mut nodes: BTreeSet<NodeId> = next.iter().copied().collect();

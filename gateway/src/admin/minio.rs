@@ -104,7 +104,7 @@ impl<H: Handler> Handler for WithMinioPaths<H> {
             return self.s3.handle(Request::from_parts(parts, body), info);
         };
         Box::pin(async move {
-            // `mc admin` must never store its request as an object.
+            // Never pass an `mc admin` request to S3, where it could be stored as an object in a bucket named `minio`.
             let agent = parts.headers.get(header::USER_AGENT).and_then(|agent| agent.to_str().ok());
             let is_admin_client =
                 route == Route::Admin && agent.is_some_and(|agent| agent.contains("madmin"));

@@ -158,7 +158,7 @@ impl From<DomainError> for AdminError {
             E::NoSuchKeyId { .. } => (StatusCode::NOT_FOUND, "NoSuchAccessKey"),
             E::NoSuchBucket { .. } => (StatusCode::NOT_FOUND, "NoSuchBucket"),
             E::KeyExists { .. } => (StatusCode::CONFLICT, "KeyAlreadyExists"),
-            // The `data` layer words these errors for S3 clients, but an operator owns no bucket.
+            // Reword these errors, because the `data` layer's messages refer to bucket ownership, which does not apply to an operator.
             E::BucketAlreadyExists { name } | E::BucketAlreadyOwnedByYou { name } => {
                 let text = format!("a bucket named `{name}` already exists: use it, or choose another name");
                 return Self::conflict("BucketAlreadyExists", text);

@@ -25,7 +25,7 @@ use std::time::Duration;
 
 pub(super) const DEADLINE: Duration = Duration::from_secs(30);
 const RECONNECT_TIMEOUT: Duration = Duration::from_secs(1);
-/// A snapshot copies the whole metadata.
+/// The timeout of a metadata snapshot. It is long because the node copies its whole database.
 pub(super) const SNAPSHOT_DEADLINE: Duration = Duration::from_mins(30);
 
 /// What `?node=` selects: this gateway, or storage nodes.
@@ -228,7 +228,7 @@ impl Admin {
         let name = variable.clone();
         let select_values = move |mut variables: wire::Variables| {
             variables.values.retain(|known, _| *known == name);
-            // `{variable, value}` is the shape of API v2; the entry under the variable's own name is that of release 0.2.
+            // Return both formats: `{variable, value}` for API v2, and an entry under the variable's name for clients of release 0.2.
             let value = variables.values.get(&name).cloned().unwrap_or_default();
             variables.values.extend([("variable".to_owned(), name.clone()), ("value".to_owned(), value)]);
             variables.values
@@ -350,7 +350,8 @@ impl Admin {
     }
 }
 
-/// `loss` is what abandoning the node would lose; `waiting` is the number of partitions that it does not serve.
+/// Describes the risk of marking a node's incomplete metadata as complete (`hayloft meta trust`). `loss` is the data that the other nodes
+/// cannot restore, and `waiting` is the number of partitions that the node does not serve.
 fn trust_preview(waiting: usize, loss: Loss) -> MetadataTrustPreview {
     let [at_risk, rows, recent_writes, blocks] =
         [loss.affected, loss.rows, loss.recent_writes, loss.blocks].map(|count| count.min(waiting));

@@ -19,7 +19,8 @@ impl Admin {
             }
             request.sites = sites(&facts);
             current = Scheme::of_layout(facts.layout.newest());
-            request.off_site = mark_access(&mut request.sites, &facts, self.gateway_zones(&facts).await);
+            request.off_site =
+                mark_connectivity(&mut request.sites, &facts, self.gateway_zones(&facts).await);
         }
         let planned = self.membership.cluster().env().run_blocking(move || plan::plan(&request)).await;
         let planned = planned.map_err(|_| AdminError::unavailable("the gateway is stopping"))?;
@@ -27,7 +28,7 @@ impl Admin {
         Ok(Plan { current, ..plan })
     }
 
-    /// The zones of the roster's gateways. With a shared secret, only those that are running are known.
+    /// The zones that have a gateway. A cluster that uses a shared secret has no membership list, so only running gateways are counted.
     async fn gateway_zones(&self, facts: &Facts) -> BTreeSet<Option<String>> {
         if !facts.gateway_machines.is_empty() && !facts.is_converting {
             return facts.gateway_zones().into_iter().map(|zone| Some(zone.to_owned())).collect();
@@ -37,12 +38,16 @@ impl Admin {
 }
 
 /// Marks the sites without a gateway or an open port, and counts the gateways and bridges elsewhere.
-fn mark_access(sites: &mut [PlanSite], facts: &Facts, mut gateways: BTreeSet<Option<String>>) -> OffSite {
+fn mark_connectivity(
+    sites: &mut [PlanSite],
+    facts: &Facts,
+    mut gateways: BTreeSet<Option<String>>,
+) -> OffSite {
     let open = facts.nodes.keys().filter(|id| has_open_port(facts, **id));
     let open: Vec<Option<&str>> = open.map(|id| facts.layout.newest().zone_of(*id)).collect();
     for site in sites {
         site.no_gateway = !gateways.remove(&Some(site.name.clone()));
-        // If no port is known to be open, nothing is known about the routes.
+        // If no open port is known at all, the routes are unknown, so do not mark any site as closed.
         site.no_open_port = !open.is_empty() && !open.contains(&Some(site.name.as_str()));
     }
     OffSite { gateways: gateways.len(), bridges: open.iter().filter(|zone| zone.is_none()).count() }
@@ -60,15 +65,14 @@ fn sites(facts: &Facts) -> Vec<PlanSite> {
         if !role.witness {
             let report = facts.nodes.get(id).and_then(|node| node.report.as_deref());
             let disks = report.into_iter().flat_map(|report| &report.status.disks);
-            site.nodes.push(divide(role.capacity, &disks.map(|disk| disk.total).collect::<Vec<_>>()));
+            site.nodes.push(split_capacity(role.capacity, &disks.map(|disk| disk.total).collect::<Vec<_>>()));
         }
     }
     sites.into_values().collect()
 }
 
-/// Divides a node's capacity among its disks by their sizes, because the layout uses the capacity and not the sizes.
-/// A node that has reported no sizes counts as one disk.
-fn divide(capacity: u64, sizes: &[u64]) -> Vec<u64> {
+/// Splits a node's layout capacity among its disks, in proportion to their sizes. A node that has reported no sizes counts as one disk.
+fn split_capacity(capacity: u64, sizes: &[u64]) -> Vec<u64> {
     let total: u128 = sizes.iter().map(|&size| u128::from(size)).sum();
     let part = |&size: &u64| (u128::from(capacity) * u128::from(size) / total.max(1)) as u64;
     let mut parts: Vec<u64> = sizes.iter().map(part).filter(|&part| part > 0).collect();
@@ -84,9 +88,9 @@ mod tests {
 
     #[test]
     fn the_disks_add_up_to_the_capacity() {
-        assert_eq!(divide(100, &[4000, 2000]), [66, 34]);
-        assert_eq!(divide(100, &[0, 7]), [100]);
-        assert_eq!(divide(100, &[]), [100]);
-        assert_eq!(divide(u64::MAX, &[u64::MAX; 3]), [u64::MAX / 3; 3]);
+        assert_eq!(split_capacity(100, &[4000, 2000]), [66, 34]);
+        assert_eq!(split_capacity(100, &[0, 7]), [100]);
+        assert_eq!(split_capacity(100, &[]), [100]);
+        assert_eq!(split_capacity(u64::MAX, &[u64::MAX; 3]), [u64::MAX / 3; 3]);
     }
 }

@@ -21,7 +21,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(500);
 /// The number of polls between checks for blocked nodes.
 const POLLS_PER_CHECK: u32 = 10;
 
-/// The one kind of pending work that nodes count in bytes.
+/// The kinds of finding, as the nodes name them. `DEAD_BYTES` is counted in bytes; all others are counted in items.
 const DEAD_BYTES: &str = "dead bytes in packed files";
 
 const LOST_BLOCK: &str = "block without a good copy on any node";
@@ -50,7 +50,7 @@ const ACKNOWLEDGED: LossList = LossList {
     field: "acknowledgedLosses",
 };
 
-/// The kinds of finding that have advice of their own.
+/// The advice to print for specific kinds of finding.
 const ADVICE: [(&str, &str); 6] = [
     (
         "replicas differ",
@@ -149,10 +149,10 @@ pub(crate) async fn verify(client: &Client, verify: &Verify) -> anyhow::Result<R
     }
 }
 
-/// Shows how far the slowest node is.
+/// Displays the progress of the slowest node.
 struct Progress {
     line: ProgressLine,
-    /// When a node was last seen computing its digests, which precedes the first partition.
+    /// The start of the rate measurement. It is reset until every node has computed its digests and begun to verify partitions.
     since: Instant,
 }
 
@@ -172,9 +172,9 @@ impl Progress {
     }
 }
 
-/// Says once for each node why its verification makes no progress.
+/// Prints the error of each node whose verification is stalled, once per node.
 async fn report_blocked(client: &Client, verify: &Verify, reported: &mut BTreeSet<NodeId>) {
-    // A token may be allowed to verify, but not to list workers.
+    // Ignore a failure, because the token may be allowed to verify but not to list workers.
     let request = ListWorkersRequest::default();
     let Ok((_, workers)) = post::<Vec<Worker>>(client, Endpoint::ListWorkers, &verify.on, &request).await
     else {
@@ -238,7 +238,7 @@ fn lost_json(object: &str, block: &str, buckets: &BTreeMap<String, String>) -> O
     }))
 }
 
-/// The string whose `Debug` form is `quoted`.
+/// Parses a string that was formatted with `{:?}`: strips the quotes and resolves the escape sequences.
 fn unquote(quoted: &str) -> Option<String> {
     let (mut text, mut chars) = (String::new(), quoted.strip_prefix('"')?.strip_suffix('"')?.chars());
     while let Some(next) = chars.next() {

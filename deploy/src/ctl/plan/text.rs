@@ -1,4 +1,4 @@
-//! A plan as text.
+//! Formats the results of `hayloft plan` as tables.
 
 use crate::ctl::table::Table;
 use hayloft_common::config::size::human_size;

@@ -14,7 +14,7 @@ struct MemoryStore {
     down: bool,
     /// This many of the next writes fail to connect.
     connect_failures: u64,
-    /// Whether it holds a read until the lock changes, as Hayloft does.
+    /// Whether the store supports long polling, as Hayloft does.
     can_wait: bool,
 }
 

@@ -6,7 +6,7 @@ use crate::jobs::delivery::Heading;
 use hayloft_proto::admin::{ClusterHealth, HealthStatus};
 use serde::Serialize;
 
-/// Discord accepts 2,000 characters, and ntfy turns more than 4,096 bytes into an attachment.
+/// The maximum length of an alert's text. Discord accepts 2,000 characters, and ntfy turns more than 4,096 bytes into an attachment.
 const MAX_TEXT_BYTES: usize = 1800;
 /// The phrases that mark a problem as local to this gateway, each with its replacement in alerts.
 const GATEWAY_PHRASES: [(&str, &str); 2] = [("This gateway", "The gateway"), ("this gateway", "the gateway")];
@@ -34,7 +34,7 @@ pub(super) fn observation(
     let cluster = health.problems.iter().zip(&health.advice).map(|(what, advice)| to_alert(what, advice));
     let is_partial = health.status == HealthStatus::Unavailable || feeds.is_none();
     let feeds = feeds.into_iter().flatten().map(|problem| to_alert(&problem.what, &problem.advice));
-    // A healthy cluster is draining its spool, so a nearly full spool needs no alert.
+    // Alert on a witness's nearly full block spool only while the cluster is unhealthy. Otherwise the spool is already draining.
     let witness = health.witness.as_ref().filter(|_| health.status != HealthStatus::Healthy);
     let spool = witness.and_then(nearly_full_spool).map(|problem| to_alert(&problem.what, &problem.advice));
     let problems = outage.into_iter().chain(cluster).chain(spool).chain(feeds).collect();
@@ -80,7 +80,8 @@ impl Message {
             (Severity::Problem, "Hayloft needs attention")
         };
         let is_only_warnings = severity == Severity::Problem && health.status == HealthStatus::Healthy;
-        // A new cluster problem may only be masking the old one: a node that is down reports no disks.
+        // Say "Resolved" only if no cluster problem remains, because one problem can mask another. For example, a node that is down stops
+        // reporting its failed disk.
         let ended = if severity == Severity::Resolved || is_only_warnings {
             "Resolved"
         } else {

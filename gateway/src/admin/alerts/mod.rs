@@ -1,8 +1,10 @@
 //! Health alerts: sends a message to subscribed webhooks when a problem begins, and when it ends.
 //!
-//! Every gateway watches the cluster, and the holder of a lease reports. What each target has received is stored in one record, so a
-//! restart or a new holder repeats nothing. The lease lives in a storage node's memory and needs no quorum. A gateway that cannot
-//! even request the lease sends alerts anyway, because a duplicate alert is better than a missed one.
+//! Every gateway monitors the cluster, but only the holder of the alert lease reports cluster-wide problems. Sent alerts are stored in a
+//! shared record, so that they are not repeated after a restart or a change of lease holder.
+//!
+//! The lease is kept in a storage node's memory and needs no quorum. A gateway that cannot request the lease sends alerts anyway, because a
+//! duplicate alert is better than a missed one.
 
 mod message;
 mod state;
@@ -35,7 +37,7 @@ const LEASE_SHARD: Shard = Shard { bucket: Targets::BUCKET, index: 0 };
 const INTERVAL: Duration = Duration::from_secs(2);
 /// The maximum age of node reports. It exceeds the admin API's poll interval, so that a gateway with an admin port does not poll twice.
 const REPORT_MAX_AGE: Duration = Duration::from_secs(6);
-/// How often to refresh the feed status, and the cached record that a gateway falls back on when the quorum is lost.
+/// How often to refresh the change feeds' status and the cached record of sent alerts. The cache is used when the quorum is lost.
 const REFRESH_INTERVAL: Duration = Duration::from_mins(1);
 /// The longest that reading and writing the record may delay an alert.
 const STORE_TIMEOUT: Duration = Duration::from_secs(3);
@@ -115,7 +117,7 @@ impl Alerts {
         let lease = NodeLease { gateway: &self.gateway, shard: LEASE_SHARD, name: LEASE };
         let mut last_response_at = self.now();
         loop {
-            let lease_result = if self.are_all_paused() {
+            let lease_result = if self.are_all_backing_off() {
                 // Lets the lease expire, so that it passes to a gateway that may reach the receivers.
                 Some(false)
             } else {
@@ -136,8 +138,8 @@ impl Alerts {
     }
 
     /// Whether deliveries to every receiver have failed, and are not to be retried yet.
-    fn are_all_paused(&self) -> bool {
-        self.receivers().keys().all(|name| self.is_paused(name))
+    fn are_all_backing_off(&self) -> bool {
+        self.receivers().keys().all(|name| self.is_backing_off(name))
     }
 
     /// The highest failure count among the deliveries that are still being retried.
@@ -146,11 +148,11 @@ impl Alerts {
         self.retries.lock().values().filter(is_current).map(|retry| retry.failures).max().unwrap_or(0)
     }
 
-    fn is_paused(&self, target: &str) -> bool {
+    fn is_backing_off(&self, target: &str) -> bool {
         self.retries.lock().get(target).is_some_and(|retry| self.now() < retry.at)
     }
 
-    /// Returns when no target receives alerts any more.
+    /// Monitors the cluster and sends alerts, until no target subscribes to them.
     async fn watch(&self, report: &Report) {
         let mut tracker = Tracker::new(self.instance.clone(), self.now());
         let mut refresh_at = Duration::ZERO;
@@ -210,7 +212,7 @@ impl Alerts {
     /// The alerts to send now. A rate-limited alert is left out, and reserves the webhook's next request slot.
     fn due(&self, tracker: &Tracker) -> Vec<(String, Webhook, Alert)> {
         let scope = *self.scope.lock();
-        let ready = self.receivers().into_iter().filter(|(name, _)| !self.is_paused(name));
+        let ready = self.receivers().into_iter().filter(|(name, _)| !self.is_backing_off(name));
         ready
             .filter_map(|(name, webhook)| tracker.due(&name, scope).map(|alert| (name, webhook, alert)))
             .filter(|(_, webhook, _)| self.throttles.of(self.gateway.env(), webhook).reserve_for_alert())
@@ -230,7 +232,7 @@ impl Alerts {
                 }
                 None => Record::default(),
             };
-            // Read after the record, so that a target which is missing here was removed, and not just added.
+            // Read the targets after the record. In the other order, a newly added target could look removed and lose its entries.
             let receivers = receivers(control.active_targets().await?);
             let names: Vec<&str> = receivers.keys().map(String::as_str).collect();
             if let Some(record) = tracker.merge(&stored, &names) {
@@ -279,7 +281,7 @@ impl Alerts {
         report.error(self.now(), &format!("target {name}: {error}"));
         let mut retries = self.retries.lock();
         let failures = retries.get(name).map_or(1, |retry| retry.failures.saturating_add(1));
-        // After a rate limit the throttle sets the delay, so that the alert is ready when the pause ends.
+        // Add no backoff after a rate limit response, because the webhook's throttle already delays the retry.
         let wait = if error.is_rate_limit() { Duration::ZERO } else { RETRY.wait(failures) };
         retries.insert(name.to_owned(), Retry { at: self.now() + wait, failures });
         false

@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 /// How long a problem must be present before it is reported, or absent before it is resolved. Longer than a node restart.
-const CONFIRMATION: Duration = Duration::from_secs(30);
+const DEBOUNCE_TIME: Duration = Duration::from_secs(30);
 /// Caps the time credited to one observation, so that a delayed one cannot confirm a problem by itself.
 const MAX_STEP: Duration = Duration::from_secs(10);
 /// No alert is resolved for this long after startup, because the gateway cannot yet tell whether the problem persists.
@@ -57,7 +57,7 @@ impl Record {
     }
 }
 
-/// The content of one message.
+/// The problems to report in one alert message.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct Alert {
     pub began: Vec<AlertProblem>,
@@ -91,12 +91,12 @@ pub(super) struct Tracker {
     started: Duration,
     observed_at: Duration,
     present: Observation,
-    /// Debounce level per problem, from zero to `CONFIRMATION`: rises while it is present, falls while absent. Unlike a timer that restarts,
+    /// Debounce level per problem, from zero to `DEBOUNCE_TIME`: rises while it is present, falls while absent. Unlike a timer that restarts,
     /// this also confirms a node that crashes again and again.
     levels: BTreeMap<Key, Duration>,
     /// The stored record, with `unsaved` applied.
     record: Record,
-    /// Deliveries by this gateway that no read has shown in the stored record yet. `None` is a resolution.
+    /// Alerts that this gateway has sent but has not yet read back from the stored record. `None` means that the problem was resolved.
     unsaved: BTreeMap<(String, Key), Option<AlertProblem>>,
 }
 
@@ -124,7 +124,7 @@ impl Tracker {
         let mut levels = BTreeMap::new();
         observation.problems.retain(|problem| {
             let level = self.levels.get(&problem.key()).map_or(Duration::ZERO, |level| *level + step);
-            levels.len() < MAX_PROBLEMS && levels.insert(problem.key(), level.min(CONFIRMATION)).is_none()
+            levels.len() < MAX_PROBLEMS && levels.insert(problem.key(), level.min(DEBOUNCE_TIME)).is_none()
         });
         let decay = if observation.is_partial { Duration::ZERO } else { step };
         for (key, level) in std::mem::take(&mut self.levels) {
@@ -150,17 +150,17 @@ impl Tracker {
             self.present.problems.iter().cloned().partition(|problem| contains_problem(reported, problem));
         began.retain(is_in_scope);
         let has_unconfirmed = !began.is_empty();
-        // Half-confirmed problems join a message that is due anyway, so that one failure causes one message.
-        began.retain(|problem| level(problem) >= CONFIRMATION / 2);
+        // Include problems that are at least halfway through their debounce time, so that related problems are reported in one message.
+        began.retain(|problem| level(problem) >= DEBOUNCE_TIME / 2);
         let can_end = !self.present.is_partial && self.observed_at.saturating_sub(self.started) >= WARM_UP;
         let is_ending = |problem: &&AlertProblem| {
             can_end
                 && is_in_scope(problem)
                 && !contains_problem(&self.present.problems, problem)
-                && level(problem) <= CONFIRMATION / 2
+                && level(problem) <= DEBOUNCE_TIME / 2
         };
         let ended: Vec<AlertProblem> = reported.iter().filter(is_ending).cloned().collect();
-        let is_due = began.iter().any(|problem| level(problem) == CONFIRMATION)
+        let is_due = began.iter().any(|problem| level(problem) == DEBOUNCE_TIME)
             || ended.iter().any(|problem| level(problem).is_zero());
         let is_false_all_clear = began.is_empty() && ongoing.is_empty() && has_unconfirmed;
         (is_due && !is_false_all_clear).then_some(Alert { began, ended, ongoing })

@@ -1,6 +1,6 @@
 //! Streams a ZIP archive of the objects below `prefix`, or of those that the `name` parameters select within it.
 //!
-//! Objects that the caller may not read, or that need a customer's key, are left out. Text files at the end list them, so that the
+//! Objects that the caller may not read, or that are encrypted with SSE-C, are left out. Text files at the end list them, so that the
 //! archive does not look complete.
 
 use super::Console;
@@ -27,7 +27,7 @@ use tokio::sync::mpsc::{self, Sender};
 
 /// Chunks buffered for the connection.
 const BUFFERED_CHUNKS: usize = 4;
-/// The entries that name the objects that were left out, and their reasons.
+/// The file name and explanation of each archive entry that lists omitted objects.
 const DENIED_LIST: (&str, &str) = ("hayloft-access-denied.txt", "access was denied");
 const ENCRYPTED_LIST: (&str, &str) =
     ("hayloft-customer-keys.txt", "they can be read only with their customer-provided key (SSE-C)");
@@ -55,7 +55,7 @@ impl Console {
         let prefix = query.get("prefix").unwrap_or_default().to_owned();
         let names = selection(&query);
         let requester = Requester::new(caller, &request.headers, info, self.now_secs());
-        // The archive lists with a prefix and nothing else, whatever other parameters the request has.
+        // Authorize the listing with only the prefix, so that the request's other parameters cannot affect policy conditions.
         let listed = Query::parse(&format!("prefix={}", encode(&prefix, true))).unwrap_or_default();
         let list =
             access_request(&requester, Call { query: &listed, ..Call::plain(&LIST_OBJECTS, bucket, "") })?;
@@ -89,7 +89,7 @@ impl Console {
     }
 }
 
-/// The selected names, each once and none inside a selected folder. The empty name is the whole prefix.
+/// Returns the selected names, without duplicates or names inside a selected folder. An empty name selects the whole prefix.
 fn selection(query: &Query) -> Vec<String> {
     let parameters = query.iter().filter(|(parameter, _)| *parameter == "name");
     let mut names: Vec<String> = parameters.map(|(_, name)| name.to_owned()).collect();
@@ -145,7 +145,7 @@ async fn open(
     let permit = match authorize::authorize(gateway, read).await {
         Ok(permit) => permit,
         Err(NotAuthorized::Denied { .. }) => {
-            // A caller who has lost all access gets a broken download, not an archive that looks complete.
+            // Abort the download if the caller has also lost permission to list, so that the archive does not look complete.
             listing.confirm(gateway).await?;
             return Ok(Err(Skipped::Denied));
         }

@@ -5,7 +5,7 @@
 
 use http::{HeaderMap, HeaderName, HeaderValue, header};
 
-/// The stored type, for the object's details.
+/// The response header that carries the object's original `Content-Type`, which the console shows in the object's details.
 const STORED_TYPE: HeaderName = HeaderName::from_static("x-hayloft-content-type");
 const PDF: &str = "application/pdf";
 const TEXT: &str = "text/plain";
@@ -35,7 +35,8 @@ const INLINE_TYPES: &[&str] = &[
 /// Content types that are preserved on downloads, because S3 API responses use them.
 const DATA_TYPES: &[&str] = &["application/json", "application/xml"];
 const SANDBOX_POLICY: &str = "default-src 'none'; style-src 'unsafe-inline'; form-action 'none'; sandbox";
-/// Browsers show no PDF in a sandbox. A PDF's own scripts do not run in this origin.
+/// The policy for PDFs omits `sandbox`, because browsers do not display a sandboxed PDF. This is safe because a PDF's scripts do not run in
+/// the console's origin.
 const PDF_POLICY: &str = "default-src 'none'; object-src 'self'; form-action 'none'; base-uri 'none'";
 
 /// A header's value up to its parameters, in lower case.
@@ -44,7 +45,7 @@ fn without_parameters(value: Option<&HeaderValue>) -> String {
     text.split(';').next().unwrap_or_default().trim_matches([' ', '\t']).to_ascii_lowercase()
 }
 
-/// `text/plain` with the stored character set, if that is a plain name.
+/// Returns `text/plain` with the stored charset, or `None` if the charset is missing or contains unexpected characters.
 fn text_type(stored: &HeaderValue) -> Option<HeaderValue> {
     let stored = stored.to_str().ok()?.to_ascii_lowercase();
     let charset = stored.split(';').find_map(|part| part.trim().strip_prefix("charset="))?.trim_matches('"');

@@ -1,4 +1,4 @@
-//! The addresses at which clients find this gateway's ports.
+//! Builds the S3, K2V and website URLs that the console shows to users.
 
 use crate::api::auth::PublicUrl;
 use crate::api::pipeline::host_of;
@@ -38,18 +38,18 @@ impl Endpoints {
         }
     }
 
-    /// `request_tls`: the browser's request came over TLS, possibly through a proxy.
+    /// The URL scheme. `request_tls` is whether the browser's request used TLS, possibly through a proxy.
     fn scheme(&self, request_tls: bool) -> &'static str {
         if self.tls || request_tls { "https" } else { "http" }
     }
 
-    /// A port on the host by which the browser reached the console.
+    /// The URL of `port` on the host name that the browser used to reach the console.
     fn url_of(&self, port: &str, request: &Parts, request_tls: bool) -> PublicUrl {
         let host = format!("{}:{port}", vhost::without_port(&host_of(request)));
         PublicUrl { scheme: self.scheme(request_tls).to_owned(), host, path: String::new() }.normalized()
     }
 
-    /// The S3 endpoint for the browser's machine.
+    /// The S3 endpoint as seen from the browser: the configured public URL, or else the S3 port on the console's host.
     pub(super) fn s3_url(&self, request: &Parts, request_tls: bool) -> PublicUrl {
         self.public_url
             .clone()

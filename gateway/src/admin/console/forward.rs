@@ -10,10 +10,11 @@ use crate::http::query::Query;
 use crate::http::server::{Handler, RequestInfo};
 use http::{Request, Uri, header};
 
-/// `/s3-key/BUCKET?key=KEY` is `/s3/BUCKET/KEY` for keys with `.` or `..` segments, which browsers and proxies resolve in a path.
+/// The prefix of `/s3-key/BUCKET?key=KEY`, an alternative to `/s3/BUCKET/KEY`. Keys with `.` or `..` segments need it, because browsers and
+/// proxies normalize those segments in a path.
 pub(super) const KEY_IN_QUERY: &str = "/s3-key/";
 
-/// `target` is the path and query that `api` sees; `None` if the URL is malformed.
+/// Forwards the request to `api` as `caller`, with `target` as its path and query. A `target` of `None` means that the URL is malformed.
 pub(super) async fn forward(
     api: &dyn Handler,
     target: Option<String>,

@@ -1,7 +1,7 @@
-//! Decides from a provider's claims who a user is.
+//! Determines a console user's identity from an OpenID Connect provider's claims.
 //!
-//! Only a verified e-mail address selects an access key: at most providers users choose their own user name, and can enter any address.
-//! Addresses and groups are separate name spaces, so that neither can pose as the other.
+//! Only a verified e-mail address can select an access key, because most providers let users choose any user name and enter any address.
+//! Addresses and groups are matched separately, so that a group name cannot impersonate an address, or the reverse.
 
 use hayloft_common::config::ConsoleConfig;
 use serde_json::Value;
@@ -40,7 +40,7 @@ impl IdentityRules {
         !self.operator_groups.is_empty()
     }
 
-    /// `sources`: the claims of the ID token and of UserInfo, about one subject.
+    /// Identifies a user. `sources` are that user's claims from the ID token and from the UserInfo response.
     pub(super) fn identify(&self, sources: &[Value]) -> Identity {
         let email = self.verified_email(sources);
         let is_listed =
@@ -53,7 +53,7 @@ impl IdentityRules {
             (None, true) => {
                 let claim = |name: &str| sources.iter().find_map(|claims| claims[name].as_str());
                 let subject = claim("sub").unwrap_or_default();
-                // A user name alone could imitate another operator in the event log.
+                // Append the subject ID, because a user could choose another operator's name to impersonate them in the event log.
                 Identity::Operator(format!("{} ({subject})", claim("preferred_username").unwrap_or("user")))
             }
             (None, false) => Identity::Unverified,

@@ -53,7 +53,7 @@ const ADMIN_PATHS: [&str; 3] = ["/health", "/metrics", "/check"];
 
 /// The console's dependencies.
 pub struct Setup<'a> {
-    /// Uses the cluster's time.
+    /// An environment whose clock follows the cluster's time.
     pub env: Env,
     pub admin: Arc<Admin>,
     pub s3: S3Config,

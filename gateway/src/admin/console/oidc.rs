@@ -38,7 +38,8 @@ const PUBLIC_KEY_ALGORITHMS: [Algorithm; 9] = [
     Algorithm::EcdsaP384Sha384,
     Algorithm::EdDsa,
 ];
-/// Keyed with the client secret, and accepted only from a provider that announces them, as Authentik does without a signing key.
+/// The symmetric algorithms, which use the client secret as their key. They are accepted only if the provider advertises them, as Authentik
+/// does when it has no signing key.
 const HMAC_ALGORITHMS: [(&str, Algorithm); 3] =
     [("HS256", Algorithm::HmacSha256), ("HS384", Algorithm::HmacSha384), ("HS512", Algorithm::HmacSha512)];
 
@@ -65,7 +66,7 @@ pub(super) enum OidcError {
     InvalidUserInfo(String),
 }
 
-/// An error with its causes, where `openidconnect` keeps the details.
+/// Formats an error with its chain of causes, because `openidconnect` puts the details there.
 fn describe(error: impl Error) -> String {
     let causes = std::iter::successors(error.source(), |&cause| cause.source());
     causes.fold(error.to_string(), |text, cause| format!("{text}: {cause}"))
@@ -133,7 +134,7 @@ pub(super) struct Grant<'a> {
 }
 
 pub(super) struct Provider {
-    /// Without a trailing slash.
+    /// The issuer URL, without a trailing slash.
     pub(super) issuer: String,
     pub(super) client_id: String,
     pub(super) client_secret: Secret,
@@ -227,8 +228,8 @@ impl Provider {
         serde_json::from_slice(&response).map_err(|e| protocol_error(url, e))
     }
 
-    /// `None` only for a provider on loopback that publishes no keys. Its token never leaves this machine, so the connection
-    /// authenticates it (compare OpenID Connect Core, 3.1.3.7, point 6).
+    /// Fetches the provider's signing keys. Returns `None` only for a loopback provider that publishes none. Its tokens need no signature
+    /// check, because they never leave this machine (compare OpenID Connect Core, 3.1.3.7, point 6).
     async fn signing_keys(&self, metadata: &Metadata) -> Result<Option<CoreJsonWebKeySet>, OidcError> {
         let Some(url) = &metadata.jwks_uri else {
             if !is_loopback(&secure_url(&self.issuer)?)
@@ -266,7 +267,7 @@ impl Provider {
             keys.clone(),
         )
         .set_allowed_algs(PUBLIC_KEY_ALGORITHMS.into_iter().chain(hmacs.map(|(_, algorithm)| algorithm)))
-        // `check_claims` requires `azp` when there are other audiences.
+        // Allow additional audiences here, because `check_claims` then requires `azp` to be this client.
         .set_other_audience_verifier_fn(|_| true)
         .set_time_fn(move || (UNIX_EPOCH + Duration::from_secs(now_secs)).into());
         let token = token.parse::<CoreIdToken>().map_err(|e| OidcError::InvalidToken(describe(e)))?;

@@ -15,9 +15,9 @@ use std::collections::BTreeMap;
 use std::io::Write as _;
 use std::sync::{LazyLock, OnceLock};
 
-/// In the index, stands for the directory of the other files.
+/// The placeholder in `index.html` for the content-hashed directory of the other files.
 const DIRECTORY: &str = "{files}";
-/// In the index, stands for a link to every style sheet and script, so that all are fetched in one round trip.
+/// The placeholder in `index.html` for the links to all style sheets and scripts, which let the browser fetch them in one round trip.
 const LINKS: &str = "<!-- links -->";
 
 struct File {
@@ -51,7 +51,7 @@ struct Pages {
     index: File,
     /// The content security policy, which names the index's one inline script by its hash.
     policy: HeaderValue,
-    /// By request path.
+    /// The static files, by request path.
     files: BTreeMap<String, File>,
 }
 

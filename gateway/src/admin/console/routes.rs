@@ -2,7 +2,7 @@
 
 use super::forward::{KEY_IN_QUERY, forward, s3_target, without_prefix};
 use super::response::{HttpError, HttpResponse, HttpResult, json_response};
-use super::user::{User, caller, is_own};
+use super::user::{User, caller, is_own_key_or_bucket};
 use super::{CSRF_HEADER, Console, pages};
 use crate::admin::AdminCaller;
 use crate::http::body::RequestBody;
@@ -51,7 +51,7 @@ impl Console {
             let query = Query::parse(request.uri().query().unwrap_or_default()).unwrap_or_default();
             let operator = match user {
                 User::Operator(operator) => operator,
-                User::Key(key) if is_own(&key, name, &query) => AdminCaller::Master,
+                User::Key(key) if is_own_key_or_bucket(&key, name, &query) => AdminCaller::Master,
                 User::Key(_) => {
                     return Err(HttpError::new(
                         StatusCode::FORBIDDEN,

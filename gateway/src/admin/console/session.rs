@@ -69,8 +69,11 @@ impl<'a> UnverifiedCookie<'a> {
 pub(super) struct Sessions(Vec<[u8; 32]>);
 
 impl Sessions {
-    /// With a roster there is no cluster secret, so gateways accept each other's cookies if they have the same admin token.
-    /// A short token is not used, because any user could guess it offline from a cookie; sessions then end at a restart.
+    /// Derives the cookie signing key from the cluster secret or, in a cluster that uses a roster instead, from the admin token. Gateways
+    /// with the same secret or token accept each other's cookies.
+    ///
+    /// A short token is not used, because a user could brute-force it offline from a cookie. The key is then random, so sessions end when
+    /// the gateway restarts.
     pub(super) fn of(config: &GatewayConfig, env: &Env) -> Self {
         match (config.rpc_secret().filter(|_| config.roster_file.is_none()), config.admin.admin_token()) {
             (Some(secret), _) => Self::new(secret),

@@ -81,7 +81,8 @@ impl Console {
         Ok(json_response(StatusCode::OK, &json!({"url": url, "until": until, "key": key.name.value})))
     }
 
-    /// An object's encryption mode, if the caller can read it now. A link may be made before its object exists.
+    /// Returns an object's encryption mode, or `None` if the caller cannot read it. That is not an error, because a link may be created
+    /// before its object exists.
     async fn encryption_of(&self, requester: Requester, read: Call<'_>) -> Option<Encryption> {
         let access = actions::access_request(requester, read).ok()?;
         let permit = authorize::authorize(&self.gateway, access).await.ok()?;

@@ -20,7 +20,7 @@ use http::{HeaderValue, Response, StatusCode, header};
 use serde::{Deserialize, Serialize};
 use sha2::{Digest as _, Sha256};
 
-/// Holds a [`Pending`].
+/// The name of the cookie that holds a [`Pending`] sign-in.
 const COOKIE: &str = "hayloft-sign-in";
 
 pub(super) struct SignOn {
@@ -76,7 +76,8 @@ impl SignOn {
         })
     }
 
-    /// The settings that decide who is an operator. Operators' sessions end when they change.
+    /// The settings that decide who is an operator. Operators' cookies are signed with this value, so changing a setting ends their
+    /// sessions.
     pub(super) fn proof(&self) -> String {
         self.proof.clone()
     }
@@ -93,7 +94,7 @@ impl SignOn {
         let metadata = self.provider.discover().await?;
         let random = || BASE64.encode(self.env.random_bytes::<32>());
         let pending = Pending { state: random(), nonce: random(), verifier: random() };
-        // Dex and Authelia send groups only for this scope. Keycloak refuses a scope that it does not know.
+        // Request the `groups` scope only if the provider offers it. Dex and Authelia need it, but Keycloak rejects unknown scopes.
         let groups = if self.rules.uses_groups() && metadata.offers_scope("groups") { " groups" } else { "" };
         let mut location = metadata.authorization_url()?;
         location
@@ -143,8 +144,8 @@ impl SignOn {
     }
 }
 
-/// Sends the browser to the console with its new cookie. It uses a page, because browsers withhold a `SameSite=Strict` cookie in a redirect that
-/// began on another site.
+/// Sends the browser to the console with its new cookie. It uses an HTML refresh instead of an HTTP redirect, because browsers withhold a
+/// `SameSite=Strict` cookie in a redirect that began on another site.
 pub(super) fn redirect_to_console(cookie: HeaderValue) -> HttpResponse {
     let page = "<!DOCTYPE html><meta http-equiv=\"refresh\" content=\"0; url=./\"><title>Hayloft</title>\
         <a href=\"./\">Continue to Hayloft</a>";

@@ -111,7 +111,7 @@ pub(super) fn caller(user: &User) -> Result<Caller, HttpError> {
 }
 
 /// Whether an access key asks about itself or about a bucket that it owns.
-pub(super) fn is_own(key: &KeyRow, endpoint: &str, query: &Query) -> bool {
+pub(super) fn is_own_key_or_bucket(key: &KeyRow, endpoint: &str, query: &Query) -> bool {
     let only_id = query.iter().all(|(name, _)| name == "id");
     let Some(id) = query.get("id").filter(|_| only_id) else { return false };
     match endpoint {

@@ -58,8 +58,8 @@ impl Record {
     }
 }
 
-/// A name that stays inside the directory into which the archive is extracted, on any system. What could lead out of it is
-/// percent-encoded: segments of dots (Windows ignores trailing spaces), backslashes, a drive letter's colon and control characters.
+/// Converts a key into an entry name that cannot escape the extraction directory on any system. Percent-encodes backslashes, control
+/// characters, a drive letter's colon, and the dots in segments that have only dots and spaces (Windows ignores trailing spaces).
 fn entry_name(key: &str) -> String {
     let mut name = String::with_capacity(key.len());
     for segment in key.trim_start_matches('/').split_inclusive('/') {

@@ -1,4 +1,4 @@
-//! Advice must not lead an operator to destroy the last copy of anything.
+//! Tests that health advice never leads an operator to destroy the last copy of any data.
 
 use super::tests::{cluster, healthy_node, id, lose_metadata, node, report, stop};
 use super::*;

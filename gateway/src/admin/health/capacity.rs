@@ -1,7 +1,7 @@
-//! Usable space under the layout.
+//! Computes the cluster's usable space under the current layout.
 //!
-//! New data spreads evenly over the partitions, and each node stores a fixed fraction of them. So the node that fills up
-//! first limits the whole cluster, however much the others have left. A witness keeps no blocks, so it limits only metadata.
+//! New data spreads evenly over the partitions, and each node stores a fixed fraction of them. So the node that fills up first limits the
+//! whole cluster, however much the others have left. A witness keeps no blocks, so it limits only metadata.
 
 use super::facts::{Facts, writable_disks};
 use hayloft_common::id::NodeId;
@@ -22,8 +22,10 @@ pub(super) fn size_of_disks(report: &NodeReport) -> u64 {
     }
 }
 
-/// The usable space until the first node reaches its limit (`bytes`), and that node. `halves` gives a node's share of all partitions,
-/// counting 2 for each whole copy and 1 for each fragment.
+/// Returns how much data the cluster can store before its first node is full, and that node.
+///
+/// `bytes` gives a node's available space. `halves` gives its share of all partitions, counting 2 for each full copy and 1 for each
+/// erasure-coded fragment.
 fn usable_space_limit(
     facts: &Facts,
     halves: impl Fn(NodeId) -> u64,

@@ -23,7 +23,8 @@ pub(crate) fn encryption_state(facts: &Facts) -> EncryptionState {
     let keys = facts.encryption.keys;
     match (EncryptionState::from(keys), facts.encryption.progress.stage) {
         (EncryptionState::On, Stage::Blocks) => EncryptionState::Converting,
-        // The keys are retired, but the next stage has not been reported yet. Only a conversion ends at generation 1.
+        // The old keys are retired, but the worker has not reported its next stage yet. Generation 1 identifies the initial encryption,
+        // because a rotation always produces a higher generation.
         (EncryptionState::On, Stage::Rows) if keys.newest == 1 => EncryptionState::Converting,
         (EncryptionState::On, Stage::Rows) => EncryptionState::Rotating,
         (state, _) => state,
@@ -81,7 +82,7 @@ pub(super) fn recent_rejections(facts: &Facts) -> Vec<RejectedRows> {
     rejected_rows(facts).into_iter().filter(|rows| rows.is_recent && !facts.is_removed(rows.node)).collect()
 }
 
-/// Ordered by the time of each node's first rejected row.
+/// Summarizes the rejected rows of each node, ordered by the time of the node's first rejection.
 pub(crate) fn rejected_rows(facts: &Facts) -> Vec<RejectedRows> {
     let mut all: Vec<(&NodeId, &Rejections)> = facts.encryption.rejections.iter().collect();
     all.sort_by_key(|(_, rejections)| rejections.first_at);
@@ -107,7 +108,7 @@ pub(crate) fn rejected_rows(facts: &Facts) -> Vec<RejectedRows> {
     all.into_iter().map(to_api).collect()
 }
 
-/// The problems with their advice, then the warnings. Unlike the health report, these name objects.
+/// Lists the encryption problems with their advice, then the warnings. Unlike the health report, this list may contain object keys.
 pub(crate) fn encryption_notes(facts: &Facts) -> Vec<String> {
     let problems = problems(facts).into_iter().chain(stalled_change(facts));
     let mut notes: Vec<String> =
@@ -191,7 +192,7 @@ fn rejection(facts: &Facts, rows: &RejectedRows, recent: &[RejectedRows]) -> Pro
         }
         None => format!(
             "It may have copied them from another node. If you do not trust its host, run `hayloft remove {}`.",
-            facts.argument(rows.node)
+            facts.cli_name(rows.node)
         ),
     };
     problem(
@@ -237,7 +238,7 @@ fn remedy(facts: &Facts, wait: &Wait) -> Option<String> {
         Wait::Node { node, reason } => Some(format!(
             "It needs every node of the layout, and continues by itself. If this one is gone for good, run `hayloft remove {} --yes`. \
              Reason: {reason}",
-            facts.argument(*node)
+            facts.cli_name(*node)
         )),
         Wait::Uploads { parts, .. } => Some(format!(
             "Parts that are not encrypted: {}. `hayloft encryption` names the first uploads. Let them complete, or abort them \

@@ -1,4 +1,7 @@
-//! A snapshot of the cluster as this gateway sees it, and the node states derived from it.
+//! A snapshot of the cluster as this gateway sees it, and the node states derived from it. This is the input of the health assessment.
+//!
+//! The *roster* is the signed membership list. A *bridge* relays connections to nodes without an open port. A *forced layout* is one that
+//! `force-new-cluster` created without a quorum.
 
 use super::spool_trend::SpoolTrend;
 use crate::http::tls::Renewal;
@@ -29,7 +32,7 @@ pub struct Facts {
     pub staged: StagedChanges,
     /// There is a roster, but `rpc_secret` is still accepted.
     pub is_converting: bool,
-    /// The roster is still the one that `hayloft recover` wrote: no surviving node has sent the cluster's.
+    /// Whether this machine was set up by `hayloft recover`, and has not yet received the full roster from a surviving node.
     pub is_recovering: bool,
     pub mode: ConsistencyMode,
     /// Every node that is known, is in the roster or has a role in a live layout.
@@ -41,7 +44,7 @@ pub struct Facts {
     /// The capabilities that are unavailable until some members are upgraded.
     pub unavailable: Vec<UpgradeRequired>,
     pub encryption: EncryptionFacts,
-    /// `None` until the feeds have been surveyed.
+    /// The state of the change feeds, or `None` until it has been read for the first time.
     pub feeds: Option<Arc<[BucketFeed]>>,
     /// The machines of the roster that have a gateway, each with its zone in the roster.
     pub gateway_machines: BTreeMap<String, String>,
@@ -81,27 +84,27 @@ pub struct NodeFacts {
     /// The name of its machine in the roster.
     pub machine: Option<String>,
     pub bridge_only: bool,
-    /// Its key is revoked.
+    /// Whether the node's key is revoked.
     pub removed: bool,
-    /// It runs on the gateway's machine.
+    /// Whether the node runs on this gateway's machine.
     pub is_colocated: bool,
     /// The node's address. `None` if it is unknown, or if the node announces none and is reached only through bridges.
     pub address: Option<String>,
     /// The bridge that relays the gateway's connection to this node.
     pub via: Option<NodeId>,
-    /// Whether the gateway has a connection to it.
+    /// Whether the gateway has a connection to the node.
     pub connected: bool,
-    /// A forced layout separates it from this gateway, so it does not count as connected.
+    /// Set if a forced layout separates the node from this gateway. The node then does not count as connected.
     pub split: Option<Split>,
     /// Why the gateway's last attempt to connect failed.
     pub dial_error: Option<String>,
     pub refusal: Option<Refusal>,
-    /// Whether it answered the last request for its report.
+    /// Whether the node answered the last request for its report.
     pub answered: bool,
-    /// Its last report, however old.
+    /// The node's last report, which may be stale.
     pub report: Option<Arc<NodeReport>>,
     pub clock_ahead_ms: i64,
-    /// Set only for a witness.
+    /// The growth of the node's block spool. Set only for a witness.
     pub spool_trend: Option<SpoolTrend>,
 }
 
@@ -148,7 +151,7 @@ pub(super) fn is_writable(report: &NodeReport) -> bool {
     report.metadata_writable && report.allowed_bytes() > 0 && writable_disks(report).next().is_some()
 }
 
-/// The number of blocks that a node lost with a disk, or whose share it fails to fetch.
+/// The number of blocks that a node lost with a disk, or for which it cannot fetch its copy or fragment.
 pub(super) fn stuck_blocks(report: &NodeReport) -> u64 {
     report.status.to_fetch.and_then(|backlog| backlog.stuck).unwrap_or(0)
 }
@@ -166,7 +169,7 @@ pub(super) fn is_blocked_only_by_staged_rows(report: &NodeReport) -> bool {
 }
 
 impl Facts {
-    /// The sentence that precedes any advice to purge. Empty if no bucket is known to have a replica.
+    /// Advice to repair from a replica, shown before any advice to purge blocks. Empty if no bucket is known to have a replica.
     pub(super) fn repair_advice(&self) -> &'static str {
         let mut subscribers = self.feeds.as_deref().into_iter().flatten().flat_map(|feed| &feed.subscribers);
         if subscribers.any(|subscriber| subscriber.replication.is_some()) {
@@ -176,7 +179,7 @@ impl Facts {
         }
     }
 
-    /// The sentences that follow any advice to make space on a node. Empty if it has no recovery points.
+    /// Advice to release recovery points, appended to any advice about a full node. Empty if the node has no recovery points.
     pub(super) fn release_advice(&self, id: NodeId) -> String {
         let recovery = self.report(id).and_then(|report| report.recovery.as_ref());
         recovery.filter(|recovery| recovery.point_count > 0).map_or(String::new(), |recovery| {
@@ -184,7 +187,7 @@ impl Facts {
                 " Its recovery points keep deleted data until they expire, now {}. If nothing has to be restored, \
                  `hayloft recovery-points release --all --node {}` frees that space.",
                 human_size(recovery.retained_bytes),
-                self.argument(id)
+                self.cli_name(id)
             )
         })
     }
@@ -201,7 +204,7 @@ impl Facts {
     }
 
     /// How to refer to a node in a suggested command: its machine's name if that is plain and unique, or else its ID.
-    pub(super) fn argument(&self, id: NodeId) -> String {
+    pub(super) fn cli_name(&self, id: NodeId) -> String {
         let is_unique = |name: &str| {
             self.nodes.values().filter(|node| node.machine.as_deref() == Some(name)).count() == 1
         };
@@ -253,7 +256,8 @@ impl Facts {
         self.nodes.get(&id).is_some_and(|node| node.removed)
     }
 
-    /// A removed gateway receives no more rosters, so it can detect its removal only from the nodes' connection errors.
+    /// Whether this gateway was removed from the cluster. A removed gateway receives no more rosters, so it can detect its removal only
+    /// from the nodes' connection errors.
     pub(super) fn is_gateway_removed(&self) -> bool {
         let mut refusing =
             self.nodes.iter().filter(|(_, node)| !node.removed && node.refusal == Some(Refusal::Removed));
@@ -373,8 +377,8 @@ impl Facts {
             && (report.synced < read.version || lacks_blocks || stuck_blocks(report) > 0)
     }
 
-    /// What is lost if the nodes `abandoned` never return. Others that are down do not count as copies, but a connected node
-    /// whose report is late does.
+    /// Computes what is lost if the nodes in `abandoned` never return. Other nodes that are down do not count as copies. A connected node
+    /// counts as a copy even if its report is late.
     pub fn loss_without(&self, abandoned: &BTreeSet<NodeId>) -> Loss {
         Loss::of(self.layout.read_layout(), |id, partition| {
             let node = self.nodes.get(&id).filter(|node| node.connected && !node.removed);
@@ -410,7 +414,8 @@ impl Facts {
         nodes.find(|(_, report)| report.status.epoch > 0).map(|(id, _)| id)
     }
 
-    /// Why no first layout may be applied: one exists, or a node that has lost its database would garbage-collect its blocks.
+    /// Explains why applying a first layout would be unsafe, if it would be. Either the cluster already has a layout, or a node has blocks
+    /// but no metadata and would garbage-collect them.
     pub fn first_layout_risk(&self) -> Option<String> {
         if let Some(id) = self.node_with_unaccepted_layout() {
             return Some(format!(

@@ -5,7 +5,7 @@ use hayloft_common::config::size::human_duration;
 use hayloft_proto::admin::{BucketFeed, FeedSubscriber, SubscriberKind};
 use std::time::Duration;
 
-/// A receiver that has been failing for less than this is probably being restarted.
+/// How long a receiver may fail before a warning is raised. A shorter failure is probably a restart.
 const GRACE_SECS: u64 = 300;
 const DAY_SECS: u64 = 86_400;
 const MANUAL: &str = "monitoring.md#notification-and-replication-lag";
@@ -19,7 +19,8 @@ pub(crate) fn feed_problems(feeds: &[BucketFeed]) -> Vec<Problem> {
 
 /// The "has been failing" warning for each subscriber that is not known to have recovered, even within the grace period.
 ///
-/// The start of a failure is kept in a storage node's memory. After a restart the timer resets, which is not a recovery.
+/// A failure's start time is kept in a storage node's memory, so restarting that node resets the timer. These warnings keep an open alert
+/// from being resolved by such a reset.
 pub(crate) fn unresolved_failures(feeds: &[BucketFeed]) -> Vec<Problem> {
     let subscribers =
         feeds.iter().flat_map(|feed| feed.subscribers.iter().map(move |subscriber| (feed, subscriber)));
@@ -30,7 +31,7 @@ pub(crate) fn unresolved_failures(feeds: &[BucketFeed]) -> Vec<Problem> {
     subscribers.filter_map(check).collect()
 }
 
-/// Names are quoted, so that one that begins with a digit is not taken for a number.
+/// Describes a subscriber at the start of a warning. Names are quoted, because deduplication ignores words that begin with a digit.
 fn subject(feed: &BucketFeed, subscriber: &FeedSubscriber) -> String {
     let activity = match subscriber.kind {
         SubscriberKind::Notification => "Delivery of notifications",
@@ -115,7 +116,7 @@ fn deferred_expirations(feed: &BucketFeed, subscriber: &FeedSubscriber) -> Optio
 
 fn excessive_lag(feed: &BucketFeed, subscriber: &FeedSubscriber) -> Option<Problem> {
     let (backlog, age) = (subscriber.backlog, subscriber.oldest_secs?);
-    // A backlog that is too long to count may be near the limit, unless it is a burst of the last minutes.
+    // A backlog too long to count exactly may be near the limit. Treat it as long once its oldest event is past the grace period.
     let is_long = backlog >= feed.max_events.div_ceil(2) || subscriber.backlog_capped && age >= GRACE_SECS;
     ((is_long || age >= feed.keep_secs.div_ceil(2)) && !subscriber.lost_events).then(|| {
         let advice = format!(

@@ -54,7 +54,8 @@ pub fn set_gauges(gauges: &ClusterMetrics, health: &ClusterHealth) {
     set_share_gauges(&gauges.shares, health);
 }
 
-/// A layout change can remove erasure coding or the witness, so the gauges of an absent feature are reset to 0.
+/// Sets the erasure coding and witness gauges. A layout change can remove either feature, so the gauges of an absent feature are reset to
+/// 0.
 fn set_share_gauges(gauges: &ClusterShareMetrics, health: &ClusterHealth) {
     let shares = health.shares.clone().unwrap_or_default();
     gauges.fragment_bytes.set(gauge(shares.fragment_bytes));

@@ -1,4 +1,5 @@
-//! Requests of hosts to leave. They do not degrade the cluster, but are sent as alerts.
+//! Warnings for nodes whose host (the machine's owner) has asked to leave the cluster. They do not degrade the cluster's status, but are
+//! sent as alerts.
 
 use super::facts::Facts;
 use super::next_steps::change_commands;
@@ -6,24 +7,24 @@ use super::problems::{Problem, problem};
 use hayloft_common::id::NodeId;
 use hayloft_proto::admin::ClusterHealth;
 
-const LEAVE: &str = "hosting.md#leave-the-cluster";
+const MANUAL_SECTION: &str = "hosting.md#leave-the-cluster";
 
-/// A node's last report counts even while it is down, because a host that wants to leave may switch it off.
+/// Returns a warning for each node that is leaving. Stale reports count too, because the host may already have switched the node off.
 pub(crate) fn leave_requests(facts: &Facts) -> Vec<Problem> {
     let requests = facts.nodes.iter().filter(|(_, node)| !node.removed).filter_map(|(id, node)| {
         let hosting = node.report.as_ref()?.hosting.filter(|hosting| hosting.is_leaving)?;
         let what = format!("The host of {} wants to leave the cluster.", facts.name(*id));
-        Some(problem(LEAVE, what, advice(facts, *id, hosting.is_drained)))
+        Some(problem(MANUAL_SECTION, what, advice(facts, *id, hosting.is_drained)))
     });
     requests.collect()
 }
 
 pub(crate) fn has_leave_request(health: &ClusterHealth) -> bool {
-    health.warning_manual.iter().any(|manual| manual == LEAVE)
+    health.warning_manual.iter().any(|manual| manual == MANUAL_SECTION)
 }
 
 fn advice(facts: &Facts, id: NodeId, is_drained: bool) -> String {
-    let (name, newest) = (facts.argument(id), facts.layout.newest());
+    let (name, newest) = (facts.cli_name(id), facts.layout.newest());
     let final_step = if facts.is_machine(id) {
         format!("run `hayloft remove {name} --yes`")
     } else {

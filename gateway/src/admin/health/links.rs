@@ -4,7 +4,7 @@ use super::facts::Facts;
 use hayloft_proto::admin::ZoneLink;
 use std::collections::{BTreeMap, BTreeSet};
 
-/// One link for each pair of zones. A busy node answers pings late, so the shortest round trip is the best estimate of the network's.
+/// Returns one link for each pair of zones. Its latency is the shortest reported round trip, because busy nodes answer pings late.
 pub(crate) fn zone_links(facts: &Facts) -> Vec<ZoneLink> {
     let zones: BTreeSet<&str> = facts.nodes.keys().filter_map(|id| facts.zone(*id)).collect();
     let pairs = zones.iter().flat_map(|a| zones.iter().filter(move |b| a < *b).map(move |b| [*a, *b]));

@@ -128,7 +128,7 @@ fn replica(facts: &Facts, id: NodeId, state: NodeState) -> Option<Replica<'_>> {
     })
 }
 
-/// `full_witness` is the witness, if its spool takes no more blocks.
+/// Counts the quorums and copies of all partitions. `full_witness` is a witness whose block spool is full; it counts as not writable.
 fn partition_stats(
     facts: &Facts,
     states: &BTreeMap<NodeId, NodeState>,

@@ -40,10 +40,10 @@ const COUNT_CONCURRENCY: usize = 16;
 const COUNT_THROTTLE_FACTOR: u32 = 50;
 /// How long metrics scrapes reuse the bucket usage totals, because scrapes are frequent and continuous.
 const SCRAPED_COUNT_LIFETIME: Duration = Duration::from_mins(1);
-/// How long scrapes reuse a survey of the feeds.
+/// How long metrics scrapes reuse the status of the change feeds.
 const SCRAPED_SURVEY_LIFETIME: Duration = Duration::from_secs(10);
-/// How long a request waits for a new count or survey before it shows the previous one.
-const COUNT_WAIT: Duration = Duration::from_secs(1);
+/// How long a request waits for fresh bucket usage or feed status before it uses the previous values.
+const REFRESH_WAIT: Duration = Duration::from_secs(1);
 
 pub struct Monitor {
     membership: Arc<Membership>,
@@ -58,7 +58,7 @@ pub struct Monitor {
 struct State {
     polls: BTreeMap<NodeId, Poll>,
     polled_at: Option<Duration>,
-    /// Until then, the background task polls on every iteration.
+    /// The time until which the background task polls on every iteration.
     fast_poll_until: Duration,
     summary: Option<ClusterSummary>,
     recovery_key_file: Option<PathBuf>,
@@ -71,7 +71,8 @@ struct State {
     /// When the buckets may be counted again; `Duration::MAX` while they are being counted.
     next_count: Duration,
     counted_at: Option<Duration>,
-    /// Per node, the time of the last rejected row that `--readmit` made acceptable. The key state does not record a finished readmission.
+    /// Per node, the time of the last rejected row that `--readmit` made acceptable. It is cached here because the key state keeps no
+    /// record of a finished readmission.
     readmitted: BTreeMap<NodeId, Duration>,
 }
 
@@ -123,7 +124,8 @@ impl Monitor {
         self.state.lock().is_s3_gated = is_s3_gated;
     }
 
-    /// The health from the latest reports. It waits for no node, and keeps polling at the full rate for the next request.
+    /// Assesses the health from the latest reports, without waiting for any node. Also enables fast polling, so that later requests see
+    /// fresh reports.
     pub fn health(&self) -> ClusterHealth {
         self.state.lock().fast_poll_until = self.now() + FAST_POLL_PERIOD;
         self.last_health()
@@ -145,8 +147,8 @@ impl Monitor {
     /// The health from fresh reports, because an operator relies on it before stopping the next node.
     pub async fn current_health(self: &Arc<Self>) -> ClusterHealth {
         // The previous bucket usage totals are used if a refresh times out or is not due yet.
-        let counted = tokio::time::timeout(COUNT_WAIT, self.start_count());
-        let surveyed = tokio::time::timeout(COUNT_WAIT, self.start_survey(Duration::ZERO));
+        let counted = tokio::time::timeout(REFRESH_WAIT, self.start_usage_refresh());
+        let surveyed = tokio::time::timeout(REFRESH_WAIT, self.start_survey(Duration::ZERO));
         let _ = futures::future::join3(self.poll_nodes(), counted, surveyed).await;
         assess(&self.facts())
     }
@@ -160,7 +162,7 @@ impl Monitor {
             let mut state = self.state.lock();
             state.cached_health = None;
             let last = state.polls.entry(id).or_default();
-            // Polls overlap, and an earlier one may end later.
+            // Polls can overlap, so ignore this result if a newer poll has already finished.
             if last.requested_at <= requested_at {
                 (last.requested_at, last.answered) = (requested_at, report.is_some());
                 if let Some(report) = &report {
@@ -232,7 +234,7 @@ impl Monitor {
         self.poll_nodes_if_older(if is_fast_polling { Duration::ZERO } else { IDLE_POLL_INTERVAL }).await;
     }
 
-    /// [`Facts::loss_without`], from fresh reports.
+    /// Polls the nodes, and returns a function that evaluates [`Facts::loss_without`] on their fresh reports.
     pub async fn losses(&self) -> impl FnOnce(&BTreeSet<NodeId>) -> Loss + use<> {
         self.poll_nodes().await;
         let facts = self.facts();
@@ -334,7 +336,7 @@ impl Monitor {
         }
     }
 
-    /// Ends the pause of a conversion that waits for an operator.
+    /// Makes a blocked encryption of existing data retry now, for example after the operator has removed the cause.
     pub fn recheck_encryption(&self) {
         if let Some(resealer) = &self.resealer {
             resealer.check_now();
@@ -359,14 +361,14 @@ impl Monitor {
         self.survey_feeds(SCRAPED_SURVEY_LIFETIME);
         let counted_at = self.state.lock().counted_at;
         if counted_at.is_none_or(|at| self.now().saturating_sub(at) >= SCRAPED_COUNT_LIFETIME) {
-            self.start_count();
+            self.start_usage_refresh();
         }
     }
 
     /// Refreshes the bucket usage totals in the background, if due. The receiver resolves on completion, or at once if nothing was started.
     ///
     /// The totals are refreshed only on demand, so that the disks of an unmonitored cluster can spin down.
-    fn start_count(self: &Arc<Self>) -> oneshot::Receiver<()> {
+    fn start_usage_refresh(self: &Arc<Self>) -> oneshot::Receiver<()> {
         let (done, counted) = oneshot::channel();
         let (cluster, started) = (self.membership.cluster(), self.now());
         let mut state = self.state.lock();
@@ -433,8 +435,8 @@ impl Monitor {
         }
     }
 
-    /// A node before 0.3 reports its sync progress only by gossip, and not which partitions it refuses. One that has lost its metadata is
-    /// assumed to refuse all of them until it has pulled the last one's rows.
+    /// Builds a report for a node before release 0.3, which gossips its sync progress but does not report unserved partitions. If such a
+    /// node has lost its metadata, it is assumed to serve no partition until it has synced all of them.
     fn report_of_old_node(&self, id: NodeId, status: NodeStatus) -> NodeReport {
         let progress = self.membership.progress().get(&id).copied().unwrap_or_default();
         let not_serving: Vec<Partition> = if progress.synced == 0 && progress.partitions_left > 0 {

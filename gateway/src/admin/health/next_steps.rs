@@ -111,7 +111,8 @@ fn quoted(text: &str) -> String {
     }
 }
 
-/// The step that remains after `hayloft recover` if this machine's node has no role and a gateway's machine is down. `roles` are the staged ones.
+/// After `hayloft recover`, suggests assigning a role to this machine's node and removing the lost gateway machines. `roles` includes the
+/// staged changes.
 fn after_recovery(facts: &Facts, roles: &BTreeMap<NodeId, Role>) -> Option<NextStep> {
     let (id, own) = facts
         .nodes
@@ -131,11 +132,11 @@ fn after_recovery(facts: &Facts, roles: &BTreeMap<NodeId, Role>) -> Option<NextS
     let assign = (!roles.contains_key(id)).then(|| {
         format!(
             "hayloft layout assign {} --zone {} --capacity {megabytes}MB",
-            facts.argument(*id),
+            facts.cli_name(*id),
             quoted(zone)
         )
     });
-    let removals = lost.iter().map(|lost| format!("hayloft remove {} --yes", facts.argument(*lost)));
+    let removals = lost.iter().map(|lost| format!("hayloft remove {} --yes", facts.cli_name(*lost)));
     let text = "If this machine replaces one that is lost for good, run the following. The removal shows how to apply the layout.";
     Some(step(text, assign.into_iter().chain(removals).collect()))
 }
@@ -176,14 +177,15 @@ fn without_misplaced_witnesses(
     (usable, witnesses.keys().map(|id| format!("hayloft layout remove {}", id.short())).collect())
 }
 
-/// The step for a node that has joined the zone of one that is down. Applying its role alone could leave all partitions on the old node.
+/// Suggests `node replace` if a new node has joined the zone of a node that is down. Merely adding the new node could leave all partitions
+/// on the old one.
 fn replacement(facts: &Facts, roles: &BTreeMap<NodeId, Role>, joined: &[NodeId]) -> Option<NextStep> {
     let mut down =
         roles.iter().filter(|(id, _)| facts.is_member(**id) && facts.state(**id) == NodeState::Down);
     let (old, new) = down.find_map(|(old, role)| {
         let can_replace = |other: &Role| other.zone == role.zone && other.witness == role.witness;
         let new = joined.iter().find(|id| roles.get(*id).is_some_and(can_replace))?;
-        Some((facts.argument(*old), facts.argument(*new)))
+        Some((facts.cli_name(*old), facts.cli_name(*new)))
     })?;
     if !has_live_majority(facts) {
         return Some(step(

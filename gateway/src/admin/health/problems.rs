@@ -216,8 +216,8 @@ pub(super) fn connection(facts: &Facts, id: NodeId, state: NodeState) -> Option<
     Some(problem(manual, what, advice.to_owned() + &cause.unwrap_or_default()))
 }
 
-/// The problem of a node that is cut off because its bridges are down. A dial error would mislead: the node's
-/// private address leads elsewhere from this site.
+/// The problem of a node that is cut off because its bridges are down. The dial error is omitted, because the node's private address is not
+/// valid from this site.
 fn lost_bridge_problem(facts: &Facts, id: NodeId) -> Option<Problem> {
     let bridges = facts.names(&lost_bridges(facts, id));
     (!bridges.is_empty()).then(|| {
@@ -379,7 +379,7 @@ fn disk_problems(name: &str, report: &NodeReport, free_space: &str) -> Vec<Probl
     found
 }
 
-/// Nodes of every release report a disk's health only as text, in the form `STATE: CAUSE`.
+/// Builds the problem for a disk that takes no writes. Parses `health`, which nodes report as text in the form `STATE: CAUSE`.
 fn unwritable_disk(subject: &str, health: &str) -> Problem {
     const REPAIR: &str = "Repair or replace it, then restart the node. A new disk needs `hayloft storage accept-disk PATH` while the node is stopped. \
          Lost blocks are fetched from the other copies.";

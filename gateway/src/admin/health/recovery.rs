@@ -1,4 +1,5 @@
-//! Warnings about metadata mirrors and mass deletions. They do not degrade the cluster, but are sent as alerts.
+//! Warnings about mass deletions, and about stale metadata mirrors (the copies of a node's metadata on its data disks). They do not degrade
+//! the cluster's status, but are sent as alerts.
 
 use super::facts::Facts;
 use super::problems::{Problem, problem};
@@ -8,9 +9,10 @@ use hayloft_proto::admin::{ClusterHealth, RecoverySummary};
 use hayloft_proto::message::membership::NodeReport;
 use std::time::Duration;
 
-/// A mirror is normally less than a minute behind.
+/// The mirror lag that causes a warning. The lag is normally under a minute.
 const MAX_MIRROR_LAG: Duration = Duration::from_mins(5);
-/// A mass deletion takes at least a quarter of a node's data, and at least 100 MB. `HayloftMassDeletion` has the same limits.
+/// A deletion causes a warning if it affects at least 1/4 of a node's data and at least 100 MB. The Prometheus alert `HayloftMassDeletion`
+/// uses the same thresholds.
 const MASS_DELETION: (u64, u64) = (4, 100_000_000);
 
 const MIRROR: &str = "recovery-points.md#the-metadata-mirror";
@@ -43,7 +45,7 @@ fn stale_mirror(name: &str, recovery: &RecoverySummary) -> Option<Problem> {
     ))
 }
 
-/// One warning for the cluster, because a deletion affects all replicas.
+/// Warns about a recent mass deletion. Reports only the most affected node, because a deletion affects all replicas.
 fn mass_deletion(facts: &Facts) -> Option<Problem> {
     let deleted = |(id, report): (NodeId, &NodeReport)| {
         // A witness and a removed node are expected to drop all their blocks.

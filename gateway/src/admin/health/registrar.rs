@@ -1,4 +1,4 @@
-//! Chooses the node that an invited machine contacts.
+//! Chooses the registrar: the node that an invited machine contacts to join the cluster.
 
 use super::facts::{Facts, NodeFacts};
 use hayloft_common::config::is_host_port;
@@ -63,9 +63,10 @@ fn dial_counts(facts: &Facts, id: NodeId, node: &NodeFacts) -> (usize, usize) {
     (direct, failed + usize::from(node.via.is_some()))
 }
 
-/// The best connected member whose port is not known to be closed. `gateways` are the names of machines with a gateway.
+/// Chooses a connected node as the registrar, preferring a public address and a port that is known to be open. `gateways` are the names of
+/// the machines with a gateway.
 ///
-/// With `addresses`, it is the node that announces one of them, or else the node on this gateway's machine.
+/// If `addresses` is not empty, prefers the node that announces one of them, and then the node on this gateway's machine.
 pub(crate) fn choose_registrar(
     facts: &Facts,
     gateways: &BTreeSet<&str>,
@@ -78,7 +79,7 @@ pub(crate) fn choose_registrar(
     let ranked = members().filter_map(|(id, node, name)| {
         let address = node.address.as_ref()?;
         let (direct, failed) = dial_counts(facts, id, node);
-        // If no member has dialled it, a bridge is the most likely to have an open port, since that is its purpose.
+        // Among nodes that no member has dialled, prefer a bridge (a relay node), because it is the most likely to have an open port.
         let may_be_closed = direct == 0 && !node.bridge_only;
         let rank = (
             AddressScope::of(address)?,

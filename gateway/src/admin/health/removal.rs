@@ -14,7 +14,7 @@ use std::collections::BTreeSet;
 const ADD_A_BRIDGE: &str =
     "First open the RPC port of another machine, or add a bridge with `hayloft invite NAME --bridge`.";
 
-/// Each risk, with what to do instead; none if the removal is safe.
+/// Lists the risks of removing `node`, each with a safer alternative. Empty if the removal is safe.
 pub(crate) fn removal_risks(facts: &Facts, node: NodeId) -> Vec<String> {
     let loss = facts.loss_without(&[node].into()).lines();
     data_risk(facts, node).into_iter().chain(loss).chain(bridge_risk(facts, node)).collect()
@@ -27,7 +27,7 @@ pub(crate) fn removal_ends_majority(facts: &Facts, node: NodeId) -> bool {
 
 /// Whether a removed gateway could still reach a quorum of some partition through members that have not `confirmed` its removal. Removed nodes count
 /// towards that quorum, because they may run on the stolen machine.
-pub(crate) fn can_reach_quorum(facts: &Facts, confirmed: &[NodeId]) -> bool {
+pub(crate) fn removed_gateway_can_reach_quorum(facts: &Facts, confirmed: &[NodeId]) -> bool {
     facts.layout.live().any(|layout| {
         let (mode, copies) = (ConsistencyMode::Consistent, layout.parameters.replication_factor);
         let quorum = read_quorum(mode, copies).min(write_quorum(mode, copies));
@@ -103,7 +103,8 @@ fn data_risk(facts: &Facts, node: NodeId) -> Option<String> {
     ))
 }
 
-/// The risk that a resyncing peer needs shares that only this node has. Such a peer still counts as complete until a fetch fails.
+/// The risk that a resyncing peer needs block copies or fragments that only this node has. Such a peer still counts as complete until a
+/// fetch fails.
 fn backlog_risk(facts: &Facts, node: NodeId) -> Option<String> {
     let layout = &facts.layout.current;
     let partitions = layout.partitions_of(node).into_iter().filter(|partition| layout.has_shares(*partition));
@@ -116,14 +117,15 @@ fn backlog_risk(facts: &Facts, node: NodeId) -> Option<String> {
     ))
 }
 
-/// With erasure coding or a witness, removal may leave blocks without redundancy. If the node is down, that is already the case.
+/// The risk that removal leaves blocks without redundancy, in a layout with erasure coding or a witness. It is not reported for a node that
+/// is down, because the redundancy is then already lost.
 fn redundancy_risk(facts: &Facts, node: NodeId) -> Option<String> {
     let mut remaining = shares_of(&facts.layout.current, |id| id != node);
     (facts.state(node) != NodeState::Down && remaining.any(|shares| !Share::has_spare(&shares))).then(|| {
         format!(
             "Some data would have no spare until it is rebuilt, so one more failure would lose it. First let a new machine take \
              over while this one is running: `hayloft node replace {} NEW --apply`, `hayloft layout wait`.",
-            facts.argument(node)
+            facts.cli_name(node)
         )
     })
 }
@@ -135,7 +137,7 @@ fn drain_advice(facts: &Facts, node: NodeId) -> String {
         None => "First add another machine with `hayloft invite`.".to_owned(),
         Some(commands) => format!(
             "First move its data while it is running: `hayloft layout remove {}`, `{}`, `hayloft layout wait`.",
-            facts.argument(node),
+            facts.cli_name(node),
             commands.join("`, `")
         ),
     }

@@ -1,4 +1,4 @@
-//! Routes through bridges, and the bridges that are a single point of failure.
+//! Analyzes the routes through bridges, which relay connections to nodes without an open port, and finds single points of failure.
 
 use super::facts::Facts;
 use super::registrar::AddressScope;
@@ -49,7 +49,8 @@ fn alternative_bridges(facts: &Facts) -> Vec<(BridgedRoute, Vec<NodeId>)> {
             continue;
         };
         let needs_no_bridge = from.is_some_and(|from| from == via || callee_peers.contains(&from));
-        // This gateway fails together with a bridge on its own machine, and no member needs to reach a bridge-only node.
+        // Skip routes to or from a bridge-only node, which stores no data. Also skip this gateway's routes through its own machine, because
+        // the gateway would fail together with that bridge.
         let is_irrelevant = is_bridge_only(to)
             || from
                 .map_or_else(|| facts.nodes.get(&via).is_some_and(|node| node.is_colocated), is_bridge_only);

@@ -1,6 +1,7 @@
 //! Health of blocks that are erasure coded, or stored on two nodes in a layout with a witness.
 //!
-//! A quorum does not imply that they are safe: two of three nodes may serve every row and still have no redundancy for a block.
+//! A node's *share* of such a block is the full copy or fragment that it stores. A metadata quorum does not imply that the blocks are safe:
+//! two of three nodes may serve every row and still have no redundancy for a block.
 
 use super::facts::{Facts, stuck_blocks};
 use hayloft_common::id::NodeId;
@@ -40,8 +41,8 @@ pub(super) fn is_needed_for_rebuild(facts: &Facts, id: NodeId) -> bool {
     is_down && !facts.layout.read_layout().shares.is_empty() && loses_blocks(facts.loss_without(&[id].into()))
 }
 
-/// The health message for partitions with too few shares. Another node may have full copies of backlogged blocks, so only a stuck
-/// block shows that something cannot be read.
+/// The health summary for partitions with too few shares. It says "cannot be read" only if a block fetch is stuck, because another node may
+/// still have full copies of blocks that are merely queued.
 pub(super) fn unreadable_summary(facts: &Facts, data: &str) -> String {
     let needed: Vec<String> = facts
         .nodes
@@ -84,7 +85,8 @@ pub(super) fn cluster_shares(facts: &Facts) -> Option<ClusterShares> {
     let nodes: Vec<NodeShares> = facts.nodes.keys().filter_map(|id| node_shares(facts, *id)).collect();
     let sum = |part: fn(&NodeShares) -> u64| nodes.iter().map(part).fold(0, u64::saturating_add);
     let waits_for: BTreeSet<NodeId> = nodes.iter().flat_map(|node| &node.trim_waits_for).copied().collect();
-    // A node that has not reported does not count as redundancy, but one slow report must not declare data unreadable.
+    // Count a node with a missing report as absent for redundancy, but as present for readability, so that one slow report does not declare
+    // data unreadable.
     let layout = facts.layout.read_layout();
     let certain = shares_of(layout, |id| is_complete(facts, id) == Some(true));
     let possible = shares_of(layout, |id| is_complete(facts, id) != Some(false));

@@ -1,4 +1,6 @@
-//! The witness: whether the cluster should have one, how full its spool is, and for which nodes.
+//! Reports the state of the witness, and suggests one for clusters with two zones.
+//!
+//! A witness is a small node at a third site. It stores metadata, and buffers new blocks in its *spool* while a storage zone is down.
 
 use super::facts::{Facts, zones_of};
 use super::problems::{Problem, problem};
@@ -9,8 +11,8 @@ use hayloft_proto::admin::{NextStep, NodeState, SpoolState, WitnessStatus};
 use std::time::Duration;
 
 const SPOOL_FULL: &str = "troubleshooting.md#a-witness-spool-is-full";
-/// A spool refuses a block that does not fit, so it is full before its last byte is used. The margin is a hundredth of the spool,
-/// between a block of the default size with its header and the largest block.
+/// The bounds of the free space below which a spool counts as full, because the next block may not fit. The margin is 1% of the spool, but
+/// at least one default-sized block with its header, and at most the largest block.
 const FULL_MARGIN: (u64, u64) = ((1 << 20) + 4096, 16 << 20);
 
 fn state(used: u64, limit: u64) -> SpoolState {
@@ -45,7 +47,8 @@ pub(super) fn witness_status(facts: &Facts) -> Option<WitnessStatus> {
     let spool_state = used.map_or(SpoolState::Unknown, |used| state(used, limit));
     let others = || layout.roles.keys().copied().filter(|other| *other != id);
     let is_unhealthy = |other: NodeId| facts.state(other) != NodeState::Up;
-    // The witness asks for confirmations only after a delay, so its own list is empty early in an outage.
+    // The witness lists the nodes that have not confirmed its spooled blocks, but only after a delay. Include unhealthy nodes too, so that
+    // the list is not empty early in an outage.
     let unconfirmed = node_shares(facts, id).unwrap_or_default().trim_waits_for;
     let held_for =
         others().filter(|other| used > Some(0) && (is_unhealthy(*other) || unconfirmed.contains(other)));

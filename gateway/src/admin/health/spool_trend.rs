@@ -1,4 +1,4 @@
-//! Estimates when a witness's spool will be full, from the reports that a gateway has seen.
+//! Estimates when a witness's spool (its buffer for blocks written during an outage) will be full, from the witness's reports.
 
 use std::time::Duration;
 

@@ -1,6 +1,6 @@
 //! Reads the state of the subscribers of change feeds, and keeps the last result for health, metrics and alerts.
 //!
-//! A survey only reads, and runs only while something asks for its result.
+//! One pass over all feeds is called a survey. Surveys are read-only and run on demand.
 
 use crate::data::rows::all;
 use crate::data::{Control, DomainError, Gateway, bucket_name};
@@ -68,7 +68,7 @@ pub(crate) async fn all_feeds(gateway: &Gateway, now_ms: u64) -> Result<Vec<Buck
             match feed {
                 Ok(feed) => feeds.push(feed),
                 Err(DomainError::NoSuchBucket { .. }) => {}
-                // One bucket must not hide the state of all others.
+                // Skip a bucket with damaged settings, so that the other feeds are still reported.
                 Err(error @ DomainError::Damaged { .. }) => {
                     tracing::warn!(bucket = %row.bucket, %error, "cannot read the bucket's feed");
                 }
@@ -120,7 +120,7 @@ impl Survey {
             state.next = now;
             match result {
                 Ok(mut feeds) => {
-                    // The health report names no objects.
+                    // Drop the per-object failures, because the health report must not reveal object keys.
                     let subscribers = feeds.iter_mut().flat_map(|feed| &mut feed.subscribers);
                     for replication in subscribers.filter_map(|subscriber| subscriber.replication.as_mut()) {
                         replication.failures.clear();

@@ -1,4 +1,5 @@
-//! Risks that may be intended, and problems with targets or with nodes that hold no data. None makes the cluster degraded.
+//! Health warnings: risky configurations that may be intentional, and problems with targets or with nodes that hold no data. Warnings do
+//! not make the cluster degraded.
 
 use super::capacity::size_of_disks;
 use super::encryption;
@@ -17,7 +18,7 @@ use hayloft_common::layout::{Layout, Partition, Role};
 use hayloft_proto::admin::NodeState;
 use std::collections::{BTreeMap, BTreeSet};
 
-/// A smaller capacity is probably a number without its unit.
+/// A capacity below this many bytes causes a warning, because its unit was probably omitted.
 const MIN_LIKELY_CAPACITY: u64 = 10_000_000;
 /// The consecutive errors of a worker that cause a warning.
 const WORKER_ERROR_THRESHOLD: u32 = 3;
@@ -106,7 +107,7 @@ fn down_without_role(facts: &Facts, id: NodeId, cause: &str) -> String {
     let loss = facts.abandoned_writes(id).map(|loss| format!(" {loss}")).unwrap_or_default();
     format!(
         "{what}{cause}.{loss} If it is gone for good, run `hayloft {command} {}{flag}`.",
-        facts.argument(id)
+        facts.cli_name(id)
     )
 }
 
@@ -221,7 +222,7 @@ fn capacity_warning(facts: &Facts, id: NodeId, role: &Role) -> Option<String> {
             "{subject}, but its host offers only {}. Lower it with `hayloft layout assign {} {flag} SIZE`, or have `hayloft capacity SIZE` \
              run on that machine.",
             human_size(limit),
-            facts.argument(id)
+            facts.cli_name(id)
         ));
     }
     // An overfull spool is reported separately.

@@ -1,7 +1,8 @@
-//! Estimates the space that nodes need during a change of a layout with shares.
+//! Estimates each node's peak disk usage during a layout change that involves erasure coding or a witness. A node's *share* of a partition
+//! says whether it stores full blocks, fragments or no blocks.
 //!
-//! Nothing is freed until the change ends, so a node stores enough for both its old and its new share. Blocks spread evenly
-//! over the partitions, so two numbers describe the data: the standard and the coded bytes in one partition.
+//! Nothing is freed until the change ends, so a node stores enough for both its old and its new share. Blocks spread evenly over the
+//! partitions, so two numbers describe the data: the standard and the coded bytes in one partition.
 
 use hayloft_common::id::NodeId;
 use hayloft_common::layout::{Layout, Share};
@@ -11,7 +12,7 @@ use std::collections::BTreeMap;
 /// What a node reports of its blocks.
 pub(super) struct Usage {
     pub(super) node: NodeId,
-    /// Including fragments.
+    /// The total size of the node's blocks, including fragments.
     pub(super) bytes: u64,
     pub(super) fragment_bytes: u64,
 }
@@ -47,7 +48,7 @@ fn fragment_partitions(layout: &Layout) -> BTreeMap<NodeId, u64> {
     counts
 }
 
-/// The size of the whole blocks in one partition. Coded blocks that are not yet trimmed count as standard.
+/// The logical bytes of each storage class in one partition. Coded blocks that are still stored as full copies count as standard.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct PartitionBytes {
     standard: u128,

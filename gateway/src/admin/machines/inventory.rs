@@ -1,6 +1,6 @@
 //! Lists the credentials and settings that a removed gateway could have created or changed.
 //!
-//! An unreadable setting is listed with its error, so that the gateway cannot hide the others by damaging one.
+//! An unreadable setting is listed with its error, so that a compromised gateway cannot break the whole listing by corrupting one setting.
 
 use crate::admin::access::properties;
 use crate::admin::{Admin, AdminResult};
@@ -89,7 +89,7 @@ fn target_item(name: &str, target: &Target, buckets: &Buckets) -> InventoryEntry
     }];
     parts.extend(target.alerts.then(|| "gets alerts".to_owned()));
     for (row, settings) in buckets.values() {
-        // A setting that cannot be parsed delivers nothing.
+        // Treat unparsable settings as having no subscribers, because they cause no deliveries.
         let subscribers = Control::subscribers_of(&settings.row).unwrap_or_default();
         for subscriber in subscribers.iter().filter(|subscriber| subscriber.target == name) {
             parts.push(match (subscriber.kind, settings.get::<Replication>()) {

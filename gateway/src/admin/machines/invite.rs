@@ -1,4 +1,5 @@
-//! CreateInvitation: validates the request, chooses a registrar, and signs the invitation into the roster.
+//! The CreateInvitation endpoint. It validates the request, chooses a registrar (the node that the new machine will contact), and adds the
+//! invitation to the roster (the signed membership list).
 
 use super::{FULL_SCOPE, gateway_machines};
 use crate::admin::health::{AddressScope, choose_registrar, encryption_state, is_plain_name};
@@ -20,7 +21,7 @@ use std::time::Duration;
 
 const DEFAULT_LIFETIME: Duration = Duration::from_hours(24);
 const MAX_LIFETIME: Duration = Duration::from_hours(30 * 24);
-/// Limited because each address makes the token longer.
+/// The maximum number of addresses in an invitation. Each one makes the token longer.
 const MAX_ADDRESSES: usize = 4;
 
 /// Checks what does not depend on the cluster, and returns the grant and its lifetime.
@@ -89,7 +90,7 @@ fn check_roster(roster: &Roster, grant: &Grant) -> AdminResult<()> {
     Ok(())
 }
 
-/// Refuses a witness that could never be applied in its zone, and otherwise says what the layout still lacks for it.
+/// Rejects a witness in a zone that has a storage node. Otherwise returns warnings about any other layout requirements that are not met.
 fn check_witness(roles: &BTreeMap<NodeId, Role>, grant: &Grant) -> AdminResult<Vec<String>> {
     if !grant.witness {
         return Ok(Vec::new());
@@ -208,7 +209,7 @@ impl Admin {
         if !created.replaces.is_empty() {
             self.trust().sign(&roster.removal(created.replaces.clone()))?;
         }
-        // Only a gateway's invitation records the key state.
+        // `keys` stays at its default, because only an invitation for a gateway records the encryption key state.
         let invitation = Invitation {
             key,
             grant,

@@ -1,4 +1,5 @@
-//! The roster's endpoints: listing machines, importing what the recovery key has signed, inviting, removing, and the review after a removal.
+//! Admin API endpoints for the roster, the cluster's signed membership list. They list, invite and remove machines, import entries signed
+//! with the recovery key, and run the review that follows a gateway's removal.
 
 mod inventory;
 mod invite;
@@ -65,7 +66,7 @@ fn needs_secret(roster: &Roster, id: NodeId) -> bool {
     roster.member(id).is_none() && !roster.is_removed(id)
 }
 
-/// `unenrolled` names the members that are not in the roster.
+/// Fails if any member still needs `rpc_secret`. `unenrolled` names the members that are not in the roster.
 fn refuse_if_secret_is_needed(unenrolled: &[String]) -> AdminResult<()> {
     if unenrolled.is_empty() {
         return Ok(());
@@ -92,7 +93,7 @@ impl Admin {
 
     /// Collects the rosters and reports of all nodes, so that a decision is based on current state.
     async fn refresh(&self) -> (Option<Arc<Roster>>, Facts) {
-        // Nodes that fail here are reported by the delivery that follows a change.
+        // Ignore unreachable nodes here. `deliver_roster` reports them after a change.
         futures::future::join(self.membership.sync_roster_everywhere(), self.membership.round()).await;
         self.monitor.poll_nodes().await;
         (self.trust().roster(), self.monitor.facts())
@@ -167,7 +168,7 @@ impl Admin {
     ) -> AdminResult<RosterDelivery> {
         caller.require(FULL_SCOPE, "import a roster")?;
         let bytes = decode_base64(&request.roster)?;
-        // A node may hold a roster that this gateway has not seen, and two with different root keys never merge.
+        // Refresh first, because a node may already hold a roster with a different root key, which could never merge with this one.
         let (before, facts) = self.refresh().await;
         if !facts.is_any_connected() {
             return Err(AdminError::unavailable(
@@ -203,7 +204,7 @@ impl Admin {
         Ok(roster)
     }
 
-    /// Retiring the secret cannot be undone, so it must not cut off this gateway or a node that holds data.
+    /// Checks that retiring `rpc_secret`, which cannot be undone, will not disconnect this gateway or a node that holds data.
     fn check_retirement(&self, roster: &Roster, facts: &Facts) -> AdminResult<()> {
         let is_unenrolled = |id: &NodeId| needs_secret(roster, *id);
         let nodes = facts.layout.storage_nodes().into_iter().filter(is_unenrolled);
@@ -215,7 +216,7 @@ impl Admin {
 
     /// Fails unless the nodes confirm that every running gateway is in the roster.
     async fn check_other_gateways(&self, roster: &Roster) -> AdminResult<()> {
-        // A gateway that has just started is unknown until its first announcement.
+        // Wait for one announcement interval, so that a gateway that has just started is included.
         tokio::time::sleep(announce::INTERVAL + announce::DEADLINE).await;
         let gateways = self.announcer.gateways(false).await;
         if !gateways.is_cluster_wide {

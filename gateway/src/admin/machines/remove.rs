@@ -2,7 +2,8 @@
 
 use super::{FULL_SCOPE, decode_base64};
 use crate::admin::health::{
-    Facts, can_reach_quorum, encryption_state, next_steps, removal_ends_majority, removal_risks,
+    Facts, encryption_state, next_steps, removal_ends_majority, removal_risks,
+    removed_gateway_can_reach_quorum,
 };
 use crate::admin::state::AdminCaller;
 use crate::admin::{Admin, AdminError, AdminResult};
@@ -58,7 +59,8 @@ impl Admin {
         }
         let signed = request.roster.as_deref().map(decode_base64).transpose()?;
         let merged = signed.as_ref().map(|bytes| roster.merged(bytes)).transpose()?;
-        // Require only the gateway's own key to be revoked: it can keep adding keys under its name, and revocation voids those.
+        // For a gateway, require only its own key to be revoked. A compromised gateway could keep adding other keys under its name, and
+        // revoking its own key invalidates those too.
         let required = gateway.map_or_else(|| removed.keys.clone(), |gateway| vec![gateway]);
         let merged = merged.filter(|merged| required.iter().all(|key| merged.is_removed(*key)));
         if let Some(merged) = &merged {
@@ -72,7 +74,7 @@ impl Admin {
                 format!("only the recovery key can remove {name}: use `hayloft remove`"),
             ));
         }
-        // Staged first, because a gateway that removes its own machine can do nothing afterwards.
+        // Stage the layout change before the revocation, because a gateway that removes its own machine loses access to the cluster.
         match self.stage_removals(&facts, node).await {
             // A staging failure must not block a gateway's revocation. The next steps list the roles that remain.
             Err(error) if gateway.is_some() => tracing::warn!(%error, "cannot stage the removal of a role"),
@@ -85,8 +87,8 @@ impl Admin {
         }
         removed.delivery = self.deliver_roster().await;
         let confirmed = &removed.delivery.confirmed;
-        removed.is_incomplete =
-            confirmed.is_empty() || had_keys && can_reach_quorum(&self.monitor.facts(), confirmed);
+        removed.is_incomplete = confirmed.is_empty()
+            || had_keys && removed_gateway_can_reach_quorum(&self.monitor.facts(), confirmed);
         if had_keys && !confirmed.is_empty() {
             self.layout.endorse().await;
             removed.review = self.review_for_removal(caller, removed.delivery.unconfirmed.is_empty()).await;

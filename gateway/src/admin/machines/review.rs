@@ -1,8 +1,11 @@
-//! GetReview and ConfirmReview. `data::control::review` enforces the pause.
+//! The GetReview and ConfirmReview endpoints.
+//!
+//! Removing a gateway starts a review: settings that the gateway could have tampered with are paused until the operator confirms them.
+//! `data::control::review` enforces the pause.
 
 use super::FULL_SCOPE;
 use super::inventory::InventoryEntry;
-use crate::admin::health::can_reach_quorum;
+use crate::admin::health::removed_gateway_can_reach_quorum;
 use crate::admin::state::AdminCaller;
 use crate::admin::{Admin, AdminError, AdminResult};
 use crate::data::control::confirmations::Item;
@@ -11,9 +14,9 @@ use hayloft_proto::admin::{ConfirmReview, Endpoint, NextStep, ReviewInfo};
 use hayloft_proto::roster::Review;
 use std::time::Duration;
 
-/// The status must also answer while there is no quorum.
+/// How long the cluster status waits for the review's state. The status must still respond when there is no quorum.
 const STATUS_TIMEOUT: Duration = Duration::from_secs(3);
-/// The endpoints with which a token of the removed gateway could end or bypass the pause.
+/// The endpoints that could end or bypass the pause. They reject unconfirmed tokens, which the removed gateway could have created.
 const NEED_CONFIRMED_TOKEN: [Endpoint; 8] = [
     Endpoint::ConfirmReview,
     Endpoint::CreateAdminToken,
@@ -83,7 +86,7 @@ impl Admin {
         caller.require(FULL_SCOPE, "confirm what a removed gateway could have left behind")?;
         let delivery = self.deliver_roster().await;
         let Some((review, all)) = self.unconfirmed().await? else { return Ok(ReviewInfo::default()) };
-        if can_reach_quorum(&self.monitor.facts(), &delivery.confirmed) {
+        if removed_gateway_can_reach_quorum(&self.monitor.facts(), &delivery.confirmed) {
             return Err(AdminError::unavailable(
                 "nothing was confirmed, because the removed gateway may still write through nodes that are down: bring them back first",
             ));

@@ -1,4 +1,4 @@
-//! The switch to signed layouts, and the gateways whose admission is not confirmed.
+//! Checks whether the cluster can start requiring signed layouts, and reports new gateways that no existing gateway has confirmed yet.
 
 use crate::admin::{Admin, AdminError, AdminResult};
 use hayloft_common::capability::Capability;
@@ -7,7 +7,7 @@ use hayloft_proto::machines::unused;
 use hayloft_proto::roster::{Invited, MemberRole, RosterMember};
 
 impl Admin {
-    /// Why signatures cannot be required yet. Empty once they are.
+    /// Lists the reasons why signed layouts cannot be required yet. Empty if there are none, or if they are already required.
     pub(super) fn signature_obstacles(&self) -> Vec<String> {
         if self.trust().requires_signatures() {
             return Vec::new();
@@ -52,7 +52,7 @@ impl Admin {
         obstacles
     }
 
-    /// The switch cannot be undone, and cuts off members of earlier releases.
+    /// Fails unless the cluster is ready to require signatures. That change cannot be undone, and disconnects members of earlier releases.
     pub(super) fn check_signature_switch(&self) -> AdminResult<()> {
         let obstacles = self.signature_obstacles();
         if obstacles.is_empty() {
