@@ -110,7 +110,7 @@ pub fn open(envelope: &Bytes, expect: &Hash, max_size: usize) -> Result<Bytes, E
     if found == *expect { Ok(plain) } else { Err(EnvelopeError::WrongHash { expected: *expect, found }) }
 }
 
-/// Like [`open`], for callers that verify the bytes in another way.
+/// Decodes an envelope like [`open`], but without checking the hash. The caller must verify the bytes in another way.
 pub fn plain(envelope: &Bytes, max_size: usize) -> Result<Bytes, EnvelopeError> {
     let parsed = Envelope::parse(envelope)?;
     let size = parsed.plain_size()?;

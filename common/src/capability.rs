@@ -44,7 +44,7 @@ macro_rules! capabilities {
         impl Capability {
             pub const ALL: &[Self] = &[$(Self::$variant),*];
 
-            /// The release that introduced it.
+            /// The release that introduced this capability.
             pub fn since(self) -> Release {
                 match self { $(Self::$variant => $release,)* }
             }
@@ -85,7 +85,7 @@ capabilities! {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Requirement {
     pub capability: Capability,
-    /// What needs it, as a noun phrase: "the condition key `s3:TlsVersion`".
+    /// The feature that needs the capability, as a noun phrase: "the condition key `s3:TlsVersion`".
     pub feature: String,
 }
 

@@ -17,7 +17,7 @@ pub trait Crdt: Clone + PartialEq {
 pub struct Lww<T> {
     pub stamp: Stamp,
     pub value: T,
-    /// Set in the stored rows of an encrypted cluster ([`crate::sealing`]).
+    /// The authentication tag. Set only in the stored rows of an encrypted cluster ([`crate::sealing`]).
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub tag: Option<Tag>,
 }
@@ -36,10 +36,10 @@ impl<T: Clone + PartialEq + Serialize> Crdt for Lww<T> {
     }
 }
 
-/// Whether value `a` of rank `sa` replaces `b` of rank `sb`. A rank is the stamp, then the key generation: a value that was re-encrypted
+/// Whether value `a` of rank `rank_a` replaces `b` of rank `rank_b`. A rank is the stamp, then the key generation: a value that was re-encrypted
 /// under a newer key replaces the old ciphertext.
-pub fn wins<R: Ord + Copy, T: Serialize + PartialEq>(sa: R, a: &T, sb: R, b: &T) -> bool {
-    match sa.cmp(&sb) {
+pub fn wins<R: Ord + Copy, T: Serialize + PartialEq>(rank_a: R, a: &T, rank_b: R, b: &T) -> bool {
+    match rank_a.cmp(&rank_b) {
         std::cmp::Ordering::Greater => true,
         std::cmp::Ordering::Less => false,
         std::cmp::Ordering::Equal => a != b && rmp_serde::to_vec(a).ok() > rmp_serde::to_vec(b).ok(),

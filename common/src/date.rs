@@ -6,18 +6,18 @@ use jiff::tz::TimeZone;
 
 /// Formats as `2030-01-01T00:00:00.000Z`. Later times are clamped to the end of the year 9999.
 pub fn write_iso(millis: u64) -> String {
-    let moment = i64::try_from(millis).ok().and_then(|ms| Timestamp::from_millisecond(ms).ok());
-    let moment = moment.unwrap_or(Timestamp::MAX).to_zoned(TimeZone::UTC);
-    strtime::format("%Y-%m-%dT%H:%M:%S.%3fZ", &moment).unwrap_or_default()
+    let timestamp = i64::try_from(millis).ok().and_then(|ms| Timestamp::from_millisecond(ms).ok());
+    let timestamp = timestamp.unwrap_or(Timestamp::MAX).to_zoned(TimeZone::UTC);
+    strtime::format("%Y-%m-%dT%H:%M:%S.%3fZ", &timestamp).unwrap_or_default()
 }
 
 /// Parses into milliseconds since the epoch. A date without a time means midnight.
 pub fn read_iso(text: &str) -> Option<u64> {
-    let moment = match text.split_once('T') {
+    let timestamp = match text.split_once('T') {
         Some(_) => text.parse::<Timestamp>().ok()?,
         None => format!("{text}T00:00:00Z").parse().ok()?,
     };
-    u64::try_from(moment.as_millisecond()).ok()
+    u64::try_from(timestamp.as_millisecond()).ok()
 }
 
 #[cfg(test)]

@@ -33,7 +33,7 @@ pub fn replace_with(
     prepare: impl FnOnce(&File) -> io::Result<()>,
 ) -> io::Result<()> {
     let temporary = path.with_added_extension("new");
-    // A temporary file that a crash left behind may have another mode.
+    // Remove any temporary file that a crash left behind, because its permissions may be wrong.
     if let Err(error) = std::fs::remove_file(&temporary)
         && error.kind() != io::ErrorKind::NotFound
     {

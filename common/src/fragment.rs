@@ -1,7 +1,8 @@
 //! Erasure coding 2+1: a block as three fragments, of which any two rebuild it (`common/docs/shares.md`).
 //!
-//! Fragments 0 and 1 are the verified slices ([`crate::slice`]) of the block's halves, so each can be verified against the block's hash. Fragment 2
-//! is their XOR. All are cut from the plain bytes, because two nodes may hold different envelopes of one block.
+//! Fragments 0 and 1 are the block's halves with their Merkle proofs ([`crate::slice`]), so each can be verified against the block's
+//! hash. Fragment 2 is their XOR. Fragments are computed from the uncompressed bytes, because two nodes may have compressed the same
+//! block differently.
 //!
 //! ```text
 //! fragment   kind 2 (1 byte) | index 1 | length of the block 4, little-endian | the payload in an envelope (raw or zstd)
@@ -20,7 +21,7 @@ use std::ops::Range;
 pub const FRAGMENTS: u8 = 3;
 /// The index of the parity.
 pub const PARITY: u8 = 2;
-/// Shorter blocks stay whole: their halves would be too unequal to save space.
+/// The smallest block that is erasure coded. The halves of a shorter block would be too unequal to save space.
 pub const MIN_BLOCK: usize = 4 * LEAF;
 
 const HEADER: usize = 6;

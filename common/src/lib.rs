@@ -1,10 +1,11 @@
-//! Code shared by the gateway, storage node and tools: identifiers, hashes, clocks, CRDTs, the rows of every
-//! table and how they merge, the layout algebra, configuration, telemetry and the seams to the outside
-//! world.
+//! Code shared by the gateway, storage node and tools: identifiers, hashes, CRDTs, the rows of every table and how they merge, data
+//! placement, configuration, telemetry, and replaceable interfaces to the clock, tasks and network.
 //!
-//! Nothing here talks to a peer or to a disk (the real versions of the seams in [`mod@env`], and [`mod@file`], excepted). Imports go downwards only
-//! (`limits`, `times`, `date` and `planted` may be used anywhere): `id hash map codec env` ← `crypt stamp crdt capability` ← `policy k2v schema
-//! layout` ← `cas sealing` ← `config` ← `telemetry service`.
+//! This crate makes no RPCs and stores no data. Its network and file primitives are in [`mod@env`] and [`mod@file`].
+//!
+//! The modules form layers, listed here from the lowest, and none imports from a higher layer: `id hash map codec env` ←
+//! `crypt stamp crdt capability` ← `policy k2v schema layout` ← `cas sealing` ← `config` ← `telemetry service`. Any module may use
+//! `limits`, `times`, `date` and `planted`.
 
 pub mod block;
 pub mod capability;

@@ -39,12 +39,12 @@ pub const DEFAULT_K2V_VALUE: usize = 1 << 20;
 pub const MAX_K2V_VALUE: usize = 2 << 20;
 /// Maximum total size of an item's concurrent values, including the one being written. Beyond it, a client has to merge them.
 pub const MAX_K2V_ITEM: usize = 4 << 20;
-/// Largest encoded K2V row. Replicas that were cut off from one another may each have accepted [`MAX_K2V_ITEM`].
+/// Largest encoded K2V row. It must fit the merge of three replicas that each accepted [`MAX_K2V_ITEM`] bytes during a network partition.
 pub const MAX_K2V_ROW: usize = 14 << 20;
 /// The number of writers (see `WriterId`) that an item remembers. Beyond it, writers without a value are evicted, oldest first. If this many writers
 /// have values, clients must merge them.
 pub const K2V_WRITERS: usize = 256;
-/// The most writers allowed in a row or token. Replicas that were cut off from one another may each have accepted [`K2V_WRITERS`].
+/// The most writers allowed in a row or token. It must fit the merge of three replicas that each accepted [`K2V_WRITERS`] during a network partition.
 pub const MAX_K2V_WRITERS: usize = 1024;
 /// Longest text of a PollRange marker, in bytes.
 pub const MAX_MARKER_BYTES: usize = 48 << 10;
@@ -65,7 +65,7 @@ pub const PARTITIONS_PER_NODE: u16 = 4;
 pub const MAX_PLANNED_NODES: u16 = (1 << MAX_CHOSEN_PARTITION_BITS) / PARTITIONS_PER_NODE;
 /// Replication factors that can be chosen.
 pub const REPLICATION_FACTORS: [usize; 4] = [1, 2, 3, 5];
-/// Index shards of a new bucket.
+/// The default number of index shards, over which a bucket's object metadata is spread.
 pub const DEFAULT_INDEX_SHARDS: u16 = 1;
 /// Maximum number of index shards of a bucket (a power of two).
 pub const MAX_INDEX_SHARDS: u16 = 256;

@@ -1,8 +1,9 @@
 //! Multi-buffer MD5: hashes several streams at once, one in each SIMD lane.
 //!
-//! Each block depends on the previous one, so a single stream uses a fraction of a core; eight together take little longer. Clients send several
-//! uploads or parts at a time, and the ETag of each is an MD5. (It is in this crate because this crate is optimised even in otherwise unoptimised
-//! builds.)
+//! MD5 is sequential, so one stream cannot use SIMD, but eight streams in parallel take little longer than one. The gateway often has
+//! that many, because clients send several uploads or parts at a time and each needs an MD5 for its ETag.
+//!
+//! The module is in this crate because this crate is optimised even in development builds.
 
 use crate::env::{Dropped, Env};
 use bytes::Bytes;
@@ -43,12 +44,12 @@ impl Default for Md5 {
 impl Md5 {
     /// Hashes the next bytes of the stream.
     pub fn update(&mut self, data: &[u8]) {
-        let full_blocks = self.begin(data);
+        let full_blocks = self.buffer_partial_blocks(data);
         compress(&mut self.state, full_blocks.as_chunks().0);
     }
 
     /// Completes the buffered block and buffers the tail of `data`. Returns the whole blocks in between, which the caller must hash.
-    fn begin<'a>(&mut self, data: &'a [u8]) -> &'a [u8] {
+    fn buffer_partial_blocks<'a>(&mut self, data: &'a [u8]) -> &'a [u8] {
         let buffered = self.buffered();
         self.length += data.len() as u64;
         let (first, data) = data.split_at(((BLOCK - buffered) % BLOCK).min(data.len()));
@@ -86,17 +87,17 @@ pub struct Md5Batcher(Mutex<Shared>);
 
 #[derive(Default)]
 struct Shared {
-    /// Jobs that wait for the batch to fill, or for one of them to become urgent.
+    /// Jobs that wait until there are enough to fill the lanes, or until one of them reaches its deadline.
     gathering: Vec<Job>,
     /// Jobs that no hashing thread has taken yet.
     waiting: VecDeque<Job>,
     /// Unused lanes of the threads that are hashing now.
-    free: usize,
+    free_lanes: usize,
 }
 
 struct Job {
     md5: Md5,
-    /// Whole blocks.
+    /// The bytes left to hash, always a multiple of [`BLOCK`].
     data: Bytes,
     done: oneshot::Sender<Md5>,
 }
@@ -111,7 +112,7 @@ impl Md5Batcher {
         data: &Bytes,
         deadline: impl Future<Output = ()>,
     ) -> Result<Md5, Dropped> {
-        let data = data.slice_ref(md5.begin(data));
+        let data = data.slice_ref(md5.buffer_partial_blocks(data));
         let (done, mut result) = oneshot::channel();
         let is_full = {
             let mut shared = self.0.lock();
@@ -124,17 +125,17 @@ impl Md5Batcher {
                 () = deadline => {}
             }
         }
-        self.begin(env);
+        self.dispatch(env);
         result.await.map_err(|_| Dropped)
     }
 
     /// Submits all gathered jobs to hashing threads.
-    fn begin(self: &Arc<Self>, env: &Env) {
+    fn dispatch(self: &Arc<Self>, env: &Env) {
         let mut shared = self.0.lock();
         let gathered = std::mem::take(&mut shared.gathering);
         shared.waiting.extend(gathered);
-        let threads = shared.waiting.len().saturating_sub(shared.free).div_ceil(lanes::count());
-        shared.free += threads * lanes::count();
+        let threads = shared.waiting.len().saturating_sub(shared.free_lanes).div_ceil(lanes::count());
+        shared.free_lanes += threads * lanes::count();
         drop(shared);
         for _ in 0..threads {
             let this = self.clone();
@@ -150,17 +151,17 @@ impl Md5Batcher {
             while jobs.len() < lanes::count()
                 && let Some(job) = shared.waiting.pop_front()
             {
-                shared.free -= 1;
+                shared.free_lanes -= 1;
                 jobs.push(job);
             }
             if jobs.is_empty() {
-                shared.free -= lanes::count();
+                shared.free_lanes -= lanes::count();
                 return;
             }
             drop(shared);
             step(&mut jobs);
             for job in jobs.extract_if(.., |job| job.data.is_empty()) {
-                self.0.lock().free += 1;
+                self.0.lock().free_lanes += 1;
                 // The upload may have been cancelled.
                 let _ = job.done.send(job.md5);
             }
@@ -243,7 +244,7 @@ mod tests {
         }
         streams.join_all().await;
         // The last hashing thread may not have exited yet.
-        while batcher.0.lock().free > 0 {
+        while batcher.0.lock().free_lanes > 0 {
             tokio::task::yield_now().await;
         }
         assert!(batcher.0.lock().waiting.is_empty());

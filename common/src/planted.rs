@@ -21,7 +21,7 @@ pub enum PlantedBug {
     IgnoreChanges,
     /// A node does not replay its redo records when it starts.
     SkipRedo,
-    /// A node returns a row and its detail without checking that they belong together.
+    /// A node returns an object row and its separately stored detail (metadata and block list) without checking that they belong together.
     TrustDetails,
     /// A gateway reports a failed condition without first writing the row back to a quorum.
     SkipWriteBack,
@@ -32,9 +32,9 @@ pub enum PlantedBug {
     /// A gateway fails a plain write whose outcome is unknown instead of repeating it. This only costs availability, and lets
     /// a checker assume that every write happens at most once.
     NeverRepeat,
-    /// A registrar confirms a second machine for an invitation that was used.
+    /// The node that admits invited machines (the registrar) admits a second machine with an invitation that was already used.
     InvitationTwice,
-    /// A member does not save its roster, and returns to an older one when it restarts.
+    /// A member does not save its roster (the signed list of members), and returns to an older one when it restarts.
     RosterNotDurable,
     /// A member keeps its open connections with a machine that was removed.
     RemovalKeepsConnections,
@@ -48,7 +48,7 @@ pub enum PlantedBug {
     BlockKeyReused,
     /// A gateway retires the old keys without re-encrypting all rows.
     RetireEarly,
-    /// A gateway acknowledges a write whose event arrived below the fence.
+    /// A gateway acknowledges a write whose change feed event arrived below the fence, the position up to which readers may already have read.
     LateEventAcknowledged,
     /// A node loses the fences of its feeds when it restarts.
     FenceNotDurable,
@@ -64,17 +64,17 @@ pub enum PlantedBug {
     CursorBeforeDelivery,
     /// Replication does not read an object again after sending it.
     NoSecondRead,
-    /// Replication makes the replica equal to the bucket, whether or not a client caused the difference.
+    /// Replication copies every difference to the remote bucket, even a deletion that results from data loss rather than from a client's request.
     ReplicaFollowsLoss,
-    /// A node trims a block when one other node has confirmed its share.
+    /// A node trims its whole copy of a block down to its own share as soon as one other node, instead of all, has confirmed storing its share.
     TrimOnQuorum,
-    /// A node confirms its share without comparing references.
+    /// A node confirms that it stores its share of a block without comparing its block references with those of the node that wants to trim.
     TrimIgnoresReferences,
     /// A node trims a block although its references have changed since the other nodes confirmed.
     TrimStaleAnswer,
-    /// A node deduplicates a put against a fragment.
+    /// A node skips storing an uploaded block because it already has a fragment of that block.
     FragmentCountsAsCopy,
-    /// A gateway accepts a new reference when a write quorum holds fragments.
+    /// A gateway accepts a new reference to an existing block on a write quorum, even if those nodes hold only fragments.
     ReferOnQuorum,
     /// A layout change moves reads to the new shares while one of their holders is down.
     PhaseSkipsHolder,
@@ -88,7 +88,7 @@ pub enum PlantedBug {
     FlipFragmentBits,
     /// In sparse gossip, a member does not replace an unresponsive neighbour with another node.
     NeighboursNotReplaced,
-    /// A member follows any forced layout.
+    /// A member adopts any layout that `force-new-cluster` created, even if that splits the cluster.
     FollowsForcedLayout,
     /// Tombstones are collected without a new collection round.
     NoCollectionRounds,

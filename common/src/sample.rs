@@ -1,6 +1,6 @@
 //! Deterministic sample values for any deserializable type, and the golden files that their encodings are compared with.
 //!
-//! Used by tests of the storage and wire formats. Samples are generated, so a new type or variant needs none of its own and cannot be missed.
+//! Tests of the storage and wire formats use the samples. These are generated, so new types and variants are covered without writing examples.
 
 use crate::codec::{self, Format, Reader};
 use crate::id::NodeId;
@@ -13,7 +13,8 @@ use serde::de::{
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::LazyLock;
 
-/// Samples of a type, with and without optional fields, and with each enum variant. One choice of variant applies to all enums in a sample.
+/// Generates samples of a type, with and without optional fields. Sample `n` uses variant `n` of every enum in it, or the last variant
+/// if there are fewer.
 pub fn samples<T: DeserializeOwned>() -> Result<Vec<T>, String> {
     let (mut values, mut rounds) = (Vec::new(), 2);
     while values.len() < rounds {
@@ -44,7 +45,7 @@ impl Sampler {
         if self.round == 1 { 0 } else { 2 }
     }
 
-    /// A visitor for a fixed-size array states the length in its `expecting` message.
+    /// Generates a byte string. For a fixed-size array, the length is parsed from the visitor's `expecting` message.
     fn bytes<'de, V: Visitor<'de>>(&mut self, visitor: &V) -> Vec<u8> {
         let expected = (visitor as &dyn Expected).to_string();
         let fixed_len = expected.split(|c: char| !c.is_ascii_digit()).find_map(|digits| digits.parse().ok());
@@ -269,8 +270,8 @@ impl<'de> VariantAccess<'de> for Variant<'_> {
 
 /// A golden file of recorded encodings: lines of a name, a tab and bytes in hexadecimal.
 ///
-/// Each must decode and re-encode to the same bytes. A later release may extend a format, but must encode existing values as before, so that replicas
-/// on different releases stay identical and the older release can read them.
+/// Every recorded encoding must decode and re-encode to the same bytes. A later release may extend a format, but must encode existing
+/// values as before. Replicas on different releases then stay identical, and the older release can read them.
 pub struct Golden<'a> {
     known: BTreeMap<&'a str, BTreeSet<&'a str>>,
     problems: String,

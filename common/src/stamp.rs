@@ -1,16 +1,16 @@
-//! Order of writes: a hybrid logical timestamp, then a random writer number
+//! Stamps, which order writes. A stamp is a hybrid logical timestamp, with a random writer number as the tie-breaker
 //! (`common/docs/design.md`, "Consistency").
 //!
-//! A [`Stamp`] orders writes of one row. It need not be near real time: a replica that holds something newer answers `Outdated(stamp)` and the writer
-//! re-issues its write with a higher stamp. So correctness never depends on clocks; they only make the first attempt succeed.
+//! A [`Stamp`] need not be close to real time. A replica that holds a newer row answers `Outdated(stamp)`, and the writer retries with a
+//! higher stamp. Correctness therefore never depends on clocks; accurate clocks only avoid retries.
 
 use crate::env::Env;
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use std::sync::Arc;
 
-/// The largest time a stamp may carry, in microseconds (some 146,000 years): leaves headroom to go above any
-/// stamp ever accepted, however wrong the clock that made it.
+/// The largest time that a stamp may carry, in microseconds (about 146,000 years). The limit leaves headroom to exceed any accepted
+/// stamp without overflow, however wrong the clock that issued it.
 pub const MAX_MICROS: u64 = u64::MAX / 4;
 
 /// The position of a write in the total order of writes.
@@ -18,8 +18,8 @@ pub const MAX_MICROS: u64 = u64::MAX / 4;
 pub struct Stamp {
     /// Hybrid logical time: microseconds since the Unix epoch, moved up when needed.
     pub micros: u64,
-    /// Random per write operation: two operations never share a stamp. Even for plain writes, odd for conditional ones
-    /// ([`crate::cas::ballot`]); any number in rows of earlier releases.
+    /// A random number for each write operation, so that two operations never share a stamp. It is an even number for plain
+    /// (unconditional) writes, and odd for conditional ones ([`crate::cas::ballot`]). Rows from earlier releases may have either.
     pub writer: u64,
 }
 
@@ -36,8 +36,8 @@ impl Stamp {
         }
     }
 
-    /// The next higher stamp that a plain write can have, so that any other write above this stamp is also above the result. (Clocks only issue
-    /// stamps with a later microsecond.)
+    /// The next higher stamp that a plain write can have. A write with that stamp replaces the row stamped `self`, but loses to any
+    /// later write, because [`HybridClock::above`] always advances by at least a microsecond.
     pub fn successor(self) -> Option<Self> {
         (self.writer | 1).checked_add(1).map(|writer| Self { writer, ..self })
     }

@@ -1,9 +1,11 @@
 //! Timeouts on which correctness depends. Their relations are checked at compile time.
 //!
-//! They support two guarantees. *Deleted rows are not resurrected*: a tombstone is garbage collected only when nothing that was read before
-//! it reached all replicas can still be written (`common/docs/garbage-collection.md`, "Tombstones"). *No acknowledged object lacks its
-//! blocks*: the references of an uncommitted version are deleted only when it can no longer be committed (the same page, "References of
-//! uncommitted versions").
+//! The timeouts support two guarantees (`common/docs/garbage-collection.md`, "Tombstones" and "References of uncommitted versions").
+//!
+//! *Deleted rows are not resurrected.* After a tombstone has reached all replicas, it is kept until no older copy of the row can still be in flight.
+//!
+//! *No acknowledged object lacks its blocks.* The block references of an uncommitted version are deleted only when the version can no
+//! longer be committed.
 
 use std::time::Duration;
 

@@ -11,7 +11,7 @@ use tokio::sync::{Notify, watch};
 #[derive(Debug, Default)]
 pub struct Sender<T> {
     value: watch::Sender<T>,
-    /// It is dropped after `value`, so that the receivers which it wakes find the channel closed.
+    /// Declared after `value` so that it is dropped last. The receivers that its drop wakes then find the channel closed.
     waiters: Waiters,
 }
 

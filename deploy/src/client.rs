@@ -91,7 +91,7 @@ pub struct Client {
     pub s3_url: Option<String>,
     /// Whether the server is a storage node, which reports only its own health.
     pub is_storage_node: bool,
-    /// The instance that the command line selected.
+    /// The Hayloft installation on this machine that `--instance` selected.
     pub instance: Instance,
     limits: Limits,
 }

@@ -1,5 +1,5 @@
-//! The JSON file in which `hayloft dev` says how to reach the cluster it runs: for `--cluster`, scripts and
-//! tests.
+//! The JSON file in which `hayloft dev` records the endpoints, credentials and processes of its cluster. The `--cluster` option, scripts
+//! and tests read it.
 
 use anyhow::Context as _;
 use serde::{Deserialize, Serialize};
@@ -9,7 +9,7 @@ use std::io::Write as _;
 use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::{Path, PathBuf};
 
-/// A running cluster. Holds secrets: the file is private.
+/// The description of a running cluster. It holds secrets, so only the owner may read the file.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ClusterFile {
     pub s3: S3Access,

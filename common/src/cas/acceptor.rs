@@ -1,4 +1,7 @@
-//! The Paxos acceptor: the promises and the lineage that a replica keeps for one row, in addition to the row itself.
+//! The Paxos acceptor of conditional writes: the promises that a replica keeps for one row, and the row's lineage (its recently accepted writes).
+//!
+//! A *plain write* is a write without a condition. If the row is absent, stamps are compared with the *floor*: the highest stamp among
+//! the tombstones that have been garbage collected.
 //!
 //! Invariants:
 //! - A promise is never lowered, unless its own proposer declares that it has not used the ballot and never will
@@ -13,13 +16,13 @@ use crate::codec::Format;
 use crate::stamp::Stamp;
 use serde::{Deserialize, Serialize};
 
-/// The most promises that remain individually releasable. Older ones become permanent, and apply until a higher write is stored.
+/// The maximum number of promises that can still be released. Older promises are pinned: they apply until a higher write is stored.
 const MAX_RELEASABLE: usize = 16;
 
 /// The reply to *prepare*.
 ///
-/// `settled` means that this replica stored the row through a plain write or an accept rather than as a copy, or that it has no row. A
-/// row that is settled on a write quorum stays current until a conditional write builds on it or a plain write replaces it.
+/// `settled` is true if this replica stored the row through a plain write or an accept, or has no row. It is false if the row was copied
+/// from another replica. A row that is settled on a write quorum stays current until a later write replaces it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub enum Prepared {
     /// The replica refuses all writes below the ballot from now on.
@@ -104,8 +107,8 @@ impl Acceptor {
 
     /// Handles *prepare* (phase 1). A duplicate of the latest prepare is promised again.
     ///
-    /// `row_stamp` is this replica's state of the row, `direct` says that the row was not stored as a copy, and `condition_fails` says that it
-    /// fails the proposer's condition.
+    /// `row_stamp` is this replica's state of the row. `direct` is false if the row was copied from another replica. `condition_fails`
+    /// is true if the row fails the proposer's condition.
     pub fn prepare(
         &mut self,
         ballot: Stamp,
@@ -143,8 +146,8 @@ impl Acceptor {
         let outdated = match row_stamp {
             // This same row is already stored, from a duplicate message or as a copy.
             RowStamp::Row(stamp) if stamp == ballot => false,
-            // A row above the base that arrived after the promise is a copy of an unacknowledged write. It must not be overwritten all
-            // the same, because a monotonic read may have returned it to a client.
+            // A stored row that is newer than the base was copied here after the promise, and its write was never acknowledged. The
+            // accept must still not overwrite that row, because a monotonic read may have returned it to a client.
             RowStamp::Row(stamp) => stamp > ballot || stamp > base.stamp(),
             RowStamp::Absent { floor } => floor >= ballot,
         };
@@ -182,8 +185,8 @@ impl Acceptor {
         *self != before
     }
 
-    /// Whether this acceptor can be deleted. The caller must ensure that the lineage is no longer needed, which is the case after an
-    /// hour without change because no write keeps retrying for that long.
+    /// Whether this acceptor can be deleted. The caller must ensure that no proposer still needs the lineage. An hour without a change
+    /// is enough, because no write keeps retrying for that long.
     pub fn forget(&self, row_stamp: RowStamp) -> Forget {
         if row_stamp.stamp() >= self.promised() {
             return Forget::Now;

@@ -2,16 +2,16 @@
 //!
 //! An accept that missed its quorum may still be stored on some replicas, and another proposer may have built on that row before it was
 //! overwritten. The write has then taken effect, so it must be neither reported as failed nor applied again. To detect this, each
-//! replica records the *base* of every recently accepted row: the state on which its condition was evaluated. Plain writes have no base
-//! and are not recorded.
+//! replica records the *base* of every recently accepted row: the state on which its condition was evaluated. Plain (unconditional)
+//! writes have no base and are not recorded.
 
 use super::is_ballot;
 use super::row_stamp::RowStamp;
 use crate::stamp::Stamp;
 use serde::{Deserialize, Serialize};
 
-/// The most steps kept per row, at about 40 bytes each. This covers the writes that other proposers can make to one row on a local
-/// network during one proposer's backoff. Most rows have a single step.
+/// The maximum number of steps kept per row, at about 40 bytes each. The limit is enough for all the writes that other proposers on a
+/// local network can make to the row while one proposer backs off. Most rows have a single step.
 pub const MAX_STEPS: usize = 128;
 
 /// Records that a row was accepted with `stamp`, and that its condition was evaluated on `base`.
@@ -45,7 +45,7 @@ pub enum AttemptOutcome {
 }
 
 impl Lineage {
-    /// Adds a step, and drops the steps that it proves to be dead ends.
+    /// Adds a step, and drops the steps between it and its base, because those writes never took effect.
     pub fn push(&mut self, step: Step) {
         self.merge(&Self { steps: vec![step], cut: Stamp::ZERO });
         // No write between a row and its base was ever acknowledged, and `outcome_of` skips that range.

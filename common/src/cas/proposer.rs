@@ -6,6 +6,9 @@
 //! took effect is neither reported as failed nor applied twice. If they cannot be resolved, it reports an unknown outcome.
 //!
 //! The proposer relies on at-most-once delivery: a node that has refused a row will not accept it later from a duplicate message.
+//!
+//! A row is *settled* on a replica that received it from its writer, not from another replica. *Companion rows* are the other rows of
+//! the same transaction. The *lineage* is the row's history of recently accepted writes.
 
 use super::acceptor::{AcceptReply, Prepared};
 use super::lineage::{AttemptOutcome, Lineage};
@@ -75,7 +78,7 @@ pub enum Accept {
 pub struct Answer<V> {
     pub reply: Prepared,
     pub row: Option<V>,
-    /// If there is no row: tombstones up to this stamp may have been garbage collected.
+    /// Used if there is no row: the highest stamp of a tombstone that may have been garbage collected.
     pub floor: Stamp,
     pub lineage: Lineage,
 }
@@ -175,7 +178,7 @@ pub struct Proposer<V> {
     unused: Vec<Stamp>,
     above: Stamp,
     ballot: Stamp,
-    /// Whether nodes may decline to promise. Cleared once such replies have failed to decide an attempt, or a new row has been sent.
+    /// Whether nodes may decline to promise. It becomes false once declined prepares have left an attempt undecided, or a new row has been sent.
     may_decline: bool,
     stage: Stage,
     sets: ReplicaSets,
@@ -192,7 +195,8 @@ pub struct Proposer<V> {
 const NO_ROW: RowStamp = RowStamp::Absent { floor: Stamp::ZERO };
 
 impl<V: Stamped> Proposer<V> {
-    /// Creates a proposer. `unacked` is the refused plain write that this operation continues, which some node may hold.
+    /// Creates a proposer. If the operation retries an unconditional write that was refused, `unacked` describes that write, because
+    /// some nodes may have stored it.
     pub fn new(unacked: Option<UnackedWrite>) -> Self {
         let unacked: Vec<UnackedWrite> =
             unacked.into_iter().filter(|unacked| !unacked.all_refused()).collect();
@@ -294,8 +298,8 @@ impl<V: Stamped> Proposer<V> {
         (self.row_stamp, &self.lineage)
     }
 
-    /// Whether some replica may hold the row of an earlier attempt. If so, a new attempt must not share anything with that row that
-    /// replicas clean up when a row is replaced, such as its version id.
+    /// Whether some replica may hold the row of an earlier attempt. If so, a new attempt must not reuse that row's resources, such as
+    /// its version id, because replicas clean them up when the row is replaced.
     pub fn has_sent_attempt(&self) -> bool {
         !self.unacked.is_empty()
     }
@@ -347,10 +351,10 @@ impl<V: Stamped> Proposer<V> {
     /// Decides whether the replies so far complete the prepare phase.
     fn check_prepare_quorum(&mut self) -> Next {
         match self.tracker.state() {
-            QuorumState::Reached => self.promised(),
-            QuorumState::Pending if self.is_settled() && self.declined() => self.on_declined(),
+            QuorumState::Reached => self.on_promise_quorum(),
+            QuorumState::Pending if self.is_settled() && self.has_declined_reply() => self.on_declined(),
             QuorumState::Pending => Next::Wait,
-            QuorumState::Impossible if self.declined() => match self.settled() {
+            QuorumState::Impossible if self.has_declined_reply() => match self.settled_quorum_state() {
                 QuorumState::Reached => self.on_declined(),
                 QuorumState::Pending => Next::Wait,
                 QuorumState::Impossible => {
@@ -370,17 +374,17 @@ impl<V: Stamped> Proposer<V> {
     }
 
     /// Whether some node returned its state without promising.
-    fn declined(&self) -> bool {
+    fn has_declined_reply(&self) -> bool {
         self.replica_states.iter().any(|(node, _, _)| !self.tracker.done().any(|done| done == *node))
     }
 
     /// Whether the merged row is settled on a write quorum. If so, that quorum also holds all its companion rows.
     pub fn is_settled(&self) -> bool {
-        self.settled() == QuorumState::Reached
+        self.settled_quorum_state() == QuorumState::Reached
     }
 
-    /// Counts the nodes that hold exactly the merged row, settled, against a write quorum of each set.
-    fn settled(&self) -> QuorumState {
+    /// Whether a write quorum of each set holds the merged row as settled, or whether outstanding replies could still form such a quorum.
+    fn settled_quorum_state(&self) -> QuorumState {
         let mut tracker = self.tracker.fresh();
         for node in self.tracker.failed() {
             tracker.fail(node);
@@ -409,7 +413,7 @@ impl<V: Stamped> Proposer<V> {
     }
 
     /// Continues after a quorum has promised. Earlier attempts are resolved before the condition is evaluated.
-    fn promised(&mut self) -> Next {
+    fn on_promise_quorum(&mut self) -> Next {
         if let Some(stamp) = self.applied_by_other() {
             return self.start_accept(Accept::Earlier(stamp));
         }

@@ -3,7 +3,9 @@
 use crate::stamp::Stamp;
 use serde::{Deserialize, Serialize};
 
-/// A row's stamp, or the floor if there is no row. Encoded as a pair: whether the row exists, and the stamp.
+/// A row's stamp or, if there is no row, the highest stamp of a garbage-collected tombstone (the *floor*).
+///
+/// It is encoded as a pair: whether the row exists, and the stamp.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[serde(into = "(bool, Stamp)", from = "(bool, Stamp)")]
 pub enum RowStamp {

@@ -1,9 +1,9 @@
-//! Idempotency tokens: recognize a client's retried request by the ballots of its attempts.
+//! Idempotency tokens, which recognize a retried conditional write by the Paxos ballots of its earlier attempts.
 //!
 //! A client that gets no response sends its request again. If the first one took effect, the retry's condition would fail on the
 //! client's own write, and the client would conclude that it lost a race. To prevent this, all ballots of a request carry the same token
-//! in their writer number. The token is thereby stored in the row's stamp, and in the lineage once other writes build on the row, so no
-//! separate table of requests is needed.
+//! in their writer number (`Stamp::writer`). The token is thereby stored in the row's stamp, and remains in the row's history of
+//! conditional writes when the row is replaced. No separate table of requests is needed.
 
 use super::is_ballot;
 use crate::hash::Hash;

@@ -49,7 +49,7 @@ pub fn encode<T: Format>(value: &T) -> Vec<u8> {
 
 /// Returns `prefix` followed by `value` as msgpack.
 pub fn msgpack<T: Serialize>(prefix: &[u8], value: &T) -> Vec<u8> {
-    // Copying a short value once is cheaper than growing its buffer, and leaves no unused capacity.
+    // Encode into a reused buffer, then copy the result. One copy is cheaper than growing a new buffer, and leaves no unused capacity.
     thread_local!(static SCRATCH: Cell<Vec<u8>> = const { Cell::new(Vec::new()) });
     let mut bytes = SCRATCH.take();
     bytes.clear();

@@ -11,10 +11,10 @@ use serde::de::{
 };
 use std::fmt;
 
-/// Far deeper than any of our types, and small enough for any stack.
+/// The nesting limit. It is far above the depth of any of our types, and low enough to prevent a stack overflow.
 const MAX_DEPTH: u8 = 100;
 
-/// Reads one value.
+/// A deserializer for one msgpack value.
 pub struct Reader<'de> {
     parser: rmp_serde::Deserializer<ReadRefReader<'de, [u8]>>,
     head_visitor: HeadVisitor,

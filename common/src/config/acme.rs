@@ -4,7 +4,7 @@ use super::check::Check;
 use super::s3_api::{DEFAULT_ACME_DIRECTORY, DEFAULT_ACME_STATE_DIR, S3ApiConfig};
 use std::net::IpAddr;
 
-/// Let's Encrypt's limit for one certificate.
+/// The maximum number of names in one certificate, as set by Let's Encrypt.
 const MAX_NAMES: usize = 100;
 
 pub(super) fn check(s3: &S3ApiConfig, check: &mut Check<'_>) {
@@ -63,7 +63,7 @@ fn is_one_word(text: &str) -> bool {
     !text.is_empty() && text.bytes().all(|byte| byte.is_ascii_graphic())
 }
 
-/// The address becomes a `mailto:` URL, in which RFC 8555 allows neither further addresses nor header fields.
+/// Whether `text` is a single plain e-mail address. It becomes a `mailto:` URL, in which RFC 8555 allows neither further addresses nor header fields.
 fn is_email(text: &str) -> bool {
     !text.contains([':', ',', '?'])
         && text.split_once('@').is_some_and(|(user, host)| is_one_word(user) && is_one_word(host))

@@ -104,7 +104,7 @@ impl Check<'_> {
         }
     }
 
-    /// Resolves the RPC secret, which is required unless a roster file is configured.
+    /// Resolves the RPC secret, which is required unless a roster (the signed list of members) is configured.
     pub(super) fn rpc_secret(
         &mut self,
         inline: Option<&Secret>,

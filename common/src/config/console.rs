@@ -37,7 +37,7 @@ impl ConsoleConfig {
         Some((issuer, id, self.resolved_client_secret.as_ref()?))
     }
 
-    pub(super) fn complete(&mut self, check: &mut Check<'_>) {
+    pub(super) fn validate_and_resolve(&mut self, check: &mut Check<'_>) {
         check.bind_addr("console.bind_addr", self.bind_addr.as_deref());
         check.http_url("console.public_url", self.public_url.as_deref());
         check.http_url("console.oidc_issuer", self.oidc_issuer.as_deref());

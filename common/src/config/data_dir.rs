@@ -50,7 +50,7 @@ impl DataDir {
     }
 }
 
-/// An item of the list: a path or a table.
+/// One entry of the `data_dir` list: a path or a table.
 struct Item(DataDir);
 
 impl<'de> Deserialize<'de> for Item {

@@ -4,7 +4,7 @@
 //! quotes; lists are comma-separated or in TOML syntax. An empty variable counts as unset. Secrets have shorter names and their
 //! own rules: see [`secret`](super::secret).
 
-use super::known::KnownKeys;
+use super::known_keys::KnownKeys;
 use super::problem::{Problem, line_of};
 use super::secret::EnvVars;
 use serde::de::DeserializeOwned;
@@ -163,7 +163,7 @@ fn set<'a>(table: &mut DeTable<'a>, path: &[&'static str], value: DeValue<'a>, s
     let Some((name, rest)) = path.split_first() else { return };
     let key = Spanned::new(span.clone(), Cow::Borrowed(*name));
     if rest.is_empty() {
-        // Remove it first, because an insert would keep the old key's span.
+        // Remove the existing entry first, because an insert would keep the old key's span.
         table.remove(&key);
         table.insert(key, with_span(value, span));
         return;

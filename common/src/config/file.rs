@@ -3,7 +3,7 @@
 use super::check::Check;
 use super::environment::{Origin, Variables};
 use super::keys::Keys;
-use super::known::KnownKeys;
+use super::known_keys::KnownKeys;
 use super::log::LogConfig;
 use super::problem::{ConfigError, Problem, line_of};
 use super::secret::EnvVars;
@@ -19,13 +19,13 @@ pub(super) trait File: DeserializeOwned + Send + Sync + 'static {
     /// The keys that can change while the daemon runs.
     const RELOADABLE: &'static [&'static str];
     /// The valid keys.
-    fn known() -> KnownKeys;
+    fn known_keys() -> KnownKeys;
     /// Whether the file itself holds a secret, so that it must be private.
     fn holds_secret(&self) -> bool;
     fn allow_world_readable(&self) -> bool;
     fn log(&self) -> &LogConfig;
     /// Validates the values and resolves secrets.
-    fn complete(&mut self, check: &mut Check<'_>);
+    fn validate_and_resolve(&mut self, check: &mut Check<'_>);
 }
 
 /// Loads and validates the file at `path`, and also returns the keys that were set. The file may be missing if `path` is the default and the
@@ -37,7 +37,7 @@ pub(super) fn load<T: File>(path: &Path, env: EnvVars<'_>) -> Result<(T, Keys), 
         Err(error)
             if error.kind() == ErrorKind::NotFound
                 && path == Path::new(T::DEFAULT_PATH)
-                && !Variables::read(&T::known(), env).is_empty() =>
+                && !Variables::read(&T::known_keys(), env).is_empty() =>
         {
             return parse_with_keys("", env).map_err(fail);
         }
@@ -65,7 +65,7 @@ pub(super) fn parse<T: File>(text: &str, env: EnvVars<'_>) -> Result<T, Vec<Prob
 
 /// Like `parse`, but also returns the keys that were set.
 pub(super) fn parse_with_keys<T: File>(text: &str, env: EnvVars<'_>) -> Result<(T, Keys), Vec<Problem>> {
-    let known = T::known();
+    let known = T::known_keys();
     let variables = Variables::read(&known, env);
     let origin = Origin::new(text, &variables);
     let syntax = |error: toml::de::Error| {
@@ -74,7 +74,7 @@ pub(super) fn parse_with_keys<T: File>(text: &str, env: EnvVars<'_>) -> Result<(
     let file = DeTable::parse(text).map_err(syntax)?;
     let table = variables.apply_to(&file, &origin, &|_| 0);
     let mut problems = Vec::new();
-    keys::unknown(table.get_ref(), &known, &origin, "", &mut problems);
+    keys::report_unknown(table.get_ref(), &known, &origin, "", &mut problems);
     if !problems.is_empty() {
         problems.sort_by_key(|problem| problem.line);
         return Err(problems);
@@ -83,7 +83,7 @@ pub(super) fn parse_with_keys<T: File>(text: &str, env: EnvVars<'_>) -> Result<(
     let allow_world_readable = config.allow_world_readable() || env_allows(env);
     let mut check =
         Check { origin: &origin, table: &table, env, allow_world_readable, problems, listeners: Vec::new() };
-    config.complete(&mut check);
+    config.validate_and_resolve(&mut check);
     if check.problems.is_empty() { Ok((config, keys::all_set(&table))) } else { Err(check.problems) }
 }
 

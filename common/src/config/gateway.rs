@@ -4,7 +4,7 @@ use super::acme;
 use super::check::Check;
 use super::console::ConsoleConfig;
 use super::file::{File, parse};
-use super::known::KnownKeys;
+use super::known_keys::KnownKeys;
 use super::log::{LogConfig, TraceConfig};
 use super::peer::Peer;
 use super::problem::{ConfigError, Problem};
@@ -35,9 +35,9 @@ pub struct GatewayConfig {
     rpc_secret: Option<Secret>,
     /// A file that holds the secret.
     rpc_secret_file: Option<PathBuf>,
-    /// The signed list of members, which the daemon keeps up to date. With it, no secret is needed.
+    /// The file with the roster: the signed list of members, which the daemon keeps up to date. If it is set, no cluster secret is needed.
     pub roster_file: Option<PathBuf>,
-    /// The limits for traffic to other zones. None: see [`super::bandwidth::path`].
+    /// The file with the limits for traffic to other zones. For the default, see [`super::bandwidth::path`].
     pub bandwidth_file: Option<PathBuf>,
     /// Where the gateway keeps its key, so that its id stays the same. If unset, a new key is generated at each start.
     pub identity_file: Option<PathBuf>,
@@ -130,8 +130,8 @@ pub struct K2vApiConfig {
     /// Largest body of a batch, in bytes of JSON: 4 KiB to 64 MiB.
     #[serde(deserialize_with = "de_usize")]
     pub max_batch_size: usize,
-    /// K2V polls, S3 listeners and S3 reads with `x-hayloft-wait` that may wait at once: 1 to 1,000,000. They do not count as
-    /// concurrent requests; their connections come on top of `limits.max_connections`.
+    /// The maximum number of waiting long polls (K2V polls, S3 event listeners and S3 reads with `x-hayloft-wait`): 1 to 1,000,000. They
+    /// count towards neither `limits.max_concurrent_requests` nor `limits.max_connections`.
     pub max_polls: usize,
 }
 
@@ -416,7 +416,7 @@ impl File for GatewayConfig {
         "log.level",
     ];
 
-    fn known() -> KnownKeys {
+    fn known_keys() -> KnownKeys {
         let mut root = KnownKeys::leaf::<Self>();
         root.sections = vec![
             ("s3_api", KnownKeys::leaf::<S3ApiConfig>()),
@@ -447,7 +447,7 @@ impl File for GatewayConfig {
         &self.log
     }
 
-    fn complete(&mut self, check: &mut Check<'_>) {
+    fn validate_and_resolve(&mut self, check: &mut Check<'_>) {
         if self.zone.as_deref().is_some_and(|zone| zone.trim().is_empty()) {
             check.fail("zone", "the zone name is empty: remove the key to prefer the nearest copy".into());
         }
@@ -467,7 +467,7 @@ impl File for GatewayConfig {
         check.bind_addr("admin.api_bind_addr", self.admin.api_bind_addr.as_deref());
         self.log.check(check);
         self.trace.check(check);
-        self.console.complete(check);
+        self.console.validate_and_resolve(check);
         self.resolved_rpc_secret = check.rpc_secret(
             self.rpc_secret.as_ref(),
             self.rpc_secret_file.as_deref(),

@@ -1,4 +1,4 @@
-//! The file `hosting.toml`: how much space a machine's host offers to the cluster, and whether the host wants to leave.
+//! The file `hosting.toml`: how much space a machine's host (the person who runs it) offers to the cluster, and whether the host wants to leave.
 //!
 //! `hayloft capacity` and `hayloft leave` write it, and the storage daemon reloads it while it runs. A missing file means no limit.
 

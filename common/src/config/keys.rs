@@ -1,10 +1,10 @@
 //! Detects unknown keys in a configuration file, and suggests corrections.
 //!
-//! The known keys come from the serde structs (see `known.rs`), so there is no second list to maintain. Unknown keys fail at startup,
+//! The known keys come from the serde structs (see `known_keys.rs`), so there is no second list to maintain. Unknown keys fail at startup,
 //! because a typo such as `data_fync = true` could otherwise go unnoticed.
 
 use super::environment::Origin;
-use super::known::KnownKeys;
+use super::known_keys::KnownKeys;
 use super::problem::Problem;
 use super::secret::Secret;
 use serde::Deserialize as _;
@@ -36,7 +36,7 @@ const HINTS: [(&str, &str); 10] = [
 ];
 
 /// Every unknown key of `table` (at `path`, such as `s3_api.`), as problems with their line.
-pub(super) fn unknown(
+pub(super) fn report_unknown(
     table: &DeTable<'_>,
     known: &KnownKeys,
     origin: &Origin<'_>,
@@ -52,10 +52,10 @@ pub(super) fn unknown(
         let Some((_, inner)) = known.sections.iter().find(|(section, _)| *section == name) else { continue };
         let path = format!("{path}{name}.");
         match value.get_ref() {
-            DeValue::Table(table) => unknown(table, inner, origin, &path, found),
+            DeValue::Table(table) => report_unknown(table, inner, origin, &path, found),
             DeValue::Array(items) => {
                 for table in items.iter().filter_map(|item| item.get_ref().as_table()) {
-                    unknown(table, inner, origin, &path, found);
+                    report_unknown(table, inner, origin, &path, found);
                 }
             }
             // serde reports values of the wrong type.
@@ -121,7 +121,7 @@ fn flatten(table: &toml::Table, path: &str, found: &mut Keys) {
     }
 }
 
-/// Transposing adjacent characters counts as one edit. Only the start of a very long `typed` name is compared.
+/// The edit distance between two key names. Swapping adjacent characters counts as one edit. Only the first 100 bytes of `typed` are compared.
 fn edit_distance(typed: &str, known: &str) -> usize {
     strsim::osa_distance(&typed[..typed.floor_char_boundary(100)], known)
 }

@@ -1,9 +1,9 @@
-//! Logs and traces.
+//! The `[log]` and `[trace]` sections of a daemon's configuration.
 
 use super::check::Check;
 use serde::Deserialize;
 
-/// Log lines on standard error.
+/// Settings of the log, which is written to standard error.
 #[derive(Debug, Clone, PartialEq, Eq, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct LogConfig {

@@ -17,7 +17,7 @@ mod file;
 mod gateway;
 pub mod hosting;
 mod keys;
-mod known;
+mod known_keys;
 mod log;
 mod peer;
 mod problem;
@@ -34,7 +34,7 @@ pub use data_dir::{DataDir, Preallocate};
 pub use gateway::{
     BlockRelay, CacheConfig, Compression, GatewayAdmin, GatewayConfig, K2vApiConfig, LimitsConfig,
 };
-pub use known::{KnownKeys, fields};
+pub use known_keys::{KnownKeys, fields};
 pub use log::{LogConfig, LogFormat, TraceConfig};
 pub use peer::{Peer, PeerError, is_host_port};
 pub use problem::{ConfigError, Problem};

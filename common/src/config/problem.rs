@@ -16,7 +16,7 @@ pub struct Problem {
 #[derive(Debug)]
 pub struct ConfigError {
     pub path: PathBuf,
-    /// At least one.
+    /// Never empty.
     pub problems: Vec<Problem>,
 }
 

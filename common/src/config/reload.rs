@@ -20,12 +20,12 @@ pub struct Loaded<T> {
     keys: Keys,
 }
 
-/// The keys whose values differ, excluding the `live` keys, which need no restart.
-fn changed<'a>(old: &'a Keys, new: &'a Keys, live: &[&str]) -> Vec<&'a str> {
+/// The keys whose values differ, excluding the `reloadable` keys, which need no restart.
+fn keys_needing_restart<'a>(old: &'a Keys, new: &'a Keys, reloadable: &[&str]) -> Vec<&'a str> {
     let mut names: Vec<&str> = old.keys().chain(new.keys()).map(String::as_str).collect();
     names.sort_unstable();
     names.dedup();
-    names.retain(|name| !live.contains(name) && old.get(*name) != new.get(*name));
+    names.retain(|name| !reloadable.contains(name) && old.get(*name) != new.get(*name));
     names
 }
 
@@ -60,7 +60,7 @@ impl<T: File> Loaded<T> {
                         continue;
                     }
                 };
-                for key in changed(&keys, &read.keys, T::RELOADABLE) {
+                for key in keys_needing_restart(&keys, &read.keys, T::RELOADABLE) {
                     tracing::warn!(
                         key,
                         "this configuration key has changed and needs a restart to take effect"
@@ -84,12 +84,12 @@ mod tests {
     use crate::config::Secret;
 
     #[test]
-    fn changed_lists_only_keys_that_need_a_restart() {
+    fn only_changed_keys_that_cannot_be_reloaded_need_a_restart() {
         let keys = |pairs: &[(&str, &str)]| -> Keys {
             pairs.iter().map(|(key, value)| ((*key).to_owned(), Secret::new(*value))).collect()
         };
         let old = keys(&[("a", "1"), ("gone", "1"), ("log.level", "info"), ("same", "x")]);
         let new = keys(&[("a", "2"), ("log.level", "debug"), ("new", "1"), ("same", "x")]);
-        assert_eq!(changed(&old, &new, &["log.level"]), ["a", "gone", "new"]);
+        assert_eq!(keys_needing_restart(&old, &new, &["log.level"]), ["a", "gone", "new"]);
     }
 }

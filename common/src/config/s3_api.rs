@@ -48,7 +48,7 @@ pub struct S3ApiConfig {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum UnknownNames {
-    /// As in S3.
+    /// Ignore them, as S3 does.
     #[default]
     Ignore,
     Refuse,

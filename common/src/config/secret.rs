@@ -1,8 +1,10 @@
 //! Loads secrets for the configuration, and keeps them from leaking.
 //!
-//! A secret comes from the environment (`NAME`, or a file named by `NAME_FILE`) or from the configuration file (`key`, or a file named by
-//! `key_file`), the environment first. A file that other users of the machine can read is refused, unless `allow_world_readable_secrets` says
-//! otherwise, or a container platform mounted it and chose its mode. Secrets never show in `Debug`, and are compared in constant time.
+//! A secret comes from the environment (`NAME`, or a file named by `NAME_FILE`) or from the configuration file (`key`, or a file named
+//! by `key_file`). The environment takes precedence. Secrets never show in `Debug`, and are compared in constant time.
+//!
+//! A file that other users of the machine can read is refused, unless `allow_world_readable_secrets` is set. Files that a container
+//! platform has mounted are exempt, because the platform chooses their mode.
 
 use std::fmt;
 use std::path::{Path, PathBuf};

@@ -22,7 +22,7 @@ const DURATION: &str = "a duration: use a number and one of ms s m h d w, such a
 const UNAMBIGUOUS_DURATION: &str =
     "a valid duration: `M` is ambiguous. Write `m` for minutes, or days for months, such as \"30d\"";
 
-/// Units by factor, largest first within each family; names are compared in lower case.
+/// Size units with their factors in bytes. Names are compared in lower case.
 const SIZE_UNITS: [(&str, u64); 23] = [
     ("", 1),
     ("b", 1),
@@ -140,7 +140,7 @@ fn duration_in(text: &str, default_unit: TimeUnit) -> Result<Duration, UnitError
         .ok_or_else(|| UnitError { text: text.into(), what: DURATION })
 }
 
-/// Milliseconds in one or more terms, each with a unit.
+/// Parses one or more terms with units, such as `1h30m`, and returns their sum in milliseconds.
 fn sum_of_terms(mut text: &str) -> Option<u64> {
     let mut sum = 0_u64;
     loop {

@@ -3,7 +3,7 @@
 use super::check::Check;
 use super::data_dir::{self, DataDir, Preallocate};
 use super::file::{File, parse};
-use super::known::KnownKeys;
+use super::known_keys::KnownKeys;
 use super::log::{LogConfig, TraceConfig};
 use super::peer::{self, Peer};
 use super::problem::{ConfigError, Problem};
@@ -28,12 +28,13 @@ pub struct StorageConfig {
     pub data_dir: Vec<DataDir>,
     /// Metadata writes are on stable storage before they are acknowledged. Off: a power cut may lose
     /// acknowledged writes.
-    #[serde(default = "yes")]
+    #[serde(default = "default_true")]
     pub metadata_fsync: bool,
     /// Blocks are on stable storage before they are acknowledged. If disabled, a power cut may lose acknowledged blocks.
-    #[serde(default = "yes")]
+    #[serde(default = "default_true")]
     pub data_fsync: bool,
-    /// Whether the node takes recovery points. If unset, it starts to when an operator runs `hayloft recovery-points enable`.
+    /// Whether the node keeps recovery points (earlier states of its data). If unset, they are off until an operator runs
+    /// `hayloft recovery-points enable`.
     pub recovery_points: Option<bool>,
     /// Whether segment files are filled with zeros before blocks are written to them.
     #[serde(default)]
@@ -45,22 +46,22 @@ pub struct StorageConfig {
     rpc_secret: Option<Secret>,
     /// A file that holds the secret.
     rpc_secret_file: Option<PathBuf>,
-    /// The signed list of members, which the daemon keeps up to date. With it, no secret is needed.
+    /// The file with the roster: the signed list of members, which the daemon keeps up to date. If it is set, no cluster secret is needed.
     pub roster_file: Option<PathBuf>,
-    /// The limits for traffic to other zones. None: see [`super::bandwidth::path`].
+    /// The file with the limits for traffic to other zones. For the default, see [`super::bandwidth::path`].
     pub bandwidth_file: Option<PathBuf>,
-    /// The host's limit for space, and its request to leave. None: see [`super::hosting::path`].
+    /// The file in which the machine's owner limits the space used, or asks to leave the cluster. For the default, see [`super::hosting::path`].
     pub hosting_file: Option<PathBuf>,
-    /// The address for peers and gateways.
+    /// The listen address for connections from other nodes and gateways.
     #[serde(default = "default_rpc_bind")]
     pub rpc_bind_addr: String,
     /// `host:port` at which others reach this node; may be a DNS name. None: the bind address.
     pub rpc_public_addr: Option<String>,
     /// Lets local processes of the same user connect through an unencrypted Unix socket. If off, they use TCP like remote peers.
-    #[serde(default = "yes")]
+    #[serde(default = "default_true")]
     pub rpc_local_socket: bool,
     /// Whether this node forwards connections between members that cannot reach each other.
-    #[serde(default = "yes")]
+    #[serde(default = "default_true")]
     pub rpc_bridge: bool,
     /// Nodes to connect to at startup; the other nodes are discovered through them.
     #[serde(default)]
@@ -121,7 +122,7 @@ impl StorageAdmin {
     }
 }
 
-pub(super) fn yes() -> bool {
+pub(super) fn default_true() -> bool {
     true
 }
 
@@ -134,15 +135,16 @@ fn default_rpc_bind() -> String {
 }
 
 impl StorageConfig {
-    /// The listen address of a machine's additional nodes. Local members reach them through Unix sockets, and all others through a bridge.
+    /// The listen address of a machine's additional nodes. Local members reach these nodes through Unix sockets. Remote members reach
+    /// them through a bridge, which is a node that forwards connections.
     pub const UNANNOUNCED_ADDR: &'static str = "127.0.0.1:0";
 
-    /// The equivalent of node 1's directory `dir` for node `number` of the same machine.
+    /// Maps a configured directory to the directory of this machine's node `number`. Node 1 uses `dir` itself, and the others use subdirectories.
     pub fn node_dir(dir: &Path, number: u8) -> PathBuf {
         if number == 1 { dir.to_owned() } else { dir.join(format!("disk{number}")) }
     }
 
-    /// The configuration of each node that `data_dir` names. The first one gets the machine's ports.
+    /// Splits the configuration into one for each node number in `data_dir`. Only the first node listens on the configured ports.
     pub fn nodes(&self) -> Vec<Self> {
         let numbers: BTreeSet<u8> = self.data_dir.iter().map(|dir| dir.node).collect();
         let first_addr = match self.rpc_bind_addr.parse::<SocketAddr>() {
@@ -221,7 +223,7 @@ impl File for StorageConfig {
     const RELOADABLE: &'static [&'static str] =
         &["admin.metrics_require_token", "admin.metrics_token", "admin.metrics_token_file", "log.level"];
 
-    fn known() -> KnownKeys {
+    fn known_keys() -> KnownKeys {
         let mut root = KnownKeys::leaf::<Self>();
         root.sections = vec![
             ("data_dir", KnownKeys::leaf::<DataDir>()),
@@ -245,7 +247,7 @@ impl File for StorageConfig {
         &self.log
     }
 
-    fn complete(&mut self, check: &mut Check<'_>) {
+    fn validate_and_resolve(&mut self, check: &mut Check<'_>) {
         if self.metadata_dir.as_os_str().is_empty() {
             check.fail("metadata_dir", "the path is empty".into());
         }

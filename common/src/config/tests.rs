@@ -167,13 +167,13 @@ fn layout_settings_in_a_storage_file_point_to_the_layout_command() {
     }
 }
 
-/// Finds path keys by their names, so that a new one is covered too.
+/// The test finds the keys that hold paths by their name suffixes, so it also covers keys that are added later.
 #[test]
 fn no_path_may_rely_on_shell_expansion() {
     fn check<T: File + fmt::Debug>(required: &[(&str, &str)]) -> usize {
         let is_path =
             |key: &String| ["_dir", "_file", "tls_cert", "tls_key"].iter().any(|end| key.ends_with(end));
-        let keys: Vec<_> = known_keys(&T::known()).into_iter().filter(is_path).collect();
+        let keys: Vec<_> = known_keys(&T::known_keys()).into_iter().filter(is_path).collect();
         for key in &keys {
             for path in ["~", "~/hay", "~alice/hay", "$HOME/hay"] {
                 let mut lines = vec![format!("{key} = '{path}'")];
@@ -323,8 +323,8 @@ fn check_example(text: &str, known: &KnownKeys) {
 
 #[test]
 fn examples_document_exactly_the_known_keys() {
-    check_example(STORAGE_EXAMPLE, &StorageConfig::known());
-    check_example(GATEWAY_EXAMPLE, &GatewayConfig::known());
+    check_example(STORAGE_EXAMPLE, &StorageConfig::known_keys());
+    check_example(GATEWAY_EXAMPLE, &GatewayConfig::known_keys());
 }
 
 #[test]
@@ -435,7 +435,7 @@ fn error_names_the_invalid_environment_variable() {
     assert!(error.contains("out of range") && error.contains("HAYLOFT_WORKERS_RESYNC_PARALLEL"), "{error}");
 }
 
-/// Kubernetes sets such variables for each service: `HAYLOFT_PORT`, `HAYLOFT_ADMIN_SERVICE_HOST`.
+/// Kubernetes sets variables such as `HAYLOFT_PORT` and `HAYLOFT_ADMIN_SERVICE_HOST` for each service. They must not override a configuration key.
 #[test]
 fn no_key_has_a_variable_that_kubernetes_sets() {
     fn check(known: &KnownKeys, prefix: &str) {
@@ -451,6 +451,6 @@ fn no_key_has_a_variable_that_kubernetes_sets() {
             .iter()
             .for_each(|(name, inner)| check(inner, &format!("{prefix}_{}", name.to_uppercase())));
     }
-    check(&StorageConfig::known(), "HAYLOFT");
-    check(&GatewayConfig::known(), "HAYLOFT");
+    check(&StorageConfig::known_keys(), "HAYLOFT");
+    check(&GatewayConfig::known_keys(), "HAYLOFT");
 }

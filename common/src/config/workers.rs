@@ -6,7 +6,8 @@ use crate::times::{MIN_PROMISE_KEEP, MIN_TOMBSTONE_SETTLE, MIN_UNCOMMITTED_AGE};
 use serde::{Deserialize, Deserializer};
 use std::time::Duration;
 
-/// The longest retention, in intervals. Each recovery point adds a file that readers of the later ones keep open.
+/// The maximum `recovery_point_retention`, as a multiple of `recovery_point_interval`. It is limited because reading a recovery point
+/// keeps one file open for each earlier point.
 const MAX_DAILY_POINTS: u32 = 200;
 
 /// The settings of a storage node's background workers.
@@ -19,7 +20,8 @@ pub struct WorkerSettings {
     /// The delay before the block references of a superseded version are dropped.
     #[serde(deserialize_with = "de_duration")]
     pub drop_delay: Duration,
-    /// How long the second replica waits before it takes over the first replica's work. The third waits twice as long.
+    /// Background work on a partition is normally done by its first replica. The second replica takes over after this delay, and the
+    /// third after twice this delay.
     #[serde(deserialize_with = "de_duration")]
     pub takeover_delay: Duration,
     /// A block is released after it has had no live reference for this long.
@@ -37,7 +39,7 @@ pub struct WorkerSettings {
     /// A Paxos promise is kept until two checks, this far apart, find it unchanged.
     #[serde(deserialize_with = "de_duration")]
     pub promise_keep: Duration,
-    /// If a reference has not been renewed for this long, the node checks whether its version was committed.
+    /// If a block reference has not been renewed for this long, the node checks whether its object version was committed.
     #[serde(deserialize_with = "de_duration")]
     pub uncommitted_age: Duration,
     /// A node that is silent for this long counts as down. Layout changes proceed without it where quorums allow.

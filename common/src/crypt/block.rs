@@ -1,8 +1,9 @@
 //! Encrypts blocks, each under a random key of its own.
 //!
 //! A block is compressed, then encrypted in segments by the STREAM construction (Hoang, Reyhanitabar, Rogaway and Vizár, CRYPTO
-//! 2015): the nonce is the segment's number and a last-segment flag. The result is stored as a raw block that is named by the hash
-//! of the ciphertext, so storage nodes scrub, repair and slice it without a key. An encrypted segment is one leaf of a slice.
+//! 2015): the nonce is the segment's number and a last-segment flag. The result is stored as a raw block that is named by the hash of
+//! the ciphertext, so storage nodes need no key to scrub it, repair it or serve ranges of it. Each encrypted segment is exactly one leaf
+//! of the Merkle tree that verifies range reads ([`crate::slice`]).
 
 use super::sealed::{MAC_LEN, NONCE_LEN};
 use crate::hash::Hash;
@@ -68,7 +69,7 @@ pub struct EncryptedBlock {
     /// The hash of the ciphertext.
     pub hash: Hash,
     pub key: BlockKey,
-    /// A raw envelope.
+    /// The ciphertext, wrapped in an uncompressed block envelope ([`crate::block`]).
     pub envelope: Bytes,
 }
 
@@ -108,8 +109,8 @@ impl BlockKey {
         self.flags & MASKED != 0
     }
 
-    /// Decrypts a block of `len` plain bytes, in place if the buffer is not shared. Any holder of this key can forge `stored`, so only the block's
-    /// hash authenticates it.
+    /// Decrypts a block of `len` plain bytes, in place if the buffer is not shared. The caller must verify the block's hash, because
+    /// anyone who has this key could forge a ciphertext that decrypts.
     pub fn decrypt(&self, stored: impl Into<BytesMut>, len: usize) -> Result<Bytes, Undecryptable> {
         let stored = stored.into();
         if stored.len() != self.stored_len() {
@@ -153,7 +154,7 @@ impl BlockKey {
         Ok(buffer.freeze())
     }
 
-    /// Masks the key with `pad`, or removes that mask.
+    /// Masks or unmasks the key: combines the secret with `pad` by XOR, and flips the `MASKED` flag.
     pub(super) fn toggle_mask(self, pad: &[u8; 32]) -> Self {
         Self {
             secret: std::array::from_fn(|at| self.secret[at] ^ pad[at]),

@@ -1,7 +1,7 @@
 //! Keys that clients send with their requests (S3's SSE-C). They are never stored.
 //!
-//! A customer key encrypts only the keys of blocks, so it works without the cluster's keys. BLAKE3's
-//! keyed hash is the stream cipher, with the block's hash as its nonce: each hash belongs to exactly one block key.
+//! A customer key encrypts only the per-block keys, so SSE-C also works in a cluster without encryption. A block key is combined by XOR
+//! with a keyed BLAKE3 hash of the block's hash. That pad is never reused, because each block hash belongs to exactly one block key.
 
 use super::block::BlockKey;
 use crate::hash::Hash;
@@ -13,7 +13,7 @@ use std::fmt;
 #[derive(Clone)]
 pub struct CustomerKey([u8; 32]);
 
-/// Stored with an object, to recognize its customer key. The salt hides which objects share a key.
+/// A salted MAC that is stored with an object, to verify the customer key of later requests. The salt hides which objects share a key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct KeyCheck {
     pub salt: [u8; 16],
@@ -34,8 +34,8 @@ impl CustomerKey {
         verify_slices_are_equal(&self.check(check.salt).mac, &check.mac).is_ok()
     }
 
-    /// The value used in the `ETag` instead of an MD5 digest, which would let anybody confirm a guess of the content. It is the digest encrypted as
-    /// one AES block, so that a copy to another encryption mode can recover the MD5 without reading the data.
+    /// Encrypts an MD5 digest for use as the `ETag`, because the plain digest would let anybody confirm a guess of the content. The
+    /// encryption is reversible (one AES block), so that a copy to another encryption mode can recover the MD5 without reading the data.
     #[expect(clippy::expect_used, reason = "16 bytes are one AES block")]
     pub fn conceal_md5(&self, check: &KeyCheck, md5: &[u8; 16]) -> [u8; 16] {
         let mut block = *md5;

@@ -43,7 +43,7 @@ impl GenerationKeys {
     }
 }
 
-/// The keys of the generations that are in use. The default is that of a cluster without encryption.
+/// The keys of all key generations in use. Each key rotation starts a generation. The default value has no keys, as in a cluster without encryption.
 #[derive(Default)]
 pub struct Keys {
     state: KeyState,
@@ -122,7 +122,8 @@ impl Keys {
         verify_slices_are_equal(expected.as_bytes(), tag.as_bytes()).map_err(|_| Rejection::Altered)
     }
 
-    /// Fails once the cluster is fully encrypted, since a storage node could have forged an unauthenticated value.
+    /// Checks that unauthenticated values are still allowed. Fails once the cluster is fully encrypted, because a storage node could
+    /// have forged them.
     pub fn accept_plaintext(&self) -> Result<(), Rejection> {
         if self.state.oldest == PLAINTEXT || self.has_bug(PlantedBug::PlaintextAccepted) {
             Ok(())

@@ -1,6 +1,7 @@
-//! For the simulator: records every encryption of this thread, to show that no key and nonce encrypt two different plaintexts.
+//! Detects nonce reuse in the simulator. It records every encryption on this thread, and counts those that use the same key and nonce
+//! for a different plaintext.
 //!
-//! The nonces of a block's segments are a counter, so a block is one entry, under its key alone.
+//! A block is recorded once, with its key and an empty nonce, because its segments always use the same sequence of nonces.
 
 use crate::hash::Hash;
 use std::cell::RefCell;

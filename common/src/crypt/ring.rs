@@ -1,4 +1,4 @@
-//! The cluster's secret keys, of all generations.
+//! The cluster's key ring: one secret for each key generation. Each key rotation starts a new generation.
 //!
 //! Each generation's secret is a hash of the next one's (key regression: Fu, Kamara and Kohno, NDSS 2006). A gateway therefore needs only the newest
 //! secret to read everything, and cannot compute a later one. The chain starts from the recovery key, which therefore unlocks all past and future
@@ -26,7 +26,7 @@ impl KeyState {
         self.newest != PLAINTEXT
     }
 
-    /// Whether a conversion or a rotation is unfinished.
+    /// Whether the first encryption of the cluster, or a key rotation, is still in progress.
     pub fn is_changing(self) -> bool {
         self.oldest < self.newest
     }

@@ -6,7 +6,7 @@
 use serde::{Deserialize, Serialize};
 use serde_bytes::{ByteArray, ByteBuf};
 
-/// Numbers the cluster's keys from 1. Each rotation starts the next generation.
+/// The number of a cluster key, counted from 1. Each key rotation starts the next generation.
 pub type Generation = u16;
 /// The generation of data that is neither encrypted nor authenticated.
 pub const PLAINTEXT: Generation = 0;

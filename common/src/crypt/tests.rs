@@ -188,7 +188,7 @@ fn a_ring_yields_earlier_generations_and_no_later_one() {
     }
     assert!(third.at(PLAINTEXT).is_none() && third.at(4).is_none());
     assert!(ring(MAX_GENERATION).at(MAX_GENERATION + 1).is_none());
-    // The check is public, so it must not be the secret of this or of the previous generation.
+    // `Ring::check` is published, so its value must differ from the secrets of this generation and the previous one.
     let values = [third.check().0, ring(2).check().0, *third.secret(), *ring(2).secret()];
     assert_eq!(BTreeSet::from(values).len(), values.len());
 }

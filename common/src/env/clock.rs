@@ -6,7 +6,7 @@ use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 pub trait Clock: Send + Sync + 'static {
     /// Microseconds since the Unix epoch, by this node's clock.
     fn wall_micros(&self) -> u64;
-    /// A confirmed lower bound on the current time, for age-based deletion. `None` while it is unknown.
+    /// A lower bound on the current time that is safe to use for age-based deletion. `None` until the time has been confirmed.
     fn confirmed_wall_micros(&self) -> Option<u64> {
         Some(self.wall_micros())
     }

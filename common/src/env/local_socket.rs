@@ -1,7 +1,8 @@
 //! Sockets between the daemons of one installation on one machine: Unix sockets with abstract names (unix(7)).
 //!
-//! Guarantee: the kernel reports the peer's user ID, and both sides accept only their own user or its counterpart ([`are_counterparts`]).
-//! Such a name belongs to a network namespace, so containers with networks of their own don't see each other.
+//! Guarantee: each side gets the peer's user ID from the kernel, and accepts only its own user or that of the installation's other
+//! daemon ([`are_counterparts`]). Abstract names are local to a network namespace, so containers with separate networks cannot connect
+//! this way.
 
 use super::{Accepted, BoxStream, Listener};
 use async_trait::async_trait;
@@ -9,7 +10,8 @@ use socket2::{Domain, SockAddr, SockRef, Socket, Type};
 use std::io;
 use tokio::net::{UnixListener, UnixStream};
 
-/// The socket buffer size in each direction. The kernel caps it at net.core.wmem_max; its default of 208 KiB wakes the reader of a block more often.
+/// The socket buffer size in each direction, which the kernel caps at `net.core.wmem_max`. With the default of 208 KiB, the receiver of
+/// a block would be woken more often.
 const BUFFER: usize = 1 << 20;
 /// Connections that wait to be accepted.
 const BACKLOG: i32 = 1024;
@@ -38,8 +40,8 @@ pub(super) fn dial(name: &str) -> Option<BoxStream> {
     }
 }
 
-/// Whether these are the users of one installation's storage node and gateway, such as `hayloft` and `hayloft-gateway`. Only root can name a
-/// user, whereas a common group could include anyone.
+/// Whether two user IDs belong to one installation's storage node and gateway, such as `hayloft` and `hayloft-gateway`. The check uses
+/// user names, which only root can assign. A shared group would not be enough, because it could include any user.
 fn are_counterparts(passwd: &str, first: u32, second: u32) -> bool {
     let users = || {
         passwd.lines().filter_map(|line| {
@@ -66,7 +68,7 @@ fn require_trusted_user(stream: UnixStream) -> io::Result<UnixStream> {
     Ok(stream)
 }
 
-struct Local {
+struct LocalListener {
     socket: UnixListener,
     name: String,
 }
@@ -75,11 +77,11 @@ pub(super) fn listen(name: &str) -> io::Result<Box<dyn Listener>> {
     let socket = Socket::new(Domain::UNIX, Type::STREAM.nonblocking(), None)?;
     socket.bind(&address(name)?)?;
     socket.listen(BACKLOG)?;
-    Ok(Box::new(Local { socket: UnixListener::from_std(socket.into())?, name: name.to_owned() }))
+    Ok(Box::new(LocalListener { socket: UnixListener::from_std(socket.into())?, name: name.to_owned() }))
 }
 
 #[async_trait]
-impl Listener for Local {
+impl Listener for LocalListener {
     async fn accept(&self) -> io::Result<Accepted> {
         loop {
             match require_trusted_user(self.socket.accept().await?.0) {

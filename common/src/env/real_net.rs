@@ -55,7 +55,7 @@ impl Net for RealNet {
 
     fn restarts_after_idle(&self) -> bool {
         let setting = std::fs::read("/proc/sys/net/ipv4/tcp_slow_start_after_idle");
-        // Other systems have no such setting.
+        // The file is missing on systems other than Linux, which counts as disabled.
         setting.is_ok_and(|value| value.starts_with(b"1"))
     }
 }

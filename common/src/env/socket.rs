@@ -11,15 +11,15 @@ use std::time::Duration;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::net::TcpStream;
 
-/// Keep-alives only free the connections of peers that have vanished. Every protocol has shorter timeouts of its own, such as
-/// `body_timeout`, which the kernel must not preempt: it gives up after 2 + 8 × 1 minutes.
+/// TCP keep-alive serves only to close connections to dead peers. It takes ten minutes (2 idle, then 8 probes), so that the protocols'
+/// own timeouts, such as `body_timeout`, expire first.
 const KEEP_ALIVE: TcpKeepalive = TcpKeepalive::new()
     .with_time(Duration::from_mins(2))
     .with_interval(Duration::from_mins(1))
     .with_retries(8);
 /// The limit on unsent bytes in the kernel for a bulk connection. The rest queues in the process, where it can be reordered or cancelled.
 const MAX_UNSENT_BYTES: u32 = 256 << 10;
-/// Linux's option, since 5.14, for which buffers are exempt from automatic tuning.
+/// The socket option (Linux 5.14 and later) that controls whether the kernel tunes the buffer sizes automatically.
 const SO_BUF_LOCK: libc::c_int = 72;
 
 /// A handle for setting socket options. They only affect speed, so failures are just logged. Has no effect if the connection is closed or is
@@ -64,7 +64,7 @@ impl Socket {
     }
 }
 
-/// For options that `socket2` lacks.
+/// Sets an integer socket option that `socket2` has no method for.
 fn set_option(socket: &SockRef<'_>, option: libc::c_int, value: libc::c_int) -> io::Result<()> {
     let (pointer, length) = ((&raw const value).cast(), size_of_val(&value) as libc::socklen_t);
     #[expect(unsafe_code, reason = "the socket is open, and the call reads `length` bytes of a live integer")]
@@ -81,7 +81,7 @@ pub(super) fn open(stream: TcpStream) -> io::Result<(Box<SharedStream>, Socket)>
     Ok((Box::new(SharedStream(stream)), socket))
 }
 
-/// Shared with its [`Socket`] by a lock, because a duplicated descriptor would keep the connection open.
+/// A TCP stream that is shared with its [`Socket`] handle through a mutex. Giving the handle a duplicate descriptor would keep the connection open.
 pub(super) struct SharedStream(Arc<Mutex<TcpStream>>);
 
 impl AsyncRead for SharedStream {

@@ -26,7 +26,8 @@ impl TaskHandle {
 pub trait Tasks: Send + Sync + 'static {
     fn spawn(&self, name: &'static str, task: TaskFuture) -> TaskHandle;
     fn run_blocking(&self, job: BlockingJob);
-    /// Whether a task may run work that rarely blocks inline. False in the simulator, so that it can interleave other tasks.
+    /// Whether work that rarely blocks may run directly in an async task. False in the simulator, so that other tasks can be interleaved
+    /// with that work.
     fn may_block_briefly(&self) -> bool {
         true
     }

@@ -1,8 +1,8 @@
 //! A dotted version vector set: the concurrent values of one key, and what is known to be superseded.
 //!
-//! For each writer, everything up to a time is superseded ([`WriterState::up_to`]), and the values above it are live, each with its dot's time. A
-//! reader that sees a dot of a writer sees all earlier ones of that writer that are still live (ensured by `proto::quorum::k2v::dots`), so a context
-//! needs one time per writer.
+//! A *dot* identifies a write by its writer and a time. For each writer, the item stores the time up to which all values are superseded
+//! ([`WriterState::up_to`]), and the live values after that time. A reader that sees a dot also sees that writer's earlier live dots
+//! (`proto::quorum::k2v::dots` ensures this). A causal context therefore needs only one time per writer.
 //!
 //! Writers that have no value left are remembered so that a stale replica cannot resurrect superseded values, up to [`K2V_WRITERS`] in all. For the
 //! cost, see `common/docs/k2v-causality.md`, "A writer is one run of a gateway".
@@ -16,7 +16,7 @@ use std::collections::BTreeMap;
 /// One writer's live values, and the time up to which its values are superseded.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct WriterState {
-    /// Values at or below it were superseded.
+    /// The writer's values up to and including this time are superseded.
     pub up_to: u64,
     /// The live values, in ascending order of time, all above `up_to`; `None` is a deletion.
     pub values: Vec<(u64, Option<Bytes>)>,

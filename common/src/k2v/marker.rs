@@ -1,9 +1,12 @@
 //! What a poller has seen of a range of items (PollRange's `seenMarker`): an opaque token that stays valid across gateways and restarts.
 //!
-//! Every storage node assigns ascending sequence numbers to the item changes that it commits (its *log*). Numbers never decrease; a node that loses
-//! its state starts a new log. For some logs, a marker records the position up to which all changes in the range were delivered. A poller that
-//! queries any read quorum therefore misses no acknowledged write: the write is in a log of that quorum, and is delivered now unless the marker is
-//! past it. To avoid duplicates, the marker also lists recent items that were delivered before they reached all these logs. Such entries may be
+//! Every storage node assigns ascending sequence numbers to the item changes that it commits (its *log*). A node that loses its state
+//! starts a new log. For each log that it tracks, a marker records the position up to which all changes in the range were delivered.
+//!
+//! A poller can query any read quorum without missing an acknowledged write. At least one node of the quorum has the write in its log,
+//! and returns it unless the marker shows that it was already delivered.
+//!
+//! To avoid duplicates, the marker also lists recent items that were delivered before they reached all its logs. These entries may be
 //! dropped at any time, which only causes a repeated delivery.
 //!
 //! Encoding: base64url without padding of a checksum (8 bytes of blake3) and a zstd frame of the encoded marker.

@@ -1,8 +1,8 @@
 //! Causality tracking for K2V items: dotted version vector sets, causality tokens and poll markers.
 //!
 //! After Almeida, Baquero, Gonçalves, Preguiça, Fonte: *Scalable and Accurate Causality Tracking for Eventually
-//! Consistent Stores* (DAIS 2014). Pure: no clock, no randomness, no I/O. Why writers are processes and not nodes, and
-//! why items can be collected: `common/docs/k2v-causality.md`.
+//! Consistent Stores* (DAIS 2014). The module uses no clock, randomness or I/O. `common/docs/k2v-causality.md` explains why a writer is
+//! a process rather than a node, and why deleted items can be garbage collected.
 //!
 //! The main types:
 //! - [`Item`] is what one key holds: [`Item::values`] (distinct, `None` is a deletion), [`Item::context`] (for the token),
@@ -28,8 +28,10 @@ pub use range::{KeyRange, RangeError};
 use serde::{Deserialize, Serialize};
 use std::fmt;
 
-/// The writer of a dot: a random ID for one run of a gateway process (of a storage node, for gateways of release 0.1). It
-/// changes at every restart, so a writer that lost its state cannot issue a dot twice.
+/// A random ID for one run of a gateway process. Together with a time, it forms a *dot*, which identifies a write.
+///
+/// The ID changes at every restart, so a writer that lost its state cannot issue a dot twice. For writes through a gateway of release
+/// 0.1, the storage node is the writer.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default, Serialize, Deserialize)]
 pub struct WriterId(pub u64);
 

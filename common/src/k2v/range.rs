@@ -1,4 +1,4 @@
-//! `prefix`, `start` and `end` of an API call as one interval of keys.
+//! Converts the `prefix`, `start` and `end` parameters of a K2V request into one interval of keys.
 
 /// Keys from `from` (included) up to `to` (excluded; `None`: no end), by bytes. In reverse they are returned in descending order.
 #[derive(Clone, Debug, Default, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
@@ -57,7 +57,7 @@ impl KeyRange {
         Ok(Self { from, to: to.map(Into::into), reverse })
     }
 
-    /// One key.
+    /// The range that contains only `key`.
     pub fn one(key: &str) -> Self {
         let key = key.as_bytes();
         Self { from: key.to_vec(), to: Some(successor(key).into()), reverse: false }

@@ -1,5 +1,5 @@
-//! The storage format of an encrypted K2V value: a marker, then the sealed value. Values are opaque bytes in their rows, so there is no
-//! field that could say which are encrypted.
+//! The storage format of an encrypted K2V value: a magic prefix, then the ciphertext ([`Sealed`]). The prefix is needed because rows
+//! store values as opaque bytes, with no field that could mark them as encrypted.
 
 use crate::crypt::{Generation, PLAINTEXT, Sealed};
 use bytes::Bytes;

@@ -1,8 +1,10 @@
 //! Epochs: which layouts serve reads and writes during a layout change (`common/docs/design.md`, "Layout").
 //!
-//! stable v → introduced v+1 → synced v+1 → stable v+1, each a higher epoch. A write needs a quorum in every write set, a read a quorum of the read
-//! set: so at any two neighbouring epochs each read quorum intersects a quorum of every acknowledged write. Senders of different epochs never mix: a
-//! node refuses an epoch below its own. For the conditions that end a phase, see [`super::progress`].
+//! A change from version v to v+1 passes through these phases, each with a higher epoch: stable v → introduced v+1 → synced v+1 → stable
+//! v+1. For the conditions that end a phase, see [`super::progress`].
+//!
+//! A write needs a quorum in every write set, and a read needs a quorum of the read set. A read therefore sees every write that was
+//! acknowledged in the same or an adjacent epoch. A node refuses requests whose epoch is below its own.
 //!
 //! Layouts applied during a change are queued, each building on the previous one. Queueing a layout and skipping nodes also start new epochs, so all
 //! members see these events in the same order.
@@ -169,7 +171,8 @@ impl ActiveLayout {
         self.old.iter().chain([&self.current])
     }
 
-    /// The share that `node` should store of a block of this class. During a change it covers both the old and the new share.
+    /// The share (whole block, fragment or nothing) that `node` should store of a block of this class. During a change it covers both
+    /// the old and the new share.
     pub fn target_share(&self, node: NodeId, partition: Partition, class: StorageClass) -> Share {
         self.live().map(|layout| layout.share(node, partition, class)).fold(Share::Nothing, Share::join)
     }
@@ -200,15 +203,15 @@ impl ActiveLayout {
         self.set_since.get(usize::from(partition.0)).copied().unwrap_or(self.current.version)
     }
 
-    /// The next epoch with `next` active immediately, without waiting for data to move: only for the first layout of a cluster.
-    /// [`ActiveLayout::introduce`] otherwise.
+    /// Returns the next epoch, in which `next` is active immediately. This is valid only for a cluster's first layout, when there is no
+    /// data to move. Later layouts use [`ActiveLayout::introduce`].
     pub fn replace(&self, next: Layout) -> Result<Self, InvalidLayout> {
         let set_since = self.sets_since(&next);
         Self { epoch: self.next_epoch(), set_since, current: next, ..self.stable() }.validated_after(self)
     }
 
-    /// The next epoch, which starts the change to `next`; only from stable with an empty queue. From version 0 there is nothing to move: it is in
-    /// force at once.
+    /// Returns the next epoch, which starts the change to `next`. The phase must be stable and the queue empty. A cluster's first layout
+    /// takes effect immediately, because there is no data to move.
     pub fn introduce(&self, next: Layout) -> Result<Self, InvalidLayout> {
         if self.is_empty() {
             return self.replace(next);
@@ -280,7 +283,7 @@ impl ActiveLayout {
         self.epoch.saturating_add(1)
     }
 
-    /// What `set_since` is once `next` is the current layout.
+    /// Computes the `set_since` field for the epoch in which `next` becomes the current layout.
     fn sets_since(&self, next: &Layout) -> Vec<u64> {
         let since = |p: usize| {
             let partition = Partition(p as u16);

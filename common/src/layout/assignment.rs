@@ -1,7 +1,8 @@
-//! One version of the layout: partition → nodes.
+//! One version of the layout, which assigns each partition to its storage nodes.
 //!
-//! A layout is validated when it is decoded: every partition has exactly `replication_factor` different nodes, all of which have a role, in as many
-//! zones as required, and its shares survive the loss of any one of them. The encoding holds each node id once and one or two bytes per copy.
+//! A layout is validated when it is decoded. Every partition must have exactly `replication_factor` different nodes, which have roles
+//! and span the required number of zones. With erasure coding or a witness (a metadata-only node), blocks must also survive the loss of
+//! any one node.
 
 use super::error::{InvalidLayout, LookupError};
 use super::partition::{Partition, partition_of, partition_of_key};
@@ -30,8 +31,8 @@ pub struct Layout {
     pub nodes: Vec<NodeId>,
     /// For each partition the indexes into `nodes` of its copies, ascending.
     pub assignment: Vec<Vec<u16>>,
-    /// For each partition its nodes' shares of a coded block, in the order of `assignment`. Empty if there is neither coding nor a
-    /// witness.
+    /// For each partition, the share (whole block, fragment or nothing) that each node stores of an erasure-coded block, in the order of
+    /// `assignment`. Empty if there is neither erasure coding nor a witness.
     pub shares: Vec<Vec<Share>>,
     /// The size in bytes that all partitions can reach before some node is full.
     pub partition_size: u64,

@@ -1,8 +1,10 @@
 //! Computes the next layout version from roles and parameters. Deterministic: the same input gives the same layout on every machine.
 //!
-//! The objectives, by priority: the largest partition size that the zone redundancy allows; among the assignments of that size, the fewest copies
-//! that move from the previous version; among those, moves spread over the nodes by capacity (the last by local search, so not always optimal). See
-//! [`super::solve`]. Shares are chosen last, for these sets: see [`super::shapes`].
+//! The first objective is the largest partition size that the zone redundancy allows. The second is to move the fewest copies from the
+//! previous version. The third is to spread those moves over the nodes by capacity, which uses a local search and is not always optimal.
+//! See [`super::solve`].
+//!
+//! Once the replica sets are fixed, [`super::shapes`] chooses each node's share of a block: all of it, a fragment, or nothing.
 
 use super::assignment::Layout;
 use super::error::{InvalidLayout, LayoutError};
@@ -29,7 +31,8 @@ pub fn compute(
         return Err(LayoutError::PartitionBitsChanged { fixed: previous.bits, requested: bits });
     }
     let mut problem = Problem::new(roles, parameters, bits);
-    // A change that only switches coding on moves no rows.
+    // Erasure coding needs the nodes of each zone to be filled evenly. Skip that step if the change only switches coding on, so that no
+    // metadata has to move.
     if parameters.coding
         && problem.redundancy == problem.copies
         && previous.is_none_or(|old| old.parameters.coding || old.roles != *roles)

@@ -170,7 +170,7 @@ fn statistics(
         usable_capacity,
         effective_capacity: size.saturating_mul(problem.partitions as u64),
         low_partition_size: size < LOW_PARTITION_SIZE,
-        // Coded data uses the capacity that standard data cannot.
+        // Do not warn if erasure coding is on, because coded data can use the capacity that whole copies leave unused.
         low_usable_capacity: percent < LOW_USABLE_PERCENT && !coding,
         total_moved_partitions: previous.map(|_| moved),
         zones,
@@ -182,7 +182,7 @@ fn statistics(
     }
 }
 
-/// Counts the shares of coded data that nodes must fetch, because they cannot be derived from the node's previous share.
+/// Counts the shares (fragments or whole copies) of coded partitions that nodes must fetch, because they cannot derive them from what they store.
 fn changed_shares(previous: &Layout, layout: &Layout) -> usize {
     let in_partition = |partition: Partition| {
         let share = |layout: &Layout, node: NodeId| layout.share(node, partition, StorageClass::Coded);
@@ -195,14 +195,13 @@ fn changed_shares(previous: &Layout, layout: &Layout) -> usize {
 /// Output lines that explain how erasure coding or a witness affects space, safety and upgrades.
 fn share_lines(layout: &Layout, previous: Option<&Layout>, statistics: &Statistics) -> Vec<String> {
     let mut lines = Vec::new();
-    if let Some((coded, limiting_zones_line)) = statistics.coded_capacity.zip(statistics.coded_capacity_bound)
-    {
+    if let Some((coded, upper_bound)) = statistics.coded_capacity.zip(statistics.coded_capacity_bound) {
         let pairs = layout.shares.iter().filter(|shares| shares.contains(&Share::Nothing)).count();
         lines.push(format!(
             "Erasure coding: {} of coded data fit (upper bound: {}), or {} of standard data, or a mix in proportion. Coded \
              data survives one loss, not two.",
             bytes(coded),
-            bytes(limiting_zones_line),
+            bytes(upper_bound),
             bytes(statistics.effective_capacity),
         ));
         lines.push(format!(
@@ -293,7 +292,7 @@ fn lines(
         "Usable capacity: {} of {} ({}); that is {} of data, each byte stored {} time(s).",
         bytes(statistics.usable_capacity),
         bytes(statistics.total_capacity),
-        share(statistics.usable_capacity, statistics.total_capacity),
+        percentage(statistics.usable_capacity, statistics.total_capacity),
         bytes(statistics.effective_capacity),
         problem.copies - usize::from(layout.witness().is_some()),
     ));
@@ -318,7 +317,7 @@ fn lines(
             zone.total_replicated_partitions,
             bytes(zone.usable_capacity),
             bytes(zone.total_capacity),
-            share(zone.usable_capacity, zone.total_capacity),
+            percentage(zone.usable_capacity, zone.total_capacity),
         ));
         for node in &zone.nodes {
             lines.push(node_line(node, zone, statistics, problem));
@@ -373,7 +372,7 @@ fn node_line(
         node.new_partitions,
         bytes(node.usable_capacity),
         bytes(node.total_capacity),
-        share(node.usable_capacity, node.total_capacity),
+        percentage(node.usable_capacity, node.total_capacity),
     );
     let zone_is_full = zone.total_replicated_partitions as u64 >= problem.zone_limit();
     let why = if unused < statistics.partition_size {
@@ -393,7 +392,7 @@ fn node_line(
     format!("{line}; {} unused: {why}", bytes(unused))
 }
 
-fn share(part: u64, whole: u64) -> String {
+fn percentage(part: u64, whole: u64) -> String {
     let permille = u128::from(part) * 1000 / u128::from(whole.max(1));
     format!("{}.{} %", permille / 10, permille % 10)
 }
@@ -416,6 +415,6 @@ mod tests {
     fn sizes_use_decimal_units() {
         let texts = [0, 999, 1_000, 1_550, 4_000_000_000_000, u64::MAX].map(bytes);
         assert_eq!(texts, ["0 B", "999 B", "1.0 kB", "1.5 kB", "4.0 TB", "18446.7 PB"]);
-        assert_eq!(share(1, 3), "33.3 %");
+        assert_eq!(percentage(1, 3), "33.3 %");
     }
 }

@@ -1,9 +1,10 @@
 //! Minimum-cost maximum flow, for [`super::compute`].
 //!
-//! Primal-dual (Ford and Fulkerson): shortest distances under reduced costs (Dijkstra) tell which arcs a
-//! cheapest path may use; on those a blocking flow is pushed (Dinic) until none is left; and again. With
-//! costs of 0 and 1 there are few distinct distances, so few rounds. Deterministic: integers only, arcs
-//! are tried in the order they were added. Costs must not be negative.
+//! It uses the primal-dual method (Ford and Fulkerson). Each round runs Dijkstra's algorithm on the reduced costs to find the *tight*
+//! arcs, which lie on cheapest paths. It then saturates those paths with blocking flows (Dinic). Few rounds are needed, because all
+//! costs are 0 or 1.
+//!
+//! Costs must not be negative. The result is deterministic: only integers are used, and arcs are tried in the order in which they were added.
 
 use std::cmp::Reverse;
 use std::collections::{BinaryHeap, VecDeque};
@@ -69,8 +70,8 @@ impl Network {
         cost + potential[self.from[arc] as usize] - potential[to as usize]
     }
 
-    /// Raises the potentials by the distances from `source`; false if `sink` cannot be reached. Then the potentials beyond
-    /// the minimum cut rise so far that any new arc across it has a negative reduced cost.
+    /// Raises the potentials by the distances from `source`. Returns false if `sink` is unreachable. In that case, the potentials beyond
+    /// the minimum cut are raised so far that any new arc across the cut has a negative reduced cost.
     fn raise_potentials(
         &self,
         outgoing: &Outgoing,
@@ -135,7 +136,7 @@ impl Network {
         None
     }
 
-    /// Pushes a blocking flow along tight arcs that climb the levels; returns how much.
+    /// Pushes a blocking flow along the tight arcs that lead from each level to the next. Returns the amount pushed.
     fn push(
         &mut self,
         outgoing: &Outgoing,
@@ -214,7 +215,7 @@ mod tests {
 
     #[test]
     fn finds_the_minimum_cost_maximum_flow() {
-        // Taking the free arc 1→3 first would block the only way to push 2: it must be undone.
+        // The cheapest path, 0→1→2→3, blocks a second unit of flow, so the solver must undo its use of the arc 1→2.
         let mut network = Network::new(4);
         let arcs = [(0, 1, 1, 0), (0, 2, 1, 1), (1, 2, 1, 0), (1, 3, 1, 1), (2, 3, 1, 0)]
             .map(|(a, b, residual, cost)| (network.add(a, b, residual, cost), cost));

@@ -1,8 +1,8 @@
-//! How a forced layout is recognized (`common/docs/data-safety.md`, "Forced layouts").
+//! Recognizes a forced layout: one that `force-new-cluster` created without consensus (`common/docs/data-safety.md`, "Forced layouts").
 //!
-//! Consensus increments the epoch by one. `force-new-cluster` leaves a wide gap, which every later layout of that cluster inherits.
+//! A normal layout change increments the epoch by one. `force-new-cluster` skips many epochs instead, so other members can detect it by the gap.
 
-/// The epoch gap that release 0.3 leaves. This release leaves a multiple of it.
+/// The number of epochs by which `force-new-cluster` advances in release 0.3. This release advances by a multiple of it.
 const GAP: u64 = 1000;
 /// The largest multiplier of `GAP`. The multiplier is random, so that two separately forced nodes each detect the other's layout as forced.
 const MAX_GAPS: u64 = 1 << 20;

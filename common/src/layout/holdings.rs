@@ -26,9 +26,9 @@ pub enum PartitionState {
     None = 0,
     /// The node accepts writes and serves reads.
     Member = 1,
-    /// Rows to be dropped.
+    /// The rows remain from an earlier membership, and must be dropped.
     Leftover = 2,
-    /// Rows to be dropped, and to be pulled again from others.
+    /// The rows may lack acknowledged writes. They must be dropped, and pulled again from other replicas.
     Lost = 3,
 }
 
@@ -60,7 +60,7 @@ pub enum NotSynced {
 /// The states of all partitions on one node.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Holdings {
-    /// One byte a partition; empty before the first layout.
+    /// One encoded [`PartitionState`] per partition. Empty before the first layout.
     #[serde(with = "serde_bytes")]
     states: Vec<u8>,
     /// The newest layout version that this node has fully synced, or 0.
@@ -109,8 +109,9 @@ impl Holdings {
         }
     }
 
-    /// Updates the states when this node's stored layout changes from `before` to `after`. `has_full_history` means it certainly never stored
-    /// another layout: its register shows that it took part in agreeing on the first.
+    /// Updates the states when this node's stored layout changes from `before` to `after`.
+    ///
+    /// `has_full_history` is true if the node's Paxos state shows that it voted on its first layout. The node then cannot have been wiped.
     pub fn learn(&mut self, me: NodeId, before: &ActiveLayout, after: &ActiveLayout, has_full_history: bool) {
         use PartitionState::{Leftover, Lost, Member, None};
         let first = before.is_empty();
@@ -179,8 +180,8 @@ impl Holdings {
         Ok(())
     }
 
-    /// The partitions that this node must pull to sync the current version. If it was fully synced before, these are the ones whose sets or shares
-    /// changed; otherwise all that are assigned to it.
+    /// The partitions that this node must pull to sync the current version. A node that had fully synced the previous version pulls only
+    /// the partitions whose placement changed. Any other node pulls all of its partitions.
     pub fn to_sync(&self, me: NodeId, active: &ActiveLayout) -> Vec<Partition> {
         let version = active.current.version;
         if self.synced >= version {
@@ -262,7 +263,7 @@ mod tests {
     }
 
     /// The state of the partition on node 1 after it has stored the layouts of the epochs in `epochs`.
-    fn after(all: &[ActiveLayout], epochs: &[usize]) -> (Holdings, PartitionState) {
+    fn holdings_after(all: &[ActiveLayout], epochs: &[usize]) -> (Holdings, PartitionState) {
         let (mut holdings, mut before) = (Holdings::default(), &all[0]);
         for epoch in epochs {
             holdings.learn(node(1), before, &all[*epoch], true);
@@ -292,12 +293,12 @@ mod tests {
             (vec![4, 5], Member),
             (vec![4, 7], Member),
         ] {
-            assert_eq!(after(&all, &epochs).1, expected, "{epochs:?}");
+            assert_eq!(holdings_after(&all, &epochs).1, expected, "{epochs:?}");
         }
-        let (mut holdings, _) = after(&all, &[1, 4]);
+        let (mut holdings, _) = holdings_after(&all, &[1, 4]);
         holdings.dropped(node(1), &all[4], P);
         assert_eq!(holdings.state(P), None);
-        let (mut holdings, _) = after(&all, &[1, 5]);
+        let (mut holdings, _) = holdings_after(&all, &[1, 5]);
         holdings.refilled(P);
         assert_eq!(holdings.state(P), Leftover, "a refill only affects lost partitions");
         assert!(holdings.set_synced(node(1), &all[5], 3).is_err());
@@ -311,22 +312,22 @@ mod tests {
     #[test]
     fn missed_versions_make_a_leftover_only_where_the_set_changed() {
         let stays = states(&[1, 1, 1, 1]);
-        assert_eq!(after(&stays, &[1, 10]).1, Member);
+        assert_eq!(holdings_after(&stays, &[1, 10]).1, Member);
         let leaves = states(&[1, 2, 1, 1]);
-        assert_eq!(after(&leaves, &[1, 10]).1, Leftover);
+        assert_eq!(holdings_after(&leaves, &[1, 10]).1, Leftover);
         // The node missed two versions, so it cannot tell whether it stayed a member.
         assert_eq!(leaves[10].set_since(P), 3);
-        // The set has not changed since version 3, which it knows.
-        assert_eq!(after(&leaves, &[5, 10]).1, Member);
+        // The replica set has not changed since version 3, and the node has seen that version.
+        assert_eq!(holdings_after(&leaves, &[5, 10]).1, Member);
     }
 
     #[test]
     fn first_layout_is_synced_immediately_and_later_ones_explicitly() {
         let all = states(&[1, 2, 1]);
-        assert_eq!(after(&all, &[1]).0.synced(), 1);
-        assert_eq!(after(&all, &[1, 2, 3, 4]).0.synced(), 1);
-        assert_eq!(after(&all, &[7]).0.synced(), 0);
-        let (mut holdings, _) = after(&all, &[4, 5]);
+        assert_eq!(holdings_after(&all, &[1]).0.synced(), 1);
+        assert_eq!(holdings_after(&all, &[1, 2, 3, 4]).0.synced(), 1);
+        assert_eq!(holdings_after(&all, &[7]).0.synced(), 0);
+        let (mut holdings, _) = holdings_after(&all, &[4, 5]);
         assert_eq!(
             holdings.set_synced(node(1), &all[5], 2),
             Err(NotSynced::Version { requested: 2, current: 3 })
@@ -351,7 +352,7 @@ mod tests {
     fn rolled_back_node_resyncs_all_assigned_partitions() {
         let all = states(&[2, 1, 2, 1]);
         // Epochs: 1 on node 2; 4 on node 1; 7 on node 2; 8, 9, 10 back to node 1.
-        let (mut holdings, _) = after(&all, &[1]);
+        let (mut holdings, _) = holdings_after(&all, &[1]);
         holdings.handle_rollback(node(1), &all[1]);
         assert_eq!((holdings.state(P), holdings.synced()), (None, 0));
         // The node cannot know that it never held this partition.

@@ -1,4 +1,4 @@
-//! What is lost if some nodes never return. Every command that gives up on a node uses this (`common/docs/data-safety.md`).
+//! Computes which data is lost if some nodes never return. Every command that abandons a node uses it (`common/docs/data-safety.md`).
 
 use super::assignment::Layout;
 use super::partition::Partition;
@@ -87,7 +87,7 @@ mod tests {
     use super::*;
     use crate::layout::{Parameters, Role, ZoneRedundancy, compute};
 
-    /// The partitions, of four, that lose all rows, recent writes and blocks.
+    /// Returns how many of a layout's four partitions lose (all rows, recent writes, blocks).
     fn loss(coding: bool, surviving: [SurvivingData; 3]) -> (usize, usize, usize) {
         let role =
             |n: u8| Role { zone: format!("z{n}"), capacity: 1 << 40, tags: Vec::new(), witness: false };

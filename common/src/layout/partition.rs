@@ -19,7 +19,7 @@ pub fn partition_of_key(pk: &[u8], bits: u8) -> Partition {
     partition_of(&Hash::of(pk), bits)
 }
 
-/// The number of partitions, as a power of two, that suits a cluster of up to `nodes` storage nodes.
+/// The base-2 logarithm of the partition count that suits a cluster of up to `nodes` storage nodes.
 pub fn partition_bits_for(nodes: usize) -> u8 {
     let needed = nodes.saturating_mul(usize::from(PARTITIONS_PER_NODE));
     let mut choices = DEFAULT_PARTITION_BITS..MAX_CHOSEN_PARTITION_BITS;

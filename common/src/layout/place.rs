@@ -1,14 +1,14 @@
 //! Places the copies of all partitions with the fewest moves, as a minimum-cost flow (see [`super::solve`]).
 //!
-//! A network with an arc for every partition and node is too large for a large cluster. There, each partition is offered only
-//! the nodes that hold it and a few others. The prices of the solved network show which missing arcs could place more copies
-//! or save a move; some of those are added, and the network is solved again (column generation). When no missing arc could
-//! help, the result is as good as that of the complete network.
+//! In a large cluster, a flow network with an arc from every partition to every node is too big, so the solver uses column generation.
+//! Each partition starts with a few candidate nodes (*offers*), including those that already hold it. The vertex potentials (*prices*)
+//! of the solved network show which missing arcs could place more copies or save a move. Some of these arcs are added, and the network
+//! is solved again. When no missing arc could help, the result is as good as that of the complete network.
 
 use super::flow::Network;
 use super::solve::Problem;
 
-/// The network is complete up to this many pairs of a partition and a node, which take about 20 MB.
+/// Up to this many (partition, node) pairs, the complete network is solved directly. A network of this size takes about 20 MB.
 const MAX_COMPLETE: usize = 1 << 18;
 /// The maximum number of candidate nodes (offers) that one round adds for a partition.
 const OFFERS_PER_ROUND: usize = 12;
@@ -66,7 +66,7 @@ struct Solution {
 impl Placement<'_> {
     fn solve_complete(&self) -> Solution {
         let all: Vec<usize> = (0..self.slots.len()).collect();
-        self.route(&vec![all; self.held.len()])
+        self.solve_with_offers(&vec![all; self.held.len()])
     }
 
     /// Solves by column generation. Terminates because every round but the last adds an offer.
@@ -76,7 +76,7 @@ impl Placement<'_> {
         self.add_offers(&mut offers, None, per_round);
         let mut rounds = 0;
         loop {
-            let solution = self.route(&offers);
+            let solution = self.solve_with_offers(&offers);
             rounds += 1;
             let is_good_enough = solution.places_all && rounds >= MAX_ROUNDS;
             if is_good_enough || !self.add_offers(&mut offers, Some(&solution), per_round) {
@@ -85,8 +85,8 @@ impl Placement<'_> {
         }
     }
 
-    /// Offers each partition up to `count` more nodes that could improve on `last`. They are drawn in proportion to their free
-    /// slots. Returns whether any was added.
+    /// Adds up to `count` candidate nodes for each partition that could improve the previous solution, `last`. Nodes are drawn in
+    /// proportion to their free slots. Returns whether any was added.
     fn add_offers(&self, offers: &mut [Vec<usize>], last: Option<&Solution>, count: usize) -> bool {
         let mut free_slots = self.slots.to_vec();
         let placed = last.map_or(self.held, |solution| solution.assignment.as_slice());
@@ -106,7 +106,8 @@ impl Placement<'_> {
             drawn.clear();
             for (node, helps) in could_help.into_iter().enumerate() {
                 if helps && self.slots[node] > 0 {
-                    // A full node can help too, by passing a copy on, but it comes after those with free slots.
+                    // A full node is a candidate too, because one of its copies could move elsewhere. It gets a much lower weight than
+                    // nodes with free slots.
                     let weight = (free_slots[node] << 16) + 1;
                     drawn.push((self.problem.node_rank(node, partition) / weight, node));
                 }
@@ -135,7 +136,7 @@ impl Placement<'_> {
     }
 
     /// Solves the network in which each partition can go only to the nodes that it is offered.
-    fn route(&self, offers: &[Vec<usize>]) -> Solution {
+    fn solve_with_offers(&self, offers: &[Vec<usize>]) -> Solution {
         let problem = self.problem;
         let free_copies = (problem.copies - problem.redundancy) as u32;
         let mut network = Network::new(FIRST_NODE + self.slots.len());

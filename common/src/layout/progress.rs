@@ -1,16 +1,16 @@
 //! Each node's progress in a layout change, and when a phase may end (`common/docs/layout-phases.md`, "Which nodes are waited for").
 //!
-//! Pure. The rules, for a change from `old` to `current`:
+//! The module does no I/O. These rules apply to a change from `old` to `current`:
 //!
-//! - *introduced → synced* (reads move to `current`): every read quorum of every changed set must hold a node
-//!   that has all of the partition. So fewer than a read quorum of the set may lack it.
-//! - *synced → stable* (writes leave `old`): every read of `old` must discover the new epoch. So fewer than a read quorum of each changed old set may
-//!   be below this epoch.
-//! - In a changed partition with shares, *introduced* also waits for every node of the new set: each has a part of a block that the
-//!   others lack.
+//! - *introduced → synced* (reads move to `current`): every read must reach a node that has the whole partition. In each changed
+//!   replica set, the nodes that are not yet synced must therefore be fewer than a read quorum.
+//! - *synced → stable* (writes leave `old`): every read of `old` must discover the new epoch. In each changed old set, the nodes
+//!   that have not adopted this epoch must therefore be fewer than a read quorum.
+//! - With erasure coding or a witness, *introduced* also waits for every node of a changed set, because the nodes store different
+//!   parts of each block.
 //!
-//! Within these bounds only nodes that are *down* are not waited for. Nodes that the operator skipped are never
-//! waited for, and may break the bounds: [`risk`] tells where they would.
+//! A phase waits for every node that is up. It proceeds without a node that is *down* only if these rules still hold. It never waits for
+//! nodes that the operator has skipped, even if that breaks the rules; [`risk`] counts the affected partitions.
 
 use super::active::{ActiveLayout, Phase};
 use super::assignment::Layout;
@@ -29,12 +29,13 @@ pub struct Progress {
     pub incarnation: u64,
     /// Rises with every change within the incarnation.
     pub seq: u64,
-    /// The epoch below which it refuses every request.
+    /// The node's layout epoch. The node refuses every request with a lower epoch.
     pub epoch: u64,
     /// The newest layout version for which the node has all its rows and blocks, or 0.
     pub synced: u64,
-    /// Partitions it still has to pull rows of, and blocks it still has to fetch, for the current version.
+    /// The number of partitions whose rows the node still has to pull for the current version.
     pub partitions_left: u32,
+    /// The number of blocks that the node still has to fetch for the current version.
     pub blocks_left: u64,
     /// The node's own signature, in a cluster that requires signatures.
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -98,8 +99,9 @@ pub fn waits_for(active: &ActiveLayout, acks: &Acks) -> Vec<Wait> {
     awaited.filter_map(wait).collect()
 }
 
-/// Whether the next phase may begin ([`ActiveLayout::next_phase`]); when stable, whether a layout is queued. `down`: nodes that have been silent for
-/// too long. They are not waited for, provided that the quorum bounds hold.
+/// Whether the next phase may begin ([`ActiveLayout::next_phase`]). In the stable phase, this is true if a layout is queued.
+///
+/// `down` lists the nodes that have been silent for too long. The phase does not wait for them, provided that the module's quorum rules hold.
 ///
 /// Stale reports are safe, because progress is monotonic.
 pub fn may_advance(active: &ActiveLayout, acks: &Acks, down: &BTreeSet<NodeId>) -> bool {
@@ -133,7 +135,7 @@ fn quorum_bound_holds(active: &ActiveLayout, layout: &Layout, is_behind: impl Fn
     })
 }
 
-/// Whether every node of the changed partitions with shares is complete or skipped.
+/// Whether, in every changed partition with erasure coding or a witness, all nodes are synced or skipped.
 fn shares_are_complete(active: &ActiveLayout, is_behind: impl Fn(NodeId) -> bool) -> bool {
     let is_ready = |node: &NodeId| !is_behind(*node) || active.skipped.contains(node);
     let mut changed = active.changed_partitions().into_iter().filter(|p| active.has_shares(*p));
@@ -165,8 +167,8 @@ pub fn risk(active: &ActiveLayout, acks: &Acks, nodes: &BTreeSet<NodeId>) -> usi
     active.changed_partitions().iter().filter(|partition| at_risk(partition)).count()
 }
 
-/// Whether `node` may drop the rows of `partition` that it keeps from an earlier membership: immediately if the partition was reassigned to
-/// it (the rows may lack deletions), else when all current replicas are fully synced.
+/// Whether `node` may drop the rows of `partition` that remain from an earlier membership. Normally it must wait until all current
+/// replicas are fully synced. If the partition was assigned to it again, it drops the rows immediately, because they may lack deletions.
 pub fn may_drop(active: &ActiveLayout, acks: &Acks, node: NodeId, partition: Partition) -> bool {
     if active.holds(node, partition) {
         return true;
@@ -208,7 +210,7 @@ mod tests {
         first.apply(layout(&first, &[1, 4, 5])).unwrap()
     }
 
-    /// `(node, epoch, synced)`.
+    /// Builds progress reports from `(node, epoch, synced version)` tuples.
     fn acks(reports: &[(u8, u64, u64)]) -> Acks {
         let ack = |&(i, epoch, synced): &(u8, u64, u64)| {
             (node(i), Progress { epoch, synced, partitions_left: 7, blocks_left: 9, ..Progress::default() })

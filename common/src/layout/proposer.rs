@@ -1,5 +1,5 @@
-//! The proposing side of the layout's Paxos: what to send next, given the answers so far. Pure; the
-//! caller sends, waits, draws random numbers and backs off.
+//! The Paxos proposer for layout changes, as a state machine that decides what to send next. The caller sends the messages, waits, draws
+//! random numbers and backs off.
 //!
 //! ```text
 //! prepare to all acceptors → quorum of promises → accept to all → quorum of accepts → committed: learn to all
@@ -7,11 +7,12 @@
 //! If an acceptor has already accepted a value, the proposer adopts it instead of its own. The wanted layout
 //! then conflicts with it (as [`Step::Done`] reports) and must be recomputed.
 //!
-//! The acceptors of an epoch are the storage nodes of the previous epoch. That layout is committed, so all proposers
-//! use the same acceptors; a majority decides. Before the first layout there are none: there all nodes
-//! of the proposed layout must agree, and a proposer that meets another proposal on one of its nodes goes through
-//! both phases with *that* proposal's nodes. So two first layouts that share a node are never both
-//! committed.
+//! The acceptors of an epoch are the storage nodes of the previous epoch, and a majority of them decides. The previous layout is
+//! committed, so all proposers use the same acceptors.
+//!
+//! A cluster's first layout has no previous epoch, so all nodes of the proposed layout must agree. If one of them has accepted another
+//! proposal, the proposer adopts it and repeats both phases with the nodes of that proposal. Two first layouts that share a node are
+//! therefore never both committed.
 
 use super::active::ActiveLayout;
 use super::error::InvalidLayout;
@@ -53,8 +54,8 @@ pub enum Step {
     Restart,
     /// This layout is committed: send *learn* with it to every node. `won` is false if a concurrent proposal was committed instead.
     Done { layout: ActiveLayout, won: bool },
-    /// Too few acceptors answer; these are missing. Nothing is known to have changed, but the wanted
-    /// layout may still come into force, if another proposer finds it accepted somewhere.
+    /// Too few acceptors replied; `missing` lists those that did not. The wanted layout may still be committed later, if another
+    /// proposer finds that a node has accepted it.
     Unreachable { missing: Vec<NodeId> },
     /// An acceptor rejected the layout as invalid.
     Invalid { node: NodeId, why: String },

@@ -148,8 +148,8 @@ impl Tracker {
         state
     }
 
-    /// The pending nodes whose reply would count towards a quorum, best first: those that belong to more of the
-    /// sets still short of their quorum, then in the order of the sets. Empty once the state is decided.
+    /// The pending nodes whose reply would count towards a quorum. Nodes that help more sets reach their quorum come first, and ties
+    /// keep the order of the sets. Empty once the outcome is decided.
     pub fn missing(&self) -> Vec<NodeId> {
         if self.state() != QuorumState::Pending {
             return Vec::new();

@@ -1,10 +1,9 @@
-//! Consensus on the next layout, so that concurrent changes cannot split the cluster: a single-decree Paxos (Lamport, "Paxos Made Simple", 2001) per
-//! epoch, as the pure state of one storage node.
+//! A storage node's Paxos acceptor for layout changes. Each epoch is decided by single-decree Paxos (Lamport, "Paxos Made Simple",
+//! 2001), so that concurrent changes cannot split the cluster. The module does no I/O.
 //!
-//! Guarantees, as long as the caller makes the register durable before it answers and never loses it:
-//! at most one layout is committed for an epoch (each epoch's acceptors follow from the one before, see
-//! [`super::acceptors`]). The first epoch has no predefined acceptors, so its guarantee holds only among
-//! layouts that share a node; [`LayoutRegister::learn`] reports two that do not as a conflict.
+//! At most one layout is committed for each epoch, provided that the caller makes the register durable before it replies and never loses
+//! it. The previous epoch determines the acceptors ([`super::acceptors`]). The first epoch has no predefined acceptors, so two first
+//! layouts without a common node can both be committed. [`LayoutRegister::learn`] reports that case as a conflict.
 
 use super::active::ActiveLayout;
 use super::error::InvalidLayout;

@@ -7,11 +7,11 @@ use serde::{Deserialize, Serialize};
 pub struct Role {
     /// The node's site: nodes of one zone may fail together. Not empty.
     pub zone: String,
-    /// Bytes the node offers for data, above zero. For a witness, the size of its spool.
+    /// The bytes that the node offers for data; never zero. For a witness, this is the size of its spool (its temporary block storage).
     pub capacity: u64,
     /// Free-form labels for operators.
     pub tags: Vec<String>,
-    /// The node stores all rows, but blocks only until both other zones have them.
+    /// Whether the node is a witness: it stores all metadata, but keeps a block only until both other zones have it.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub witness: bool,
 }

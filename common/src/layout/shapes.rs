@@ -1,9 +1,9 @@
-//! Chooses the shares of a layout once its sets of nodes are known.
+//! Chooses each node's share of a block (all of it, a fragment, or nothing), once the layout's replica sets are known.
 //!
-//! With erasure coding, a partition is stored either as *halves* (three fragments) or as a *pair* (two whole copies, and
-//! nothing on the third node). Halves take less space in total, but a pair relieves a small node. The mix that gives the most
-//! coded space is found by bisection over the partition size, with a local search at each size. The search starts from the
-//! previous shapes and changes a partition only to relieve a node that is over its capacity, so little data moves.
+//! With erasure coding, a partition has one of two *shapes*: *halves* (three fragments of half a block each) or a *pair* (two whole
+//! copies, and nothing on the third node). Halves take less space in total, but a pair takes load off a small node. The mix that fits
+//! the most coded data is found by bisection over the partition size, with a local search at each size. The search starts from the
+//! previous shapes and changes a partition only if one of its nodes is over capacity, so little data moves.
 
 use super::assignment::Layout;
 use super::share::Share;
@@ -33,7 +33,7 @@ impl Shape {
         shares.iter().position(|share| *share == Share::Nothing).map_or(Self::Halves, Self::Pair)
     }
 
-    /// Half blocks that `slot` stores of each block.
+    /// The amount of each block that `slot` stores, in half blocks.
     fn halves(self, slot: usize) -> u64 {
         match self {
             Self::Halves => 1,
@@ -43,7 +43,7 @@ impl Shape {
     }
 }
 
-/// The shares for the sets of `layout`, whose roles and parameters have been checked. Empty without coding or a witness.
+/// Chooses the shares for each replica set of `layout`, whose roles and parameters must be valid. Empty without erasure coding or a witness.
 pub(super) fn choose(layout: &Layout, previous: Option<&Layout>) -> Vec<Vec<Share>> {
     if let Some(witness) = layout.roles.values().position(|role| role.witness) {
         let share = |node: &u16| if usize::from(*node) == witness { Share::Nothing } else { Share::Whole };
@@ -63,7 +63,7 @@ pub(super) fn choose(layout: &Layout, previous: Option<&Layout>) -> Vec<Vec<Shar
     while let Some(better) = search.improve(&shapes) {
         shapes = better;
     }
-    number_fragments(layout, &shapes, &inherited)
+    assign_shares(layout, &shapes, &inherited)
 }
 
 /// The largest partition size that fits, in bytes. Each node is given as (capacity, half blocks stored).
@@ -72,7 +72,7 @@ pub(super) fn largest_partition(nodes: impl Iterator<Item = (u64, u64)>) -> u64 
     sizes.min().map_or(0, |size| u64::try_from(size).unwrap_or(u64::MAX))
 }
 
-/// The previous share of each slot of a partition. A new node takes over that of a node that left, preferably from its zone.
+/// The previous share of each slot of a partition. A new node inherits the share of a node that left, preferably one in the same zone.
 fn inherit(layout: &Layout, previous: Option<&Layout>, partition: usize) -> Vec<Share> {
     let ids = |layout: &Layout| -> Vec<NodeId> {
         layout.assignment[partition].iter().map(|node| layout.nodes[usize::from(*node)]).collect()
@@ -99,7 +99,7 @@ struct Search<'a> {
 }
 
 impl Search<'_> {
-    /// Half blocks on each node, for one block in each partition.
+    /// The load of each node in half blocks, assuming that every partition holds one block.
     fn loads(&self, shapes: &[Shape]) -> Vec<u64> {
         let mut loads = vec![0; self.capacities.len()];
         for (set, shape) in self.sets.iter().zip(shapes) {
@@ -134,8 +134,9 @@ impl Search<'_> {
         best.filter(|_| reached - before > before / MIN_GAIN)
     }
 
-    /// Changes one shape at a time while that lowers the sum of the squared overloads at partitions of `size` bytes. Squaring
-    /// lets a heavily overloaded node pass load to full ones, which pass it on in turn.
+    /// Searches for shapes with which partitions of `size` bytes fit. It changes one shape at a time, as long as that lowers the sum of
+    /// the nodes' squared overloads. Squaring lets a heavily overloaded node shift load to nodes that are just full, which then shift it
+    /// further.
     fn fit(&self, start: &[Shape], size: u64) -> Vec<Shape> {
         let limit = |capacity: &u64| u64::try_from(2 * u128::from(*capacity) / u128::from(size));
         let limits: Vec<u64> = self.capacities.iter().map(|each| limit(each).unwrap_or(u64::MAX)).collect();
@@ -166,7 +167,7 @@ impl Search<'_> {
 
 /// Turns shapes into shares. Fragments that exist keep their slots. New parity fragments are spread evenly, because reads
 /// prefer the two halves.
-fn number_fragments(layout: &Layout, shapes: &[Shape], inherited: &[Vec<Share>]) -> Vec<Vec<Share>> {
+fn assign_shares(layout: &Layout, shapes: &[Shape], inherited: &[Vec<Share>]) -> Vec<Vec<Share>> {
     let is_coded = |shares: &[Share]| shares.iter().all(|share| matches!(share, Share::Fragment(_)));
     // For each node, its fragments minus three times its parity fragments: zero if exactly a third are parity.
     let mut parity_deficit = vec![0_i64; layout.nodes.len()];

@@ -1,4 +1,5 @@
-//! Which layouts may have erasure coding or a witness, and which shares they may have.
+//! Validates the use of erasure coding or a witness (a metadata-only node) in a layout: the roles and parameters that each requires, and
+//! the share of a block that each node stores.
 
 use super::error::{InvalidLayout, LayoutError};
 use super::role::{Parameters, Role};
@@ -44,8 +45,10 @@ pub(super) fn check(roles: &BTreeMap<NodeId, Role>, parameters: &Parameters) -> 
     }
 }
 
-/// Checks the shares of a layout whose sets are valid. Each node of a set is then in a zone of its own, so shares that survive
-/// the loss of any node also survive that of any zone. The disks of one machine are the exception: they share a zone.
+/// Checks that blocks survive the loss of any one node. The replica sets must already be valid.
+///
+/// The nodes of a set are in different zones, so blocks then also survive the loss of any zone. The exception is a layout of the disks
+/// of one machine, which all share a zone.
 pub(super) fn validate(
     roles: &BTreeMap<NodeId, Role>,
     parameters: &Parameters,

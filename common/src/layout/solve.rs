@@ -1,31 +1,32 @@
-//! The optimisation behind [`super::compute`].
+//! Models partition placement as a flow problem, and finds the largest feasible partition size for [`super::compute`].
 //!
-//! The constraints are those of a flow. Each partition sends `redundancy` units that must go to different
-//! zones and `copies - redundancy` units that are free to go anywhere; a zone passes at most one unit of a
-//! partition to each of its nodes; a node takes `capacity / size` units in all. An assignment exists iff
-//! the flow can carry everything.
+//! One unit of flow is one copy. Each partition sends `redundancy` units that must go to different zones, and `copies - redundancy` free
+//! units that may go anywhere. A node takes at most one unit of each partition, and `capacity / size` units in total. An assignment
+//! exists if and only if the network can carry all units.
 //!
-//! Partitions are interchangeable for feasibility, so the average of a flow over all permutations of
-//! the partitions is a flow too, and (capacities being integers) the full flow exists iff the flow summed over
-//! the partitions does. The summed flow has two sources, so its minimum cut is a sum over zones, either for the
-//! units that must spread or for all of them ([`Problem::shortfall`]; the cut for the free units alone is
-//! never the smallest). The largest size is found by bisection over that test, with no flow at all.
-//! The assignment is then one minimum-cost flow: a copy costs 1 on a node that does not hold it yet ([`super::place`]).
+//! Feasibility can be tested without computing a flow. All partitions have the same constraints and all capacities are integers, so it
+//! is enough to test a network in which the partitions are merged. That network has two sources: the units that need different zones,
+//! and the free units. Its minimum cut is a sum over the zones, either for the first source or for both ([`Problem::shortfall`]). The
+//! cut for the free units alone is never the smallest.
+//!
+//! Bisection over this test finds the largest size. [`super::place`] then computes the assignment as a minimum-cost flow, in which a
+//! copy costs 1 on a node that does not hold it yet.
 
 use super::role::{Parameters, Role};
 use crate::hash::Hash;
 use crate::id::NodeId;
 use std::collections::{BTreeMap, BTreeSet};
 
-/// Roles and parameters as numbers; nodes in order of id, zones in order of name.
+/// The solver's input. Nodes are indexed in order of id, and zones in order of name.
 pub(super) struct Problem {
     pub(super) partitions: usize,
     pub(super) copies: usize,
     /// Different zones each partition must touch.
     pub(super) redundancy: usize,
     pub(super) zones: Vec<String>,
-    /// For each node its capacity in bytes and the number of its zone. A witness can hold every partition.
+    /// The capacity of each node in bytes. A witness (a metadata-only node) counts as unlimited.
     pub(super) capacity: Vec<u64>,
+    /// The zone of each node, as an index into `zones`.
     pub(super) zone: Vec<usize>,
     /// For each zone its nodes.
     members: Vec<Vec<usize>>,
@@ -68,9 +69,10 @@ impl Problem {
         }
     }
 
-    /// Makes the nodes of a zone with spare capacity take partitions in proportion to their capacities, even if that moves copies. Coded data can use
-    /// that space, but only on nodes that hold partitions. Valid only with one copy per zone: every zone then still takes as many
-    /// partitions as it can use, so the largest size does not change.
+    /// Makes the nodes of each zone take partitions in proportion to their capacities, even if that moves copies. Erasure-coded data can
+    /// use a zone's spare capacity, but only on nodes that hold partitions.
+    ///
+    /// Call this only if each zone holds at most one copy of a partition. The largest partition size is then unaffected.
     pub(super) fn fill_zones_evenly(&mut self) {
         let all = self.partitions as u64;
         let size_of = |nodes: &Vec<usize>| {
@@ -89,8 +91,8 @@ impl Problem {
         (0..self.capacity.len()).map(|node| self.slots(node, size)).collect()
     }
 
-    /// The rank of `node` in a pseudorandom preference order for `partition`. It spreads the partitions of a node over all others, so that many nodes
-    /// help when it is lost; and a new node does not change the order of others.
+    /// The rank of `node` in a pseudorandom preference order for `partition`. The order spreads a node's partitions over many peers,
+    /// which then share the repair if the node is lost. Adding a node does not change the order of the others.
     pub(super) fn node_rank(&self, node: usize, partition: usize) -> u64 {
         mix(self.node_key[node] ^ mix(partition as u64))
     }

@@ -1,4 +1,4 @@
-//! How much data fits into a layout, and how much each node stores of it.
+//! Computes the usable capacity of a layout, and the amount of data that each node stores.
 
 use super::assignment::Layout;
 use super::partition::Partition;
@@ -33,8 +33,8 @@ impl Layout {
         u64::try_from((total - largest).min(total * 2 / 3)).unwrap_or(u64::MAX)
     }
 
-    /// Half blocks that each node stores for one block of `class` in each partition. If `next` is given, those that it stores
-    /// during the change to that layout, when it must cover both its old and its new share.
+    /// The load of each node in half blocks, assuming that every partition holds one block of `class`. If `next` is given, returns the
+    /// load during the change to that layout, when each node must store what both layouts assign to it.
     pub fn halves_by_node(&self, class: StorageClass, next: Option<&Self>) -> BTreeMap<NodeId, u64> {
         let mut halves: BTreeMap<NodeId, u64> = BTreeMap::new();
         for partition in (0..self.partitions()).map(|partition| Partition(partition as u16)) {
@@ -54,7 +54,7 @@ impl Layout {
         self.roles.iter().find(|(_, role)| role.witness).map(|(node, _)| *node)
     }
 
-    /// [`Self::halves_by_node`] for coded data and all nodes in order.
+    /// The load of each node for erasure-coded data, as in [`Self::halves_by_node`], but indexed like `nodes`.
     fn coded_halves(&self) -> Vec<u64> {
         let mut halves = vec![0; self.nodes.len()];
         for (node, share) in self.assignment.iter().flatten().zip(self.shares.iter().flatten()) {

@@ -1,7 +1,7 @@
-//! Changes an operator prepares before applying them: a CRDT, so that every gateway can stage.
+//! Layout changes that an operator has staged but not yet applied. They form a CRDT of last-writer-wins registers, so any gateway can stage changes.
 //!
-//! Clearing writes "nothing" over each change that was seen, so a change staged at the same time elsewhere survives it. A stamp must exceed
-//! [`StagedChanges::floor`] to be sure to win.
+//! Clearing overwrites each known change with an empty value, so a change that is staged concurrently on another gateway survives. To
+//! override all earlier changes, a new change needs a stamp above [`StagedChanges::floor`].
 
 use super::assignment::Layout;
 use super::partition::partition_bits_for;
@@ -55,15 +55,15 @@ impl Serialize for StagedChanges {
     }
 }
 
-/// Names a register.
+/// Identifies one register of [`StagedChanges`].
 #[derive(Clone, Copy, Serialize)]
-enum Subject {
+enum RegisterId {
     Role(NodeId),
     Parameters,
     PartitionBits,
 }
 
-impl Subject {
+impl RegisterId {
     fn with_digest<T: Serialize>(self, register: &Lww<T>) -> (Self, Hash) {
         (self, Hash::of(&msgpack(&[], &(self, register))))
     }
@@ -84,19 +84,19 @@ impl StagedChanges {
     /// Withdraws the offers of the nodes that have a role in `layout`, which only an operator may change.
     pub fn withdraw_offers(&mut self, layout: &Layout) {
         for node in &layout.nodes {
-            if self.offered_by(*node, Subject::Role(*node)).is_some() {
+            if self.offered_by(*node, RegisterId::Role(*node)).is_some() {
                 self.withdraw_role(*node, Stamp { micros: 1, writer: 0 });
             }
         }
     }
 
     /// The registers that were ever written, with their digests.
-    fn registers(&self) -> Vec<(Subject, Hash)> {
-        let roles = self.roles.iter().map(|(node, register)| Subject::Role(*node).with_digest(register));
+    fn registers(&self) -> Vec<(RegisterId, Hash)> {
+        let roles = self.roles.iter().map(|(node, register)| RegisterId::Role(*node).with_digest(register));
         let parameters =
-            (self.parameters != Lww::default()).then(|| Subject::Parameters.with_digest(&self.parameters));
+            (self.parameters != Lww::default()).then(|| RegisterId::Parameters.with_digest(&self.parameters));
         let bits = (!was_never_staged(&self.partition_bits))
-            .then(|| Subject::PartitionBits.with_digest(&self.partition_bits));
+            .then(|| RegisterId::PartitionBits.with_digest(&self.partition_bits));
         roles.chain(parameters).chain(bits).collect()
     }
 
@@ -107,31 +107,32 @@ impl StagedChanges {
         self.signatures = self.registers().into_iter().map(signed).collect();
     }
 
-    /// Keeps the registers whose signature is in `verified` or passes `is_valid`. For a signer's own offer, `is_valid` also receives the role.
+    /// Drops every register that lacks a valid signature. Signatures that also appear in `verified` are trusted, and `is_valid` checks
+    /// the others. If a register is the role that the signer offered for itself, `is_valid` also receives that role.
     pub fn retain_signed(
         &mut self,
         verified: &Self,
         is_valid: impl Fn(Hash, &Signed, Option<&Role>) -> bool,
     ) {
         let signatures = std::mem::take(&mut self.signatures);
-        for (subject, digest) in self.registers() {
+        for (register_id, digest) in self.registers() {
             let signed = signatures.get(&digest).filter(|signed| {
                 verified.signatures.get(&digest) == Some(*signed)
-                    || is_valid(digest, signed, self.offered_by(signed.signer, subject))
+                    || is_valid(digest, signed, self.offered_by(signed.signer, register_id))
             });
-            match (signed, subject) {
+            match (signed, register_id) {
                 (Some(signed), _) => _ = self.signatures.insert(digest, *signed),
-                (None, Subject::Role(node)) => _ = self.roles.remove(&node),
-                (None, Subject::Parameters) => self.parameters = Lww::default(),
-                (None, Subject::PartitionBits) => self.partition_bits = Lww::default(),
+                (None, RegisterId::Role(node)) => _ = self.roles.remove(&node),
+                (None, RegisterId::Parameters) => self.parameters = Lww::default(),
+                (None, RegisterId::PartitionBits) => self.partition_bits = Lww::default(),
             }
         }
     }
 
-    fn offered_by(&self, signer: NodeId, subject: Subject) -> Option<&Role> {
-        match (subject, self.roles.get(&signer)?) {
+    fn offered_by(&self, signer: NodeId, register_id: RegisterId) -> Option<&Role> {
+        match (register_id, self.roles.get(&signer)?) {
             (
-                Subject::Role(node),
+                RegisterId::Role(node),
                 Lww { stamp: Stamp { micros: 0, .. }, value: Change::Assign(role), .. },
             ) if node == signer => Some(role),
             _ => None,
@@ -194,8 +195,8 @@ impl StagedChanges {
         self.parameters().copied().unwrap_or(layout.parameters)
     }
 
-    /// The number of partitions that `layout` would have with these changes, as a power of two. Only the first layout sets it:
-    /// to the staged number, or else to enough for its nodes.
+    /// The base-2 logarithm of the partition count that `layout` would have with these changes. The count is fixed by the first layout,
+    /// which uses the staged value, or else enough partitions for its nodes.
     pub fn partition_bits_for(&self, layout: &Layout) -> u8 {
         if !layout.is_empty() {
             return layout.bits;

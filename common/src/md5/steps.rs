@@ -1,6 +1,6 @@
-//! The steps of MD5 (RFC 1321, section 3.4), for registers of any kind.
+//! The steps of MD5 (RFC 1321, section 3.4), shared by the AVX and NEON implementations.
 
-/// Streams hashed together.
+/// The number of streams that are hashed in parallel.
 pub(super) const LANES: usize = 8;
 
 /// The four words of each stream's state: the same word of all streams side by side.
@@ -10,7 +10,7 @@ pub(super) type Blocks<'a> = [&'a [[u8; 64]]; LANES];
 /// An implementation of the MD5 compression function for all lanes.
 pub(super) type Compress = fn(&mut States, &Blocks<'_>);
 
-/// For each round: the first word, the distance to the next, and the rotations.
+/// For each round: the index of the first message word, the stride between words, and the rotation counts.
 pub(super) const ROUNDS: [(usize, usize, [i32; 4]); 4] =
     [(0, 1, [7, 12, 17, 22]), (1, 5, [5, 9, 14, 20]), (5, 3, [4, 11, 16, 23]), (0, 7, [6, 10, 15, 21])];
 

@@ -1,4 +1,4 @@
-//! The failure rates and speeds that a plan assumes: their defaults, ranges and sources.
+//! The failure rates and speeds that capacity planning (`hayloft plan`) assumes, with their defaults, valid ranges and sources.
 
 use super::error::PlanError;
 use super::year::DAY_SECS;
@@ -119,7 +119,7 @@ impl PlanAssumptions {
         .collect()
     }
 
-    /// Name, value, option, and the source of the default.
+    /// For each assumption: its name, its value, its command-line option, and the source of its default.
     fn rows(&self) -> [(&'static str, String, &'static str, &'static str); 12] {
         let percent = |fraction: f64, of: &str| format!("{} % {of}", (fraction * 1e8).round() / 1e6);
         let time = |secs: u64| format_duration(Duration::from_secs(secs));

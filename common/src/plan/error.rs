@@ -1,11 +1,11 @@
-//! The limits of a request, and why one is refused.
+//! The size limits and validation errors of a capacity planning request (`hayloft plan`).
 
 use super::scheme::Scheme;
 
 /// The most storage nodes in a plan. It bounds the work of computing the layouts.
 pub const MAX_NODES: usize = 100;
 pub(super) const MAX_DISKS: usize = 100;
-/// 10 PB, so that the sum over all nodes fits easily in 64 bits.
+/// The largest capacity of a node: 10 PB, so that the sum over all nodes fits easily in 64 bits.
 pub(super) const MAX_NODE_BYTES: u128 = 10_000_000_000_000_000;
 pub(super) const MAX_NAME_BYTES: usize = 255;
 

@@ -1,4 +1,5 @@
-//! The failure model of both the closed-form estimate and the Monte Carlo run. Rates are per year, times in years.
+//! The model of disk and site failures for capacity planning. The closed-form estimate and the Monte Carlo simulation both use it. Rates
+//! are per year, and times are in years.
 
 use super::assumptions::PlanAssumptions;
 use super::placement::Placement;

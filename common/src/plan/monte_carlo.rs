@@ -1,5 +1,5 @@
-//! Cross-checks the closed-form estimate: draws failures at random, one after the other, and counts the losses. It shares the
-//! placement and the failures with the closed form, but not the cut sets.
+//! A Monte Carlo simulation of data loss, which cross-checks the closed-form estimate in `risk.rs`. It draws random failures in sequence
+//! and counts the losses. It uses the same placement and failure model as the estimate, but does not rely on its cut sets.
 
 use super::failures::{Failure, Failures};
 use super::placement::{Group, Members, Placement};
@@ -28,19 +28,19 @@ pub struct SimulatedLoss {
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Unit {
+enum Component {
     Disk { node: usize, disk: usize },
     Site(usize),
 }
 
 #[derive(Clone, Copy)]
 enum Event {
-    Failure { unit: Unit, duration: f64 },
+    Failure { component: Component, duration: f64 },
     BadSector { node: usize },
 }
 
 /// A block with a bad sector.
-struct Damage<'a> {
+struct DamagedBlock<'a> {
     group: &'a Group,
     damaged: Members,
     /// For each member, the disk that has the block.
@@ -53,7 +53,7 @@ struct Random(u64);
 
 impl Random {
     /// Uniform in (0, 1].
-    fn unit(&mut self) -> f64 {
+    fn uniform(&mut self) -> f64 {
         self.0 = self.0.wrapping_add(0x9e37_79b9_7f4a_7c15);
         let value = (self.0 ^ (self.0 >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
         let value = (value ^ (value >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
@@ -80,7 +80,7 @@ impl<T: Copy> Weighted<T> {
 
     /// `None` if there are no items.
     fn draw(&self, random: &mut Random) -> Option<T> {
-        let point = random.unit() * self.total();
+        let point = random.uniform() * self.total();
         self.0.get(self.0.partition_point(|(_, sum)| *sum < point)).map(|(item, _)| *item)
     }
 }
@@ -88,15 +88,15 @@ impl<T: Copy> Weighted<T> {
 struct Run<'a> {
     placement: &'a Placement,
     scrub_interval: f64,
-    /// For each node, the weighted locations of a bad sector: a group, and the node's index in it.
+    /// For each node, the data that a bad sector can hit, weighted by size: a group of partitions, and the node's index among the group's members.
     contents: Vec<Weighted<(&'a Group, usize)>>,
     /// For each node, its disks by size.
     disks: Vec<Weighted<usize>>,
     random: Random,
     now: f64,
     /// The failed disks and sites, each with the time at which its repair ends.
-    failed: Vec<(Unit, f64)>,
-    damages: Vec<Damage<'a>>,
+    failed: Vec<(Component, f64)>,
+    damaged_blocks: Vec<DamagedBlock<'a>>,
     losses: u64,
     block_losses: u64,
     steps: usize,
@@ -116,7 +116,7 @@ pub(super) fn run(placement: &Placement, failures: &Failures, seed: u64, cases: 
         random: Random(seed),
         now: 0.0,
         failed: Vec::new(),
-        damages: Vec::new(),
+        damaged_blocks: Vec::new(),
         losses: 0,
         block_losses: 0,
         steps: 0,
@@ -125,7 +125,7 @@ pub(super) fn run(placement: &Placement, failures: &Failures, seed: u64, cases: 
         && run.steps < MAX_STEPS
         && let Some(event) = events.draw(&mut run.random)
     {
-        let interval = -run.random.unit().ln() / events.total();
+        let interval = -run.random.uniform().ln() / events.total();
         run.step(interval, event);
     }
     let counted = |cases: u64| SimulatedLoss {
@@ -137,25 +137,30 @@ pub(super) fn run(placement: &Placement, failures: &Failures, seed: u64, cases: 
 
 /// All possible events, weighted by their rates.
 fn events(failures: &Failures) -> Weighted<Event> {
-    let event =
-        |unit: Unit, failure: &Failure| (Event::Failure { unit, duration: failure.duration }, failure.rate);
+    let event = |component: Component, failure: &Failure| {
+        (Event::Failure { component, duration: failure.duration }, failure.rate)
+    };
     let mut events = Vec::new();
     for (node, disks) in failures.disks.iter().enumerate() {
         events.extend(
-            disks.iter().enumerate().map(|(disk, failure)| event(Unit::Disk { node, disk }, failure)),
+            disks.iter().enumerate().map(|(disk, failure)| event(Component::Disk { node, disk }, failure)),
         );
         events.push((Event::BadSector { node }, failures.bad_sector_rate * disks.len() as f64));
     }
-    events.extend(failures.sites.iter().enumerate().map(|(site, failure)| event(Unit::Site(site), failure)));
+    events.extend(
+        failures.sites.iter().enumerate().map(|(site, failure)| event(Component::Site(site), failure)),
+    );
     Weighted::new(events)
 }
 
 /// The members that have lost any of the group's blocks. If `disks` gives one block's disk on each member, only that block is considered.
-fn failed_members(group: &Group, failed: &[(Unit, f64)], disks: Option<&[usize]>) -> Members {
+fn failed_members(group: &Group, failed: &[(Component, f64)], disks: Option<&[usize]>) -> Members {
     group.select(|i, member| {
-        failed.iter().any(|(unit, _)| match *unit {
-            Unit::Disk { node, disk } => node == member.node && disks.is_none_or(|disks| disks[i] == disk),
-            Unit::Site(site) => site == member.site,
+        failed.iter().any(|(component, _)| match *component {
+            Component::Disk { node, disk } => {
+                node == member.node && disks.is_none_or(|disks| disks[i] == disk)
+            }
+            Component::Site(site) => site == member.site,
         })
     })
 }
@@ -165,14 +170,14 @@ impl Run<'_> {
         self.now += interval;
         let now = self.now;
         self.failed.retain(|(_, until)| *until > now);
-        self.damages.retain(|damage| damage.until > now);
-        self.steps += (1 + self.failed.len()) * (1 + self.damages.len());
+        self.damaged_blocks.retain(|damage| damage.until > now);
+        self.steps += (1 + self.failed.len()) * (1 + self.damaged_blocks.len());
         match event {
-            Event::Failure { unit, duration } => self.fail(unit, duration),
+            Event::Failure { component, duration } => self.fail(component, duration),
             Event::BadSector { node } => self.damage(node),
         }
         let (failed, block_losses) = (&self.failed, &mut self.block_losses);
-        self.damages.retain(|damage| {
+        self.damaged_blocks.retain(|damage| {
             let members = failed_members(damage.group, failed, Some(&damage.disks));
             let is_lost = damage.group.is_fatal(members | damage.damaged);
             *block_losses += u64::from(is_lost && !damage.group.is_fatal(members));
@@ -180,15 +185,15 @@ impl Run<'_> {
         });
     }
 
-    fn fail(&mut self, unit: Unit, duration: f64) {
-        if self.failed.iter().any(|(other, _)| *other == unit) {
+    fn fail(&mut self, component: Component, duration: f64) {
+        if self.failed.iter().any(|(other, _)| *other == component) {
             return;
         }
         let before = self.failed.len();
-        self.failed.push((unit, self.now + duration));
+        self.failed.push((component, self.now + duration));
         self.steps += self.placement.groups.len() * self.failed.len();
         let is_lost =
-            |group: &Group, failed: &[(Unit, f64)]| group.is_fatal(failed_members(group, failed, None));
+            |group: &Group, failed: &[(Component, f64)]| group.is_fatal(failed_members(group, failed, None));
         let is_newly_lost =
             |group: &Group| is_lost(group, &self.failed) && !is_lost(group, &self.failed[..before]);
         self.losses += u64::from(self.placement.groups.iter().any(is_newly_lost));
@@ -198,7 +203,7 @@ impl Run<'_> {
         let Some((group, index)) = self.contents[node].draw(&mut self.random) else { return };
         let disks = group.members.iter().map(|member| self.disks[member.node].draw(&mut self.random));
         let Some(disks) = disks.collect() else { return };
-        let until = self.now + self.random.unit() * self.scrub_interval;
-        self.damages.push(Damage { group, damaged: 1 << index, disks, until });
+        let until = self.now + self.random.uniform() * self.scrub_interval;
+        self.damaged_blocks.push(DamagedBlock { group, damaged: 1 << index, disks, until });
     }
 }

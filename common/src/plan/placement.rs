@@ -1,4 +1,5 @@
-//! Where a scheme puts data: the layout that Hayloft would compute for the sites, reduced to what the estimates need.
+//! The data placement that capacity planning assumes for a redundancy scheme. It is the layout that Hayloft would compute for the sites,
+//! reduced to what the estimates need.
 
 use super::request::{PlanRequest, PlanSite};
 use super::scheme::Scheme;
@@ -15,16 +16,16 @@ pub(super) type Members = u8;
 
 pub(super) struct Placement {
     pub usable: u64,
-    /// Bytes a second, for each site.
+    /// The uplink bandwidth of each site, in bytes per second.
     pub uplinks: Vec<f64>,
     pub nodes: Vec<Node>,
     pub groups: Vec<Group>,
     pub gateways: Providers,
-    /// Every site with an open port is a bridge.
+    /// Bridges forward traffic between sites that accept no incoming connections. Every site with an open port is a bridge.
     pub bridges: Providers,
 }
 
-/// The locations of the gateways, or of the bridges.
+/// The machines that provide one service: either the gateways or the bridges.
 pub(super) struct Providers {
     /// The indexes of the sites that have a provider, in ascending order.
     pub sites: Vec<usize>,
@@ -45,10 +46,10 @@ pub(super) struct Member {
     pub share: Share,
 }
 
-/// The partitions that have the same nodes and shares.
+/// A group of partitions that have the same nodes, each storing the same share of a block (all of it, a fragment, or nothing).
 pub(super) struct Group {
     pub members: Vec<Member>,
-    /// Their fraction of all data.
+    /// The fraction of all data that is in this group.
     pub fraction: f64,
     /// For each subset of members, whether its failure loses blocks.
     fatal: Vec<bool>,
@@ -83,7 +84,7 @@ impl Group {
 }
 
 impl Placement {
-    /// `request` must already be validated. The error completes the sentence "This scheme …".
+    /// Computes the placement of `scheme` for a validated request. If the sites cannot run it, the error completes the sentence "This scheme …".
     pub(super) fn new(request: &PlanRequest, scheme: Scheme) -> Result<Self, String> {
         let is_used = |site: &&PlanSite| !site.witness || scheme == Scheme::Witness;
         let sites: Vec<&PlanSite> = request.sites.iter().filter(is_used).collect();

@@ -1,4 +1,4 @@
-//! The input of a plan, and its validation.
+//! The input of capacity planning (`hayloft plan`), and its validation.
 
 use super::assumptions::{PlanAssumptions, UPLINKS};
 use super::error::{MAX_DISKS, MAX_NAME_BYTES, MAX_NODE_BYTES, MAX_NODES, PlanError};

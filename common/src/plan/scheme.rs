@@ -1,4 +1,4 @@
-//! The ways in which Hayloft can store data, and the layout parameters of each.
+//! The redundancy schemes that capacity planning compares, and the layout parameters of each.
 
 use crate::layout::{Layout, Parameters, ZoneRedundancy};
 use crate::schema::StorageClass;
@@ -22,7 +22,7 @@ impl Scheme {
     pub(super) const ALL: [Self; 6] =
         [Self::OneCopy, Self::TwoCopies, Self::Witness, Self::Coded, Self::ThreeCopies, Self::FiveCopies];
 
-    /// The schemes that a layout stores data in. One with coding has two, because each object has its own class.
+    /// The schemes that a layout uses. A layout with erasure coding uses two, because objects of the standard class keep three copies.
     pub fn of_layout(layout: &Layout) -> Vec<Self> {
         let has_witness = layout.roles.values().any(|role| role.witness);
         let is_used = |scheme: &Self| {

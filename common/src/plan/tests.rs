@@ -1,4 +1,4 @@
-//! Compares the closed form with worked examples, and with the Monte Carlo run.
+//! Tests of capacity planning. They compare the closed-form estimates with worked examples and with the Monte Carlo simulation.
 
 use super::year::DAY_SECS;
 use super::*;
@@ -239,7 +239,7 @@ fn a_site_with_half_of_the_nodes_is_noted() {
 }
 
 /// Gives a gateway, and an open port, only to the sites with these indexes.
-fn connected(mut request: PlanRequest, gateways: &[usize], open: &[usize]) -> PlanRequest {
+fn with_network(mut request: PlanRequest, gateways: &[usize], open: &[usize]) -> PlanRequest {
     for (i, site) in request.sites.iter_mut().enumerate() {
         (site.no_gateway, site.no_open_port) = (!gateways.contains(&i), !open.contains(&i));
     }
@@ -250,7 +250,7 @@ fn connected(mut request: PlanRequest, gateways: &[usize], open: &[usize]) -> Pl
 fn downtime_counts_gateways_and_bridges() {
     let all = &[0, 1, 2][..];
     // A site is offline 1 % of the time, and a given pair of sites 0.01 %.
-    for (gateways, open, rented, percent) in [
+    for (gateways, open, off_site_bridges, percent) in [
         (all, all, 0, 0.03),
         (&[0, 1], &[0, 1], 0, 0.03),
         (&[0], &[0], 0, 1.01),
@@ -261,15 +261,15 @@ fn downtime_counts_gateways_and_bridges() {
         (all, &[0], 1, 0.04),
         (&[0], &[0], 1, 1.01),
     ] {
-        let mut sites = connected(three_sites(), gateways, open);
-        sites.off_site.bridges = rented;
+        let mut sites = with_network(three_sites(), gateways, open);
+        sites.off_site.bridges = off_site_bridges;
         (sites.assumptions.disk_failure_rate, sites.assumptions.site_loss_rate) = (0.0, 0.0);
         let found = estimated(&sites, Scheme::ThreeCopies);
         assert_near(found.hours_without_writes, percent / 100.0 * YEAR_HOURS, 0.001);
         assert_near(found.hours_without_reads, percent / 100.0 * YEAR_HOURS, 0.001);
     }
-    assert_eq!(plan(&connected(three_sites(), &[], all)), Err(PlanError::NoGateway));
-    assert_eq!(plan(&connected(three_sites(), all, &[])), Err(PlanError::NoOpenPort));
+    assert_eq!(plan(&with_network(three_sites(), &[], all)), Err(PlanError::NoGateway));
+    assert_eq!(plan(&with_network(three_sites(), all, &[])), Err(PlanError::NoOpenPort));
 }
 
 #[test]
@@ -277,18 +277,18 @@ fn a_site_that_serves_by_itself_needs_no_bridge() {
     let (single_site, pair) = (request(&[&[8]]), request(&[&[8], &[8]]));
     assert_eq!(
         estimated(&single_site, Scheme::OneCopy),
-        estimated(&connected(single_site, &[0], &[]), Scheme::OneCopy)
+        estimated(&with_network(single_site, &[0], &[]), Scheme::OneCopy)
     );
     assert_eq!(
         estimated(&pair, Scheme::TwoCopies),
-        estimated(&connected(pair, &[0, 1], &[0]), Scheme::TwoCopies)
+        estimated(&with_network(pair, &[0, 1], &[0]), Scheme::TwoCopies)
     );
 }
 
 #[test]
 fn repair_between_closed_sites_uses_the_uplink_of_the_bridge() {
     for scheme in [Scheme::ThreeCopies, Scheme::Coded] {
-        let with = |open: &[usize]| estimated(&connected(three_sites(), &[0], open), scheme);
+        let with = |open: &[usize]| estimated(&with_network(three_sites(), &[0], open), scheme);
         let (one, two) = (with(&[0]), with(&[0, 1]));
         assert_eq!(two.disk_repair_secs, with(&[0, 1, 2]).disk_repair_secs);
         assert_near(one.disk_repair_secs.unwrap(), 2.0 * two.disk_repair_secs.unwrap(), 1e-9);

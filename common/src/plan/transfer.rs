@@ -4,7 +4,7 @@ use super::assumptions::PlanAssumptions;
 use super::placement::{Group, Member, Members, Placement};
 use crate::layout::Share;
 
-/// The refill of a disk or a site.
+/// The estimated size and duration of restoring the data of a replaced disk or site.
 #[derive(Clone, Copy)]
 pub(super) struct Refill {
     /// The bytes restored.
@@ -138,7 +138,7 @@ pub(super) fn download_rate(placement: &Placement) -> Option<f64> {
     (secs > 0.0).then(|| 1.0 / secs)
 }
 
-/// Assumes that the site fetches the missing part of each block evenly from the other holders.
+/// The time per byte of a download at `site`, assuming that the site fetches the missing part of each block evenly from the other holders.
 fn secs_per_downloaded_byte(placement: &Placement, site: usize) -> f64 {
     let mut sent = vec![0.0; placement.uplinks.len()];
     for group in &placement.groups {

@@ -118,12 +118,12 @@ const K2V_ACTIONS: &[(&str, &str)] = &[
 ];
 pub(super) const K2V: &str = "k2v:";
 
-/// The S3 action that is nearest to an action of K2V. `None` for any other action.
+/// The S3 action that corresponds most closely to a K2V action. `None` if `action` is not a K2V action.
 pub(super) fn closest_s3_action(action: &str) -> Option<&'static str> {
     K2V_ACTIONS.iter().find(|(name, _)| *name == action).map(|(_, nearest)| *nearest)
 }
 
-/// The levels of the actions that a pattern matches. Empty if it matches none.
+/// The resource types of the actions that a pattern matches. Empty if it matches no action.
 pub(super) fn levels(pattern: &Pattern) -> Vec<Level> {
     if pattern.starts_with(K2V) {
         let is_known = K2V_ACTIONS.iter().any(|(action, _)| matches_action(pattern, action));
@@ -141,9 +141,9 @@ pub(super) fn s3_levels(pattern: &Pattern, except: &[&str]) -> Vec<Level> {
     tables.into_iter().filter(|(_, actions)| matches_any(actions)).map(|(level, _)| level).collect()
 }
 
-/// Action names are case-insensitive.
+/// Whether `pattern` matches `action`, ignoring case.
 pub(super) fn matches_action(pattern: &Pattern, action: &str) -> bool {
-    pattern.matches_any_case(action)
+    pattern.matches_name(action)
 }
 
 #[cfg(test)]

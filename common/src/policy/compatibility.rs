@@ -2,8 +2,8 @@
 
 use super::actions;
 use super::condition::Condition;
+use super::condition_key::ConditionKey;
 use super::document::{Policy, Statement};
-use super::fact::ConditionKey;
 use super::pattern::Pattern;
 use crate::capability::{Capability, Requirement};
 
@@ -27,7 +27,7 @@ fn is_new(key: &ConditionKey) -> bool {
 }
 
 impl Policy {
-    /// The first element of a bucket policy that needs a capability.
+    /// The cluster capability that this policy requires, with the first element that needs it. `None` if release 0.2 can parse the policy.
     pub fn requirement(&self) -> Option<Requirement> {
         let element = self.statements.iter().find_map(|statement| new_element(statement, self.bucket()))?;
         let feature = format!("a bucket policy with {element}");
@@ -39,7 +39,8 @@ fn new_element(statement: &Statement, bucket: &str) -> Option<String> {
     if statement.names_account {
         return Some("the account as a principal".to_owned());
     }
-    // Release 0.2 accepts a wildcard that also matches an older action that fits the statement's resources.
+    // Release 0.2 accepts an action pattern only if it matches an action that the release knows, and that action applies to the
+    // statement's resources.
     let is_unreadable = |action: &&Pattern| {
         let levels = actions::s3_levels(action, NEW_ACTIONS);
         !levels.into_iter().any(|level| statement.accepts_level(level, bucket))
@@ -57,7 +58,7 @@ mod tests {
     use super::*;
     use serde_json::{Value, json};
 
-    /// The post-0.2 feature that a basic statement requires once these fields are replaced; `null` removes a field.
+    /// Overrides `fields` in a minimal statement (`null` removes a field), and returns the element that release 0.2 cannot parse, if any.
     fn feature(fields: &Value) -> Option<String> {
         let mut statement =
             json!({"Effect": "Deny", "Principal": "*", "Action": "s3:*", "Resource": "arn:aws:s3:::b"});

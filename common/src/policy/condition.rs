@@ -1,8 +1,8 @@
-//! Conditions of a statement: one operator, one key, some values.
+//! Parses and evaluates the `Condition` element of a policy statement. Each condition has an operator, a condition key and a list of values.
 
 use super::PolicyError;
+use super::condition_key::ConditionKey;
 use super::evaluation::Evaluation;
-use super::fact::ConditionKey;
 use super::pattern::Pattern;
 use crate::network::Network;
 use jiff::Timestamp;
@@ -40,10 +40,10 @@ impl Relation {
 }
 
 #[derive(Clone, Debug, PartialEq)]
-enum Test {
+enum Comparison {
     Text {
         expected: Vec<Pattern>,
-        any_case: bool,
+        ignore_case: bool,
     },
     Number(Relation, Vec<f64>),
     /// In milliseconds since the epoch.
@@ -58,12 +58,12 @@ enum Test {
 #[derive(Clone, Debug, PartialEq)]
 pub(super) struct Condition {
     condition_key: ConditionKey,
-    test: Test,
+    test: Comparison,
     /// `Not…`: none of the values may match.
     negated: bool,
     /// `ForAnyValue:` and `ForAllValues:`.
     quantifier: Option<Quantifier>,
-    /// `…IfExists`: it holds for requests that lack the key.
+    /// Set by the `IfExists` suffix: the condition also holds for requests that lack the key.
     if_exists: bool,
 }
 
@@ -91,7 +91,7 @@ impl Condition {
         let (test, negated) = parse_operator(name, &values)
             .ok_or_else(unknown)?
             .map_err(|(value, expected)| PolicyError::new(&path, format!("`{value}` is not {expected}")))?;
-        if matches!(test, Test::Missing(_)) && (if_exists || quantifier.is_some()) {
+        if matches!(test, Comparison::Missing(_)) && (if_exists || quantifier.is_some()) {
             return Err(unknown());
         }
         Ok(Self { condition_key, test, negated, quantifier, if_exists })
@@ -100,7 +100,7 @@ impl Condition {
     /// Whether the request satisfies the condition.
     pub(super) fn holds(&self, request: &Evaluation<'_>) -> bool {
         let actual = request.values(&self.condition_key);
-        if let Test::Missing(missing) = self.test {
+        if let Comparison::Missing(missing) = self.test {
             return actual.is_empty() == missing;
         }
         if actual.is_empty() {
@@ -119,19 +119,19 @@ impl Condition {
     }
 
     fn patterns(&self) -> &[Pattern] {
-        if let Test::Text { expected, .. } = &self.test { expected } else { &[] }
+        if let Comparison::Text { expected, .. } = &self.test { expected } else { &[] }
     }
 
     pub(super) fn key(&self) -> &ConditionKey {
         &self.condition_key
     }
 
-    /// Its key, and the keys of its variables.
+    /// The key that the condition tests, and the keys that variables in its values refer to.
     pub(super) fn condition_keys(&self) -> impl Iterator<Item = &ConditionKey> {
         std::iter::once(&self.condition_key).chain(self.patterns().iter().flat_map(Pattern::variables))
     }
 
-    /// If it tests the prefix of a listing: the patterns, and whether the test is negated.
+    /// For a condition on `s3:prefix`, returns its patterns and whether it is negated.
     pub(super) fn prefixes(&self) -> Option<(&[Pattern], bool)> {
         (self.condition_key == ConditionKey::Prefix).then(|| (self.patterns(), self.negated))
     }
@@ -147,16 +147,16 @@ impl Condition {
             return false;
         }
         match (&self.condition_key, &self.test) {
-            (ConditionKey::SourceIp, Test::Address(networks)) => {
+            (ConditionKey::SourceIp, Comparison::Address(networks)) => {
                 !networks.iter().any(|network| network.is_public())
             }
             // Anonymous callers also have a value for this key, so only an exact match on the account excludes them.
-            (ConditionKey::PrincipalAccount, Test::Text { expected, .. }) => {
+            (ConditionKey::PrincipalAccount, Comparison::Text { expected, .. }) => {
                 expected.iter().all(|pattern| *pattern == Pattern::exact(super::ACCOUNT))
             }
             (
                 ConditionKey::UserId | ConditionKey::Username | ConditionKey::PrincipalArn,
-                Test::Text { expected, .. },
+                Comparison::Text { expected, .. },
             ) => !expected.iter().any(Pattern::is_everything),
             _ => false,
         }
@@ -165,7 +165,7 @@ impl Condition {
 
 /// Parses an operator into its test and whether it is negated. The error holds the invalid value and what was expected. Returns `None` for an unknown
 /// operator.
-fn parse_operator(name: &str, values: &[String]) -> Option<Result<(Test, bool), (String, String)>> {
+fn parse_operator(name: &str, values: &[String]) -> Option<Result<(Comparison, bool), (String, String)>> {
     fn all<T>(
         values: &[String],
         expected: &str,
@@ -174,20 +174,20 @@ fn parse_operator(name: &str, values: &[String]) -> Option<Result<(Test, bool), 
         let read = |value: &String| read(value.trim()).ok_or_else(|| (value.clone(), expected.to_owned()));
         values.iter().map(read).collect()
     }
-    let text = |wildcards, any_case| {
+    let text = |wildcards, ignore_case| {
         let read = |value: &String| {
             Pattern::parse(value, wildcards).map_err(|why| (value.clone(), format!("valid: {why}")))
         };
         let expected = values.iter().map(read).collect::<Result<Vec<_>, _>>()?;
-        Ok(Test::Text { expected, any_case })
+        Ok(Comparison::Text { expected, ignore_case })
     };
-    let address = || all(values, "an IP address or CIDR range", Network::parse).map(Test::Address);
+    let address = || all(values, "an IP address or CIDR range", Network::parse).map(Comparison::Address);
     let bools = || all(values, "`true` or `false`", |value| value.to_ascii_lowercase().parse().ok());
     let number = |relation| {
         let read = |value: &str| value.parse::<f64>().ok().filter(|number| number.is_finite());
-        all(values, "a number", read).map(|numbers| Test::Number(relation, numbers))
+        all(values, "a number", read).map(|numbers| Comparison::Number(relation, numbers))
     };
-    let date = |relation| all(values, "a date", parse_date).map(|dates| Test::Date(relation, dates));
+    let date = |relation| all(values, "a date", parse_date).map(|dates| Comparison::Date(relation, dates));
     let test = match name {
         "StringEquals" | "StringNotEquals" => text(false, false),
         "StringEqualsIgnoreCase" | "StringNotEqualsIgnoreCase" => text(false, true),
@@ -204,9 +204,9 @@ fn parse_operator(name: &str, values: &[String]) -> Option<Result<(Test, bool), 
         "DateLessThanEquals" => date(Relation::AtMost),
         "DateGreaterThan" => date(Relation::Greater),
         "DateGreaterThanEquals" => date(Relation::AtLeast),
-        "Bool" => bools().map(Test::Bool),
+        "Bool" => bools().map(Comparison::Bool),
         "IpAddress" | "NotIpAddress" => address(),
-        "Null" => bools().map(|values| Test::Missing(values == [true])),
+        "Null" => bools().map(|values| Comparison::Missing(values == [true])),
         _ => return None,
     };
     Some(test.map(|test| (test, name.contains("Not"))))
@@ -224,14 +224,14 @@ fn parse_date(text: &str) -> Option<i64> {
     Some(day.to_zoned(TimeZone::UTC).ok()?.timestamp().as_millisecond())
 }
 
-impl Test {
+impl Comparison {
     fn is_met(&self, actual: &str, request: &Evaluation<'_>) -> bool {
         match self {
-            Self::Text { expected, any_case: false } => {
+            Self::Text { expected, ignore_case: false } => {
                 expected.iter().any(|expected| expected.matches(actual, request))
             }
-            Self::Text { expected, any_case: true } => {
-                expected.iter().any(|expected| expected.matches_in_any_case(actual, request))
+            Self::Text { expected, ignore_case: true } => {
+                expected.iter().any(|expected| expected.matches_ignore_case(actual, request))
             }
             Self::Number(relation, expected) => actual
                 .parse()

@@ -169,8 +169,9 @@ impl Policy {
 
     /// Whether a statement is about this caller and this action.
     ///
-    /// Policies are written with S3 in mind. So a denial of the nearest S3 action also denies a K2V action, but only
-    /// a `k2v:` action allows one; in a session policy, which grants nothing by itself, `*` does too.
+    /// K2V actions have special rules, because most policies are written only for S3. A `Deny` of the corresponding S3 action also
+    /// denies the K2V action. An `Allow` must name it with the `k2v:` prefix. In a session policy, `*` allows it too, because a session
+    /// policy only restricts access.
     pub(super) fn applies_to(&self, statement: &Statement, query: &PolicyQuery<'_>) -> bool {
         if !statement.principals.include(query.key, statement.effect) {
             return false;
@@ -205,7 +206,7 @@ impl Policy {
         self.statements.iter().flat_map(|statement| &statement.conditions).any(Condition::needs_object_tags)
     }
 
-    /// The access keys that it names.
+    /// The access keys that the policy names as principals.
     pub fn keys(&self) -> impl Iterator<Item = &str> {
         self.statements
             .iter()
@@ -270,7 +271,7 @@ impl Principals {
     }
 }
 
-/// The id in an ARN, or the id itself.
+/// Extracts the access key id from a principal, which is an ARN or a bare id. Returns [`ACCOUNT`] if the principal is the account.
 fn key_of(name: &str) -> Option<String> {
     if name == ACCOUNT || name == format!("arn:aws:iam::{ACCOUNT}:root") {
         return Some(ACCOUNT.to_owned());
@@ -373,10 +374,10 @@ impl Statement {
         Ok(statement)
     }
 
-    /// Whether an action of this level makes sense with the statement's resources.
+    /// Whether the statement's resources can include the resource type `level` (the bucket, or its objects).
     pub(super) fn accepts_level(&self, level: Level, bucket: &str) -> bool {
         let is_of_level = |pattern: &Pattern| match level {
-            Level::Bucket => pattern.matches_any_case(bucket),
+            Level::Bucket => pattern.matches_name(bucket),
             Level::Object => pattern.may_match_below(bucket),
         };
         self.actions.negated || self.resources.negated || self.resources.patterns.iter().any(is_of_level)
@@ -394,7 +395,7 @@ impl Statement {
     }
 }
 
-/// A resource of a bucket's policy must be this bucket or something in it.
+/// Parses a resource pattern. In a bucket policy, it must match the bucket or objects in it.
 fn resource(text: &str, at: &str, bucket: Option<&str>) -> Result<Pattern, PolicyError> {
     let invalid = |what: String| PolicyError::new(at, format!("`{text}` {what}"));
     if text == "*" {
@@ -408,7 +409,7 @@ fn resource(text: &str, at: &str, bucket: Option<&str>) -> Result<Pattern, Polic
         return Err(invalid(format!("is not an S3 resource: use `{ARN}{bucket}` or `{ARN}{bucket}/*`")));
     };
     let pattern = Pattern::parse(name, true).map_err(invalid)?;
-    if pattern.may_match_below(bucket) || pattern.matches_any_case(bucket) {
+    if pattern.may_match_below(bucket) || pattern.matches_name(bucket) {
         Ok(pattern)
     } else {
         Err(invalid(format!("is not in the bucket `{bucket}`")))

@@ -1,14 +1,14 @@
-//! The step limit of policy evaluation.
+//! The state of one policy evaluation: the request's condition values, and a budget that limits the CPU time.
 //!
 //! Callers choose both the patterns (session policies) and the text (headers, object keys), and wildcard matching is
 //! quadratic in the worst case. Every compared character and every fetched byte is therefore counted.
 
 use super::PolicyContext;
-use super::fact::ConditionKey;
+use super::condition_key::ConditionKey;
 use std::cell::Cell;
 
-/// The step budget of one authorization: a few milliseconds. A policy of the maximum size needs about half of
-/// them for an object key of the maximum length.
+/// The step budget of one authorization, which amounts to a few milliseconds. A policy of the maximum size needs about half of the
+/// budget for an object key of the maximum length.
 pub const MAX_STEPS: usize = 1 << 20;
 
 /// The condition values of a request, and its remaining evaluation budget.
@@ -16,7 +16,7 @@ pub struct Evaluation<'a> {
     context: &'a dyn PolicyContext,
     /// `None` once the limit is exceeded.
     steps_left: Cell<Option<usize>>,
-    /// `None` for a real request.
+    /// Set only for a hypothetical request ([`Evaluation::assuming`]).
     assumption: Option<Assumption>,
 }
 

@@ -1,4 +1,4 @@
-//! Strict JSON: keys keep their order, and a duplicate key is an error.
+//! A strict JSON value for policy documents: keys keep their order, and a duplicate key is an error.
 
 use serde::de::value::SeqAccessDeserializer;
 use serde::de::{Deserialize, Deserializer, Error, MapAccess, SeqAccess, Visitor};

@@ -6,18 +6,18 @@
 mod actions;
 mod compatibility;
 mod condition;
+mod condition_key;
 mod document;
 mod evaluation;
-mod fact;
 mod json;
 mod pattern;
 mod publish;
 mod region;
 
 pub use actions::Level;
+pub use condition_key::ConditionKey;
 pub use document::{Effect, Policy, Principals, Statement};
 pub use evaluation::{Assumption, Evaluation, MAX_STEPS};
-pub use fact::ConditionKey;
 pub use publish::{PUBLISHED, WEBSITE, creators, publish, set_create_only};
 pub use region::{Region, is_listing};
 
@@ -31,7 +31,7 @@ pub const ACCOUNT: &str = "000000000000";
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{at}: {what}")]
 pub struct PolicyError {
-    /// Such as `Statement[0].Condition.IpAddress`.
+    /// The path of the invalid element, such as `Statement[0].Condition.IpAddress`.
     pub at: String,
     pub what: String,
 }

@@ -1,7 +1,7 @@
 //! Policy patterns with wildcards and variables: `home/${aws:username}/*`.
 
+use super::condition_key::ConditionKey;
 use super::evaluation::Evaluation;
-use super::fact::ConditionKey;
 
 /// Longest pattern after its variables are replaced, in characters. A longer one exhausts the evaluation budget.
 const MAX_RESOLVED: usize = super::MAX_POLICY;
@@ -61,23 +61,23 @@ impl Pattern {
     }
 
     /// Like `matches`, but case-insensitive.
-    pub(super) fn matches_in_any_case(&self, text: &str, request: &Evaluation<'_>) -> bool {
+    pub(super) fn matches_ignore_case(&self, text: &str, request: &Evaluation<'_>) -> bool {
         let same = |a: char, b: char| a == b || a.to_lowercase().eq(b.to_lowercase());
         self.resolved(request).is_some_and(|pieces| matches(&pieces, text, same, || request.spend(1)))
     }
 
     /// A case-insensitive match that uses no evaluation budget. Only for patterns without variables, against short text (action or bucket names).
-    pub(super) fn matches_any_case(&self, text: &str) -> bool {
+    pub(super) fn matches_name(&self, text: &str) -> bool {
         matches(&self.0, text, |a, b| a.eq_ignore_ascii_case(&b), || true)
     }
 
-    /// Whether it begins with `start` literally, ignoring case.
+    /// Whether the pattern begins with the literal text `start`, ignoring case.
     pub(super) fn starts_with(&self, start: &str) -> bool {
         let mut pieces = self.0.iter();
         start.chars().all(|c| matches!(pieces.next(), Some(Piece::Char(own)) if own.eq_ignore_ascii_case(&c)))
     }
 
-    /// Whether it may match something below `folder`, as `bucket/*` does below `bucket`.
+    /// Whether the pattern can match a path under `folder`, as `bucket/*` does for `bucket`.
     pub(super) fn may_match_below(&self, folder: &str) -> bool {
         let folder: Vec<char> = folder.chars().chain(['/']).collect();
         let mut seen = 0;
@@ -177,7 +177,8 @@ fn variable(inside: &str) -> Result<Piece, String> {
     Ok(Piece::Variable(key, fallback))
 }
 
-/// Backtracks only to the last `*`, because retrying earlier ones cannot help. `step` ends the search when it returns `false`.
+/// Matches `text` against a wildcard pattern. It backtracks only to the last `*`, because retrying earlier ones cannot help. `step` is
+/// called before each comparison, and the match fails if it returns `false`.
 fn matches(
     pattern: &[Piece],
     text: &str,

@@ -72,7 +72,7 @@ pub fn creators(policy: &Value) -> BTreeSet<String> {
     sids.filter_map(|sid| sid.strip_prefix(CREATE)).map(str::to_owned).collect()
 }
 
-/// A policy is stored as the client sent it, so it may begin with a byte order mark.
+/// Parses a stored policy. It is stored as the client sent it, so it may begin with a byte order mark.
 fn parse(text: &str) -> Result<Value, serde_json::Error> {
     serde_json::from_str(text.trim_start_matches('\u{feff}'))
 }

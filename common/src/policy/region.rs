@@ -1,4 +1,5 @@
-//! Regions: the sets of object keys that a policy treats differently, each with a sample key for evaluation.
+//! Splits a bucket's key space into *regions*: sets of object keys that a policy treats differently (unrelated to S3 regions).
+//! Evaluating the policy on one sample key per region shows a caller's effective access.
 
 use super::condition::Condition;
 use super::document::{Effect, Policy};
@@ -11,7 +12,7 @@ use super::{PolicyQuery, actions};
 pub struct Region {
     /// With `*` and `?` as wildcards.
     pub pattern: String,
-    /// A key that matches this pattern and as few others as possible. `None`: no object, or a listing without a prefix.
+    /// A key that matches this pattern and as few others as possible. `None` for a request without an object key or listing prefix.
     pub sample: Option<String>,
     /// Whether the policy mentions this pattern in order to exclude it from access.
     pub is_excluded: bool,

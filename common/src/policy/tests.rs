@@ -168,7 +168,7 @@ fn byte_order_mark_and_crlf_are_accepted() {
     assert!(Policy::parse(text.as_bytes(), "photos").unwrap().is_public());
 }
 
-/// The session policy that a table catalog issues with the credentials for one table.
+/// The policy is of the kind that a data lake catalog attaches to the temporary credentials for one table.
 #[test]
 fn session_policy_restricts_the_caller() {
     let text = br#"{"Version": "2012-10-17", "Statement": [

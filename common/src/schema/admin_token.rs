@@ -23,7 +23,7 @@ pub struct AdminTokenRow {
     pub expires_ms: Lww<Option<u64>>,
     /// Names of endpoints, `Metrics`, or `*` for all.
     pub scope: Lww<Vec<String>>,
-    /// In a stored row of an encrypted cluster: authenticates the fields that are not registers.
+    /// The authentication tag of the fields that are not [`Lww`] registers. Set only in the stored rows of an encrypted cluster.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub tag: Option<Tag>,
 }

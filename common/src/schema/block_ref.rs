@@ -1,7 +1,7 @@
-//! Block references: which version uses which block. Format 1.
+//! Block references: which version uses which block.
 //!
-//! A reference is placed by the block's hash, so it is on the nodes that hold the block. Its deletion is permanent (a two-phase set),
-//! because a deleted version id is never used again.
+//! A reference is placed by the block's hash, so it is stored on the nodes that hold the block. Deleting a reference is permanent (the
+//! table is a two-phase set), because a deleted version id is never used again.
 
 use super::{
     ObjectRow, ObjectVersion, PartRow, Row, RowError, Slot, StorageClass, TableId, index_partition_key, rule,
@@ -22,14 +22,15 @@ pub struct BlockRefRow {
     /// Identifies the row that decides whether the version is still live.
     pub owner: BlockOwner,
     pub deleted: bool,
-    /// Changes only from standard to coded. A block is coded if all its live references are.
+    /// The storage class, which can only change from standard to coded. A block is erasure coded only if all its live references are coded.
     #[serde(default, skip_serializing_if = "StorageClass::is_standard")]
     pub class: StorageClass,
 }
 
 impl BlockRefRow {
-    /// The `created_ms` of a reference whose block an operator has declared lost, while a lock or snapshot keeps its version. It wins
-    /// every merge. Earlier releases replicate it without acting on it, whereas they would refuse a row with another field.
+    /// A sentinel for `created_ms`: an operator has declared the block lost, but a lock or snapshot prevents deleting its version.
+    ///
+    /// As the largest value, it wins every merge. A sentinel is used because earlier releases would refuse a row with an additional field.
     pub const LOSS_ACKNOWLEDGED: u64 = u64::MAX;
 
     pub fn is_loss_acknowledged(&self) -> bool {

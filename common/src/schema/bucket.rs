@@ -1,4 +1,4 @@
-//! Buckets and their global aliases. Format 1.
+//! Buckets and their global aliases.
 //!
 //! The alias row decides which bucket a name refers to. The bucket row repeats its aliases for display.
 
@@ -22,7 +22,7 @@ pub struct Quotas {
 pub struct BucketRow {
     pub id: BucketId,
     pub created_ms: u64,
-    /// Fixed at creation; a power of two.
+    /// The number of shards over which the bucket's object metadata is spread. It is a power of two, and is fixed at creation.
     pub index_shards: u16,
     /// Deletion is permanent: a bucket created under the same name has a new id.
     pub deleted: bool,
@@ -35,7 +35,7 @@ pub struct BucketRow {
     /// No quotas in rows that predate the field.
     #[serde(default)]
     pub quotas: Lww<Quotas>,
-    /// In a stored row of an encrypted cluster: authenticates the fields that are not registers.
+    /// The authentication tag of the fields that are not [`Lww`] registers. Set only in the stored rows of an encrypted cluster.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub tag: Option<Tag>,
 }

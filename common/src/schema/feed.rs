@@ -1,4 +1,5 @@
-//! The change feed of one index shard: its events, its watermarks and the cursors of its subscribers (`common/docs/change-feed.md`). Format 1.
+//! The rows of a change feed: its events, its watermarks and the cursors of its subscribers (`common/docs/change-feed.md`). Each index
+//! shard (a part of a bucket's object metadata) has its own feed. A position in a feed is called a *date*.
 //!
 //! All of these rows have the shard's partition key, so they live on the nodes that hold its objects.
 
@@ -25,7 +26,7 @@ pub enum ChangeKind {
     /// The object was deleted or, if the change names a version, that version was deleted permanently.
     Delete,
     DeleteMarker,
-    /// Tags, ACL or Object Lock settings.
+    /// The object's tags, ACL or Object Lock settings changed.
     Metadata,
 }
 
@@ -36,7 +37,7 @@ pub struct Change {
     /// The S3 version ID. `None` in a bucket without versioning.
     pub version: Option<String>,
     pub size: u64,
-    /// Without quotes. Empty for a deletion, unless it names the version `null` and that was the current object.
+    /// The `ETag` without quotes. It is empty for deletions, except when the version `null` was deleted while it was the current object.
     pub etag: String,
 }
 
@@ -59,7 +60,7 @@ impl Cause {
 /// One write, as readers of the feed get it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Event {
-    /// Its position in the feed. It is close to the cluster time in microseconds, but nothing relies on that.
+    /// The event's position in the feed. It is close to the cluster time in microseconds, but nothing relies on that.
     pub date: u64,
     /// Orders the writes of one key.
     pub stamp: Stamp,
@@ -110,9 +111,9 @@ pub struct Watermarks {
     pub generation: u64,
     /// Readers may already have read up to this position. An event that arrives at or below it is late, and must be sent again.
     pub fence: u64,
-    /// Readers may have delivered undecided events up to this date, so these can no longer be withdrawn.
+    /// Readers may have delivered tentative events up to this position, so those events can no longer be withdrawn.
     pub resolved: u64,
-    /// Readers whose cursor is below this date report a gap.
+    /// Events up to this position are no longer retained. A reader whose cursor is below it reports a gap.
     pub trimmed: u64,
     /// Nodes delete the events up to this date. It rises only after `trimmed` has risen on a write quorum.
     pub dropped: u64,
@@ -149,9 +150,9 @@ pub enum EventBody {
 /// The commit state of an event. A merge keeps the later variant; between equal variants, the body with the newer key generation wins.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub enum EventState {
-    /// Sent with an attempt of a write, which may not have taken effect.
+    /// The event was sent together with a write attempt, which may not have taken effect.
     Tentative(EventBody),
-    /// Sent alone, after the write took effect.
+    /// The event was sent separately, after the write took effect.
     Committed(EventBody),
     /// The attempt did not take effect, or a committed event replaces this one.
     Withdrawn,

@@ -1,4 +1,4 @@
-//! The highest stamp among the garbage-collected tombstones of a partition key. Format 1.
+//! The highest stamp among the garbage-collected tombstones of a partition key.
 //!
 //! A tombstone makes replicas reject older writes of its row. Replicas collect it at different times, so those that have collected it
 //! could acknowledge an older write, which would then lose to the tombstone on another replica. To prevent that, a replica records the

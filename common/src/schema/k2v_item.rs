@@ -1,7 +1,8 @@
-//! K2V items: one row per key, holding a dotted version vector set. Format 1.
+//! K2V items: one row per key, holding a dotted version vector set.
 //!
-//! A row whose values are all deletions is a tombstone, and is garbage collected like any other. It needs no floor, because a writer's
-//! dots only increase (`common/docs/k2v-causality.md`).
+//! A row whose values are all deletions is a tombstone, and is garbage collected like any other. Unlike for objects, replicas need not
+//! record the highest collected stamp ([`super::FloorRow`]), because each writer's timestamps only increase
+//! (`common/docs/k2v-causality.md`).
 
 use super::{Row, RowError, TableId, rule};
 use crate::codec::Format;

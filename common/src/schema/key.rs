@@ -1,4 +1,4 @@
-//! Access keys and their permissions. Format 1.
+//! Access keys and their permissions.
 //!
 //! Permissions are stored only in the key's row, so that one cached row is enough to authorize a request.
 
@@ -73,7 +73,7 @@ pub struct KeyRow {
     pub buckets: LwwMap<BucketId, Permissions>,
     /// Bucket aliases that only this key sees.
     pub local_aliases: LwwMap<String, Option<BucketId>>,
-    /// In a stored row of an encrypted cluster: the secret. The field `secret` is then empty.
+    /// The encrypted secret. Set only in the stored rows of an encrypted cluster, in which `secret` is empty.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub sealed: Option<Sealed>,
 }

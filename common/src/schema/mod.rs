@@ -194,12 +194,12 @@ pub fn placement_hash_of_block(block: &Hash) -> Hash {
     placement_hash_of(block.as_bytes())
 }
 
-/// The partition key of the tables that hold control records: their own name, so that each can be listed.
+/// The partition key of a control table, such as those of keys and buckets. All rows use the table's name, so that one range read lists the table.
 pub fn control_partition_key(table: TableId) -> Vec<u8> {
     table.name().as_bytes().to_vec()
 }
 
-/// `Err` with the broken rule unless `ok`.
+/// Fails with a validation error that names `rule`, unless `ok` is true.
 fn rule(table: TableId, ok: bool, rule: &'static str) -> Result<(), RowError> {
     if ok { Ok(()) } else { Err(RowError::Rule { table: table.name(), rule }) }
 }

@@ -1,6 +1,6 @@
-//! Objects: one row per key and version slot, and manifest rows for block lists that are too long for it.
+//! The rows of objects. There is one row per key and version. A block list that is too long for that row is stored in manifest rows.
 //!
-//! Format 1. The current object is a last-writer-wins register. Retained versions ([`super::version`]) have their own rows after it.
+//! The current object is a last-writer-wins register. In a versioned bucket, each version also has its own row ([`super::version`]).
 //! The detail (metadata, inline data, block list) is stored separately, so that listings read short rows.
 
 use super::checksum::{Checksum, ChecksumAlgorithm, ChecksumKind};
@@ -15,7 +15,7 @@ use crate::limits;
 use crate::stamp::Stamp;
 use serde::{Deserialize, Serialize};
 
-/// The partition key of one index shard of a bucket: objects, uploads and parts live under it.
+/// The partition key of an index shard, which holds the object, upload and part rows for a subset of a bucket's keys.
 pub fn index_partition_key(bucket: &BucketId, shard: u16) -> Vec<u8> {
     [&bucket.0[..], &shard.to_be_bytes()].concat()
 }
@@ -70,13 +70,13 @@ pub struct ObjectVersion {
 /// The fields of a version that only encrypted clusters and coded objects use.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct VersionExtension {
-    /// Names the version's block references and manifest rows, if its blocks were replaced by encrypted ones.
+    /// The id under which the version's block references and manifest rows are stored. Set only if its blocks were replaced by encrypted ones.
     pub blocks_id: Option<VersionId>,
-    /// In a stored row of an encrypted cluster: the encrypted `ETag` ([`crate::sealing`]).
+    /// The encrypted `ETag` ([`crate::sealing`]). Set only in the stored rows of an encrypted cluster.
     pub sealed: Option<Sealed>,
     /// Set if the stored row is encrypted but its blocks are not yet.
     pub has_plain_blocks: bool,
-    /// Never higher than the class of the version's block references, which decides how nodes store the blocks.
+    /// The version's storage class. It is coded only if its block references already are, because they decide how nodes store the blocks.
     #[serde(default, skip_serializing_if = "StorageClass::is_standard")]
     pub class: StorageClass,
 }
@@ -115,7 +115,8 @@ pub struct ObjectDetail {
     /// The parts of a completed multipart upload, in order; empty for a single PUT.
     pub parts: Vec<PartEntry>,
     pub data: ObjectData,
-    /// In a stored row of an encrypted cluster: the whole detail. The other fields then hold only the lock and the block hashes.
+    /// An encrypted copy of the whole detail. Set only in the stored rows of an encrypted cluster, in which the other fields hold only
+    /// the lock and the block hashes.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub sealed: Option<Sealed>,
 }
@@ -163,7 +164,7 @@ pub struct BlockEntry {
     pub hash: Hash,
     /// Plain bytes in the block.
     pub len: u32,
-    /// Set if the block is encrypted. Sealed rows hide it from storage nodes.
+    /// The block's decryption key, if the block is encrypted. In an encrypted cluster, storage nodes never see it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub key: Option<BlockKey>,
 }
@@ -244,7 +245,7 @@ impl Row for ObjectRow {
     }
 
     fn merge(&mut self, other: &Self) {
-        // At equal stamps a tombstone wins, whether or not the other row is sealed.
+        // At equal stamps a tombstone wins, whether or not the other row is encrypted.
         let rank = |row: &Self| (row.stamp, row.live().map_or(Generation::MAX, ObjectVersion::generation));
         if wins(rank(other), &other.state, rank(self), &self.state) {
             self.stamp = other.stamp;
@@ -311,14 +312,16 @@ pub struct ManifestRow {
     pub chunk: u32,
     pub blocks: Vec<BlockEntry>,
     pub deleted: bool,
-    /// In a stored row of an encrypted cluster: the keys of the blocks.
+    /// The encrypted keys of the blocks. Set only in the stored rows of an encrypted cluster.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub sealed: Option<Sealed>,
 }
 
 impl ManifestRow {
-    /// Binds encrypted blocks to their object. The version id is not enough: a retained version's id is derived from stamps, which a
-    /// storage node can influence, so a malicious node operator could give their own object the id of another user's version.
+    /// The hash of a list of encrypted blocks, which the object row stores to authenticate its manifest rows. `None` if no block is encrypted.
+    ///
+    /// The version id alone would not tie a manifest to its object. In a versioned bucket, ids derive from stamps, which a storage node
+    /// can influence. A malicious node operator could thus give their own object the id of another user's version.
     pub fn digest(blocks: &[BlockEntry]) -> Option<Hash> {
         blocks.iter().any(|block| block.key.is_some()).then(|| Hash::of(&codec::msgpack(&[], &blocks)))
     }

@@ -1,4 +1,4 @@
-//! Parts of multipart uploads. Format 1.
+//! Parts of multipart uploads.
 //!
 //! A part may be uploaded again, so its row is a last-writer-wins register. Completing an upload copies the block lists of the chosen
 //! parts into the object; after that, or after an abort, the part rows are garbage.
@@ -34,7 +34,7 @@ pub enum PartState {
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PartVersion {
-    /// Names the part's blocks in reference rows, and its manifest rows.
+    /// The id under which the part's block references and manifest rows are stored.
     pub id: VersionId,
     pub modified_ms: u64,
     pub size: u64,
@@ -44,7 +44,8 @@ pub struct PartVersion {
     /// The part's block list, unless `manifest_chunks` is nonzero. The list is then stored in that many manifest rows.
     pub blocks: Vec<BlockEntry>,
     pub manifest_chunks: u32,
-    /// In a stored row of an encrypted cluster: the whole part. The other fields then lack the digests and the blocks' keys.
+    /// An encrypted copy of the whole part record. Set only in the stored rows of an encrypted cluster, in which the other fields omit
+    /// the digests and the block keys.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub sealed: Option<Sealed>,
 }
@@ -82,7 +83,7 @@ impl Row for PartRow {
     }
 
     fn merge(&mut self, other: &Self) {
-        // At equal stamps a tombstone wins, whether or not the other row is sealed.
+        // At equal stamps a tombstone wins, whether or not the other row is encrypted.
         let generation = |part: &PartVersion| Sealed::generation_of(part.sealed.as_ref());
         let rank = |row: &Self| (row.stamp, row.live().map_or(Generation::MAX, generation));
         if wins(rank(other), &other.state, rank(self), &self.state) {

@@ -1,4 +1,4 @@
-//! Multipart uploads in progress. Format 1.
+//! Multipart uploads in progress.
 //!
 //! An upload is open until it is completed or aborted. The closed state wins every merge, so a lagging replica cannot reopen it.
 //! Without versioning, the version id of the completed object shares its prefix with the upload id.
@@ -71,7 +71,7 @@ impl Row for UploadRow {
 
     fn merge(&mut self, other: &Self) {
         self.completed = self.completed.max(other.completed);
-        // These fields never change. Taking the maximum keeps the merge commutative for any input.
+        // The creation time never changes. Taking the maximum keeps the merge commutative for any input.
         self.created_ms = self.created_ms.max(other.created_ms);
         if self.state == UploadState::Closed || other.state == UploadState::Closed {
             (self.state, self.sealed) = (UploadState::Closed, None);

@@ -18,10 +18,10 @@ use std::cmp::Reverse;
 const VERSIONED_PREFIX: [u8; 4] = [0xff, b'v', b'e', b'r'];
 /// The prefix for the `null` version while it is noncurrent.
 const NULL_PREFIX: [u8; 4] = [0xff, b'n', b'u', b'l'];
-/// Bytes of the time, in microseconds: enough for 2,000 years.
+/// The number of id bytes that hold the stamp's time in microseconds. Seven are enough for 2,000 years.
 const TIME_BYTES: usize = 7;
 
-/// Bytes of the writer's number that fit into an id.
+/// The number of id bytes that remain for the stamp's writer number.
 const WRITER_BYTES: usize = 12 - TIME_BYTES;
 
 fn id_of(prefix: [u8; 4], created_at: Stamp) -> VersionId {

@@ -1,8 +1,8 @@
 //! Encryption and authentication of the access control rows: keys, buckets, aliases, admin tokens and settings.
 //!
-//! Storage nodes merge these rows field by field, into states that no gateway wrote as a whole. Each register therefore has a tag of its
-//! own, over the row's id, the field's name, its stamp and its value. The fields that never change are authenticated together with the
-//! deletion mark.
+//! Storage nodes merge these rows field by field, so one MAC over a whole row would not survive a merge. Each last-writer-wins register
+//! therefore has its own MAC (*tag*), which covers the row's id and the field's name, stamp and value. The immutable fields are
+//! authenticated together with the `deleted` flag.
 
 use super::{Sealable, context};
 use crate::crdt::Lww;
@@ -34,7 +34,12 @@ trait Tagged: Row {
     }
 }
 
-fn register<R: Row>(visit: Visit<'_>, field: &str, id: &impl Serialize, register: &mut Lww<impl Serialize>) {
+fn visit_register<R: Row>(
+    visit: Visit<'_>,
+    field: &str,
+    id: &impl Serialize,
+    register: &mut Lww<impl Serialize>,
+) {
     visit(&context::<R>(field, &(id, register.stamp, &register.value)), &mut register.tag);
 }
 
@@ -63,16 +68,16 @@ impl Tagged for BucketRow {
     fn visit_tags(&mut self, visit: Visit<'_>) {
         let fixed = (self.id, self.created_ms, self.index_shards, self.deleted);
         visit(&context::<Self>("row", &fixed), &mut self.tag);
-        register::<Self>(visit, "monotonic_reads", &self.id, &mut self.monotonic_reads);
-        register::<Self>(visit, "quotas", &self.id, &mut self.quotas);
+        visit_register::<Self>(visit, "monotonic_reads", &self.id, &mut self.monotonic_reads);
+        visit_register::<Self>(visit, "quotas", &self.id, &mut self.quotas);
         for (name, alias) in &mut self.aliases {
-            register::<Self>(visit, "aliases", &(self.id, name), alias);
+            visit_register::<Self>(visit, "aliases", &(self.id, name), alias);
         }
     }
 }
 
 impl Tagged for AliasRow {
-    /// The stamp is left out, because storage nodes restamp the rows of conditional writes.
+    /// The tag does not cover the stamp, because storage nodes change the stamps of conditionally written rows.
     fn visit_tags(&mut self, visit: Visit<'_>) {
         visit(&context::<Self>("target", &(&self.name, self.target.value)), &mut self.target.tag);
     }
@@ -82,22 +87,22 @@ impl Tagged for AdminTokenRow {
     fn visit_tags(&mut self, visit: Visit<'_>) {
         let fixed = (&self.id, self.secret, self.created_ms, self.deleted);
         visit(&context::<Self>("row", &fixed), &mut self.tag);
-        register::<Self>(visit, "name", &self.id, &mut self.name);
-        register::<Self>(visit, "expires_ms", &self.id, &mut self.expires_ms);
-        register::<Self>(visit, "scope", &self.id, &mut self.scope);
+        visit_register::<Self>(visit, "name", &self.id, &mut self.name);
+        visit_register::<Self>(visit, "expires_ms", &self.id, &mut self.expires_ms);
+        visit_register::<Self>(visit, "scope", &self.id, &mut self.scope);
     }
 }
 
 impl Tagged for KeyRow {
     fn visit_tags(&mut self, visit: Visit<'_>) {
-        register::<Self>(visit, "name", &self.id, &mut self.name);
-        register::<Self>(visit, "expires_ms", &self.id, &mut self.expires_ms);
-        register::<Self>(visit, "create_bucket", &self.id, &mut self.create_bucket);
+        visit_register::<Self>(visit, "name", &self.id, &mut self.name);
+        visit_register::<Self>(visit, "expires_ms", &self.id, &mut self.expires_ms);
+        visit_register::<Self>(visit, "create_bucket", &self.id, &mut self.create_bucket);
         for (bucket, permissions) in &mut self.buckets {
-            register::<Self>(visit, "buckets", &(&self.id, bucket), permissions);
+            visit_register::<Self>(visit, "buckets", &(&self.id, bucket), permissions);
         }
         for (name, alias) in &mut self.local_aliases {
-            register::<Self>(visit, "local_aliases", &(&self.id, name), alias);
+            visit_register::<Self>(visit, "local_aliases", &(&self.id, name), alias);
         }
     }
 }
@@ -135,7 +140,7 @@ impl Sealable for KeyRow {
 impl Tagged for SettingsRow {
     fn visit_tags(&mut self, visit: Visit<'_>) {
         for (number, document) in &mut self.documents {
-            register::<Self>(visit, "documents", &(self.bucket, number), document);
+            visit_register::<Self>(visit, "documents", &(self.bucket, number), document);
         }
     }
 }

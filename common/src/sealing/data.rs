@@ -1,7 +1,8 @@
 //! Encryption and authentication of the rows that hold or locate data: objects, uploads, parts, manifests and K2V items.
 //!
-//! A sealed value is bound to everything in its row that stays readable, except the stamp and the slot: storage nodes restamp rows, and
-//! copy the current version into its own row. Tombstones are not authenticated.
+//! A sealed (encrypted) value authenticates its row's plaintext fields as associated data. The stamp and the version slot are excluded,
+//! because storage nodes change them: they restamp rows, and copy the current version into its own row. Tombstones are not
+//! authenticated.
 
 use super::{Sealable, context};
 use crate::codec::{self, Reader};
@@ -35,7 +36,8 @@ fn without_keys(blocks: &[BlockEntry]) -> Vec<BlockEntry> {
     blocks.iter().map(|block| BlockEntry { key: None, ..*block }).collect()
 }
 
-/// The part of a detail that stays in plaintext for storage nodes: the lock, which they enforce, and the blocks, which they release.
+/// The part of an object's detail that stays in plaintext. Storage nodes need the lock to enforce Object Lock, and the block list to
+/// garbage collect blocks.
 fn readable_detail(detail: &ObjectDetail) -> ObjectDetail {
     let mut metadata = ObjectMetadata::default();
     metadata.set_lock(detail.metadata.lock());
@@ -221,7 +223,7 @@ impl Sealable for K2vItemRow {
     }
 }
 
-/// Implements [`Sealable`] for rows that storage nodes write themselves.
+/// Implements [`Sealable`] as a no-op for the rows that storage nodes write themselves, because nodes have no keys.
 macro_rules! unprotected {
     ($($row:ident),*) => {$(
         impl Sealable for $row {

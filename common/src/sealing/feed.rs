@@ -1,5 +1,5 @@
 //! Encryption of the change feed. An event's body is encrypted and bound to its position. Watermarks, cursors and withdrawals are not
-//! authenticated: like tombstones, they can hide events but cannot reveal or invent any.
+//! authenticated. By forging them, a storage node could hide events, but could not read or invent any.
 
 use super::data::{open, seal};
 use super::{Sealable, context};

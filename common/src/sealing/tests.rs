@@ -1,4 +1,4 @@
-//! Tests of sealed rows: what storage nodes can read, change and merge.
+//! Tests of sealed (encrypted and authenticated) rows: what storage nodes can read, change and merge.
 
 mod examples;
 
@@ -55,12 +55,12 @@ fn merged<R: Row>(a: &R, b: &R) -> R {
     out
 }
 
-/// The first example of a kind, sealed.
+/// Returns the first example row of type `R`, sealed and unmodified.
 fn genuine<R: Example>() -> R {
     sealed(&R::states()[0], NEW)
 }
 
-/// Why the first example of a kind is rejected after a node has changed it. `None` if it is accepted.
+/// Tampers with a sealed example row as a malicious node would, and returns why the gateway rejects it. `None` if it is accepted.
 fn rejection<R: Example>(change: impl FnOnce(&mut R)) -> Option<Rejection> {
     let mut row = genuine::<R>();
     change(&mut row);

@@ -28,13 +28,13 @@ impl BandwidthMetrics {
         })
     }
 
-    /// `direction` is `upload` or `download`.
+    /// Sets the rate and the limit of one direction, `upload` or `download`.
     pub fn set(&self, direction: &str, rate: u64, limit: Option<u64>) {
         let gauge = |value| i64::try_from(value).unwrap_or(i64::MAX);
         self.rate.with_label_values(&[direction]).set(gauge(rate));
         match limit {
             Some(limit) => self.limit.with_label_values(&[direction]).set(gauge(limit)),
-            // It fails only if the series is absent already.
+            // The removal fails only if the series is already absent.
             None => drop(self.limit.remove_label_values(&[direction])),
         }
     }

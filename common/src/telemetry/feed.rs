@@ -1,6 +1,7 @@
 //! Metrics of the subscribers of change feeds: `hayloft_feed_…`.
 //!
-//! They are labelled by target, which only an operator can add, and not by bucket, which clients can create.
+//! The label is the target (the webhook or remote store). There is no bucket label, because clients can create buckets and would control
+//! the number of series.
 
 use prometheus::IntGaugeVec;
 

@@ -1,8 +1,7 @@
-//! The metrics of a node, in Prometheus' text format: every name and label is defined in this file, `bandwidth.rs`, `feed.rs` or `shares.rs`.
+//! The Prometheus metrics registry of a daemon, and the definitions of most metrics. Sibling modules define the others.
 //!
-//! Names and labels are those that Garage dashboards already read (`api_s3_…`, `block_…`, `rpc_…`, `table_…`, `cluster_…`). Where those carry the
-//! prefix `garage_`, ours is `hayloft_` and the same series is exported under the old name too. A registry belongs to one node. Recording never fails
-//! and never blocks.
+//! Names and labels match Garage's (`api_s3_…`, `block_…`, `rpc_…`, `table_…`, `cluster_…`), so that its dashboards keep working. A
+//! metric that Garage prefixes with `garage_` is exported under both that prefix and `hayloft_`. Recording never fails and never blocks.
 
 use super::feed::FeedMetrics;
 use super::process;
@@ -138,12 +137,17 @@ impl Metrics {
         self.add(IntGaugeVec::new(Opts::new(name, help), labels))
     }
 
-    fn seconds(&self, name: &str, help: &str) -> Result<Histogram, MetricError> {
+    fn duration_histogram(&self, name: &str, help: &str) -> Result<Histogram, MetricError> {
         let opts = HistogramOpts::new(name, help).buckets(SECONDS.to_vec());
         self.add(Histogram::with_opts(opts))
     }
 
-    fn seconds_by(&self, name: &str, help: &str, labels: &[&str]) -> Result<HistogramVec, MetricError> {
+    fn duration_histograms(
+        &self,
+        name: &str,
+        help: &str,
+        labels: &[&str],
+    ) -> Result<HistogramVec, MetricError> {
         let opts = HistogramOpts::new(name, help).buckets(SECONDS.to_vec());
         self.add(HistogramVec::new(opts, labels))
     }
@@ -163,7 +167,7 @@ pub struct ApiMetrics {
 }
 
 impl ApiMetrics {
-    /// For the interface `api` (`s3`, `k2v`, `admin`).
+    /// Registers the metrics of the interface `api` (`s3`, `k2v`, `admin`).
     pub fn new(metrics: &Metrics, api: &str) -> Result<Self, MetricError> {
         let name = |what: &str| format!("api_{api}_{what}");
         let endpoint = &["api_endpoint"];
@@ -174,7 +178,7 @@ impl ApiMetrics {
                 "Requests answered with a status of 400 or more",
                 &["api_endpoint", "status_code"],
             )?,
-            duration: metrics.seconds_by(
+            duration: metrics.duration_histograms(
                 &name("request_duration"),
                 "Seconds until the response headers were sent",
                 endpoint,
@@ -232,7 +236,11 @@ impl RpcMetrics {
             requests: counters("rpc_request_counter", "RPC calls to storage nodes")?,
             errors: counters("rpc_netapp_error_counter", "RPC calls that failed in transport")?,
             timeouts: counters("rpc_timeout_counter", "RPC calls that timed out")?,
-            duration: metrics.seconds_by("rpc_duration", "Duration of RPC calls in seconds", labels)?,
+            duration: metrics.duration_histograms(
+                "rpc_duration",
+                "Duration of RPC calls in seconds",
+                labels,
+            )?,
         })
     }
 
@@ -262,8 +270,9 @@ impl BlockMetrics {
         Ok(Self {
             bytes_read: m.int_counter("block_bytes_read", "Bytes of blocks read from disk")?,
             bytes_written: m.int_counter("block_bytes_written", "Bytes of blocks written to disk")?,
-            read_duration: m.seconds("block_read_duration", "Seconds to read a block")?,
-            write_duration: m.seconds("block_write_duration", "Seconds to write a block durably")?,
+            read_duration: m.duration_histogram("block_read_duration", "Seconds to read a block")?,
+            write_duration: m
+                .duration_histogram("block_write_duration", "Seconds to write a block durably")?,
             delete_counter: m.int_counter("block_delete_counter", "Blocks deleted")?,
         })
     }
@@ -318,7 +327,7 @@ impl BlockState {
 /// Blocks in a gateway: `block_compression_level`, `block_ram_buffer_free_kb`.
 #[derive(Clone)]
 pub struct BlockBufferMetrics {
-    /// The configured level; not registered as a value when compression is off.
+    /// The configured zstd level. It stays 0 if compression is off.
     pub compression_level: IntGauge,
     /// KiB of `block_ram_buffer_max` that are free.
     pub ram_buffer_free_kb: IntGauge,
@@ -354,8 +363,8 @@ impl TableMetrics {
     }
 }
 
-/// The disks of a storage node: `hayloft_local_disk_…` (and under the old prefix), by `volume` (`data` or `metadata`); and each
-/// data disk by its `path`: `hayloft_disk_…`.
+/// The disks of a storage node. `hayloft_local_disk_…` and `garage_local_disk_…` are labelled by `volume` (`data` or `metadata`).
+/// `hayloft_disk_…` describes each data disk, labelled by `path`.
 #[derive(Clone)]
 pub struct DiskMetrics {
     avail: [IntGaugeVec; 2],
@@ -400,7 +409,7 @@ impl DiskMetrics {
     }
 }
 
-/// The cluster as this node sees it: `cluster_…`, `hayloft_replication_factor` (and under the old prefix).
+/// The cluster as this gateway sees it: `cluster_…`, `hayloft_replication_factor` and `garage_replication_factor`.
 #[derive(Clone)]
 pub struct ClusterMetrics {
     /// 1 if every copy is serving and there is no problem.
@@ -418,7 +427,7 @@ pub struct ClusterMetrics {
     pub layout_node_connected: IntGaugeVec,
     /// Seconds since the node was last seen. Has the same labels as `layout_node_connected`.
     pub layout_node_disconnected_time: GaugeVec,
-    /// Complete, serving copies of the partition that has the fewest.
+    /// The lowest number of complete, serving copies of any partition.
     pub copies: IntGauge,
     pub zone_failures_tolerated: IntGauge,
     pub free_bytes: IntGauge,

@@ -34,7 +34,7 @@ use tracing_subscriber::layer::SubscriberExt as _;
 use tracing_subscriber::{Layer as _, Registry, reload};
 
 /// See [`traces_enabled`].
-static TRACES: AtomicBool = AtomicBool::new(false);
+static TRACES_ENABLED: AtomicBool = AtomicBool::new(false);
 
 /// Why telemetry could not be set up.
 #[derive(Debug, thiserror::Error)]
@@ -98,7 +98,7 @@ fn log_filter(log: &LogConfig, rust_log: Option<String>) -> Result<EnvFilter, Te
 
 /// Whether spans are exported. If not, callers can skip recording expensive fields.
 pub fn traces_enabled() -> bool {
-    TRACES.load(Ordering::Relaxed)
+    TRACES_ENABLED.load(Ordering::Relaxed)
 }
 
 /// Sets up logs, and traces if a collector is configured. `service` names this program in traces
@@ -115,12 +115,12 @@ pub fn init(log: &LogConfig, trace: &TraceConfig, service: &str) -> Result<Telem
         None => None,
     };
     let spans = provider.as_ref().map(|provider| {
-        // Our own spans only: those of libraries tell an operator nothing.
+        // Export only Hayloft's own spans, because those of libraries are of no use to an operator.
         let targets = Targets::new().with_target("hayloft", LevelFilter::DEBUG);
         tracing_opentelemetry::layer().with_tracer(provider.tracer(service.to_owned())).with_filter(targets)
     });
     if provider.is_some() {
-        TRACES.store(true, Ordering::Relaxed);
+        TRACES_ENABLED.store(true, Ordering::Relaxed);
         opentelemetry::global::set_text_map_propagator(TraceContextPropagator::new());
     }
     set_global_default(Registry::default().with(lines.with_filter(filter)).with(spans))?;

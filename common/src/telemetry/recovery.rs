@@ -1,4 +1,5 @@
-//! Metrics of a storage node's recovery points and metadata mirror.
+//! Metrics of a storage node's metadata mirror (the copy of its metadata on each data disk) and its recovery points (retained earlier
+//! states of that mirror).
 
 use prometheus::IntGauge;
 

@@ -1,4 +1,7 @@
 //! Metrics of erasure coding and witnesses. They are 0 in a cluster that uses neither.
+//!
+//! To *trim* a block is to reduce a whole copy to the part that the node must keep. A *witness* stores all metadata, but keeps blocks
+//! only temporarily, in its *spool*.
 
 use prometheus::IntGauge;
 

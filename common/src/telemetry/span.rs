@@ -1,6 +1,6 @@
 //! Carries a trace from one process to another, as the text of W3C's `traceparent` header.
 //!
-//! Without a collector both functions cost next to nothing and do nothing.
+//! If no trace collector is configured, both functions are cheap no-ops.
 
 use opentelemetry::propagation::{Extractor, Injector};
 use tracing::Span;

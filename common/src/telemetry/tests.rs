@@ -1,4 +1,4 @@
-//! Log filters, and a trace that reaches a collector.
+//! Tests of log filters and of exporting a trace to a collector.
 
 use super::*;
 use std::time::Duration;

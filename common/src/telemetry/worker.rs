@@ -4,7 +4,7 @@ use super::metric::{MetricError, Metrics};
 use crate::worker::Workers;
 use prometheus::IntGaugeVec;
 
-/// The workers of a node or a gateway, by name.
+/// Gauges for the workers of a node or gateway, labelled by worker name.
 #[derive(Clone, Debug)]
 pub struct WorkerMetrics {
     items: IntGaugeVec,

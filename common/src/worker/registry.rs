@@ -92,7 +92,7 @@ impl Report {
     }
 }
 
-/// A started worker.
+/// A running worker's entry in the registry: its status and its controls.
 pub struct Slot {
     pub name: &'static str,
     pub report: Report,

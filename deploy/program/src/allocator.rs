@@ -1,5 +1,5 @@
-//! jemalloc as the allocator, and its defaults: few arenas, since each keeps memory of its own, and freed memory is returned to the system within a
-//! second. The variable `MALLOC_CONF` overrides them when a program starts.
+//! Sets jemalloc as the global allocator, tuned for low memory use. It has only two arenas, because each retains memory of its own, and
+//! it returns freed memory to the system within a second. The environment variable `MALLOC_CONF` overrides these defaults.
 
 #[global_allocator]
 static ALLOCATOR: tikv_jemallocator::Jemalloc = tikv_jemallocator::Jemalloc;

@@ -1,9 +1,9 @@
-//! Groups the commands of `hayloft --help` by task. The argument parser has headings only for options.
+//! Groups the commands in `hayloft --help` by task. This needs a custom template, because clap supports headings only for options.
 
 use clap::Command;
 use std::fmt::Write as _;
 
-/// A command that is not named here is listed in the last group.
+/// Each heading with its commands. A command that is missing here is listed under the last heading.
 const GROUPS: [(&str, &[&str]); 8] = [
     ("Set up", &["server", "init", "invite", "join", "add-peer", "plan", "dev"]),
     ("Store data", &["bucket", "key", "target", "import", "watch", "k2v", "lock"]),

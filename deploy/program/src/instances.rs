@@ -1,4 +1,5 @@
-//! Applies `--instance` to the commands that do not read it themselves.
+//! Handles `--instance`, which selects one of several Hayloft installations on a machine. It points the daemon commands to that
+//! installation's configuration, and rejects the option for commands that do not support it.
 
 use crate::Cli;
 use clap::parser::ValueSource;
@@ -7,11 +8,11 @@ use hayloft_deploy::{instance, local};
 use std::ffi::OsString;
 use std::path::Path;
 
-pub(crate) fn is_named_in(arguments: &[OsString]) -> bool {
+pub(crate) fn has_instance_option(arguments: &[OsString]) -> bool {
     arguments.iter().any(|word| word.to_string_lossy().split('=').next() == Some("--instance"))
 }
 
-/// The parsed `arguments`, in which a daemon has the instance's configuration file unless `--config` names another.
+/// Returns the parsed command line. For a daemon of a named instance, it adds `--config` with the instance's file, unless `--config` was given.
 pub(crate) fn select(matches: &ArgMatches, mut arguments: Vec<OsString>) -> anyhow::Result<Cli> {
     let cli = Cli::from_arg_matches(matches)?;
     let Some((command, options)) = matches.subcommand() else { return Ok(cli) };

@@ -1,6 +1,6 @@
 //! The program `hayloft`: runs a storage node or a gateway, operates a cluster, or runs a whole one on this machine.
 //!
-//! When invoked under the name of a daemon (`hayloft-storage`, `hayloft-gateway`: a link, or `by_name.rs`) it runs as that daemon, with its options.
+//! When invoked as `hayloft-storage` or `hayloft-gateway`, through a link or the launcher in `launcher.rs`, it runs as that daemon.
 
 #[cfg(feature = "jemalloc")]
 mod allocator;
@@ -129,7 +129,7 @@ fn program(argument: Option<&OsString>) -> Option<&str> {
 
 fn main() -> ExitCode {
     let mut arguments: Vec<OsString> = std::env::args_os().collect();
-    // As a container's entry point, it also gets commands that begin with a program's name.
+    // As a container's entry point, `hayloft` may receive a full command line such as `minio server /data`. Treat its first word as the program name.
     if matches!(program(arguments.get(1)), Some("hayloft" | "minio" | storage::NAME | gateway::NAME))
         && program(arguments.first()) == Some("hayloft")
     {
@@ -139,7 +139,7 @@ fn main() -> ExitCode {
         return exit("hayloft", Err(error.into()));
     }
     match program(arguments.first()) {
-        Some(name @ (storage::NAME | gateway::NAME)) if instances::is_named_in(&arguments) => {
+        Some(name @ (storage::NAME | gateway::NAME)) if instances::has_instance_option(&arguments) => {
             let daemon = OsString::from(name.trim_start_matches("hayloft-"));
             arguments.splice(..1, ["hayloft".into(), daemon]);
         }
@@ -149,7 +149,7 @@ fn main() -> ExitCode {
         Some(gateway::NAME) => {
             return exit(gateway::NAME, gateway::run(&gateway::Arguments::parse_from(&arguments)));
         }
-        // The image has this link for the health check of MinIO's Compose files.
+        // The container image links `mc` to this program, because Compose files written for MinIO use `mc ready` as their health check.
         Some("mc") if arguments.get(1).is_some_and(|word| word == "ready") => {
             arguments = vec!["hayloft".into(), "health".into()];
         }
@@ -218,7 +218,8 @@ fn run(cli: &Cli) -> ExitCode {
     exit("hayloft", result)
 }
 
-/// Exits after printing help or a usage error. The grouped help is built only then, because that takes longer than parsing.
+/// Parses the command line, or prints help or a usage error and exits. The grouped help is built only in that case, because building it
+/// is slower than parsing.
 fn parse(arguments: &[OsString]) -> clap::ArgMatches {
     Cli::command().try_get_matches_from(arguments).unwrap_or_else(|error| {
         help::grouped(Cli::command()).try_get_matches_from(arguments).err().unwrap_or(error).exit()

@@ -1,7 +1,7 @@
 //! `hayloft bandwidth`: shows and changes this machine's limits for traffic to other zones.
 //!
-//! It needs no gateway and no admin token, so that the host of a storage node can use it. It writes the file that the daemons watch, and reads from
-//! their metrics what they have applied.
+//! The command needs no gateway and no admin token, so that a person who hosts a node for someone else can use it. It writes the
+//! bandwidth file, which the daemons watch, and then reads their metrics to confirm that they have applied the limits.
 
 mod daemon;
 mod show;

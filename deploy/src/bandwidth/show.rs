@@ -8,7 +8,7 @@ use hayloft_common::config::bandwidth::{Limit, Schedule, TimeOfDay, human_rate};
 use serde_json::{Value, json};
 use std::fmt::Write as _;
 
-/// `usage` has an entry for each daemon of the machine.
+/// Builds the command's text and JSON output. `usage` has one entry for each of `machine.daemons`, in the same order.
 pub(super) fn report(
     machine: &Machine,
     schedule: &Schedule,
@@ -81,7 +81,7 @@ fn limits(schedule: &Schedule) -> Table {
     table
 }
 
-/// `null` is no limit, and a direction that is not set is left out.
+/// The limits as a JSON object. `null` means unlimited, and a direction that is not set is left out.
 fn limits_json(upload: Option<Limit>, download: Option<Limit>) -> Value {
     let directions = [("uploadBytesPerSec", upload), ("downloadBytesPerSec", download)];
     directions.into_iter().filter_map(|(key, limit)| Some((key, limit?.bytes_per_sec()))).collect()

@@ -238,7 +238,7 @@ pub enum Class {
     Coded,
 }
 
-/// A limit, or none.
+/// A quota on the command line. `None` means unlimited.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Limit(Option<u64>);
 

@@ -1,4 +1,4 @@
-//! The settings with which a client uses a new bucket and its key.
+//! Formats the client settings (endpoint and credentials) for a newly created bucket and its access key.
 
 use super::table::quoted;
 use crate::client::Client;

@@ -96,7 +96,7 @@ fn show(bucket: &BucketInfo) -> String {
     format!("{}\n{}{note}{}", fields(&pairs), access(bucket), settings(bucket))
 }
 
-/// The fields for the default class and its conversion. A cluster that does not use erasure coding has none.
+/// The output fields for the default storage class, and for the progress of converting existing objects to it. Empty if erasure coding is not in use.
 fn storage_class(bucket: &BucketInfo) -> Vec<(&'static str, String)> {
     let class = match (bucket.storage_class, bucket.has_coding) {
         (StorageClass::Standard, false) => return Vec::new(),
@@ -204,7 +204,7 @@ fn properties(bucket: &BucketProperties) -> Vec<(&'static str, String)> {
     vec![("Object lock", lock.into()), ("Protected", protected), ("Public", public.into())]
 }
 
-/// Keys with their rights, and everyone's effective access. A gateway of release 0.2 reports only the rights.
+/// A table of each key's granted rights and each caller's effective access. A gateway of release 0.2 reports only the rights.
 fn access(bucket: &BucketInfo) -> String {
     let mut table = Table::new(&["Rights", "Key", "Name", "Local name", "Effective access"]);
     let effective = bucket.access.as_ref().map_or(&[][..], |access| &access.keys);

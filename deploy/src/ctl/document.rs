@@ -1,4 +1,4 @@
-//! A document given on the command line: as the argument itself, in a file, or on standard input.
+//! Reads a document, such as a bucket policy, from a command-line argument, a file or standard input.
 
 use anyhow::Context as _;
 use std::fs::File;

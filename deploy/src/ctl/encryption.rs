@@ -1,6 +1,8 @@
-//! `hayloft encrypt`, `rotate` and `encryption`.
+//! The commands `hayloft encrypt` (encrypts an existing cluster, which is called a *conversion*), `hayloft rotate` (rotates its keys)
+//! and `hayloft encryption` (shows the state).
 //!
-//! A command only signs the start of a key generation. The gateways re-encrypt the data, so the command can be interrupted at any time.
+//! `encrypt` and `rotate` only add a signed statement to the roster (the cluster's membership record) that starts a new key generation.
+//! The gateways then re-encrypt the data, so the commands can be interrupted at any time.
 
 use super::find::confirm;
 use super::layout_text::show_warnings;
@@ -22,7 +24,7 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
-/// How long to keep polling a blocked conversion, so that it can detect the operator's fix.
+/// How long to keep polling a blocked conversion before giving up. The gateway needs this time to notice that the operator has removed the cause.
 const RECHECK_TIME: Duration = Duration::from_secs(10);
 const BACKGROUND_HINT: &str =
     "the gateways continue in the background. To wait again, run `hayloft encryption --wait`";
@@ -97,12 +99,13 @@ pub(super) async fn state(client: &Client, options: &Encryption) -> anyhow::Resu
     Ok(with_advice(wait(client, response).await?, is_conversion))
 }
 
-/// Whether `encrypt` has to start a generation. Otherwise it only shows the progress.
+/// Whether `encrypt` has to start a new key generation. If not, the command only shows the progress.
 fn must_convert(keys: KeyState, readmit: bool) -> bool {
     !keys.is_encrypted() || readmit && keys.oldest != PLAINTEXT
 }
 
-/// The oldest generation that a rotation accepts. Rows of an unfinished change must stay readable.
+/// The oldest key generation that stays readable during a rotation. It is never raised here, because an unfinished rotation or
+/// conversion may have left rows of that generation.
 fn oldest_for_rotation(keys: KeyState, readmit: bool) -> Generation {
     if readmit { keys.oldest.min(PLAINTEXT + 1) } else { keys.oldest }
 }
@@ -133,13 +136,13 @@ pub(super) async fn encrypt(client: &Client, options: &KeyChange) -> anyhow::Res
         }
     }
     let is_conversion = is_new || response.info.status.state == EncryptionState::Converting;
-    let report = with_advice(follow(client, options).await?, is_conversion);
+    let report = with_advice(report_or_wait(client, options).await?, is_conversion);
     Ok(Report { text: recipients + &report.text, ..report })
 }
 
 /// Fails if the encrypted data may not fit. Encryption can increase usage, because copies and identical uploads stop sharing blocks.
 async fn check_space(client: &Client) -> anyhow::Result<()> {
-    // This makes the gateway count the buckets now.
+    // Requesting the statistics makes the gateway recount the stored bytes, which the health response below reports.
     client.get(Endpoint::GetClusterStatistics, &[]).await?;
     let health = client.cluster_health().await?;
     let (Some(stored), Some(capacity)) = (health.stored, health.capacity) else {
@@ -189,18 +192,19 @@ pub(super) async fn rotate(client: &Client, options: &KeyChange) -> anyhow::Resu
     let signer = Signer::new(client, options.recovery_key_file.as_deref()).await?;
     let oldest = oldest_for_rotation(signer.roster().key_state(), options.readmit);
     let recipients = start_generation(client, signer, confirmed_state, oldest).await?;
-    let report = follow(client, options).await?;
+    let report = report_or_wait(client, options).await?;
     Ok(Report { text: recipients + &report.text, ..report })
 }
 
-/// `confirmed_state` is the state for which the user confirmed the change. Returns [`Signer::key_recipients`].
+/// Signs and publishes a new key generation. `confirmed_state` is the key state at the time that the user confirmed the change. Returns
+/// text that lists the gateways which receive the new key.
 async fn start_generation(
     client: &Client,
     mut signer: Signer,
     confirmed_state: KeyState,
     oldest: Generation,
 ) -> anyhow::Result<String> {
-    // With an older roster, a rotation would encrypt the cluster or accept retired keys again.
+    // Reject a roster that is older than the confirmed state. A rotation based on it could restart the conversion, or accept retired keys again.
     let keys = signer.roster().key_state();
     check_plan(
         keys.newest >= confirmed_state.newest && keys.oldest >= confirmed_state.oldest,
@@ -216,7 +220,7 @@ async fn start_generation(
     Ok(signer.key_recipients())
 }
 
-async fn follow(client: &Client, options: &KeyChange) -> anyhow::Result<Report> {
+async fn report_or_wait(client: &Client, options: &KeyChange) -> anyhow::Result<Report> {
     let response = Response::get(client).await.map_err(poll_failed)?;
     if options.no_wait { Ok(response.report()) } else { wait(client, response).await }
 }

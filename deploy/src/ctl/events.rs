@@ -29,9 +29,9 @@ pub(super) async fn run(client: &Client, options: &EventOptions) -> anyhow::Resu
         let mut query = vec![("limit", limit.as_str())];
         query.extend(before.as_deref().map(|before| ("before", before)));
         let (_, page) = client.get_as::<EventList>(Endpoint::ListEvents, &query).await?;
-        found
-            .events
-            .extend(page.events.into_iter().filter(|event| sentence(event).to_lowercase().contains(&search)));
+        found.events.extend(
+            page.events.into_iter().filter(|event| describe_event(event).to_lowercase().contains(&search)),
+        );
         before = page.next;
         if found.events.len() >= options.limit || before.is_none() {
             break;
@@ -44,7 +44,7 @@ pub(super) async fn run(client: &Client, options: &EventOptions) -> anyhow::Resu
     Ok(Report::new(serde_json::to_value(&found).unwrap_or(Value::Null), show(&found)))
 }
 
-fn sentence(event: &Event) -> String {
+fn describe_event(event: &Event) -> String {
     match &event.who {
         Some(who) => format!("{who} {}.", event.what),
         None if event.kind == EventKind::Over => format!("Resolved: {}", event.what),
@@ -55,7 +55,7 @@ fn sentence(event: &Event) -> String {
 fn show(found: &EventList) -> String {
     let mut table = Table::new(&["When (UTC)", "Event"]);
     for event in &found.events {
-        table.row([event.at.get(..19).unwrap_or(&event.at).replace('T', " "), sentence(event)]);
+        table.row([event.at.get(..19).unwrap_or(&event.at).replace('T', " "), describe_event(event)]);
     }
     table.or_if_empty("No events.\n")
 }

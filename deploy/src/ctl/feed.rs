@@ -1,4 +1,5 @@
-//! `hayloft bucket notify` and `feed`, and the lag of subscribers as text.
+//! The commands `hayloft bucket notify`, which configures event notifications, and `hayloft bucket feed`, which shows the backlog of a
+//! bucket's subscribers (its notification and replication targets).
 
 use super::bucket_text::{deliveries, stored};
 use super::find::{find_bucket, find_exact_bucket};
@@ -48,14 +49,14 @@ pub struct FeedOptions {
     /// Name or id of the bucket; without it, all buckets that have subscribers are listed
     bucket: Option<String>,
     /// Keep undelivered events for this time, such as 7d: from 1 minute to 366 days
-    #[arg(long, value_name = "TIME", value_parser = keep_time, requires = "bucket")]
+    #[arg(long, value_name = "TIME", value_parser = parse_retention, requires = "bucket")]
     keep: Option<Duration>,
     /// Keep at most this many undelivered events in each index shard: from 100 to a billion
     #[arg(long, value_name = "NUMBER", requires = "bucket")]
     max_events: Option<u64>,
 }
 
-fn keep_time(text: &str) -> Result<Duration, &'static str> {
+fn parse_retention(text: &str) -> Result<Duration, &'static str> {
     // The gateway checks the range.
     lifetime(text).ok().ok_or("give a time between 1 minute and 366 days, such as 7d")
 }
@@ -187,7 +188,7 @@ fn lag_table(feeds: &[BucketFeed], max_rows: usize) -> String {
     }
 }
 
-/// The section of `hayloft status`; empty without subscribers.
+/// The subscriber table for `hayloft status`. Empty if there are no subscribers.
 pub(super) fn status_section(feeds: &[BucketFeed]) -> String {
     let table = lag_table(feeds, MAX_STATUS_ROWS);
     if table.is_empty() { table } else { format!("\n{table}") }

@@ -1,7 +1,7 @@
 //! `hayloft import`: imports another store's access keys and secrets, permissions, bucket aliases, quotas and website settings.
 //!
 //! The source is first read into a plan. Without `--yes`, the plan is only printed.
-//! No key gets more access than it had: what cannot be expressed here is left out and listed.
+//! No key gets more access than it had. Permissions that Hayloft cannot express are left out and reported.
 
 mod garage;
 mod minio;

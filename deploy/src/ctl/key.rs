@@ -1,4 +1,4 @@
-//! `hayloft key`: access keys.
+//! `hayloft key`: creates, imports, shows, changes and deletes access keys.
 
 use super::find::{confirm, find_exact_key, find_key, key_label};
 use super::report::{Report, UNKNOWN_ACCESS, fields, rights, warn};

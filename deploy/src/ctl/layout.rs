@@ -226,7 +226,7 @@ fn assignments(
         let zone = assign.zone.clone().or_else(|| old.as_ref().map(|role| role.zone.clone()));
         let was_witness = old.as_ref().is_some_and(|role| role.witness);
         let witness = assign.witness.is_some() || was_witness && !assign.no_witness;
-        // Discard the old capacity when a node becomes or stops being a witness: spool size and storage capacity are unrelated.
+        // Discard the old capacity when a node becomes or stops being a witness. A witness's capacity only sizes its temporary block storage (spool).
         let old_capacity = old.as_ref().and_then(|role| role.capacity).filter(|_| witness == was_witness);
         let capacity = assign.witness.or(assign.capacity).or(old_capacity);
         let zone = zone.with_context(|| format!("node {node} has no role yet: give its zone (-z)"))?;
@@ -254,7 +254,8 @@ pub(super) async fn staged(client: &Client, update: &UpdateClusterLayout) -> any
     Ok(Report::new(json, text))
 }
 
-/// Stages the replication factor and applies. Validates as much as possible first, so that a rejection leaves nothing staged.
+/// Stages the replication factor, and applies all staged changes. It validates as much as possible first, so that a rejected factor is
+/// not left staged.
 pub(super) async fn apply_copies(
     client: &Client,
     copies: usize,

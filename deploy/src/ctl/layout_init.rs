@@ -1,4 +1,4 @@
-//! `hayloft layout init`: the first layout of a new cluster in one step, for scripts and platforms that start it.
+//! `hayloft layout init`: waits for a new cluster's storage nodes and applies the first layout in one step, for scripts and orchestrators.
 
 use super::apply::{apply, default_node_capacity, parse_capacity};
 use super::report::Report;
@@ -64,7 +64,9 @@ pub(super) async fn run(client: &Client, options: &InitOptions) -> anyhow::Resul
         }
         return Ok(Report::new(json, text));
     }
-    client.post(Endpoint::UpdateClusterLayout, &[], &update(options, live_storage_nodes(&status))?).await?;
+    client
+        .post(Endpoint::UpdateClusterLayout, &[], &initial_layout(options, live_storage_nodes(&status))?)
+        .await?;
     apply(client, 1).await
 }
 
@@ -72,19 +74,19 @@ fn live_storage_nodes(status: &ClusterStatus) -> impl Iterator<Item = &Node> {
     status.nodes.iter().filter(|node| node.is_up && !node.bridge_only)
 }
 
-fn update<'a>(
+fn initial_layout<'a>(
     options: &InitOptions,
     nodes: impl Iterator<Item = &'a Node>,
 ) -> anyhow::Result<UpdateClusterLayout> {
     let mut roles = Vec::new();
     for node in nodes {
         let node_name = node.name().map_or_else(|| node.id.to_string()[..16].to_owned(), str::to_owned);
-        // A witness keeps its own zone and its spool, whatever the options say.
+        // A witness (a metadata-only node) keeps its staged zone and capacity, regardless of `--zone` and `--capacity`.
         if let Some(role) = node.staged_role.clone().filter(|role| role.witness) {
             roles.push(RoleChange::Assign { id: node.id, role });
             continue;
         }
-        // Joining has already staged a role with the machine's zone and capacity.
+        // If the machine was added with `hayloft join`, it already has a staged role with its zone and capacity.
         let joined = node.staged_role.as_ref().filter(|_| node.machine.is_some());
         let capacity = options
             .capacity
@@ -128,7 +130,7 @@ mod tests {
         };
         let role = NodeRole { zone: "south".into(), capacity: Some(7), tags: Vec::new(), witness: false };
         assert_eq!(
-            update(&options, live_storage_nodes(&status)).unwrap().roles,
+            initial_layout(&options, live_storage_nodes(&status)).unwrap().roles,
             [RoleChange::Assign { id: status.nodes[0].id, role }]
         );
     }

@@ -14,7 +14,7 @@ fn redundancy(value: ZoneRedundancy) -> String {
     }
 }
 
-/// Erasure coding is listed as off only if it was on before (`had_coding`).
+/// The output fields for the layout's parameters. Erasure coding is listed as off only if it was on before (`had_coding`).
 fn parameter_fields(parameters: &LayoutParameters, had_coding: bool) -> Vec<(&'static str, String)> {
     let mut pairs = Vec::new();
     pairs.extend(parameters.replication_factor.map(|factor| ("Copies", factor.to_string())));
@@ -28,7 +28,7 @@ fn parameter_fields(parameters: &LayoutParameters, had_coding: bool) -> Vec<(&'s
     pairs
 }
 
-/// Usable space by storage class, and what a witness or erasure coding implies.
+/// The output fields for the usable space of each storage class, the witness, and any restriction on rollback.
 fn space_fields(layout: &ClusterLayout) -> Vec<(&'static str, String)> {
     let mut pairs = Vec::new();
     if let Some(standard) = layout.usable_bytes.map(human_size) {

@@ -1,6 +1,8 @@
-//! `hayloft invite` and `machines`.
+//! The commands `hayloft invite`, which creates join tokens for new machines, and `hayloft machines`, which shows the roster (the signed
+//! list of members).
 //!
-//! The gateway checks every request. A change that needs the recovery key is planned in a dry run, compared with the request, and signed locally.
+//! If an invitation must be signed with the recovery key, the gateway only drafts it in a dry run. The command checks the draft against
+//! the request and signs it locally, so the gateway never sees the key.
 
 use super::find::known_nodes;
 use super::layout::apply_copies;
@@ -24,9 +26,9 @@ use std::time::Duration;
 
 const JOIN_POLL_INTERVAL: Duration = Duration::from_secs(1);
 const RECOMMENDED_COPIES: usize = 3;
-/// The longest that an invitation may last.
+/// The lifetime of the invitations that [`invite_member`] creates, which is the maximum allowed.
 const MEMBER_INVITATION_SECS: u64 = 30 * 24 * 3600;
-/// How far the cluster's clock may be ahead of this machine's when it plans an expiry.
+/// How far the gateway's clock may be ahead of this machine's before an invitation's expiry is rejected as too late.
 const CLOCK_TOLERANCE_SECS: u64 = 300;
 
 /// Options of `hayloft invite`.
@@ -160,7 +162,8 @@ async fn invite_one(client: &Client, options: &Invite, name: &str) -> anyhow::Re
     Ok(Report::new(json, show_invitation(&created, is_member)))
 }
 
-/// The gateway chooses only the registrar. Everything else that gets signed must follow from the request and the roster.
+/// Checks the gateway's draft of an invitation before it is signed. The gateway may choose only the registrar, the node that admits the
+/// new machine. Everything else must follow from the request and the roster.
 fn check_invitation(
     request: &CreateInvitation,
     plan: &CreatedInvitation,
@@ -198,7 +201,7 @@ async fn invite_signed(
     request: &CreateInvitation,
     seed: [u8; 16],
 ) -> anyhow::Result<CreatedInvitation> {
-    // Planned after the prompt for the key, during which an earlier invitation may have been used.
+    // Request a fresh draft, because an earlier invitation may have been used while the user was entering the recovery key.
     let (_, plan) = create(client, request).await?;
     let expires_ms = read_iso(&plan.expires).context("the gateway sent an invalid expiry")?;
     check_invitation(request, &plan, signer.roster(), expires_ms)?;
@@ -233,7 +236,7 @@ async fn invite_signed(
     Ok(CreatedInvitation { id: Some(key), token: Some(token.to_text()), ..plan })
 }
 
-/// A date of the API to the minute, such as `2030-01-02 03:04 UTC`.
+/// Shortens an ISO 8601 timestamp to the minute, such as `2030-01-02 03:04 UTC`.
 fn short_date(iso: &str) -> String {
     iso.get(..16).map_or(iso.to_owned(), |minute| minute.replace('T', " ") + " UTC")
 }

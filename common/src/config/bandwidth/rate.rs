@@ -4,7 +4,7 @@ use serde::{Deserialize, Deserializer, de};
 use std::fmt;
 use std::str::FromStr;
 
-/// The lowest limit, in bytes per second. Below it, blocks would not arrive within the time bounds of a write.
+/// The lowest allowed limit, in bytes per second. At a lower rate, writes would time out before their blocks arrive.
 pub const MIN_RATE: u64 = 32_000;
 /// The highest limit: 10 Tbit/s.
 const MAX_RATE: u64 = 1_250_000_000_000;
@@ -105,7 +105,7 @@ impl fmt::Display for Limit {
 
 impl<'de> Deserialize<'de> for Limit {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
-        // A bare number gets the same explanation as a quoted one.
+        // Parse a bare TOML number as text too, so that the user gets the same error about the missing unit.
         let value = toml::Value::deserialize(deserializer)?;
         value.as_str().map_or_else(|| value.to_string().parse(), str::parse).map_err(de::Error::custom)
     }

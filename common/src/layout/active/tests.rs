@@ -19,7 +19,7 @@ fn layout(previous: &Layout, nodes: &[u8]) -> Layout {
     compute(Some(previous), &roles, &PARAMETERS, 4).unwrap().0
 }
 
-fn first() -> ActiveLayout {
+fn first_stable_layout() -> ActiveLayout {
     let empty = ActiveLayout::empty(PARAMETERS, 4);
     empty.introduce(layout(&empty.current, &[1, 2])).unwrap()
 }
@@ -35,7 +35,7 @@ fn without_a_layout_nothing_is_written_or_read() {
 #[test]
 fn each_phase_has_the_documented_read_and_write_sets() {
     let (old, new) = (vec![node(1), node(2)], vec![node(2), node(3)]);
-    let stable = first();
+    let stable = first_stable_layout();
     assert_eq!((stable.epoch(), stable.phase), (1, Phase::Stable));
     let introduced = stable.introduce(layout(&stable.current, &[2, 3])).unwrap();
     let synced = introduced.synced().unwrap();
@@ -58,7 +58,7 @@ fn each_phase_has_the_documented_read_and_write_sets() {
 
 #[test]
 fn phases_cannot_be_skipped_or_repeated() {
-    let stable = first();
+    let stable = first_stable_layout();
     assert!(stable.synced().is_err() && stable.finish().is_err());
     let next = layout(&stable.current, &[2, 3]);
     let introduced = stable.introduce(next.clone()).unwrap();
@@ -73,7 +73,7 @@ fn phases_cannot_be_skipped_or_repeated() {
 
 #[test]
 fn a_partition_that_does_not_move_is_written_once() {
-    let stable = first();
+    let stable = first_stable_layout();
     let mut next = layout(&stable.current, &[1, 2]);
     next.partition_size -= 1;
     let introduced = stable.introduce(next).unwrap();
@@ -82,13 +82,13 @@ fn a_partition_that_does_not_move_is_written_once() {
 
 #[test]
 fn a_damaged_state_is_refused() {
-    let broken = ActiveLayout { old: Some(first().current), ..first() };
+    let broken = ActiveLayout { old: Some(first_stable_layout().current), ..first_stable_layout() };
     assert!(decode::<ActiveLayout>(&encode(&broken)).is_err());
 }
 
 #[test]
 fn layouts_applied_during_a_change_are_queued_in_order() {
-    let stable = first();
+    let stable = first_stable_layout();
     let second = layout(&stable.current, &[2, 3]);
     let third = layout(&second, &[3, 4]);
     let fourth = layout(&third, &[1, 4]);
@@ -115,7 +115,7 @@ fn layouts_applied_during_a_change_are_queued_in_order() {
 
 #[test]
 fn queued_layout_precedes_one_applied_later() {
-    let stable = first();
+    let stable = first_stable_layout();
     let second = layout(&stable.current, &[2, 3]);
     let third = layout(&second, &[3, 4]);
     let waiting = stable.apply(second).unwrap().apply(third.clone()).unwrap();
@@ -129,7 +129,7 @@ fn queued_layout_precedes_one_applied_later() {
 
 #[test]
 fn the_queue_is_bounded() {
-    let stable = first();
+    let stable = first_stable_layout();
     let mut active = stable.apply(layout(&stable.current, &[2, 3])).unwrap();
     for _ in 0..MAX_QUEUED {
         active = active.apply(layout(active.newest(), &[2, 3])).unwrap();
@@ -139,7 +139,7 @@ fn the_queue_is_bounded() {
 
 #[test]
 fn skipped_nodes_belong_to_one_change() {
-    let stable = first();
+    let stable = first_stable_layout();
     let (one, two) = (BTreeSet::from([node(1)]), BTreeSet::from([node(2)]));
     assert!(stable.skip(&one).is_err(), "skipping requires a change in progress");
     let introduced = stable.apply(layout(&stable.current, &[2, 3])).unwrap();
@@ -154,7 +154,7 @@ fn skipped_nodes_belong_to_one_change() {
 
 #[test]
 fn state_includes_only_the_states_it_descends_from() {
-    let introduced = first().apply(layout(&first().current, &[2, 3])).unwrap();
+    let introduced = first_stable_layout().apply(layout(&first_stable_layout().current, &[2, 3])).unwrap();
     let queued = introduced.queue(layout(&introduced.current, &[3, 4])).unwrap();
     let finished = introduced.synced().unwrap().finish().unwrap();
     assert!(finished.epoch > queued.epoch && !finished.includes(&queued));
@@ -163,7 +163,7 @@ fn state_includes_only_the_states_it_descends_from() {
 
 #[test]
 fn set_since_tracks_the_last_replica_set_change() {
-    let stable = first();
+    let stable = first_stable_layout();
     assert_eq!(stable.set_since, [1; 16]);
     let unmoved = stable.apply(layout(&stable.current, &[1, 2])).unwrap();
     assert_eq!(unmoved.set_since, [1; 16]);
@@ -181,7 +181,7 @@ fn encoding_without_set_since_still_decodes() {
     impl Format for LegacyEncoding {
         const NAME: &'static str = "active layout";
     }
-    let now = first();
+    let now = first_stable_layout();
     let bytes = encode(&LegacyEncoding(now.epoch, now.phase, None, now.current.clone()));
     assert_eq!(decode::<ActiveLayout>(&bytes).unwrap(), now);
 }

@@ -23,7 +23,7 @@ pub struct KmsLabel {
 }
 
 impl Encryption {
-    /// `AES256`, `aws:kms BUCKET_KEY HEX_CONTEXT KEY_ID` or `customer HEX_SALT HEX_MAC`. An absent context is `-`.
+    /// Formats the mode as `AES256`, `aws:kms BUCKET_KEY HEX_CONTEXT KEY_ID` or `customer HEX_SALT HEX_MAC`. An absent context is `-`.
     pub(super) fn format(&self) -> String {
         match self {
             Self::Aes256 => "AES256".to_owned(),

@@ -32,18 +32,19 @@ const LOCK_PREFIX: &str = "x-amz-object-lock-";
 const LOCK_MODE: &str = "x-amz-object-lock-mode";
 const LOCK_UNTIL: &str = "x-amz-object-lock-retain-until-date";
 const LOCK_HOLD: &str = "x-amz-object-lock-legal-hold";
-/// An upload id.
+/// The id of the multipart upload that created the version.
 const COMPLETED_UPLOAD: &str = "hayloft-upload";
 
-// Release 0.2 returns unknown entries to clients unless their names are invalid in HTTP, so later names contain a colon.
+// The names below contain a colon, which is invalid in an HTTP header name. Otherwise release 0.2 would return these entries to clients.
 
-/// `ORIGIN DIGEST`.
+/// An [`ImportMark`], as `ORIGIN DIGEST`.
 const IMPORT_MARK: &str = "hayloft:origin";
-/// `KEY_ID KEY_NAME`.
+/// An [`Initiator`], as `KEY_ID KEY_NAME`.
 const INITIATOR: &str = ":initiator";
-/// `ALGORITHM KIND HEX_DIGEST`.
+/// An object's checksum, as `ALGORITHM KIND HEX_DIGEST`.
 const OBJECT_CHECKSUM: &str = ":checksum";
-/// `ALGORITHM KIND`. It differs from [`OBJECT_CHECKSUM`] because a 0.2 gateway copies it to the object that it completes.
+/// An upload's checksum method, as `ALGORITHM KIND`. It needs a different name from [`OBJECT_CHECKSUM`], because a gateway of release
+/// 0.2 copies the entry unchanged to the completed object.
 const UPLOAD_CHECKSUM: &str = ":upload-checksum";
 /// The text form of an [`Encryption`].
 const ENCRYPTION: &str = ":encryption";
@@ -67,7 +68,7 @@ pub struct Initiator {
 /// Marks a version that a migration imported.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ImportMark {
-    /// Identifies the origin. It contains no space.
+    /// Identifies the origin, the bucket from which the version was migrated. It contains no space.
     pub origin: String,
     /// The [`ObjectMetadata::digest`] of the version in the origin. It lets a verification tell which side has changed since.
     pub digest: String,
@@ -188,7 +189,7 @@ impl ObjectMetadata {
         }
     }
 
-    /// Who created an upload. `None` if release 0.2 or the gateway itself did.
+    /// The access key that created an upload. `None` if the upload was created by release 0.2, or internally by a gateway.
     pub fn initiator(&self) -> Option<Initiator> {
         let (id, name) = self.get(INITIATOR)?.split_once(' ')?;
         Some(Initiator { id: id.to_owned(), name: name.to_owned() })
@@ -198,7 +199,8 @@ impl ObjectMetadata {
         self.set(INITIATOR, initiator.map(|Initiator { id, name }| format!("{id} {name}")));
     }
 
-    /// The multipart upload that created this version. Recorded only in versioned buckets, where the version id cannot name it.
+    /// The multipart upload that created this version. It is recorded only in versioned buckets, because elsewhere the version id
+    /// identifies the upload.
     pub fn completed_upload(&self) -> Option<UploadId> {
         self.get(COMPLETED_UPLOAD)?.parse().ok()
     }
@@ -227,7 +229,7 @@ impl ObjectMetadata {
         Some((ChecksumMethod::parse(method)?, hex::decode(digest).ok()?))
     }
 
-    /// Also removes the checksum method that an object inherits from its upload.
+    /// Sets the object's checksum, and removes the checksum method that the object inherited from its upload.
     pub fn set_object_checksum(&mut self, checksum: Option<(ChecksumMethod<'_>, &[u8])>) {
         self.set_upload_checksum(None);
         let text = checksum.map(|(method, digest)| format!("{} {}", method.format(), hex::encode(digest)));

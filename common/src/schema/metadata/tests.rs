@@ -1,4 +1,4 @@
-//! The metadata encoding is compatible with releases 0.1 and 0.2.
+//! Tests of object metadata, mainly that its encoding stays compatible with releases 0.1 and 0.2.
 
 use super::*;
 use crate::codec::{self, Format};

@@ -54,7 +54,7 @@ pub enum Grantee {
 }
 
 impl Grantee {
-    /// Whether it is a group, which makes a grant public.
+    /// Whether the grantee is a group. A grant to a group counts as public.
     pub fn is_group(&self) -> bool {
         matches!(self, Self::AllUsers | Self::Keys)
     }
@@ -76,7 +76,7 @@ pub enum Permission {
 impl Permission {
     const ALL: [Self; 5] = [Self::Read, Self::Write, Self::ReadAcp, Self::WriteAcp, Self::FullControl];
 
-    /// S3's name.
+    /// The permission's name in the S3 API.
     pub fn name(self) -> &'static str {
         match self {
             Self::Read => "READ",
@@ -120,7 +120,7 @@ impl CannedAcl {
         }
     }
 
-    /// Its grants, apart from the owner's full control.
+    /// The grants of this canned ACL, apart from the owner's full control.
     fn grants(self) -> Vec<Grant> {
         let grants = |to: Grantee, allows: &[Permission]| {
             allows.iter().map(|allows| Grant { to: to.clone(), allows: *allows }).collect()
@@ -157,7 +157,7 @@ impl AccessList {
         }
     }
 
-    /// Whether it grants the permission to a caller. `key` is `None` for anonymous callers.
+    /// Whether the ACL grants the permission to a caller. `key` is `None` for anonymous callers.
     pub fn allows(&self, wanted: Permission, key: Option<&str>) -> bool {
         match self {
             Self::Canned(acl) => acl.grants().iter().any(|grant| grant.allows(wanted, key)),
@@ -165,7 +165,7 @@ impl AccessList {
         }
     }
 
-    /// Whether it grants anything to a group.
+    /// Whether the ACL grants anything to all users or to all access keys.
     pub fn is_public(&self) -> bool {
         match self {
             Self::Canned(acl) => *acl != CannedAcl::Private,

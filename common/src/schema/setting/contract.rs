@@ -7,11 +7,11 @@ use serde::de::DeserializeOwned;
 
 /// A bucket setting. Its fields are named as the elements of S3's XML, in JSON too.
 pub trait Setting: Serialize + DeserializeOwned + Send + Sync + 'static {
-    /// Identifies it in storage. Allocated in [`number`](super::number).
+    /// The number under which the setting is stored. Numbers are allocated in [`number`](super::number).
     const NUMBER: u16;
-    /// Its query parameter in S3, its field in JSON and its name on the command line.
+    /// The setting's name: its query parameter in S3, its field in JSON and its name on the command line.
     const NAME: &'static str;
-    /// The root element of its XML.
+    /// The root element of the setting's XML document.
     const ELEMENT: &'static str;
 
     /// Rejects invalid and unsupported values.

@@ -65,7 +65,7 @@ pub enum BlockedType {
 impl SseAlgorithm {
     pub const ALL: [Self; 3] = [Self::Aes256, Self::Kms, Self::KmsDualLayer];
 
-    /// Its name in S3's headers and documents.
+    /// The algorithm's name in S3's headers and documents.
     pub fn name(self) -> &'static str {
         match self {
             Self::Aes256 => "AES256",
@@ -84,7 +84,7 @@ impl DefaultEncryption {
         if self.algorithm != SseAlgorithm::Kms && !self.key_id.is_empty() {
             return Err(Refusal::Argument("A KMS key id requires the algorithm aws:kms.".to_owned()));
         }
-        // The id is returned in a header of every read.
+        // The id must be a valid header value, because every read returns it in a header.
         if self.key_id.len() > MAX_KMS_KEY_ID || !self.key_id.bytes().all(|byte| byte.is_ascii_graphic()) {
             return Err(Refusal::Argument(format!(
                 "A KMS key id must have at most {MAX_KMS_KEY_ID} printable ASCII characters, without spaces."
@@ -106,7 +106,7 @@ impl EncryptionRule {
 }
 
 impl BucketEncryption {
-    /// Its only rule.
+    /// Returns the rule. A valid setting has exactly one.
     pub fn into_rule(self) -> EncryptionRule {
         self.rules.into_iter().next().unwrap_or_default()
     }
@@ -130,7 +130,8 @@ impl Setting for BucketEncryption {
         rule.default.as_ref().map_or(Ok(()), DefaultEncryption::check)
     }
 
-    /// Gateways of release 0.2 ignore the setting. They refuse SSE-C anyway, and `AES256` changes nothing for them.
+    /// Only `aws:kms` needs upgraded gateways. Release 0.2 ignores this setting, which is otherwise harmless: that release always
+    /// refuses SSE-C, and `AES256` does not change how objects are stored.
     fn requirement(&self) -> Option<Requirement> {
         self.rules.iter().any(|rule| rule.algorithm() == Some(SseAlgorithm::Kms)).then(|| Requirement {
             capability: Capability::ServerSideEncryption,

@@ -1,4 +1,4 @@
-//! S3's names for events, and filters over them. Bucket notifications and the listen call share both.
+//! S3 event names and event filters, used by bucket notifications and by MinIO's `ListenBucketNotification` call.
 
 use crate::schema::feed::{Cause, ChangeKind, Event};
 
@@ -47,7 +47,7 @@ impl EventName {
         Self::ExpiredWithMarker,
     ];
 
-    /// `None` for a change that S3 has no event for: an import by a migration, or a change of a retention or legal hold.
+    /// The S3 name of a change feed event. `None` if S3 has no such event: for an import by a migration, or a change of retention or legal hold.
     pub fn of(event: &Event) -> Option<Self> {
         Self::of_change(event.change.kind, &event.cause.operation)
     }
@@ -95,7 +95,8 @@ impl EventName {
 /// An error from parsing an event name.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum EventNameError {
-    /// Valid at AWS or MinIO. The listen call ignores these, because `mc watch` asks for some by default.
+    /// The name is valid at AWS or MinIO, but Hayloft never sends such events. `ListenBucketNotification` ignores this error, because
+    /// `mc watch` asks for some of them by default.
     #[error(
         "{0} events are not supported: only changes of objects have events. Use s3:ObjectCreated:* and s3:ObjectRemoved:* \
          (with mc: --event put,delete)"

@@ -1,4 +1,5 @@
-//! Records that a bucket has a change feed. Gateways use these records to find the feeds to trim.
+//! The record that marks a bucket as having a change feed, and holds the feed's retention limits. Gateways use these records to find the
+//! feeds whose old events they must delete.
 
 use serde::{Deserialize, Serialize};
 use std::time::Duration;

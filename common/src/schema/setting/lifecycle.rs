@@ -1,4 +1,4 @@
-//! S3 lifecycle rules: when objects, versions and multipart uploads expire, and when versions become coded.
+//! S3 lifecycle rules: when objects, versions and multipart uploads expire, and when versions transition to the erasure-coded storage class.
 //!
 //! This module only validates and evaluates rules. The gateway's lifecycle worker applies them, after checking each candidate again with a
 //! quorum read.
@@ -176,7 +176,7 @@ impl LifecycleRule {
             // Tools that fill in every field send `false` together with `Days` or `Date`. Treat that as unset.
             let marker = marker.filter(|&is_on| is_on || (date.is_none() && days.is_none()));
             match (date, days, marker) {
-                (Some(date), None, None) if midnight(date).is_none() => {
+                (Some(date), None, None) if parse_midnight(date).is_none() => {
                     return invalid("'Date' must be at midnight GMT");
                 }
                 (None, Some(0), None) => {
@@ -226,7 +226,7 @@ impl LifecycleRule {
         if current
             .iter()
             .filter_map(|transition| transition.date.as_deref())
-            .any(|date| midnight(date).is_none())
+            .any(|date| parse_midnight(date).is_none())
         {
             return invalid("'Date' must be at midnight GMT");
         }
@@ -253,7 +253,7 @@ impl LifecycleRule {
                 );
             }
             let day = |date: &Option<String>, days: Option<u32>| {
-                date.as_deref().and_then(midnight).or(days.map(u64::from))
+                date.as_deref().and_then(parse_midnight).or(days.map(u64::from))
             };
             if day(&expiration.date, expiration.days)
                 .is_some_and(|end| Some(end) <= day(&transition.date, transition.days))
@@ -304,7 +304,7 @@ impl LifecycleRule {
         let expiration = self.expiration.as_ref().filter(|_| self.applies_to(item))?;
         match (expiration.days, &expiration.date) {
             (Some(days), _) => Some(after_days(item.since_ms, days)),
-            (None, Some(date)) => midnight(date),
+            (None, Some(date)) => parse_midnight(date),
             (None, None) => None,
         }
     }
@@ -318,7 +318,7 @@ impl LifecycleRule {
         })
     }
 
-    /// Whether a delete marker with no versions below it expires.
+    /// Whether a delete marker expires, given that its key has no older versions.
     fn expires_marker(&self, marker: &LifecycleItem<'_>, now_ms: u64) -> bool {
         let removes_markers =
             self.expiration.as_ref().and_then(|expiration| expiration.expired_object_delete_marker);
@@ -360,7 +360,7 @@ impl Lifecycle {
     pub fn transitions(&self, object: &LifecycleItem<'_>, now_ms: u64) -> bool {
         let is_due = |transition: &Transition| match transition.days {
             Some(days) => is_old_enough_to_transition(object, days, now_ms),
-            None => transition.date.as_deref().and_then(midnight).is_some_and(|when| when <= now_ms),
+            None => transition.date.as_deref().and_then(parse_midnight).is_some_and(|when| when <= now_ms),
         };
         self.rules.iter().any(|rule| rule.transitions.iter().any(is_due) && rule.may_transition(object))
     }
@@ -380,7 +380,7 @@ impl Lifecycle {
         self.rules.iter().any(LifecycleRule::has_transitions)
     }
 
-    /// Whether a delete marker with no versions below it has expired.
+    /// Whether a delete marker has expired, given that its key has no older versions.
     pub fn expires_marker(&self, marker: &LifecycleItem<'_>, now_ms: u64) -> bool {
         self.rules.iter().any(|rule| rule.expires_marker(marker, now_ms))
     }
@@ -456,13 +456,14 @@ fn after_days(since_ms: u64, days: u32) -> u64 {
     (since_ms + u64::from(days) * DAY_MS).div_ceil(DAY_MS) * DAY_MS
 }
 
-/// A zero-day transition is due immediately, not at the next midnight, so that a new rule takes effect in its first round.
+/// Whether a transition after `days` is due. A zero-day transition is due immediately, not at the next midnight, so that a new rule
+/// takes effect in the lifecycle worker's first pass.
 fn is_old_enough_to_transition(item: &LifecycleItem<'_>, days: u32, now_ms: u64) -> bool {
     days == 0 || after_days(item.since_ms, days) <= now_ms
 }
 
 /// Parses a date that must be at midnight UTC into milliseconds since the epoch.
-fn midnight(date: &str) -> Option<u64> {
+fn parse_midnight(date: &str) -> Option<u64> {
     read_iso(date).filter(|ms| ms % DAY_MS == 0)
 }
 

@@ -1,8 +1,8 @@
-//! Bucket settings: JSON documents, one kind per file. Format 1.
+//! Bucket settings: JSON documents, one kind per file.
 //!
-//! To add one, add its file, its [`number`], its two lines below, and its operations in `gateway::s3::operations`. All other code is generic: S3, the admin
-//! API and the CLI share one path to read and write settings, and storage nodes merge documents by number without parsing them, last
-//! writer wins.
+//! To add a setting, add its file, its [`number`], its `mod` line and `settings!` entry below, and its operations in
+//! `gateway::s3::operations`. All other code is generic. S3, the admin API and the CLI share one path to read and write settings.
+//! Storage nodes merge the documents by number without parsing them, and the last writer wins.
 //!
 //! Settings have their own table, with one row per bucket, because nodes of release 0.1 reject a bucket row with additional fields.
 //! Monotonic reads and quotas predate the table and are fields of the bucket row.
@@ -61,8 +61,8 @@ use erased_serde::Deserializer;
 use serde::{Deserialize, Serialize};
 use serde_bytes::ByteBuf;
 
-/// Settings that hold only a word or a few flags, and so cannot fill a row: request payment, acceleration, ownership, public access
-/// and versioning.
+/// The number of settings that are always tiny: request payment, acceleration, ownership, public access and versioning. The compile-time
+/// check that all settings fit in one row leaves them out.
 const TINY_SETTINGS: usize = 5;
 
 macro_rules! settings {
@@ -143,7 +143,7 @@ impl Kind {
     }
 }
 
-/// The settings of a bucket, by their numbers; `None`: deleted.
+/// The settings of a bucket, keyed by setting number. A deleted setting has the value `None`.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SettingsRow {
     pub bucket: BucketId,

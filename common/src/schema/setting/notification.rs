@@ -1,6 +1,7 @@
 //! S3 event notifications: which events of a bucket go to which webhook.
 //!
-//! Queue, topic and function configurations all mean the same. Their ARN names a [`Target`], never an address.
+//! Queue, topic and function configurations are treated alike. Their ARN names a [`Target`], a webhook that the operator has defined,
+//! and never contains an address.
 
 use super::{Dialect, EventFilter, EventSet, Refusal, Setting, Target};
 use crate::capability::{Capability, Requirement};
@@ -27,7 +28,7 @@ pub struct Notification {
     event_bridge: Option<serde_json::Value>,
 }
 
-/// One configuration. It has exactly one ARN, in the field that belongs to its list.
+/// One queue, topic or function configuration. Only the ARN field of that kind may be set.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, rename_all = "PascalCase")]
 pub struct NotificationConfiguration {
@@ -107,7 +108,7 @@ impl Setting for Notification {
 }
 
 impl Notification {
-    /// S3 has no call to delete the setting: clients write an empty one.
+    /// Whether there are no configurations. S3 has no call to delete the setting, so clients write an empty one instead.
     pub fn is_empty(&self) -> bool {
         self.queues.is_empty() && self.topics.is_empty() && self.functions.is_empty()
     }
@@ -196,8 +197,8 @@ impl NotificationConfiguration {
     }
 }
 
-/// Accepts what `mc event add` sends: read events among its defaults, and a second copy of a configuration when it is run again.
-/// Neither is stored, so reading the setting back shows what is in force.
+/// Deserializes queue configurations, and drops two things that `mc event add` sends: the unsupported `ObjectAccessed` events among its
+/// defaults, and the duplicate configuration that it adds when run again. Reading the setting back then shows only what is in effect.
 fn normalized_queues<'de, D: Deserializer<'de>>(
     document: D,
 ) -> Result<Vec<NotificationConfiguration>, D::Error> {
@@ -205,7 +206,7 @@ fn normalized_queues<'de, D: Deserializer<'de>>(
     let (mut queues, mut seen) = (Vec::<NotificationConfiguration>::deserialize(document)?, Vec::new());
     queues.retain_mut(|config| {
         let is_minio = matches!(config.queue.as_deref().map(parse_arn), Some(Ok((_, Dialect::Minio))));
-        // `check` refuses a configuration with only read events, and a list that is too long.
+        // Leave a configuration with only read events, or an overlong list, unchanged, so that `check` rejects it.
         if !is_minio || !config.events.iter().any(is_change) || seen.len() > MAX_CONFIGURATIONS {
             return true;
         }

@@ -1,7 +1,7 @@
 //! Allocates the numbers under which documents are stored in a bucket's [`SettingsRow`](super::SettingsRow).
 //!
-//! Numbers are part of the stored format: never change or reuse one. Those below 10,000 are settings, which users write. The
-//! others are internal records of gateways, which no API shows as a setting.
+//! Numbers are part of the stored format: never change or reuse one. Those below 10,000 are settings, which users write. The others are
+//! internal records of gateways, which no API shows as a setting. Cluster-wide records use the bucket id zero, which no bucket has.
 
 use std::ops::Range;
 
@@ -44,7 +44,8 @@ numbers! {
     OFFLINE_READS = 19,
     /// The lease of the gateway that applies the lifecycle rules.
     LIFECYCLE_LEASE = 10_000,
-    /// The period of enabled versioning in which the bucket was found empty, so that it has no version `null`.
+    /// Records that the bucket was found empty while versioning was enabled, so that no key has a `null` version. The record is valid
+    /// only for that period of enabled versioning.
     NO_NULL = 10_001,
     /// The `x-amz-transition-default-minimum-object-size` that came with the lifecycle rules, unless it is the default. It is
     /// not a field of the rules, because release 0.2 refuses rules with unknown fields.
@@ -53,9 +54,9 @@ numbers! {
     MIGRATION_FINDINGS = 10_014,
     /// The lease of the gateway that re-encrypts rows under a new key. Like `CONVERSION_LEASE`, it is stored under the bucket id zero.
     RESEAL_LEASE = 10_020,
-    /// The lease of the gateway that encrypts the blocks of a converted cluster, and the record that it has finished.
+    /// The lease of the gateway that encrypts existing blocks after `hayloft encrypt`. It also records when that work has finished.
     CONVERSION_LEASE = 10_021,
-    /// The bucket has a change feed, with these limits.
+    /// Marks the bucket as having a change feed, and holds the feed's retention limits.
     FEED = 10_030,
     /// The targets of notifications and replication. Like `ALERTS`, they are stored under the bucket id zero.
     TARGETS = 10_031,
@@ -65,7 +66,7 @@ numbers! {
     REPLICATION_STATE = 10_033,
     /// The lease and the progress of the gateway that converts existing objects to the coded class.
     CLASS_CONVERSION = 10_040,
-    /// What the operator has confirmed since a gateway was removed. It is stored under the bucket id zero.
+    /// The items that the operator has confirmed with `hayloft review` after a gateway was removed. It is stored under the bucket id zero.
     REVIEW = 10_050,
 }
 

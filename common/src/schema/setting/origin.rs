@@ -1,5 +1,5 @@
-//! The S3 bucket from which a bucket is being migrated. It holds a secret, so it has its own admin endpoints and is not shown with the
-//! other settings.
+//! A bucket's *origin*: the bucket in another S3 store from which it is being migrated. The setting holds a secret key, so it has its
+//! own admin endpoints and is not shown with the other settings.
 //!
 //! Optional fields are stored only when they are set. A gateway of release 0.2 cannot read an origin that has one.
 
@@ -26,7 +26,8 @@ pub struct Origin {
     /// PEM certificates that are trusted instead of the system's CAs.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub ca_certificates: Option<String>,
-    /// The `x-amz-server-side-encryption` of uploads. This field and the next two are set only for targets, and not stored: migrations never upload.
+    /// The `x-amz-server-side-encryption` header for uploads. This field and the next two are set only when the struct describes a
+    /// replication target. They are not stored, because a migration never uploads to its origin.
     #[serde(skip)]
     pub encryption: Option<String>,
     #[serde(skip)]

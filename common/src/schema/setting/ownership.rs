@@ -42,7 +42,7 @@ impl OwnershipControls {
         Self { rules: vec![OwnershipRule { object_ownership }] }
     }
 
-    /// The value of its only rule.
+    /// The configured ownership. A valid setting has exactly one rule.
     pub fn ownership(&self) -> Option<ObjectOwnership> {
         self.rules.first().map(|rule| rule.object_ownership)
     }

@@ -1,6 +1,6 @@
 //! S3 replication rules: which objects are copied to a bucket of another store, and whether deletions are replicated too.
 //!
-//! `Role` names a target that the operator has defined, so a bucket's owner never chooses an address.
+//! `Role` names a *target*: a remote store that the operator has defined. A bucket's owner therefore cannot choose the address.
 
 use super::lifecycle::{Filter, Status};
 use super::{Refusal, Setting};
@@ -231,7 +231,8 @@ impl Rule {
         self.priority.unwrap_or_default()
     }
 
-    /// Unlike at AWS, a V1 rule does not imply deletions: a destination without versioning would lose the data.
+    /// The operations that the rule replicates. Unlike at AWS, a V1 rule does not imply deletions, because a destination without
+    /// versioning would lose the data.
     fn effect(&self) -> Replicated {
         if has_status(self.delete_marker_replication, Status::Enabled) {
             Replicated::WritesAndDeletions

@@ -94,7 +94,7 @@ impl Snapshots {
         self.snapshots.iter().find(|snapshot| snapshot.name == name)
     }
 
-    /// A snapshot that includes a version which was written, and possibly replaced, at these times.
+    /// Finds a snapshot that was taken while a version was current: at or after `written_ms`, and before `replaced_ms`.
     pub fn containing(&self, written_ms: u64, replaced_ms: Option<u64>) -> Option<&Snapshot> {
         self.snapshots.iter().find(|snapshot| {
             let at = snapshot.at_ms();

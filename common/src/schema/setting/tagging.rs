@@ -92,7 +92,7 @@ impl TagSet {
     }
 }
 
-/// Letters, numbers and spaces of any script, and some punctuation.
+/// Whether a tag may contain `c`: letters, numbers and spaces of any script, and some punctuation.
 fn is_allowed(c: char) -> bool {
     c.is_alphanumeric() || (c.is_whitespace() && !c.is_control()) || "+-=._:/@".contains(c)
 }

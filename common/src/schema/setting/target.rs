@@ -1,8 +1,9 @@
 //! Targets: the webhooks and S3 stores to which gateways send events, alerts and replicas.
 //!
-//! Only the operator defines targets, so a bucket's owner cannot make a gateway call an address of the owner's choice. They are
-//! stored as one record in the settings of the bucket id zero, which an encrypted cluster encrypts like any setting. A target holds
-//! secrets: show [`Destination::address`], never the serialized form.
+//! Only the operator defines targets, so a bucket's owner cannot make a gateway call an arbitrary address. All targets are stored in one
+//! settings record under the reserved bucket id zero. An encrypted cluster encrypts that record like any setting.
+//!
+//! A target holds secrets, so display only [`Destination::address`], never the serialized form.
 
 use super::{Origin, Refusal};
 use crate::capability::Capability;
@@ -32,7 +33,7 @@ pub struct Target {
     /// The buckets that may use this target. Stored by id, so that a new bucket that reuses a name does not inherit the permission.
     pub buckets: BTreeSet<BucketId>,
     pub all_buckets: bool,
-    /// Whether it receives health alerts. Only for webhooks.
+    /// Whether the target receives health alerts. Only a webhook can.
     pub alerts: bool,
 }
 
@@ -46,7 +47,7 @@ pub enum Destination {
 #[derive(Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Webhook {
-    /// Secret: chat services put the credential in the path.
+    /// The URL is treated as a secret, because chat services put the credential in its path.
     pub url: String,
     /// Sent as a bearer token. A token with a space names its own scheme, as in `Basic dXNlcg==`.
     pub token: Option<String>,
@@ -124,7 +125,7 @@ impl Targets {
 }
 
 impl Target {
-    /// Names appear in ARNs, so they have no colon or slash.
+    /// Validates a target's name. Names appear in ARNs, so they must not contain a colon or slash.
     pub fn check_name(name: &str) -> Result<(), Refusal> {
         let is_allowed = |c: char| c.is_ascii_alphanumeric() || "._-".contains(c);
         if (1..=MAX_NAME).contains(&name.len()) && name.chars().all(is_allowed) {
@@ -135,7 +136,7 @@ impl Target {
         ))
     }
 
-    /// What the cluster's gateways need in order to read this target.
+    /// The capability that all gateways must have to parse this target.
     pub fn capability(&self) -> Capability {
         let has_options = match &self.destination {
             Destination::Webhook(webhook) => webhook.format == WebhookFormat::Gotify,

@@ -1,6 +1,6 @@
-//! Example rows of every kind that is sealed, and what `common/docs/encryption.md` says is authenticated in each.
+//! Example rows for the encryption tests. Each row type also lists the fields that must be authenticated according to `common/docs/encryption.md`.
 //!
-//! Golden bytes refer to the examples by position: append new ones, and change none.
+//! The golden file refers to the examples by index, so only append new examples, and never change existing ones.
 
 use crate::codec;
 use crate::crdt::Lww;
@@ -21,7 +21,7 @@ use bytes::Bytes;
 use serde_bytes::ByteBuf;
 use std::fmt::Debug;
 
-/// Appears in every field that must be encrypted.
+/// A marker that the examples put into every field that must be encrypted, so that tests can search stored rows for leaks.
 pub(super) const CANARY: &str = "MARKED";
 pub(super) const BUCKET: BucketId = BucketId([1; 16]);
 pub(super) const OTHER_BUCKET: BucketId = BucketId([2; 16]);
@@ -31,7 +31,7 @@ const METHOD: (ChecksumAlgorithm, ChecksumKind) = (ChecksumAlgorithm::Sha256, Ch
 const SIZE: u64 = CANARY.len() as u64;
 
 pub(super) trait Example: Sealable + Debug {
-    /// States of one row that gateways write. The first is live.
+    /// Several states of the same row, as gateways would write them. The first is not a tombstone.
     fn states() -> Vec<Self>;
 
     /// The authenticated parts of a decrypted row. A storage node can withhold them, but cannot forge them.

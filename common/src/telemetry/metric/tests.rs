@@ -1,8 +1,8 @@
-//! Metrics register once and render under the names that dashboards read.
+//! Tests that metrics are registered once, and are rendered under the names that dashboards use.
 
 use super::*;
 
-fn all(m: &Metrics) -> Result<(ApiMetrics, ClusterMetrics, DiskMetrics, TableMetrics), MetricError> {
+fn register_all(m: &Metrics) -> Result<(ApiMetrics, ClusterMetrics, DiskMetrics, TableMetrics), MetricError> {
     RpcMetrics::new(m)?;
     BlockMetrics::new(m)?;
     BlockState::new(m)?;
@@ -17,7 +17,7 @@ fn all(m: &Metrics) -> Result<(ApiMetrics, ClusterMetrics, DiskMetrics, TableMet
 #[test]
 fn every_family_registers_once_and_renders_with_the_names_of_dashboards() {
     let metrics = Metrics::new("1.2.3").unwrap();
-    let (api, cluster, disk, table) = all(&metrics).unwrap();
+    let (api, cluster, disk, table) = register_all(&metrics).unwrap();
     api.observe("PutObject", 200, 0.02);
     api.observe("PutObject", 503, 0.02);
     cluster.set_replication_factor(3);
@@ -39,7 +39,7 @@ fn every_family_registers_once_and_renders_with_the_names_of_dashboards() {
     ] {
         assert!(text.lines().any(|found| found == line), "{line} is not in\n{text}");
     }
-    assert!(all(&metrics).is_err(), "the same name twice is refused");
+    assert!(register_all(&metrics).is_err(), "the same name twice is refused");
 }
 
 #[test]

@@ -1,8 +1,8 @@
-//! The `hayloft-gateway` launcher: see `by_name.rs`.
+//! The `hayloft-gateway` launcher, which executes `hayloft` as a gateway. The code is in `launcher.rs`.
 
-#[path = "../by_name.rs"]
-mod by_name;
+#[path = "../launcher.rs"]
+mod launcher;
 
 fn main() -> std::process::ExitCode {
-    by_name::run()
+    launcher::run()
 }

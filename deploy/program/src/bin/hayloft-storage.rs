@@ -1,8 +1,8 @@
-//! The `hayloft-storage` launcher: see `by_name.rs`.
+//! The `hayloft-storage` launcher, which executes `hayloft` as a storage node. The code is in `launcher.rs`.
 
-#[path = "../by_name.rs"]
-mod by_name;
+#[path = "../launcher.rs"]
+mod launcher;
 
 fn main() -> std::process::ExitCode {
-    by_name::run()
+    launcher::run()
 }

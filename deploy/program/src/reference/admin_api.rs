@@ -1,10 +1,10 @@
-//! The admin API reference: the OpenAPI document as a page.
+//! Generates the admin API reference page from the OpenAPI document.
 
 use super::markdown::{Page, link, sentences};
 use hayloft_proto::admin::Endpoint;
 use serde_json::Value;
 
-/// Points to the schema of a request body or a response.
+/// The JSON pointer to the schema within a request body or a response.
 const BODY_SCHEMA: &str = "/content/application~1json/schema";
 
 pub(super) fn page(api: &Value) -> String {
@@ -75,7 +75,7 @@ fn field(name: &str, schema: &Value, is_required: bool, description: &Value) -> 
     [format!("`{name}`"), type_name(schema), required.to_owned(), text(description).to_owned()]
 }
 
-/// A schema in a few words, with links to named types.
+/// A short description of a schema's type, with links to named types.
 fn type_name(schema: &Value) -> String {
     let join = |names: Vec<String>| names.join(" or ");
     if let Some((_, name)) = text(&schema["$ref"]).rsplit_once('/') {

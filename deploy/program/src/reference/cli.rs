@@ -1,4 +1,4 @@
-//! The command line reference, from the argument parser's definitions.
+//! Generates the command line reference page from the clap definitions.
 
 use super::markdown::{Page, code_list, escape, link, sentences};
 use clap::builder::{PossibleValue, StyledStr};
@@ -43,7 +43,7 @@ fn describe(page: &mut Page, command: &Command, parents: &[&str], inherited: &[&
     }
 }
 
-/// The parser copies global options into every subcommand. They are listed only where they are defined.
+/// The global options that `command` itself defines. Inherited ones must be filtered out, because clap copies them into every subcommand.
 fn own_globals<'a>(command: &'a Command, inherited: &'a [&Arg]) -> impl Iterator<Item = &'a Arg> {
     let is_inherited = |argument: &Arg| inherited.iter().any(|other| other.get_id() == argument.get_id());
     command.get_arguments().filter(move |argument| {

@@ -1,4 +1,4 @@
-//! The configuration reference, from the example files. Tests in `common` keep their keys and defaults equal to the code's.
+//! Generates the configuration reference page from the example files. Tests in `common` check that the examples' keys and defaults match the code.
 
 use super::markdown::{Page, code_list, escape, sentences};
 use anyhow::Context as _;
@@ -10,7 +10,7 @@ const REQUIRED: &str = "Required";
 
 /// A key as the example file shows it.
 struct Key {
-    /// With its section, such as `log.level`.
+    /// The key's name including its section, such as `log.level`.
     name: String,
     default: Option<String>,
     comment: String,
@@ -40,7 +40,8 @@ pub(super) fn page() -> anyhow::Result<String> {
     Ok(page.finish())
 }
 
-/// Returns the comments above section headers, and the keys. A section must not continue into the next group.
+/// Parses one group of an example file into its introduction (the comments above TOML section headers) and its keys. A TOML section must
+/// not span two groups.
 fn parse(group: &str, is_required: bool) -> (String, Vec<Key>) {
     let (mut introduction, mut keys) = (String::new(), Vec::<Key>::new());
     let (mut section, mut comment) = (String::new(), String::new());

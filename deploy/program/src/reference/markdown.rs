@@ -26,7 +26,7 @@ impl Page {
         self.0.push(format!("```text\n{}\n```", text.trim_end()));
     }
 
-    /// Adds nothing if there are no rows.
+    /// Adds a table, unless there are no rows.
     pub(super) fn table<const N: usize>(
         &mut self,
         header: [&str; N],

@@ -1,4 +1,4 @@
-//! The metrics reference, from the metrics' definitions.
+//! Generates the metrics reference page from the metrics' definitions.
 
 use super::markdown::{Page, code_list, escape};
 use hayloft_common::telemetry::catalog::Catalog;

@@ -81,7 +81,7 @@ pub(super) async fn plan(client: &Client, options: &Options) -> anyhow::Result<P
         all_buckets.push(read(Endpoint::GetBucketInfo, &json)?);
     }
     for source in &all_buckets {
-        add(&mut plan, source, &all_buckets);
+        add_bucket(&mut plan, source, &all_buckets);
     }
     Ok(plan)
 }
@@ -94,8 +94,8 @@ impl GarageBucket {
             .flat_map(|key| key.bucket_local_aliases.iter().map(|name| (&key.access_key_id, name)))
     }
 
-    /// The bucket's global name in Hayloft. Local names are unique only per key, so one that another bucket also has gets
-    /// a suffix.
+    /// Chooses the bucket's global name in Hayloft: its first global alias, or else its first local alias. Local aliases are unique only
+    /// per key, so part of the bucket id is appended if another bucket has the same name.
     fn global_name(&self, all_buckets: &[Self]) -> Option<String> {
         if let Some(name) = self.global_aliases.first() {
             return Some(name.clone());
@@ -124,7 +124,7 @@ impl GarageBucket {
     }
 }
 
-fn add(plan: &mut Plan, source: &GarageBucket, all_buckets: &[GarageBucket]) {
+fn add_bucket(plan: &mut Plan, source: &GarageBucket, all_buckets: &[GarageBucket]) {
     let Some(name) = source.global_name(all_buckets) else {
         plan.skipped.push(format!("bucket {}: it has no name", source.id));
         return;
@@ -190,12 +190,12 @@ mod tests {
         }, {"id": "cd", "globalAliases": [], "keys": []}]);
         let all_buckets: Vec<GarageBucket> = serde_json::from_value(all_buckets).unwrap();
         let mut plan = Plan { keys: vec![Key { id: "GK1".into(), ..Key::default() }], ..Plan::default() };
-        add(&mut plan, &all_buckets[0], &all_buckets);
+        add_bucket(&mut plan, &all_buckets[0], &all_buckets);
         let bucket = &plan.buckets[0];
         assert_eq!(bucket.name, "mine");
         assert!(bucket.rights["GK1"].read && bucket.website.as_ref().unwrap().enabled);
         assert_eq!(bucket.quotas.max_size, Some(5));
-        add(&mut plan, &all_buckets[1], &all_buckets);
+        add_bucket(&mut plan, &all_buckets[1], &all_buckets);
         assert_eq!(plan.skipped, ["bucket cd: it has no name"]);
     }
 }

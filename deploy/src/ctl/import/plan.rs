@@ -1,4 +1,4 @@
-//! What an import will create, independent of the store it comes from.
+//! The plan of `hayloft import`: the keys and buckets to create, in a form that is independent of the source store.
 
 use hayloft_common::policy::{Policy, PolicyError};
 use hayloft_proto::admin::{BucketPermissions, Quotas, WebsiteAccess};
@@ -100,7 +100,7 @@ pub(super) struct Plan {
 }
 
 impl Plan {
-    /// Removes every grant to a key that is not imported: a key with the same id may exist here, now or later.
+    /// Removes all grants to keys that are not imported. Otherwise an unrelated key with the same id in this cluster would receive them.
     pub(super) fn drop_unknown_keys(&mut self) {
         let is_known = |id: &str| self.keys.iter().any(|key| key.id == id);
         for bucket in &mut self.buckets {

@@ -1,4 +1,4 @@
-//! Checks a plan against this cluster and the old store before anything is changed. The dry run includes these checks.
+//! Checks an import plan against this cluster and the source store before anything is changed. A dry run performs these checks too.
 
 use super::plan::{Bucket, Key, Plan, Reader};
 use crate::client::{Client, ClientError, found};
@@ -16,7 +16,7 @@ pub(super) const NO_READER: &str = "no imported key may list it and read all of 
 
 /// The state of a planned bucket in this cluster.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Target {
+pub(super) enum BucketState {
     /// No bucket, or an empty one.
     Empty,
     /// A bucket that is already being migrated from an origin.
@@ -55,7 +55,7 @@ async fn skip_reason(client: &Client, key: &Key) -> Result<Option<&'static str>,
     if !KeyId::is_well_formed(&key.id) || !KeyId::is_valid_secret(&key.secret) {
         return Ok(Some(KeyId::RULES));
     }
-    // A token needs a further scope to see secrets, so they are requested only for keys that exist.
+    // Check that the key exists before requesting its secret, because reading secrets needs an additional scope in the admin token.
     if found(client.get(Endpoint::GetKeyInfo, &[("id", &key.id)]).await)?.is_none() {
         return Ok(None);
     }
@@ -65,8 +65,12 @@ async fn skip_reason(client: &Client, key: &Key) -> Result<Option<&'static str>,
     Ok(is_other.then_some("a key with this id and another secret exists here; it gets no rights"))
 }
 
-pub(super) async fn target(client: &Client, bucket: &Bucket, keys: &[Key]) -> anyhow::Result<Target> {
-    let Some(info) = found(client.bucket_named(&bucket.name).await)? else { return Ok(Target::Empty) };
+pub(super) async fn bucket_state(
+    client: &Client,
+    bucket: &Bucket,
+    keys: &[Key],
+) -> anyhow::Result<BucketState> {
+    let Some(info) = found(client.bucket_named(&bucket.name).await)? else { return Ok(BucketState::Empty) };
     let id = info.id.to_string();
     let has_origin = found(client.get(Endpoint::GetBucketOrigin, &[("id", &id)]).await)?.is_some();
     let is_granted = |id: &str| bucket.rights.contains_key(id) || bucket.statements.contains_key(id);
@@ -77,17 +81,17 @@ pub(super) async fn target(client: &Client, bucket: &Bucket, keys: &[Key]) -> an
     let was_imported = is_in_policy || info.keys.iter().any(|key| is_granted(&key.access_key_id));
     let is_unused = info.keys.is_empty() && (info.objects == 0 || has_origin);
     Ok(if !was_imported && !is_unused {
-        Target::Unrelated
+        BucketState::Unrelated
     } else if has_origin {
-        Target::Migrating
+        BucketState::Migrating
     } else if info.objects > 0 {
-        Target::InUse
+        BucketState::InUse
     } else {
-        Target::Empty
+        BucketState::Empty
     })
 }
 
-/// Lists the bucket in the old store with each reader in turn. Returns the first that succeeds, or the last failure.
+/// Tries to list the bucket in the source store with each key in `bucket.readers`. Returns the first key that succeeds, or the last error.
 pub(super) async fn probe<'a>(
     bucket: &'a Bucket,
     endpoint: &str,

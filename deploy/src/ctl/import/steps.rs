@@ -1,7 +1,7 @@
-//! Shows a plan and carries it out. An import removes no key, right or bucket, so it can be repeated.
+//! Prints and executes the plan of `hayloft import`. An import removes no key, right or bucket, so it is safe to repeat.
 
 use super::plan::{ANY_PRINCIPAL, Bucket, Key, Plan};
-use super::preflight::{self, NO_READER, Target};
+use super::preflight::{self, BucketState, NO_READER};
 use crate::client::{Client, ClientError};
 use crate::ctl::report::{Report, rights};
 use crate::ctl::table::printable;
@@ -94,8 +94,9 @@ async fn check_buckets(
 ) -> anyhow::Result<Migrations> {
     let mut migrations = Migrations::new();
     for mut bucket in std::mem::take(&mut plan.buckets) {
-        let (name, target) = (bucket.name.clone(), preflight::target(client, &bucket, &plan.keys).await?);
-        if target == Target::Unrelated && !options.into_existing {
+        let (name, state) =
+            (bucket.name.clone(), preflight::bucket_state(client, &bucket, &plan.keys).await?);
+        if state == BucketState::Unrelated && !options.into_existing {
             let reason = format!(
                 "bucket {name}: a bucket with this name has other objects or keys here; rename it, or pass --into-existing"
             );
@@ -107,8 +108,8 @@ async fn check_buckets(
         bucket.readers.sort_by_key(|reader| (reader.key.expiration.is_some(), Reverse(reader.rank)));
         match &options.fill_from {
             None => {}
-            Some(_) if target == Target::Migrating => {}
-            Some(_) if target == Target::InUse && !options.into_existing => {
+            Some(_) if state == BucketState::Migrating => {}
+            Some(_) if state == BucketState::InUse && !options.into_existing => {
                 plan.skipped
                     .push(not_migrated(&name, "it is in use here, and a fill could restore deleted objects"));
             }
@@ -161,7 +162,7 @@ pub(super) async fn execute_plan(
     Ok(Report { refusal, ..Report::new(json, text) })
 }
 
-/// Returns whether the key is new. Its expiry is set before it is granted any permission.
+/// Imports a key, and returns whether it is new. The key's expiry is set here, before it is granted access to any bucket.
 async fn import_key(client: &Client, key: &Key) -> Result<bool, ClientError> {
     let body = ImportKey {
         access_key_id: key.id.clone(),
@@ -239,7 +240,7 @@ async fn add_aliases(
     Ok(())
 }
 
-/// Sets the bucket's origin, with the first reader that the old store accepts.
+/// Starts migrating a bucket's objects by setting the source store as its origin. Uses the first key in `bucket.readers` that the store accepts.
 async fn start_migration(
     client: &Client,
     id: BucketId,

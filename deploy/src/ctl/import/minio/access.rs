@@ -1,8 +1,8 @@
-//! Translates a key's rules into rights and policy statements for one bucket.
+//! Translates a MinIO key's policy rules into Hayloft's rights and bucket policy statements for one bucket.
 //!
-//! Each action is translated by itself. A right (read, write, owner) is granted only if the key had every action in it,
-//! on the whole bucket and without conditions. The rest becomes statements. A Deny therefore never restricts a right, so
-//! deleting the bucket policy takes access away and never adds any.
+//! Each action is translated separately. A right (read, write, owner) is granted only if the key was allowed all of that right's
+//! actions, on the whole bucket and without conditions. All other access becomes policy statements. No right therefore depends on a Deny
+//! to restrict it, so deleting the bucket policy can only remove access.
 
 use super::actions::{ACTIONS, Action, Right};
 use super::glob::{self, Overlap};
@@ -12,7 +12,7 @@ use hayloft_proto::admin::BucketPermissions;
 use serde_json::{Value, json};
 use std::collections::{BTreeMap, BTreeSet};
 
-/// In Hayloft the bucket policy enforces a key's restrictions, so a restricted key must not be able to change it.
+/// The actions that change a bucket policy. A restricted key never gets them, because in Hayloft that policy enforces the key's restrictions.
 const POLICY_CHANGES: [&str; 2] = ["s3:PutBucketPolicy", "s3:DeleteBucketPolicy"];
 
 /// The objects and conditions for which a rule applies to an action.
@@ -60,7 +60,8 @@ pub(super) struct Access {
 pub(super) struct Layers(pub(super) Vec<Vec<Rule>>);
 
 impl Layers {
-    /// Whether the key has full access to any bucket, whatever its name. In Hayloft, a bucket's creator owns it.
+    /// Whether the key has full access to every possible bucket. Only such a key may create buckets after the import, because in Hayloft
+    /// a bucket's creator owns it.
     pub(super) fn has_full_access(&self) -> bool {
         let is_global = |rule: &Rule| {
             rule.conditions.is_empty()
@@ -226,7 +227,7 @@ fn conjunction(a: &Conditions, b: &Conditions) -> Option<Conditions> {
     Some(both)
 }
 
-/// One statement for all actions with the same effect, resources and conditions.
+/// Converts decisions into policy statements. Actions with the same effect, resources and conditions share one statement.
 fn statements(bucket: &str, decisions: &[Decision], warnings: &mut BTreeSet<String>) -> Vec<Value> {
     let mut grouped: BTreeMap<_, Vec<&str>> = BTreeMap::new();
     for Decision { action, allowed, denied } in

@@ -1,4 +1,4 @@
-//! Patterns with `*` and `?`, as policies use them for actions and resources.
+//! Matches, compares and intersects the wildcard patterns (`*` and `?`) that policies use for actions and resources.
 
 use std::collections::BTreeSet;
 

@@ -19,7 +19,7 @@ use serde_json::{Value, json};
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 
-/// Policies that every MinIO has.
+/// MinIO's built-in policies, with the actions that each allows.
 const CANNED: [(&str, &[&str]); 4] = [
     ("readonly", &["s3:GetBucketLocation", "s3:GetObject"]),
     ("readwrite", &["s3:*"]),
@@ -119,7 +119,7 @@ enum Skipped {
     Policy(String, ParseError),
 }
 
-/// Any status but the two that MinIO writes for an active entry counts as disabled.
+/// Whether a user, group or service account is active. An unknown status counts as disabled.
 fn is_enabled(status: &str) -> bool {
     ["enabled", "on"].iter().any(|active| status.trim().eq_ignore_ascii_case(active))
 }
@@ -233,7 +233,7 @@ pub(super) fn plan(dir: &Path, root_user: Option<&str>, now_ms: u64) -> anyhow::
         };
         let key = Key { id: id.clone(), secret: user.secret_key.clone(), name: id.clone(), ..Key::default() };
         match rules {
-            Ok(rules) => add(&mut plan, key, &Layers(vec![rules]), warnings),
+            Ok(rules) => add_key(&mut plan, key, &Layers(vec![rules]), warnings),
             Err(reason) => plan.skipped.push(format!("user {id}: {reason}")),
         }
     }
@@ -245,7 +245,7 @@ pub(super) fn plan(dir: &Path, root_user: Option<&str>, now_ms: u64) -> anyhow::
                 let name = if service.name.is_empty() { &service.parent } else { &service.name }.clone();
                 let secret = service.secret_key.clone();
                 let key = Key { id: id.clone(), secret, name, expiration, create_bucket: false };
-                add(&mut plan, key, &layers, warnings);
+                add_key(&mut plan, key, &layers, warnings);
             }
             (Err(reason), _) | (_, Err(reason)) => plan.skipped.push(format!("key {id}: {reason}")),
         }
@@ -253,7 +253,7 @@ pub(super) fn plan(dir: &Path, root_user: Option<&str>, now_ms: u64) -> anyhow::
     Ok(plan)
 }
 
-fn add(plan: &mut Plan, mut key: Key, layers: &Layers, mut warnings: BTreeSet<String>) {
+fn add_key(plan: &mut Plan, mut key: Key, layers: &Layers, mut warnings: BTreeSet<String>) {
     key.create_bucket = layers.has_full_access();
     if !key.create_bucket
         && layers.could_create_bucket(|name| plan.buckets.iter().any(|bucket| bucket.name == name))

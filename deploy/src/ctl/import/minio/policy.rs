@@ -58,7 +58,7 @@ struct Document {
     statement: Option<List<Value>>,
 }
 
-/// An unknown element could restrict the statement, so it is an error.
+/// A statement of a MinIO policy. Unknown elements are errors, because ignoring one could drop a restriction.
 #[derive(Deserialize)]
 #[serde(rename_all = "PascalCase", deny_unknown_fields)]
 struct Statement {
@@ -126,7 +126,8 @@ pub(super) enum Subject<'a> {
 }
 
 impl Subject<'_> {
-    /// Replaces the variables that name the user. They differ in Hayloft, where `aws:username` is a key's name, not its parent's.
+    /// Replaces `${aws:username}` and `${aws:userid}` with the user's name. Hayloft would resolve them to the access key, whereas MinIO
+    /// resolves them to the key's parent user.
     fn substitute(self, text: &str) -> String {
         match self {
             Self::User(name) => text.replace("${aws:username}", name).replace("${aws:userid}", name),

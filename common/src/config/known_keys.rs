@@ -42,7 +42,7 @@ pub fn fields<T: DeserializeOwned>() -> &'static [&'static str] {
         }
     }
     let mut names: &'static [&'static str] = &[];
-    // This always fails. It is called only to capture the field names.
+    // `FieldCollector` always returns an error. The call serves only to capture the field names.
     let _ = T::deserialize(FieldCollector(&mut names));
     names
 }

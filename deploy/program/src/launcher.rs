@@ -4,11 +4,11 @@
 use std::os::unix::process::CommandExt as _;
 use std::process::{Command, ExitCode};
 
-/// Does not return unless `hayloft` can't be started.
+/// Replaces this process with `hayloft`. Returns only if that fails.
 pub(crate) fn run() -> ExitCode {
     let name = env!("CARGO_BIN_NAME");
     let program = match std::env::current_exe() {
-        // The launcher would execute itself in an endless loop.
+        // If the launcher itself is installed as `hayloft`, it would execute itself in an endless loop.
         Ok(launcher) if launcher.ends_with("hayloft") => {
             eprintln!(
                 "{name}: this launcher has replaced the program {}: reinstall Hayloft",
